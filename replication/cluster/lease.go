@@ -37,7 +37,7 @@ func (n *Node) contactWith(id raft.ServerID) contact {
 	return follower
 }
 
-// keepsUp reports whether a follower responds, and lacks at most lag entries.
+// keepsUp reports whether a follower responds, and lacks at most maxLag entries of the Raft log.
 func (n *Node) keepsUp(id raft.ServerID, maxLag uint64) bool {
 	follower := n.contactWith(id)
 
@@ -60,7 +60,8 @@ func (n *Node) updateContact(id raft.ServerID, term uint64, update func(*contact
 	n.updateContactLocked(id, term, update)
 }
 
-// updateContactLocked is updateContact for a caller that holds n.mu.
+// updateContactLocked calls update on what the leader knows of a follower in term, and saves the result. The caller
+// holds n.mu.
 func (n *Node) updateContactLocked(id raft.ServerID, term uint64, update func(*contact)) {
 	follower := n.contacts[id]
 	if term < follower.term {
@@ -87,12 +88,14 @@ func (n *Node) noteSnapshotEnd(id raft.ServerID, term uint64) {
 	n.updateContact(id, term, func(follower *contact) { follower.copying = false })
 }
 
-// noteContact records that a follower has accepted a request that was sent at the time `sent` (since Node.startedAt),
-// and has the log up to index. It then recomputes the leader's lease. It takes n.mu.
+// noteContact records that a follower has accepted a request, and has the log up to index. sentAt is when the request
+// was sent, counted from Node.startedAt. It then recomputes the leader's lease. It takes n.mu.
 func (n *Node) noteContact(id raft.ServerID, term uint64, sentAt time.Duration, index uint64) {
 	voters := n.voters()
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.updateContactLocked(id, term, func(follower *contact) {
 		follower.lastAckedSend = max(follower.lastAckedSend, sentAt)
 		if index > follower.matchIndex {
@@ -117,6 +120,7 @@ func (n *Node) renewLeaseLocked(voters []raft.Server) {
 
 	// A follower elects no other leader for n.Timeout after a contact. Leave a quarter of that for clock drift.
 	leaseDuration := n.Timeout * 3 / 4
+
 	followersNeeded := len(voters) / 2 // with this server they are a majority
 	if followersNeeded > 0 && followersNeeded <= len(contactTimes) {
 		mostRecent := contactTimes[len(contactTimes)-followersNeeded:]
@@ -146,5 +150,6 @@ func (n *Node) AwaitConfirmed() error {
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
+
 	return nil
 }

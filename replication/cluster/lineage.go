@@ -47,7 +47,7 @@ type epoch struct {
 	LSN    uint64 `json:"lsn"`
 }
 
-// related reports whether two lineages can be compared.
+// related reports whether two stores have the same cluster and history ID. Only then can their LSNs be compared.
 func (l lineage) related(other lineage) bool {
 	if l.History == [16]byte{} {
 		return false // the history is unknown
@@ -56,7 +56,8 @@ func (l lineage) related(other lineage) bool {
 	return l.History == other.History && l.Cluster == other.Cluster
 }
 
-// epochAt returns the epoch of a record. A store remembers only its latest epochs.
+// epochAt returns the epoch in which the record with this LSN was written. known is false if the record is too old,
+// because a store remembers only its latest epochs.
 func (l lineage) epochAt(lsn uint64) (found epoch, known bool) {
 	for _, candidate := range slices.Backward(l.Epochs) {
 		if candidate.LSN <= lsn {
@@ -106,6 +107,7 @@ func (n *Node) lineage() lineage {
 		LeaderAt: n.leaderAddress(),
 		Reads:    records.NewestFormat, // the newest record format that it can read
 	}
+
 	if hasClusterData {
 		own.History = store.History()
 		own.LSN = store.AppliedLSN()
@@ -115,6 +117,7 @@ func (n *Node) lineage() lineage {
 			own.Epochs = append(own.Epochs, epoch(storeEpoch))
 		}
 	}
+
 	return own
 }
 
@@ -128,10 +131,11 @@ func (n *Node) serveInfo(w http.ResponseWriter, r *http.Request) {
 		httpjson.Write(w, http.StatusOK, n.lineage())
 		return
 	}
+
 	httpjson.Write(w, http.StatusOK, n.info())
 }
 
-// lineageOf requests the lineage of another node.
+// lineageOf asks the node at address which records its store has. It fails if that node is still starting.
 func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -176,6 +180,7 @@ func (n *Node) checkOverwritable(address string) error {
 	if diverged || (sameHistory && theirs.LSN > max(own.LSN, n.loggedLSN())) {
 		return fmt.Errorf("%s has records that this server lacks", address)
 	}
+
 	return nil
 }
 
@@ -192,6 +197,7 @@ func (n *Node) loggedLSN() uint64 {
 			return runPart.End.LSN
 		}
 	}
+
 	return 0
 }
 
@@ -221,6 +227,7 @@ func (n *Node) checkFork() error {
 		wg.Go(func() { errs[i] = n.checkForkAt(address, own) })
 	}
 	wg.Wait()
+
 	return errors.Join(errs...)
 }
 
@@ -232,6 +239,7 @@ func (n *Node) possibleLeaders(leader string) (addresses []string) {
 			addresses = append(addresses, member.Address)
 		}
 	}
+
 	return addresses
 }
 
@@ -250,6 +258,7 @@ func (n *Node) checkForkAt(address string, own lineage) error {
 		if address == "" {
 			return nil
 		}
+
 		theirs, err = n.lineageOf(n.ctx, address)
 		if err != nil {
 			return nil
@@ -258,6 +267,7 @@ func (n *Node) checkForkAt(address string, own lineage) error {
 			return nil
 		}
 	}
+
 	return fmt.Errorf("%w: LSN %d differs on the leader %s", errForked, min(own.LSN, theirs.LSN), address)
 }
 
@@ -268,8 +278,10 @@ func (n *Node) forkLoop() {
 		firstWait   = 100 * time.Millisecond
 		longestWait = 10 * time.Second
 	)
+
 	elected, leaderLostAt := n.watchLeader()
 	wait := firstWait
+
 	for {
 		select {
 		case <-n.ctx.Done():

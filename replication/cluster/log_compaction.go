@@ -7,7 +7,7 @@ const minRetainedBytes = 64 << 20
 
 // retentionBytes returns how many bytes of the log to retain for followers. That is a quarter of a snapshot's size,
 // because a follower writes a snapshot several times faster than records of the same size. The result is raised to
-// `least` (scaled for small disks), and capped at keepBytes.
+// minBytes (scaled for small disks), and capped at l.keepBytes.
 func (l *entryLog) retentionBytes(minBytes int64) int64 {
 	if l.snapshotBytes == nil {
 		return l.keepBytes
@@ -66,6 +66,7 @@ func (l *entryLog) releaseSegmentsBefore(firstKept uint64) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -74,6 +75,7 @@ func (l *entryLog) compactIfDeferred() error {
 	l.mu.RLock()
 	deferred := l.compactionDeferred
 	l.mu.RUnlock()
+
 	if !deferred {
 		return nil
 	}
@@ -88,6 +90,7 @@ func (l *entryLog) pauseCompaction() (resume func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.compactionPauses++
+
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()

@@ -56,6 +56,7 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if err == nil || l.membershipChangedLocked(logs) {
 		return nil
 	}
@@ -77,6 +78,7 @@ func spaceForEntries(logs []*raft.Log) (size, reserve int64) {
 			reserve = controlBytes
 		}
 	}
+
 	return size, reserve
 }
 
@@ -99,6 +101,7 @@ func (l *entryLog) membershipChangedLocked(logs []*raft.Log) bool {
 	if l.leads() {
 		return logs[0].Type == raft.LogConfiguration
 	}
+
 	entries := &l.entries
 	if !entries.has(l.deletedFrom) {
 		return false // nothing is marked as deleted

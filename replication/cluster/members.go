@@ -40,11 +40,12 @@ func (n *Node) servers() []raft.Server {
 	return slices.Clone(configuration.Servers)
 }
 
-// voters are the members that count for majorities.
+// voters returns the members that count toward majorities.
 func (n *Node) voters() []raft.Server {
 	return slices.DeleteFunc(n.servers(), func(server raft.Server) bool { return server.Suffrage != raft.Voter })
 }
 
+// members returns all nodes in Raft's configuration, including this one and those without a vote.
 func (n *Node) members() (list []Member) {
 	for _, server := range n.servers() {
 		list = append(list, Member{
@@ -57,7 +58,7 @@ func (n *Node) members() (list []Member) {
 }
 
 // admit records a member's new address, or lets an empty node replace the member whose address it has. It fails if
-// neither member's ID nor its address belongs to a member, and returns ErrNotLeader unless this node leads.
+// neither the given ID nor the given address belongs to a member, and returns ErrNotLeader unless this node leads.
 func (n *Node) admit(member Member) error {
 	if !n.servingAsLeader.Load() {
 		return ErrNotLeader
@@ -68,7 +69,7 @@ func (n *Node) admit(member Member) error {
 
 	var err error
 	switch {
-	case byID < 0:
+	case byID < 0: // the ID is new
 		err = n.admitReplacement(member, members)
 	case members[byID].Address != member.Address:
 		err = n.admitMoved(member, members[byID])
@@ -84,24 +85,29 @@ func (n *Node) admit(member Member) error {
 // admitReplacement adds member, whose ID is new, provided that it has the address of one of the members.
 func (n *Node) admitReplacement(member Member, members []Member) error {
 	if !slices.Contains(addressesOf(members), member.Address) {
-		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", member.Address, shell.Quote(member.Address))
+		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s",
+			member.Address, shell.Quote(member.Address))
 	}
+
 	if err := n.verifyAndAdd(member); err != nil {
 		return err
 	}
+
 	n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", member.Address)
 	return nil
 }
 
-// admitMoved records that the member old now has member's address.
+// admitMoved records a member's new address. old is its present entry in the configuration.
 func (n *Node) admitMoved(member, old Member) error {
-	// If the member still runs at its old address, member is a copy of it.
+	// If the member still runs at its old address, the node at the new one is a copy of it.
 	if err := n.requireVacated(old, member.Address); err != nil {
 		return err
 	}
+
 	if err := n.verifyAndAdd(member); err != nil {
 		return err
 	}
+
 	n.Log.Info("a member's address has changed", "address", member.Address)
 	return nil
 }
@@ -113,6 +119,7 @@ func (n *Node) verifyAndAdd(member Member) error {
 		return fmt.Errorf("%s is unreachable or belongs to another server: "+
 			"-cluster-listen must be this server's own address", member.Address)
 	}
+
 	return n.addPeer(&peer)
 }
 
@@ -162,6 +169,7 @@ func (n *Node) Remove(address string) error {
 	case toRemove[0].ID == n.self.ID:
 		return fmt.Errorf("%s is the leader: transfer leadership first (qserver cluster lead ADDRESS)", address)
 	}
+
 	return n.removeServer(raft.ServerID(toRemove[0].ID))
 }
 
@@ -223,9 +231,11 @@ func (n *Node) maintainMembers() {
 			n.Log.Warn("cannot record this server's new address; retrying", "error", err)
 		}
 	}
+
 	if err := n.removeReplaced(); err != nil {
 		n.Log.Warn("a replaced member was not removed; retrying", "error", err)
 	}
+
 	n.promoteMembers()
 }
 
@@ -251,5 +261,6 @@ func (n *Node) checkRemoved() bool {
 		}
 		return !listed
 	}
+
 	return false
 }

@@ -13,7 +13,9 @@ const movedNodeDocs = `"Changing addresses" in docs/cluster.md`
 
 // addressChanged reports whether the configuration has another address for this node.
 func (n *Node) addressChanged() bool {
-	return slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == n.self.ID && member.Address != n.Address })
+	return slices.ContainsFunc(n.members(), func(member Member) bool {
+		return member.ID == n.self.ID && member.Address != n.Address
+	})
 }
 
 // membersAt returns the members with this recorded address. There are two while one replaces the other, or has moved to
@@ -30,6 +32,7 @@ func (n *Node) locate(ctx context.Context) map[string]string {
 			addressByID[peer.Info.ID] = peer.Info.Address
 		}
 	}
+
 	return addressByID
 }
 

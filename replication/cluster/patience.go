@@ -15,9 +15,12 @@ var errFollowerSilent = errors.New("the follower is not responding")
 const busyTimeout = 3 * time.Minute
 
 // callWhileProgressing runs a request to a follower without a fixed deadline. It aborts the request if the follower
-// stops responding, or makes no progress for the duration that patience returns. It uses a new connection, because
+// stops responding, or makes no progress for the duration that stallLimit returns. It uses a new connection, because
 // heartbeats do not show whether an idle one from the pool still works.
-func (t *transport) callWhileProgressing(id raft.ServerID, target raft.ServerAddress, stallLimit func() time.Duration, request func(*raft.NetworkTransport) error) error {
+func (t *transport) callWhileProgressing(
+	id raft.ServerID, target raft.ServerAddress,
+	stallLimit func() time.Duration, request func(*raft.NetworkTransport) error,
+) error {
 	node := t.node
 	dialer := &streamLayer{n: node}
 	conn, err := dialer.Dial(target, stallTimeout)
@@ -56,7 +59,8 @@ func (n *Node) singleConnTransport(conn net.Conn) *raft.NetworkTransport {
 	})
 }
 
-// checkProgress returns why a request to a follower must be aborted, or nil. begin is the node's uptime at its start.
+// checkProgress returns an error if a request must be aborted because the follower is silent or makes no progress.
+// begin is the node's uptime when the request started.
 func (n *Node) checkProgress(id raft.ServerID, begin time.Duration, stallLimit func() time.Duration) error {
 	now := time.Since(n.startedAt)
 	follower := n.contactWith(id)
@@ -78,7 +82,7 @@ type singleConnLayer struct {
 	conn net.Conn
 }
 
-// Dial implements raft.StreamLayer.
+// Dial returns the existing connection, whatever the address. It implements raft.StreamLayer.
 func (d *singleConnLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 	return d.conn, nil
 }

@@ -60,6 +60,7 @@ func (n *Node) serveForwardedAPI(w http.ResponseWriter, r *http.Request, followe
 	n.mu.Lock()
 	api := n.server.API
 	n.mu.Unlock()
+
 	if api == nil {
 		respond(w, errors.New("this server is starting"))
 		return
@@ -73,7 +74,8 @@ func (n *Node) serveForwardedAPI(w http.ResponseWriter, r *http.Request, followe
 	api.ServeHTTP(w, r)
 }
 
-// serveJoin is the leader's side of requestAdmission.
+// serveJoin handles a node's request to replace a member, or to have its new address recorded. Nodes send it to the
+// leader with requestAdmission.
 func (n *Node) serveJoin(w http.ResponseWriter, r *http.Request) {
 	const maxBodyBytes = 64 << 10
 	body := io.LimitReader(r.Body, maxBodyBytes)
@@ -127,6 +129,7 @@ func (n *Node) callPeer(ctx context.Context, method, address, path string, reque
 	if status != http.StatusOK {
 		return responseError(address, status, respBody)
 	}
+
 	return json.Unmarshal(respBody, result)
 }
 
@@ -166,7 +169,8 @@ func responseError(address string, status int, body []byte) error {
 	}
 
 	var refused struct{ Error string }
-	_ = json.Unmarshal(body, &refused)
+	_ = json.Unmarshal(body, &refused) // a body that is not JSON leaves the text empty
+
 	switch status {
 	case http.StatusGone:
 		return remoteError{text: refused.Error, kind: ErrCopy}
@@ -192,6 +196,7 @@ func shortNetError(err error) error {
 	if syscallErr, ok := errors.AsType[*os.SyscallError](err); ok {
 		err = syscallErr.Err
 	}
+
 	return err
 }
 
@@ -211,13 +216,13 @@ func (n *Node) queryAll(ctx context.Context, addresses []string) []Peer {
 	return n.queryExcept(ctx, addresses, n.Address)
 }
 
-// queryOne is queryAll for a single node.
+// queryOne requests the Info of the node at address, for at most queryTimeout. A failure is in the result's Err.
 func (n *Node) queryOne(ctx context.Context, address string) Peer {
 	return n.queryAll(ctx, []string{address})[0]
 }
 
 // queryExcept requests the Info of the nodes at addresses concurrently, and returns each response or error in the same
-// order. For the address own, it uses this node's Info instead of sending a request.
+// order. For ownAddress, it uses this node's Info instead of sending a request.
 func (n *Node) queryExcept(ctx context.Context, addresses []string, ownAddress string) []Peer {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -230,6 +235,7 @@ func (n *Node) queryExcept(ctx context.Context, addresses []string, ownAddress s
 			peers[i].Info = n.info()
 			continue
 		}
+
 		wg.Go(func() {
 			peer := &peers[i]
 			sentAt := time.Now()
@@ -237,6 +243,7 @@ func (n *Node) queryExcept(ctx context.Context, addresses []string, ownAddress s
 			peer.Info.Clock.noteRoundTrip(sentAt) // bounds the moment at which the peer read its clock
 		})
 	}
+
 	wg.Wait()
 	return peers
 }

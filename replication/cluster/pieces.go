@@ -35,14 +35,16 @@ func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
 		if count > 0 && bytes+len(logEntry.Data) > limit {
 			break
 		}
+
 		count++
 		bytes += len(logEntry.Data)
 	}
+
 	return count, bytes
 }
 
-// adaptSizeLimit adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the
-// limit.
+// adaptSizeLimit sets the size limit of the next request to what the follower can take in pieceTime, given that it has
+// just accepted bytes in the time took. A small, fast piece never lowers the limit.
 func (p *sendProgress) adaptSizeLimit(bytes int, took time.Duration) {
 	// For example, a piece that took half of pieceTime could have been twice as large.
 	factor := float64(pieceTime) / float64(max(took, time.Nanosecond))
@@ -58,7 +60,9 @@ func (p *sendProgress) adaptSizeLimit(bytes int, took time.Duration) {
 // sendPieces sends the entries of a Raft request to a follower as several smaller requests, each sized to meet its
 // deadline even over a slow link. It leaves the last response in resp. Raft has one such request in flight per
 // follower. The entries must have consecutive indexes.
-func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *transport) sendPieces(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	// Continue with what earlier calls have learned: the follower's speed, and how far a failed request got.
 	progress := t.loadProgress(id, args.Term)
 	defer t.saveProgress(id, args.Term, &progress)
@@ -77,6 +81,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		if err != nil {
 			return err
 		}
+
 		if failedToStore(&unsent, resp) {
 			// The follower has ignored the commit index along with the entries. Send the index again, so that the
 			// follower can compact its log and free disk space.
@@ -93,6 +98,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			progress.resumeAfter = 0
 			return nil
 		}
+
 		skipEntries(&unsent, count)
 		progress.resumeAfter = unsent.PrevLogEntry
 	}
@@ -115,6 +121,7 @@ func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, r
 	resp *raft.AppendEntriesResponse, limits *sendProgress) (int, error) {
 	count, bytes := limits.next(request.Entries)
 	request.Entries = request.Entries[:count]
+
 	begin := time.Now()
 	err := t.sendPiece(id, target, request, resp, limits.needsLongTimeout)
 	took := time.Since(begin)
@@ -124,6 +131,7 @@ func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, r
 		limits.maxBytes = 0 // start again with the smallest piece
 		return 0, err
 	}
+
 	if resp.Success {
 		limits.adaptSizeLimit(bytes, took)
 	}
@@ -158,7 +166,10 @@ func skipEntries(request *raft.AppendEntriesRequest, count int) {
 }
 
 // sendPiece sends one piece. If slow is set, it waits for up to busyTimeout instead of the transport's usual deadline.
-func (t *transport) sendPiece(id raft.ServerID, target raft.ServerAddress, piece raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, slow bool) error {
+func (t *transport) sendPiece(
+	id raft.ServerID, target raft.ServerAddress,
+	piece raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, slow bool,
+) error {
 	send := func(via *raft.NetworkTransport) error { return t.sendEntries(via, id, target, piece, resp) }
 	if !slow {
 		return send(t.NetworkTransport)

@@ -16,6 +16,7 @@ const (
 // setProblem reports err as a sentence for people and as a code for other nodes.
 func (i *Info) setProblem(err error) {
 	i.Problem = err.Error()
+
 	switch {
 	case errors.Is(err, errNoStore):
 		i.ProblemCode = problemOpening
@@ -31,6 +32,7 @@ func (i *Info) problem() string {
 	if i.ProblemCode != "" || i.Problem == "" {
 		return i.ProblemCode
 	}
+
 	switch i.Problem {
 	case "its store is being opened", "its store is still opening":
 		return problemOpening

@@ -75,6 +75,7 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 		return info, err
 	}
 	defer conn.NetConn().Close()
+
 	stop := interruptWhenDone(ctx, conn)
 	defer stop()
 
@@ -95,11 +96,13 @@ func requestInfoOver(conn io.ReadWriter, request *http.Request) (info Info, err 
 	if err := request.Write(conn); err != nil {
 		return info, err
 	}
+
 	reader := bufio.NewReader(io.LimitReader(conn, maxPeerJSONBytes))
 	response, err := http.ReadResponse(reader, request)
 	if err != nil {
 		return info, err
 	}
+
 	err = json.NewDecoder(response.Body).Decode(&info)
 	return info, err
 }
@@ -113,17 +116,21 @@ func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
 	if probes.last != nil && probes.last.leader != leader {
 		probes.last = nil
 	}
+
 	if probes.pending == nil || probes.pending.leader != leader {
 		probe := &leaderProbe{leader: leader, done: make(chan struct{})}
 		probes.pending = probe
 		go n.runLeaderProbe(probe)
 	}
+
 	return probes.pending, probes.last
 }
 
-// runLeaderProbe performs probe, and makes it the last finished probe unless one of another leader has replaced it.
+// runLeaderProbe requests the leader's Info, and stores the result in probe. That becomes the last finished probe,
+// unless a probe of another leader has replaced it meanwhile.
 func (n *Node) runLeaderProbe(probe *leaderProbe) {
 	defer close(probe.done)
+
 	ctx, cancel := n.untilLeaderChanges(n.ctx, probe.leader, handshakeTimeout)
 	defer cancel()
 	probe.info, probe.err = n.probe(ctx, probe.leader)
@@ -131,6 +138,7 @@ func (n *Node) runLeaderProbe(probe *leaderProbe) {
 	probes := &n.leaderProbes
 	probes.mu.Lock()
 	defer probes.mu.Unlock()
+
 	if probes.pending == probe {
 		probes.pending = nil
 		probes.last = probe
@@ -173,7 +181,7 @@ func (n *Node) LeaderAccepts() error {
 
 	switch {
 	case probe == nil || probe.leader != n.remoteLeaderAddress():
-		return nil
+		return nil // nothing is known about the current leader
 	case probe.info.Refuses != "":
 		return errors.New("the leader refuses new clients: " + probe.info.Refuses)
 	case probe.info.Unwritable != "":
@@ -210,6 +218,7 @@ func (n *Node) probeLoop() {
 
 		probe, _ := n.probeLeader(leader)
 		<-probe.done
+
 		switch {
 		case probe.err == nil:
 			failedLeader = ""
@@ -239,8 +248,10 @@ func (n *Node) clearForwardFault() {
 // their clients.
 func (n *Node) noteForwardFault(leader string, err error) {
 	if n.forwardFault() == nil {
-		n.Log.Warn("cannot forward clients to the leader: check DNS and the network", "leader", leader, "error", shortNetError(err))
+		n.Log.Warn("cannot forward clients to the leader: check DNS and the network",
+			"leader", leader, "error", shortNetError(err))
 	}
+
 	n.lastForwardFault.Store(&forwardFault{
 		Leader:  leader,
 		Error:   leaderUnreachableError(leader, err).Error(),
@@ -250,6 +261,7 @@ func (n *Node) noteForwardFault(leader string, err error) {
 	// Test the established connections with a request, which uses a pooled one if it can.
 	ctx, cancel := n.untilLeaderChanges(n.ctx, leader, aliveTimeout)
 	defer cancel()
+
 	pingErr := n.callPeer(ctx, http.MethodGet, leader, infoPath, nil, new(Info))
 	if pingErr != nil && leader == n.leaderAddress() {
 		const noException = ""
@@ -262,6 +274,7 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 	voters := n.voters()
 	var reached atomic.Int32
 	var wg sync.WaitGroup
+
 	for _, voter := range voters {
 		address := hostPort(voter.Address)
 		if address == leader {
@@ -271,6 +284,7 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 			reached.Add(1)
 			continue
 		}
+
 		wg.Go(func() {
 			if _, err := n.probe(n.ctx, address); err == nil {
 				reached.Add(1)

@@ -50,6 +50,7 @@ func (n *Node) snapshotLoop() {
 func (n *Node) compactForSpace() int64 {
 	thresholdBytes := int64(snapshotEvery)
 	err := n.raftLog.compactIfDeferred()
+
 	if n.raftLog.outOfSpace() {
 		// Entries can no longer be stored or applied. Retain nothing: this node needs the space more than a future
 		// follower does.
@@ -63,6 +64,7 @@ func (n *Node) compactForSpace() int64 {
 		keepBytes := n.raftLog.retentionBytes(minKeepBytes)
 		err = errors.Join(err, n.raftLog.compact(keepBytes))
 	}
+
 	if err != nil {
 		n.Log.Warn("cannot compact the Raft log", "error", err)
 	}
@@ -75,11 +77,13 @@ const (
 	reserveBytes = 64 << 10
 )
 
-// ensureReserveFile creates reserveFile if it is missing and the log is on a real disk.
+// ensureReserveFile sets aside a little disk space in reserveFile, so that a snapshot can be saved even on a full disk.
+// It does nothing if that file is complete, or the log is not on a real disk.
 func (n *Node) ensureReserveFile() {
 	if n.raftLog.diskBytes == 0 {
 		return
 	}
+
 	path := filepath.Join(n.files.dir, reserveFile)
 	if info, err := os.Stat(path); err != nil || info.Size() < reserveBytes {
 		_ = os.WriteFile(path, make([]byte, reserveBytes), 0o600) // retried at the next tick
@@ -136,6 +140,7 @@ func (n *Node) saveAndCompact(snapshot *sink) error {
 	if saveErr == nil {
 		n.raftLog.markReleasable(snapshot.meta.Index - 1)
 	}
+
 	compactErr := n.raftLog.compact(keepNothing)
 	return errors.Join(saveErr, compactErr)
 }
@@ -155,6 +160,7 @@ func firstNeededIndex(raftLog *entryLog, store *storage.Store, last uint64) (uin
 	if blockedAt := raftLog.diskFullAtIndex.Load(); blockedAt != 0 {
 		searchFrom = min(blockedAt, last)
 	}
+
 	index, err := firstUnappliedIndex(raftLog, store, searchFrom)
 	if err != nil {
 		return index, err
@@ -166,6 +172,7 @@ func firstNeededIndex(raftLog *entryLog, store *storage.Store, last uint64) (uin
 			break
 		}
 	}
+
 	return index, nil
 }
 
@@ -176,16 +183,19 @@ func (n *Node) reclaimLoop() {
 		if !detector.Idle(n.raftLog.ulog) {
 			continue
 		}
+
 		keepBytes, excess := n.raftLog.idleRetention()
 		if !excess || n.followerLags() {
 			continue
 		}
+
 		if err := n.raft.Load().Snapshot().Error(); err != nil {
 			n.Log.Debug("cannot snapshot the idle node", "error", err) // an earlier snapshot may suffice
 		}
 		if err := n.raftLog.compact(keepBytes); err != nil {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
+
 		detector = ulog.IdleDetector{} // delays a retry
 	}
 }
@@ -232,11 +242,13 @@ func (l *entryLog) idleRetention() (keepBytes int64, excess bool) {
 
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	for _, stored := range slices.Backward(l.entries.list) {
 		if stored.at.Segment < oldestKeptSegment {
 			break
 		}
 		keepBytes += stored.cost()
 	}
+
 	return keepBytes, true
 }
