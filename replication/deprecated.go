@@ -37,6 +37,6 @@ type Parting struct {
 //
 // Deprecated: Use [FindDivergence].
 func FindParting(mine, theirs AskSums, upTo uint64) (Parting, error) {
-	d, err := FindDivergence(mine, theirs, upTo)
-	return Parting{Apart: d.Diverged, Known: d.Known, Common: d.Common}, err
+	divergence, err := FindDivergence(mine, theirs, upTo)
+	return Parting{Apart: divergence.Diverged, Known: divergence.Known, Common: divergence.Common}, err
 }

@@ -58,10 +58,10 @@ func beginFrame(dst []byte, kind byte) []byte {
 }
 
 // endFrame fills in the length and checksum of the frame in dst, which must hold exactly one frame.
-func endFrame(dst []byte) []byte {
-	binary.LittleEndian.PutUint32(dst[4:], uint32(len(dst)-frameHeaderLen))
-	binary.LittleEndian.PutUint32(dst[8:], frameChecksum(dst, dst[frameHeaderLen:]))
-	return dst
+func endFrame(frame []byte) []byte {
+	binary.LittleEndian.PutUint32(frame[4:], uint32(len(frame)-frameHeaderLen))
+	binary.LittleEndian.PutUint32(frame[8:], frameChecksum(frame, frame[frameHeaderLen:]))
+	return frame
 }
 
 // frameChecksum returns a frame's checksum, which covers the first 8 bytes of the header and the payload.
@@ -112,28 +112,28 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	return kind, payload, nil
 }
 
-// read reads the next n bytes into the buffer, and returns them. The buffer grows only as they arrive, since n may be
+// read reads the next size bytes into the buffer, and returns them. The buffer grows only as they arrive, since size may be
 // corrupt.
-func (f *frameReader) read(n int64) ([]byte, error) {
-	b := f.buf[:0]
-	for int64(len(b)) < n {
-		from := len(b)
-		piece := int(min(n-int64(from), readPiece))
-		if cap(b)-from < piece {
-			b = append(b, make([]byte, piece)...)
+func (f *frameReader) read(size int64) ([]byte, error) {
+	buf := f.buf[:0]
+	for int64(len(buf)) < size {
+		filled := len(buf)
+		pieceSize := int(min(size-int64(filled), readPiece))
+		if cap(buf)-filled < pieceSize {
+			buf = append(buf, make([]byte, pieceSize)...)
 		} else {
-			b = b[:from+piece]
+			buf = buf[:filled+pieceSize]
 		}
 
-		if _, err := io.ReadFull(f.r, b[from:]); err != nil {
+		if _, err := io.ReadFull(f.r, buf[filled:]); err != nil {
 			if errors.Is(err, io.EOF) {
 				err = io.ErrUnexpectedEOF
 			}
 			return nil, err
 		}
 	}
-	f.buf = b
-	return b, nil
+	f.buf = buf
+	return buf, nil
 }
 
 // replaceBuffer replaces the buffer, so that the caller can keep the last payload.
@@ -161,14 +161,14 @@ type connection struct {
 
 // newConnection wraps conn. If r is not nil, frames are read from r, which may already have buffered input from conn.
 func newConnection(conn net.Conn, r io.Reader) *connection {
-	if c, ok := conn.(*clientConn); ok && r == nil {
-		r = c.r
+	if buffered, ok := conn.(*clientConn); ok && r == nil {
+		r = buffered.r
 	}
 	if r == nil {
 		r = bufio.NewReaderSize(conn, 64<<10)
 	}
-	flow := &idleTimeoutReader{r: r, conn: conn}
-	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: flow, maxPayload: maxMessage}, source: flow}
+	source := &idleTimeoutReader{r: r, conn: conn}
+	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: source, maxPayload: maxMessage}, source: source}
 }
 
 // Close never waits for the peer, as closing a TLS connection can. Frames need no TLS alert to show that they are
@@ -187,13 +187,13 @@ type idleTimeoutReader struct {
 	timeout time.Duration // the longest wait for more bytes; 0: the deadline is left alone
 }
 
-func (f *idleTimeoutReader) Read(b []byte) (int, error) {
+func (f *idleTimeoutReader) Read(buf []byte) (int, error) {
 	if f.timeout > 0 {
 		if err := f.conn.SetReadDeadline(time.Now().Add(f.timeout)); err != nil {
 			return 0, err
 		}
 	}
-	return f.r.Read(b)
+	return f.r.Read(buf)
 }
 
 // send writes a frame of limited size, and fails after sendTimeout.
@@ -214,8 +214,8 @@ func (c *connection) sendBy(deadline time.Time, frame []byte) error {
 }
 
 // nextWithin reads the next frame, which must come within the given time.
-func (c *connection) nextWithin(within time.Duration) (kind byte, payload []byte, err error) {
-	if err := c.SetReadDeadline(time.Now().Add(within)); err != nil {
+func (c *connection) nextWithin(timeout time.Duration) (kind byte, payload []byte, err error) {
+	if err := c.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return 0, nil, err
 	}
 	return c.in.next()
@@ -230,24 +230,24 @@ func (c *connection) nextWithIdleTimeout() (kind byte, payload []byte, err error
 
 type parser interface{ parse([]byte) error }
 
-// expect reads a frame of the given kind within stepTimeout, and parses it into m. If a refusal arrives instead, the
+// expect reads a frame of the given kind within stepTimeout, and parses it into msg. If a refusal arrives instead, the
 // error is a *Refused.
-func (c *connection) expect(kind byte, m parser) (payload []byte, err error) {
-	return c.expectWithin(stepTimeout, kind, m)
+func (c *connection) expect(kind byte, msg parser) (payload []byte, err error) {
+	return c.expectWithin(stepTimeout, kind, msg)
 }
 
-func (c *connection) expectWithin(within time.Duration, kind byte, m parser) (payload []byte, err error) {
-	got, payload, err := c.nextWithin(within)
+func (c *connection) expectWithin(timeout time.Duration, kind byte, msg parser) (payload []byte, err error) {
+	gotKind, payload, err := c.nextWithin(timeout)
 	if err != nil {
 		return nil, err
 	}
-	if got == kindRefused {
+	if gotKind == kindRefused {
 		return nil, refusalError(payload)
 	}
-	if got != kind {
-		return nil, fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, got, kind)
+	if gotKind != kind {
+		return nil, fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, gotKind, kind)
 	}
-	return payload, m.parse(payload)
+	return payload, msg.parse(payload)
 }
 
 // refusalError returns the *Refused in a frame's payload, or the error from parsing it.

@@ -10,65 +10,65 @@ import (
 	"qserver/storage/ulog"
 )
 
-// negotiate decides how to serve a slave that has sent the hello h. It returns modeStream with the records after the
+// negotiate decides how to serve a slave that has sent the hello slaveHello. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
 // served gets a *Refused error. If the two logs differ, fetchSlaveChecksums serves to locate the exact record.
-func (m *Master) negotiate(st *storage.Store, h *hello, slaveName string,
+func (m *Master) negotiate(store *storage.Store, slaveHello *hello, slaveName string,
 	fetchSlaveChecksums AskSums) (mode byte, records *replica.Stream, err error) {
-	masterPos := st.Position()
+	masterPos := store.Position()
 	switch {
-	case m.SID != 0 && int(h.sid) == m.SID:
+	case m.SID != 0 && int(slaveHello.sid) == m.SID:
 		return 0, nil, &Refused{Code: CodeSID, Text: fmt.Sprintf("master and slave both have -sid %d: give each its own", m.SID)}
 	case masterPos.LSN == 0:
 		return 0, nil, &Refused{Code: CodeNotReady, Text: "this server has no data yet: it is waiting for a snapshot itself"}
-	case h.position.LSN == 0: // the slave has no usable data
+	case slaveHello.position.LSN == 0: // the slave has no usable data
 		return modeSnapshot, nil, nil
-	case h.history != st.History(): // a master shares its history ID with all its replicas
-		return 0, nil, refuseUnrelatedHistory(h)
+	case slaveHello.history != store.History(): // a master shares its history ID with all its replicas
+		return 0, nil, refuseUnrelatedHistory(slaveHello)
 	}
 
 	// Refuse a slave that has records that this master lacks. Every promotion begins an epoch, so comparing the lists
 	// of epochs reveals records that another master wrote.
-	slaveOnlyRecords, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
+	slaveOnlyRecords, commonLSN := OwnRecords(store.Epochs(), slaveHello.epochs, slaveHello.position.LSN)
 	diverged := slaveOnlyRecords > 0
-	ahead := h.position.LSN > masterPos.LSN
+	ahead := slaveHello.position.LSN > masterPos.LSN
 	if diverged || ahead {
 		commonLSN = min(commonLSN, masterPos.LSN)
-		return 0, nil, m.refuseSlaveOnlyRecords(st, h, commonLSN, diverged, fetchSlaveChecksums)
+		return 0, nil, m.refuseSlaveOnlyRecords(store, slaveHello, commonLSN, diverged, fetchSlaveChecksums)
 	}
-	return m.streamOrSnapshot(st, h, slaveName, fetchSlaveChecksums)
+	return m.streamOrSnapshot(store, slaveHello, slaveName, fetchSlaveChecksums)
 }
 
 // refuseUnrelatedHistory returns the *Refused for a slave whose data does not stem from this master's history.
-func refuseUnrelatedHistory(h *hello) error {
+func refuseUnrelatedHistory(slaveHello *hello) error {
 	return &Refused{
 		Code: CodeHistory,
-		Own:  h.position.LSN,
+		Own:  slaveHello.position.LSN,
 		Text: fmt.Sprintf("the slave's data directory has %d records from an unrelated history: it was never a replica of this master; "+
-			"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", h.position.LSN),
+			"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", slaveHello.position.LSN),
 	}
 }
 
-// streamOrSnapshot decides how the slave that has sent h catches up. Normally it returns a stream of the records after
+// streamOrSnapshot decides how the slave that has sent slaveHello catches up. Normally it returns a stream of the records after
 // the slave's position. If those are gone, because a repair dropped them or the log was trimmed, the slave needs a
 // snapshot, which overwrites its data. A slave that may have records which this master lacks gets a *Refused error. The
 // caller must have checked that the epochs of both servers agree.
-func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string,
+func (m *Master) streamOrSnapshot(store *storage.Store, slaveHello *hello, name string,
 	fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	m.mu.Lock()
-	gap := m.logGapEnd // the log is incomplete up to this LSN
+	gapEnd := m.logGapEnd // the log is incomplete up to this LSN
 	m.mu.Unlock()
-	if h.position.LSN < gap {
-		return modeSnapshot, nil, checkSafeToOverwrite(st, h, name)
+	if slaveHello.position.LSN < gapEnd {
+		return modeSnapshot, nil, checkSafeToOverwrite(store, slaveHello, name)
 	}
 
-	records, err = st.OpenStream(name, h.position)
+	records, err = store.OpenStream(name, slaveHello.position)
 	switch {
 	case errors.Is(err, replica.ErrPositionGone):
-		return modeSnapshot, nil, checkSafeToOverwrite(st, h, name)
+		return modeSnapshot, nil, checkSafeToOverwrite(store, slaveHello, name)
 	case errors.Is(err, replica.ErrDiverged):
 		const diverged = true // the epochs agree, but the checksums do not
-		return 0, nil, m.refuseSlaveOnlyRecords(st, h, h.position.LSN, diverged, fetchSlaveSums)
+		return 0, nil, m.refuseSlaveOnlyRecords(store, slaveHello, slaveHello.position.LSN, diverged, fetchSlaveSums)
 	case err != nil:
 		return 0, nil, err
 	}
@@ -76,8 +76,8 @@ func (m *Master) streamOrSnapshot(st *storage.Store, h *hello, name string,
 }
 
 // checkSafeToOverwrite returns a *Refused if a snapshot could destroy records that only the slave has.
-func checkSafeToOverwrite(st *storage.Store, h *hello, name string) error {
-	if !st.MayLackRecordsOf(name, h.position.LSN) {
+func checkSafeToOverwrite(store *storage.Store, slaveHello *hello, name string) error {
+	if !store.MayLackRecordsOf(name, slaveHello.position.LSN) {
 		return nil
 	}
 	return &Refused{Code: CodeDiverged, Text: "the slave has records that this master does not remember sending, and the update log is too short" +
@@ -87,30 +87,30 @@ func checkSafeToOverwrite(st *storage.Store, h *hello, name string) error {
 
 // refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them. Both
 // logs agree at most up to maxCommonLSN. Unless knownToDiffer is set, the slave may merely be ahead of the master.
-func (m *Master) refuseSlaveOnlyRecords(st *storage.Store, h *hello, maxCommonLSN uint64, knownToDiffer bool,
+func (m *Master) refuseSlaveOnlyRecords(store *storage.Store, slaveHello *hello, maxCommonLSN uint64, knownToDiffer bool,
 	fetchSlaveChecksums AskSums) error {
-	byChecksum, err := FindDivergence(st.Sums, fetchSlaveChecksums, maxCommonLSN)
+	byChecksum, err := FindDivergence(store.Sums, fetchSlaveChecksums, maxCommonLSN)
 	if err != nil {
 		return fmt.Errorf("find the slave's divergent records: %w", err)
 	}
 
 	// The checksums may show a difference but not where it begins, or be missing and show none at all.
 	startUnknown := byChecksum.Diverged && !byChecksum.Known
-	differenceMissed := knownToDiffer && byChecksum.Common == h.position.LSN
+	differenceMissed := knownToDiffer && byChecksum.Common == slaveHello.position.LSN
 	if startUnknown || differenceMissed {
 		return &Refused{Code: CodeDiverged, Text: "the slave has records that this master lacks; their number is unknown because the" +
 			" update logs do not go back to where they diverge"}
 	}
 
-	r := &Refused{Code: CodeDiverged, Own: h.position.LSN - byChecksum.Common, Common: byChecksum.Common}
+	refusal := &Refused{Code: CodeDiverged, Own: slaveHello.position.LSN - byChecksum.Common, Common: byChecksum.Common}
 	if !byChecksum.Diverged && !knownToDiffer {
-		r.Code = CodeAhead
-		r.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d", r.Own, r.Common)
-		return r
+		refusal.Code = CodeAhead
+		refusal.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d", refusal.Own, refusal.Common)
+		return refusal
 	}
-	r.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d; if it is a former master, stop it and run"+
-		" qserver rejoin, which saves them", r.Own, r.Common)
-	return r
+	refusal.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d; if it is a former master, stop it and run"+
+		" qserver rejoin, which saves them", refusal.Own, refusal.Common)
+	return refusal
 }
 
 // OwnRecords counts the records that a peer has and its master lacks, and returns the LSN up to which both have the
@@ -150,8 +150,8 @@ func epochsFrom(epochs []queue.Epoch, number uint64) []queue.Epoch {
 }
 
 // handshake sends the slave's hello and waits for the master's decision.
-func (s *Slave) handshake(c *connection) (*welcome, error) {
-	h := hello{
+func (s *Slave) handshake(conn *connection) (*welcome, error) {
+	slaveHello := hello{
 		sid:      uint16(s.SID),
 		node:     s.Store.Node(),
 		history:  s.Store.History(),
@@ -160,34 +160,34 @@ func (s *Slave) handshake(c *connection) (*welcome, error) {
 		version:  s.Version,
 	}
 	if s.Store.NeedsCopy() {
-		h.position = ulog.Position{} // its data is incomplete, so it requests a snapshot
+		slaveHello.position = ulog.Position{} // its data is incomplete, so it requests a snapshot
 	}
-	if err := c.send(h.append(nil)); err != nil {
+	if err := conn.send(slaveHello.append(nil)); err != nil {
 		return nil, err
 	}
-	w := new(welcome)
-	return w, s.awaitWelcome(c, w)
+	reply := new(welcome)
+	return reply, s.awaitWelcome(conn, reply)
 }
 
-// awaitWelcome waits for the master's response to the slave's hello. It parses an acceptance into w, and returns a
+// awaitWelcome waits for the master's response to the slave's hello. It parses an acceptance into reply, and returns a
 // refusal as a *Refused. Before it decides, the master may ask for checksums of this slave's log, to find where the two
 // logs diverge.
-func (s *Slave) awaitWelcome(c *connection, w *welcome) error {
+func (s *Slave) awaitWelcome(conn *connection, reply *welcome) error {
 	for range maxHandshakeFrames {
-		kind, payload, err := c.nextWithin(searchTimeout)
+		kind, payload, err := conn.nextWithin(searchTimeout)
 		if err != nil {
 			return err
 		}
 
 		switch kind {
 		case kindAsk:
-			if err := s.sendSums(c, payload); err != nil {
+			if err := s.sendSums(conn, payload); err != nil {
 				return err
 			}
 		case kindRefused:
 			return refusalError(payload)
 		case kindWelcome:
-			return w.parse(payload)
+			return reply.parse(payload)
 		default:
 			return fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, kind, kindWelcome)
 		}

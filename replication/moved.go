@@ -36,8 +36,8 @@ func (s *Slave) noteReadiness(err error) {
 		s.notReady = nil
 		return
 	}
-	r, refused := errors.AsType[*Refused](err)
-	if refused && r.Code == CodeNotReady && s.mayResumeElsewhere() {
+	refusal, refused := errors.AsType[*Refused](err)
+	if refused && refusal.Code == CodeNotReady && s.mayResumeElsewhere() {
 		s.notReady = append(s.notReady, s.address())
 	}
 }
@@ -83,9 +83,9 @@ func (s *Slave) slavesOfMaster(ctx context.Context) (names []string) {
 		return nil
 	}
 
-	for _, sl := range status.Slaves {
-		if sl.State == StateFollowing || sl.State == StateCopying {
-			names = append(names, sl.Name)
+	for _, slave := range status.Slaves {
+		if slave.State == StateFollowing || slave.State == StateCopying {
+			names = append(names, slave.Name)
 		}
 	}
 	return names

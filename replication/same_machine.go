@@ -11,23 +11,23 @@ import (
 //
 // Comparing the two ends of the connection would not do: Linux connects to a secondary address from the primary one.
 func onThisMachine(peer string, interfaces func() ([]net.Addr, error)) bool {
-	at, err := netip.ParseAddrPort(peer)
+	endpoint, err := netip.ParseAddrPort(peer)
 	if err != nil {
 		return false
 	}
-	ip := net.IP(at.Addr().AsSlice())
+	ip := net.IP(endpoint.Addr().AsSlice())
 	if ip.IsLoopback() {
 		return true
 	}
-	if at.Addr().Zone() != "" { // on another link, the same link-local address belongs to another machine
+	if endpoint.Addr().Zone() != "" { // on another link, the same link-local address belongs to another machine
 		return false
 	}
 
-	own, err := interfaces()
+	ownAddresses, err := interfaces()
 	if err != nil {
 		return false
 	}
-	return slices.ContainsFunc(own, func(addr net.Addr) bool {
+	return slices.ContainsFunc(ownAddresses, func(addr net.Addr) bool {
 		network, ok := addr.(*net.IPNet)
 		return ok && network.IP.Equal(ip)
 	})

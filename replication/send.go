@@ -63,18 +63,18 @@ const (
 )
 
 // serveStream sends records to a slave and reads its acks, until either fails. It closes the connection.
-func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
-	failed := make(chan error, 1)
+func (m *Master) serveStream(store *storage.Store, slave *connectedSlave, records *replica.Stream) error {
+	ackErr := make(chan error, 1)
 	m.wg.Go(func() {
-		failed <- m.readAcks(st, sl, records)
-		sl.conn.Close() // interrupts a write, which has no deadline: a slave that acks may be slow, but is alive
+		ackErr <- m.readAcks(store, slave, records)
+		slave.conn.Close() // interrupts a write, which has no deadline: a slave that acks may be slow, but is alive
 	})
-	err := m.sendRecords(st, sl, records, failed)
-	sl.conn.Close()
-	if got := <-failed; err == nil || isConnClosed(err) {
-		err = got
+	sendErr := m.sendRecords(store, slave, records, ackErr)
+	slave.conn.Close()
+	if got := <-ackErr; sendErr == nil || isConnClosed(sendErr) {
+		sendErr = got
 	}
-	return err
+	return sendErr
 }
 
 // sendRecords streams the log to a slave, with heartbeats in between, until sending fails or the goroutine that reads
@@ -82,21 +82,21 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 //
 // Only fsynced records are sent, so that the slave never has one that the master could lose in a crash. If no client
 // causes an fsync within syncWithin, sendRecords starts one itself.
-func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, ackErr chan error) error {
-	s := recordSender{
-		store:          st,
-		slave:          sl,
+func (m *Master) sendRecords(store *storage.Store, slave *connectedSlave, records *replica.Stream, ackErr chan error) error {
+	sender := recordSender{
+		store:          store,
+		slave:          slave,
 		records:        records,
 		ackErr:         ackErr,
 		batchDelay:     m.batchDelay(),
 		heartbeatTimer: time.NewTimer(0), // the slave reports that it follows only after the first frame
 		waitTimer:      time.NewTimer(0),
 	}
-	defer s.heartbeatTimer.Stop()
-	defer s.waitTimer.Stop()
+	defer sender.heartbeatTimer.Stop()
+	defer sender.waitTimer.Stop()
 
 	for {
-		if err := s.sendOrWait(); err != nil {
+		if err := sender.sendOrWait(); err != nil {
 			return err
 		}
 	}
@@ -166,8 +166,8 @@ func (s *recordSender) resetAfterBatch() {
 	}
 }
 
-// pause waits for up to d, even if new records arrive. It returns an error if the stream must end.
-func (s *recordSender) pause(d time.Duration) error { return s.wait(nil, d) }
+// pause waits for up to duration, even if new records arrive. It returns an error if the stream must end.
+func (s *recordSender) pause(duration time.Duration) error { return s.wait(nil, duration) }
 
 // wait returns after a signal on wake, which may be nil, after the timeout, or after sending a heartbeat that is due.
 // It returns an error if the stream must end.
@@ -203,11 +203,11 @@ type syncCountdown struct{ deadline time.Time }
 
 func (c *syncCountdown) stop() { c.deadline = time.Time{} }
 
-// startOrContinue returns how much longer the unsynced records of st may wait, or 0 if their fsync is due. It starts
+// startOrContinue returns how much longer the unsynced records of store may wait, or 0 if their fsync is due. It starts
 // the countdown when it first sees such records. If there are none, it returns noTimeout.
-func (c *syncCountdown) startOrContinue(st *storage.Store) time.Duration {
+func (c *syncCountdown) startOrContinue(store *storage.Store) time.Duration {
 	switch {
-	case !st.Unsynced():
+	case !store.Unsynced():
 		c.stop()
 		return noTimeout
 	case c.deadline.IsZero():
@@ -219,8 +219,8 @@ func (c *syncCountdown) startOrContinue(st *storage.Store) time.Duration {
 }
 
 // sendBatch completes a records frame with the master's position, sends it, and notes it for measuring the lag.
-func (sl *connectedSlave) sendBatch(st *storage.Store, records *replica.Stream, head recordsHead, frame []byte) error {
-	head.synced = st.SyncedLSN()
+func (sl *connectedSlave) sendBatch(store *storage.Store, records *replica.Stream, head recordsHead, frame []byte) error {
+	head.synced = store.SyncedLSN()
 	head.behind = uint64(records.Behind())
 	if err := sl.conn.sendWithoutDeadline(head.endRecords(frame)); err != nil {
 		return err
@@ -230,35 +230,35 @@ func (sl *connectedSlave) sendBatch(st *storage.Store, records *replica.Stream, 
 }
 
 // sendHeartbeat tells the slave the master's position and time.
-func (sl *connectedSlave) sendHeartbeat(st *storage.Store, records *replica.Stream) error {
-	h := heartbeat{synced: st.SyncedLSN(), behind: uint64(records.Behind()), time: uint64(heartbeatTime(st))}
-	return sl.conn.sendWithoutDeadline(h.append(nil))
+func (sl *connectedSlave) sendHeartbeat(store *storage.Store, records *replica.Stream) error {
+	beat := heartbeat{synced: store.SyncedLSN(), behind: uint64(records.Behind()), time: uint64(heartbeatTime(store))}
+	return sl.conn.sendWithoutDeadline(beat.append(nil))
 }
 
 // readAcks reads the slave's acks, and passes its progress to log retention and to waiting commits. It returns when the
 // connection fails or falls silent, or when the log is no longer retained for the slave.
-func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
+func (m *Master) readAcks(store *storage.Store, slave *connectedSlave, records *replica.Stream) error {
 	for {
-		received, err := sl.readAck(st)
+		received, err := slave.readAck(store)
 		if err != nil {
 			return err
 		}
 
 		// An ack carries the slave's time, as well as its progress.
-		masterTime := time.UnixMilli(heartbeatTime(st))
-		sl.updateClockOffset(&received, masterTime)
-		advanced := sl.recordAck(&received.ack)
+		masterTime := time.UnixMilli(heartbeatTime(store))
+		slave.updateClockOffset(&received, masterTime)
+		advanced := slave.recordAck(&received.ack)
 
 		// Retain frees the log up to the ack, and marks the slave as recently seen. A slave that does not accept the
 		// newest record format needs that mark even while idle: it keeps the master from switching to that format.
-		holdsBackFormat := sl.maxFormat < queue.NewestFormat
+		holdsBackFormat := slave.maxFormat < queue.NewestFormat
 		if advanced || holdsBackFormat {
-			st.Retention().Retain(sl.name, received.durable)
+			store.Retention().Retain(slave.name, received.durable)
 			m.mu.Lock()
 			m.notifyChangeLocked()
 			m.mu.Unlock()
 		}
-		m.reportReplicated(st)
+		m.reportReplicated(store)
 
 		select {
 		case <-records.Lost():
@@ -268,56 +268,56 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 	}
 }
 
-// readAck reads the slave's next frame, which must acknowledge only records that st has fsynced.
-func (sl *connectedSlave) readAck(st *storage.Store) (a timedAck, err error) {
+// readAck reads the slave's next frame, which must acknowledge only records that store has fsynced.
+func (sl *connectedSlave) readAck(store *storage.Store) (received timedAck, err error) {
 	kind, payload, err := sl.conn.nextWithin(idleTimeout)
 	if err != nil {
-		return a, err
+		return received, err
 	}
 	if kind != kindAck {
-		return a, fmt.Errorf("%w: kind %d from a slave", ErrFrame, kind)
+		return received, fmt.Errorf("%w: kind %d from a slave", ErrFrame, kind)
 	}
-	if err := a.parse(payload); err != nil {
-		return a, err
+	if err := received.parse(payload); err != nil {
+		return received, err
 	}
 
-	ackedLSN := max(a.applied, a.durable)
-	if syncedLSN := st.SyncedLSN(); ackedLSN > syncedLSN {
-		return a, fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, ackedLSN, syncedLSN)
+	ackedLSN := max(received.applied, received.durable)
+	if syncedLSN := store.SyncedLSN(); ackedLSN > syncedLSN {
+		return received, fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, ackedLSN, syncedLSN)
 	}
-	return a, nil
+	return received, nil
 }
 
 // sendSnapshot writes a snapshot of the store to a temporary file and sends it. The slave then installs it and
 // reconnects. Only one snapshot is made at a time, under m.snapshotMu.
-func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.Logger) error {
-	sl.withLock(func() { sl.state = StateCopying })
+func (m *Master) sendSnapshot(store *storage.Store, slave *connectedSlave, log *slog.Logger) error {
+	slave.withLock(func() { slave.state = StateCopying })
 	begin := time.Now()
 
 	// Waiting for the lock and writing the file can take long, so heartbeats keep the slave from timing out. If one
 	// fails, the next progress report returns its error, which aborts the work.
-	stopHeartbeats, heartbeatErr := startHeartbeats(st, sl.conn)
+	stopHeartbeats, heartbeatErr := startHeartbeats(store, slave.conn)
 	defer stopHeartbeats() // safe to call twice
-	progress := &snapshotReporter{slave: sl, log: log, heartbeatErr: heartbeatErr}
+	progress := &snapshotReporter{slave: slave, log: log, heartbeatErr: heartbeatErr}
 
 	if err := m.lockSnapshot(progress); err != nil {
 		return err
 	}
 	defer m.snapshotMu.Unlock()
 
-	path, err := st.WriteCopy(sl.name, progress.writing)
+	path, err := store.WriteCopy(slave.name, progress.writing)
 	stopHeartbeats() // sendFile needs the connection to itself
 	if err != nil {
 		return snapshotWriteError(err)
 	}
 	defer os.Remove(path)
 
-	size, err := m.sendFile(st, sl, path, progress.sending)
+	size, err := m.sendFile(store, slave, path, progress.sending)
 	if err != nil {
 		return err
 	}
 	log.Info("snapshot sent to the slave", "bytes", size, "seconds", time.Since(begin).Seconds())
-	drainBeforeClose(sl.conn) // closing with unread input could lose the snapshot's end
+	drainBeforeClose(slave.conn) // closing with unread input could lose the snapshot's end
 	return nil
 }
 
@@ -365,12 +365,12 @@ func (r *snapshotReporter) report(step string, done, total int64) error {
 // startHeartbeats sends heartbeats in the background, so that the slave does not time out while its snapshot is
 // prepared. stop ends them and waits for that, and may be called more than once. failure returns the error of a failed
 // send, or nil.
-func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure func() error) {
+func startHeartbeats(store *storage.Store, conn *connection) (stop func(), failure func() error) {
 	errCtx, fail := context.WithCancelCause(context.Background()) // only passes the error between goroutines
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if err := sendHeartbeatsUntil(stopped, st, c); err != nil {
+		if err := sendHeartbeatsUntil(stopped, store, conn); err != nil {
 			fail(err)
 		}
 	})
@@ -383,16 +383,16 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 	return stop, failure
 }
 
-// sendHeartbeatsUntil sends heartbeats on c until stopped is closed or a send fails.
-func sendHeartbeatsUntil(stopped <-chan struct{}, st *storage.Store, c *connection) error {
+// sendHeartbeatsUntil sends heartbeats on conn until stopped is closed or a send fails.
+func sendHeartbeatsUntil(stopped <-chan struct{}, store *storage.Store, conn *connection) error {
 	tick := time.Tick(heartbeatEvery)
 	for {
 		select {
 		case <-stopped:
 			return nil
 		case now := <-tick:
-			h := heartbeat{synced: st.SyncedLSN(), time: uint64(now.UnixMilli())}
-			if err := c.send(h.append(nil)); err != nil {
+			beat := heartbeat{synced: store.SyncedLSN(), time: uint64(now.UnixMilli())}
+			if err := conn.send(beat.append(nil)); err != nil {
 				return err
 			}
 		}
@@ -405,41 +405,41 @@ const (
 )
 
 // sendFile sends the snapshot at path as a header frame, data frames and a trailer frame.
-func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, progress func(done, total int64) error) (size int64, err error) {
-	f, err := os.Open(path)
+func (m *Master) sendFile(store *storage.Store, slave *connectedSlave, path string, progress func(done, total int64) error) (size int64, err error) {
+	file, err := os.Open(path)
 	if err != nil {
 		return 0, err
 	}
-	defer f.Close()
+	defer file.Close()
 
-	fi, err := f.Stat()
+	info, err := file.Stat()
 	if err != nil {
 		return 0, err
 	}
-	size = fi.Size()
-	header := snapshotBegin{history: st.History(), size: uint64(size)}
-	if err := sl.conn.send(header.append(nil)); err != nil {
+	size = info.Size()
+	header := snapshotBegin{history: store.History(), size: uint64(size)}
+	if err := slave.conn.send(header.append(nil)); err != nil {
 		return 0, err
 	}
 
-	sum, err := sl.sendPieces(st, f, size, progress)
+	sum, err := slave.sendPieces(store, file, size, progress)
 	if err != nil {
 		return 0, err
 	}
 
 	trailer := snapshotEnd{size: uint64(size), sum: sum}
-	return size, sl.conn.send(trailer.append(nil))
+	return size, slave.conn.send(trailer.append(nil))
 }
 
-// sendPieces sends size bytes of f, and returns their checksum. It pauses after each piece so as not to slow down
+// sendPieces sends size bytes of file, and returns their checksum. It pauses after each piece so as not to slow down
 // clients. The pauses depend on the time spent reading, not on the time spent waiting for the network.
-func (sl *connectedSlave) sendPieces(st *storage.Store, f io.Reader, size int64, progress func(done, total int64) error) (sum uint32, err error) {
-	pacer := st.NewPacer()
+func (sl *connectedSlave) sendPieces(store *storage.Store, file io.Reader, size int64, progress func(done, total int64) error) (sum uint32, err error) {
+	pacer := store.NewPacer()
 	buf := make([]byte, 0, frameHeaderLen+snapshotPiece)
 	for sent := int64(0); sent < size; {
 		readStart := time.Now()
-		n := min(snapshotPiece, size-sent)
-		frame, err := readPieceAsFrame(buf, f, n)
+		pieceSize := min(snapshotPiece, size-sent)
+		frame, err := readPieceAsFrame(buf, file, pieceSize)
 		if err != nil {
 			return 0, err
 		}
@@ -449,7 +449,7 @@ func (sl *connectedSlave) sendPieces(st *storage.Store, f io.Reader, size int64,
 		if err := sl.conn.send(frame); err != nil {
 			return 0, err
 		}
-		sent += n
+		sent += pieceSize
 		if err := progress(sent, size); err != nil {
 			return 0, err
 		}
@@ -458,11 +458,11 @@ func (sl *connectedSlave) sendPieces(st *storage.Store, f io.Reader, size int64,
 	return sum, nil
 }
 
-// readPieceAsFrame builds a data frame with the next n bytes of f in buf, which must have the capacity for it.
-func readPieceAsFrame(buf []byte, f io.Reader, n int64) ([]byte, error) {
+// readPieceAsFrame builds a data frame with the next size bytes of file in buf, which must have the capacity for it.
+func readPieceAsFrame(buf []byte, file io.Reader, size int64) ([]byte, error) {
 	frame := beginFrame(buf[:0], kindSnapshotData)
-	frame = frame[:frameHeaderLen+n]
-	if _, err := io.ReadFull(f, frame[frameHeaderLen:]); err != nil {
+	frame = frame[:frameHeaderLen+size]
+	if _, err := io.ReadFull(file, frame[frameHeaderLen:]); err != nil {
 		return nil, err
 	}
 	return endFrame(frame), nil
