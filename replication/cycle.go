@@ -68,17 +68,22 @@ func upstreamCycleError(upstream []string) error {
 		_, address, _ := strings.Cut(hop, " ")
 		addresses = append(addresses, address)
 	}
-	return fmt.Errorf("replication cycle: this server follows %s, which is this server, so there is no master; dual masters are not supported: "+
-		"start one server without -mhost, or promote it if it has data", strings.Join(addresses, ", which follows "))
+
+	chain := strings.Join(addresses, ", which follows ")
+	return fmt.Errorf("replication cycle: this server follows %s, which is this server, so there is no master; "+
+		"dual masters are not supported: start one server without -mhost, or promote it if it has data", chain)
 }
 
 // upstreamLines returns one HTTP header line per entry of upstreamHeader, or "" if this server is not a slave.
 func (m *Master) upstreamLines() string {
+	hops := m.upstream.Load()
+	if hops == nil {
+		return ""
+	}
+
 	var lines strings.Builder
-	if list := m.upstream.Load(); list != nil {
-		for _, hop := range *list {
-			fmt.Fprintf(&lines, "%s: %s\r\n", upstreamHeader, hop)
-		}
+	for _, hop := range *hops {
+		fmt.Fprintf(&lines, "%s: %s\r\n", upstreamHeader, hop)
 	}
 	return lines.String()
 }

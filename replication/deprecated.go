@@ -14,7 +14,8 @@ import (
 //
 // Deprecated: Use [Client], which also authenticates.
 func Dial(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
-	return (&Client{Address: address, TLS: config}).dialTLS(ctx)
+	client := &Client{Address: address, TLS: config}
+	return client.dialTLS(ctx)
 }
 
 // Own returns how many records only the other server has, and the last LSN that both share.

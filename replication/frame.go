@@ -59,14 +59,23 @@ func beginFrame(dst []byte, kind byte) []byte {
 
 // endFrame fills in the length and checksum of the frame in dst, which must hold exactly one frame.
 func endFrame(frame []byte) []byte {
-	binary.LittleEndian.PutUint32(frame[4:], uint32(len(frame)-frameHeaderLen))
-	binary.LittleEndian.PutUint32(frame[8:], frameChecksum(frame, frame[frameHeaderLen:]))
+	const (
+		lengthOffset   = 4
+		checksumOffset = 8
+	)
+	header := frame[:frameHeaderLen]
+	payload := frame[frameHeaderLen:]
+
+	// Set the length first, because the checksum covers it.
+	binary.LittleEndian.PutUint32(header[lengthOffset:], uint32(len(payload)))
+	binary.LittleEndian.PutUint32(header[checksumOffset:], frameChecksum(header, payload))
 	return frame
 }
 
 // frameChecksum returns a frame's checksum, which covers the first 8 bytes of the header and the payload.
 func frameChecksum(header, payload []byte) uint32 {
-	return crc32.Update(crc32.Checksum(header[:8], castagnoli), castagnoli, payload)
+	headerChecksum := crc32.Checksum(header[:8], castagnoli)
+	return crc32.Update(headerChecksum, castagnoli, payload)
 }
 
 // frameReader reads frames into a reused buffer. A payload is valid until the next read, unless the caller keeps it
@@ -93,17 +102,18 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	checksum := binary.LittleEndian.Uint32(header[8:])
 
 	// A frame that uses the reserved field counts as one of an unknown kind.
-	knownKind := minKind <= kind && kind <= maxKind && reserved == 0
+	knownKind := minKind <= kind && kind <= maxKind
 	switch {
 	case version != frameVersion:
 		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, version, frameVersion)
-	case !knownKind:
+	case !knownKind || reserved != 0:
 		return kind, nil, fmt.Errorf("%w: kind %d", ErrFrame, kind)
 	case size > f.maxPayload:
 		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, size, kind)
 	}
 
-	if payload, err = f.read(size); err != nil {
+	payload, err = f.read(size)
+	if err != nil {
 		return kind, nil, err
 	}
 	if frameChecksum(header, payload) != checksum {
@@ -118,7 +128,10 @@ func (f *frameReader) read(size int64) ([]byte, error) {
 	buf := f.buf[:0]
 	for int64(len(buf)) < size {
 		filled := len(buf)
-		pieceSize := int(min(size-int64(filled), readPiece))
+		missing := size - int64(filled)
+		pieceSize := int(min(missing, readPiece))
+
+		// Extend the buffer by one piece.
 		if cap(buf)-filled < pieceSize {
 			buf = append(buf, make([]byte, pieceSize)...)
 		} else {
@@ -165,7 +178,8 @@ func newConnection(conn net.Conn, r io.Reader) *connection {
 		r = buffered.r
 	}
 	if r == nil {
-		r = bufio.NewReaderSize(conn, 64<<10)
+		const readBufferSize = 64 << 10
+		r = bufio.NewReaderSize(conn, readBufferSize)
 	}
 	source := &idleTimeoutReader{r: r, conn: conn}
 	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: source, maxPayload: maxMessage}, source: source}
@@ -189,7 +203,8 @@ type idleTimeoutReader struct {
 
 func (f *idleTimeoutReader) Read(buf []byte) (int, error) {
 	if f.timeout > 0 {
-		if err := f.conn.SetReadDeadline(time.Now().Add(f.timeout)); err != nil {
+		deadline := time.Now().Add(f.timeout)
+		if err := f.conn.SetReadDeadline(deadline); err != nil {
 			return 0, err
 		}
 	}
@@ -215,7 +230,8 @@ func (c *connection) sendBy(deadline time.Time, frame []byte) error {
 
 // nextWithin reads the next frame, which must come within the given time.
 func (c *connection) nextWithin(timeout time.Duration) (kind byte, payload []byte, err error) {
-	if err := c.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+	deadline := time.Now().Add(timeout)
+	if err := c.SetReadDeadline(deadline); err != nil {
 		return 0, nil, err
 	}
 	return c.in.next()

@@ -18,9 +18,11 @@ func (m *Master) negotiate(store *storage.Store, slaveHello *hello, slaveName st
 	masterPos := store.Position()
 	switch {
 	case m.SID != 0 && int(slaveHello.sid) == m.SID:
-		return 0, nil, &Refused{Code: CodeSID, Text: fmt.Sprintf("master and slave both have -sid %d: give each its own", m.SID)}
+		reason := fmt.Sprintf("master and slave both have -sid %d: give each its own", m.SID)
+		return 0, nil, &Refused{Code: CodeSID, Text: reason}
 	case masterPos.LSN == 0:
-		return 0, nil, &Refused{Code: CodeNotReady, Text: "this server has no data yet: it is waiting for a snapshot itself"}
+		const reason = "this server has no data yet: it is waiting for a snapshot itself"
+		return 0, nil, &Refused{Code: CodeNotReady, Text: reason}
 	case slaveHello.position.LSN == 0: // the slave has no usable data
 		return modeSnapshot, nil, nil
 	case slaveHello.history != store.History(): // a master shares its history ID with all its replicas
@@ -41,12 +43,11 @@ func (m *Master) negotiate(store *storage.Store, slaveHello *hello, slaveName st
 
 // refuseUnrelatedHistory returns the *Refused for a slave whose data does not stem from this master's history.
 func refuseUnrelatedHistory(slaveHello *hello) error {
-	return &Refused{
-		Code: CodeHistory,
-		Own:  slaveHello.position.LSN,
-		Text: fmt.Sprintf("the slave's data directory has %d records from an unrelated history: it was never a replica of this master; "+
-			"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", slaveHello.position.LSN),
-	}
+	recordCount := slaveHello.position.LSN
+	reason := fmt.Sprintf("the slave's data directory has %d records from an unrelated history: "+
+		"it was never a replica of this master; if the master has lost its data, the slave may have the only copy: "+
+		"stop the master and run qserver promote -force on the slave", recordCount)
+	return &Refused{Code: CodeHistory, Own: recordCount, Text: reason}
 }
 
 // streamOrSnapshot decides how the slave that has sent slaveHello catches up. Normally it returns a stream of the records after
@@ -80,9 +81,11 @@ func checkSafeToOverwrite(store *storage.Store, slaveHello *hello, name string) 
 	if !store.MayLackRecordsOf(name, slaveHello.position.LSN) {
 		return nil
 	}
-	return &Refused{Code: CodeDiverged, Text: "the slave has records that this master does not remember sending, and the update log is too short" +
-		" to compare them; if the master was started on old data, the slave may have the only copy: move the slave's data directory aside," +
-		" keep it, and start the slave empty"}
+	const reason = "the slave has records that this master does not remember sending, " +
+		"and the update log is too short to compare them; " +
+		"if the master was started on old data, the slave may have the only copy: " +
+		"move the slave's data directory aside, keep it, and start the slave empty"
+	return &Refused{Code: CodeDiverged, Text: reason}
 }
 
 // refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them. Both
@@ -98,18 +101,20 @@ func (m *Master) refuseSlaveOnlyRecords(store *storage.Store, slaveHello *hello,
 	startUnknown := byChecksum.Diverged && !byChecksum.Known
 	differenceMissed := knownToDiffer && byChecksum.Common == slaveHello.position.LSN
 	if startUnknown || differenceMissed {
-		return &Refused{Code: CodeDiverged, Text: "the slave has records that this master lacks; their number is unknown because the" +
-			" update logs do not go back to where they diverge"}
+		const reason = "the slave has records that this master lacks; " +
+			"their number is unknown because the update logs do not go back to where they diverge"
+		return &Refused{Code: CodeDiverged, Text: reason}
 	}
 
 	refusal := &Refused{Code: CodeDiverged, Own: slaveHello.position.LSN - byChecksum.Common, Common: byChecksum.Common}
-	if !byChecksum.Diverged && !knownToDiffer {
+	merelyAhead := !byChecksum.Diverged && !knownToDiffer
+	if merelyAhead {
 		refusal.Code = CodeAhead
 		refusal.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d", refusal.Own, refusal.Common)
 		return refusal
 	}
-	refusal.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d; if it is a former master, stop it and run"+
-		" qserver rejoin, which saves them", refusal.Own, refusal.Common)
+	refusal.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d; "+
+		"if it is a former master, stop it and run qserver rejoin, which saves them", refusal.Own, refusal.Common)
 	return refusal
 }
 
@@ -122,12 +127,14 @@ func OwnRecords(master, peer []queue.Epoch, peerLSN uint64) (peerOnlyCount, comm
 	// Each server remembers its last epochs only, so start at the oldest that both may have.
 	if len(master) > 0 && len(peer) > 0 {
 		first := max(master[0].Number, peer[0].Number)
-		master, peer = epochsFrom(master, first), epochsFrom(peer, first)
+		master = epochsFrom(master, first)
+		peer = epochsFrom(peer, first)
 	}
 
 	// Skip the epochs that both share.
 	for len(master) > 0 && len(peer) > 0 && master[0] == peer[0] {
-		master, peer = master[1:], peer[1:]
+		master = master[1:]
+		peer = peer[1:]
 	}
 
 	// The common records end before the first remaining epoch of either side. An epoch's LSN is its first record.
@@ -166,7 +173,8 @@ func (s *Slave) handshake(conn *connection) (*welcome, error) {
 		return nil, err
 	}
 	reply := new(welcome)
-	return reply, s.awaitWelcome(conn, reply)
+	err := s.awaitWelcome(conn, reply)
+	return reply, err
 }
 
 // awaitWelcome waits for the master's response to the slave's hello. It parses an acceptance into reply, and returns a

@@ -27,7 +27,8 @@ const (
 // mayResumeElsewhere reports whether the slave should try its other addresses before it takes a snapshot from the
 // current one. It tries them in turn, so it has done that once it is back at one that was not ready.
 func (s *Slave) mayResumeElsewhere() bool {
-	return strings.Contains(s.Address, ",") && !slices.Contains(s.notReady, s.address())
+	hasOtherAddresses := strings.Contains(s.Address, ",")
+	return hasOtherAddresses && !slices.Contains(s.notReady, s.address())
 }
 
 // noteReadiness updates s.notReady with the result of a handshake.
@@ -37,7 +38,8 @@ func (s *Slave) noteReadiness(err error) {
 		return
 	}
 	refusal, refused := errors.AsType[*Refused](err)
-	if refused && refusal.Code == CodeNotReady && s.mayResumeElsewhere() {
+	notReady := refused && refusal.Code == CodeNotReady
+	if notReady && s.mayResumeElsewhere() {
 		s.notReady = append(s.notReady, s.address())
 	}
 }
@@ -74,7 +76,9 @@ func (s *Slave) slavesOfMaster(ctx context.Context) (names []string) {
 
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	code, body, err := s.client(master.Address).Ask(ctx, http.MethodGet, StatusPath, nil, maxStatusBytes)
+
+	client := s.client(master.Address)
+	code, body, err := client.Ask(ctx, http.MethodGet, StatusPath, nil, maxStatusBytes)
 	if err != nil || code != http.StatusOK {
 		return nil
 	}

@@ -71,8 +71,11 @@ func (m *Master) serveStream(store *storage.Store, slave *connectedSlave, record
 	})
 	sendErr := m.sendRecords(store, slave, records, ackErr)
 	slave.conn.Close()
-	if got := <-ackErr; sendErr == nil || isConnClosed(sendErr) {
-		sendErr = got
+	readErr := <-ackErr
+
+	// A failed read closes the connection, and is then the real cause of the failed send.
+	if sendErr == nil || isConnClosed(sendErr) {
+		return readErr
 	}
 	return sendErr
 }
@@ -222,7 +225,9 @@ func (c *syncCountdown) startOrContinue(store *storage.Store) time.Duration {
 func (sl *connectedSlave) sendBatch(store *storage.Store, records *replica.Stream, head recordsHead, frame []byte) error {
 	head.synced = store.SyncedLSN()
 	head.behind = uint64(records.Behind())
-	if err := sl.conn.sendWithoutDeadline(head.endRecords(frame)); err != nil {
+	frame = head.endRecords(frame)
+
+	if err := sl.conn.sendWithoutDeadline(frame); err != nil {
 		return err
 	}
 	sl.recordSent(head.end.LSN, head.synced, records.Place())
@@ -332,11 +337,14 @@ func snapshotWriteError(err error) error {
 
 // lockSnapshot takes m.snapshotMu, or fails if the slave disconnects first.
 func (m *Master) lockSnapshot(progress *snapshotReporter) error {
+	const pollInterval = 100 * time.Millisecond
+
 	for !m.snapshotMu.TryLock() {
+		// The report fails once a heartbeat to the slave has failed.
 		if err := progress.report("waiting for another slave's snapshot", 0, 0); err != nil {
 			return err
 		}
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(pollInterval)
 	}
 	return nil
 }
@@ -354,7 +362,10 @@ func (r *snapshotReporter) sending(done, total int64) error { return r.report("s
 
 // report records the progress of a step, in bytes. Its error aborts the step once a heartbeat has failed.
 func (r *snapshotReporter) report(step string, done, total int64) error {
-	r.slave.withLock(func() { r.slave.copied, r.slave.copySize = done, total })
+	r.slave.withLock(func() {
+		r.slave.copied = done
+		r.slave.copySize = total
+	})
 	if now := time.Now(); now.Sub(r.lastLogged) > progressLogInterval {
 		r.lastLogged = now
 		r.log.Info("preparing a snapshot for the slave", "step", step, "bytes", done, "of", total)
@@ -436,7 +447,9 @@ func (m *Master) sendFile(store *storage.Store, slave *connectedSlave, path stri
 func (sl *connectedSlave) sendPieces(store *storage.Store, file io.Reader, size int64, progress func(done, total int64) error) (sum uint32, err error) {
 	pacer := store.NewPacer()
 	buf := make([]byte, 0, frameHeaderLen+snapshotPiece)
-	for sent := int64(0); sent < size; {
+
+	var sent int64
+	for sent < size {
 		readStart := time.Now()
 		pieceSize := min(snapshotPiece, size-sent)
 		frame, err := readPieceAsFrame(buf, file, pieceSize)
@@ -462,7 +475,9 @@ func (sl *connectedSlave) sendPieces(store *storage.Store, file io.Reader, size 
 func readPieceAsFrame(buf []byte, file io.Reader, size int64) ([]byte, error) {
 	frame := beginFrame(buf[:0], kindSnapshotData)
 	frame = frame[:frameHeaderLen+size]
-	if _, err := io.ReadFull(file, frame[frameHeaderLen:]); err != nil {
+
+	payload := frame[frameHeaderLen:]
+	if _, err := io.ReadFull(file, payload); err != nil {
 		return nil, err
 	}
 	return endFrame(frame), nil
