@@ -52,12 +52,18 @@ var (
 	errSize     = fmt.Errorf("%w: wrong payload size", ErrFrame)
 )
 
-// beginFrame appends a header to be filled in by endFrame.
+// beginFrame appends the header of a frame to dst. The caller appends the payload, and then calls endFrame.
 func beginFrame(dst []byte, kind byte) []byte {
-	return append(dst, kind, frameVersion, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
+	return append(dst,
+		kind, frameVersion,
+		0, 0, // reserved
+		0, 0, 0, 0, // the payload's length, which endFrame sets
+		0, 0, 0, 0, // the checksum, which endFrame sets
+	)
 }
 
-// endFrame fills in the length and checksum of the frame in dst, which must hold exactly one frame.
+// endFrame fills in the length and checksum of a frame that beginFrame has started. The slice must hold exactly one
+// frame.
 func endFrame(frame []byte) []byte {
 	const (
 		lengthOffset   = 4
@@ -122,8 +128,8 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	return kind, payload, nil
 }
 
-// read reads the next size bytes into the buffer, and returns them. The buffer grows only as they arrive, since size may be
-// corrupt.
+// read reads the next size bytes into the buffer, and returns them. The buffer grows only as they arrive, since size
+// may be corrupt.
 func (f *frameReader) read(size int64) ([]byte, error) {
 	buf := f.buf[:0]
 	for int64(len(buf)) < size {
@@ -145,6 +151,7 @@ func (f *frameReader) read(size int64) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	f.buf = buf
 	return buf, nil
 }
@@ -181,12 +188,18 @@ func newConnection(conn net.Conn, r io.Reader) *connection {
 		const readBufferSize = 64 << 10
 		r = bufio.NewReaderSize(conn, readBufferSize)
 	}
+
 	source := &idleTimeoutReader{r: r, conn: conn}
-	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: source, maxPayload: maxMessage}, source: source}
+	return &connection{
+		Conn:   conn,
+		since:  time.Now(),
+		in:     frameReader{r: source, maxPayload: maxMessage},
+		source: source,
+	}
 }
 
-// Close never waits for the peer, as closing a TLS connection can. Frames need no TLS alert to show that they are
-// complete.
+// Close closes the connection at once. It skips the closing alert of TLS, which can wait for the peer; frames need no
+// such alert to show that they are complete.
 func (c *connection) Close() error {
 	if secure, ok := c.Conn.(*tls.Conn); ok {
 		return secure.NetConn().Close()
@@ -201,6 +214,7 @@ type idleTimeoutReader struct {
 	timeout time.Duration // the longest wait for more bytes; 0: the deadline is left alone
 }
 
+// Read reads from the connection. If f.timeout is set, it fails when no bytes arrive for that long.
 func (f *idleTimeoutReader) Read(buf []byte) (int, error) {
 	if f.timeout > 0 {
 		deadline := time.Now().Add(f.timeout)
@@ -218,12 +232,15 @@ func (c *connection) send(frame []byte) error { return c.sendBy(time.Now().Add(s
 // the other side falls silent.
 func (c *connection) sendWithoutDeadline(frame []byte) error { return c.sendBy(time.Time{}, frame) }
 
+// sendBy writes a frame, and fails if that lasts beyond deadline. The zero time means no deadline.
 func (c *connection) sendBy(deadline time.Time, frame []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if err := c.SetWriteDeadline(deadline); err != nil {
 		return err
 	}
+
 	_, err := c.Write(frame)
 	return err
 }
@@ -241,6 +258,7 @@ func (c *connection) nextWithin(timeout time.Duration) (kind byte, payload []byt
 func (c *connection) nextWithIdleTimeout() (kind byte, payload []byte, err error) {
 	c.source.timeout = idleTimeout
 	defer func() { c.source.timeout = 0 }()
+
 	return c.in.next()
 }
 
@@ -252,11 +270,14 @@ func (c *connection) expect(kind byte, msg parser) (payload []byte, err error) {
 	return c.expectWithin(stepTimeout, kind, msg)
 }
 
+// expectWithin reads a frame of the given kind within timeout, and parses it into msg. If a refusal arrives instead,
+// the error is a *Refused.
 func (c *connection) expectWithin(timeout time.Duration, kind byte, msg parser) (payload []byte, err error) {
 	gotKind, payload, err := c.nextWithin(timeout)
 	if err != nil {
 		return nil, err
 	}
+
 	if gotKind == kindRefused {
 		return nil, refusalError(payload)
 	}

@@ -10,7 +10,7 @@ import (
 	"qserver/storage/ulog"
 )
 
-// negotiate decides how to serve a slave that has sent the hello slaveHello. It returns modeStream with the records after the
+// negotiate decides how to serve a slave that has sent its hello. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
 // served gets a *Refused error. If the two logs differ, fetchSlaveChecksums serves to locate the exact record.
 func (m *Master) negotiate(store *storage.Store, slaveHello *hello, slaveName string,
@@ -38,6 +38,7 @@ func (m *Master) negotiate(store *storage.Store, slaveHello *hello, slaveName st
 		commonLSN = min(commonLSN, masterPos.LSN)
 		return 0, nil, m.refuseSlaveOnlyRecords(store, slaveHello, commonLSN, diverged, fetchSlaveChecksums)
 	}
+
 	return m.streamOrSnapshot(store, slaveHello, slaveName, fetchSlaveChecksums)
 }
 
@@ -50,10 +51,10 @@ func refuseUnrelatedHistory(slaveHello *hello) error {
 	return &Refused{Code: CodeHistory, Own: recordCount, Text: reason}
 }
 
-// streamOrSnapshot decides how the slave that has sent slaveHello catches up. Normally it returns a stream of the records after
-// the slave's position. If those are gone, because a repair dropped them or the log was trimmed, the slave needs a
-// snapshot, which overwrites its data. A slave that may have records which this master lacks gets a *Refused error. The
-// caller must have checked that the epochs of both servers agree.
+// streamOrSnapshot decides how the slave that has sent slaveHello catches up. Normally it returns a stream of the
+// records after the slave's position. If those are gone, because a repair dropped them or the log was trimmed, the
+// slave needs a snapshot, which overwrites its data. A slave that may have records which this master lacks gets a
+// *Refused error. The caller must have checked that the epochs of both servers agree.
 func (m *Master) streamOrSnapshot(store *storage.Store, slaveHello *hello, name string,
 	fetchSlaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	m.mu.Lock()
@@ -81,6 +82,7 @@ func checkSafeToOverwrite(store *storage.Store, slaveHello *hello, name string) 
 	if !store.MayLackRecordsOf(name, slaveHello.position.LSN) {
 		return nil
 	}
+
 	const reason = "the slave has records that this master does not remember sending, " +
 		"and the update log is too short to compare them; " +
 		"if the master was started on old data, the slave may have the only copy: " +
@@ -90,8 +92,9 @@ func checkSafeToOverwrite(store *storage.Store, slaveHello *hello, name string) 
 
 // refuseSlaveOnlyRecords counts the records that only the slave has, and returns a *Refused that reports them. Both
 // logs agree at most up to maxCommonLSN. Unless knownToDiffer is set, the slave may merely be ahead of the master.
-func (m *Master) refuseSlaveOnlyRecords(store *storage.Store, slaveHello *hello, maxCommonLSN uint64, knownToDiffer bool,
-	fetchSlaveChecksums AskSums) error {
+func (m *Master) refuseSlaveOnlyRecords(
+	store *storage.Store, slaveHello *hello, maxCommonLSN uint64, knownToDiffer bool, fetchSlaveChecksums AskSums,
+) error {
 	byChecksum, err := FindDivergence(store.Sums, fetchSlaveChecksums, maxCommonLSN)
 	if err != nil {
 		return fmt.Errorf("find the slave's divergent records: %w", err)
@@ -110,9 +113,11 @@ func (m *Master) refuseSlaveOnlyRecords(store *storage.Store, slaveHello *hello,
 	merelyAhead := !byChecksum.Diverged && !knownToDiffer
 	if merelyAhead {
 		refusal.Code = CodeAhead
-		refusal.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d", refusal.Own, refusal.Common)
+		refusal.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d",
+			refusal.Own, refusal.Common)
 		return refusal
 	}
+
 	refusal.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d; "+
 		"if it is a former master, stop it and run qserver rejoin, which saves them", refusal.Own, refusal.Common)
 	return refusal
@@ -148,7 +153,7 @@ func OwnRecords(master, peer []queue.Epoch, peerLSN uint64) (peerOnlyCount, comm
 	return peerLSN - commonLSN, commonLSN
 }
 
-// epochsFrom drops the epochs before number.
+// epochsFrom returns the epochs whose number is at least the given one. epochs must be sorted, oldest first.
 func epochsFrom(epochs []queue.Epoch, number uint64) []queue.Epoch {
 	for len(epochs) > 0 && epochs[0].Number < number {
 		epochs = epochs[1:]
@@ -169,9 +174,11 @@ func (s *Slave) handshake(conn *connection) (*welcome, error) {
 	if s.Store.NeedsCopy() {
 		slaveHello.position = ulog.Position{} // its data is incomplete, so it requests a snapshot
 	}
+
 	if err := conn.send(slaveHello.append(nil)); err != nil {
 		return nil, err
 	}
+
 	reply := new(welcome)
 	err := s.awaitWelcome(conn, reply)
 	return reply, err
@@ -200,6 +207,7 @@ func (s *Slave) awaitWelcome(conn *connection, reply *welcome) error {
 			return fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, kind, kindWelcome)
 		}
 	}
+
 	return fmt.Errorf("%w: the master sent too many handshake requests", ErrFrame)
 }
 

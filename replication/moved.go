@@ -31,12 +31,15 @@ func (s *Slave) mayResumeElsewhere() bool {
 	return hasOtherAddresses && !slices.Contains(s.notReady, s.address())
 }
 
-// noteReadiness updates s.notReady with the result of a handshake.
+// noteReadiness remembers the current address if err, the result of a handshake, says that its server is not ready. A
+// successful handshake clears that list. It tells the slave when it has tried every address, and must accept a
+// snapshot.
 func (s *Slave) noteReadiness(err error) {
 	if err == nil {
 		s.notReady = nil
 		return
 	}
+
 	refusal, refused := errors.AsType[*Refused](err)
 	notReady := refused && refusal.Code == CodeNotReady
 	if notReady && s.mayResumeElsewhere() {
@@ -82,6 +85,7 @@ func (s *Slave) slavesOfMaster(ctx context.Context) (names []string) {
 	if err != nil || code != http.StatusOK {
 		return nil
 	}
+
 	var status replicationJSON
 	if err := json.Unmarshal(body, &status); err != nil {
 		return nil

@@ -15,6 +15,7 @@ func onThisMachine(peer string, interfaces func() ([]net.Addr, error)) bool {
 	if err != nil {
 		return false
 	}
+
 	ip := net.IP(endpoint.Addr().AsSlice())
 	if ip.IsLoopback() {
 		return true

@@ -69,6 +69,7 @@ func (m *Master) serveStream(store *storage.Store, slave *connectedSlave, record
 		ackErr <- m.readAcks(store, slave, records)
 		slave.conn.Close() // interrupts a write, which has no deadline: a slave that acks may be slow, but is alive
 	})
+
 	sendErr := m.sendRecords(store, slave, records, ackErr)
 	slave.conn.Close()
 	readErr := <-ackErr
@@ -85,7 +86,9 @@ func (m *Master) serveStream(store *storage.Store, slave *connectedSlave, record
 //
 // Only fsynced records are sent, so that the slave never has one that the master could lose in a crash. If no client
 // causes an fsync within syncWithin, sendRecords starts one itself.
-func (m *Master) sendRecords(store *storage.Store, slave *connectedSlave, records *replica.Stream, ackErr chan error) error {
+func (m *Master) sendRecords(
+	store *storage.Store, slave *connectedSlave, records *replica.Stream, ackErr chan error,
+) error {
 	sender := recordSender{
 		store:          store,
 		slave:          slave,
@@ -154,6 +157,7 @@ func (s *recordSender) awaitRecordsAfter(lsn uint64) error {
 		s.syncCountdown.stop()
 		return s.store.SyncWritten(lsn)
 	}
+
 	return s.wait(s.records.More(), untilSyncDue)
 }
 
@@ -163,6 +167,7 @@ func (s *recordSender) resetAfterBatch() {
 	if !s.slave.sendsTimes.Load() {
 		s.heartbeatTimer.Reset(heartbeatEvery)
 	}
+
 	s.syncCountdown.stop()
 	if cap(s.buf) > maxReusedBytes {
 		s.buf = nil // do not keep the memory of a large body
@@ -204,6 +209,7 @@ const noTimeout = time.Duration(-1)
 // syncCountdown limits how long written records wait for a client's fsync. The zero value is stopped.
 type syncCountdown struct{ deadline time.Time }
 
+// stop resets the countdown, so that it starts anew for the next unsynced records.
 func (c *syncCountdown) stop() { c.deadline = time.Time{} }
 
 // startOrContinue returns how much longer the unsynced records of store may wait, or 0 if their fsync is due. It starts
@@ -222,7 +228,9 @@ func (c *syncCountdown) startOrContinue(store *storage.Store) time.Duration {
 }
 
 // sendBatch completes a records frame with the master's position, sends it, and notes it for measuring the lag.
-func (sl *connectedSlave) sendBatch(store *storage.Store, records *replica.Stream, head recordsHead, frame []byte) error {
+func (sl *connectedSlave) sendBatch(
+	store *storage.Store, records *replica.Stream, head recordsHead, frame []byte,
+) error {
 	head.synced = store.SyncedLSN()
 	head.behind = uint64(records.Behind())
 	frame = head.endRecords(frame)
@@ -230,13 +238,18 @@ func (sl *connectedSlave) sendBatch(store *storage.Store, records *replica.Strea
 	if err := sl.conn.sendWithoutDeadline(frame); err != nil {
 		return err
 	}
+
 	sl.recordSent(head.end.LSN, head.synced, records.Place())
 	return nil
 }
 
 // sendHeartbeat tells the slave the master's position and time.
 func (sl *connectedSlave) sendHeartbeat(store *storage.Store, records *replica.Stream) error {
-	beat := heartbeat{synced: store.SyncedLSN(), behind: uint64(records.Behind()), time: uint64(heartbeatTime(store))}
+	beat := heartbeat{
+		synced: store.SyncedLSN(),
+		behind: uint64(records.Behind()),
+		time:   uint64(heartbeatTime(store)),
+	}
 	return sl.conn.sendWithoutDeadline(beat.append(nil))
 }
 
@@ -288,7 +301,8 @@ func (sl *connectedSlave) readAck(store *storage.Store) (received timedAck, err 
 
 	ackedLSN := max(received.applied, received.durable)
 	if syncedLSN := store.SyncedLSN(); ackedLSN > syncedLSN {
-		return received, fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, ackedLSN, syncedLSN)
+		return received, fmt.Errorf("%w: an ack of record %d, but the last available record is %d",
+			ErrFrame, ackedLSN, syncedLSN)
 	}
 	return received, nil
 }
@@ -321,6 +335,7 @@ func (m *Master) sendSnapshot(store *storage.Store, slave *connectedSlave, log *
 	if err != nil {
 		return err
 	}
+
 	log.Info("snapshot sent to the slave", "bytes", size, "seconds", time.Since(begin).Seconds())
 	drainBeforeClose(slave.conn) // closing with unread input could lose the snapshot's end
 	return nil
@@ -357,7 +372,10 @@ type snapshotReporter struct {
 	lastLogged   time.Time
 }
 
+// writing records how many bytes of the snapshot's file have been written.
 func (r *snapshotReporter) writing(done, total int64) error { return r.report("writing", done, total) }
+
+// sending records how many bytes of the snapshot have been sent to the slave.
 func (r *snapshotReporter) sending(done, total int64) error { return r.report("sending", done, total) }
 
 // report records the progress of a step, in bytes. Its error aborts the step once a heartbeat has failed.
@@ -366,10 +384,12 @@ func (r *snapshotReporter) report(step string, done, total int64) error {
 		r.slave.copied = done
 		r.slave.copySize = total
 	})
+
 	if now := time.Now(); now.Sub(r.lastLogged) > progressLogInterval {
 		r.lastLogged = now
 		r.log.Info("preparing a snapshot for the slave", "step", step, "bytes", done, "of", total)
 	}
+
 	return r.heartbeatErr()
 }
 
@@ -416,7 +436,9 @@ const (
 )
 
 // sendFile sends the snapshot at path as a header frame, data frames and a trailer frame.
-func (m *Master) sendFile(store *storage.Store, slave *connectedSlave, path string, progress func(done, total int64) error) (size int64, err error) {
+func (m *Master) sendFile(
+	store *storage.Store, slave *connectedSlave, path string, progress func(done, total int64) error,
+) (size int64, err error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return 0, err
@@ -428,6 +450,7 @@ func (m *Master) sendFile(store *storage.Store, slave *connectedSlave, path stri
 		return 0, err
 	}
 	size = info.Size()
+
 	header := snapshotBegin{history: store.History(), size: uint64(size)}
 	if err := slave.conn.send(header.append(nil)); err != nil {
 		return 0, err
@@ -444,7 +467,9 @@ func (m *Master) sendFile(store *storage.Store, slave *connectedSlave, path stri
 
 // sendPieces sends size bytes of file, and returns their checksum. It pauses after each piece so as not to slow down
 // clients. The pauses depend on the time spent reading, not on the time spent waiting for the network.
-func (sl *connectedSlave) sendPieces(store *storage.Store, file io.Reader, size int64, progress func(done, total int64) error) (sum uint32, err error) {
+func (sl *connectedSlave) sendPieces(
+	store *storage.Store, file io.Reader, size int64, progress func(done, total int64) error,
+) (sum uint32, err error) {
 	pacer := store.NewPacer()
 	buf := make([]byte, 0, frameHeaderLen+snapshotPiece)
 
@@ -463,9 +488,11 @@ func (sl *connectedSlave) sendPieces(store *storage.Store, file io.Reader, size 
 			return 0, err
 		}
 		sent += pieceSize
+
 		if err := progress(sent, size); err != nil {
 			return 0, err
 		}
+
 		pacer.Rest(2 * readTime) // the kernel needs about as long again to send it
 	}
 	return sum, nil
