@@ -17,24 +17,24 @@ type image struct {
 
 func (m *image) close() error { return m.unmap() }
 
-// openImage maps f, selects its meta page, and verifies that the file is not truncated. The caller must close the
+// openImage maps file, selects its meta page, and verifies that the file is not truncated. The caller must close the
 // image.
-func openImage(f *os.File, name string) (*image, error) {
-	info, err := f.Stat()
+func openImage(file *os.File, name string) (*image, error) {
+	info, err := file.Stat()
 	if err != nil {
 		return nil, err
 	}
-	m := &image{source: source{file: name}}
+	img := &image{source: source{file: name}}
 	if info.Size() < headerLen+metaLen {
-		return nil, m.corruptFile("the file has only %d bytes", info.Size())
+		return nil, img.corruptFile("the file has only %d bytes", info.Size())
 	}
-	if m.data, m.unmap, err = mapFile(f, info.Size()); err != nil {
+	if img.data, img.unmap, err = mapFile(file, info.Size()); err != nil {
 		return nil, err
 	}
-	if err := m.findMeta(info.Size()); err != nil {
-		return nil, errors.Join(err, m.close())
+	if err := img.findMeta(info.Size()); err != nil {
+		return nil, errors.Join(err, img.close())
 	}
-	return m, nil
+	return img, nil
 }
 
 // corruptFile returns a corruption error that has no specific offset.
@@ -202,16 +202,16 @@ func splitFreelistPage(raw []byte) (count uint64, list []byte) {
 // overwrite a live page. It reads only the branches and the leaves that have overflow pages: on the order of 10 MiB for
 // a file of 4 GiB.
 func (m *image) verify() error {
-	depth, err := m.height()
+	branchLevels, err := m.height()
 	if err != nil {
 		return err
 	}
-	c := checker{image: m, skippedLeafLevel: depth + 1}
-	if err := c.checkAllPages(); err != nil {
+	pageChecker := checker{image: m, skippedLeafLevel: branchLevels + 1}
+	if err := pageChecker.checkAllPages(); err != nil {
 		return err
 	}
-	if len(c.report.Problems) > 0 {
-		return c.report.Problems[0]
+	if len(pageChecker.report.Problems) > 0 {
+		return pageChecker.report.Problems[0]
 	}
 	return nil
 }
@@ -220,14 +220,14 @@ func (m *image) verify() error {
 func (m *image) height() (int, error) {
 	id := m.root
 	for depth := range maxDepth {
-		p, err := m.loadByID(id)
+		page, err := m.loadByID(id)
 		if err != nil {
 			return 0, err
 		}
-		if p.leaf {
+		if page.leaf {
 			return depth, nil
 		}
-		id = p.child(0)
+		id = page.child(0)
 	}
 	return 0, m.corruptError(m.root, "the tree is deeper than %d levels", maxDepth)
 }

@@ -36,25 +36,25 @@ func (t *Tree) View(fn func(*View) error) (err error) {
 	if err != nil {
 		return err
 	}
-	v := newView(t.tables, new(source))
-	v.tx = tx
-	v.rangesToCompact = &t.rangesToCompact
+	view := newView(t.tables, new(source))
+	view.tx = tx
+	view.rangesToCompact = &t.rangesToCompact
 	defer func() {
-		v.src.data = nil
+		view.src.data = nil
 		_ = tx.Rollback()
 	}()
-	return catchFaults(t.path, v.src, func() error {
-		*v.src = sourceOf(t.path, tx)
-		return fn(v)
+	return catchFaults(t.path, view.src, func() error {
+		*view.src = sourceOf(t.path, tx)
+		return fn(view)
 	})
 }
 
 // isClosed reports whether the transaction has ended.
 func (v *View) isClosed() bool { return v.src.data == nil }
 
-// catchFaults runs f and turns a memory fault in src's mapping into a *CorruptError. A truncated file or an unreadable
+// catchFaults runs fn and turns a memory fault in src's mapping into a *CorruptError. A truncated file or an unreadable
 // sector causes such a fault. All other panics propagate.
-func catchFaults(file string, src *source, f func() error) (err error) {
+func catchFaults(file string, src *source, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		switch r := recover().(type) {
@@ -69,7 +69,7 @@ func catchFaults(file string, src *source, f func() error) (err error) {
 			panic(r)
 		}
 	}()
-	return f()
+	return fn()
 }
 
 // Get returns the value of a row, which is valid during the transaction and must not be modified. Get verifies the
@@ -179,9 +179,9 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	scan := &packedScan{onDeleted: deleted}
 	sawCorruption := false
 	if damaged != nil {
-		scan.onCorrupt = func(damage *CorruptError) {
+		scan.onCorrupt = func(corruption *CorruptError) {
 			sawCorruption = true
-			damaged(damage)
+			damaged(corruption)
 		}
 	}
 
@@ -297,22 +297,22 @@ func (c *cursor) verifyAndYield(storedKey, storedValue []byte, yield func(key, v
 		return yield(key, value)
 	}
 
-	damage := c.currentRowChecksumError()
-	damage.Key = bytes.Clone(key)
+	corruption := c.currentRowChecksumError()
+	corruption.Key = bytes.Clone(key)
 	if c.onCorrupt == nil {
-		return damage
+		return corruption
 	}
-	c.onCorrupt(damage)
+	c.onCorrupt(corruption)
 	return nil
 }
 
-// isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. p is nil if the table is not
+// isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. deleteMarks is nil if the table is not
 // packed.
-func (v *View) isSpacerOrDeleted(table int, p *packedTable, storedKey []byte) bool {
+func (v *View) isSpacerOrDeleted(table int, deleteMarks *packedTable, storedKey []byte) bool {
 	if isSpacer(v.tables, storedKey) {
 		return true
 	}
-	return len(storedKey) > v.tables[table].GroupLen && p.isMarkedDeleted(withoutTablePrefix(storedKey))
+	return len(storedKey) > v.tables[table].GroupLen && deleteMarks.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
 // checkScanEnd checks that a corrupt key has not ended a scan early. The cursor must be at the row that stopped the
@@ -330,9 +330,9 @@ func (c *cursor) checkScanEnd(tableByte byte, end []byte) error {
 	}
 
 	// Verified or not, the key must be corrupt if the next leaf begins inside the scanned range.
-	damage := c.currentRowChecksumError() // before the next call moves the cursor
+	corruption := c.currentRowChecksumError() // before the next call moves the cursor
 	if mayBeInRange || c.nextLeafStartsBefore(end) {
-		return damage
+		return corruption
 	}
 	return nil
 }

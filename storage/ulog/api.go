@@ -21,9 +21,9 @@ type Place struct {
 	Offset  int64  // bytes from the file's beginning
 }
 
-// Before reports whether p lies before q.
-func (p Place) Before(q Place) bool {
-	return p.Segment < q.Segment || (p.Segment == q.Segment && p.Offset < q.Offset)
+// Before reports whether p lies before other.
+func (p Place) Before(other Place) bool {
+	return p.Segment < other.Segment || (p.Segment == other.Segment && p.Offset < other.Offset)
 }
 
 // Record is a record read from the log. Head and Body are valid only until the next record is read.
@@ -112,12 +112,12 @@ type CorruptError struct {
 
 // Error names file, offset and LSNs in one line.
 func (e *CorruptError) Error() string {
-	s := fmt.Sprintf("%s: damaged at offset %d: %v (expected LSN %d, synced up to LSN %d, %d intact records after it",
+	text := fmt.Sprintf("%s: damaged at offset %d: %v (expected LSN %d, synced up to LSN %d, %d intact records after it",
 		e.File, e.Offset, e.Err, e.LSN, e.Highest, e.Later)
 	if e.Later > 0 {
-		s += fmt.Sprintf(" from LSN %d", e.LaterLSN)
+		text += fmt.Sprintf(" from LSN %d", e.LaterLSN)
 	}
-	return s + ")"
+	return text + ")"
 }
 
 // Unwrap returns the cause.

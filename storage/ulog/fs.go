@@ -39,11 +39,11 @@ type OS struct{}
 // MkdirAll creates dir and any missing parents, and syncs the new directory entries.
 func (OS) MkdirAll(dir string) error {
 	var parents []string // of the directories that are created; without an fsync, a power cut can lose their new entries
-	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
-		if _, err := os.Stat(d); !errors.Is(err, os.ErrNotExist) {
+	for path := filepath.Clean(dir); path != filepath.Dir(path); path = filepath.Dir(path) {
+		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 			break
 		}
-		parents = append(parents, filepath.Dir(d))
+		parents = append(parents, filepath.Dir(path))
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -60,19 +60,19 @@ func (OS) MkdirAll(dir string) error {
 // OpenFile opens a file, or creates it with os.O_CREATE. It does not follow a symbolic link, which could lead out of
 // the data directory.
 func (OS) OpenFile(name string, flag int) (File, error) {
-	f, err := os.OpenFile(name, flag|syscall.O_NOFOLLOW, 0o600)
+	file, err := os.OpenFile(name, flag|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	return osFile{f}, nil
+	return osFile{file}, nil
 }
 
 // ReadDir returns the base names in dir, sorted.
 func (OS) ReadDir(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	names := make([]string, len(entries))
-	for i, e := range entries {
-		names[i] = e.Name()
+	for i, entry := range entries {
+		names[i] = entry.Name()
 	}
 	return names, err
 }
@@ -85,63 +85,63 @@ func (OS) Remove(name string) error { return os.Remove(name) }
 
 // SyncDir syncs the directory itself.
 func (OS) SyncDir(dir string) error {
-	d, err := os.Open(filepath.Clean(dir))
+	dirFile, err := os.Open(filepath.Clean(dir))
 	if err != nil {
 		return err
 	}
-	defer d.Close()
-	return d.Sync()
+	defer dirFile.Close()
+	return dirFile.Sync()
 }
 
 type osFile struct{ *os.File }
 
 func (f osFile) Size() (int64, error) {
-	fi, err := f.Stat()
+	info, err := f.Stat()
 	if err != nil {
 		return 0, err
 	}
-	return fi.Size(), nil
+	return info.Size(), nil
 }
 
 // extend makes the file at least size bytes long. It writes zeros, because a hole would reserve no blocks.
 func (f osFile) extend(size int64) error {
-	have, err := f.Size()
+	oldSize, err := f.Size()
 	if err != nil {
 		return err
 	}
-	if have >= size {
+	if oldSize >= size {
 		return nil
 	}
 
 	// Callers retry while the disk is full, and each attempt would briefly take the last free blocks from other writers.
-	if f.lacksSpace(size - have) {
+	if f.lacksSpace(size - oldSize) {
 		return &os.PathError{Op: "allocate", Path: f.Name(), Err: syscall.ENOSPC}
 	}
 
-	chunk := make([]byte, min(size-have, 256<<10))
-	for at := have; at < size; at += int64(len(chunk)) {
-		n := min(int64(len(chunk)), size-at)
-		if _, err := f.WriteAt(chunk[:n], at); err != nil {
-			return errors.Join(err, f.Truncate(have))
+	zeros := make([]byte, min(size-oldSize, 256<<10))
+	for offset := oldSize; offset < size; offset += int64(len(zeros)) {
+		count := min(int64(len(zeros)), size-offset)
+		if _, err := f.WriteAt(zeros[:count], offset); err != nil {
+			return errors.Join(err, f.Truncate(oldSize))
 		}
 	}
 
 	// A network file system may report a full disk only now.
 	if err := f.Sync(); err != nil {
-		return errors.Join(err, f.Truncate(have))
+		return errors.Join(err, f.Truncate(oldSize))
 	}
 	return nil
 }
 
-// lacksSpace reports whether the file system is known to have fewer than n bytes for this process.
-func (f osFile) lacksSpace(n int64) bool {
-	var st syscall.Statfs_t
-	if syscall.Fstatfs(int(f.Fd()), &st) != nil || st.Blocks == 0 {
+// lacksSpace reports whether the file system is known to have fewer than size bytes for this process.
+func (f osFile) lacksSpace(size int64) bool {
+	var stats syscall.Statfs_t
+	if syscall.Fstatfs(int(f.Fd()), &stats) != nil || stats.Blocks == 0 {
 		return false
 	}
-	free := uint64(st.Bavail)
+	freeBlocks := uint64(stats.Bavail)
 	if os.Geteuid() == 0 {
-		free = st.Bfree
+		freeBlocks = stats.Bfree
 	}
-	return free*uint64(st.Bsize) < uint64(n)
+	return freeBlocks*uint64(stats.Bsize) < uint64(size)
 }

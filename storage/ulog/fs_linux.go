@@ -22,12 +22,12 @@ func (f osFile) Sync() error { return f.control("fdatasync", syscall.Fdatasync) 
 
 // control calls fn with the file descriptor, and retries on EINTR. op names the system call in errors.
 func (f osFile) control(op string, fn func(fd int) error) error {
-	c, err := f.SyscallConn()
+	rawConn, err := f.SyscallConn()
 	if err != nil {
 		return err
 	}
 	var callErr error
-	err = c.Control(func(fd uintptr) {
+	err = rawConn.Control(func(fd uintptr) {
 		for callErr = fn(int(fd)); callErr == syscall.EINTR; callErr = fn(int(fd)) {
 		}
 	})

@@ -21,12 +21,12 @@ func (s *segment) linkCRCState() uint32 { return ^s.crcState }
 // next segment has been durably begun. A torn link, or a stale one in a recycled file, fails its checksum and is
 // ignored.
 func (s *segment) readLink() error {
-	b := make([]byte, frameHeaderLen)
-	if _, err := s.file.ReadAt(b, linkOffset); err != nil {
+	buf := make([]byte, frameHeaderLen)
+	if _, err := s.file.ReadAt(buf, linkOffset); err != nil {
 		return fmt.Errorf("read segment %s: %w", s.path, err)
 	}
-	h, err := decodeFrameHeader(b, s.linkCRCState())
-	s.hasSuccessorLink = err == nil && h.kind == kindSegmentEnd
+	header, err := decodeFrameHeader(buf, s.linkCRCState())
+	s.hasSuccessorLink = err == nil && header.kind == kindSegmentEnd
 	return nil
 }
 
@@ -60,14 +60,14 @@ func (l *Log) linkPredecessor(next *segment) error {
 	return nil
 }
 
-// syncForRelease syncs the current segment if its predecessor lies before p and is not linked yet. The sync writes the
+// syncForRelease syncs the current segment if its predecessor lies before keepFrom and is not linked yet. The sync writes the
 // link, without which Release would keep the predecessor. The caller must not hold l.mu or l.syncMu.
-func (l *Log) syncForRelease(p Place) error {
+func (l *Log) syncForRelease(keepFrom Place) error {
 	l.mu.Lock()
-	n := len(l.segments)
-	due := n > 1 && !l.segments[n-2].hasSuccessorLink && l.segments[n-2].endsBefore(p)
+	count := len(l.segments)
+	needsLink := count > 1 && !l.segments[count-2].hasSuccessorLink && l.segments[count-2].endsBefore(keepFrom)
 	l.mu.Unlock()
-	if !due {
+	if !needsLink {
 		return nil
 	}
 	return l.Sync()
@@ -75,18 +75,18 @@ func (l *Log) syncForRelease(p Place) error {
 
 // linkAll durably adds the links that a crash or an older release has left out. All start frames must be durable.
 func linkAll(segs []*segment) error {
-	for i, s := range segs[:len(segs)-1] {
-		if s.hasSuccessorLink {
+	for i, seg := range segs[:len(segs)-1] {
+		if seg.hasSuccessorLink {
 			continue
 		}
-		err := s.writeLink(segs[i+1])
+		err := seg.writeLink(segs[i+1])
 		if err == nil {
-			err = s.file.Sync()
+			err = seg.file.Sync()
 		}
 		if err != nil && !errors.Is(err, syscall.ENOSPC) { // the log is intact without links
 			return err
 		}
-		s.hasSuccessorLink = true
+		seg.hasSuccessorLink = true
 	}
 	return nil
 }
@@ -113,13 +113,13 @@ func (w *scan) checkTail(end logEnd) error {
 
 var errEndsBeforeCheckpoint = errors.New("log ends before the position of the tree")
 
-// checkReaches returns a *CorruptError if s lacks the record after which the scan started. This detects an outdated
-// copy of s, which has only zeros at the scan's starting offset and would otherwise look like the end of the log.
-func (w *scan) checkReaches(s *segment, offset int64) error {
-	w.frames.reset(s.file, s.size)
-	_, f, err := w.frames.findFrame(segmentHeaderLen, s.crcState, w.replayAfter.LSN)
-	if errors.Is(err, io.EOF) || (err == nil && f.position() != w.replayAfter) {
-		return w.corruptError(s.path, offset, errEndsBeforeCheckpoint)
+// checkReaches returns a *CorruptError if seg lacks the record after which the scan started. This detects an outdated
+// copy of seg, which has only zeros at the scan's starting offset and would otherwise look like the end of the log.
+func (w *scan) checkReaches(seg *segment, offset int64) error {
+	w.frames.reset(seg.file, seg.size)
+	_, frame, err := w.frames.findFrame(segmentHeaderLen, seg.crcState, w.replayAfter.LSN)
+	if errors.Is(err, io.EOF) || (err == nil && frame.position() != w.replayAfter) {
+		return w.corruptError(seg.path, offset, errEndsBeforeCheckpoint)
 	}
 	return err
 }

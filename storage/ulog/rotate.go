@@ -13,9 +13,9 @@ const SmallBytes = (1 + 4 + 16) * firstBytes
 func (l *Log) Size() (total, active int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, s := range l.segments {
-		total += s.size
-		active = s.size
+	for _, seg := range l.segments {
+		total += seg.size
+		active = seg.size
 	}
 	if l.spare != nil {
 		total += l.spare.size
@@ -96,10 +96,10 @@ type IdleDetector struct {
 	since time.Time
 }
 
-// Idle reports whether l is idle. Call it about once a second. Calls on one detector must not overlap; the log does its
+// Idle reports whether log is idle. Call it about once a second. Calls on one detector must not overlap; the log does its
 // own locking.
-func (d *IdleDetector) Idle(l *Log) bool {
-	if end := l.End(); end.Segment != d.end.Segment || end.Offset-d.end.Offset > idleBytes {
+func (d *IdleDetector) Idle(log *Log) bool {
+	if end := log.End(); end.Segment != d.end.Segment || end.Offset-d.end.Offset > idleBytes {
 		d.end, d.since = end, time.Now()
 	}
 	return time.Since(d.since) >= idleTime
