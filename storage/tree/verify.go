@@ -28,7 +28,8 @@ func openImage(file *os.File, name string) (*image, error) {
 	if info.Size() < headerLen+metaLen {
 		return nil, img.corruptFile("the file has only %d bytes", info.Size())
 	}
-	if img.data, img.unmap, err = mapFile(file, info.Size()); err != nil {
+	img.data, img.unmap, err = mapFile(file, info.Size())
+	if err != nil {
 		return nil, err
 	}
 	if err := img.findMeta(info.Size()); err != nil {
@@ -61,8 +62,9 @@ func (m *image) findMeta(size int64) error {
 	m.pages = m.meta.pages
 	m.root = m.meta.root
 
-	// The smallest file has four pages: two meta pages, the free list and the root.
-	if m.pages < 4 || m.pages > uint64(size)/uint64(m.pageSize) {
+	const minPages = 4 // two meta pages, the free list and the root
+	pagesInFile := uint64(size) / uint64(m.pageSize)
+	if m.pages < minPages || m.pages > pagesInFile {
 		return m.corruptFile("the file has %d bytes; its %d pages need %d", size, m.pages, m.pages*uint64(m.pageSize))
 	}
 	return nil
@@ -102,7 +104,10 @@ func (m *image) parseMetaPages(fileSize int64) (first, second parsedMeta) {
 
 // searchSecondMeta looks for the second meta page at every possible page size, for a file that has lost the first.
 func (m *image) searchSecondMeta(fileSize int64) (meta, bool) {
-	const smallestPage, largestPage = 1 << 10, 16 << 20
+	const smallestPage = 1 << 10
+	const largestPage = 16 << 20
+
+	// The second page begins one page size into the file, and a meta page records that size.
 	for guess := int64(smallestPage); guess <= largestPage && guess < fileSize; guess *= 2 {
 		second, ok := parseMeta(m.data[guess:])
 		if ok && int64(second.pageSize) == guess {
@@ -120,8 +125,9 @@ const (
 )
 
 // claim marks n pages starting at id in uses. It fails if one is outside the file or already claimed.
-func (m *image) claim(uses []byte, id, n uint64, use byte) error {
-	for ; n > 0; id, n = id+1, n-1 {
+func (m *image) claim(uses []byte, firstID, count uint64, use byte) error {
+	for i := range count {
+		id := firstID + i
 		if id >= uint64(len(uses)) {
 			return m.corruptFile("a reference to page %d of %d", id, len(uses))
 		}
@@ -164,16 +170,18 @@ func (m *image) claimFree(uses []byte) error {
 // list's own page: a header, followed by 8-byte page IDs. It fails if the list is malformed or names a page that is
 // already marked.
 func (m *image) claimListedPages(uses, raw []byte) error {
+	const idLen = 8
+
 	id := m.meta.freelist
 	count, list := splitFreelistPage(raw)
-	if count > uint64(len(list))/8 {
+	if count > uint64(len(list))/idLen {
 		return m.corruptError(id, "page %d: a list of %d free pages does not fit", id, count)
 	}
 
 	// The IDs must ascend, and begin after the meta pages 0 and 1.
 	prevID := uint64(1)
 	for i := range int(count) {
-		freeID := byteOrder.Uint64(list[8*i:])
+		freeID := byteOrder.Uint64(list[idLen*i:])
 		if freeID <= prevID || freeID >= m.pages {
 			return m.corruptError(id, "page %d: entry %d of the list of free pages is wrong", id, i)
 		}

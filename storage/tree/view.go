@@ -2,7 +2,6 @@ package tree
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"runtime/debug"
@@ -32,7 +31,8 @@ func newView(tables []TableSpec, src *source) *View {
 // View runs fn on the state after the last Update and returns its error. Readers don't wait for the writer, but pages
 // that a long View can see are not reused: the file grows meanwhile. fn must not call Update, Shrink or Close.
 func (t *Tree) View(fn func(*View) error) (err error) {
-	tx, err := t.begin(false)
+	const writable = false
+	tx, err := t.begin(writable)
 	if err != nil {
 		return err
 	}
@@ -55,27 +55,39 @@ func (v *View) isClosed() bool { return v.src.data == nil }
 // catchFaults runs fn and turns a memory fault in src's mapping into a *CorruptError. A truncated file or an unreadable
 // sector causes such a fault. All other panics propagate.
 func catchFaults(file string, src *source, fn func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	previousSetting := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previousSetting)
+
 	defer func() {
-		switch r := recover().(type) {
-		case nil:
-		case interface{ Addr() uintptr }:
-			base := uintptr(unsafe.Pointer(unsafe.SliceData(src.data)))
-			if r.Addr() < base || r.Addr()-base >= uintptr(len(src.data)) {
-				panic(r)
-			}
-			err = src.corruptError(uint64(r.Addr()-base)/uint64(src.pageSize), "a page can't be read")
-		default:
-			panic(r)
+		recovered := recover()
+		if recovered == nil {
+			return
 		}
+
+		fault, isFault := recovered.(interface{ Addr() uintptr })
+		if !isFault {
+			panic(recovered)
+		}
+
+		mappingStart := uintptr(unsafe.Pointer(unsafe.SliceData(src.data)))
+		offset := fault.Addr() - mappingStart
+		inMapping := fault.Addr() >= mappingStart && offset < uintptr(len(src.data))
+		if !inMapping {
+			panic(recovered)
+		}
+
+		pageID := uint64(offset) / uint64(src.pageSize)
+		err = src.corruptError(pageID, "a page can't be read")
 	}()
+
 	return fn()
 }
 
 // Get returns the value of a row, which is valid during the transaction and must not be modified. Get verifies the
 // pages that it reads, so corruption produces a *CorruptError instead of a missing row.
 func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) {
-	if v.storedKey, err = appendKey(v.storedKey[:0], v.tables, table, key); err != nil {
+	v.storedKey, err = appendKey(v.storedKey[:0], v.tables, table, key)
+	if err != nil {
 		return nil, false, err
 	}
 	packed, err := v.packed(table)
@@ -119,7 +131,12 @@ func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte
 			return value, found, err
 		}
 	}
-	return nil, false, cmp.Or(pageErr, inRuns.corruption)
+
+	// The row is in neither place. That is an error only if corruption in the runs may be hiding it.
+	if pageErr != nil {
+		return nil, false, pageErr
+	}
+	return nil, false, inRuns.corruption
 }
 
 // getRaw looks up one bbolt key, and returns its value after verifying and removing the checksum. Unlike Get, it does
@@ -312,7 +329,11 @@ func (v *View) isSpacerOrDeleted(table int, deleteMarks *packedTable, storedKey 
 	if isSpacer(v.tables, storedKey) {
 		return true
 	}
-	return len(storedKey) > v.tables[table].GroupLen && deleteMarks.isMarkedDeleted(withoutTablePrefix(storedKey))
+	if len(storedKey) <= v.tables[table].GroupLen {
+		return false // too short for a valid key, so it cannot be looked up
+	}
+
+	return deleteMarks.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
 // checkScanEnd checks that a corrupt key has not ended a scan early. The cursor must be at the row that stopped the
@@ -371,9 +392,11 @@ func rowCountGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, err
 	}
 	plainKey := packedKey[1:] // without prefixCount
 
-	switch spec := tables[table]; {
+	spec := tables[table]
+	switch {
 	case len(prefix) != spec.GroupLen:
-		return nil, fmt.Errorf("table %s: a group of %d bytes; its groups have %d", spec.Name, len(prefix), spec.GroupLen)
+		return nil, fmt.Errorf("table %s: a group of %d bytes; its groups have %d",
+			spec.Name, len(prefix), spec.GroupLen)
 	case !spec.Packable:
 		return [][]byte{plainKey}, nil
 	case spec.DeferDeletes:

@@ -23,7 +23,10 @@ type Place struct {
 
 // Before reports whether p lies before other.
 func (p Place) Before(other Place) bool {
-	return p.Segment < other.Segment || (p.Segment == other.Segment && p.Offset < other.Offset)
+	if p.Segment != other.Segment {
+		return p.Segment < other.Segment
+	}
+	return p.Offset < other.Offset
 }
 
 // Record is a record read from the log. Head and Body are valid only until the next record is read.

@@ -50,7 +50,8 @@ func (OS) MkdirAll(dir string) error {
 	}
 	for _, parent := range parents {
 		// A parent that is writable but not readable cannot be opened for fsync.
-		if err := (OS{}).SyncDir(parent); err != nil && !errors.Is(err, os.ErrPermission) {
+		err := OS{}.SyncDir(parent)
+		if err != nil && !errors.Is(err, os.ErrPermission) {
 			return err
 		}
 	}
@@ -64,7 +65,7 @@ func (OS) OpenFile(name string, flag int) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return osFile{file}, nil
+	return osFile{File: file}, nil
 }
 
 // ReadDir returns the base names in dir, sorted.
@@ -118,7 +119,8 @@ func (f osFile) extend(size int64) error {
 		return &os.PathError{Op: "allocate", Path: f.Name(), Err: syscall.ENOSPC}
 	}
 
-	zeros := make([]byte, min(size-oldSize, 256<<10))
+	const maxWriteBytes = 256 << 10
+	zeros := make([]byte, min(size-oldSize, maxWriteBytes))
 	for offset := oldSize; offset < size; offset += int64(len(zeros)) {
 		count := min(int64(len(zeros)), size-offset)
 		if _, err := f.WriteAt(zeros[:count], offset); err != nil {
@@ -136,12 +138,14 @@ func (f osFile) extend(size int64) error {
 // lacksSpace reports whether the file system is known to have fewer than size bytes for this process.
 func (f osFile) lacksSpace(size int64) bool {
 	var stats syscall.Statfs_t
-	if syscall.Fstatfs(int(f.Fd()), &stats) != nil || stats.Blocks == 0 {
-		return false
+	err := syscall.Fstatfs(int(f.Fd()), &stats)
+	if err != nil || stats.Blocks == 0 {
+		return false // the free space is unknown
 	}
 	freeBlocks := uint64(stats.Bavail)
 	if os.Geteuid() == 0 {
 		freeBlocks = stats.Bfree
 	}
-	return freeBlocks*uint64(stats.Bsize) < uint64(size)
+	freeBytes := freeBlocks * uint64(stats.Bsize)
+	return freeBytes < uint64(size)
 }

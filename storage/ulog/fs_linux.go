@@ -28,11 +28,17 @@ func (f osFile) control(op string, fn func(fd int) error) error {
 	}
 	var callErr error
 	err = rawConn.Control(func(fd uintptr) {
-		for callErr = fn(int(fd)); callErr == syscall.EINTR; callErr = fn(int(fd)) {
+		callErr = fn(int(fd))
+		for callErr == syscall.EINTR {
+			callErr = fn(int(fd))
 		}
 	})
-	if err == nil && callErr != nil {
-		err = &os.PathError{Op: op, Path: f.Name(), Err: callErr}
+	if err != nil {
+		return err
 	}
-	return err
+
+	if callErr != nil {
+		return &os.PathError{Op: op, Path: f.Name(), Err: callErr}
+	}
+	return nil
 }

@@ -32,8 +32,10 @@ func (s *segment) readLink() error {
 
 // writeLink links s to next, whose start frame must be durable.
 func (s *segment) writeLink(next *segment) error {
-	_, err := s.file.WriteAt(appendControl(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, next.startPos.LSN), linkOffset)
-	if err != nil {
+	syncedLSN := next.startPos.LSN
+	link := appendControl(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, syncedLSN)
+
+	if _, err := s.file.WriteAt(link, linkOffset); err != nil {
 		return fmt.Errorf("link segment %s: %w", s.path, err)
 	}
 	return nil
@@ -64,8 +66,11 @@ func (l *Log) linkPredecessor(next *segment) error {
 // link, without which Release would keep the predecessor. The caller must not hold l.mu or l.syncMu.
 func (l *Log) syncForRelease(keepFrom Place) error {
 	l.mu.Lock()
-	count := len(l.segments)
-	needsLink := count > 1 && !l.segments[count-2].hasSuccessorLink && l.segments[count-2].endsBefore(keepFrom)
+	needsLink := false
+	if count := len(l.segments); count > 1 {
+		previous := l.segments[count-2]
+		needsLink = !previous.hasSuccessorLink && previous.endsBefore(keepFrom)
+	}
 	l.mu.Unlock()
 	if !needsLink {
 		return nil
@@ -118,11 +123,21 @@ var errEndsBeforeCheckpoint = errors.New("log ends before the position of the tr
 func (w *scan) checkReaches(seg *segment, offset int64) error {
 	w.frames.reset(seg.file, seg.size)
 	_, frame, err := w.frames.findFrame(segmentHeaderLen, seg.crcState, w.replayAfter.LSN)
-	if errors.Is(err, io.EOF) || (err == nil && frame.position() != w.replayAfter) {
+	if errors.Is(err, io.EOF) {
 		return w.corruptError(seg.path, offset, errEndsBeforeCheckpoint)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	if frame.position() != w.replayAfter {
+		return w.corruptError(seg.path, offset, errEndsBeforeCheckpoint)
+	}
+	return nil
 }
 
 // Initial reports whether no record of the log can lie before p.
-func (p Place) Initial() bool { return !(Place{1, firstRecordOffset}).Before(p) }
+func (p Place) Initial() bool {
+	firstRecord := Place{Segment: 1, Offset: firstRecordOffset}
+	return !firstRecord.Before(p)
+}

@@ -30,8 +30,11 @@ func (l *Log) PrepareSmall() error {
 	l.allocateMu.Lock()
 	defer l.allocateMu.Unlock()
 	spare, sequence, _, err := l.planSpare(noMinimumSize)
-	if err != nil || spare != nil {
+	if err != nil {
 		return err
+	}
+	if spare != nil {
+		return nil
 	}
 
 	header := l.headerFor(sequence, l.initialSegmentSize())
@@ -53,9 +56,10 @@ func (l *Log) Rotate() *Batch {
 	l.mu.Lock()
 	allWritten := l.tail == l.writtenEnd
 	hasRecords := l.writtenEnd.Offset > firstRecordOffset
-	possible := l.spare != nil && allWritten && hasRecords
+	hasSpare := l.spare != nil
 	l.mu.Unlock()
-	if !possible {
+
+	if !allWritten || !hasRecords || !hasSpare {
 		return nil
 	}
 
@@ -72,7 +76,8 @@ func (l *Log) shrinkSpare(spare *segment, size int64) (*segment, error) {
 	if spare.size <= size {
 		return spare, nil
 	}
-	small, err := newSegment(l.fs, l.dir, l.headerFor(spare.sequence, size), nil)
+	header := l.headerFor(spare.sequence, size)
+	small, err := newSegment(l.fs, l.dir, header, nil /* no start position yet */)
 	if err != nil && !errors.Is(err, errAlreadyRenamed) {
 		l.log.Warn("cannot shrink the spare log segment", "err", err)
 		return spare, nil
@@ -99,8 +104,11 @@ type IdleDetector struct {
 // Idle reports whether log is idle. Call it about once a second. Calls on one detector must not overlap; the log does its
 // own locking.
 func (d *IdleDetector) Idle(log *Log) bool {
-	if end := log.End(); end.Segment != d.end.Segment || end.Offset-d.end.Offset > idleBytes {
-		d.end, d.since = end, time.Now()
+	end := log.End()
+	hasGrown := end.Segment != d.end.Segment || end.Offset-d.end.Offset > idleBytes
+	if hasGrown { // start a new period
+		d.end = end
+		d.since = time.Now()
 	}
 	return time.Since(d.since) >= idleTime
 }
