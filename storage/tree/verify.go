@@ -24,14 +24,17 @@ func openImage(file *os.File, name string) (*image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	img := &image{source: source{file: name}}
 	if info.Size() < headerLen+metaLen {
 		return nil, img.corruptFile("the file has only %d bytes", info.Size())
 	}
+
 	img.data, img.unmap, err = mapFile(file, info.Size())
 	if err != nil {
 		return nil, err
 	}
+
 	if err := img.findMeta(info.Size()); err != nil {
 		return nil, errors.Join(err, img.close())
 	}
@@ -124,7 +127,8 @@ const (
 	pageUnreadLeaf // an unread leaf, whose overflow pages are not claimed yet
 )
 
-// claim marks n pages starting at id in uses. It fails if one is outside the file or already claimed.
+// claim records the use of count pages, starting at firstID, in uses, which has one byte per page of the file. It fails
+// if a page is outside the file or already claimed.
 func (m *image) claim(uses []byte, firstID, count uint64, use byte) error {
 	for i := range count {
 		id := firstID + i
@@ -134,6 +138,7 @@ func (m *image) claim(uses []byte, firstID, count uint64, use byte) error {
 		if uses[id] != pageUnclaimed {
 			return m.corruptError(id, "page %d is used twice, or is free and in use", id)
 		}
+
 		uses[id] = use
 	}
 	return nil
@@ -145,6 +150,7 @@ func (m *image) claimFree(uses []byte) error {
 	if m.meta.freelist == noFreelist {
 		return m.corruptFile("it has no list of free pages")
 	}
+
 	raw, err := m.rawPage(m.meta.freelist)
 	if err != nil {
 		return err
@@ -185,6 +191,7 @@ func (m *image) claimListedPages(uses, raw []byte) error {
 		if freeID <= prevID || freeID >= m.pages {
 			return m.corruptError(id, "page %d: entry %d of the list of free pages is wrong", id, i)
 		}
+
 		if err := m.claim(uses, freeID, 1, pageClaimed); err != nil {
 			return err
 		}
@@ -214,10 +221,12 @@ func (m *image) verify() error {
 	if err != nil {
 		return err
 	}
+
 	pageChecker := checker{image: m, skippedLeafLevel: branchLevels + 1}
 	if err := pageChecker.checkAllPages(); err != nil {
 		return err
 	}
+
 	if len(pageChecker.report.Problems) > 0 {
 		return pageChecker.report.Problems[0]
 	}
@@ -235,7 +244,8 @@ func (m *image) height() (int, error) {
 		if page.leaf {
 			return depth, nil
 		}
-		id = page.child(0)
+
+		id = page.child(0) // all leaves are at the same depth, so any child will do
 	}
 	return 0, m.corruptError(m.root, "the tree is deeper than %d levels", maxDepth)
 }

@@ -36,13 +36,15 @@ func (t *Tree) View(fn func(*View) error) (err error) {
 	if err != nil {
 		return err
 	}
+
 	view := newView(t.tables, new(source))
 	view.tx = tx
 	view.rangesToCompact = &t.rangesToCompact
 	defer func() {
-		view.src.data = nil
+		view.src.data = nil // later reads return ErrClosed
 		_ = tx.Rollback()
 	}()
+
 	return catchFaults(t.path, view.src, func() error {
 		*view.src = sourceOf(t.path, tx)
 		return fn(view)
@@ -90,6 +92,7 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	if err != nil {
 		return nil, false, err
 	}
+
 	packed, err := v.packed(table)
 	if err != nil {
 		return nil, false, err
@@ -110,14 +113,15 @@ func (v *View) getUnlessMarkedDeleted(marks *packedTable, storedKey []byte) (val
 	if marks.isMarkedDeleted(withoutTablePrefix(storedKey)) {
 		return nil, false, nil
 	}
+
 	if err := v.readAhead(storedKey); err != nil {
 		return nil, false, err
 	}
 	return v.getRaw(storedKey)
 }
 
-// getFromRunsOrPlain is Get for a table that keeps its small rows in sorted runs. v.storedKey must be key's stored
-// form.
+// getFromRunsOrPlain looks for a row in the table's sorted runs, which hold the small rows, and then as a plain bbolt
+// row. v.storedKey must be key with the table's prefix.
 func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte, found bool, err error) {
 	inRuns, pageErr := packed.get(key)
 	if inRuns.entry.live() && inRuns.corruption == nil {
@@ -152,6 +156,7 @@ func (v *View) getRaw(storedKey []byte) (value []byte, found bool, err error) {
 	if err := v.cur.descend(storedKey); err != nil {
 		return nil, false, err
 	}
+
 	key, storedValue, ok := v.cur.row()
 	if !ok || !bytes.Equal(key, storedKey) {
 		// Corruption in an adjacent row or page can make a key look absent. Both checks return nil for a true miss.
@@ -174,8 +179,10 @@ func (v *View) Scan(table int, from, to []byte, fn func(key, value []byte) error
 	return v.ScanIntact(table, from, to, fn, nil)
 }
 
-// ScanIntact is like Scan, but calls damaged for each corrupt row or page and continues after it.
-func (v *View) ScanIntact(table int, from, to []byte, fn func(key, value []byte) error, damaged func(*CorruptError)) (err error) {
+// ScanIntact calls fn for each intact row of the table in [from, to), as Scan does. Instead of stopping at a corrupt
+// row or page, it passes the error to damaged and continues. If damaged is nil, corruption is an error.
+func (v *View) ScanIntact(table int, from, to []byte, fn func(key, value []byte) error,
+	damaged func(*CorruptError)) (err error) {
 	return v.ScanWithDeleted(table, from, to, fn, nil, damaged)
 }
 
@@ -255,6 +262,7 @@ func (v *View) callUnguarded(fn func(key, value []byte) error, key, value []byte
 	v.src.inCallback = true
 	err := fn(key, value)
 	v.src.inCallback = false
+
 	if err != nil {
 		return err
 	}
@@ -319,12 +327,13 @@ func (c *cursor) verifyAndYield(storedKey, storedValue []byte, yield func(key, v
 	if c.onCorrupt == nil {
 		return corruption
 	}
+
 	c.onCorrupt(corruption)
 	return nil
 }
 
-// isSpacerOrDeleted reports whether a plain row of table is a spacer or marked as deleted. deleteMarks is nil if the table is not
-// packed.
+// isSpacerOrDeleted reports whether a scan must skip a plain row, because it is a spacer (padding) or marked as
+// deleted. deleteMarks is nil if the table is not packed.
 func (v *View) isSpacerOrDeleted(table int, deleteMarks *packedTable, storedKey []byte) bool {
 	if isSpacer(v.tables, storedKey) {
 		return true
@@ -374,6 +383,7 @@ func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		totals, wellFormed := parseTotals(value)
 		if found && !wellFormed {
 			return 0, v.cur.currentRowChecksumError()

@@ -113,7 +113,7 @@ type CorruptError struct {
 	Err      error  // what is wrong at the offset
 }
 
-// Error names file, offset and LSNs in one line.
+// Error describes the corruption in one line, with its file, its offset and the affected LSNs.
 func (e *CorruptError) Error() string {
 	text := fmt.Sprintf("%s: damaged at offset %d: %v (expected LSN %d, synced up to LSN %d, %d intact records after it",
 		e.File, e.Offset, e.Err, e.LSN, e.Highest, e.Later)

@@ -38,16 +38,19 @@ type OS struct{}
 
 // MkdirAll creates dir and any missing parents, and syncs the new directory entries.
 func (OS) MkdirAll(dir string) error {
-	var parents []string // of the directories that are created; without an fsync, a power cut can lose their new entries
+	// Collect the parent of each missing directory. Without an fsync, a power cut can lose its new entry.
+	var parents []string
 	for path := filepath.Clean(dir); path != filepath.Dir(path); path = filepath.Dir(path) {
 		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 			break
 		}
 		parents = append(parents, filepath.Dir(path))
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	for _, parent := range parents {
 		// A parent that is writable but not readable cannot be opened for fsync.
 		err := OS{}.SyncDir(parent)
@@ -70,7 +73,8 @@ func (OS) OpenFile(name string, flag int) (File, error) {
 
 // ReadDir returns the base names in dir, sorted.
 func (OS) ReadDir(dir string) ([]string, error) {
-	entries, err := os.ReadDir(dir)
+	entries, err := os.ReadDir(dir) // after an error, these are the entries that were read before it
+
 	names := make([]string, len(entries))
 	for i, entry := range entries {
 		names[i] = entry.Name()
@@ -84,13 +88,14 @@ func (OS) Rename(from, to string) error { return os.Rename(from, to) }
 // Remove removes a file.
 func (OS) Remove(name string) error { return os.Remove(name) }
 
-// SyncDir syncs the directory itself.
+// SyncDir fsyncs a directory, which makes the creation, renaming and removal of its files durable.
 func (OS) SyncDir(dir string) error {
 	dirFile, err := os.Open(filepath.Clean(dir))
 	if err != nil {
 		return err
 	}
 	defer dirFile.Close()
+
 	return dirFile.Sync()
 }
 
@@ -142,10 +147,12 @@ func (f osFile) lacksSpace(size int64) bool {
 	if err != nil || stats.Blocks == 0 {
 		return false // the free space is unknown
 	}
+
 	freeBlocks := uint64(stats.Bavail)
 	if os.Geteuid() == 0 {
-		freeBlocks = stats.Bfree
+		freeBlocks = stats.Bfree // root may also use the reserved blocks
 	}
+
 	freeBytes := freeBlocks * uint64(stats.Bsize)
 	return freeBytes < uint64(size)
 }

@@ -8,7 +8,8 @@ import (
 	"syscall"
 )
 
-// Allocate reserves blocks with fallocate.
+// Allocate reserves disk blocks for the file's first size bytes. It uses fallocate, or writes zeros where that is not
+// supported.
 func (f osFile) Allocate(size int64) error {
 	err := f.control("fallocate", func(fd int) error { return syscall.Fallocate(fd, 0, 0, size) })
 	if errors.Is(err, syscall.EOPNOTSUPP) || errors.Is(err, syscall.ENOSYS) {
@@ -26,6 +27,7 @@ func (f osFile) control(op string, fn func(fd int) error) error {
 	if err != nil {
 		return err
 	}
+
 	var callErr error
 	err = rawConn.Control(func(fd uintptr) {
 		callErr = fn(int(fd))

@@ -5,5 +5,5 @@ package ulog
 // Allocate writes zeros, because there is no portable call that reserves blocks.
 func (f osFile) Allocate(size int64) error { return f.extend(size) }
 
-// Sync is fsync, and F_FULLFSYNC on darwin.
+// Sync makes the file durable with fsync, or with F_FULLFSYNC on darwin.
 func (f osFile) Sync() error { return f.File.Sync() }

@@ -25,12 +25,14 @@ func (s *segment) readLink() error {
 	if _, err := s.file.ReadAt(buf, linkOffset); err != nil {
 		return fmt.Errorf("read segment %s: %w", s.path, err)
 	}
+
 	header, err := decodeFrameHeader(buf, s.linkCRCState())
 	s.hasSuccessorLink = err == nil && header.kind == kindSegmentEnd
 	return nil
 }
 
-// writeLink links s to next, whose start frame must be durable.
+// writeLink records in the header block of s that the segment next exists, so that recovery notices if it is lost. The
+// start frame of next must already be durable.
 func (s *segment) writeLink(next *segment) error {
 	syncedLSN := next.startPos.LSN
 	link := appendControl(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, syncedLSN)
@@ -52,6 +54,7 @@ func (l *Log) linkPredecessor(next *segment) error {
 	if !needsLink {
 		return nil
 	}
+
 	if err := prev.writeLink(next); err != nil { // Release keeps prev until it is linked
 		return err
 	}
@@ -62,8 +65,9 @@ func (l *Log) linkPredecessor(next *segment) error {
 	return nil
 }
 
-// syncForRelease syncs the current segment if its predecessor lies before keepFrom and is not linked yet. The sync writes the
-// link, without which Release would keep the predecessor. The caller must not hold l.mu or l.syncMu.
+// syncForRelease syncs the current segment if that lets Release remove the previous one, which must end before
+// keepFrom. Release keeps a segment until it has a link to its successor, and the sync writes that link. The caller
+// must not hold l.mu or l.syncMu.
 func (l *Log) syncForRelease(keepFrom Place) error {
 	l.mu.Lock()
 	needsLink := false
@@ -75,15 +79,18 @@ func (l *Log) syncForRelease(keepFrom Place) error {
 	if !needsLink {
 		return nil
 	}
+
 	return l.Sync()
 }
 
-// linkAll durably adds the links that a crash or an older release has left out. All start frames must be durable.
+// linkAll durably records in each segment but the last that it has a successor. A crash or an older release may have
+// left these links out. All start frames must be durable.
 func linkAll(segs []*segment) error {
 	for i, seg := range segs[:len(segs)-1] {
 		if seg.hasSuccessorLink {
 			continue
 		}
+
 		err := seg.writeLink(segs[i+1])
 		if err == nil {
 			err = seg.file.Sync()
@@ -91,6 +98,7 @@ func linkAll(segs []*segment) error {
 		if err != nil && !errors.Is(err, syscall.ENOSPC) { // the log is intact without links
 			return err
 		}
+
 		seg.hasSuccessorLink = true
 	}
 	return nil

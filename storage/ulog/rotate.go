@@ -13,10 +13,12 @@ const SmallBytes = (1 + 4 + 16) * firstBytes
 func (l *Log) Size() (total, active int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, seg := range l.segments {
 		total += seg.size
-		active = seg.size
+		active = seg.size // the last segment is the current one
 	}
+
 	if l.spare != nil {
 		total += l.spare.size
 		active += l.spare.size
@@ -29,6 +31,7 @@ func (l *Log) Size() (total, active int64) {
 func (l *Log) PrepareSmall() error {
 	l.allocateMu.Lock()
 	defer l.allocateMu.Unlock()
+
 	spare, sequence, _, err := l.planSpare(noMinimumSize)
 	if err != nil {
 		return err
@@ -76,6 +79,7 @@ func (l *Log) shrinkSpare(spare *segment, size int64) (*segment, error) {
 	if spare.size <= size {
 		return spare, nil
 	}
+
 	header := l.headerFor(spare.sequence, size)
 	small, err := newSegment(l.fs, l.dir, header, nil /* no start position yet */)
 	if err != nil && !errors.Is(err, errAlreadyRenamed) {
@@ -101,8 +105,8 @@ type IdleDetector struct {
 	since time.Time
 }
 
-// Idle reports whether log is idle. Call it about once a second. Calls on one detector must not overlap; the log does its
-// own locking.
+// Idle reports whether log has grown by at most idleBytes for idleTime. Call it about once a second. Calls on one
+// detector must not overlap; the log does its own locking.
 func (d *IdleDetector) Idle(log *Log) bool {
 	end := log.End()
 	hasGrown := end.Segment != d.end.Segment || end.Offset-d.end.Offset > idleBytes
@@ -110,5 +114,6 @@ func (d *IdleDetector) Idle(log *Log) bool {
 		d.end = end
 		d.since = time.Now()
 	}
+
 	return time.Since(d.since) >= idleTime
 }
