@@ -8,46 +8,46 @@ import (
 	"time"
 )
 
-// Append appends the encoding of the settings in v.Has to b. Each setting is
+// Append appends the encoding of the settings in values.Has to buf. Each setting is
 //
 //	tag u8, then an unsigned varint (tags below 0x20) or a length-prefixed byte string
 //
-// in the order of the tags. Durations are in ms, and the rate is the bits of a float64. An empty v appends nothing.
-func Append(b []byte, v *Values) []byte {
+// in the order of the tags. Durations are in ms, and the rate is the bits of a float64. An empty values appends nothing.
+func Append(buf []byte, values *Values) []byte {
 	for i := range definitions {
-		if !v.isSet(i) {
+		if !values.isSet(i) {
 			continue
 		}
 
-		b = append(b, definitions[i].tag)
-		b = appendSetting(b, definitions[i].at(v))
+		buf = append(buf, definitions[i].tag)
+		buf = appendSetting(buf, definitions[i].at(values))
 	}
-	return b
+	return buf
 }
 
 // appendSetting appends the encoding of field, a pointer to a field of Values. A plain number or duration is a varint.
 // The other types have tags from 0x20 on, for which the format requires a length prefix, even around a single varint.
-func appendSetting(b []byte, field any) []byte {
-	switch p := field.(type) {
+func appendSetting(buf []byte, field any) []byte {
+	switch setting := field.(type) {
 	case *time.Duration:
-		b = binary.AppendUvarint(b, uint64(p.Milliseconds()))
+		buf = binary.AppendUvarint(buf, uint64(setting.Milliseconds()))
 	case *uint32:
-		b = binary.AppendUvarint(b, uint64(*p))
+		buf = binary.AppendUvarint(buf, uint64(*setting))
 	case *int64:
-		b = binary.AppendUvarint(b, uint64(*p))
+		buf = binary.AppendUvarint(buf, uint64(*setting))
 	case *float64:
-		b = binary.AppendUvarint(b, math.Float64bits(*p))
+		buf = binary.AppendUvarint(buf, math.Float64bits(*setting))
 	case *Backoff:
-		nested := appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds()))
-		b = appendLengthPrefixed(b, nested)
+		nested := appendNumbers(nil, uint64(setting.Kind), uint64(setting.From.Milliseconds()), uint64(setting.To.Milliseconds()))
+		buf = appendLengthPrefixed(buf, nested)
 	case *Position:
-		b = appendLengthPrefixed(b, appendNumbers(nil, uint64(*p)))
+		buf = appendLengthPrefixed(buf, appendNumbers(nil, uint64(*setting)))
 	case *GroupLimit:
-		b = appendLengthPrefixed(b, appendNumbers(nil, p.Number()))
+		buf = appendLengthPrefixed(buf, appendNumbers(nil, setting.Number()))
 	case *Pause:
-		b = appendLengthPrefixed(b, encodePause(p))
+		buf = appendLengthPrefixed(buf, encodePause(setting))
 	}
-	return b
+	return buf
 }
 
 // Flags of an encoded Pause.
@@ -68,22 +68,22 @@ func encodePause(p *Pause) []byte {
 	return appendLengthPrefixed(appendLengthPrefixed(pause, []byte(p.Reason)), []byte(p.By))
 }
 
-func appendNumbers(b []byte, numbers ...uint64) []byte {
-	for _, n := range numbers {
-		b = binary.AppendUvarint(b, n)
+func appendNumbers(buf []byte, numbers ...uint64) []byte {
+	for _, number := range numbers {
+		buf = binary.AppendUvarint(buf, number)
 	}
-	return b
+	return buf
 }
 
-func appendLengthPrefixed(b, s []byte) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+func appendLengthPrefixed(buf, data []byte) []byte {
+	return append(binary.AppendUvarint(buf, uint64(len(data))), data...)
 }
 
 // Decode reads settings that Append has encoded, each as a tag byte and a value. An unknown tag is an error, because no
 // server may ignore part of a record.
-func Decode(b []byte) (Values, error) {
-	var v Values
-	d := decoder{buf: b}
+func Decode(buf []byte) (Values, error) {
+	var values Values
+	d := decoder{buf: buf}
 	next := 0 // index in definitions, whose order the tags must follow
 	for len(d.buf) > 0 {
 		tag := d.buf[0]
@@ -93,15 +93,15 @@ func Decode(b []byte) (Values, error) {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
 		}
 
-		field := definitions[i].at(&v)
+		field := definitions[i].at(&values)
 		d.readSetting(field)
 		if d.err != nil {
 			return Values{}, fmt.Errorf("settings: %w", d.err)
 		}
-		v.markSet(i)
+		values.markSet(i)
 		next = i + 1
 	}
-	return v, nil
+	return values, nil
 }
 
 // indexOfTag searches definitions[from:] for the setting with this tag, and returns its index in definitions.
@@ -122,93 +122,93 @@ type decoder struct {
 
 // readSetting decodes one setting into field, a pointer to a field of Values.
 func (d *decoder) readSetting(field any) {
-	switch p := field.(type) {
+	switch setting := field.(type) {
 	case *time.Duration:
-		*p = d.duration()
+		*setting = d.duration()
 	case *uint32:
-		*p = uint32(d.numberUpTo(math.MaxUint32))
+		*setting = uint32(d.numberUpTo(math.MaxUint32))
 	case *int64:
-		*p = int64(d.numberUpTo(math.MaxInt64))
+		*setting = int64(d.numberUpTo(math.MaxInt64))
 	case *float64:
-		d.readRate(p)
+		d.readRate(setting)
 	case *Backoff:
-		d.readBackoff(p)
+		d.readBackoff(setting)
 	case *Position:
-		d.readPosition(p)
+		d.readPosition(setting)
 	case *GroupLimit:
-		d.readGroupLimit(p)
+		d.readGroupLimit(setting)
 	case *Pause:
-		d.readPause(p)
+		d.readPause(setting)
 	}
 }
 
 // readRate decodes a rate, which must be 0 or from minRate to maxRate.
-func (d *decoder) readRate(p *float64) {
+func (d *decoder) readRate(dst *float64) {
 	rate := math.Float64frombits(d.numberUpTo(math.MaxUint64))
 	inRange := rate >= minRate && rate <= maxRate // false for NaN
 	if rate != 0 && !inRange {
 		d.fail(errors.New("rate out of range"))
 	}
-	*p = rate
+	*dst = rate
 }
 
 // readPosition decodes a nested Position.
-func (d *decoder) readPosition(p *Position) {
+func (d *decoder) readPosition(dst *Position) {
 	nested := decoder{buf: d.bytes(), err: d.err}
-	*p = Position(nested.numberUpTo(uint64(PositionBack)))
+	*dst = Position(nested.numberUpTo(uint64(PositionBack)))
 	d.finishNested(nested)
 }
 
 // readGroupLimit decodes a nested GroupLimit.Number.
-func (d *decoder) readGroupLimit(p *GroupLimit) {
+func (d *decoder) readGroupLimit(dst *GroupLimit) {
 	nested := decoder{buf: d.bytes(), err: d.err}
 	number := nested.numberUpTo(math.MaxUint64)
 	limit, err := GroupLimitOf(number)
 	if err != nil {
 		nested.fail(err)
 	}
-	*p = limit
+	*dst = limit
 	d.finishNested(nested)
 }
 
-func (d *decoder) readBackoff(p *Backoff) {
-	in := decoder{buf: d.bytes(), err: d.err}
-	*p = Backoff{Kind: BackoffKind(in.numberUpTo(uint64(BackoffSidekiq))), From: in.duration(), To: in.duration()}
-	reversed := p.From > p.To && p.Kind == BackoffDouble
-	lacksDelay := p.From == 0 && (p.Kind == BackoffFixed || p.Kind == BackoffDouble)
+func (d *decoder) readBackoff(dst *Backoff) {
+	nested := decoder{buf: d.bytes(), err: d.err}
+	*dst = Backoff{Kind: BackoffKind(nested.numberUpTo(uint64(BackoffSidekiq))), From: nested.duration(), To: nested.duration()}
+	reversed := dst.From > dst.To && dst.Kind == BackoffDouble
+	lacksDelay := dst.From == 0 && (dst.Kind == BackoffFixed || dst.Kind == BackoffDouble)
 	if reversed || lacksDelay {
-		in.fail(errors.New("backoff out of range"))
+		nested.fail(errors.New("backoff out of range"))
 	}
-	d.finishNested(in)
+	d.finishNested(nested)
 }
 
-func (d *decoder) readPause(p *Pause) {
-	in := decoder{buf: d.bytes(), err: d.err}
-	flags := in.numberUpTo(pausesEnqueue | pausesReserve)
-	*p = Pause{
+func (d *decoder) readPause(dst *Pause) {
+	nested := decoder{buf: d.bytes(), err: d.err}
+	flags := nested.numberUpTo(pausesEnqueue | pausesReserve)
+	*dst = Pause{
 		Enqueue: flags&pausesEnqueue != 0,
 		Reserve: flags&pausesReserve != 0,
-		Since:   int64(in.numberUpTo(math.MaxInt64)),
-		Until:   int64(in.numberUpTo(math.MaxInt64)),
-		Reason:  string(in.bytes()),
-		By:      string(in.bytes()),
+		Since:   int64(nested.numberUpTo(math.MaxInt64)),
+		Until:   int64(nested.numberUpTo(math.MaxInt64)),
+		Reason:  string(nested.bytes()),
+		By:      string(nested.bytes()),
 	}
-	d.finishNested(in)
+	d.finishNested(nested)
 }
 
 // numberUpTo reads a number up to high.
-func (d *decoder) numberUpTo(high uint64) uint64 {
-	v, n := binary.Uvarint(d.buf)
-	if n <= 0 {
+func (d *decoder) numberUpTo(maximum uint64) uint64 {
+	number, size := binary.Uvarint(d.buf)
+	if size <= 0 {
 		d.fail(errors.New("truncated"))
 		return 0
 	}
-	d.buf = d.buf[n:]
-	if v > high {
+	d.buf = d.buf[size:]
+	if number > maximum {
 		d.fail(errors.New("number out of range"))
 		return 0
 	}
-	return v
+	return number
 }
 
 func (d *decoder) duration() time.Duration {
@@ -217,23 +217,23 @@ func (d *decoder) duration() time.Duration {
 
 // bytes reads a length-prefixed byte string. The result points into the input.
 func (d *decoder) bytes() []byte {
-	n := d.numberUpTo(uint64(len(d.buf)))
-	if n > uint64(len(d.buf)) { // reading the length has shortened d.b
+	length := d.numberUpTo(uint64(len(d.buf)))
+	if length > uint64(len(d.buf)) { // reading the length has shortened d.b
 		d.fail(errors.New("truncated"))
 		return nil
 	}
-	s := d.buf[:n]
-	d.buf = d.buf[n:]
-	return s
+	data := d.buf[:length]
+	d.buf = d.buf[length:]
+	return data
 }
 
 // finishNested finishes a nested value that was read with in. It fails d if in has an error or unread bytes.
-func (d *decoder) finishNested(in decoder) {
-	if in.err == nil && len(in.buf) > 0 {
-		in.err = errors.New("trailing bytes")
+func (d *decoder) finishNested(nested decoder) {
+	if nested.err == nil && len(nested.buf) > 0 {
+		nested.err = errors.New("trailing bytes")
 	}
-	if in.err != nil {
-		d.fail(in.err)
+	if nested.err != nil {
+		d.fail(nested.err)
 	}
 }
 

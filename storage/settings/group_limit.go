@@ -26,11 +26,11 @@ func ParseGroupLimit(text string) (GroupLimit, error) {
 	case value.IsNone(text):
 		return GroupUnlimited, nil
 	}
-	n, err := value.ParseCount(text, 1, uint64(MaxGroupLimit))
+	limit, err := value.ParseCount(text, 1, uint64(MaxGroupLimit))
 	if err != nil {
 		return 0, fmt.Errorf("expected a number from 1 to %d, ordered or none", MaxGroupLimit)
 	}
-	return GroupLimit(n), nil
+	return GroupLimit(limit), nil
 }
 
 // String returns l as ParseGroupLimit accepts it. An unset limit is "none".
@@ -60,9 +60,9 @@ func (l GroupLimit) Number() uint64 { return uint64(l<<1 ^ l>>31) }
 
 // GroupLimitOf is the reverse of GroupLimit.Number.
 func GroupLimitOf(number uint64) (GroupLimit, error) {
-	l := GroupLimit(number>>1) ^ -GroupLimit(number&1)
-	if !l.Valid() || l.Number() != number {
+	limit := GroupLimit(number>>1) ^ -GroupLimit(number&1)
+	if !limit.Valid() || limit.Number() != number {
 		return 0, fmt.Errorf("unknown group limit %d", number)
 	}
-	return l, nil
+	return limit, nil
 }

@@ -45,18 +45,18 @@ func (e entry) wellFormed() bool {
 	return len(e) >= entryHeaderLen && e.size() <= len(e) && e.kind() >= kindValue && e.kind() <= kindCorrupt
 }
 
-// firstEntry returns the entry at the start of b.
-func firstEntry(b []byte) entry {
-	n := entry(b).size()
-	return b[:n:n]
+// firstEntry returns the entry at the start of block.
+func firstEntry(block []byte) entry {
+	size := entry(block).size()
+	return block[:size:size]
 }
 
 func appendEntry(dst []byte, kind byte, key, value []byte) []byte {
 	start := len(dst)
 	dst = appendUnsummed(dst, kind, key, value)
-	e := entry(dst[start:])
-	binary.LittleEndian.PutUint32(e, e.keySum())
-	binary.LittleEndian.PutUint32(e[4:], e.valueSum())
+	added := entry(dst[start:])
+	binary.LittleEndian.PutUint32(added, added.keySum())
+	binary.LittleEndian.PutUint32(added[4:], added.valueSum())
 	return dst
 }
 
@@ -99,16 +99,16 @@ func (s *blockStats) subtractBlock(block []byte) { s.add(block, -1) }
 
 // validateBlock counts the corrupt rows among a block's entries, and reports whether these are well-formed and end with
 // the key last.
-func validateBlock(entries, last []byte) (corrupt uint64, ok bool) {
-	var previous []byte
-	for e := entry(entries); len(e) > 0; e = e[e.size():] {
-		if !e.wellFormed() || (previous != nil && bytes.Compare(previous, e.key()) >= 0) {
+func validateBlock(entries, lastKey []byte) (corrupt uint64, ok bool) {
+	var previousKey []byte
+	for current := entry(entries); len(current) > 0; current = current[current.size():] {
+		if !current.wellFormed() || (previousKey != nil && bytes.Compare(previousKey, current.key()) >= 0) {
 			return 0, false
 		}
-		if e.kind() == kindCorrupt {
+		if current.kind() == kindCorrupt {
 			corrupt++
 		}
-		previous = e.key()
+		previousKey = current.key()
 	}
-	return corrupt, previous != nil && bytes.Equal(previous, last)
+	return corrupt, previousKey != nil && bytes.Equal(previousKey, lastKey)
 }

@@ -12,21 +12,21 @@ type buffers struct {
 	rest  []byte // unused part of the last slab in use
 }
 
-// alloc returns n bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that of
+// alloc returns size bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that of
 // values.
-func (b *buffers) alloc(n int) []byte {
-	if n > slabBytes/8 {
-		return bulk.Make(n)
+func (b *buffers) alloc(size int) []byte {
+	if size > slabBytes/8 {
+		return bulk.Make(size)
 	}
-	if n > len(b.rest) {
+	if size > len(b.rest) {
 		if b.used == len(b.slabs) {
 			b.slabs = append(b.slabs, make([]byte, slabBytes))
 		}
 		b.rest = b.slabs[b.used]
 		b.used++
 	}
-	taken := b.rest[:n:n]
-	b.rest = b.rest[n:]
+	taken := b.rest[:size:size]
+	b.rest = b.rest[size:]
 	return taken
 }
 

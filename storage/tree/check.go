@@ -17,32 +17,32 @@ type Report struct {
 }
 
 // Check verifies the whole file at path without modifying it: its structure, every row's checksum, every row group's
-// count and digest, and that every page is either free or used once. It continues past corruption, and calls fn for
+// count and digest, and that every page is either free or used once. It continues past corruption, and calls visit for
 // each intact row in key order, with slices that are valid during the call. It calls progress periodically with byte
 // counts. Both callbacks may be nil.
 //
-// Corruption is listed in the report. An error means that fn failed or that the file could not be read at all. It wraps
+// Corruption is listed in the report. An error means that visit failed or that the file could not be read at all. It wraps
 // ErrInUse if the file is still open elsewhere after one second, and ErrNewerFormat if a later version wrote it.
-func Check(path string, o Options, progress func(done, total int64), fn func(table int, key, value []byte) error) (Report, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+func Check(path string, opts Options, progress func(done, total int64), visit func(table int, key, value []byte) error) (Report, error) {
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return Report{}, err
 	}
-	if err := lock(f, syscall.LOCK_SH); err != nil {
-		return Report{}, errors.Join(err, f.Close())
+	if err := lock(file, syscall.LOCK_SH); err != nil {
+		return Report{}, errors.Join(err, file.Close())
 	}
 
-	c := &checker{path: path, fn: fn, progress: progress}
-	c.tally.tables = o.Tables
+	c := &checker{path: path, fn: visit, progress: progress}
+	c.tally.tables = opts.Tables
 	c.packed.checker = c
-	c.report.Rows = make([]int64, len(o.Tables))
+	c.report.Rows = make([]int64, len(opts.Tables))
 
-	err = c.checkFile(f)
+	err = c.checkFile(file)
 	err = c.recordIfCorrupt(err)
 	if err != nil {
 		err = fmt.Errorf("check %s: %w", path, err)
 	}
-	return c.report, errors.Join(err, f.Close())
+	return c.report, errors.Join(err, file.Close())
 }
 
 // checker holds the state of one pass over a file, by Check or Open. It is used by a single goroutine.
@@ -62,25 +62,25 @@ type checker struct {
 	skippedLeafLevel int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
 }
 
-func (c *checker) addProblem(p *CorruptError) {
+func (c *checker) addProblem(problem *CorruptError) {
 	if len(c.report.Problems) < maxProblems {
-		c.report.Problems = append(c.report.Problems, p)
+		c.report.Problems = append(c.report.Problems, problem)
 	}
 }
 
 // recordIfCorrupt adds err to the report and returns nil if it is corruption of the file. It returns any other error
 // unchanged.
 func (c *checker) recordIfCorrupt(err error) error {
-	if damage, ok := errors.AsType[*CorruptError](err); ok && !c.callbackFailed {
-		c.addProblem(damage)
+	if corruption, ok := errors.AsType[*CorruptError](err); ok && !c.callbackFailed {
+		c.addProblem(corruption)
 		return nil
 	}
 	return err
 }
 
-// checkFile maps f and runs all checks on it.
-func (c *checker) checkFile(f *os.File) (err error) {
-	if c.image, err = openImage(f, c.path); err != nil {
+// checkFile maps file and runs all checks on it.
+func (c *checker) checkFile(file *os.File) (err error) {
+	if c.image, err = openImage(file, c.path); err != nil {
 		return err
 	}
 	err = catchFaults(c.path, &c.image.source, c.checkAll)
@@ -147,11 +147,11 @@ func (c *checker) checkFormat() error {
 	if err != nil || !found {
 		return nil // the walk over the pages will find out why
 	}
-	stored, err := parseFormat(value)
+	storedTables, err := parseFormat(value)
 	if err != nil {
 		return err
 	}
-	return checkTables(stored, c.tally.tables)
+	return checkTables(storedTables, c.tally.tables)
 }
 
 // checkAllPages records the use of every page by walking the free list and the tree. It reports pages that are used
@@ -196,12 +196,12 @@ func (c *checker) reportUnclaimedPages() error {
 
 // claimOverflow reads a leaf and claims its pages after the first.
 func (c *checker) claimOverflow(leafID uint64) error {
-	p, err := c.image.loadByID(leafID)
-	c.noteBytesRead(len(p.buf))
+	leaf, err := c.image.loadByID(leafID)
+	c.noteBytesRead(len(leaf.buf))
 	if err != nil {
 		return err
 	}
-	pageCount := uint64(len(p.buf) / c.image.pageSize)
+	pageCount := uint64(len(leaf.buf) / c.image.pageSize)
 	return c.image.claim(c.pageUses, leafID+1, pageCount-1, pageClaimed)
 }
 
@@ -219,59 +219,59 @@ func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 		return c.recordIfCorrupt(err)
 	}
 
-	p, err := img.load(id, first)
+	node, err := img.load(id, first)
 	if err != nil {
 		return c.recordIfCorrupt(err)
 	}
-	if err := c.visitPage(&p, end, depth); err != nil {
+	if err := c.visitPage(&node, end, depth); err != nil {
 		return c.recordIfCorrupt(err)
 	}
 
-	if p.leaf {
-		return c.checkLeaf(&p)
+	if node.leaf {
+		return c.checkLeaf(&node)
 	}
-	return c.checkChildren(&p, end, depth)
+	return c.checkChildren(&node, end, depth)
 }
 
-// visitPage marks p as used, and checks that it fits its place in the tree. depth is 0 for the root. All keys of p must
+// visitPage marks node as used, and checks that it fits its place in the tree. depth is 0 for the root. All keys of node must
 // be below upperBound, unless that is nil. After an error, the caller must skip the page's content.
-func (c *checker) visitPage(p *page, upperBound []byte, depth int) error {
+func (c *checker) visitPage(node *page, upperBound []byte, depth int) error {
 	img := c.image
 	if depth == maxDepth {
-		return img.corruptError(p.id, "the tree is deeper than %d levels", maxDepth)
+		return img.corruptError(node.id, "the tree is deeper than %d levels", maxDepth)
 	}
 
 	// A page can be claimed only once, which detects a second reference to it.
-	pageCount := uint64(len(p.buf) / img.pageSize)
-	if err := img.claim(c.pageUses, p.id, pageCount, pageClaimed); err != nil {
+	pageCount := uint64(len(node.buf) / img.pageSize)
+	if err := img.claim(c.pageUses, node.id, pageCount, pageClaimed); err != nil {
 		return err
 	}
 
 	if c.checksOnlyBranches() {
 		// Such a check stops above the level of the leaves, so a leaf that it reaches is at the wrong depth.
-		if p.leaf {
-			return img.corruptError(p.id, "page %d is a leaf among branches", p.id)
+		if node.leaf {
+			return img.corruptError(node.id, "page %d is a leaf among branches", node.id)
 		}
-	} else if upperBound != nil && !p.endsBefore(upperBound) {
+	} else if upperBound != nil && !node.endsBefore(upperBound) {
 		// The page is still readable, so report the problem and continue.
-		c.addProblem(img.corruptError(p.id, "page %d overlaps the key range of the next page", p.id))
+		c.addProblem(img.corruptError(node.id, "page %d overlaps the key range of the next page", node.id))
 	}
 
-	c.notePageRead(len(p.buf))
+	c.notePageRead(len(node.buf))
 	return nil
 }
 
 // checksOnlyBranches reports whether this is Open's quick check of the file's structure, which skips the leaves.
 func (c *checker) checksOnlyBranches() bool { return c.skippedLeafLevel != 0 }
 
-// checkChildren checks each subtree of the branch p, which is at depth and whose keys must precede end.
-func (c *checker) checkChildren(p *page, end []byte, depth int) error {
-	for i := range p.count {
+// checkChildren checks each subtree of the branch branch, which is at depth and whose keys must precede end.
+func (c *checker) checkChildren(branch *page, end []byte, depth int) error {
+	for i := range branch.count {
 		childEnd := end
-		if i+1 < p.count {
-			childEnd = p.key(i + 1)
+		if i+1 < branch.count {
+			childEnd = branch.key(i + 1)
 		}
-		if err := c.checkSubtree(p.child(i), p.key(i), childEnd, depth+1); err != nil {
+		if err := c.checkSubtree(branch.child(i), branch.key(i), childEnd, depth+1); err != nil {
 			return err
 		}
 	}
@@ -290,8 +290,8 @@ func (c *checker) notePageRead(size int) {
 
 // noteBytesRead counts bytes read, and releases the mapped pages after every 16 MiB to bound the process's resident
 // memory.
-func (c *checker) noteBytesRead(bytes int) {
-	c.touched += bytes
+func (c *checker) noteBytesRead(size int) {
+	c.touched += size
 	if c.touched >= 16<<20 {
 		c.touched = 0
 		dropPages(c.image.data)
@@ -300,21 +300,21 @@ func (c *checker) noteBytesRead(bytes int) {
 
 // checkLeaf verifies and counts the rows of a leaf, reports the corrupt ones, and passes the tables' live rows to
 // Check's callback.
-func (c *checker) checkLeaf(p *page) error {
+func (c *checker) checkLeaf(leaf *page) error {
 	// Some corrupt keys are repaired when their page is loaded, but only in memory. Report them all the same.
-	if p.keyWasCorrupt {
-		c.addProblem(c.image.corruptBlockKeyError(p.id))
+	if leaf.keyWasCorrupt {
+		c.addProblem(c.image.corruptBlockKeyError(leaf.id))
 	}
 
-	for i := range p.count {
-		key := p.key(i)
-		value, sum, intact := verifyValue(key, p.value(i))
+	for i := range leaf.count {
+		key := leaf.key(i)
+		value, sum, intact := verifyValue(key, leaf.value(i))
 		wellFormed := false
 		if intact {
 			wellFormed = c.tally.addIfWellFormed(key, value, sum)
 		}
 		if !wellFormed { // one message covers both a wrong checksum and a malformed row
-			c.addProblem(c.image.corruptError(p.id, "row %d of page %d fails its checksum", i, p.id))
+			c.addProblem(c.image.corruptError(leaf.id, "row %d of page %d fails its checksum", i, leaf.id))
 			continue
 		}
 

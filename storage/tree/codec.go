@@ -35,10 +35,10 @@ func rowChecksum(key, value []byte) uint32 {
 // encodeValue writes the checksum and then value to dst, which has checksumLen+len(value) bytes. It returns the
 // checksum.
 func encodeValue(dst, key, value []byte) uint32 {
-	s := rowChecksum(key, value)
-	binary.LittleEndian.PutUint32(dst, s)
+	sum := rowChecksum(key, value)
+	binary.LittleEndian.PutUint32(dst, sum)
 	bulk.Copy(dst[checksumLen:], value)
-	return s
+	return sum
 }
 
 // verifyValue splits a stored value into the value and its checksum. ok reports whether the checksum matches.
@@ -61,10 +61,10 @@ func splitChecksum(stored []byte) (value []byte, sum uint32) {
 // rowHash returns a row's contribution to the digest of its group. It mixes the row's checksum and value length with
 // the SplitMix64 finalizer, so that different sets of rows are very unlikely to have the same sum.
 func rowHash(sum uint32, valueLen int) uint64 {
-	h := uint64(sum) | uint64(valueLen)<<32
-	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
-	h = (h ^ h>>27) * 0x94d049bb133111eb
-	return h ^ h>>31
+	hash := uint64(sum) | uint64(valueLen)<<32
+	hash = (hash ^ hash>>30) * 0xbf58476d1ce4e5b9
+	hash = (hash ^ hash>>27) * 0x94d049bb133111eb
+	return hash ^ hash>>31
 }
 
 // groupTotals holds the totals of a row group (the rows that share a key prefix), or a change to them. In a change,
@@ -94,8 +94,8 @@ func parseTotals(value []byte) (groupTotals, bool) {
 	if len(value) != groupLen {
 		return groupTotals{}, false
 	}
-	g := groupTotals{binary.LittleEndian.Uint64(value), binary.LittleEndian.Uint64(value[8:])}
-	return g, g.count != 0
+	totals := groupTotals{binary.LittleEndian.Uint64(value), binary.LittleEndian.Uint64(value[8:])}
+	return totals, totals.count != 0
 }
 
 var errFormatRow = errors.New("the format row is corrupt")
@@ -104,9 +104,9 @@ var errFormatRow = errors.New("the format row is corrupt")
 func appendFormat(dst []byte, tables []TableSpec) []byte {
 	dst = binary.LittleEndian.AppendUint16(dst, formatVersion)
 	dst = append(dst, byte(len(tables)))
-	for _, t := range tables {
-		dst = append(dst, byte(t.GroupLen), byte(len(t.Name)))
-		dst = append(dst, t.Name...)
+	for _, table := range tables {
+		dst = append(dst, byte(table.GroupLen), byte(len(table.Name)))
+		dst = append(dst, table.Name...)
 	}
 	return dst
 }
@@ -120,8 +120,8 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 	if len(value) < 3 {
 		return nil, errFormatRow
 	}
-	if v := binary.LittleEndian.Uint16(value); v > formatVersion {
-		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)", ErrNewerFormat, v, formatVersion)
+	if version := binary.LittleEndian.Uint16(value); version > formatVersion {
+		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)", ErrNewerFormat, version, formatVersion)
 	}
 
 	tableCount := value[2]
@@ -159,10 +159,10 @@ func checkTables(stored, given []TableSpec) error {
 	if len(stored) > len(given) {
 		return fmt.Errorf("%w: it has %d tables; this version supports %d", ErrNewerFormat, len(stored), len(given))
 	}
-	for i, s := range stored {
-		if s.Name != given[i].Name || s.GroupLen != given[i].GroupLen {
+	for i, table := range stored {
+		if table.Name != given[i].Name || table.GroupLen != given[i].GroupLen {
 			return fmt.Errorf("table %d is %q with groups of %d bytes, expected %q with %d",
-				i, s.Name, s.GroupLen, given[i].Name, given[i].GroupLen)
+				i, table.Name, table.GroupLen, given[i].Name, given[i].GroupLen)
 		}
 	}
 	return nil

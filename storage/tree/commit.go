@@ -13,7 +13,7 @@ import (
 // commit commits tx. After a disk error, it returns nil if the transaction could still be made durable. If the state is
 // uncertain, it sets t.failed, which blocks updates until the tree is reopened. The caller must hold t.writer.
 func (t *Tree) commit(tx *bbolt.Tx) error {
-	id := tx.ID()
+	txID := tx.ID()
 	err := catchPanic(t.path, "commit", tx.Commit) // turns a panic into a *CorruptError
 	if err == nil {
 		return nil
@@ -22,14 +22,14 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 	if errors.Is(err, bolterrors.ErrMaxSizeReached) { // nothing was written
 		return fmt.Errorf("update %s: %w: %w", t.path, errTooLarge, syscall.ENOSPC)
 	}
-	if damage, ok := errors.AsType[*CorruptError](err); ok {
+	if corruption, ok := errors.AsType[*CorruptError](err); ok {
 		// bbolt panicked, so its state in memory is unreliable. The file is safe, because no meta page was written.
-		t.failed = damage
+		t.failed = corruption
 		_ = catchPanic(t.path, "roll back", tx.Rollback)
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 
-	if !t.rescueCommit(id) {
+	if !t.rescueCommit(txID) {
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 	t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)

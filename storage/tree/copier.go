@@ -35,7 +35,7 @@ type copier struct {
 func (c *copier) copy() error {
 	c.totalBytes = usedSize(c.view.tx)
 	c.tally.tables = c.view.tables
-	packed, err := c.prepareManifests()
+	packedTables, err := c.prepareManifests()
 	if err != nil {
 		return err
 	}
@@ -43,8 +43,8 @@ func (c *copier) copy() error {
 	if err := c.copyPlain(); err != nil {
 		return err
 	}
-	for _, p := range packed {
-		if err := c.copyRuns(p); err != nil {
+	for _, table := range packedTables {
+		if err := c.copyRuns(table); err != nil {
 			return err
 		}
 	}
@@ -257,19 +257,19 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 func (c *copier) adjustedGroupRecord(key []byte) []byte {
 	groupPrefix := key[1:]
 	tableByte := groupPrefix[0]
-	g := c.tally.group(groupPrefix)
+	group := c.tally.group(groupPrefix)
 
 	// A corrupt row's key cannot be trusted, so attribute such rows to the groups that are short of rows.
-	missing := g.recorded.count - g.found.count
+	missing := group.recorded.count - group.found.count
 	if missing > 0 && missing <= c.unaccountedCorruptRows {
 		c.unaccountedCorruptRows -= missing
 		c.destManifests[tableByte].losses += missing
-		g.recorded = g.found
+		group.recorded = group.found
 	}
 
 	copied := groupTotals{
-		count:  g.recorded.count - g.markedDeleted.count,
-		digest: g.recorded.digest - g.markedDeleted.digest,
+		count:  group.recorded.count - group.markedDeleted.count,
+		digest: group.recorded.digest - group.markedDeleted.digest,
 	}
 	if copied.count == 0 {
 		return nil
@@ -318,28 +318,28 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 // The rows are appended to that table's only run (sorted list of rows), which has the index baseRun.
 func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
 	dest.manifestChanged = true // makes the commit store the run's new size
-	w := dest.newRunWriter(baseRun)
+	writer := dest.newRunWriter(baseRun)
 
 	// c.doneBytes measures the whole copy's progress, in which these bytes count only in part: they are read twice.
 	batchEnd := c.doneBytes + progressFor(copyBatchBytes)
 	for c.doneBytes < batchEnd && scan.hasMore() {
-		e := scan.current().entry
-		if dest.isLiveRow(e) {
-			if err := w.write(e); err != nil {
+		entry := scan.current().entry
+		if dest.isLiveRow(entry) {
+			if err := writer.write(entry); err != nil {
 				return err
 			}
 			if dest.keepsCounts() {
-				dest.incrementRowCount(e.key())
+				dest.incrementRowCount(entry.key())
 			}
 		}
 
-		bytesRead, err := scan.skipKey() // moves past e and all older versions of its key
+		bytesRead, err := scan.skipKey() // moves past entry and all older versions of its key
 		if err != nil {
 			return err
 		}
 		c.doneBytes += progressFor(bytesRead)
 	}
-	return w.flush()
+	return writer.flush()
 }
 
 // progressFor returns how much reading this many bytes of sorted runs adds to a copy's progress. A copy reads the runs

@@ -83,15 +83,15 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 		return page{}, err
 	}
 
-	p := parsePageHeader(id, raw)
+	loaded := parsePageHeader(id, raw)
 	if !verified {
-		if err := s.verifyAndRepair(&p, firstKey); err != nil {
+		if err := s.verifyAndRepair(&loaded, firstKey); err != nil {
 			return page{}, err
 		}
-		s.rememberVerified(&p)
+		s.rememberVerified(&loaded)
 	}
 
-	return p, s.checkFirstKey(&p, firstKey)
+	return loaded, s.checkFirstKey(&loaded, firstKey)
 }
 
 // isVerified reports whether page id can be loaded without verification.
@@ -108,38 +108,38 @@ func parsePageHeader(id uint64, raw []byte) page {
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
-// verifyAndRepair verifies p, and repairs corrupt keys of blocks from the copy in their values. In a write transaction,
+// verifyAndRepair verifies node, and repairs corrupt keys of blocks from the copy in their values. In a write transaction,
 // it also stores the repair. firstKey, which may be nil, only tells whether the page's first row can be a block.
-func (s *source) verifyAndRepair(p *page, firstKey []byte) error {
-	id := p.id
-	raw := p.buf
-	if err := p.verify(s.pageSize, id == s.root, firstKey); err != nil {
+func (s *source) verifyAndRepair(node *page, firstKey []byte) error {
+	id := node.id
+	raw := node.buf
+	if err := node.verify(s.pageSize, id == s.root, firstKey); err != nil {
 		return s.corruptError(id, "%v", err)
 	}
 
 	// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
-	if s.writing && p.keyWasCorrupt {
-		if err := s.patch(int64(id)*int64(s.pageSize), raw, p.buf); err != nil {
+	if s.writing && node.keyWasCorrupt {
+		if err := s.patch(int64(id)*int64(s.pageSize), raw, node.buf); err != nil {
 			return errors.Join(s.corruptBlockKeyError(id), err)
 		}
 	}
 	return nil
 }
 
-// rememberVerified lets later loads of p skip verification. A write transaction remembers every page. A read
+// rememberVerified lets later loads of node skip verification. A write transaction remembers every page. A read
 // transaction remembers every branch, but only its latest leaves.
-func (s *source) rememberVerified(p *page) {
-	keepUntilTxEnds := s.writing || !p.leaf
+func (s *source) rememberVerified(node *page) {
+	keepUntilTxEnds := s.writing || !node.leaf
 	if keepUntilTxEnds {
 		if s.verified == nil {
 			s.verified = make(map[uint64]struct{})
 		}
-		s.verified[p.id] = struct{}{}
-		s.countLargeCopy(len(p.buf)) // a commit may have to copy the page
-	} else if !p.keyWasCorrupt { // otherwise, the next load must repair the key again
+		s.verified[node.id] = struct{}{}
+		s.countLargeCopy(len(node.buf)) // a commit may have to copy the page
+	} else if !node.keyWasCorrupt { // otherwise, the next load must repair the key again
 		// Push the leaf onto the front, and drop the oldest.
 		copy(s.recentLeaves[1:], s.recentLeaves[:])
-		s.recentLeaves[0] = p.id
+		s.recentLeaves[0] = node.id
 	}
 }
 
@@ -167,16 +167,16 @@ func (g readGuard) recoverAsCorruption(err *error) {
 	if callbackPanicked {
 		return
 	}
-	if r := recover(); r != nil {
-		*err = panicToError(g.src.file, "read a page", r)
+	if recovered := recover(); recovered != nil {
+		*err = panicToError(g.src.file, "read a page", recovered)
 	}
 }
 
-// checkFirstKey returns an error unless p begins with first, the key recorded in its parent. A nil first matches any
+// checkFirstKey returns an error unless node begins with first, the key recorded in its parent. A nil first matches any
 // page.
-func (s *source) checkFirstKey(p *page, first []byte) error {
-	if first != nil && (p.count == 0 || !bytes.Equal(p.key(0), first)) {
-		return s.corruptError(p.id, "page %d does not begin with the key recorded in its parent", p.id)
+func (s *source) checkFirstKey(node *page, firstKey []byte) error {
+	if firstKey != nil && (node.count == 0 || !bytes.Equal(node.key(0), firstKey)) {
+		return s.corruptError(node.id, "page %d does not begin with the key recorded in its parent", node.id)
 	}
 	return nil
 }
@@ -201,11 +201,11 @@ func (c *cursor) row() (key, value []byte, ok bool) {
 	if c.depth == 0 {
 		return nil, nil, false
 	}
-	l := &c.path[c.depth-1]
-	if l.index >= l.page.count {
+	pos := &c.path[c.depth-1]
+	if pos.index >= pos.page.count {
 		return nil, nil, false
 	}
-	return l.page.key(l.index), l.page.value(l.index), true
+	return pos.page.key(pos.index), pos.page.value(pos.index), true
 }
 
 // position returns the page and index at the end of the cursor's path. Between calls, that page is a leaf.
@@ -215,19 +215,19 @@ func (c *cursor) position() *level { return &c.path[c.depth-1] }
 // leaf, so the cursor may end up past the leaf's last row.
 func (c *cursor) descend(key []byte) error {
 	c.depth = 0
-	id, first := c.src.root, []byte(nil)
+	pageID, firstKey := c.src.root, []byte(nil)
 	for {
-		l, err := c.push(id, first)
+		pos, err := c.push(pageID, firstKey)
 		if err != nil {
 			return err
 		}
-		if l.page.leaf {
-			l.index = l.page.search(0, key)
+		if pos.page.leaf {
+			pos.index = pos.page.search(0, key)
 			c.src.levels = c.depth
 			return nil
 		}
-		l.index = l.page.searchBranch(key)
-		id, first = l.page.child(l.index), l.page.key(l.index)
+		pos.index = pos.page.searchBranch(key)
+		pageID, firstKey = pos.page.child(pos.index), pos.page.key(pos.index)
 	}
 }
 
@@ -236,7 +236,7 @@ func (c *cursor) seekFirst() error { return c.descend(nil) }
 
 // push descends to page id: it adds the page to the cursor's path, and returns that level, positioned at the first
 // element. Unless first is nil, the page must begin with that key.
-func (c *cursor) push(id uint64, first []byte) (*level, error) {
+func (c *cursor) push(id uint64, firstKey []byte) (*level, error) {
 	if c.depth == maxDepth {
 		return nil, c.src.corruptError(id, "the tree is deeper than %d levels", maxDepth)
 	}
@@ -246,24 +246,24 @@ func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	}
 
 	// Levels beyond c.depth keep the pages of the previous descent, which need not be verified again.
-	l := &c.path[c.depth]
-	alreadyLoaded := l.page.buf != nil && l.page.id == id
+	pos := &c.path[c.depth]
+	alreadyLoaded := pos.page.buf != nil && pos.page.id == id
 	if alreadyLoaded {
-		if err := c.src.checkFirstKey(&l.page, first); err != nil {
+		if err := c.src.checkFirstKey(&pos.page, firstKey); err != nil {
 			return nil, err
 		}
 	} else {
-		p, err := c.src.load(id, first)
+		loaded, err := c.src.load(id, firstKey)
 		if err != nil {
-			l.page.buf = nil
+			pos.page.buf = nil
 			return nil, err
 		}
-		l.page = p
+		pos.page = loaded
 	}
 
-	l.index = 0
+	pos.index = 0
 	c.depth++
-	return l, nil
+	return pos, nil
 }
 
 // seek goes to the first row whose key is not below key.
@@ -277,7 +277,7 @@ func (c *cursor) seek(key []byte) error {
 	if err := c.verifyAdjacentRows(key); err != nil && c.onCorrupt == nil {
 		return err
 	}
-	if l := c.position(); l.index >= l.page.count {
+	if pos := c.position(); pos.index >= pos.page.count {
 		return c.nextLeaf()
 	}
 	return nil
@@ -285,9 +285,9 @@ func (c *cursor) seek(key []byte) error {
 
 // next goes to the next row.
 func (c *cursor) next() error {
-	l := c.position()
-	l.index++
-	if l.index < l.page.count {
+	pos := c.position()
+	pos.index++
+	if pos.index < pos.page.count {
 		return nil
 	}
 	return c.nextLeaf()
@@ -345,19 +345,19 @@ func (c *cursor) nextSubtree() (err error) {
 // reports it and moves to the next readable leaf. Otherwise it returns err. A corrupt root cannot be skipped.
 func (c *cursor) skipCorrupt(err error) error {
 	for c.onCorrupt != nil && c.depth > 0 {
-		damage, ok := errors.AsType[*CorruptError](err)
+		corruption, ok := errors.AsType[*CorruptError](err)
 		if !ok {
 			break
 		}
-		c.onCorrupt(damage)
+		c.onCorrupt(corruption)
 		err = c.nextSubtree()
 	}
 	return err
 }
 
-// inOrder reports whether all keys of p sort before all keys of q.
-func (s *source) inOrder(p, q *page) bool {
-	return p.count == 0 || q.count == 0 || bytes.Compare(p.key(p.count-1), q.key(0)) < 0
+// inOrder reports whether all keys of left sort before all keys of right.
+func (s *source) inOrder(left, right *page) bool {
+	return left.count == 0 || right.count == 0 || bytes.Compare(left.key(left.count-1), right.key(0)) < 0
 }
 
 // maxVerifiedNeighborBytes is the size of the largest row that is verified only because a search ended beside it. One
@@ -370,12 +370,12 @@ const maxVerifiedNeighborBytes = 64 << 10
 // the leaf. It returns an error if one fails its checksum and may belong to the same table. Rows larger than
 // maxVerifiedNeighborBytes are not verified.
 func (c *cursor) verifyAdjacentRows(key []byte) error {
-	l := c.position()
-	for i := max(l.index-1, 0); i <= l.index && i < l.page.count; i++ {
-		if len(l.page.value(i)) > maxVerifiedNeighborBytes {
+	pos := c.position()
+	for i := max(pos.index-1, 0); i <= pos.index && i < pos.page.count; i++ {
+		if len(pos.page.value(i)) > maxVerifiedNeighborBytes {
 			continue
 		}
-		if _, _, ok := verifyValue(l.page.key(i), l.page.value(i)); !ok && mayBelongTo(key[0], l.page.key(i), l.page.value(i)) {
+		if _, _, ok := verifyValue(pos.page.key(i), pos.page.value(i)); !ok && mayBelongTo(key[0], pos.page.key(i), pos.page.value(i)) {
 			return c.checksumError(i)
 		}
 	}
@@ -396,7 +396,7 @@ func mayBelongTo(prefix byte, key, stored []byte) bool {
 // nextLeafStartsBefore reports whether the cursor is at the last row of its leaf, and the next leaf begins before end.
 // A scan uses it to detect a corrupt key that has made it stop early. The cursor is unusable afterwards.
 func (c *cursor) nextLeafStartsBefore(end []byte) bool {
-	if l := c.position(); l.index+1 < l.page.count {
+	if pos := c.position(); pos.index+1 < pos.page.count {
 		return false // the order of the keys within a leaf is already verified
 	}
 
@@ -420,8 +420,8 @@ func (c *cursor) checkWithinLeaf(key []byte) error {
 
 // checksumError returns the error for a checksum mismatch in row i of the current leaf.
 func (c *cursor) checksumError(i int) *CorruptError {
-	l := c.position()
-	return c.src.corruptError(l.page.id, "row %d of page %d fails its checksum", i, l.page.id)
+	pos := c.position()
+	return c.src.corruptError(pos.page.id, "row %d of page %d fails its checksum", i, pos.page.id)
 }
 
 // currentRowChecksumError returns the error for a corrupt row at the cursor.
@@ -431,9 +431,9 @@ func (c *cursor) currentRowChecksumError() *CorruptError { return c.checksumErro
 // needs this because bbolt may merge a page with a sibling, which it does not check. A lookup that finds nothing needs
 // it because a corrupt branch may have led to the wrong leaf.
 func (c *cursor) verifySiblings() error {
-	for d := range c.depth - 1 {
-		parent := &c.path[d]
-		child := &c.path[d+1].page
+	for depth := range c.depth - 1 {
+		parent := &c.path[depth]
+		child := &c.path[depth+1].page
 		if err := c.src.verifySibling(parent, parent.index-1, child); err != nil {
 			return err
 		}
@@ -467,13 +467,13 @@ func (s *source) verifySibling(parent *level, i int, child *page) error {
 
 // bounds returns the key range [from, to) of the cursor's leaf. A nil bound is open.
 func (c *cursor) bounds() (from, to []byte) {
-	for d := range c.depth - 1 {
-		l := &c.path[d]
-		if l.index > 0 {
-			from = l.page.key(l.index)
+	for depth := range c.depth - 1 {
+		pos := &c.path[depth]
+		if pos.index > 0 {
+			from = pos.page.key(pos.index)
 		}
-		if l.index+1 < l.page.count {
-			to = l.page.key(l.index + 1)
+		if pos.index+1 < pos.page.count {
+			to = pos.page.key(pos.index + 1)
 		}
 	}
 	return from, to

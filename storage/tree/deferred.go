@@ -32,15 +32,15 @@ func (p *packedTable) isMarkedDeleted(key []byte) bool {
 }
 
 // isMarkedDeleted is packedTable.isMarkedDeleted for a stored key of any kind.
-func (v *View) isMarkedDeleted(stored []byte) bool {
-	p, _ := v.packed(tableOf(stored))
-	return p.isMarkedDeleted(withoutTablePrefix(stored))
+func (v *View) isMarkedDeleted(storedKey []byte) bool {
+	table, _ := v.packed(tableOf(storedKey))
+	return table.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
 // hasDeleteMark is packedTable.isMarkedDeleted including the transaction's own edits.
 func (p *packedTx) hasDeleteMark(key []byte) bool {
-	if e := p.buffer.get(key); e != nil {
-		return e.live()
+	if buffered := p.buffer.get(key); buffered != nil {
+		return buffered.live()
 	}
 	return p.isMarkedDeleted(key)
 }
@@ -188,12 +188,12 @@ func (p *packedTx) unmark(key []byte) {
 
 // countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten,
 // so DirtyPages counts its parent instead.
-func (x *Tx) countLeafAsFreed(c *cursor) {
+func (x *Tx) countLeafAsFreed(cur *cursor) {
 	// Listing the leaf now keeps later writes from adding it to x.dirtyPages.
-	x.accountedPages[c.position().page.id] = struct{}{}
-	parent := c.parentID()
-	if _, known := x.accountedPages[parent]; !known {
-		x.accountedPages[parent] = struct{}{}
+	x.accountedPages[cur.position().page.id] = struct{}{}
+	parentID := cur.parentID()
+	if _, known := x.accountedPages[parentID]; !known {
+		x.accountedPages[parentID] = struct{}{}
 		x.dirtyPages++
 	}
 }
@@ -334,11 +334,11 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 
 // countMarks returns the number of deletion marks in a table, and that of its rows, including the marked ones.
 func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
-	err = t.View(func(v *View) error {
+	err = t.View(func(view *View) error {
 		// The file counts a table's rows under the table's prefix, and its marks under prefixCount plus that prefix.
 		var marksErr, rowsErr error
-		marks, marksErr = v.sumGroups(prefixCount, tablePrefix(table))
-		rows, rowsErr = v.sumGroups(tablePrefix(table))
+		marks, marksErr = view.sumGroups(prefixCount, tablePrefix(table))
+		rows, rowsErr = view.sumGroups(tablePrefix(table))
 		return cmp.Or(marksErr, rowsErr)
 	})
 	return marks, rows, err
@@ -384,11 +384,11 @@ func (f *futileSweeps) triedEveryMark() bool { return f.passesWithoutProgress >=
 // forceSweep removes the next rows that are marked as deleted, in one transaction that rewrites up to about maxBytes of
 // leaves. reachedEnd reports whether it got to the last such row. It takes t.writer, and does not need t.merging.
 func (t *Tree) forceSweep(table, maxBytes int) (removed, reachedEnd bool, err error) {
-	err = t.Update(func(x *Tx) error {
-		marks, err := x.packed(table)
+	err = t.Update(func(tx *Tx) error {
+		marks, err := tx.packed(table)
 		if marks != nil { // nil if the table was never written, or on an error, which is returned below
 			marks.forcedSweepBytes = maxBytes // makes sweepMarks rewrite even mostly live leaves, up to this budget
-			x.mayJoinLeaves = true
+			tx.mayJoinLeaves = true
 			removed, err = marks.sweepMarks()
 		}
 		reachedEnd = t.sweepResumeKeys[table] == nil
@@ -424,11 +424,11 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 			break
 		}
 		value, _, intact := verifyValue(key, stored)
-		g, ok := parseTotals(value)
+		totals, ok := parseTotals(value)
 		if !intact || !ok {
 			return 0, v.cur.currentRowChecksumError()
 		}
-		count += g.count
+		count += totals.count
 	}
 	return count, err
 }
@@ -443,26 +443,26 @@ func (v *View) readAhead(storedKey []byte) (err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
 
-	c := &v.cur
-	if err := c.descend(storedKey); err != nil {
+	cur := &v.cur
+	if err := cur.descend(storedKey); err != nil {
 		return err
 	}
-	leafIsRoot := c.depth < 2
-	if leafIsRoot || c.position().page.id == v.lastLeaf {
+	leafIsRoot := cur.depth < 2
+	if leafIsRoot || cur.position().page.id == v.lastLeaf {
 		return nil
 	}
 
-	leaf := &c.position().page
-	parent := &c.path[c.depth-2] // the branch page above, and the leaf's index in it
+	leaf := &cur.position().page
+	parent := &cur.path[cur.depth-2] // the branch page above, and the leaf's index in it
 
 	// Lookups are sequential if the previous one ended in the leaf just left of this one.
 	sequential := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
 
 	if sequential {
-		c.prefetcher.prefetchNextLeaves(v.src, parent)
+		cur.prefetcher.prefetchNextLeaves(v.src, parent)
 		v.src.prefetchOverflowPages(leaf) // a leaf can span pages, and the call above requests only the first
-	} else if _, value, ok := c.row(); ok {
+	} else if _, value, ok := cur.row(); ok {
 		v.src.prefetchValue(leaf, value)
 	}
 	return nil

@@ -20,18 +20,18 @@ type editBuffer struct {
 	spare      []edit
 }
 
-// add appends e to the buffer, which is a stack of segments, each sorted by key. If e does not sort after the last
+// add appends newEdit to the buffer, which is a stack of segments, each sorted by key. If newEdit does not sort after the last
 // edit, it starts a new segment.
-func (b *editBuffer) add(e edit) {
-	n := len(b.edits)
-	outOfOrder := n > 0 && bytes.Compare(e.key(), b.edits[n-1].key()) <= 0
+func (b *editBuffer) add(newEdit edit) {
+	count := len(b.edits)
+	outOfOrder := count > 0 && bytes.Compare(newEdit.key(), b.edits[count-1].key()) <= 0
 	if outOfOrder {
 		for b.topNeedsMerge() { // keeps the number of segments logarithmic
 			b.mergeTop()
 		}
 		b.boundaries = append(b.boundaries, len(b.edits))
 	}
-	b.edits = append(b.edits, e)
+	b.edits = append(b.edits, newEdit)
 }
 
 // segmentCount returns the number of sorted segments. An empty buffer has one, which is empty.
@@ -62,20 +62,20 @@ func (b *editBuffer) mergeTop() {
 	top := b.segmentCount() - 1
 	b.spare = append(b.spare[:0], b.segment(top-1)...)
 	older, newer := b.spare, b.segment(top)
-	out := b.edits[:len(b.edits)-len(older)-len(newer)]
+	merged := b.edits[:len(b.edits)-len(older)-len(newer)]
 
 	for len(older) > 0 && len(newer) > 0 {
 		switch bytes.Compare(older[0].key(), newer[0].key()) {
 		case -1:
-			out, older = append(out, older[0]), older[1:]
+			merged, older = append(merged, older[0]), older[1:]
 		case 0:
 			older = older[1:]
 		default:
-			out, newer = append(out, newer[0]), newer[1:]
+			merged, newer = append(merged, newer[0]), newer[1:]
 		}
 	}
-	out = append(out, older...)
-	b.edits = append(out, newer...)
+	merged = append(merged, older...)
+	b.edits = append(merged, newer...)
 	b.boundaries = b.boundaries[:top-1]
 }
 

@@ -32,15 +32,15 @@ type CorruptError struct {
 
 // Error describes the file, the offset and the problem.
 func (e *CorruptError) Error() string {
-	s := e.File
+	text := e.File
 	if e.Offset >= 0 {
-		s = fmt.Sprintf("%s at offset %d", s, e.Offset)
+		text = fmt.Sprintf("%s at offset %d", text, e.Offset)
 	}
-	s += ": damaged: " + e.What
+	text += ": damaged: " + e.What
 	if e.Err != nil {
-		s += ": " + e.Err.Error()
+		text += ": " + e.Err.Error()
 	}
-	return s
+	return text
 }
 
 // Unwrap returns the cause, which may be nil.

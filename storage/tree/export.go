@@ -8,12 +8,12 @@ func (v *View) Size() int64 { return v.tx.Size() }
 // WriteTo writes this state as a tree file, page by page and unverified. Free pages are written as zeros: they hold
 // deleted rows.
 func (v *View) WriteTo(w io.Writer) (int64, error) {
-	b := &freePageZeroer{w: w, image: image{source: *v.src}}
-	n, err := v.tx.WriteTo(b)
-	if b.err != nil { // bbolt does not wrap it
-		err = b.err
+	zeroer := &freePageZeroer{w: w, image: image{source: *v.src}}
+	written, err := v.tx.WriteTo(zeroer)
+	if zeroer.err != nil { // bbolt does not wrap it
+		err = zeroer.err
 	}
-	return n, err
+	return written, err
 }
 
 // freePageZeroer forwards a tree file to w with its free pages zeroed. The first Write must contain the meta page.
@@ -28,22 +28,22 @@ type freePageZeroer struct {
 
 // Write forwards the next bytes of a tree file to b.w. It replaces free pages with zeros, because they may hold deleted
 // rows. The first call must get the meta page, which locates the list of free pages.
-func (b *freePageZeroer) Write(p []byte) (int, error) {
+func (b *freePageZeroer) Write(data []byte) (int, error) {
 	if b.isFree == nil {
-		b.isFree, b.err = b.findFree(p)
+		b.isFree, b.err = b.findFree(data)
 		if b.err != nil {
 			return 0, b.err
 		}
 	}
 
-	// A Writer must not modify p, so work on a copy.
-	b.buf = append(b.buf[:0], p...)
+	// A Writer must not modify data, so work on a copy.
+	b.buf = append(b.buf[:0], data...)
 	b.zeroFreePages()
 
 	// Keep the error in b.err too, because bbolt, the caller, does not wrap it.
-	var n int
-	n, b.err = b.w.Write(b.buf)
-	return n, b.err
+	var written int
+	written, b.err = b.w.Write(b.buf)
+	return written, b.err
 }
 
 // zeroFreePages clears the free pages in b.buf, which may begin and end in the middle of a page, and advances b.offset.
@@ -52,12 +52,12 @@ func (b *freePageZeroer) zeroFreePages() {
 	rest := b.buf
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
-		n := min(int64(len(rest)), leftInPage)
+		chunkLen := min(int64(len(rest)), leftInPage)
 		if b.isFree[b.offset/pageSize] {
-			clear(rest[:n])
+			clear(rest[:chunkLen])
 		}
-		rest = rest[n:]
-		b.offset += n
+		rest = rest[chunkLen:]
+		b.offset += chunkLen
 	}
 }
 

@@ -30,19 +30,19 @@ const runInfoLen = 1 + 5*8
 func manifestKey(table int) []byte { return []byte{prefixManifest, tablePrefix(table)} }
 
 // runPrefix returns what the stored keys of a run's blocks begin with.
-func runPrefix(table int, id uint64) []byte {
-	return binary.BigEndian.AppendUint64([]byte{prefixBlock, tablePrefix(table)}, id)[:runPrefixLen:runPrefixLen]
+func runPrefix(table int, runID uint64) []byte {
+	return binary.BigEndian.AppendUint64([]byte{prefixBlock, tablePrefix(table)}, runID)[:runPrefixLen:runPrefixLen]
 }
 
 // encode returns the value under which the manifest is stored.
 func (m *manifest) encode() []byte {
 	dst := binary.LittleEndian.AppendUint64(nil, m.losses)
-	for _, r := range m.runs {
-		for _, n := range [...]int64{int64(r.id), r.blocks, r.bytes, r.rows, r.tombstones} {
-			dst = binary.LittleEndian.AppendUint64(dst, uint64(n))
+	for _, run := range m.runs {
+		for _, number := range [...]int64{int64(run.id), run.blocks, run.bytes, run.rows, run.tombstones} {
+			dst = binary.LittleEndian.AppendUint64(dst, uint64(number))
 		}
 		dst = append(dst, 0)
-		if r.merging {
+		if run.merging {
 			dst[len(dst)-1] = 1
 		}
 	}
@@ -52,33 +52,33 @@ func (m *manifest) encode() []byte {
 // parseManifest decodes a table's list of sorted runs, and reports whether it is valid. The sizes in bytes are:
 //
 //	| count of losses to corruption 8 | one or more runs, oldest first, runInfoLen each |
-func parseManifest(value []byte) (m *manifest, ok bool) {
+func parseManifest(value []byte) (parsed *manifest, ok bool) {
 	const lossesLen = 8
 	runsLen := len(value) - lossesLen
 	if runsLen < runInfoLen || runsLen%runInfoLen != 0 {
 		return nil, false
 	}
 
-	m = &manifest{losses: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, runsLen/runInfoLen)}
+	parsed = &manifest{losses: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, runsLen/runInfoLen)}
 	for encoded := range slices.Chunk(value[lossesLen:], runInfoLen) {
-		m.runs = append(m.runs, parseRunInfo(encoded))
+		parsed.runs = append(parsed.runs, parseRunInfo(encoded))
 	}
 
 	// A run merges into an older one, so the oldest cannot be merging.
-	return m, !m.runs[0].merging
+	return parsed, !parsed.runs[0].merging
 }
 
 // parseRunInfo decodes one run of a manifest: five 8-byte numbers and a flag.
-func parseRunInfo(b []byte) runInfo {
+func parseRunInfo(encoded []byte) runInfo {
 	return runInfo{
-		id: binary.LittleEndian.Uint64(b),
+		id: binary.LittleEndian.Uint64(encoded),
 		blockStats: blockStats{
-			blocks:     int64(binary.LittleEndian.Uint64(b[8:])),
-			bytes:      int64(binary.LittleEndian.Uint64(b[16:])),
-			rows:       int64(binary.LittleEndian.Uint64(b[24:])),
-			tombstones: int64(binary.LittleEndian.Uint64(b[32:])),
+			blocks:     int64(binary.LittleEndian.Uint64(encoded[8:])),
+			bytes:      int64(binary.LittleEndian.Uint64(encoded[16:])),
+			rows:       int64(binary.LittleEndian.Uint64(encoded[24:])),
+			tombstones: int64(binary.LittleEndian.Uint64(encoded[32:])),
 		},
-		merging: b[40] != 0,
+		merging: encoded[40] != 0,
 	}
 }
 
@@ -108,11 +108,11 @@ func (m *manifest) merges(yield func(target, end int) bool) {
 	}
 }
 
-// newestMerge finds the newest unfinished merge among the first n runs. Its output is m.runs[target], and its inputs
+// newestMerge finds the newest unfinished merge among the first runCount runs. Its output is m.runs[target], and its inputs
 // are m.runs[target+1:end]. Only inputs are flagged as merging. end is 0 if there is no merge.
-func (m *manifest) newestMerge(n int) (target, end int) {
+func (m *manifest) newestMerge(runCount int) (target, end int) {
 	// Go back to the last input.
-	end = n
+	end = runCount
 	for end > 0 && !m.runs[end-1].merging {
 		end--
 	}
@@ -168,9 +168,9 @@ func (m *manifest) firstRunAfterMerges() (index int, mergeInProgress bool) {
 // hasManyTombstones reports whether tombstones hide at least a third of the table's rows.
 func (m *manifest) hasManyTombstones() bool {
 	var rows, tombstones int64
-	for _, r := range m.runs {
-		rows += r.rows
-		tombstones += r.tombstones
+	for _, run := range m.runs {
+		rows += run.rows
+		tombstones += run.tombstones
 	}
 	return 3*tombstones >= rows
 }

@@ -37,12 +37,12 @@ func defaultPacking(pageSize int) packing {
 func (t *Tree) StressRuns() {
 	t.writer.Lock()
 	defer t.writer.Unlock()
-	p := &t.packing
-	p.blockBytes = 190
-	p.maxSpanEdits = 3
-	p.minRunBytes = 64
-	p.maxMergeStepBytes = 400
-	p.scatter = true
+	thresholds := &t.packing
+	thresholds.blockBytes = 190
+	thresholds.maxSpanEdits = 3
+	thresholds.minRunBytes = 64
+	thresholds.maxMergeStepBytes = 400
+	thresholds.scatter = true
 	t.rangesToCompact.eager.Store(true)
 }
 
@@ -116,10 +116,10 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 
 	var best mergeCandidate
 	t.mergeFailures = make(map[mergeID]int) // forgets the merges that have ended
-	for i, c := range candidates {
-		t.mergeFailures[c.id] = c.failures
-		if i == 0 || c.outranks(best) {
-			best = c
+	for i, candidate := range candidates {
+		t.mergeFailures[candidate.id] = candidate.failures
+		if i == 0 || candidate.outranks(best) {
+			best = candidate
 		}
 	}
 	return best.id, len(candidates) > 0, err
@@ -143,17 +143,17 @@ func (c mergeCandidate) outranks(earlier mergeCandidate) bool {
 // unfinishedMerges lists the merges of each readable table, newest first, and reports the other tables in err. The
 // caller must hold t.merging.
 func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
-	err = t.View(func(v *View) (unreadable error) {
+	err = t.View(func(view *View) (unreadable error) {
 		for table := range t.tables {
-			p, err := v.packed(table)
-			if p == nil { // the table has no sorted runs, or is unreadable
+			packed, err := view.packed(table)
+			if packed == nil { // the table has no sorted runs, or is unreadable
 				unreadable = errors.Join(unreadable, err)
 				continue
 			}
 
-			for targetIndex := range p.merges {
+			for targetIndex := range packed.merges {
 				// The runs that are being merged directly follow the one that receives their rows.
-				target, firstSource := p.runs[targetIndex], p.runs[targetIndex+1]
+				target, firstSource := packed.runs[targetIndex], packed.runs[targetIndex+1]
 				id := mergeID{table: table, targetRunID: target.id}
 				merges = append(merges, mergeCandidate{id: id, failures: t.mergeFailures[id], size: firstSource.bytes})
 			}
@@ -170,22 +170,22 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 	defer guard.recoverAsCorruption(&err)
 
 	p.manifestChanged = true
-	r := p.newRewrite(target, end)
+	rewriter := p.newRewrite(target, end)
 	var firstKey, lastKey []byte // both nil: the whole key range
-	if err := r.skipTo(firstKey); err != nil {
+	if err := rewriter.skipTo(firstKey); err != nil {
 		return err
 	}
 
-	// r.sources omits runs without entries, but every listed source should have some.
+	// rewriter.sources omits runs without entries, but every listed source should have some.
 	listedSources := end - (target + 1)
-	if len(r.sources) < listedSources {
+	if len(rewriter.sources) < listedSources {
 		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", p.tx.tree.tables[p.table].Name)
 	}
 
-	if _, err := r.mergeThrough(lastKey, maxBytes); err != nil {
+	if _, err := rewriter.mergeThrough(lastKey, maxBytes); err != nil {
 		return err
 	}
-	return r.finish()
+	return rewriter.finish()
 }
 
 // rewrite moves entries into the oldest of some consecutive runs, the target, in key order. It is used inside Update,
@@ -197,11 +197,11 @@ type rewrite struct {
 }
 
 func (p *packedTx) newRewrite(target, end int) *rewrite {
-	r := &rewrite{}
+	rewriter := &rewrite{}
 	for runIndex := target; runIndex < end; runIndex++ {
-		r.writers = append(r.writers, p.newRunWriter(runIndex))
+		rewriter.writers = append(rewriter.writers, p.newRunWriter(runIndex))
 	}
-	return r
+	return rewriter
 }
 
 // newMergeIntoOldest returns a rewrite that merges the table's first runCount runs into the oldest one.
@@ -211,11 +211,11 @@ func (p *packedTx) newMergeIntoOldest(runCount int) *rewrite { return p.newRewri
 // cursors in r.sources, ordered by their current keys.
 func (r *rewrite) skipTo(key []byte) error {
 	r.sources = r.sources[:0]
-	for _, w := range r.sourceWriters() {
-		if err := w.skipTo(key); err != nil {
+	for _, writer := range r.sourceWriters() {
+		if err := writer.skipTo(key); err != nil {
 			return err
 		}
-		r.sources.add(w.runCursor)
+		r.sources.add(writer.runCursor)
 	}
 	return nil
 }
@@ -223,9 +223,9 @@ func (r *rewrite) skipTo(key []byte) error {
 func (r *rewrite) targetWriter() *runWriter    { return r.writers[0] }
 func (r *rewrite) sourceWriters() []*runWriter { return r.writers[1:] }
 
-// writerOf returns the writer for the run that c reads.
-func (r *rewrite) writerOf(c *runCursor) *runWriter {
-	return r.writers[c.runIndex-r.targetWriter().runIndex]
+// writerOf returns the writer for the run that cur reads.
+func (r *rewrite) writerOf(cur *runCursor) *runWriter {
+	return r.writers[cur.runIndex-r.targetWriter().runIndex]
 }
 
 // nextSourceEntry returns the newest version of the lowest key left in the source runs. There must be one.
@@ -233,10 +233,10 @@ func (r *rewrite) nextSourceEntry() entry { return r.sources[0].entry }
 
 // mergeThrough moves the entries up to the key last (nil: all) into the target, unless the transaction reaches maxBytes
 // first. In that case done is false.
-func (r *rewrite) mergeThrough(last []byte, maxBytes int) (done bool, err error) {
+func (r *rewrite) mergeThrough(lastKey []byte, maxBytes int) (done bool, err error) {
 	for len(r.sources) > 0 {
-		e := r.nextSourceEntry()
-		if last != nil && bytes.Compare(e.key(), last) > 0 {
+		next := r.nextSourceEntry()
+		if lastKey != nil && bytes.Compare(next.key(), lastKey) > 0 {
 			break
 		}
 
@@ -245,8 +245,8 @@ func (r *rewrite) mergeThrough(last []byte, maxBytes int) (done bool, err error)
 		if spentBytes >= maxBytes {
 			return false, nil
 		}
-		r.readBytes += len(e)
-		if err := r.putAndAdvance(e); err != nil {
+		r.readBytes += len(next)
+		if err := r.putAndAdvance(next); err != nil {
 			return false, err
 		}
 	}
@@ -261,25 +261,25 @@ func (r *rewrite) apply(span []edit) error {
 	}
 
 	for len(span) > 0 {
-		e := span[0].entry
-		sourceComesFirst := len(r.sources) > 0 && bytes.Compare(r.nextSourceEntry().key(), e.key()) < 0
+		next := span[0].entry
+		sourceComesFirst := len(r.sources) > 0 && bytes.Compare(r.nextSourceEntry().key(), next.key()) < 0
 		if sourceComesFirst {
-			e = r.nextSourceEntry() // putAndAdvance moves the sources past it
+			next = r.nextSourceEntry() // putAndAdvance moves the sources past it
 		} else {
 			span = span[1:]
 		}
-		if err := r.putAndAdvance(e); err != nil {
+		if err := r.putAndAdvance(next); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// putAndAdvance makes e, a row or a tombstone, the only version of its key in the runs that are being merged. It
-// removes the key from all of them, and writes e to the oldest, the target. Successive keys must ascend.
-func (r *rewrite) putAndAdvance(e entry) error {
-	key := e.key()
-	dropFromRun := func(c *runCursor) error { return r.writerOf(c).dropEntry() }
+// putAndAdvance makes newEntry, a row or a tombstone, the only version of its key in the runs that are being merged. It
+// removes the key from all of them, and writes newEntry to the oldest, the target. Successive keys must ascend.
+func (r *rewrite) putAndAdvance(newEntry entry) error {
+	key := newEntry.key()
+	dropFromRun := func(cur *runCursor) error { return r.writerOf(cur).dropEntry() }
 	if err := r.sources.advancePast(key, dropFromRun); err != nil {
 		return err
 	}
@@ -288,17 +288,17 @@ func (r *rewrite) putAndAdvance(e entry) error {
 	if err := target.skipTo(key); err != nil {
 		return err
 	}
-	return target.putAtCursor(e)
+	return target.putAtCursor(newEntry)
 }
 
-// putAtCursor replaces the current entry with e if their keys are equal, and otherwise inserts e before it.
-func (w *runWriter) putAtCursor(e entry) error {
-	keep := e.live() || w.runIndex > baseRun // in the table's oldest run, a tombstone has nothing to hide
+// putAtCursor replaces the current entry with newEntry if their keys are equal, and otherwise inserts newEntry before it.
+func (w *runWriter) putAtCursor(newEntry entry) error {
+	keep := newEntry.live() || w.runIndex > baseRun // in the table's oldest run, a tombstone has nothing to hide
 
 	var err error
 	switch {
 	case w.entry == nil: // at the end of the run
-	case bytes.Equal(w.entry.key(), e.key()):
+	case bytes.Equal(w.entry.key(), newEntry.key()):
 		err = w.dropEntry()
 	case keep:
 		err = w.openForRewrite() // an entry can be inserted only by rewriting its block
@@ -306,12 +306,12 @@ func (w *runWriter) putAtCursor(e entry) error {
 	if err != nil || !keep {
 		return err
 	}
-	return w.write(e)
+	return w.write(newEntry)
 }
 
 func (r *rewrite) finish() error {
-	for _, w := range r.writers {
-		if err := w.finish(); err != nil {
+	for _, writer := range r.writers {
+		if err := writer.finish(); err != nil {
 			return err
 		}
 	}
