@@ -17,5 +17,10 @@ func IsControlQueue(name string) bool {
 // Exempt reports whether s ignores the settings of a pattern with this prefix, although it matches. Control queues ignore the patterns
 // that are meant for jobs: under a pause or a limit, a revoked task would run.
 func (s Scope) Exempt(prefix string) bool {
-	return !s.Prefix && IsControlQueue(s.Name) && !strings.Contains(prefix, controlMark)
+	if s.Prefix || !IsControlQueue(s.Name) {
+		return false
+	}
+
+	meantForControlQueues := strings.Contains(prefix, controlMark)
+	return !meantForControlQueues
 }

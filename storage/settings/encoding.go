@@ -38,12 +38,16 @@ func appendSetting(buf []byte, field any) []byte {
 	case *float64:
 		buf = binary.AppendUvarint(buf, math.Float64bits(*setting))
 	case *Backoff:
-		nested := appendNumbers(nil, uint64(setting.Kind), uint64(setting.From.Milliseconds()), uint64(setting.To.Milliseconds()))
+		fromMillis := uint64(setting.From.Milliseconds())
+		toMillis := uint64(setting.To.Milliseconds())
+		nested := appendNumbers(nil, uint64(setting.Kind), fromMillis, toMillis)
 		buf = appendLengthPrefixed(buf, nested)
 	case *Position:
-		buf = appendLengthPrefixed(buf, appendNumbers(nil, uint64(*setting)))
+		nested := appendNumbers(nil, uint64(*setting))
+		buf = appendLengthPrefixed(buf, nested)
 	case *GroupLimit:
-		buf = appendLengthPrefixed(buf, appendNumbers(nil, setting.Number()))
+		nested := appendNumbers(nil, setting.Number())
+		buf = appendLengthPrefixed(buf, nested)
 	case *Pause:
 		buf = appendLengthPrefixed(buf, encodePause(setting))
 	}
@@ -56,16 +60,18 @@ const (
 	pausesReserve = 2
 )
 
-func encodePause(p *Pause) []byte {
+func encodePause(pause *Pause) []byte {
 	flags := uint64(0)
-	if p.Enqueue {
+	if pause.Enqueue {
 		flags |= pausesEnqueue
 	}
-	if p.Reserve {
+	if pause.Reserve {
 		flags |= pausesReserve
 	}
-	pause := appendNumbers(nil, flags, uint64(p.Since), uint64(p.Until))
-	return appendLengthPrefixed(appendLengthPrefixed(pause, []byte(p.Reason)), []byte(p.By))
+
+	buf := appendNumbers(nil, flags, uint64(pause.Since), uint64(pause.Until))
+	buf = appendLengthPrefixed(buf, []byte(pause.Reason))
+	return appendLengthPrefixed(buf, []byte(pause.By))
 }
 
 func appendNumbers(buf []byte, numbers ...uint64) []byte {
@@ -76,7 +82,8 @@ func appendNumbers(buf []byte, numbers ...uint64) []byte {
 }
 
 func appendLengthPrefixed(buf, data []byte) []byte {
-	return append(binary.AppendUvarint(buf, uint64(len(data))), data...)
+	buf = binary.AppendUvarint(buf, uint64(len(data)))
+	return append(buf, data...)
 }
 
 // Decode reads settings that Append has encoded, each as a tag byte and a value. An unknown tag is an error, because no
@@ -173,9 +180,15 @@ func (d *decoder) readGroupLimit(dst *GroupLimit) {
 
 func (d *decoder) readBackoff(dst *Backoff) {
 	nested := decoder{buf: d.bytes(), err: d.err}
-	*dst = Backoff{Kind: BackoffKind(nested.numberUpTo(uint64(BackoffSidekiq))), From: nested.duration(), To: nested.duration()}
+	*dst = Backoff{
+		Kind: BackoffKind(nested.numberUpTo(uint64(BackoffSidekiq))),
+		From: nested.duration(),
+		To:   nested.duration(),
+	}
+
 	reversed := dst.From > dst.To && dst.Kind == BackoffDouble
-	lacksDelay := dst.From == 0 && (dst.Kind == BackoffFixed || dst.Kind == BackoffDouble)
+	needsDelay := dst.Kind == BackoffFixed || dst.Kind == BackoffDouble
+	lacksDelay := needsDelay && dst.From == 0
 	if reversed || lacksDelay {
 		nested.fail(errors.New("backoff out of range"))
 	}
@@ -212,7 +225,9 @@ func (d *decoder) numberUpTo(maximum uint64) uint64 {
 }
 
 func (d *decoder) duration() time.Duration {
-	return time.Duration(d.numberUpTo(uint64(maxDuration.Milliseconds()))) * time.Millisecond
+	maxMillis := uint64(maxDuration.Milliseconds())
+	millis := d.numberUpTo(maxMillis)
+	return time.Duration(millis) * time.Millisecond
 }
 
 // bytes reads a length-prefixed byte string. The result points into the input.
@@ -229,11 +244,11 @@ func (d *decoder) bytes() []byte {
 
 // finishNested finishes a nested value that was read with in. It fails d if in has an error or unread bytes.
 func (d *decoder) finishNested(nested decoder) {
-	if nested.err == nil && len(nested.buf) > 0 {
-		nested.err = errors.New("trailing bytes")
-	}
-	if nested.err != nil {
+	switch {
+	case nested.err != nil:
 		d.fail(nested.err)
+	case len(nested.buf) > 0:
+		d.fail(errors.New("trailing bytes"))
 	}
 }
 

@@ -60,8 +60,11 @@ func (l GroupLimit) Number() uint64 { return uint64(l<<1 ^ l>>31) }
 
 // GroupLimitOf is the reverse of GroupLimit.Number.
 func GroupLimitOf(number uint64) (GroupLimit, error) {
+	// Undo the zigzag encoding: 0, 1, 2, 3, 4 become 0, -1, 1, -2, 2.
 	limit := GroupLimit(number>>1) ^ -GroupLimit(number&1)
-	if !limit.Valid() || limit.Number() != number {
+
+	overflowed := limit.Number() != number
+	if !limit.Valid() || overflowed {
 		return 0, fmt.Errorf("unknown group limit %d", number)
 	}
 	return limit, nil

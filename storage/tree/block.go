@@ -25,24 +25,48 @@ const (
 // entry is an encoded row or tombstone. A block is a sequence of entries in key order, and a trailer.
 type entry []byte
 
-func (e entry) kind() byte    { return e[8] }
-func (e entry) keyEnd() int   { return entryHeaderLen + int(e[9]) }
-func (e entry) size() int     { return e.keyEnd() + int(binary.LittleEndian.Uint16(e[10:])) }
-func (e entry) key() []byte   { return e[entryHeaderLen:e.keyEnd():e.keyEnd()] }
+// kind returns kindValue, kindTombstone or kindCorrupt.
+func (e entry) kind() byte {
+	const kindOffset = 8 // after the two checksums
+	return e[kindOffset]
+}
+
+// keyEnd returns the offset at which the entry's key ends and its value begins.
+func (e entry) keyEnd() int {
+	const keyLenOffset = 9
+	return entryHeaderLen + int(e[keyLenOffset])
+}
+
+// size returns the entry's length according to its header. e itself may continue with further entries.
+func (e entry) size() int {
+	const valueLenOffset = 10
+	return e.keyEnd() + int(binary.LittleEndian.Uint16(e[valueLenOffset:]))
+}
+
+// key returns the entry's key. Its capacity is limited, so that an append cannot overwrite the value.
+func (e entry) key() []byte { return e[entryHeaderLen:e.keyEnd():e.keyEnd()] }
+
+// value returns the entry's value. e must hold exactly one entry.
 func (e entry) value() []byte { return e[e.keyEnd():] }
 
 // live reports whether e is a row, as opposed to nil or a tombstone.
 func (e entry) live() bool { return e != nil && e.kind() != kindTombstone }
 
-func (e entry) keySum() uint32   { return crc32.Checksum(e[8:e.keyEnd()], castagnoli) }
-func (e entry) valueSum() uint32 { return crc32.Checksum(e[8:], castagnoli) }
+// keySum computes the entry's first checksum, which covers the bytes from after the two checksums to the key's end.
+func (e entry) keySum() uint32 { return crc32.Checksum(e[2*checksumLen:e.keyEnd()], castagnoli) }
+
+// valueSum computes the entry's second checksum, which covers everything after the two checksums.
+func (e entry) valueSum() uint32 { return crc32.Checksum(e[2*checksumLen:], castagnoli) }
 
 // valueIntact reports whether the entry matches its second checksum, which covers the value.
-func (e entry) valueIntact() bool { return binary.LittleEndian.Uint32(e[4:]) == e.valueSum() }
+func (e entry) valueIntact() bool { return binary.LittleEndian.Uint32(e[checksumLen:]) == e.valueSum() }
 
 // wellFormed reports whether e begins with a whole entry of a known kind.
 func (e entry) wellFormed() bool {
-	return len(e) >= entryHeaderLen && e.size() <= len(e) && e.kind() >= kindValue && e.kind() <= kindCorrupt
+	if len(e) < entryHeaderLen || e.size() > len(e) {
+		return false // truncated
+	}
+	return e.kind() >= kindValue && e.kind() <= kindCorrupt
 }
 
 // firstEntry returns the entry at the start of block.
@@ -56,22 +80,35 @@ func appendEntry(dst []byte, kind byte, key, value []byte) []byte {
 	dst = appendUnsummed(dst, kind, key, value)
 	added := entry(dst[start:])
 	binary.LittleEndian.PutUint32(added, added.keySum())
-	binary.LittleEndian.PutUint32(added[4:], added.valueSum())
+	binary.LittleEndian.PutUint32(added[checksumLen:], added.valueSum())
 	return dst
 }
 
 // appendUnsummed is appendEntry without the checksums.
 func appendUnsummed(dst []byte, kind byte, key, value []byte) []byte {
-	dst = append(dst, 0, 0, 0, 0, 0, 0, 0, 0, kind, byte(len(key)), byte(len(value)), byte(len(value)>>8))
-	return append(append(dst, key...), value...)
+	dst = append(dst,
+		0, 0, 0, 0, // key checksum
+		0, 0, 0, 0, // value checksum
+		kind,
+		byte(len(key)),
+		byte(len(value)), byte(len(value)>>8), // little-endian
+	)
+	dst = append(dst, key...)
+	return append(dst, value...)
 }
 
 // appendTombstone appends a tombstone whose value is a second tombstone for the same key. Losing a tombstone would
 // bring a deleted row back, and salvage finds the copy if the original is corrupt.
 func appendTombstone(dst, key []byte) []byte {
-	half := len(dst) + tombstoneLen(key)/2
-	padded := appendEntry(append(dst, make([]byte, half-len(dst))...), kindTombstone, key, nil)
-	return appendEntry(padded[:len(dst)], kindTombstone, key, padded[half:])
+	start := len(dst)
+	halfLen := tombstoneLen(key) / 2
+
+	// Write the copy first, in its final place, so that it needs no buffer of its own.
+	dst = append(dst, make([]byte, halfLen)...)
+	dst = appendEntry(dst, kindTombstone, key, nil)
+	tombstoneCopy := dst[start+halfLen:]
+
+	return appendEntry(dst[:start], kindTombstone, key, tombstoneCopy)
 }
 
 func tombstoneLen(key []byte) int { return 2 * (entryHeaderLen + len(key)) }
@@ -85,12 +122,15 @@ type blockStats struct {
 func (s *blockStats) add(block []byte, sign int64) {
 	s.blocks += sign
 	s.bytes += sign * int64(len(block))
-	for ; len(block) > 0; block = block[entry(block).size():] {
-		if entry(block).live() {
+
+	for len(block) > 0 {
+		current := entry(block)
+		if current.live() {
 			s.rows += sign
 		} else {
 			s.tombstones += sign
 		}
+		block = block[current.size():]
 	}
 }
 
@@ -101,14 +141,21 @@ func (s *blockStats) subtractBlock(block []byte) { s.add(block, -1) }
 // the key last.
 func validateBlock(entries, lastKey []byte) (corrupt uint64, ok bool) {
 	var previousKey []byte
-	for current := entry(entries); len(current) > 0; current = current[current.size():] {
-		if !current.wellFormed() || (previousKey != nil && bytes.Compare(previousKey, current.key()) >= 0) {
+	for len(entries) > 0 {
+		current := entry(entries)
+		if !current.wellFormed() {
 			return 0, false
 		}
+		outOfOrder := previousKey != nil && bytes.Compare(previousKey, current.key()) >= 0
+		if outOfOrder {
+			return 0, false
+		}
+
 		if current.kind() == kindCorrupt {
 			corrupt++
 		}
 		previousKey = current.key()
+		entries = entries[current.size():]
 	}
 	return corrupt, previousKey != nil && bytes.Equal(previousKey, lastKey)
 }

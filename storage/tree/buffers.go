@@ -15,7 +15,8 @@ type buffers struct {
 // alloc returns size bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that of
 // values.
 func (b *buffers) alloc(size int) []byte {
-	if size > slabBytes/8 {
+	const maxSharedBytes = slabBytes / 8 // a larger buffer could waste much of a slab
+	if size > maxSharedBytes {
 		return bulk.Make(size)
 	}
 	if size > len(b.rest) {
@@ -31,7 +32,8 @@ func (b *buffers) alloc(size int) []byte {
 }
 
 func (b *buffers) reset() {
-	b.used, b.rest = 0, nil
+	b.used = 0
+	b.rest = nil
 	for i := range b.edits {
 		b.edits[i].reset()
 	}

@@ -80,7 +80,8 @@ func (c *checker) recordIfCorrupt(err error) error {
 
 // checkFile maps file and runs all checks on it.
 func (c *checker) checkFile(file *os.File) (err error) {
-	if c.image, err = openImage(file, c.path); err != nil {
+	c.image, err = openImage(file, c.path)
+	if err != nil {
 		return err
 	}
 	err = catchFaults(c.path, &c.image.source, c.checkAll)
@@ -115,10 +116,13 @@ func (c *checker) checkAll() error {
 func (c *checker) checkMetaPages() {
 	img := c.image
 	for i, valid := range img.metaValid {
-		if !valid {
-			c.addProblem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize),
-				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, img.meta.txid)})
+		if valid {
+			continue
 		}
+
+		what := fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d",
+			i, img.meta.txid)
+		c.addProblem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize), What: what})
 	}
 }
 
@@ -143,7 +147,8 @@ func (c *checker) reportTally() {
 
 // checkFormat reads the format row. Only a file of another format is an error here.
 func (c *checker) checkFormat() error {
-	value, found, err := newView(nil, &c.image.source).getRaw(formatKey)
+	view := newView(nil /* tables */, &c.image.source)
+	value, found, err := view.getRaw(formatKey)
 	if err != nil || !found {
 		return nil // the walk over the pages will find out why
 	}
@@ -159,7 +164,8 @@ func (c *checker) checkFormat() error {
 func (c *checker) checkAllPages() error {
 	img := c.image
 	c.pageUses = make([]byte, img.pages)
-	c.pageUses[0], c.pageUses[1] = pageClaimed, pageClaimed // the meta pages
+	c.pageUses[0] = pageClaimed // pages 0 and 1 are the meta pages
+	c.pageUses[1] = pageClaimed
 
 	freelistErr := img.claimFree(c.pageUses)
 	if err := c.recordIfCorrupt(freelistErr); err != nil {
@@ -280,10 +286,14 @@ func (c *checker) checkChildren(branch *page, end []byte, depth int) error {
 
 // notePageRead counts a page of size bytes, and reports progress periodically.
 func (c *checker) notePageRead(size int) {
-	img := c.image
+	const pagesPerReport = 1024
+
 	c.pagesRead++
-	if c.progress != nil && c.pagesRead%1024 == 0 {
-		c.progress(c.pagesRead*int64(img.pageSize), int64(img.pages)*int64(img.pageSize))
+	if c.progress != nil && c.pagesRead%pagesPerReport == 0 {
+		pageSize := int64(c.image.pageSize)
+		doneBytes := c.pagesRead * pageSize
+		totalBytes := int64(c.image.pages) * pageSize
+		c.progress(doneBytes, totalBytes)
 	}
 	c.noteBytesRead(size)
 }
@@ -291,8 +301,10 @@ func (c *checker) notePageRead(size int) {
 // noteBytesRead counts bytes read, and releases the mapped pages after every 16 MiB to bound the process's resident
 // memory.
 func (c *checker) noteBytesRead(size int) {
+	const releaseAfterBytes = 16 << 20
+
 	c.touched += size
-	if c.touched >= 16<<20 {
+	if c.touched >= releaseAfterBytes {
 		c.touched = 0
 		dropPages(c.image.data)
 	}
@@ -328,7 +340,8 @@ func (c *checker) checkLeaf(leaf *page) error {
 // deliverPlainRow passes one bbolt key and value to Check's callback, if they are a live row of a table. The caller has
 // verified the row, and has added it to its table's row count in c.tally.
 func (c *checker) deliverPlainRow(storedKey, value []byte) error {
-	prefix, key := storedKey[0], storedKey[1:] // the first byte identifies the table
+	prefix := storedKey[0] // identifies the table
+	key := withoutTablePrefix(storedKey)
 
 	// The callback does not see the tree's own metadata and padding rows.
 	if !c.tally.isTable(prefix) || isSpacer(c.tally.tables, storedKey) {
@@ -358,9 +371,11 @@ func withoutTablePrefix(storedKey []byte) []byte { return storedKey[1:] }
 
 // deliver passes an intact row to the callback.
 func (c *checker) deliver(table int, key, value []byte) (err error) {
-	if c.fn != nil {
-		err = c.fn(table, key, value)
-		c.callbackFailed = err != nil
+	if c.fn == nil {
+		return nil
 	}
+
+	err = c.fn(table, key, value)
+	c.callbackFailed = err != nil // keeps the error from being reported as corruption of the file
 	return err
 }

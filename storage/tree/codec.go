@@ -29,7 +29,8 @@ var (
 
 // rowChecksum returns the CRC-32C of a stored key and its value.
 func rowChecksum(key, value []byte) uint32 {
-	return bulk.UpdateCRC(crc32.Update(0, castagnoli, key), castagnoli, value)
+	keySum := crc32.Update(0, castagnoli, key)
+	return bulk.UpdateCRC(keySum, castagnoli, value)
 }
 
 // encodeValue writes the checksum and then value to dst, which has checksumLen+len(value) bytes. It returns the
@@ -46,7 +47,9 @@ func verifyValue(key, stored []byte) (value []byte, sum uint32, ok bool) {
 	if len(stored) < checksumLen {
 		return nil, 0, false
 	}
-	value, sum = stored[checksumLen:], binary.LittleEndian.Uint32(stored)
+
+	sum = binary.LittleEndian.Uint32(stored)
+	value = stored[checksumLen:]
 	return value, sum, rowChecksum(key, value) == sum
 }
 
@@ -94,7 +97,11 @@ func parseTotals(value []byte) (groupTotals, bool) {
 	if len(value) != groupLen {
 		return groupTotals{}, false
 	}
-	totals := groupTotals{binary.LittleEndian.Uint64(value), binary.LittleEndian.Uint64(value[8:])}
+
+	totals := groupTotals{
+		count:  binary.LittleEndian.Uint64(value),
+		digest: binary.LittleEndian.Uint64(value[8:]),
+	}
 	return totals, totals.count != 0
 }
 
@@ -117,22 +124,29 @@ func appendFormat(dst []byte, tables []TableSpec) []byte {
 //
 // The error wraps ErrNewerFormat for a later version, and is errFormatRow for a malformed value.
 func parseFormat(value []byte) ([]TableSpec, error) {
-	if len(value) < 3 {
+	const (
+		versionLen      = 2
+		formatHeaderLen = versionLen + 1
+		tableHeaderLen  = 2
+	)
+
+	if len(value) < formatHeaderLen {
 		return nil, errFormatRow
 	}
 	if version := binary.LittleEndian.Uint16(value); version > formatVersion {
 		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)", ErrNewerFormat, version, formatVersion)
 	}
 
-	tableCount := value[2]
+	tableCount := value[versionLen]
 	tables := make([]TableSpec, 0, tableCount)
-	rest := value[3:]
+	rest := value[formatHeaderLen:]
 	for range tableCount {
-		if len(rest) < 2 {
+		if len(rest) < tableHeaderLen {
 			return nil, errFormatRow
 		}
-		groupLen, nameLen := int(rest[0]), int(rest[1])
-		rest = rest[2:]
+		groupLen := int(rest[0])
+		nameLen := int(rest[1])
+		rest = rest[tableHeaderLen:]
 
 		if len(rest) < nameLen {
 			return nil, errFormatRow
@@ -179,11 +193,15 @@ func appendKey(dst []byte, tables []TableSpec, table int, key []byte) ([]byte, e
 	if table < 0 || table >= len(tables) {
 		return dst, fmt.Errorf("table %d of %d", table, len(tables))
 	}
-	if len(key) < tables[table].GroupLen || len(key) > maxKeyLen {
+
+	spec := &tables[table]
+	if len(key) < spec.GroupLen || len(key) > maxKeyLen {
 		return dst, fmt.Errorf("table %s: a key has %d bytes, but must have %d to %d",
-			tables[table].Name, len(key), tables[table].GroupLen, maxKeyLen)
+			spec.Name, len(key), spec.GroupLen, maxKeyLen)
 	}
-	return append(append(dst, tablePrefix(table)), key...), nil
+
+	dst = append(dst, tablePrefix(table))
+	return append(dst, key...), nil
 }
 
 // scanRange returns the stored keys between which the rows of a scan lie: first inclusive, end exclusive.

@@ -78,8 +78,10 @@ func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
 // back. bbolt would otherwise reuse the pages which that transaction freed while older readers still see them. It fails
 // after about a second, because a reader may be waiting for the writer. The caller must hold Tree.writer.
 func (h *handle) awaitExposedReaders() error {
+	const maxWaits = 1000 // of a millisecond each
+
 	for waits := 0; h.readersExposed && h.db.Stats().OpenTxN > 0; waits++ {
-		if waits == 1000 {
+		if waits == maxWaits {
 			return errors.New("running reads must finish first, because a sync has failed")
 		}
 		time.Sleep(time.Millisecond)

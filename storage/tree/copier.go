@@ -2,7 +2,6 @@ package tree
 
 import (
 	"bytes"
-	"cmp"
 
 	"go.etcd.io/bbolt"
 )
@@ -82,15 +81,25 @@ func (c *copier) prepareManifests() ([]*packedTable, error) {
 }
 
 // repeatUntilDone calls batch until it fails or has nothing left, and reports progress after each call.
-func (c *copier) repeatUntilDone(batch func() (more bool, err error)) (err error) {
-	for more := true; more && err == nil; {
-		more, err = batch()
+func (c *copier) repeatUntilDone(batch func() (more bool, err error)) error {
+	for {
+		more, err := batch()
 		c.tree.testHook("copied")
-		if err == nil && c.progress != nil {
-			err = c.progress(min(c.doneBytes, c.totalBytes), c.totalBytes)
+		if err != nil {
+			return err
+		}
+
+		if c.progress != nil {
+			doneBytes := min(c.doneBytes, c.totalBytes)
+			if err := c.progress(doneBytes, c.totalBytes); err != nil {
+				return err
+			}
+		}
+
+		if !more {
+			return nil
 		}
 	}
-	return err
 }
 
 // copyPlain is the first pass of a copy. A table's rows are either plain (one bbolt value each) or packed (many in one
@@ -123,7 +132,8 @@ func (c *copier) copyPlain() error {
 // commitPlainBatch runs copyPlainBatch in a transaction of the copy.
 func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 	copyRows := func(tx *bbolt.Tx) (err error) {
-		more, err = c.copyPlainBatch(tx.Cursor().Bucket(), cur)
+		rootBucket := tx.Cursor().Bucket()
+		more, err = c.copyPlainBatch(rootBucket, cur)
 		return err
 	}
 	err = catchPanic(c.tree.path, "copy", func() error { return c.dest.handle.db.Update(copyRows) })
@@ -192,8 +202,9 @@ func (c *copier) verifyAndFilterRow(cur *cursor) (toCopy []byte, keep bool) {
 		wellFormed = c.tally.addIfWellFormed(key, payload, sum) // counts the row, to detect missing ones later
 	}
 	if !wellFormed {
-		corruption := cur.currentRowChecksumError()
-		c.firstCorrupt = cmp.Or(c.firstCorrupt, corruption)
+		if c.firstCorrupt == nil {
+			c.firstCorrupt = cur.currentRowChecksumError()
+		}
 		c.countCorruptRow(key, checksummed, intact)
 		return nil, false
 	}

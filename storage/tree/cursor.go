@@ -54,16 +54,19 @@ func (s *source) corruptBlockKeyError(id uint64) *CorruptError {
 // rawPage returns page id with its overflow pages. It verifies only that they lie inside the file.
 func (s *source) rawPage(id uint64) ([]byte, error) {
 	if id < metaPageCount || id >= s.pages {
-		return nil, &CorruptError{File: s.file, Offset: -1, What: fmt.Sprintf("a reference to page %d of %d", id, s.pages)}
+		what := fmt.Sprintf("a reference to page %d of %d", id, s.pages)
+		return nil, &CorruptError{File: s.file, Offset: -1, What: what}
 	}
 
-	rest := s.data[id*uint64(s.pageSize) : s.pages*uint64(s.pageSize)]
+	pageSize := uint64(s.pageSize)
+	rest := s.data[id*pageSize : s.pages*pageSize] // from this page to the end of the file
 	overflow := uint64(byteOrder.Uint32(rest[headerOverflowOffset:]))
 	pageCount := 1 + overflow
 	if pageCount > s.pages-id {
 		return nil, s.corruptError(id, "page %d: %d overflow pages extend past the end of the file", id, overflow)
 	}
-	return rest[:pageCount*uint64(s.pageSize)], nil
+
+	return rest[:pageCount*pageSize], nil
 }
 
 // loadByID verifies and returns the page with this id, whichever key it begins with.
@@ -103,8 +106,9 @@ func (s *source) isVerified(id uint64) bool {
 // parsePageHeader returns the unverified page whose bytes are raw.
 func parsePageHeader(id uint64, raw []byte) page {
 	// A page's header begins with its ID (8 bytes), its flags (2) and its number of elements (2).
+	const headerCountOffset = 10
 	flags := byteOrder.Uint16(raw[headerFlagsOffset:])
-	count := byteOrder.Uint16(raw[10:])
+	count := byteOrder.Uint16(raw[headerCountOffset:])
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
@@ -113,13 +117,15 @@ func parsePageHeader(id uint64, raw []byte) page {
 func (s *source) verifyAndRepair(node *page, firstKey []byte) error {
 	id := node.id
 	raw := node.buf
-	if err := node.verify(s.pageSize, id == s.root, firstKey); err != nil {
+	isRoot := id == s.root
+	if err := node.verify(s.pageSize, isRoot, firstKey); err != nil {
 		return s.corruptError(id, "%v", err)
 	}
 
 	// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
 	if s.writing && node.keyWasCorrupt {
-		if err := s.patch(int64(id)*int64(s.pageSize), raw, node.buf); err != nil {
+		fileOffset := int64(id) * int64(s.pageSize)
+		if err := s.patch(fileOffset, raw, node.buf); err != nil {
 			return errors.Join(s.corruptBlockKeyError(id), err)
 		}
 	}
@@ -175,7 +181,11 @@ func (g readGuard) recoverAsCorruption(err *error) {
 // checkFirstKey returns an error unless node begins with first, the key recorded in its parent. A nil first matches any
 // page.
 func (s *source) checkFirstKey(node *page, firstKey []byte) error {
-	if firstKey != nil && (node.count == 0 || !bytes.Equal(node.key(0), firstKey)) {
+	if firstKey == nil {
+		return nil
+	}
+
+	if node.count == 0 || !bytes.Equal(node.key(0), firstKey) {
 		return s.corruptError(node.id, "page %d does not begin with the key recorded in its parent", node.id)
 	}
 	return nil
@@ -215,7 +225,8 @@ func (c *cursor) position() *level { return &c.path[c.depth-1] }
 // leaf, so the cursor may end up past the leaf's last row.
 func (c *cursor) descend(key []byte) error {
 	c.depth = 0
-	pageID, firstKey := c.src.root, []byte(nil)
+	pageID := c.src.root
+	var firstKey []byte // nil, because the root may begin with any key
 	for {
 		pos, err := c.push(pageID, firstKey)
 		if err != nil {
@@ -227,7 +238,8 @@ func (c *cursor) descend(key []byte) error {
 			return nil
 		}
 		pos.index = pos.page.searchBranch(key)
-		pageID, firstKey = pos.page.child(pos.index), pos.page.key(pos.index)
+		pageID = pos.page.child(pos.index)
+		firstKey = pos.page.key(pos.index)
 	}
 }
 
@@ -335,10 +347,13 @@ func (c *cursor) nextSubtree() (err error) {
 	}
 
 	// Descend to the subtree's first leaf.
-	for err == nil && !pos.page.leaf {
+	for !pos.page.leaf {
 		pos, err = c.push(pos.page.child(pos.index), pos.page.key(pos.index))
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // skipCorrupt handles err, the result of loading a page. If it is corruption and c.onCorrupt is set, skipCorrupt
@@ -357,7 +372,12 @@ func (c *cursor) skipCorrupt(err error) error {
 
 // inOrder reports whether all keys of left sort before all keys of right.
 func (s *source) inOrder(left, right *page) bool {
-	return left.count == 0 || right.count == 0 || bytes.Compare(left.key(left.count-1), right.key(0)) < 0
+	if left.count == 0 || right.count == 0 {
+		return true
+	}
+
+	lastLeftKey := left.key(left.count - 1)
+	return bytes.Compare(lastLeftKey, right.key(0)) < 0
 }
 
 // maxVerifiedNeighborBytes is the size of the largest row that is verified only because a search ended beside it. One
@@ -371,11 +391,18 @@ const maxVerifiedNeighborBytes = 64 << 10
 // maxVerifiedNeighborBytes are not verified.
 func (c *cursor) verifyAdjacentRows(key []byte) error {
 	pos := c.position()
-	for i := max(pos.index-1, 0); i <= pos.index && i < pos.page.count; i++ {
-		if len(pos.page.value(i)) > maxVerifiedNeighborBytes {
+	first := max(pos.index-1, 0)
+	last := min(pos.index, pos.page.count-1)
+
+	for i := first; i <= last; i++ {
+		stored := pos.page.value(i)
+		if len(stored) > maxVerifiedNeighborBytes {
 			continue
 		}
-		if _, _, ok := verifyValue(pos.page.key(i), pos.page.value(i)); !ok && mayBelongTo(key[0], pos.page.key(i), pos.page.value(i)) {
+
+		neighborKey := pos.page.key(i)
+		_, _, intact := verifyValue(neighborKey, stored)
+		if !intact && mayBelongTo(key[0], neighborKey, stored) {
 			return c.checksumError(i)
 		}
 	}
@@ -389,8 +416,10 @@ func mayBelongTo(prefix byte, key, stored []byte) bool {
 	if key[0] == prefix {
 		return true
 	}
-	_, _, ok := verifyValue(append([]byte{prefix}, key[1:]...), stored)
-	return ok
+
+	restoredKey := append([]byte{prefix}, key[1:]...)
+	_, _, intact := verifyValue(restoredKey, stored)
+	return intact
 }
 
 // nextLeafStartsBefore reports whether the cursor is at the last row of its leaf, and the next leaf begins before end.
@@ -411,7 +440,8 @@ func (c *cursor) nextLeafStartsBefore(end []byte) bool {
 // checkWithinLeaf returns an error if key belongs to a later leaf. A misdirected write can put a row with a valid
 // checksum there.
 func (c *cursor) checkWithinLeaf(key []byte) error {
-	if _, to := c.bounds(); to != nil && bytes.Compare(key, to) >= 0 {
+	_, upperBound := c.bounds() // nil for the last leaf
+	if upperBound != nil && bytes.Compare(key, upperBound) >= 0 {
 		id := c.position().page.id
 		return c.src.corruptError(id, "page %d overlaps the key range of the next page", id)
 	}
@@ -455,9 +485,10 @@ func (s *source) verifySibling(parent *level, i int, child *page) error {
 	}
 
 	// Siblings must be both leaves or both branches, and their keys must not overlap.
-	left, right := &sibling, child
+	left := &sibling
+	right := child
 	if i > parent.index {
-		left, right = child, &sibling
+		left, right = right, left
 	}
 	if sibling.leaf != child.leaf || !s.inOrder(left, right) {
 		return s.corruptError(sibling.id, "page %d is inconsistent with its neighbor, page %d", sibling.id, child.id)

@@ -2,7 +2,6 @@ package tree
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"slices"
 	"syscall"
@@ -156,7 +155,8 @@ type leafContents struct {
 func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafContents) {
 	var deadBytes, liveBytes int
 	for i := range leaf.count {
-		key, size := leaf.key(i), len(leaf.value(i))
+		key := leaf.key(i)
+		size := len(leaf.value(i))
 		validKey := len(key) > p.groupLen // a key has the table's byte, and at least groupLen more
 		switch {
 		case bytes.Equal(key, deletedKey):
@@ -180,17 +180,21 @@ func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafCont
 
 // unmark removes the deletion mark of key, if it has one.
 func (p *packedTx) unmark(key []byte) {
-	if p.hasDeleteMark(key) {
-		p.decrementRowCount(key)
-		p.addTombstone(key, entryHeaderLen+len(key))
+	if !p.hasDeleteMark(key) {
+		return
 	}
+
+	markLen := entryHeaderLen + len(key) // a mark is an entry without a value
+	p.decrementRowCount(key)
+	p.addTombstone(key, markLen)
 }
 
 // countLeafAsFreed notes that the cursor's leaf is about to lose all its rows. It will be freed rather than rewritten,
 // so DirtyPages counts its parent instead.
 func (x *Tx) countLeafAsFreed(cur *cursor) {
 	// Listing the leaf now keeps later writes from adding it to x.dirtyPages.
-	x.accountedPages[cur.position().page.id] = struct{}{}
+	leafID := cur.position().page.id
+	x.accountedPages[leafID] = struct{}{}
 	parentID := cur.parentID()
 	if _, known := x.accountedPages[parentID]; !known {
 		x.accountedPages[parentID] = struct{}{}
@@ -236,7 +240,8 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 // continues from the key in Tree.sweepResumeKeys, and saves there where it stopped.
 func (p *packedTx) nextMarkedKeys() [][]byte {
 	resumeKey := &p.tx.tree.sweepResumeKeys[p.table]
-	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
+	ignoreCorruption := func(*CorruptError) {}
+	scan, err := p.scan(*resumeKey, ignoreCorruption)
 	*resumeKey = nil // start over next time, unless a limit stops the scan
 	if err != nil {
 		return nil // a read that needs these marks reports the error
@@ -289,14 +294,16 @@ func (c *markCollector) visit(key []byte, _ int) error {
 // RemoveDeleted rewrites some leaves of each table with DeferDeletes in which the marked rows outnumber the live ones.
 // It trades writes for space, and is meant for when the disk is idle. It writes nothing if no row can be removed.
 func (t *Tree) RemoveDeleted() error {
-	_, err := t.removeDeleted(func(marks, rows uint64) bool { return 2*marks > rows })
+	mostRowsMarked := func(marks, rows uint64) bool { return 2*marks > rows }
+	_, err := t.removeDeleted(mostRowsMarked)
 	return err
 }
 
 // RemoveAnyDeleted is RemoveDeleted for a disk that is nearly full: the share of marked rows does not matter. It
 // reports whether another call may remove more.
 func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
-	return t.removeDeleted(func(marks, _ uint64) bool { return marks > 0 })
+	hasMarks := func(marks, _ uint64) bool { return marks > 0 }
+	return t.removeDeleted(hasMarks)
 }
 
 // removeDeleted frees the space of some rows that are only marked as deleted. It sweeps once in each table for which
@@ -339,7 +346,10 @@ func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
 		var marksErr, rowsErr error
 		marks, marksErr = view.sumGroups(prefixCount, tablePrefix(table))
 		rows, rowsErr = view.sumGroups(tablePrefix(table))
-		return cmp.Or(marksErr, rowsErr)
+		if marksErr != nil {
+			return marksErr
+		}
+		return rowsErr
 	})
 	return marks, rows, err
 }
@@ -355,7 +365,8 @@ func (t *Tree) sweepTable(table int) error {
 
 	futile := &t.futile[table]
 	_, corrupt := errors.AsType[*CorruptError](err)
-	if corrupt || (reachedEnd && !removed) {
+	endedWithoutProgress := reachedEnd && !removed
+	if corrupt || endedWithoutProgress {
 		futile.passesWithoutProgress++
 	} else if removed && err == nil {
 		futile.passesWithoutProgress = 0
@@ -392,15 +403,16 @@ func (t *Tree) forceSweep(table, maxBytes int) (removed, reachedEnd bool, err er
 			removed, err = marks.sweepMarks()
 		}
 		reachedEnd = t.sweepResumeKeys[table] == nil
-		if err == nil && !removed {
-			return ErrStop // even an empty commit writes and syncs
+		if err != nil {
+			return err
 		}
-		return err
+
+		if !removed {
+			return ErrStop // roll back, because even an empty commit writes and syncs
+		}
+		return nil
 	})
-	if errors.Is(err, ErrStop) {
-		err = nil
-	}
-	return removed, reachedEnd, err
+	return removed, reachedEnd, ignoreStop(err)
 }
 
 // joinLeaves makes the commit pack the leaves that lost rows, if Tx.mayJoinLeaves is set. bbolt joins such a leaf with
@@ -418,10 +430,14 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 	defer guard.recoverAsCorruption(&err)
 
 	prefix = append([]byte{prefixGroup}, prefix...)
-	for err = v.cur.seek(prefix); err == nil; err = v.cur.next() {
+	if err := v.cur.seek(prefix); err != nil {
+		return 0, err
+	}
+
+	for {
 		key, stored, _ := v.cur.row()
 		if !bytes.HasPrefix(key, prefix) {
-			break
+			return count, nil
 		}
 		value, _, intact := verifyValue(key, stored)
 		totals, ok := parseTotals(value)
@@ -429,12 +445,18 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 			return 0, v.cur.currentRowChecksumError()
 		}
 		count += totals.count
+
+		if err := v.cur.next(); err != nil {
+			return count, err
+		}
 	}
-	return count, err
 }
 
 // parentID returns the page above the cursor's leaf, or the leaf if it is the root.
-func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
+func (c *cursor) parentID() uint64 {
+	parentLevel := max(c.depth-2, 0) // the leaf is at c.depth-1
+	return c.path[parentLevel].page.id
+}
 
 // readAhead asks the kernel to read a row's pages in one piece, because bbolt has turned off the kernel's own
 // read-ahead. During sequential lookups, it requests the row's whole leaf and the following ones instead. storedKey is
@@ -471,7 +493,8 @@ func (v *View) readAhead(storedKey []byte) (err error) {
 // prefetchOverflowPages requests all pages of leaf, if it has more than one.
 func (s *source) prefetchOverflowPages(leaf *page) {
 	if len(leaf.buf) > s.pageSize {
-		s.prefetchPages(leaf.id, uint64(len(leaf.buf)/s.pageSize))
+		pageCount := uint64(len(leaf.buf) / s.pageSize)
+		s.prefetchPages(leaf.id, pageCount)
 	}
 }
 
@@ -479,6 +502,7 @@ func (s *source) prefetchOverflowPages(leaf *page) {
 func (s *source) prefetchValue(leaf *page, value []byte) {
 	start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
 	firstPage := leaf.id + uint64(start/s.pageSize)
-	pageCount := uint64((start%s.pageSize+len(value))/s.pageSize + 1)
+	offsetInPage := start % s.pageSize
+	pageCount := uint64((offsetInPage+len(value))/s.pageSize + 1)
 	s.prefetchPages(firstPage, pageCount)
 }

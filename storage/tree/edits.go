@@ -40,15 +40,20 @@ func (b *editBuffer) segmentCount() int { return len(b.boundaries) + 1 }
 // topNeedsMerge reports whether the newest segment is at least half as long as the one before it.
 func (b *editBuffer) topNeedsMerge() bool {
 	top := b.segmentCount() - 1
-	return top > 0 && 2*len(b.segment(top)) >= len(b.segment(top-1))
+	if top == 0 {
+		return false // there is only one segment
+	}
+	return 2*len(b.segment(top)) >= len(b.segment(top-1))
 }
 
 // segment returns the i-th sorted part of b.edits. b.boundaries[i] is where part i ends and part i+1 begins.
 func (b *editBuffer) segment(i int) []edit {
-	start, end := 0, len(b.edits)
+	start := 0
 	if i > 0 {
 		start = b.boundaries[i-1]
 	}
+
+	end := len(b.edits)
 	if i < len(b.boundaries) {
 		end = b.boundaries[i]
 	}
@@ -61,17 +66,20 @@ func (b *editBuffer) mergeTop() {
 	// newer.
 	top := b.segmentCount() - 1
 	b.spare = append(b.spare[:0], b.segment(top-1)...)
-	older, newer := b.spare, b.segment(top)
+	older := b.spare
+	newer := b.segment(top)
 	merged := b.edits[:len(b.edits)-len(older)-len(newer)]
 
 	for len(older) > 0 && len(newer) > 0 {
 		switch bytes.Compare(older[0].key(), newer[0].key()) {
 		case -1:
-			merged, older = append(merged, older[0]), older[1:]
+			merged = append(merged, older[0])
+			older = older[1:]
 		case 0:
 			older = older[1:]
 		default:
-			merged, newer = append(merged, newer[0]), newer[1:]
+			merged = append(merged, newer[0])
+			newer = newer[1:]
 		}
 	}
 	merged = append(merged, older...)
@@ -84,7 +92,11 @@ func (b *editBuffer) get(key []byte) entry {
 	compareKey := func(e edit, key []byte) int { return bytes.Compare(e.key(), key) }
 	for i := b.segmentCount() - 1; i >= 0; i-- {
 		edits := b.segment(i)
-		inRange := len(edits) > 0 && compareKey(edits[len(edits)-1], key) >= 0 && compareKey(edits[0], key) <= 0
+		if len(edits) == 0 {
+			continue
+		}
+
+		inRange := compareKey(edits[len(edits)-1], key) >= 0 && compareKey(edits[0], key) <= 0
 		if !inRange {
 			continue
 		}

@@ -53,7 +53,8 @@ func (b *freePageZeroer) zeroFreePages() {
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
 		chunkLen := min(int64(len(rest)), leftInPage)
-		if b.isFree[b.offset/pageSize] {
+		pageID := b.offset / pageSize
+		if b.isFree[pageID] {
 			clear(rest[:chunkLen])
 		}
 		rest = rest[chunkLen:]

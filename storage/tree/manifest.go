@@ -41,10 +41,12 @@ func (m *manifest) encode() []byte {
 		for _, number := range [...]int64{int64(run.id), run.blocks, run.bytes, run.rows, run.tombstones} {
 			dst = binary.LittleEndian.AppendUint64(dst, uint64(number))
 		}
-		dst = append(dst, 0)
+
+		var mergingFlag byte
 		if run.merging {
-			dst[len(dst)-1] = 1
+			mergingFlag = 1
 		}
+		dst = append(dst, mergingFlag)
 	}
 	return dst
 }
@@ -93,7 +95,8 @@ func (m *manifest) appendEmptyRun() int {
 func (m *manifest) dropEmptyRuns() {
 	for i := len(m.runs) - 1; i > 0; i-- {
 		// Only the sources of a merge are flagged as merging. They directly follow their target.
-		isMergeTarget := !m.runs[i].merging && i+1 < len(m.runs) && m.runs[i+1].merging
+		nextIsSource := i+1 < len(m.runs) && m.runs[i+1].merging
+		isMergeTarget := nextIsSource && !m.runs[i].merging
 		if m.runs[i].blocks == 0 && !isMergeTarget {
 			m.runs = slices.Delete(m.runs, i, i+1)
 		}
@@ -103,7 +106,10 @@ func (m *manifest) dropEmptyRuns() {
 // merges yields the unfinished merges, newest first: runs[target+1:end] move into runs[target].
 func (m *manifest) merges(yield func(target, end int) bool) {
 	target, end := m.newestMerge(len(m.runs))
-	for end > 0 && yield(target, end) {
+	for end > 0 { // 0 means that no merge is left
+		if !yield(target, end) {
+			return
+		}
 		target, end = m.newestMerge(target)
 	}
 }

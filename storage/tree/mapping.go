@@ -25,8 +25,12 @@ func mapSize(path string) int {
 	if info, err := os.Stat(path); err == nil {
 		size = max(size, 4*info.Size())
 	}
+
+	// Halve the size until a trial mapping of four times as much succeeds.
 	for ; size > minMapSize; size /= 2 {
-		if probe, err := syscall.Mmap(-1, 0, int(4*size), syscall.PROT_NONE, syscall.MAP_ANON|syscall.MAP_PRIVATE); err == nil {
+		const noFile = -1
+		probe, err := syscall.Mmap(noFile, 0, int(4*size), syscall.PROT_NONE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
+		if err == nil {
 			_ = syscall.Munmap(probe)
 			return int(size)
 		}
@@ -46,7 +50,8 @@ func Capacity() int64 {
 // maxFileSize is the size at which Update fails, before bbolt's offsets overflow; 0 means no limit.
 func maxFileSize() int {
 	if is32Bit {
-		return math.MaxInt32 - 128<<20
+		const safetyMargin = 128 << 20
+		return math.MaxInt32 - safetyMargin
 	}
 	return 0
 }

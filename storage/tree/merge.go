@@ -19,7 +19,11 @@ type packing struct {
 
 // defaultPacking returns the size limits for tables that pack small rows into blocks, which form sorted runs.
 func defaultPacking(pageSize int) packing {
-	const blocksPerPage, maxBlockBytes, keyAllowance = 4, 16 << 10, 64
+	const (
+		blocksPerPage = 4
+		maxBlockBytes = 16 << 10
+		keyAllowance  = 64
+	)
 	blockBytes := min(pageSize/blocksPerPage, maxBlockBytes) - keyAllowance
 	return packing{
 		blockBytes:  blockBytes,
@@ -69,7 +73,10 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		return false, err
 	}
 
-	err = t.Update(func(x *Tx) error { return x.advanceMerge(next, min(maxBytes, t.packing.maxMergeStepBytes)) })
+	err = t.Update(func(tx *Tx) error {
+		stepBytes := min(maxBytes, t.packing.maxMergeStepBytes)
+		return tx.advanceMerge(next, stepBytes)
+	})
 	if err != nil {
 		if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 			t.mergeFailures[next]++ // lets the other merges go first
@@ -153,7 +160,8 @@ func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
 
 			for targetIndex := range packed.merges {
 				// The runs that are being merged directly follow the one that receives their rows.
-				target, firstSource := packed.runs[targetIndex], packed.runs[targetIndex+1]
+				target := packed.runs[targetIndex]
+				firstSource := packed.runs[targetIndex+1]
 				id := mergeID{table: table, targetRunID: target.id}
 				merges = append(merges, mergeCandidate{id: id, failures: t.mergeFailures[id], size: firstSource.bytes})
 			}
@@ -179,7 +187,8 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 	// rewriter.sources omits runs without entries, but every listed source should have some.
 	listedSources := end - (target + 1)
 	if len(rewriter.sources) < listedSources {
-		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", p.tx.tree.tables[p.table].Name)
+		tableName := p.tx.tree.tables[p.table].Name
+		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", tableName)
 	}
 
 	if _, err := rewriter.mergeThrough(lastKey, maxBytes); err != nil {
@@ -303,8 +312,12 @@ func (w *runWriter) putAtCursor(newEntry entry) error {
 	case keep:
 		err = w.openForRewrite() // an entry can be inserted only by rewriting its block
 	}
-	if err != nil || !keep {
+	if err != nil {
 		return err
+	}
+
+	if !keep {
+		return nil
 	}
 	return w.write(newEntry)
 }
