@@ -12,7 +12,7 @@ import (
 //
 //	tag u8, then an unsigned varint (tags below 0x20) or a length-prefixed byte string
 //
-// in the order of the tags. Durations are in ms, and the rate is the bits of a float64. An empty values appends nothing.
+// in the order of the tags. Durations are in ms, and the rate is the bits of a float64. Unset settings are omitted.
 func Append(buf []byte, values *Values) []byte {
 	for i := range definitions {
 		if !values.isSet(i) {
@@ -60,6 +60,7 @@ const (
 	pausesReserve = 2
 )
 
+// encodePause encodes a pause as three varints (flags, start, end) and two length-prefixed strings (reason, author).
 func encodePause(pause *Pause) []byte {
 	flags := uint64(0)
 	if pause.Enqueue {
@@ -74,6 +75,7 @@ func encodePause(pause *Pause) []byte {
 	return appendLengthPrefixed(buf, []byte(pause.By))
 }
 
+// appendNumbers appends each number as an unsigned varint.
 func appendNumbers(buf []byte, numbers ...uint64) []byte {
 	for _, number := range numbers {
 		buf = binary.AppendUvarint(buf, number)
@@ -92,6 +94,7 @@ func Decode(buf []byte) (Values, error) {
 	var values Values
 	d := decoder{buf: buf}
 	next := 0 // index in definitions, whose order the tags must follow
+
 	for len(d.buf) > 0 {
 		tag := d.buf[0]
 		d.buf = d.buf[1:]
@@ -105,6 +108,7 @@ func Decode(buf []byte) (Values, error) {
 		if d.err != nil {
 			return Values{}, fmt.Errorf("settings: %w", d.err)
 		}
+
 		values.markSet(i)
 		next = i + 1
 	}
@@ -156,17 +160,18 @@ func (d *decoder) readRate(dst *float64) {
 	if rate != 0 && !inRange {
 		d.fail(errors.New("rate out of range"))
 	}
+
 	*dst = rate
 }
 
-// readPosition decodes a nested Position.
+// readPosition decodes a Position, stored as a length-prefixed varint, into dst.
 func (d *decoder) readPosition(dst *Position) {
 	nested := decoder{buf: d.bytes(), err: d.err}
 	*dst = Position(nested.numberUpTo(uint64(PositionBack)))
 	d.finishNested(nested)
 }
 
-// readGroupLimit decodes a nested GroupLimit.Number.
+// readGroupLimit decodes a GroupLimit, stored as a length-prefixed varint, into dst.
 func (d *decoder) readGroupLimit(dst *GroupLimit) {
 	nested := decoder{buf: d.bytes(), err: d.err}
 	number := nested.numberUpTo(math.MaxUint64)
@@ -174,10 +179,12 @@ func (d *decoder) readGroupLimit(dst *GroupLimit) {
 	if err != nil {
 		nested.fail(err)
 	}
+
 	*dst = limit
 	d.finishNested(nested)
 }
 
+// readBackoff decodes a length-prefixed Backoff into dst, and checks that its delays suit its kind.
 func (d *decoder) readBackoff(dst *Backoff) {
 	nested := decoder{buf: d.bytes(), err: d.err}
 	*dst = Backoff{
@@ -192,12 +199,15 @@ func (d *decoder) readBackoff(dst *Backoff) {
 	if reversed || lacksDelay {
 		nested.fail(errors.New("backoff out of range"))
 	}
+
 	d.finishNested(nested)
 }
 
+// readPause decodes a length-prefixed Pause into dst. See encodePause for the layout.
 func (d *decoder) readPause(dst *Pause) {
 	nested := decoder{buf: d.bytes(), err: d.err}
 	flags := nested.numberUpTo(pausesEnqueue | pausesReserve)
+
 	*dst = Pause{
 		Enqueue: flags&pausesEnqueue != 0,
 		Reserve: flags&pausesReserve != 0,
@@ -209,7 +219,7 @@ func (d *decoder) readPause(dst *Pause) {
 	d.finishNested(nested)
 }
 
-// numberUpTo reads a number up to high.
+// numberUpTo reads an unsigned varint. If that is invalid or above maximum, it records an error and returns 0.
 func (d *decoder) numberUpTo(maximum uint64) uint64 {
 	number, size := binary.Uvarint(d.buf)
 	if size <= 0 {
@@ -217,6 +227,7 @@ func (d *decoder) numberUpTo(maximum uint64) uint64 {
 		return 0
 	}
 	d.buf = d.buf[size:]
+
 	if number > maximum {
 		d.fail(errors.New("number out of range"))
 		return 0
@@ -224,6 +235,7 @@ func (d *decoder) numberUpTo(maximum uint64) uint64 {
 	return number
 }
 
+// duration reads a duration that is stored in milliseconds, and is at most maxDuration.
 func (d *decoder) duration() time.Duration {
 	maxMillis := uint64(maxDuration.Milliseconds())
 	millis := d.numberUpTo(maxMillis)
@@ -233,16 +245,18 @@ func (d *decoder) duration() time.Duration {
 // bytes reads a length-prefixed byte string. The result points into the input.
 func (d *decoder) bytes() []byte {
 	length := d.numberUpTo(uint64(len(d.buf)))
-	if length > uint64(len(d.buf)) { // reading the length has shortened d.b
+	if length > uint64(len(d.buf)) { // check again, because reading the length has shortened d.buf
 		d.fail(errors.New("truncated"))
 		return nil
 	}
+
 	data := d.buf[:length]
 	d.buf = d.buf[length:]
 	return data
 }
 
-// finishNested finishes a nested value that was read with in. It fails d if in has an error or unread bytes.
+// finishNested ends the reading of a value that had a decoder of its own. It fails d if that decoder has an error or
+// unread bytes.
 func (d *decoder) finishNested(nested decoder) {
 	switch {
 	case nested.err != nil:
@@ -252,6 +266,7 @@ func (d *decoder) finishNested(nested decoder) {
 	}
 }
 
+// fail records err, unless there is an earlier error, and discards the input so that later reads return zeros.
 func (d *decoder) fail(err error) {
 	if d.err == nil {
 		d.err = err

@@ -18,7 +18,7 @@ const (
 	MaxGroupLimit  GroupLimit = 1_000_000
 )
 
-// ParseGroupLimit parses a number, ordered or none.
+// ParseGroupLimit parses a positive number, "ordered" or "none".
 func ParseGroupLimit(text string) (GroupLimit, error) {
 	switch {
 	case value.Word(text) == "ordered":
@@ -26,6 +26,7 @@ func ParseGroupLimit(text string) (GroupLimit, error) {
 	case value.IsNone(text):
 		return GroupUnlimited, nil
 	}
+
 	limit, err := value.ParseCount(text, 1, uint64(MaxGroupLimit))
 	if err != nil {
 		return 0, fmt.Errorf("expected a number from 1 to %d, ordered or none", MaxGroupLimit)
@@ -52,13 +53,13 @@ func (l GroupLimit) Slots() int32 {
 	if l == GroupOrdered {
 		return 1
 	}
-	return max(0, int32(l))
+	return max(0, int32(l)) // GroupUnlimited is negative
 }
 
-// Number encodes l for an unsigned varint. It is 0 only for the zero value.
+// Number returns the zigzag encoding of l, for storing it as an unsigned varint: 0, -1, 1, -2, 2 become 0, 1, 2, 3, 4.
 func (l GroupLimit) Number() uint64 { return uint64(l<<1 ^ l>>31) }
 
-// GroupLimitOf is the reverse of GroupLimit.Number.
+// GroupLimitOf decodes a result of GroupLimit.Number. It returns an error if no valid limit has that number.
 func GroupLimitOf(number uint64) (GroupLimit, error) {
 	// Undo the zigzag encoding: 0, 1, 2, 3, 4 become 0, -1, 1, -2, 2.
 	limit := GroupLimit(number>>1) ^ -GroupLimit(number&1)

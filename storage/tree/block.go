@@ -23,6 +23,8 @@ const (
 )
 
 // entry is an encoded row or tombstone. A block is a sequence of entries in key order, and a trailer.
+//
+//	key checksum 4 | value checksum 4 | kind 1 | key length 1 | value length 2 | key | value
 type entry []byte
 
 // kind returns kindValue, kindTombstone or kindCorrupt.
@@ -75,16 +77,18 @@ func firstEntry(block []byte) entry {
 	return block[:size:size]
 }
 
+// appendEntry appends the encoding of a row or tombstone to dst, including its two checksums.
 func appendEntry(dst []byte, kind byte, key, value []byte) []byte {
 	start := len(dst)
 	dst = appendUnsummed(dst, kind, key, value)
+
 	added := entry(dst[start:])
 	binary.LittleEndian.PutUint32(added, added.keySum())
 	binary.LittleEndian.PutUint32(added[checksumLen:], added.valueSum())
 	return dst
 }
 
-// appendUnsummed is appendEntry without the checksums.
+// appendUnsummed appends the encoding of a row or tombstone to dst, with zeros in place of its checksums.
 func appendUnsummed(dst []byte, kind byte, key, value []byte) []byte {
 	dst = append(dst,
 		0, 0, 0, 0, // key checksum
@@ -111,6 +115,8 @@ func appendTombstone(dst, key []byte) []byte {
 	return appendEntry(dst[:start], kindTombstone, key, tombstoneCopy)
 }
 
+// tombstoneLen returns the encoded size of a tombstone for key. Its value is a second tombstone, which doubles the
+// size.
 func tombstoneLen(key []byte) int { return 2 * (entryHeaderLen + len(key)) }
 
 // blockStats holds totals over a set of blocks.
@@ -137,8 +143,8 @@ func (s *blockStats) add(block []byte, sign int64) {
 func (s *blockStats) addBlock(block []byte)      { s.add(block, 1) }
 func (s *blockStats) subtractBlock(block []byte) { s.add(block, -1) }
 
-// validateBlock counts the corrupt rows among a block's entries, and reports whether these are well-formed and end with
-// the key last.
+// validateBlock counts the corrupt rows among a block's entries. ok reports whether the entries are well-formed, are
+// sorted, and end with lastKey.
 func validateBlock(entries, lastKey []byte) (corrupt uint64, ok bool) {
 	var previousKey []byte
 	for len(entries) > 0 {
@@ -157,5 +163,6 @@ func validateBlock(entries, lastKey []byte) (corrupt uint64, ok bool) {
 		previousKey = current.key()
 		entries = entries[current.size():]
 	}
+
 	return corrupt, previousKey != nil && bytes.Equal(previousKey, lastKey)
 }

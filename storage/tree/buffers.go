@@ -12,13 +12,15 @@ type buffers struct {
 	rest  []byte // unused part of the last slab in use
 }
 
-// alloc returns size bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that of
-// values.
+// alloc returns size bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that
+// of values.
 func (b *buffers) alloc(size int) []byte {
 	const maxSharedBytes = slabBytes / 8 // a larger buffer could waste much of a slab
 	if size > maxSharedBytes {
 		return bulk.Make(size)
 	}
+
+	// Move on to the next slab if the current one has too little left.
 	if size > len(b.rest) {
 		if b.used == len(b.slabs) {
 			b.slabs = append(b.slabs, make([]byte, slabBytes))
@@ -26,11 +28,13 @@ func (b *buffers) alloc(size int) []byte {
 		b.rest = b.slabs[b.used]
 		b.used++
 	}
+
 	taken := b.rest[:size:size]
 	b.rest = b.rest[size:]
 	return taken
 }
 
+// reset makes all the memory available to the next transaction, without freeing it.
 func (b *buffers) reset() {
 	b.used = 0
 	b.rest = nil

@@ -21,9 +21,14 @@ type Report struct {
 // each intact row in key order, with slices that are valid during the call. It calls progress periodically with byte
 // counts. Both callbacks may be nil.
 //
-// Corruption is listed in the report. An error means that visit failed or that the file could not be read at all. It wraps
-// ErrInUse if the file is still open elsewhere after one second, and ErrNewerFormat if a later version wrote it.
-func Check(path string, opts Options, progress func(done, total int64), visit func(table int, key, value []byte) error) (Report, error) {
+// Corruption is listed in the report. An error means that visit failed or that the file could not be read at all. It
+// wraps ErrInUse if the file is still open elsewhere after one second, and ErrNewerFormat if a later version wrote it.
+func Check(
+	path string,
+	opts Options,
+	progress func(done, total int64),
+	visit func(table int, key, value []byte) error,
+) (Report, error) {
 	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return Report{}, err
@@ -62,6 +67,7 @@ type checker struct {
 	skippedLeafLevel int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
 }
 
+// addProblem adds a problem to the report, unless that already lists maxProblems.
 func (c *checker) addProblem(problem *CorruptError) {
 	if len(c.report.Problems) < maxProblems {
 		c.report.Problems = append(c.report.Problems, problem)
@@ -78,12 +84,13 @@ func (c *checker) recordIfCorrupt(err error) error {
 	return err
 }
 
-// checkFile maps file and runs all checks on it.
+// checkFile maps the file into memory and runs all checks on it.
 func (c *checker) checkFile(file *os.File) (err error) {
 	c.image, err = openImage(file, c.path)
 	if err != nil {
 		return err
 	}
+
 	err = catchFaults(c.path, &c.image.source, c.checkAll)
 	return errors.Join(err, c.image.close())
 }
@@ -113,6 +120,7 @@ func (c *checker) checkAll() error {
 	return nil
 }
 
+// checkMetaPages adds a problem to the report for each of the file's two meta pages that is corrupt.
 func (c *checker) checkMetaPages() {
 	img := c.image
 	for i, valid := range img.metaValid {
@@ -137,6 +145,7 @@ func (c *checker) reportTally() {
 	for table := range c.report.Rows {
 		prefix := tablePrefix(table)
 		c.report.Rows[table] = c.tally.rows[prefix]
+
 		if loss := c.tally.losses[prefix]; loss.rows > 0 || loss.blocks > 0 {
 			what := fmt.Sprintf("table %s has %d corrupt rows and lost rows in %d places",
 				c.tally.tables[table].Name, loss.rows, loss.blocks)
@@ -152,6 +161,7 @@ func (c *checker) checkFormat() error {
 	if err != nil || !found {
 		return nil // the walk over the pages will find out why
 	}
+
 	storedTables, err := parseFormat(value)
 	if err != nil {
 		return err
@@ -172,7 +182,7 @@ func (c *checker) checkAllPages() error {
 		return err
 	}
 
-	if err := c.checkSubtree(img.root, nil, nil, 0); err != nil {
+	if err := c.checkSubtree(img.root, nil /* first */, nil /* end */, 0 /* depth */); err != nil {
 		return err
 	}
 
@@ -193,6 +203,7 @@ func (c *checker) reportUnclaimedPages() error {
 				return err
 			}
 		}
+
 		if c.pageUses[id] == pageUnclaimed {
 			c.addProblem(img.corruptError(id, "page %d is neither free nor in use", id))
 		}
@@ -200,13 +211,14 @@ func (c *checker) reportUnclaimedPages() error {
 	return nil
 }
 
-// claimOverflow reads a leaf and claims its pages after the first.
+// claimOverflow reads a leaf, which may span several pages, and marks those after the first as used.
 func (c *checker) claimOverflow(leafID uint64) error {
 	leaf, err := c.image.loadByID(leafID)
 	c.noteBytesRead(len(leaf.buf))
 	if err != nil {
 		return err
 	}
+
 	pageCount := uint64(len(leaf.buf) / c.image.pageSize)
 	return c.image.claim(c.pageUses, leafID+1, pageCount-1, pageClaimed)
 }
@@ -239,8 +251,8 @@ func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	return c.checkChildren(&node, end, depth)
 }
 
-// visitPage marks node as used, and checks that it fits its place in the tree. depth is 0 for the root. All keys of node must
-// be below upperBound, unless that is nil. After an error, the caller must skip the page's content.
+// visitPage marks node as used, and checks that it fits its place in the tree. depth is 0 for the root. All keys of
+// node must be below upperBound, unless that is nil. After an error, the caller must skip the page's content.
 func (c *checker) visitPage(node *page, upperBound []byte, depth int) error {
 	img := c.image
 	if depth == maxDepth {
@@ -270,13 +282,15 @@ func (c *checker) visitPage(node *page, upperBound []byte, depth int) error {
 // checksOnlyBranches reports whether this is Open's quick check of the file's structure, which skips the leaves.
 func (c *checker) checksOnlyBranches() bool { return c.skippedLeafLevel != 0 }
 
-// checkChildren checks each subtree of the branch branch, which is at depth and whose keys must precede end.
+// checkChildren checks each subtree of a branch page, which is at depth and whose keys must precede end.
 func (c *checker) checkChildren(branch *page, end []byte, depth int) error {
 	for i := range branch.count {
+		// A child's keys end where those of the next child begin.
 		childEnd := end
 		if i+1 < branch.count {
 			childEnd = branch.key(i + 1)
 		}
+
 		if err := c.checkSubtree(branch.child(i), branch.key(i), childEnd, depth+1); err != nil {
 			return err
 		}
@@ -295,6 +309,7 @@ func (c *checker) notePageRead(size int) {
 		totalBytes := int64(c.image.pages) * pageSize
 		c.progress(doneBytes, totalBytes)
 	}
+
 	c.noteBytesRead(size)
 }
 
@@ -369,7 +384,7 @@ func tableOf(storedKey []byte) int { return int(storedKey[0]) - prefixTable }
 // withoutTablePrefix returns a row's key, given its stored key, whose first byte identifies the table.
 func withoutTablePrefix(storedKey []byte) []byte { return storedKey[1:] }
 
-// deliver passes an intact row to the callback.
+// deliver passes an intact row to Check's callback, if there is one.
 func (c *checker) deliver(table int, key, value []byte) (err error) {
 	if c.fn == nil {
 		return nil

@@ -53,7 +53,8 @@ func verifyValue(key, stored []byte) (value []byte, sum uint32, ok bool) {
 	return value, sum, rowChecksum(key, value) == sum
 }
 
-// splitChecksum is verifyValue without the verification, which would read the whole value.
+// splitChecksum splits a stored value into the value and its checksum. It does not verify the checksum, because that
+// would read the whole value.
 func splitChecksum(stored []byte) (value []byte, sum uint32) {
 	if len(stored) < checksumLen {
 		return nil, 0
@@ -77,16 +78,19 @@ type groupTotals struct {
 	digest uint64 // sum of rowHash over the rows, modulo 2^64
 }
 
+// add counts a row in the totals, given its rowHash.
 func (g *groupTotals) add(hash uint64) {
 	g.count++
 	g.digest += hash
 }
 
+// remove takes a row out of the totals, given its rowHash.
 func (g *groupTotals) remove(hash uint64) {
 	g.count--
 	g.digest -= hash
 }
 
+// append appends the stored form of the totals to dst. parseTotals decodes it.
 func (g *groupTotals) append(dst []byte) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, g.count)
 	return binary.LittleEndian.AppendUint64(dst, g.digest)
@@ -107,7 +111,7 @@ func parseTotals(value []byte) (groupTotals, bool) {
 
 var errFormatRow = errors.New("the format row is corrupt")
 
-// appendFormat encodes the content of the format row.
+// appendFormat appends the value of the format row, which lists the file's tables. See parseFormat for the layout.
 func appendFormat(dst []byte, tables []TableSpec) []byte {
 	dst = binary.LittleEndian.AppendUint16(dst, formatVersion)
 	dst = append(dst, byte(len(tables)))
@@ -134,7 +138,8 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 		return nil, errFormatRow
 	}
 	if version := binary.LittleEndian.Uint16(value); version > formatVersion {
-		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)", ErrNewerFormat, version, formatVersion)
+		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)",
+			ErrNewerFormat, version, formatVersion)
 	}
 
 	tableCount := value[versionLen]
@@ -154,6 +159,7 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 		tables = append(tables, TableSpec{Name: string(rest[:nameLen]), GroupLen: groupLen})
 		rest = rest[nameLen:]
 	}
+
 	if len(rest) > 0 {
 		return nil, errFormatRow
 	}
@@ -162,6 +168,7 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 
 // eagerTables returns the tables that are not Lazy. The format row lists them even if they were never used.
 func eagerTables(tables []TableSpec) []TableSpec {
+	// The Lazy tables come last.
 	for len(tables) > 0 && tables[len(tables)-1].Lazy {
 		tables = tables[:len(tables)-1]
 	}
@@ -173,6 +180,7 @@ func checkTables(stored, given []TableSpec) error {
 	if len(stored) > len(given) {
 		return fmt.Errorf("%w: it has %d tables; this version supports %d", ErrNewerFormat, len(stored), len(given))
 	}
+
 	for i, table := range stored {
 		if table.Name != given[i].Name || table.GroupLen != given[i].GroupLen {
 			return fmt.Errorf("table %d is %q with groups of %d bytes, expected %q with %d",
@@ -207,7 +215,7 @@ func appendKey(dst []byte, tables []TableSpec, table int, key []byte) ([]byte, e
 // scanRange returns the stored keys between which the rows of a scan lie: first inclusive, end exclusive.
 func scanRange(table int, from, to []byte) (first, end []byte) {
 	first = append([]byte{tablePrefix(table)}, from...)
-	if to == nil {
+	if to == nil { // no upper bound, so stop where the next table begins
 		return first, []byte{tablePrefix(table + 1)}
 	}
 	return first, append([]byte{tablePrefix(table)}, to...)

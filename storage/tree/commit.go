@@ -86,6 +86,7 @@ func (h *handle) awaitExposedReaders() error {
 		}
 		time.Sleep(time.Millisecond)
 	}
+
 	h.readersExposed = false
 	return nil
 }

@@ -129,13 +129,15 @@ func (c *copier) copyPlain() error {
 	return nil
 }
 
-// commitPlainBatch runs copyPlainBatch in a transaction of the copy.
+// commitPlainBatch copies the next batch of plain (not packed) rows from cur to the destination, in one transaction.
+// more reports whether cur has rows left.
 func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 	copyRows := func(tx *bbolt.Tx) (err error) {
 		rootBucket := tx.Cursor().Bucket()
 		more, err = c.copyPlainBatch(rootBucket, cur)
 		return err
 	}
+
 	err = catchPanic(c.tree.path, "copy", func() error { return c.dest.handle.db.Update(copyRows) })
 	return more, err
 }
@@ -145,6 +147,7 @@ func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
 	bucket.FillPercent = 1 // the keys ascend, so pages need no room for inserts
 	batchEnd := c.doneBytes + copyBatchBytes
+
 	for {
 		key, stored, ok := cur.row()
 		if !ok {
@@ -165,6 +168,7 @@ func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, e
 				return false, err
 			}
 		}
+
 		if err := cur.next(); err != nil {
 			return true, err
 		}
@@ -319,6 +323,7 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 		tableWriter := tx.newPackedTx(destTable)
 		return c.copyRunBatch(tableWriter, scan)
 	}
+
 	return c.repeatUntilDone(func() (more bool, err error) {
 		err = c.dest.Update(copyBatch)
 		return scan.hasMore(), err
@@ -350,6 +355,7 @@ func (c *copier) copyRunBatch(dest *packedTx, scan *packedScan) error {
 		}
 		c.doneBytes += progressFor(bytesRead)
 	}
+
 	return writer.flush()
 }
 

@@ -36,15 +36,20 @@ type source struct {
 	patch func(offset int64, mapped, restored []byte) error // Tree.patchPage, if writing
 }
 
-// countLargeCopy notes the size of a page or value that a commit may copy.
+// countLargeCopy adds the size of a page or value that a commit may copy to s.largeBytes, if it is a large one.
 func (s *source) countLargeCopy(size int) {
 	if size >= bulk.Large {
 		s.largeBytes += int64(size)
 	}
 }
 
+// corruptError returns an error that describes corruption in page id, with that page's offset in the file.
 func (s *source) corruptError(id uint64, format string, args ...any) *CorruptError {
-	return &CorruptError{File: s.file, Offset: int64(id) * int64(s.pageSize), What: fmt.Sprintf(format, args...)}
+	return &CorruptError{
+		File:   s.file,
+		Offset: int64(id) * int64(s.pageSize),
+		What:   fmt.Sprintf(format, args...),
+	}
 }
 
 func (s *source) corruptBlockKeyError(id uint64) *CorruptError {
@@ -112,8 +117,9 @@ func parsePageHeader(id uint64, raw []byte) page {
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
-// verifyAndRepair verifies node, and repairs corrupt keys of blocks from the copy in their values. In a write transaction,
-// it also stores the repair. firstKey, which may be nil, only tells whether the page's first row can be a block.
+// verifyAndRepair verifies node, and repairs corrupt keys of blocks from the copy in their values. In a write
+// transaction, it also stores the repair. firstKey, which may be nil, only tells whether the page's first row can be a
+// block.
 func (s *source) verifyAndRepair(node *page, firstKey []byte) error {
 	id := node.id
 	raw := node.buf
@@ -173,13 +179,14 @@ func (g readGuard) recoverAsCorruption(err *error) {
 	if callbackPanicked {
 		return
 	}
+
 	if recovered := recover(); recovered != nil {
 		*err = panicToError(g.src.file, "read a page", recovered)
 	}
 }
 
-// checkFirstKey returns an error unless node begins with first, the key recorded in its parent. A nil first matches any
-// page.
+// checkFirstKey returns an error unless a page begins with firstKey, the key recorded in its parent. A nil firstKey
+// matches any page.
 func (s *source) checkFirstKey(node *page, firstKey []byte) error {
 	if firstKey == nil {
 		return nil
@@ -211,6 +218,7 @@ func (c *cursor) row() (key, value []byte, ok bool) {
 	if c.depth == 0 {
 		return nil, nil, false
 	}
+
 	pos := &c.path[c.depth-1]
 	if pos.index >= pos.page.count {
 		return nil, nil, false
@@ -232,11 +240,13 @@ func (c *cursor) descend(key []byte) error {
 		if err != nil {
 			return err
 		}
+
 		if pos.page.leaf {
 			pos.index = pos.page.search(0, key)
 			c.src.levels = c.depth
 			return nil
 		}
+
 		pos.index = pos.page.searchBranch(key)
 		pageID = pos.page.child(pos.index)
 		firstKey = pos.page.key(pos.index)
@@ -247,7 +257,7 @@ func (c *cursor) descend(key []byte) error {
 func (c *cursor) seekFirst() error { return c.descend(nil) }
 
 // push descends to page id: it adds the page to the cursor's path, and returns that level, positioned at the first
-// element. Unless first is nil, the page must begin with that key.
+// element. Unless firstKey is nil, the page must begin with that key.
 func (c *cursor) push(id uint64, firstKey []byte) (*level, error) {
 	if c.depth == maxDepth {
 		return nil, c.src.corruptError(id, "the tree is deeper than %d levels", maxDepth)
@@ -289,6 +299,7 @@ func (c *cursor) seek(key []byte) error {
 	if err := c.verifyAdjacentRows(key); err != nil && c.onCorrupt == nil {
 		return err
 	}
+
 	if pos := c.position(); pos.index >= pos.page.count {
 		return c.nextLeaf()
 	}
@@ -332,6 +343,7 @@ func (c *cursor) atEnd() bool { return c.depth == 0 }
 // nextSubtree moves to the first row of the next subtree. The path must end at a branch; if that has no further child,
 // it climbs to an ancestor that does. At the end of the tree, c.depth becomes 0.
 func (c *cursor) nextSubtree() (err error) {
+	// Climb while the branch has no further child.
 	startDepth := c.depth
 	for !c.atEnd() && c.position().index+1 >= c.position().page.count {
 		c.moveToParent()
@@ -364,6 +376,7 @@ func (c *cursor) skipCorrupt(err error) error {
 		if !ok {
 			break
 		}
+
 		c.onCorrupt(corruption)
 		err = c.nextSubtree()
 	}
@@ -433,6 +446,7 @@ func (c *cursor) nextLeafStartsBefore(end []byte) bool {
 	if err := c.nextSubtree(); err != nil {
 		return false // a read that needs that page reports the corruption
 	}
+
 	key, _, ok := c.row()
 	return ok && bytes.Compare(key, end) < 0
 }
@@ -479,6 +493,7 @@ func (s *source) verifySibling(parent *level, i int, child *page) error {
 	if i < 0 || i >= parent.page.count {
 		return nil
 	}
+
 	sibling, err := s.load(parent.page.child(i), parent.page.key(i))
 	if err != nil {
 		return err
@@ -498,6 +513,7 @@ func (s *source) verifySibling(parent *level, i int, child *page) error {
 
 // bounds returns the key range [from, to) of the cursor's leaf. A nil bound is open.
 func (c *cursor) bounds() (from, to []byte) {
+	// Each branch on the way from the root to the leaf can narrow the range.
 	for depth := range c.depth - 1 {
 		pos := &c.path[depth]
 		if pos.index > 0 {

@@ -26,20 +26,22 @@ func (p *packedTable) isMarkedDeleted(key []byte) bool {
 	if p == nil || !p.defersDeletes {
 		return false
 	}
+
 	mark, _ := p.get(key)
 	return mark.entry.live() && mark.corruption == nil
 }
 
-// isMarkedDeleted is packedTable.isMarkedDeleted for a stored key of any kind.
+// isMarkedDeleted reports whether a row is marked as deleted, given its key with the table's prefix. It reports false
+// for the tree's own metadata, and if the table's marks cannot be read.
 func (v *View) isMarkedDeleted(storedKey []byte) bool {
-	table, _ := v.packed(tableOf(storedKey))
+	table, _ := v.packed(tableOf(storedKey)) // a nil table has no marks
 	return table.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
-// hasDeleteMark is packedTable.isMarkedDeleted including the transaction's own edits.
+// hasDeleteMark reports whether the row with this key is marked as deleted, counting the transaction's own edits.
 func (p *packedTx) hasDeleteMark(key []byte) bool {
 	if buffered := p.buffer.get(key); buffered != nil {
-		return buffered.live()
+		return buffered.live() // a tombstone means that the mark was removed
 	}
 	return p.isMarkedDeleted(key)
 }
@@ -73,6 +75,7 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	if err != nil {
 		return false, nil // leave a corrupt leaf alone
 	}
+
 	leaf := &cur.position().page
 	_, alreadyDirty := p.tx.accountedPages[leaf.id]
 	contents := p.inspectLeaf(leaf, storedKey)
@@ -154,10 +157,12 @@ type leafContents struct {
 // already marked as deleted. It also reports whether they take far more space than the table's live rows in the leaf.
 func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafContents) {
 	var deadBytes, liveBytes int
+
 	for i := range leaf.count {
 		key := leaf.key(i)
 		size := len(leaf.value(i))
 		validKey := len(key) > p.groupLen // a key has the table's byte, and at least groupLen more
+
 		switch {
 		case bytes.Equal(key, deletedKey):
 			contents.hasKey = true
@@ -174,6 +179,7 @@ func (p *packedTx) inspectLeaf(leaf *page, deletedKey []byte) (contents leafCont
 			liveBytes += size
 		}
 	}
+
 	contents.mostlyDeleted = deadBytes >= minDeadToLiveRatio*liveBytes
 	return contents
 }
@@ -195,6 +201,7 @@ func (x *Tx) countLeafAsFreed(cur *cursor) {
 	// Listing the leaf now keeps later writes from adding it to x.dirtyPages.
 	leafID := cur.position().page.id
 	x.accountedPages[leafID] = struct{}{}
+
 	parentID := cur.parentID()
 	if _, known := x.accountedPages[parentID]; !known {
 		x.accountedPages[parentID] = struct{}{}
@@ -252,6 +259,7 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 	if p.isForcedSweep() {
 		marks.maxMarks = forcedMarks
 	}
+
 	scan.onDeleted = marks.visit         // marks that were removed are not collected, but count as work
 	_ = scan.yieldBefore(nil, marks.add) // whatever ends the scan, the keys collected so far are usable
 	return marks.collectedKeys
@@ -272,6 +280,7 @@ func (c *markCollector) add(key, _ []byte) error {
 	if err := c.visit(key, 0); err != nil {
 		return err
 	}
+
 	storedKey := slices.Concat([]byte{tablePrefix(c.table)}, key)
 	c.collectedKeys = append(c.collectedKeys, storedKey)
 	return nil
@@ -287,6 +296,7 @@ func (c *markCollector) visit(key []byte, _ int) error {
 	if len(c.collectedKeys) < c.maxMarks && c.visited < visitsPerMark*c.maxMarks {
 		return nil
 	}
+
 	*c.resumeKey = bytes.Clone(key)
 	return ErrStop
 }
@@ -299,8 +309,8 @@ func (t *Tree) RemoveDeleted() error {
 	return err
 }
 
-// RemoveAnyDeleted is RemoveDeleted for a disk that is nearly full: the share of marked rows does not matter. It
-// reports whether another call may remove more.
+// RemoveAnyDeleted frees the space of some rows that are marked as deleted, however few of them there are. It is meant
+// for a disk that is nearly full, and reports whether another call may remove more.
 func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
 	hasMarks := func(marks, _ uint64) bool { return marks > 0 }
 	return t.removeDeleted(hasMarks)
@@ -412,6 +422,7 @@ func (t *Tree) forceSweep(table, maxBytes int) (removed, reachedEnd bool, err er
 		}
 		return nil
 	})
+
 	return removed, reachedEnd, ignoreStop(err)
 }
 
@@ -424,7 +435,7 @@ func (x *Tx) joinLeaves() {
 	}
 }
 
-// sumGroups adds up the counts of the group records whose names begin with a prefix.
+// sumGroups returns the total number of rows that the file records for the row groups whose keys begin with prefix.
 func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 	guard := v.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
@@ -439,6 +450,7 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 		if !bytes.HasPrefix(key, prefix) {
 			return count, nil
 		}
+
 		value, _, intact := verifyValue(key, stored)
 		totals, ok := parseTotals(value)
 		if !intact || !ok {
@@ -469,6 +481,7 @@ func (v *View) readAhead(storedKey []byte) (err error) {
 	if err := cur.descend(storedKey); err != nil {
 		return err
 	}
+
 	leafIsRoot := cur.depth < 2
 	if leafIsRoot || cur.position().page.id == v.lastLeaf {
 		return nil

@@ -20,8 +20,8 @@ type editBuffer struct {
 	spare      []edit
 }
 
-// add appends newEdit to the buffer, which is a stack of segments, each sorted by key. If newEdit does not sort after the last
-// edit, it starts a new segment.
+// add appends newEdit to the buffer, which is a stack of segments, each sorted by key. If newEdit does not sort after
+// the last edit, it starts a new segment.
 func (b *editBuffer) add(newEdit edit) {
 	count := len(b.edits)
 	outOfOrder := count > 0 && bytes.Compare(newEdit.key(), b.edits[count-1].key()) <= 0
@@ -31,6 +31,7 @@ func (b *editBuffer) add(newEdit edit) {
 		}
 		b.boundaries = append(b.boundaries, len(b.edits))
 	}
+
 	b.edits = append(b.edits, newEdit)
 }
 
@@ -57,6 +58,7 @@ func (b *editBuffer) segment(i int) []edit {
 	if i < len(b.boundaries) {
 		end = b.boundaries[i]
 	}
+
 	return b.edits[start:end]
 }
 
@@ -76,12 +78,13 @@ func (b *editBuffer) mergeTop() {
 			merged = append(merged, older[0])
 			older = older[1:]
 		case 0:
-			older = older[1:]
+			older = older[1:] // the newer edit replaces it
 		default:
 			merged = append(merged, newer[0])
 			newer = newer[1:]
 		}
 	}
+
 	merged = append(merged, older...)
 	b.edits = append(merged, newer...)
 	b.boundaries = b.boundaries[:top-1]
@@ -90,6 +93,7 @@ func (b *editBuffer) mergeTop() {
 // get returns the latest entry for key, or nil. It searches the buffer's sorted segments, newest first.
 func (b *editBuffer) get(key []byte) entry {
 	compareKey := func(e edit, key []byte) int { return bytes.Compare(e.key(), key) }
+
 	for i := b.segmentCount() - 1; i >= 0; i-- {
 		edits := b.segment(i)
 		if len(edits) == 0 {
@@ -100,6 +104,7 @@ func (b *editBuffer) get(key []byte) entry {
 		if !inRange {
 			continue
 		}
+
 		if at, found := slices.BinarySearchFunc(edits, key, compareKey); found {
 			return edits[at].entry
 		}

@@ -36,6 +36,7 @@ func (e *CorruptError) Error() string {
 	if e.Offset >= 0 {
 		text = fmt.Sprintf("%s at offset %d", text, e.Offset)
 	}
+
 	text += ": damaged: " + e.What
 	if e.Err != nil {
 		text += ": " + e.Err.Error()

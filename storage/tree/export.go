@@ -2,7 +2,7 @@ package tree
 
 import "io"
 
-// Size is how many bytes WriteTo writes.
+// Size returns how many bytes WriteTo writes.
 func (v *View) Size() int64 { return v.tx.Size() }
 
 // WriteTo writes this state as a tree file, page by page and unverified. Free pages are written as zeros: they hold
@@ -10,7 +10,7 @@ func (v *View) Size() int64 { return v.tx.Size() }
 func (v *View) WriteTo(w io.Writer) (int64, error) {
 	zeroer := &freePageZeroer{w: w, image: image{source: *v.src}}
 	written, err := v.tx.WriteTo(zeroer)
-	if zeroer.err != nil { // bbolt does not wrap it
+	if zeroer.err != nil { // prefer the original error, because bbolt does not wrap it
 		err = zeroer.err
 	}
 	return written, err
@@ -50,6 +50,7 @@ func (b *freePageZeroer) Write(data []byte) (int, error) {
 func (b *freePageZeroer) zeroFreePages() {
 	pageSize := int64(b.image.pageSize)
 	rest := b.buf
+
 	for len(rest) > 0 {
 		leftInPage := pageSize - b.offset%pageSize
 		chunkLen := min(int64(len(rest)), leftInPage)
@@ -57,6 +58,7 @@ func (b *freePageZeroer) zeroFreePages() {
 		if b.isFree[pageID] {
 			clear(rest[:chunkLen])
 		}
+
 		rest = rest[chunkLen:]
 		b.offset += chunkLen
 	}

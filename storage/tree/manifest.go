@@ -27,14 +27,16 @@ type runInfo struct {
 
 const runInfoLen = 1 + 5*8
 
+// manifestKey returns the stored key of a table's manifest, the list of its sorted runs.
 func manifestKey(table int) []byte { return []byte{prefixManifest, tablePrefix(table)} }
 
-// runPrefix returns what the stored keys of a run's blocks begin with.
+// runPrefix returns the prefix that the stored keys of a run's blocks share.
 func runPrefix(table int, runID uint64) []byte {
+	// The result has no spare capacity, so that each append to it makes a copy.
 	return binary.BigEndian.AppendUint64([]byte{prefixBlock, tablePrefix(table)}, runID)[:runPrefixLen:runPrefixLen]
 }
 
-// encode returns the value under which the manifest is stored.
+// encode returns the stored form of the manifest. See parseManifest for the layout.
 func (m *manifest) encode() []byte {
 	dst := binary.LittleEndian.AppendUint64(nil, m.losses)
 	for _, run := range m.runs {
@@ -61,7 +63,10 @@ func parseManifest(value []byte) (parsed *manifest, ok bool) {
 		return nil, false
 	}
 
-	parsed = &manifest{losses: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, runsLen/runInfoLen)}
+	parsed = &manifest{
+		losses: binary.LittleEndian.Uint64(value),
+		runs:   make([]runInfo, 0, runsLen/runInfoLen),
+	}
 	for encoded := range slices.Chunk(value[lossesLen:], runInfoLen) {
 		parsed.runs = append(parsed.runs, parseRunInfo(encoded))
 	}
@@ -114,8 +119,8 @@ func (m *manifest) merges(yield func(target, end int) bool) {
 	}
 }
 
-// newestMerge finds the newest unfinished merge among the first runCount runs. Its output is m.runs[target], and its inputs
-// are m.runs[target+1:end]. Only inputs are flagged as merging. end is 0 if there is no merge.
+// newestMerge finds the newest unfinished merge among the first runCount runs. Its output is m.runs[target], and its
+// inputs are m.runs[target+1:end]. Only inputs are flagged as merging. end is 0 if there is no merge.
 func (m *manifest) newestMerge(runCount int) (target, end int) {
 	// Go back to the last input.
 	end = runCount

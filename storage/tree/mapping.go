@@ -21,9 +21,10 @@ func mapSize(path string) int {
 	if is32Bit {
 		return minMapSize
 	}
+
 	size := int64(preferredMapSize)
 	if info, err := os.Stat(path); err == nil {
-		size = max(size, 4*info.Size())
+		size = max(size, 4*info.Size()) // leaves room for the file to grow
 	}
 
 	// Halve the size until a trial mapping of four times as much succeeds.
@@ -47,7 +48,7 @@ func Capacity() int64 {
 	return math.MaxInt64
 }
 
-// maxFileSize is the size at which Update fails, before bbolt's offsets overflow; 0 means no limit.
+// maxFileSize returns the file size at which Update fails, so that bbolt's offsets cannot overflow. 0 means no limit.
 func maxFileSize() int {
 	if is32Bit {
 		const safetyMargin = 128 << 20

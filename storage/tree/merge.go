@@ -36,11 +36,12 @@ func defaultPacking(pageSize int) packing {
 	}
 }
 
-// StressRuns is for tests. It lowers the thresholds of packed tables so far that a few dozen rows produce several
-// blocks and runs, tombstones and unfinished merges.
+// StressRuns lowers the thresholds of packed tables, for tests. A few dozen rows then produce several blocks and runs,
+// tombstones and unfinished merges.
 func (t *Tree) StressRuns() {
 	t.writer.Lock()
 	defer t.writer.Unlock()
+
 	thresholds := &t.packing
 	thresholds.blockBytes = 190
 	thresholds.maxSpanEdits = 3
@@ -59,6 +60,7 @@ func (t *Tree) StressRuns() {
 func (t *Tree) Merge(maxBytes int) (merged bool, err error) {
 	t.merging.Lock()
 	defer t.merging.Unlock()
+
 	merged, err = t.mergeRuns(maxBytes)
 	compacted, compactErr := t.compactDeleted(maxBytes)
 	return merged || compacted, errors.Join(err, compactErr)
@@ -129,6 +131,7 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 			best = candidate
 		}
 	}
+
 	return best.id, len(candidates) > 0, err
 }
 
@@ -144,6 +147,8 @@ func (c mergeCandidate) outranks(earlier mergeCandidate) bool {
 	if c.failures != earlier.failures {
 		return c.failures < earlier.failures
 	}
+
+	// Within one table, the merge that is listed first wins, because it is newer.
 	return c.id.table != earlier.id.table && c.size < earlier.size
 }
 
@@ -205,6 +210,7 @@ type rewrite struct {
 	readBytes int    // bytes that mergeThrough has taken from them
 }
 
+// newRewrite prepares to merge the table's runs[target+1:end] into runs[target], with one writer for each run.
 func (p *packedTx) newRewrite(target, end int) *rewrite {
 	rewriter := &rewrite{}
 	for runIndex := target; runIndex < end; runIndex++ {
@@ -234,14 +240,15 @@ func (r *rewrite) sourceWriters() []*runWriter { return r.writers[1:] }
 
 // writerOf returns the writer for the run that cur reads.
 func (r *rewrite) writerOf(cur *runCursor) *runWriter {
+	// The writers belong to consecutive runs, starting with the target.
 	return r.writers[cur.runIndex-r.targetWriter().runIndex]
 }
 
 // nextSourceEntry returns the newest version of the lowest key left in the source runs. There must be one.
 func (r *rewrite) nextSourceEntry() entry { return r.sources[0].entry }
 
-// mergeThrough moves the entries up to the key last (nil: all) into the target, unless the transaction reaches maxBytes
-// first. In that case done is false.
+// mergeThrough moves the entries up to and including lastKey into the target, or all of them if lastKey is nil. If the
+// transaction reaches maxBytes first, it stops there, and done is false.
 func (r *rewrite) mergeThrough(lastKey []byte, maxBytes int) (done bool, err error) {
 	for len(r.sources) > 0 {
 		next := r.nextSourceEntry()
@@ -254,6 +261,7 @@ func (r *rewrite) mergeThrough(lastKey []byte, maxBytes int) (done bool, err err
 		if spentBytes >= maxBytes {
 			return false, nil
 		}
+
 		r.readBytes += len(next)
 		if err := r.putAndAdvance(next); err != nil {
 			return false, err
@@ -277,6 +285,7 @@ func (r *rewrite) apply(span []edit) error {
 		} else {
 			span = span[1:]
 		}
+
 		if err := r.putAndAdvance(next); err != nil {
 			return err
 		}
@@ -300,7 +309,8 @@ func (r *rewrite) putAndAdvance(newEntry entry) error {
 	return target.putAtCursor(newEntry)
 }
 
-// putAtCursor replaces the current entry with newEntry if their keys are equal, and otherwise inserts newEntry before it.
+// putAtCursor replaces the current entry with newEntry if their keys are equal, and otherwise inserts newEntry before
+// it.
 func (w *runWriter) putAtCursor(newEntry entry) error {
 	keep := newEntry.live() || w.runIndex > baseRun // in the table's oldest run, a tombstone has nothing to hide
 
@@ -322,6 +332,7 @@ func (w *runWriter) putAtCursor(newEntry entry) error {
 	return w.write(newEntry)
 }
 
+// finish stores the remaining changes to each run of the merge.
 func (r *rewrite) finish() error {
 	for _, writer := range r.writers {
 		if err := writer.finish(); err != nil {
