@@ -56,14 +56,14 @@ func hashCookie(value string) [sha256.Size]byte { return sha256.Sum256([]byte(va
 // is revoked.
 func (s *Sessions) openLocked(added session) session {
 	s.sweepLocked()
-	var mine []session
+	var userSessions []session
 	for _, old := range s.open {
 		if old.user.Name == added.user.Name {
-			mine = append(mine, old)
+			userSessions = append(userSessions, old)
 		}
 	}
-	if len(mine) >= maxSessions {
-		s.revokeLocked(slices.MinFunc(mine, func(a, b session) int { return a.expires.Compare(b.expires) }))
+	if len(userSessions) >= maxSessions {
+		s.revokeLocked(slices.MinFunc(userSessions, func(a, b session) int { return a.expires.Compare(b.expires) }))
 	}
 	if s.open == nil {
 		s.open = make(map[[sha256.Size]byte]session)
@@ -82,37 +82,37 @@ func (s *Sessions) closeLocked(value string) {
 }
 
 // revokeLocked ends a session permanently. The other nodes learn of it after the next call of syncLogoutsWithJournal.
-func (s *Sessions) revokeLocked(old session) {
-	s.closeLocked(old.cookie)
-	if old.hasSignedCookie() {
-		s.noteEndedLocked(old.logoutKey)
+func (s *Sessions) revokeLocked(sess session) {
+	s.closeLocked(sess.cookie)
+	if sess.hasSignedCookie() {
+		s.noteEndedLocked(sess.logoutKey)
 	}
 }
 
-func (s *Sessions) isOverLocked(old session) bool {
-	return time.Now().After(old.expires) || s.hasEndedLocked(old.logoutKey)
+func (s *Sessions) isOverLocked(sess session) bool {
+	return time.Now().After(sess.expires) || s.hasEndedLocked(sess.logoutKey)
 }
 
 // sweepLocked closes the sessions that have expired, or ended on another node.
 func (s *Sessions) sweepLocked() {
-	for _, old := range s.open {
-		if s.isOverLocked(old) {
-			s.closeLocked(old.cookie)
+	for _, sess := range s.open {
+		if s.isOverLocked(sess) {
+			s.closeLocked(sess.cookie)
 		}
 	}
 }
 
 // renewLocked returns the user of an open session with its current permissions. If the auth file no longer allows the
 // session, it revokes it and returns false.
-func (s *Sessions) renewLocked(accounts Accounts, open session) (access.User, bool) {
-	user, ok := accounts.Renew(open.user)
-	if ok && open.hasSignedCookie() { // a new password invalidates the signature
-		_, ok = s.verifyCookie(accounts, open.cookie)
+func (s *Sessions) renewLocked(accounts Accounts, sess session) (access.User, bool) {
+	user, allowed := accounts.Renew(sess.user)
+	if allowed && sess.hasSignedCookie() { // a new password invalidates the signature
+		_, allowed = s.verifyCookie(accounts, sess.cookie)
 	}
-	if !ok {
-		s.revokeLocked(open)
+	if !allowed {
+		s.revokeLocked(sess)
 	}
-	return user, ok
+	return user, allowed
 }
 
 const cookiePrefix = "qserver"
@@ -127,11 +127,11 @@ func cookieName(r *http.Request) string {
 // cookies returns the values of a request's session cookies. A cookie's name includes the port that set it, and this
 // port's cookie comes first. Those of other ports count only in a cluster, whose nodes may share a host.
 func (s *Sessions) cookies(r *http.Request) (values []string) {
-	for _, c := range r.Cookies() {
-		if c.Name == cookieName(r) {
-			values = slices.Insert(values, 0, c.Value)
-		} else if s.inCluster() && strings.HasPrefix(c.Name, cookiePrefix) {
-			values = append(values, c.Value)
+	for _, cookie := range r.Cookies() {
+		if cookie.Name == cookieName(r) {
+			values = slices.Insert(values, 0, cookie.Value)
+		} else if s.inCluster() && strings.HasPrefix(cookie.Name, cookiePrefix) {
+			values = append(values, cookie.Value)
 		}
 	}
 	return values
@@ -154,12 +154,12 @@ func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *
 	return sessionCookie(r, s.openLocked(added).cookie, sessionTime)
 }
 
-func sessionCookie(r *http.Request, id string, age time.Duration) *http.Cookie {
+func sessionCookie(r *http.Request, id string, maxAge time.Duration) *http.Cookie {
 	return &http.Cookie{
 		Name:     cookieName(r),
 		Value:    id,
 		Path:     "/",
-		MaxAge:   int(age.Seconds()),
+		MaxAge:   int(maxAge.Seconds()),
 		HttpOnly: true,
 		Secure:   r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https",
 		SameSite: http.SameSiteStrictMode,
@@ -214,26 +214,26 @@ func (s *Server) RenewUsers() {
 	}
 	s.sessions.mu.Lock()
 	defer s.sessions.mu.Unlock()
-	for _, open := range s.sessions.open {
-		s.sessions.renewLocked(s.Accounts, open)
+	for _, sess := range s.sessions.open {
+		s.sessions.renewLocked(s.Accounts, sess)
 	}
 }
 
 // revokeAll revokes the sessions of a request, and reports whether it had any.
-func (s *Sessions) revokeAll(accounts Accounts, r *http.Request) (had bool) {
+func (s *Sessions) revokeAll(accounts Accounts, r *http.Request) (hadSession bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, value := range s.cookies(r) {
-		found, ok := s.open[hashCookie(value)]
+		sess, ok := s.open[hashCookie(value)]
 		if !ok {
-			found, ok = s.verifyCookie(accounts, value)
+			sess, ok = s.verifyCookie(accounts, value)
 		}
 		if ok {
-			s.revokeLocked(found)
-			had = true
+			s.revokeLocked(sess)
+			hadSession = true
 		}
 	}
-	return had
+	return hadSession
 }
 
 // serveLogin handles the login form and the logout button. For any other request, it writes nothing and returns false.

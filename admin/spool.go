@@ -36,28 +36,28 @@ type spool struct {
 
 // newSpool creates a spool under the data directory, or in the temporary directory if that is missing. It supports one
 // writer and one reader. The caller must close its file.
-func newSpool(data string) (*spool, error) {
-	s := &spool{dir: folder.OutgoingPath(data), space: folder.Space}
-	if _, err := os.Stat(data); errors.Is(err, os.ErrNotExist) { // the server may lack the permission to recreate it
-		s.dir = os.TempDir()
+func newSpool(dataDir string) (*spool, error) {
+	buffer := &spool{dir: folder.OutgoingPath(dataDir), space: folder.Space}
+	if _, err := os.Stat(dataDir); errors.Is(err, os.ErrNotExist) { // the server may lack the permission to recreate it
+		buffer.dir = os.TempDir()
 	}
-	s.changed.L = &s.mu
-	err := os.MkdirAll(s.dir, 0o700)
+	buffer.changed.L = &buffer.mu
+	err := os.MkdirAll(buffer.dir, 0o700)
 	if err == nil {
-		s.file, err = os.CreateTemp(s.dir, "backup-*")
+		buffer.file, err = os.CreateTemp(buffer.dir, "backup-*")
 	}
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Remove(s.file.Name()); err != nil {
-		return nil, errors.Join(err, s.file.Close())
+	if err := os.Remove(buffer.file.Name()); err != nil {
+		return nil, errors.Join(err, buffer.file.Close())
 	}
-	return s, nil
+	return buffer, nil
 }
 
-// Write appends all of p to the spool's file, or nothing, and wakes the reader. It never waits for a slow reader, but
+// Write appends all of data to the spool's file, or nothing, and wakes the reader. It never waits for a slow reader, but
 // returns errSpoolFull if the unread data threatens to fill the disk.
-func (s *spool) Write(p []byte) (int, error) {
+func (s *spool) Write(data []byte) (int, error) {
 	offset, rewound := s.rewindIfDrained()
 	if rewound {
 		if err := s.file.Truncate(0); err != nil {
@@ -65,12 +65,12 @@ func (s *spool) Write(p []byte) (int, error) {
 		}
 	}
 
-	end := offset + int64(len(p))
+	end := offset + int64(len(data))
 	if s.threatensDisk(end) {
 		return 0, errSpoolFull
 	}
 
-	if _, err := s.file.WriteAt(p, offset); err != nil {
+	if _, err := s.file.WriteAt(data, offset); err != nil {
 		return 0, err
 	}
 	if spoolSyncDue(offset, end) {
@@ -83,7 +83,7 @@ func (s *spool) Write(p []byte) (int, error) {
 	defer s.mu.Unlock()
 	s.written = end
 	s.changed.Signal()
-	return len(p), nil
+	return len(data), nil
 }
 
 // rewindIfDrained starts again at the beginning of a long file once the reader has caught up, and returns the offset of
@@ -126,21 +126,21 @@ func (s *spool) finish(err error) {
 }
 
 // Read blocks until there are unread bytes or finish has been called.
-func (s *spool) Read(p []byte) (int, error) {
+func (s *spool) Read(buf []byte) (int, error) {
 	s.mu.Lock()
 	for s.read == s.written && s.finalErr == nil {
 		s.changed.Wait()
 	}
-	at := s.read
+	offset := s.read
 	unread := s.written - s.read
-	end := s.finalErr
+	finalErr := s.finalErr
 	s.mu.Unlock()
 	if unread == 0 {
-		return 0, end
+		return 0, finalErr
 	}
-	n, err := s.file.ReadAt(p[:min(int64(len(p)), unread)], at)
+	bytesRead, err := s.file.ReadAt(buf[:min(int64(len(buf)), unread)], offset)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.read += int64(n)
-	return n, err
+	s.read += int64(bytesRead)
+	return bytesRead, err
 }

@@ -33,16 +33,16 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 		status.Warnings = s.Warnings()
 	}
 
-	if st := s.attached.Load(); st != nil {
-		addStoreStatus(&status, st.Store)
+	if backend := s.attached.Load(); backend != nil {
+		addStoreStatus(&status, backend.Store)
 	}
 
 	api.WriteJSON(w, http.StatusOK, status)
 }
 
 // addStoreStatus fills in the parts of status that are known only after recovery.
-func addStoreStatus(status *apitypes.Status, st Store) {
-	stats := st.Stats()
+func addStoreStatus(status *apitypes.Status, store Store) {
+	stats := store.Stats()
 	status.Path = strings.ToValidUTF8(stats.Path, "\uFFFD")
 	status.Messages = &apitypes.Messages{
 		Queues:            stats.Queues,
@@ -60,8 +60,8 @@ func addStoreStatus(status *apitypes.Status, st Store) {
 	}
 	status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
 	status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
-	if f, ok := st.(formatReporter); ok {
-		status.Format, status.FormatHeldBy = f.Format(), f.FormatHeldBy()
+	if reporter, ok := store.(formatReporter); ok {
+		status.Format, status.FormatHeldBy = reporter.Format(), reporter.FormatHeldBy()
 	}
 }
 

@@ -119,7 +119,7 @@ func (a *actionRequest) stateOrDefault() string {
 }
 
 // toStoreRequest validates a and converts it into the store's request for the given queue.
-func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
+func (a *actionRequest) toStoreRequest(ctx context.Context, store Store, queue string) (request storage.ActionRequest, err error) {
 	// Some of the API's states, such as "retrying", are a state of the store plus a filter.
 	state, filter, err := parseStateFilter(a.stateOrDefault(), storage.MessageFilter{})
 	if err != nil {
@@ -153,13 +153,13 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 	if filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
 		return request, err
 	}
-	if err := addJobFilter(st, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &filter); err != nil {
+	if err := addJobFilter(store, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &filter); err != nil {
 		return request, err
 	}
 	if a.Filter.FailedUntil != 0 {
 		filter.Until = time.UnixMilli(a.Filter.FailedUntil)
 	}
-	if err := a.addErrorGroupFilter(ctx, st, queue, &filter); err != nil {
+	if err := a.addErrorGroupFilter(ctx, store, queue, &filter); err != nil {
 		return request, err
 	}
 
@@ -167,19 +167,19 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue stri
 	return request, nil
 }
 
-// addErrorGroupFilter limits f to the error group that a names, if any.
-func (a *actionRequest) addErrorGroupFilter(ctx context.Context, st Store, queue string, f *storage.MessageFilter) error {
+// addErrorGroupFilter limits filter to the error group that a names, if any.
+func (a *actionRequest) addErrorGroupFilter(ctx context.Context, store Store, queue string, filter *storage.MessageFilter) error {
 	if a.Filter.Error == nil {
 		return nil
 	}
-	if err := addErrorFilter(ctx, st, queue, *a.Filter.Error, f); err != nil {
+	if err := addErrorFilter(ctx, store, queue, *a.Filter.Error, filter); err != nil {
 		// If no message has this error any more, a client that counted them first is told that the count is now 0.
 		if a.countedFirst() && errors.Is(err, errNoSuchErrorGroup) {
 			return &storage.ChangedError{Now: 0}
 		}
 		return err
 	}
-	f.HasGroup = true
+	filter.HasGroup = true
 	return nil
 }
 
@@ -237,40 +237,40 @@ func (a *actionRequest) validateFilter(state storage.MessageState, onlyRetries b
 // String describes the request for the audit log, as in `dead to mail with error "timeout": outage is over`. It omits
 // the texts that are searched for, which are often personal data.
 func (a *actionRequest) String() string {
-	var b strings.Builder
-	b.WriteString(a.stateOrDefault())
+	var text strings.Builder
+	text.WriteString(a.stateOrDefault())
 	if a.To != "" {
-		fmt.Fprintf(&b, " to %s", validUTF8(a.To))
+		fmt.Fprintf(&text, " to %s", validUTF8(a.To))
 	}
 	if limit, _ := optionalLimit(a.GroupLimit); limit != 0 {
-		fmt.Fprintf(&b, " (group_limit=%s)", limit)
+		fmt.Fprintf(&text, " (group_limit=%s)", limit)
 	}
 	if a.Filter.Group != nil {
-		fmt.Fprintf(&b, " of group %q", *a.Filter.Group)
+		fmt.Fprintf(&text, " of group %q", *a.Filter.Group)
 	}
 	if a.Filter.Class != nil {
-		fmt.Fprintf(&b, " of class %s", pasteable(*a.Filter.Class))
+		fmt.Fprintf(&text, " of class %s", pasteable(*a.Filter.Class))
 	}
 	if a.Filter.Search != nil {
-		b.WriteString(" matching a search")
+		text.WriteString(" matching a search")
 	}
 	if a.Filter.Error != nil {
-		fmt.Fprintf(&b, " with error %q", *a.Filter.Error)
+		fmt.Fprintf(&text, " with error %q", *a.Filter.Error)
 	}
 	if a.Filter.Text != "" {
-		b.WriteString(" containing a text")
+		text.WriteString(" containing a text")
 	}
 	if n := len(a.IDs); n > 0 {
-		fmt.Fprintf(&b, " ids %d", a.IDs[:min(n, 10)])
+		fmt.Fprintf(&text, " ids %d", a.IDs[:min(n, 10)])
 	}
 	if a.Reason != "" {
-		fmt.Fprintf(&b, ": %s", a.Reason)
+		fmt.Fprintf(&text, ": %s", a.Reason)
 	}
-	return b.String()
+	return text.String()
 }
 
 // pasteable quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
-func pasteable(s string) string { return strings.ReplaceAll(strconv.Quote(s), `\\`, `\`) }
+func pasteable(text string) string { return strings.ReplaceAll(strconv.Quote(text), `\\`, `\`) }
 
 // actionToJSON converts a bulk action and its progress to their JSON form.
 func actionToJSON(action *storage.Action) apitypes.Action {
@@ -418,27 +418,27 @@ func (a *actionRequest) validatePurge() error {
 }
 
 // purgeGuarded purges a queue if it still matches the request's selection or expected count, if any.
-func (a *actionRequest) purgeGuarded(st Store, queue []byte) (storage.Purged, error) {
+func (a *actionRequest) purgeGuarded(store Store, queue []byte) (storage.Purged, error) {
 	const anyCount = -1
 	switch {
 	case a.Selection != "":
-		return asFullStore(st).PurgeSelected(queue, a.Selection)
+		return asFullStore(store).PurgeSelected(queue, a.Selection)
 	case a.Expect != nil:
-		return st.PurgeExpected(queue, *a.Expect)
+		return store.PurgeExpected(queue, *a.Expect)
 	default:
-		return st.PurgeExpected(queue, anyCount)
+		return store.PurgeExpected(queue, anyCount)
 	}
 }
 
 // listActions responds with {"actions": […]}: those of the last hundred actions that the sender may see.
 func listActions(r *request) error {
-	all := []apitypes.Action{}
+	visible := []apitypes.Action{}
 	for _, action := range r.store.Actions() {
 		if r.mayListQueue(action.Queue) {
-			all = append(all, actionToJSON(&action))
+			visible = append(visible, actionToJSON(&action))
 		}
 	}
-	WriteJSON(r.w, http.StatusOK, map[string]any{"actions": all})
+	WriteJSON(r.w, http.StatusOK, map[string]any{"actions": visible})
 	return nil
 }
 

@@ -71,11 +71,11 @@ func NewAudit(log *slog.Logger) *Audit { return &Audit{log: log} }
 // OpenAudit loads the audit file at path and its rotated predecessor, and appends new entries to path. File errors are
 // only logged as warnings.
 func OpenAudit(path string, log *slog.Logger) *Audit {
-	a := &Audit{log: log, path: path}
-	a.loadFile(path + ".1")
-	a.loadFile(path)
-	slices.SortStableFunc(a.recent, olderFirst)
-	return a
+	audit := &Audit{log: log, path: path}
+	audit.loadFile(path + ".1")
+	audit.loadFile(path)
+	slices.SortStableFunc(audit.recent, olderFirst)
+	return audit
 }
 
 // loadFile adds the entries of an audit file to those in memory. It runs before a is shared, so it needs no lock.
@@ -87,47 +87,47 @@ func (a *Audit) loadFile(path string) {
 
 	lines := bufio.NewScanner(bytes.NewReader(text))
 	for lines.Scan() {
-		e := new(auditEntry)
-		if json.Unmarshal(lines.Bytes(), e) != nil {
+		entry := new(auditEntry)
+		if json.Unmarshal(lines.Bytes(), entry) != nil {
 			continue // a crash may have truncated the line
 		}
-		if e.ID == "" { // written by an older release
-			e.ID = journal.Key(e.AtMS, lines.Bytes())
+		if entry.ID == "" { // written by an older release
+			entry.ID = journal.Key(entry.AtMS, lines.Bytes())
 		}
-		a.keepLocked(e)
+		a.keepLocked(entry)
 	}
 }
 
-// keepLocked numbers e and adds it to the entries in memory, dropping old ones if necessary. The caller must hold a.mu.
-func (a *Audit) keepLocked(e *auditEntry) {
+// keepLocked numbers entry and adds it to the entries in memory, dropping old ones if necessary. The caller must hold a.mu.
+func (a *Audit) keepLocked(entry *auditEntry) {
 	if len(a.recent) >= 2*changesKept {
 		a.recent = slices.Clone(a.recent[changesKept:])
 	}
 	a.count++
-	e.number = a.count
-	a.recent = append(a.recent, e)
+	entry.number = a.count
+	a.recent = append(a.recent, entry)
 }
 
 // Add records a change in the audit log and in the server's log. It sets the time and truncates long fields.
-func (a *Audit) Add(c Change) { a.add(c, false) }
+func (a *Audit) Add(change Change) { a.add(change, false) }
 
 // add implements Add. A local entry is not replicated, so that refused requests cannot fill the update log or evict
 // other entries from the journal.
-func (a *Audit) add(c Change, local bool) {
-	c.AtMS = time.Now().UnixMilli()
-	for _, s := range []*string{&c.Who, &c.From, &c.Via, &c.Do, &c.Queue, &c.Text, &c.Result} {
+func (a *Audit) add(change Change, local bool) {
+	change.AtMS = time.Now().UnixMilli()
+	for _, s := range []*string{&change.Who, &change.From, &change.Via, &change.Do, &change.Queue, &change.Text, &change.Result} {
 		*s = validUTF8((*s)[:min(len(*s), longestText)])
 	}
 	if a.log != nil {
-		a.log.Info("change", "who", c.Who, "from", c.From, "via", c.Via, "do", c.Do, "queue", c.Queue, "what", c.Text, "result", c.Result)
+		a.log.Info("change", "who", change.Who, "from", change.From, "via", change.Via, "do", change.Do, "queue", change.Queue, "what", change.Text, "result", change.Result)
 	}
-	e := &auditEntry{Change: c, ID: journal.Key(c.AtMS, []byte(rand.Text())), Local: local}
+	entry := &auditEntry{Change: change, ID: journal.Key(change.AtMS, []byte(rand.Text())), Local: local}
 	a.mu.Lock()
-	a.keepLocked(e)
-	a.unwritten = append(a.unwritten, e)
+	a.keepLocked(entry)
+	a.unwritten = append(a.unwritten, entry)
 	a.mu.Unlock()
 	if a.journal != nil && !local {
-		a.journal.Add(e.journalEntry())
+		a.journal.Add(entry.journalEntry())
 	}
 	a.flush()
 }
@@ -143,8 +143,8 @@ func (a *Audit) flush() {
 	if a.path == "" {
 		return
 	}
-	for _, e := range entries {
-		if err := a.write(append(marshal(e), '\n')); err != nil {
+	for _, entry := range entries {
+		if err := a.write(append(marshal(entry), '\n')); err != nil {
 			a.log.Warn("cannot write the audit log: the change is recorded only in the server's log", "error", err)
 			a.closeFile()
 			return
@@ -170,22 +170,22 @@ func (a *Audit) write(line []byte) error {
 		}
 	}
 
-	n, err := a.file.Write(line)
-	a.size += int64(n)
+	written, err := a.file.Write(line)
+	a.size += int64(written)
 	return err
 }
 
 // openFile opens or creates the file for appending. The caller must hold a.writing.
 func (a *Audit) openFile() error {
-	f, err := os.OpenFile(a.path, os.O_APPEND|os.O_CREATE|os.O_RDWR, 0o600)
+	file, err := os.OpenFile(a.path, os.O_APPEND|os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
-	info, err := f.Stat()
+	info, err := file.Stat()
 	if err != nil {
-		return errors.Join(err, f.Close())
+		return errors.Join(err, file.Close())
 	}
-	a.file, a.size = f, info.Size()
+	a.file, a.size = file, info.Size()
 	return nil
 }
 
@@ -215,15 +215,15 @@ func (a *Audit) Close() {
 	a.closeFile()
 }
 
-// eachBefore calls use for each entry older than entry number n, newest first, until use returns false. If n is 0, it
+// eachBefore calls use for each entry older than entry number cursor, newest first, until use returns false. If cursor is 0, it
 // starts with the newest entry. The callback runs without a.mu, and must not modify the entry.
-func (a *Audit) eachBefore(n int64, use func(number int64, c *Change) bool) {
-	all, _ := a.entries()
-	if n != 0 {
-		all = all[:max(0, slices.IndexFunc(all, func(e *auditEntry) bool { return e.number == n }))]
+func (a *Audit) eachBefore(cursor int64, use func(number int64, change *Change) bool) {
+	entries, _ := a.entries()
+	if cursor != 0 {
+		entries = entries[:max(0, slices.IndexFunc(entries, func(entry *auditEntry) bool { return entry.number == cursor }))]
 	}
-	for _, e := range slices.Backward(all) {
-		if !use(e.number, &e.Change) {
+	for _, entry := range slices.Backward(entries) {
+		if !use(entry.number, &entry.Change) {
 			return
 		}
 	}
@@ -265,33 +265,33 @@ func (r *request) audit(do string, err error) {
 
 // completeChange sets the sender and result of r.auditEntry, and its action and queue unless the handler has done so.
 func (r *request) completeChange(do string, err error) {
-	c := &r.auditEntry
-	c.Who = r.user.Name
-	c.From = r.RemoteAddr
-	c.Via = r.UserAgent()
-	if c.Do == "" {
-		c.Do = do
+	change := &r.auditEntry
+	change.Who = r.user.Name
+	change.From = r.RemoteAddr
+	change.Via = r.UserAgent()
+	if change.Do == "" {
+		change.Do = do
 	}
-	if c.Queue == "" {
-		c.Queue = r.scope.String()
+	if change.Queue == "" {
+		change.Queue = r.scope.String()
 	}
-	c.Result = "ok"
+	change.Result = "ok"
 	if err != nil {
-		c.Result = err.Error()
+		change.Result = err.Error()
 	}
 }
 
 // mayRead reports whether the sender may see an entry. That requires the manage permission for the entry's queue or
 // pattern, or for all queues if it names none.
-func (r *request) mayRead(c *Change) bool {
+func (r *request) mayRead(change *Change) bool {
 	rights := r.user.Rights
-	if c.Queue == "" {
+	if change.Queue == "" {
 		return rights.MayAll(access.Manage, "")
 	}
-	if prefix, ok := strings.CutSuffix(c.Queue, "*"); ok {
+	if prefix, ok := strings.CutSuffix(change.Queue, "*"); ok {
 		return rights.MayAll(access.Manage, prefix)
 	}
-	return rights.May(access.Manage, c.Queue)
+	return rights.May(access.Manage, change.Queue)
 }
 
 // Matches reports whether the entry contains filter, or has a pattern that covers the queue of that name.
@@ -345,32 +345,32 @@ func parseAuditCursor(after string) (int64, error) {
 func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*Change, nextURL string) {
 	filter := query.Get("filter")
 	lastNumber := int64(0)
-	r.handler.Audit.eachBefore(after, func(number int64, c *Change) bool {
-		if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
+	r.handler.Audit.eachBefore(after, func(number int64, change *Change) bool {
+		if !r.mayRead(change) || (filter != "" && !change.Matches(filter)) {
 			return true
 		}
 		if len(rows) == limit {
 			nextURL = r.nextPageURL(query, strconv.FormatInt(lastNumber, 10))
 			return false
 		}
-		rows = append(rows, c)
+		rows = append(rows, change)
 		lastNumber = number
 		return true
 	})
 	return rows, nextURL
 }
 
-// Recorded wraps h so that each request is audited with its result. do is the one-word name of the action, and who is
+// Recorded wraps handler so that each request is audited with its result. do is the one-word name of the action, and who is
 // the user.
-func (a *Audit) Recorded(do, who string, h http.Handler) http.Handler {
+func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		seen := &statusWriter{ResponseWriter: w, status: http.StatusOK}
-		h.ServeHTTP(seen, r)
+		response := &statusWriter{ResponseWriter: w, status: http.StatusOK}
+		handler.ServeHTTP(response, r)
 		result := "ok"
-		if seen.status >= 300 {
-			result = cmp.Or(http.StatusText(seen.status), "status code "+strconv.Itoa(seen.status)) // Kyoto Tycoon's 450 has no text
+		if response.status >= 300 {
+			result = cmp.Or(http.StatusText(response.status), "status code "+strconv.Itoa(response.status)) // Kyoto Tycoon's 450 has no text
 		}
-		denied := seen.status == http.StatusUnauthorized || seen.status == http.StatusForbidden
+		denied := response.status == http.StatusUnauthorized || response.status == http.StatusForbidden
 		a.add(Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}, denied)
 	})
 }

@@ -24,11 +24,11 @@ func (e *auditEntry) journalEntry() journal.Entry {
 func olderFirst(a, b *auditEntry) int { return cmp.Compare(a.AtMS, b.AtMS) }
 
 // Share replicates the newest entries, including those from the file. Call it before any other method.
-func (a *Audit) Share(j *journal.Journal) {
-	a.journal = j
-	shared := slices.DeleteFunc(slices.Clone(a.recent), func(e *auditEntry) bool { return e.Local })
-	for _, e := range shared[max(0, len(shared)-j.Limit):] {
-		j.Add(e.journalEntry())
+func (a *Audit) Share(auditJournal *journal.Journal) {
+	a.journal = auditJournal
+	shared := slices.DeleteFunc(slices.Clone(a.recent), func(entry *auditEntry) bool { return entry.Local })
+	for _, entry := range shared[max(0, len(shared)-auditJournal.Limit):] {
+		auditJournal.Add(entry.journalEntry())
 	}
 }
 
@@ -65,10 +65,10 @@ func (a *Audit) importLocked() {
 	// Readers may still hold the old slice, so extend and sort a copy.
 	a.recent = slices.Clone(a.recent)
 	for _, source := range journalEntries {
-		e := &auditEntry{ID: source.Key}
-		if newKeys[source.Key] && json.Unmarshal(source.Value, &e.Change) == nil {
-			a.keepLocked(e)
-			a.unwritten = append(a.unwritten, e)
+		entry := &auditEntry{ID: source.Key}
+		if newKeys[source.Key] && json.Unmarshal(source.Value, &entry.Change) == nil {
+			a.keepLocked(entry)
+			a.unwritten = append(a.unwritten, entry)
 		}
 	}
 	slices.SortStableFunc(a.recent, olderFirst)
@@ -79,10 +79,10 @@ func (a *Audit) importLocked() {
 func (a *Audit) markSeenLocked(journalEntries []journal.Entry) map[string]bool {
 	seen := make(map[string]bool)
 	newKeys := make(map[string]bool)
-	for _, e := range journalEntries {
-		seen[e.Key] = true
-		if !a.seen[e.Key] {
-			newKeys[e.Key] = true
+	for _, entry := range journalEntries {
+		seen[entry.Key] = true
+		if !a.seen[entry.Key] {
+			newKeys[entry.Key] = true
 		}
 	}
 	a.seen = seen

@@ -75,15 +75,15 @@ func (b *bodyPieces) addPiece(value string, isBase64 bool) (leftover string, err
 	return leftover, nil
 }
 
-// escapeUnquoted returns s as it appears between the quotes of a JSON string.
-func escapeUnquoted(s string) []byte {
-	quoted := marshal(s)
+// escapeUnquoted returns text as it appears between the quotes of a JSON string.
+func escapeUnquoted(text string) []byte {
+	quoted := marshal(text)
 	return quoted[1 : len(quoted)-1]
 }
 
 // restore reassembles a large body, whose beginning was moved into b.pieces while it arrived. text is the JSON that
-// remained, and m was decoded from it.
-func (b *bodyPieces) restore(text []byte, m *newMessage) error {
+// remained, and msg was decoded from it.
+func (b *bodyPieces) restore(text []byte, msg *newMessage) error {
 	if b.pieces == nil {
 		return nil
 	}
@@ -93,21 +93,21 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	}
 
 	// The end of the body is in the field that the pieces came from.
-	endsInBase64 := isBase64 && m.Base64 != nil
-	endsInText := !isBase64 && m.Body != nil && m.Base64 == nil
+	endsInBase64 := isBase64 && msg.Base64 != nil
+	endsInText := !isBase64 && msg.Body != nil && msg.Base64 == nil
 	var last []byte
 	switch {
 	case endsInBase64:
-		last = m.Base64
+		last = msg.Base64
 	case endsInText:
-		last = []byte(*m.Body)
+		last = []byte(*msg.Body)
 	default: // the JSON had a second body field
 		return errTwoBodies
 	}
 
-	// m.Base64 holds bytes that are already decoded, so it can take a text body too.
-	m.Body = nil
-	m.Base64 = slices.Concat(append(b.pieces, last)...)
+	// msg.Base64 holds bytes that are already decoded, so it can take a text body too.
+	msg.Body = nil
+	msg.Base64 = slices.Concat(append(b.pieces, last)...)
 	b.pieces = nil
 	return nil
 }
@@ -165,24 +165,24 @@ func skipFieldValue(decoder *json.Decoder, rest []byte) bool {
 	return decoder.Decode(&skipped) == nil
 }
 
-// decodablePrefixLen returns how much of s, which starts inside a JSON string, can be decoded alone: up to the closing
+// decodablePrefixLen returns how much of text, which starts inside a JSON string, can be decoded alone: up to the closing
 // quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
-func decodablePrefixLen(s []byte) int {
+func decodablePrefixLen(text []byte) int {
 	lastCharStart := 0 // the last character may be incomplete, so the prefix ends before it
-	for i := 0; i < len(s); {
-		if s[i] == '"' {
+	for i := 0; i < len(text); {
+		if text[i] == '"' {
 			return i
 		}
 
-		size, startsChar := 1, utf8.RuneStart(s[i])
-		if s[i] == '\\' {
-			switch escape := s[i:]; {
+		size, startsChar := 1, utf8.RuneStart(text[i])
+		if text[i] == '\\' {
+			switch escape := text[i:]; {
 			case len(escape) >= len(`\n`) && escape[1] != 'u':
 				size = len(`\n`)
 			case len(escape) >= len(`\uXXXX`):
 				size = len(`\uXXXX`)
 				startsChar = !isLowSurrogateEscape(escape)
-			default: // s ends inside the escape
+			default: // text ends inside the escape
 				return lastCharStart
 			}
 		}
@@ -195,17 +195,17 @@ func decodablePrefixLen(s []byte) int {
 	return lastCharStart
 }
 
-// isLowSurrogateEscape reports whether the \uXXXX at the start of s is the second half of a pair, DC00 to DFFF.
-func isLowSurrogateEscape(s []byte) bool {
+// isLowSurrogateEscape reports whether the \uXXXX at the start of text is the second half of a pair, DC00 to DFFF.
+func isLowSurrogateEscape(text []byte) bool {
 	const lowerCaseBit = 0x20
-	digits := s[len(`\u`):]
+	digits := text[len(`\u`):]
 	return digits[0]|lowerCaseBit == 'd' && digits[1]|lowerCaseBit >= 'c'
 }
 
-// cutBase64 decodes all but the last group of s, which may be incomplete or padded.
-func cutBase64(s string) (decoded []byte, rest string, err error) {
-	s = strings.ReplaceAll(strings.ReplaceAll(s, "\r", ""), "\n", "")
-	n := max(0, len(s)-1) &^ 3
-	decoded, err = base64.RawStdEncoding.DecodeString(s[:n])
-	return decoded, s[n:], err
+// cutBase64 decodes all but the last group of text, which may be incomplete or padded.
+func cutBase64(text string) (decoded []byte, rest string, err error) {
+	text = strings.ReplaceAll(strings.ReplaceAll(text, "\r", ""), "\n", "")
+	n := max(0, len(text)-1) &^ 3
+	decoded, err = base64.RawStdEncoding.DecodeString(text[:n])
+	return decoded, text[n:], err
 }

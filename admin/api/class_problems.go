@@ -19,18 +19,18 @@ type serverState struct {
 }
 
 func (h *Handler) currentState() serverState {
-	s := serverState{leads: h.isLeader(), failingClasses: make(map[string][]attempts.Stats)}
-	if st, ok := h.Store.(classStore); ok && s.leads {
-		for _, c := range st.Classes().Failing() {
-			s.failingClasses[c.Queue] = append(s.failingClasses[c.Queue], c)
+	state := serverState{leads: h.isLeader(), failingClasses: make(map[string][]attempts.Stats)}
+	if store, ok := h.Store.(classStore); ok && state.leads {
+		for _, class := range store.Classes().Failing() {
+			state.failingClasses[class.Queue] = append(state.failingClasses[class.Queue], class)
 		}
 	}
-	for _, classes := range s.failingClasses {
+	for _, classes := range state.failingClasses {
 		slices.SortFunc(classes, func(a, b attempts.Stats) int {
 			return cmp.Or(cmp.Compare(a.FailingSince, b.FailingSince), cmp.Compare(a.Class, b.Class))
 		})
 	}
-	return s
+	return state
 }
 
 // showsFailingClasses reports whether q's failing job classes are listed as problems. They are not while delivery is
@@ -59,17 +59,17 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 
 // problemsPerClass returns a copy of problem for each failing job class, up to maxProblemsPerKind.
 func problemsPerClass(problem Problem, classes []attempts.Stats, withDetails bool) (list []Problem) {
-	for _, c := range classes[:min(len(classes), maxProblemsPerKind)] {
-		problem.SinceMS = c.FailingSince
-		problem.Failures = c.FailedInARow
+	for _, class := range classes[:min(len(classes), maxProblemsPerKind)] {
+		problem.SinceMS = class.FailingSince
+		problem.Failures = class.FailedInARow
 
 		// Without their class names the problems would read the same, so one stands for all.
 		if !withDetails {
 			problem.Text = problem.Queue + ": a job class is failing"
 			return []Problem{problem}
 		}
-		problem.Class = c.Class
-		problem.Text = fmt.Sprintf("%s: job class %s is failing", problem.Queue, c.Class)
+		problem.Class = class.Class
+		problem.Text = fmt.Sprintf("%s: job class %s is failing", problem.Queue, class.Class)
 		list = append(list, problem)
 	}
 	return list

@@ -58,18 +58,18 @@ func (s *classScan) bytes() int {
 		classEntryBytes   = 24
 	)
 
-	n := scanOverhead
-	add := func(b apitypes.Breakdown) {
-		n += breakdownOverhead + classEntryBytes*cap(b.Classes)
-		for _, c := range b.Classes {
-			n += len(c.Class)
+	size := scanOverhead
+	add := func(breakdown apitypes.Breakdown) {
+		size += breakdownOverhead + classEntryBytes*cap(breakdown.Classes)
+		for _, class := range breakdown.Classes {
+			size += len(class.Class)
 		}
 	}
 	add(s.backlog.Breakdown)
-	for _, b := range s.byError {
-		add(b)
+	for _, breakdown := range s.byError {
+		add(breakdown)
 	}
-	return n
+	return size
 }
 
 type scanCache struct {
@@ -80,31 +80,31 @@ type scanCache struct {
 
 // get returns the cached scan for key, and whether it may be reused. current is the present version of the scanned
 // messages. A large scan is costly, so it may briefly be reused when outdated, unless an operator caused the change.
-func (c *scanCache) get(key scanKey, current scanVersion) (s classScan, ok bool) {
+func (c *scanCache) get(key scanKey, current scanVersion) (scan classScan, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s, ok = c.scans[key] // a miss yields an empty scan, which is never large
-	s.outdated = s.version != current
-	if s.outdated {
-		large := min(s.version.messages, current.messages) > largeScan
-		noOperatorChange := s.version.operator == current.operator
-		return s, large && noOperatorChange && time.Since(s.at) < largeScanLife
+	scan, ok = c.scans[key] // a miss yields an empty scan, which is never large
+	scan.outdated = scan.version != current
+	if scan.outdated {
+		large := min(scan.version.messages, current.messages) > largeScan
+		noOperatorChange := scan.version.operator == current.operator
+		return scan, large && noOperatorChange && time.Since(scan.at) < largeScanLife
 	}
-	return s, ok && time.Since(s.at) < scanLife
+	return scan, ok && time.Since(scan.at) < scanLife
 }
 
 // set caches a scan. If the cache would exceed scanBytesKept, all other scans are dropped.
-func (c *scanCache) set(key scanKey, s classScan) {
+func (c *scanCache) set(key scanKey, scan classScan) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if old, ok := c.scans[key]; ok {
 		c.bytes -= old.bytes()
 	}
-	c.bytes += s.bytes()
+	c.bytes += scan.bytes()
 	if c.scans == nil || c.bytes > scanBytesKept {
-		c.scans, c.bytes = make(map[scanKey]classScan), s.bytes()
+		c.scans, c.bytes = make(map[scanKey]classScan), scan.bytes()
 	}
-	c.scans[key] = s
+	c.scans[key] = scan
 }
 
 func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
@@ -120,23 +120,23 @@ func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
 // The store does its own locking.
 func (h *Handler) versionOf(key scanKey) scanVersion {
 	q, _ := h.Store.Queue([]byte(key.queue))
-	v := scanVersion{messages: messagesIn(&q, key.state), changeCount: q.TotalItems + q.Gets + q.Returned}
+	version := scanVersion{messages: messagesIn(&q, key.state), changeCount: q.TotalItems + q.Gets + q.Returned}
 	if key.state == storage.Dead {
-		v.changeCount = q.Died // how many messages have ever become dead letters
+		version.changeCount = q.Died // how many messages have ever become dead letters
 	} else if key.byError { // the scan reads only retries
-		v.messages, v.changeCount = q.Retrying, q.Returned
+		version.messages, version.changeCount = q.Retrying, q.Returned
 	}
 
 	// An operator's changes are kept apart, because they invalidate even a large scan at once.
-	v.operator.purged = q.TotalPurged
-	v.operator.leftDead = q.Died - q.Dead // grows when dead letters are redriven or deleted
-	for _, a := range h.Store.Actions() {
-		if a.Queue == key.queue || a.To == key.queue {
-			v.operator.lastAction = a.ID
-			v.operator.done += a.Done
+	version.operator.purged = q.TotalPurged
+	version.operator.leftDead = q.Died - q.Dead // grows when dead letters are redriven or deleted
+	for _, action := range h.Store.Actions() {
+		if action.Queue == key.queue || action.To == key.queue {
+			version.operator.lastAction = action.ID
+			version.operator.done += action.Done
 		}
 	}
-	return v
+	return version
 }
 
 // cachedScan returns the result of scanning messages for their job classes, from the cache if possible. On a miss, it

@@ -24,48 +24,48 @@ type classStore interface {
 
 var _ classStore = (*storage.Store)(nil)
 
-func asClassStore(st Store) (classStore, error) {
-	if c, ok := st.(classStore); ok {
+func asClassStore(store Store) (classStore, error) {
+	if c, ok := store.(classStore); ok {
 		return c, nil
 	}
 	return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
 }
 
-// addJobFilter restricts f to the jobs of a class, and to those that match a search. A nil class or search means that
+// addJobFilter restricts filter to the jobs of a class, and to those that match a search. A nil class or search means that
 // the request has none. An empty one is an error, because it would select all messages.
-func addJobFilter(st Store, class, search *string, ignoreCase bool, f *storage.MessageFilter) error {
+func addJobFilter(store Store, class, search *string, ignoreCase bool, filter *storage.MessageFilter) error {
 	if class == nil && search == nil {
 		return nil
 	}
 
 	if class != nil {
-		f.Class = *class
-		if f.Class == "" {
+		filter.Class = *class
+		if filter.Class == "" {
 			return badRequest{errors.New("class is empty; to select all job classes, leave it out")}
 		}
 	}
 
 	if search != nil {
-		f.Search = *search
-		if jobinfo.NewSearch(f.Search).Text() == "" {
+		filter.Search = *search
+		if jobinfo.NewSearch(filter.Search).Text() == "" {
 			return badRequest{errors.New("search is empty; to select all messages, leave it out")}
 		}
-		f.IgnoreCase = ignoreCase
+		filter.IgnoreCase = ignoreCase
 	}
 
 	// A custom store may support neither filter.
-	_, err := asClassStore(st)
+	_, err := asClassStore(store)
 	return err
 }
 
 // parseJobFilter returns the filter for the parameters class, search and ignore_case.
-func (r *request) parseJobFilter(query url.Values) (f storage.MessageFilter, err error) {
+func (r *request) parseJobFilter(query url.Values) (filter storage.MessageFilter, err error) {
 	ignoreCase := cmp.Or(query.Get("ignore_case"), "false")
 	if ignoreCase != "true" && ignoreCase != "false" {
-		return f, badRequest{errors.New("ignore_case must be true or false")}
+		return filter, badRequest{errors.New("ignore_case must be true or false")}
 	}
-	err = addJobFilter(r.store, optionalParameter(query, "class"), optionalParameter(query, "search"), ignoreCase == "true", &f)
-	return f, err
+	err = addJobFilter(r.store, optionalParameter(query, "class"), optionalParameter(query, "search"), ignoreCase == "true", &filter)
+	return filter, err
 }
 
 // optionalParameter returns the value of a query parameter, or nil if it is absent.
@@ -78,11 +78,11 @@ func optionalParameter(query url.Values, name string) *string {
 
 // listClasses responds with a page of statistics by job class, for the queue in the path or for all queues.
 func listClasses(r *request) error {
-	st, err := asClassStore(r.store)
+	store, err := asClassStore(r.store)
 	if err != nil {
 		return err
 	}
-	sortKey := func(c *apitypes.Class) string { return escapeName(c.Queue) + " " + c.Class }
+	sortKey := func(row *apitypes.Class) string { return escapeName(row.Queue) + " " + row.Class }
 	page, err := newPager(r, sortKey)
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func listClasses(r *request) error {
 		return err
 	}
 
-	classes := st.Classes()
+	classes := store.Classes()
 	var metadata apitypes.ClassList // the response's fields other than the rows
 	err = r.runThrottled(r.handler.scanThrottle, func() error {
 		// Read these after the wait, so that they match the rows. The mark is that of the latest deploy.
@@ -105,7 +105,7 @@ func listClasses(r *request) error {
 
 	// Only a request for a single class gets its time series.
 	withSeries := jobFilter.Class != ""
-	toJSON := func(c *apitypes.Class) any { return classRowToJSON(*c, classes, withSeries) }
+	toJSON := func(row *apitypes.Class) any { return classRowToJSON(*row, classes, withSeries) }
 	page.write("classes", toJSON, metadata)
 	return nil
 }
@@ -114,13 +114,13 @@ func listClasses(r *request) error {
 func (r *request) addClassRows(page *pager[apitypes.Class], rows []apitypes.Class, onlyClass string) error {
 	allQueues := r.URL.Path == Prefix+"/classes"
 	hasAnyClass := false // even one that ?class= excludes
-	for _, c := range rows {
-		if !r.inListScope(c.Queue, allQueues) {
+	for _, row := range rows {
+		if !r.inListScope(row.Queue, allQueues) {
 			continue
 		}
 		hasAnyClass = true
-		if onlyClass == "" || c.Class == onlyClass {
-			page.add(c)
+		if onlyClass == "" || row.Class == onlyClass {
+			page.add(row)
 		}
 	}
 
@@ -131,13 +131,13 @@ func (r *request) addClassRows(page *pager[apitypes.Class], rows []apitypes.Clas
 	return r.checkQueueExists()
 }
 
-// classRowToJSON returns the JSON form of c, optionally with its time series.
-func classRowToJSON(c apitypes.Class, classes *attempts.Classes, withSeries bool) apitypes.Class {
+// classRowToJSON returns the JSON form of row, optionally with its time series.
+func classRowToJSON(row apitypes.Class, classes *attempts.Classes, withSeries bool) apitypes.Class {
 	if withSeries {
-		c.Series = classes.Series(c.Queue, c.Class)
+		row.Series = classes.Series(row.Queue, row.Class)
 	}
-	c.Queue, c.QueueEscaped = validUTF8(c.Queue), escapeName(c.Queue)
-	return c
+	row.Queue, row.QueueEscaped = validUTF8(row.Queue), escapeName(row.Queue)
+	return row
 }
 
 // inListScope reports whether a list covers queue. It covers either all queues that the sender may see, or the one in
@@ -155,7 +155,7 @@ func showBacklog(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	st, err := asClassStore(r.store)
+	store, err := asClassStore(r.store)
 	if err != nil {
 		return err
 	}
@@ -169,8 +169,8 @@ func showBacklog(r *request) error {
 	}
 
 	key := scanKey{queue: r.scope.Name, state: state}
-	found, err := r.cachedScan(key, func(s *classScan) (err error) {
-		s.backlog, err = st.CountClasses(r.Context(), []byte(r.scope.Name), state, storage.MessageFilter{}, scanLimit)
+	found, err := r.cachedScan(key, func(scan *classScan) (err error) {
+		scan.backlog, err = store.CountClasses(r.Context(), []byte(r.scope.Name), state, storage.MessageFilter{}, scanLimit)
 		return ignoreNotFound(err)
 	})
 	if err != nil {

@@ -34,20 +34,20 @@ type countOptions struct {
 
 // countOptions parses the options of a count, and limits them to what the sender may see.
 func (r *request) countOptions(query url.Values) (countOptions, error) {
-	o := countOptions{preview: query.Get("preview") == "true", progress: query.Get("progress") == "true"}
+	options := countOptions{preview: query.Get("preview") == "true", progress: query.Get("progress") == "true"}
 	if err := r.checkPermission(access.See, r.scope.Name); err != nil {
 		if i := slices.IndexFunc(revealingSelectors, query.Has); i >= 0 {
-			return o, fmt.Errorf("cannot count by %s: %w", revealingSelectors[i], err)
+			return options, fmt.Errorf("cannot count by %s: %w", revealingSelectors[i], err)
 		}
-		return o, nil
+		return options, nil
 	}
 
-	o.Select = query.Get("select") == "true"
-	o.Classes = query.Get("classes") == "true"
-	if o.preview {
-		o.Samples = previewSamples
+	options.Select = query.Get("select") == "true"
+	options.Classes = query.Get("classes") == "true"
+	if options.preview {
+		options.Samples = previewSamples
 	}
-	return o, nil
+	return options, nil
 }
 
 // countMessages responds with the number of a queue's messages that match the query. That can take minutes, so with
@@ -81,18 +81,18 @@ func countMessages(r *request) error {
 }
 
 // count counts the messages that query selects. It first waits for other counts, which run one at a time.
-func (r *request) count(query url.Values, o countOptions) (count apitypes.Count, err error) {
+func (r *request) count(query url.Values, options countOptions) (count apitypes.Count, err error) {
 	// Only a preview can provide samples, progress, and the number of bodies that a search could not read. A custom
 	// Store may not support it.
-	st, canPreview := r.store.(previewStore)
-	needsPreview := o.preview || o.progress || query.Has("search")
+	store, canPreview := r.store.(previewStore)
+	needsPreview := options.preview || options.progress || query.Has("search")
 	usePreview := canPreview && needsPreview
 
-	err = r.scanMatching(query, r.handler.countThrottle, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+	err = r.scanMatching(query, r.handler.countThrottle, func(state storage.MessageState, filter storage.MessageFilter) (err error) {
 		if usePreview {
-			count, err = r.countWithPreview(st, state, f, o)
+			count, err = r.countWithPreview(store, state, filter, options)
 		} else {
-			count, err = r.countWithoutPreview(state, f, o)
+			count, err = r.countWithoutPreview(state, filter, options)
 		}
 		return err
 	})
@@ -107,73 +107,73 @@ func (r *request) count(query url.Values, o countOptions) (count apitypes.Count,
 	return count, nil
 }
 
-// countWithPreview counts the messages in a state that match f, with the details that o asks for. It returns the count
+// countWithPreview counts the messages in a state that match filter, with the details that options asks for. It returns the count
 // even with an error, because after storage.ErrNotFound its zeros are the response for an empty queue.
-func (r *request) countWithPreview(st previewStore, state storage.MessageState, f storage.MessageFilter, o countOptions) (apitypes.Count, error) {
-	p, err := st.PreviewMessages(r.Context(), []byte(r.scope.Name), state, f, o.PreviewOptions)
-	count := r.previewToJSON(&p, o)
-	count.Unread = r.unreadField(f.Search, p.Unread)
+func (r *request) countWithPreview(store previewStore, state storage.MessageState, filter storage.MessageFilter, options countOptions) (apitypes.Count, error) {
+	preview, err := store.PreviewMessages(r.Context(), []byte(r.scope.Name), state, filter, options.PreviewOptions)
+	count := r.previewToJSON(&preview, options)
+	count.Unread = r.unreadField(filter.Search, preview.Unread)
 	return count, err
 }
 
 // previewToJSON converts a preview to its JSON form.
-func (r *request) previewToJSON(p *storage.Preview, o countOptions) apitypes.Count {
-	count := apitypes.Count{Count: p.Count, Selection: p.Token, Breakdown: p.Classes}
-	if !o.preview {
+func (r *request) previewToJSON(preview *storage.Preview, options countOptions) apitypes.Count {
+	count := apitypes.Count{Count: preview.Count, Selection: preview.Token, Breakdown: preview.Classes}
+	if !options.preview {
 		return count
 	}
 
 	count.States = map[string]int64{}
-	for state, n := range p.States {
-		count.States[state.String()] = n
+	for state, messages := range preview.States {
+		count.States[state.String()] = messages
 	}
-	for i := range p.Samples {
-		count.Samples = append(count.Samples, messageToJSON(&p.Samples[i], r.handler.now()))
+	for i := range preview.Samples {
+		count.Samples = append(count.Samples, messageToJSON(&preview.Samples[i], r.handler.now()))
 	}
 	return count
 }
 
-// countWithoutPreview counts the messages in a state that match f. With o.Classes, it breaks the count down by job
-// class, if the store can. With o.Select, it adds a selection: a token that limits a later bulk action to the counted
+// countWithoutPreview counts the messages in a state that match filter. With options.Classes, it breaks the count down by job
+// class, if the store can. With options.Select, it adds a selection: a token that limits a later bulk action to the counted
 // messages.
-func (r *request) countWithoutPreview(state storage.MessageState, f storage.MessageFilter, o countOptions) (count apitypes.Count, err error) {
+func (r *request) countWithoutPreview(state storage.MessageState, filter storage.MessageFilter, options countOptions) (count apitypes.Count, err error) {
 	name := []byte(r.scope.Name)
-	st, hasClasses := r.store.(classStore)
-	byClass := hasClasses && o.Classes
+	store, hasClasses := r.store.(classStore)
+	byClass := hasClasses && options.Classes
 
 	switch {
-	case o.Select && byClass:
-		count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
-	case o.Select:
-		count.Count, count.Selection, err = asFullStore(r.store).SelectMessages(r.Context(), name, state, f)
+	case options.Select && byClass:
+		count.Count, count.Selection, count.Breakdown, err = store.SelectClasses(r.Context(), name, state, filter)
+	case options.Select:
+		count.Count, count.Selection, err = asFullStore(r.store).SelectMessages(r.Context(), name, state, filter)
 	case byClass:
-		count, err = r.countByClass(st, name, state, f)
+		count, err = r.countByClass(store, name, state, filter)
 	default:
-		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+		count.Count, err = r.store.CountMessages(r.Context(), name, state, filter)
 	}
 	return count, err
 }
 
-// countByClass counts the messages that match f, with a breakdown by job class. It does not save them as a selection
+// countByClass counts the messages that match filter, with a breakdown by job class. It does not save them as a selection
 // for a later bulk action, because the store keeps only a limited number of those.
-func (r *request) countByClass(st classStore, name []byte, state storage.MessageState, f storage.MessageFilter) (apitypes.Count, error) {
-	backlog, err := st.CountClasses(r.Context(), name, state, f, scanLimit)
+func (r *request) countByClass(store classStore, name []byte, state storage.MessageState, filter storage.MessageFilter) (apitypes.Count, error) {
+	backlog, err := store.CountClasses(r.Context(), name, state, filter, scanLimit)
 	count := apitypes.Count{Count: backlog.Scanned, Breakdown: backlog.Breakdown}
 	if err != nil {
 		return count, err
 	}
 
 	if backlog.ClassesPartial { // the scan has stopped before the end
-		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+		count.Count, err = r.store.CountMessages(r.Context(), name, state, filter)
 	}
 	return count, err
 }
 
-// unreadField returns n as the field unread, which is omitted without a search, or if the store does not count such
+// unreadField returns unread as the field unread, which is omitted without a search, or if the store does not count such
 // bodies.
-func (r *request) unreadField(search string, n int64) *int64 {
-	if _, counts := r.store.(previewStore); !counts || search == "" {
+func (r *request) unreadField(search string, unread int64) *int64 {
+	if _, countsUnread := r.store.(previewStore); !countsUnread || search == "" {
 		return nil
 	}
-	return &n
+	return &unread
 }

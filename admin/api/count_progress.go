@@ -60,7 +60,7 @@ func (p *countProgress) reportWhile(count func() (apitypes.Count, error)) (apity
 }
 
 // writeLine ignores errors, because a failed write cancels the request's context.
-func (p *countProgress) writeLine(v any) {
+func (p *countProgress) writeLine(value any) {
 	w := p.req.w
 	if !p.started {
 		w.Header().Set("Content-Type", "application/x-ndjson")
@@ -69,6 +69,6 @@ func (p *countProgress) writeLine(v any) {
 	}
 
 	p.req.resetWriteDeadline()
-	w.Write(append(marshal(v), '\n'))
+	w.Write(append(marshal(value), '\n'))
 	http.NewResponseController(w).Flush()
 }

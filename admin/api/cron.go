@@ -145,10 +145,10 @@ type runStates map[storage.MessageID]storage.MessageState
 // are omitted. One call for many jobs costs about as much as a call for one.
 func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err error) {
 	var messages []storage.MessageID
-	for _, v := range jobs {
-		for _, run := range v.Runs {
+	for _, job := range jobs {
+		for _, run := range job.Runs {
 			if run.ID != 0 {
-				messages = append(messages, storage.MessageID{Queue: v.Queue, ID: run.ID})
+				messages = append(messages, storage.MessageID{Queue: job.Queue, ID: run.ID})
 			}
 		}
 	}
@@ -164,23 +164,23 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 
 // scheduleWithRunsToJSON returns the JSON form of a job with its recent runs, the states of their messages, and its
 // upcoming runs.
-func scheduleWithRunsToJSON(v *storage.Schedule, states runStates) scheduleJSON {
-	j := scheduleToJSON(v)
-	for _, run := range v.Runs {
-		how := "done"
-		if state, there := states[storage.MessageID{Queue: v.Queue, ID: run.ID}]; there {
-			how = state.String()
+func scheduleWithRunsToJSON(job *storage.Schedule, states runStates) scheduleJSON {
+	result := scheduleToJSON(job)
+	for _, run := range job.Runs {
+		runState := "done"
+		if state, exists := states[storage.MessageID{Queue: job.Queue, ID: run.ID}]; exists {
+			runState = state.String()
 		} else if run.ID == 0 {
-			how = "skipped"
+			runState = "skipped"
 		}
-		j.Runs = append(j.Runs, apitypes.Run{At: run.At.UTC(), ID: run.ID, State: how})
+		result.Runs = append(result.Runs, apitypes.Run{At: run.At.UTC(), ID: run.ID, State: runState})
 	}
-	if spec, err := v.Spec(); err == nil {
-		for at := v.Next; !at.IsZero() && len(j.Coming) < upcomingRuns; at = spec.Next(at) {
-			j.Coming = append(j.Coming, at.UTC())
+	if spec, err := job.Spec(); err == nil {
+		for at := job.Next; !at.IsZero() && len(result.Coming) < upcomingRuns; at = spec.Next(at) {
+			result.Coming = append(result.Coming, at.UTC())
 		}
 	}
-	return j
+	return result
 }
 
 // putJob creates or replaces a recurring job. The sender must be allowed to manage both its old and its new queue. A
@@ -259,14 +259,14 @@ func setJobPaused(r *request, paused bool) error {
 
 // listJobs responds with a page of the recurring jobs that the user may see, sorted by name.
 func listJobs(r *request) error {
-	page, err := newPager(r, func(v *storage.Schedule) string { return v.Name })
+	page, err := newPager(r, func(job *storage.Schedule) string { return job.Name })
 	if err != nil {
 		return err
 	}
 
-	for _, v := range r.store.Schedules() {
-		if r.mayListQueue(v.Queue) {
-			page.add(v)
+	for _, job := range r.store.Schedules() {
+		if r.mayListQueue(job.Queue) {
+			page.add(job)
 		}
 	}
 	page.sortAndTrim()
@@ -281,6 +281,6 @@ func listJobs(r *request) error {
 		return err
 	}
 
-	page.write("schedules", func(v *storage.Schedule) any { return scheduleWithRunsToJSON(v, states) })
+	page.write("schedules", func(job *storage.Schedule) any { return scheduleWithRunsToJSON(job, states) })
 	return nil
 }

@@ -20,12 +20,12 @@ func ack(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	n, err := r.endDeliveries(body.Receipts, (*storage.Session).Ack)
+	count, err := r.endDeliveries(body.Receipts, (*storage.Session).Ack)
 	if err != nil {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Acked{Acked: n})
+	WriteJSON(r.w, http.StatusOK, apitypes.Acked{Acked: count})
 	return nil
 }
 
@@ -35,16 +35,18 @@ func requeue(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	e, err := parseReport(queue.CauseRequeued, body.Delay, body.Position)
+	report, err := parseReport(queue.CauseRequeued, body.Delay, body.Position)
 	if err != nil {
 		return err
 	}
-	n, err := r.endDeliveries(body.Receipts, func(s *storage.Session, name []byte, p storage.Pick) error { return s.End(name, p, e) })
+	count, err := r.endDeliveries(body.Receipts, func(session *storage.Session, name []byte, pick storage.Pick) error {
+		return session.End(name, pick, report)
+	})
 	if err != nil {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Requeued{Requeued: n})
+	WriteJSON(r.w, http.StatusOK, apitypes.Requeued{Requeued: count})
 	return nil
 }
 
@@ -60,11 +62,11 @@ func failJobs(r *request) error {
 		return err
 	}
 
-	count, err := r.endDeliveries(body.Receipts, func(s *storage.Session, name []byte, pick storage.Pick) error {
+	count, err := r.endDeliveries(body.Receipts, func(session *storage.Session, name []byte, pick storage.Pick) error {
 		if body.Ack {
-			return s.AckFailed(name, pick, failure.Error)
+			return session.AckFailed(name, pick, failure.Error)
 		}
-		return s.End(name, pick, failure)
+		return session.End(name, pick, failure)
 	})
 	if err != nil {
 		return err
@@ -90,43 +92,43 @@ func parseFailure(body *apitypes.FailRequest) (queue.Report, error) {
 }
 
 // parseReport parses the optional fields delay and position.
-func parseReport(cause queue.Cause, delay, position string) (e queue.Report, err error) {
-	e.Cause = cause
+func parseReport(cause queue.Cause, delay, position string) (report queue.Report, err error) {
+	report.Cause = cause
 	if position != "" {
-		if e.Position, err = settings.ParsePosition(position); err != nil {
-			return e, badRequest{fmt.Errorf("position %w", err)}
+		if report.Position, err = settings.ParsePosition(position); err != nil {
+			return report, badRequest{fmt.Errorf("position %w", err)}
 		}
 	}
 	if delay != "" {
-		e.Retry = queue.RetryAfterDelay
-		e.Delay, err = parseDurationField("delay", delay, 0, hundredYears)
+		report.Retry = queue.RetryAfterDelay
+		report.Delay, err = parseDurationField("delay", delay, 0, hundredYears)
 	}
-	return e, err
+	return report, err
 }
 
 // endDeliveries ends the deliveries with the given receipts, and commits. end decides how, for example by an ack, and
-// receives the queue's name. Invalid and stale receipts are skipped, and n counts the others.
-func (r *request) endDeliveries(receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error) (n int, err error) {
+// receives the queue's name. Invalid and stale receipts are skipped, and count counts the others.
+func (r *request) endDeliveries(receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error) (count int, err error) {
 	if len(receipts) == 0 || len(receipts) > maxLimit {
 		return 0, badRequest{fmt.Errorf("receipts must have 1 to %d entries", maxLimit)}
 	}
 
-	s := r.store.NewSession()
-	defer s.Close()
+	session := r.store.NewSession()
+	defer session.Close()
 	for _, receipt := range receipts {
 		if receipt == 0 || receipt > math.MaxInt64 {
 			continue
 		}
-		err := end(s, []byte(r.scope.Name), storage.Pick{Receipt: receipt})
+		err := end(session, []byte(r.scope.Name), storage.Pick{Receipt: receipt})
 		if errors.Is(err, storage.ErrNotFound) {
 			continue
 		}
 		if err != nil {
-			commitErr := s.Commit() // for the deliveries that have already ended
+			commitErr := session.Commit() // for the deliveries that have already ended
 			return 0, errors.Join(err, commitErr)
 		}
-		n++
+		count++
 	}
 
-	return n, s.Commit()
+	return count, session.Commit()
 }

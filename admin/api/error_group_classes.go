@@ -42,20 +42,20 @@ func newJobClassLookup(r *request, query url.Values, state storage.MessageState,
 	if err != nil {
 		return nil, err
 	}
-	c := &jobClassLookup{
+	lookup := &jobClassLookup{
 		req:         r,
 		state:       state,
 		wantedClass: jobFilter.Class,
 		wantedText:  query.Get("filter"),
 		scans:       make(map[string]classScan),
 	}
-	if c.wantedClass == "" && c.wantedText == "" {
-		return c, nil
+	if lookup.wantedClass == "" && lookup.wantedText == "" {
+		return lookup, nil
 	}
 
 	if !allQueues {
-		c.load(r.scope.Name)
-		return c, nil
+		lookup.load(r.scope.Name)
+		return lookup, nil
 	}
 
 	queues, err := r.queuesWithErrors(state)
@@ -63,9 +63,9 @@ func newJobClassLookup(r *request, query url.Values, state storage.MessageState,
 		return nil, err
 	}
 	for _, queue := range queues {
-		c.load(queue)
+		lookup.load(queue)
 	}
-	return c, nil
+	return lookup, nil
 }
 
 // queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
@@ -90,11 +90,11 @@ func (c *jobClassLookup) load(queue string) {
 		return
 	}
 	began := time.Now()
-	found, err := c.req.cachedScan(scanKey{queue: queue, state: c.state, byError: true}, func(s *classScan) (err error) {
-		if st, ok := c.req.store.(classStore); ok {
-			s.byError, err = st.ErrorClasses(c.req.Context(), []byte(queue), c.state, scanLimit)
+	found, err := c.req.cachedScan(scanKey{queue: queue, state: c.state, byError: true}, func(scan *classScan) (err error) {
+		if store, ok := c.req.store.(classStore); ok {
+			scan.byError, err = store.ErrorClasses(c.req.Context(), []byte(queue), c.state, scanLimit)
 		} else {
-			s.byError, err = firstPageClasses(c.req.store, queue, c.state)
+			scan.byError, err = firstPageClasses(c.req.store, queue, c.state)
 		}
 		return err
 	})
@@ -109,35 +109,35 @@ func (c *jobClassLookup) load(queue string) {
 // queue's scan is outdated, or covers fewer messages than the group's current size.
 func (c *jobClassLookup) breakdown(id errorGroupID, groupSize int64) apitypes.Breakdown {
 	scan := c.scans[id.queue]
-	b := scan.byError[id.group]
+	breakdown := scan.byError[id.group]
 	unclassified := groupSize
-	for _, class := range b.Classes {
+	for _, class := range breakdown.Classes {
 		unclassified -= class.Count
 	}
-	b.ClassesPartial = b.ClassesPartial || unclassified > 0 || scan.outdated
-	return b
+	breakdown.ClassesPartial = breakdown.ClassesPartial || unclassified > 0 || scan.outdated
+	return breakdown
 }
 
 // match reports whether a group is listed, and how many of its messages are selected. A partly read group may have the
 // requested job class although none was found, so it is listed with a count of 0.
 func (c *jobClassLookup) match(id errorGroupID, errorText string, groupSize int64) (selected int64, listed bool) {
-	b := c.breakdown(id, groupSize)
+	breakdown := c.breakdown(id, groupSize)
 
 	// The text may occur in the error or in the name of any job class.
 	hasText := strings.Contains(errorText, c.wantedText)
-	for _, class := range b.Classes {
+	for _, class := range breakdown.Classes {
 		hasText = hasText || strings.Contains(class.Class, c.wantedText)
 	}
 	if c.wantedClass == "" {
 		return groupSize, hasText
 	}
 
-	for _, class := range b.Classes {
+	for _, class := range breakdown.Classes {
 		if class.Class == c.wantedClass {
 			selected = min(class.Count, groupSize)
 		}
 	}
-	mayHaveClass := selected > 0 || b.ClassesPartial
+	mayHaveClass := selected > 0 || breakdown.ClassesPartial
 	return selected, hasText && mayHaveClass
 }
 
@@ -145,21 +145,21 @@ func (c *jobClassLookup) match(id errorGroupID, errorText string, groupSize int6
 // its messages has a job class. If the request asks for one class, only that is reported, with wantedCount messages.
 func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64) (string, apitypes.Breakdown) {
 	c.load(id.queue)
-	b := c.breakdown(id, groupSize)
+	breakdown := c.breakdown(id, groupSize)
 	if c.wantedClass != "" {
-		b.Classes = []apitypes.ClassCount{{Class: c.wantedClass, Count: wantedCount}}
+		breakdown.Classes = []apitypes.ClassCount{{Class: c.wantedClass, Count: wantedCount}}
 	}
 
 	_, supportsClassActions := c.req.store.(classStore)
-	for _, class := range b.Classes { // the most frequent first
+	for _, class := range breakdown.Classes { // the most frequent first
 		if class.Class != "" {
 			if !supportsClassActions {
-				b = apitypes.Breakdown{} // the dashboard would offer actions by job class, which this store refuses
+				breakdown = apitypes.Breakdown{} // the dashboard would offer actions by job class, which this store refuses
 			}
-			return class.Class, b
+			return class.Class, breakdown
 		}
 	}
-	return "", apitypes.Breakdown{ClassesPartial: b.ClassesPartial}
+	return "", apitypes.Breakdown{ClassesPartial: breakdown.ClassesPartial}
 }
 
 // sample chooses the message to show as an example of a group of messages with the same error. If the request names a
@@ -167,13 +167,13 @@ func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64)
 //
 // count is the size of the group, selected is how many of its messages have the class, and ofGroup is the example that
 // the store has chosen regardless of class.
-func (c *jobClassLookup) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
+func (c *jobClassLookup) sample(id errorGroupID, groupSize, selected int64, groupSample uint64) uint64 {
 	if c.wantedClass == "" {
-		return ofGroup
+		return groupSample
 	}
-	allHaveClass := selected == count && !c.breakdown(id, count).ClassesPartial
+	allHaveClass := selected == groupSize && !c.breakdown(id, groupSize).ClassesPartial
 	if allHaveClass {
-		return ofGroup
+		return groupSample
 	}
 	if selected == 0 || c.spent > classScanBudget {
 		return 0
@@ -187,11 +187,11 @@ func (c *jobClassLookup) sample(id errorGroupID, count, selected int64, ofGroup 
 func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.wantedClass, group: id.group}
-	found, _ := c.req.cachedScan(key, func(s *classScan) error {
-		f := storage.MessageFilter{Class: c.wantedClass, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
-		page, err := c.req.store.Messages([]byte(id.queue), c.state, f, fromStart, 1)
+	found, _ := c.req.cachedScan(key, func(scan *classScan) error {
+		filter := storage.MessageFilter{Class: c.wantedClass, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
+		page, err := c.req.store.Messages([]byte(id.queue), c.state, filter, fromStart, 1)
 		if len(page.Messages) > 0 {
-			s.sample = page.Messages[0].ID
+			scan.sample = page.Messages[0].ID
 		}
 		return err
 	})
@@ -202,23 +202,23 @@ func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 // firstPageClasses counts the job classes of a queue's dead letters or retries, for each group of similar errors. The
 // result is keyed by group number, and lists the most frequent class first. It is the fallback for a custom Store that
 // cannot count them itself, and reads only the first page of messages.
-func firstPageClasses(st Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
+func firstPageClasses(store Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
 	isRetries := state == storage.Delayed
-	page, err := st.Messages([]byte(queue), state, storage.MessageFilter{Retrying: isRetries}, fromStart, maxLimit)
+	page, err := store.Messages([]byte(queue), state, storage.MessageFilter{Retrying: isRetries}, fromStart, maxLimit)
 	if err != nil {
 		return nil, err
 	}
 
 	groups := make(map[uint64]apitypes.Breakdown)
-	for _, m := range page.Messages {
+	for _, msg := range page.Messages {
 		// A dead letter carries the number of its error group. For a retry, it is computed from the error.
-		errorGroup := m.Group
+		errorGroup := msg.Group
 		if isRetries {
-			errorGroup = storage.RetryGroupOf(string(m.Error))
+			errorGroup = storage.RetryGroupOf(string(msg.Error))
 		}
 
 		breakdown := groups[errorGroup]
-		breakdown.Classes = incrementClassCount(breakdown.Classes, m.Body)
+		breakdown.Classes = incrementClassCount(breakdown.Classes, msg.Body)
 		groups[errorGroup] = breakdown
 	}
 
@@ -236,7 +236,7 @@ func incrementClassCount(counts []apitypes.ClassCount, body []byte) []apitypes.C
 		class = job.Class
 	}
 
-	i := slices.IndexFunc(counts, func(c apitypes.ClassCount) bool { return c.Class == class })
+	i := slices.IndexFunc(counts, func(entry apitypes.ClassCount) bool { return entry.Class == class })
 	if i < 0 {
 		i = len(counts)
 		counts = append(counts, apitypes.ClassCount{Class: class})

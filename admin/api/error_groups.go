@@ -55,19 +55,19 @@ func listErrors(r *request) error {
 }
 
 // addClassesAndSample fills in the job classes and the sample message of a group of dead letters.
-func (c *jobClassLookup) addClassesAndSample(g *errorGroupJSON) {
-	g.Class, g.Breakdown = c.describe(g.id, g.unfilteredCount, g.Count)
-	g.Sample = c.sample(g.id, g.unfilteredCount, g.Count, g.Sample)
+func (c *jobClassLookup) addClassesAndSample(row *errorGroupJSON) {
+	row.Class, row.Breakdown = c.describe(row.id, row.unfilteredCount, row.Count)
+	row.Sample = c.sample(row.id, row.unfilteredCount, row.Count, row.Sample)
 }
 
 // addErrorGroups adds to page the visible, matching error groups of the named queue, or of all if name is nil.
 func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, classes *jobClassLookup) error {
 	// The callback runs under the store's search lock, so it must neither block nor search the store.
-	return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
-		id := errorGroupID{g.Queue, g.Group}
-		count, matches := classes.match(id, g.Text, g.Count)
-		if matches && r.mayListQueue(g.Queue) {
-			page.add(newErrorGroupRow(g, count))
+	return r.store.ErrorGroups(name, func(group storage.ErrorGroup) {
+		id := errorGroupID{group.Queue, group.Group}
+		count, matches := classes.match(id, group.Text, group.Count)
+		if matches && r.mayListQueue(group.Queue) {
+			page.add(newErrorGroupRow(group, count))
 		}
 	})
 }

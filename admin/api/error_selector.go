@@ -24,49 +24,49 @@ type errorMatcher struct {
 	literal         string   // see MessageFilter.Error
 }
 
-// apply restricts f to the dead letters that e selects.
+// apply restricts filter to the dead letters that e selects.
 //
 // The store groups dead letters by error, but lists only a limited number of groups. If groupListTruncated is set, the
 // unlisted ones share the catch-all otherErrorsGroup, where each message has to be matched by its own error.
-func (e *errorMatcher) apply(f *storage.MessageFilter, groupListTruncated bool) {
+func (e *errorMatcher) apply(filter *storage.MessageFilter, groupListTruncated bool) {
 	groups := e.matchedGroups
 	if groupListTruncated && !slices.Contains(groups, otherErrorsGroup) {
 		groups = append(groups, e.groupIfUnlisted)
-		f.Unlisted = true
-		f.UnlistedPattern = e.pattern
+		filter.Unlisted = true
+		filter.UnlistedPattern = e.pattern
 	}
 
 	// The filter takes the first group and the rest in separate fields.
-	f.HasGroup = true
-	f.Group = groups[0]
-	f.MoreGroups = append(f.MoreGroups, groups[1:]...)
-	f.Error = e.literal
+	filter.HasGroup = true
+	filter.Group = groups[0]
+	filter.MoreGroups = append(filter.MoreGroups, groups[1:]...)
+	filter.Error = e.literal
 }
 
-// addErrorFilter restricts f to the dead letters or retries of the named queue that failed with errorText.
+// addErrorFilter restricts filter to the dead letters or retries of the named queue that failed with errorText.
 //
 // Dead letters are grouped by their error, with variable parts masked. errorText can thus be the text of one group, a
 // pattern for several such as "HTTP ‹n›", or a raw error. The first of these that matches is used. If none
 // does, the result is errNoSuchErrorGroup. For retries, an errorText without a match is no error.
-func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
-	if f.Retrying {
-		addRetryErrorFilter(st, name, errorText, f)
+func addErrorFilter(ctx context.Context, store Store, name, errorText string, filter *storage.MessageFilter) error {
+	if filter.Retrying {
+		addRetryErrorFilter(store, name, errorText, filter)
 		return nil
 	}
 
 	// The store lists only a limited number of groups. If there are more, a matcher must search their dead letters too.
-	matchers, groupListTruncated, err := errorMatchers(st, name, errorText)
+	matchers, groupListTruncated, err := errorMatchers(store, name, errorText)
 	if err != nil {
 		return err
 	}
 
 	for _, matcher := range matchers {
-		found, err := matcher.matchesAny(ctx, st, name, groupListTruncated)
+		found, err := matcher.matchesAny(ctx, store, name, groupListTruncated)
 		if err != nil {
 			return err
 		}
 		if found {
-			matcher.apply(f, groupListTruncated)
+			matcher.apply(filter, groupListTruncated)
 			return nil
 		}
 	}
@@ -75,14 +75,14 @@ func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *st
 
 // matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
 // groups, so the remaining, unlisted dead letters have to be searched.
-func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, groupListTruncated bool) (bool, error) {
+func (e *errorMatcher) matchesAny(ctx context.Context, store Store, name string, groupListTruncated bool) (bool, error) {
 	if len(e.matchedGroups) > 0 { // errorMatchers found these among the listed groups
 		return true, nil
 	}
 	if !groupListTruncated {
 		return false, nil
 	}
-	return e.matchesUnlisted(ctx, st, name)
+	return e.matchesUnlisted(ctx, store, name)
 }
 
 // errorMatchers returns the ways in which errorText can select dead letters of the named queue, in the order to try
@@ -92,7 +92,7 @@ func (e *errorMatcher) matchesAny(ctx context.Context, st Store, name string, gr
 //   - a raw error, such as "order 4711 failed"
 //
 // The store lists only a limited number of groups. groupListTruncated reports whether the queue has more.
-func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, groupListTruncated bool, err error) {
+func errorMatchers(store Store, name, errorText string) (matchers []errorMatcher, groupListTruncated bool, err error) {
 	// A group's number is computed from its text, so a matcher can select even a group that is not listed.
 	verbatimGroup := queue.GroupNumber([]byte(errorText))
 	masked, maskedGroup := queue.GroupOf([]byte(errorText)) // masks the text first
@@ -104,17 +104,17 @@ func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, g
 	// error may also be listed under a legacy text.
 	maskedText := validUTF8(string(masked))
 	legacyTexts := storage.EarlierErrorTexts(maskedText)
-	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
-		switch groupText := validUTF8(g.Text); {
+	err = store.ErrorGroups([]byte(name), func(group storage.ErrorGroup) {
+		switch groupText := validUTF8(group.Text); {
 		case groupText == errorText:
-			byGroupText.matchedGroups = append(byGroupText.matchedGroups, g.Group)
+			byGroupText.matchedGroups = append(byGroupText.matchedGroups, group.Group)
 		case storage.MatchesErrorPattern(groupText, errorText):
-			byPattern.matchedGroups = append(byPattern.matchedGroups, g.Group)
+			byPattern.matchedGroups = append(byPattern.matchedGroups, group.Group)
 		case groupText == maskedText, slices.Contains(legacyTexts, groupText):
-			byRawError.matchedGroups = append(byRawError.matchedGroups, g.Group)
+			byRawError.matchedGroups = append(byRawError.matchedGroups, group.Group)
 		}
 
-		if g.Group == otherErrorsGroup { // stands for the groups that did not fit in the list
+		if group.Group == otherErrorsGroup { // stands for the groups that did not fit in the list
 			groupListTruncated = true
 		}
 	})
@@ -131,13 +131,13 @@ func errorMatchers(st Store, name, errorText string) (matchers []errorMatcher, g
 }
 
 // matchesUnlisted reads a queue's dead letters until it finds one that e selects.
-func (e *errorMatcher) matchesUnlisted(ctx context.Context, st Store, name string) (bool, error) {
-	var f storage.MessageFilter
+func (e *errorMatcher) matchesUnlisted(ctx context.Context, store Store, name string) (bool, error) {
+	var filter storage.MessageFilter
 	const groupListTruncated = true
-	e.apply(&f, groupListTruncated)
+	e.apply(&filter, groupListTruncated)
 
 	for after := ""; ctx.Err() == nil; {
-		page, err := st.Messages([]byte(name), storage.Dead, f, after, 1)
+		page, err := store.Messages([]byte(name), storage.Dead, filter, after, 1)
 		found := len(page.Messages) > 0
 		if err != nil || found || page.Next == "" {
 			return found, err

@@ -27,14 +27,14 @@ type alreadyResponded struct{ error }
 
 // writeError writes err as a JSON response with the matching status code.
 func writeError(w http.ResponseWriter, err error) {
-	answer := apitypes.Error{Error: validUTF8(err.Error())}
+	response := apitypes.Error{Error: validUTF8(err.Error())}
 	if changed, ok := errors.AsType[*storage.ChangedError](err); ok {
-		answer.Count = &changed.Now
+		response.Count = &changed.Now
 	}
 	if errors.Is(err, storage.ErrNoMemory) {
-		answer.Error += ": remove unused queues, settings or recurring jobs, or raise the server's -memory"
+		response.Error += ": remove unused queues, settings or recurring jobs, or raise the server's -memory"
 	}
-	WriteJSON(w, statusOf(err), answer)
+	WriteJSON(w, statusOf(err), response)
 }
 
 // statusOf returns the HTTP status code for err, or 503 for an unknown error.

@@ -52,20 +52,20 @@ func streamEvents(r *request) error {
 		return fmt.Errorf("%d clients are already reading events: close some, or poll /summary instead", maxStreams)
 	}
 
-	s := openEventStream(r)
-	s.run()
+	eventStream := openEventStream(r)
+	eventStream.run()
 	return nil // an event stream has no error response, and just ends
 }
 
 // openEventStream prepares the response to r for the events from now on.
 func openEventStream(r *request) *stream {
-	s := &stream{req: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
-	s.control.SetReadDeadline(time.Time{}) // the request has been read
-	s.skipPastEvents()
+	eventStream := &stream{req: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
+	eventStream.control.SetReadDeadline(time.Time{}) // the request has been read
+	eventStream.skipPastEvents()
 
 	r.w.Header().Set("Content-Type", "text/event-stream")
 	r.w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx holds events until its buffer is full
-	return s
+	return eventStream
 }
 
 // run sends updates until that fails, the client disconnects or the Handler is closed.
@@ -90,8 +90,8 @@ func (s *stream) run() {
 func (s *stream) skipPastEvents() {
 	_, s.lastAuditNumber = s.req.handler.Audit.entries()
 	for _, action := range s.req.store.Actions() {
-		if a := actionToJSON(&action); a.Ended {
-			s.sentActions[a.ID] = a
+		if current := actionToJSON(&action); current.Ended {
+			s.sentActions[current.ID] = current
 		}
 	}
 }
@@ -158,9 +158,9 @@ func (s *stream) writeChangedSummary(out *bytes.Buffer) {
 
 func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
 	if entries, count := s.req.handler.Audit.entries(); count > s.lastAuditNumber {
-		for _, e := range entries {
-			if e.number > s.lastAuditNumber && s.req.mayRead(&e.Change) {
-				writeEvent(out, "audit", &e.Change)
+		for _, entry := range entries {
+			if entry.number > s.lastAuditNumber && s.req.mayRead(&entry.Change) {
+				writeEvent(out, "audit", &entry.Change)
 			}
 		}
 		s.lastAuditNumber = count
@@ -172,13 +172,13 @@ func (s *stream) writeChangedActions(out *bytes.Buffer) {
 	previous := s.sentActions
 	s.sentActions = make(map[string]apitypes.Action)
 	for _, action := range s.req.store.Actions() {
-		a := actionToJSON(&action)
-		old, ok := previous[a.ID]
-		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
+		current := actionToJSON(&action)
+		old, ok := previous[current.ID]
+		changed := !ok || old.Done != current.Done || old.Failed != current.Failed || old.Ended != current.Ended
 		if s.req.mayListQueue(action.Queue) && changed {
-			writeEvent(out, "action", a)
+			writeEvent(out, "action", current)
 		}
-		s.sentActions[a.ID] = a
+		s.sentActions[current.ID] = current
 	}
 }
 

@@ -16,24 +16,24 @@ func listFailures(r *request) error {
 	if err != nil {
 		return err
 	}
-	jobs, err := r.parseJobFilter(page.query)
+	jobFilter, err := r.parseJobFilter(page.query)
 	if err != nil {
 		return err
 	}
 
 	allQueues := r.URL.Path == Prefix+"/failures"
-	filter := page.query.Get("filter")
+	wantedText := page.query.Get("filter")
 	hasAnyGroup := false
-	for _, g := range asFullStore(r.store).FailureGroups() {
-		if !r.inListScope(g.Queue, allQueues) {
+	for _, group := range asFullStore(r.store).FailureGroups() {
+		if !r.inListScope(group.Queue, allQueues) {
 			continue
 		}
 		hasAnyGroup = true
 
-		matchesClass := jobs.Class == "" || g.Class == jobs.Class
-		matchesFilter := strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)
-		if matchesClass && matchesFilter {
-			page.add(g)
+		matchesClass := jobFilter.Class == "" || group.Class == jobFilter.Class
+		matchesText := strings.Contains(group.Text, wantedText) || strings.Contains(group.Class, wantedText)
+		if matchesClass && matchesText {
+			page.add(group)
 		}
 	}
 
@@ -44,23 +44,25 @@ func listFailures(r *request) error {
 		}
 	}
 
-	page.write("failures", func(g *storage.FailureGroup) any { return failureGroupToJSON(g) })
+	page.write("failures", func(group *storage.FailureGroup) any { return failureGroupToJSON(group) })
 	return nil
 }
 
 // failureSortKey returns a pager key that sorts failure groups by size, largest first, regardless of their queue.
-func failureSortKey(g *storage.FailureGroup) string { return errorGroupSortKey(g.Count, "", g.Key) }
+func failureSortKey(group *storage.FailureGroup) string {
+	return errorGroupSortKey(group.Count, "", group.Key)
+}
 
-func failureGroupToJSON(g *storage.FailureGroup) apitypes.FailureGroup {
+func failureGroupToJSON(group *storage.FailureGroup) apitypes.FailureGroup {
 	return apitypes.FailureGroup{
-		ID:           fmt.Sprintf("%016x", g.Key),
-		Queue:        validUTF8(g.Queue),
-		QueueEscaped: escapeName(g.Queue),
-		Class:        validUTF8(g.Class),
-		Error:        validUTF8(g.Text),
-		LastError:    validUTF8(g.Error),
-		Count:        g.Count,
-		First:        time.UnixMilli(g.First).UTC(),
-		Last:         time.UnixMilli(g.Last).UTC(),
+		ID:           fmt.Sprintf("%016x", group.Key),
+		Queue:        validUTF8(group.Queue),
+		QueueEscaped: escapeName(group.Queue),
+		Class:        validUTF8(group.Class),
+		Error:        validUTF8(group.Text),
+		LastError:    validUTF8(group.Error),
+		Count:        group.Count,
+		First:        time.UnixMilli(group.First).UTC(),
+		Last:         time.UnixMilli(group.Last).UTC(),
 	}
 }
