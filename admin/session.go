@@ -63,7 +63,9 @@ func (s *Sessions) openLocked(added session) session {
 		}
 	}
 	if len(userSessions) >= maxSessions {
-		s.revokeLocked(slices.MinFunc(userSessions, func(a, b session) int { return a.expires.Compare(b.expires) }))
+		byExpiry := func(a, b session) int { return a.expires.Compare(b.expires) }
+		oldest := slices.MinFunc(userSessions, byExpiry)
+		s.revokeLocked(oldest)
 	}
 	if s.open == nil {
 		s.open = make(map[[sha256.Size]byte]session)
@@ -75,10 +77,14 @@ func (s *Sessions) openLocked(added session) session {
 
 // closeLocked forgets the session with this cookie value, and cancels its running requests.
 func (s *Sessions) closeLocked(value string) {
-	if open, ok := s.open[hashCookie(value)]; ok {
-		open.cancel()
-		delete(s.open, hashCookie(value))
+	key := hashCookie(value)
+	sess, ok := s.open[key]
+	if !ok {
+		return
 	}
+
+	sess.cancel()
+	delete(s.open, key)
 }
 
 // revokeLocked ends a session permanently. The other nodes learn of it after the next call of syncLogoutsWithJournal.
@@ -151,17 +157,21 @@ func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return sessionCookie(r, s.openLocked(added).cookie, sessionTime)
+
+	opened := s.openLocked(added)
+	return sessionCookie(r, opened.cookie, sessionTime)
 }
 
 func sessionCookie(r *http.Request, id string, maxAge time.Duration) *http.Cookie {
+	overHTTPS := r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https"
+
 	return &http.Cookie{
 		Name:     cookieName(r),
 		Value:    id,
 		Path:     "/",
 		MaxAge:   int(maxAge.Seconds()),
 		HttpOnly: true,
-		Secure:   r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https",
+		Secure:   overHTTPS,
 		SameSite: http.SameSiteStrictMode,
 	}
 }
@@ -239,9 +249,11 @@ func (s *Sessions) revokeAll(accounts Accounts, r *http.Request) (hadSession boo
 // serveLogin handles the login form and the logout button. For any other request, it writes nothing and returns false.
 func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) bool {
 	path := r.URL.EscapedPath()
-	switch {
-	case path != dashboard.LoginPath && path != logoutPath:
+	if path != dashboard.LoginPath && path != logoutPath {
 		return false
+	}
+
+	switch {
 	case s.Accounts == nil: // there are no users to log in as
 		seeOther(w, "./")
 	case path == logoutPath:
@@ -259,10 +271,12 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) {
 	if !httpjson.AllowMethods(w, r, http.MethodPost) {
 		return
 	}
-	if s.sessions.revokeAll(s.Accounts, r) {
+	hadSession := s.sessions.revokeAll(s.Accounts, r)
+	if hadSession {
 		s.publishLogouts(r.Context())
 	}
-	http.SetCookie(w, sessionCookie(r, "", -time.Second))
+	expiredCookie := sessionCookie(r, "", -time.Second)
+	http.SetCookie(w, expiredCookie)
 	seeOther(w, "login")
 }
 
@@ -280,7 +294,8 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	http.SetCookie(w, s.sessions.begin(s.Accounts, r, user))
+	cookie := s.sessions.begin(s.Accounts, r, user)
+	http.SetCookie(w, cookie)
 	seeOther(w, dashboard.Back(next))
 }
 

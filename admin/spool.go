@@ -38,14 +38,17 @@ type spool struct {
 // writer and one reader. The caller must close its file.
 func newSpool(dataDir string) (*spool, error) {
 	buffer := &spool{dir: folder.OutgoingPath(dataDir), space: folder.Space}
-	if _, err := os.Stat(dataDir); errors.Is(err, os.ErrNotExist) { // the server may lack the permission to recreate it
-		buffer.dir = os.TempDir()
-	}
 	buffer.changed.L = &buffer.mu
-	err := os.MkdirAll(buffer.dir, 0o700)
-	if err == nil {
-		buffer.file, err = os.CreateTemp(buffer.dir, "backup-*")
+
+	_, err := os.Stat(dataDir)
+	if errors.Is(err, os.ErrNotExist) {
+		buffer.dir = os.TempDir() // the server may lack the permission to recreate dataDir
 	}
+	if err := os.MkdirAll(buffer.dir, 0o700); err != nil {
+		return nil, err
+	}
+
+	buffer.file, err = os.CreateTemp(buffer.dir, "backup-*")
 	if err != nil {
 		return nil, err
 	}
@@ -91,11 +94,14 @@ func (s *spool) Write(data []byte) (int, error) {
 func (s *spool) rewindIfDrained() (offset int64, rewound bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.read == s.written && s.written >= spoolRewind {
-		s.read, s.written = 0, 0
-		return 0, true
+	drained := s.read == s.written
+	if !drained || s.written < spoolRewind {
+		return s.written, false
 	}
-	return s.written, false
+
+	s.read = 0
+	s.written = 0
+	return 0, true
 }
 
 // threatensDisk reports whether a file of this size would take disk space that the store needs.
@@ -104,7 +110,12 @@ func (s *spool) threatensDisk(size int64) bool {
 		return false
 	}
 	free, total, err := s.space(s.dir)
-	return err == nil && free < min(spoolReserve, total/10)
+	if err != nil {
+		return false
+	}
+
+	reservedForStore := min(spoolReserve, total/10)
+	return free < reservedForStore
 }
 
 // spoolSyncDue reports whether a write from offset to end takes a large spool past a multiple of SyncEvery. More
@@ -138,7 +149,9 @@ func (s *spool) Read(buf []byte) (int, error) {
 	if unread == 0 {
 		return 0, finalErr
 	}
-	bytesRead, err := s.file.ReadAt(buf[:min(int64(len(buf)), unread)], offset)
+	// The writer has completed these bytes, so reading them needs no lock.
+	size := min(int64(len(buf)), unread)
+	bytesRead, err := s.file.ReadAt(buf[:size], offset)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.read += int64(bytesRead)

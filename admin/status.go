@@ -61,7 +61,8 @@ func addStoreStatus(status *apitypes.Status, store Store) {
 	status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
 	status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
 	if reporter, ok := store.(formatReporter); ok {
-		status.Format, status.FormatHeldBy = reporter.Format(), reporter.FormatHeldBy()
+		status.Format = reporter.Format()
+		status.FormatHeldBy = reporter.FormatHeldBy()
 	}
 }
 

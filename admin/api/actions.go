@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,7 +21,10 @@ type actionRequest apitypes.ActionRequest
 func (a *actionRequest) filtered() bool { return a.filtersContent() || a.Filter.Group != nil }
 
 func (a *actionRequest) filtersContent() bool {
-	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0 || a.Filter.Class != nil || a.Filter.Search != nil
+	filter := &a.Filter
+	byFailure := filter.Error != nil || filter.FailedUntil != 0
+	byTextOrClass := filter.Text != "" || filter.Class != nil || filter.Search != nil
+	return byFailure || byTextOrClass
 }
 
 // countedFirst reports whether the request carries the result of an earlier count: its number or its token.
@@ -92,13 +94,16 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 		return nil
 	}
 
+	emptyState := given.State != nil && a.State == ""
+	emptyText := given.Filter.Text != nil && a.Filter.Text == ""
+	zeroFailedUntil := given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0
 	takesAnyState := a.Do == "delete" || a.Do == "move"
 	switch {
-	case takesAnyState && given.State != nil && a.State == "":
+	case emptyState && takesAnyState:
 		return errors.New("state is empty; name the state of the messages")
-	case given.Filter.Text != nil && a.Filter.Text == "":
+	case emptyText:
 		return errors.New("text is empty; to select messages with any text, leave it out")
-	case given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0 && a.stateOrDefault() == "dead":
+	case zeroFailedUntil && a.stateOrDefault() == "dead":
 		return errors.New("failed_until_ms is 0; to select dead letters of any age, leave it out")
 	}
 	return nil
@@ -115,7 +120,20 @@ var actionKinds = map[string]storage.ActionKind{
 
 // stateOrDefault returns the selected state, or the action's default.
 func (a *actionRequest) stateOrDefault() string {
-	return cmp.Or(a.State, map[string]string{"release": "reserved", "bury": apitypes.Retrying, "purge": "all"}[a.Do], "dead")
+	if a.State != "" {
+		return a.State
+	}
+
+	switch a.Do {
+	case "release":
+		return "reserved"
+	case "bury":
+		return apitypes.Retrying
+	case "purge":
+		return "all"
+	default:
+		return "dead"
+	}
 }
 
 // toStoreRequest validates a and converts it into the store's request for the given queue.
@@ -192,7 +210,9 @@ func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) e
 	if err := a.validateFilter(state, onlyRetries); err != nil {
 		return err
 	}
-	if a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6) {
+	hasRate := a.Rate != 0
+	rateOutOfRange := a.Rate < 0.001 || a.Rate > 1e6
+	if hasRate && rateOutOfRange {
 		return errors.New("rate must be 0.001 to 1000000 messages a second")
 	}
 	return nil
@@ -201,12 +221,15 @@ func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) e
 // validateVerb checks that a.Do is known, and suits the destination and the state.
 func (a *actionRequest) validateVerb(state storage.MessageState) error {
 	_, knownAction := actionKinds[a.Do]
+	takesDestination := a.Do == "move" || a.Do == "redrive"
+	redrivesInPlace := a.Do == "redrive" && a.To == ""
+
 	switch {
 	case !knownAction:
 		return fmt.Errorf("do is %q; it can be redrive, move, delete, release, bury or purge", a.Do)
 	case a.Do == "move" && a.To == "":
 		return errors.New("to is missing: name the destination queue")
-	case a.Do != "move" && a.Do != "redrive" && a.To != "":
+	case !takesDestination && a.To != "":
 		return fmt.Errorf("to does not apply to %s: leave it out", a.Do)
 	case a.Do == "release" && state != storage.Reserved:
 		return errors.New("only reserved messages can be released")
@@ -214,7 +237,7 @@ func (a *actionRequest) validateVerb(state storage.MessageState) error {
 		return errors.New("a worker has these messages: release them first")
 	case a.Do == "bury" && state != storage.Delayed:
 		return errors.New("only retrying and delayed messages can be buried")
-	case a.Do == "redrive" && a.To == "" && state == storage.Ready:
+	case redrivesInPlace && state == storage.Ready:
 		return errors.New("these messages are already ready")
 	}
 	return nil
@@ -222,7 +245,8 @@ func (a *actionRequest) validateVerb(state storage.MessageState) error {
 
 // validateFilter checks that the filter suits the state and the IDs.
 func (a *actionRequest) validateFilter(state storage.MessageState, onlyRetries bool) error {
-	hasDeadFilter := (a.Filter.Error != nil && !onlyRetries) || a.Filter.FailedUntil != 0
+	byDeadLetterError := a.Filter.Error != nil && !onlyRetries // retries can be filtered by error too
+	hasDeadFilter := byDeadLetterError || a.Filter.FailedUntil != 0
 	switch {
 	case hasDeadFilter && state != storage.Dead:
 		return errors.New("error and failed_until_ms apply only to dead messages")
@@ -260,8 +284,10 @@ func (a *actionRequest) String() string {
 	if a.Filter.Text != "" {
 		text.WriteString(" containing a text")
 	}
-	if n := len(a.IDs); n > 0 {
-		fmt.Fprintf(&text, " ids %d", a.IDs[:min(n, 10)])
+	if len(a.IDs) > 0 {
+		const maxListedIDs = 10
+		listed := a.IDs[:min(len(a.IDs), maxListedIDs)]
+		fmt.Fprintf(&text, " ids %d", listed)
 	}
 	if a.Reason != "" {
 		fmt.Fprintf(&text, ": %s", a.Reason)
@@ -270,7 +296,10 @@ func (a *actionRequest) String() string {
 }
 
 // pasteable quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
-func pasteable(text string) string { return strings.ReplaceAll(strconv.Quote(text), `\\`, `\`) }
+func pasteable(text string) string {
+	quoted := strconv.Quote(text)
+	return strings.ReplaceAll(quoted, `\\`, `\`)
+}
 
 // actionToJSON converts a bulk action and its progress to their JSON form.
 func actionToJSON(action *storage.Action) apitypes.Action {
@@ -299,6 +328,8 @@ func actionToJSON(action *storage.Action) apitypes.Action {
 
 // actionVerb returns the API's name for what an action does. The store treats a move as a redrive.
 func actionVerb(action *storage.Action) string {
+	toOtherQueue := action.To != "" && action.To != action.Queue
+
 	switch {
 	case action.Do == storage.Delete:
 		return "delete"
@@ -306,7 +337,7 @@ func actionVerb(action *storage.Action) string {
 		return "release"
 	case action.Do == storage.MarkDead:
 		return "bury"
-	case action.To != "" && action.To != action.Queue, action.Filter.Live:
+	case toOtherQueue || action.Filter.Live:
 		return "move"
 	}
 	return "redrive"
@@ -343,12 +374,13 @@ func startAction(r *request) error {
 func purgeOrDelete(r *request, body *actionRequest) error {
 	err := purge(r, body)
 	_, queueChanged := errors.AsType[*storage.ChangedError](err)
-	if queueChanged && body.Selection != "" {
-		body.Do = "delete"
-		body.State = apitypes.Live
-		return startStoreAction(r, body)
+	if !queueChanged || body.Selection == "" {
+		return err
 	}
-	return err
+
+	body.Do = "delete"
+	body.State = apitypes.Live
+	return startStoreAction(r, body)
 }
 
 // startStoreAction has the store start any action but a purge, and responds with its progress.
@@ -412,7 +444,8 @@ func (a *actionRequest) validatePurge() error {
 	hasOptions := a.To != "" || a.Rate != 0 || a.GroupLimit != nil
 	hasBothGuards := a.Selection != "" && a.Expect != nil
 	if selectsSome || hasOptions || hasBothGuards {
-		return errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")
+		return errors.New("purge deletes all live messages in a queue and accepts only reason," +
+			" and expect or selection; to filter messages, use delete")
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -88,7 +87,7 @@ func (a *Audit) loadFile(path string) {
 	lines := bufio.NewScanner(bytes.NewReader(text))
 	for lines.Scan() {
 		entry := new(auditEntry)
-		if json.Unmarshal(lines.Bytes(), entry) != nil {
+		if err := json.Unmarshal(lines.Bytes(), entry); err != nil {
 			continue // a crash may have truncated the line
 		}
 		if entry.ID == "" { // written by an older release
@@ -115,13 +114,19 @@ func (a *Audit) Add(change Change) { a.add(change, false) }
 // other entries from the journal.
 func (a *Audit) add(change Change, local bool) {
 	change.AtMS = time.Now().UnixMilli()
-	for _, s := range []*string{&change.Who, &change.From, &change.Via, &change.Do, &change.Queue, &change.Text, &change.Result} {
-		*s = validUTF8((*s)[:min(len(*s), longestText)])
+	fields := []*string{
+		&change.Who, &change.From, &change.Via, &change.Do, &change.Queue, &change.Text, &change.Result,
+	}
+	for _, field := range fields {
+		text := *field
+		truncated := text[:min(len(text), longestText)]
+		*field = validUTF8(truncated)
 	}
 	if a.log != nil {
 		a.log.Info("change", "who", change.Who, "from", change.From, "via", change.Via, "do", change.Do, "queue", change.Queue, "what", change.Text, "result", change.Result)
 	}
-	entry := &auditEntry{Change: change, ID: journal.Key(change.AtMS, []byte(rand.Text())), Local: local}
+	nonce := []byte(rand.Text()) // tells apart the entries of one millisecond
+	entry := &auditEntry{Change: change, ID: journal.Key(change.AtMS, nonce), Local: local}
 	a.mu.Lock()
 	a.keepLocked(entry)
 	a.unwritten = append(a.unwritten, entry)
@@ -144,7 +149,8 @@ func (a *Audit) flush() {
 		return
 	}
 	for _, entry := range entries {
-		if err := a.write(append(marshal(entry), '\n')); err != nil {
+		line := append(marshal(entry), '\n')
+		if err := a.write(line); err != nil {
 			a.log.Warn("cannot write the audit log: the change is recorded only in the server's log", "error", err)
 			a.closeFile()
 			return
@@ -185,7 +191,8 @@ func (a *Audit) openFile() error {
 	if err != nil {
 		return errors.Join(err, file.Close())
 	}
-	a.file, a.size = file, info.Size()
+	a.file = file
+	a.size = info.Size()
 	return nil
 }
 
@@ -205,7 +212,8 @@ func (a *Audit) closeFile() {
 	if a.file != nil {
 		a.file.Close()
 	}
-	a.file, a.size = nil, 0
+	a.file = nil
+	a.size = 0
 }
 
 // Close closes the file. The next change opens it again.
@@ -220,7 +228,11 @@ func (a *Audit) Close() {
 func (a *Audit) eachBefore(cursor int64, use func(number int64, change *Change) bool) {
 	entries, _ := a.entries()
 	if cursor != 0 {
-		entries = entries[:max(0, slices.IndexFunc(entries, func(entry *auditEntry) bool { return entry.number == cursor }))]
+		i := slices.IndexFunc(entries, func(entry *auditEntry) bool { return entry.number == cursor })
+		if i < 0 {
+			return // no such entry is in memory
+		}
+		entries = entries[:i]
 	}
 	for _, entry := range slices.Backward(entries) {
 		if !use(entry.number, &entry.Change) {
@@ -238,7 +250,8 @@ func (a *Audit) shouldRecordRefusal(who string) bool {
 		a.refused = make(map[string]time.Time)
 	}
 	now := time.Now()
-	if last, ok := a.refused[who]; ok && now.Sub(last) < time.Minute {
+	lastRecorded, ok := a.refused[who]
+	if ok && now.Sub(lastRecorded) < time.Minute {
 		return false
 	}
 	a.refused[who] = now
@@ -297,9 +310,15 @@ func (r *request) mayRead(change *Change) bool {
 // Matches reports whether the entry contains filter, or has a pattern that covers the queue of that name.
 func (c *Change) Matches(filter string) bool {
 	pattern := settings.ParseScope(c.Queue)
-	entry, quoted := marshal(c), marshal(filter) // JSON escapes characters such as \ and &
 	coversQueue := pattern.Prefix && strings.HasPrefix(filter, pattern.Name)
-	return coversQueue || bytes.Contains(entry, []byte(filter)) || bytes.Contains(entry, quoted[1:len(quoted)-1])
+	if coversQueue {
+		return true
+	}
+
+	// JSON escapes characters such as \ and &, so look for the escaped filter too.
+	entryJSON := marshal(c)
+	escapedFilter := escapeUnquoted(filter)
+	return bytes.Contains(entryJSON, []byte(filter)) || bytes.Contains(entryJSON, escapedFilter)
 }
 
 // listChanges responds with a page of the audit log, newest first: {"audit": […], "next": "…"}.
@@ -346,7 +365,10 @@ func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*C
 	filter := query.Get("filter")
 	lastNumber := int64(0)
 	r.handler.Audit.eachBefore(after, func(number int64, change *Change) bool {
-		if !r.mayRead(change) || (filter != "" && !change.Matches(filter)) {
+		if !r.mayRead(change) {
+			return true
+		}
+		if filter != "" && !change.Matches(filter) {
 			return true
 		}
 		if len(rows) == limit {
@@ -368,18 +390,26 @@ func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 		handler.ServeHTTP(response, r)
 		result := "ok"
 		if response.status >= 300 {
-			result = cmp.Or(http.StatusText(response.status), "status code "+strconv.Itoa(response.status)) // Kyoto Tycoon's 450 has no text
+			result = http.StatusText(response.status)
+		}
+		if result == "" { // Kyoto Tycoon's 450 has no text
+			result = "status code " + strconv.Itoa(response.status)
 		}
 		denied := response.status == http.StatusUnauthorized || response.status == http.StatusForbidden
-		a.add(Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}, denied)
+		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}
+		a.add(change, denied) // a denial is not replicated
 	})
 }
 
 // Denied records that who lacks the permission for the action do, at most once a minute per user.
 func (a *Audit) Denied(do, who string, r *http.Request, why string) {
-	if a.shouldRecordRefusal(who) {
-		a.add(Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}, who == "")
+	if !a.shouldRecordRefusal(who) {
+		return
 	}
+
+	change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}
+	localOnly := who == "" // anyone can cause an anonymous denial, so it is not replicated
+	a.add(change, localOnly)
 }
 
 // statusWriter records the status code of a response.

@@ -26,8 +26,12 @@ func olderFirst(a, b *auditEntry) int { return cmp.Compare(a.AtMS, b.AtMS) }
 // Share replicates the newest entries, including those from the file. Call it before any other method.
 func (a *Audit) Share(auditJournal *journal.Journal) {
 	a.journal = auditJournal
-	shared := slices.DeleteFunc(slices.Clone(a.recent), func(entry *auditEntry) bool { return entry.Local })
-	for _, entry := range shared[max(0, len(shared)-auditJournal.Limit):] {
+
+	isLocal := func(entry *auditEntry) bool { return entry.Local }
+	shared := slices.DeleteFunc(slices.Clone(a.recent), isLocal)
+
+	excess := max(0, len(shared)-auditJournal.Limit)
+	for _, entry := range shared[excess:] {
 		auditJournal.Add(entry.journalEntry())
 	}
 }
@@ -65,11 +69,17 @@ func (a *Audit) importLocked() {
 	// Readers may still hold the old slice, so extend and sort a copy.
 	a.recent = slices.Clone(a.recent)
 	for _, source := range journalEntries {
-		entry := &auditEntry{ID: source.Key}
-		if newKeys[source.Key] && json.Unmarshal(source.Value, &entry.Change) == nil {
-			a.keepLocked(entry)
-			a.unwritten = append(a.unwritten, entry)
+		if !newKeys[source.Key] {
+			continue
 		}
+
+		entry := &auditEntry{ID: source.Key}
+		if err := json.Unmarshal(source.Value, &entry.Change); err != nil {
+			continue
+		}
+
+		a.keepLocked(entry)
+		a.unwritten = append(a.unwritten, entry)
 	}
 	slices.SortStableFunc(a.recent, olderFirst)
 }

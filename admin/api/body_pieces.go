@@ -107,7 +107,8 @@ func (b *bodyPieces) restore(text []byte, msg *newMessage) error {
 
 	// msg.Base64 holds bytes that are already decoded, so it can take a text body too.
 	msg.Body = nil
-	msg.Base64 = slices.Concat(append(b.pieces, last)...)
+	allPieces := append(b.pieces, last)
+	msg.Base64 = slices.Concat(allPieces...)
 	b.pieces = nil
 	return nil
 }
@@ -127,7 +128,8 @@ func findBody(text []byte) (start int, isBase64 bool, err error) {
 		if start != 0 {
 			return 0, false, errTwoBodies
 		}
-		start, isBase64 = len(text)-len(afterQuote), isBase64Field
+		start = len(text) - len(afterQuote)
+		isBase64 = isBase64Field
 	}
 	return start, isBase64, nil
 }
@@ -147,8 +149,12 @@ func partialObjectFields(text []byte) iter.Seq2[string, []byte] {
 			if !ok {
 				return
 			}
-			rest := bytes.TrimLeft(text[decoder.InputOffset():], ": \t\r\n")
-			if !yield(name, rest) || !skipFieldValue(decoder, rest) {
+			afterName := text[decoder.InputOffset():]
+			rest := bytes.TrimLeft(afterName, ": \t\r\n")
+			if !yield(name, rest) {
+				return
+			}
+			if !skipFieldValue(decoder, rest) {
 				return
 			}
 		}
@@ -174,9 +180,11 @@ func decodablePrefixLen(text []byte) int {
 			return i
 		}
 
-		size, startsChar := 1, utf8.RuneStart(text[i])
+		size := 1
+		startsChar := utf8.RuneStart(text[i])
 		if text[i] == '\\' {
-			switch escape := text[i:]; {
+			escape := text[i:]
+			switch {
 			case len(escape) >= len(`\n`) && escape[1] != 'u':
 				size = len(`\n`)
 			case len(escape) >= len(`\uXXXX`):
@@ -199,13 +207,21 @@ func decodablePrefixLen(text []byte) int {
 func isLowSurrogateEscape(text []byte) bool {
 	const lowerCaseBit = 0x20
 	digits := text[len(`\u`):]
-	return digits[0]|lowerCaseBit == 'd' && digits[1]|lowerCaseBit >= 'c'
+	first := digits[0] | lowerCaseBit
+	second := digits[1] | lowerCaseBit
+	return first == 'd' && second >= 'c'
 }
 
 // cutBase64 decodes all but the last group of text, which may be incomplete or padded.
 func cutBase64(text string) (decoded []byte, rest string, err error) {
-	text = strings.ReplaceAll(strings.ReplaceAll(text, "\r", ""), "\n", "")
-	n := max(0, len(text)-1) &^ 3
-	decoded, err = base64.RawStdEncoding.DecodeString(text[:n])
-	return decoded, text[n:], err
+	text = strings.ReplaceAll(text, "\r", "")
+	text = strings.ReplaceAll(text, "\n", "")
+
+	// For example, if text has 5 to 8 characters, its last group starts at index 4.
+	const groupLen = 4
+	lastIndex := max(0, len(text)-1)
+	lastGroupStart := lastIndex - lastIndex%groupLen
+
+	decoded, err = base64.RawStdEncoding.DecodeString(text[:lastGroupStart])
+	return decoded, text[lastGroupStart:], err
 }

@@ -27,7 +27,10 @@ func (h *Handler) currentState() serverState {
 	}
 	for _, classes := range state.failingClasses {
 		slices.SortFunc(classes, func(a, b attempts.Stats) int {
-			return cmp.Or(cmp.Compare(a.FailingSince, b.FailingSince), cmp.Compare(a.Class, b.Class))
+			if a.FailingSince != b.FailingSince {
+				return cmp.Compare(a.FailingSince, b.FailingSince)
+			}
+			return cmp.Compare(a.Class, b.Class)
 		})
 	}
 	return state
@@ -36,7 +39,12 @@ func (h *Handler) currentState() serverState {
 // showsFailingClasses reports whether q's failing job classes are listed as problems. They are not while delivery is
 // paused, or while the whole queue is failing, so that one incident appears as one problem.
 func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
-	return len(s.failingClasses[q.Name]) > 0 && q.FailingSince == 0 && !hiddenByPause(q, apitypes.ProblemClassFailing)
+	if len(s.failingClasses[q.Name]) == 0 {
+		return false
+	}
+
+	wholeQueueFails := q.FailingSince != 0
+	return !wholeQueueFails && !hiddenByPause(q, apitypes.ProblemClassFailing)
 }
 
 // problems describes a kind of problem that q is known to have. The result has one entry, except that failing job
@@ -44,11 +52,13 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 // may read messages should see.
 func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) []Problem {
 	problem := queueProblem(q, kind, now)
-	classes := s.failingClasses[q.Name]
 	if !withDetails {
 		problem.Error = ""
 	}
-	if withDetails && kind == apitypes.ProblemFailing && len(classes) == 1 {
+
+	classes := s.failingClasses[q.Name]
+	failsWithOneClass := kind == apitypes.ProblemFailing && len(classes) == 1
+	if withDetails && failsWithOneClass {
 		problem.Class = classes[0].Class
 	}
 	if kind == apitypes.ProblemClassFailing {
@@ -59,7 +69,8 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 
 // problemsPerClass returns a copy of problem for each failing job class, up to maxProblemsPerKind.
 func problemsPerClass(problem Problem, classes []attempts.Stats, withDetails bool) (list []Problem) {
-	for _, class := range classes[:min(len(classes), maxProblemsPerKind)] {
+	shown := classes[:min(len(classes), maxProblemsPerKind)]
+	for _, class := range shown {
 		problem.SinceMS = class.FailingSince
 		problem.Failures = class.FailedInARow
 

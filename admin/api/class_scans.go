@@ -85,12 +85,15 @@ func (c *scanCache) get(key scanKey, current scanVersion) (scan classScan, ok bo
 	defer c.mu.Unlock()
 	scan, ok = c.scans[key] // a miss yields an empty scan, which is never large
 	scan.outdated = scan.version != current
-	if scan.outdated {
-		large := min(scan.version.messages, current.messages) > largeScan
-		noOperatorChange := scan.version.operator == current.operator
-		return scan, large && noOperatorChange && time.Since(scan.at) < largeScanLife
+	age := time.Since(scan.at)
+	if !scan.outdated {
+		return scan, ok && age < scanLife
 	}
-	return scan, ok && time.Since(scan.at) < scanLife
+
+	large := min(scan.version.messages, current.messages) > largeScan
+	noOperatorChange := scan.version.operator == current.operator
+	toleratesChange := large && noOperatorChange
+	return scan, toleratesChange && age < largeScanLife
 }
 
 // set caches a scan. If the cache would exceed scanBytesKept, all other scans are dropped.
@@ -102,18 +105,20 @@ func (c *scanCache) set(key scanKey, scan classScan) {
 	}
 	c.bytes += scan.bytes()
 	if c.scans == nil || c.bytes > scanBytesKept {
-		c.scans, c.bytes = make(map[scanKey]classScan), scan.bytes()
+		c.scans = make(map[scanKey]classScan)
+		c.bytes = scan.bytes()
 	}
 	c.scans[key] = scan
 }
 
 func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
-	return [...]int64{
+	countByState := [...]int64{
 		storage.Ready:    q.Ready,
 		storage.Delayed:  q.Delayed,
 		storage.Reserved: q.Reserved,
 		storage.Dead:     q.Dead,
-	}[state]
+	}
+	return countByState[state]
 }
 
 // versionOf returns a fingerprint of the messages that key selects. When it changes, a cached scan of them is outdated.
@@ -124,7 +129,8 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 	if key.state == storage.Dead {
 		version.changeCount = q.Died // how many messages have ever become dead letters
 	} else if key.byError { // the scan reads only retries
-		version.messages, version.changeCount = q.Retrying, q.Returned
+		version.messages = q.Retrying
+		version.changeCount = q.Returned
 	}
 
 	// An operator's changes are kept apart, because they invalidate even a large scan at once.
@@ -146,7 +152,8 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 // read runs without the cache's lock, but under Handler.readThrottle, which admits one reader of messages at a time. A
 // caller that is already running under readThrottle would wait for itself.
 func (r *request) cachedScan(key scanKey, read func(*classScan) error) (classScan, error) {
-	if cached, ok := r.handler.scans.get(key, r.handler.versionOf(key)); ok {
+	version := r.handler.versionOf(key)
+	if cached, ok := r.handler.scans.get(key, version); ok {
 		return cached, nil
 	}
 

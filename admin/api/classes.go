@@ -25,10 +25,11 @@ type classStore interface {
 var _ classStore = (*storage.Store)(nil)
 
 func asClassStore(store Store) (classStore, error) {
-	if c, ok := store.(classStore); ok {
-		return c, nil
+	withClasses, ok := store.(classStore)
+	if !ok {
+		return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
 	}
-	return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
+	return withClasses, nil
 }
 
 // addJobFilter restricts filter to the jobs of a class, and to those that match a search. A nil class or search means that
@@ -64,7 +65,10 @@ func (r *request) parseJobFilter(query url.Values) (filter storage.MessageFilter
 	if ignoreCase != "true" && ignoreCase != "false" {
 		return filter, badRequest{errors.New("ignore_case must be true or false")}
 	}
-	err = addJobFilter(r.store, optionalParameter(query, "class"), optionalParameter(query, "search"), ignoreCase == "true", &filter)
+
+	class := optionalParameter(query, "class")
+	search := optionalParameter(query, "search")
+	err = addJobFilter(r.store, class, search, ignoreCase == "true", &filter)
 	return filter, err
 }
 
@@ -136,7 +140,8 @@ func classRowToJSON(row apitypes.Class, classes *attempts.Classes, withSeries bo
 	if withSeries {
 		row.Series = classes.Series(row.Queue, row.Class)
 	}
-	row.Queue, row.QueueEscaped = validUTF8(row.Queue), escapeName(row.Queue)
+	row.QueueEscaped = escapeName(row.Queue) // from the raw name, which the next line replaces
+	row.Queue = validUTF8(row.Queue)
 	return row
 }
 
@@ -163,14 +168,16 @@ func showBacklog(r *request) error {
 	if err != nil {
 		return err
 	}
-	state, err := storage.ParseMessageState(cmp.Or(query.Get("state"), "ready"))
+	stateName := cmp.Or(query.Get("state"), "ready")
+	state, err := storage.ParseMessageState(stateName)
 	if err != nil {
 		return badRequest{err}
 	}
 
 	key := scanKey{queue: r.scope.Name, state: state}
 	found, err := r.cachedScan(key, func(scan *classScan) (err error) {
-		scan.backlog, err = store.CountClasses(r.Context(), []byte(r.scope.Name), state, storage.MessageFilter{}, scanLimit)
+		name := []byte(r.scope.Name)
+		scan.backlog, err = store.CountClasses(r.Context(), name, state, storage.MessageFilter{}, scanLimit)
 		return ignoreNotFound(err)
 	})
 	if err != nil {

@@ -88,14 +88,16 @@ func (r *request) count(query url.Values, options countOptions) (count apitypes.
 	needsPreview := options.preview || options.progress || query.Has("search")
 	usePreview := canPreview && needsPreview
 
-	err = r.scanMatching(query, r.handler.countThrottle, func(state storage.MessageState, filter storage.MessageFilter) (err error) {
+	countMatching := func(state storage.MessageState, filter storage.MessageFilter) (err error) {
 		if usePreview {
 			count, err = r.countWithPreview(store, state, filter, options)
 		} else {
 			count, err = r.countWithoutPreview(state, filter, options)
 		}
 		return err
-	})
+	}
+
+	err = r.scanMatching(query, r.handler.countThrottle, countMatching)
 	if err != nil {
 		return apitypes.Count{}, err
 	}
@@ -128,7 +130,8 @@ func (r *request) previewToJSON(preview *storage.Preview, options countOptions) 
 		count.States[state.String()] = messages
 	}
 	for i := range preview.Samples {
-		count.Samples = append(count.Samples, messageToJSON(&preview.Samples[i], r.handler.now()))
+		sample := messageToJSON(&preview.Samples[i], r.handler.now())
+		count.Samples = append(count.Samples, sample)
 	}
 	return count
 }
@@ -172,7 +175,8 @@ func (r *request) countByClass(store classStore, name []byte, state storage.Mess
 // unreadField returns unread as the field unread, which is omitted without a search, or if the store does not count such
 // bodies.
 func (r *request) unreadField(search string, unread int64) *int64 {
-	if _, countsUnread := r.store.(previewStore); !countsUnread || search == "" {
+	_, countsUnread := r.store.(previewStore)
+	if !countsUnread || search == "" {
 		return nil
 	}
 	return &unread

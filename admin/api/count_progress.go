@@ -26,16 +26,23 @@ func (p *countProgress) update(searched, total, matches int64) {
 // respond writes the progress of count, and then its result. A quick count gets an ordinary response.
 func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 	result, err := p.reportWhile(count)
-	switch {
-	case p.started && err != nil:
-		p.writeLine(apitypes.Error{Error: validUTF8(err.Error())})
+	if err != nil {
+		if !p.started {
+			return err
+		}
+
+		// The status has been sent, so the error becomes the last line.
+		message := validUTF8(err.Error())
+		p.writeLine(apitypes.Error{Error: message})
 		return alreadyResponded{err}
-	case p.started:
+	}
+
+	if p.started {
 		p.writeLine(result)
-	case err == nil:
+	} else {
 		WriteJSON(p.req.w, http.StatusOK, result)
 	}
-	return err
+	return nil
 }
 
 // reportWhile writes lines of progress until count returns.
@@ -69,6 +76,7 @@ func (p *countProgress) writeLine(value any) {
 	}
 
 	p.req.resetWriteDeadline()
-	w.Write(append(marshal(value), '\n'))
+	line := append(marshal(value), '\n')
+	w.Write(line)
 	http.NewResponseController(w).Flush()
 }

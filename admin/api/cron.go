@@ -97,6 +97,8 @@ func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 
 // validate checks that the fields of j are in range, and agree with each other and with the name from the URL.
 func (j *scheduleJSON) validate(name string) error {
+	knownMissed := j.Missed == "once" || j.Missed == "skip"
+
 	switch {
 	case j.Name != "" && j.Name != name:
 		return errors.New("the name in the body does not match the name in the URL")
@@ -104,7 +106,7 @@ func (j *scheduleJSON) validate(name string) error {
 		return errors.New("give body or body_base64, not both")
 	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
 		return errors.New("ttl_ms must be 0 to 100 years")
-	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
+	case j.Missed != "" && !knownMissed:
 		return errors.New("missed must be once or skip")
 	}
 	return nil
@@ -166,19 +168,27 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 // upcoming runs.
 func scheduleWithRunsToJSON(job *storage.Schedule, states runStates) scheduleJSON {
 	result := scheduleToJSON(job)
+
 	for _, run := range job.Runs {
-		runState := "done"
-		if state, exists := states[storage.MessageID{Queue: job.Queue, ID: run.ID}]; exists {
+		runState := "done" // its message is gone
+		messageID := storage.MessageID{Queue: job.Queue, ID: run.ID}
+		if state, exists := states[messageID]; exists {
 			runState = state.String()
 		} else if run.ID == 0 {
 			runState = "skipped"
 		}
 		result.Runs = append(result.Runs, apitypes.Run{At: run.At.UTC(), ID: run.ID, State: runState})
 	}
-	if spec, err := job.Spec(); err == nil {
-		for at := job.Next; !at.IsZero() && len(result.Coming) < upcomingRuns; at = spec.Next(at) {
-			result.Coming = append(result.Coming, at.UTC())
-		}
+
+	spec, err := job.Spec()
+	if err != nil {
+		return result // an invalid schedule has no upcoming runs
+	}
+
+	next := job.Next
+	for !next.IsZero() && len(result.Coming) < upcomingRuns {
+		result.Coming = append(result.Coming, next.UTC())
+		next = spec.Next(next)
 	}
 	return result
 }

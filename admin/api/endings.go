@@ -80,7 +80,8 @@ func failJobs(r *request) error {
 func parseFailure(body *apitypes.FailRequest) (queue.Report, error) {
 	hasRetryOptions := body.Delay != "" || body.Position != ""
 	if body.Ack && hasRetryOptions {
-		return queue.Report{}, badRequest{errors.New("ack removes the messages, so it cannot be combined with delay or position")}
+		err := errors.New("ack removes the messages, so it cannot be combined with delay or position")
+		return queue.Report{}, badRequest{err}
 	}
 
 	failure, err := parseReport(queue.CauseFailed, body.Delay, body.Position)
@@ -95,7 +96,8 @@ func parseFailure(body *apitypes.FailRequest) (queue.Report, error) {
 func parseReport(cause queue.Cause, delay, position string) (report queue.Report, err error) {
 	report.Cause = cause
 	if position != "" {
-		if report.Position, err = settings.ParsePosition(position); err != nil {
+		report.Position, err = settings.ParsePosition(position)
+		if err != nil {
 			return report, badRequest{fmt.Errorf("position %w", err)}
 		}
 	}

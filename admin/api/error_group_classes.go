@@ -72,7 +72,9 @@ func newJobClassLookup(r *request, query url.Values, state storage.MessageState,
 func (r *request) queuesWithErrors(state storage.MessageState) (queues []string, err error) {
 	err = r.runThrottled(r.handler.scanThrottle, func() error {
 		r.store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
-			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
+			hasDeadLetters := state == storage.Dead && q.Dead > 0
+			hasRetries := state == storage.Delayed && q.Retrying > 0
+			hasMessages := hasDeadLetters || hasRetries
 			if hasMessages && r.mayListQueue(q.Name) {
 				queues = append(queues, q.Name)
 			}
@@ -86,11 +88,13 @@ func (r *request) queuesWithErrors(state storage.MessageState) (queues []string,
 // load scans a queue, unless it is already loaded or classScanBudget is spent. The rows of a queue whose scan was
 // skipped or failed are still listed, as partial; the store reports any corruption.
 func (c *jobClassLookup) load(queue string) {
-	if _, loaded := c.scans[queue]; loaded || c.spent > classScanBudget {
+	_, loaded := c.scans[queue]
+	if loaded || c.spent > classScanBudget {
 		return
 	}
 	began := time.Now()
-	found, err := c.req.cachedScan(scanKey{queue: queue, state: c.state, byError: true}, func(scan *classScan) (err error) {
+	key := scanKey{queue: queue, state: c.state, byError: true}
+	found, err := c.req.cachedScan(key, func(scan *classScan) (err error) {
 		if store, ok := c.req.store.(classStore); ok {
 			scan.byError, err = store.ErrorClasses(c.req.Context(), []byte(queue), c.state, scanLimit)
 		} else {
@@ -114,7 +118,9 @@ func (c *jobClassLookup) breakdown(id errorGroupID, groupSize int64) apitypes.Br
 	for _, class := range breakdown.Classes {
 		unclassified -= class.Count
 	}
-	breakdown.ClassesPartial = breakdown.ClassesPartial || unclassified > 0 || scan.outdated
+	if unclassified > 0 || scan.outdated {
+		breakdown.ClassesPartial = true
+	}
 	return breakdown
 }
 
@@ -152,12 +158,15 @@ func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64)
 
 	_, supportsClassActions := c.req.store.(classStore)
 	for _, class := range breakdown.Classes { // the most frequent first
-		if class.Class != "" {
-			if !supportsClassActions {
-				breakdown = apitypes.Breakdown{} // the dashboard would offer actions by job class, which this store refuses
-			}
-			return class.Class, breakdown
+		if class.Class == "" {
+			continue
 		}
+
+		if !supportsClassActions {
+			// With the counts, the dashboard would offer actions by job class, which this store refuses.
+			return class.Class, apitypes.Breakdown{}
+		}
+		return class.Class, breakdown
 	}
 	return "", apitypes.Breakdown{ClassesPartial: breakdown.ClassesPartial}
 }
@@ -204,7 +213,8 @@ func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 // cannot count them itself, and reads only the first page of messages.
 func firstPageClasses(store Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
 	isRetries := state == storage.Delayed
-	page, err := store.Messages([]byte(queue), state, storage.MessageFilter{Retrying: isRetries}, fromStart, maxLimit)
+	filter := storage.MessageFilter{Retrying: isRetries}
+	page, err := store.Messages([]byte(queue), state, filter, fromStart, maxLimit)
 	if err != nil {
 		return nil, err
 	}
@@ -222,8 +232,9 @@ func firstPageClasses(store Store, queue string, state storage.MessageState) (ma
 		groups[errorGroup] = breakdown
 	}
 
-	for _, b := range groups {
-		slices.SortStableFunc(b.Classes, func(x, y apitypes.ClassCount) int { return cmp.Compare(y.Count, x.Count) })
+	mostFrequentFirst := func(a, b apitypes.ClassCount) int { return cmp.Compare(b.Count, a.Count) }
+	for _, breakdown := range groups {
+		slices.SortStableFunc(breakdown.Classes, mostFrequentFirst)
 	}
 	return groups, nil
 }

@@ -19,7 +19,8 @@ func (g *errorGroupJSON) sortKey() string {
 
 // errorGroupSortKey returns a pager key that sorts error groups by size, largest first.
 func errorGroupSortKey(count int64, queue string, group uint64) string {
-	return fmt.Sprintf("%016x.%s.%016x", ^uint64(count), queue, group)
+	invertedCount := ^uint64(count) // a larger count gives a smaller key
+	return fmt.Sprintf("%016x.%s.%016x", invertedCount, queue, group)
 }
 
 // listErrors lists dead letters grouped by error, for the queue in the path or for all queues. It responds with
@@ -64,7 +65,7 @@ func (c *jobClassLookup) addClassesAndSample(row *errorGroupJSON) {
 func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, classes *jobClassLookup) error {
 	// The callback runs under the store's search lock, so it must neither block nor search the store.
 	return r.store.ErrorGroups(name, func(group storage.ErrorGroup) {
-		id := errorGroupID{group.Queue, group.Group}
+		id := errorGroupID{queue: group.Queue, group: group.Group}
 		count, matches := classes.match(id, group.Text, group.Count)
 		if matches && r.mayListQueue(group.Queue) {
 			page.add(newErrorGroupRow(group, count))
@@ -73,15 +74,18 @@ func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, class
 }
 
 // newErrorGroupRow returns the row for g. count is how many of its dead letters the request selects.
-func newErrorGroupRow(g storage.ErrorGroup, count int64) errorGroupJSON {
-	group := apitypes.ErrorGroup{
-		Queue:        validUTF8(g.Queue),
-		QueueEscaped: escapeName(g.Queue),
-		Error:        validUTF8(g.Text),
-		Count:        count,
-		First:        g.First.UTC(),
-		Last:         g.Last.UTC(),
-		Sample:       g.Sample,
+func newErrorGroupRow(group storage.ErrorGroup, count int64) errorGroupJSON {
+	return errorGroupJSON{
+		ErrorGroup: apitypes.ErrorGroup{
+			Queue:        validUTF8(group.Queue),
+			QueueEscaped: escapeName(group.Queue),
+			Error:        validUTF8(group.Text),
+			Count:        count,
+			First:        group.First.UTC(),
+			Last:         group.Last.UTC(),
+			Sample:       group.Sample,
+		},
+		id:              errorGroupID{queue: group.Queue, group: group.Group},
+		unfilteredCount: group.Count,
 	}
-	return errorGroupJSON{ErrorGroup: group, id: errorGroupID{g.Queue, g.Group}, unfilteredCount: g.Count}
 }

@@ -105,7 +105,8 @@ func errorMatchers(store Store, name, errorText string) (matchers []errorMatcher
 	maskedText := validUTF8(string(masked))
 	legacyTexts := storage.EarlierErrorTexts(maskedText)
 	err = store.ErrorGroups([]byte(name), func(group storage.ErrorGroup) {
-		switch groupText := validUTF8(group.Text); {
+		groupText := validUTF8(group.Text)
+		switch {
 		case groupText == errorText:
 			byGroupText.matchedGroups = append(byGroupText.matchedGroups, group.Group)
 		case storage.MatchesErrorPattern(groupText, errorText):
@@ -136,11 +137,17 @@ func (e *errorMatcher) matchesUnlisted(ctx context.Context, store Store, name st
 	const groupListTruncated = true
 	e.apply(&filter, groupListTruncated)
 
-	for after := ""; ctx.Err() == nil; {
-		page, err := store.Messages([]byte(name), storage.Dead, filter, after, 1)
+	after := "" // the first page
+	for ctx.Err() == nil {
+		page, err := store.Messages([]byte(name), storage.Dead, filter, after, 1 /* limit */)
 		found := len(page.Messages) > 0
-		if err != nil || found || page.Next == "" {
+		if err != nil {
 			return found, err
+		}
+
+		isLastPage := page.Next == ""
+		if found || isLastPage {
+			return found, nil
 		}
 		after = page.Next
 	}

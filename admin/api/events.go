@@ -90,7 +90,8 @@ func (s *stream) run() {
 func (s *stream) skipPastEvents() {
 	_, s.lastAuditNumber = s.req.handler.Audit.entries()
 	for _, action := range s.req.store.Actions() {
-		if current := actionToJSON(&action); current.Ended {
+		current := actionToJSON(&action)
+		if current.Ended {
 			s.sentActions[current.ID] = current
 		}
 	}
@@ -146,25 +147,36 @@ func (s *stream) send(data []byte) error {
 }
 
 func (s *stream) writeChangedSummary(out *bytes.Buffer) {
-	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
 	summary := s.req.handler.summary(s.req.user.Rights)
+
+	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
+	const ageStepMS = 10_000
 	compared := *summary
-	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
-	if text := marshal(compared); !bytes.Equal(text, s.lastSummary) {
-		s.lastSummary = text
-		writeEvent(out, "summary", summary)
+	compared.NowMS = 0
+	compared.OldestMS = summary.OldestMS / ageStepMS
+
+	fingerprint := marshal(compared)
+	if bytes.Equal(fingerprint, s.lastSummary) {
+		return
 	}
+
+	s.lastSummary = fingerprint
+	writeEvent(out, "summary", summary)
 }
 
 func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
-	if entries, count := s.req.handler.Audit.entries(); count > s.lastAuditNumber {
-		for _, entry := range entries {
-			if entry.number > s.lastAuditNumber && s.req.mayRead(&entry.Change) {
-				writeEvent(out, "audit", &entry.Change)
-			}
-		}
-		s.lastAuditNumber = count
+	entries, highestNumber := s.req.handler.Audit.entries()
+	if highestNumber <= s.lastAuditNumber {
+		return
 	}
+
+	for _, entry := range entries {
+		isNew := entry.number > s.lastAuditNumber
+		if isNew && s.req.mayRead(&entry.Change) {
+			writeEvent(out, "audit", &entry.Change)
+		}
+	}
+	s.lastAuditNumber = highestNumber
 }
 
 func (s *stream) writeChangedActions(out *bytes.Buffer) {
@@ -173,8 +185,9 @@ func (s *stream) writeChangedActions(out *bytes.Buffer) {
 	s.sentActions = make(map[string]apitypes.Action)
 	for _, action := range s.req.store.Actions() {
 		current := actionToJSON(&action)
-		old, ok := previous[current.ID]
-		changed := !ok || old.Done != current.Done || old.Failed != current.Failed || old.Ended != current.Ended
+		old, known := previous[current.ID]
+		progressed := old.Done != current.Done || old.Failed != current.Failed || old.Ended != current.Ended
+		changed := !known || progressed
 		if s.req.mayListQueue(action.Queue) && changed {
 			writeEvent(out, "action", current)
 		}
