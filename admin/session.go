@@ -56,6 +56,7 @@ func hashCookie(value string) [sha256.Size]byte { return sha256.Sum256([]byte(va
 // is revoked.
 func (s *Sessions) openLocked(added session) session {
 	s.sweepLocked()
+
 	var userSessions []session
 	for _, old := range s.open {
 		if old.user.Name == added.user.Name {
@@ -67,6 +68,7 @@ func (s *Sessions) openLocked(added session) session {
 		oldest := slices.MinFunc(userSessions, byExpiry)
 		s.revokeLocked(oldest)
 	}
+
 	if s.open == nil {
 		s.open = make(map[[sha256.Size]byte]session)
 	}
@@ -95,6 +97,7 @@ func (s *Sessions) revokeLocked(sess session) {
 	}
 }
 
+// isOverLocked reports whether a session has expired or counts as revoked.
 func (s *Sessions) isOverLocked(sess session) bool {
 	return time.Now().After(sess.expires) || s.hasEndedLocked(sess.logoutKey)
 }
@@ -115,6 +118,7 @@ func (s *Sessions) renewLocked(accounts Accounts, sess session) (access.User, bo
 	if allowed && sess.hasSignedCookie() { // a new password invalidates the signature
 		_, allowed = s.verifyCookie(accounts, sess.cookie)
 	}
+
 	if !allowed {
 		s.revokeLocked(sess)
 	}
@@ -155,6 +159,7 @@ func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *
 			added = signed
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -162,6 +167,7 @@ func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *
 	return sessionCookie(r, opened.cookie, sessionTime)
 }
 
+// sessionCookie returns the cookie that stores a session's ID in the browser. A negative maxAge deletes the cookie.
 func sessionCookie(r *http.Request, id string, maxAge time.Duration) *http.Cookie {
 	overHTTPS := r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https"
 
@@ -187,8 +193,10 @@ func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller send
 	// Another node's cookie is safe to accept only if this node would also learn of its logout.
 	sharesSessions := s.sharesLogouts()
 	s.refreshLogouts()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, value := range cookieValues {
 		sess, isOpen := s.open[hashCookie(value)]
 		if !isOpen && sharesSessions {
@@ -222,10 +230,12 @@ func (s *Server) RenewUsers() {
 	if s.Accounts == nil {
 		return
 	}
+
 	s.sessions.mu.Lock()
 	defer s.sessions.mu.Unlock()
+
 	for _, sess := range s.sessions.open {
-		s.sessions.renewLocked(s.Accounts, sess)
+		s.sessions.renewLocked(s.Accounts, sess) // revokes the session if it is no longer allowed
 	}
 }
 
@@ -233,11 +243,13 @@ func (s *Server) RenewUsers() {
 func (s *Sessions) revokeAll(accounts Accounts, r *http.Request) (hadSession bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, value := range s.cookies(r) {
 		sess, ok := s.open[hashCookie(value)]
 		if !ok {
-			sess, ok = s.verifyCookie(accounts, value)
+			sess, ok = s.verifyCookie(accounts, value) // another node may have opened it
 		}
+
 		if ok {
 			s.revokeLocked(sess)
 			hadSession = true
@@ -271,10 +283,12 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) {
 	if !httpjson.AllowMethods(w, r, http.MethodPost) {
 		return
 	}
+
 	hadSession := s.sessions.revokeAll(s.Accounts, r)
 	if hadSession {
 		s.publishLogouts(r.Context())
 	}
+
 	expiredCookie := sessionCookie(r, "", -time.Second)
 	http.SetCookie(w, expiredCookie)
 	seeOther(w, "login")
@@ -284,6 +298,7 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) {
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxHeaderBytes)
 	next := r.PostFormValue("next")
+
 	user, err := s.checkPassword(r, r.PostFormValue("user"), r.PostFormValue("password"))
 	if err != nil {
 		reason := "busy"

@@ -52,14 +52,16 @@ func newSpool(dataDir string) (*spool, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Unlink the open file, so that a crash cannot leave it behind.
 	if err := os.Remove(buffer.file.Name()); err != nil {
 		return nil, errors.Join(err, buffer.file.Close())
 	}
 	return buffer, nil
 }
 
-// Write appends all of data to the spool's file, or nothing, and wakes the reader. It never waits for a slow reader, but
-// returns errSpoolFull if the unread data threatens to fill the disk.
+// Write appends all of data to the spool's file, or nothing, and wakes the reader. It never waits for a slow reader,
+// but returns errSpoolFull if the unread data threatens to fill the disk.
 func (s *spool) Write(data []byte) (int, error) {
 	offset, rewound := s.rewindIfDrained()
 	if rewound {
@@ -94,6 +96,7 @@ func (s *spool) Write(data []byte) (int, error) {
 func (s *spool) rewindIfDrained() (offset int64, rewound bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	drained := s.read == s.written
 	if !drained || s.written < spoolRewind {
 		return s.written, false
@@ -109,6 +112,7 @@ func (s *spool) threatensDisk(size int64) bool {
 	if size <= 2*spoolRewind { // the reader keeps up
 		return false
 	}
+
 	free, total, err := s.space(s.dir)
 	if err != nil {
 		return false
@@ -129,6 +133,7 @@ func spoolSyncDue(offset, end int64) bool {
 func (s *spool) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.finalErr = err
 	if err == nil {
 		s.finalErr = io.EOF
@@ -136,7 +141,7 @@ func (s *spool) finish(err error) {
 	s.changed.Signal()
 }
 
-// Read blocks until there are unread bytes or finish has been called.
+// Read copies unread bytes into buf. It blocks until there are some, or finish has been called.
 func (s *spool) Read(buf []byte) (int, error) {
 	s.mu.Lock()
 	for s.read == s.written && s.finalErr == nil {
@@ -146,12 +151,15 @@ func (s *spool) Read(buf []byte) (int, error) {
 	unread := s.written - s.read
 	finalErr := s.finalErr
 	s.mu.Unlock()
+
 	if unread == 0 {
 		return 0, finalErr
 	}
+
 	// The writer has completed these bytes, so reading them needs no lock.
 	size := min(int64(len(buf)), unread)
 	bytesRead, err := s.file.ReadAt(buf[:size], offset)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.read += int64(bytesRead)

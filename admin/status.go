@@ -44,6 +44,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 func addStoreStatus(status *apitypes.Status, store Store) {
 	stats := store.Stats()
 	status.Path = strings.ToValidUTF8(stats.Path, "\uFFFD")
+
 	status.Messages = &apitypes.Messages{
 		Queues:            stats.Queues,
 		Sessions:          stats.Sessions,
@@ -51,6 +52,7 @@ func addStoreStatus(status *apitypes.Status, store Store) {
 		LeasesLapsedTotal: stats.Lapsed,
 		HeldLimitTotal:    stats.HeldLimit,
 	}
+
 	status.Log = &apitypes.Log{
 		LSN:         stats.LSN,
 		SyncedLSN:   stats.Synced,
@@ -60,6 +62,7 @@ func addStoreStatus(status *apitypes.Status, store Store) {
 	}
 	status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
 	status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
+
 	if reporter, ok := store.(formatReporter); ok {
 		status.Format = reporter.Format()
 		status.FormatHeldBy = reporter.FormatHeldBy()

@@ -18,8 +18,10 @@ import (
 
 type actionRequest apitypes.ActionRequest
 
+// filtered reports whether the request has any filter.
 func (a *actionRequest) filtered() bool { return a.filtersContent() || a.Filter.Group != nil }
 
+// filtersContent reports whether the request filters messages by anything other than their message group.
 func (a *actionRequest) filtersContent() bool {
 	filter := &a.Filter
 	byFailure := filter.Error != nil || filter.FailedUntil != 0
@@ -98,6 +100,7 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 	emptyText := given.Filter.Text != nil && a.Filter.Text == ""
 	zeroFailedUntil := given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0
 	takesAnyState := a.Do == "delete" || a.Do == "move"
+
 	switch {
 	case emptyState && takesAnyState:
 		return errors.New("state is empty; name the state of the messages")
@@ -137,7 +140,9 @@ func (a *actionRequest) stateOrDefault() string {
 }
 
 // toStoreRequest validates a and converts it into the store's request for the given queue.
-func (a *actionRequest) toStoreRequest(ctx context.Context, store Store, queue string) (request storage.ActionRequest, err error) {
+func (a *actionRequest) toStoreRequest(
+	ctx context.Context, store Store, queue string,
+) (request storage.ActionRequest, err error) {
 	// Some of the API's states, such as "retrying", are a state of the store plus a filter.
 	state, filter, err := parseStateFilter(a.stateOrDefault(), storage.MessageFilter{})
 	if err != nil {
@@ -185,11 +190,14 @@ func (a *actionRequest) toStoreRequest(ctx context.Context, store Store, queue s
 	return request, nil
 }
 
-// addErrorGroupFilter limits filter to the error group that a names, if any.
-func (a *actionRequest) addErrorGroupFilter(ctx context.Context, store Store, queue string, filter *storage.MessageFilter) error {
+// addErrorGroupFilter limits filter to the messages that failed with the request's error, if it names one.
+func (a *actionRequest) addErrorGroupFilter(
+	ctx context.Context, store Store, queue string, filter *storage.MessageFilter,
+) error {
 	if a.Filter.Error == nil {
 		return nil
 	}
+
 	if err := addErrorFilter(ctx, store, queue, *a.Filter.Error, filter); err != nil {
 		// If no message has this error any more, a client that counted them first is told that the count is now 0.
 		if a.countedFirst() && errors.Is(err, errNoSuchErrorGroup) {
@@ -197,6 +205,7 @@ func (a *actionRequest) addErrorGroupFilter(ctx context.Context, store Store, qu
 		}
 		return err
 	}
+
 	filter.HasGroup = true
 	return nil
 }
@@ -210,6 +219,7 @@ func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) e
 	if err := a.validateFilter(state, onlyRetries); err != nil {
 		return err
 	}
+
 	hasRate := a.Rate != 0
 	rateOutOfRange := a.Rate < 0.001 || a.Rate > 1e6
 	if hasRate && rateOutOfRange {
@@ -247,6 +257,7 @@ func (a *actionRequest) validateVerb(state storage.MessageState) error {
 func (a *actionRequest) validateFilter(state storage.MessageState, onlyRetries bool) error {
 	byDeadLetterError := a.Filter.Error != nil && !onlyRetries // retries can be filtered by error too
 	hasDeadFilter := byDeadLetterError || a.Filter.FailedUntil != 0
+
 	switch {
 	case hasDeadFilter && state != storage.Dead:
 		return errors.New("error and failed_until_ms apply only to dead messages")
@@ -263,12 +274,14 @@ func (a *actionRequest) validateFilter(state storage.MessageState, onlyRetries b
 func (a *actionRequest) String() string {
 	var text strings.Builder
 	text.WriteString(a.stateOrDefault())
+
 	if a.To != "" {
 		fmt.Fprintf(&text, " to %s", validUTF8(a.To))
 	}
 	if limit, _ := optionalLimit(a.GroupLimit); limit != 0 {
 		fmt.Fprintf(&text, " (group_limit=%s)", limit)
 	}
+
 	if a.Filter.Group != nil {
 		fmt.Fprintf(&text, " of group %q", *a.Filter.Group)
 	}
@@ -289,6 +302,7 @@ func (a *actionRequest) String() string {
 		listed := a.IDs[:min(len(a.IDs), maxListedIDs)]
 		fmt.Fprintf(&text, " ids %d", listed)
 	}
+
 	if a.Reason != "" {
 		fmt.Fprintf(&text, ": %s", a.Reason)
 	}
@@ -350,10 +364,12 @@ func startAction(r *request) error {
 	if err := body.read(r); err != nil {
 		return err
 	}
+
 	var err error
 	if body.To, err = queueName(body.To, body.ToEscaped); err != nil {
 		return err
 	}
+
 	r.auditEntry.Do = body.Do
 	r.auditEntry.Text = body.String()
 
@@ -443,6 +459,7 @@ func (a *actionRequest) validatePurge() error {
 	selectsSome := a.State != "" || a.IDs != nil || a.filtered()
 	hasOptions := a.To != "" || a.Rate != 0 || a.GroupLimit != nil
 	hasBothGuards := a.Selection != "" && a.Expect != nil
+
 	if selectsSome || hasOptions || hasBothGuards {
 		return errors.New("purge deletes all live messages in a queue and accepts only reason," +
 			" and expect or selection; to filter messages, use delete")
@@ -465,12 +482,13 @@ func (a *actionRequest) purgeGuarded(store Store, queue []byte) (storage.Purged,
 
 // listActions responds with {"actions": […]}: those of the last hundred actions that the sender may see.
 func listActions(r *request) error {
-	visible := []apitypes.Action{}
+	visible := []apitypes.Action{} // not nil, which JSON would show as null
 	for _, action := range r.store.Actions() {
 		if r.mayListQueue(action.Queue) {
 			visible = append(visible, actionToJSON(&action))
 		}
 	}
+
 	WriteJSON(r.w, http.StatusOK, map[string]any{"actions": visible})
 	return nil
 }
@@ -482,6 +500,7 @@ func (r *request) authorizedAction(need access.Right) (storage.Action, error) {
 	if !ok {
 		return action, errNoAction
 	}
+
 	r.scope = settings.Scope{Name: action.Queue}
 	if !r.user.Rights.May(need, action.Queue) {
 		return action, r.forbidden(need, "the queue of this action")
@@ -489,6 +508,7 @@ func (r *request) authorizedAction(need access.Right) (storage.Action, error) {
 	return action, nil
 }
 
+// showAction responds with the progress of the bulk action named in the path.
 func showAction(r *request) error {
 	action, err := r.authorizedAction(access.Count)
 	if err != nil {
@@ -499,11 +519,13 @@ func showAction(r *request) error {
 	return nil
 }
 
+// stopAction cancels the bulk action named in the path, and responds with its progress.
 func stopAction(r *request) error {
 	r.auditEntry.Text = r.id
 	if _, err := r.authorizedAction(access.Manage); err != nil {
 		return err
 	}
+
 	if err := asFullStore(r.store).CancelAction(r.id); err != nil {
 		return err
 	}

@@ -90,6 +90,7 @@ func (a *Audit) loadFile(path string) {
 		if err := json.Unmarshal(lines.Bytes(), entry); err != nil {
 			continue // a crash may have truncated the line
 		}
+
 		if entry.ID == "" { // written by an older release
 			entry.ID = journal.Key(entry.AtMS, lines.Bytes())
 		}
@@ -97,21 +98,22 @@ func (a *Audit) loadFile(path string) {
 	}
 }
 
-// keepLocked numbers entry and adds it to the entries in memory, dropping old ones if necessary. The caller must hold a.mu.
+// keepLocked numbers an entry and keeps it in memory, dropping old ones if necessary. The caller must hold a.mu.
 func (a *Audit) keepLocked(entry *auditEntry) {
 	if len(a.recent) >= 2*changesKept {
 		a.recent = slices.Clone(a.recent[changesKept:])
 	}
+
 	a.count++
 	entry.number = a.count
 	a.recent = append(a.recent, entry)
 }
 
 // Add records a change in the audit log and in the server's log. It sets the time and truncates long fields.
-func (a *Audit) Add(change Change) { a.add(change, false) }
+func (a *Audit) Add(change Change) { a.add(change, false /* local */) }
 
-// add implements Add. A local entry is not replicated, so that refused requests cannot fill the update log or evict
-// other entries from the journal.
+// add records a change in memory, in the audit file and in the server's log, and replicates it unless it is local.
+// Local entries keep refused requests from filling the update log or evicting other entries from the journal.
 func (a *Audit) add(change Change, local bool) {
 	change.AtMS = time.Now().UnixMilli()
 	fields := []*string{
@@ -122,15 +124,20 @@ func (a *Audit) add(change Change, local bool) {
 		truncated := text[:min(len(text), longestText)]
 		*field = validUTF8(truncated)
 	}
+
 	if a.log != nil {
-		a.log.Info("change", "who", change.Who, "from", change.From, "via", change.Via, "do", change.Do, "queue", change.Queue, "what", change.Text, "result", change.Result)
+		a.log.Info("change", "who", change.Who, "from", change.From, "via", change.Via,
+			"do", change.Do, "queue", change.Queue, "what", change.Text, "result", change.Result)
 	}
+
 	nonce := []byte(rand.Text()) // tells apart the entries of one millisecond
 	entry := &auditEntry{Change: change, ID: journal.Key(change.AtMS, nonce), Local: local}
+
 	a.mu.Lock()
 	a.keepLocked(entry)
 	a.unwritten = append(a.unwritten, entry)
 	a.mu.Unlock()
+
 	if a.journal != nil && !local {
 		a.journal.Add(entry.journalEntry())
 	}
@@ -141,13 +148,16 @@ func (a *Audit) add(change Change, local bool) {
 func (a *Audit) flush() {
 	a.writing.Lock()
 	defer a.writing.Unlock()
+
 	a.mu.Lock()
 	entries := a.unwritten
 	a.unwritten = nil
 	a.mu.Unlock()
+
 	if a.path == "" {
-		return
+		return // the log is kept only in memory
 	}
+
 	for _, entry := range entries {
 		line := append(marshal(entry), '\n')
 		if err := a.write(line); err != nil {
@@ -187,10 +197,12 @@ func (a *Audit) openFile() error {
 	if err != nil {
 		return err
 	}
+
 	info, err := file.Stat()
 	if err != nil {
 		return errors.Join(err, file.Close())
 	}
+
 	a.file = file
 	a.size = info.Size()
 	return nil
@@ -202,6 +214,7 @@ func (a *Audit) atLineStart() bool {
 	if a.size == 0 {
 		return true
 	}
+
 	var last [1]byte
 	_, err := a.file.ReadAt(last[:], a.size-1)
 	return err == nil && last[0] == '\n'
@@ -223,8 +236,8 @@ func (a *Audit) Close() {
 	a.closeFile()
 }
 
-// eachBefore calls use for each entry older than entry number cursor, newest first, until use returns false. If cursor is 0, it
-// starts with the newest entry. The callback runs without a.mu, and must not modify the entry.
+// eachBefore calls use for each entry older than the one whose number is cursor, newest first, until use returns false.
+// If cursor is 0, it starts with the newest entry. The callback runs without a.mu, and must not modify the entry.
 func (a *Audit) eachBefore(cursor int64, use func(number int64, change *Change) bool) {
 	entries, _ := a.entries()
 	if cursor != 0 {
@@ -234,6 +247,7 @@ func (a *Audit) eachBefore(cursor int64, use func(number int64, change *Change) 
 		}
 		entries = entries[:i]
 	}
+
 	for _, entry := range slices.Backward(entries) {
 		if !use(entry.number, &entry.Change) {
 			return
@@ -246,14 +260,17 @@ func (a *Audit) eachBefore(cursor int64, use func(number int64, change *Change) 
 func (a *Audit) shouldRecordRefusal(who string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.refused == nil {
 		a.refused = make(map[string]time.Time)
 	}
+
 	now := time.Now()
 	lastRecorded, ok := a.refused[who]
 	if ok && now.Sub(lastRecorded) < time.Minute {
 		return false
 	}
+
 	a.refused[who] = now
 	return true
 }
@@ -282,12 +299,14 @@ func (r *request) completeChange(do string, err error) {
 	change.Who = r.user.Name
 	change.From = r.RemoteAddr
 	change.Via = r.UserAgent()
+
 	if change.Do == "" {
 		change.Do = do
 	}
 	if change.Queue == "" {
 		change.Queue = r.scope.String()
 	}
+
 	change.Result = "ok"
 	if err != nil {
 		change.Result = err.Error()
@@ -301,6 +320,7 @@ func (r *request) mayRead(change *Change) bool {
 	if change.Queue == "" {
 		return rights.MayAll(access.Manage, "")
 	}
+
 	if prefix, ok := strings.CutSuffix(change.Queue, "*"); ok {
 		return rights.MayAll(access.Manage, prefix)
 	}
@@ -327,6 +347,7 @@ func listChanges(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	after, err := parseAuditCursor(query.Get("after"))
 	if err != nil {
 		return err
@@ -352,6 +373,7 @@ func parseAuditCursor(after string) (int64, error) {
 	if after == "" {
 		return 0, nil
 	}
+
 	number, err := strconv.ParseInt(after, 10, 64)
 	if err != nil || number < 1 {
 		return 0, badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
@@ -364,6 +386,7 @@ func parseAuditCursor(after string) (int64, error) {
 func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*Change, nextURL string) {
 	filter := query.Get("filter")
 	lastNumber := int64(0)
+
 	r.handler.Audit.eachBefore(after, func(number int64, change *Change) bool {
 		if !r.mayRead(change) {
 			return true
@@ -371,10 +394,12 @@ func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*C
 		if filter != "" && !change.Matches(filter) {
 			return true
 		}
-		if len(rows) == limit {
+
+		if len(rows) == limit { // this entry belongs on the next page
 			nextURL = r.nextPageURL(query, strconv.FormatInt(lastNumber, 10))
 			return false
 		}
+
 		rows = append(rows, change)
 		lastNumber = number
 		return true
@@ -382,12 +407,13 @@ func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*C
 	return rows, nextURL
 }
 
-// Recorded wraps handler so that each request is audited with its result. do is the one-word name of the action, and who is
-// the user.
+// Recorded wraps handler so that each request is audited with its result. do is the one-word name of the action, and
+// who is the user.
 func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		response := &statusWriter{ResponseWriter: w, status: http.StatusOK}
 		handler.ServeHTTP(response, r)
+
 		result := "ok"
 		if response.status >= 300 {
 			result = http.StatusText(response.status)
@@ -395,6 +421,7 @@ func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 		if result == "" { // Kyoto Tycoon's 450 has no text
 			result = "status code " + strconv.Itoa(response.status)
 		}
+
 		denied := response.status == http.StatusUnauthorized || response.status == http.StatusForbidden
 		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}
 		a.add(change, denied) // a denial is not replicated

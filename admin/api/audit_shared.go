@@ -39,7 +39,7 @@ func (a *Audit) Share(auditJournal *journal.Journal) {
 // Sync appends the new entries of other servers to the file. It takes a.mu and a.writing, so the caller must hold
 // neither.
 func (a *Audit) Sync() {
-	a.entries()
+	a.entries() // imports the journal's new entries
 	a.flush()
 }
 
@@ -48,12 +48,14 @@ func (a *Audit) Sync() {
 func (a *Audit) entries() (all []*auditEntry, count int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.journal != nil {
 		if version := a.journal.Version(); version != a.version {
 			a.version = version
 			a.importLocked()
 		}
 	}
+
 	return a.recent, a.count
 }
 
@@ -81,6 +83,7 @@ func (a *Audit) importLocked() {
 		a.keepLocked(entry)
 		a.unwritten = append(a.unwritten, entry)
 	}
+
 	slices.SortStableFunc(a.recent, olderFirst)
 }
 

@@ -45,6 +45,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return slices.Replace(text, start, end, escapeUnquoted(base64Tail)...), nil
 }
 
@@ -54,6 +55,7 @@ func decodeOpenString(open []byte) (value string, err error) {
 	if !utf8.Valid(quoted) {
 		return "", errNotUTF8
 	}
+
 	err = json.Unmarshal(quoted, &value)
 	return value, err
 }
@@ -87,6 +89,7 @@ func (b *bodyPieces) restore(text []byte, msg *newMessage) error {
 	if b.pieces == nil {
 		return nil
 	}
+
 	_, isBase64, err := findBody(text)
 	if err != nil {
 		return err
@@ -95,6 +98,7 @@ func (b *bodyPieces) restore(text []byte, msg *newMessage) error {
 	// The end of the body is in the field that the pieces came from.
 	endsInBase64 := isBase64 && msg.Base64 != nil
 	endsInText := !isBase64 && msg.Body != nil && msg.Base64 == nil
+
 	var last []byte
 	switch {
 	case endsInBase64:
@@ -147,8 +151,9 @@ func partialObjectFields(text []byte) iter.Seq2[string, []byte] {
 			token, _ := decoder.Token()
 			name, ok := token.(string)
 			if !ok {
-				return
+				return // the object or the text has ended
 			}
+
 			afterName := text[decoder.InputOffset():]
 			rest := bytes.TrimLeft(afterName, ": \t\r\n")
 			if !yield(name, rest) {
@@ -167,12 +172,13 @@ func skipFieldValue(decoder *json.Decoder, rest []byte) bool {
 	if bytes.Count(rest, []byte{'"'}) < 2 {
 		return false
 	}
+
 	var skipped json.RawMessage
 	return decoder.Decode(&skipped) == nil
 }
 
-// decodablePrefixLen returns how much of text, which starts inside a JSON string, can be decoded alone: up to the closing
-// quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
+// decodablePrefixLen returns how much of text, which starts inside a JSON string, can be decoded alone: up to the
+// closing quote, or else to a point that splits no UTF-8 sequence, escape or surrogate pair.
 func decodablePrefixLen(text []byte) int {
 	lastCharStart := 0 // the last character may be incomplete, so the prefix ends before it
 	for i := 0; i < len(text); {

@@ -18,6 +18,7 @@ type serverState struct {
 	failingClasses map[string][]attempts.Stats // by queue; the one that began to fail first comes first
 }
 
+// currentState returns whether this server leads and, if it does, the failing job classes of each queue.
 func (h *Handler) currentState() serverState {
 	state := serverState{leads: h.isLeader(), failingClasses: make(map[string][]attempts.Stats)}
 	if store, ok := h.Store.(classStore); ok && state.leads {
@@ -25,6 +26,7 @@ func (h *Handler) currentState() serverState {
 			state.failingClasses[class.Queue] = append(state.failingClasses[class.Queue], class)
 		}
 	}
+
 	for _, classes := range state.failingClasses {
 		slices.SortFunc(classes, func(a, b attempts.Stats) int {
 			if a.FailingSince != b.FailingSince {
@@ -61,6 +63,7 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	if withDetails && failsWithOneClass {
 		problem.Class = classes[0].Class
 	}
+
 	if kind == apitypes.ProblemClassFailing {
 		return problemsPerClass(problem, classes, withDetails)
 	}
@@ -79,6 +82,7 @@ func problemsPerClass(problem Problem, classes []attempts.Stats, withDetails boo
 			problem.Text = problem.Queue + ": a job class is failing"
 			return []Problem{problem}
 		}
+
 		problem.Class = class.Class
 		problem.Text = fmt.Sprintf("%s: job class %s is failing", problem.Queue, class.Class)
 		list = append(list, problem)

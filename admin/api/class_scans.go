@@ -65,6 +65,7 @@ func (s *classScan) bytes() int {
 			size += len(class.Class)
 		}
 	}
+
 	add(s.backlog.Breakdown)
 	for _, breakdown := range s.byError {
 		add(breakdown)
@@ -83,8 +84,10 @@ type scanCache struct {
 func (c *scanCache) get(key scanKey, current scanVersion) (scan classScan, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	scan, ok = c.scans[key] // a miss yields an empty scan, which is never large
 	scan.outdated = scan.version != current
+
 	age := time.Since(scan.at)
 	if !scan.outdated {
 		return scan, ok && age < scanLife
@@ -100,10 +103,12 @@ func (c *scanCache) get(key scanKey, current scanVersion) (scan classScan, ok bo
 func (c *scanCache) set(key scanKey, scan classScan) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if old, ok := c.scans[key]; ok {
 		c.bytes -= old.bytes()
 	}
 	c.bytes += scan.bytes()
+
 	if c.scans == nil || c.bytes > scanBytesKept {
 		c.scans = make(map[scanKey]classScan)
 		c.bytes = scan.bytes()
@@ -111,6 +116,7 @@ func (c *scanCache) set(key scanKey, scan classScan) {
 	c.scans[key] = scan
 }
 
+// messagesIn returns how many of the queue's messages are in the given state.
 func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
 	countByState := [...]int64{
 		storage.Ready:    q.Ready,
@@ -125,7 +131,11 @@ func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
 // The store does its own locking.
 func (h *Handler) versionOf(key scanKey) scanVersion {
 	q, _ := h.Store.Queue([]byte(key.queue))
-	version := scanVersion{messages: messagesIn(&q, key.state), changeCount: q.TotalItems + q.Gets + q.Returned}
+
+	version := scanVersion{
+		messages:    messagesIn(&q, key.state),
+		changeCount: q.TotalItems + q.Gets + q.Returned,
+	}
 	if key.state == storage.Dead {
 		version.changeCount = q.Died // how many messages have ever become dead letters
 	} else if key.byError { // the scan reads only retries
@@ -176,6 +186,7 @@ func (h *Handler) refreshScan(key scanKey, read func(*classScan) error) (classSc
 	if err := read(&scan); err != nil {
 		return scan, err
 	}
+
 	scan.at = time.Now()
 	h.scans.set(key, scan)
 	return scan, nil

@@ -24,6 +24,7 @@ type classStore interface {
 
 var _ classStore = (*storage.Store)(nil)
 
+// asClassStore returns the store's methods for job classes, or a badRequest error if it has none.
 func asClassStore(store Store) (classStore, error) {
 	withClasses, ok := store.(classStore)
 	if !ok {
@@ -32,8 +33,8 @@ func asClassStore(store Store) (classStore, error) {
 	return withClasses, nil
 }
 
-// addJobFilter restricts filter to the jobs of a class, and to those that match a search. A nil class or search means that
-// the request has none. An empty one is an error, because it would select all messages.
+// addJobFilter restricts filter to the jobs of a class, and to those that match a search. A nil class or search means
+// that the request has none. An empty one is an error, because it would select all messages.
 func addJobFilter(store Store, class, search *string, ignoreCase bool, filter *storage.MessageFilter) error {
 	if class == nil && search == nil {
 		return nil
@@ -86,11 +87,13 @@ func listClasses(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	sortKey := func(row *apitypes.Class) string { return escapeName(row.Queue) + " " + row.Class }
 	page, err := newPager(r, sortKey)
 	if err != nil {
 		return err
 	}
+
 	jobFilter, err := r.parseJobFilter(page.query)
 	if err != nil {
 		return err
@@ -122,6 +125,7 @@ func (r *request) addClassRows(page *pager[apitypes.Class], rows []apitypes.Clas
 		if !r.inListScope(row.Queue, allQueues) {
 			continue
 		}
+
 		hasAnyClass = true
 		if onlyClass == "" || row.Class == onlyClass {
 			page.add(row)
@@ -140,6 +144,7 @@ func classRowToJSON(row apitypes.Class, classes *attempts.Classes, withSeries bo
 	if withSeries {
 		row.Series = classes.Series(row.Queue, row.Class)
 	}
+
 	row.QueueEscaped = escapeName(row.Queue) // from the raw name, which the next line replaces
 	row.Queue = validUTF8(row.Queue)
 	return row
@@ -164,6 +169,7 @@ func showBacklog(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	query, err := r.parseQuery()
 	if err != nil {
 		return err

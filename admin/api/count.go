@@ -34,7 +34,12 @@ type countOptions struct {
 
 // countOptions parses the options of a count, and limits them to what the sender may see.
 func (r *request) countOptions(query url.Values) (countOptions, error) {
-	options := countOptions{preview: query.Get("preview") == "true", progress: query.Get("progress") == "true"}
+	options := countOptions{
+		preview:  query.Get("preview") == "true",
+		progress: query.Get("progress") == "true",
+	}
+
+	// A sender who may not read messages gets only counts that reveal nothing about their contents.
 	if err := r.checkPermission(access.See, r.scope.Name); err != nil {
 		if i := slices.IndexFunc(revealingSelectors, query.Has); i >= 0 {
 			return options, fmt.Errorf("cannot count by %s: %w", revealingSelectors[i], err)
@@ -56,6 +61,7 @@ func countMessages(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
+
 	query, err := r.parseQuery()
 	if err != nil {
 		return err
@@ -109,10 +115,13 @@ func (r *request) count(query url.Values, options countOptions) (count apitypes.
 	return count, nil
 }
 
-// countWithPreview counts the messages in a state that match filter, with the details that options asks for. It returns the count
-// even with an error, because after storage.ErrNotFound its zeros are the response for an empty queue.
-func (r *request) countWithPreview(store previewStore, state storage.MessageState, filter storage.MessageFilter, options countOptions) (apitypes.Count, error) {
+// countWithPreview counts the messages in a state that match filter, with the details that options asks for. It returns
+// the count even with an error, because after storage.ErrNotFound its zeros are the response for an empty queue.
+func (r *request) countWithPreview(
+	store previewStore, state storage.MessageState, filter storage.MessageFilter, options countOptions,
+) (apitypes.Count, error) {
 	preview, err := store.PreviewMessages(r.Context(), []byte(r.scope.Name), state, filter, options.PreviewOptions)
+
 	count := r.previewToJSON(&preview, options)
 	count.Unread = r.unreadField(filter.Search, preview.Unread)
 	return count, err
@@ -129,6 +138,7 @@ func (r *request) previewToJSON(preview *storage.Preview, options countOptions) 
 	for state, messages := range preview.States {
 		count.States[state.String()] = messages
 	}
+
 	for i := range preview.Samples {
 		sample := messageToJSON(&preview.Samples[i], r.handler.now())
 		count.Samples = append(count.Samples, sample)
@@ -136,10 +146,12 @@ func (r *request) previewToJSON(preview *storage.Preview, options countOptions) 
 	return count
 }
 
-// countWithoutPreview counts the messages in a state that match filter. With options.Classes, it breaks the count down by job
-// class, if the store can. With options.Select, it adds a selection: a token that limits a later bulk action to the counted
-// messages.
-func (r *request) countWithoutPreview(state storage.MessageState, filter storage.MessageFilter, options countOptions) (count apitypes.Count, err error) {
+// countWithoutPreview counts the messages in a state that match filter. With options.Classes, it breaks the count down
+// by job class, if the store can. With options.Select, it adds a selection: a token that limits a later bulk action to
+// the counted messages.
+func (r *request) countWithoutPreview(
+	state storage.MessageState, filter storage.MessageFilter, options countOptions,
+) (count apitypes.Count, err error) {
 	name := []byte(r.scope.Name)
 	store, hasClasses := r.store.(classStore)
 	byClass := hasClasses && options.Classes
@@ -157,9 +169,11 @@ func (r *request) countWithoutPreview(state storage.MessageState, filter storage
 	return count, err
 }
 
-// countByClass counts the messages that match filter, with a breakdown by job class. It does not save them as a selection
-// for a later bulk action, because the store keeps only a limited number of those.
-func (r *request) countByClass(store classStore, name []byte, state storage.MessageState, filter storage.MessageFilter) (apitypes.Count, error) {
+// countByClass counts the messages that match filter, with a breakdown by job class. It does not save them as a
+// selection for a later bulk action, because the store keeps only a limited number of those.
+func (r *request) countByClass(
+	store classStore, name []byte, state storage.MessageState, filter storage.MessageFilter,
+) (apitypes.Count, error) {
 	backlog, err := store.CountClasses(r.Context(), name, state, filter, scanLimit)
 	count := apitypes.Count{Count: backlog.Scanned, Breakdown: backlog.Breakdown}
 	if err != nil {
@@ -172,8 +186,8 @@ func (r *request) countByClass(store classStore, name []byte, state storage.Mess
 	return count, err
 }
 
-// unreadField returns unread as the field unread, which is omitted without a search, or if the store does not count such
-// bodies.
+// unreadField returns the value of the JSON field "unread", the number of bodies that a search could not read. It
+// returns nil, which omits the field, if there is no search or the store does not count such bodies.
 func (r *request) unreadField(search string, unread int64) *int64 {
 	_, countsUnread := r.store.(previewStore)
 	if !countsUnread || search == "" {

@@ -19,6 +19,7 @@ type countProgress struct {
 	started bool // a line has been written, and with it the status
 }
 
+// update sets the numbers that the next line of progress will show.
 func (p *countProgress) update(searched, total, matches int64) {
 	p.latest.Store(&apitypes.CountProgress{Searched: searched, Total: total, Count: matches})
 }
@@ -49,6 +50,7 @@ func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 func (p *countProgress) reportWhile(count func() (apitypes.Count, error)) (apitypes.Count, error) {
 	var writer sync.WaitGroup
 	defer writer.Wait()
+
 	done := make(chan struct{})
 	defer close(done)
 
@@ -63,10 +65,12 @@ func (p *countProgress) reportWhile(count func() (apitypes.Count, error)) (apity
 			}
 		}
 	})
+
 	return count()
 }
 
-// writeLine ignores errors, because a failed write cancels the request's context.
+// writeLine sends value to the client as a line of JSON. It ignores errors, because a failed write cancels the
+// request's context.
 func (p *countProgress) writeLine(value any) {
 	w := p.req.w
 	if !p.started {

@@ -27,6 +27,7 @@ func scheduleToJSON(job *storage.Schedule) scheduleJSON {
 	if spec, err := job.Spec(); err == nil {
 		zone = spec.Zone()
 	}
+
 	inZone := func(t time.Time) time.Time {
 		if t.IsZero() {
 			return t
@@ -119,6 +120,7 @@ func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error
 	if !ok {
 		return schedule, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}
+
 	r.auditEntry.Queue = schedule.Queue
 	if !r.user.Rights.May(need, schedule.Queue) {
 		return schedule, r.forbidden(need, "the queue of this job")
@@ -132,6 +134,7 @@ func showJob(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	states, err := r.statesOfRuns(&schedule)
 	if err != nil {
 		return err
@@ -149,7 +152,7 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	var messages []storage.MessageID
 	for _, job := range jobs {
 		for _, run := range job.Runs {
-			if run.ID != 0 {
+			if run.ID != 0 { // a skipped run has no message
 				messages = append(messages, storage.MessageID{Queue: job.Queue, ID: run.ID})
 			}
 		}
@@ -157,6 +160,7 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	if len(messages) == 0 {
 		return nil, nil
 	}
+
 	err = r.runThrottled(r.handler.readThrottle, func() (err error) {
 		states, err = r.store.States(messages)
 		return err
@@ -200,6 +204,7 @@ func putJob(r *request) error {
 	if err := r.readJSON(maxScheduleBytes, &body); err != nil {
 		return err
 	}
+
 	job, err := body.toSchedule(r.id)
 	if err != nil {
 		return badRequest{err}
@@ -227,23 +232,28 @@ func putJob(r *request) error {
 	return showJob(r)
 }
 
+// removeJob deletes the recurring job named in the path.
 func removeJob(r *request) error {
 	r.auditEntry.Text = r.id
 	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
+
 	if err := r.store.RemoveSchedule(r.id); err != nil {
 		return err
 	}
+
 	WriteJSON(r.w, http.StatusOK, struct{}{})
 	return nil
 }
 
+// runJob enqueues the recurring job named in the path now, and responds with the ID of the new message.
 func runJob(r *request) error {
 	r.auditEntry.Text = r.id
 	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
+
 	id, err := r.store.RunSchedule(r.id)
 	if err != nil {
 		return err
@@ -256,11 +266,13 @@ func runJob(r *request) error {
 func pauseJob(r *request) error  { return setJobPaused(r, true) }
 func resumeJob(r *request) error { return setJobPaused(r, false) }
 
+// setJobPaused pauses or resumes the recurring job named in the path, and responds with the job.
 func setJobPaused(r *request, paused bool) error {
 	r.auditEntry.Text = r.id
 	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
+
 	if err := r.store.PauseSchedule(r.id, paused); err != nil {
 		return err
 	}

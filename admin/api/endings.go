@@ -20,6 +20,7 @@ func ack(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
+
 	count, err := r.endDeliveries(body.Receipts, (*storage.Session).Ack)
 	if err != nil {
 		return err
@@ -35,10 +36,12 @@ func requeue(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
+
 	report, err := parseReport(queue.CauseRequeued, body.Delay, body.Position)
 	if err != nil {
 		return err
 	}
+
 	count, err := r.endDeliveries(body.Receipts, func(session *storage.Session, name []byte, pick storage.Pick) error {
 		return session.End(name, pick, report)
 	})
@@ -57,6 +60,7 @@ func failJobs(r *request) error {
 	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
+
 	failure, err := parseFailure(&body)
 	if err != nil {
 		return err
@@ -92,15 +96,18 @@ func parseFailure(body *apitypes.FailRequest) (queue.Report, error) {
 	return failure, nil
 }
 
-// parseReport parses the optional fields delay and position.
+// parseReport builds the report that ends a delivery, from its cause and the optional request fields delay and
+// position.
 func parseReport(cause queue.Cause, delay, position string) (report queue.Report, err error) {
 	report.Cause = cause
+
 	if position != "" {
 		report.Position, err = settings.ParsePosition(position)
 		if err != nil {
 			return report, badRequest{fmt.Errorf("position %w", err)}
 		}
 	}
+
 	if delay != "" {
 		report.Retry = queue.RetryAfterDelay
 		report.Delay, err = parseDurationField("delay", delay, 0, hundredYears)
@@ -108,22 +115,26 @@ func parseReport(cause queue.Cause, delay, position string) (report queue.Report
 	return report, err
 }
 
-// endDeliveries ends the deliveries with the given receipts, and commits. end decides how, for example by an ack, and
-// receives the queue's name. Invalid and stale receipts are skipped, and count counts the others.
-func (r *request) endDeliveries(receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error) (count int, err error) {
+// endDeliveries ends the deliveries with the given receipts, commits, and returns how many it ended. It skips invalid
+// and stale receipts. end decides how a delivery ends, for example by an ack, and receives the queue's name.
+func (r *request) endDeliveries(
+	receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error,
+) (count int, err error) {
 	if len(receipts) == 0 || len(receipts) > maxLimit {
 		return 0, badRequest{fmt.Errorf("receipts must have 1 to %d entries", maxLimit)}
 	}
 
 	session := r.store.NewSession()
 	defer session.Close()
+
 	for _, receipt := range receipts {
 		if receipt == 0 || receipt > math.MaxInt64 {
-			continue
+			continue // invalid
 		}
+
 		err := end(session, []byte(r.scope.Name), storage.Pick{Receipt: receipt})
 		if errors.Is(err, storage.ErrNotFound) {
-			continue
+			continue // stale
 		}
 		if err != nil {
 			commitErr := session.Commit() // for the deliveries that have already ended

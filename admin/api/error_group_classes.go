@@ -37,11 +37,14 @@ type jobClassLookup struct {
 
 // newJobClassLookup returns a lookup of job classes for a listing of all visible queues, or of the one in the path. If
 // the query filters by class or text, it scans the queues now. Otherwise each queue is scanned on first use.
-func newJobClassLookup(r *request, query url.Values, state storage.MessageState, allQueues bool) (*jobClassLookup, error) {
+func newJobClassLookup(
+	r *request, query url.Values, state storage.MessageState, allQueues bool,
+) (*jobClassLookup, error) {
 	jobFilter, err := r.parseJobFilter(query)
 	if err != nil {
 		return nil, err
 	}
+
 	lookup := &jobClassLookup{
 		req:         r,
 		state:       state,
@@ -92,6 +95,7 @@ func (c *jobClassLookup) load(queue string) {
 	if loaded || c.spent > classScanBudget {
 		return
 	}
+
 	began := time.Now()
 	key := scanKey{queue: queue, state: c.state, byError: true}
 	found, err := c.req.cachedScan(key, func(scan *classScan) (err error) {
@@ -105,6 +109,7 @@ func (c *jobClassLookup) load(queue string) {
 	if err != nil {
 		found = classScan{}
 	}
+
 	c.scans[queue] = found
 	c.spent += time.Since(began)
 }
@@ -114,10 +119,12 @@ func (c *jobClassLookup) load(queue string) {
 func (c *jobClassLookup) breakdown(id errorGroupID, groupSize int64) apitypes.Breakdown {
 	scan := c.scans[id.queue]
 	breakdown := scan.byError[id.group]
+
 	unclassified := groupSize
 	for _, class := range breakdown.Classes {
 		unclassified -= class.Count
 	}
+
 	if unclassified > 0 || scan.outdated {
 		breakdown.ClassesPartial = true
 	}
@@ -143,6 +150,7 @@ func (c *jobClassLookup) match(id errorGroupID, errorText string, groupSize int6
 			selected = min(class.Count, groupSize)
 		}
 	}
+
 	mayHaveClass := selected > 0 || breakdown.ClassesPartial
 	return selected, hasText && mayHaveClass
 }
@@ -168,22 +176,25 @@ func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64)
 		}
 		return class.Class, breakdown
 	}
+
 	return "", apitypes.Breakdown{ClassesPartial: breakdown.ClassesPartial}
 }
 
 // sample chooses the message to show as an example of a group of messages with the same error. If the request names a
 // job class, the example must have that class. It returns the message's ID, or 0 if it finds none.
 //
-// count is the size of the group, selected is how many of its messages have the class, and ofGroup is the example that
-// the store has chosen regardless of class.
+// selected is how many of the group's messages have the class, and groupSample is the example that the store has chosen
+// regardless of class.
 func (c *jobClassLookup) sample(id errorGroupID, groupSize, selected int64, groupSample uint64) uint64 {
 	if c.wantedClass == "" {
 		return groupSample
 	}
+
 	allHaveClass := selected == groupSize && !c.breakdown(id, groupSize).ClassesPartial
 	if allHaveClass {
 		return groupSample
 	}
+
 	if selected == 0 || c.spent > classScanBudget {
 		return 0
 	}
@@ -196,14 +207,22 @@ func (c *jobClassLookup) sample(id errorGroupID, groupSize, selected int64, grou
 func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.wantedClass, group: id.group}
+
 	found, _ := c.req.cachedScan(key, func(scan *classScan) error {
-		filter := storage.MessageFilter{Class: c.wantedClass, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
-		page, err := c.req.store.Messages([]byte(id.queue), c.state, filter, fromStart, 1)
+		filter := storage.MessageFilter{
+			Class:    c.wantedClass,
+			HasGroup: true,
+			Group:    id.group,
+			Retrying: c.state == storage.Delayed,
+		}
+
+		page, err := c.req.store.Messages([]byte(id.queue), c.state, filter, fromStart, 1 /* limit */)
 		if len(page.Messages) > 0 {
 			scan.sample = page.Messages[0].ID
 		}
 		return err
 	})
+
 	c.spent += time.Since(began)
 	return found.sample
 }

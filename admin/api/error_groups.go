@@ -34,6 +34,7 @@ func listErrors(r *request) error {
 		}
 		queue = []byte(r.scope.Name)
 	}
+
 	page, err := newPager(r, (*errorGroupJSON).sortKey)
 	if err != nil {
 		return err
@@ -73,7 +74,8 @@ func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, class
 	})
 }
 
-// newErrorGroupRow returns the row for g. count is how many of its dead letters the request selects.
+// newErrorGroupRow returns the row that lists an error group. count is how many of its dead letters the request
+// selects.
 func newErrorGroupRow(group storage.ErrorGroup, count int64) errorGroupJSON {
 	return errorGroupJSON{
 		ErrorGroup: apitypes.ErrorGroup{

@@ -75,7 +75,9 @@ func addErrorFilter(ctx context.Context, store Store, name, errorText string, fi
 
 // matchesAny reports whether e selects a dead letter of the named queue. The store lists only a limited number of
 // groups, so the remaining, unlisted dead letters have to be searched.
-func (e *errorMatcher) matchesAny(ctx context.Context, store Store, name string, groupListTruncated bool) (bool, error) {
+func (e *errorMatcher) matchesAny(
+	ctx context.Context, store Store, name string, groupListTruncated bool,
+) (bool, error) {
 	if len(e.matchedGroups) > 0 { // errorMatchers found these among the listed groups
 		return true, nil
 	}

@@ -28,12 +28,14 @@ type alreadyResponded struct{ error }
 // writeError writes err as a JSON response with the matching status code.
 func writeError(w http.ResponseWriter, err error) {
 	response := apitypes.Error{Error: validUTF8(err.Error())}
+
 	if changed, ok := errors.AsType[*storage.ChangedError](err); ok {
 		response.Count = &changed.Now
 	}
 	if errors.Is(err, storage.ErrNoMemory) {
 		response.Error += ": remove unused queues, settings or recurring jobs, or raise the server's -memory"
 	}
+
 	WriteJSON(w, statusOf(err), response)
 }
 
@@ -43,7 +45,8 @@ func statusOf(err error) int {
 	case hasErrorType[permissionDenied](err):
 		return http.StatusForbidden
 	case hasErrorType[badRequest](err),
-		isAnyError(err, storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
+		isAnyError(err, storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason,
+			storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
 		return http.StatusBadRequest
 	case hasErrorType[notFound](err), errors.Is(err, storage.ErrNotFound):
 		return http.StatusNotFound

@@ -25,6 +25,7 @@ type events struct {
 	once    sync.Once
 }
 
+// close ends all event streams. It is idempotent.
 func (e *events) close() { e.once.Do(func() { close(e.done) }) }
 
 // stream is one client that reads events.
@@ -45,8 +46,9 @@ func streamEvents(r *request) error {
 	if r.ContentLength != 0 {
 		return badRequest{errors.New("a request for events has no body")}
 	}
+
 	select {
-	case r.handler.events.streams <- struct{}{}:
+	case r.handler.events.streams <- struct{}{}: // take one of the maxStreams slots
 		defer func() { <-r.handler.events.streams }()
 	default:
 		return fmt.Errorf("%d clients are already reading events: close some, or poll /summary instead", maxStreams)
@@ -59,7 +61,11 @@ func streamEvents(r *request) error {
 
 // openEventStream prepares the response to r for the events from now on.
 func openEventStream(r *request) *stream {
-	eventStream := &stream{req: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
+	eventStream := &stream{
+		req:         r,
+		control:     http.NewResponseController(r.w),
+		sentActions: make(map[string]apitypes.Action),
+	}
 	eventStream.control.SetReadDeadline(time.Time{}) // the request has been read
 	eventStream.skipPastEvents()
 
@@ -72,10 +78,12 @@ func openEventStream(r *request) *stream {
 func (s *stream) run() {
 	tick := time.NewTicker(eventsEvery)
 	defer tick.Stop()
+
 	for {
 		if err := s.sendUpdates(); err != nil {
 			return
 		}
+
 		select {
 		case <-tick.C:
 		case <-s.req.Context().Done():
@@ -89,6 +97,7 @@ func (s *stream) run() {
 // skipPastEvents keeps the stream from reporting existing audit entries, and actions that have already ended.
 func (s *stream) skipPastEvents() {
 	_, s.lastAuditNumber = s.req.handler.Audit.entries()
+
 	for _, action := range s.req.store.Actions() {
 		current := actionToJSON(&action)
 		if current.Ended {
@@ -140,12 +149,14 @@ func (s *stream) renewUser() error {
 func (s *stream) send(data []byte) error {
 	s.lastWrite = time.Now()
 	s.control.SetWriteDeadline(s.lastWrite.Add(eventDeadline))
+
 	if _, err := s.req.w.Write(data); err != nil {
 		return err
 	}
 	return s.control.Flush()
 }
 
+// writeChangedSummary writes a "summary" event to out, unless the summary is the same as the one sent last.
 func (s *stream) writeChangedSummary(out *bytes.Buffer) {
 	summary := s.req.handler.summary(s.req.user.Rights)
 
@@ -164,6 +175,7 @@ func (s *stream) writeChangedSummary(out *bytes.Buffer) {
 	writeEvent(out, "summary", summary)
 }
 
+// writeNewAuditEntries writes an "audit" event to out for each new entry of the audit log that the user may read.
 func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
 	entries, highestNumber := s.req.handler.Audit.entries()
 	if highestNumber <= s.lastAuditNumber {
@@ -179,15 +191,18 @@ func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
 	s.lastAuditNumber = highestNumber
 }
 
+// writeChangedActions writes an "action" event to out for each visible bulk action that is new or has progressed.
 func (s *stream) writeChangedActions(out *bytes.Buffer) {
 	// Rebuild the map, so that it loses the actions that the store has forgotten.
 	previous := s.sentActions
 	s.sentActions = make(map[string]apitypes.Action)
+
 	for _, action := range s.req.store.Actions() {
 		current := actionToJSON(&action)
 		old, known := previous[current.ID]
 		progressed := old.Done != current.Done || old.Failed != current.Failed || old.Ended != current.Ended
 		changed := !known || progressed
+
 		if s.req.mayListQueue(action.Queue) && changed {
 			writeEvent(out, "action", current)
 		}

@@ -16,6 +16,7 @@ func listFailures(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	jobFilter, err := r.parseJobFilter(page.query)
 	if err != nil {
 		return err
@@ -50,7 +51,7 @@ func listFailures(r *request) error {
 
 // failureSortKey returns a pager key that sorts failure groups by size, largest first, regardless of their queue.
 func failureSortKey(group *storage.FailureGroup) string {
-	return errorGroupSortKey(group.Count, "", group.Key)
+	return errorGroupSortKey(group.Count, "" /* queue */, group.Key)
 }
 
 func failureGroupToJSON(group *storage.FailureGroup) apitypes.FailureGroup {
