@@ -27,11 +27,11 @@ func settingValue(text string) json.RawMessage {
 }
 
 func showSettings(r *request) error {
-	answer := make(map[string]apitypes.Setting)
-	for _, v := range r.store.Settings(r.scope) {
-		answer[v.Name] = apitypes.Setting{Value: settingValue(v.Value), From: validUTF8(v.From)}
+	response := make(map[string]apitypes.Setting)
+	for _, setting := range r.store.Settings(r.scope) {
+		response[setting.Name] = apitypes.Setting{Value: settingValue(setting.Value), From: validUTF8(setting.From)}
 	}
-	WriteJSON(r.w, http.StatusOK, answer)
+	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
 
@@ -43,8 +43,8 @@ func changeSettings(r *request) error {
 	}
 
 	// The store runs change without its lock, and runs it again if the settings have changed meanwhile.
-	change := func(v *settings.Values) error {
-		assignments, err := assignSettings(v, body)
+	change := func(values *settings.Values) error {
+		assignments, err := assignSettings(values, body)
 		if err != nil {
 			return badRequest{err}
 		}
@@ -58,31 +58,31 @@ func changeSettings(r *request) error {
 	return showSettings(r)
 }
 
-// assignSettings applies body to v in the order of the names, and returns each assignment as NAME=VALUE.
-func assignSettings(v *settings.Values, body map[string]json.RawMessage) ([]string, error) {
+// assignSettings applies body to values in the order of the names, and returns each assignment as NAME=VALUE.
+func assignSettings(values *settings.Values, body map[string]json.RawMessage) ([]string, error) {
 	var assignments []string
 	for _, name := range slices.Sorted(maps.Keys(body)) {
-		value, err := settingText(body[name])
+		text, err := settingText(body[name])
 		if err != nil {
 			return nil, err
 		}
-		if err := v.Parse(name, value); err != nil {
+		if err := values.Parse(name, text); err != nil {
 			return nil, err
 		}
-		assignments = append(assignments, name+"="+cmp.Or(value, "none"))
+		assignments = append(assignments, name+"="+cmp.Or(text, "none"))
 	}
 	return assignments, nil
 }
 
 // settingText converts a JSON string or number to the text of a setting. It returns "" for null.
-func settingText(value json.RawMessage) (text string, err error) {
-	if json.Unmarshal(value, &text) == nil {
+func settingText(raw json.RawMessage) (text string, err error) {
+	if json.Unmarshal(raw, &text) == nil {
 		return text, nil
 	}
-	if _, err := strconv.ParseFloat(string(value), 64); err != nil {
-		return "", fmt.Errorf("the value of a setting must be a string, a number or null, not %s", value)
+	if _, err := strconv.ParseFloat(string(raw), 64); err != nil {
+		return "", fmt.Errorf("the value of a setting must be a string, a number or null, not %s", raw)
 	}
-	return string(value), nil
+	return string(raw), nil
 }
 
 type ownSettingsJSON apitypes.OwnSettings
@@ -148,35 +148,35 @@ func (r *request) canSeeSettingsOf(scope settings.Scope) bool {
 func settingValuesToJSON(values *settings.Values) map[string]json.RawMessage {
 	byName := make(map[string]json.RawMessage)
 	for _, name := range settings.Names() {
-		if value := values.Text(name); value != "" {
-			byName[name] = settingValue(value)
+		if text := values.Text(name); text != "" {
+			byName[name] = settingValue(text)
 		}
 	}
 	return byName
 }
 
-// isPauseActive reports whether p pauses anything and has not expired.
-func isPauseActive(p settings.Pause, now time.Time) bool {
-	expired := p.Until != 0 && p.Until <= now.UnixMilli()
-	return (p.Enqueue || p.Reserve) && !expired
+// isPauseActive reports whether pause pauses anything and has not expired.
+func isPauseActive(pause settings.Pause, now time.Time) bool {
+	expired := pause.Until != 0 && pause.Until <= now.UnixMilli()
+	return (pause.Enqueue || pause.Reserve) && !expired
 }
 
 // pauseToJSON returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.
-func pauseToJSON(p settings.Pause, now time.Time) *apitypes.Paused {
-	if !isPauseActive(p, now) {
+func pauseToJSON(pause settings.Pause, now time.Time) *apitypes.Paused {
+	if !isPauseActive(pause, now) {
 		return nil
 	}
-	j := &apitypes.Paused{What: "both", Reason: validUTF8(p.Reason), By: validUTF8(p.By), Since: time.UnixMilli(p.Since).UTC()}
+	result := &apitypes.Paused{What: "both", Reason: validUTF8(pause.Reason), By: validUTF8(pause.By), Since: time.UnixMilli(pause.Since).UTC()}
 	switch {
-	case !p.Enqueue:
-		j.What = "reserve"
-	case !p.Reserve:
-		j.What = "enqueue"
+	case !pause.Enqueue:
+		result.What = "reserve"
+	case !pause.Reserve:
+		result.What = "enqueue"
 	}
-	if p.Until != 0 {
-		j.Until = time.UnixMilli(p.Until).UTC()
+	if pause.Until != 0 {
+		result.Until = time.UnixMilli(pause.Until).UTC()
 	}
-	return j
+	return result
 }
 
 // setPausingPattern sets paused.Pattern to the longest pattern that pauses the queue, unless the queue has a pause of
@@ -242,12 +242,12 @@ func pause(r *request) error {
 		body.By = r.user.Name
 	}
 	body.By = cmp.Or(body.By, r.user.Name)
-	p, err := body.toPause(r.handler.now())
+	requested, err := body.toPause(r.handler.now())
 	if err != nil {
 		return badRequest{err}
 	}
 	r.auditEntry.Text = body.auditText()
-	return changePause(r, p)
+	return changePause(r, requested)
 }
 
 // auditText describes the pause for the audit log, as in "both for 30m: ticket 12".
@@ -269,9 +269,9 @@ func (p *pauseRequest) auditText() string {
 }
 
 // pausedPatterns returns the other paused patterns that cover a queue or pattern, longest first.
-func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, now time.Time) (patterns []settings.Scope) {
-	for other, v := range all {
-		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && isPauseActive(v.Pause, now) {
+func pausedPatterns(byScope map[settings.Scope]settings.Values, scope settings.Scope, now time.Time) (patterns []settings.Scope) {
+	for other, values := range byScope {
+		if other.Prefix && other != scope && strings.HasPrefix(scope.Name, other.Name) && isPauseActive(values.Pause, now) {
 			patterns = append(patterns, other)
 		}
 	}
@@ -301,11 +301,11 @@ func resume(r *request) error {
 	return changePause(r, settings.Pause{})
 }
 
-// changePause sets a pause, or ends it if p is zero. It responds with the queue, or with a pattern's name and pause.
-func changePause(r *request, p settings.Pause) error {
-	err := r.store.ChangeSettings(r.scope, func(v *settings.Values) error {
-		v.Has |= settings.HasPause
-		v.Pause = p
+// changePause sets a pause, or ends it if pause is zero. It responds with the queue, or with a pattern's name and pause.
+func changePause(r *request, pause settings.Pause) error {
+	err := r.store.ChangeSettings(r.scope, func(values *settings.Values) error {
+		values.Has |= settings.HasPause
+		values.Pause = pause
 		return nil
 	})
 	if err != nil {
@@ -315,7 +315,7 @@ func changePause(r *request, p settings.Pause) error {
 		WriteJSON(r.w, http.StatusOK, struct {
 			Name   string           `json:"name"`
 			Paused *apitypes.Paused `json:"paused"`
-		}{validUTF8(r.scope.String()), pauseToJSON(p, r.handler.now())})
+		}{validUTF8(r.scope.String()), pauseToJSON(pause, r.handler.now())})
 		return nil
 	}
 	return showQueue(r)

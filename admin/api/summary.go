@@ -79,24 +79,24 @@ const maxProblemsPerKind = 5
 // summarize builds the totals and problems of all queues that are visible with the given permissions. It scans every
 // queue, so requests use the cached Handler.summary instead.
 func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *summaryJSON {
-	b := h.newSummaryBuilder(rights)
+	builder := h.newSummaryBuilder(rights)
 	stats := h.Store.Stats()
-	b.addExistingQueues()
-	b.addProblemsOfNonexistentQueues() // never created, or removed while idle
-	b.finishRates()
-	b.countAckedFailures()
+	builder.addExistingQueues()
+	builder.addProblemsOfNonexistentQueues() // never created, or removed while idle
+	builder.finishRates()
+	builder.countAckedFailures()
 
-	summary := b.summary
+	summary := builder.summary
 	workers, departedWorkers := h.Store.Workers()
-	summary.Workers = countActiveWorkers(workers, b.now)
+	summary.Workers = countActiveWorkers(workers, builder.now)
 
-	// List the problems of the server and the store, and the worst of those that b has found in the queues.
+	// List the problems of the server and the store, and the worst of those that builder has found in the queues.
 	summary.Problems = append(summary.Problems, serverProblems...)
-	summary.Problems = append(summary.Problems, storeProblems(&stats, b.lastRefused, b.now)...)
-	summary.Problems = append(summary.Problems, h.problemsWithAdvice(b.worst, departedWorkers)...)
+	summary.Problems = append(summary.Problems, storeProblems(&stats, builder.lastRefused, builder.now)...)
+	summary.Problems = append(summary.Problems, h.problemsWithAdvice(builder.worst, departedWorkers)...)
 
 	// A pause can cover a pattern of queue names, such as mail.*. Add those that no problem has mentioned yet.
-	summary.Problems = append(summary.Problems, h.pausedPatternProblems(rights, summary.Problems, b.now)...)
+	summary.Problems = append(summary.Problems, h.pausedPatternProblems(rights, summary.Problems, builder.now)...)
 
 	sortByLevel(summary.Problems)
 	return summary
@@ -187,9 +187,9 @@ func (b *summaryBuilder) finishRates() {
 
 // countAckedFailures counts the jobs that failed but were acked.
 func (b *summaryBuilder) countAckedFailures() {
-	for _, g := range asFullStore(b.handler.Store).FailureGroups() {
-		if b.isVisible(g.Queue) {
-			b.summary.HandledFailures += g.Count
+	for _, group := range asFullStore(b.handler.Store).FailureGroups() {
+		if b.isVisible(group.Queue) {
+			b.summary.HandledFailures += group.Count
 		}
 	}
 }
@@ -273,28 +273,28 @@ func compareSeverity(a, b Problem) int {
 
 // explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. departed lists the
 // workers that have left.
-func (h *Handler) explain(p *Problem, departed []storage.Departure) {
-	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escapeName has written it
+func (h *Handler) explain(problem *Problem, departed []storage.Departure) {
+	name, _ := url.PathUnescape(problem.QueueEscaped) // no error: escapeName has written it
 	recent := h.recentActivity(name)
-	p.InPerS = roundRate(recent.In)
-	p.OutPerS = roundRate(recent.Out)
-	p.MeanMS = fractionalMillis(recent.Work)
-	p.UsualWorkers = recent.Workers
-	p.HandledPerS = roundRate(recent.Handled)
+	problem.InPerS = roundRate(recent.In)
+	problem.OutPerS = roundRate(recent.Out)
+	problem.MeanMS = fractionalMillis(recent.Work)
+	problem.UsualWorkers = recent.Workers
+	problem.HandledPerS = roundRate(recent.Handled)
 
-	if p.Paused != nil {
-		h.setPausingPattern((*apitypes.Paused)(p.Paused), name)
+	if problem.Paused != nil {
+		h.setPausingPattern((*apitypes.Paused)(problem.Paused), name)
 	}
-	h.addAdvice(p, name)
+	h.addAdvice(problem, name)
 
 	// Point to a likely cause: the last worker that left the queue, or a mark on the charts, such as a deploy, from the
 	// 15 minutes before the problem began.
-	switch p.Kind {
+	switch problem.Kind {
 	case apitypes.ProblemNoWorker:
-		p.setLastWorker(departed)
-		h.setPrecedingMark(p)
+		problem.setLastWorker(departed)
+		h.setPrecedingMark(problem)
 	case apitypes.ProblemFailing, apitypes.ProblemClassFailing:
-		h.setPrecedingMark(p)
+		h.setPrecedingMark(problem)
 	}
 }
 
@@ -311,16 +311,16 @@ func (p *Problem) setLastWorker(departed []storage.Departure) {
 	}
 }
 
-// setPrecedingMark adds the latest mark from the 15 minutes before p began, if any.
-func (h *Handler) setPrecedingMark(p *Problem) {
+// setPrecedingMark adds the latest mark from the 15 minutes before problem began, if any.
+func (h *Handler) setPrecedingMark(problem *Problem) {
 	if h.History == nil {
 		return
 	}
 	for _, m := range h.History.Marks() { // newest first
-		if gapMS := p.SinceMS - unixMilliOrZero(m.At); gapMS >= 0 {
+		if gapMS := problem.SinceMS - unixMilliOrZero(m.At); gapMS >= 0 {
 			mark := markToJSON(m)
 			if gapMS < (15 * time.Minute).Milliseconds() {
-				p.Mark = &mark
+				problem.Mark = &mark
 			}
 			return
 		}

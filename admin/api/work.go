@@ -156,7 +156,7 @@ func (r *request) enqueueBatch(session *storage.Session, messages *messageReader
 	ids = earlierIDs
 	var count, bodyBytes int
 	for {
-		m, err := messages.next()
+		msg, err := messages.next()
 		if count == 0 {
 			firstLine = messages.line
 		}
@@ -167,7 +167,7 @@ func (r *request) enqueueBatch(session *storage.Session, messages *messageReader
 			return ids, firstLine, badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStreamMessages)}
 		}
 
-		id, size, err := r.enqueueMessage(session, m)
+		id, size, err := r.enqueueMessage(session, msg)
 		if err != nil {
 			return ids, firstLine, err
 		}
@@ -193,10 +193,10 @@ func explainEnqueueError(err error) error {
 	return err
 }
 
-// enqueueMessage enqueues m without committing it, and returns its ID and the size of its body. A taken key gives the
+// enqueueMessage enqueues msg without committing it, and returns its ID and the size of its body. A taken key gives the
 // ID 0, like a known dedup ID, so that a stream goes on.
-func (r *request) enqueueMessage(session *storage.Session, m *newMessage) (id uint64, size int, err error) {
-	put, err := m.toPutRequest(session.Now())
+func (r *request) enqueueMessage(session *storage.Session, msg *newMessage) (id uint64, size int, err error) {
+	put, err := msg.toPutRequest(session.Now())
 	if err != nil {
 		return 0, 0, err
 	}
@@ -275,7 +275,7 @@ func (r *request) identifyWorker(session *storage.Session, name string) error {
 // writeReservedBatch responds with the messages of batch.
 func (r *request) writeReservedBatch(batch reservedBatch) {
 	const noNextPage = ""
-	toJSON := func(d *storage.Delivery) any { return deliveryToJSON(d, batch.infos[d.Receipt]) }
+	toJSON := func(delivery *storage.Delivery) any { return deliveryToJSON(delivery, batch.infos[delivery.Receipt]) }
 	r.resetWriteDeadlineFor(3 * batch.bodyBytes) // each body is sent both as text and as base64
 	writeList(r.w, "messages", batch.deliveries, toJSON, noNextPage)
 }
@@ -334,37 +334,37 @@ func (r *request) reserveBatch(session *storage.Session, params reserveParams) (
 	batch.add(session, name, &first)
 
 	for len(batch.deliveries) < params.count && batch.bodyBytes < maxReservedBytes {
-		d, ok, err := session.Reserve(name, options)
+		delivery, ok, err := session.Reserve(name, options)
 		if err != nil || !ok { // return the messages reserved so far
 			break
 		}
-		batch.add(session, name, &d)
+		batch.add(session, name, &delivery)
 	}
 	return batch, nil
 }
 
-// add appends d, which session has reserved from queue, and looks up its group and key.
-func (b *reservedBatch) add(session *storage.Session, queue []byte, d *storage.Delivery) {
+// add appends delivery, which session has reserved from queue, and looks up its group and key.
+func (b *reservedBatch) add(session *storage.Session, queue []byte, delivery *storage.Delivery) {
 	// An error means that the delivery has already ended. The message is then sent without its group and key.
-	b.infos[d.Receipt], _ = session.Info(queue, storage.Pick{Receipt: d.Receipt})
-	b.deliveries = append(b.deliveries, *d)
-	b.bodyBytes += len(d.Body)
+	b.infos[delivery.Receipt], _ = session.Info(queue, storage.Pick{Receipt: delivery.Receipt})
+	b.deliveries = append(b.deliveries, *delivery)
+	b.bodyBytes += len(delivery.Body)
 }
 
-func deliveryToJSON(d *storage.Delivery, info storage.Info) apitypes.TakenMessage {
+func deliveryToJSON(delivery *storage.Delivery, info storage.Info) apitypes.TakenMessage {
 	return apitypes.TakenMessage{
-		ID:         d.ID,
-		Receipt:    d.Receipt,
-		Flags:      d.Flags,
-		Deliveries: d.Deliveries,
+		ID:         delivery.ID,
+		Receipt:    delivery.Receipt,
+		Flags:      delivery.Flags,
+		Deliveries: delivery.Deliveries,
 		Group:      validUTF8(info.Group),
 		GroupLimit: limitText(info.GroupLimit),
 		Key:        validUTF8(info.Key),
-		AgeMS:      d.Age.Milliseconds(),
-		LeaseMS:    d.Lease.Milliseconds(),
-		Size:       len(d.Body),
-		Body:       bodyText(d.Body),
-		Base64:     nonNil(d.Body),
+		AgeMS:      delivery.Age.Milliseconds(),
+		LeaseMS:    delivery.Lease.Milliseconds(),
+		Size:       len(delivery.Body),
+		Body:       bodyText(delivery.Body),
+		Base64:     nonNil(delivery.Body),
 	}
 }
 
@@ -378,15 +378,15 @@ func nonNil(body []byte) []byte {
 
 // awaitDelivery waits up to wait for a message, and returns false if none arrives. If the client disconnects, closing
 // the session releases any message that arrived for it.
-func (r *request) awaitDelivery(s *storage.Session, o storage.ReserveOptions, wait time.Duration) (storage.Delivery, bool, error) {
-	came := make(chan struct{}, 1)
-	w := s.Wait([][]byte{[]byte(r.scope.Name)}, []storage.ReserveOptions{o}, func() { came <- struct{}{} })
+func (r *request) awaitDelivery(session *storage.Session, options storage.ReserveOptions, wait time.Duration) (storage.Delivery, bool, error) {
+	arrived := make(chan struct{}, 1)
+	waiter := session.Wait([][]byte{[]byte(r.scope.Name)}, []storage.ReserveOptions{options}, func() { arrived <- struct{}{} })
 	select {
-	case <-came:
+	case <-arrived:
 	case <-time.After(wait):
 	case <-r.Context().Done():
 		return storage.Delivery{}, false, r.Context().Err()
 	}
-	_, d, ok, err := w.Take()
-	return d, ok, err
+	_, delivery, ok, err := waiter.Take()
+	return delivery, ok, err
 }

@@ -65,9 +65,9 @@ func age(label, name, sort string) column {
 
 // moment returns a column that shows a time in UTC. The field may be in RFC 3339 or Unix milliseconds.
 func moment(label, name string) column {
-	return column{label: label, show: func(r row) (string, string) {
-		at, _ := time.Parse(time.RFC3339, r.text(name))
-		if ms, ok := r[name].(float64); ok {
+	return column{label: label, show: func(record row) (string, string) {
+		at, _ := time.Parse(time.RFC3339, record.text(name))
+		if ms, ok := record[name].(float64); ok {
 			at = time.UnixMilli(int64(ms))
 		}
 		if at.IsZero() {
@@ -80,21 +80,21 @@ func moment(label, name string) column {
 // queueLinkColumn returns a column of links to queues. Each row has the displayed name in nameField, and the
 // percent-encoded name in escapedField. Pass "" if the rows have no such field.
 func queueLinkColumn(nameField, escapedField, sortKey string) column {
-	show := func(r row) (text, link string) {
-		name := r.text(nameField)
+	show := func(record row) (text, link string) {
+		name := record.text(nameField)
 		if escapedField == "" {
 			return name, "queue?name=" + url.QueryEscape(name)
 		}
-		return name, "queue?name=" + r.text(escapedField)
+		return name, "queue?name=" + record.text(escapedField)
 	}
 	return column{label: "q.name", sort: sortKey, show: show}
 }
 
 // jobOrPreview shows the class and arguments of a framework's job, or else the beginning of the body.
-func jobOrPreview(r row) (text, link string) {
-	job, ok := r["job"].(map[string]any)
+func jobOrPreview(record row) (text, link string) {
+	job, ok := record["job"].(map[string]any)
 	if !ok {
-		return r.text("preview"), ""
+		return record.text("preview"), ""
 	}
 
 	text = strings.TrimSpace(row(job).text("class") + " " + jobArguments(job))
@@ -108,8 +108,8 @@ func jobOrPreview(r row) (text, link string) {
 func jobArguments(job row) string {
 	arguments, _ := job["arguments"].([]any)
 	var shown []string
-	for _, a := range arguments {
-		argument, _ := a.(map[string]any)
+	for _, item := range arguments {
+		argument, _ := item.(map[string]any)
 		value := row(argument).text("value")
 		if name := row(argument).text("name"); name != "" {
 			value = name + ": " + value
@@ -120,14 +120,14 @@ func jobArguments(job row) string {
 }
 
 // classCounts names each job class of an error class with its count.
-func classCounts(r row) (text, link string) {
-	classes, _ := r["classes"].([]any)
+func classCounts(record row) (text, link string) {
+	classes, _ := record["classes"].([]any)
 	var shown []string
-	for _, c := range classes {
-		count, _ := c.(map[string]any)
+	for _, item := range classes {
+		count, _ := item.(map[string]any)
 		shown = append(shown, cmp.Or(row(count).text("class"), "–")+" ("+row(count).text("count")+")")
 	}
-	if r["classes_partial"] == true {
+	if record["classes_partial"] == true {
 		shown = append(shown, "…")
 	}
 	return strings.Join(shown, ", "), ""
@@ -137,30 +137,30 @@ func classCounts(r row) (text, link string) {
 const maxJobText = 240
 
 func (r row) text(name string) string {
-	switch v := r[name].(type) {
+	switch value := r[name].(type) {
 	case nil:
 		return ""
 	case float64:
-		return strconv.FormatFloat(v, 'f', -1, 64)
+		return strconv.FormatFloat(value, 'f', -1, 64)
 	default:
-		return fmt.Sprint(v)
+		return fmt.Sprint(value)
 	}
 }
 
-// encodeParameters returns a query string with the named parameters of q, omitting empty ones.
-func encodeParameters(q url.Values, names ...string) string {
-	some := url.Values{}
+// encodeParameters returns a query string with the named parameters of query, omitting empty ones.
+func encodeParameters(query url.Values, names ...string) string {
+	selected := url.Values{}
 	for _, name := range names {
-		if v := q.Get(name); v != "" {
-			some.Set(name, v)
+		if value := query.Get(name); value != "" {
+			selected.Set(name, value)
 		}
 	}
-	return some.Encode()
+	return selected.Encode()
 }
 
 // ignoresCase reports whether a page's query has a search that ignores case, as in words.js.
-func ignoresCase(q url.Values) bool {
-	return q.Get("search") != "" && q.Get("case") != "match"
+func ignoresCase(query url.Values) bool {
+	return query.Get("search") != "" && query.Get("case") != "match"
 }
 
 var queueColumns = []column{
@@ -324,10 +324,10 @@ func hiddenFormFields(params url.Values) map[string]string {
 
 // headings returns the table's headings. On the list of queues, they are links that sort it.
 func (p plainPage) headings(path string, params url.Values, translate func(string) string) (cells []cell) {
-	for _, c := range p.columns {
-		head := cell{Text: translate(c.label), Number: c.number}
-		if c.sort != "" && path == "/queues" {
-			head.Link = plainLink(params, "queues", url.Values{"sort": {c.sort}, "filter": {params.Get("filter")}})
+	for _, col := range p.columns {
+		head := cell{Text: translate(col.label), Number: col.number}
+		if col.sort != "" && path == "/queues" {
+			head.Link = plainLink(params, "queues", url.Values{"sort": {col.sort}, "filter": {params.Get("filter")}})
 		}
 		cells = append(cells, head)
 	}
@@ -337,15 +337,15 @@ func (p plainPage) headings(path string, params url.Values, translate func(strin
 // tableRows converts the list in an API response to the cells of the table.
 func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
 	rows, _ := response[p.rowsField].([]any)
-	for _, v := range rows {
-		object, _ := v.(map[string]any)
+	for _, item := range rows {
+		object, _ := item.(map[string]any)
 		var cells []cell
-		for _, c := range p.columns {
-			value, link := c.show(object)
+		for _, col := range p.columns {
+			value, link := col.show(object)
 			if link != "" {
 				link += "&plain=1"
 			}
-			cells = append(cells, cell{Text: showControlChars(value), Link: link, Number: c.number})
+			cells = append(cells, cell{Text: showControlChars(value), Link: link, Number: col.number})
 		}
 		table = append(table, cells)
 	}
@@ -356,19 +356,19 @@ var plainTemplate = sync.OnceValue(func() *template.Template { return template.M
 
 // showControlChars replaces control and bidirectional characters, except tab and newline, with the same symbols as
 // base.js.
-func showControlChars(s string) string {
-	var b strings.Builder
-	for _, c := range s {
+func showControlChars(text string) string {
+	var shown strings.Builder
+	for _, char := range text {
 		switch {
-		case c == '\t' || c == '\n' || !unicode.In(c, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control):
-			b.WriteRune(c)
-		case c < ' ':
-			b.WriteRune('␀' + c)
+		case char == '\t' || char == '\n' || !unicode.In(char, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control):
+			shown.WriteRune(char)
+		case char < ' ':
+			shown.WriteRune('␀' + char)
 		default:
-			fmt.Fprintf(&b, "‹%U›", c)
+			fmt.Fprintf(&shown, "‹%U›", char)
 		}
 	}
-	return b.String()
+	return shown.String()
 }
 
 // texts returns the English and Japanese text for each key in texts.js.

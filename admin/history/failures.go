@@ -20,17 +20,17 @@ const (
 	failuresAt   = slotsAt + slotCount*slotSize
 )
 
-func failuresOffset(timeRange Range, i uint64) int64 {
-	return failuresAt + (slotOffset(timeRange, i)-slotsAt)/slotSize*failuresSize
+func failuresOffset(timeRange Range, slotIndex uint64) int64 {
+	return failuresAt + (slotOffset(timeRange, slotIndex)-slotsAt)/slotSize*failuresSize
 }
 
-// encodeFailures appends the frame with the failures of s to b, which is empty. slotFrame is the frame of s.
-func (s *slot) encodeFailures(b, slotFrame []byte) []byte {
-	b = append(append(b, make([]byte, frameHead)...), slotFrame[:checksumSize]...)
+// encodeFailures appends the frame with the failures of s to buf, which is empty. slotFrame is the frame of s.
+func (s *slot) encodeFailures(buf, slotFrame []byte) []byte {
+	buf = append(append(buf, make([]byte, frameHead)...), slotFrame[:checksumSize]...)
 	for i := range s.rows {
-		b = binary.LittleEndian.AppendUint16(b, uint16((math.Float32bits(s.rows[i].values[colFailed])+1<<15)>>16))
+		buf = binary.LittleEndian.AppendUint16(buf, uint16((math.Float32bits(s.rows[i].values[colFailed])+1<<15)>>16))
 	}
-	return finishFrame(b)
+	return finishFrame(buf)
 }
 
 // decodeFailures sets the failure count of each row of s. payload holds the checksum with which slotFrame, the encoded
@@ -42,11 +42,11 @@ func (s *slot) decodeFailures(payload, slotFrame []byte) {
 	valid := matchesSlot && len(counts) == bytesPerCount*len(s.rows)
 
 	for i := range s.rows {
-		n := float32(math.NaN())
+		count := float32(math.NaN())
 		if valid {
 			upperHalf := binary.LittleEndian.Uint16(counts[bytesPerCount*i:])
-			n = math.Float32frombits(uint32(upperHalf) << 16)
+			count = math.Float32frombits(uint32(upperHalf) << 16)
 		}
-		s.rows[i].values[colFailed] = n
+		s.rows[i].values[colFailed] = count
 	}
 }

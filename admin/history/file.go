@@ -53,11 +53,11 @@ func nameOffset(index int) int64 { return namesAt + int64(index-firstQueue)*name
 
 func markOffset(number uint) int64 { return marksAt + int64(number%marksKept)*markSize }
 
-func slotOffset(timeRange Range, i uint64) int64 {
+func slotOffset(timeRange Range, slotIndex uint64) int64 {
 	for _, shorter := range ranges[:timeRange] {
-		i += shorter.points
+		slotIndex += shorter.points
 	}
-	return slotsAt + int64(i)*slotSize
+	return slotsAt + int64(slotIndex)*slotSize
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -143,45 +143,45 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// finishFrame fills in the length and checksum of a frame, and returns b. The payload must start at b[frameHead].
-func finishFrame(b []byte) []byte {
-	binary.LittleEndian.PutUint32(b[4:], uint32(len(b)-frameHead))
-	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
-	return b
+// finishFrame fills in the length and checksum of a frame, and returns frame. The payload must start at frame[frameHead].
+func finishFrame(frame []byte) []byte {
+	binary.LittleEndian.PutUint32(frame[4:], uint32(len(frame)-frameHead))
+	binary.LittleEndian.PutUint32(frame, crc32.Checksum(frame[4:], castagnoli))
+	return frame
 }
 
-// encode appends the frame of s to b, which is empty.
-func (s *slot) encode(b []byte) []byte {
-	b = append(b, make([]byte, frameHead)...)
-	b = binary.LittleEndian.AppendUint64(b, s.step)
-	b = binary.LittleEndian.AppendUint32(b, math.Float32bits(s.seconds))
+// encode appends the frame of s to buf, which is empty.
+func (s *slot) encode(buf []byte) []byte {
+	buf = append(buf, make([]byte, frameHead)...)
+	buf = binary.LittleEndian.AppendUint64(buf, s.step)
+	buf = binary.LittleEndian.AppendUint32(buf, math.Float32bits(s.seconds))
 	for i := range s.rows {
-		b = binary.LittleEndian.AppendUint32(b, s.rows[i].id)
-		for _, v := range s.rows[i].values[:slotColumns] {
-			b = binary.LittleEndian.AppendUint32(b, math.Float32bits(v))
+		buf = binary.LittleEndian.AppendUint32(buf, s.rows[i].id)
+		for _, value := range s.rows[i].values[:slotColumns] {
+			buf = binary.LittleEndian.AppendUint32(buf, math.Float32bits(value))
 		}
 	}
-	return finishFrame(b)
+	return finishFrame(buf)
 }
 
-func decodeSlot(b []byte) (slot, error) {
-	if len(b) < slotHead || (len(b)-slotHead)%rowSize != 0 {
+func decodeSlot(payload []byte) (slot, error) {
+	if len(payload) < slotHead || (len(payload)-slotHead)%rowSize != 0 {
 		return slot{}, errCorrupt
 	}
-	s := slot{
-		step:    binary.LittleEndian.Uint64(b),
-		seconds: math.Float32frombits(binary.LittleEndian.Uint32(b[8:])),
-		rows:    make([]row, (len(b)-slotHead)/rowSize),
+	decoded := slot{
+		step:    binary.LittleEndian.Uint64(payload),
+		seconds: math.Float32frombits(binary.LittleEndian.Uint32(payload[8:])),
+		rows:    make([]row, (len(payload)-slotHead)/rowSize),
 	}
-	b = b[slotHead:]
-	for i := range s.rows {
-		s.rows[i].id = binary.LittleEndian.Uint32(b)
-		for c := range slotColumns {
-			s.rows[i].values[c] = math.Float32frombits(binary.LittleEndian.Uint32(b[4+4*c:]))
+	payload = payload[slotHead:]
+	for i := range decoded.rows {
+		decoded.rows[i].id = binary.LittleEndian.Uint32(payload)
+		for column := range slotColumns {
+			decoded.rows[i].values[column] = math.Float32frombits(binary.LittleEndian.Uint32(payload[4+4*column:]))
 		}
-		b = b[rowSize:]
+		payload = payload[rowSize:]
 	}
-	return s, nil
+	return decoded, nil
 }
 
 func (m *mark) encode() []byte {
@@ -198,9 +198,9 @@ func (r *Recorder) load() {
 
 	// Peaks are not saved, so derive them from the last week.
 	for index := range r.tracked {
-		t := &r.tracked[index]
-		for _, s := range r.steps(Week, index) {
-			t.peakScore = max(t.peakScore, s.values.score(s.seconds))
+		tracked := &r.tracked[index]
+		for _, recorded := range r.steps(Week, index) {
+			tracked.peakScore = max(tracked.peakScore, recorded.values.score(recorded.seconds))
 		}
 	}
 
@@ -252,11 +252,11 @@ func (r *Recorder) loadTrackers(frames *frameLoader) {
 func (r *Recorder) loadMarks(frames *frameLoader) {
 	for i := range uint(marksKept) {
 		frames.load(markOffset(i), markSize, func(payload []byte) error {
-			var m mark
-			if err := json.Unmarshal(payload, &m); err != nil || m.Number%marksKept != i {
+			var saved mark
+			if err := json.Unmarshal(payload, &saved); err != nil || saved.Number%marksKept != i {
 				return errCorrupt
 			}
-			r.marks = append(r.marks, m)
+			r.marks = append(r.marks, saved)
 			return nil
 		})
 	}
@@ -270,16 +270,16 @@ func (r *Recorder) loadSlots(frames *frameLoader) {
 	for timeRange := range r.rings {
 		for i := range ranges[timeRange].points {
 			frames.load(slotOffset(Range(timeRange), i), slotSize, func(payload []byte) error {
-				s, err := decodeSlot(payload)
-				if err != nil || s.step%ranges[timeRange].points != i {
+				decoded, err := decodeSlot(payload)
+				if err != nil || decoded.step%ranges[timeRange].points != i {
 					return errCorrupt
 				}
 
 				// frames.buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
 				// If they cannot be read, the slot is still kept, with unknown failure counts.
 				failures, err := readFrame(r.file, failuresOffset(Range(timeRange), i), failuresBuf)
-				s.decodeFailures(failures, frames.buf)
-				r.rings[timeRange][i] = s
+				decoded.decodeFailures(failures, frames.buf)
+				r.rings[timeRange][i] = decoded
 				return err
 			})
 		}

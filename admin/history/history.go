@@ -94,11 +94,11 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 	return r
 }
 
-// Run samples s until ctx is done. It must not be called concurrently.
-func (r *Recorder) Run(ctx context.Context, s Source) {
+// Run samples source until ctx is done. It must not be called concurrently.
+func (r *Recorder) Run(ctx context.Context, source Source) {
 	now := time.Now()
-	for passed := time.Duration(0); ; {
-		r.sample(s, now, passed)
+	for elapsed := time.Duration(0); ; {
+		r.sample(source, now, elapsed)
 		pause := 10 * time.Second
 		if len(r.lastCounters) > 100_000 {
 			pause = 20 * time.Second
@@ -110,7 +110,7 @@ func (r *Recorder) Run(ctx context.Context, s Source) {
 		}
 		before := now
 		now = time.Now()
-		passed = now.Sub(before) // by the monotonic clock
+		elapsed = now.Sub(before) // by the monotonic clock
 	}
 }
 
@@ -152,22 +152,22 @@ const (
 // Mark adds an annotation, such as "deploy", to the charts at the current time. by is the user who adds it, and text
 // must have 1 to 200 characters. The latest 200 marks are kept.
 func (r *Recorder) Mark(text, by string) (Mark, error) {
-	if n := utf8.RuneCountInString(text); n == 0 || n > longestText {
-		return Mark{}, fmt.Errorf("the text of a mark has %d characters, but must have 1 to %d", n, longestText)
+	if length := utf8.RuneCountInString(text); length == 0 || length > longestText {
+		return Mark{}, fmt.Errorf("the text of a mark has %d characters, but must have 1 to %d", length, longestText)
 	}
 	if runes := []rune(by); len(runes) > longestText {
 		by = string(runes[:longestText])
 	}
 
-	m := r.addLocalMark(text, by)
+	local := r.addLocalMark(text, by)
 
 	// Replicate the mark, so that the other servers' charts show it too.
 	if r.shared != nil {
-		if added := r.shared.Marks.Add(m.entry()); added {
+		if added := r.shared.Marks.Add(local.entry()); added {
 			_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file
 		}
 	}
-	return m.Mark, nil
+	return local.Mark, nil
 }
 
 // addLocalMark adds a mark with the next number to this server's history, and drops those beyond marksKept.
@@ -175,16 +175,16 @@ func (r *Recorder) addLocalMark(text, by string) mark {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	m := mark{Mark: Mark{At: time.Now().Round(0), Text: text, By: by}} // Round takes the monotonic clock off
-	if n := len(r.marks); n > 0 {
-		m.Number = r.marks[n-1].Number + 1
+	added := mark{Mark: Mark{At: time.Now().Round(0), Text: text, By: by}} // Round takes the monotonic clock off
+	if count := len(r.marks); count > 0 {
+		added.Number = r.marks[count-1].Number + 1
 	}
-	r.marks = append(r.marks, m)
+	r.marks = append(r.marks, added)
 	if excess := len(r.marks) - marksKept; excess > 0 {
 		r.marks = r.marks[excess:]
 	}
-	r.scheduleWrite(markOffset(m.Number), m.encode())
-	return m
+	r.scheduleWrite(markOffset(added.Number), added.encode())
+	return added
 }
 
 // Marks returns the marks, newest first.

@@ -76,11 +76,11 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 // clearTrackers discards the previous sample's values and, for a first sample, its histograms too.
 func (r *Recorder) clearTrackers(isFirst bool) {
 	for index := range r.tracked {
-		t := &r.tracked[index]
-		t.sample = values{}
-		t.exists = false // until the new sample finds the queue
+		tracked := &r.tracked[index]
+		tracked.sample = values{}
+		tracked.exists = false // until the new sample finds the queue
 		if isFirst {
-			t.hasLastHistograms = false
+			tracked.hasLastHistograms = false
 		}
 	}
 }
@@ -162,10 +162,10 @@ type shortlist struct {
 	threshold  float32
 }
 
-// offer adds c if its score exceeds the threshold.
-func (s *shortlist) offer(c candidate) {
-	if c.score > s.threshold {
-		s.candidates = append(s.candidates, c)
+// offer adds queue if its score exceeds the threshold.
+func (s *shortlist) offer(queue candidate) {
+	if queue.score > s.threshold {
+		s.candidates = append(s.candidates, queue)
 	}
 
 	// At most maxQueues can win, so cut a long list. Later queues must beat the weakest that is left.
@@ -196,8 +196,8 @@ var _ maxSource = (*storage.Store)(nil)
 
 // setLongestWaits sets the maximum of each tracker's wait histogram to the longest wait since the previous sample. The
 // store's histograms have the maximum since startup, with which one old outlier would raise later quantiles.
-func (r *Recorder) setLongestWaits(s Source) {
-	source, ok := s.(maxSource)
+func (r *Recorder) setLongestWaits(source Source) {
+	maxima, ok := source.(maxSource)
 	if !ok {
 		return
 	}
@@ -205,14 +205,14 @@ func (r *Recorder) setLongestWaits(s Source) {
 	for index := firstQueue; index < len(names); index++ {
 		names[index] = r.tracked[index].name
 	}
-	longestCommit, longestOfAll, longest := source.TakeLongest(names)
+	longestCommit, longestOfAll, longest := maxima.TakeLongest(names)
 	longest[allQueuesIndex] = longestOfAll
 	longest[serverIndex] = longestCommit // the server's tracker records commit latency as its wait
 
 	// A maximum or median of 0 would mean unknown, and half of 1 ns would round to 0.
 	const minWait = 2 * time.Nanosecond
-	for index, d := range longest {
-		r.tracked[index].waited.Max = max(d, minWait)
+	for index, wait := range longest {
+		r.tracked[index].waited.Max = max(wait, minWait)
 	}
 }
 
@@ -265,11 +265,11 @@ func activeWorkers(q *storage.QueueStats, now time.Time, elapsed time.Duration) 
 
 // counterIncrease returns the increase of a counter that may wrap around. A decrease means that the queue was
 // recreated, so that its counter restarted at 0.
-func counterIncrease(now, before uint32) uint32 {
-	if d := now - before; int32(d) >= 0 {
+func counterIncrease(current, previous uint32) uint32 {
+	if d := current - previous; int32(d) >= 0 {
 		return d
 	}
-	return now
+	return current
 }
 
 func milliseconds(d time.Duration) float32 { return float32(d.Seconds() * 1000) }
@@ -286,24 +286,24 @@ func (t *tracker) updateTimes(times storage.QueueTimes) {
 }
 
 // histogramDelta returns the difference between two readings of a cumulative histogram.
-func histogramDelta(now, before *histogram.Counts[uint32]) histogram.Counts[uint32] {
-	d := histogram.Counts[uint32]{Sum: now.Sum - before.Sum, Max: now.Max}
-	for i, n := range now.Buckets {
-		d.Buckets[i] = n - before.Buckets[i]
-		if int32(d.Buckets[i]) < 0 {
-			return *now // the queue was removed and recreated
+func histogramDelta(current, previous *histogram.Counts[uint32]) histogram.Counts[uint32] {
+	delta := histogram.Counts[uint32]{Sum: current.Sum - previous.Sum, Max: current.Max}
+	for i, count := range current.Buckets {
+		delta.Buckets[i] = count - previous.Buckets[i]
+		if int32(delta.Buckets[i]) < 0 {
+			return *current // the queue was removed and recreated
 		}
 	}
-	return d
+	return delta
 }
 
 // to32Bit converts a histogram to 32-bit buckets, which may wrap around.
-func to32Bit(c *histogram.Counts[uint64]) (n histogram.Counts[uint32]) {
-	n.Sum, n.Max = c.Sum, c.Max
-	for i, v := range c.Buckets {
-		n.Buckets[i] = uint32(v)
+func to32Bit(wide *histogram.Counts[uint64]) (narrow histogram.Counts[uint32]) {
+	narrow.Sum, narrow.Max = wide.Sum, wide.Max
+	for i, count := range wide.Buckets {
+		narrow.Buckets[i] = uint32(count)
 	}
-	return n
+	return narrow
 }
 
 // score ranks a queue for tracking: its ready and dead messages, plus its enqueues and acks per minute. seconds is the
@@ -370,34 +370,34 @@ func (r *Recorder) quietestQueue() int {
 func (r *Recorder) startTracking(candidates []candidate) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, c := range candidates {
+	for _, queue := range candidates {
 		index, threshold := r.nextTrackerIndex()
-		if c.score <= threshold {
+		if queue.score <= threshold {
 			return
 		}
-		r.assignTracker(index, c)
+		r.assignTracker(index, queue)
 
 		// Save which queue now has this index, because the rows in the file carry no names.
-		nameFrame := append(make([]byte, frameHead), c.name...)
+		nameFrame := append(make([]byte, frameHead), queue.name...)
 		r.scheduleWrite(nameOffset(index), finishFrame(nameFrame))
 	}
 }
 
-// assignTracker gives c the tracker at index, which is new or taken from another queue. The caller must hold r.mu.
-func (r *Recorder) assignTracker(index int, c candidate) {
+// assignTracker gives queue the tracker at index, which is new or taken from another queue. The caller must hold r.mu.
+func (r *Recorder) assignTracker(index int, queue candidate) {
 	if index == len(r.tracked) {
 		r.tracked = append(r.tracked, tracker{})
 	} else {
 		delete(r.indexes, r.tracked[index].name)
 	}
 
-	t := newTracker(c.name)
-	t.peakScore = c.score
-	t.exists = true
-	t.sample = c.sample
-	t.hasLastHistograms = c.created // a new queue's histograms started empty, so the zero value is right
-	r.tracked[index] = t
-	r.indexes[c.name] = index
+	tracked := newTracker(queue.name)
+	tracked.peakScore = queue.score
+	tracked.exists = true
+	tracked.sample = queue.sample
+	tracked.hasLastHistograms = queue.created // a new queue's histograms started empty, so the zero value is right
+	r.tracked[index] = tracked
+	r.indexes[queue.name] = index
 }
 
 // record adds the current sample, which covers the given seconds, to the history of the hour, the day or the week. The
@@ -412,15 +412,15 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 	stepSlot.seconds += seconds
 
 	for index := range r.tracked {
-		t := &r.tracked[index]
-		t.addToRow(&stepSlot.rows[index], timeRange)
+		tracked := &r.tracked[index]
+		tracked.addToRow(&stepSlot.rows[index], timeRange)
 
 		// Let the peak fade, so that a queue that was busy long ago can be evicted. A step of the week begins every
 		// hour, so the peak halves in 34 hours.
 		if isNewStep && timeRange == Week {
-			t.peakScore *= 0.98
+			tracked.peakScore *= 0.98
 		}
-		t.peakScore = max(t.peakScore, t.sample.score(seconds))
+		tracked.peakScore = max(tracked.peakScore, tracked.sample.score(seconds))
 	}
 
 	r.scheduleSlotWrite(timeRange, slotIndex)

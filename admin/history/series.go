@@ -103,26 +103,26 @@ type Series struct {
 // Series returns the time series of a queue. in, out (successes) and failed (attempts) are rates per second, and
 // failure_rate ranges from 0 to 1. ready, dead and oldest_ms are the maxima of each step. wait_p50_ms and wait_p99_ms
 // are quantiles. All values are NaN for an untracked queue.
-func (r *Recorder) Series(queue string, over Range) Series {
+func (r *Recorder) Series(queue string, timeRange Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := r.newSeries(over)
+	series := r.newSeries(timeRange)
 	index, ok := r.indexes[queue]
 	if !ok {
 		index = untracked
 	}
-	r.fill(s, over, index, queueSeries)
-	return s
+	r.fill(series, timeRange, index, queueSeries)
+	return series
 }
 
 // TotalSeries is like Series for the total of all queues. It adds disk_bytes, memory_bytes and commit_p99_ms.
-func (r *Recorder) TotalSeries(over Range) Series {
+func (r *Recorder) TotalSeries(timeRange Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := r.newSeries(over)
-	r.fill(s, over, allQueuesIndex, queueSeries)
-	r.fill(s, over, serverIndex, serverSeries)
-	return s
+	series := r.newSeries(timeRange)
+	r.fill(series, timeRange, allQueuesIndex, queueSeries)
+	r.fill(series, timeRange, serverIndex, serverSeries)
+	return series
 }
 
 // newSeries returns an empty Series that ends with the latest sample. The caller must hold r.mu.
@@ -135,28 +135,28 @@ func (r *Recorder) newSeries(timeRange Range) Series {
 // fill adds the wanted time series of r.tracked[trackerIndex] to out. Steps without data are NaN, as are all steps if
 // trackerIndex is untracked. The caller must hold r.mu.
 func (r *Recorder) fill(out Series, timeRange Range, trackerIndex int, wanted []seriesColumn) {
-	for _, c := range wanted {
-		out.Values[c.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
+	for _, series := range wanted {
+		out.Values[series.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
 	}
 
 	for i, recordedStep := range r.steps(timeRange, trackerIndex) {
-		for _, c := range wanted {
-			out.Values[c.name][i] = c.valueAt(recordedStep)
+		for _, series := range wanted {
+			out.Values[series.name][i] = series.valueAt(recordedStep)
 		}
 	}
 }
 
 // valueAt returns the point of the series for a recorded step.
-func (c seriesColumn) valueAt(s step) float64 {
-	recorded := float64(s.values[c.column])
+func (c seriesColumn) valueAt(point step) float64 {
+	recorded := float64(point.values[c.column])
 	if c.name == "failure_rate" {
-		attempts := recorded + float64(s.values[colAcked])
+		attempts := recorded + float64(point.values[colAcked])
 		return recorded / attempts // NaN without attempts
 	}
 
 	switch c.column {
 	case colEnqueued, colAcked, colFailed:
-		return recorded / float64(s.seconds) // NaN if nothing but the first sample is there
+		return recorded / float64(point.seconds) // NaN if nothing but the first sample is there
 	case colWaitP50, colWaitP99:
 		if recorded == 0 { // nothing was measured
 			return math.NaN()
@@ -178,16 +178,16 @@ func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step]
 		points := ranges[timeRange].points
 		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // may wrap around near 1970; adding i wraps back
 		for i := range points {
-			s := &r.rings[timeRange][(firstStep+i)%points]
-			isStale := s.step != firstStep+i
-			hasRow := 0 <= trackerIndex && trackerIndex < len(s.rows)
+			stepSlot := &r.rings[timeRange][(firstStep+i)%points]
+			isStale := stepSlot.step != firstStep+i
+			hasRow := 0 <= trackerIndex && trackerIndex < len(stepSlot.rows)
 			if isStale || !hasRow {
 				continue
 			}
-			if s.rows[trackerIndex].id != r.tracked[trackerIndex].id { // another queue had this index then
+			if stepSlot.rows[trackerIndex].id != r.tracked[trackerIndex].id { // another queue had this index then
 				continue
 			}
-			if !yield(int(i), step{&s.rows[trackerIndex], s.seconds}) {
+			if !yield(int(i), step{&stepSlot.rows[trackerIndex], stepSlot.seconds}) {
 				return
 			}
 		}
@@ -268,7 +268,7 @@ type hourSummary struct {
 }
 
 // add includes the step at the given position in the hour.
-func (h *hourSummary) add(position int, s step) {
+func (h *hourSummary) add(position int, recorded step) {
 	const stepsPerMinute = 2
 	const noData = -1
 	stepsPerHour := int(ranges[Hour].points)
@@ -278,12 +278,12 @@ func (h *hourSummary) add(position int, s step) {
 		h.backlog = slices.Repeat([]int64{noData}, backlogPoints)
 	}
 	point := position * backlogPoints / stepsPerHour
-	h.backlog[point] = max(h.backlog[point], int64(s.values[colReady]))
+	h.backlog[point] = max(h.backlog[point], int64(recorded.values[colReady]))
 
-	h.wholeHour.add(&s.values)
+	h.wholeHour.add(&recorded.values)
 	if position >= stepsPerHour-stepsPerMinute {
-		h.lastMinute.add(&s.values)
-		h.lastMinuteSeconds += s.seconds
+		h.lastMinute.add(&recorded.values)
+		h.lastMinuteSeconds += recorded.seconds
 	}
 }
 
@@ -309,21 +309,21 @@ func (v *values) meanRunTime() time.Duration {
 // fillGaps replaces each negative point with the one before it, or with 0 at the start.
 func fillGaps(points []int64) {
 	previous := int64(0)
-	for i, n := range points {
-		if n < 0 {
+	for i, point := range points {
+		if point < 0 {
 			points[i] = previous
 		}
 		previous = points[i]
 	}
 }
 
-// add merges w into v. Counters are added up, and gauges keep their maximum.
-func (v *values) add(w *values) {
-	for c := range v {
-		if isCounter(c) {
-			v[c] += w[c]
+// add merges other into v. Counters are added up, and gauges keep their maximum.
+func (v *values) add(other *values) {
+	for column := range v {
+		if isCounter(column) {
+			v[column] += other[column]
 		} else {
-			v[c] = max(v[c], w[c])
+			v[column] = max(v[column], other[column])
 		}
 	}
 }

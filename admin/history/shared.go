@@ -10,11 +10,11 @@ import (
 
 // Share replicates the marks, including those from the file, and enables events. It takes no lock to do so, and must
 // return before any use of marks or events.
-func (r *Recorder) Share(g *journal.Group) {
-	for _, m := range r.Marks() {
-		g.Marks.Add(m.entry())
+func (r *Recorder) Share(journals *journal.Group) {
+	for _, local := range r.Marks() {
+		journals.Marks.Add(local.entry())
 	}
-	r.shared = g
+	r.shared = journals
 }
 
 // entry returns the journal entry for m. It normalizes m, so that a round trip through the file does not change the
@@ -27,21 +27,21 @@ func (m Mark) entry() journal.Entry {
 	return entryOf(m.At, m)
 }
 
-func entryOf(at time.Time, v any) journal.Entry {
-	value, _ := json.Marshal(v) // a current time and strings cannot fail
+func entryOf(at time.Time, annotation any) journal.Entry {
+	value, _ := json.Marshal(annotation) // a current time and strings cannot fail
 	return journal.Entry{Key: journal.Key(at.UnixMilli(), value), Value: value}
 }
 
-// newestFirst returns the decodable entries of j, newest first. The function `at` gives the time of an entry.
-func newestFirst[T any](j *journal.Journal, at func(T) time.Time) (all []T) {
-	for _, e := range j.Entries() {
-		var v T
-		if json.Unmarshal(e.Value, &v) == nil {
-			all = append(all, v)
+// newestFirst returns the decodable entries of source, newest first. The function `at` gives the time of an entry.
+func newestFirst[T any](source *journal.Journal, timeOf func(T) time.Time) (items []T) {
+	for _, entry := range source.Entries() {
+		var item T
+		if json.Unmarshal(entry.Value, &item) == nil {
+			items = append(items, item)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b T) int { return at(b).Compare(at(a)) })
-	return all
+	slices.SortStableFunc(items, func(a, b T) int { return timeOf(b).Compare(timeOf(a)) })
+	return items
 }
 
 // EventKind is what happened to a server.
@@ -73,5 +73,5 @@ func (r *Recorder) Events() []Event {
 	if r.shared == nil {
 		return nil
 	}
-	return newestFirst(r.shared.Events, func(e Event) time.Time { return e.At })
+	return newestFirst(r.shared.Events, func(event Event) time.Time { return event.At })
 }

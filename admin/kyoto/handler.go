@@ -91,9 +91,9 @@ type Options struct {
 }
 
 // New returns a Handler.
-func New(o Options) *Handler {
+func New(opts Options) *Handler {
 	return &Handler{
-		Options:        o,
+		Options:        opts,
 		done:           make(chan struct{}),
 		largeBodySlots: make(chan struct{}, largeSlots),
 		commandSlot:    make(chan struct{}, 1), // one command at a time

@@ -48,8 +48,8 @@ func (in *input) add(key, value string) {
 	}
 }
 
-func (in *input) refuse(key, why string) {
-	in.err = &rpcError{http.StatusBadRequest, "parameter " + key + " " + why}
+func (in *input) refuse(key, reason string) {
+	in.err = &rpcError{http.StatusBadRequest, "parameter " + key + " " + reason}
 }
 
 // readInput returns the parameters of a call to the named procedure. They come from the query and from the body of a
@@ -87,8 +87,8 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 func (c *call) readBody() (string, error) {
 	var body strings.Builder
 	source := http.MaxBytesReader(c.w, c.r.Body, maxBodyBytes)
-	n, err := io.Copy(&body, io.LimitReader(source, smallBodyBytes+1))
-	if err == nil && n > smallBodyBytes {
+	size, err := io.Copy(&body, io.LimitReader(source, smallBodyBytes+1))
+	if err == nil && size > smallBodyBytes {
 		if !c.largeBodySlot.acquire(c.r.Context()) {
 			return "", &rpcError{http.StatusServiceUnavailable, "too many large requests at once; try again later"}
 		}
@@ -130,7 +130,7 @@ func (s *slot) release() {
 // does.
 func (in *input) mentionsSafetyParameter(body string) bool {
 	// Split the body so that JSON, forms and TSV all yield each name followed by its value.
-	isSeparator := func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }
+	isSeparator := func(char rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", char) }
 
 	previous := ""
 	for word := range strings.FieldsFuncSeq(body, isSeparator) {

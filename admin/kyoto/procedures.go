@@ -68,8 +68,8 @@ const (
 )
 
 // dbError formats a database error as Kyoto Tycoon does. code is the HTTP status, and number the database error code.
-func dbError(code, number int, name, message string) *rpcError {
-	return &rpcError{code, fmt.Sprintf("DB: %d: %s: %s", number, name, message)}
+func dbError(httpStatus, dbCode int, name, message string) *rpcError {
+	return &rpcError{httpStatus, fmt.Sprintf("DB: %d: %s: %s", dbCode, name, message)}
 }
 
 func systemError(err error) *rpcError {
@@ -134,7 +134,7 @@ func findRoute(method, procedure string) routes.Match {
 
 // prepare reads the call's parameters into c.in, and sets c.store if the procedure needs it. It returns an error if the
 // procedure cannot run, for example during recovery.
-func (c *call) prepare(p procedure, name string) error {
+func (c *call) prepare(proc procedure, name string) error {
 	var err error
 	if c.in, err = c.readInput(name); err != nil {
 		return err
@@ -147,14 +147,14 @@ func (c *call) prepare(p procedure, name string) error {
 		}
 	}
 
-	if !p.needsStore {
+	if !proc.needsStore {
 		return nil
 	}
 	c.store = c.handler.Store()
 	if c.store == nil {
 		return &rpcError{http.StatusServiceUnavailable, c.handler.Recovering()}
 	}
-	if p.takesDB && !isDatabase(c.in["DB"], c.store.Stats().Path) {
+	if proc.takesDB && !isDatabase(c.in["DB"], c.store.Stats().Path) {
 		return &rpcError{http.StatusBadRequest, "no such database"}
 	}
 	return nil
@@ -166,8 +166,8 @@ func isDatabase(db, path string) bool {
 	if db == "" || db == filepath.Base(path) {
 		return true
 	}
-	n, err := strconv.ParseUint(db, 10, 64)
-	return err == nil && n == 0
+	number, err := strconv.ParseUint(db, 10, 64)
+	return err == nil && number == 0
 }
 
 func echo(_ context.Context, c *call) error {
@@ -183,18 +183,18 @@ func purge(_ context.Context, c *call) error {
 	if !c.handler.AllowClear {
 		return dbError(statusLogicalError, codeNoPermission, "no permission", "clear not allowed")
 	}
-	n, err := c.store.PurgeAll()
+	purged, err := c.store.PurgeAll()
 	if err != nil {
 		return systemError(err)
 	}
-	c.handler.Log.Info("all queues purged", "messages", n, "peer", c.r.RemoteAddr)
+	c.handler.Log.Info("all queues purged", "messages", purged, "peer", c.r.RemoteAddr)
 	return nil
 }
 
 // logList implements ulog_list. It maps the path of each update log file to "SIZE:MTIME", in bytes and Unix ns.
 func logList(_ context.Context, c *call) error {
-	for _, f := range c.store.LogFiles() {
-		c.out[f.Path] = fmt.Sprintf("%d:%d", f.Size, f.Modified.UnixNano())
+	for _, file := range c.store.LogFiles() {
+		c.out[file.Path] = fmt.Sprintf("%d:%d", file.Size, file.Modified.UnixNano())
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func logRemove(_ context.Context, c *call) error {
 		}
 	}
 
-	removable := func(f storage.LogFile) bool { return !f.Needed && f.Modified.UnixNano() <= cutoff }
+	removable := func(file storage.LogFile) bool { return !file.Needed && file.Modified.UnixNano() <= cutoff }
 	if !slices.ContainsFunc(c.store.LogFiles(), removable) {
 		return nil
 	}
@@ -225,28 +225,28 @@ func logRemove(_ context.Context, c *call) error {
 
 // parseTimestamp parses a time in Unix ns.
 func parseTimestamp(ts string) (int64, error) {
-	n, err := strconv.ParseInt(ts, 10, 64)
+	nanos, err := strconv.ParseInt(ts, 10, 64)
 
-	// Clients send 2^64-1 for "all". ParseInt has then clamped n to its maximum, so accept any unsigned value.
+	// Clients send 2^64-1 for "all". ParseInt has then clamped nanos to its maximum, so accept any unsigned value.
 	if errors.Is(err, strconv.ErrRange) {
 		_, err = strconv.ParseUint(ts, 10, 64)
 	}
-	if err != nil || n < 0 {
+	if err != nil || nanos < 0 {
 		return 0, &rpcError{http.StatusBadRequest, "ts must be nanoseconds since 1970, or now"}
 	}
-	return n, nil
+	return nanos, nil
 }
 
 // printable makes a value that clients need not decode: at most 255 bytes, control bytes shown as '?'.
-func printable(s string) string {
-	s = strings.Map(func(r rune) rune {
+func printable(text string) string {
+	text = strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
 			return '?'
 		}
 		return r
-	}, strings.ToValidUTF8(s, "\uFFFD"))
-	if len(s) > maxPlain {
-		s = strings.ToValidUTF8(s[:maxPlain], "")
+	}, strings.ToValidUTF8(text, "\uFFFD"))
+	if len(text) > maxPlain {
+		text = strings.ToValidUTF8(text[:maxPlain], "")
 	}
-	return s
+	return text
 }
