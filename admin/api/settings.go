@@ -76,8 +76,8 @@ func assignSettings(values *settings.Values, body map[string]json.RawMessage) ([
 
 // settingText converts a JSON string or number to the text of a setting. It returns "" for null.
 func settingText(raw json.RawMessage) (text string, err error) {
-	if json.Unmarshal(raw, &text) == nil {
-		return text, nil
+	if err := json.Unmarshal(raw, &text); err == nil {
+		return text, nil // a string or null
 	}
 	if _, err := strconv.ParseFloat(string(raw), 64); err != nil {
 		return "", fmt.Errorf("the value of a setting must be a string, a number or null, not %s", raw)
@@ -157,8 +157,9 @@ func settingValuesToJSON(values *settings.Values) map[string]json.RawMessage {
 
 // isPauseActive reports whether pause pauses anything and has not expired.
 func isPauseActive(pause settings.Pause, now time.Time) bool {
-	expired := pause.Until != 0 && pause.Until <= now.UnixMilli()
-	return (pause.Enqueue || pause.Reserve) && !expired
+	pausesAnything := pause.Enqueue || pause.Reserve
+	expired := pause.Until != 0 && pause.Until <= now.UnixMilli() // 0 means that it has no end
+	return pausesAnything && !expired
 }
 
 // pauseToJSON returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.
@@ -223,12 +224,19 @@ func (p *pauseRequest) toPause(now time.Time) (settings.Pause, error) {
 
 // parsePauseEnd parses a future time, given in RFC 3339 or as a duration from now.
 func parsePauseEnd(given string, now time.Time) (time.Time, error) {
-	until, err := time.Parse(time.RFC3339, given)
-	if d, durationErr := value.ParseDuration(given); durationErr == nil {
-		until, err = now.Add(d), nil
+	var until time.Time
+	duration, err := value.ParseDuration(given)
+	if err != nil {
+		until, err = time.Parse(time.RFC3339, given)
+	} else {
+		until = now.Add(duration)
 	}
-	if err != nil || !until.After(now) || until.UTC().Year() > 9999 { // JSON has no later years
-		return time.Time{}, fmt.Errorf("until is %q; it must be a future time, such as 2030-01-02T03:04:05Z, or a duration, such as 30m", given)
+
+	const maxYear = 9999 // JSON has no later years
+	inRange := until.After(now) && until.UTC().Year() <= maxYear
+	if err != nil || !inRange {
+		return time.Time{}, fmt.Errorf("until is %q; it must be a future time, such as 2030-01-02T03:04:05Z, "+
+			"or a duration, such as 30m", given)
 	}
 	return until, nil
 }
@@ -256,7 +264,9 @@ func (p *pauseRequest) auditText() string {
 	if p.What != "" && p.What != "reserve" {
 		words = append(words, p.What)
 	}
-	if _, err := value.ParseDuration(p.Until); err == nil {
+	_, err := value.ParseDuration(p.Until)
+	isDuration := err == nil
+	if isDuration {
 		words = append(words, "for", p.Until)
 	} else if p.Until != "" {
 		words = append(words, "until", p.Until)
@@ -271,7 +281,9 @@ func (p *pauseRequest) auditText() string {
 // pausedPatterns returns the other paused patterns that cover a queue or pattern, longest first.
 func pausedPatterns(byScope map[settings.Scope]settings.Values, scope settings.Scope, now time.Time) (patterns []settings.Scope) {
 	for other, values := range byScope {
-		if other.Prefix && other != scope && strings.HasPrefix(scope.Name, other.Name) && isPauseActive(values.Pause, now) {
+		isOtherPattern := other.Prefix && other != scope
+		coversScope := isOtherPattern && strings.HasPrefix(scope.Name, other.Name)
+		if coversScope && isPauseActive(values.Pause, now) {
 			patterns = append(patterns, other)
 		}
 	}
@@ -288,13 +300,15 @@ func resume(r *request) error {
 	}
 
 	// The parameter "what" names the part to resume. A JSON body overrides the query.
-	params := struct{ What string }{r.URL.Query().Get("what")}
+	params := struct{ What string }{What: r.URL.Query().Get("what")}
 	if r.ContentLength != 0 {
-		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&params) // any other body is ignored
+		body := io.LimitReader(r.Body, smallBody)
+		_ = json.NewDecoder(body).Decode(&params) // any other body is ignored
 	}
 	resumesPart := params.What == "enqueue" || params.What == "reserve"
 	current := pauseToJSON(byScope[r.scope].Pause, r.handler.now()) // nil if nothing is paused
-	if resumesPart && current != nil && current.What != params.What {
+	pausesOtherPart := current != nil && current.What != params.What
+	if resumesPart && pausesOtherPart {
 		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); "+
 			"to keep a part, pause again with that part", current.What)}
 	}
@@ -311,12 +325,18 @@ func changePause(r *request, pause settings.Pause) error {
 	if err != nil {
 		return err
 	}
-	if r.scope.Prefix {
-		WriteJSON(r.w, http.StatusOK, struct {
-			Name   string           `json:"name"`
-			Paused *apitypes.Paused `json:"paused"`
-		}{validUTF8(r.scope.String()), pauseToJSON(pause, r.handler.now())})
-		return nil
+	if isPattern := r.scope.Prefix; !isPattern {
+		return showQueue(r)
 	}
-	return showQueue(r)
+
+	type patternJSON struct {
+		Name   string           `json:"name"`
+		Paused *apitypes.Paused `json:"paused"`
+	}
+	response := patternJSON{
+		Name:   validUTF8(r.scope.String()),
+		Paused: pauseToJSON(pause, r.handler.now()),
+	}
+	WriteJSON(r.w, http.StatusOK, response)
+	return nil
 }

@@ -156,7 +156,8 @@ func (b *summaryBuilder) addProblemsOfNonexistentQueues() {
 func (b *summaryBuilder) addProblems(q *storage.QueueStats) {
 	for _, kind := range b.handler.appendShownKinds(nil, q, b.now, b.state) {
 		withDetails := b.rights.May(access.See, q.Name)
-		b.worst.addQueue(kind, b.state.problems(q, kind, b.now, withDetails))
+		problems := b.state.problems(q, kind, b.now, withDetails)
+		b.worst.addQueue(kind, problems)
 	}
 }
 
@@ -176,9 +177,11 @@ func (b *summaryBuilder) finishRates() {
 	summary := b.summary
 	if b.seesAll && b.handler.History != nil {
 		total := b.handler.History.Total()
-		summary.InPerS, summary.OutPerS = total.In, total.Out
+		summary.InPerS = total.In
+		summary.OutPerS = total.Out
 	}
-	summary.InPerS, summary.OutPerS = roundRate(summary.InPerS), roundRate(summary.OutPerS)
+	summary.InPerS = roundRate(summary.InPerS)
+	summary.OutPerS = roundRate(summary.OutPerS)
 
 	if b.attempts > 0 {
 		summary.FailureRate = roundRate(b.failed / b.attempts)
@@ -214,7 +217,10 @@ func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
 // countActiveWorkers counts the workers that wait for a message, hold one, or have taken one recently.
 func countActiveWorkers(workers []storage.Worker, now time.Time) (active int) {
 	for i := range workers {
-		if w := &workers[i]; w.Waiting || w.HeldCount > 0 || now.Sub(w.LastTaken) <= noWorkerFor {
+		worker := &workers[i]
+		holdsMessages := worker.HeldCount > 0
+		tookRecently := now.Sub(worker.LastTaken) <= noWorkerFor
+		if worker.Waiting || holdsMessages || tookRecently {
 			active++
 		}
 	}
@@ -251,7 +257,8 @@ func (h *Handler) problemsWithAdvice(worst worstProblems, departed []storage.Dep
 
 		// The last problem of a kind says how many more queues have it.
 		if len(list) > 0 {
-			list[len(list)-1].More = int64(worst.queuesAffected[kind] - len(queuesListed))
+			omitted := worst.queuesAffected[kind] - len(queuesListed)
+			list[len(list)-1].More = int64(omitted)
 		}
 		problems = append(problems, list...)
 	}
@@ -261,14 +268,19 @@ func (h *Handler) problemsWithAdvice(worst worstProblems, departed []storage.Dep
 // sortByLevel puts the most urgent problems first, and keeps the order within each level.
 func sortByLevel(problems []Problem) {
 	levels := []string{apitypes.LevelStop, apitypes.LevelWarn, apitypes.LevelNote}
+	rank := func(level string) int { return slices.Index(levels, level) }
+
 	slices.SortStableFunc(problems, func(a, b Problem) int {
-		return cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level))
+		return cmp.Compare(rank(a.Level), rank(b.Level))
 	})
 }
 
 // compareSeverity sorts problems of one kind: the most messages first.
 func compareSeverity(a, b Problem) int {
-	return cmp.Or(cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying), cmp.Compare(b.Failures, a.Failures), cmp.Compare(b.Dead, a.Dead))
+	byBacklog := cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying)
+	byFailures := cmp.Compare(b.Failures, a.Failures)
+	byDead := cmp.Compare(b.Dead, a.Dead)
+	return cmp.Or(byBacklog, byFailures, byDead)
 }
 
 // explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. departed lists the
@@ -300,10 +312,12 @@ func (h *Handler) explain(problem *Problem, departed []storage.Departure) {
 
 // setLastWorker names the worker of p's queue that departed last, if any.
 func (p *Problem) setLastWorker(departed []storage.Departure) {
-	lastDeparture := time.Time{}
+	isAffectedQueue := func(name string) bool { return escapeName(name) == p.QueueEscaped }
+
+	var lastDeparture time.Time
 	for i := range departed {
 		worker := &departed[i]
-		servedQueue := slices.ContainsFunc(worker.Queues, func(name string) bool { return escapeName(name) == p.QueueEscaped })
+		servedQueue := slices.ContainsFunc(worker.Queues, isAffectedQueue)
 		if servedQueue && worker.At.After(lastDeparture) {
 			lastDeparture = worker.At
 			p.LastWorker = validUTF8(worker.Label())
@@ -316,14 +330,18 @@ func (h *Handler) setPrecedingMark(problem *Problem) {
 	if h.History == nil {
 		return
 	}
-	for _, m := range h.History.Marks() { // newest first
-		if gapMS := problem.SinceMS - unixMilliOrZero(m.At); gapMS >= 0 {
-			mark := markToJSON(m)
-			if gapMS < (15 * time.Minute).Milliseconds() {
-				problem.Mark = &mark
-			}
-			return
+	const maxGap = 15 * time.Minute
+	for _, mark := range h.History.Marks() { // newest first
+		gapMS := problem.SinceMS - unixMilliOrZero(mark.At)
+		if gapMS < 0 {
+			continue // added after the problem began
 		}
+
+		if gapMS < maxGap.Milliseconds() {
+			preceding := markToJSON(mark)
+			problem.Mark = &preceding
+		}
+		return
 	}
 }
 
@@ -353,12 +371,16 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 
 	cached.making.Lock()
 	defer cached.making.Unlock()
-	if !time.Now().Before(cached.until) {
-		problems := h.summaries.serverProblems(h.Problems)
-		start := time.Now()
-		cached.summary = h.summarize(rights, problems)
-		cached.until = start.Add(cached.lifetime(time.Since(start)))
+	if time.Now().Before(cached.until) {
+		return cached.summary
 	}
+
+	problems := h.summaries.serverProblems(h.Problems)
+	start := time.Now()
+	cached.summary = h.summarize(rights, problems)
+
+	lifetime := cached.lifetime(time.Since(start))
+	cached.until = start.Add(lifetime)
 	return cached.summary
 }
 
@@ -368,7 +390,8 @@ func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
 	defer s.mu.Unlock()
 
 	// There is one entry for each set of permissions. Emptying the cache keeps it from growing without limit.
-	if len(s.byRights) > 100 {
+	const maxEntries = 100
+	if len(s.byRights) > maxEntries {
 		s.byRights = nil
 	}
 	if s.byRights == nil {
@@ -387,9 +410,12 @@ func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
 // The faster of the last two builds counts, so that one stall does not freeze the dashboard. The factor 50 limits
 // building to 2% of a core. The caller must hold k.making.
 func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
+	const minLifetime = 900 * time.Millisecond
+	const costFactor = 50 // limits building to 2% of a core
+
 	cost := min(took, k.took)
 	k.took = took
-	return max(900*time.Millisecond, 50*cost)
+	return max(minLifetime, costFactor*cost)
 }
 
 // serverProblems returns the server-wide problems. fetch may have to query other servers, so it runs in the background,
@@ -444,6 +470,7 @@ func (s *summaries) awaitRefreshLocked(refreshed <-chan struct{}) {
 }
 
 func showSummary(r *request) error {
-	WriteJSON(r.w, http.StatusOK, r.handler.summary(r.user.Rights))
+	summary := r.handler.summary(r.user.Rights)
+	WriteJSON(r.w, http.StatusOK, summary)
 	return nil
 }

@@ -48,7 +48,8 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 	if err != nil {
 		return req, err
 	}
-	req.Lease, err = parseDurationField("lease", m.Lease, time.Second, 30*24*time.Hour)
+	const maxLease = 30 * 24 * time.Hour
+	req.Lease, err = parseDurationField("lease", m.Lease, time.Second, maxLease)
 	if err != nil {
 		return req, err
 	}
@@ -116,8 +117,11 @@ func enqueue(r *request) error {
 
 // writePartialEnqueue responds that a stream failed at line after ids were stored, and returns the error to audit.
 func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
-	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, validUTF8(err.Error()))
-	WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
+	reason := validUTF8(err.Error())
+	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, reason)
+
+	response := apitypes.Error{Error: failure.Error(), IDs: ids}
+	WriteJSON(r.w, statusOf(err), response)
 	return alreadyResponded{failure}
 }
 
@@ -164,7 +168,9 @@ func (r *request) enqueueBatch(session *storage.Session, messages *messageReader
 			return ids, firstLine, err
 		}
 		if len(ids) == maxStreamMessages {
-			return ids, firstLine, badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStreamMessages)}
+			tooMany := fmt.Errorf("a request may have at most %d messages: send the rest in another request",
+				maxStreamMessages)
+			return ids, firstLine, badRequest{tooMany}
 		}
 
 		id, size, err := r.enqueueMessage(session, msg)
@@ -185,7 +191,8 @@ func (r *request) enqueueBatch(session *storage.Session, messages *messageReader
 // explainEnqueueError adds advice or an HTTP status to the store's refusal of a message.
 func explainEnqueueError(err error) error {
 	if errors.Is(err, storage.ErrNotStored) {
-		err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; resume it, raise the limit or try again later", err)
+		err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; "+
+			"resume it, raise the limit or try again later", err)
 	}
 	if errors.Is(err, storage.ErrTooLarge) {
 		return badRequest{err}
@@ -256,10 +263,13 @@ func reserve(r *request) error {
 // awaitLargeResponseSlot takes one of the slots that limit the memory for large bodies, unless r has one. It waits even
 // if the client has disconnected, because a delivery cannot be aborted.
 func (r *request) awaitLargeResponseSlot() {
-	if !r.holds(r.handler.largeResponseSlots) {
-		r.handler.largeResponseSlots <- struct{}{}
-		r.tokens = append(r.tokens, r.handler.largeResponseSlots) // released when the request ends
+	slots := r.handler.largeResponseSlots
+	if r.holds(slots) {
+		return
 	}
+
+	slots <- struct{}{}
+	r.tokens = append(r.tokens, slots) // released when the request ends
 }
 
 // identifyWorker gives session the client's address, user and name, for the list of workers.
@@ -292,7 +302,8 @@ func (r *request) readReserveParams() (reserveParams, error) {
 	if err := r.readOptionalJSON(maxBodyBytes, &body); err != nil {
 		return reserveParams{}, err
 	}
-	lease, err := parseDurationField("lease", cmp.Or(body.Lease, "1m"), time.Second, 24*time.Hour)
+	leaseText := cmp.Or(body.Lease, "1m")
+	lease, err := parseDurationField("lease", leaseText, time.Second, 24*time.Hour)
 	if err != nil {
 		return reserveParams{}, err
 	}
@@ -380,7 +391,9 @@ func nonNil(body []byte) []byte {
 // the session releases any message that arrived for it.
 func (r *request) awaitDelivery(session *storage.Session, options storage.ReserveOptions, wait time.Duration) (storage.Delivery, bool, error) {
 	arrived := make(chan struct{}, 1)
-	waiter := session.Wait([][]byte{[]byte(r.scope.Name)}, []storage.ReserveOptions{options}, func() { arrived <- struct{}{} })
+	notify := func() { arrived <- struct{}{} }
+	queues := [][]byte{[]byte(r.scope.Name)}
+	waiter := session.Wait(queues, []storage.ReserveOptions{options}, notify)
 	select {
 	case <-arrived:
 	case <-time.After(wait):

@@ -19,8 +19,10 @@ import (
 
 // IsPlain reports whether a request is for a plain page.
 func IsPlain(r *http.Request) bool {
-	_, ok := plainPages[r.URL.Path]
-	return ok && r.URL.Query().Has("plain") && r.Method == http.MethodGet
+	if _, ok := plainPages[r.URL.Path]; !ok {
+		return false
+	}
+	return r.URL.Query().Has("plain") && r.Method == http.MethodGet
 }
 
 // row is a JSON object from an API response.
@@ -42,30 +44,37 @@ type plainPage struct {
 }
 
 func field(label, name string) column {
-	return column{label: label, show: func(r row) (string, string) { return r.text(name), "" }}
+	show := func(record row) (text, link string) { return record.text(name), "" }
+	return column{label: label, show: show}
 }
 
 func number(label, name, sort string) column {
-	return column{label, sort, true, func(r row) (string, string) { return r.text(name), "" }}
+	show := func(record row) (text, link string) { return record.text(name), "" }
+	return column{label: label, sort: sort, number: true, show: show}
 }
 
 func percent(label, name string) column {
-	return column{label, name, true, func(r row) (string, string) {
-		share, _ := r[name].(float64)
+	show := func(record row) (text, link string) {
+		share, _ := record[name].(float64)
 		return fmt.Sprintf("%.1f%%", 100*share), ""
-	}}
+	}
+
+	return column{label: label, sort: name, number: true, show: show}
 }
 
 func age(label, name, sort string) column {
-	return column{label, sort, true, func(r row) (string, string) {
-		ms, _ := r[name].(float64)
-		return (time.Duration(ms) * time.Millisecond).Round(time.Second).String(), ""
-	}}
+	show := func(record row) (text, link string) {
+		ms, _ := record[name].(float64)
+		duration := time.Duration(ms) * time.Millisecond
+		return duration.Round(time.Second).String(), ""
+	}
+
+	return column{label: label, sort: sort, number: true, show: show}
 }
 
 // moment returns a column that shows a time in UTC. The field may be in RFC 3339 or Unix milliseconds.
 func moment(label, name string) column {
-	return column{label: label, show: func(record row) (string, string) {
+	show := func(record row) (text, link string) {
 		at, _ := time.Parse(time.RFC3339, record.text(name))
 		if ms, ok := record[name].(float64); ok {
 			at = time.UnixMilli(int64(ms))
@@ -74,7 +83,9 @@ func moment(label, name string) column {
 			return "–", ""
 		}
 		return at.UTC().Format("2006-01-02 15:04:05 UTC"), ""
-	}}
+	}
+
+	return column{label: label, show: show}
 }
 
 // queueLinkColumn returns a column of links to queues. Each row has the displayed name in nameField, and the
@@ -97,7 +108,8 @@ func jobOrPreview(record row) (text, link string) {
 		return record.text("preview"), ""
 	}
 
-	text = strings.TrimSpace(row(job).text("class") + " " + jobArguments(job))
+	class := row(job).text("class")
+	text = strings.TrimSpace(class + " " + jobArguments(job))
 	if runes := []rune(text); len(runes) > maxJobText {
 		text = string(runes[:maxJobText]) + "…"
 	}
@@ -124,8 +136,10 @@ func classCounts(record row) (text, link string) {
 	classes, _ := record["classes"].([]any)
 	var shown []string
 	for _, item := range classes {
-		count, _ := item.(map[string]any)
-		shown = append(shown, cmp.Or(row(count).text("class"), "–")+" ("+row(count).text("count")+")")
+		entry, _ := item.(map[string]any)
+		class := cmp.Or(row(entry).text("class"), "–")
+		count := row(entry).text("count")
+		shown = append(shown, class+" ("+count+")")
 	}
 	if record["classes_partial"] == true {
 		shown = append(shown, "…")
@@ -170,40 +184,131 @@ var queueColumns = []column{
 }
 
 var plainPages = map[string]plainPage{
-	"/": {"nav.index", "queues", func(url.Values) string { return "/queues?sort=trouble&limit=20" }, queueColumns},
-	"/queues": {"nav.queues", "queues", func(q url.Values) string {
-		return "/queues?sort=" + cmp.Or(q.Get("sort"), "trouble") + "&" + encodeParameters(q, "filter", "order", "after")
-	}, queueColumns},
-	"/queue": {"q.messages", "messages", func(q url.Values) string {
-		selectors := encodeParameters(q, "name", "filter", "class", "search", "group", "after")
-		if ignoresCase(q) {
-			selectors += "&ignore_case=true"
-		}
-		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + selectors
-	}, []column{field("msg.id", "id"), {label: "msg.body", show: jobOrPreview}, moment("msg.since", "enqueued"), field("d.error", "error"),
-		number("msg.size", "size", ""), field("g.group", "group")}},
-	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + encodeParameters(q, "filter", "class", "after") },
-		[]column{number("nav.retries", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
-			return r.text("queue"), "queue?show=retrying&name=" + r.text("queue_escaped")
-		}}, number("msg.try", "attempt", ""), moment("msg.due", "next_due")}},
-	"/failures": {"nav.failures", "failures", func(q url.Values) string { return "/failures?" + encodeParameters(q, "filter", "class", "after") },
-		[]column{number("nav.failures", "count", ""), field("d.error", "error"), field("job.class", "class"), queueLinkColumn("queue", "queue_escaped", ""),
-			moment("msg.failed", "last")}},
-	"/dead": {"nav.dead", "errors", func(q url.Values) string { return "/errors?" + encodeParameters(q, "filter", "class", "after") },
-		[]column{number("q.dead", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
-			return r.text("queue"), "queue?show=dead&name=" + r.text("queue_escaped")
-		}}, moment("msg.failed", "last")}},
-	"/recurring": {"nav.recurring", "schedules", func(q url.Values) string { return "/cron?" + encodeParameters(q, "after") },
-		[]column{field("r.job", "name"), queueLinkColumn("queue", "", ""), field("nav.recurring", "line"), moment("r.last", "last"), moment("r.next", "next")}},
-	"/workers": {"nav.workers", "workers", func(url.Values) string { return "/workers" },
-		[]column{{"w.worker", "", false, func(r row) (string, string) {
-			if name := r.text("name"); name != "" {
-				return name + " (" + r.text("address") + ")", ""
+	"/": {
+		title:     "nav.index",
+		rowsField: "queues",
+		apiPath:   func(url.Values) string { return "/queues?sort=trouble&limit=20" },
+		columns:   queueColumns,
+	},
+	"/queues": {
+		title:     "nav.queues",
+		rowsField: "queues",
+		apiPath: func(query url.Values) string {
+			sortBy := cmp.Or(query.Get("sort"), "trouble")
+			return "/queues?sort=" + sortBy + "&" + encodeParameters(query, "filter", "order", "after")
+		},
+		columns: queueColumns,
+	},
+	"/queue": {
+		title:     "q.messages",
+		rowsField: "messages",
+		apiPath: func(query url.Values) string {
+			selectors := encodeParameters(query, "name", "filter", "class", "search", "group", "after")
+			if ignoresCase(query) {
+				selectors += "&ignore_case=true"
 			}
-			return r.text("address"), ""
-		}}, field("q.name", "queues"), number("w.job", "held_count", ""), number("w.taken", "taken_total", ""), moment("w.since", "since_ms")}},
-	"/log": {"nav.log", "audit", func(q url.Values) string { return "/audit?" + encodeParameters(q, "filter", "after") },
-		[]column{moment("l.at", "at_ms"), field("l.who", "who"), field("l.what", "do"), queueLinkColumn("queue", "", ""), field("l.what", "text"), field("l.from", "from")}},
+
+			state := cmp.Or(query.Get("show"), "ready")
+			return "/queue/messages?limit=50&state=" + state + "&" + selectors
+		},
+		columns: []column{
+			field("msg.id", "id"),
+			{label: "msg.body", show: jobOrPreview},
+			moment("msg.since", "enqueued"),
+			field("d.error", "error"),
+			number("msg.size", "size", ""),
+			field("g.group", "group"),
+		},
+	},
+	"/retries": {
+		title:     "nav.retries",
+		rowsField: "retries",
+		apiPath: func(query url.Values) string {
+			return "/retries?" + encodeParameters(query, "filter", "class", "after")
+		},
+		columns: []column{
+			number("nav.retries", "count", ""),
+			field("d.error", "error"),
+			{label: "job.class", show: classCounts},
+			{label: "q.name", show: func(record row) (text, link string) {
+				return record.text("queue"), "queue?show=retrying&name=" + record.text("queue_escaped")
+			}},
+			number("msg.try", "attempt", ""),
+			moment("msg.due", "next_due"),
+		},
+	},
+	"/failures": {
+		title:     "nav.failures",
+		rowsField: "failures",
+		apiPath: func(query url.Values) string {
+			return "/failures?" + encodeParameters(query, "filter", "class", "after")
+		},
+		columns: []column{
+			number("nav.failures", "count", ""),
+			field("d.error", "error"),
+			field("job.class", "class"),
+			queueLinkColumn("queue", "queue_escaped", ""),
+			moment("msg.failed", "last"),
+		},
+	},
+	"/dead": {
+		title:     "nav.dead",
+		rowsField: "errors",
+		apiPath: func(query url.Values) string {
+			return "/errors?" + encodeParameters(query, "filter", "class", "after")
+		},
+		columns: []column{
+			number("q.dead", "count", ""),
+			field("d.error", "error"),
+			{label: "job.class", show: classCounts},
+			{label: "q.name", show: func(record row) (text, link string) {
+				return record.text("queue"), "queue?show=dead&name=" + record.text("queue_escaped")
+			}},
+			moment("msg.failed", "last"),
+		},
+	},
+	"/recurring": {
+		title:     "nav.recurring",
+		rowsField: "schedules",
+		apiPath:   func(query url.Values) string { return "/cron?" + encodeParameters(query, "after") },
+		columns: []column{
+			field("r.job", "name"),
+			queueLinkColumn("queue", "", ""),
+			field("nav.recurring", "line"),
+			moment("r.last", "last"),
+			moment("r.next", "next"),
+		},
+	},
+	"/workers": {
+		title:     "nav.workers",
+		rowsField: "workers",
+		apiPath:   func(url.Values) string { return "/workers" },
+		columns: []column{
+			{label: "w.worker", show: func(record row) (text, link string) {
+				if name := record.text("name"); name != "" {
+					return name + " (" + record.text("address") + ")", ""
+				}
+				return record.text("address"), ""
+			}},
+			field("q.name", "queues"),
+			number("w.job", "held_count", ""),
+			number("w.taken", "taken_total", ""),
+			moment("w.since", "since_ms"),
+		},
+	},
+	"/log": {
+		title:     "nav.log",
+		rowsField: "audit",
+		apiPath:   func(query url.Values) string { return "/audit?" + encodeParameters(query, "filter", "after") },
+		columns: []column{
+			moment("l.at", "at_ms"),
+			field("l.who", "who"),
+			field("l.what", "do"),
+			queueLinkColumn("queue", "", ""),
+			field("l.what", "text"),
+			field("l.from", "from"),
+		},
+	},
 }
 
 // cell is a cell of a plain table, or a link of the page.
@@ -327,7 +432,8 @@ func (p plainPage) headings(path string, params url.Values, translate func(strin
 	for _, col := range p.columns {
 		head := cell{Text: translate(col.label), Number: col.number}
 		if col.sort != "" && path == "/queues" {
-			head.Link = plainLink(params, "queues", url.Values{"sort": {col.sort}, "filter": {params.Get("filter")}})
+			query := url.Values{"sort": {col.sort}, "filter": {params.Get("filter")}}
+			head.Link = plainLink(params, "queues", query)
 		}
 		cells = append(cells, head)
 	}
@@ -359,11 +465,14 @@ var plainTemplate = sync.OnceValue(func() *template.Template { return template.M
 func showControlChars(text string) string {
 	var shown strings.Builder
 	for _, char := range text {
+		isControl := unicode.In(char, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+		isTabOrNewline := char == '\t' || char == '\n'
+
 		switch {
-		case char == '\t' || char == '\n' || !unicode.In(char, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control):
+		case !isControl || isTabOrNewline:
 			shown.WriteRune(char)
 		case char < ' ':
-			shown.WriteRune('␀' + char)
+			shown.WriteRune('␀' + char) // Unicode has a picture of each, such as ␍ for \r
 		default:
 			fmt.Fprintf(&shown, "‹%U›", char)
 		}
@@ -373,18 +482,28 @@ func showControlChars(text string) string {
 
 // texts returns the English and Japanese text for each key in texts.js.
 var texts = sync.OnceValue(func() map[string][]string {
-	all := make(map[string][]string)
-	for _, m := range regexp.MustCompile(`(?m)^  '([^']+)': \['([^']+)', '([^']+)'\],$`).FindAllSubmatch(loadAssets().files["texts.js"].plain, -1) {
-		all[string(m[1])] = []string{string(m[2]), string(m[3])}
+	// An entry is a line of the form 'KEY': ['ENGLISH', 'JAPANESE'],
+	entryPattern := regexp.MustCompile(`(?m)^  '([^']+)': \['([^']+)', '([^']+)'\],$`)
+	source := loadAssets().files["texts.js"].plain
+
+	byKey := make(map[string][]string)
+	for _, match := range entryPattern.FindAllSubmatch(source, -1) {
+		key := string(match[1])
+		byKey[key] = []string{string(match[2]), string(match[3])}
 	}
-	return all
+	return byKey
 })
 
 // textsFor returns the texts in the language of a request.
 func textsFor(r *http.Request) func(key string) string {
-	language := 0
-	if strings.HasPrefix(cmp.Or(r.URL.Query().Get("lang"), r.Header.Get("Accept-Language")), "ja") {
-		language = 1
+	const english = 0 // the positions in an entry of texts.js
+	const japanese = 1
+
+	requested := cmp.Or(r.URL.Query().Get("lang"), r.Header.Get("Accept-Language"))
+	language := english
+	if strings.HasPrefix(requested, "ja") {
+		language = japanese
 	}
+
 	return func(key string) string { return texts()[key][language] }
 }

@@ -21,14 +21,20 @@ const (
 )
 
 func failuresOffset(timeRange Range, slotIndex uint64) int64 {
-	return failuresAt + (slotOffset(timeRange, slotIndex)-slotsAt)/slotSize*failuresSize
+	slotsBefore := (slotOffset(timeRange, slotIndex) - slotsAt) / slotSize // in all ranges
+	return failuresAt + slotsBefore*failuresSize
 }
 
 // encodeFailures appends the frame with the failures of s to buf, which is empty. slotFrame is the frame of s.
 func (s *slot) encodeFailures(buf, slotFrame []byte) []byte {
-	buf = append(append(buf, make([]byte, frameHead)...), slotFrame[:checksumSize]...)
+	buf = append(buf, make([]byte, frameHead)...) // finishFrame fills this in
+	buf = append(buf, slotFrame[:checksumSize]...)
 	for i := range s.rows {
-		buf = binary.LittleEndian.AppendUint16(buf, uint16((math.Float32bits(s.rows[i].values[colFailed])+1<<15)>>16))
+		// Only the upper 16 bits of each float32 are stored.
+		const roundToNearest = 1 << 15
+		bits := math.Float32bits(s.rows[i].values[colFailed])
+		upperHalf := uint16((bits + roundToNearest) >> 16)
+		buf = binary.LittleEndian.AppendUint16(buf, upperHalf)
 	}
 	return finishFrame(buf)
 }

@@ -54,10 +54,11 @@ func nameOffset(index int) int64 { return namesAt + int64(index-firstQueue)*name
 func markOffset(number uint) int64 { return marksAt + int64(number%marksKept)*markSize }
 
 func slotOffset(timeRange Range, slotIndex uint64) int64 {
+	slotsBefore := slotIndex
 	for _, shorter := range ranges[:timeRange] {
-		slotIndex += shorter.points
+		slotsBefore += shorter.points
 	}
-	return slotsAt + int64(slotIndex)*slotSize
+	return slotsAt + int64(slotsBefore)*slotSize
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -85,13 +86,17 @@ var errCorrupt = errors.New("damaged")
 func openFile(path string, log *slog.Logger) (*os.File, error) {
 	const flags = os.O_RDWR | os.O_CREATE | syscall.O_NOFOLLOW
 	f, err := os.OpenFile(path, flags, 0o600)
-	if err == nil {
-		if err = checkMagic(f); err == nil {
+	if err != nil {
+		info, statErr := os.Lstat(path)
+		if statErr != nil || info.Mode().IsRegular() {
+			return nil, err // the file may be intact, as with too many open files or a missing permission
+		}
+	} else {
+		err = checkMagic(f)
+		if err == nil {
 			return f, nil
 		}
 		_ = f.Close()
-	} else if info, statErr := os.Lstat(path); statErr != nil || info.Mode().IsRegular() {
-		return nil, err // the file may be intact, as with too many open files or a missing permission
 	}
 
 	// The file has a bad header, or path is not a regular file. Move it aside and start again.
@@ -105,10 +110,14 @@ func openFile(path string, log *slog.Logger) (*os.File, error) {
 
 func checkMagic(f io.ReaderAt) error {
 	head, err := readFrame(f, 0, make([]byte, magicSize))
-	if err == nil && head != nil && string(head) != magic {
+	if err != nil {
+		return err
+	}
+
+	if head != nil && string(head) != magic {
 		return errors.New("unknown file format")
 	}
-	return err
+	return nil
 }
 
 // readFrame reads the frame at offset into buf, and returns its payload, or nil if no frame was written there. A frame
@@ -145,8 +154,11 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 
 // finishFrame fills in the length and checksum of a frame, and returns frame. The payload must start at frame[frameHead].
 func finishFrame(frame []byte) []byte {
-	binary.LittleEndian.PutUint32(frame[4:], uint32(len(frame)-frameHead))
-	binary.LittleEndian.PutUint32(frame, crc32.Checksum(frame[4:], castagnoli))
+	length := uint32(len(frame) - frameHead)
+	binary.LittleEndian.PutUint32(frame[checksumSize:], length)
+
+	checksum := crc32.Checksum(frame[checksumSize:], castagnoli) // covers the length and the payload
+	binary.LittleEndian.PutUint32(frame, checksum)
 	return frame
 }
 
@@ -165,28 +177,34 @@ func (s *slot) encode(buf []byte) []byte {
 }
 
 func decodeSlot(payload []byte) (slot, error) {
-	if len(payload) < slotHead || (len(payload)-slotHead)%rowSize != 0 {
+	rowBytes := len(payload) - slotHead
+	if rowBytes < 0 || rowBytes%rowSize != 0 {
 		return slot{}, errCorrupt
 	}
 	decoded := slot{
 		step:    binary.LittleEndian.Uint64(payload),
 		seconds: math.Float32frombits(binary.LittleEndian.Uint32(payload[8:])),
-		rows:    make([]row, (len(payload)-slotHead)/rowSize),
+		rows:    make([]row, rowBytes/rowSize),
 	}
-	payload = payload[slotHead:]
+	// A row is an id, followed by a float32 for each column.
+	const idSize = 4
+	const valueSize = 4
+	rest := payload[slotHead:]
 	for i := range decoded.rows {
-		decoded.rows[i].id = binary.LittleEndian.Uint32(payload)
+		decoded.rows[i].id = binary.LittleEndian.Uint32(rest)
 		for column := range slotColumns {
-			decoded.rows[i].values[column] = math.Float32frombits(binary.LittleEndian.Uint32(payload[4+4*column:]))
+			bits := binary.LittleEndian.Uint32(rest[idSize+valueSize*column:])
+			decoded.rows[i].values[column] = math.Float32frombits(bits)
 		}
-		payload = payload[rowSize:]
+		rest = rest[rowSize:]
 	}
 	return decoded, nil
 }
 
 func (m *mark) encode() []byte {
 	text, _ := json.Marshal(m) // a number, a current time and strings cannot fail
-	return finishFrame(append(make([]byte, frameHead), text...))
+	frame := append(make([]byte, frameHead), text...)
+	return finishFrame(frame)
 }
 
 // load restores the history from the file, skipping corrupt frames. It runs before r is shared, so it needs no lock.
@@ -200,7 +218,8 @@ func (r *Recorder) load() {
 	for index := range r.tracked {
 		tracked := &r.tracked[index]
 		for _, recorded := range r.steps(Week, index) {
-			tracked.peakScore = max(tracked.peakScore, recorded.values.score(recorded.seconds))
+			score := recorded.values.score(recorded.seconds)
+			tracked.peakScore = max(tracked.peakScore, score)
 		}
 	}
 
@@ -223,10 +242,15 @@ type frameLoader struct {
 // load passes the payload of the frame at offset to use, unless the frame is missing or corrupt.
 func (l *frameLoader) load(offset int64, size int, use func(payload []byte) error) {
 	payload, err := readFrame(l.file, offset, l.buf[:size])
-	if err == nil && payload != nil {
-		err = use(payload)
-	}
 	if err != nil {
+		l.corrupt++
+		return
+	}
+	if payload == nil {
+		return // never written
+	}
+
+	if err := use(payload); err != nil {
 		l.corrupt++
 	}
 }
@@ -253,7 +277,10 @@ func (r *Recorder) loadMarks(frames *frameLoader) {
 	for i := range uint(marksKept) {
 		frames.load(markOffset(i), markSize, func(payload []byte) error {
 			var saved mark
-			if err := json.Unmarshal(payload, &saved); err != nil || saved.Number%marksKept != i {
+			if err := json.Unmarshal(payload, &saved); err != nil {
+				return errCorrupt
+			}
+			if saved.Number%marksKept != i {
 				return errCorrupt
 			}
 			r.marks = append(r.marks, saved)
@@ -268,10 +295,12 @@ func (r *Recorder) loadMarks(frames *frameLoader) {
 func (r *Recorder) loadSlots(frames *frameLoader) {
 	failuresBuf := make([]byte, failuresSize)
 	for timeRange := range r.rings {
-		for i := range ranges[timeRange].points {
-			frames.load(slotOffset(Range(timeRange), i), slotSize, func(payload []byte) error {
+		ringSize := ranges[timeRange].points
+		for i := range ringSize {
+			offset := slotOffset(Range(timeRange), i)
+			frames.load(offset, slotSize, func(payload []byte) error {
 				decoded, err := decodeSlot(payload)
-				if err != nil || decoded.step%ranges[timeRange].points != i {
+				if err != nil || decoded.step%ringSize != i {
 					return errCorrupt
 				}
 

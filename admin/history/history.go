@@ -97,10 +97,11 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 // Run samples source until ctx is done. It must not be called concurrently.
 func (r *Recorder) Run(ctx context.Context, source Source) {
 	now := time.Now()
-	for elapsed := time.Duration(0); ; {
+	var elapsed time.Duration // since the previous sample; 0 for the first
+	for {
 		r.sample(source, now, elapsed)
 		pause := 10 * time.Second
-		if len(r.lastCounters) > 100_000 {
+		if queueCount := len(r.lastCounters); queueCount > 100_000 { // each sample scans them all
 			pause = 20 * time.Second
 		}
 		select {
@@ -175,7 +176,8 @@ func (r *Recorder) addLocalMark(text, by string) mark {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	added := mark{Mark: Mark{At: time.Now().Round(0), Text: text, By: by}} // Round takes the monotonic clock off
+	now := time.Now().Round(0) // Round takes the monotonic clock off
+	added := mark{Mark: Mark{At: now, Text: text, By: by}}
 	if count := len(r.marks); count > 0 {
 		added.Number = r.marks[count-1].Number + 1
 	}
@@ -195,8 +197,8 @@ func (r *Recorder) Marks() []Mark {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	marks := make([]Mark, 0, len(r.marks))
-	for _, m := range slices.Backward(r.marks) {
-		marks = append(marks, m.Mark)
+	for _, local := range slices.Backward(r.marks) {
+		marks = append(marks, local.Mark)
 	}
 	return marks
 }

@@ -102,8 +102,9 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 	// A sample taken exactly between two time steps describes the earlier one, so date it back slightly.
 	backdate := min(elapsed, time.Nanosecond) // 0 for the first sample, which covers no time
 	r.lastSampleAt = now.Add(-backdate)
+	seconds := float32(elapsed.Seconds())
 	for timeRange := range r.rings {
-		r.record(Range(timeRange), float32(elapsed.Seconds()))
+		r.record(Range(timeRange), seconds)
 	}
 }
 
@@ -178,8 +179,11 @@ func (s *shortlist) offer(queue candidate) {
 // sampleTimes updates the wait and run times of each tracked queue, and of all queues together. The tracker of the
 // server itself records commit latency in place of wait times.
 func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
-	r.tracked[allQueuesIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Wait), Work: to32Bit(&stats.Work)})
-	r.tracked[serverIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Commit)})
+	totalTimes := storage.QueueTimes{Wait: to32Bit(&stats.Wait), Work: to32Bit(&stats.Work)}
+	r.tracked[allQueuesIndex].updateTimes(totalTimes)
+
+	commitTimes := storage.QueueTimes{Wait: to32Bit(&stats.Commit)}
+	r.tracked[serverIndex].updateTimes(commitTimes)
 	for index := firstQueue; index < len(r.tracked); index++ {
 		times, _ := source.QueueTimes([]byte(r.tracked[index].name)) // empty if the queue has been removed
 		r.tracked[index].updateTimes(times)
@@ -234,20 +238,22 @@ func measureSince(previous *counters, q *storage.QueueStats, now time.Time, elap
 		colOldestAge: milliseconds(q.Age),
 	}
 
-	if elapsed > 0 {
-		measured[colFailed] = float32(counterIncrease(current.failed, previous.failed))
-		measured[colHandled] = float32(counterIncrease(current.handled, previous.handled))
-		measured[colEnqueued] = float32(counterIncrease(current.enqueued, previous.enqueued))
-
-		// A handled failure is a job that failed but was acked. The store counts it as an ack, but the chart does not.
-		acked := float32(counterIncrease(current.acked, previous.acked))
-		measured[colAcked] = max(0, acked-measured[colHandled])
-
-		seconds := float32(elapsed.Seconds())
-		current.enqueueRate = measured[colEnqueued] / seconds
-		current.ackRate = measured[colAcked] / seconds
-		current.handledRate = measured[colHandled] / seconds
+	if elapsed <= 0 {
+		return current, measured
 	}
+
+	measured[colFailed] = float32(counterIncrease(current.failed, previous.failed))
+	measured[colHandled] = float32(counterIncrease(current.handled, previous.handled))
+	measured[colEnqueued] = float32(counterIncrease(current.enqueued, previous.enqueued))
+
+	// A handled failure is a job that failed but was acked. The store counts it as an ack, but the chart does not.
+	acked := float32(counterIncrease(current.acked, previous.acked))
+	measured[colAcked] = max(0, acked-measured[colHandled])
+
+	seconds := float32(elapsed.Seconds())
+	current.enqueueRate = measured[colEnqueued] / seconds
+	current.ackRate = measured[colAcked] / seconds
+	current.handledRate = measured[colHandled] / seconds
 	return current, measured
 }
 
@@ -266,10 +272,12 @@ func activeWorkers(q *storage.QueueStats, now time.Time, elapsed time.Duration) 
 // counterIncrease returns the increase of a counter that may wrap around. A decrease means that the queue was
 // recreated, so that its counter restarted at 0.
 func counterIncrease(current, previous uint32) uint32 {
-	if d := current - previous; int32(d) >= 0 {
-		return d
+	increase := current - previous // modulo 2^32, so a step from 2^32-1 to 1 gives 2
+	restarted := int32(increase) < 0
+	if restarted {
+		return current
 	}
-	return current
+	return increase
 }
 
 func milliseconds(d time.Duration) float32 { return float32(d.Seconds() * 1000) }
@@ -279,10 +287,12 @@ func (t *tracker) updateTimes(times storage.QueueTimes) {
 	t.waited = histogram.Counts[uint32]{}
 	if t.hasLastHistograms {
 		t.waited = histogramDelta(&times.Wait, &t.lastHistograms.Wait)
-		ended := histogramDelta(&times.Work, &t.lastHistograms.Work)
-		t.sample[colRunSeconds], t.sample[colRunCount] = float32(ended.Sum), float32(ended.Total())
+		runTimes := histogramDelta(&times.Work, &t.lastHistograms.Work)
+		t.sample[colRunSeconds] = float32(runTimes.Sum)
+		t.sample[colRunCount] = float32(runTimes.Total())
 	}
-	t.lastHistograms, t.hasLastHistograms = times, true
+	t.lastHistograms = times
+	t.hasLastHistograms = true
 }
 
 // histogramDelta returns the difference between two readings of a cumulative histogram.
@@ -299,7 +309,8 @@ func histogramDelta(current, previous *histogram.Counts[uint32]) histogram.Count
 
 // to32Bit converts a histogram to 32-bit buckets, which may wrap around.
 func to32Bit(wide *histogram.Counts[uint64]) (narrow histogram.Counts[uint32]) {
-	narrow.Sum, narrow.Max = wide.Sum, wide.Max
+	narrow.Sum = wide.Sum
+	narrow.Max = wide.Max
 	for i, count := range wide.Buckets {
 		narrow.Buckets[i] = uint32(count)
 	}
@@ -311,7 +322,8 @@ func to32Bit(wide *histogram.Counts[uint64]) (narrow histogram.Counts[uint32]) {
 func (v *values) score(seconds float32) float32 {
 	score := v[colReady] + v[colDead]
 	if seconds > 0 {
-		score += 60 * (v[colEnqueued] + v[colAcked]) / seconds
+		trafficPerMinute := 60 * (v[colEnqueued] + v[colAcked]) / seconds
+		score += trafficPerMinute
 	}
 	return score
 }
@@ -319,7 +331,8 @@ func (v *values) score(seconds float32) float32 {
 // topCandidates sorts the candidates in place by descending score, and returns at most maxQueues of them.
 func topCandidates(candidates []candidate) []candidate {
 	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Compare(b.score, a.score) })
-	return candidates[:min(len(candidates), maxQueues)]
+	keep := min(len(candidates), maxQueues)
+	return candidates[:keep]
 }
 
 // nextTrackerIndex chooses a place in r.tracked for one more queue whose history is to be recorded. threshold is the
@@ -463,14 +476,17 @@ func (t *tracker) addToRow(dst *row, timeRange Range) {
 	}
 	dst.values.add(&t.sample)
 
-	// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
-	if t.waited.Total() > 0 {
-		waited := &t.stepWaits[timeRange]
-		waited.Max = max(waited.Max, t.waited.Max)
-		for b, n := range t.waited.Buckets {
-			waited.Buckets[b] += n
-		}
-		dst.values[colWaitP50] = milliseconds(waited.Quantile(0.5))
-		dst.values[colWaitP99] = milliseconds(waited.Quantile(0.99))
+	if t.waited.Total() == 0 {
+		return // no new wait times
 	}
+
+	// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
+	waited := &t.stepWaits[timeRange]
+	waited.Max = max(waited.Max, t.waited.Max)
+	for bucket, count := range t.waited.Buckets {
+		waited.Buckets[bucket] += count
+	}
+
+	dst.values[colWaitP50] = milliseconds(waited.Quantile(0.5))
+	dst.values[colWaitP99] = milliseconds(waited.Quantile(0.99))
 }

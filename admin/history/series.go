@@ -25,7 +25,8 @@ var ranges = [...]struct {
 
 // stepAt returns the number of the step that contains t, counted from the Unix epoch.
 func (timeRange Range) stepAt(t time.Time) uint64 {
-	return uint64(t.Unix()) / uint64(ranges[timeRange].step/time.Second)
+	stepSeconds := uint64(ranges[timeRange].step / time.Second)
+	return uint64(t.Unix()) / stepSeconds
 }
 
 // slot holds one time step of a range, with a row for each tracker. Each range is a ring buffer of slots. The step
@@ -106,11 +107,12 @@ type Series struct {
 func (r *Recorder) Series(queue string, timeRange Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	series := r.newSeries(timeRange)
 	index, ok := r.indexes[queue]
 	if !ok {
 		index = untracked
 	}
+
+	series := r.newSeries(timeRange)
 	r.fill(series, timeRange, index, queueSeries)
 	return series
 }
@@ -128,15 +130,22 @@ func (r *Recorder) TotalSeries(timeRange Range) Series {
 // newSeries returns an empty Series that ends with the latest sample. The caller must hold r.mu.
 func (r *Recorder) newSeries(timeRange Range) Series {
 	step := ranges[timeRange].step
-	first := timeRange.stepAt(r.lastSampleAt) - ranges[timeRange].points + 1
-	return Series{From: time.Unix(int64(first)*int64(step/time.Second), 0), Step: step, Values: make(map[string][]float64)}
+	firstStep := timeRange.stepAt(r.lastSampleAt) - ranges[timeRange].points + 1
+	startSeconds := int64(firstStep) * int64(step/time.Second) // steps are counted from the Unix epoch
+
+	return Series{
+		From:   time.Unix(startSeconds, 0),
+		Step:   step,
+		Values: make(map[string][]float64),
+	}
 }
 
 // fill adds the wanted time series of r.tracked[trackerIndex] to out. Steps without data are NaN, as are all steps if
 // trackerIndex is untracked. The caller must hold r.mu.
 func (r *Recorder) fill(out Series, timeRange Range, trackerIndex int, wanted []seriesColumn) {
+	points := int(ranges[timeRange].points)
 	for _, series := range wanted {
-		out.Values[series.name] = slices.Repeat([]float64{math.NaN()}, int(ranges[timeRange].points))
+		out.Values[series.name] = slices.Repeat([]float64{math.NaN()}, points)
 	}
 
 	for i, recordedStep := range r.steps(timeRange, trackerIndex) {
@@ -178,16 +187,18 @@ func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step]
 		points := ranges[timeRange].points
 		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // may wrap around near 1970; adding i wraps back
 		for i := range points {
-			stepSlot := &r.rings[timeRange][(firstStep+i)%points]
-			isStale := stepSlot.step != firstStep+i
+			stepNumber := firstStep + i
+			stepSlot := &r.rings[timeRange][stepNumber%points]
+			isStale := stepSlot.step != stepNumber
 			hasRow := 0 <= trackerIndex && trackerIndex < len(stepSlot.rows)
 			if isStale || !hasRow {
 				continue
 			}
-			if stepSlot.rows[trackerIndex].id != r.tracked[trackerIndex].id { // another queue had this index then
+			stepRow := &stepSlot.rows[trackerIndex]
+			if stepRow.id != r.tracked[trackerIndex].id { // another queue had this index then
 				continue
 			}
-			if !yield(int(i), step{&stepSlot.rows[trackerIndex], stepSlot.seconds}) {
+			if !yield(int(i), step{row: stepRow, seconds: stepSlot.seconds}) {
 				return
 			}
 		}
@@ -241,7 +252,9 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 	}
 
 	// The rates are per second. Jobs that were acked with a failure ("handled") are not part of ackRate.
-	enqueueRate, ackRate, handledRate := latest.enqueueRate, latest.ackRate, latest.handledRate
+	enqueueRate := latest.enqueueRate
+	ackRate := latest.ackRate
+	handledRate := latest.handledRate
 	if seconds := hour.lastMinuteSeconds; seconds > 0 {
 		enqueueRate = hour.lastMinute[colEnqueued] / seconds
 		ackRate = hour.lastMinute[colAcked] / seconds
@@ -281,7 +294,8 @@ func (h *hourSummary) add(position int, recorded step) {
 	h.backlog[point] = max(h.backlog[point], int64(recorded.values[colReady]))
 
 	h.wholeHour.add(&recorded.values)
-	if position >= stepsPerHour-stepsPerMinute {
+	inLastMinute := position >= stepsPerHour-stepsPerMinute
+	if inLastMinute {
 		h.lastMinute.add(&recorded.values)
 		h.lastMinuteSeconds += recorded.seconds
 	}

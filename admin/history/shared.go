@@ -29,16 +29,18 @@ func (m Mark) entry() journal.Entry {
 
 func entryOf(at time.Time, annotation any) journal.Entry {
 	value, _ := json.Marshal(annotation) // a current time and strings cannot fail
-	return journal.Entry{Key: journal.Key(at.UnixMilli(), value), Value: value}
+	key := journal.Key(at.UnixMilli(), value)
+	return journal.Entry{Key: key, Value: value}
 }
 
 // newestFirst returns the decodable entries of source, newest first. The function `at` gives the time of an entry.
 func newestFirst[T any](source *journal.Journal, timeOf func(T) time.Time) (items []T) {
 	for _, entry := range source.Entries() {
 		var item T
-		if json.Unmarshal(entry.Value, &item) == nil {
-			items = append(items, item)
+		if err := json.Unmarshal(entry.Value, &item); err != nil {
+			continue
 		}
+		items = append(items, item)
 	}
 	slices.SortStableFunc(items, func(a, b T) int { return timeOf(b).Compare(timeOf(a)) })
 	return items
@@ -62,10 +64,12 @@ type Event struct {
 
 // AddEvent records an event at the current time. It does nothing unless Share has been called.
 func (r *Recorder) AddEvent(kind EventKind, server string) {
-	if r.shared != nil {
-		e := Event{time.Now().UTC(), kind, server}
-		r.shared.Events.Add(entryOf(e.At, e))
+	if r.shared == nil {
+		return
 	}
+
+	event := Event{At: time.Now().UTC(), Kind: kind, Server: server}
+	r.shared.Events.Add(entryOf(event.At, event))
 }
 
 // Events returns the events of all servers, newest first.

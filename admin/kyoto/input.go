@@ -49,7 +49,7 @@ func (in *input) add(key, value string) {
 }
 
 func (in *input) refuse(key, reason string) {
-	in.err = &rpcError{http.StatusBadRequest, "parameter " + key + " " + reason}
+	in.err = &rpcError{code: http.StatusBadRequest, message: "parameter " + key + " " + reason}
 }
 
 // readInput returns the parameters of a call to the named procedure. They come from the query and from the body of a
@@ -60,7 +60,8 @@ func (in *input) refuse(key, reason string) {
 func (c *call) readInput(procedure string) (map[string]string, error) {
 	// A procedure has the same effect with any method, so the rules of its POST route apply. in.add checks each
 	// parameter against them, and sets in.err.
-	in := input{route: findRoute(http.MethodPost, procedure).Route, values: map[string]string{}}
+	match := findRoute(http.MethodPost, procedure)
+	in := input{route: match.Route, values: map[string]string{}}
 	decodeForm(in.add, c.r.URL.RawQuery)
 	if c.r.Method != http.MethodPost {
 		return in.values, in.err
@@ -70,7 +71,8 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch kind, codec := mediaType(c.r.Header.Get("Content-Type")); kind {
+	bodyType, codec := mediaType(c.r.Header.Get("Content-Type"))
+	switch bodyType {
 	case formType:
 		decodeForm(in.add, body)
 	case tsvType:
@@ -78,7 +80,10 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	default:
 		// A body of any other type is ignored, provided that this is safe.
 		if in.route.Has(routes.Mutates) && in.mentionsSafetyParameter(body) {
-			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
+			return nil, &rpcError{
+				code:    http.StatusBadRequest,
+				message: "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType,
+			}
 		}
 	}
 	return in.values, in.err
@@ -87,18 +92,24 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 func (c *call) readBody() (string, error) {
 	var body strings.Builder
 	source := http.MaxBytesReader(c.w, c.r.Body, maxBodyBytes)
+
+	// One byte beyond the limit shows that the body is large.
 	size, err := io.Copy(&body, io.LimitReader(source, smallBodyBytes+1))
-	if err == nil && size > smallBodyBytes {
+	isLarge := err == nil && size > smallBodyBytes
+	if isLarge {
 		if !c.largeBodySlot.acquire(c.r.Context()) {
-			return "", &rpcError{http.StatusServiceUnavailable, "too many large requests at once; try again later"}
+			return "", &rpcError{
+				code:    http.StatusServiceUnavailable,
+				message: "too many large requests at once; try again later",
+			}
 		}
 		_, err = io.Copy(&body, source)
 	}
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return "", &rpcError{http.StatusRequestEntityTooLarge, "body too large"}
+		return "", &rpcError{code: http.StatusRequestEntityTooLarge, message: "body too large"}
 	}
 	if err != nil {
-		return "", &rpcError{http.StatusBadRequest, "cannot read the request body"}
+		return "", &rpcError{code: http.StatusBadRequest, message: "cannot read the request body"}
 	}
 	return body.String(), nil
 }
@@ -137,7 +148,10 @@ func (in *input) mentionsSafetyParameter(body string) bool {
 		isOption := word == "command" || word == "hard" || word == "ts"        // of synchronize and ulog_remove
 		isOtherDatabase := previous == "DB" && word != "0"                     // the only database has the number 0
 		mustNotIgnore := routes.IsSelector(word) || routes.IsInstruction(word) // such as "queue"
-		if isOption || mustNotIgnore || isOtherDatabase || in.route.AsksForDryRun(previous, word) {
+		if isOption || mustNotIgnore || isOtherDatabase {
+			return true
+		}
+		if in.route.AsksForDryRun(previous, word) {
 			return true
 		}
 		previous = word

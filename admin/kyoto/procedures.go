@@ -69,7 +69,7 @@ const (
 
 // dbError formats a database error as Kyoto Tycoon does. code is the HTTP status, and number the database error code.
 func dbError(httpStatus, dbCode int, name, message string) *rpcError {
-	return &rpcError{httpStatus, fmt.Sprintf("DB: %d: %s: %s", dbCode, name, message)}
+	return &rpcError{code: httpStatus, message: fmt.Sprintf("DB: %d: %s: %s", dbCode, name, message)}
 }
 
 func systemError(err error) *rpcError {
@@ -125,7 +125,9 @@ func Refuse(w http.ResponseWriter, code int, message string) {
 // Changes reports whether the procedure at path can modify the store. Pass the decoded path, because /rpc/%63lear also
 // calls clear.
 func Changes(path string) bool {
-	return findRoute(http.MethodPost, strings.TrimPrefix(path, Prefix)).Has(routes.Mutates)
+	name := strings.TrimPrefix(path, Prefix)
+	route := findRoute(http.MethodPost, name)
+	return route.Has(routes.Mutates)
 }
 
 func findRoute(method, procedure string) routes.Match {
@@ -143,7 +145,7 @@ func (c *call) prepare(proc procedure, name string) error {
 	// In Kyoto Tycoon, these parameters make a call wait on a condition variable or signal one.
 	for _, key := range []string{"WAIT", "SIGNAL"} {
 		if _, ok := c.in[key]; ok && name != "echo" {
-			return &rpcError{http.StatusNotImplemented, "not implemented: " + key}
+			return &rpcError{code: http.StatusNotImplemented, message: "not implemented: " + key}
 		}
 	}
 
@@ -152,10 +154,10 @@ func (c *call) prepare(proc procedure, name string) error {
 	}
 	c.store = c.handler.Store()
 	if c.store == nil {
-		return &rpcError{http.StatusServiceUnavailable, c.handler.Recovering()}
+		return &rpcError{code: http.StatusServiceUnavailable, message: c.handler.Recovering()}
 	}
 	if proc.takesDB && !isDatabase(c.in["DB"], c.store.Stats().Path) {
-		return &rpcError{http.StatusBadRequest, "no such database"}
+		return &rpcError{code: http.StatusBadRequest, message: "no such database"}
 	}
 	return nil
 }
@@ -178,7 +180,7 @@ func echo(_ context.Context, c *call) error {
 // purge implements the procedure "clear", which purges all queues.
 func purge(_ context.Context, c *call) error {
 	if c.r.Method == http.MethodGet && c.handler.FromBrowser(c.r) {
-		return &rpcError{http.StatusForbidden, "a browser cannot call clear with GET: use POST"}
+		return &rpcError{code: http.StatusForbidden, message: "a browser cannot call clear with GET: use POST"}
 	}
 	if !c.handler.AllowClear {
 		return dbError(statusLogicalError, codeNoPermission, "no permission", "clear not allowed")
@@ -232,19 +234,23 @@ func parseTimestamp(ts string) (int64, error) {
 		_, err = strconv.ParseUint(ts, 10, 64)
 	}
 	if err != nil || nanos < 0 {
-		return 0, &rpcError{http.StatusBadRequest, "ts must be nanoseconds since 1970, or now"}
+		return 0, &rpcError{code: http.StatusBadRequest, message: "ts must be nanoseconds since 1970, or now"}
 	}
 	return nanos, nil
 }
 
 // printable makes a value that clients need not decode: at most 255 bytes, control bytes shown as '?'.
 func printable(text string) string {
-	text = strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f {
+	hideControl := func(char rune) rune {
+		const asciiDelete = 0x7f
+		if char < ' ' || char == asciiDelete {
 			return '?'
 		}
-		return r
-	}, strings.ToValidUTF8(text, "\uFFFD"))
+		return char
+	}
+
+	text = strings.ToValidUTF8(text, "\uFFFD")
+	text = strings.Map(hideControl, text)
 	if len(text) > maxPlain {
 		text = strings.ToValidUTF8(text[:maxPlain], "")
 	}
