@@ -26,11 +26,13 @@ func settingValue(text string) json.RawMessage {
 	return marshal(text)
 }
 
+// showSettings responds with the effective settings of the queue or pattern in the path, and where each comes from.
 func showSettings(r *request) error {
 	response := make(map[string]apitypes.Setting)
 	for _, setting := range r.store.Settings(r.scope) {
 		response[setting.Name] = apitypes.Setting{Value: settingValue(setting.Value), From: validUTF8(setting.From)}
 	}
+
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
@@ -48,6 +50,7 @@ func changeSettings(r *request) error {
 		if err != nil {
 			return badRequest{err}
 		}
+
 		r.auditEntry.Text = strings.Join(assignments, " ")
 		return nil
 	}
@@ -69,6 +72,7 @@ func assignSettings(values *settings.Values, body map[string]json.RawMessage) ([
 		if err := values.Parse(name, text); err != nil {
 			return nil, err
 		}
+
 		assignments = append(assignments, name+"="+cmp.Or(text, "none"))
 	}
 	return assignments, nil
@@ -79,6 +83,7 @@ func settingText(raw json.RawMessage) (text string, err error) {
 	if err := json.Unmarshal(raw, &text); err == nil {
 		return text, nil // a string or null
 	}
+
 	if _, err := strconv.ParseFloat(string(raw), 64); err != nil {
 		return "", fmt.Errorf("the value of a setting must be a string, a number or null, not %s", raw)
 	}
@@ -155,7 +160,7 @@ func settingValuesToJSON(values *settings.Values) map[string]json.RawMessage {
 	return byName
 }
 
-// isPauseActive reports whether pause pauses anything and has not expired.
+// isPauseActive reports whether pause stops enqueues or deliveries, and has not expired.
 func isPauseActive(pause settings.Pause, now time.Time) bool {
 	pausesAnything := pause.Enqueue || pause.Reserve
 	expired := pause.Until != 0 && pause.Until <= now.UnixMilli() // 0 means that it has no end
@@ -167,13 +172,20 @@ func pauseToJSON(pause settings.Pause, now time.Time) *apitypes.Paused {
 	if !isPauseActive(pause, now) {
 		return nil
 	}
-	result := &apitypes.Paused{What: "both", Reason: validUTF8(pause.Reason), By: validUTF8(pause.By), Since: time.UnixMilli(pause.Since).UTC()}
+
+	result := &apitypes.Paused{
+		What:   "both",
+		Reason: validUTF8(pause.Reason),
+		By:     validUTF8(pause.By),
+		Since:  time.UnixMilli(pause.Since).UTC(),
+	}
 	switch {
 	case !pause.Enqueue:
 		result.What = "reserve"
 	case !pause.Reserve:
 		result.What = "enqueue"
 	}
+
 	if pause.Until != 0 {
 		result.Until = time.UnixMilli(pause.Until).UTC()
 	}
@@ -214,10 +226,12 @@ func (p *pauseRequest) toPause(now time.Time) (settings.Pause, error) {
 	if p.Until == "" {
 		return pause, nil
 	}
+
 	until, err := parsePauseEnd(p.Until, now)
 	if err != nil {
 		return pause, err
 	}
+
 	pause.Until = until.UnixMilli()
 	return pause, nil
 }
@@ -241,19 +255,23 @@ func parsePauseEnd(given string, now time.Time) (time.Time, error) {
 	return until, nil
 }
 
+// pause stops the deliveries, the enqueues or both for the queue or pattern in the path.
 func pause(r *request) error {
 	var body pauseRequest
 	if err := r.readOptionalJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
+
 	if r.user.Account() { // nobody pauses in the name of another user
 		body.By = r.user.Name
 	}
 	body.By = cmp.Or(body.By, r.user.Name)
+
 	requested, err := body.toPause(r.handler.now())
 	if err != nil {
 		return badRequest{err}
 	}
+
 	r.auditEntry.Text = body.auditText()
 	return changePause(r, requested)
 }
@@ -261,9 +279,10 @@ func pause(r *request) error {
 // auditText describes the pause for the audit log, as in "both for 30m: ticket 12".
 func (p *pauseRequest) auditText() string {
 	var words []string
-	if p.What != "" && p.What != "reserve" {
+	if p.What != "" && p.What != "reserve" { // the default is left out
 		words = append(words, p.What)
 	}
+
 	_, err := value.ParseDuration(p.Until)
 	isDuration := err == nil
 	if isDuration {
@@ -271,6 +290,7 @@ func (p *pauseRequest) auditText() string {
 	} else if p.Until != "" {
 		words = append(words, "until", p.Until)
 	}
+
 	text := strings.Join(words, " ")
 	if text != "" && p.Reason != "" {
 		text += ": "
@@ -279,7 +299,9 @@ func (p *pauseRequest) auditText() string {
 }
 
 // pausedPatterns returns the other paused patterns that cover a queue or pattern, longest first.
-func pausedPatterns(byScope map[settings.Scope]settings.Values, scope settings.Scope, now time.Time) (patterns []settings.Scope) {
+func pausedPatterns(
+	byScope map[settings.Scope]settings.Values, scope settings.Scope, now time.Time,
+) (patterns []settings.Scope) {
 	for other, values := range byScope {
 		isOtherPattern := other.Prefix && other != scope
 		coversScope := isOtherPattern && strings.HasPrefix(scope.Name, other.Name)
@@ -287,6 +309,7 @@ func pausedPatterns(byScope map[settings.Scope]settings.Values, scope settings.S
 			patterns = append(patterns, other)
 		}
 	}
+
 	slices.SortFunc(patterns, func(a, b settings.Scope) int { return len(b.Name) - len(a.Name) })
 	return patterns
 }
@@ -305,6 +328,7 @@ func resume(r *request) error {
 		body := io.LimitReader(r.Body, smallBody)
 		_ = json.NewDecoder(body).Decode(&params) // any other body is ignored
 	}
+
 	resumesPart := params.What == "enqueue" || params.What == "reserve"
 	current := pauseToJSON(byScope[r.scope].Pause, r.handler.now()) // nil if nothing is paused
 	pausesOtherPart := current != nil && current.What != params.What
@@ -312,10 +336,12 @@ func resume(r *request) error {
 		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); "+
 			"to keep a part, pause again with that part", current.What)}
 	}
+
 	return changePause(r, settings.Pause{})
 }
 
-// changePause sets a pause, or ends it if pause is zero. It responds with the queue, or with a pattern's name and pause.
+// changePause sets the pause of the queue or pattern in the path. The zero value ends a pause. It responds with the
+// queue, or with a pattern's name and pause.
 func changePause(r *request, pause settings.Pause) error {
 	err := r.store.ChangeSettings(r.scope, func(values *settings.Values) error {
 		values.Has |= settings.HasPause
@@ -325,6 +351,7 @@ func changePause(r *request, pause settings.Pause) error {
 	if err != nil {
 		return err
 	}
+
 	if isPattern := r.scope.Prefix; !isPattern {
 		return showQueue(r)
 	}

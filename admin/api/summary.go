@@ -165,6 +165,7 @@ func (b *summaryBuilder) addProblems(q *storage.QueueStats) {
 func (b *summaryBuilder) addRates(q *storage.QueueStats) {
 	b.failed += q.FailureRate * q.RateWeight
 	b.attempts += q.RateWeight
+
 	if !b.seesAll { // otherwise the history has the total rates
 		recent := b.handler.recentActivity(q.Name)
 		b.summary.InPerS += recent.In
@@ -180,6 +181,7 @@ func (b *summaryBuilder) finishRates() {
 		summary.InPerS = total.In
 		summary.OutPerS = total.Out
 	}
+
 	summary.InPerS = roundRate(summary.InPerS)
 	summary.OutPerS = roundRate(summary.OutPerS)
 
@@ -202,6 +204,7 @@ func (b *summaryBuilder) isVisible(queue string) bool {
 	return b.seesAll || b.rights.May(access.Count, queue)
 }
 
+// addQueueCounts adds the message counts of q to the summary's totals, and updates the age of the oldest message.
 func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
 	summary.Queues++
 	summary.Retrying += q.Retrying
@@ -209,7 +212,8 @@ func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
 	summary.Reserved += q.Reserved
 	summary.Delayed += q.Delayed
 	summary.Dead += q.Dead
-	if !q.Pause.Reserve {
+
+	if !q.Pause.Reserve { // while delivery is paused, old messages are expected
 		summary.OldestMS = max(summary.OldestMS, q.Age.Milliseconds())
 	}
 }
@@ -236,6 +240,7 @@ type worstProblems struct {
 // addQueue adds one queue's problems of one kind.
 func (w *worstProblems) addQueue(kind string, problems []Problem) {
 	w.queuesAffected[kind]++
+
 	list := append(w.byKind[kind], problems...)
 	if len(list) > maxProblemsPerKind {
 		slices.SortStableFunc(list, compareSeverity)
@@ -249,6 +254,7 @@ func (h *Handler) problemsWithAdvice(worst worstProblems, departed []storage.Dep
 	for _, kind := range kindsOfProblems {
 		list := worst.byKind[kind]
 		slices.SortStableFunc(list, compareSeverity)
+
 		queuesListed := make(map[string]bool)
 		for i := range list {
 			queuesListed[list[i].QueueEscaped] = true
@@ -275,7 +281,7 @@ func sortByLevel(problems []Problem) {
 	})
 }
 
-// compareSeverity sorts problems of one kind: the most messages first.
+// compareSeverity orders problems of one kind, the largest backlog first. Failures and then dead letters break ties.
 func compareSeverity(a, b Problem) int {
 	byBacklog := cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying)
 	byFailures := cmp.Compare(b.Failures, a.Failures)
@@ -325,11 +331,13 @@ func (p *Problem) setLastWorker(departed []storage.Departure) {
 	}
 }
 
-// setPrecedingMark adds the latest mark from the 15 minutes before problem began, if any.
+// setPrecedingMark adds the latest chart mark from the 15 minutes before the problem began, if any. Such a mark, a
+// deploy for example, is a likely cause.
 func (h *Handler) setPrecedingMark(problem *Problem) {
 	if h.History == nil {
 		return
 	}
+
 	const maxGap = 15 * time.Minute
 	for _, mark := range h.History.Marks() { // newest first
 		gapMS := problem.SinceMS - unixMilliOrZero(mark.At)
@@ -371,6 +379,7 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 
 	cached.making.Lock()
 	defer cached.making.Unlock()
+
 	if time.Now().Before(cached.until) {
 		return cached.summary
 	}
@@ -397,6 +406,7 @@ func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
 	if s.byRights == nil {
 		s.byRights = make(map[string]*cachedSummary)
 	}
+
 	key := rights.String()
 	cached := s.byRights[key]
 	if cached == nil {
@@ -406,9 +416,8 @@ func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
 	return cached
 }
 
-// lifetime records that building the summary lasted for the duration `took`, and returns how long to reuse the summary.
-// The faster of the last two builds counts, so that one stall does not freeze the dashboard. The factor 50 limits
-// building to 2% of a core. The caller must hold k.making.
+// lifetime records how long the summary took to build, and returns how long to reuse it. The faster of the last two
+// builds counts, so that one stall does not freeze the dashboard. The caller must hold k.making.
 func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
 	const minLifetime = 900 * time.Millisecond
 	const costFactor = 50 // limits building to 2% of a core
@@ -428,6 +437,7 @@ func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.refreshing {
 		return s.server
 	}
@@ -441,15 +451,19 @@ func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
 func (s *summaries) startRefreshLocked(fetch func() []Problem) <-chan struct{} {
 	s.refreshing = true
 	refreshed := make(chan struct{})
+
 	go func() {
 		defer close(refreshed)
 		problems := fetch()
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		s.server = problems
 		s.refreshing = false
 		s.refreshed = time.Now()
 	}()
+
 	return refreshed
 }
 
@@ -469,6 +483,7 @@ func (s *summaries) awaitRefreshLocked(refreshed <-chan struct{}) {
 	s.mu.Lock()
 }
 
+// showSummary responds with the totals and problems of the queues that the user may see.
 func showSummary(r *request) error {
 	summary := r.handler.summary(r.user.Rights)
 	WriteJSON(r.w, http.StatusOK, summary)

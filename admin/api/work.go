@@ -53,6 +53,7 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 	if err != nil {
 		return req, err
 	}
+
 	if err := m.copyGroupAndKey(&req); err != nil {
 		return req, err
 	}
@@ -78,6 +79,7 @@ func (m *newMessage) unsetFields() (unset storage.Unset) {
 	if m.TTL == "" {
 		unset |= storage.UnsetExpire
 	}
+
 	return unset
 }
 
@@ -95,6 +97,7 @@ func enqueue(r *request) error {
 
 	session := r.store.NewSession()
 	defer session.Close()
+
 	messages := newMessageReader(r, session)
 	defer messages.releaseBodyMemory()
 
@@ -127,7 +130,9 @@ func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
 
 // storeMessages enqueues all messages, commits them in batches, and returns their IDs. After an error, it returns the
 // IDs that are committed and the line that failed. For a failed commit, that is the first line of the batch.
-func (r *request) storeMessages(session *storage.Session, messages *messageReader) (committed []uint64, failedLine int, err error) {
+func (r *request) storeMessages(
+	session *storage.Session, messages *messageReader,
+) (committed []uint64, failedLine int, err error) {
 	committed = []uint64{}
 	for {
 		// Like append, enqueueBatch returns the given IDs followed by the new ones.
@@ -156,9 +161,12 @@ func (r *request) storeMessages(session *storage.Session, messages *messageReade
 // enqueueBatch enqueues messages without committing them, until the batch is full or the next read may block. It
 // returns earlierIDs with the new IDs appended, and the line of the batch's first message. Both are valid even with an
 // error, which is io.EOF at the end of the input.
-func (r *request) enqueueBatch(session *storage.Session, messages *messageReader, earlierIDs []uint64) (ids []uint64, firstLine int, err error) {
+func (r *request) enqueueBatch(
+	session *storage.Session, messages *messageReader, earlierIDs []uint64,
+) (ids []uint64, firstLine int, err error) {
 	ids = earlierIDs
 	var count, bodyBytes int
+
 	for {
 		msg, err := messages.next()
 		if count == 0 {
@@ -177,6 +185,7 @@ func (r *request) enqueueBatch(session *storage.Session, messages *messageReader
 		if err != nil {
 			return ids, firstLine, err
 		}
+
 		ids = append(ids, id)
 		count++
 		bodyBytes += size
@@ -200,17 +209,19 @@ func explainEnqueueError(err error) error {
 	return err
 }
 
-// enqueueMessage enqueues msg without committing it, and returns its ID and the size of its body. A taken key gives the
-// ID 0, like a known dedup ID, so that a stream goes on.
+// enqueueMessage enqueues msg without committing it, and returns its ID and the size of its body. A duplicate, whose
+// unique key or dedup ID is already in use, gets the ID 0 and no error, so that a stream goes on.
 func (r *request) enqueueMessage(session *storage.Session, msg *newMessage) (id uint64, size int, err error) {
 	put, err := msg.toPutRequest(session.Now())
 	if err != nil {
 		return 0, 0, err
 	}
+
 	id, err = session.Enqueue([]byte(r.scope.Name), put)
 	if err != nil && !errors.Is(err, storage.ErrKeyExists) {
 		return 0, 0, err
 	}
+
 	return id, len(put.Body), nil
 }
 
@@ -252,6 +263,7 @@ func reserve(r *request) error {
 		// The check must start after the response is written. It runs in the background, and does not block.
 		defer follower.IfSurvives(resumeCountingAttempts)
 	}
+
 	if err := session.Commit(); err != nil {
 		return err
 	}
@@ -275,6 +287,7 @@ func (r *request) awaitLargeResponseSlot() {
 // identifyWorker gives session the client's address, user and name, for the list of workers.
 func (r *request) identifyWorker(session *storage.Session, name string) error {
 	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
+
 	err := session.SetName(name)
 	if errors.Is(err, storage.ErrWorkerName) {
 		return badRequest{fmt.Errorf("worker: %w", err)}
@@ -286,6 +299,7 @@ func (r *request) identifyWorker(session *storage.Session, name string) error {
 func (r *request) writeReservedBatch(batch reservedBatch) {
 	const noNextPage = ""
 	toJSON := func(delivery *storage.Delivery) any { return deliveryToJSON(delivery, batch.infos[delivery.Receipt]) }
+
 	r.resetWriteDeadlineFor(3 * batch.bodyBytes) // each body is sent both as text and as base64
 	writeList(r.w, "messages", batch.deliveries, toJSON, noNextPage)
 }
@@ -297,11 +311,14 @@ type reserveParams struct {
 	worker      string
 }
 
+// readReserveParams parses and validates the optional body of a request to reserve messages. The default is one
+// message, with a lease of a minute and no waiting.
 func (r *request) readReserveParams() (reserveParams, error) {
 	body := apitypes.TakeRequest{Count: 1}
 	if err := r.readOptionalJSON(maxBodyBytes, &body); err != nil {
 		return reserveParams{}, err
 	}
+
 	leaseText := cmp.Or(body.Lease, "1m")
 	lease, err := parseDurationField("lease", leaseText, time.Second, 24*time.Hour)
 	if err != nil {
@@ -311,9 +328,11 @@ func (r *request) readReserveParams() (reserveParams, error) {
 	if err != nil {
 		return reserveParams{}, err
 	}
+
 	if body.Count < 1 || body.Count > maxLimit {
 		return reserveParams{}, badRequest{fmt.Errorf("count must be 1 to %d", maxLimit)}
 	}
+
 	return reserveParams{count: body.Count, lease: lease, wait: wait, worker: body.Worker}, nil
 }
 
@@ -389,17 +408,21 @@ func nonNil(body []byte) []byte {
 
 // awaitDelivery waits up to wait for a message, and returns false if none arrives. If the client disconnects, closing
 // the session releases any message that arrived for it.
-func (r *request) awaitDelivery(session *storage.Session, options storage.ReserveOptions, wait time.Duration) (storage.Delivery, bool, error) {
+func (r *request) awaitDelivery(
+	session *storage.Session, options storage.ReserveOptions, wait time.Duration,
+) (storage.Delivery, bool, error) {
 	arrived := make(chan struct{}, 1)
 	notify := func() { arrived <- struct{}{} }
 	queues := [][]byte{[]byte(r.scope.Name)}
 	waiter := session.Wait(queues, []storage.ReserveOptions{options}, notify)
+
 	select {
 	case <-arrived:
 	case <-time.After(wait):
 	case <-r.Context().Done():
 		return storage.Delivery{}, false, r.Context().Err()
 	}
+
 	_, delivery, ok, err := waiter.Take()
 	return delivery, ok, err
 }

@@ -17,7 +17,7 @@ import (
 // Plain pages are for browsers without JavaScript. They show the tables and texts of the regular pages, but offer no
 // actions.
 
-// IsPlain reports whether a request is for a plain page.
+// IsPlain reports whether a request asks for the version of a page that needs no JavaScript.
 func IsPlain(r *http.Request) bool {
 	if _, ok := plainPages[r.URL.Path]; !ok {
 		return false
@@ -43,16 +43,20 @@ type plainPage struct {
 	columns          []column
 }
 
+// field returns a table column that shows the named JSON field as text.
 func field(label, name string) column {
 	show := func(record row) (text, link string) { return record.text(name), "" }
 	return column{label: label, show: show}
 }
 
+// number returns a table column that shows the named JSON field as a number. sort is the API's sort parameter for it,
+// or "" if it is not sortable.
 func number(label, name, sort string) column {
 	show := func(record row) (text, link string) { return record.text(name), "" }
 	return column{label: label, sort: sort, number: true, show: show}
 }
 
+// percent returns a sortable table column that shows the named JSON field as a percentage: 0.125 becomes "12.5%".
 func percent(label, name string) column {
 	show := func(record row) (text, link string) {
 		share, _ := record[name].(float64)
@@ -62,6 +66,7 @@ func percent(label, name string) column {
 	return column{label: label, sort: name, number: true, show: show}
 }
 
+// age returns a table column that shows the named JSON field, in milliseconds, as a duration: 90200 becomes "1m30s".
 func age(label, name, sort string) column {
 	show := func(record row) (text, link string) {
 		ms, _ := record[name].(float64)
@@ -79,6 +84,7 @@ func moment(label, name string) column {
 		if ms, ok := record[name].(float64); ok {
 			at = time.UnixMilli(int64(ms))
 		}
+
 		if at.IsZero() {
 			return "–", ""
 		}
@@ -98,6 +104,7 @@ func queueLinkColumn(nameField, escapedField, sortKey string) column {
 		}
 		return name, "queue?name=" + record.text(escapedField)
 	}
+
 	return column{label: "q.name", sort: sortKey, show: show}
 }
 
@@ -119,6 +126,7 @@ func jobOrPreview(record row) (text, link string) {
 // jobArguments lists a job's arguments, as in "42, locale: en".
 func jobArguments(job row) string {
 	arguments, _ := job["arguments"].([]any)
+
 	var shown []string
 	for _, item := range arguments {
 		argument, _ := item.(map[string]any)
@@ -128,12 +136,14 @@ func jobArguments(job row) string {
 		}
 		shown = append(shown, value)
 	}
+
 	return strings.Join(shown, ", ")
 }
 
-// classCounts names each job class of an error class with its count.
+// classCounts lists the job classes that failed with one error, and their counts, as in "MailJob (3), SyncJob (1)".
 func classCounts(record row) (text, link string) {
 	classes, _ := record["classes"].([]any)
+
 	var shown []string
 	for _, item := range classes {
 		entry, _ := item.(map[string]any)
@@ -141,6 +151,7 @@ func classCounts(record row) (text, link string) {
 		count := row(entry).text("count")
 		shown = append(shown, class+" ("+count+")")
 	}
+
 	if record["classes_partial"] == true {
 		shown = append(shown, "…")
 	}
@@ -150,12 +161,13 @@ func classCounts(record row) (text, link string) {
 // maxJobText is the number of characters after which a job's cell is truncated.
 const maxJobText = 240
 
+// text formats the named field for display, or returns "" if it is missing or null.
 func (r row) text(name string) string {
 	switch value := r[name].(type) {
 	case nil:
 		return ""
 	case float64:
-		return strconv.FormatFloat(value, 'f', -1, 64)
+		return strconv.FormatFloat(value, 'f', -1, 64) // never with an exponent
 	default:
 		return fmt.Sprint(value)
 	}
@@ -178,9 +190,16 @@ func ignoresCase(query url.Values) bool {
 }
 
 var queueColumns = []column{
-	queueLinkColumn("name", "name_escaped", "name"), number("q.ready", "ready", "ready"), age("q.oldest", "oldest_ms", "age"), number("q.in", "in_per_s", "in"),
-	number("q.out", "out_per_s", "out"), percent("m.failures", "failure_rate"), number("q.workers", "consumers_working", "workers"),
-	number("q.delayed", "delayed", "delayed"), number("nav.retries", "retrying", "retrying"), number("q.dead", "dead", "dead"),
+	queueLinkColumn("name", "name_escaped", "name"),
+	number("q.ready", "ready", "ready"),
+	age("q.oldest", "oldest_ms", "age"),
+	number("q.in", "in_per_s", "in"),
+	number("q.out", "out_per_s", "out"),
+	percent("m.failures", "failure_rate"),
+	number("q.workers", "consumers_working", "workers"),
+	number("q.delayed", "delayed", "delayed"),
+	number("nav.retries", "retrying", "retrying"),
+	number("q.dead", "dead", "dead"),
 }
 
 var plainPages = map[string]plainPage{
@@ -359,6 +378,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	} else if key := page.warningKey(params, response); key != "" {
 		data.Error = translate(key)
 	}
+
 	data.Rows = page.tableRows(response)
 	data.Next = nextPageLink(r.URL, response)
 
@@ -390,6 +410,7 @@ func nextPageLink(current *url.URL, response map[string]any) string {
 	if current.Path == "/" { // the overview links to the full list of queues instead
 		return plainLink(params, "queues", url.Values{})
 	}
+
 	params.Set("after", next.Query().Get("after"))
 	return "?" + params.Encode()
 }
@@ -445,6 +466,7 @@ func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
 	rows, _ := response[p.rowsField].([]any)
 	for _, item := range rows {
 		object, _ := item.(map[string]any)
+
 		var cells []cell
 		for _, col := range p.columns {
 			value, link := col.show(object)
@@ -458,7 +480,9 @@ func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
 	return table
 }
 
-var plainTemplate = sync.OnceValue(func() *template.Template { return template.Must(template.ParseFS(files, "plain.html")) })
+var plainTemplate = sync.OnceValue(func() *template.Template {
+	return template.Must(template.ParseFS(files, "plain.html"))
+})
 
 // showControlChars replaces control and bidirectional characters, except tab and newline, with the same symbols as
 // base.js.
@@ -494,7 +518,7 @@ var texts = sync.OnceValue(func() map[string][]string {
 	return byKey
 })
 
-// textsFor returns the texts in the language of a request.
+// textsFor returns a function that translates a key of texts.js into the request's language, English or Japanese.
 func textsFor(r *http.Request) func(key string) string {
 	const english = 0 // the positions in an entry of texts.js
 	const japanese = 1

@@ -20,15 +20,18 @@ const (
 	failuresAt   = slotsAt + slotCount*slotSize
 )
 
+// failuresOffset returns where the file stores the failure counts of a slot.
 func failuresOffset(timeRange Range, slotIndex uint64) int64 {
 	slotsBefore := (slotOffset(timeRange, slotIndex) - slotsAt) / slotSize // in all ranges
 	return failuresAt + slotsBefore*failuresSize
 }
 
-// encodeFailures appends the frame with the failures of s to buf, which is empty. slotFrame is the frame of s.
+// encodeFailures appends a frame with the slot's failure counts to buf, which must be empty. It includes the checksum
+// of slotFrame, the encoded slot, so that a reader can tell whether the two belong together.
 func (s *slot) encodeFailures(buf, slotFrame []byte) []byte {
 	buf = append(buf, make([]byte, frameHead)...) // finishFrame fills this in
 	buf = append(buf, slotFrame[:checksumSize]...)
+
 	for i := range s.rows {
 		// Only the upper 16 bits of each float32 are stored.
 		const roundToNearest = 1 << 15
@@ -36,6 +39,7 @@ func (s *slot) encodeFailures(buf, slotFrame []byte) []byte {
 		upperHalf := uint16((bits + roundToNearest) >> 16)
 		buf = binary.LittleEndian.AppendUint16(buf, upperHalf)
 	}
+
 	return finishFrame(buf)
 }
 

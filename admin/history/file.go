@@ -49,10 +49,14 @@ const (
 	slotsAt = marksAt + marksKept*markSize
 )
 
+// nameOffset returns where the file stores the name of the queue at this index of Recorder.tracked.
 func nameOffset(index int) int64 { return namesAt + int64(index-firstQueue)*nameSize }
 
+// markOffset returns where the file stores the mark with this sequence number. New marks overwrite the oldest.
 func markOffset(number uint) int64 { return marksAt + int64(number%marksKept)*markSize }
 
+// slotOffset returns where the file stores a slot. The slots of the hour come first, then those of the day and the
+// week.
 func slotOffset(timeRange Range, slotIndex uint64) int64 {
 	slotsBefore := slotIndex
 	for _, shorter := range ranges[:timeRange] {
@@ -104,10 +108,12 @@ func openFile(path string, log *slog.Logger) (*os.File, error) {
 	if err := os.Rename(path, damagedPath); err != nil {
 		return nil, err
 	}
+
 	log.Warn("cannot read the history: starting a new one", "file", path, "renamed", damagedPath, "err", err)
 	return os.OpenFile(path, flags, 0o600)
 }
 
+// checkMagic returns an error unless f begins with the header of a history file, or has no header yet.
 func checkMagic(f io.ReaderAt) error {
 	head, err := readFrame(f, 0, make([]byte, magicSize))
 	if err != nil {
@@ -146,13 +152,14 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	if n, err := f.ReadAt(payload, offset+frameHead); n < len(payload) {
 		return nil, err
 	}
+
 	if crc32.Checksum(frame[4:], castagnoli) != checksum {
 		return nil, errCorrupt
 	}
 	return payload, nil
 }
 
-// finishFrame fills in the length and checksum of a frame, and returns frame. The payload must start at frame[frameHead].
+// finishFrame fills in the length and checksum of frame, and returns it. The payload must start at frame[frameHead].
 func finishFrame(frame []byte) []byte {
 	length := uint32(len(frame) - frameHead)
 	binary.LittleEndian.PutUint32(frame[checksumSize:], length)
@@ -162,30 +169,35 @@ func finishFrame(frame []byte) []byte {
 	return frame
 }
 
-// encode appends the frame of s to buf, which is empty.
+// encode appends the slot to buf as a checksummed frame for the history file. buf must be empty.
 func (s *slot) encode(buf []byte) []byte {
-	buf = append(buf, make([]byte, frameHead)...)
+	buf = append(buf, make([]byte, frameHead)...) // finishFrame fills this in
 	buf = binary.LittleEndian.AppendUint64(buf, s.step)
 	buf = binary.LittleEndian.AppendUint32(buf, math.Float32bits(s.seconds))
+
 	for i := range s.rows {
 		buf = binary.LittleEndian.AppendUint32(buf, s.rows[i].id)
 		for _, value := range s.rows[i].values[:slotColumns] {
 			buf = binary.LittleEndian.AppendUint32(buf, math.Float32bits(value))
 		}
 	}
+
 	return finishFrame(buf)
 }
 
+// decodeSlot parses the payload of a slot's frame: the step (8 bytes), the recorded seconds (4 bytes), and the rows.
 func decodeSlot(payload []byte) (slot, error) {
 	rowBytes := len(payload) - slotHead
 	if rowBytes < 0 || rowBytes%rowSize != 0 {
 		return slot{}, errCorrupt
 	}
+
 	decoded := slot{
 		step:    binary.LittleEndian.Uint64(payload),
 		seconds: math.Float32frombits(binary.LittleEndian.Uint32(payload[8:])),
 		rows:    make([]row, rowBytes/rowSize),
 	}
+
 	// A row is an id, followed by a float32 for each column.
 	const idSize = 4
 	const valueSize = 4
@@ -201,6 +213,7 @@ func decodeSlot(payload []byte) (slot, error) {
 	return decoded, nil
 }
 
+// encode returns the mark as a checksummed frame of JSON for the history file.
 func (m *mark) encode() []byte {
 	text, _ := json.Marshal(m) // a number, a current time and strings cannot fail
 	frame := append(make([]byte, frameHead), text...)
@@ -262,6 +275,7 @@ func (r *Recorder) loadTrackers(frames *frameLoader) {
 			for len(r.tracked) <= index {
 				r.tracked = append(r.tracked, newTracker(""))
 			}
+
 			if _, duplicate := r.indexes[string(payload)]; !duplicate {
 				r.tracked[index] = newTracker(string(payload))
 				r.indexes[string(payload)] = index
@@ -283,10 +297,12 @@ func (r *Recorder) loadMarks(frames *frameLoader) {
 			if saved.Number%marksKept != i {
 				return errCorrupt
 			}
+
 			r.marks = append(r.marks, saved)
 			return nil
 		})
 	}
+
 	slices.SortFunc(r.marks, func(a, b mark) int { return cmp.Compare(a.Number, b.Number) })
 }
 
@@ -318,9 +334,10 @@ func (r *Recorder) loadSlots(frames *frameLoader) {
 // scheduleWrite queues a frame for the next flush. The caller must hold r.mu.
 func (r *Recorder) scheduleWrite(offset int64, frame []byte) {
 	r.unsaved[offset] = frame
+
 	select {
 	case r.changed <- struct{}{}:
-	default:
+	default: // flushLoop has been notified already
 	}
 }
 
@@ -332,6 +349,7 @@ func (r *Recorder) flushLoop() {
 	var stopping, alreadyWarned bool
 	for !stopping {
 		stopping = r.awaitNextFlush()
+
 		err := r.flush()
 		if err != nil && !alreadyWarned {
 			r.log.Warn("cannot write the history: keeping it in memory and retrying", "err", err)
@@ -348,6 +366,7 @@ func (r *Recorder) awaitNextFlush() (stopping bool) {
 	case <-r.changed:
 	case <-r.stopped:
 	}
+
 	select {
 	case <-time.After(time.Minute):
 		return false
@@ -378,6 +397,7 @@ func (r *Recorder) flush() error {
 func (r *Recorder) requeueFrames(frames map[int64][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for offset, frame := range frames {
 		if r.unsaved[offset] == nil {
 			r.scheduleWrite(offset, frame)

@@ -100,6 +100,7 @@ func (r *Recorder) Run(ctx context.Context, source Source) {
 	var elapsed time.Duration // since the previous sample; 0 for the first
 	for {
 		r.sample(source, now, elapsed)
+
 		pause := 10 * time.Second
 		if queueCount := len(r.lastCounters); queueCount > 100_000 { // each sample scans them all
 			pause = 20 * time.Second
@@ -109,6 +110,7 @@ func (r *Recorder) Run(ctx context.Context, source Source) {
 			return
 		case <-time.After(pause):
 		}
+
 		before := now
 		now = time.Now()
 		elapsed = now.Sub(before) // by the monotonic clock
@@ -126,6 +128,7 @@ func (r *Recorder) Replay(from time.Time, step time.Duration, at func(time.Time)
 // Close saves the remaining history and closes the file. If the disk hangs, it returns an error after 5 seconds.
 func (r *Recorder) Close() error {
 	r.stop()
+
 	select {
 	case <-r.flusherDone:
 		return r.fileErr
@@ -181,21 +184,26 @@ func (r *Recorder) addLocalMark(text, by string) mark {
 	if count := len(r.marks); count > 0 {
 		added.Number = r.marks[count-1].Number + 1
 	}
+
 	r.marks = append(r.marks, added)
 	if excess := len(r.marks) - marksKept; excess > 0 {
 		r.marks = r.marks[excess:]
 	}
+
 	r.scheduleWrite(markOffset(added.Number), added.encode())
 	return added
 }
 
-// Marks returns the marks, newest first.
+// Marks returns the chart annotations that users have added, newest first. After Share, they include those of other
+// servers.
 func (r *Recorder) Marks() []Mark {
 	if r.shared != nil {
 		return newestFirst(r.shared.Marks, func(m Mark) time.Time { return m.At })
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	marks := make([]Mark, 0, len(r.marks))
 	for _, local := range slices.Backward(r.marks) {
 		marks = append(marks, local.Mark)

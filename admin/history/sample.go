@@ -87,7 +87,10 @@ func (r *Recorder) clearTrackers(isFirst bool) {
 
 // serverValues returns the server's row, which reuses two columns of queues for the bytes on disk and in memory.
 func serverValues(stats *storage.Stats) values {
-	return values{colReady: float32(stats.LogBytes + stats.TreeBytes), colDead: float32(stats.MemoryBytes)}
+	return values{
+		colReady: float32(stats.LogBytes + stats.TreeBytes),
+		colDead:  float32(stats.MemoryBytes),
+	}
 }
 
 // publishSample adds the current sample to the history of the hour, the day and the week. It keeps the counters, from
@@ -95,6 +98,7 @@ func serverValues(stats *storage.Stats) values {
 func (r *Recorder) publishSample(total counters, queues []counters, now time.Time, elapsed time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.all = total
 	r.spareCounters = r.lastCounters // the next sample reuses this slice
 	r.lastCounters = queues
@@ -102,6 +106,7 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 	// A sample taken exactly between two time steps describes the earlier one, so date it back slightly.
 	backdate := min(elapsed, time.Nanosecond) // 0 for the first sample, which covers no time
 	r.lastSampleAt = now.Add(-backdate)
+
 	seconds := float32(elapsed.Seconds())
 	for timeRange := range r.rings {
 		r.record(Range(timeRange), seconds)
@@ -113,7 +118,9 @@ func (r *Recorder) publishSample(total counters, queues []counters, now time.Tim
 //
 // It returns the counters of all queues, from which the next sample computes differences. It also returns the
 // candidates for tracking: the untracked queues whose activity score exceeds threshold.
-func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
+func (r *Recorder) sampleQueues(
+	source Source, now time.Time, elapsed time.Duration, threshold float32,
+) ([]counters, []candidate) {
 	totalValues := &r.tracked[allQueuesIndex].sample
 	allCounters := r.spareCounters[:0] // reuses the memory of an earlier sample
 	previousCounters := countersCursor{rest: r.lastCounters}
@@ -140,6 +147,7 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 		})
 		return true
 	})
+
 	return allCounters, busiest.candidates
 }
 
@@ -151,6 +159,7 @@ func (c *countersCursor) seek(name string) (counters, bool) {
 	for len(c.rest) > 0 && c.rest[0].name < name {
 		c.rest = c.rest[1:]
 	}
+
 	if len(c.rest) == 0 || c.rest[0].name != name {
 		return counters{}, false
 	}
@@ -184,10 +193,12 @@ func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
 
 	commitTimes := storage.QueueTimes{Wait: to32Bit(&stats.Commit)}
 	r.tracked[serverIndex].updateTimes(commitTimes)
+
 	for index := firstQueue; index < len(r.tracked); index++ {
 		times, _ := source.QueueTimes([]byte(r.tracked[index].name)) // empty if the queue has been removed
 		r.tracked[index].updateTimes(times)
 	}
+
 	r.setLongestWaits(source)
 }
 
@@ -205,10 +216,12 @@ func (r *Recorder) setLongestWaits(source Source) {
 	if !ok {
 		return
 	}
+
 	names := make([]string, len(r.tracked))
 	for index := firstQueue; index < len(names); index++ {
 		names[index] = r.tracked[index].name
 	}
+
 	longestCommit, longestOfAll, longest := maxima.TakeLongest(names)
 	longest[allQueuesIndex] = longestOfAll
 	longest[serverIndex] = longestCommit // the server's tracker records commit latency as its wait
@@ -291,6 +304,7 @@ func (t *tracker) updateTimes(times storage.QueueTimes) {
 		t.sample[colRunSeconds] = float32(runTimes.Sum)
 		t.sample[colRunCount] = float32(runTimes.Total())
 	}
+
 	t.lastHistograms = times
 	t.hasLastHistograms = true
 }
@@ -359,6 +373,7 @@ func (r *Recorder) quietestRemovedQueue() (index, removed int) {
 		if r.tracked[i].exists {
 			continue
 		}
+
 		if removed == 0 || r.tracked[i].peakScore < r.tracked[index].peakScore {
 			index = i
 		}
@@ -383,6 +398,7 @@ func (r *Recorder) quietestQueue() int {
 func (r *Recorder) startTracking(candidates []candidate) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, queue := range candidates {
 		index, threshold := r.nextTrackerIndex()
 		if queue.score <= threshold {
@@ -396,7 +412,8 @@ func (r *Recorder) startTracking(candidates []candidate) {
 	}
 }
 
-// assignTracker gives queue the tracker at index, which is new or taken from another queue. The caller must hold r.mu.
+// assignTracker gives queue the tracker at index, which is either new or taken from another queue. The caller must hold
+// r.mu.
 func (r *Recorder) assignTracker(index int, queue candidate) {
 	if index == len(r.tracked) {
 		r.tracked = append(r.tracked, tracker{})
@@ -409,6 +426,7 @@ func (r *Recorder) assignTracker(index int, queue candidate) {
 	tracked.exists = true
 	tracked.sample = queue.sample
 	tracked.hasLastHistograms = queue.created // a new queue's histograms started empty, so the zero value is right
+
 	r.tracked[index] = tracked
 	r.indexes[queue.name] = index
 }
@@ -445,6 +463,7 @@ func (s *slot) advanceTo(step uint64, rowCount int) bool {
 	if isNewStep {
 		*s = slot{step: step, rows: s.rows[:0]}
 	}
+
 	if missing := rowCount - len(s.rows); missing > 0 {
 		s.rows = append(s.rows, make([]row, missing)...)
 	}

@@ -107,6 +107,7 @@ type Series struct {
 func (r *Recorder) Series(queue string, timeRange Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	index, ok := r.indexes[queue]
 	if !ok {
 		index = untracked
@@ -117,10 +118,12 @@ func (r *Recorder) Series(queue string, timeRange Range) Series {
 	return series
 }
 
-// TotalSeries is like Series for the total of all queues. It adds disk_bytes, memory_bytes and commit_p99_ms.
+// TotalSeries returns the time series of all queues together. Besides those that Series describes, it has the server's
+// disk_bytes, memory_bytes and commit_p99_ms.
 func (r *Recorder) TotalSeries(timeRange Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	series := r.newSeries(timeRange)
 	r.fill(series, timeRange, allQueuesIndex, queueSeries)
 	r.fill(series, timeRange, serverIndex, serverSeries)
@@ -186,6 +189,7 @@ func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step]
 	return func(yield func(int, step) bool) {
 		points := ranges[timeRange].points
 		firstStep := timeRange.stepAt(r.lastSampleAt) - points + 1 // may wrap around near 1970; adding i wraps back
+
 		for i := range points {
 			stepNumber := firstStep + i
 			stepSlot := &r.rings[timeRange][stepNumber%points]
@@ -194,10 +198,12 @@ func (r *Recorder) steps(timeRange Range, trackerIndex int) iter.Seq2[int, step]
 			if isStale || !hasRow {
 				continue
 			}
+
 			stepRow := &stepSlot.rows[trackerIndex]
 			if stepRow.id != r.tracked[trackerIndex].id { // another queue had this index then
 				continue
 			}
+
 			if !yield(int(i), step{row: stepRow, seconds: stepSlot.seconds}) {
 				return
 			}
@@ -306,6 +312,7 @@ func (h *hourSummary) backlogEndingWith(current int64) []int64 {
 	if h.backlog == nil {
 		return nil
 	}
+
 	h.backlog[backlogPoints-1] = current
 	fillGaps(h.backlog)
 	return h.backlog

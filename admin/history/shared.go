@@ -21,19 +21,23 @@ func (r *Recorder) Share(journals *journal.Group) {
 // key.
 func (m Mark) entry() journal.Entry {
 	m.At = m.At.UTC()
+
 	// Replace invalid UTF-8, as encoding to JSON does.
 	m.Text = string([]rune(m.Text))
 	m.By = string([]rune(m.By))
+
 	return entryOf(m.At, m)
 }
 
+// entryOf encodes a mark or event as a journal entry, whose key is derived from its time and content.
 func entryOf(at time.Time, annotation any) journal.Entry {
 	value, _ := json.Marshal(annotation) // a current time and strings cannot fail
 	key := journal.Key(at.UnixMilli(), value)
 	return journal.Entry{Key: key, Value: value}
 }
 
-// newestFirst returns the decodable entries of source, newest first. The function `at` gives the time of an entry.
+// newestFirst decodes the JSON entries of a journal, and sorts them by timeOf, newest first. It skips those that it
+// cannot decode.
 func newestFirst[T any](source *journal.Journal, timeOf func(T) time.Time) (items []T) {
 	for _, entry := range source.Entries() {
 		var item T
@@ -42,6 +46,7 @@ func newestFirst[T any](source *journal.Journal, timeOf func(T) time.Time) (item
 		}
 		items = append(items, item)
 	}
+
 	slices.SortStableFunc(items, func(a, b T) int { return timeOf(b).Compare(timeOf(a)) })
 	return items
 }

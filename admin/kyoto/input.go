@@ -37,6 +37,7 @@ func (in *input) add(key, value string) {
 	deletes := in.route.Has(routes.Mutates) && name != "synchronize"
 	narrows := routes.IsSelector(key) || (value != "" && routes.IsInstruction(key)) // as in queue=mail
 	namesTarget := key == "DB" || key == "ts"                                       // the database, or a cutoff time
+
 	switch {
 	case in.route.AsksForDryRun(key, value):
 		in.refuse(key, "would be ignored: "+name+" has no dry run")
@@ -48,6 +49,7 @@ func (in *input) add(key, value string) {
 	}
 }
 
+// refuse sets in.err, so that the call fails with status 400 and says what is wrong with the parameter key.
 func (in *input) refuse(key, reason string) {
 	in.err = &rpcError{code: http.StatusBadRequest, message: "parameter " + key + " " + reason}
 }
@@ -71,6 +73,7 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	bodyType, codec := mediaType(c.r.Header.Get("Content-Type"))
 	switch bodyType {
 	case formType:
@@ -89,6 +92,8 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	return in.values, in.err
 }
 
+// readBody returns the request's body, which may have up to maxBodyBytes. To limit memory, it waits for a slot before
+// it reads the rest of a large one.
 func (c *call) readBody() (string, error) {
 	var body strings.Builder
 	source := http.MaxBytesReader(c.w, c.r.Body, maxBodyBytes)
@@ -105,6 +110,7 @@ func (c *call) readBody() (string, error) {
 		}
 		_, err = io.Copy(&body, source)
 	}
+
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return "", &rpcError{code: http.StatusRequestEntityTooLarge, message: "body too large"}
 	}
@@ -121,6 +127,7 @@ type slot struct {
 	held bool
 }
 
+// acquire waits for a free slot in the pool, and reports whether it got one before slotTimeout passed or ctx ended.
 func (s *slot) acquire(ctx context.Context) bool {
 	select {
 	case s.pool <- struct{}{}:
@@ -131,6 +138,7 @@ func (s *slot) acquire(ctx context.Context) bool {
 	return s.held
 }
 
+// release frees the slot if acquire got one. It must be called only once.
 func (s *slot) release() {
 	if s.held {
 		<-s.pool
@@ -154,6 +162,7 @@ func (in *input) mentionsSafetyParameter(body string) bool {
 		if in.route.AsksForDryRun(previous, word) {
 			return true
 		}
+
 		previous = word
 	}
 	return false

@@ -67,15 +67,17 @@ const (
 	codeSystemError  = 9
 )
 
-// dbError formats a database error as Kyoto Tycoon does. code is the HTTP status, and number the database error code.
+// dbError formats a database error as Kyoto Tycoon does, as in "DB: 4: no permission: clear not allowed".
 func dbError(httpStatus, dbCode int, name, message string) *rpcError {
 	return &rpcError{code: httpStatus, message: fmt.Sprintf("DB: %d: %s: %s", dbCode, name, message)}
 }
 
+// systemError converts a failure of the server to Kyoto Tycoon's "system error", with HTTP status 500.
 func systemError(err error) *rpcError {
 	return dbError(http.StatusInternalServerError, codeSystemError, "system error", err.Error())
 }
 
+// logicError returns Kyoto Tycoon's error for a request that was valid, but was not carried out.
 func logicError(message string) *rpcError {
 	return dbError(statusLogicalError, codeLogicalError, "logical inconsistency", message)
 }
@@ -91,8 +93,15 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	c := &call{handler: h, w: w, r: r, out: map[string]string{}, largeBodySlot: &slot{pool: h.largeBodySlots}}
+	c := &call{
+		handler:       h,
+		w:             w,
+		r:             r,
+		out:           map[string]string{},
+		largeBodySlot: &slot{pool: h.largeBodySlots},
+	}
 	defer c.largeBodySlot.release()
+
 	if err := c.prepare(proc, name); err != nil {
 		c.writeError(name, err)
 		return
@@ -111,6 +120,7 @@ func (c *call) writeError(procedure string, err error) {
 	if !ok {
 		rpcErr = systemError(err)
 	}
+
 	if rpcErr.code == http.StatusInternalServerError {
 		c.handler.Log.Error("procedure failed", "procedure", procedure, "peer", c.r.RemoteAddr, "error", err)
 	}
@@ -130,6 +140,7 @@ func Changes(path string) bool {
 	return route.Has(routes.Mutates)
 }
 
+// findRoute looks up a procedure, such as "clear", in the server's table of HTTP routes.
 func findRoute(method, procedure string) routes.Match {
 	return routes.Find(method, &url.URL{Path: Prefix + procedure})
 }
@@ -152,10 +163,12 @@ func (c *call) prepare(proc procedure, name string) error {
 	if !proc.needsStore {
 		return nil
 	}
+
 	c.store = c.handler.Store()
 	if c.store == nil {
 		return &rpcError{code: http.StatusServiceUnavailable, message: c.handler.Recovering()}
 	}
+
 	if proc.takesDB && !isDatabase(c.in["DB"], c.store.Stats().Path) {
 		return &rpcError{code: http.StatusBadRequest, message: "no such database"}
 	}
@@ -168,10 +181,12 @@ func isDatabase(db, path string) bool {
 	if db == "" || db == filepath.Base(path) {
 		return true
 	}
+
 	number, err := strconv.ParseUint(db, 10, 64)
 	return err == nil && number == 0
 }
 
+// echo implements the procedure "echo", which responds with its own parameters.
 func echo(_ context.Context, c *call) error {
 	c.out = c.in
 	return nil
@@ -179,16 +194,19 @@ func echo(_ context.Context, c *call) error {
 
 // purge implements the procedure "clear", which purges all queues.
 func purge(_ context.Context, c *call) error {
+	// Merely following a link must not purge the queues.
 	if c.r.Method == http.MethodGet && c.handler.FromBrowser(c.r) {
 		return &rpcError{code: http.StatusForbidden, message: "a browser cannot call clear with GET: use POST"}
 	}
 	if !c.handler.AllowClear {
 		return dbError(statusLogicalError, codeNoPermission, "no permission", "clear not allowed")
 	}
+
 	purged, err := c.store.PurgeAll()
 	if err != nil {
 		return systemError(err)
 	}
+
 	c.handler.Log.Info("all queues purged", "messages", purged, "peer", c.r.RemoteAddr)
 	return nil
 }
@@ -221,6 +239,7 @@ func logRemove(_ context.Context, c *call) error {
 	if err != nil {
 		return systemError(err)
 	}
+
 	c.handler.Log.Info("update log files removed", "files", removed, "peer", c.r.RemoteAddr)
 	return nil
 }
@@ -239,7 +258,8 @@ func parseTimestamp(ts string) (int64, error) {
 	return nanos, nil
 }
 
-// printable makes a value that clients need not decode: at most 255 bytes, control bytes shown as '?'.
+// printable returns text as at most 255 bytes of valid UTF-8, with ASCII control characters shown as '?'. Such a value
+// can be sent without an encoding that clients would have to undo.
 func printable(text string) string {
 	hideControl := func(char rune) rune {
 		const asciiDelete = 0x7f
@@ -251,8 +271,9 @@ func printable(text string) string {
 
 	text = strings.ToValidUTF8(text, "\uFFFD")
 	text = strings.Map(hideControl, text)
+
 	if len(text) > maxPlain {
-		text = strings.ToValidUTF8(text[:maxPlain], "")
+		text = strings.ToValidUTF8(text[:maxPlain], "") // drops a character that the cut has split
 	}
 	return text
 }
