@@ -68,28 +68,28 @@ func (r *Reservation) Skipped() bool {
 
 // MaySkip reports whether h may have a skipped delivery from q.
 func (h *Holder) MaySkip(q *Queue) bool {
-	l := h.listFor(q)
-	return l != nil && l.maySkipJobs()
+	list := h.listFor(q)
+	return list != nil && list.maySkipJobs()
 }
 
-// ProposeSkipped makes r's message a dead letter instead of deleting it, because the ack for it has no receipt and may
+// ProposeSkipped makes reservation's message a dead letter instead of deleting it, because the ack for it has no receipt and may
 // have meant another job. For example, after "get A, get B, ack", the client may have finished A or skipped it.
 //
-// r must be Skipped, or a result of PickToPark. stage must queue the Op for the log and set its LSN.
-func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
-	if r.skipped {
-		ix.burySkipped(r, stage)
+// reservation must be Skipped, or a result of PickToPark. stage must queue the Op for the log and set its LSN.
+func (ix *Index) ProposeSkipped(reservation *Reservation, stage func(*Op)) {
+	if reservation.skipped {
+		ix.burySkipped(reservation, stage)
 	} else {
-		ix.buryAfterLateAck(r, stage)
+		ix.buryAfterLateAck(reservation, stage)
 	}
 }
 
 // burySkipped makes a dead letter of a job that its client seems to have skipped. The dead letter is normally
 // provisional: it is removed again if the client proves that it finished the job. stage queues a record for the log.
-func (ix *Index) burySkipped(r *Reservation, stage func(*Op)) {
-	m, q := r.Msg, r.Msg.queue
-	list := r.holder.listFor(q)
-	op := ix.proposeBuryUnfinished(r, skippedError)
+func (ix *Index) burySkipped(reservation *Reservation, stage func(*Op)) {
+	msg, q := reservation.Msg, reservation.Msg.queue
+	list := reservation.holder.listFor(q)
+	op := ix.proposeBuryUnfinished(reservation, skippedError)
 
 	clientHasWarning := list.ackWarning != nil
 	memoryIsShort := !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
@@ -97,25 +97,25 @@ func (ix *Index) burySkipped(r *Reservation, stage func(*Op)) {
 		ix.stats.countDeath(q)
 		stage(&op)
 	} else {
-		letter := ix.provisionalDead.add(m, &op, stage)
+		letter := ix.provisionalDead.add(msg, &op, stage)
 		list.skippedLetters = append(list.skippedLetters, letter)
 	}
-	ix.removeFromHolder(r)
+	ix.removeFromHolder(reservation)
 }
 
 // buryAfterLateAck makes a provisional dead letter of a job that a late ack may have meant. It leaves a placeholder in
 // the session's list of deliveries. An ack that reaches the placeholder removes the dead letter.
-func (ix *Index) buryAfterLateAck(r *Reservation, stage func(*Op)) {
-	list := r.holder.listFor(r.Msg.queue)
-	op := ix.proposeBuryUnfinished(r, parkedError)
-	letter := ix.provisionalDead.add(r.Msg, &op, stage)
-	ix.park(list, r, letter)
+func (ix *Index) buryAfterLateAck(reservation *Reservation, stage func(*Op)) {
+	list := reservation.holder.listFor(reservation.Msg.queue)
+	op := ix.proposeBuryUnfinished(reservation, parkedError)
+	letter := ix.provisionalDead.add(reservation.Msg, &op, stage)
+	ix.park(list, reservation, letter)
 }
 
-// proposeBuryUnfinished marks r's message as leaving, and returns the Op that makes it a dead letter with this error.
-func (ix *Index) proposeBuryUnfinished(r *Reservation, text string) Op {
-	r.Msg.state = Leaving
-	return ix.proposeBury(Dying{msg: r.Msg, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
+// proposeBuryUnfinished marks reservation's message as leaving, and returns the Op that makes it a dead letter with this error.
+func (ix *Index) proposeBuryUnfinished(reservation *Reservation, errorText string) Op {
+	reservation.Msg.state = Leaving
+	return ix.proposeBury(Dying{msg: reservation.Msg, lastDelivery: reservation.reservedAtUnix, error: []byte(errorText), worker: reservation.Client().Name})
 }
 
 // hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
@@ -141,34 +141,34 @@ func (all *provisionalDeadLetters) add(msg *Message, op *Op, stage func(*Op)) *p
 	return letter
 }
 
-// scheduleRemoval schedules the removal of l's provisional dead letters.
-func (all *provisionalDeadLetters) scheduleRemoval(l *deliveryList) {
-	all.acked = append(all.acked, l.skippedLetters...)
-	l.skippedLetters = nil
+// scheduleRemoval schedules the removal of list's provisional dead letters.
+func (all *provisionalDeadLetters) scheduleRemoval(list *deliveryList) {
+	all.acked = append(all.acked, list.skippedLetters...)
+	list.skippedLetters = nil
 }
 
-// revealList makes l's provisional dead letters count like ordinary ones.
-func (all *provisionalDeadLetters) revealList(l *deliveryList) {
-	for _, p := range l.skippedLetters {
-		if all.byID[p.id] == p {
-			all.reveal(p)
+// revealList makes list's provisional dead letters count like ordinary ones.
+func (all *provisionalDeadLetters) revealList(list *deliveryList) {
+	for _, letter := range list.skippedLetters {
+		if all.byID[letter.id] == letter {
+			all.reveal(letter)
 		}
 	}
 }
 
-// finalizeList makes ordinary dead letters of l's provisional ones.
-func (all *provisionalDeadLetters) finalizeList(l *deliveryList) {
-	for _, p := range l.skippedLetters {
-		all.finalize(p)
+// finalizeList makes ordinary dead letters of list's provisional ones.
+func (all *provisionalDeadLetters) finalizeList(list *deliveryList) {
+	for _, letter := range list.skippedLetters {
+		all.finalize(letter)
 	}
-	all.memoryUnits -= int64(len(l.skippedLetters))
-	l.skippedLetters = nil
+	all.memoryUnits -= int64(len(list.skippedLetters))
+	list.skippedLetters = nil
 }
 
-// finalize makes p an ordinary dead letter, unless it is one already or is gone.
-func (all *provisionalDeadLetters) finalize(p *provisionalDeadLetter) {
-	if all.byID[p.id] == p {
-		all.forget(p.id)
+// finalize makes letter an ordinary dead letter, unless it is one already or is gone.
+func (all *provisionalDeadLetters) finalize(letter *provisionalDeadLetter) {
+	if all.byID[letter.id] == letter {
+		all.forget(letter.id)
 	}
 }
 

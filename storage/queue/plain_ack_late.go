@@ -26,12 +26,12 @@ type replyLag struct {
 	lateAckMayMeanNewest bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
 }
 
-// noteLeaseExpiry notes that r's lease expires. One slow job makes the replies up to lateUpToReceipt late, but no
+// noteLeaseExpiry notes that reservation's lease expires. One slow job makes the replies up to lateUpToReceipt late, but no
 // further ones.
-func (l *deliveryList) noteLeaseExpiry(r *Reservation) {
+func (l *deliveryList) noteLeaseExpiry(reservation *Reservation) {
 	l.expiredWhileIdle = l.expiredWhileIdle || l.watch.lastGetMissed
 	idledAgain := l.lateAfterIdle && l.watch.lastGetMissed
-	stillLate := l.watch.depthGrew && l.lateUpToReceipt != 0 && r.Receipt > l.lateUpToReceipt
+	stillLate := l.watch.depthGrew && l.lateUpToReceipt != 0 && reservation.Receipt > l.lateUpToReceipt
 	l.stuck = l.stuck || idledAgain || stillLate
 }
 
@@ -42,95 +42,95 @@ func (l *deliveryList) idledWhileLeasesExpired() bool {
 }
 
 // noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
-func (s *unsafeAckReports) noteLagging(h *Holder, l *deliveryList, now int64) {
-	l.replyLag = replyLag{lagging: true}
-	s.reportIfAny(h, l.queue, signLapsed, now)
+func (s *unsafeAckReports) noteLagging(holder *Holder, list *deliveryList, now int64) {
+	list.replyLag = replyLag{lagging: true}
+	s.reportIfAny(holder, list.queue, signLapsed, now)
 }
 
-// PickToPark returns h's newest reservation if an ack without a receipt, for which PickFor has just found nothing, may
+// PickToPark returns holder's newest reservation if an ack without a receipt, for which PickFor has just found nothing, may
 // have meant it. Otherwise it returns nil. The caller passes the result to ProposeSkipped, which sets the job aside as
 // a dead letter (parks it), so that it does not run again.
-func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
-	l := h.listFor(q)
-	if l == nil || !l.lateAckMayMeanNewest || l.style != overlaps || len(l.items) == 0 {
+func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
+	list := holder.listFor(q)
+	if list == nil || !list.lateAckMayMeanNewest || list.style != overlaps || len(list.items) == 0 {
 		return nil
 	}
-	r := l.items[len(l.items)-1]
+	reservation := list.items[len(list.items)-1]
 
 	// Use only half of the room for provisional dead letters, and leave the rest to other clients.
-	if !r.isCurrent() || r.skipped || !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) {
+	if !reservation.isCurrent() || reservation.skipped || !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) {
 		return nil
 	}
-	return r
+	return reservation
 }
 
-// park replaces r, the last delivery in l, by a placeholder without a body. r's message is becoming the dead letter p,
+// park replaces reservation, the last delivery in list, by a placeholder without a body. reservation's message is becoming the dead letter letter,
 // which is removed again if a late ack reaches the placeholder.
-func (ix *Index) park(l *deliveryList, r *Reservation, p *provisionalDeadLetter) {
-	if l.parked == nil {
-		l.parked = make(map[*Reservation]*provisionalDeadLetter)
+func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *provisionalDeadLetter) {
+	if list.parked == nil {
+		list.parked = make(map[*Reservation]*provisionalDeadLetter)
 	}
 	if ix.provisionalDead.parkedByReceipt == nil {
 		ix.provisionalDead.parkedByReceipt = make(map[uint64]*Reservation)
 	}
-	h, q := r.holder, l.queue
-	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
-	l.parked[placeholder] = p
-	ix.provisionalDead.parkedByReceipt[r.Receipt] = placeholder
-	l.gotNotFound = false // the late ack succeeds after all
-	ix.removeFromHolder(r)
-	l = h.listFor(q) // emptying a list can move it
-	l.items = append(l.items, placeholder)
+	holder, q := reservation.holder, list.queue
+	placeholder := &Reservation{Msg: &Message{ID: letter.id, queue: q}, Receipt: reservation.Receipt, holder: holder, ended: true}
+	list.parked[placeholder] = letter
+	ix.provisionalDead.parkedByReceipt[reservation.Receipt] = placeholder
+	list.gotNotFound = false // the late ack succeeds after all
+	ix.removeFromHolder(reservation)
+	list = holder.listFor(q) // emptying a list can move it
+	list.items = append(list.items, placeholder)
 	ix.provisionalDead.memoryUnits += placeholderMemoryUnits
 }
 
-// unpark returns the dead letter that a late ack of the ended delivery r would remove, or nil, and deletes the link
+// unpark returns the dead letter that a late ack of the ended delivery reservation would remove, or nil, and deletes the link
 // between the two.
-func (all *provisionalDeadLetters) unpark(l *deliveryList, r *Reservation) *provisionalDeadLetter {
-	p := l.parked[r]
-	if p != nil {
+func (all *provisionalDeadLetters) unpark(list *deliveryList, reservation *Reservation) *provisionalDeadLetter {
+	letter := list.parked[reservation]
+	if letter != nil {
 		all.memoryUnits -= placeholderMemoryUnits
-		delete(l.parked, r)
-		if len(l.parked) == 0 {
-			l.parked = nil // a map never shrinks
+		delete(list.parked, reservation)
+		if len(list.parked) == 0 {
+			list.parked = nil // a map never shrinks
 		}
-		delete(all.parkedByReceipt, r.Receipt)
+		delete(all.parkedByReceipt, reservation.Receipt)
 		if len(all.parkedByReceipt) == 0 {
 			all.parkedByReceipt = nil
 		}
 	}
-	return p
+	return letter
 }
 
-// ackParked schedules the removal of r's dead letter, if it has one.
-func (all *provisionalDeadLetters) ackParked(l *deliveryList, r *Reservation) {
-	if p := all.unpark(l, r); p != nil {
-		all.acked = append(all.acked, p)
+// ackParked schedules the removal of reservation's dead letter, if it has one.
+func (all *provisionalDeadLetters) ackParked(list *deliveryList, reservation *Reservation) {
+	if letter := all.unpark(list, reservation); letter != nil {
+		all.acked = append(all.acked, letter)
 	}
 }
 
-// handleParkedReceipt handles a command, from any connection, with the receipt of the parked placeholder r.
-func (ix *Index) handleParkedReceipt(intent Intent, r *Reservation) {
+// handleParkedReceipt handles a command, from any connection, with the receipt of the parked placeholder reservation.
+func (ix *Index) handleParkedReceipt(intent Intent, reservation *Reservation) {
 	if intent == ToTouch {
-		ix.provisionalDead.stopParking(r.holder.listFor(r.Msg.queue))
+		ix.provisionalDead.stopParking(reservation.holder.listFor(reservation.Msg.queue))
 	} else {
-		ix.removeFromHolder(r) // this was its reply, so the next plain ack means another job
+		ix.removeFromHolder(reservation) // this was its reply, so the next plain ack means another job
 	}
 }
 
 // stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so its
 // later acks prove nothing about the placeholders that they reach.
-func (all *provisionalDeadLetters) stopParking(l *deliveryList) {
-	for r := range l.parked {
-		all.finalizeParked(l, r)
-		l.replyLag = replyLag{}
+func (all *provisionalDeadLetters) stopParking(list *deliveryList) {
+	for reservation := range list.parked {
+		all.finalizeParked(list, reservation)
+		list.replyLag = replyLag{}
 	}
 }
 
-// finalizeParked makes r's dead letter, if it has one, an ordinary one.
-func (all *provisionalDeadLetters) finalizeParked(l *deliveryList, r *Reservation) {
-	if p := all.unpark(l, r); p != nil {
+// finalizeParked makes reservation's dead letter, if it has one, an ordinary one.
+func (all *provisionalDeadLetters) finalizeParked(list *deliveryList, reservation *Reservation) {
+	if letter := all.unpark(list, reservation); letter != nil {
 		all.memoryUnits--
-		all.finalize(p)
+		all.finalize(letter)
 	}
 }

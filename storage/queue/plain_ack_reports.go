@@ -40,8 +40,8 @@ func evidenceToDisprove(sign string) evidence {
 }
 
 // CountRefusedAck counts a plain ack that the server refuses. With noreply, nothing else would reveal it.
-func (ix *Index) CountRefusedAck(h *Holder, q *Queue) {
-	ix.unsafeAcks.reportIfAny(h, q, signRefused, ix.now)
+func (ix *Index) CountRefusedAck(holder *Holder, q *Queue) {
+	ix.unsafeAcks.reportIfAny(holder, q, signRefused, ix.now)
 }
 
 // UnsafeAck is a sign that a client's plain acks may delete the wrong jobs. It is immutable.
@@ -62,7 +62,7 @@ type recentWarnings []*UnsafeAck
 // replace removes the warning old and adds latest, either of which may be nil. If the list is full, the oldest warning
 // makes room. It returns the newest warning, or nil.
 func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
-	*s = slices.DeleteFunc(*s, func(x *UnsafeAck) bool { return x == old })
+	*s = slices.DeleteFunc(*s, func(warning *UnsafeAck) bool { return warning == old })
 	if latest != nil {
 		excess := max(0, len(*s)+1-maxRecentWarnings)
 		*s = slices.Delete(*s, 0, excess)
@@ -75,11 +75,11 @@ func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
 }
 
 func (s recentWarnings) bytes() int64 {
-	n := int64(cap(s)) * int64(unsafe.Sizeof(s[0]))
-	for _, u := range s {
-		n += int64(unsafe.Sizeof(*u)) + u.Client.textBytes()
+	total := int64(cap(s)) * int64(unsafe.Sizeof(s[0]))
+	for _, warning := range s {
+		total += int64(unsafe.Sizeof(*warning)) + warning.Client.textBytes()
 	}
-	return n
+	return total
 }
 
 // unsafeAckReports has the signs of all queues. A sign also decides the fate of its client's provisional dead letters.
@@ -93,23 +93,23 @@ type unsafeAckReports struct {
 }
 
 // reportIfAny reports a sign, if there is one. It is small enough to be inlined into every get and ack.
-func (s *unsafeAckReports) reportIfAny(h *Holder, q *Queue, sign string, now int64) {
+func (s *unsafeAckReports) reportIfAny(holder *Holder, q *Queue, sign string, now int64) {
 	if sign != noSign {
-		s.report(h, q, sign, now)
+		s.report(holder, q, sign, now)
 	}
 }
 
-// report records a sign that the acks of h's client on q may delete the wrong jobs. sign says what the client did, in
+// report records a sign that the acks of holder's client on q may delete the wrong jobs. sign says what the client did, in
 // words for operators, and now is in Unix ms.
-func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
+func (s *unsafeAckReports) report(holder *Holder, q *Queue, sign string, now int64) {
 	latest := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
-	if h.Client != nil {
-		latest.Client = *h.Client
+	if holder.Client != nil {
+		latest.Client = *holder.Client
 	}
 
 	var previous *UnsafeAck
-	if l := h.listFor(q); l != nil {
-		previous = s.swapWarning(l, latest)
+	if list := holder.listFor(q); list != nil {
+		previous = s.swapWarning(list, latest)
 	}
 
 	s.catalog.bytes.ensureConsumers(q) // allocates q.consumers on first use
@@ -119,19 +119,19 @@ func (s *unsafeAckReports) report(h *Holder, q *Queue, sign string, now int64) {
 	s.replace(q, previous, latest) // only a client's latest sign is shown
 }
 
-// swapWarning makes latest the current warning about l's client, and returns the previous one, or nil. The evidence
+// swapWarning makes latest the current warning about list's client, and returns the previous one, or nil. The evidence
 // needed to withdraw the warning can only rise.
-func (s *unsafeAckReports) swapWarning(l *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
-	previous = l.ackWarning
-	l.ackWarning = latest
-	l.evidenceToWithdraw = max(l.evidenceToWithdraw, evidenceToDisprove(latest.Sign))
+func (s *unsafeAckReports) swapWarning(list *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
+	previous = list.ackWarning
+	list.ackWarning = latest
+	list.evidenceToWithdraw = max(list.evidenceToWithdraw, evidenceToDisprove(latest.Sign))
 
 	// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
 	// them ordinary ones. If the client was only idle, just count them as ordinary: an ack may still remove them.
 	if latest.Sign != signIdle {
-		s.provisionalDead.finalizeList(l)
+		s.provisionalDead.finalizeList(list)
 	} else if previous == nil {
-		s.provisionalDead.revealList(l)
+		s.provisionalDead.revealList(list)
 	}
 	return previous
 }
@@ -147,13 +147,13 @@ func (s *unsafeAckReports) queueForLog(q *Queue, warning *UnsafeAck) {
 	}
 }
 
-// withdraw is called when l's client has disproved its signs.
-func (s *unsafeAckReports) withdraw(l *deliveryList) {
-	if l.ackWarning.Sign == signIdle { // the next such pause is no sign
-		l.watch.slowestAck = l.watch.idleLimit()
+// withdraw is called when list's client has disproved its signs.
+func (s *unsafeAckReports) withdraw(list *deliveryList) {
+	if list.ackWarning.Sign == signIdle { // the next such pause is no sign
+		list.watch.slowestAck = list.watch.idleLimit()
 	}
-	s.replace(l.queue, l.ackWarning, nil)
-	l.ackWarning, l.evidenceToWithdraw = nil, noEvidence
+	s.replace(list.queue, list.ackWarning, nil)
+	list.ackWarning, list.evidenceToWithdraw = nil, noEvidence
 }
 
 // replace swaps old for latest in the recent warnings of q and of the server, and sets each LastUnsafeAck to the newest
@@ -169,7 +169,7 @@ func (s *unsafeAckReports) replace(q *Queue, old, latest *UnsafeAck) {
 }
 
 // TakeUnsafeAcks returns the signs that are to be logged since the last call.
-func (ix *Index) TakeUnsafeAcks() (found []*UnsafeAck) {
-	found, ix.unsafeAcks.unlogged = ix.unsafeAcks.unlogged, nil
-	return found
+func (ix *Index) TakeUnsafeAcks() (warnings []*UnsafeAck) {
+	warnings, ix.unsafeAcks.unlogged = ix.unsafeAcks.unlogged, nil
+	return warnings
 }

@@ -140,16 +140,16 @@ func (l *deliveryList) plateauSuggestsSkipping() bool {
 // long waited for work despite unanswered jobs, signNoAcks if it holds very many jobs and has never replied, or else
 // noSign. The get counts as a miss until ackWatch.noteDelivery is called.
 func (l *deliveryList) watchGet(now time.Duration) (sign string) {
-	w := &l.watch
-	if l.idleWithUnanswered() && now-w.lastActive > w.idleLimit() {
-		w.lastActive = now
+	watch := &l.watch
+	if l.idleWithUnanswered() && now-watch.lastActive > watch.idleLimit() {
+		watch.lastActive = now
 		sign = signIdle
-	} else if !w.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth &&
-		l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
-		w.warnAt = now + idleFor // do not repeat the warning until then
+	} else if !watch.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth &&
+		l.items[len(l.items)-1].deadline == 0 && now >= watch.warnAt {
+		watch.warnAt = now + idleFor // do not repeat the warning until then
 		sign = signNoAcks
 	}
-	w.lastGetMissed = true
+	watch.lastGetMissed = true
 	return sign
 }
 
@@ -178,16 +178,16 @@ func (l *deliveryList) idleWithUnanswered() bool {
 
 // checkStrayAck examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is
 // harmless if no job is running, and expected from a client that has just reconnected.
-func (ix *Index) checkStrayAck(h *Holder, q *Queue) {
+func (ix *Index) checkStrayAck(holder *Holder, q *Queue) {
 	if q.consumers == nil || q.consumers.Working == 0 {
 		return
 	}
 
-	usedQueueBefore := h.listFor(q) != nil
+	usedQueueBefore := holder.listFor(q) != nil
 	lastDisconnectMillis := max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince)
 	if usedQueueBefore || ix.now-lastDisconnectMillis > reconnectGraceMillis {
-		ix.unsafeAcks.reportIfAny(h, q, signStray, ix.now)
+		ix.unsafeAcks.reportIfAny(holder, q, signStray, ix.now)
 	} else {
-		h.lateAck = true
+		holder.lateAck = true
 	}
 }

@@ -8,9 +8,9 @@ type Preload struct {
 }
 
 // BeginPreload prepares a replica to apply ops, whose messages must be in memory for the index to stay exact. It pins
-// those that are, so that they are not evicted. It lists the records of the others in p.Cold, for the caller to read
+// those that are, so that they are not evicted. It lists the records of the others in preload.Cold, for the caller to read
 // from disk and pass to FillPreload. EndPreload must follow.
-func (ix *Index) BeginPreload(ops []Op) (p Preload) {
+func (ix *Index) BeginPreload(ops []Op) (preload Preload) {
 	seen := make(map[uint64]bool) // only the first record of a message says where it is now
 	for i := range ops {
 		op := &ops[i]
@@ -19,27 +19,27 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 			continue
 		}
 		seen[op.ID] = true
-		ix.pinOrListCold(&p, op)
+		ix.pinOrListCold(&preload, op)
 	}
-	return p
+	return preload
 }
 
-// pinOrListCold pins op's message if it is in memory, and otherwise adds op to p.Cold if the message must be read.
-func (ix *Index) pinOrListCold(p *Preload, op *Op) {
+// pinOrListCold pins op's message if it is in memory, and otherwise adds op to preload.Cold if the message must be read.
+func (ix *Index) pinOrListCold(preload *Preload, op *Op) {
 	q := ix.catalog.byNumber[op.Source()]
 	isDeadLetter := op.DiedAt != 0
 	if q == nil || isDeadLetter {
 		return
 	}
-	if m := ix.messageOf(q, op); m != nil {
-		p.pin(m)
+	if msg := ix.messageOf(q, op); msg != nil {
+		preload.pin(msg)
 		return
 	}
 
 	// Read the message from disk if op modifies it, or if only its row can tell whether it is delayed or ready.
 	laneUnknown := op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)
 	if op.changesInPlace() || laneUnknown {
-		p.Cold = append(p.Cold, op)
+		preload.Cold = append(preload.Cold, op)
 	}
 }
 
@@ -61,12 +61,12 @@ func (p *Preload) pin(msg *Message) {
 	}
 }
 
-// FillPreload loads and pins the messages that the ops in p.Cold need from disk. rows has one entry for each op, in the
+// FillPreload loads and pins the messages that the ops in preload.Cold need from disk. rows has one entry for each op, in the
 // same order. The tree must not have changed since they were read.
-func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
+func (ix *Index) FillPreload(preload *Preload, rows []LeasedRow) {
 	ix.noteLoaded(len(rows))
 	for i, found := range rows {
-		op := p.Cold[i]
+		op := preload.Cold[i]
 		q := ix.catalog.byNumber[op.Source()]
 		switch {
 		case found.Row == nil || ix.messageOf(q, op) != nil:
@@ -74,18 +74,18 @@ func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
 		case found.Lane == LaneDelayed:
 			ix.loadDelayed(q, found.Row)
 		default:
-			if m := ix.loadLeased(q, found); m != nil {
-				ix.addToReadyLane(m)
+			if msg := ix.loadLeased(q, found); msg != nil {
+				ix.addToReadyLane(msg)
 			}
 		}
-		p.pin(ix.messageOf(q, op))
+		preload.pin(ix.messageOf(q, op))
 	}
-	p.Cold = nil
+	preload.Cold = nil
 }
 
-// EndPreload allows the messages of p to be evicted again.
-func (ix *Index) EndPreload(p *Preload) {
-	for _, m := range p.pinned {
-		m.pinCount--
+// EndPreload allows the messages of preload to be evicted again.
+func (ix *Index) EndPreload(preload *Preload) {
+	for _, msg := range preload.pinned {
+		msg.pinCount--
 	}
 }

@@ -21,9 +21,9 @@ const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry
 // running jobs.
 type processes map[uint64]*process
 
-func (all processes) dropIfUnused(p *process) {
-	if p != nil && p.holders == 0 && p.held == 0 {
-		delete(all, p.id)
+func (all processes) dropIfUnused(proc *process) {
+	if proc != nil && proc.holders == 0 && proc.held == 0 {
+		delete(all, proc.id)
 	}
 }
 
@@ -34,12 +34,12 @@ func (h *Holder) process() *process {
 	return &h.ownProcess
 }
 
-// JoinProcess records that the session h belongs to the worker process id, whose sessions run jobs concurrently and
-// crash together. It reports whether h now belongs to a process. It has no effect if h has already joined one, is
+// JoinProcess records that the session holder belongs to the worker process id, whose sessions run jobs concurrently and
+// crash together. It reports whether holder now belongs to a process. It has no effect if holder has already joined one, is
 // closed, or has a reservation or a postponed get.
-func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
-	if h.sharedProcess != nil || h.heldCount > 0 || h.ownProcess.withheld.first != nil || h.closed {
-		return h.sharedProcess != nil
+func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
+	if holder.sharedProcess != nil || holder.heldCount > 0 || holder.ownProcess.withheld.first != nil || holder.closed {
+		return holder.sharedProcess != nil
 	}
 	if ix.processes == nil {
 		ix.processes = processes{}
@@ -47,8 +47,8 @@ func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
 	if ix.processes[id] == nil {
 		ix.processes[id] = &process{id: id}
 	}
-	h.sharedProcess = ix.processes[id]
-	h.concurrent = true
-	h.sharedProcess.holders++
+	holder.sharedProcess = ix.processes[id]
+	holder.concurrent = true
+	holder.sharedProcess.holders++
 	return true
 }

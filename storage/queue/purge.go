@@ -30,8 +30,8 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 // q.purgedID covers them.
 func (ix *Index) dropPurgedLanes(q *Queue) {
 	ix.delayed.dropAll(q, ix.memory.purge)
-	q.scanReady(func(m *Message) (more bool) {
-		ix.memory.purge(m)
+	q.scanReady(func(msg *Message) (more bool) {
+		ix.memory.purge(msg)
 		return true
 	})
 	const delayedRows, firstDue = 0, 0 // the purge also covers the delayed messages in the tree
@@ -42,16 +42,16 @@ func (ix *Index) dropPurgedLanes(q *Queue) {
 // endPurges drops the timers and reservations of the queues that were just purged. It may have to scan those of all
 // queues, so it runs only once for consecutive purges.
 func (ix *Index) endPurges() {
-	p := &ix.purges
+	pending := &ix.purges
 
 	// Scan the timers only if an eighth of them may belong to purged messages. Expire ignores those that stay.
-	worthScanning := 8*p.timers >= int64(ix.timers.expiries.Len())
+	worthScanning := 8*pending.timers >= int64(ix.timers.expiries.Len())
 	if worthScanning {
-		deleteEach(ix.timers.expiries, func(t Timer) bool { return t.Stamp <= t.Queue.purgedID })
-		p.timers = 0
+		deleteEach(ix.timers.expiries, func(timer Timer) bool { return timer.Stamp <= timer.Queue.purgedID })
+		pending.timers = 0
 	}
-	ix.purgeReserved(p.reserved)
-	p.reserved = nil
+	ix.purgeReserved(pending.reserved)
+	pending.reserved = nil
 }
 
 // isPurged reports whether a purge of q removes the message with this stamp (see Row.Stamp). A purge counts as soon as
@@ -74,19 +74,19 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 
 	// Some reservations, such as those of corrupt messages, are not in their queue's chain.
 	if someLeft {
-		for _, m := range ix.reservedByID {
-			ix.dropReservedIfPurged(m)
+		for _, msg := range ix.reservedByID {
+			ix.dropReservedIfPurged(msg)
 		}
 	}
 }
 
 // purgeHeldChain drops the purged messages in q's chain of reservations.
 func (ix *Index) purgeHeldChain(q *Queue) {
-	r := q.consumers.held.first
-	for r != nil {
-		next := r.links[queueChain].next // r may be unlinked
-		ix.dropReservedIfPurged(r.Msg)
-		r = next
+	reservation := q.consumers.held.first
+	for reservation != nil {
+		next := reservation.links[queueChain].next // reservation may be unlinked
+		ix.dropReservedIfPurged(reservation.Msg)
+		reservation = next
 	}
 }
 
@@ -101,8 +101,8 @@ func (ix *Index) dropReservedIfPurged(msg *Message) {
 // deleteEach deletes the matching items of set.
 func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
 	matchCount := 0
-	scan(set, func(v T) bool {
-		if matches(v) {
+	scan(set, func(item T) bool {
+		if matches(item) {
 			matchCount++
 		}
 		return true
@@ -112,25 +112,25 @@ func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
 	// items stay for each that goes.
 	keepCount := set.Len() - matchCount
 	if keepCount >= 8*matchCount {
-		for _, v := range collect(set, matchCount, matches) {
-			set.Delete(v)
+		for _, item := range collect(set, matchCount, matches) {
+			set.Delete(item)
 		}
 		return
 	}
 
-	kept := collect(set, keepCount, func(v T) bool { return !matches(v) })
+	kept := collect(set, keepCount, func(item T) bool { return !matches(item) })
 	set.Clear()
-	for _, v := range kept {
-		set.Load(v)
+	for _, item := range kept {
+		set.Load(item)
 	}
 }
 
 // collect returns the matching items of set, in order. count is how many there are.
 func collect[T any](set sortedSet[T], count int, matches func(T) bool) []T {
 	items := make([]T, 0, count)
-	scan(set, func(v T) bool {
-		if matches(v) {
-			items = append(items, v)
+	scan(set, func(item T) bool {
+		if matches(item) {
+			items = append(items, item)
 		}
 		return true
 	})

@@ -20,15 +20,15 @@ type Rules struct {
 // Pause combines all pauses that are active at now, in Unix ms. Until is when the first of them ends.
 func (r *Rules) Pause(now int64) settings.Pause {
 	var combined settings.Pause
-	for _, p := range r.pauses {
+	for _, pause := range r.pauses {
 		switch {
-		case p.Until != 0 && p.Until <= now: // p has expired; 0 means that it never does
-		case !combined.Enqueue && !combined.Reserve: // p is the first active pause
-			combined = p
+		case pause.Until != 0 && pause.Until <= now: // pause has expired; 0 means that it never does
+		case !combined.Enqueue && !combined.Reserve: // pause is the first active pause
+			combined = pause
 		default:
-			combined.Enqueue, combined.Reserve = combined.Enqueue || p.Enqueue, combined.Reserve || p.Reserve
-			if combined.Until == 0 || (p.Until != 0 && p.Until < combined.Until) {
-				combined.Until = p.Until
+			combined.Enqueue, combined.Reserve = combined.Enqueue || pause.Enqueue, combined.Reserve || pause.Reserve
+			if combined.Until == 0 || (pause.Until != 0 && pause.Until < combined.Until) {
+				combined.Until = pause.Until
 			}
 		}
 	}
@@ -36,16 +36,16 @@ func (r *Rules) Pause(now int64) settings.Pause {
 }
 
 // rulesOver returns the rules in which own overrides under, which may be nil.
-func rulesOver(own settings.Values, under *Rules) *Rules {
-	r := &Rules{Values: own}
+func rulesOver(own settings.Values, inherited *Rules) *Rules {
+	rules := &Rules{Values: own}
 	if own.Has&settings.HasPause != 0 {
-		r.pauses = append(r.pauses, own.Pause)
+		rules.pauses = append(rules.pauses, own.Pause)
 	}
-	if under != nil {
-		r.Values = own.Over(&under.Values)
-		r.pauses = append(r.pauses, under.pauses...)
+	if inherited != nil {
+		rules.Values = own.Over(&inherited.Values)
+		rules.pauses = append(rules.pauses, inherited.pauses...)
 	}
-	return r
+	return rules
 }
 
 // ruleTable holds all settings, including staged ones. It is nil until the first setting. ruleTable.forQueue and
@@ -77,22 +77,22 @@ type prefixConfig struct {
 }
 
 // longestPattern returns the longest prefix of name that has settings and is shorter than `below` bytes, together with
-// those settings. p is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu" yields
+// those settings. pattern is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu" yields
 // "mail.", or "m" if below is 5.
-func (t *ruleTable) longestPattern(name string, below int) (prefix string, p *prefixConfig) {
-	if below == 0 {
+func (t *ruleTable) longestPattern(name string, shorterThan int) (prefix string, pattern *prefixConfig) {
+	if shorterThan == 0 {
 		return "", nil
 	}
 
-	name = name[:min(len(name), below-1)]
+	name = name[:min(len(name), shorterThan-1)]
 	for {
 		// A prefix of name sorts at or before it, so try the nearest such pattern.
-		prefix, p = t.patternAtOrBefore(name)
-		if p == nil {
+		prefix, pattern = t.patternAtOrBefore(name)
+		if pattern == nil {
 			return "", nil
 		}
 		if strings.HasPrefix(name, prefix) {
-			return prefix, p
+			return prefix, pattern
 		}
 
 		// Only the part that name shares with this pattern can still match. A longer match would sort after it.
@@ -105,12 +105,12 @@ func (t *ruleTable) longestPattern(name string, below int) (prefix string, p *pr
 }
 
 // patternAtOrBefore returns the last pattern whose prefix does not sort after name, or nil.
-func (t *ruleTable) patternAtOrBefore(name string) (prefix string, p *prefixConfig) {
+func (t *ruleTable) patternAtOrBefore(name string) (prefix string, pattern *prefixConfig) {
 	entriesOf(t.byPrefix).Descend(name, func(key string, value *prefixConfig) (more bool) {
-		prefix, p = key, value
+		prefix, pattern = key, value
 		return false
 	})
-	return prefix, p
+	return prefix, pattern
 }
 
 // resolve computes the effective settings of the named queue, or returns nil if none apply.
@@ -119,8 +119,8 @@ func (t *ruleTable) resolve(name string) *Rules {
 	shorterThan := len(name) + 1 // the whole name counts as a prefix too
 	if settings.IsControlQueue(name) {
 		inherited = t.controlRules(name, shorterThan)
-	} else if _, p := t.longestPattern(name, shorterThan); p != nil {
-		inherited = p.rules
+	} else if _, pattern := t.longestPattern(name, shorterThan); pattern != nil {
+		inherited = pattern.rules
 	}
 	if own, ok := t.queues.Get(name); ok {
 		return rulesOver(*own, inherited)
@@ -129,12 +129,12 @@ func (t *ruleTable) resolve(name string) *Rules {
 }
 
 // controlRules combines the patterns of fewer than `below` bytes that apply to a control queue.
-func (t *ruleTable) controlRules(name string, below int) *Rules {
-	prefix, p := t.longestPattern(name, below)
-	if p == nil || (settings.Scope{Name: name}).Exempt(prefix) {
+func (t *ruleTable) controlRules(name string, shorterThan int) *Rules {
+	prefix, pattern := t.longestPattern(name, shorterThan)
+	if pattern == nil || (settings.Scope{Name: name}).Exempt(prefix) {
 		return nil
 	}
-	return rulesOver(p.explicitSettings, t.controlRules(name, len(prefix)))
+	return rulesOver(pattern.explicitSettings, t.controlRules(name, len(prefix)))
 }
 
 // set replaces the settings of one scope.
@@ -158,7 +158,7 @@ func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 // rebuildPatterns recomputes the rules of a pattern and of all that extend it. In key order, each comes after the
 // shorter pattern that it builds on.
 func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
-	entriesOf(t.byPrefix).Ascend(scope.Name, func(name string, p *prefixConfig) bool {
+	entriesOf(t.byPrefix).Ascend(scope.Name, func(name string, pattern *prefixConfig) bool {
 		if !strings.HasPrefix(name, scope.Name) {
 			return false
 		}
@@ -167,17 +167,17 @@ func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 		if _, parent := t.longestPattern(name, shorterThan); parent != nil {
 			inherited = parent.rules
 		}
-		p.rules = rulesOver(p.explicitSettings, inherited)
+		pattern.rules = rulesOver(pattern.explicitSettings, inherited)
 		return true
 	})
 }
 
 // scopeCost returns the approximate memory of a scope's settings, in bytes.
-func scopeCost(of settings.Scope, v *settings.Values) int64 {
-	if v.Has == 0 {
+func scopeCost(scope settings.Scope, values *settings.Values) int64 {
+	if values.Has == 0 {
 		return 0
 	}
-	return int64(unsafe.Sizeof(Rules{})+unsafe.Sizeof(*v)) + 200 + int64(len(of.Name)+len(v.Pause.Reason)+len(v.Pause.By))
+	return int64(unsafe.Sizeof(Rules{})+unsafe.Sizeof(*values)) + 200 + int64(len(scope.Name)+len(values.Pause.Reason)+len(values.Pause.By))
 }
 
 // setRules replaces the settings of one scope, which is a queue or a prefix of queue names. It does not visit all the
@@ -260,17 +260,17 @@ func (r *Rules) Full(items, bytes int64) bool {
 
 // ProposeSettings returns the Op that replaces the settings of one scope. They take effect at once, before the Op is
 // applied.
-func (ix *Index) ProposeSettings(of settings.Scope, v settings.Values) Op {
-	ix.setRules(of, v)
-	return Op{Kind: KindSettings, Staged: true, Name: []byte(of.Name), Prefix: of.Prefix, Value: settings.Append(nil, &v)}
+func (ix *Index) ProposeSettings(scope settings.Scope, values settings.Values) Op {
+	ix.setRules(scope, values)
+	return Op{Kind: KindSettings, Staged: true, Name: []byte(scope.Name), Prefix: scope.Prefix, Value: settings.Append(nil, &values)}
 }
 
 func (ix *Index) applySettings(op *Op) {
 	if op.proposedLocally() {
 		return
 	}
-	if v, err := settings.Decode(op.Value); err == nil { // DecodeHead has refused others
-		ix.setRules(settings.Scope{Name: string(op.Name), Prefix: op.Prefix}, v)
+	if values, err := settings.Decode(op.Value); err == nil { // DecodeHead has refused others
+		ix.setRules(settings.Scope{Name: string(op.Name), Prefix: op.Prefix}, values)
 	}
 }
 
@@ -293,8 +293,8 @@ func (t *ruleTable) ownSettings(scope settings.Scope) settings.Values {
 			return *own
 		}
 	default:
-		if p, ok := t.byPrefix.Get(scope.Name); ok {
-			return p.explicitSettings
+		if pattern, ok := t.byPrefix.Get(scope.Name); ok {
+			return pattern.explicitSettings
 		}
 	}
 	return settings.Values{}
@@ -311,12 +311,12 @@ func (ix *Index) Scopes(scope settings.Scope) []settings.Scope {
 		shorterThan++ // a queue also matches a prefix that equals its name
 	}
 	for {
-		name, p := ix.rules.longestPattern(scope.Name, shorterThan)
-		if p == nil || scope.Exempt(name) {
+		prefix, pattern := ix.rules.longestPattern(scope.Name, shorterThan)
+		if pattern == nil || scope.Exempt(prefix) {
 			return scopes
 		}
-		scopes = append(scopes, settings.Scope{Name: name, Prefix: true})
-		shorterThan = len(name)
+		scopes = append(scopes, settings.Scope{Name: prefix, Prefix: true})
+		shorterThan = len(prefix)
 	}
 }
 
@@ -327,27 +327,27 @@ func (ix *Index) AllSettings() map[settings.Scope]settings.Values {
 
 // SettingsSnapshot returns AllSettings in constant time. The result can be read without the index's lock.
 func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
-	t := ix.rules
-	if t == nil {
-		t = newRuleTable()
+	table := ix.rules
+	if table == nil {
+		table = newRuleTable()
 	}
-	queues, patterns := entriesOf(t.queues).Copy(), entriesOf(t.byPrefix).Copy()
+	queues, patterns := entriesOf(table.queues).Copy(), entriesOf(table.byPrefix).Copy()
 	return func(yield func(settings.Scope, settings.Values) bool) {
-		for it := queues.Iter(); it.Next(); {
-			if !yield(settings.Scope{Name: it.Key()}, *it.Value()) {
+		for cursor := queues.Iter(); cursor.Next(); {
+			if !yield(settings.Scope{Name: cursor.Key()}, *cursor.Value()) {
 				return
 			}
 		}
-		patterns.Scan(func(name string, p *prefixConfig) bool {
-			return yield(settings.Scope{Name: name, Prefix: true}, p.explicitSettings)
+		patterns.Scan(func(name string, pattern *prefixConfig) bool {
+			return yield(settings.Scope{Name: name, Prefix: true}, pattern.explicitSettings)
 		})
 	}
 }
 
 // isPaused reports whether q is paused, directly or through a pattern.
 func (t *ruleTable) isPaused(q *Queue, now int64) bool {
-	r := t.forQueue(q)
-	return r != nil && r.Pause(now) != settings.Pause{}
+	rules := t.forQueue(q)
+	return rules != nil && rules.Pause(now) != settings.Pause{}
 }
 
 // PausedPatterns calls use for each pattern whose own pause lasts at now, Unix ms, in the order of their names.
@@ -355,8 +355,8 @@ func (ix *Index) PausedPatterns(now int64, use func(settings.Scope, settings.Pau
 	if ix.rules == nil {
 		return
 	}
-	entriesOf(ix.rules.byPrefix).Scan(func(name string, p *prefixConfig) bool {
-		if pause := p.explicitSettings.Pause; p.explicitSettings.Has&settings.HasPause != 0 &&
+	entriesOf(ix.rules.byPrefix).Scan(func(name string, pattern *prefixConfig) bool {
+		if pause := pattern.explicitSettings.Pause; pattern.explicitSettings.Has&settings.HasPause != 0 &&
 			(pause.Until == 0 || pause.Until > now) {
 			use(settings.Scope{Name: name, Prefix: true}, pause)
 		}

@@ -41,38 +41,38 @@ const (
 	schedulePaused = 2
 )
 
-// AppendSchedule appends s without its name: the value of its record and of its row in the tree.
-func AppendSchedule(b []byte, s *Schedule) []byte {
+// AppendSchedule appends schedule without its name: the value of its record and of its row in the tree.
+func AppendSchedule(buf []byte, schedule *Schedule) []byte {
 	var state uint64
-	if s.SkipMissed {
+	if schedule.SkipMissed {
 		state |= scheduleSkips
 	}
-	if s.Paused {
+	if schedule.Paused {
 		state |= schedulePaused
 	}
-	for _, v := range [...]uint64{uint64(s.Next), uint64(s.Last), s.LastID, state, uint64(s.Flags), uint64(s.Pri), uint64(s.TTL)} {
-		b = binary.AppendUvarint(b, v)
+	for _, v := range [...]uint64{uint64(schedule.Next), uint64(schedule.Last), schedule.LastID, state, uint64(schedule.Flags), uint64(schedule.Pri), uint64(schedule.TTL)} {
+		buf = binary.AppendUvarint(buf, v)
 	}
-	return appendBytes(appendBytes(appendBytes(b, []byte(s.Queue)), []byte(s.Line)), s.Body)
+	return appendBytes(appendBytes(appendBytes(buf, []byte(schedule.Queue)), []byte(schedule.Line)), schedule.Body)
 }
 
 // DecodeSchedule is the reverse of AppendSchedule. The result does not refer to value.
 func DecodeSchedule(name string, value []byte) (*Schedule, error) {
-	d := decoder{buf: value}
-	s := &Schedule{Name: name, Next: d.time(), Last: d.time(), LastID: d.u64()}
-	state := d.u64()
-	s.SkipMissed = state&scheduleSkips != 0
-	s.Paused = state&schedulePaused != 0
-	s.Flags = d.u32()
-	s.Pri = d.u32()
-	s.TTL = d.time()
-	s.Queue = string(d.bytes())
-	s.Line = string(d.bytes())
-	s.Body = slices.Clone(d.bytes())
-	if d.err == nil && len(d.buf) > 0 {
-		d.err = errors.New("schedule has trailing bytes")
+	dec := decoder{buf: value}
+	schedule := &Schedule{Name: name, Next: dec.time(), Last: dec.time(), LastID: dec.u64()}
+	state := dec.u64()
+	schedule.SkipMissed = state&scheduleSkips != 0
+	schedule.Paused = state&schedulePaused != 0
+	schedule.Flags = dec.u32()
+	schedule.Pri = dec.u32()
+	schedule.TTL = dec.time()
+	schedule.Queue = string(dec.bytes())
+	schedule.Line = string(dec.bytes())
+	schedule.Body = slices.Clone(dec.bytes())
+	if dec.err == nil && len(dec.buf) > 0 {
+		dec.err = errors.New("schedule has trailing bytes")
 	}
-	return s, d.err
+	return schedule, dec.err
 }
 
 // Moved returns a copy of s advanced past a run at last, which enqueued the message id. The copy is due at next. Both
@@ -109,18 +109,18 @@ func lessSchedule(a, b *Schedule) bool {
 	return cmp.Or(cmp.Compare(a.Next, b.Next), cmp.Compare(a.Name, b.Name)) < 0
 }
 
-// RestoreSchedule adds s without a record, replacing any schedule of the same name.
-func (ix *Index) RestoreSchedule(s *Schedule) { ix.schedules.set(s) }
+// RestoreSchedule adds schedule without a record, replacing any schedule of the same name.
+func (ix *Index) RestoreSchedule(schedule *Schedule) { ix.schedules.set(schedule) }
 
-func (all *schedules) set(s *Schedule) {
+func (all *schedules) set(schedule *Schedule) {
 	if all.due == nil {
 		all.due = newSortedSet(lessSchedule)
 	}
-	all.drop(s.Name)
-	all.names.Set(s.Name, s)
-	all.bytes += s.Bytes()
-	if s.Next != 0 {
-		all.due.Set(s)
+	all.drop(schedule.Name)
+	all.names.Set(schedule.Name, schedule)
+	all.bytes += schedule.Bytes()
+	if schedule.Next != 0 {
+		all.due.Set(schedule)
 	}
 }
 
@@ -136,15 +136,15 @@ func (all *schedules) drop(name string) {
 func (all *schedules) apply(op *Op) {
 	if len(op.Value) == 0 {
 		all.drop(string(op.Name))
-	} else if s, err := DecodeSchedule(string(op.Name), op.Value); err == nil { // DecodeHead has checked it
-		all.set(s)
+	} else if schedule, err := DecodeSchedule(string(op.Name), op.Value); err == nil { // DecodeHead has checked it
+		all.set(schedule)
 	}
 }
 
 // advance advances the schedule that enqueued op's message.
 func (all *schedules) advance(op *Op) {
-	if s := all.get(string(op.More.Schedule)); s != nil {
-		all.set(s.Moved(op.More.Next, op.Enqueued, op.ID))
+	if schedule := all.get(string(op.More.Schedule)); schedule != nil {
+		all.set(schedule.Moved(op.More.Next, op.Enqueued, op.ID))
 	}
 }
 
@@ -152,8 +152,8 @@ func (all *schedules) advance(op *Op) {
 func (ix *Index) Schedule(name string) *Schedule { return ix.schedules.get(name) }
 
 func (all *schedules) get(name string) *Schedule {
-	s, _ := all.names.Get(name)
-	return s
+	schedule, _ := all.names.Get(name)
+	return schedule
 }
 
 // Schedules returns all schedules, by name.
@@ -179,14 +179,14 @@ func (ix *Index) NextSchedule() *Schedule {
 	if ix.schedules.due == nil {
 		return nil
 	}
-	s, _ := ix.schedules.due.Min()
-	return s
+	schedule, _ := ix.schedules.due.Min()
+	return schedule
 }
 
-// ProposeSchedule adds s, replacing any schedule of the same name, and returns the Op that records it.
-func (ix *Index) ProposeSchedule(s *Schedule) Op {
-	ix.schedules.set(s)
-	return Op{Kind: KindSchedule, Staged: true, Name: []byte(s.Name), Value: AppendSchedule(nil, s)}
+// ProposeSchedule adds schedule, replacing any schedule of the same name, and returns the Op that records it.
+func (ix *Index) ProposeSchedule(schedule *Schedule) Op {
+	ix.schedules.set(schedule)
+	return Op{Kind: KindSchedule, Staged: true, Name: []byte(schedule.Name), Value: AppendSchedule(nil, schedule)}
 }
 
 // ProposeUnschedule returns the Op that removes the schedule of this name.
@@ -195,9 +195,9 @@ func (ix *Index) ProposeUnschedule(name string) Op {
 	return Op{Kind: KindSchedule, Staged: true, Name: []byte(name)}
 }
 
-// MoveSchedule advances the schedule v to next, and adds that change to op, which enqueues v's message. Using one
+// MoveSchedule advances the schedule schedule to next, and adds that change to op, which enqueues schedule's message. Using one
 // record makes the two atomic (I6).
-func (ix *Index) MoveSchedule(op *Op, v *Schedule, next int64) {
-	op.More = &Fields{Schedule: []byte(v.Name), Next: next}
+func (ix *Index) MoveSchedule(op *Op, schedule *Schedule, next int64) {
+	op.More = &Fields{Schedule: []byte(schedule.Name), Next: next}
 	ix.schedules.advance(op)
 }
