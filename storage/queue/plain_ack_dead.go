@@ -63,7 +63,13 @@ type provisionalDeadLetters struct {
 // Skipped reports whether r's client may have given up on the job, so that an ack without a receipt or tag must not
 // delete it.
 func (r *Reservation) Skipped() bool {
-	return r.skipped && r.holder.listFor(r.Msg.queue).style != prefetches
+	if !r.skipped {
+		return false
+	}
+
+	// A client that has proved to prefetch answers every job, so it has not skipped this one.
+	list := r.holder.listFor(r.Msg.queue)
+	return list.style != prefetches
 }
 
 // MaySkip reports whether h may have a skipped delivery from q.
@@ -87,7 +93,8 @@ func (ix *Index) ProposeSkipped(reservation *Reservation, stage func(*Op)) {
 // burySkipped makes a dead letter of a job that its client seems to have skipped. The dead letter is normally
 // provisional: it is removed again if the client proves that it finished the job. stage queues a record for the log.
 func (ix *Index) burySkipped(reservation *Reservation, stage func(*Op)) {
-	msg, q := reservation.Msg, reservation.Msg.queue
+	msg := reservation.Msg
+	q := msg.queue
 	list := reservation.holder.listFor(q)
 	op := ix.proposeBuryUnfinished(reservation, skippedError)
 
@@ -120,16 +127,19 @@ func (ix *Index) proposeBuryUnfinished(reservation *Reservation, errorText strin
 
 // hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
 func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
-	return limit <= 0 || all.memoryUnits < limit/share
+	unlimited := limit <= 0
+	return unlimited || all.memoryUnits < limit/share
 }
 
 // add stages op, which makes msg a dead letter, and tracks that as provisional: a later ack may still remove it.
 func (all *provisionalDeadLetters) add(msg *Message, op *Op, stage func(*Op)) *provisionalDeadLetter {
 	q := msg.queue
-	if q.totals.Dead+int64(q.consumers.stagedBurials) > MaxErrorGroups {
+	deadLetters := q.totals.Dead + int64(q.consumers.stagedBurials)
+	if deadLetters > MaxErrorGroups {
 		// The tree may run out of error classes and use the overflow class, 0. Choose that now, because the record
 		// that removes the dead letter must name the class in which it is stored.
-		op.More.Group, op.More.GroupText = 0, nil
+		op.More.Group = 0
+		op.More.GroupText = nil
 	}
 	stage(op)
 	letter := &provisionalDeadLetter{queue: q, id: msg.ID, lsn: op.LSN, group: op.More.Group}
@@ -150,7 +160,8 @@ func (all *provisionalDeadLetters) scheduleRemoval(list *deliveryList) {
 // revealList makes list's provisional dead letters count like ordinary ones.
 func (all *provisionalDeadLetters) revealList(list *deliveryList) {
 	for _, letter := range list.skippedLetters {
-		if all.byID[letter.id] == letter {
+		stillProvisional := all.byID[letter.id] == letter
+		if stillProvisional {
 			all.reveal(letter)
 		}
 	}
@@ -167,7 +178,8 @@ func (all *provisionalDeadLetters) finalizeList(list *deliveryList) {
 
 // finalize makes letter an ordinary dead letter, unless it is one already or is gone.
 func (all *provisionalDeadLetters) finalize(letter *provisionalDeadLetter) {
-	if all.byID[letter.id] == letter {
+	stillProvisional := all.byID[letter.id] == letter
+	if stillProvisional {
 		all.forget(letter.id)
 	}
 }

@@ -29,16 +29,25 @@ type replyLag struct {
 // noteLeaseExpiry notes that reservation's lease expires. One slow job makes the replies up to lateUpToReceipt late, but no
 // further ones.
 func (l *deliveryList) noteLeaseExpiry(reservation *Reservation) {
-	l.expiredWhileIdle = l.expiredWhileIdle || l.watch.lastGetMissed
+	if l.watch.lastGetMissed {
+		l.expiredWhileIdle = true
+	}
+
+	// One slow job makes the replies up to lateUpToReceipt late, but no further ones.
+	beyondOneSlowJob := l.lateUpToReceipt != 0 && reservation.Receipt > l.lateUpToReceipt
+	stillLate := l.watch.depthGrew && beyondOneSlowJob
 	idledAgain := l.lateAfterIdle && l.watch.lastGetMissed
-	stillLate := l.watch.depthGrew && l.lateUpToReceipt != 0 && reservation.Receipt > l.lateUpToReceipt
-	l.stuck = l.stuck || idledAgain || stillLate
+	if idledAgain || stillLate {
+		l.stuck = true
+	}
 }
 
 // idledWhileLeasesExpired reports whether the client has waited for work while its leases expired, and again after its
 // next reply.
 func (l *deliveryList) idledWhileLeasesExpired() bool {
-	return l.lateAfterIdle && l.watch.waitedForWork && l.inProgress == 0 && len(l.items) > 0 && l.maySkipJobs()
+	idledAgain := l.lateAfterIdle && l.watch.waitedForWork
+	hasOnlyEndedDeliveries := l.inProgress == 0 && len(l.items) > 0
+	return idledAgain && hasOnlyEndedDeliveries && l.maySkipJobs()
 }
 
 // noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
@@ -52,16 +61,24 @@ func (s *unsafeAckReports) noteLagging(holder *Holder, list *deliveryList, now i
 // a dead letter (parks it), so that it does not run again.
 func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
 	list := holder.listFor(q)
-	if list == nil || !list.lateAckMayMeanNewest || list.style != overlaps || len(list.items) == 0 {
+	if list == nil || len(list.items) == 0 {
 		return nil
 	}
-	reservation := list.items[len(list.items)-1]
+	if !list.lateAckMayMeanNewest || list.style != overlaps {
+		return nil
+	}
+
+	newest := list.items[len(list.items)-1]
+	if !newest.isCurrent() || newest.skipped {
+		return nil
+	}
 
 	// Use only half of the room for provisional dead letters, and leave the rest to other clients.
-	if !reservation.isCurrent() || reservation.skipped || !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) {
+	if !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) {
 		return nil
 	}
-	return reservation
+
+	return newest
 }
 
 // park replaces reservation, the last delivery in list, by a placeholder without a body. reservation's message is becoming the dead letter letter,
@@ -73,8 +90,15 @@ func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *prov
 	if ix.provisionalDead.parkedByReceipt == nil {
 		ix.provisionalDead.parkedByReceipt = make(map[uint64]*Reservation)
 	}
-	holder, q := reservation.holder, list.queue
-	placeholder := &Reservation{Msg: &Message{ID: letter.id, queue: q}, Receipt: reservation.Receipt, holder: holder, ended: true}
+
+	holder := reservation.holder
+	q := list.queue
+	placeholder := &Reservation{
+		Msg:     &Message{ID: letter.id, queue: q},
+		Receipt: reservation.Receipt,
+		holder:  holder,
+		ended:   true,
+	}
 	list.parked[placeholder] = letter
 	ix.provisionalDead.parkedByReceipt[reservation.Receipt] = placeholder
 	list.gotNotFound = false // the late ack succeeds after all
@@ -88,16 +112,19 @@ func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *prov
 // between the two.
 func (all *provisionalDeadLetters) unpark(list *deliveryList, reservation *Reservation) *provisionalDeadLetter {
 	letter := list.parked[reservation]
-	if letter != nil {
-		all.memoryUnits -= placeholderMemoryUnits
-		delete(list.parked, reservation)
-		if len(list.parked) == 0 {
-			list.parked = nil // a map never shrinks
-		}
-		delete(all.parkedByReceipt, reservation.Receipt)
-		if len(all.parkedByReceipt) == 0 {
-			all.parkedByReceipt = nil
-		}
+	if letter == nil {
+		return nil
+	}
+
+	all.memoryUnits -= placeholderMemoryUnits
+	delete(list.parked, reservation)
+	if len(list.parked) == 0 {
+		list.parked = nil // a map never shrinks
+	}
+
+	delete(all.parkedByReceipt, reservation.Receipt)
+	if len(all.parkedByReceipt) == 0 {
+		all.parkedByReceipt = nil
 	}
 	return letter
 }
@@ -112,7 +139,8 @@ func (all *provisionalDeadLetters) ackParked(list *deliveryList, reservation *Re
 // handleParkedReceipt handles a command, from any connection, with the receipt of the parked placeholder reservation.
 func (ix *Index) handleParkedReceipt(intent Intent, reservation *Reservation) {
 	if intent == ToTouch {
-		ix.provisionalDead.stopParking(reservation.holder.listFor(reservation.Msg.queue))
+		list := reservation.holder.listFor(reservation.Msg.queue)
+		ix.provisionalDead.stopParking(list)
 	} else {
 		ix.removeFromHolder(reservation) // this was its reply, so the next plain ack means another job
 	}
@@ -129,8 +157,11 @@ func (all *provisionalDeadLetters) stopParking(list *deliveryList) {
 
 // finalizeParked makes reservation's dead letter, if it has one, an ordinary one.
 func (all *provisionalDeadLetters) finalizeParked(list *deliveryList, reservation *Reservation) {
-	if letter := all.unpark(list, reservation); letter != nil {
-		all.memoryUnits--
-		all.finalize(letter)
+	letter := all.unpark(list, reservation)
+	if letter == nil {
+		return
 	}
+
+	all.memoryUnits--
+	all.finalize(letter)
 }

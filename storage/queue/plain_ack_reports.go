@@ -75,7 +75,8 @@ func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
 }
 
 func (s recentWarnings) bytes() int64 {
-	total := int64(cap(s)) * int64(unsafe.Sizeof(s[0]))
+	const pointerBytes = int64(unsafe.Sizeof(s[0]))
+	total := int64(cap(s)) * pointerBytes
 	for _, warning := range s {
 		total += int64(unsafe.Sizeof(*warning)) + warning.Client.textBytes()
 	}
@@ -141,10 +142,12 @@ func (s *unsafeAckReports) swapWarning(list *deliveryList, latest *UnsafeAck) (p
 func (s *unsafeAckReports) queueForLog(q *Queue, warning *UnsafeAck) {
 	interval := warning.At / unsafeReportEvery
 	alreadyLogged := interval == q.consumers.signLogged
-	if !alreadyLogged && len(s.unlogged) < maxUnsafeReports {
-		s.unlogged = append(s.unlogged, warning)
-		q.consumers.signLogged = interval
+	if alreadyLogged || len(s.unlogged) >= maxUnsafeReports {
+		return
 	}
+
+	s.unlogged = append(s.unlogged, warning)
+	q.consumers.signLogged = interval
 }
 
 // withdraw is called when list's client has disproved its signs.
@@ -153,7 +156,8 @@ func (s *unsafeAckReports) withdraw(list *deliveryList) {
 		list.watch.slowestAck = list.watch.idleLimit()
 	}
 	s.replace(list.queue, list.ackWarning, nil)
-	list.ackWarning, list.evidenceToWithdraw = nil, noEvidence
+	list.ackWarning = nil
+	list.evidenceToWithdraw = noEvidence
 }
 
 // replace swaps old for latest in the recent warnings of q and of the server, and sets each LastUnsafeAck to the newest
@@ -170,6 +174,7 @@ func (s *unsafeAckReports) replace(q *Queue, old, latest *UnsafeAck) {
 
 // TakeUnsafeAcks returns the signs that are to be logged since the last call.
 func (ix *Index) TakeUnsafeAcks() (warnings []*UnsafeAck) {
-	warnings, ix.unsafeAcks.unlogged = ix.unsafeAcks.unlogged, nil
+	warnings = ix.unsafeAcks.unlogged
+	ix.unsafeAcks.unlogged = nil
 	return warnings
 }

@@ -69,8 +69,10 @@ func (w *ackWatch) noteDelivery(unanswered int, now time.Duration) {
 	w.lastActive = now
 	w.lastGetMissed = false
 	w.waitedForWork = false
-	if unanswered == 1 && w.depth > 1 { // the client has caught up
-		w.plateaus, w.acksAtDepth = 0, 0
+	hasCaughtUp := unanswered == 1 && w.depth > 1
+	if hasCaughtUp {
+		w.plateaus = 0
+		w.acksAtDepth = 0
 	}
 	if unanswered > int(w.depth) {
 		w.depth = int32(unanswered)
@@ -131,7 +133,8 @@ func (l *deliveryList) updateWarmUpEnd(now time.Duration) {
 // plateauSuggestsSkipping judges the plateau on which the client has just settled. One that used to take a job at a
 // time should not hold several, and no client should settle on many plateaus without catching up.
 func (l *deliveryList) plateauSuggestsSkipping() bool {
-	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs() && l.inProgress > 1
+	holdsSeveral := l.inProgress > 1
+	noLongerSerial := l.watch.workedOneAtATime && holdsSeveral && l.maySkipJobs()
 	tooManyLevels := l.watch.plateaus == maxPlateaus && len(l.items) >= maxPlateaus
 	return noLongerSerial || tooManyLevels
 }
@@ -141,13 +144,21 @@ func (l *deliveryList) plateauSuggestsSkipping() bool {
 // noSign. The get counts as a miss until ackWatch.noteDelivery is called.
 func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 	watch := &l.watch
-	if l.idleWithUnanswered() && now-watch.lastActive > watch.idleLimit() {
+	idleTooLong := l.idleWithUnanswered() && now-watch.lastActive > watch.idleLimit()
+	hoardsJobs := !watch.hasReplied && l.inProgress >= noAcksDepth
+	startsRequest := l.repliesOwed == 0 // otherwise the get is pipelined, and the client could not reply yet
+
+	switch {
+	case idleTooLong:
 		watch.lastActive = now
 		sign = signIdle
-	} else if !watch.hasReplied && l.repliesOwed == 0 && l.inProgress >= noAcksDepth &&
-		l.items[len(l.items)-1].deadline == 0 && now >= watch.warnAt {
-		watch.warnAt = now + idleFor // do not repeat the warning until then
-		sign = signNoAcks
+	case hoardsJobs && startsRequest:
+		newest := l.items[len(l.items)-1]
+		hasLease := newest.deadline != 0
+		if !hasLease && now >= watch.warnAt {
+			watch.warnAt = now + idleFor // do not repeat the warning until then
+			sign = signNoAcks
+		}
 	}
 	watch.lastGetMissed = true
 	return sign
@@ -158,13 +169,15 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign string) {
 	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs()
 	keptFallingBehind := l.watch.plateaus >= strandedPlateaus
-	if l.idleWithUnanswered() && (noLongerSerial || keptFallingBehind) {
+	seemsToSkip := noLongerSerial || keptFallingBehind
+	if l.idleWithUnanswered() && seemsToSkip {
 		return signClosed
 	}
 
 	// A connection pool acks on the wrong connection, and closes a surplus one right after a delivery.
 	closedRightAfterDelivery := l.inProgress > 0 && now-l.watch.lastActive < droppedWithin
-	if ackedWithoutJob && !l.watch.usesPlainAcks && closedRightAfterDelivery {
+	sentOnlyStrayAcks := ackedWithoutJob && !l.watch.usesPlainAcks
+	if sentOnlyStrayAcks && closedRightAfterDelivery {
 		return signStray
 	}
 	return noSign
@@ -173,7 +186,11 @@ func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign
 // idleWithUnanswered reports whether a client with plain acks and overlapping deliveries has unanswered ones, although
 // the queue has no more work for it.
 func (l *deliveryList) idleWithUnanswered() bool {
-	return l.watch.usesPlainAcks && l.watch.lastGetMissed && l.inProgress > 0 && l.style != oneAtATime
+	if !l.watch.usesPlainAcks || l.style == oneAtATime {
+		return false
+	}
+
+	return l.watch.lastGetMissed && l.inProgress > 0
 }
 
 // checkStrayAck examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is
@@ -183,9 +200,14 @@ func (ix *Index) checkStrayAck(holder *Holder, q *Queue) {
 		return
 	}
 
+	// A client may have reconnected after a connection closed with unanswered jobs, or after a restart or failover.
+	const millisPerSecond = 1000
+	lastOrphanedMillis := int64(q.consumers.lastOrphanedAt) * millisPerSecond
+	lastDisconnectMillis := max(lastOrphanedMillis, ix.leaderSince)
+	recentDisconnect := ix.now-lastDisconnectMillis <= reconnectGraceMillis
+
 	usedQueueBefore := holder.listFor(q) != nil
-	lastDisconnectMillis := max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince)
-	if usedQueueBefore || ix.now-lastDisconnectMillis > reconnectGraceMillis {
+	if usedQueueBefore || !recentDisconnect {
 		ix.unsafeAcks.reportIfAny(holder, q, signStray, ix.now)
 	} else {
 		holder.lateAck = true

@@ -14,7 +14,8 @@ func (ix *Index) BeginPreload(ops []Op) (preload Preload) {
 	seen := make(map[uint64]bool) // only the first record of a message says where it is now
 	for i := range ops {
 		op := &ops[i]
-		affectsExisting := (op.changesInPlace() || op.leavesLane()) && op.ID < ix.nextID
+		needsMessage := op.changesInPlace() || op.leavesLane()
+		affectsExisting := needsMessage && op.ID < ix.nextID
 		if !affectsExisting || seen[op.ID] {
 			continue
 		}
@@ -50,7 +51,14 @@ func (op *Op) changesInPlace() bool {
 
 // leavesLane reports whether op buries or moves a message, or removes one that has a due time.
 func (op *Op) leavesLane() bool {
-	return op.Kind == KindBury || op.Kind == KindRedrive || (op.Kind == KindRemove && op.Due != 0)
+	switch op.Kind {
+	case KindBury, KindRedrive:
+		return true
+	case KindRemove:
+		return op.Due != 0
+	default:
+		return false
+	}
 }
 
 // pin prevents the eviction of msg until EndPreload. msg may be nil.

@@ -22,7 +22,11 @@ const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry
 type processes map[uint64]*process
 
 func (all processes) dropIfUnused(proc *process) {
-	if proc != nil && proc.holders == 0 && proc.held == 0 {
+	if proc == nil {
+		return
+	}
+
+	if proc.holders == 0 && proc.held == 0 {
 		delete(all, proc.id)
 	}
 }
@@ -38,8 +42,14 @@ func (h *Holder) process() *process {
 // crash together. It reports whether holder now belongs to a process. It has no effect if holder has already joined one, is
 // closed, or has a reservation or a postponed get.
 func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
-	if holder.sharedProcess != nil || holder.heldCount > 0 || holder.ownProcess.withheld.first != nil || holder.closed {
-		return holder.sharedProcess != nil
+	if holder.sharedProcess != nil {
+		return true
+	}
+
+	hasPostponedGet := holder.ownProcess.withheld.first != nil
+	isBusy := holder.heldCount > 0 || hasPostponedGet
+	if isBusy || holder.closed {
+		return false
 	}
 	if ix.processes == nil {
 		ix.processes = processes{}

@@ -34,7 +34,11 @@ func (ix *Index) dropPurgedLanes(q *Queue) {
 		ix.memory.purge(msg)
 		return true
 	})
-	const delayedRows, firstDue = 0, 0 // the purge also covers the delayed messages in the tree
+	// The purge also covers the delayed messages in the tree.
+	const (
+		delayedRows = 0
+		firstDue    = 0
+	)
 	ix.resetLanes(q, delayedRows, firstDue)
 	q.leaving = 0
 }
@@ -47,7 +51,8 @@ func (ix *Index) endPurges() {
 	// Scan the timers only if an eighth of them may belong to purged messages. Expire ignores those that stay.
 	worthScanning := 8*pending.timers >= int64(ix.timers.expiries.Len())
 	if worthScanning {
-		deleteEach(ix.timers.expiries, func(timer Timer) bool { return timer.Stamp <= timer.Queue.purgedID })
+		isPurged := func(timer Timer) bool { return timer.Stamp <= timer.Queue.purgedID }
+		deleteEach(ix.timers.expiries, isPurged)
 		pending.timers = 0
 	}
 	ix.purgeReserved(pending.reserved)
@@ -112,7 +117,8 @@ func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
 	// items stay for each that goes.
 	keepCount := set.Len() - matchCount
 	if keepCount >= 8*matchCount {
-		for _, item := range collect(set, matchCount, matches) {
+		matching := collect(set, matchCount, matches)
+		for _, item := range matching {
 			set.Delete(item)
 		}
 		return

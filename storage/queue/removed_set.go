@@ -9,14 +9,19 @@ type removedSet struct {
 
 func (s *removedSet) len() int { return s.order.len() }
 
-func (s *removedSet) has(id uint64) bool { return s.words[id/64]&(1<<(id%64)) != 0 }
+func (s *removedSet) has(id uint64) bool {
+	bit := uint64(1) << (id % 64)
+	return s.words[id/64]&bit != 0
+}
 
 func (s *removedSet) add(id, lsn uint64) {
 	if s.words == nil {
 		s.words = make(map[uint64]uint64)
 	}
-	s.words[id/64] |= 1 << (id % 64)
-	s.order.push(staleItem{id, lsn})
+
+	bit := uint64(1) << (id % 64) // each word covers 64 IDs
+	s.words[id/64] |= bit
+	s.order.push(staleItem{id: id, lsn: lsn})
 }
 
 // release forgets the removals up to lsn.
@@ -25,10 +30,13 @@ func (s *removedSet) release(lsn uint64) {
 		id := s.order.pop().id
 
 		// Clear id's bit in the sparse bitset, which stores no empty words.
-		if rest := s.words[id/64] &^ (1 << (id % 64)); rest != 0 {
-			s.words[id/64] = rest
+		wordIndex := id / 64
+		bit := uint64(1) << (id % 64)
+		remainingBits := s.words[wordIndex] &^ bit
+		if remainingBits != 0 {
+			s.words[wordIndex] = remainingBits
 		} else {
-			delete(s.words, id/64)
+			delete(s.words, wordIndex)
 		}
 	}
 	if s.len() == 0 {

@@ -21,15 +21,22 @@ type Rules struct {
 func (r *Rules) Pause(now int64) settings.Pause {
 	var combined settings.Pause
 	for _, pause := range r.pauses {
-		switch {
-		case pause.Until != 0 && pause.Until <= now: // pause has expired; 0 means that it never does
-		case !combined.Enqueue && !combined.Reserve: // pause is the first active pause
+		hasEnd := pause.Until != 0
+		if hasEnd && pause.Until <= now {
+			continue // it has expired
+		}
+
+		isFirstActive := !combined.Enqueue && !combined.Reserve
+		if isFirstActive {
 			combined = pause
-		default:
-			combined.Enqueue, combined.Reserve = combined.Enqueue || pause.Enqueue, combined.Reserve || pause.Reserve
-			if combined.Until == 0 || (pause.Until != 0 && pause.Until < combined.Until) {
-				combined.Until = pause.Until
-			}
+			continue
+		}
+
+		combined.Enqueue = combined.Enqueue || pause.Enqueue
+		combined.Reserve = combined.Reserve || pause.Reserve
+		endsSooner := hasEnd && pause.Until < combined.Until
+		if combined.Until == 0 || endsSooner {
+			combined.Until = pause.Until
 		}
 	}
 	return combined
@@ -107,7 +114,8 @@ func (t *ruleTable) longestPattern(name string, shorterThan int) (prefix string,
 // patternAtOrBefore returns the last pattern whose prefix does not sort after name, or nil.
 func (t *ruleTable) patternAtOrBefore(name string) (prefix string, pattern *prefixConfig) {
 	entriesOf(t.byPrefix).Descend(name, func(key string, value *prefixConfig) (more bool) {
-		prefix, pattern = key, value
+		prefix = key
+		pattern = value
 		return false
 	})
 	return prefix, pattern
@@ -131,21 +139,25 @@ func (t *ruleTable) resolve(name string) *Rules {
 // controlRules combines the patterns of fewer than `below` bytes that apply to a control queue.
 func (t *ruleTable) controlRules(name string, shorterThan int) *Rules {
 	prefix, pattern := t.longestPattern(name, shorterThan)
-	if pattern == nil || (settings.Scope{Name: name}).Exempt(prefix) {
+	scope := settings.Scope{Name: name}
+	if pattern == nil || scope.Exempt(prefix) {
 		return nil
 	}
-	return rulesOver(pattern.explicitSettings, t.controlRules(name, len(prefix)))
+	inherited := t.controlRules(name, len(prefix))
+	return rulesOver(pattern.explicitSettings, inherited)
 }
 
 // set replaces the settings of one scope.
 func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
-	t.version++
+	t.version++ // invalidates the rules that the queues have cached
+
+	isEmpty := values.Has == 0
 	switch {
-	case !scope.Prefix && values.Has == 0:
+	case !scope.Prefix && isEmpty:
 		t.queues.Delete(scope.Name)
 	case !scope.Prefix:
 		t.queues.Set(scope.Name, &values)
-	case values.Has == 0:
+	case isEmpty:
 		t.byPrefix.Delete(scope.Name)
 	default:
 		t.byPrefix.Set(scope.Name, &prefixConfig{explicitSettings: values})
@@ -177,7 +189,10 @@ func scopeCost(scope settings.Scope, values *settings.Values) int64 {
 	if values.Has == 0 {
 		return 0
 	}
-	return int64(unsafe.Sizeof(Rules{})+unsafe.Sizeof(*values)) + 200 + int64(len(scope.Name)+len(values.Pause.Reason)+len(values.Pause.By))
+	const overheadBytes = 200
+	structBytes := int64(unsafe.Sizeof(Rules{}) + unsafe.Sizeof(*values))
+	textBytes := int64(len(scope.Name) + len(values.Pause.Reason) + len(values.Pause.By))
+	return structBytes + overheadBytes + textBytes
 }
 
 // setRules replaces the settings of one scope, which is a queue or a prefix of queue names. It does not visit all the
@@ -204,7 +219,10 @@ func (ix *Index) recheckScope(scope settings.Scope) {
 				ix.rules.scheduleRecheck(q)
 			}
 		}
-	} else if q := ix.catalog.byName[scope.Name]; q != nil {
+		return
+	}
+
+	if q := ix.catalog.byName[scope.Name]; q != nil {
 		q.lastUsed = ix.now // one that has lost its settings is not forgotten at once
 		ix.rules.scheduleRecheck(q)
 	}
@@ -223,7 +241,8 @@ func (t *ruleTable) forQueue(q *Queue) *Rules {
 
 func (t *ruleTable) cached(q *Queue) *Rules {
 	if q.rulesVersion != t.version {
-		q.rules, q.rulesVersion = t.resolve(q.Name), t.version
+		q.rules = t.resolve(q.Name)
+		q.rulesVersion = t.version
 	}
 	return q.rules
 }
@@ -255,7 +274,10 @@ func (ix *Index) RulesFor(name []byte) *Rules {
 
 // Full reports whether the given number of live messages or of body bytes exceeds the queue's limits.
 func (r *Rules) Full(items, bytes int64) bool {
-	return (r.MaxItems > 0 && items > r.MaxItems) || (r.MaxBytes > 0 && bytes > r.MaxBytes)
+	// A limit of 0 means none.
+	tooManyItems := r.MaxItems > 0 && items > r.MaxItems
+	tooManyBytes := r.MaxBytes > 0 && bytes > r.MaxBytes
+	return tooManyItems || tooManyBytes
 }
 
 // ProposeSettings returns the Op that replaces the settings of one scope. They take effect at once, before the Op is
@@ -267,11 +289,16 @@ func (ix *Index) ProposeSettings(scope settings.Scope, values settings.Values) O
 
 func (ix *Index) applySettings(op *Op) {
 	if op.proposedLocally() {
-		return
+		return // ProposeSettings has done it
 	}
-	if values, err := settings.Decode(op.Value); err == nil { // DecodeHead has refused others
-		ix.setRules(settings.Scope{Name: string(op.Name), Prefix: op.Prefix}, values)
+
+	values, err := settings.Decode(op.Value)
+	if err != nil {
+		return // cannot happen: DecodeHead has validated it
 	}
+
+	scope := settings.Scope{Name: string(op.Name), Prefix: op.Prefix}
+	ix.setRules(scope, values)
 }
 
 // RestoreSettings adds the settings of a scope that were read from the tree. Call it before RestoreQueue.
@@ -286,16 +313,19 @@ func (ix *Index) OwnSettings(scope settings.Scope) settings.Values {
 
 // ownSettings returns the settings that were set explicitly on scope, without inherited ones. t may be nil.
 func (t *ruleTable) ownSettings(scope settings.Scope) settings.Values {
-	switch {
-	case t == nil:
-	case !scope.Prefix:
-		if own, ok := t.queues.Get(scope.Name); ok {
-			return *own
-		}
-	default:
+	if t == nil {
+		return settings.Values{}
+	}
+
+	if scope.Prefix {
 		if pattern, ok := t.byPrefix.Get(scope.Name); ok {
 			return pattern.explicitSettings
 		}
+		return settings.Values{}
+	}
+
+	if own, ok := t.queues.Get(scope.Name); ok {
+		return *own
 	}
 	return settings.Values{}
 }
@@ -331,10 +361,14 @@ func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 	if table == nil {
 		table = newRuleTable()
 	}
-	queues, patterns := entriesOf(table.queues).Copy(), entriesOf(table.byPrefix).Copy()
+	// The B-trees are copied lazily, on write.
+	queues := entriesOf(table.queues).Copy()
+	patterns := entriesOf(table.byPrefix).Copy()
 	return func(yield func(settings.Scope, settings.Values) bool) {
-		for cursor := queues.Iter(); cursor.Next(); {
-			if !yield(settings.Scope{Name: cursor.Key()}, *cursor.Value()) {
+		cursor := queues.Iter()
+		for cursor.Next() {
+			scope := settings.Scope{Name: cursor.Key()}
+			if !yield(scope, *cursor.Value()) {
 				return
 			}
 		}
@@ -347,7 +381,11 @@ func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 // isPaused reports whether q is paused, directly or through a pattern.
 func (t *ruleTable) isPaused(q *Queue, now int64) bool {
 	rules := t.forQueue(q)
-	return rules != nil && rules.Pause(now) != settings.Pause{}
+	if rules == nil {
+		return false
+	}
+
+	return rules.Pause(now) != settings.Pause{}
 }
 
 // PausedPatterns calls use for each pattern whose own pause lasts at now, Unix ms, in the order of their names.
@@ -356,8 +394,10 @@ func (ix *Index) PausedPatterns(now int64, use func(settings.Scope, settings.Pau
 		return
 	}
 	entriesOf(ix.rules.byPrefix).Scan(func(name string, pattern *prefixConfig) bool {
-		if pause := pattern.explicitSettings.Pause; pattern.explicitSettings.Has&settings.HasPause != 0 &&
-			(pause.Until == 0 || pause.Until > now) {
+		pause := pattern.explicitSettings.Pause
+		hasPause := pattern.explicitSettings.Has&settings.HasPause != 0
+		inEffect := pause.Until == 0 || pause.Until > now // 0 means that it has no end
+		if hasPause && inEffect {
 			use(settings.Scope{Name: name, Prefix: true}, pause)
 		}
 		return true

@@ -1,8 +1,6 @@
 package queue
 
 import (
-	"cmp"
-	"encoding/binary"
 	"errors"
 	"slices"
 )
@@ -50,16 +48,21 @@ func AppendSchedule(buf []byte, schedule *Schedule) []byte {
 	if schedule.Paused {
 		state |= schedulePaused
 	}
-	for _, v := range [...]uint64{uint64(schedule.Next), uint64(schedule.Last), schedule.LastID, state, uint64(schedule.Flags), uint64(schedule.Pri), uint64(schedule.TTL)} {
-		buf = binary.AppendUvarint(buf, v)
-	}
-	return appendBytes(appendBytes(appendBytes(buf, []byte(schedule.Queue)), []byte(schedule.Line)), schedule.Body)
+
+	buf = appendUvarints(buf, uint64(schedule.Next), uint64(schedule.Last), schedule.LastID, state)
+	buf = appendUvarints(buf, uint64(schedule.Flags), uint64(schedule.Pri), uint64(schedule.TTL))
+	buf = appendBytes(buf, []byte(schedule.Queue))
+	buf = appendBytes(buf, []byte(schedule.Line))
+	return appendBytes(buf, schedule.Body)
 }
 
 // DecodeSchedule is the reverse of AppendSchedule. The result does not refer to value.
 func DecodeSchedule(name string, value []byte) (*Schedule, error) {
 	dec := decoder{buf: value}
-	schedule := &Schedule{Name: name, Next: dec.time(), Last: dec.time(), LastID: dec.u64()}
+	schedule := &Schedule{Name: name}
+	schedule.Next = dec.time()
+	schedule.Last = dec.time()
+	schedule.LastID = dec.u64()
 	state := dec.u64()
 	schedule.SkipMissed = state&scheduleSkips != 0
 	schedule.Paused = state&schedulePaused != 0
@@ -82,7 +85,10 @@ func (s *Schedule) Moved(next, last int64, id uint64) *Schedule {
 	moved.Next = next
 	moved.Last = last
 	moved.LastID = id
-	moved.Runs = slices.Concat(s.Runs[max(0, len(s.Runs)+1-runsKept):], []ScheduleRun{{last, id}})
+
+	// Add the run to a copy of the history, and drop the oldest one if that is full.
+	excess := max(0, len(s.Runs)+1-runsKept)
+	moved.Runs = slices.Concat(s.Runs[excess:], []ScheduleRun{{At: last, ID: id}})
 	return &moved
 }
 
@@ -106,7 +112,10 @@ func (s *Schedule) Bytes() int64 {
 }
 
 func lessSchedule(a, b *Schedule) bool {
-	return cmp.Or(cmp.Compare(a.Next, b.Next), cmp.Compare(a.Name, b.Name)) < 0
+	if a.Next != b.Next {
+		return a.Next < b.Next
+	}
+	return a.Name < b.Name
 }
 
 // RestoreSchedule adds schedule without a record, replacing any schedule of the same name.
@@ -119,33 +128,46 @@ func (all *schedules) set(schedule *Schedule) {
 	all.drop(schedule.Name)
 	all.names.Set(schedule.Name, schedule)
 	all.bytes += schedule.Bytes()
-	if schedule.Next != 0 {
+	hasNextRun := schedule.Next != 0
+	if hasNextRun {
 		all.due.Set(schedule)
 	}
 }
 
 func (all *schedules) drop(name string) {
-	if old := all.get(name); old != nil {
-		all.names.Delete(name)
-		all.due.Delete(old)
-		all.bytes -= old.Bytes()
+	old := all.get(name)
+	if old == nil {
+		return
 	}
+
+	all.names.Delete(name)
+	all.due.Delete(old)
+	all.bytes -= old.Bytes()
 }
 
 // apply applies a KindSchedule record from replication or recovery.
 func (all *schedules) apply(op *Op) {
 	if len(op.Value) == 0 {
 		all.drop(string(op.Name))
-	} else if schedule, err := DecodeSchedule(string(op.Name), op.Value); err == nil { // DecodeHead has checked it
-		all.set(schedule)
+		return
 	}
+
+	schedule, err := DecodeSchedule(string(op.Name), op.Value)
+	if err != nil {
+		return // cannot happen: DecodeHead has validated it
+	}
+	all.set(schedule)
 }
 
 // advance advances the schedule that enqueued op's message.
 func (all *schedules) advance(op *Op) {
-	if schedule := all.get(string(op.More.Schedule)); schedule != nil {
-		all.set(schedule.Moved(op.More.Next, op.Enqueued, op.ID))
+	schedule := all.get(string(op.More.Schedule))
+	if schedule == nil {
+		return
 	}
+
+	advanced := schedule.Moved(op.More.Next, op.Enqueued, op.ID)
+	all.set(advanced)
 }
 
 // Schedule returns the schedule of this name, or nil.
