@@ -72,14 +72,15 @@ func (r *Reservation) Skipped() bool {
 	return list.style != prefetches
 }
 
-// MaySkip reports whether h may have a skipped delivery from q.
+// MaySkip reports whether h's client may have given up on a job from q without replying to it.
 func (h *Holder) MaySkip(q *Queue) bool {
 	list := h.listFor(q)
 	return list != nil && list.maySkipJobs()
 }
 
-// ProposeSkipped makes reservation's message a dead letter instead of deleting it, because the ack for it has no receipt and may
-// have meant another job. For example, after "get A, get B, ack", the client may have finished A or skipped it.
+// ProposeSkipped makes reservation's message a dead letter instead of deleting it, because the ack for it has no
+// receipt and may have meant another job. For example, after "get A, get B, ack", the client may have finished A or
+// skipped it.
 //
 // reservation must be Skipped, or a result of PickToPark. stage must queue the Op for the log and set its LSN.
 func (ix *Index) ProposeSkipped(reservation *Reservation, stage func(*Op)) {
@@ -107,6 +108,7 @@ func (ix *Index) burySkipped(reservation *Reservation, stage func(*Op)) {
 		letter := ix.provisionalDead.add(msg, &op, stage)
 		list.skippedLetters = append(list.skippedLetters, letter)
 	}
+
 	ix.removeFromHolder(reservation)
 }
 
@@ -119,13 +121,21 @@ func (ix *Index) buryAfterLateAck(reservation *Reservation, stage func(*Op)) {
 	ix.park(list, reservation, letter)
 }
 
-// proposeBuryUnfinished marks reservation's message as leaving, and returns the Op that makes it a dead letter with this error.
+// proposeBuryUnfinished marks reservation's message as leaving, and returns the Op that makes it a dead letter with
+// this error.
 func (ix *Index) proposeBuryUnfinished(reservation *Reservation, errorText string) Op {
 	reservation.Msg.state = Leaving
-	return ix.proposeBury(Dying{msg: reservation.Msg, lastDelivery: reservation.reservedAtUnix, error: []byte(errorText), worker: reservation.Client().Name})
+
+	return ix.proposeBury(Dying{
+		msg:          reservation.Msg,
+		lastDelivery: reservation.reservedAtUnix,
+		error:        []byte(errorText),
+		worker:       reservation.Client().Name,
+	})
 }
 
-// hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
+// hasRoom reports whether the provisional dead letters use less than 1/share of limit, the server's limit on
+// reservations.
 func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
 	unlimited := limit <= 0
 	return unlimited || all.memoryUnits < limit/share
@@ -141,23 +151,26 @@ func (all *provisionalDeadLetters) add(msg *Message, op *Op, stage func(*Op)) *p
 		op.More.Group = 0
 		op.More.GroupText = nil
 	}
-	stage(op)
+	stage(op) // sets op.LSN
+
 	letter := &provisionalDeadLetter{queue: q, id: msg.ID, lsn: op.LSN, group: op.More.Group}
 	if all.byID == nil {
 		all.byID = make(map[uint64]*provisionalDeadLetter)
 	}
 	all.byID[letter.id] = letter
 	all.memoryUnits++
+
 	return letter
 }
 
-// scheduleRemoval schedules the removal of list's provisional dead letters.
+// scheduleRemoval hands list's provisional dead letters to ProposeProvenAck for removal, because the client has proved
+// that it finished those jobs.
 func (all *provisionalDeadLetters) scheduleRemoval(list *deliveryList) {
 	all.acked = append(all.acked, list.skippedLetters...)
 	list.skippedLetters = nil
 }
 
-// revealList makes list's provisional dead letters count like ordinary ones.
+// revealList counts list's provisional dead letters as ordinary ones in the statistics. An ack may still remove them.
 func (all *provisionalDeadLetters) revealList(list *deliveryList) {
 	for _, letter := range list.skippedLetters {
 		stillProvisional := all.byID[letter.id] == letter
@@ -167,16 +180,17 @@ func (all *provisionalDeadLetters) revealList(list *deliveryList) {
 	}
 }
 
-// finalizeList makes ordinary dead letters of list's provisional ones.
+// finalizeList makes the dead letters of list's skipped jobs permanent, so that no later ack removes them.
 func (all *provisionalDeadLetters) finalizeList(list *deliveryList) {
 	for _, letter := range list.skippedLetters {
 		all.finalize(letter)
 	}
+
 	all.memoryUnits -= int64(len(list.skippedLetters))
 	list.skippedLetters = nil
 }
 
-// finalize makes letter an ordinary dead letter, unless it is one already or is gone.
+// finalize makes a provisional dead letter permanent, unless it is so already or is gone.
 func (all *provisionalDeadLetters) finalize(letter *provisionalDeadLetter) {
 	stillProvisional := all.byID[letter.id] == letter
 	if stillProvisional {
@@ -190,6 +204,7 @@ func (ix *Index) HasProvenAcks() bool { return len(ix.provisionalDead.acked) > 0
 // ProposeProvenAck returns the Op that removes one provisional dead letter whose ack has proved correct. HasProvenAcks
 // must be true. ok is false if the dead letter has become final, or an operator has already redriven or deleted it.
 func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
+	// Take the first letter off the list, leaving no pointer that would keep memory alive.
 	all := &ix.provisionalDead
 	letter := all.acked[0]
 	all.acked[0] = nil
@@ -204,6 +219,7 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	if finalOrGone || beingRemoved {
 		return Op{}, false
 	}
+
 	letter.ackStaged = true
 	ix.recorder.Prove(letter.unproven, ix.now)
 	return ix.proposeDiscardDead(letter.queue, letter.id, letter.lsn, letter.group, Acked), true
@@ -216,11 +232,13 @@ func (all *provisionalDeadLetters) noteBuried(id uint64, mem *memory) {
 	if letter == nil {
 		return
 	}
+
 	letter.burialApplied = true
 	if !letter.revealed {
 		letter.queue.consumers.Provisional++
 		all.stats.Provisional++
 	}
+
 	if letter.ackStaged { // applyBury has overwritten the mark that prevents a second removal
 		mem.markLeaving(id)
 	}
@@ -233,10 +251,12 @@ func (all *provisionalDeadLetters) forget(id uint64) {
 	if letter == nil {
 		return
 	}
+
 	delete(all.byID, id)
 	if len(all.byID) == 0 {
 		all.byID = nil // a map never shrinks
 	}
+
 	all.recorder.Forget(letter.unproven)
 	letter.unproven = nil
 	all.reveal(letter)
@@ -248,10 +268,12 @@ func (all *provisionalDeadLetters) reveal(letter *provisionalDeadLetter) {
 	if letter.revealed {
 		return
 	}
+
 	letter.revealed = true
 	if !letter.ackStaged {
 		all.stats.countDeath(letter.queue)
 	}
+
 	if letter.burialApplied {
 		letter.queue.consumers.Provisional--
 		all.stats.Provisional--

@@ -26,8 +26,8 @@ type replyLag struct {
 	lateAckMayMeanNewest bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
 }
 
-// noteLeaseExpiry notes that reservation's lease expires. One slow job makes the replies up to lateUpToReceipt late, but no
-// further ones.
+// noteLeaseExpiry records that a reservation's lease has expired. It marks the client as stuck if its replies seem
+// unable to catch up with its leases.
 func (l *deliveryList) noteLeaseExpiry(reservation *Reservation) {
 	if l.watch.lastGetMissed {
 		l.expiredWhileIdle = true
@@ -50,15 +50,16 @@ func (l *deliveryList) idledWhileLeasesExpired() bool {
 	return idledAgain && hasOnlyEndedDeliveries && l.maySkipJobs()
 }
 
-// noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
+// noteLagging warns about a client whose replies keep arriving after its leases have expired. It resets the evidence,
+// so that another warning needs further expired leases.
 func (s *unsafeAckReports) noteLagging(holder *Holder, list *deliveryList, now int64) {
 	list.replyLag = replyLag{lagging: true}
 	s.reportIfAny(holder, list.queue, signLapsed, now)
 }
 
-// PickToPark returns holder's newest reservation if an ack without a receipt, for which PickFor has just found nothing, may
-// have meant it. Otherwise it returns nil. The caller passes the result to ProposeSkipped, which sets the job aside as
-// a dead letter (parks it), so that it does not run again.
+// PickToPark returns holder's newest reservation if an ack without a receipt, for which PickFor has just found nothing,
+// may have meant it. Otherwise it returns nil. The caller passes the result to ProposeSkipped, which sets the job aside
+// as a dead letter (parks it), so that it does not run again.
 func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
 	list := holder.listFor(q)
 	if list == nil || len(list.items) == 0 {
@@ -81,8 +82,8 @@ func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
 	return newest
 }
 
-// park replaces reservation, the last delivery in list, by a placeholder without a body. reservation's message is becoming the dead letter letter,
-// which is removed again if a late ack reaches the placeholder.
+// park replaces reservation, the last delivery in list, by a placeholder without a body. Its message is becoming the
+// given dead letter, which is removed again if a late ack reaches the placeholder.
 func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *provisionalDeadLetter) {
 	if list.parked == nil {
 		list.parked = make(map[*Reservation]*provisionalDeadLetter)
@@ -99,16 +100,18 @@ func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *prov
 		holder:  holder,
 		ended:   true,
 	}
+
 	list.parked[placeholder] = letter
 	ix.provisionalDead.parkedByReceipt[reservation.Receipt] = placeholder
 	list.gotNotFound = false // the late ack succeeds after all
+
 	ix.removeFromHolder(reservation)
 	list = holder.listFor(q) // emptying a list can move it
 	list.items = append(list.items, placeholder)
 	ix.provisionalDead.memoryUnits += placeholderMemoryUnits
 }
 
-// unpark returns the dead letter that a late ack of the ended delivery reservation would remove, or nil, and deletes the link
+// unpark returns the dead letter that a late ack of an ended reservation would remove, or nil, and deletes the link
 // between the two.
 func (all *provisionalDeadLetters) unpark(list *deliveryList, reservation *Reservation) *provisionalDeadLetter {
 	letter := list.parked[reservation]
@@ -129,14 +132,16 @@ func (all *provisionalDeadLetters) unpark(list *deliveryList, reservation *Reser
 	return letter
 }
 
-// ackParked schedules the removal of reservation's dead letter, if it has one.
+// ackParked handles a late ack of an ended reservation. If its job was set aside as a dead letter (parked), it
+// schedules the removal of that dead letter.
 func (all *provisionalDeadLetters) ackParked(list *deliveryList, reservation *Reservation) {
 	if letter := all.unpark(list, reservation); letter != nil {
 		all.acked = append(all.acked, letter)
 	}
 }
 
-// handleParkedReceipt handles a command, from any connection, with the receipt of the parked placeholder reservation.
+// handleParkedReceipt handles a command, from any connection, whose receipt names a job that was set aside as a
+// provisional dead letter (parked). The dead letter becomes permanent.
 func (ix *Index) handleParkedReceipt(intent Intent, reservation *Reservation) {
 	if intent == ToTouch {
 		list := reservation.holder.listFor(reservation.Msg.queue)
@@ -146,8 +151,8 @@ func (ix *Index) handleParkedReceipt(intent Intent, reservation *Reservation) {
 	}
 }
 
-// stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so its
-// later acks prove nothing about the placeholders that they reach.
+// stopParking makes the dead letters that wait for late acks in list permanent. Call it when the client learns that a
+// delivery is over. It may then omit that reply, so its later acks can no longer be matched by their order.
 func (all *provisionalDeadLetters) stopParking(list *deliveryList) {
 	for reservation := range list.parked {
 		all.finalizeParked(list, reservation)
@@ -155,7 +160,7 @@ func (all *provisionalDeadLetters) stopParking(list *deliveryList) {
 	}
 }
 
-// finalizeParked makes reservation's dead letter, if it has one, an ordinary one.
+// finalizeParked makes the dead letter that waits for a late ack of reservation permanent, if there is one.
 func (all *provisionalDeadLetters) finalizeParked(list *deliveryList, reservation *Reservation) {
 	letter := all.unpark(list, reservation)
 	if letter == nil {

@@ -39,7 +39,8 @@ func evidenceToDisprove(sign string) evidence {
 	return unattainable
 }
 
-// CountRefusedAck counts a plain ack that the server refuses. With noreply, nothing else would reveal it.
+// CountRefusedAck records a warning about an ack that the server has refused because it has no receipt or tag. With
+// noreply, nothing else would reveal the refusal.
 func (ix *Index) CountRefusedAck(holder *Holder, q *Queue) {
 	ix.unsafeAcks.reportIfAny(holder, q, signRefused, ix.now)
 }
@@ -63,17 +64,20 @@ type recentWarnings []*UnsafeAck
 // makes room. It returns the newest warning, or nil.
 func (s *recentWarnings) replace(old, latest *UnsafeAck) *UnsafeAck {
 	*s = slices.DeleteFunc(*s, func(warning *UnsafeAck) bool { return warning == old })
+
 	if latest != nil {
 		excess := max(0, len(*s)+1-maxRecentWarnings)
 		*s = slices.Delete(*s, 0, excess)
 		*s = append(*s, latest)
 	}
+
 	if len(*s) == 0 {
 		return nil
 	}
 	return (*s)[len(*s)-1]
 }
 
+// bytes returns the approximate memory of the list and of its warnings.
 func (s recentWarnings) bytes() int64 {
 	const pointerBytes = int64(unsafe.Sizeof(s[0]))
 	total := int64(cap(s)) * pointerBytes
@@ -93,15 +97,16 @@ type unsafeAckReports struct {
 	provisionalDead *provisionalDeadLetters
 }
 
-// reportIfAny reports a sign, if there is one. It is small enough to be inlined into every get and ack.
+// reportIfAny records a warning about the client's acks, unless sign is noSign. It is small enough to be inlined into
+// every get and ack.
 func (s *unsafeAckReports) reportIfAny(holder *Holder, q *Queue, sign string, now int64) {
 	if sign != noSign {
 		s.report(holder, q, sign, now)
 	}
 }
 
-// report records a sign that the acks of holder's client on q may delete the wrong jobs. sign says what the client did, in
-// words for operators, and now is in Unix ms.
+// report records a sign that the acks of holder's client on q may delete the wrong jobs. sign says what the client did,
+// in words for operators, and now is in Unix ms.
 func (s *unsafeAckReports) report(holder *Holder, q *Queue, sign string, now int64) {
 	latest := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
 	if holder.Client != nil {
@@ -134,6 +139,7 @@ func (s *unsafeAckReports) swapWarning(list *deliveryList, latest *UnsafeAck) (p
 	} else if previous == nil {
 		s.provisionalDead.revealList(list)
 	}
+
 	return previous
 }
 
@@ -150,11 +156,13 @@ func (s *unsafeAckReports) queueForLog(q *Queue, warning *UnsafeAck) {
 	q.consumers.signLogged = interval
 }
 
-// withdraw is called when list's client has disproved its signs.
+// withdraw removes the warning about the acks of list's client, which has proved it wrong.
 func (s *unsafeAckReports) withdraw(list *deliveryList) {
-	if list.ackWarning.Sign == signIdle { // the next such pause is no sign
+	// The client was slow rather than idle. Raise its limit, so that the next such pause causes no warning.
+	if list.ackWarning.Sign == signIdle {
 		list.watch.slowestAck = list.watch.idleLimit()
 	}
+
 	s.replace(list.queue, list.ackWarning, nil)
 	list.ackWarning = nil
 	list.evidenceToWithdraw = noEvidence
@@ -167,12 +175,13 @@ func (s *unsafeAckReports) replace(q *Queue, old, latest *UnsafeAck) {
 	bytesBefore := consumers.signs.bytes()
 	consumers.LastUnsafeAck = consumers.signs.replace(old, latest)
 	s.stats.LastUnsafeAck = s.recent.replace(old, latest)
+
 	if s.catalog.byName[q.Name] == q { // a forgotten queue is no longer accounted for
 		s.catalog.bytes.statistics += consumers.signs.bytes() - bytesBefore
 	}
 }
 
-// TakeUnsafeAcks returns the signs that are to be logged since the last call.
+// TakeUnsafeAcks returns and clears the warnings about unsafe acks that are waiting to be logged.
 func (ix *Index) TakeUnsafeAcks() (warnings []*UnsafeAck) {
 	warnings = ix.unsafeAcks.unlogged
 	ix.unsafeAcks.unlogged = nil

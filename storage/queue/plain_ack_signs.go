@@ -69,11 +69,13 @@ func (w *ackWatch) noteDelivery(unanswered int, now time.Duration) {
 	w.lastActive = now
 	w.lastGetMissed = false
 	w.waitedForWork = false
+
 	hasCaughtUp := unanswered == 1 && w.depth > 1
 	if hasCaughtUp {
 		w.plateaus = 0
 		w.acksAtDepth = 0
 	}
+
 	if unanswered > int(w.depth) {
 		w.depth = int32(unanswered)
 		w.acksAtDepth = 0
@@ -81,6 +83,8 @@ func (w *ackWatch) noteDelivery(unanswered int, now time.Duration) {
 	}
 }
 
+// idleLimit returns how long a client with unanswered jobs may wait for work before that causes a warning. A client
+// that acks slowly gets longer.
 func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowestAck) }
 
 // watchAck counts an ack without a receipt or tag, and reports whether the client seems to skip jobs without replying.
@@ -98,6 +102,7 @@ func (l *deliveryList) watchAck(now time.Duration) (seemsToSkip bool) {
 	if watch.acksAtDepth == acksPerPlateau {
 		return false // this depth has been judged; the count restarts at the next one
 	}
+
 	if watch.depth == 1 {
 		watch.workedOneAtATime = true // makes a later, higher plateau suspicious
 	}
@@ -130,8 +135,9 @@ func (l *deliveryList) updateWarmUpEnd(now time.Duration) {
 	}
 }
 
-// plateauSuggestsSkipping judges the plateau on which the client has just settled. One that used to take a job at a
-// time should not hold several, and no client should settle on many plateaus without catching up.
+// plateauSuggestsSkipping reports whether the client seems to skip jobs, now that its number of unanswered deliveries
+// has settled at a new level (a plateau). A client that used to take one job at a time should not hold several, and
+// none should settle on many plateaus without catching up.
 func (l *deliveryList) plateauSuggestsSkipping() bool {
 	holdsSeveral := l.inProgress > 1
 	noLongerSerial := l.watch.workedOneAtATime && holdsSeveral && l.maySkipJobs()
@@ -160,6 +166,7 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 			sign = signNoAcks
 		}
 	}
+
 	watch.lastGetMissed = true
 	return sign
 }
@@ -180,6 +187,7 @@ func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign
 	if sentOnlyStrayAcks && closedRightAfterDelivery {
 		return signStray
 	}
+
 	return noSign
 }
 
@@ -193,11 +201,11 @@ func (l *deliveryList) idleWithUnanswered() bool {
 	return l.watch.lastGetMissed && l.inProgress > 0
 }
 
-// checkStrayAck examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is
-// harmless if no job is running, and expected from a client that has just reconnected.
+// checkStrayAck decides whether to warn about an ack without a receipt or tag from a session that has no job from q.
+// That happens in a connection pool, but is also expected from a client that has just reconnected.
 func (ix *Index) checkStrayAck(holder *Holder, q *Queue) {
 	if q.consumers == nil || q.consumers.Working == 0 {
-		return
+		return // harmless, because no job is running
 	}
 
 	// A client may have reconnected after a connection closed with unanswered jobs, or after a restart or failover.
@@ -210,6 +218,6 @@ func (ix *Index) checkStrayAck(holder *Holder, q *Queue) {
 	if usedQueueBefore || !recentDisconnect {
 		ix.unsafeAcks.reportIfAny(holder, q, signStray, ix.now)
 	} else {
-		holder.lateAck = true
+		holder.lateAck = true // judged again when the connection closes
 	}
 }

@@ -8,8 +8,8 @@ type Preload struct {
 }
 
 // BeginPreload prepares a replica to apply ops, whose messages must be in memory for the index to stay exact. It pins
-// those that are, so that they are not evicted. It lists the records of the others in preload.Cold, for the caller to read
-// from disk and pass to FillPreload. EndPreload must follow.
+// those that are, so that they are not evicted. It lists the records of the others in preload.Cold, for the caller to
+// read from disk and pass to FillPreload. EndPreload must follow.
 func (ix *Index) BeginPreload(ops []Op) (preload Preload) {
 	seen := make(map[uint64]bool) // only the first record of a message says where it is now
 	for i := range ops {
@@ -19,19 +19,23 @@ func (ix *Index) BeginPreload(ops []Op) (preload Preload) {
 		if !affectsExisting || seen[op.ID] {
 			continue
 		}
+
 		seen[op.ID] = true
 		ix.pinOrListCold(&preload, op)
 	}
+
 	return preload
 }
 
-// pinOrListCold pins op's message if it is in memory, and otherwise adds op to preload.Cold if the message must be read.
+// pinOrListCold pins op's message if it is in memory, and otherwise adds op to preload.Cold if the message must be
+// read.
 func (ix *Index) pinOrListCold(preload *Preload, op *Op) {
 	q := ix.catalog.byNumber[op.Source()]
 	isDeadLetter := op.DiedAt != 0
 	if q == nil || isDeadLetter {
 		return
 	}
+
 	if msg := ix.messageOf(q, op); msg != nil {
 		preload.pin(msg)
 		return
@@ -69,13 +73,15 @@ func (p *Preload) pin(msg *Message) {
 	}
 }
 
-// FillPreload loads and pins the messages that the ops in preload.Cold need from disk. rows has one entry for each op, in the
-// same order. The tree must not have changed since they were read.
+// FillPreload loads and pins the messages that the ops in preload.Cold need from disk. rows has one entry for each op,
+// in the same order. The tree must not have changed since they were read.
 func (ix *Index) FillPreload(preload *Preload, rows []LeasedRow) {
 	ix.noteLoaded(len(rows))
+
 	for i, found := range rows {
 		op := preload.Cold[i]
 		q := ix.catalog.byNumber[op.Source()]
+
 		switch {
 		case found.Row == nil || ix.messageOf(q, op) != nil:
 			// The message is gone, or already in memory.
@@ -86,8 +92,10 @@ func (ix *Index) FillPreload(preload *Preload, rows []LeasedRow) {
 				ix.addToReadyLane(msg)
 			}
 		}
+
 		preload.pin(ix.messageOf(q, op))
 	}
+
 	preload.Cold = nil
 }
 

@@ -21,6 +21,7 @@ const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry
 // running jobs.
 type processes map[uint64]*process
 
+// dropIfUnused forgets a worker process once it has neither open sessions nor reservations. proc may be nil.
 func (all processes) dropIfUnused(proc *process) {
 	if proc == nil {
 		return
@@ -31,6 +32,7 @@ func (all processes) dropIfUnused(proc *process) {
 	}
 }
 
+// process returns the worker process that h has joined, or else one that consists of h alone.
 func (h *Holder) process() *process {
 	if h.sharedProcess != nil {
 		return h.sharedProcess
@@ -38,9 +40,9 @@ func (h *Holder) process() *process {
 	return &h.ownProcess
 }
 
-// JoinProcess records that the session holder belongs to the worker process id, whose sessions run jobs concurrently and
-// crash together. It reports whether holder now belongs to a process. It has no effect if holder has already joined one, is
-// closed, or has a reservation or a postponed get.
+// JoinProcess records that holder's session belongs to the worker process id, whose sessions run jobs concurrently and
+// crash together. It reports whether the session now belongs to a process. It has no effect if the session has already
+// joined one, is closed, or has a reservation or a postponed get.
 func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
 	if holder.sharedProcess != nil {
 		return true
@@ -51,12 +53,14 @@ func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
 	if isBusy || holder.closed {
 		return false
 	}
+
 	if ix.processes == nil {
 		ix.processes = processes{}
 	}
 	if ix.processes[id] == nil {
 		ix.processes[id] = &process{id: id}
 	}
+
 	holder.sharedProcess = ix.processes[id]
 	holder.concurrent = true
 	holder.sharedProcess.holders++

@@ -34,6 +34,7 @@ func (ix *Index) dropPurgedLanes(q *Queue) {
 		ix.memory.purge(msg)
 		return true
 	})
+
 	// The purge also covers the delayed messages in the tree.
 	const (
 		delayedRows = 0
@@ -55,6 +56,7 @@ func (ix *Index) endPurges() {
 		deleteEach(ix.timers.expiries, isPurged)
 		pending.timers = 0
 	}
+
 	ix.purgeReserved(pending.reserved)
 	pending.reserved = nil
 }
@@ -85,7 +87,7 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 	}
 }
 
-// purgeHeldChain drops the purged messages in q's chain of reservations.
+// purgeHeldChain ends those of q's reservations in progress whose messages have been purged, and drops the messages.
 func (ix *Index) purgeHeldChain(q *Queue) {
 	reservation := q.consumers.held.first
 	for reservation != nil {
@@ -140,5 +142,6 @@ func collect[T any](set sortedSet[T], count int, matches func(T) bool) []T {
 		}
 		return true
 	})
+
 	return items
 }

@@ -9,11 +9,13 @@ type removedSet struct {
 
 func (s *removedSet) len() int { return s.order.len() }
 
+// has reports whether id is in the set. Each word covers 64 IDs: for example, ID 130 is bit 2 of word 2.
 func (s *removedSet) has(id uint64) bool {
 	bit := uint64(1) << (id % 64)
 	return s.words[id/64]&bit != 0
 }
 
+// add records that the log record at lsn has removed message id.
 func (s *removedSet) add(id, lsn uint64) {
 	if s.words == nil {
 		s.words = make(map[uint64]uint64)
@@ -24,7 +26,7 @@ func (s *removedSet) add(id, lsn uint64) {
 	s.order.push(staleItem{id: id, lsn: lsn})
 }
 
-// release forgets the removals up to lsn.
+// release forgets the removals up to the log record at lsn, which a checkpoint has written to the tree.
 func (s *removedSet) release(lsn uint64) {
 	for s.len() > 0 && s.order.at(0).lsn <= lsn {
 		id := s.order.pop().id
@@ -39,6 +41,7 @@ func (s *removedSet) release(lsn uint64) {
 			delete(s.words, wordIndex)
 		}
 	}
+
 	if s.len() == 0 {
 		s.words = nil // maps don't shrink
 	}

@@ -39,19 +39,23 @@ func (r *Rules) Pause(now int64) settings.Pause {
 			combined.Until = pause.Until
 		}
 	}
+
 	return combined
 }
 
-// rulesOver returns the rules in which own overrides under, which may be nil.
+// rulesOver combines a scope's own settings with the inherited rules, which may be nil. Its own settings win, but the
+// pauses of both apply.
 func rulesOver(own settings.Values, inherited *Rules) *Rules {
 	rules := &Rules{Values: own}
 	if own.Has&settings.HasPause != 0 {
 		rules.pauses = append(rules.pauses, own.Pause)
 	}
+
 	if inherited != nil {
 		rules.Values = own.Over(&inherited.Values)
 		rules.pauses = append(rules.pauses, inherited.pauses...)
 	}
+
 	return rules
 }
 
@@ -83,9 +87,9 @@ type prefixConfig struct {
 	rules            *Rules
 }
 
-// longestPattern returns the longest prefix of name that has settings and is shorter than `below` bytes, together with
-// those settings. pattern is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu" yields
-// "mail.", or "m" if below is 5.
+// longestPattern returns the longest prefix of name that has settings and fewer than shorterThan bytes, together with
+// those settings. pattern is nil if there is none. For example, given settings for "m" and "mail.", the name "mail.eu"
+// yields "mail.", or "m" if shorterThan is 5.
 func (t *ruleTable) longestPattern(name string, shorterThan int) (prefix string, pattern *prefixConfig) {
 	if shorterThan == 0 {
 		return "", nil
@@ -118,6 +122,7 @@ func (t *ruleTable) patternAtOrBefore(name string) (prefix string, pattern *pref
 		pattern = value
 		return false
 	})
+
 	return prefix, pattern
 }
 
@@ -130,24 +135,27 @@ func (t *ruleTable) resolve(name string) *Rules {
 	} else if _, pattern := t.longestPattern(name, shorterThan); pattern != nil {
 		inherited = pattern.rules
 	}
+
 	if own, ok := t.queues.Get(name); ok {
 		return rulesOver(*own, inherited)
 	}
 	return inherited
 }
 
-// controlRules combines the patterns of fewer than `below` bytes that apply to a control queue.
+// controlRules returns the settings that a control queue inherits from the prefixes of its name with fewer than
+// shorterThan bytes, or nil. It cannot use a pattern's cached rules, because such a queue is exempt from some patterns.
 func (t *ruleTable) controlRules(name string, shorterThan int) *Rules {
 	prefix, pattern := t.longestPattern(name, shorterThan)
 	scope := settings.Scope{Name: name}
 	if pattern == nil || scope.Exempt(prefix) {
 		return nil
 	}
+
 	inherited := t.controlRules(name, len(prefix))
 	return rulesOver(pattern.explicitSettings, inherited)
 }
 
-// set replaces the settings of one scope.
+// set replaces the settings of one scope, which is a queue or a prefix of queue names. Empty values delete them.
 func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 	t.version++ // invalidates the rules that the queues have cached
 
@@ -162,6 +170,7 @@ func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 	default:
 		t.byPrefix.Set(scope.Name, &prefixConfig{explicitSettings: values})
 	}
+
 	if scope.Prefix {
 		t.rebuildPatterns(scope)
 	}
@@ -174,11 +183,13 @@ func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 		if !strings.HasPrefix(name, scope.Name) {
 			return false
 		}
+
 		var inherited *Rules
 		shorterThan := len(name) // excludes the pattern itself
 		if _, parent := t.longestPattern(name, shorterThan); parent != nil {
 			inherited = parent.rules
 		}
+
 		pattern.rules = rulesOver(pattern.explicitSettings, inherited)
 		return true
 	})
@@ -187,8 +198,9 @@ func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 // scopeCost returns the approximate memory of a scope's settings, in bytes.
 func scopeCost(scope settings.Scope, values *settings.Values) int64 {
 	if values.Has == 0 {
-		return 0
+		return 0 // nothing is set, so nothing is stored
 	}
+
 	const overheadBytes = 200
 	structBytes := int64(unsafe.Sizeof(Rules{}) + unsafe.Sizeof(*values))
 	textBytes := int64(len(scope.Name) + len(values.Pause.Reason) + len(values.Pause.By))
@@ -207,6 +219,7 @@ func (ix *Index) setRules(scope settings.Scope, values settings.Values) {
 
 	old := ix.rules.ownSettings(scope)
 	ix.catalog.bytes.created += scopeCost(scope, &values) - scopeCost(scope, &old) // the change in memory use
+
 	ix.rules.set(scope, values)
 	ix.recheckScope(scope)
 }
@@ -239,11 +252,13 @@ func (t *ruleTable) forQueue(q *Queue) *Rules {
 	return t.cached(q)
 }
 
+// cached returns the rules that q has cached, and first recomputes them if any setting has changed since.
 func (t *ruleTable) cached(q *Queue) *Rules {
 	if q.rulesVersion != t.version {
 		q.rules = t.resolve(q.Name)
 		q.rulesVersion = t.version
 	}
+
 	return q.rules
 }
 
@@ -266,6 +281,7 @@ func (ix *Index) RulesFor(name []byte) *Rules {
 	if ix.rules == nil {
 		return nil
 	}
+
 	if q := ix.Created(name); q != nil {
 		return ix.rules.forQueue(q)
 	}
@@ -284,9 +300,17 @@ func (r *Rules) Full(items, bytes int64) bool {
 // applied.
 func (ix *Index) ProposeSettings(scope settings.Scope, values settings.Values) Op {
 	ix.setRules(scope, values)
-	return Op{Kind: KindSettings, Staged: true, Name: []byte(scope.Name), Prefix: scope.Prefix, Value: settings.Append(nil, &values)}
+
+	return Op{
+		Kind:   KindSettings,
+		Staged: true,
+		Name:   []byte(scope.Name),
+		Prefix: scope.Prefix,
+		Value:  settings.Append(nil, &values),
+	}
 }
 
+// applySettings replaces the settings of a queue or prefix with those in op, a KindSettings record.
 func (ix *Index) applySettings(op *Op) {
 	if op.proposedLocally() {
 		return // ProposeSettings has done it
@@ -306,7 +330,7 @@ func (ix *Index) RestoreSettings(scope settings.Scope, values settings.Values) {
 	ix.setRules(scope, values)
 }
 
-// OwnSettings returns what is set for this scope itself.
+// OwnSettings returns the settings that were set on scope itself, without inherited ones.
 func (ix *Index) OwnSettings(scope settings.Scope) settings.Values {
 	return ix.rules.ownSettings(scope)
 }
@@ -336,15 +360,18 @@ func (ix *Index) Scopes(scope settings.Scope) []settings.Scope {
 	if ix.rules == nil {
 		return scopes
 	}
+
 	shorterThan := len(scope.Name)
 	if !scope.Prefix {
 		shorterThan++ // a queue also matches a prefix that equals its name
 	}
+
 	for {
 		prefix, pattern := ix.rules.longestPattern(scope.Name, shorterThan)
 		if pattern == nil || scope.Exempt(prefix) {
 			return scopes
 		}
+
 		scopes = append(scopes, settings.Scope{Name: prefix, Prefix: true})
 		shorterThan = len(prefix)
 	}
@@ -355,15 +382,18 @@ func (ix *Index) AllSettings() map[settings.Scope]settings.Values {
 	return maps.Collect(ix.SettingsSnapshot())
 }
 
-// SettingsSnapshot returns AllSettings in constant time. The result can be read without the index's lock.
+// SettingsSnapshot returns an iterator over every queue and prefix that has settings of its own. Taking the snapshot
+// needs constant time, and it can be read without the index's lock.
 func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 	table := ix.rules
 	if table == nil {
 		table = newRuleTable()
 	}
+
 	// The B-trees are copied lazily, on write.
 	queues := entriesOf(table.queues).Copy()
 	patterns := entriesOf(table.byPrefix).Copy()
+
 	return func(yield func(settings.Scope, settings.Values) bool) {
 		cursor := queues.Iter()
 		for cursor.Next() {
@@ -372,6 +402,7 @@ func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 				return
 			}
 		}
+
 		patterns.Scan(func(name string, pattern *prefixConfig) bool {
 			return yield(settings.Scope{Name: name, Prefix: true}, pattern.explicitSettings)
 		})
@@ -388,11 +419,12 @@ func (t *ruleTable) isPaused(q *Queue, now int64) bool {
 	return rules.Pause(now) != settings.Pause{}
 }
 
-// PausedPatterns calls use for each pattern whose own pause lasts at now, Unix ms, in the order of their names.
+// PausedPatterns calls use, in name order, for each pattern that has a pause of its own in effect at now (Unix ms).
 func (ix *Index) PausedPatterns(now int64, use func(settings.Scope, settings.Pause)) {
 	if ix.rules == nil {
 		return
 	}
+
 	entriesOf(ix.rules.byPrefix).Scan(func(name string, pattern *prefixConfig) bool {
 		pause := pattern.explicitSettings.Pause
 		hasPause := pattern.explicitSettings.Has&settings.HasPause != 0

@@ -39,7 +39,7 @@ const (
 	schedulePaused = 2
 )
 
-// AppendSchedule appends schedule without its name: the value of its record and of its row in the tree.
+// AppendSchedule appends the encoding of a schedule to buf, without its name. Both the log and the tree store it so.
 func AppendSchedule(buf []byte, schedule *Schedule) []byte {
 	var state uint64
 	if schedule.SkipMissed {
@@ -56,22 +56,26 @@ func AppendSchedule(buf []byte, schedule *Schedule) []byte {
 	return appendBytes(buf, schedule.Body)
 }
 
-// DecodeSchedule is the reverse of AppendSchedule. The result does not refer to value.
+// DecodeSchedule decodes a schedule that AppendSchedule has encoded, and gives it this name. The result does not refer
+// to value.
 func DecodeSchedule(name string, value []byte) (*Schedule, error) {
 	dec := decoder{buf: value}
 	schedule := &Schedule{Name: name}
 	schedule.Next = dec.time()
 	schedule.Last = dec.time()
 	schedule.LastID = dec.u64()
+
 	state := dec.u64()
 	schedule.SkipMissed = state&scheduleSkips != 0
 	schedule.Paused = state&schedulePaused != 0
+
 	schedule.Flags = dec.u32()
 	schedule.Pri = dec.u32()
 	schedule.TTL = dec.time()
 	schedule.Queue = string(dec.bytes())
 	schedule.Line = string(dec.bytes())
 	schedule.Body = slices.Clone(dec.bytes())
+
 	if dec.err == nil && len(dec.buf) > 0 {
 		dec.err = errors.New("schedule has trailing bytes")
 	}
@@ -89,6 +93,7 @@ func (s *Schedule) Moved(next, last int64, id uint64) *Schedule {
 	// Add the run to a copy of the history, and drop the oldest one if that is full.
 	excess := max(0, len(s.Runs)+1-runsKept)
 	moved.Runs = slices.Concat(s.Runs[excess:], []ScheduleRun{{At: last, ID: id}})
+
 	return &moved
 }
 
@@ -103,14 +108,16 @@ type schedules struct {
 // and body.
 const scheduleCost = 600
 
-// Bytes is the memory of s, which may be nil.
+// Bytes returns the approximate memory that s uses, or 0 if s is nil.
 func (s *Schedule) Bytes() int64 {
 	if s == nil {
 		return 0
 	}
+
 	return scheduleCost + int64(len(s.Name)+len(s.Queue)+len(s.Line)+len(s.Body))
 }
 
+// lessSchedule orders schedules by their next run, and breaks ties by name.
 func lessSchedule(a, b *Schedule) bool {
 	if a.Next != b.Next {
 		return a.Next < b.Next
@@ -121,19 +128,23 @@ func lessSchedule(a, b *Schedule) bool {
 // RestoreSchedule adds schedule without a record, replacing any schedule of the same name.
 func (ix *Index) RestoreSchedule(schedule *Schedule) { ix.schedules.set(schedule) }
 
+// set adds a schedule, replacing any of the same name.
 func (all *schedules) set(schedule *Schedule) {
 	if all.due == nil {
 		all.due = newSortedSet(lessSchedule)
 	}
+
 	all.drop(schedule.Name)
 	all.names.Set(schedule.Name, schedule)
 	all.bytes += schedule.Bytes()
+
 	hasNextRun := schedule.Next != 0
 	if hasNextRun {
 		all.due.Set(schedule)
 	}
 }
 
+// drop removes the schedule of this name, if there is one.
 func (all *schedules) drop(name string) {
 	old := all.get(name)
 	if old == nil {
@@ -145,7 +156,7 @@ func (all *schedules) drop(name string) {
 	all.bytes -= old.Bytes()
 }
 
-// apply applies a KindSchedule record from replication or recovery.
+// apply stores the schedule in op, a KindSchedule record from replication or recovery. An empty value deletes it.
 func (all *schedules) apply(op *Op) {
 	if len(op.Value) == 0 {
 		all.drop(string(op.Name))
@@ -159,7 +170,7 @@ func (all *schedules) apply(op *Op) {
 	all.set(schedule)
 }
 
-// advance advances the schedule that enqueued op's message.
+// advance records op, an enqueue, as a run of the schedule that made it, and moves that schedule on to its next time.
 func (all *schedules) advance(op *Op) {
 	schedule := all.get(string(op.More.Schedule))
 	if schedule == nil {
@@ -173,16 +184,18 @@ func (all *schedules) advance(op *Op) {
 // Schedule returns the schedule of this name, or nil.
 func (ix *Index) Schedule(name string) *Schedule { return ix.schedules.get(name) }
 
+// get returns the schedule of this name, or nil.
 func (all *schedules) get(name string) *Schedule {
 	schedule, _ := all.names.Get(name)
 	return schedule
 }
 
-// Schedules returns all schedules, by name.
+// Schedules returns all schedules, sorted by name.
 func (ix *Index) Schedules() []*Schedule {
 	if ix.schedules.due == nil {
-		return nil
+		return nil // there has never been a schedule
 	}
+
 	return ix.schedules.names.Values()
 }
 
@@ -191,7 +204,7 @@ func (ix *Index) ScheduleCount() int {
 	return ix.schedules.names.Len()
 }
 
-// ScheduleBytes is the part of CatalogBytes that schedules take.
+// ScheduleBytes returns the approximate memory of all schedules. CatalogBytes includes it.
 func (ix *Index) ScheduleBytes() int64 {
 	return ix.schedules.bytes
 }
@@ -201,6 +214,7 @@ func (ix *Index) NextSchedule() *Schedule {
 	if ix.schedules.due == nil {
 		return nil
 	}
+
 	schedule, _ := ix.schedules.due.Min()
 	return schedule
 }
@@ -217,8 +231,8 @@ func (ix *Index) ProposeUnschedule(name string) Op {
 	return Op{Kind: KindSchedule, Staged: true, Name: []byte(name)}
 }
 
-// MoveSchedule advances the schedule schedule to next, and adds that change to op, which enqueues schedule's message. Using one
-// record makes the two atomic (I6).
+// MoveSchedule advances a schedule to next, and adds that change to op, which enqueues its message. Using one record
+// makes the two atomic (I6).
 func (ix *Index) MoveSchedule(op *Op, schedule *Schedule, next int64) {
 	op.More = &Fields{Schedule: []byte(schedule.Name), Next: next}
 	ix.schedules.advance(op)
