@@ -20,8 +20,8 @@ const (
 // fitMemory lowers the memory settings that no flag, variable or file gave, so that the server fits into
 // ContainerMemory. It never raises a default: more memory does not make small messages faster.
 func (l *loader) fitMemory() {
-	c := l.config
-	limit := c.ContainerMemory
+	config := l.config
+	limit := config.ContainerMemory
 	quarter := containerShare(limit, 4)
 	largestMessage := containerShare(limit, copiesPerMessage)
 
@@ -32,13 +32,13 @@ func (l *loader) fitMemory() {
 			l.settings[name] = setting{text: text, source: "container memory limit"}
 		}
 	}
-	lower("memory", &c.Memory, max(minMemory, quarter))
-	lower("max-item-size", &c.MaxItemSize, largestMessage)
-	lower("body-memory", &c.BodyMemory, max(c.MaxItemSize, quarter))
+	lower("memory", &config.Memory, max(minMemory, quarter))
+	lower("max-item-size", &config.MaxItemSize, largestMessage)
+	lower("body-memory", &config.BodyMemory, max(config.MaxItemSize, quarter))
 
-	c.Notes = append(c.Notes, fmt.Sprintf(
+	config.Notes = append(config.Notes, fmt.Sprintf(
 		"container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s", RoundSize(limit),
-		settings.FormatSize(c.Memory), settings.FormatSize(c.BodyMemory), settings.FormatSize(c.MaxItemSize)))
+		settings.FormatSize(config.Memory), settings.FormatSize(config.BodyMemory), settings.FormatSize(config.MaxItemSize)))
 }
 
 // MemoryWarning explains why the server can outgrow its container with these settings, or returns "".
@@ -64,10 +64,10 @@ func (c *Config) MemoryWarning() string {
 	}
 
 	var reductions []string
-	for _, s := range limits {
-		if s.size > s.maxSize {
+	for _, limit := range limits {
+		if limit.size > limit.maxSize {
 			reductions = append(reductions, fmt.Sprintf("-%s from %s to at most %s",
-				s.flag, settings.FormatSize(s.size), settings.FormatSize(s.maxSize)))
+				limit.flag, settings.FormatSize(limit.size), settings.FormatSize(limit.maxSize)))
 		}
 	}
 

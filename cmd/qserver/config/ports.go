@@ -11,13 +11,13 @@ import (
 func (l *loader) checkPorts() error {
 	c := l.config
 	listeners := []listener{newListener("listen", c.Listen), newListener("admin", c.Admin), newListener("cluster-listen", c.ClusterListen)}
-	for i, a := range listeners {
-		for _, b := range listeners[i+1:] {
-			if err := l.checkOverlap(a, b); err != nil {
+	for i, own := range listeners {
+		for _, other := range listeners[i+1:] {
+			if err := l.checkOverlap(own, other); err != nil {
 				return err
 			}
 		}
-		if err := l.checkNotPeer(a); err != nil {
+		if err := l.checkNotPeer(own); err != nil {
 			return err
 		}
 	}
@@ -64,16 +64,16 @@ type listener struct {
 
 func newListener(flag, text string) listener {
 	host, port, _ := net.SplitHostPort(text)
-	l := listener{flag: flag, text: text, host: strings.ToLower(host)}
-	l.port, _ = strconv.Atoi(port)
-	if l.host == "localhost" {
-		l.host = "127.0.0.1"
+	parsed := listener{flag: flag, text: text, host: strings.ToLower(host)}
+	parsed.port, _ = strconv.Atoi(port)
+	if parsed.host == "localhost" {
+		parsed.host = "127.0.0.1"
 	}
-	if ip, err := netip.ParseAddr(l.host); err == nil {
-		l.ip = ip.Unmap()
-		l.host = l.ip.String()
+	if ip, err := netip.ParseAddr(parsed.host); err == nil {
+		parsed.ip = ip.Unmap()
+		parsed.host = parsed.ip.String()
 	}
-	return l
+	return parsed
 }
 
 // onAllInterfaces reports whether the port is opened on all addresses, as it is for a host name in -cluster-listen.

@@ -31,22 +31,22 @@ type loader struct {
 }
 
 func newLoader() (*loader, error) {
-	l := &loader{config: new(Config), settings: make(map[string]setting)}
-	l.specs = l.config.specs()
-	for _, f := range l.specs {
-		l.settings[f.Name] = setting{source: defaultSource}
-		if f.Default != "" {
-			if err := l.set(f, f.Default, defaultSource); err != nil {
-				return nil, fmt.Errorf("default of -%s: %w", f.Name, err)
+	loaded := &loader{config: new(Config), settings: make(map[string]setting)}
+	loaded.specs = loaded.config.specs()
+	for _, spec := range loaded.specs {
+		loaded.settings[spec.Name] = setting{source: defaultSource}
+		if spec.Default != "" {
+			if err := loaded.set(spec, spec.Default, defaultSource); err != nil {
+				return nil, fmt.Errorf("default of -%s: %w", spec.Name, err)
 			}
 		}
 	}
-	return l, nil
+	return loaded, nil
 }
 
-func (l *loader) set(f Spec, text, source string) error {
-	l.settings[f.Name] = setting{text, source}
-	return f.set(text)
+func (l *loader) set(spec Spec, text, source string) error {
+	l.settings[spec.Name] = setting{text, source}
+	return spec.set(text)
 }
 
 // isExplicit reports whether the flag's value comes from any source other than its default.
@@ -54,45 +54,45 @@ func (l *loader) isExplicit(name string) bool { return l.settings[name].source !
 
 // load reads the defaults, the configuration file, the environment and the command line.
 func load(containerMemory int64, args, environ []string) (*loader, error) {
-	l, err := loadWithFile("", args, environ) // a first pass finds -config in the environment or the arguments
-	if err == nil && l.config.File != "" && !l.config.Version {
-		l, err = loadWithFile(l.config.File, args, environ)
+	loaded, err := loadWithFile("", args, environ) // a first pass finds -config in the environment or the arguments
+	if err == nil && loaded.config.File != "" && !loaded.config.Version {
+		loaded, err = loadWithFile(loaded.config.File, args, environ)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.config.ContainerMemory = containerMemory
+	loaded.config.ContainerMemory = containerMemory
 	if containerMemory > 0 {
-		l.fitMemory()
+		loaded.fitMemory()
 	}
-	return l, nil
+	return loaded, nil
 }
 
 // loadWithFile applies the defaults, file (unless it is ""), the environment and the command line, in that order.
 func loadWithFile(file string, args, environ []string) (*loader, error) {
-	l, err := newLoader()
+	loaded, err := newLoader()
 	if err == nil && file != "" {
-		err = l.readFile(file)
+		err = loaded.readFile(file)
 	}
 	if err == nil {
-		err = l.readEnvironment(environ)
+		err = loaded.readEnvironment(environ)
 	}
 	if err == nil {
-		err = l.readArgs(args)
+		err = loaded.readArgs(args)
 	}
-	return l, err
+	return loaded, err
 }
 
 // readArgs applies the command line, which may mix qserver's flags with those of Kyoto Tycoon's ktserver.
 func (l *loader) readArgs(args []string) error {
 	flags := flag.NewFlagSet("qserver", flag.ContinueOnError)
 	flags.BoolVar(&l.config.Version, "version", false, "")
-	for _, f := range l.specs {
-		set := func(text string) error { return l.setFromArg(f, text) }
-		if f.Unit == "" { // the flag takes no value
-			flags.BoolFunc(f.Name, "", set)
+	for _, spec := range l.specs {
+		set := func(text string) error { return l.setFromArg(spec, text) }
+		if spec.Unit == "" { // the flag takes no value
+			flags.BoolFunc(spec.Name, "", set)
 		} else {
-			flags.Func(f.Name, "", set)
+			flags.Func(spec.Name, "", set)
 		}
 	}
 	tycoonOptions := newTycoon(l.config, flags)
@@ -104,85 +104,85 @@ func (l *loader) readArgs(args []string) error {
 	return tycoonOptions.finish(operands)
 }
 
-// setFromArg sets the flag f from the command line. Repeating a flag usually replaces its value, but a flag that
+// setFromArg sets the flag spec from the command line. Repeating a flag usually replaces its value, but a flag that
 // accumulates adds to its list.
-func (l *loader) setFromArg(f Spec, text string) error {
-	earlier := l.settings[f.Name]
+func (l *loader) setFromArg(spec Spec, text string) error {
+	earlier := l.settings[spec.Name]
 	repeated := earlier.source == flagSource
-	if repeated && f.accumulates() {
+	if repeated && spec.accumulates() {
 		text = earlier.text + "," + text
 	}
-	return l.set(f, text, flagSource)
+	return l.set(spec, text, flagSource)
 }
 
 // ParseHTTPPort reads from a configuration file and the environment only what a client needs to reach the server:
 // Admin, AdminCA, TLSCert, TLSIssuerCert and TLSPorts. Errors in other settings do not concern it.
 func ParseHTTPPort(file string, environ []string) (*Config, error) {
-	l, err := newLoader()
+	loaded, err := newLoader()
 	if err != nil {
 		return nil, err
 	}
 	needed := []string{"admin", "admin-ca", "tls-cert", "tls-issuer-cert", "tls-ports"}
-	l.specs = slices.DeleteFunc(l.specs, func(f Spec) bool { return !slices.Contains(needed, f.Name) })
-	if err := l.readFile(file, needed...); err != nil {
+	loaded.specs = slices.DeleteFunc(loaded.specs, func(spec Spec) bool { return !slices.Contains(needed, spec.Name) })
+	if err := loaded.readFile(file, needed...); err != nil {
 		return nil, err
 	}
-	return l.config, l.readEnvironment(environ)
+	return loaded.config, loaded.readEnvironment(environ)
 }
 
 // Describe loads the configuration as ParseWithin does, and writes the effective values to w as a configuration file,
 // each with its source in a comment.
 func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Config, error) {
-	l, err := load(containerMemory, args, environ)
+	loaded, err := load(containerMemory, args, environ)
 	if err != nil {
 		return nil, err
 	}
-	if l.config.TycoonExptime {
+	if loaded.config.TycoonExptime {
 		return nil, errors.New("a configuration file cannot express Kyoto Tycoon's options; use the flags of qserver -help")
 	}
-	if err := l.check(); err != nil {
+	if err := loaded.check(); err != nil {
 		return nil, err
 	}
 
-	text, err := l.formatYAML()
+	text, err := loaded.formatYAML()
 	if err != nil {
 		return nil, err
 	}
 	_, err = io.WriteString(w, text)
-	return l.config, err
+	return loaded.config, err
 }
 
 // formatYAML returns the effective values as a configuration file, each with its source in a comment.
 func (l *loader) formatYAML() (string, error) {
-	var b strings.Builder
+	var out strings.Builder
 	group := ""
-	for _, f := range l.specs {
-		if f.Name == fileFlag {
+	for _, spec := range l.specs {
+		if spec.Name == fileFlag {
 			continue
 		}
-		if f.Group != group {
-			group = f.Group
-			fmt.Fprintf(&b, "\n# %s\n", group)
+		if spec.Group != group {
+			group = spec.Group
+			fmt.Fprintf(&out, "\n# %s\n", group)
 		}
-		s := l.settings[f.Name]
-		value, err := yamlValue(f, s.text)
+		effective := l.settings[spec.Name]
+		value, err := yamlValue(spec, effective.text)
 		if err != nil {
 			return "", err
 		}
-		fmt.Fprintf(&b, "%-43s # %s\n", f.Name+": "+value, strings.ReplaceAll(s.source, "\n", " "))
+		fmt.Fprintf(&out, "%-43s # %s\n", spec.Name+": "+value, strings.ReplaceAll(effective.source, "\n", " "))
 	}
 
 	// Omit the blank line before the first heading.
-	return b.String()[1:], nil
+	return out.String()[1:], nil
 }
 
 // yamlValue converts a flag's command-line text to one line of YAML for a configuration file. For example, the list
 // "a,b" becomes [a, b]. A path becomes absolute, so that it means the same wherever the file is saved.
-func yamlValue(f Spec, text string) (value string, err error) {
+func yamlValue(spec Spec, text string) (value string, err error) {
 	if text == "" {
 		return "", nil
 	}
-	if f.isPath(text) {
+	if spec.isPath(text) {
 		text, err = filepath.Abs(text)
 		if err != nil {
 			return "", err
@@ -190,7 +190,7 @@ func yamlValue(f Spec, text string) (value string, err error) {
 	}
 
 	node := yamlScalar(text)
-	if f.isList() {
+	if spec.isList() {
 		node = &yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle}
 		for item := range strings.SplitSeq(text, ",") {
 			node.Content = append(node.Content, yamlScalar(item))

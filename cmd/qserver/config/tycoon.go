@@ -37,13 +37,13 @@ type tycoon struct {
 }
 
 // newTycoon adds the options of Kyoto Tycoon's ktserver to flags, so that qserver can start with a ktserver command
-// line. After parsing the flags, call finish on the result to complete c.
-func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
+// line. After parsing the flags, call finish on the result to complete config.
+func newTycoon(config *Config, flags *flag.FlagSet) *tycoon {
 	const notGiven = -1
-	t := &tycoon{config: c, flags: flags, queueWait: notGiven}
+	t := &tycoon{config: config, flags: flags, queueWait: notGiven}
 	t.declareValue("host", text(&t.host, "a host"))
 	t.declareValue("port", port(&t.port))
-	t.declareValue("tout", decimal(&c.AdminIdleTimeout, time.Second))
+	t.declareValue("tout", decimal(&config.AdminIdleTimeout, time.Second))
 	t.declareValue("plsv", t.parsePlugin) // the server plug-in, which serves the memcached protocol
 	t.declareValue("plex", t.parsePluginOptions)
 	t.declareValue("asi", t.setSyncEvery) // -asi and -uasi are intervals between syncs
@@ -90,9 +90,9 @@ func (t *tycoon) declareIgnored() {
 		{t.declareValue, "bgsc", ""},
 	}
 
-	for _, o := range ignored {
-		o.declare(o.name, func(string) error {
-			t.noteIgnored("-"+o.name, o.why)
+	for _, option := range ignored {
+		option.declare(option.name, func(string) error {
+			t.noteIgnored("-"+option.name, option.why)
 			return nil
 		})
 	}
@@ -100,29 +100,29 @@ func (t *tycoon) declareIgnored() {
 
 // declareRefused declares the options that would be harmful to ignore.
 func (t *tycoon) declareRefused() {
-	for _, o := range []unsupportedOption{
+	for _, option := range []unsupportedOption{
 		{t.declareSwitch, "ord", "a queue can't be served from a read-only database"},
 		{t.declareValue, "scr", "there are no Lua scripts"},
 		{t.declareSwitch, "dmn", "run it under a service manager, or in the background with &"},
 		{t.declareValue, "pldb", "there are no database plug-ins; messages are stored in the data directory"},
 	} {
-		o.declare(o.name, func(string) error { return errors.New("not supported: " + o.why) })
+		option.declare(option.name, func(string) error { return errors.New("not supported: " + option.why) })
 	}
 }
 
 // declareValue declares a ktserver option that takes a value.
 func (t *tycoon) declareValue(name string, set func(string) error) {
-	t.flags.Func(name, "", func(s string) error {
+	t.flags.Func(name, "", func(arg string) error {
 		t.hasKtserverArgs = true
-		return set(s)
+		return set(arg)
 	})
 }
 
 // declareSwitch declares a ktserver option that takes no value.
 func (t *tycoon) declareSwitch(name string, set func(string) error) {
-	t.flags.BoolFunc(name, "", func(s string) error {
+	t.flags.BoolFunc(name, "", func(arg string) error {
 		t.hasKtserverArgs = true
-		return set(s)
+		return set(arg)
 	})
 }
 
@@ -142,10 +142,10 @@ func (t *tycoon) note(format string, args ...any) {
 
 // setSyncEvery parses -asi or -uasi, an interval between syncs in seconds. Both flags set t.syncEvery, so the shortest
 // interval wins, down to a millisecond. Zero means that the flag asks for no syncs.
-func (t *tycoon) setSyncEvery(s string) error {
+func (t *tycoon) setSyncEvery(arg string) error {
 	var interval time.Duration
 	parseSeconds := decimal(&interval, time.Second)
-	if err := parseSeconds(s); err != nil {
+	if err := parseSeconds(arg); err != nil {
 		return err
 	}
 	if interval > 0 && (t.syncEvery == 0 || interval < t.syncEvery) {
@@ -154,10 +154,10 @@ func (t *tycoon) setSyncEvery(s string) error {
 	return nil
 }
 
-func (t *tycoon) parsePlugin(s string) error {
+func (t *tycoon) parsePlugin(arg string) error {
 	t.hasMemcachedPlugin = true
 	why := "memcached's protocol is built in"
-	if !strings.Contains(filepath.Base(s), "memc") {
+	if !strings.Contains(filepath.Base(arg), "memc") {
 		why = "there are no plug-ins, " + why
 	}
 	t.noteIgnored("-plsv", why)
@@ -166,11 +166,11 @@ func (t *tycoon) parsePlugin(s string) error {
 
 // parsePluginOptions parses -plex, the options of ktserver's memcached plug-in:
 // 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma may stand for "#".
-func (t *tycoon) parsePluginOptions(s string) error {
+func (t *tycoon) parsePluginOptions(arg string) error {
 	t.hasMemcachedPlugin = true
 	queueMode := false
-	isSeparator := func(r rune) bool { return r == '#' || r == ',' }
-	for field := range strings.FieldsFuncSeq(s, isSeparator) {
+	isSeparator := func(char rune) bool { return char == '#' || char == ',' }
+	for field := range strings.FieldsFuncSeq(arg, isSeparator) {
 		name, value, _ := strings.Cut(field, "=")
 		if err := t.setPluginOption(name, value); err != nil {
 			return fmt.Errorf("%s: %w", field, err)
@@ -270,15 +270,15 @@ func (t *tycoon) applyQueueWait() {
 
 // applyAutoSync makes -sync as strong as -oas, -asi and -uasi ask for, never weaker.
 func (t *tycoon) applyAutoSync() {
-	c := t.config
+	config := t.config
 	switch {
 	case t.syncAlways:
-		c.Sync, c.SyncInterval = storage.SyncAlways, 0
+		config.Sync, config.SyncInterval = storage.SyncAlways, 0
 	case t.syncEvery == 0:
-	case c.Sync == storage.SyncNever, c.Sync == storage.SyncInterval && t.syncEvery < c.SyncInterval:
-		c.Sync, c.SyncInterval = storage.SyncInterval, t.syncEvery
+	case config.Sync == storage.SyncNever, config.Sync == storage.SyncInterval && t.syncEvery < config.SyncInterval:
+		config.Sync, config.SyncInterval = storage.SyncInterval, t.syncEvery
 	default:
-		t.noteIgnored("-asi, -uasi", "-sync "+c.SyncText()+" is at least as durable")
+		t.noteIgnored("-asi, -uasi", "-sync "+config.SyncText()+" is at least as durable")
 	}
 }
 
@@ -385,12 +385,12 @@ func (c *Config) CheckData() error {
 	if err != nil || !info.Mode().IsRegular() {
 		return nil // the store creates a missing directory, and reports any other problem
 	}
-	magic := make([]byte, 3)
-	if f, err := os.Open(c.Data); err == nil {
-		_, _ = io.ReadFull(f, magic)
-		f.Close()
+	head := make([]byte, 3)
+	if file, err := os.Open(c.Data); err == nil {
+		_, _ = io.ReadFull(file, head)
+		file.Close()
 	}
-	if string(magic) == "KC\n" {
+	if string(head) == "KC\n" {
 		return fmt.Errorf("%s is a Kyoto Cabinet file: start ktserver with it on other ports, move its messages as described in"+
 			" docs/kyoto-tycoon.md, and give qserver its own directory, such as -data %s.qserver", c.Data, shell.Quote(c.Data))
 	}

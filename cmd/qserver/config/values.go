@@ -19,140 +19,140 @@ import (
 // *p.
 
 // text accepts any non-empty text. what describes the expected value for the error message, as in "a file".
-func text(p *string, what string) func(string) error {
-	return func(s string) error {
-		if s == "" {
+func text(dest *string, what string) func(string) error {
+	return func(input string) error {
+		if input == "" {
 			return errors.New("expected " + what)
 		}
-		*p = s
+		*dest = input
 		return nil
 	}
 }
 
-func choice(p *string, names ...string) func(string) error {
-	return func(s string) error {
-		s = value.Word(s)
-		if !slices.Contains(names, s) {
+func choice(dest *string, names ...string) func(string) error {
+	return func(input string) error {
+		input = value.Word(input)
+		if !slices.Contains(names, input) {
 			last := len(names) - 1
 			return errors.New("expected " + strings.Join(names[:last], ", ") + " or " + names[last])
 		}
-		*p = s
+		*dest = input
 		return nil
 	}
 }
 
 // Duration accepts durations from low to high, such as 250ms, 1m30s or 7d. 0 needs no unit.
-func Duration(p *time.Duration, low, high time.Duration) func(string) error {
-	return value.Duration(p, low, high)
+func Duration(dest *time.Duration, low, high time.Duration) func(string) error {
+	return value.Duration(dest, low, high)
 }
 
 // decimal accepts a decimal number of units, as Kyoto Tycoon does for times. Numbers below 0 become 0. Numbers above
 // 1e9 are refused, which keeps the result within a time.Duration (about 9e9 seconds) if unit is at most a second.
-func decimal(p *time.Duration, unit time.Duration) func(string) error {
-	return func(s string) error {
-		f, err := strconv.ParseFloat(s, 64)
-		if err != nil || math.IsNaN(f) || f > 1e9 {
+func decimal(dest *time.Duration, unit time.Duration) func(string) error {
+	return func(input string) error {
+		units, err := strconv.ParseFloat(input, 64)
+		if err != nil || math.IsNaN(units) || units > 1e9 {
 			return fmt.Errorf("expected a number, in units of %v", unit)
 		}
-		*p = time.Duration(max(f, 0) * float64(unit))
+		*dest = time.Duration(max(units, 0) * float64(unit))
 		return nil
 	}
 }
 
 // Address accepts host:port. Without a host it means all addresses of the machine. Port 0 means any free port.
-func Address(p *string) func(string) error {
-	return func(s string) error {
-		_, number, err := net.SplitHostPort(s)
-		if strings.Contains(s, "/") {
+func Address(dest *string) func(string) error {
+	return func(input string) error {
+		_, portNumber, err := net.SplitHostPort(input)
+		if strings.Contains(input, "/") {
 			return errors.New("expected host:port, without http://")
 		} else if err != nil {
 			return errors.New("expected host:port, such as 127.0.0.1:9000")
 		}
-		if err := checkPortNumber(number); err != nil {
+		if err := checkPortNumber(portNumber); err != nil {
 			return err
 		}
-		*p = s
+		*dest = input
 		return nil
 	}
 }
 
 // addresses accepts a comma-separated list of addresses without duplicates.
-func addresses(p *[]string) func(string) error {
-	return func(s string) error {
+func addresses(dest *[]string) func(string) error {
+	return func(input string) error {
 		var list []string
-		for text := range strings.SplitSeq(s, ",") {
-			var at string
-			if err := Address(&at)(text); err != nil {
+		for item := range strings.SplitSeq(input, ",") {
+			var address string
+			if err := Address(&address)(item); err != nil {
 				return err
 			}
-			if slices.Contains(list, at) {
-				return fmt.Errorf("%s is listed twice", at)
+			if slices.Contains(list, address) {
+				return fmt.Errorf("%s is listed twice", address)
 			}
-			list = append(list, at)
+			list = append(list, address)
 		}
-		*p = list
+		*dest = list
 		return nil
 	}
 }
 
-func port(p *string) func(string) error {
-	return func(s string) error {
-		if err := checkPortNumber(s); err != nil {
+func port(dest *string) func(string) error {
+	return func(input string) error {
+		if err := checkPortNumber(input); err != nil {
 			return err
 		}
-		*p = s
+		*dest = input
 		return nil
 	}
 }
 
-func checkPortNumber(s string) error {
-	if _, err := strconv.ParseUint(s, 10, 16); err != nil {
+func checkPortNumber(input string) error {
+	if _, err := strconv.ParseUint(input, 10, 16); err != nil {
 		return errors.New("expected a port from 0 to 65535")
 	}
 	return nil
 }
 
-func hosts(p *[]string) func(string) error {
-	return func(s string) error {
-		names := strings.Split(s, ",")
+func hosts(dest *[]string) func(string) error {
+	return func(input string) error {
+		names := strings.Split(input, ",")
 		if slices.ContainsFunc(names, func(name string) bool { return name == "" || strings.ContainsAny(name, " /") }) {
 			return errors.New("expected host names without port, separated by commas")
 		}
-		*p = names
+		*dest = names
 		return nil
 	}
 }
 
 // fileMode accepts permissions as an octal number.
-func fileMode(p *fs.FileMode) func(string) error {
-	return func(s string) error {
-		n, err := strconv.ParseUint(s, 8, 32)
-		if err != nil || n > 0o777 {
+func fileMode(dest *fs.FileMode) func(string) error {
+	return func(input string) error {
+		mode, err := strconv.ParseUint(input, 8, 32)
+		if err != nil || mode > 0o777 {
 			return errors.New("expected an octal number from 0 to 0777, such as 0660")
 		}
-		*p = fs.FileMode(n)
+		*dest = fs.FileMode(mode)
 		return nil
 	}
 }
 
-func (c *Config) setPprof(s string) error {
-	c.PprofAnywhere = value.Word(s) == "public"
+func (c *Config) setPprof(input string) error {
+	c.PprofAnywhere = value.Word(input) == "public"
 	if c.PprofAnywhere {
 		c.Pprof = true
 		return nil
 	}
-	if value.Bool(&c.Pprof)(s) != nil {
+	if value.Bool(&c.Pprof)(input) != nil {
 		return errors.New("expected on, off or public")
 	}
 	return nil
 }
 
-func (c *Config) setSync(s string) error {
-	if mode, interval, ok := strings.Cut(s, "="); ok && value.Word(mode) == "interval" {
+func (c *Config) setSync(input string) error {
+	if mode, interval, ok := strings.Cut(input, "="); ok && value.Word(mode) == "interval" {
 		c.Sync = storage.SyncInterval
 		return Duration(&c.SyncInterval, time.Millisecond, time.Hour)(interval)
 	}
-	mode, ok := map[string]storage.SyncMode{"always": storage.SyncAlways, "enqueue": storage.SyncEnqueue, "never": storage.SyncNever}[value.Word(s)]
+	mode, ok := map[string]storage.SyncMode{"always": storage.SyncAlways, "enqueue": storage.SyncEnqueue, "never": storage.SyncNever}[value.Word(input)]
 	if !ok {
 		return errors.New("expected always, enqueue, interval=DURATION or never")
 	}

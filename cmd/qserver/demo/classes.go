@@ -30,22 +30,22 @@ func (q *queue) nextBody() string {
 	if q.classes == nil {
 		return q.body
 	}
-	c := q.classes[rand.IntN(len(q.classes))]
-	return railsJob(c.name, c.arguments)
+	class := q.classes[rand.IntN(len(q.classes))]
+	return railsJob(class.name, class.arguments)
 }
 
 // behavior returns a job's mean run time, and the probability that it fails permanently.
-func (q *queue) behavior(body []byte, deployed bool) (work time.Duration, fails float64) {
+func (q *queue) behavior(body []byte, deployed bool) (runTime time.Duration, failureRate float64) {
 	name := string(jobinfo.AppendClass(nil, body))
-	for _, c := range q.classes {
+	for _, class := range q.classes {
 		switch {
-		case c.name != name:
-		case deployed && c.slows:
-			return 15 * c.meanRunTime, 0
-		case deployed && c.breaks:
-			return c.meanRunTime, 1
+		case class.name != name:
+		case deployed && class.slows:
+			return 15 * class.meanRunTime, 0
+		case deployed && class.breaks:
+			return class.meanRunTime, 1
 		default:
-			return c.meanRunTime, 0
+			return class.meanRunTime, 0
 		}
 	}
 	return q.meanRunTime, q.failureRate

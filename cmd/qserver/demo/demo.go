@@ -167,31 +167,31 @@ const (
 // show, it stages a large import, a deploy, and an outage of the mail workers.
 //
 // memcached and http are the host:port of a server's two ports. Run returns an error only if the setup fails.
-func Run(ctx context.Context, memcached, http string) error {
+func Run(ctx context.Context, memcachedAddr, httpAddr string) error {
 	// Order IDs are too large for a JavaScript number, so any rounding in the dashboard would show.
 	const orderIDBase = 1<<53 + 1
-	r := &simulation{memcached: memcached, http: http, lastOrderID: orderIDBase}
-	if err := r.setUp(ctx); err != nil {
+	shop := &simulation{memcached: memcachedAddr, http: httpAddr, lastOrderID: orderIDBase}
+	if err := shop.setUp(ctx); err != nil {
 		return err
 	}
 
 	untilOutage, cancel := context.WithTimeout(ctx, mailOutageAt)
 	defer cancel()
-	defer r.clients.Wait()
+	defer shop.clients.Wait()
 
 	// Start the clients of each of the shop's queues. The mail workers stop early, which is the outage.
 	for i := range shopQueues {
 		q := &shopQueues[i]
-		r.startProducer(ctx, q)
+		shop.startProducer(ctx, q)
 		if q.name == "mail" {
-			r.startWorkers(untilOutage, q)
+			shop.startWorkers(untilOutage, q)
 		} else {
-			r.startWorkers(ctx, q)
+			shop.startWorkers(ctx, q)
 		}
 	}
-	r.clients.Go(func() { r.enqueueLargeImport(ctx) })
+	shop.clients.Go(func() { shop.enqueueLargeImport(ctx) })
 
-	r.runTimeline(ctx) // sends a newsletter, deploys, and restarts the mail workers
+	shop.runTimeline(ctx) // sends a newsletter, deploys, and restarts the mail workers
 	<-ctx.Done()
 	return nil
 }
@@ -225,13 +225,13 @@ func (r *simulation) runTimeline(ctx context.Context) {
 
 // startProducer starts a client that enqueues q's jobs until ctx is canceled.
 func (r *simulation) startProducer(ctx context.Context, q *queue) {
-	produce := func(c *memcache.Client) error { return r.produce(ctx, c, q) }
+	produce := func(client *memcache.Client) error { return r.produce(ctx, client, q) }
 	r.clients.Go(func() { r.keepConnected(ctx, produce) })
 }
 
 // startWorkers starts q's workers, which run until ctx is canceled.
 func (r *simulation) startWorkers(ctx context.Context, q *queue) {
-	work := func(c *memcache.Client) error { return r.work(ctx, c, q) }
+	work := func(client *memcache.Client) error { return r.work(ctx, client, q) }
 	for range q.workers {
 		r.clients.Go(func() { r.keepConnected(ctx, work) })
 	}
@@ -271,22 +271,22 @@ func (r *simulation) setUp(ctx context.Context) error {
 
 // createFailures creates the initial failures by enqueuing, taking and failing one job at a time.
 func (r *simulation) createFailures(ctx context.Context) error {
-	c := r.connect(ctx)
-	defer c.Close()
+	client := r.connect(ctx)
+	defer client.Close()
 	for i := range shopQueues {
 		q := &shopQueues[i]
 		for range q.initialFailures {
-			if err := r.set(c, q.name, q.body); err != nil {
+			if err := r.set(client, q.name, q.body); err != nil {
 				return err
 			}
 
 			// Take the job, waiting up to 5000 ms for it.
-			if _, err := c.Get(q.name + "/t=5000"); err != nil {
+			if _, err := client.Get(q.name + "/t=5000"); err != nil {
 				return err
 			}
 
 			// A set on a key such as mail/fail/bury fails the job that this connection holds.
-			if err := r.set(c, q.permanentFailureKey(), q.reason); err != nil {
+			if err := r.set(client, q.permanentFailureKey(), q.reason); err != nil {
 				return err
 			}
 		}
@@ -325,13 +325,13 @@ func (r *simulation) callAPI(ctx context.Context, request string, body any) erro
 }
 
 // fillTemplate replaces the placeholders in the template of a message body or error.
-func (r *simulation) fillTemplate(form string) string {
+func (r *simulation) fillTemplate(template string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.lastOrderID += 1 + rand.Int64N(9999)
 	names := []string{"佐藤", "鈴木", "高橋", "田中", "渡辺", "伊藤", "中村", "小林"}
 	return strings.NewReplacer("ID", fmt.Sprint(r.lastOrderID), "NAME", names[r.lastOrderID%8], "USER", fmt.Sprint(4700+r.lastOrderID%40),
-		"N", fmt.Sprint(100+r.lastOrderID%8999)).Replace(form)
+		"N", fmt.Sprint(100+r.lastOrderID%8999)).Replace(template)
 }
 
 // keepConnected calls use with a new connection, and again a second after each return, until ctx is canceled.
@@ -344,9 +344,9 @@ func (r *simulation) keepConnected(ctx context.Context, use func(*memcache.Clien
 	}
 }
 
-func (r *simulation) produce(ctx context.Context, c *memcache.Client, q *queue) error {
+func (r *simulation) produce(ctx context.Context, client *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
-		if err := r.set(c, q.enqueueKey(), q.nextBody()); err != nil {
+		if err := r.set(client, q.enqueueKey(), q.nextBody()); err != nil {
 			return err
 		}
 		sleep(ctx, time.Duration(rand.ExpFloat64()/q.perSecond*float64(time.Second)))
@@ -356,19 +356,19 @@ func (r *simulation) produce(ctx context.Context, c *memcache.Client, q *queue) 
 
 // enqueueLargeImport enqueues one seller's whole catalog. The other sellers' jobs do not wait for it.
 func (r *simulation) enqueueLargeImport(ctx context.Context) {
-	c := r.connect(ctx)
-	defer c.Close()
+	client := r.connect(ctx)
+	defer client.Close()
 	for range floodJobs {
-		if r.set(c, floodKey, product) != nil {
+		if r.set(client, floodKey, product) != nil {
 			return
 		}
 	}
 }
 
 // work simulates one worker of q: it takes a job, waits for its run time, and then fails or acks it at random.
-func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) error {
+func (r *simulation) work(ctx context.Context, client *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
-		item, err := c.Get(q.name + "/t=5000") // wait up to 5 seconds for a job
+		item, err := client.Get(q.name + "/t=5000") // wait up to 5 seconds for a job
 		if errors.Is(err, memcache.ErrCacheMiss) {
 			continue
 		}
@@ -380,49 +380,49 @@ func (r *simulation) work(ctx context.Context, c *memcache.Client, q *queue) err
 		jitter := 0.5 + rand.Float64()
 		sleep(ctx, time.Duration(jitter*float64(runTime)))
 
-		if err := r.reportOutcome(c, q, failureRate); err != nil {
+		if err := r.reportOutcome(client, q, failureRate); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// reportOutcome fails or acks the job that c holds, at random. In the memcached protocol, a set with the option /fail
+// reportOutcome fails or acks the job that client holds, at random. In the memcached protocol, a set with the option /fail
 // reports a failure, and a delete acks the job.
-func (r *simulation) reportOutcome(c *memcache.Client, q *queue, failureRate float64) error {
+func (r *simulation) reportOutcome(client *memcache.Client, q *queue, failureRate float64) error {
 	roll := rand.Float64()
 	switch {
 	case roll < failureRate:
-		return r.set(c, q.permanentFailureKey(), q.reason)
+		return r.set(client, q.permanentFailureKey(), q.reason)
 	case roll < failureRate+q.retryRate:
-		return r.set(c, q.name+"/fail", q.reason)
+		return r.set(client, q.name+"/fail", q.reason)
 	default:
-		return c.Delete(q.name)
+		return client.Delete(q.name)
 	}
 }
 
-func sleep(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, duration time.Duration) {
 	select {
 	case <-ctx.Done():
-	case <-time.After(d):
+	case <-time.After(duration):
 	}
 }
 
 // connect returns a client for one goroutine, so that an ack uses the connection that reserved the message. Canceling
 // ctx disconnects it.
 func (r *simulation) connect(ctx context.Context) *memcache.Client {
-	c := memcache.New(r.memcached)
-	c.Timeout = time.Minute // longer than a get waits
-	c.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
-		nc, err := new(net.Dialer).DialContext(ctx, network, address)
+	client := memcache.New(r.memcached)
+	client.Timeout = time.Minute // longer than a get waits
+	client.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		if err == nil {
-			context.AfterFunc(ctx, func() { nc.Close() })
+			context.AfterFunc(ctx, func() { conn.Close() })
 		}
-		return nc, err
+		return conn, err
 	}
-	return c
+	return client
 }
 
-func (r *simulation) set(c *memcache.Client, key, form string) error {
-	return c.Set(&memcache.Item{Key: key, Value: []byte(r.fillTemplate(form))})
+func (r *simulation) set(client *memcache.Client, key, template string) error {
+	return client.Set(&memcache.Item{Key: key, Value: []byte(r.fillTemplate(template))})
 }

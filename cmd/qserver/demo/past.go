@@ -18,19 +18,19 @@ func WritePast(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	r, err := history.Open(filepath.Join(dir, folder.HistoryName), slog.New(slog.DiscardHandler))
+	recorder, err := history.Open(filepath.Join(dir, folder.HistoryName), slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}
-	p := &past{}
+	shop := &past{}
 	for _, q := range shopQueues {
-		p.queues = append(p.queues, storage.QueueStats{Name: q.name})
+		shop.queues = append(shop.queues, storage.QueueStats{Name: q.name})
 	}
-	p.times = make([]storage.QueueTimes, len(shopQueues))
+	shop.times = make([]storage.QueueTimes, len(shopQueues))
 	now := time.Now()
-	r.Replay(now.Add(-7*24*time.Hour), 5*time.Minute, func(at time.Time) history.Source { return p.advanceTo(at) })
-	r.Replay(now.Add(-time.Hour), 30*time.Second, func(at time.Time) history.Source { return p.advanceTo(at) })
-	return r.Close()
+	recorder.Replay(now.Add(-7*24*time.Hour), 5*time.Minute, func(at time.Time) history.Source { return shop.advanceTo(at) })
+	recorder.Replay(now.Add(-time.Hour), 30*time.Second, func(at time.Time) history.Source { return shop.advanceTo(at) })
+	return recorder.Close()
 }
 
 // past is a history.Source with the statistics of the healthy shop at some time before the demo.
@@ -103,8 +103,8 @@ func (p *past) sampleTimes(q *queue, times *storage.QueueTimes, at time.Time) {
 	const samples = 20
 	jitter := 0.6 + 0.8*noise(at, q.name) // from 0.6 to 1.4
 
-	for k := range samples {
-		quantile := float64(k+1) / (samples + 1)
+	for i := range samples {
+		quantile := float64(i+1) / (samples + 1)
 		wait := float64(q.meanRunTime) * 0.001 * math.Exp(5.5*quantile)
 		work := float64(q.meanRunTime) * (0.5 + quantile)
 
@@ -145,14 +145,14 @@ func loadFactor(at time.Time) float64 {
 // noise returns a pseudorandom number from 0 to 1 that depends only on the time and the name.
 func noise(at time.Time, name string) float64 {
 	const stepSeconds = 30 // the result is constant for this long
-	x := float64(at.Unix() / stepSeconds)
+	hash := float64(at.Unix() / stepSeconds)
 
 	// Mix in the name. The constants are arbitrary.
-	for _, c := range name {
-		x = math.Mod(x*31.7+float64(c), 1e6)
+	for _, char := range name {
+		hash = math.Mod(hash*31.7+float64(char), 1e6)
 	}
 
 	// This is the sine hash known from shaders: the fractional part of a magnified sine looks random.
-	x = math.Sin(x) * 43758.5453
-	return x - math.Floor(x)
+	hash = math.Sin(hash) * 43758.5453
+	return hash - math.Floor(hash)
 }

@@ -57,13 +57,13 @@ func readBundle(r io.Reader) (*bundle, error) {
 		return nil, cli.WithCode(cli.ExitData, err)
 	}
 
-	var b bundle
+	var decoded bundle
 	decoder := json.NewDecoder(bytes.NewReader(content))
 	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&b); err != nil {
+	if err := decoder.Decode(&decoded); err != nil {
 		return nil, cli.WithCode(cli.ExitData, errors.New("the bundle is from a newer qserver: upgrade this one"))
 	}
-	return &b, cli.WithCode(cli.ExitData, b.validate())
+	return &decoded, cli.WithCode(cli.ExitData, decoded.validate())
 }
 
 // unwrapBundle verifies a bundle, the file that qserver init prepares for the nodes, and returns its JSON. text is a

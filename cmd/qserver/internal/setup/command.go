@@ -135,12 +135,12 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
 	}
-	b, err := readBundle(stdin)
+	setupBundle, err := readBundle(stdin)
 	if err != nil {
 		return fmt.Errorf("standard input: %w; nothing was changed", err)
 	}
 
-	node, err = b.Plan.findHost(node) // the name as the bundle spells it
+	node, err = setupBundle.Plan.findHost(node) // the name as the bundle spells it
 	if err != nil {
 		return err
 	}
@@ -150,15 +150,15 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	}
 
 	if root == "" {
-		warnIfOtherHost(b.Plan, node, out)
+		warnIfOtherHost(setupBundle.Plan, node, out)
 	}
-	return install(ctx, b, node, localMachine, out)
+	return install(ctx, setupBundle, node, localMachine, out)
 }
 
 // warnIfOtherHost warns if the machine's name suggests that the command was meant for another of the hosts.
-func warnIfOtherHost(p plan, node string, out reporter) {
+func warnIfOtherHost(setupPlan plan, node string, out reporter) {
 	hostname, _ := os.Hostname()
-	if other := p.likelierHost(node, hostname); other != "" {
+	if other := setupPlan.likelierHost(node, hostname); other != "" {
 		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node", node, other)
 	}
 }

@@ -21,9 +21,9 @@ var sampleChecksums = []string{"1b735b7cf7bb1cd9", "9fc0b580905f4f3c", "2370228e
 
 // renderConfiguration returns the configuration file for the host named node, whose data directory is data. Its first
 // line has a checksum of the rest, by which a later qserver init recognizes edits.
-func renderConfiguration(p plan, node, data string) string {
+func renderConfiguration(setupPlan plan, node, data string) string {
 	tlsPorts := "both"
-	if p.PlainMemcached {
+	if setupPlan.PlainMemcached {
 		tlsPorts = "admin"
 	}
 
@@ -39,15 +39,15 @@ func renderConfiguration(p plan, node, data string) string {
 		"auth-file: " + usersFile,
 		"",
 		"# The server issues and renews its own certificate, for its IP addresses and the names in admin-hosts.",
-		"admin-hosts: " + yamlList(p.withLoadBalancer(node)),
+		"admin-hosts: " + yamlList(setupPlan.withLoadBalancer(node)),
 		"tls-issuer-cert: " + caFile,
 		"tls-issuer-key: " + caKeyFile,
 		"tls-ports: " + tlsPorts,
 	}
 
-	if p.isCluster() {
+	if setupPlan.isCluster() {
 		var addresses []string
-		for _, host := range p.Hosts {
+		for _, host := range setupPlan.Hosts {
 			addresses = append(addresses, clusterAddress(host))
 		}
 		lines = append(lines,
@@ -59,7 +59,7 @@ func renderConfiguration(p plan, node, data string) string {
 	}
 
 	body := strings.Join(lines, "\n") + "\n"
-	return fmt.Sprintf(stampFormat, node, p.Revision, checksum(body)) + body
+	return fmt.Sprintf(stampFormat, node, setupPlan.Revision, checksum(body)) + body
 }
 
 func yamlList(hosts []string) string { return `["` + strings.Join(hosts, `", "`) + `"]` }
@@ -75,35 +75,35 @@ type installedConfiguration struct {
 }
 
 // readConfiguration reads a node's configuration file, if it exists, and finds out whether it was edited.
-func readConfiguration(path string) (c installedConfiguration, err error) {
+func readConfiguration(path string) (config installedConfiguration, err error) {
 	content, exists, err := readIfExists(path)
 	if err != nil {
-		return c, err
+		return config, err
 	}
 	if !exists {
-		return c, nil
+		return config, nil
 	}
 
-	c = parseConfiguration(string(textfile.DecodeLines(content)))
+	config = parseConfiguration(string(textfile.DecodeLines(content)))
 	if _, err := os.Readlink(path); err == nil {
-		c.edited = true // a symbolic link means that another tool manages the file
+		config.edited = true // a symbolic link means that another tool manages the file
 	}
-	return c, nil
+	return config, nil
 }
 
 // parseConfiguration finds out whether text was edited. A file from qserver init starts with a stamp that has the
 // checksum of the rest. Any other must match a packaged sample.
 func parseConfiguration(text string) installedConfiguration {
-	c := installedConfiguration{text: text}
+	config := installedConfiguration{text: text}
 	var stampedChecksum string
-	if _, err := fmt.Sscanf(text, stampFormat, &c.node, &c.revision, &stampedChecksum); err != nil { // no stamp
-		c.edited = !slices.Contains(sampleChecksums, checksum(text))
-		return c
+	if _, err := fmt.Sscanf(text, stampFormat, &config.node, &config.revision, &stampedChecksum); err != nil { // no stamp
+		config.edited = !slices.Contains(sampleChecksums, checksum(text))
+		return config
 	}
 
 	_, body, _ := strings.Cut(text, "\n")
-	c.edited = stampedChecksum != checksum(body)
-	return c
+	config.edited = stampedChecksum != checksum(body)
+	return config
 }
 
 func (c installedConfiguration) isSample() bool { return c.text != "" && c.node == "" && !c.edited }

@@ -66,28 +66,28 @@ func (d directory) savedBundle() (*bundle, error) {
 	if d.lacks(bundleFile) {
 		return new(bundle), nil
 	}
-	f, err := os.Open(d.path(bundleFile))
+	file, err := os.Open(d.path(bundleFile))
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
+	defer file.Close()
 
-	b, err := readBundle(f)
+	setupBundle, err := readBundle(file)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", f.Name(), err)
+		return nil, fmt.Errorf("%s: %w", file.Name(), err)
 	}
-	return b, nil
+	return setupBundle, nil
 }
 
 // saveBundle writes the bundle. With the first one, it hides the directory from git.
-func (d directory) saveBundle(b *bundle) error {
+func (d directory) saveBundle(setupBundle *bundle) error {
 	if d.lacks(bundleFile) && d.lacks(".gitignore") {
 		if err := d.write(".gitignore", []byte("*\n")); err != nil {
 			return err
 		}
 	}
 
-	text, err := b.encode()
+	text, err := setupBundle.encode()
 	if err != nil {
 		return err
 	}
@@ -146,8 +146,8 @@ func (d directory) createCA() error {
 
 // buildBundle collects what each node needs: the plan, and the current users, CA and secret of the setup directory. It
 // fails if one of these files is missing or invalid.
-func (d directory) buildBundle(p plan) (*bundle, error) {
-	b := bundle{Plan: p, Files: make(map[string][]byte)}
+func (d directory) buildBundle(setupPlan plan) (*bundle, error) {
+	setupBundle := bundle{Plan: setupPlan, Files: make(map[string][]byte)}
 	for _, name := range nodeFiles {
 		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -157,10 +157,10 @@ func (d directory) buildBundle(p plan) (*bundle, error) {
 		if err != nil {
 			return nil, err
 		}
-		b.Files[name] = content
+		setupBundle.Files[name] = content
 	}
 
-	if err := b.validate(); err != nil {
+	if err := setupBundle.validate(); err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%s: %w", d, err))
 	}
 
@@ -168,7 +168,7 @@ func (d directory) buildBundle(p plan) (*bundle, error) {
 	if _, err := remote.ReadSecret("cluster-secret-file", d.path(secretFile)); err != nil {
 		return nil, err
 	}
-	return &b, nil
+	return &setupBundle, nil
 }
 
 // checkPasswords warns if a password that qserver init has saved in the setup directory no longer matches the auth file
@@ -203,12 +203,12 @@ func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 // with a warning.
 func (d directory) updateAppEnvironment(previous, next plan, out reporter) error {
 	path := d.path(appEnvironmentFile)
-	password, err := textfile.Read(d.path(appPasswordFile))
+	content, err := textfile.Read(d.path(appPasswordFile))
 	if err != nil {
 		out.warn("%s was not updated: %v", path, err)
 		return nil
 	}
-	login := url.UserPassword(appUser, string(textfile.FirstLine(password))).String()
+	login := url.UserPassword(appUser, string(textfile.FirstLine(content))).String()
 	wanted := next.appEnvironment(login)
 
 	current, exists, err := readIfExists(path)

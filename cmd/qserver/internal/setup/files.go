@@ -16,23 +16,23 @@ const ownGroup = -1
 // writeFile atomically creates a file with this mode and group, whatever the umask. A file that it replaces keeps its
 // owner and mode.
 func writeFile(path string, content []byte, mode fs.FileMode, group int) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-")
+	temp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-")
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
+	defer os.Remove(temp.Name())
 
-	_, err = f.Write(content)
+	_, err = temp.Write(content)
 	if err == nil {
-		err = f.Chown(-1, group)
+		err = temp.Chown(-1, group)
 	}
 	if err == nil {
-		err = f.Chmod(mode)
+		err = temp.Chmod(mode)
 	}
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
 		return err
 	}
-	return folder.Install(f.Name(), path)
+	return folder.Install(temp.Name(), path)
 }
 
 // readIfExists reads a file that may be missing. A symbolic link without a target is an error.

@@ -69,17 +69,17 @@ func systemdHasUnit(ctx context.Context) bool {
 
 // lookUpServiceUser returns the user and group IDs of the account under which the packaged service runs.
 func lookUpServiceUser() (*syscall.Credential, error) {
-	u, err := user.Lookup(serviceUser)
+	account, err := user.Lookup(serviceUser)
 	if err != nil {
 		return nil, err
 	}
-	groups, err := u.GroupIds()
+	groups, err := account.GroupIds()
 	if err != nil {
 		return nil, err
 	}
 
 	// Convert all IDs to numbers: the user's, its primary group's, and then those of its groups.
-	texts := append([]string{u.Uid, u.Gid}, groups...)
+	texts := append([]string{account.Uid, account.Gid}, groups...)
 	var ids []uint32
 	for _, text := range texts {
 		id, err := strconv.ParseUint(text, 10, 32)
@@ -131,19 +131,19 @@ func (m *machine) write(name string, content []byte) error {
 
 // checkConfig runs qserver config as the service's user, without the caller's environment.
 func (m *machine) checkConfig(ctx context.Context, file string) error {
-	var complaint bytes.Buffer
+	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, m.program, "config", file)
 	cmd.Dir = "/"
 	cmd.Env = []string{}
-	cmd.Stderr = &complaint
+	cmd.Stderr = &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.user}
 
 	err := cmd.Run()
 	if err == nil {
 		return nil
 	}
-	if complaint.Len() > 0 {
-		err = errors.New(strings.TrimPrefix(strings.TrimSpace(complaint.String()), "qserver: "))
+	if stderr.Len() > 0 {
+		err = errors.New(strings.TrimPrefix(strings.TrimSpace(stderr.String()), "qserver: "))
 	}
 	return cli.WithCode(cli.ExitConfig, fmt.Errorf("the server could not start: %w; correct that, and repeat the command", err))
 }

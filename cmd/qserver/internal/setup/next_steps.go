@@ -9,17 +9,17 @@ import (
 	"qserver/internal/shell"
 )
 
-func printFirstSteps(d directory, p plan, server string, out reporter) {
-	out.printLine("Created %s for %s. It holds the secrets, so keep it private, and keep a copy.", d, p)
+func printFirstSteps(dir directory, setupPlan plan, server string, out reporter) {
+	out.printLine("Created %s for %s. It holds the secrets, so keep it private, and keep a copy.", dir, setupPlan)
 	out.printLine("\nInstall it on each host:\n")
-	printInstall(d, p.Hosts, out)
+	printInstall(dir, setupPlan.Hosts, out)
 
 	out.printLine("\nThen, on a new server or cluster, set the retry limits:\n")
-	out.printLine("  qserver apply -yes %s -server %s", shell.Quote(d.path(settingsFile)), server)
+	out.printLine("  qserver apply -yes %s -server %s", shell.Quote(dir.path(settingsFile)), server)
 
-	out.printLine("\nApplications  %s, with %s copied to %s", d.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
-	out.printLine("Dashboard     %s, as %s with %s", httpURL(cmp.Or(p.LoadBalancer, p.Hosts[0])), operatorUser, d.path(operatorPasswordFile))
-	out.printLine("Prometheus    %s", d.path(prometheusTokenFile))
+	out.printLine("\nApplications  %s, with %s copied to %s", dir.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
+	out.printLine("Dashboard     %s, as %s with %s", httpURL(cmp.Or(setupPlan.LoadBalancer, setupPlan.Hosts[0])), operatorUser, dir.path(operatorPasswordFile))
+	out.printLine("Prometheus    %s", dir.path(prometheusTokenFile))
 	out.printLine("Backups, monitoring and workers: docs/production.md")
 }
 
@@ -34,25 +34,25 @@ var replacementGuides = map[string]string{
 // printLaterSteps tells the operator what to do after qserver init has run on an existing setup directory. previous and
 // next are the directory's bundle before and after that run. Unlike the steps for a new setup, these leave out qserver
 // apply, which would remove the settings that a cluster has gained since.
-func printLaterSteps(d directory, previous, next *bundle, out reporter) {
+func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 	changedFiles := changedNodeFiles(previous, next)
 	changedPlan := previous.Plan.Revision != next.Plan.Revision
 	changed := changedPlan || len(changedFiles) > 0
 
 	hadBundle := previous.Files != nil
 	if !hadBundle || !changed {
-		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", d.path(bundleFile), next.Plan)
-		printInstall(d, next.Plan.Hosts, out)
+		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", dir.path(bundleFile), next.Plan)
+		printInstall(dir, next.Plan.Hosts, out)
 		out.printLine("\nA new cluster continues with docs/production.md, and a changed one with docs/init.md#add-or-replace-a-node.")
 		return
 	}
 
-	out.printLine("Updated %s for %s. Update your copies too: a new node must not get an old bundle.", d.path(bundleFile), next.Plan)
+	out.printLine("Updated %s for %s. Update your copies too: a new node must not get an old bundle.", dir.path(bundleFile), next.Plan)
 	for _, name := range changedFiles {
-		out.printLine("%s has changed. Installed nodes keep theirs until you copy it to them: see %s", d.path(name), replacementGuides[name])
+		out.printLine("%s has changed. Installed nodes keep theirs until you copy it to them: see %s", dir.path(name), replacementGuides[name])
 	}
 	if changedPlan {
-		printChangeSteps(d, previous.Plan, next.Plan, out)
+		printChangeSteps(dir, previous.Plan, next.Plan, out)
 	}
 }
 
@@ -68,18 +68,18 @@ func changedNodeFiles(previous, next *bundle) []string {
 }
 
 // printChangeSteps prints how to bring a running server or cluster from the previous plan to the next.
-func printChangeSteps(d directory, previous, next plan, out reporter) {
+func printChangeSteps(dir directory, previous, next plan, out reporter) {
 	staying, added, removed := compareHosts(previous, next)
 
 	out.printLine("\nInstall it on each host, and restart those that say so, one at a time:\n")
-	printInstall(d, slices.Concat(staying, added), out)
+	printInstall(dir, slices.Concat(staying, added), out)
 
 	hostsChanged := len(added) > 0 || len(removed) > 0
 	if previous.isCluster() && hostsChanged {
 		printMembershipSteps(staying[0], added, removed, out) // checkNewHosts has ensured that a host stays
 	}
 
-	out.printLine("\nThen give the applications the new %s.", d.path(appEnvironmentFile))
+	out.printLine("\nThen give the applications the new %s.", dir.path(appEnvironmentFile))
 	if previous.PlainMemcached != next.PlainMemcached {
 		out.printLine("Until then, they cannot use a node that you have restarted.")
 	}
@@ -120,8 +120,8 @@ func printMembershipSteps(stayingHost string, added, removed []string, out repor
 	}
 }
 
-func printInstall(d directory, hosts []string, out reporter) {
+func printInstall(dir directory, hosts []string, out reporter) {
 	for _, host := range hosts {
-		out.printLine("  ssh %[1]s sudo qserver init -node %[1]s < %s", host, shell.Quote(d.path(bundleFile)))
+		out.printLine("  ssh %[1]s sudo qserver init -node %[1]s < %s", host, shell.Quote(dir.path(bundleFile)))
 	}
 }

@@ -51,9 +51,9 @@ func (p plan) withChange(change planChange) (next plan, err error) {
 	return next, nil
 }
 
-// applyTo returns a copy of p with the given hosts and options, and with host names in their canonical form.
-func (change planChange) applyTo(p plan) (next plan, err error) {
-	next = p
+// applyTo returns a copy of previous with the given hosts and options, and with host names in their canonical form.
+func (change planChange) applyTo(previous plan) (next plan, err error) {
+	next = previous
 	if len(change.hosts) > 0 {
 		next.Hosts, err = parseHosts(change.hosts)
 		if err != nil {

@@ -11,9 +11,9 @@ import (
 
 // prepare implements qserver init without -node. It creates or updates the setup directory, including the bundle that
 // the operator then installs on each node, and prints the next steps.
-func prepare(ctx context.Context, d directory, change planChange, out reporter) error {
+func prepare(ctx context.Context, dir directory, change planChange, out reporter) error {
 	// Apply the command line to the hosts and options of the previous run, if there was one.
-	saved, err := d.savedBundle()
+	saved, err := dir.savedBundle()
 	if err != nil {
 		return err
 	}
@@ -22,68 +22,68 @@ func prepare(ctx context.Context, d directory, change planChange, out reporter) 
 		return err
 	}
 
-	created, err := d.create()
+	created, err := dir.create()
 	if err != nil {
 		return err
 	}
-	packed, err := updateDirectory(ctx, d, saved.Plan, next, out)
+	newBundle, err := updateDirectory(ctx, dir, saved.Plan, next, out)
 	if err != nil {
 		return err
 	}
 
 	// Add the hosts to the user's server list, so that the printed commands can use -server.
-	server := saveServers(d, next, out)
+	server := saveServers(dir, next, out)
 
 	warnOfRisks(next, out)
 	if created {
-		printFirstSteps(d, next, server, out)
+		printFirstSteps(dir, next, server, out)
 	} else {
-		printLaterSteps(d, saved, packed, out)
+		printLaterSteps(dir, saved, newBundle, out)
 	}
 	return nil
 }
 
 // updateDirectory updates the setup directory for a new plan, which holds the user's choices, such as the hosts. It
 // saves and returns the new bundle: the plan together with the files that each node needs.
-func updateDirectory(ctx context.Context, d directory, previous, next plan, out reporter) (*bundle, error) {
-	if err := recreateCAIfRemoved(d, out); err != nil {
+func updateDirectory(ctx context.Context, dir directory, previous, next plan, out reporter) (*bundle, error) {
+	if err := recreateCAIfRemoved(dir, out); err != nil {
 		return nil, err
 	}
 
-	newBundle, err := d.buildBundle(next)
+	newBundle, err := dir.buildBundle(next)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.checkPasswords(ctx, out); err != nil {
+	if err := dir.checkPasswords(ctx, out); err != nil {
 		return nil, err
 	}
-	if err := d.updateAppEnvironment(previous, next, out); err != nil {
+	if err := dir.updateAppEnvironment(previous, next, out); err != nil {
 		return nil, err
 	}
-	if err := d.saveBundle(newBundle); err != nil {
+	if err := dir.saveBundle(newBundle); err != nil {
 		return nil, err
 	}
 	return newBundle, nil
 }
 
 // warnOfRisks warns of choices that weaken availability or security.
-func warnOfRisks(p plan, out reporter) {
-	if len(p.Hosts) == 2 {
+func warnOfRisks(setupPlan plan, out reporter) {
+	if len(setupPlan.Hosts) == 2 {
 		out.warn("a cluster of two nodes stops if either fails; use three")
 	}
-	if p.PlainMemcached {
+	if setupPlan.PlainMemcached {
 		out.warn("with -plain-memcached, jobs and the application's password cross the network unencrypted")
 	}
 }
 
 // recreateCAIfRemoved creates a new CA if the operator has asked for one, by removing the CA's two files.
-func recreateCAIfRemoved(d directory, out reporter) error {
-	onlyCAWasRemoved := d.lacks(caFile) && d.lacks(caKeyFile) && !d.lacks(secretFile) && !d.lacks(bundleFile)
+func recreateCAIfRemoved(dir directory, out reporter) error {
+	onlyCAWasRemoved := dir.lacks(caFile) && dir.lacks(caKeyFile) && !dir.lacks(secretFile) && !dir.lacks(bundleFile)
 	if !onlyCAWasRemoved {
 		return nil
 	}
 
-	if err := d.createCA(); err != nil {
+	if err := dir.createCA(); err != nil {
 		return err
 	}
 	out.warn("created a new CA, which the nodes and clients do not know yet")
@@ -92,9 +92,9 @@ func recreateCAIfRemoved(d directory, out reporter) error {
 
 // saveServers adds the hosts to the user's server list. It returns the name of an entry that leads to them, or a
 // placeholder. A failure is only a warning, because the nodes do not need the list.
-func saveServers(d directory, p plan, out reporter) (name string) {
-	for _, host := range p.withLoadBalancer(p.Hosts...) {
-		if err := saveServer(d, host); err != nil {
+func saveServers(dir directory, setupPlan plan, out reporter) (name string) {
+	for _, host := range setupPlan.withLoadBalancer(setupPlan.Hosts...) {
+		if err := saveServer(dir, host); err != nil {
 			out.warn("%s was not added to your server list: %v", host, err)
 			continue
 		}
@@ -103,12 +103,12 @@ func saveServers(d directory, p plan, out reporter) (name string) {
 	return cmp.Or(name, "NAME")
 }
 
-func saveServer(d directory, host string) error {
-	absolute, err := filepath.Abs(string(d))
+func saveServer(dir directory, host string) error {
+	absDir, err := filepath.Abs(string(dir))
 	if err != nil {
 		return err
 	}
-	return remote.SaveServer(host, httpURL(host), operatorUser, filepath.Join(absolute, operatorPasswordFile), filepath.Join(absolute, caFile))
+	return remote.SaveServer(host, httpURL(host), operatorUser, filepath.Join(absDir, operatorPasswordFile), filepath.Join(absDir, caFile))
 }
 
 func httpURL(host string) string { return "https://" + net.JoinHostPort(host, httpPort) }
