@@ -36,9 +36,12 @@ func (l *loader) fitMemory() {
 	lower("max-item-size", &config.MaxItemSize, largestMessage)
 	lower("body-memory", &config.BodyMemory, max(config.MaxItemSize, quarter))
 
-	config.Notes = append(config.Notes, fmt.Sprintf(
-		"container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s", RoundSize(limit),
-		settings.FormatSize(config.Memory), settings.FormatSize(config.BodyMemory), settings.FormatSize(config.MaxItemSize)))
+	note := fmt.Sprintf("container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s",
+		RoundSize(limit),
+		settings.FormatSize(config.Memory),
+		settings.FormatSize(config.BodyMemory),
+		settings.FormatSize(config.MaxItemSize))
+	config.Notes = append(config.Notes, note)
 }
 
 // MemoryWarning explains why the server can outgrow its container with these settings, or returns "".
@@ -58,9 +61,9 @@ func (c *Config) MemoryWarning() string {
 		flag          string
 		size, maxSize int64
 	}{
-		{"memory", c.Memory, max(minMemory, half)},
-		{"body-memory", c.BodyMemory, half},
-		{"max-item-size", c.MaxItemSize, largestMessage},
+		{flag: "memory", size: c.Memory, maxSize: max(minMemory, half)},
+		{flag: "body-memory", size: c.BodyMemory, maxSize: half},
+		{flag: "max-item-size", size: c.MaxItemSize, maxSize: largestMessage},
 	}
 
 	var reductions []string
@@ -80,4 +83,8 @@ func (c *Config) MemoryWarning() string {
 
 // containerShare returns 1/n of what a container's limit leaves for data, rounded down to whole MiB but at least
 // one.
-func containerShare(limit, n int64) int64 { return max(mib, (limit-processMemory)/n/mib*mib) }
+func containerShare(limit, parts int64) int64 {
+	share := (limit - processMemory) / parts
+	roundedDown := share / mib * mib
+	return max(mib, roundedDown)
+}

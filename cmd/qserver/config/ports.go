@@ -9,8 +9,11 @@ import (
 
 // checkPorts refuses addresses that would need the same port on this machine. It looks up no names.
 func (l *loader) checkPorts() error {
-	c := l.config
-	listeners := []listener{newListener("listen", c.Listen), newListener("admin", c.Admin), newListener("cluster-listen", c.ClusterListen)}
+	listeners := []listener{
+		newListener("listen", l.config.Listen),
+		newListener("admin", l.config.Admin),
+		newListener("cluster-listen", l.config.ClusterListen),
+	}
 	for i, own := range listeners {
 		for _, other := range listeners[i+1:] {
 			if err := l.checkOverlap(own, other); err != nil {
@@ -26,13 +29,18 @@ func (l *loader) checkPorts() error {
 
 // checkOverlap returns an error if two of this server's listeners need the same port.
 func (l *loader) checkOverlap(a, b listener) error {
-	flags := a.flag + " " + b.flag
-	switch {
-	case a.port == 0 || a.port != b.port:
+	samePort := a.port != 0 && a.port == b.port // 0 means any free port, or that the flag is not set
+	if !samePort {
 		return nil
-	case a.text == b.text:
+	}
+
+	flags := a.flag + " " + b.flag
+	if a.text == b.text {
 		return l.conflictError(flags, "-%s and -%s are both %s: each needs its own port", a.flag, b.flag, a.text)
-	case a.host == b.host || a.onAllInterfaces() || b.onAllInterfaces():
+	}
+
+	hostsOverlap := a.host == b.host || a.onAllInterfaces() || b.onAllInterfaces()
+	if hostsOverlap {
 		return l.conflictError(flags, "-%s %s and -%s %s overlap: each needs its own port", a.flag, a.text, b.flag, b.text)
 	}
 	return nil
@@ -41,10 +49,15 @@ func (l *loader) checkOverlap(a, b listener) error {
 // checkNotPeer returns an error if another cluster node's address leads to one of this server's own listeners.
 func (l *loader) checkNotPeer(own listener) error {
 	for _, peerAddress := range l.config.Cluster {
+		if peerAddress == l.config.ClusterListen {
+			continue // this node's own entry
+		}
+
 		peer := newListener("cluster", peerAddress)
 		samePort := own.port != 0 && own.port == peer.port
-		sameHost := own.host == peer.host || (own.onAllInterfaces() && peer.ip.IsLoopback())
-		if peerAddress != l.config.ClusterListen && samePort && sameHost {
+		reachedByLoopback := own.onAllInterfaces() && peer.ip.IsLoopback()
+		sameHost := own.host == peer.host || reachedByLoopback
+		if samePort && sameHost {
 			flagNames := "cluster " + own.flag // a space-separated list
 			return l.conflictError(flagNames,
 				"-cluster names %s as another node, but this server's -%s %s listens there",
@@ -78,5 +91,7 @@ func newListener(flag, text string) listener {
 
 // onAllInterfaces reports whether the port is opened on all addresses, as it is for a host name in -cluster-listen.
 func (l listener) onAllInterfaces() bool {
-	return l.host == "" || l.ip.IsUnspecified() || (l.flag == "cluster-listen" && !l.ip.IsValid())
+	isWildcard := l.host == "" || l.ip.IsUnspecified()
+	isClusterHostName := l.flag == "cluster-listen" && !l.ip.IsValid()
+	return isWildcard || isClusterHostName
 }

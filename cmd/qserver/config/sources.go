@@ -35,17 +35,18 @@ func newLoader() (*loader, error) {
 	loaded.specs = loaded.config.specs()
 	for _, spec := range loaded.specs {
 		loaded.settings[spec.Name] = setting{source: defaultSource}
-		if spec.Default != "" {
-			if err := loaded.set(spec, spec.Default, defaultSource); err != nil {
-				return nil, fmt.Errorf("default of -%s: %w", spec.Name, err)
-			}
+		if spec.Default == "" {
+			continue
+		}
+		if err := loaded.set(spec, spec.Default, defaultSource); err != nil {
+			return nil, fmt.Errorf("default of -%s: %w", spec.Name, err)
 		}
 	}
 	return loaded, nil
 }
 
 func (l *loader) set(spec Spec, text, source string) error {
-	l.settings[spec.Name] = setting{text, source}
+	l.settings[spec.Name] = setting{text: text, source: source}
 	return spec.set(text)
 }
 
@@ -55,11 +56,16 @@ func (l *loader) isExplicit(name string) bool { return l.settings[name].source !
 // load reads the defaults, the configuration file, the environment and the command line.
 func load(containerMemory int64, args, environ []string) (*loader, error) {
 	loaded, err := loadWithFile("", args, environ) // a first pass finds -config in the environment or the arguments
-	if err == nil && loaded.config.File != "" && !loaded.config.Version {
-		loaded, err = loadWithFile(loaded.config.File, args, environ)
-	}
 	if err != nil {
 		return nil, err
+	}
+
+	needsFile := loaded.config.File != "" && !loaded.config.Version
+	if needsFile {
+		loaded, err = loadWithFile(loaded.config.File, args, environ)
+		if err != nil {
+			return nil, err
+		}
 	}
 	loaded.config.ContainerMemory = containerMemory
 	if containerMemory > 0 {
@@ -71,16 +77,19 @@ func load(containerMemory int64, args, environ []string) (*loader, error) {
 // loadWithFile applies the defaults, file (unless it is ""), the environment and the command line, in that order.
 func loadWithFile(file string, args, environ []string) (*loader, error) {
 	loaded, err := newLoader()
-	if err == nil && file != "" {
-		err = loaded.readFile(file)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		err = loaded.readEnvironment(environ)
+
+	if file != "" {
+		if err := loaded.readFile(file); err != nil {
+			return loaded, err
+		}
 	}
-	if err == nil {
-		err = loaded.readArgs(args)
+	if err := loaded.readEnvironment(environ); err != nil {
+		return loaded, err
 	}
-	return loaded, err
+	return loaded, loaded.readArgs(args)
 }
 
 // readArgs applies the command line, which may mix qserver's flags with those of Kyoto Tycoon's ktserver.
@@ -169,7 +178,8 @@ func (l *loader) formatYAML() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		fmt.Fprintf(&out, "%-43s # %s\n", spec.Name+": "+value, strings.ReplaceAll(effective.source, "\n", " "))
+		source := strings.ReplaceAll(effective.source, "\n", " ") // a line break would end the comment
+		fmt.Fprintf(&out, "%-43s # %s\n", spec.Name+": "+value, source)
 	}
 
 	// Omit the blank line before the first heading.

@@ -77,17 +77,17 @@ type unsupportedOption struct {
 // row indicates whether the option takes a value, and gives its name and any reason to show.
 func (t *tycoon) declareIgnored() {
 	ignored := []unsupportedOption{
-		{t.declareValue, "rts", "a slave's position is stored in its data directory"},
-		{t.declareValue, "th", "connections do not need a thread each"},
-		{t.declareValue, "ulog", "the update log is in the data directory"},
-		{t.declareSwitch, "oat", ""},
-		{t.declareSwitch, "onl", ""},
-		{t.declareSwitch, "otl", ""},
-		{t.declareSwitch, "onr", "only qserver repair repairs data"},
-		{t.declareSwitch, "ash", "qserver always syncs to the physical disk"},
-		{t.declareValue, "bgs", "messages are always stored on disk"},
-		{t.declareValue, "bgsi", ""},
-		{t.declareValue, "bgsc", ""},
+		{declare: t.declareValue, name: "rts", why: "a slave's position is stored in its data directory"},
+		{declare: t.declareValue, name: "th", why: "connections do not need a thread each"},
+		{declare: t.declareValue, name: "ulog", why: "the update log is in the data directory"},
+		{declare: t.declareSwitch, name: "oat"},
+		{declare: t.declareSwitch, name: "onl"},
+		{declare: t.declareSwitch, name: "otl"},
+		{declare: t.declareSwitch, name: "onr", why: "only qserver repair repairs data"},
+		{declare: t.declareSwitch, name: "ash", why: "qserver always syncs to the physical disk"},
+		{declare: t.declareValue, name: "bgs", why: "messages are always stored on disk"},
+		{declare: t.declareValue, name: "bgsi"},
+		{declare: t.declareValue, name: "bgsc"},
 	}
 
 	for _, option := range ignored {
@@ -100,12 +100,18 @@ func (t *tycoon) declareIgnored() {
 
 // declareRefused declares the options that would be harmful to ignore.
 func (t *tycoon) declareRefused() {
-	for _, option := range []unsupportedOption{
-		{t.declareSwitch, "ord", "a queue can't be served from a read-only database"},
-		{t.declareValue, "scr", "there are no Lua scripts"},
-		{t.declareSwitch, "dmn", "run it under a service manager, or in the background with &"},
-		{t.declareValue, "pldb", "there are no database plug-ins; messages are stored in the data directory"},
-	} {
+	refused := []unsupportedOption{
+		{declare: t.declareSwitch, name: "ord", why: "a queue can't be served from a read-only database"},
+		{declare: t.declareValue, name: "scr", why: "there are no Lua scripts"},
+		{declare: t.declareSwitch, name: "dmn", why: "run it under a service manager, or in the background with &"},
+		{
+			declare: t.declareValue,
+			name:    "pldb",
+			why:     "there are no database plug-ins; messages are stored in the data directory",
+		},
+	}
+
+	for _, option := range refused {
 		option.declare(option.name, func(string) error { return errors.New("not supported: " + option.why) })
 	}
 }
@@ -148,7 +154,8 @@ func (t *tycoon) setSyncEvery(arg string) error {
 	if err := parseSeconds(arg); err != nil {
 		return err
 	}
-	if interval > 0 && (t.syncEvery == 0 || interval < t.syncEvery) {
+	isShortest := t.syncEvery == 0 || interval < t.syncEvery
+	if interval > 0 && isShortest {
 		t.syncEvery = max(interval, time.Millisecond)
 	}
 	return nil
@@ -192,11 +199,14 @@ func (t *tycoon) setPluginOption(name, value string) error {
 	case "host":
 		t.plexHost = value
 	case "port":
-		return port(&t.plexPort)(value)
+		setPort := port(&t.plexPort)
+		return setPort(value)
 	case "tout":
-		return decimal(&t.config.IdleTimeout, time.Second)(value)
+		setIdleTimeout := decimal(&t.config.IdleTimeout, time.Second)
+		return setIdleTimeout(value)
 	case "qtout":
-		return decimal(&t.queueWait, time.Second)(value)
+		setQueueWait := decimal(&t.queueWait, time.Second)
+		return setQueueWait(value)
 	case "opts":
 		if strings.Contains(value, "r") {
 			return errors.New("r is not supported: a queue can't be read-only")
@@ -251,7 +261,8 @@ func (t *tycoon) applyAddresses(given map[string]bool) error {
 		return err
 	}
 
-	hostMissing := t.host == "" || (t.hasMemcachedPlugin && t.plexHost == "")
+	pluginHostMissing := t.hasMemcachedPlugin && t.plexHost == ""
+	hostMissing := t.host == "" || pluginHostMissing
 	if t.hasKtserverArgs && hostMissing {
 		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
 	}
@@ -271,13 +282,20 @@ func (t *tycoon) applyQueueWait() {
 // applyAutoSync makes -sync as strong as -oas, -asi and -uasi ask for, never weaker.
 func (t *tycoon) applyAutoSync() {
 	config := t.config
-	switch {
-	case t.syncAlways:
-		config.Sync, config.SyncInterval = storage.SyncAlways, 0
-	case t.syncEvery == 0:
-	case config.Sync == storage.SyncNever, config.Sync == storage.SyncInterval && t.syncEvery < config.SyncInterval:
-		config.Sync, config.SyncInterval = storage.SyncInterval, t.syncEvery
-	default:
+	if t.syncAlways {
+		config.Sync = storage.SyncAlways
+		config.SyncInterval = 0
+		return
+	}
+	if t.syncEvery == 0 {
+		return // neither -asi nor -uasi asks for syncs
+	}
+
+	syncsTooRarely := config.Sync == storage.SyncInterval && config.SyncInterval > t.syncEvery
+	if config.Sync == storage.SyncNever || syncsTooRarely {
+		config.Sync = storage.SyncInterval
+		config.SyncInterval = t.syncEvery
+	} else {
 		t.noteIgnored("-asi, -uasi", "-sync "+config.SyncText()+" is at least as durable")
 	}
 }
@@ -375,7 +393,9 @@ func (t *tycoon) applyDatabaseParameters(parameters string, given map[string]boo
 type WordError string
 
 func (w WordError) Error() string {
-	return fmt.Sprintf("unknown command %s (qserver -help lists the commands); to start a server with the data directory %s, run: qserver -data %s", string(w), string(w), shell.Quote(string(w)))
+	word := string(w)
+	return fmt.Sprintf("unknown command %s (qserver -help lists the commands); "+
+		"to start a server with the data directory %s, run: qserver -data %s", word, word, shell.Quote(word))
 }
 
 // CheckData returns an error if -data names a regular file. For a Kyoto Cabinet file, the error explains how to
@@ -385,14 +405,17 @@ func (c *Config) CheckData() error {
 	if err != nil || !info.Mode().IsRegular() {
 		return nil // the store creates a missing directory, and reports any other problem
 	}
-	head := make([]byte, 3)
+	// The first bytes only select the error's text, so a failure to read them does not matter.
+	const cabinetMagic = "KC\n"
+	head := make([]byte, len(cabinetMagic))
 	if file, err := os.Open(c.Data); err == nil {
 		_, _ = io.ReadFull(file, head)
 		file.Close()
 	}
-	if string(head) == "KC\n" {
-		return fmt.Errorf("%s is a Kyoto Cabinet file: start ktserver with it on other ports, move its messages as described in"+
-			" docs/kyoto-tycoon.md, and give qserver its own directory, such as -data %s.qserver", c.Data, shell.Quote(c.Data))
+	if string(head) == cabinetMagic {
+		return fmt.Errorf("%s is a Kyoto Cabinet file: start ktserver with it on other ports, "+
+			"move its messages as described in docs/kyoto-tycoon.md, "+
+			"and give qserver its own directory, such as -data %s.qserver", c.Data, shell.Quote(c.Data))
 	}
 	return fmt.Errorf("%s is a file, not a data directory", c.Data)
 }

@@ -49,9 +49,12 @@ func Duration(dest *time.Duration, low, high time.Duration) func(string) error {
 // decimal accepts a decimal number of units, as Kyoto Tycoon does for times. Numbers below 0 become 0. Numbers above
 // 1e9 are refused, which keeps the result within a time.Duration (about 9e9 seconds) if unit is at most a second.
 func decimal(dest *time.Duration, unit time.Duration) func(string) error {
+	const maxUnits = 1e9 // fits a time.Duration (about 9e9 seconds) if unit is at most a second
+
 	return func(input string) error {
 		units, err := strconv.ParseFloat(input, 64)
-		if err != nil || math.IsNaN(units) || units > 1e9 {
+		isNumber := err == nil && !math.IsNaN(units)
+		if !isNumber || units > maxUnits {
 			return fmt.Errorf("expected a number, in units of %v", unit)
 		}
 		*dest = time.Duration(max(units, 0) * float64(unit))
@@ -62,10 +65,12 @@ func decimal(dest *time.Duration, unit time.Duration) func(string) error {
 // Address accepts host:port. Without a host it means all addresses of the machine. Port 0 means any free port.
 func Address(dest *string) func(string) error {
 	return func(input string) error {
-		_, portNumber, err := net.SplitHostPort(input)
 		if strings.Contains(input, "/") {
 			return errors.New("expected host:port, without http://")
-		} else if err != nil {
+		}
+
+		_, portNumber, err := net.SplitHostPort(input)
+		if err != nil {
 			return errors.New("expected host:port, such as 127.0.0.1:9000")
 		}
 		if err := checkPortNumber(portNumber); err != nil {
@@ -82,7 +87,8 @@ func addresses(dest *[]string) func(string) error {
 		var list []string
 		for item := range strings.SplitSeq(input, ",") {
 			var address string
-			if err := Address(&address)(item); err != nil {
+			parseAddress := Address(&address)
+			if err := parseAddress(item); err != nil {
 				return err
 			}
 			if slices.Contains(list, address) {
@@ -115,8 +121,10 @@ func checkPortNumber(input string) error {
 func hosts(dest *[]string) func(string) error {
 	return func(input string) error {
 		names := strings.Split(input, ",")
-		if slices.ContainsFunc(names, func(name string) bool { return name == "" || strings.ContainsAny(name, " /") }) {
-			return errors.New("expected host names without port, separated by commas")
+		for _, name := range names {
+			if name == "" || strings.ContainsAny(name, " /") {
+				return errors.New("expected host names without port, separated by commas")
+			}
 		}
 		*dest = names
 		return nil
@@ -141,21 +149,30 @@ func (c *Config) setPprof(input string) error {
 		c.Pprof = true
 		return nil
 	}
-	if value.Bool(&c.Pprof)(input) != nil {
+	setEnabled := value.Bool(&c.Pprof)
+	if err := setEnabled(input); err != nil {
 		return errors.New("expected on, off or public")
 	}
 	return nil
 }
 
 func (c *Config) setSync(input string) error {
-	if mode, interval, ok := strings.Cut(input, "="); ok && value.Word(mode) == "interval" {
+	name, interval, hasValue := strings.Cut(input, "=")
+	if hasValue && value.Word(name) == "interval" {
 		c.Sync = storage.SyncInterval
-		return Duration(&c.SyncInterval, time.Millisecond, time.Hour)(interval)
+		setInterval := Duration(&c.SyncInterval, time.Millisecond, time.Hour)
+		return setInterval(interval)
 	}
-	mode, ok := map[string]storage.SyncMode{"always": storage.SyncAlways, "enqueue": storage.SyncEnqueue, "never": storage.SyncNever}[value.Word(input)]
+	modes := map[string]storage.SyncMode{
+		"always":  storage.SyncAlways,
+		"enqueue": storage.SyncEnqueue,
+		"never":   storage.SyncNever,
+	}
+	mode, ok := modes[value.Word(input)]
 	if !ok {
 		return errors.New("expected always, enqueue, interval=DURATION or never")
 	}
-	c.Sync, c.SyncInterval = mode, 0
+	c.Sync = mode
+	c.SyncInterval = 0
 	return nil
 }

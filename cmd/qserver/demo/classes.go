@@ -38,10 +38,14 @@ func (q *queue) nextBody() string {
 func (q *queue) behavior(body []byte, deployed bool) (runTime time.Duration, failureRate float64) {
 	name := string(jobinfo.AppendClass(nil, body))
 	for _, class := range q.classes {
+		if class.name != name {
+			continue
+		}
+
 		switch {
-		case class.name != name:
 		case deployed && class.slows:
-			return 15 * class.meanRunTime, 0
+			const slowdown = 15
+			return slowdown * class.meanRunTime, 0
 		case deployed && class.breaks:
 			return class.meanRunTime, 1
 		default:

@@ -51,7 +51,8 @@ const (
 // enqueueKey is the key for the queue's next job.
 func (q *queue) enqueueKey() string {
 	if q.sellers {
-		return fmt.Sprintf("%s/group=seller-%d", q.name, 101+rand.IntN(12))
+		seller := 101 + rand.IntN(12)
+		return fmt.Sprintf("%s/group=seller-%d", q.name, seller)
 	}
 	return q.name
 }
@@ -260,7 +261,8 @@ func (r *simulation) setUp(ctx context.Context) error {
 	}
 
 	for i := range 40 { // delayed reminders about abandoned carts
-		reminder := map[string]any{"body": r.fillTemplate(order), "delay": fmt.Sprintf("%ds", 600+71*i)}
+		delaySeconds := 600 + 71*i // spread from 10 minutes to almost an hour
+		reminder := map[string]any{"body": r.fillTemplate(order), "delay": fmt.Sprintf("%ds", delaySeconds)}
 		if err := r.callAPI(ctx, "POST queues/cart.abandoned/messages", reminder); err != nil {
 			return err
 		}
@@ -306,7 +308,8 @@ func (r *simulation) callAPI(ctx context.Context, request string, body any) erro
 		}
 	}
 
-	req, err := http.NewRequestWithContext(ctx, method, "http://"+r.http+"/api/v1/"+path, bytes.NewReader(encoded))
+	url := "http://" + r.http + "/api/v1/" + path
+	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(encoded))
 	if err != nil {
 		return err
 	}
@@ -329,9 +332,17 @@ func (r *simulation) fillTemplate(template string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.lastOrderID += 1 + rand.Int64N(9999)
+	orderID := r.lastOrderID
+
+	// The other values derive from the order ID. Their ranges only have to look plausible.
 	names := []string{"佐藤", "鈴木", "高橋", "田中", "渡辺", "伊藤", "中村", "小林"}
-	return strings.NewReplacer("ID", fmt.Sprint(r.lastOrderID), "NAME", names[r.lastOrderID%8], "USER", fmt.Sprint(4700+r.lastOrderID%40),
-		"N", fmt.Sprint(100+r.lastOrderID%8999)).Replace(template)
+	replacer := strings.NewReplacer(
+		"ID", fmt.Sprint(orderID),
+		"NAME", names[orderID%int64(len(names))],
+		"USER", fmt.Sprint(4700+orderID%40),
+		"N", fmt.Sprint(100+orderID%8999),
+	)
+	return replacer.Replace(template)
 }
 
 // keepConnected calls use with a new connection, and again a second after each return, until ctx is canceled.
@@ -349,7 +360,9 @@ func (r *simulation) produce(ctx context.Context, client *memcache.Client, q *qu
 		if err := r.set(client, q.enqueueKey(), q.nextBody()); err != nil {
 			return err
 		}
-		sleep(ctx, time.Duration(rand.ExpFloat64()/q.perSecond*float64(time.Second)))
+
+		pauseSeconds := rand.ExpFloat64() / q.perSecond
+		sleep(ctx, time.Duration(pauseSeconds*float64(time.Second)))
 	}
 	return nil
 }
@@ -359,7 +372,7 @@ func (r *simulation) enqueueLargeImport(ctx context.Context) {
 	client := r.connect(ctx)
 	defer client.Close()
 	for range floodJobs {
-		if r.set(client, floodKey, product) != nil {
+		if err := r.set(client, floodKey, product); err != nil {
 			return
 		}
 	}
@@ -415,14 +428,17 @@ func (r *simulation) connect(ctx context.Context) *memcache.Client {
 	client.Timeout = time.Minute // longer than a get waits
 	client.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
-		if err == nil {
-			context.AfterFunc(ctx, func() { conn.Close() })
+		if err != nil {
+			return nil, err
 		}
-		return conn, err
+
+		context.AfterFunc(ctx, func() { conn.Close() })
+		return conn, nil
 	}
 	return client
 }
 
 func (r *simulation) set(client *memcache.Client, key, template string) error {
-	return client.Set(&memcache.Item{Key: key, Value: []byte(r.fillTemplate(template))})
+	text := r.fillTemplate(template)
+	return client.Set(&memcache.Item{Key: key, Value: []byte(text)})
 }

@@ -27,9 +27,12 @@ func WritePast(dir string) error {
 		shop.queues = append(shop.queues, storage.QueueStats{Name: q.name})
 	}
 	shop.times = make([]storage.QueueTimes, len(shopQueues))
+	// Record the last week coarsely, and then the last hour in detail.
+	const week = 7 * 24 * time.Hour
+	statsAt := func(at time.Time) history.Source { return shop.advanceTo(at) }
 	now := time.Now()
-	recorder.Replay(now.Add(-7*24*time.Hour), 5*time.Minute, func(at time.Time) history.Source { return shop.advanceTo(at) })
-	recorder.Replay(now.Add(-time.Hour), 30*time.Second, func(at time.Time) history.Source { return shop.advanceTo(at) })
+	recorder.Replay(now.Add(-week), 5*time.Minute, statsAt)
+	recorder.Replay(now.Add(-time.Hour), 30*time.Second, statsAt)
 	return recorder.Close()
 }
 
@@ -83,12 +86,15 @@ func (p *past) sumQueues() (sum storage.QueueStats) {
 
 // simulateCounts adds the jobs of the elapsedSeconds before at to a queue's statistics, and sets its gauges.
 func simulateCounts(q *queue, stats *storage.QueueStats, at time.Time, elapsedSeconds float64) {
-	// The number of jobs follows the time of day, give or take 15%. For failures, adding noise before truncating
-	// rounds at random, so that small rates do not always yield 0.
-	jobs := int64(q.perSecond * loadFactor(at) * elapsedSeconds * (0.85 + 0.3*noise(at, q.name)))
+	// The number of jobs follows the time of day, give or take 15%.
+	jitter := 0.85 + 0.3*noise(at, q.name)
+	jobs := int64(q.perSecond * loadFactor(at) * elapsedSeconds * jitter)
 	stats.TotalItems += jobs
 	stats.TotalAcked = stats.TotalItems
-	failed := int64(float64(jobs)*(q.failureRate+q.retryRate/10) + noise(at, q.name+"fails"))
+
+	// Adding noise before truncating rounds at random, so that small rates do not always yield 0.
+	failedShare := q.failureRate + q.retryRate/10
+	failed := int64(float64(jobs)*failedShare + noise(at, q.name+"fails"))
 	stats.FailedAttempts += failed
 
 	stats.Ready = int64(3 * noise(at, q.name+"ready") * q.perSecond * q.meanRunTime.Seconds())
@@ -118,7 +124,11 @@ func (p *past) Stats() storage.Stats { return p.totals }
 
 func (p *past) EachQueue(after string, use func(*storage.QueueStats) bool) {
 	for i := range p.queues {
-		if p.queues[i].Name > after && !use(&p.queues[i]) {
+		stats := &p.queues[i]
+		if stats.Name <= after {
+			continue
+		}
+		if !use(stats) {
 			return
 		}
 	}
@@ -139,7 +149,11 @@ func loadFactor(at time.Time) float64 {
 		hoursFromPeak := math.Mod(hour-peakHour+36, 24) - 12 // from -12 to 12, wrapping at midnight
 		return math.Exp(-hoursFromPeak * hoursFromPeak / width)
 	}
-	return 0.45 + 1.3*bellCurve(21, 9) + 0.8*bellCurve(12.5, 8)
+
+	const baseLoad = 0.45
+	eveningPeak := 1.3 * bellCurve(21, 9)
+	noonPeak := 0.8 * bellCurve(12.5, 8)
+	return baseLoad + eveningPeak + noonPeak
 }
 
 // noise returns a pseudorandom number from 0 to 1 that depends only on the time and the name.

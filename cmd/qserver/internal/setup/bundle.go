@@ -43,7 +43,8 @@ func (b *bundle) encode() ([]byte, error) {
 		return nil, err
 	}
 	sum := sha256.Sum256(content)
-	return pem.EncodeToMemory(&pem.Block{Type: bundleType, Bytes: append(content, sum[:]...)}), nil
+	block := &pem.Block{Type: bundleType, Bytes: append(content, sum[:]...)}
+	return pem.EncodeToMemory(block), nil
 }
 
 // readBundle reads and validates a bundle. Its errors never quote the input, which may be a secret.
@@ -52,7 +53,8 @@ func readBundle(r io.Reader) (*bundle, error) {
 	if err != nil {
 		return nil, err
 	}
-	content, err := unwrapBundle(bytes.TrimSpace(textfile.DecodeLines(text)))
+	text = bytes.TrimSpace(textfile.DecodeLines(text))
+	content, err := unwrapBundle(text)
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitData, err)
 	}
@@ -63,7 +65,11 @@ func readBundle(r io.Reader) (*bundle, error) {
 	if err := decoder.Decode(&decoded); err != nil {
 		return nil, cli.WithCode(cli.ExitData, errors.New("the bundle is from a newer qserver: upgrade this one"))
 	}
-	return &decoded, cli.WithCode(cli.ExitData, decoded.validate())
+
+	if err := decoded.validate(); err != nil {
+		return &decoded, cli.WithCode(cli.ExitData, err)
+	}
+	return &decoded, nil
 }
 
 // unwrapBundle verifies a bundle, the file that qserver init prepares for the nodes, and returns its JSON. text is a
@@ -92,7 +98,8 @@ func unwrapBundle(text []byte) ([]byte, error) {
 
 // validate refuses files that a server would not start with. They must not reach a node, where they are never replaced.
 func (b *bundle) validate() error {
-	if _, err := parseHosts(b.Plan.withLoadBalancer(b.Plan.Hosts...)); err != nil {
+	hosts := b.Plan.withLoadBalancer(b.Plan.Hosts...)
+	if _, err := parseHosts(hosts); err != nil {
 		return err
 	}
 	for _, name := range nodeFiles {
@@ -101,7 +108,9 @@ func (b *bundle) validate() error {
 		}
 	}
 
-	_, err := authority.Parse(textfile.DecodeLines(b.Files[caFile]), textfile.DecodeLines(b.Files[caKeyFile]))
+	caCert := textfile.DecodeLines(b.Files[caFile])
+	caKey := textfile.DecodeLines(b.Files[caKeyFile])
+	_, err := authority.Parse(caCert, caKey)
 	if err != nil {
 		return fmt.Errorf("%s with %s: %w", caFile, caKeyFile, err)
 	}

@@ -48,7 +48,7 @@ The second command installs the bundle in /etc/qserver, checks it, and starts th
 Neither command replaces a secret, an edited file or data. See docs/production.md.
 `,
 		Run: func(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
-			return run(ctx, args, os.Stdin, reporter{stdout, stderr})
+			return run(ctx, args, os.Stdin, reporter{stdout: stdout, stderr: stderr})
 		},
 	}
 }
@@ -116,7 +116,8 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 	describesCluster := len(hosts) > 0 || given["dir"] || given["load-balancer"] || given["plain-memcached"]
 	switch {
 	case given["node"] && describesCluster:
-		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, and takes only -root (qserver init -help)")
+		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, " +
+			"and takes only -root (qserver init -help)")
 	case given["root"] && !given["node"]:
 		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
 	case given["plain-memcached"] && slices.ContainsFunc(hosts, isBoolean):
@@ -125,7 +126,10 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 	return nil
 }
 
-func isBoolean(word string) bool { return value.Bool(new(bool))(word) == nil }
+func isBoolean(word string) bool {
+	_, err := value.ParseBool(word)
+	return err == nil
+}
 
 // runOnNode implements qserver init -node, which sets this machine up as the host named node. root is the directory to
 // install under, or "" for a system-wide installation.

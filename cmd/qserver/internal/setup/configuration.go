@@ -28,7 +28,8 @@ func renderConfiguration(setupPlan plan, node, data string) string {
 	}
 
 	lines := []string{
-		"# You may edit this file, but qserver init then no longer updates it. The keys are the server's flags: see man qserver.",
+		"# You may edit this file, but qserver init then no longer updates it. " +
+			"The keys are the server's flags: see man qserver.",
 		"# After a change: sudo -u qserver qserver config && sudo systemctl restart qserver",
 		"",
 		"data: " + strconv.Quote(data),
@@ -59,12 +60,16 @@ func renderConfiguration(setupPlan plan, node, data string) string {
 	}
 
 	body := strings.Join(lines, "\n") + "\n"
-	return fmt.Sprintf(stampFormat, node, setupPlan.Revision, checksum(body)) + body
+	stamp := fmt.Sprintf(stampFormat, node, setupPlan.Revision, checksum(body))
+	return stamp + body
 }
 
 func yamlList(hosts []string) string { return `["` + strings.Join(hosts, `", "`) + `"]` }
 
-func checksum(text string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(text))) }
+func checksum(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return fmt.Sprintf("%.8x", sum)
+}
 
 // installedConfiguration is the configuration file that init finds on a node.
 type installedConfiguration struct {
@@ -106,7 +111,10 @@ func parseConfiguration(text string) installedConfiguration {
 	return config
 }
 
-func (c installedConfiguration) isSample() bool { return c.text != "" && c.node == "" && !c.edited }
+func (c installedConfiguration) isSample() bool {
+	writtenByInit := c.node != ""
+	return c.text != "" && !writtenByInit && !c.edited
+}
 
 // omitsKey reports whether the file has no value at all for the key of a line such as "tls-ports: both".
 func (c installedConfiguration) omitsKey(setting string) bool {

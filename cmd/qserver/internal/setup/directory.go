@@ -141,7 +141,9 @@ func (d directory) createCA() error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.write(caKeyFile, key), d.write(caFile, cert))
+	keyErr := d.write(caKeyFile, key)
+	certErr := d.write(caFile, cert)
+	return errors.Join(keyErr, certErr)
 }
 
 // buildBundle collects what each node needs: the plan, and the current users, CA and secret of the setup directory. It
@@ -151,8 +153,9 @@ func (d directory) buildBundle(setupPlan plan) (*bundle, error) {
 	for _, name := range nodeFiles {
 		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, cli.WithCode(cli.ExitNoInput, fmt.Errorf("%s is missing: copy it from %s on a node, or choose an empty -dir for a new cluster",
-				d.path(name), configDir))
+			err := fmt.Errorf("%s is missing: copy it from %s on a node, or choose an empty -dir for a new cluster",
+				d.path(name), configDir)
+			return nil, cli.WithCode(cli.ExitNoInput, err)
 		}
 		if err != nil {
 			return nil, err
@@ -208,7 +211,8 @@ func (d directory) updateAppEnvironment(previous, next plan, out reporter) error
 		out.warn("%s was not updated: %v", path, err)
 		return nil
 	}
-	login := url.UserPassword(appUser, string(textfile.FirstLine(content))).String()
+	password := string(textfile.FirstLine(content))
+	login := url.UserPassword(appUser, password).String()
 	wanted := next.appEnvironment(login)
 
 	current, exists, err := readIfExists(path)

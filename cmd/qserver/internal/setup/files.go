@@ -22,14 +22,21 @@ func writeFile(path string, content []byte, mode fs.FileMode, group int) error {
 	}
 	defer os.Remove(temp.Name())
 
-	_, err = temp.Write(content)
-	if err == nil {
-		err = temp.Chown(-1, group)
+	fill := func() error {
+		if _, err := temp.Write(content); err != nil {
+			return err
+		}
+		const sameOwner = -1
+		if err := temp.Chown(sameOwner, group); err != nil {
+			return err
+		}
+		return temp.Chmod(mode)
 	}
-	if err == nil {
-		err = temp.Chmod(mode)
-	}
-	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
+
+	fillErr := fill()
+	syncErr := temp.Sync()
+	closeErr := temp.Close()
+	if err := errors.Join(fillErr, syncErr, closeErr); err != nil {
 		return err
 	}
 	return folder.Install(temp.Name(), path)

@@ -42,7 +42,9 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 	}
 	out.printLine("Installed %s in %s, for %s.", node, target.configPath(""), setupBundle.Plan)
 
-	needsRestart := len(existing.missing) > 0 || (!keepConfig && changesNeedRestart(changes))
+	addedFiles := len(existing.missing) > 0
+	changedSettings := !keepConfig && changesNeedRestart(changes)
+	needsRestart := addedFiles || changedSettings
 	return target.startService(ctx, needsRestart, out)
 }
 
@@ -89,9 +91,11 @@ type installedFiles struct {
 func compareInstalled(setupBundle *bundle, target *machine) (found installedFiles, err error) {
 	for _, name := range nodeFiles {
 		content, exists, err := readIfExists(target.configPath(name))
-		switch {
-		case err != nil:
+		if err != nil {
 			return found, err
+		}
+
+		switch {
 		case !exists:
 			found.missing = append(found.missing, name)
 		case !bytes.Equal(content, setupBundle.Files[name]):
@@ -110,7 +114,8 @@ func (f installedFiles) checkConflict(setupPlan plan, node string, missingSettin
 	if err := f.checkSameCluster(setupPlan, target); err != nil {
 		return err
 	}
-	if isFirst := slices.Contains(f.missing, secretFile); isFirst {
+	isFirstInstallation := slices.Contains(f.missing, secretFile)
+	if isFirstInstallation {
 		if err := f.checkFirstInstallation(missingSettings, target); err != nil {
 			return err
 		}
@@ -121,7 +126,8 @@ func (f installedFiles) checkConflict(setupPlan plan, node string, missingSettin
 // checkSameCluster refuses a bundle that would take the machine out of its cluster.
 func (f installedFiles) checkSameCluster(setupPlan plan, target *machine) error {
 	if slices.Contains(f.different, secretFile) {
-		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, or see docs/init.md#start-over", target.configPath(secretFile))
+		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, "+
+			"or see docs/init.md#start-over", target.configPath(secretFile))
 	}
 	if !setupPlan.isCluster() && !f.config.omitsKey("cluster") {
 		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle", target.configPath(configFile), setupPlan)

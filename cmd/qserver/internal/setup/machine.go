@@ -50,7 +50,8 @@ func inspectLocalMachine(ctx context.Context, root string) (*machine, error) {
 	}
 
 	if os.Geteuid() != 0 {
-		return nil, cli.WithCode(cli.ExitCreate, fmt.Errorf("-node writes to %s: run it with sudo, or install for yourself with -root DIR", configDir))
+		err := fmt.Errorf("-node writes to %s: run it with sudo, or install for yourself with -root DIR", configDir)
+		return nil, cli.WithCode(cli.ExitCreate, err)
 	}
 	credential, err := lookUpServiceUser()
 	if err != nil {
@@ -111,8 +112,12 @@ func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) err
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return err
 	}
-	if err := os.Chmod(path, mode); err != nil || owner == nil {
+	if err := os.Chmod(path, mode); err != nil {
 		return err
+	}
+
+	if owner == nil {
+		return nil
 	}
 	return os.Chown(path, int(owner.Uid), int(owner.Gid))
 }
@@ -143,9 +148,11 @@ func (m *machine) checkConfig(ctx context.Context, file string) error {
 		return nil
 	}
 	if stderr.Len() > 0 {
-		err = errors.New(strings.TrimPrefix(strings.TrimSpace(stderr.String()), "qserver: "))
+		message := strings.TrimSpace(stderr.String())
+		err = errors.New(strings.TrimPrefix(message, "qserver: "))
 	}
-	return cli.WithCode(cli.ExitConfig, fmt.Errorf("the server could not start: %w; correct that, and repeat the command", err))
+	err = fmt.Errorf("the server could not start: %w; correct that, and repeat the command", err)
+	return cli.WithCode(cli.ExitConfig, err)
 }
 
 func (m *machine) stopService(ctx context.Context) error {
@@ -175,9 +182,11 @@ func (m *machine) startService(ctx context.Context, needsRestart bool, out repor
 
 	switch {
 	case wasRunning && needsRestart:
-		out.printLine("The service still runs with its previous settings. Restart it, one node at a time: systemctl restart qserver")
+		out.printLine("The service still runs with its previous settings. " +
+			"Restart it, one node at a time: systemctl restart qserver")
 	case wasRunning:
-		out.printLine("The service is running, and was not restarted. Restart it if its settings have changed since it started.")
+		out.printLine("The service is running, and was not restarted. " +
+			"Restart it if its settings have changed since it started.")
 	default:
 		out.printLine("The service is running, and starts at boot.")
 	}
@@ -186,9 +195,11 @@ func (m *machine) startService(ctx context.Context, needsRestart bool, out repor
 
 // systemctl runs a command on the service's unit.
 func systemctl(ctx context.Context, args ...string) error {
-	output, err := exec.CommandContext(ctx, "systemctl", append(args, serviceUnit)...).CombinedOutput()
+	cmd := exec.CommandContext(ctx, "systemctl", append(args, serviceUnit)...)
+	output, err := cmd.CombinedOutput()
 	if err != nil {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(output)))
+		err = fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(output))
+		return cli.WithCode(cli.ExitNotDone, err)
 	}
 	return nil
 }

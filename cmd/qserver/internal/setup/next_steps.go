@@ -17,8 +17,11 @@ func printFirstSteps(dir directory, setupPlan plan, server string, out reporter)
 	out.printLine("\nThen, on a new server or cluster, set the retry limits:\n")
 	out.printLine("  qserver apply -yes %s -server %s", shell.Quote(dir.path(settingsFile)), server)
 
-	out.printLine("\nApplications  %s, with %s copied to %s", dir.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
-	out.printLine("Dashboard     %s, as %s with %s", httpURL(cmp.Or(setupPlan.LoadBalancer, setupPlan.Hosts[0])), operatorUser, dir.path(operatorPasswordFile))
+	dashboardHost := cmp.Or(setupPlan.LoadBalancer, setupPlan.Hosts[0])
+	out.printLine("\nApplications  %s, with %s copied to %s",
+		dir.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
+	out.printLine("Dashboard     %s, as %s with %s",
+		httpURL(dashboardHost), operatorUser, dir.path(operatorPasswordFile))
 	out.printLine("Prometheus    %s", dir.path(prometheusTokenFile))
 	out.printLine("Backups, monitoring and workers: docs/production.md")
 }
@@ -43,7 +46,8 @@ func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 	if !hadBundle || !changed {
 		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", dir.path(bundleFile), next.Plan)
 		printInstall(dir, next.Plan.Hosts, out)
-		out.printLine("\nA new cluster continues with docs/production.md, and a changed one with docs/init.md#add-or-replace-a-node.")
+		out.printLine("\nA new cluster continues with docs/production.md, " +
+			"and a changed one with docs/init.md#add-or-replace-a-node.")
 		return
 	}
 
@@ -121,7 +125,8 @@ func printMembershipSteps(stayingHost string, added, removed []string, out repor
 }
 
 func printInstall(dir directory, hosts []string, out reporter) {
+	bundlePath := shell.Quote(dir.path(bundleFile))
 	for _, host := range hosts {
-		out.printLine("  ssh %[1]s sudo qserver init -node %[1]s < %s", host, shell.Quote(dir.path(bundleFile)))
+		out.printLine("  ssh %s sudo qserver init -node %s < %s", host, host, bundlePath)
 	}
 }

@@ -81,7 +81,8 @@ func (p plan) checkNewHosts(next plan) error {
 	case len(next.Hosts) == 0:
 		return cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
 	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.hasHost):
-		return cli.UsageError("the setup directory is for %s: to add a node, list all hosts; for a separate cluster, choose another -dir", p)
+		return cli.UsageError("the setup directory is for %s: to add a node, list all hosts; "+
+			"for a separate cluster, choose another -dir", p)
 	case p.isCluster() && !next.isCluster():
 		return cli.UsageError("the setup directory is for %s: list all its hosts, or use -node to install one", p)
 	}
@@ -102,19 +103,26 @@ func (p plan) hasHost(host string) bool { return slices.Contains(p.Hosts, host) 
 // findHost returns the plan's spelling of the host that -node names.
 func (p plan) findHost(node string) (string, error) {
 	host, err := parseHost(node)
-	if err == nil && !p.hasHost(host) {
-		err = cli.UsageError("the bundle has no host %[1]s, only %[2]s; nothing was changed."+
-			" To add it, first run this where you created the bundle: qserver init %[2]s %[1]s", host, strings.Join(p.Hosts, " "))
+	if err != nil {
+		return "", err
 	}
-	return host, err
+
+	if !p.hasHost(host) {
+		return host, cli.UsageError("the bundle has no host %[1]s, only %[2]s; nothing was changed."+
+			" To add it, first run this where you created the bundle: qserver init %[2]s %[1]s",
+			host, strings.Join(p.Hosts, " "))
+	}
+	return host, nil
 }
 
 // likelierHost returns the host that matches a machine's hostname if node does not, and otherwise "". Either name may
 // lack its domain.
 func (p plan) likelierHost(node, hostname string) string {
 	matches := func(host string) bool {
-		a, b := host+".", strings.ToLower(hostname)+"."
-		return strings.HasPrefix(a, b) || strings.HasPrefix(b, a)
+		// With a final dot, q1 matches q1.example.com, but not q10.
+		planned := host + "."
+		actual := strings.ToLower(hostname) + "."
+		return strings.HasPrefix(planned, actual) || strings.HasPrefix(actual, planned)
 	}
 
 	i := slices.IndexFunc(p.Hosts, matches)
@@ -186,13 +194,15 @@ var (
 // certificate, such as a name with an underscore.
 func parseHost(text string) (string, error) {
 	ip, err := netip.ParseAddr(strings.Trim(text, "[]"))
-	if err == nil && !ip.IsUnspecified() && ip.Zone() == "" {
+	isUsableIP := err == nil && !ip.IsUnspecified() && ip.Zone() == ""
+	if isUsableIP {
 		return ip.Unmap().String(), nil
 	}
 
 	name := strings.ToLower(strings.TrimSuffix(text, "."))
 	if !hostName.MatchString(name) || numeric.MatchString(name) {
-		return "", cli.UsageError("%q is not a host: give an IP address, or a name of letters, digits, hyphens and dots, without a user or port", text)
+		return "", cli.UsageError("%q is not a host: give an IP address, "+
+			"or a name of letters, digits, hyphens and dots, without a user or port", text)
 	}
 	return name, nil
 }

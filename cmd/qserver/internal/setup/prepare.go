@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"path/filepath"
@@ -78,9 +77,12 @@ func warnOfRisks(setupPlan plan, out reporter) {
 
 // recreateCAIfRemoved creates a new CA if the operator has asked for one, by removing the CA's two files.
 func recreateCAIfRemoved(dir directory, out reporter) error {
-	onlyCAWasRemoved := dir.lacks(caFile) && dir.lacks(caKeyFile) && !dir.lacks(secretFile) && !dir.lacks(bundleFile)
-	if !onlyCAWasRemoved {
+	caRemoved := dir.lacks(caFile) && dir.lacks(caKeyFile)
+	if !caRemoved {
 		return nil
+	}
+	if dir.lacks(secretFile) || dir.lacks(bundleFile) {
+		return nil // more than the CA is missing
 	}
 
 	if err := dir.createCA(); err != nil {
@@ -98,9 +100,14 @@ func saveServers(dir directory, setupPlan plan, out reporter) (name string) {
 			out.warn("%s was not added to your server list: %v", host, err)
 			continue
 		}
-		name = cmp.Or(name, host)
+		if name == "" {
+			name = host
+		}
 	}
-	return cmp.Or(name, "NAME")
+	if name == "" {
+		return "NAME"
+	}
+	return name
 }
 
 func saveServer(dir directory, host string) error {
@@ -108,7 +115,9 @@ func saveServer(dir directory, host string) error {
 	if err != nil {
 		return err
 	}
-	return remote.SaveServer(host, httpURL(host), operatorUser, filepath.Join(absDir, operatorPasswordFile), filepath.Join(absDir, caFile))
+	passwordPath := filepath.Join(absDir, operatorPasswordFile)
+	caPath := filepath.Join(absDir, caFile)
+	return remote.SaveServer(host, httpURL(host), operatorUser, passwordPath, caPath)
 }
 
 func httpURL(host string) string { return "https://" + net.JoinHostPort(host, httpPort) }
