@@ -10,6 +10,7 @@ import (
 	"qserver/internal/value"
 )
 
+// setJobLog parses -job-log: the disk space that the job log may use, or "off".
 func (c *Config) setJobLog(text string) error {
 	if text == "off" || text == "0" {
 		c.JobLog = 0
@@ -23,6 +24,7 @@ func (c *Config) setJobLog(text string) error {
 	return nil
 }
 
+// setJobLogMask parses -job-log-mask: the comma-separated names whose values the job log hides.
 func (c *Config) setJobLogMask(text string) error {
 	var names []string
 	for name := range strings.SplitSeq(text, ",") {
@@ -34,6 +36,7 @@ func (c *Config) setJobLogMask(text string) error {
 		}
 		names = append(names, name)
 	}
+
 	c.JobLogMask = names
 	return nil
 }

@@ -77,12 +77,13 @@ func (c *Config) MemoryWarning() string {
 	if len(reductions) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the server may be killed for exceeding the container memory limit of %s: raise the limit, or lower %s",
+	return fmt.Sprintf(
+		"the server may be killed for exceeding the container memory limit of %s: raise the limit, or lower %s",
 		RoundSize(c.ContainerMemory), strings.Join(reductions, ", "))
 }
 
-// containerShare returns 1/n of what a container's limit leaves for data, rounded down to whole MiB but at least
-// one.
+// containerShare divides the memory that a container's limit leaves for data into equal parts, and returns the size of
+// one in bytes. It rounds down to whole MiB, but returns at least 1 MiB.
 func containerShare(limit, parts int64) int64 {
 	share := (limit - processMemory) / parts
 	roundedDown := share / mib * mib

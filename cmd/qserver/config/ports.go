@@ -14,12 +14,14 @@ func (l *loader) checkPorts() error {
 		newListener("admin", l.config.Admin),
 		newListener("cluster-listen", l.config.ClusterListen),
 	}
+
 	for i, own := range listeners {
 		for _, other := range listeners[i+1:] {
 			if err := l.checkOverlap(own, other); err != nil {
 				return err
 			}
 		}
+
 		if err := l.checkNotPeer(own); err != nil {
 			return err
 		}
@@ -75,10 +77,13 @@ type listener struct {
 	port       int        // 0: any free one, or the flag is not set
 }
 
+// newListener parses a flag's host:port, and normalizes the host so that two spellings of an address compare equal.
+// text has already been validated, or is empty.
 func newListener(flag, text string) listener {
 	host, port, _ := net.SplitHostPort(text)
 	parsed := listener{flag: flag, text: text, host: strings.ToLower(host)}
 	parsed.port, _ = strconv.Atoi(port)
+
 	if parsed.host == "localhost" {
 		parsed.host = "127.0.0.1"
 	}

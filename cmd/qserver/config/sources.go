@@ -30,9 +30,11 @@ type loader struct {
 	settings map[string]setting
 }
 
+// newLoader returns a loader in which every flag has its default value.
 func newLoader() (*loader, error) {
 	loaded := &loader{config: new(Config), settings: make(map[string]setting)}
 	loaded.specs = loaded.config.specs()
+
 	for _, spec := range loaded.specs {
 		loaded.settings[spec.Name] = setting{source: defaultSource}
 		if spec.Default == "" {
@@ -45,6 +47,7 @@ func newLoader() (*loader, error) {
 	return loaded, nil
 }
 
+// set parses and stores a flag's value, and remembers where it came from.
 func (l *loader) set(spec Spec, text, source string) error {
 	l.settings[spec.Name] = setting{text: text, source: source}
 	return spec.set(text)
@@ -67,6 +70,7 @@ func load(containerMemory int64, args, environ []string) (*loader, error) {
 			return nil, err
 		}
 	}
+
 	loaded.config.ContainerMemory = containerMemory
 	if containerMemory > 0 {
 		loaded.fitMemory()
@@ -113,7 +117,7 @@ func (l *loader) readArgs(args []string) error {
 	return tycoonOptions.finish(operands)
 }
 
-// setFromArg sets the flag spec from the command line. Repeating a flag usually replaces its value, but a flag that
+// setFromArg sets a flag from the command line. Repeating a flag usually replaces its value, but a flag that
 // accumulates adds to its list.
 func (l *loader) setFromArg(spec Spec, text string) error {
 	earlier := l.settings[spec.Name]
@@ -131,8 +135,10 @@ func ParseHTTPPort(file string, environ []string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	needed := []string{"admin", "admin-ca", "tls-cert", "tls-issuer-cert", "tls-ports"}
 	loaded.specs = slices.DeleteFunc(loaded.specs, func(spec Spec) bool { return !slices.Contains(needed, spec.Name) })
+
 	if err := loaded.readFile(file, needed...); err != nil {
 		return nil, err
 	}
@@ -146,7 +152,8 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 	if err != nil {
 		return nil, err
 	}
-	if loaded.config.TycoonExptime {
+
+	if loaded.config.TycoonExptime { // set if the command line has any of ktserver's options
 		return nil, errors.New("a configuration file cannot express Kyoto Tycoon's options; use the flags of qserver -help")
 	}
 	if err := loaded.check(); err != nil {
@@ -157,6 +164,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 	if err != nil {
 		return nil, err
 	}
+
 	_, err = io.WriteString(w, text)
 	return loaded.config, err
 }
@@ -169,10 +177,12 @@ func (l *loader) formatYAML() (string, error) {
 		if spec.Name == fileFlag {
 			continue
 		}
+
 		if spec.Group != group {
 			group = spec.Group
 			fmt.Fprintf(&out, "\n# %s\n", group)
 		}
+
 		effective := l.settings[spec.Name]
 		value, err := yamlValue(spec, effective.text)
 		if err != nil {
@@ -192,6 +202,7 @@ func yamlValue(spec Spec, text string) (value string, err error) {
 	if text == "" {
 		return "", nil
 	}
+
 	if spec.isPath(text) {
 		text, err = filepath.Abs(text)
 		if err != nil {
@@ -214,8 +225,10 @@ func yamlValue(spec Spec, text string) (value string, err error) {
 	return strings.TrimSpace(string(encoded)), nil
 }
 
+// yamlScalar returns a YAML node that holds text on a single line.
 func yamlScalar(text string) *yaml.Node {
 	node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
+
 	// Without quotes, text such as "null" would be read as no value, and a line break would span lines.
 	if node.ShortTag() == "!!null" || strings.Contains(text, "\n") {
 		node.Style = yaml.DoubleQuotedStyle

@@ -41,6 +41,7 @@ type tycoon struct {
 func newTycoon(config *Config, flags *flag.FlagSet) *tycoon {
 	const notGiven = -1
 	t := &tycoon{config: config, flags: flags, queueWait: notGiven}
+
 	t.declareValue("host", text(&t.host, "a host"))
 	t.declareValue("port", port(&t.port))
 	t.declareValue("tout", decimal(&config.AdminIdleTimeout, time.Second))
@@ -58,7 +59,13 @@ func newTycoon(config *Config, flags *flag.FlagSet) *tycoon {
 
 // declareLogLevels declares the switches with which ktserver chooses a log level.
 func (t *tycoon) declareLogLevels() {
-	logLevels := map[string]slog.Level{"li": slog.LevelInfo, "ls": slog.LevelInfo, "le": slog.LevelError, "lz": LevelOff}
+	logLevels := map[string]slog.Level{
+		"li": slog.LevelInfo,
+		"ls": slog.LevelInfo,
+		"le": slog.LevelError,
+		"lz": LevelOff,
+	}
+
 	for name, level := range logLevels {
 		t.declareSwitch(name, func(string) error {
 			t.config.LogLevel = level
@@ -142,6 +149,7 @@ func (t *tycoon) noteIgnored(what, why string) {
 	}
 }
 
+// note adds a message that the server logs at startup.
 func (t *tycoon) note(format string, args ...any) {
 	t.config.Notes = append(t.config.Notes, fmt.Sprintf(format, args...))
 }
@@ -154,6 +162,7 @@ func (t *tycoon) setSyncEvery(arg string) error {
 	if err := parseSeconds(arg); err != nil {
 		return err
 	}
+
 	isShortest := t.syncEvery == 0 || interval < t.syncEvery
 	if interval > 0 && isShortest {
 		t.syncEvery = max(interval, time.Millisecond)
@@ -161,8 +170,11 @@ func (t *tycoon) setSyncEvery(arg string) error {
 	return nil
 }
 
+// parsePlugin handles -plsv, the path of ktserver's server plug-in. qserver loads no plug-in, so it notes the option as
+// ignored.
 func (t *tycoon) parsePlugin(arg string) error {
 	t.hasMemcachedPlugin = true
+
 	why := "memcached's protocol is built in"
 	if !strings.Contains(filepath.Base(arg), "memc") {
 		why = "there are no plug-ins, " + why
@@ -175,6 +187,7 @@ func (t *tycoon) parsePlugin(arg string) error {
 // 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma may stand for "#".
 func (t *tycoon) parsePluginOptions(arg string) error {
 	t.hasMemcachedPlugin = true
+
 	queueMode := false
 	isSeparator := func(char rune) bool { return char == '#' || char == ',' }
 	for field := range strings.FieldsFuncSeq(arg, isSeparator) {
@@ -223,6 +236,7 @@ func (t *tycoon) setPluginOption(name, value string) error {
 func (t *tycoon) finish(operands []string) error {
 	given := make(map[string]bool)
 	t.flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
+
 	if err := t.applyDatabase(given, operands); err != nil {
 		return err
 	}
@@ -231,6 +245,7 @@ func (t *tycoon) finish(operands []string) error {
 	if err := t.applyAddresses(given); err != nil {
 		return err
 	}
+
 	if t.hasMemcachedPlugin && !given["wait"] {
 		t.applyQueueWait() // sets -wait to the queue timeout of ktserver's memcached plug-in
 	}
@@ -315,6 +330,7 @@ func setAddress(address *string, ownFlagGiven bool, host, port, flagNames string
 	if err != nil {
 		return err
 	}
+
 	host = cmp.Or(host, loopbackHost(oldHost))
 	port = cmp.Or(port, oldPort)
 	*address = net.JoinHostPort(host, port)
@@ -405,6 +421,7 @@ func (c *Config) CheckData() error {
 	if err != nil || !info.Mode().IsRegular() {
 		return nil // the store creates a missing directory, and reports any other problem
 	}
+
 	// The first bytes only select the error's text, so a failure to read them does not matter.
 	const cabinetMagic = "KC\n"
 	head := make([]byte, len(cabinetMagic))
@@ -412,6 +429,7 @@ func (c *Config) CheckData() error {
 		_, _ = io.ReadFull(file, head)
 		file.Close()
 	}
+
 	if string(head) == cabinetMagic {
 		return fmt.Errorf("%s is a Kyoto Cabinet file: start ktserver with it on other ports, "+
 			"move its messages as described in docs/kyoto-tycoon.md, "+

@@ -15,10 +15,11 @@ import (
 	"qserver/storage"
 )
 
-// The functions below that take a pointer p return a setter, which validates a flag's text and stores its value in
-// *p.
+// The functions below that take a pointer dest return a setter, which validates a flag's text and stores its value in
+// *dest.
 
-// text accepts any non-empty text. what describes the expected value for the error message, as in "a file".
+// text returns a flag setter that stores any non-empty text in dest. what describes the expected value for the error
+// message, as in "a file".
 func text(dest *string, what string) func(string) error {
 	return func(input string) error {
 		if input == "" {
@@ -29,6 +30,7 @@ func text(dest *string, what string) func(string) error {
 	}
 }
 
+// choice returns a flag setter that accepts one of names, and stores it in dest.
 func choice(dest *string, names ...string) func(string) error {
 	return func(input string) error {
 		input = value.Word(input)
@@ -36,18 +38,19 @@ func choice(dest *string, names ...string) func(string) error {
 			last := len(names) - 1
 			return errors.New("expected " + strings.Join(names[:last], ", ") + " or " + names[last])
 		}
+
 		*dest = input
 		return nil
 	}
 }
 
-// Duration accepts durations from low to high, such as 250ms, 1m30s or 7d. 0 needs no unit.
+// Duration returns a flag setter that accepts durations from low to high, such as 250ms, 1m30s or 7d. 0 needs no unit.
 func Duration(dest *time.Duration, low, high time.Duration) func(string) error {
 	return value.Duration(dest, low, high)
 }
 
-// decimal accepts a decimal number of units, as Kyoto Tycoon does for times. Numbers below 0 become 0. Numbers above
-// 1e9 are refused, which keeps the result within a time.Duration (about 9e9 seconds) if unit is at most a second.
+// decimal returns a flag setter that reads a duration as a decimal number of units, as Kyoto Tycoon does: with the unit
+// time.Second, "1.5" means 1500 ms. Numbers below 0 become 0.
 func decimal(dest *time.Duration, unit time.Duration) func(string) error {
 	const maxUnits = 1e9 // fits a time.Duration (about 9e9 seconds) if unit is at most a second
 
@@ -57,12 +60,14 @@ func decimal(dest *time.Duration, unit time.Duration) func(string) error {
 		if !isNumber || units > maxUnits {
 			return fmt.Errorf("expected a number, in units of %v", unit)
 		}
+
 		*dest = time.Duration(max(units, 0) * float64(unit))
 		return nil
 	}
 }
 
-// Address accepts host:port. Without a host it means all addresses of the machine. Port 0 means any free port.
+// Address returns a flag setter that accepts host:port, and stores it in dest. An empty host means all addresses of the
+// machine, and port 0 means any free port.
 func Address(dest *string) func(string) error {
 	return func(input string) error {
 		if strings.Contains(input, "/") {
@@ -76,12 +81,13 @@ func Address(dest *string) func(string) error {
 		if err := checkPortNumber(portNumber); err != nil {
 			return err
 		}
+
 		*dest = input
 		return nil
 	}
 }
 
-// addresses accepts a comma-separated list of addresses without duplicates.
+// addresses returns a flag setter that accepts a comma-separated list of host:port addresses without duplicates.
 func addresses(dest *[]string) func(string) error {
 	return func(input string) error {
 		var list []string
@@ -91,16 +97,19 @@ func addresses(dest *[]string) func(string) error {
 			if err := parseAddress(item); err != nil {
 				return err
 			}
+
 			if slices.Contains(list, address) {
 				return fmt.Errorf("%s is listed twice", address)
 			}
 			list = append(list, address)
 		}
+
 		*dest = list
 		return nil
 	}
 }
 
+// port returns a flag setter that accepts a port number, and stores it in dest.
 func port(dest *string) func(string) error {
 	return func(input string) error {
 		if err := checkPortNumber(input); err != nil {
@@ -118,6 +127,7 @@ func checkPortNumber(input string) error {
 	return nil
 }
 
+// hosts returns a flag setter that accepts a comma-separated list of host names, and stores it in dest.
 func hosts(dest *[]string) func(string) error {
 	return func(input string) error {
 		names := strings.Split(input, ",")
@@ -126,29 +136,33 @@ func hosts(dest *[]string) func(string) error {
 				return errors.New("expected host names without port, separated by commas")
 			}
 		}
+
 		*dest = names
 		return nil
 	}
 }
 
-// fileMode accepts permissions as an octal number.
+// fileMode returns a flag setter that accepts file permissions as an octal number, and stores them in dest.
 func fileMode(dest *fs.FileMode) func(string) error {
 	return func(input string) error {
 		mode, err := strconv.ParseUint(input, 8, 32)
 		if err != nil || mode > 0o777 {
 			return errors.New("expected an octal number from 0 to 0777, such as 0660")
 		}
+
 		*dest = fs.FileMode(mode)
 		return nil
 	}
 }
 
+// setPprof parses -pprof: on, off, or public, which serves profiles even on a non-loopback address.
 func (c *Config) setPprof(input string) error {
 	c.PprofAnywhere = value.Word(input) == "public"
 	if c.PprofAnywhere {
 		c.Pprof = true
 		return nil
 	}
+
 	setEnabled := value.Bool(&c.Pprof)
 	if err := setEnabled(input); err != nil {
 		return errors.New("expected on, off or public")
@@ -156,6 +170,7 @@ func (c *Config) setPprof(input string) error {
 	return nil
 }
 
+// setSync parses -sync, which says when to fsync: always, enqueue, never, or periodically, as in interval=1s.
 func (c *Config) setSync(input string) error {
 	name, interval, hasValue := strings.Cut(input, "=")
 	if hasValue && value.Word(name) == "interval" {
@@ -163,6 +178,7 @@ func (c *Config) setSync(input string) error {
 		setInterval := Duration(&c.SyncInterval, time.Millisecond, time.Hour)
 		return setInterval(interval)
 	}
+
 	modes := map[string]storage.SyncMode{
 		"always":  storage.SyncAlways,
 		"enqueue": storage.SyncEnqueue,
@@ -172,6 +188,7 @@ func (c *Config) setSync(input string) error {
 	if !ok {
 		return errors.New("expected always, enqueue, interval=DURATION or never")
 	}
+
 	c.Sync = mode
 	c.SyncInterval = 0
 	return nil

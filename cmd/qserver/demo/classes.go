@@ -30,6 +30,7 @@ func (q *queue) nextBody() string {
 	if q.classes == nil {
 		return q.body
 	}
+
 	class := q.classes[rand.IntN(len(q.classes))]
 	return railsJob(class.name, class.arguments)
 }
@@ -47,10 +48,11 @@ func (q *queue) behavior(body []byte, deployed bool) (runTime time.Duration, fai
 			const slowdown = 15
 			return slowdown * class.meanRunTime, 0
 		case deployed && class.breaks:
-			return class.meanRunTime, 1
+			return class.meanRunTime, 1 // always fails
 		default:
 			return class.meanRunTime, 0
 		}
 	}
+
 	return q.meanRunTime, q.failureRate
 }

@@ -48,7 +48,8 @@ const (
 	floodJobs = 5000
 )
 
-// enqueueKey is the key for the queue's next job.
+// enqueueKey returns the memcached key that enqueues the queue's next job. If the queue has sellers, the key puts the
+// job into a random seller's message group.
 func (q *queue) enqueueKey() string {
 	if q.sellers {
 		seller := 101 + rand.IntN(12)
@@ -69,7 +70,7 @@ const order = `{"order_id":ID,"customer":"NAME 様","total":N,"currency":"JPY"}`
 
 const product = `{"sku":"KB-N","price":N,"currency":"JPY"}`
 
-// railsJob is the body of an ActiveJob job.
+// railsJob returns the template of a job's body in the JSON format of Rails' ActiveJob.
 func railsJob(class, arguments string) string {
 	return `{"job_class":"` + class + `","job_id":"ID","arguments":[` + arguments + `]}`
 }
@@ -167,7 +168,7 @@ const (
 // Run simulates the producers and workers of an online shop until ctx is canceled. To give the dashboard something to
 // show, it stages a large import, a deploy, and an outage of the mail workers.
 //
-// memcached and http are the host:port of a server's two ports. Run returns an error only if the setup fails.
+// memcachedAddr and httpAddr are the host:port of a server's two ports. Run returns an error only if the setup fails.
 func Run(ctx context.Context, memcachedAddr, httpAddr string) error {
 	// Order IDs are too large for a JavaScript number, so any rounding in the dashboard would show.
 	const orderIDBase = 1<<53 + 1
@@ -207,12 +208,14 @@ type simulation struct {
 	lastOrderID int64      // the last order ID, which is too large for a JavaScript number to hold exactly
 }
 
-// runTimeline follows the timeline: a newsletter adds to the mail, a deploy follows, and much later the workers return.
+// runTimeline stages the demo's events in turn: a newsletter adds to the mail, a deploy follows, and much later the
+// mail workers return.
 func (r *simulation) runTimeline(ctx context.Context) {
 	mailIndex := slices.IndexFunc(shopQueues, func(q queue) bool { return q.name == "mail" })
 	mail := &shopQueues[mailIndex]
 	newsletter := *mail
 	newsletter.perSecond = 27
+
 	sleep(ctx, newsletterAt)
 	r.startProducer(ctx, &newsletter)
 
@@ -247,10 +250,14 @@ func (r *simulation) setUp(ctx context.Context) error {
 		{"PATCH queues/image.resize/settings", map[string]any{"lease": "5m", "max_deliveries": 5}},
 		{"PATCH patterns/mail*/settings", map[string]any{"backoff": "double:10s..1h"}},
 		{"PATCH queues/shipping.label/settings", map[string]any{"backoff": "double:30s..10m"}},
-		{"POST queues/webhook.out/pause", map[string]any{"reason": "The partner's API is down, ticket 4471", "by": "jun", "until": "48m"}},
-		{"PUT cron/newsletter", map[string]any{"queue": "mail", "line": "0 3 * * *", "body": `{"template":"newsletter_winter"}`}},
-		{"PUT cron/stock-import", map[string]any{"queue": "stock.sync", "line": "*/30 * * * *", "body": `{"import":"all"}`}},
-		{"PUT cron/currency-rates", map[string]any{"queue": "order.paid", "line": "5 */2 * * *", "body": `{"rates":"ECB"}`}},
+		{"POST queues/webhook.out/pause",
+			map[string]any{"reason": "The partner's API is down, ticket 4471", "by": "jun", "until": "48m"}},
+		{"PUT cron/newsletter",
+			map[string]any{"queue": "mail", "line": "0 3 * * *", "body": `{"template":"newsletter_winter"}`}},
+		{"PUT cron/stock-import",
+			map[string]any{"queue": "stock.sync", "line": "*/30 * * * *", "body": `{"import":"all"}`}},
+		{"PUT cron/currency-rates",
+			map[string]any{"queue": "order.paid", "line": "5 */2 * * *", "body": `{"rates":"ECB"}`}},
 		{"PUT cron/sitemap", map[string]any{"queue": "search.index", "line": "15 4 * * *", "body": `{"sitemap":true}`}},
 		{"POST cron/sitemap/pause", nil},
 	}
@@ -275,6 +282,7 @@ func (r *simulation) setUp(ctx context.Context) error {
 func (r *simulation) createFailures(ctx context.Context) error {
 	client := r.connect(ctx)
 	defer client.Close()
+
 	for i := range shopQueues {
 		q := &shopQueues[i]
 		for range q.initialFailures {
@@ -320,6 +328,7 @@ func (r *simulation) callAPI(ctx context.Context, request string, body any) erro
 		return err
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode >= 300 {
 		detail, _ := io.ReadAll(response.Body)
 		return fmt.Errorf("%s: %s: %s", request, response.Status, detail)
@@ -331,6 +340,7 @@ func (r *simulation) callAPI(ctx context.Context, request string, body any) erro
 func (r *simulation) fillTemplate(template string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.lastOrderID += 1 + rand.Int64N(9999)
 	orderID := r.lastOrderID
 
@@ -355,6 +365,7 @@ func (r *simulation) keepConnected(ctx context.Context, use func(*memcache.Clien
 	}
 }
 
+// produce enqueues q's jobs at random intervals, q.perSecond on average, until ctx is canceled or an enqueue fails.
 func (r *simulation) produce(ctx context.Context, client *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
 		if err := r.set(client, q.enqueueKey(), q.nextBody()); err != nil {
@@ -371,6 +382,7 @@ func (r *simulation) produce(ctx context.Context, client *memcache.Client, q *qu
 func (r *simulation) enqueueLargeImport(ctx context.Context) {
 	client := r.connect(ctx)
 	defer client.Close()
+
 	for range floodJobs {
 		if err := r.set(client, floodKey, product); err != nil {
 			return
@@ -400,8 +412,8 @@ func (r *simulation) work(ctx context.Context, client *memcache.Client, q *queue
 	return nil
 }
 
-// reportOutcome fails or acks the job that client holds, at random. In the memcached protocol, a set with the option /fail
-// reports a failure, and a delete acks the job.
+// reportOutcome fails or acks the job that client holds, at random. In the memcached protocol, a set with the option
+// /fail reports a failure, and a delete acks the job.
 func (r *simulation) reportOutcome(client *memcache.Client, q *queue, failureRate float64) error {
 	roll := rand.Float64()
 	switch {
@@ -414,6 +426,7 @@ func (r *simulation) reportOutcome(client *memcache.Client, q *queue, failureRat
 	}
 }
 
+// sleep waits until the duration has passed or ctx is canceled.
 func sleep(ctx context.Context, duration time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -426,6 +439,7 @@ func sleep(ctx context.Context, duration time.Duration) {
 func (r *simulation) connect(ctx context.Context) *memcache.Client {
 	client := memcache.New(r.memcached)
 	client.Timeout = time.Minute // longer than a get waits
+
 	client.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		if err != nil {
@@ -438,6 +452,7 @@ func (r *simulation) connect(ctx context.Context) *memcache.Client {
 	return client
 }
 
+// set fills in a template and sends it as a memcached set. Depending on the key, that enqueues a job or fails one.
 func (r *simulation) set(client *memcache.Client, key, template string) error {
 	text := r.fillTemplate(template)
 	return client.Set(&memcache.Item{Key: key, Value: []byte(text)})

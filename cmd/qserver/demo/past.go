@@ -18,21 +18,25 @@ func WritePast(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	recorder, err := history.Open(filepath.Join(dir, folder.HistoryName), slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}
+
 	shop := &past{}
 	for _, q := range shopQueues {
 		shop.queues = append(shop.queues, storage.QueueStats{Name: q.name})
 	}
 	shop.times = make([]storage.QueueTimes, len(shopQueues))
+
 	// Record the last week coarsely, and then the last hour in detail.
 	const week = 7 * 24 * time.Hour
 	statsAt := func(at time.Time) history.Source { return shop.advanceTo(at) }
 	now := time.Now()
 	recorder.Replay(now.Add(-week), 5*time.Minute, statsAt)
 	recorder.Replay(now.Add(-time.Hour), 30*time.Second, statsAt)
+
 	return recorder.Close()
 }
 
@@ -68,6 +72,7 @@ func (p *past) simulateStorage(at time.Time) {
 	load := loadFactor(at)
 	p.totals.LogBytes = 4<<20 + int64(1e6*load)
 	p.totals.MemoryBytes = int64(4e5 * load)
+
 	commitTime := time.Duration(3e5 * (1 + 2*noise(at, "disk")))
 	p.totals.Commit.Add(commitTime)
 }
@@ -120,8 +125,10 @@ func (p *past) sampleTimes(q *queue, times *storage.QueueTimes, at time.Time) {
 	}
 }
 
+// Stats returns the simulated totals of the whole server.
 func (p *past) Stats() storage.Stats { return p.totals }
 
+// EachQueue calls use for each queue whose name sorts after the given one, until use returns false.
 func (p *past) EachQueue(after string, use func(*storage.QueueStats) bool) {
 	for i := range p.queues {
 		stats := &p.queues[i]
@@ -134,6 +141,7 @@ func (p *past) EachQueue(after string, use func(*storage.QueueStats) bool) {
 	}
 }
 
+// QueueTimes returns the simulated wait and work times of the named queue, and reports whether it exists.
 func (p *past) QueueTimes(name []byte) (storage.QueueTimes, bool) {
 	i := slices.IndexFunc(p.queues, func(q storage.QueueStats) bool { return q.Name == string(name) })
 	if i < 0 {

@@ -37,11 +37,13 @@ const (
 	maxBundleSize = 2 * textfile.MaxListSize
 )
 
+// encode returns the content of the bundle's file: a PEM block that holds its JSON, followed by the SHA-256 of that.
 func (b *bundle) encode() ([]byte, error) {
 	content, err := json.Marshal(b)
 	if err != nil {
 		return nil, err
 	}
+
 	sum := sha256.Sum256(content)
 	block := &pem.Block{Type: bundleType, Bytes: append(content, sum[:]...)}
 	return pem.EncodeToMemory(block), nil
@@ -53,6 +55,7 @@ func readBundle(r io.Reader) (*bundle, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	text = bytes.TrimSpace(textfile.DecodeLines(text))
 	content, err := unwrapBundle(text)
 	if err != nil {
@@ -102,6 +105,7 @@ func (b *bundle) validate() error {
 	if _, err := parseHosts(hosts); err != nil {
 		return err
 	}
+
 	for _, name := range nodeFiles {
 		if len(bytes.TrimSpace(b.Files[name])) == 0 {
 			return fmt.Errorf("the file %s is empty", name)
@@ -114,6 +118,7 @@ func (b *bundle) validate() error {
 	if err != nil {
 		return fmt.Errorf("%s with %s: %w", caFile, caKeyFile, err)
 	}
+
 	_, err = access.ParseFile(usersFile, b.Files[usersFile])
 	return err
 }

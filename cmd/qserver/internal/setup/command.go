@@ -70,6 +70,7 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	plainMemcached := flags.Bool("plain-memcached", false, "")
 	node := flags.String("node", "", "")
 	root := flags.String("root", "", "")
+
 	hosts, err := cli.ParseOperands(flags, args)
 	if err != nil {
 		return err
@@ -126,6 +127,7 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 	return nil
 }
 
+// isBoolean reports whether word is a value for a boolean flag, such as "false" or "on".
 func isBoolean(word string) bool {
 	_, err := value.ParseBool(word)
 	return err == nil
@@ -139,6 +141,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
 	}
+
 	setupBundle, err := readBundle(stdin)
 	if err != nil {
 		return fmt.Errorf("standard input: %w; nothing was changed", err)
@@ -148,6 +151,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	if err != nil {
 		return err
 	}
+
 	localMachine, err := inspectLocalMachine(ctx, root)
 	if err != nil {
 		return err
@@ -163,6 +167,7 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 func warnIfOtherHost(setupPlan plan, node string, out reporter) {
 	hostname, _ := os.Hostname()
 	if other := setupPlan.likelierHost(node, hostname); other != "" {
-		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node", node, other)
+		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node",
+			node, other)
 	}
 }

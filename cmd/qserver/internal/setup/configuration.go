@@ -64,8 +64,10 @@ func renderConfiguration(setupPlan plan, node, data string) string {
 	return stamp + body
 }
 
+// yamlList formats hosts as a YAML list, such as ["q1", "q2"].
 func yamlList(hosts []string) string { return `["` + strings.Join(hosts, `", "`) + `"]` }
 
+// checksum returns the first 8 bytes of the SHA-256 of text, as 16 hexadecimal digits.
 func checksum(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	return fmt.Sprintf("%.8x", sum)
@@ -100,6 +102,7 @@ func readConfiguration(path string) (config installedConfiguration, err error) {
 // checksum of the rest. Any other must match a packaged sample.
 func parseConfiguration(text string) installedConfiguration {
 	config := installedConfiguration{text: text}
+
 	var stampedChecksum string
 	if _, err := fmt.Sscanf(text, stampFormat, &config.node, &config.revision, &stampedChecksum); err != nil { // no stamp
 		config.edited = !slices.Contains(sampleChecksums, checksum(text))
@@ -111,6 +114,7 @@ func parseConfiguration(text string) installedConfiguration {
 	return config
 }
 
+// isSample reports whether the file is the unedited sample that a system package has installed.
 func (c installedConfiguration) isSample() bool {
 	writtenByInit := c.node != ""
 	return c.text != "" && !writtenByInit && !c.edited
@@ -125,6 +129,7 @@ func (c installedConfiguration) omitsKey(setting string) bool {
 // missingSettings returns the settings of wanted that this file does not have, one per line.
 func (c installedConfiguration) missingSettings(wanted string) (settings []string) {
 	present := strings.Split(strings.ReplaceAll(c.text, "\r", ""), "\n")
+
 	for line := range strings.SplitSeq(wanted, "\n") {
 		isSetting := line != "" && !strings.HasPrefix(line, "#")
 		if isSetting && !slices.Contains(present, line) {

@@ -48,11 +48,14 @@ type directory string
 
 func (d directory) path(name string) string { return filepath.Join(string(d), name) }
 
+// lacks reports whether the named file is missing from the directory.
 func (d directory) lacks(name string) bool {
 	_, err := os.Lstat(d.path(name))
 	return errors.Is(err, fs.ErrNotExist)
 }
 
+// write creates or replaces a file in the directory. A new file is private, unless it is the CA's certificate or the
+// queue settings.
 func (d directory) write(name string, content []byte) error {
 	mode := fs.FileMode(0o600)
 	if name == caFile || name == settingsFile { // scp keeps the mode, and every client needs the CA
@@ -66,6 +69,7 @@ func (d directory) savedBundle() (*bundle, error) {
 	if d.lacks(bundleFile) {
 		return new(bundle), nil
 	}
+
 	file, err := os.Open(d.path(bundleFile))
 	if err != nil {
 		return nil, err
@@ -101,6 +105,7 @@ func (d directory) create() (created bool, err error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return false, cli.WithCode(cli.ExitCreate, err)
 	}
+
 	entries, err := os.ReadDir(string(d))
 	if err != nil {
 		return false, err
@@ -112,6 +117,7 @@ func (d directory) create() (created bool, err error) {
 	if err := os.Chmod(string(d), 0o700); err != nil {
 		return false, err
 	}
+
 	settingsErr := d.write(settingsFile, startingSettings)
 	usersErr := d.createUsers()
 	caErr := d.createCA()
@@ -124,6 +130,7 @@ func (d directory) create() (created bool, err error) {
 	return true, d.write(secretFile, []byte(secret+"\n"))
 }
 
+// createUsers gives each starting user a random token in a file of its own, and writes their hashes to the auth file.
 func (d directory) createUsers() error {
 	var users []byte
 	for _, user := range startingUsers {
@@ -133,14 +140,17 @@ func (d directory) createUsers() error {
 		}
 		users = fmt.Appendf(users, "%s:%s:%s\n", user.name, hash, user.rights)
 	}
+
 	return d.write(usersFile, users)
 }
 
+// createCA generates a certificate authority, and saves its key and certificate in the directory.
 func (d directory) createCA() error {
 	cert, key, err := authority.Generate()
 	if err != nil {
 		return err
 	}
+
 	keyErr := d.write(caKeyFile, key)
 	certErr := d.write(caFile, cert)
 	return errors.Join(keyErr, certErr)
@@ -195,7 +205,8 @@ func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 		password := string(textfile.FirstLine(content))
 		_, err = accounts.Login(ctx, noAddress, user.name, password)
 		if errors.Is(err, access.ErrWrongLogin) {
-			out.warn("%s is no longer the password of %s: see %s", d.path(user.tokenFile), user.name, replacementGuides[usersFile])
+			out.warn("%s is no longer the password of %s: see %s",
+				d.path(user.tokenFile), user.name, replacementGuides[usersFile])
 		}
 	}
 	return nil
@@ -211,6 +222,7 @@ func (d directory) updateAppEnvironment(previous, next plan, out reporter) error
 		out.warn("%s was not updated: %v", path, err)
 		return nil
 	}
+
 	password := string(textfile.FirstLine(content))
 	login := url.UserPassword(appUser, password).String()
 	wanted := next.appEnvironment(login)
@@ -225,7 +237,8 @@ func (d directory) updateAppEnvironment(previous, next plan, out reporter) error
 
 	edited := exists && !bytes.Equal(current, previous.appEnvironment(login))
 	if edited {
-		out.warn("kept %s, because it or %s was edited; to get a current one, remove it and repeat this command", path, appPasswordFile)
+		out.warn("kept %s, because it or %s was edited; to get a current one, remove it and repeat this command",
+			path, appPasswordFile)
 		return nil
 	}
 	return d.write(appEnvironmentFile, wanted)

@@ -39,6 +39,7 @@ func writeFile(path string, content []byte, mode fs.FileMode, group int) error {
 	if err := errors.Join(fillErr, syncErr, closeErr); err != nil {
 		return err
 	}
+
 	return folder.Install(temp.Name(), path)
 }
 
@@ -47,6 +48,7 @@ func readIfExists(path string) (content []byte, exists bool, err error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, false, nil
 	}
+
 	content, err = textfile.ReadBytes(path, textfile.MaxListSize)
 	return content, true, err
 }

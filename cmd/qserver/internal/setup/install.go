@@ -20,6 +20,7 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 	if err != nil {
 		return err
 	}
+
 	newConfig := renderConfiguration(setupBundle.Plan, node, target.dataPath())
 	changes := existing.config.missingSettings(newConfig)
 	if err := existing.checkConflict(setupBundle.Plan, node, changes, target); err != nil {
@@ -53,8 +54,10 @@ func checkKeptConfiguration(ctx context.Context, target *machine, changes []stri
 	if err := target.checkConfig(ctx, target.configPath(configFile)); err != nil {
 		return err
 	}
+
 	if len(changes) > 0 {
-		out.warn("kept %s, which was edited; a new one would have:\n  %s", target.configPath(configFile), strings.Join(changes, "\n  "))
+		out.warn("kept %s, which was edited; a new one would have:\n  %s",
+			target.configPath(configFile), strings.Join(changes, "\n  "))
 	}
 	return nil
 }
@@ -71,13 +74,16 @@ func installMissingFiles(setupBundle *bundle, existing installedFiles, target *m
 	if err := target.makeDirectories(); err != nil {
 		return err
 	}
+
 	for _, name := range existing.missing {
 		if err := target.write(name, setupBundle.Files[name]); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range existing.different {
-		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", target.configPath(name))
+		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same",
+			target.configPath(name))
 	}
 	return nil
 }
@@ -88,6 +94,8 @@ type installedFiles struct {
 	config             installedConfiguration
 }
 
+// compareInstalled finds out which of a bundle's files are missing or different on the machine, and reads the
+// machine's configuration.
 func compareInstalled(setupBundle *bundle, target *machine) (found installedFiles, err error) {
 	for _, name := range nodeFiles {
 		content, exists, err := readIfExists(target.configPath(name))
@@ -114,12 +122,14 @@ func (f installedFiles) checkConflict(setupPlan plan, node string, missingSettin
 	if err := f.checkSameCluster(setupPlan, target); err != nil {
 		return err
 	}
+
 	isFirstInstallation := slices.Contains(f.missing, secretFile)
 	if isFirstInstallation {
 		if err := f.checkFirstInstallation(missingSettings, target); err != nil {
 			return err
 		}
 	}
+
 	return f.checkNodeAndRevision(setupPlan, node, missingSettings, target)
 }
 
@@ -129,8 +139,10 @@ func (f installedFiles) checkSameCluster(setupPlan plan, target *machine) error 
 		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, "+
 			"or see docs/init.md#start-over", target.configPath(secretFile))
 	}
+
 	if !setupPlan.isCluster() && !f.config.omitsKey("cluster") {
-		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle", target.configPath(configFile), setupPlan)
+		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle",
+			target.configPath(configFile), setupPlan)
 	}
 	return nil
 }
@@ -139,19 +151,25 @@ func (f installedFiles) checkSameCluster(setupPlan plan, target *machine) error 
 func (f installedFiles) checkFirstInstallation(missingSettings []string, target *machine) error {
 	if f.config.edited && slices.ContainsFunc(missingSettings, f.config.omitsKey) {
 		return fmt.Errorf("%s was edited. Put these settings into it, but keep your own data directory and ports,"+
-			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", target.configPath(configFile), strings.Join(missingSettings, "\n"))
+			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s",
+			target.configPath(configFile), strings.Join(missingSettings, "\n"))
 	}
+
 	if len(f.different) > 0 {
-		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", target.configPath(f.different[0]))
+		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs",
+			target.configPath(f.different[0]))
 	}
 	return nil
 }
 
 // checkNodeAndRevision refuses a configuration that was written for another node, or that an older bundle would change.
-func (f installedFiles) checkNodeAndRevision(setupPlan plan, node string, missingSettings []string, target *machine) error {
+func (f installedFiles) checkNodeAndRevision(
+	setupPlan plan, node string, missingSettings []string, target *machine,
+) error {
 	path := target.configPath(configFile)
 	if f.config.node != "" && f.config.node != node {
-		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command", f.config.node, node, path)
+		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command",
+			f.config.node, node, path)
 	}
 
 	wouldChange := !f.config.edited && len(missingSettings) > 0
@@ -161,13 +179,14 @@ func (f installedFiles) checkNodeAndRevision(setupPlan plan, node string, missin
 	return nil
 }
 
-// replaceConfiguration installs a configuration once it has passed the check.
+// replaceConfiguration makes text the machine's configuration, but only after qserver config has accepted it.
 func replaceConfiguration(ctx context.Context, target *machine, old installedConfiguration, text string) error {
 	candidate := target.configPath(configFile + ".init")
 	if err := writeFile(candidate, []byte(text), 0o644, ownGroup); err != nil {
 		return err
 	}
 	defer os.Remove(candidate)
+
 	if err := target.checkConfig(ctx, candidate); err != nil {
 		return err
 	}
@@ -179,5 +198,6 @@ func replaceConfiguration(ctx context.Context, target *machine, old installedCon
 			return err
 		}
 	}
+
 	return folder.Install(candidate, target.configPath(configFile))
 }

@@ -41,6 +41,7 @@ func inspectLocalMachine(ctx context.Context, root string) (*machine, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if root != "" {
 		absRoot, err := filepath.Abs(root)
 		if err != nil {
@@ -53,6 +54,7 @@ func inspectLocalMachine(ctx context.Context, root string) (*machine, error) {
 		err := fmt.Errorf("-node writes to %s: run it with sudo, or install for yourself with -root DIR", configDir)
 		return nil, cli.WithCode(cli.ExitCreate, err)
 	}
+
 	credential, err := lookUpServiceUser()
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w: install the package first, or use -root DIR", err))
@@ -105,10 +107,12 @@ func (m *machine) makeDirectories() error {
 	return makeDirectory(m.dataPath(), 0o750, m.user)
 }
 
+// makeDirectory creates a directory with this mode and owner, unless it exists. A nil owner means the current user.
 func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		return err
+		return err // nil if it exists
 	}
+
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return err
 	}
@@ -147,6 +151,7 @@ func (m *machine) checkConfig(ctx context.Context, file string) error {
 	if err == nil {
 		return nil
 	}
+
 	if stderr.Len() > 0 {
 		message := strings.TrimSpace(stderr.String())
 		err = errors.New(strings.TrimPrefix(message, "qserver: "))

@@ -9,6 +9,8 @@ import (
 	"qserver/internal/shell"
 )
 
+// printFirstSteps tells the operator what to do after qserver init has created a setup directory. server is the name
+// that the printed commands pass to -server.
 func printFirstSteps(dir directory, setupPlan plan, server string, out reporter) {
 	out.printLine("Created %s for %s. It holds the secrets, so keep it private, and keep a copy.", dir, setupPlan)
 	out.printLine("\nInstall it on each host:\n")
@@ -51,10 +53,13 @@ func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 		return
 	}
 
-	out.printLine("Updated %s for %s. Update your copies too: a new node must not get an old bundle.", dir.path(bundleFile), next.Plan)
+	out.printLine("Updated %s for %s. Update your copies too: a new node must not get an old bundle.",
+		dir.path(bundleFile), next.Plan)
 	for _, name := range changedFiles {
-		out.printLine("%s has changed. Installed nodes keep theirs until you copy it to them: see %s", dir.path(name), replacementGuides[name])
+		out.printLine("%s has changed. Installed nodes keep theirs until you copy it to them: see %s",
+			dir.path(name), replacementGuides[name])
 	}
+
 	if changedPlan {
 		printChangeSteps(dir, previous.Plan, next.Plan, out)
 	}
@@ -87,8 +92,10 @@ func printChangeSteps(dir directory, previous, next plan, out reporter) {
 	if previous.PlainMemcached != next.PlainMemcached {
 		out.printLine("Until then, they cannot use a node that you have restarted.")
 	}
+
 	for _, host := range removed {
-		out.printLine("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.", host, configDir)
+		out.printLine("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.",
+			host, configDir)
 	}
 }
 
@@ -101,6 +108,7 @@ func compareHosts(previous, next plan) (staying, added, removed []string) {
 			added = append(added, host)
 		}
 	}
+
 	for _, host := range previous.Hosts {
 		if !next.hasHost(host) {
 			removed = append(removed, host)
@@ -112,10 +120,12 @@ func compareHosts(previous, next plan) (staying, added, removed []string) {
 // printMembershipSteps prints the commands that add and remove cluster members. They run on stayingHost.
 func printMembershipSteps(stayingHost string, added, removed []string, out reporter) {
 	out.printLine("\nIf the cluster already runs, change its members:\n")
+
 	// A new node must have the leader in its list, so first move the leadership to a node that stays.
 	if len(removed) > 0 {
 		out.printLine("  ssh %s sudo qserver cluster lead %s", stayingHost, shell.Quote(clusterAddress(stayingHost)))
 	}
+
 	for _, host := range added {
 		out.printLine("  ssh %s sudo qserver cluster add %s", stayingHost, shell.Quote(clusterAddress(host)))
 	}
@@ -124,6 +134,7 @@ func printMembershipSteps(stayingHost string, added, removed []string, out repor
 	}
 }
 
+// printInstall prints, for each host, the command that installs the bundle there.
 func printInstall(dir directory, hosts []string, out reporter) {
 	bundlePath := shell.Quote(dir.path(bundleFile))
 	for _, host := range hosts {

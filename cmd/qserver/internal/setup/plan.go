@@ -60,9 +60,11 @@ func (change planChange) applyTo(previous plan) (next plan, err error) {
 			return next, err
 		}
 	}
+
 	if change.plainMemcached != nil {
 		next.PlainMemcached = *change.plainMemcached
 	}
+
 	if change.loadBalancer != nil {
 		next.LoadBalancer = *change.loadBalancer
 	}
@@ -147,8 +149,9 @@ func (p plan) appEnvironment(login string) []byte {
 	if p.LoadBalancer != "" {
 		hosts = []string{p.LoadBalancer}
 	}
+
 	for i, host := range hosts {
-		if strings.Contains(host, ":") {
+		if strings.Contains(host, ":") { // an IPv6 address needs brackets in a URL
 			hosts[i] = "[" + host + "]"
 		}
 	}

@@ -56,6 +56,7 @@ func updateDirectory(ctx context.Context, dir directory, previous, next plan, ou
 	if err := dir.checkPasswords(ctx, out); err != nil {
 		return nil, err
 	}
+
 	if err := dir.updateAppEnvironment(previous, next, out); err != nil {
 		return nil, err
 	}
@@ -104,17 +105,20 @@ func saveServers(dir directory, setupPlan plan, out reporter) (name string) {
 			name = host
 		}
 	}
+
 	if name == "" {
 		return "NAME"
 	}
 	return name
 }
 
+// saveServer adds host to the user's server list, with the operator's password file and the CA of the setup directory.
 func saveServer(dir directory, host string) error {
 	absDir, err := filepath.Abs(string(dir))
 	if err != nil {
 		return err
 	}
+
 	passwordPath := filepath.Join(absDir, operatorPasswordFile)
 	caPath := filepath.Join(absDir, caFile)
 	return remote.SaveServer(host, httpURL(host), operatorUser, passwordPath, caPath)
