@@ -21,11 +21,11 @@ import (
 // runs. Opening the store locks the data directory. Their callers must hold neither lock. The methods of stoppedNode
 // run on one goroutine, under the lock that openStopped has taken. IsMember needs no lock.
 
-// IsMember reports whether a data directory belongs to a cluster node. It also returns true if the node's identity is
-// unreadable.
+// IsMember reports whether a data directory belongs to a cluster node. It also returns true if an error keeps it
+// from finding out.
 func IsMember(dir string) bool {
 	// Only a cluster node moves its unusable or diverged data away. If that was interrupted, the identity may be gone.
-	if unusableDirs.moveInterrupted(dir) || divergedDirs.moveInterrupted(dir) {
+	if kind, err := interruptedMove(dir); err != nil || kind != "" {
 		return true
 	}
 

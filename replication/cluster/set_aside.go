@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"qserver/internal/fspath"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
 )
@@ -28,10 +29,18 @@ const (
 // stagingDir returns the temporary subdirectory of dir that collects the node's files while they are being archived.
 func (k asideKind) stagingDir(dir string) string { return filepath.Join(dir, string(k)+".part") }
 
-// moveInterrupted reports whether a move of this kind was begun in the data directory dir, but not completed.
-func (k asideKind) moveInterrupted(dir string) bool {
-	_, err := os.Stat(k.stagingDir(dir))
-	return err == nil
+// interruptedMove returns the kind of the move that was begun in the data directory dir but not completed, or "".
+func interruptedMove(dir string) (asideKind, error) {
+	for _, kind := range []asideKind{divergedDirs, unusableDirs} {
+		begun, err := fspath.Exists(kind.stagingDir(dir))
+		if err != nil {
+			return "", err
+		}
+		if begun {
+			return kind, nil
+		}
+	}
+	return "", nil
 }
 
 // list returns the paths of the archives of this kind in the data directory dir, oldest first.
@@ -143,12 +152,12 @@ func SetAsideFor(dir string, cause error) (aside string, err error) {
 }
 
 // finishSetAside finishes archiving the node's data, if a crash has interrupted SetAside or SetAsideFor.
-func finishSetAside(dir string) (err error) {
-	switch {
-	case divergedDirs.moveInterrupted(dir):
-		_, err = divergedDirs.moveAside(dir)
-	case unusableDirs.moveInterrupted(dir):
-		_, err = unusableDirs.moveAside(dir)
+func finishSetAside(dir string) error {
+	kind, err := interruptedMove(dir)
+	if err != nil || kind == "" {
+		return err
 	}
+
+	_, err = kind.moveAside(dir)
 	return err
 }

@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 )
 
@@ -55,5 +57,23 @@ func TestSetAsideIsBounded(t *testing.T) {
 	}
 	if _, err := os.Stat(tree); err != nil || len(unusableDirs.list(dir)) != maxUnusable {
 		t.Errorf("data was deleted: %v, %q", err, unusableDirs.list(dir))
+	}
+}
+
+// TestUnreadableStagingDir checks that no server starts on data of which a part may have been moved away. A link to
+// itself stands in for an I/O error.
+func TestUnreadableStagingDir(t *testing.T) {
+	for _, kind := range []asideKind{unusableDirs, divergedDirs} {
+		dir := t.TempDir()
+		if err := os.Symlink(kind.stagingDir(dir), kind.stagingDir(dir)); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := finishSetAside(dir); !errors.Is(err, syscall.ELOOP) {
+			t.Errorf("%s: finishSetAside returned %v, want %v", kind, err, syscall.ELOOP)
+		}
+		if !IsMember(dir) {
+			t.Errorf("%s: IsMember returned false, want true", kind)
+		}
 	}
 }

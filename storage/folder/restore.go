@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"qserver/internal/fspath"
 	"qserver/storage/ulog"
 )
 
@@ -22,7 +23,11 @@ var (
 // RefuseUnfinishedRestore returns an error that wraps ErrUnfinishedRestore if a restore into dir is running or was
 // killed. A server would otherwise start there without its messages.
 func RefuseUnfinishedRestore(dir string) error {
-	if _, err := os.Lstat(filepath.Join(dir, restoringFile)); err == nil {
+	unfinished, err := fspath.Taken(filepath.Join(dir, restoringFile))
+	if err != nil {
+		return err
+	}
+	if unfinished {
 		return fmt.Errorf("%w: run qserver restore again", ErrUnfinishedRestore)
 	}
 	return nil

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strconv"
 
@@ -15,6 +14,7 @@ import (
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/fspath"
 	"qserver/internal/shell"
 	"qserver/replication"
 	"qserver/storage/folder"
@@ -201,9 +201,12 @@ func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
 // exportAndDiscard saves the records after commonLSN to a file, and only then discards the directory's data.
 func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) error {
 	divergentCount := f.state.Position.LSN - commonLSN
-	path := exportPath(f.dir, commonLSN+1, f.state.Position.LSN)
+	path, err := exportPath(f.dir, commonLSN+1, f.state.Position.LSN)
+	if err != nil {
+		return err
+	}
 
-	err := offline.ExportDiverged(f.dir, path, f.state.History, commonLSN, f.state.Position, f.state.Names)
+	err = offline.ExportDiverged(f.dir, path, f.state.History, commonLSN, f.state.Position, f.state.Names)
 	if errors.Is(err, offline.ErrLogTooShort) {
 		err = fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; "+
 			"to keep its data, move the directory away and start with an empty one",
@@ -241,14 +244,19 @@ func fetchChecksums(ctx context.Context, masterClient replication.Client, lsns [
 
 // exportPath returns the path of a new file for the records between two LSNs. If the usual name is taken, it appends
 // .2, .3 and so on.
-func exportPath(dir string, fromLSN, toLSN uint64) string {
+func exportPath(dir string, fromLSN, toLSN uint64) (string, error) {
 	basePath := filepath.Join(dir, fmt.Sprintf("%s-%d-%d", folder.OwnRecordsPrefix, fromLSN, toLSN))
 
 	path := basePath
 	for suffix := 2; ; suffix++ {
-		if _, err := os.Lstat(path); err != nil {
-			return path
+		taken, err := fspath.Taken(path)
+		if err != nil {
+			return "", err
 		}
+		if !taken {
+			return path, nil
+		}
+
 		path = fmt.Sprintf("%s.%d", basePath, suffix)
 	}
 }

@@ -1,0 +1,40 @@
+package offline
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"qserver/storage"
+	"qserver/storage/folder"
+)
+
+// TestKeepCorruptReportsFailedLookup checks that the search for a free name ends if no name can be looked up.
+func TestKeepCorruptReportsFailedLookup(t *testing.T) {
+	path := filepath.Join(t.TempDir(), strings.Repeat("x", 300))
+	if _, err := keepCorrupt(path); !errors.Is(err, syscall.ENAMETOOLONG) {
+		t.Errorf("keepCorrupt of an overlong name: got %v, want %v", err, syscall.ENAMETOOLONG)
+	}
+}
+
+// TestRepairNeedsToKnowTheRole checks that Repair does not take a cluster node for a standalone server after an error.
+func TestRepairNeedsToKnowTheRole(t *testing.T) {
+	dir := t.TempDir()
+	store, err := storage.Open(dir, storage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := store.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(folder.ClusterName, filepath.Join(dir, folder.ClusterName)); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := Repair(dir, false, func(string, int64, int64) {}); !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("Repair with an unreadable cluster directory: got %v, want %v", err, syscall.ELOOP)
+	}
+}
