@@ -14,7 +14,7 @@ import (
 )
 
 // diskBytes returns the combined size of the tree and the update log.
-func diskBytes(v storage.Stats) int64 { return v.TreeBytes + v.LogBytes }
+func diskBytes(stats storage.Stats) int64 { return stats.TreeBytes + stats.LogBytes }
 
 // status describes the store as a Kyoto Tycoon database, and adds queue statistics. No value needs encoding, because
 // python-kyototycoon does not decode them.
@@ -47,8 +47,8 @@ func status(_ context.Context, c *call) error {
 		"total_purged":  stats.TotalPurged,
 		"total_expired": stats.TotalExpired,
 	}
-	for key, n := range numbers {
-		c.out[key] = strconv.FormatInt(n, 10)
+	for key, number := range numbers {
+		c.out[key] = strconv.FormatInt(number, 10)
 	}
 	return nil
 }
@@ -78,8 +78,8 @@ func report(_ context.Context, c *call) error {
 		"cnt_script":        0,
 		"cnt_misc":          traffic.Misc,
 	}
-	for key, n := range numbers {
-		c.out[key] = strconv.FormatInt(n, 10)
+	for key, number := range numbers {
+		c.out[key] = strconv.FormatInt(number, 10)
 	}
 
 	c.out["serv_current_time"] = fmt.Sprintf("%d.%06d", now.Unix(), now.Nanosecond()/1000)
@@ -92,12 +92,12 @@ func report(_ context.Context, c *call) error {
 	maps.Copy(c.out, systemUsage())
 
 	if c.handler.Master != nil {
-		if m, ok := c.handler.Master(); ok {
-			c.out["repl_master_host"] = printable(m.Host)
-			c.out["repl_master_port"] = strconv.Itoa(m.Port)
-			c.out["repl_timestamp"] = strconv.FormatInt(m.Position.UnixNano(), 10)
-			c.out["repl_interval"] = formatSeconds(m.Interval)
-			c.out["repl_delay"] = formatSeconds(m.Delay)
+		if master, ok := c.handler.Master(); ok {
+			c.out["repl_master_host"] = printable(master.Host)
+			c.out["repl_master_port"] = strconv.Itoa(master.Port)
+			c.out["repl_timestamp"] = strconv.FormatInt(master.Position.UnixNano(), 10)
+			c.out["repl_interval"] = formatSeconds(master.Interval)
+			c.out["repl_delay"] = formatSeconds(master.Delay)
 		}
 	}
 	return nil

@@ -48,14 +48,14 @@ func synchronize(ctx context.Context, c *call) error {
 // detach returns a context that outlives the request, and is canceled after CommandTimeout or by Close. It extends the
 // response's write deadline to match.
 func (h *Handler) detach(ctx context.Context, w http.ResponseWriter) (context.Context, context.CancelFunc) {
-	limit := h.CommandTimeout
-	if limit <= 0 {
-		limit = defaultCommandTimeout
+	timeout := h.CommandTimeout
+	if timeout <= 0 {
+		timeout = defaultCommandTimeout
 	}
-	control := http.NewResponseController(w)
-	control.SetReadDeadline(time.Time{}) // the request has been read
-	control.SetWriteDeadline(time.Now().Add(limit + h.AnswerTimeout))
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
+	controller := http.NewResponseController(w)
+	controller.SetReadDeadline(time.Time{}) // the request has been read
+	controller.SetWriteDeadline(time.Now().Add(timeout + h.AnswerTimeout))
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	go func() {
 		select {
 		case <-h.done:
@@ -74,7 +74,7 @@ func isBareName(name string) bool {
 // runCommand runs CmdDir/name with two arguments: the path of a new snapshot of the tree, and the time as 20 digits of
 // Unix ns. It then removes the snapshot, but not other files that the command has created. It fails if another command
 // is running.
-func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
+func (h *Handler) runCommand(ctx context.Context, store Store, name string) error {
 	program, err := h.findCommand(name)
 	if err != nil {
 		return err
@@ -87,7 +87,7 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 		return logicError("another command is running")
 	}
 
-	snapshotPath, err := h.writeSnapshot(ctx, st)
+	snapshotPath, err := h.writeSnapshot(ctx, store)
 	if err != nil {
 		return systemError(fmt.Errorf("copy for command %s: %w", name, err))
 	}
@@ -119,11 +119,11 @@ func (h *Handler) findCommand(name string) (string, error) {
 
 // writeSnapshot copies the store to a file for a backup command to read, and returns the file's absolute path. Every
 // snapshot has the same path and replaces the previous one, so the caller must hold the semaphore h.commandSlot.
-func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
-	data := st.Stats().Path
+func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error) {
+	dataDir := store.Stats().Path
 	dir := h.CopyDir
 	if dir == "" {
-		dir = filepath.Join(data, folder.BackupName)
+		dir = filepath.Join(dataDir, folder.BackupName)
 	}
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -133,11 +133,11 @@ func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 		return "", err
 	}
 
-	path := filepath.Join(dir, filepath.Base(data))
+	path := filepath.Join(dir, filepath.Base(dataDir))
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
-	if err := st.CopyTo(ctx, path); err != nil {
+	if err := store.CopyTo(ctx, path); err != nil {
 		os.Remove(path)
 		return "", err
 	}

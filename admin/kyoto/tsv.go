@@ -42,65 +42,65 @@ func decodeTSV(add func(key, value string), body string, codec byte) {
 	}
 }
 
-func decodeColumn(s string, codec byte) string {
+func decodeColumn(text string, codec byte) string {
 	switch codec {
 	case base64B:
-		return decodeBase64(s)
+		return decodeBase64(text)
 	case quotedQ:
-		return unescape(s, '=')
+		return unescape(text, '=')
 	case urlU:
-		return unescape(s, '%')
+		return unescape(text, '%')
 	}
-	return s
+	return text
 }
 
-// decodeBase64 decodes s up to the first padding. It skips invalid bytes and drops incomplete trailing bits.
-func decodeBase64(s string) string {
-	s, _, _ = strings.Cut(s, "=")
-	s = strings.Map(func(r rune) rune {
+// decodeBase64 decodes text up to the first padding. It skips invalid bytes and drops incomplete trailing bits.
+func decodeBase64(text string) string {
+	text, _, _ = strings.Cut(text, "=")
+	text = strings.Map(func(char rune) rune {
 		switch {
-		case 'A' <= r && r <= 'Z', 'a' <= r && r <= 'z', '0' <= r && r <= '9', r == '+', r == '/':
-			return r
+		case 'A' <= char && char <= 'Z', 'a' <= char && char <= 'z', '0' <= char && char <= '9', char == '+', char == '/':
+			return char
 		}
 		return -1
-	}, s)
-	if len(s)%4 == 1 {
-		s = s[:len(s)-1]
+	}, text)
+	if len(text)%4 == 1 {
+		text = text[:len(text)-1]
 	}
-	out, err := base64.RawStdEncoding.DecodeString(s)
+	decoded, err := base64.RawStdEncoding.DecodeString(text)
 	if err != nil {
 		panic(err) // unreachable: the alphabet and the length are valid
 	}
-	return string(out)
+	return string(decoded)
 }
 
 // unescape decodes URL encoding ("a%20b") if mark is '%', or quoted-printable ("a=20b") if it is '='. It keeps
 // incomplete escapes and drops control bytes. In URL encoding, it also drops literal spaces and decodes '+' as a space.
-func unescape(s string, mark byte) string {
+func unescape(text string, mark byte) string {
 	isURL := mark == '%'
-	out := make([]byte, 0, len(s))
-	for i := 0; i < len(s); i++ {
-		if s[i] == mark && i+2 < len(s) {
-			if decoded, err := hex.AppendDecode(out, []byte(s[i+1:i+3])); err == nil {
+	out := make([]byte, 0, len(text))
+	for i := 0; i < len(text); i++ {
+		if text[i] == mark && i+2 < len(text) {
+			if decoded, err := hex.AppendDecode(out, []byte(text[i+1:i+3])); err == nil {
 				out = decoded
 				i += 2
 				continue
 			}
 		}
 
-		switch c := s[i]; {
-		case isControl(c), isURL && c == ' ':
+		switch char := text[i]; {
+		case isControl(char), isURL && char == ' ':
 			continue
-		case isURL && c == '+':
+		case isURL && char == '+':
 			out = append(out, ' ')
 		default:
-			out = append(out, c)
+			out = append(out, char)
 		}
 	}
 	return string(out)
 }
 
-func isControl(c byte) bool { return c < ' ' || c == 0x7f }
+func isControl(char byte) bool { return char < ' ' || char == 0x7f }
 
 // decodeForm calls add for each pair of a query string or form. It never fails.
 func decodeForm(add func(key, value string), form string) {
@@ -138,9 +138,9 @@ func mediaType(header string) (kind string, codec byte) {
 // chooseCodec picks an encoding as Kyoto Tycoon does. It returns plain unless a key or value exceeds 255 bytes or has a
 // control byte. Otherwise it picks the shorter of base64 and percent-encoding, estimated from the first 255 bytes of
 // each string.
-func chooseCodec(m map[string]string) byte {
+func chooseCodec(records map[string]string) byte {
 	var estimate codecEstimate
-	for key, value := range m {
+	for key, value := range records {
 		estimate.add(key)
 		estimate.add(value)
 	}
@@ -160,22 +160,22 @@ type codecEstimate struct {
 	base64Size, urlSize int
 }
 
-// add adds the estimated size of s in base64 and in URL encoding, and notes whether s needs encoding at all. It looks
+// add adds the estimated size of text in base64 and in URL encoding, and notes whether text needs encoding at all. It looks
 // only at the first maxPlain bytes. The estimates are inexact, but follow Kyoto Tycoon's, so that both choose the same
 // encoding.
-func (e *codecEstimate) add(s string) {
-	if len(s) > maxPlain {
-		s = s[:maxPlain]
+func (e *codecEstimate) add(text string) {
+	if len(text) > maxPlain {
+		text = text[:maxPlain]
 		e.needsEncoding = true
 	}
-	e.base64Size += len(s)*6/4 + 3
+	e.base64Size += len(text)*6/4 + 3
 
 	const unreservedMarks = "!*'()" // RFC 2396 allows these unescaped
-	for _, c := range []byte(s) {
-		if isControl(c) {
+	for _, char := range []byte(text) {
+		if isControl(char) {
 			e.needsEncoding = true
 		}
-		if isPlainURL(c) || strings.IndexByte(unreservedMarks, c) >= 0 {
+		if isPlainURL(char) || strings.IndexByte(unreservedMarks, char) >= 0 {
 			e.urlSize++
 		} else {
 			e.urlSize += len("%XX")
@@ -183,14 +183,14 @@ func (e *codecEstimate) add(s string) {
 	}
 }
 
-func isPlainURL(c byte) bool {
-	return ('A' <= c && c <= 'Z') || ('a' <= c && c <= 'z') || ('0' <= c && c <= '9') || strings.IndexByte("_-.~", c) >= 0
+func isPlainURL(char byte) bool {
+	return ('A' <= char && char <= 'Z') || ('a' <= char && char <= 'z') || ('0' <= char && char <= '9') || strings.IndexByte("_-.~", char) >= 0
 }
 
-// appendTSV appends the records of m, sorted by the bytes of the encoded key.
-func appendTSV(dst []byte, m map[string]string, codec byte) []byte {
-	encoded := make(map[string]string, len(m))
-	for key, value := range m {
+// appendTSV appends the records of records, sorted by the bytes of the encoded key.
+func appendTSV(dst []byte, records map[string]string, codec byte) []byte {
+	encoded := make(map[string]string, len(records))
+	for key, value := range records {
 		encoded[encodeColumn(key, codec)] = encodeColumn(value, codec)
 	}
 	for _, key := range slices.Sorted(maps.Keys(encoded)) {
@@ -202,37 +202,37 @@ func appendTSV(dst []byte, m map[string]string, codec byte) []byte {
 	return dst
 }
 
-func encodeColumn(s string, codec byte) string {
+func encodeColumn(text string, codec byte) string {
 	switch codec {
 	case base64B:
-		return base64.StdEncoding.EncodeToString([]byte(s))
+		return base64.StdEncoding.EncodeToString([]byte(text))
 	case urlU:
-		return string(appendEscaped(nil, s))
+		return string(appendEscaped(nil, text))
 	}
-	return s
+	return text
 }
 
-func appendEscaped(dst []byte, s string) []byte {
-	const digits = "0123456789abcdef"
-	for i := range len(s) {
-		if c := s[i]; isPlainURL(c) {
-			dst = append(dst, c)
+func appendEscaped(dst []byte, text string) []byte {
+	const hexDigits = "0123456789abcdef"
+	for i := range len(text) {
+		if char := text[i]; isPlainURL(char) {
+			dst = append(dst, char)
 		} else {
-			dst = append(dst, '%', digits[c>>4], digits[c&15])
+			dst = append(dst, '%', hexDigits[char>>4], hexDigits[char&15])
 		}
 	}
 	return dst
 }
 
-// writeTSV responds with m. Clients match the end of the Content-Type, so colenc must come last.
-func writeTSV(w http.ResponseWriter, code int, m map[string]string) {
-	codec := chooseCodec(m)
-	kind := tsvType
+// writeTSV responds with records. Clients match the end of the Content-Type, so colenc must come last.
+func writeTSV(w http.ResponseWriter, code int, records map[string]string) {
+	codec := chooseCodec(records)
+	contentType := tsvType
 	if codec != plain {
-		kind += "; colenc=" + string(rune(codec))
+		contentType += "; colenc=" + string(rune(codec))
 	}
-	body := appendTSV(nil, m, codec)
-	w.Header().Set("Content-Type", kind)
+	body := appendTSV(nil, records, codec)
+	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(code)
 	w.Write(body) // fails only if the client has disconnected

@@ -54,32 +54,32 @@ type classTables struct {
 // listClasses collects the job class metrics of the wanted queues. It includes queues that were removed while idle, so
 // that the alert of a rare job lasts. The names of job classes come from message bodies, so a user who may not see
 // those gets only the number of failing ones.
-func listClasses(from Source, wanted filter, rights *access.Rights) (t classTables) {
+func listClasses(from Source, wanted filter, rights *access.Rights) (tables classTables) {
 	source, ok := from.(FullSource)
 	if !ok {
-		return t
+		return tables
 	}
 
-	t.named.families = classFamilies
-	t.failing.families = failingFamilies
+	tables.named.families = classFamilies
+	tables.failing.families = failingFamilies
 	failing := make(map[string]float64) // the number of failing classes, by queue label
-	source.Classes().Each(func(c attempts.Stats) {
-		name := labelText(c.Queue)
+	source.Classes().Each(func(class attempts.Stats) {
+		name := labelText(class.Queue)
 		if !wanted.match(name) {
 			return
 		}
 
 		queueLabel := labelPair("queue", name)
-		failing[queueLabel] += boolToFloat(c.FailingSince != 0)
-		if rights.May(access.See, c.Queue) {
-			classLabel := labelPair("class", labelText(c.Class))
-			t.named.add(queueLabel+","+classLabel, &c)
+		failing[queueLabel] += boolToFloat(class.FailingSince != 0)
+		if rights.May(access.See, class.Queue) {
+			classLabel := labelPair("class", labelText(class.Class))
+			tables.named.add(queueLabel+","+classLabel, &class)
 		}
 	})
 
 	for _, queueLabel := range slices.Sorted(maps.Keys(failing)) {
 		count := failing[queueLabel]
-		t.failing.add(queueLabel, &count)
+		tables.failing.add(queueLabel, &count)
 	}
-	return t
+	return tables
 }

@@ -71,12 +71,12 @@ type handler struct {
 
 // Handler returns the handler for /metrics. It serves the server-wide metrics, and those of each queue whose whole name
 // matches a regular expression in ?queue=.
-func Handler(o Options) http.Handler {
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
+func Handler(options Options) http.Handler {
+	if options.Log == nil {
+		options.Log = slog.New(slog.DiscardHandler)
 	}
 	h := &handler{
-		Options:      o,
+		Options:      options,
 		registry:     prometheus.NewRegistry(),
 		scrapes:      make(chan struct{}, maxScrapes),
 		scanThrottle: turns.New(),
@@ -165,16 +165,16 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 	})
 }
 
-// collectQueues adds the wanted queues to t, and their job classes to classes. It fails after scanTimeout, or if ctx is
+// collectQueues adds the wanted queues to queues, and their job classes to classes. It fails after scanTimeout, or if ctx is
 // done. Scans run one at a time, so it must not be called from within another. The Source does its own locking.
-func (h *handler) collectQueues(ctx context.Context, source Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
+func (h *handler) collectQueues(ctx context.Context, source Source, wanted filter, queues *table[storage.QueueStats], classes *classTables) error {
 	return h.scanThrottle.Take(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 		defer cancel()
 		*classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
 		source.EachQueue("", func(q *storage.QueueStats) bool {
 			if label := labelText(q.Name); wanted.match(label) {
-				t.add(labelPair("queue", label), q)
+				queues.add(labelPair("queue", label), q)
 			}
 			return ctx.Err() == nil
 		})

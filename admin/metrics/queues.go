@@ -90,8 +90,8 @@ var messagesByState = []series[storage.QueueStats]{
 	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.Provisional) }}, // alerts watch it
 }
 
-func boolToFloat(is bool) float64 {
-	if is {
+func boolToFloat(value bool) float64 {
+	if value {
 		return 1
 	}
 	return 0
@@ -110,13 +110,13 @@ var escape = strings.NewReplacer(`\`, `\\`, "\n", `\n`, `"`, `\"`)
 
 func labelPair(name, text string) string { return name + `="` + escape.Replace(text) + `"` }
 
-// add appends a row for v. Its labels go to t.rows, and its value for each series to t.values, a flat slice that holds
+// add appends a row for stats. Its labels go to t.rows, and its value for each series to t.values, a flat slice that holds
 // one row after another.
-func (t *table[T]) add(labels string, v *T) {
+func (t *table[T]) add(labels string, stats *T) {
 	t.rows = append(t.rows, labels)
 	for i := range t.families {
-		for _, s := range t.families[i].series {
-			t.values = append(t.values, s.read(v))
+		for _, column := range t.families[i].series {
+			t.values = append(t.values, column.read(stats))
 		}
 	}
 }
@@ -138,10 +138,10 @@ func (t *table[T]) write(out *bufio.Writer) error {
 	// The values are stored row by row, with a column for each series, but must be written column by column.
 	column := 0
 	for i := range t.families {
-		f := &t.families[i]
-		f.writeHeader(out)
-		for _, s := range f.series {
-			prefix, suffix := f.aroundRowLabels(s)
+		metric := &t.families[i]
+		metric.writeHeader(out)
+		for _, metricSeries := range metric.series {
+			prefix, suffix := metric.aroundRowLabels(metricSeries)
 			if err := t.writeColumn(out, column, prefix, suffix); err != nil {
 				return err
 			}
@@ -160,17 +160,17 @@ func (f *family[T]) writeHeader(out *bufio.Writer) {
 	fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
 }
 
-// aroundRowLabels returns the text before and after a row's labels, in each line of the series s.
-func (f *family[T]) aroundRowLabels(s series[T]) (prefix, suffix string) {
+// aroundRowLabels returns the text before and after a row's labels, in each line of the series metricSeries.
+func (f *family[T]) aroundRowLabels(metricSeries series[T]) (prefix, suffix string) {
 	if f.label == "" {
 		return f.name + "{", "} "
 	}
-	return f.name + "{", "," + labelPair(f.label, s.value) + "} "
+	return f.name + "{", "," + labelPair(f.label, metricSeries.value) + "} "
 }
 
 // writeColumn writes one line per row: prefix, the row's labels, suffix, and its value in the column.
 func (t *table[T]) writeColumn(out *bufio.Writer, column int, prefix, suffix string) error {
-	width := len(t.values) / len(t.rows)
+	columnsPerRow := len(t.values) / len(t.rows)
 	for row, labels := range t.rows {
 		if row%rowsAtOnce == 0 {
 			runtime.Gosched() // clients of the queues come first
@@ -179,7 +179,7 @@ func (t *table[T]) writeColumn(out *bufio.Writer, column int, prefix, suffix str
 		line := append(out.AvailableBuffer(), prefix...)
 		line = append(line, labels...)
 		line = append(line, suffix...)
-		line = append(strconv.AppendFloat(line, t.values[row*width+column], 'f', -1, 64), '\n')
+		line = append(strconv.AppendFloat(line, t.values[row*columnsPerRow+column], 'f', -1, 64), '\n')
 		if _, err := out.Write(line); err != nil {
 			return err
 		}
@@ -193,17 +193,17 @@ func labelText(name string) string {
 	if utf8.ValidString(name) && !strings.Contains(name, `\x`) {
 		return name
 	}
-	var b strings.Builder
-	for i, r := range name {
+	var escaped strings.Builder
+	for i, char := range name {
 		_, size := utf8.DecodeRuneInString(name[i:])
-		invalid := r == utf8.RuneError && size == 1
+		invalid := char == utf8.RuneError && size == 1
 		if invalid || strings.HasPrefix(name[i:], `\x`) {
-			fmt.Fprintf(&b, `\x%02x`, name[i])
+			fmt.Fprintf(&escaped, `\x%02x`, name[i])
 		} else {
-			b.WriteRune(r)
+			escaped.WriteRune(char)
 		}
 	}
-	return b.String()
+	return escaped.String()
 }
 
 // filter has regular expressions. A queue is wanted if one of them matches its whole name.
@@ -216,24 +216,24 @@ const (
 
 // matchCost estimates the size of an expression with its repetitions expanded. Matching may take that many steps for
 // each byte of a name.
-func matchCost(e *syntax.Regexp) int {
-	n := max(1, len(e.Rune))
-	if e.Op == syntax.OpCharClass {
-		n = 1
+func matchCost(expr *syntax.Regexp) int {
+	cost := max(1, len(expr.Rune))
+	if expr.Op == syntax.OpCharClass {
+		cost = 1
 	}
-	for _, part := range e.Sub {
-		n += matchCost(part)
+	for _, part := range expr.Sub {
+		cost += matchCost(part)
 	}
-	if e.Op == syntax.OpRepeat {
-		n *= max(1, e.Min, e.Max)
+	if expr.Op == syntax.OpRepeat {
+		cost *= max(1, expr.Min, expr.Max)
 	}
-	return n
+	return cost
 }
 
 // parseFilter compiles the regular expressions of ?queue=, such as "mail.*", to match whole queue names. They run
 // against every queue, so it refuses those that are too long or too costly.
 func parseFilter(expressions []string) (filter, error) {
-	var f filter
+	var compiled filter
 	totalCost := 0
 	for _, text := range expressions {
 		if len(text) > maxExpressionBytes {
@@ -254,11 +254,11 @@ func parseFilter(expressions []string) (filter, error) {
 		if err != nil {
 			return nil, fmt.Errorf("queue: %w", err)
 		}
-		f = append(f, anchored)
+		compiled = append(compiled, anchored)
 	}
-	return f, nil
+	return compiled, nil
 }
 
 func (f filter) match(queue string) bool {
-	return slices.ContainsFunc(f, func(e *regexp.Regexp) bool { return e.MatchString(queue) })
+	return slices.ContainsFunc(f, func(expr *regexp.Regexp) bool { return expr.MatchString(queue) })
 }

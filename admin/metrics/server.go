@@ -85,9 +85,9 @@ var leaderFamilies = []family[storage.Stats]{
 }
 
 // ofAll adapts per-queue series to read the totals of all queues.
-func ofAll(of []series[storage.QueueStats]) (all []series[storage.Stats]) {
-	for _, s := range of {
-		all = append(all, series[storage.Stats]{s.value, func(v *storage.Stats) float64 { return s.read(&v.QueueStats) }})
+func ofAll(perQueue []series[storage.QueueStats]) (all []series[storage.Stats]) {
+	for _, queueSeries := range perQueue {
+		all = append(all, series[storage.Stats]{queueSeries.value, func(stats *storage.Stats) float64 { return queueSeries.read(&stats.QueueStats) }})
 	}
 	return all
 }
@@ -150,103 +150,103 @@ func (s server) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector by reading the current statistics.
 func (s server) Collect(out chan<- prometheus.Metric) {
-	e := emitter{out}
-	e.number("qserver_build_info", "Always 1; the label has the version.", gauge, 1, "version", s.Version)
+	metrics := emitter{out}
+	metrics.number("qserver_build_info", "Always 1; the label has the version.", gauge, 1, "version", s.Version)
 	if s.HTTPConnections != nil {
-		e.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
+		metrics.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
 	}
-	s.collectCredentials(e)
+	s.collectCredentials(metrics)
 	if s.Clients != nil {
-		s.collectClients(e)
+		s.collectClients(metrics)
 	}
 	if s.JobLog != nil {
-		emit(e, jobLogFamilies, new(s.JobLog()))
+		emit(metrics, jobLogFamilies, new(s.JobLog()))
 	}
 
 	source := s.source()
-	e.number("qserver_recovering", "1 during startup, while recovering data or waiting for a "+
+	metrics.number("qserver_recovering", "1 during startup, while recovering data or waiting for a "+
 		"first snapshot or the cluster.", gauge, boolToFloat(source == nil))
 	if source == nil {
 		return
 	}
 
 	if s.LastBackup != nil {
-		e.number("qserver_last_backup_timestamp_seconds", "When the last complete backup ended, or 0 if there has been none. "+
+		metrics.number("qserver_last_backup_timestamp_seconds", "When the last complete backup ended, or 0 if there has been none. "+
 			"It survives restarts and failovers.", gauge, float64(max(0, s.LastBackup().UnixMilli()))/1000)
 	}
-	s.collectReplication(e)
-	s.collectStorage(e, source)
+	s.collectReplication(metrics)
+	s.collectStorage(metrics, source)
 }
 
 // collectCredentials emits when the certificates expire, and whether reloading them or the users has failed.
-func (s server) collectCredentials(e emitter) {
+func (s server) collectCredentials(metrics emitter) {
 	if s.Certificates != nil {
 		for flag, expiry := range s.Certificates() {
-			e.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
+			metrics.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
 				gauge, float64(expiry.Unix()), "flag", flag)
 		}
 	}
 	if s.ReloadFailure != nil {
-		e.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
+		metrics.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
 			gauge, boolToFloat(s.ReloadFailure() != nil))
 	}
 }
 
 // collectClients emits the metrics of the memcached port.
-func (s server) collectClients(e emitter) {
+func (s server) collectClients(metrics emitter) {
 	clients := s.Clients()
-	e.number("qserver_connections", "Open memcached connections.", gauge, float64(clients.Connections))
-	emit(e, clientFamilies, &clients)
-	for kind, times := range clients.Commands {
-		e.histogram("qserver_command_seconds", "Command latency from request to response, excluding the time a get waits for a message.",
-			&times, "command", kind)
+	metrics.number("qserver_connections", "Open memcached connections.", gauge, float64(clients.Connections))
+	emit(metrics, clientFamilies, &clients)
+	for kind, latencies := range clients.Commands {
+		metrics.histogram("qserver_command_seconds", "Command latency from request to response, excluding the time a get waits for a message.",
+			&latencies, "command", kind)
 	}
 }
 
 // collectStorage emits the metrics of the store and its disk. Only a server without a master emits those of messages,
 // so that a sum over all servers counts each message once.
-func (s server) collectStorage(e emitter, source Source) {
+func (s server) collectStorage(metrics emitter, source Source) {
 	leads := source.Master() == ""
 	stats := source.Stats()
-	e.number("qserver_leads", "1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
+	metrics.number("qserver_leads", "1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
 		gauge, boolToFloat(leads))
 
 	const writable, help = "qserver_writable", "1 if the server accepts enqueues; 0 if, for example, its disk is full or its " +
 		"cluster has no leader. Absent on slaves."
 	switch {
 	case leads:
-		e.number(writable, help, gauge, boolToFloat(source.Writable() == nil))
+		metrics.number(writable, help, gauge, boolToFloat(source.Writable() == nil))
 	case s.HasLeader != nil:
-		e.number(writable, help, gauge, boolToFloat(s.HasLeader()))
+		metrics.number(writable, help, gauge, boolToFloat(s.HasLeader()))
 	}
 
 	if leads {
-		emit(e, leaderFamilies, &stats)
-		e.histogram("qserver_wait_seconds", "Time from a message becoming due to its delivery. It grows when there are too few workers.", &stats.Wait)
-		e.histogram("qserver_work_seconds", "Time from the delivery of a message to its ack.", &stats.Work)
+		emit(metrics, leaderFamilies, &stats)
+		metrics.histogram("qserver_wait_seconds", "Time from a message becoming due to its delivery. It grows when there are too few workers.", &stats.Wait)
+		metrics.histogram("qserver_work_seconds", "Time from the delivery of a message to its ack.", &stats.Work)
 	}
 
-	emit(e, storageFamilies, &stats)
-	e.histogram("qserver_commit_seconds", "Time to write a group commit to the update log, including any "+
+	emit(metrics, storageFamilies, &stats)
+	metrics.histogram("qserver_commit_seconds", "Time to write a group commit to the update log, including any "+
 		"fsync. High values indicate a slow disk.", &stats.Commit)
 	if free, total, err := folder.Space(stats.Path); err == nil {
-		e.number("qserver_disk_free_bytes", "Free space on the data directory's file system.", gauge, float64(free))
-		e.number("qserver_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(total))
+		metrics.number("qserver_disk_free_bytes", "Free space on the data directory's file system.", gauge, float64(free))
+		metrics.number("qserver_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(total))
 	}
 }
 
 // collectReplication emits the connection state and lag of this server's replicas, or its own if it is a slave, and the
 // clock offsets.
-func (s server) collectReplication(e emitter) {
+func (s server) collectReplication(metrics emitter) {
 	if s.Replicas != nil {
-		for _, r := range s.Replicas() {
-			e.replica(r)
+		for _, replica := range s.Replicas() {
+			metrics.replica(replica)
 		}
 	}
 
 	if s.ClockOffsets != nil {
 		for name, ahead := range s.ClockOffsets() {
-			e.number("qserver_clock_offset_seconds", "How far a cluster node's clock is ahead of the majority, or a slave's ahead of its master; "+
+			metrics.number("qserver_clock_offset_seconds", "How far a cluster node's clock is ahead of the majority, or a slave's ahead of its master; "+
 				"negative if behind. Exported by the leader or master.", gauge, ahead.Seconds(), "server", name)
 		}
 	}
@@ -254,55 +254,55 @@ func (s server) collectReplication(e emitter) {
 	if s.Master == nil {
 		return
 	}
-	if m, ok := s.Master(); ok {
-		e.number("qserver_master_connected", "1 if this slave is replicating from its master.", gauge, boolToFloat(m.Connected))
-		e.number("qserver_master_lag_seconds", "How long this slave has been behind its master, as far as it knows.", gauge, m.Lag.Seconds())
+	if master, ok := s.Master(); ok {
+		metrics.number("qserver_master_connected", "1 if this slave is replicating from its master.", gauge, boolToFloat(master.Connected))
+		metrics.number("qserver_master_lag_seconds", "How long this slave has been behind its master, as far as it knows.", gauge, master.Lag.Seconds())
 	}
 }
 
 // replica emits a replica's connection state, and its lag unless that is negative, which means unknown.
-func (e emitter) replica(r Replica) {
-	e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(r.Connected), "replica", r.Name)
-	if r.Records >= 0 {
+func (e emitter) replica(state Replica) {
+	e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(state.Connected), "replica", state.Name)
+	if state.Records >= 0 {
 		e.number("qserver_replica_lag_records", "Replication lag of the slave or "+
-			"cluster node, in records.", gauge, float64(r.Records), "replica", r.Name)
+			"cluster node, in records.", gauge, float64(state.Records), "replica", state.Name)
 	}
-	if r.Lag >= 0 {
-		e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.", gauge, r.Lag.Seconds(), "replica", r.Name)
+	if state.Lag >= 0 {
+		e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.", gauge, state.Lag.Seconds(), "replica", state.Name)
 	}
 }
 
 // emitter sends values to Prometheus as constant metrics.
 type emitter struct{ out chan<- prometheus.Metric }
 
-// emit emits the values that the families read from v.
-func emit[T any](e emitter, families []family[T], v *T) {
-	for _, f := range families {
-		for _, s := range f.series {
-			if f.label == "" {
-				e.number(f.name, f.help, f.kind, s.read(v))
+// emit emits the values that the families read from stats.
+func emit[T any](metrics emitter, families []family[T], stats *T) {
+	for _, metric := range families {
+		for _, metricSeries := range metric.series {
+			if metric.label == "" {
+				metrics.number(metric.name, metric.help, metric.kind, metricSeries.read(stats))
 			} else {
-				e.number(f.name, f.help, f.kind, s.read(v), f.label, s.value)
+				metrics.number(metric.name, metric.help, metric.kind, metricSeries.read(stats), metric.label, metricSeries.value)
 			}
 		}
 	}
 }
 
 // number emits a counter or gauge. label is either empty, or the name and value of one label.
-func (e emitter) number(name, help string, kind prometheus.ValueType, v float64, label ...string) {
+func (e emitter) number(name, help string, kind prometheus.ValueType, value float64, label ...string) {
 	names, values := labels(label)
-	e.out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, v, values...)
+	e.out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, value, values...)
 }
 
-func (e emitter) histogram(name, help string, c *histogram.Counts[uint64], label ...string) {
+func (e emitter) histogram(name, help string, counts *histogram.Counts[uint64], label ...string) {
 	buckets := make(map[float64]uint64, len(histogram.Bounds))
-	sum := uint64(0)
+	cumulative := uint64(0)
 	for i, bound := range histogram.Bounds {
-		sum += c.Buckets[i]
-		buckets[bound.Seconds()] = sum
+		cumulative += counts.Buckets[i]
+		buckets[bound.Seconds()] = cumulative
 	}
 	names, values := labels(label)
-	e.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, names, nil), c.Total(), c.Sum, buckets, values...)
+	e.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, names, nil), counts.Total(), counts.Sum, buckets, values...)
 }
 
 func labels(label []string) (names, values []string) {

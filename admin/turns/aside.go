@@ -9,13 +9,13 @@ import (
 // Aside runs do on a dedicated thread and waits for it. On Linux, that thread has a lower priority than those that
 // serve workers and producers. A panic in do is raised again in the caller.
 func Aside(do func()) {
-	var failure string
+	var panicText string
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		defer func() {
-			if p := recover(); p != nil {
-				failure = fmt.Sprintf("%v\n%s", p, debug.Stack())
+			if recovered := recover(); recovered != nil {
+				panicText = fmt.Sprintf("%v\n%s", recovered, debug.Stack())
 			}
 		}()
 		runtime.LockOSThread() // never unlocked: the priority cannot be restored, so the thread must exit
@@ -23,7 +23,7 @@ func Aside(do func()) {
 		do()
 	}()
 	<-done
-	if failure != "" {
-		panic(failure) // in the caller's goroutine, where the HTTP server recovers it
+	if panicText != "" {
+		panic(panicText) // in the caller's goroutine, where the HTTP server recovers it
 	}
 }

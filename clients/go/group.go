@@ -68,10 +68,10 @@ func encodeName(name string) string {
 }
 
 // Add enqueues a message unless an unfinished one has its key, and reports whether it is stored.
-func (c *Client) Add(ctx context.Context, m Message) (bool, error) {
-	stored, err := c.AddMany(ctx, []Message{m})
+func (c *Client) Add(ctx context.Context, msg Message) (bool, error) {
+	stored, err := c.AddMany(ctx, []Message{msg})
 	if bulk, ok := errors.AsType[*BulkError](err); ok {
-		return false, fmt.Errorf("add to %q: %w", m.Queue, bulk.Errors[0])
+		return false, fmt.Errorf("add to %q: %w", msg.Queue, bulk.Errors[0])
 	}
 	return stored[0], err
 }
@@ -102,9 +102,9 @@ func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	r, err := c.roundTripOnce(ctx, req)
+	reply, err := c.roundTripOnce(ctx, req)
 	if err != nil {
 		return false, fmt.Errorf("cancel %q in %q: %w", key, queue, err)
 	}
-	return r.code == codeOK, nil
+	return reply.code == codeOK, nil
 }

@@ -53,9 +53,9 @@ func (p *pool) keep(cn *conn) bool {
 	return true
 }
 
-// clearFailureLocked removes e from the failed endpoints. The caller holds p.mu.
-func (p *pool) clearFailureLocked(e endpoint) {
-	p.failed = slices.DeleteFunc(p.failed, func(other endpoint) bool { return other == e })
+// clearFailureLocked removes server from the failed endpoints. The caller holds p.mu.
+func (p *pool) clearFailureLocked(server endpoint) {
+	p.failed = slices.DeleteFunc(p.failed, func(other endpoint) bool { return other == server })
 }
 
 func (p *pool) firstHost() int {
@@ -71,17 +71,17 @@ func (p *pool) sort(endpoints []endpoint) {
 	slices.SortStableFunc(endpoints, func(a, b endpoint) int { return slices.Index(p.failed, a) - slices.Index(p.failed, b) })
 }
 
-// deprioritize makes later rounds try the other servers before e. hosts is the number of hosts in the URL.
-func (p *pool) deprioritize(e endpoint, hosts int) {
+// deprioritize makes later rounds try the other servers before server. hosts is the number of hosts in the URL.
+func (p *pool) deprioritize(server endpoint, hostCount int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.clearFailureLocked(e)
-	p.failed = append(p.failed, e)
+	p.clearFailureLocked(server)
+	p.failed = append(p.failed, server)
 	if len(p.failed) > maxFailed {
 		p.failed = p.failed[1:]
 	}
-	if p.host == e.host {
-		p.host = (e.host + 1) % hosts
+	if p.host == server.host {
+		p.host = (server.host + 1) % hostCount
 	}
 }
 

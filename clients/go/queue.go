@@ -13,30 +13,30 @@ type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
 
 // Counts returns a queue's counts, which are zero if it does not exist.
 func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
-	var n Counts
+	var counts Counts
 	req, err := c.config.newRequest(verbDebug, queue, noFlags, nil)
 	if err != nil {
-		return n, err
+		return counts, err
 	}
 
-	var r response
+	var reply response
 	err = c.retryAsProducer(ctx, func(cn *conn) (err error) {
-		r, err = cn.roundTrip(ctx, req)
+		reply, err = cn.roundTrip(ctx, req)
 		return err
 	})
 	if err != nil {
-		return n, fmt.Errorf("count %q: %w", queue, err)
+		return counts, fmt.Errorf("count %q: %w", queue, err)
 	}
-	if r.code == codeMiss { // no such queue
-		return n, nil
+	if reply.code == codeMiss { // no such queue
+		return counts, nil
 	}
 
-	_, fields, _ := strings.Cut(r.rest, " ") // skip the queue's name
-	_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &n.Ready, &n.Reserved, &n.Delayed, &n.Dead)
+	_, fields, _ := strings.Cut(reply.rest, " ") // skip the queue's name
+	_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &counts.Ready, &counts.Reserved, &counts.Delayed, &counts.Dead)
 	if err != nil {
-		return n, fmt.Errorf("count %q: %w", queue, err)
+		return counts, fmt.Errorf("count %q: %w", queue, err)
 	}
-	return n, nil
+	return counts, nil
 }
 
 // Purge deletes all of a queue's messages except dead letters, and returns their number. It is never repeated once it
@@ -49,16 +49,16 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 		return 0, err
 	}
 
-	r, err := c.roundTripOnce(ctx, req)
+	reply, err := c.roundTripOnce(ctx, req)
 	if err != nil {
 		return 0, fmt.Errorf("purge %q: %w", queue, err)
 	}
-	return strconv.ParseInt(string(r.body), 10, 64)
+	return strconv.ParseInt(string(reply.body), 10, 64)
 }
 
 // roundTripOnce runs a request, and does not repeat it once it may have taken effect.
 func (c *Client) roundTripOnce(ctx context.Context, req request) (response, error) {
-	var r response
+	var reply response
 	var unknownOutcome error
 	err := c.retryAsProducer(ctx, func(cn *conn) (err error) {
 		// Test the connection first, because a stale one would make the outcome unknown.
@@ -67,8 +67,8 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 			return err
 		}
 
-		r, err = cn.roundTrip(ctx, req)
-		errorText := r.rest
+		reply, err = cn.roundTrip(ctx, req)
+		errorText := reply.rest
 		notExecuted := strings.HasPrefix(errorText, "no leader") || strings.HasPrefix(errorText, "read-only")
 		if err == nil || errors.Is(err, ErrRefused) || notExecuted {
 			return err
@@ -80,5 +80,5 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 		c.avoidEndpoint(cn.endpoint)
 		return nil
 	})
-	return r, errors.Join(err, unknownOutcome)
+	return reply, errors.Join(err, unknownOutcome)
 }

@@ -62,20 +62,20 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 		return request{}, err
 	}
 
-	r := request{line: verb + " " + key, body: body, hasBody: verb == verbSet}
-	if r.hasBody {
-		r.line += " " + strconv.Itoa(len(body))
+	req := request{line: verb + " " + key, body: body, hasBody: verb == verbSet}
+	if req.hasBody {
+		req.line += " " + strconv.Itoa(len(body))
 	}
 	if flags != "" {
-		r.line += " " + flags
+		req.line += " " + flags
 	}
 	if len(flagOptions) > 0 {
-		r.line += " L" + strings.Join(flagOptions, ",")
+		req.line += " L" + strings.Join(flagOptions, ",")
 	}
-	if len(r.line) > maxLine {
+	if len(req.line) > maxLine {
 		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)
 	}
-	return r, nil
+	return req, nil
 }
 
 // keyWithOptions validates options, and divides them between the queue's key and the flag L. The flag can hold longer
@@ -122,14 +122,14 @@ func checkQueue(name string) error {
 
 func isSeparator(r rune) bool { return r <= ' ' || r == 0x7f || r == '/' }
 
-// roundUp returns d in whole units. A negative duration is 0.
-func roundUp(d, unit time.Duration) int64 {
-	if d <= 0 {
+// roundUp returns duration in whole units. A negative duration is 0.
+func roundUp(duration, unit time.Duration) int64 {
+	if duration <= 0 {
 		return 0
 	}
-	return int64((d-1)/unit) + 1
+	return int64((duration-1)/unit) + 1
 }
 
-func durationOption(name string, d time.Duration) string {
-	return fmt.Sprintf("%s=%dms", name, roundUp(d, time.Millisecond))
+func durationOption(name string, duration time.Duration) string {
+	return fmt.Sprintf("%s=%dms", name, roundUp(duration, time.Millisecond))
 }

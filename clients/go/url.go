@@ -29,33 +29,33 @@ type config struct {
 // does not use url.Parse, which cannot parse a list of hosts. Its errors quote only option names, because any other
 // part of a malformed URL can be the password.
 func parseURL(raw string) (*config, error) {
-	c := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
+	parsed := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
 	raw = strings.TrimSpace(raw) // a secret from a file often ends in a line break
 	if strings.HasPrefix(raw, `"`) || strings.HasPrefix(raw, "'") {
 		return nil, errors.New("expected no quotes around it")
 	}
 	if strings.HasPrefix(raw, "/") { // a Unix socket
-		c.hosts = []string{raw}
-		return c, nil
+		parsed.hosts = []string{raw}
+		return parsed, nil
 	}
 
 	rest, secure, err := cutScheme(raw)
 	if err != nil {
 		return nil, err
 	}
-	c.secure = secure
+	parsed.secure = secure
 
 	authority, query, err := splitAuthorityAndQuery(rest)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.parseAuthority(authority); err != nil {
+	if err := parsed.parseAuthority(authority); err != nil {
 		return nil, err
 	}
-	if err := c.parseQuery(query); err != nil {
+	if err := parsed.parseQuery(query); err != nil {
 		return nil, err
 	}
-	return c, nil
+	return parsed, nil
 }
 
 // cutScheme removes a URL's scheme, which is optional, and reports whether it asks for TLS.
@@ -135,9 +135,9 @@ func (c *config) parseQuery(query string) error {
 var queryStart = regexp.MustCompile(`^/?\?(ca|cert|key|timeout|retry|prefix)=`)
 
 // unescape decodes part of a URL whose percent-encoding has been validated.
-func unescape(s string) string {
-	s, _ = url.PathUnescape(s)
-	return s
+func unescape(text string) string {
+	text, _ = url.PathUnescape(text)
+	return text
 }
 
 var hostPattern = regexp.MustCompile(`^(?:\[([^\[\]\s]+)\]|([\w.-]+))(?::(\d+))?$`)
@@ -216,14 +216,14 @@ func (c *config) setSeconds(duration *time.Duration, name, value string) error {
 
 // loadTLS reads the certificate files. Each connection does so, and therefore uses renewed certificates.
 func (c *config) loadTLS() (*tls.Config, error) {
-	t := new(tls.Config)
+	tlsConfig := new(tls.Config)
 	if c.ca != "" {
 		pem, err := os.ReadFile(c.ca)
 		if err != nil {
 			return nil, fmt.Errorf("CA certificate: %w", err)
 		}
-		t.RootCAs = x509.NewCertPool()
-		if !t.RootCAs.AppendCertsFromPEM(pem) {
+		tlsConfig.RootCAs = x509.NewCertPool()
+		if !tlsConfig.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, fmt.Errorf("%s contains no PEM certificate", c.ca)
 		}
 	}
@@ -233,7 +233,7 @@ func (c *config) loadTLS() (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("client certificate: %w", err)
 		}
-		t.Certificates = []tls.Certificate{pair}
+		tlsConfig.Certificates = []tls.Certificate{pair}
 	}
-	return t, nil
+	return tlsConfig, nil
 }
