@@ -58,7 +58,9 @@ func report(_ context.Context, c *call) error {
 	stats := c.store.Stats()
 	traffic := c.handler.Traffic()
 	now := time.Now()
-	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", stats.Items, diskBytes(stats), stats.Path))
+
+	database := fmt.Sprintf("count=%d size=%d path=%s", stats.Items, diskBytes(stats), stats.Path)
+	c.out["db_0"] = printable(database)
 
 	numbers := map[string]int64{
 		"db_total_count": stats.Items,
@@ -82,7 +84,8 @@ func report(_ context.Context, c *call) error {
 		c.out[key] = strconv.FormatInt(number, 10)
 	}
 
-	c.out["serv_current_time"] = fmt.Sprintf("%d.%06d", now.Unix(), now.Nanosecond()/1000)
+	microseconds := now.Nanosecond() / 1000
+	c.out["serv_current_time"] = fmt.Sprintf("%d.%06d", now.Unix(), microseconds)
 	c.out["serv_running_term"] = formatSeconds(now.Sub(c.handler.Started))
 	c.out["conf_kt_version"] = printable(c.handler.Version + " (qserver)")
 	c.out["conf_kt_features"] = "(queue)(atomic)(durable)"

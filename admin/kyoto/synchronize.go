@@ -25,7 +25,7 @@ const (
 func synchronize(ctx context.Context, c *call) error {
 	name := c.in["command"]
 	if name != "" && !isBareName(name) {
-		return &rpcError{http.StatusBadRequest, "command must be the bare name of a program"}
+		return &rpcError{code: http.StatusBadRequest, message: "command must be the bare name of a program"}
 	}
 
 	ctx, cancel := c.handler.detach(ctx, c.w)
@@ -68,7 +68,12 @@ func (h *Handler) detach(ctx context.Context, w http.ResponseWriter) (context.Co
 
 // isBareName reports whether name is a file name without a directory part.
 func isBareName(name string) bool {
-	return name != "." && name != ".." && !strings.ContainsAny(name, "/\\\x00") && filepath.IsLocal(name)
+	if name == "." || name == ".." {
+		return false
+	}
+
+	hasSeparatorOrNUL := strings.ContainsAny(name, "/\\\x00")
+	return !hasSeparatorOrNUL && filepath.IsLocal(name)
 }
 
 // runCommand runs CmdDir/name with two arguments: the path of a new snapshot of the tree, and the time as 20 digits of
@@ -149,7 +154,8 @@ func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error
 func (h *Handler) execute(ctx context.Context, program, snapshotPath string) error {
 	var output tailWriter
 	cmd := snapshotCommand(ctx, program, snapshotPath)
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout = &output
+	cmd.Stderr = &output
 
 	started := time.Now()
 	err := cmd.Run()
@@ -172,7 +178,8 @@ func (h *Handler) execute(ctx context.Context, program, snapshotPath string) err
 
 // snapshotCommand prepares the program to run on a snapshot, in a process group of its own.
 func snapshotCommand(ctx context.Context, program, snapshotPath string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
+	timestamp := fmt.Sprintf("%020d", time.Now().UnixNano())
+	cmd := exec.CommandContext(ctx, program, snapshotPath, timestamp)
 	cmd.Dir = filepath.Dir(snapshotPath)
 	cmd.Env = commandEnvironment()
 	cmd.WaitDelay = 5 * time.Second
@@ -198,7 +205,10 @@ func commandEnvironment() []string {
 type tailWriter struct{ kept []byte }
 
 func (t *tailWriter) Write(p []byte) (int, error) {
-	t.kept = append(t.kept, p[max(0, len(p)-maxCommandOutput):]...)
-	t.kept = append(t.kept[:0], t.kept[max(0, len(t.kept)-maxCommandOutput):]...)
+	tailStart := max(0, len(p)-maxCommandOutput)
+	t.kept = append(t.kept, p[tailStart:]...)
+
+	excess := max(0, len(t.kept)-maxCommandOutput)
+	t.kept = append(t.kept[:0], t.kept[excess:]...)
 	return len(p), nil
 }

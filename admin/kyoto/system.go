@@ -52,7 +52,7 @@ func copyKilobytes(usage map[string]string, path string, names map[string]string
 		}
 		number, isKB := strings.CutSuffix(strings.TrimSpace(value), " kB")
 		if kilobytes, err := strconv.ParseInt(number, 10, 64); err == nil && isKB {
-			usage[key] = strconv.FormatInt(kilobytes<<10, 10)
+			usage[key] = strconv.FormatInt(kilobytes*1024, 10)
 		}
 	}
 }
@@ -62,6 +62,7 @@ func copyKilobytes(usage map[string]string, path string, names map[string]string
 func runtimeMemory() (total, resident string) {
 	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(samples)
-	mapped, released := samples[0].Value.Uint64(), samples[1].Value.Uint64()
+	mapped := samples[0].Value.Uint64()
+	released := samples[1].Value.Uint64()
 	return strconv.FormatUint(mapped, 10), strconv.FormatUint(mapped-released, 10)
 }

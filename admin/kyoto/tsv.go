@@ -58,11 +58,13 @@ func decodeColumn(text string, codec byte) string {
 func decodeBase64(text string) string {
 	text, _, _ = strings.Cut(text, "=")
 	text = strings.Map(func(char rune) rune {
-		switch {
-		case 'A' <= char && char <= 'Z', 'a' <= char && char <= 'z', '0' <= char && char <= '9', char == '+', char == '/':
+		isLetter := ('A' <= char && char <= 'Z') || ('a' <= char && char <= 'z')
+		isDigit := '0' <= char && char <= '9'
+		isSymbol := char == '+' || char == '/'
+		if isLetter || isDigit || isSymbol {
 			return char
 		}
-		return -1
+		return -1 // drops the character
 	}, text)
 	if len(text)%4 == 1 {
 		text = text[:len(text)-1]
@@ -104,7 +106,9 @@ func isControl(char byte) bool { return char < ' ' || char == 0x7f }
 
 // decodeForm calls add for each pair of a query string or form. It never fails.
 func decodeForm(add func(key, value string), form string) {
-	for pair := range strings.FieldsFuncSeq(form, func(r rune) bool { return r == '&' || r == ';' }) {
+	isSeparator := func(char rune) bool { return char == '&' || char == ';' }
+
+	for pair := range strings.FieldsFuncSeq(form, isSeparator) {
 		pair = strings.TrimLeft(pair, " \t\r\n")
 		if pair == "" {
 			continue
@@ -123,7 +127,8 @@ func mediaType(header string) (kind string, codec byte) {
 		if !strings.EqualFold(strings.TrimSpace(key), "colenc") {
 			continue
 		}
-		switch strings.ToUpper(strings.Trim(strings.TrimSpace(value), `"`)) {
+		unquoted := strings.Trim(strings.TrimSpace(value), `"`)
+		switch strings.ToUpper(unquoted) {
 		case "B":
 			codec = base64B
 		case "Q":
@@ -184,7 +189,9 @@ func (e *codecEstimate) add(text string) {
 }
 
 func isPlainURL(char byte) bool {
-	return ('A' <= char && char <= 'Z') || ('a' <= char && char <= 'z') || ('0' <= char && char <= '9') || strings.IndexByte("_-.~", char) >= 0
+	isLetter := ('A' <= char && char <= 'Z') || ('a' <= char && char <= 'z')
+	isDigit := '0' <= char && char <= '9'
+	return isLetter || isDigit || strings.IndexByte("_-.~", char) >= 0
 }
 
 // appendTSV appends the records of records, sorted by the bytes of the encoded key.
@@ -215,7 +222,8 @@ func encodeColumn(text string, codec byte) string {
 func appendEscaped(dst []byte, text string) []byte {
 	const hexDigits = "0123456789abcdef"
 	for i := range len(text) {
-		if char := text[i]; isPlainURL(char) {
+		char := text[i]
+		if isPlainURL(char) {
 			dst = append(dst, char)
 		} else {
 			dst = append(dst, '%', hexDigits[char>>4], hexDigits[char&15])

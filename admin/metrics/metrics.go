@@ -81,7 +81,11 @@ func Handler(options Options) http.Handler {
 		scrapes:      make(chan struct{}, maxScrapes),
 		scanThrottle: turns.New(),
 	}
-	h.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), server{&h.Options})
+	h.registry.MustRegister(
+		collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		server{Options: &h.Options},
+	)
 	return h
 }
 
@@ -107,7 +111,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	source := h.source() // the store, or nil while it recovers
 	leads := source != nil && source.Master() == ""
 	if !leads || len(queueFilter) == 0 {
-		noQueues, noClasses := &table[storage.QueueStats]{}, &classTables{}
+		noQueues := &table[storage.QueueStats]{}
+		noClasses := &classTables{}
 		h.writeMetrics(w, noQueues, noClasses)
 		return
 	}
@@ -120,7 +125,8 @@ func (h *handler) serveWithQueues(ctx context.Context, w http.ResponseWriter, so
 	case h.scrapes <- struct{}{}:
 		defer func() { <-h.scrapes }()
 	default:
-		writeError(w, http.StatusServiceUnavailable, fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes))
+		message := fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes)
+		writeError(w, http.StatusServiceUnavailable, message)
 		return
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
@@ -143,7 +149,9 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 	}
 
 	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
-	out := bufio.NewWriterSize(w, 64<<10)
+
+	const bufferSize = 64 << 10
+	out := bufio.NewWriterSize(w, bufferSize)
 	for _, family := range families {
 		if _, err := expfmt.MetricFamilyToText(out, family); err != nil {
 			return // the client has gone

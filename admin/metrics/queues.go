@@ -30,7 +30,7 @@ type series[T any] struct {
 }
 
 // one returns the series list of a metric with a single series.
-func one[T any](read func(*T) float64) []series[T] { return []series[T]{{"", read}} }
+func one[T any](read func(*T) float64) []series[T] { return []series[T]{{read: read}} }
 
 const (
 	counter = prometheus.CounterValue
@@ -176,10 +176,12 @@ func (t *table[T]) writeColumn(out *bufio.Writer, column int, prefix, suffix str
 			runtime.Gosched() // clients of the queues come first
 		}
 
+		value := t.values[row*columnsPerRow+column]
 		line := append(out.AvailableBuffer(), prefix...)
 		line = append(line, labels...)
 		line = append(line, suffix...)
-		line = append(strconv.AppendFloat(line, t.values[row*columnsPerRow+column], 'f', -1, 64), '\n')
+		line = strconv.AppendFloat(line, value, 'f', -1, 64)
+		line = append(line, '\n')
 		if _, err := out.Write(line); err != nil {
 			return err
 		}
@@ -247,7 +249,8 @@ func parseFilter(expressions []string) (filter, error) {
 		}
 		totalCost += matchCost(parsed)
 		if totalCost > maxMatchCost {
-			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: use fewer repetitions, or select fewer queues", maxMatchCost)
+			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: "+
+				"use fewer repetitions, or select fewer queues", maxMatchCost)
 		}
 
 		anchored, err := regexp.Compile(`^(?s:` + text + `)$`)

@@ -87,7 +87,8 @@ var leaderFamilies = []family[storage.Stats]{
 // ofAll adapts per-queue series to read the totals of all queues.
 func ofAll(perQueue []series[storage.QueueStats]) (all []series[storage.Stats]) {
 	for _, queueSeries := range perQueue {
-		all = append(all, series[storage.Stats]{queueSeries.value, func(stats *storage.Stats) float64 { return queueSeries.read(&stats.QueueStats) }})
+		readTotal := func(stats *storage.Stats) float64 { return queueSeries.read(&stats.QueueStats) }
+		all = append(all, series[storage.Stats]{value: queueSeries.value, read: readTotal})
 	}
 	return all
 }
@@ -150,7 +151,7 @@ func (s server) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector by reading the current statistics.
 func (s server) Collect(out chan<- prometheus.Metric) {
-	metrics := emitter{out}
+	metrics := emitter{out: out}
 	metrics.number("qserver_build_info", "Always 1; the label has the version.", gauge, 1, "version", s.Version)
 	if s.HTTPConnections != nil {
 		metrics.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
@@ -164,15 +165,19 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	}
 
 	source := s.source()
-	metrics.number("qserver_recovering", "1 during startup, while recovering data or waiting for a "+
-		"first snapshot or the cluster.", gauge, boolToFloat(source == nil))
-	if source == nil {
+	recovering := source == nil
+	metrics.number("qserver_recovering",
+		"1 during startup, while recovering data or waiting for a first snapshot or the cluster.",
+		gauge, boolToFloat(recovering))
+	if recovering {
 		return
 	}
 
 	if s.LastBackup != nil {
-		metrics.number("qserver_last_backup_timestamp_seconds", "When the last complete backup ended, or 0 if there has been none. "+
-			"It survives restarts and failovers.", gauge, float64(max(0, s.LastBackup().UnixMilli()))/1000)
+		unixMillis := max(0, s.LastBackup().UnixMilli()) // the zero time would be negative
+		metrics.number("qserver_last_backup_timestamp_seconds",
+			"When the last complete backup ended, or 0 if there has been none. It survives restarts and failovers.",
+			gauge, float64(unixMillis)/1000)
 	}
 	s.collectReplication(metrics)
 	s.collectStorage(metrics, source)
@@ -187,8 +192,10 @@ func (s server) collectCredentials(metrics emitter) {
 		}
 	}
 	if s.ReloadFailure != nil {
-		metrics.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
-			gauge, boolToFloat(s.ReloadFailure() != nil))
+		reloadFailed := s.ReloadFailure() != nil
+		metrics.number("qserver_reload_failed",
+			"1 from a failed reload of this server's users or certificates until one succeeds.",
+			gauge, boolToFloat(reloadFailed))
 	}
 }
 
@@ -211,7 +218,8 @@ func (s server) collectStorage(metrics emitter, source Source) {
 	metrics.number("qserver_leads", "1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
 		gauge, boolToFloat(leads))
 
-	const writable, help = "qserver_writable", "1 if the server accepts enqueues; 0 if, for example, its disk is full or its " +
+	const writable = "qserver_writable"
+	const help = "1 if the server accepts enqueues; 0 if, for example, its disk is full or its " +
 		"cluster has no leader. Absent on slaves."
 	switch {
 	case leads:
@@ -227,12 +235,15 @@ func (s server) collectStorage(metrics emitter, source Source) {
 	}
 
 	emit(metrics, storageFamilies, &stats)
-	metrics.histogram("qserver_commit_seconds", "Time to write a group commit to the update log, including any "+
-		"fsync. High values indicate a slow disk.", &stats.Commit)
-	if free, total, err := folder.Space(stats.Path); err == nil {
-		metrics.number("qserver_disk_free_bytes", "Free space on the data directory's file system.", gauge, float64(free))
-		metrics.number("qserver_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(total))
+	metrics.histogram("qserver_commit_seconds",
+		"Time to write a group commit to the update log, including any fsync. High values indicate a slow disk.",
+		&stats.Commit)
+	free, total, err := folder.Space(stats.Path)
+	if err != nil {
+		return // omit the disk's metrics
 	}
+	metrics.number("qserver_disk_free_bytes", "Free space on the data directory's file system.", gauge, float64(free))
+	metrics.number("qserver_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(total))
 }
 
 // collectReplication emits the connection state and lag of this server's replicas, or its own if it is a slave, and the
@@ -264,8 +275,8 @@ func (s server) collectReplication(metrics emitter) {
 func (e emitter) replica(state Replica) {
 	e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(state.Connected), "replica", state.Name)
 	if state.Records >= 0 {
-		e.number("qserver_replica_lag_records", "Replication lag of the slave or "+
-			"cluster node, in records.", gauge, float64(state.Records), "replica", state.Name)
+		e.number("qserver_replica_lag_records", "Replication lag of the slave or cluster node, in records.",
+			gauge, float64(state.Records), "replica", state.Name)
 	}
 	if state.Lag >= 0 {
 		e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.", gauge, state.Lag.Seconds(), "replica", state.Name)
@@ -279,10 +290,11 @@ type emitter struct{ out chan<- prometheus.Metric }
 func emit[T any](metrics emitter, families []family[T], stats *T) {
 	for _, metric := range families {
 		for _, metricSeries := range metric.series {
+			value := metricSeries.read(stats)
 			if metric.label == "" {
-				metrics.number(metric.name, metric.help, metric.kind, metricSeries.read(stats))
+				metrics.number(metric.name, metric.help, metric.kind, value)
 			} else {
-				metrics.number(metric.name, metric.help, metric.kind, metricSeries.read(stats), metric.label, metricSeries.value)
+				metrics.number(metric.name, metric.help, metric.kind, value, metric.label, metricSeries.value)
 			}
 		}
 	}
@@ -290,8 +302,9 @@ func emit[T any](metrics emitter, families []family[T], stats *T) {
 
 // number emits a counter or gauge. label is either empty, or the name and value of one label.
 func (e emitter) number(name, help string, kind prometheus.ValueType, value float64, label ...string) {
-	names, values := labels(label)
-	e.out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, value, values...)
+	labelNames, labelValues := labels(label)
+	desc := prometheus.NewDesc(name, help, labelNames, nil)
+	e.out <- prometheus.MustNewConstMetric(desc, kind, value, labelValues...)
 }
 
 func (e emitter) histogram(name, help string, counts *histogram.Counts[uint64], label ...string) {
@@ -301,8 +314,9 @@ func (e emitter) histogram(name, help string, counts *histogram.Counts[uint64], 
 		cumulative += counts.Buckets[i]
 		buckets[bound.Seconds()] = cumulative
 	}
-	names, values := labels(label)
-	e.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, names, nil), counts.Total(), counts.Sum, buckets, values...)
+	labelNames, labelValues := labels(label)
+	desc := prometheus.NewDesc(name, help, labelNames, nil)
+	e.out <- prometheus.MustNewConstHistogram(desc, counts.Total(), counts.Sum, buckets, labelValues...)
 }
 
 func labels(label []string) (names, values []string) {

@@ -62,7 +62,8 @@ func (m Message) groupOptions() ([]string, error) {
 func encodeName(name string) string {
 	if len(name) > maxName {
 		sum := sha256.Sum256([]byte(name))
-		name = fmt.Sprintf("%s~%x", string([]rune(name)[:namePrefix]), sum[:16])
+		prefix := string([]rune(name)[:namePrefix])
+		name = fmt.Sprintf("%s~%x", prefix, sum[:sha256.Size/2])
 	}
 	return url.PathEscape(name)
 }

@@ -33,9 +33,13 @@ func (p *pool) take() (cn *conn, err error) {
 	if p.closed {
 		return nil, ErrClosed
 	}
-	if n := len(p.idle); n > 0 {
-		cn, p.idle = p.idle[n-1], p.idle[:n-1]
+	if len(p.idle) == 0 {
+		return nil, nil
 	}
+
+	last := len(p.idle) - 1
+	cn = p.idle[last]
+	p.idle = p.idle[:last]
 	return cn, nil
 }
 
@@ -44,7 +48,8 @@ func (p *pool) take() (cn *conn, err error) {
 func (p *pool) keep(cn *conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if cn.broken || p.closed || len(p.idle) == maxConns {
+	full := len(p.idle) == maxConns
+	if cn.broken || p.closed || full {
 		return false
 	}
 	p.clearFailureLocked(cn.endpoint)

@@ -68,9 +68,13 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 		}
 
 		reply, err = cn.roundTrip(ctx, req)
+		if err == nil || errors.Is(err, ErrRefused) {
+			return err
+		}
+
 		errorText := reply.rest
 		notExecuted := strings.HasPrefix(errorText, "no leader") || strings.HasPrefix(errorText, "read-only")
-		if err == nil || errors.Is(err, ErrRefused) || notExecuted {
+		if notExecuted { // safe to retry
 			return err
 		}
 

@@ -101,11 +101,17 @@ func keyWithOptions(queue string, options []string) (key string, flagOptions []s
 
 // storedName returns a queue's name on the server.
 func (c *config) storedName(queue string) (string, error) {
-	if err := checkQueue(queue); err != nil || c.prefix == "" {
+	if err := checkQueue(queue); err != nil {
 		return queue, err
 	}
-	if n := len(queue); n > 2 && queue[0] == '{' && queue[n-1] == '}' { // the server reads {mail} as mail, but not after a prefix
-		queue = queue[1 : n-1]
+	if c.prefix == "" {
+		return queue, nil
+	}
+
+	// The server reads {mail} as mail, but not after a prefix.
+	inBraces := strings.HasPrefix(queue, "{") && strings.HasSuffix(queue, "}")
+	if inBraces && queue != "{}" {
+		queue = queue[1 : len(queue)-1]
 	}
 	if room := maxKey - len(c.prefix); len(queue) > room {
 		return "", invalid("queue name %q: expected at most %d bytes after the prefix %s", queue, room, c.prefix)
@@ -114,13 +120,18 @@ func (c *config) storedName(queue string) (string, error) {
 }
 
 func checkQueue(name string) error {
-	if name == "" || len(name) > maxKey || strings.ContainsFunc(name, isSeparator) {
-		return invalid("queue name %q must be 1 to %d bytes without slashes, spaces or control characters", name, maxKey)
+	validLength := len(name) >= 1 && len(name) <= maxKey
+	if !validLength || strings.ContainsFunc(name, isSeparator) {
+		return invalid("queue name %q must be 1 to %d bytes without slashes, spaces or control characters",
+			name, maxKey)
 	}
 	return nil
 }
 
-func isSeparator(r rune) bool { return r <= ' ' || r == 0x7f || r == '/' }
+func isSeparator(char rune) bool {
+	isSpaceOrControl := char <= ' ' || char == 0x7f
+	return isSpaceOrControl || char == '/'
+}
 
 // roundUp returns duration in whole units. A negative duration is 0.
 func roundUp(duration, unit time.Duration) int64 {

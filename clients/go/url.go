@@ -90,8 +90,14 @@ func checkEscaping(raw string) error {
 		return errors.New("malformed percent-encoding; write % as %25")
 	}
 
+	authorityEnd := strings.IndexAny(raw, "/?")
+	if authorityEnd < 0 {
+		return nil
+	}
+
 	// An @ after the first / or ? suggests that this character is part of the password, unless the options start there.
-	if i := strings.IndexAny(raw, "/?"); i >= 0 && strings.Contains(raw[i:], "@") && !queryStart.MatchString(raw[i:]) {
+	rest := raw[authorityEnd:]
+	if strings.Contains(rest, "@") && !queryStart.MatchString(rest) {
 		return errors.New("percent-encode any / or ? in the password, as %2F or %3F")
 	}
 	return nil
@@ -145,20 +151,26 @@ var hostPattern = regexp.MustCompile(`^(?:\[([^\[\]\s]+)\]|([\w.-]+))(?::(\d+))?
 func isSocket(host string) bool { return strings.Contains(host, "/") }
 
 func (c *config) addHost(host string) error {
-	if !isSocket(host) {
-		m := hostPattern.FindStringSubmatch(host)
-		if m == nil {
-			return errors.New("each host must be name[:port] or [IPv6][:port]")
-		}
-		port := m[3]
-		if port == "" {
-			port = "11211"
-		} else if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
-			return errors.New("a port must be 1 to 65535")
-		}
-		host = net.JoinHostPort(m[1]+m[2], port)
+	if isSocket(host) {
+		c.hosts = append(c.hosts, host)
+		return nil
 	}
-	c.hosts = append(c.hosts, host)
+
+	match := hostPattern.FindStringSubmatch(host)
+	if match == nil {
+		return errors.New("each host must be name[:port] or [IPv6][:port]")
+	}
+	name := match[1] + match[2] // an IPv6 address or a name; the other is empty
+	port := match[3]
+
+	if port == "" {
+		port = "11211"
+	}
+	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
+		return errors.New("a port must be 1 to 65535")
+	}
+
+	c.hosts = append(c.hosts, net.JoinHostPort(name, port))
 	return nil
 }
 
@@ -229,7 +241,8 @@ func (c *config) loadTLS() (*tls.Config, error) {
 	}
 
 	if c.cert != "" || c.key != "" {
-		pair, err := tls.LoadX509KeyPair(c.cert, cmp.Or(c.key, c.cert))
+		keyFile := cmp.Or(c.key, c.cert) // the certificate's file may also contain the key
+		pair, err := tls.LoadX509KeyPair(c.cert, keyFile)
 		if err != nil {
 			return nil, fmt.Errorf("client certificate: %w", err)
 		}
