@@ -50,6 +50,7 @@ func status(_ context.Context, c *call) error {
 	for key, number := range numbers {
 		c.out[key] = strconv.FormatInt(number, 10)
 	}
+
 	return nil
 }
 
@@ -94,6 +95,7 @@ func report(_ context.Context, c *call) error {
 	c.out["conf_os_name"] = runtime.GOOS
 	maps.Copy(c.out, systemUsage())
 
+	// Only a server that has a master reports on replication.
 	if c.handler.Master != nil {
 		if master, ok := c.handler.Master(); ok {
 			c.out["repl_master_host"] = printable(master.Host)
@@ -103,6 +105,7 @@ func report(_ context.Context, c *call) error {
 			c.out["repl_delay"] = formatSeconds(master.Delay)
 		}
 	}
+
 	return nil
 }
 

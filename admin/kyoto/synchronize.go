@@ -30,6 +30,7 @@ func synchronize(ctx context.Context, c *call) error {
 
 	ctx, cancel := c.handler.detach(ctx, c.w)
 	defer cancel()
+
 	if err := c.store.Sync(); err != nil {
 		return systemError(err)
 	}
@@ -52,9 +53,11 @@ func (h *Handler) detach(ctx context.Context, w http.ResponseWriter) (context.Co
 	if timeout <= 0 {
 		timeout = defaultCommandTimeout
 	}
+
 	controller := http.NewResponseController(w)
 	controller.SetReadDeadline(time.Time{}) // the request has been read
 	controller.SetWriteDeadline(time.Now().Add(timeout + h.AnswerTimeout))
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	go func() {
 		select {
@@ -63,6 +66,7 @@ func (h *Handler) detach(ctx context.Context, w http.ResponseWriter) (context.Co
 		case <-ctx.Done():
 		}
 	}()
+
 	return ctx, cancel
 }
 
@@ -112,13 +116,16 @@ func (h *Handler) findCommand(name string) (string, error) {
 	if h.CmdDir == "" {
 		return "", logicError("this server runs no commands: start it with -cmd DIR")
 	}
+
 	program, err := filepath.Abs(filepath.Join(h.CmdDir, name))
 	if err != nil {
 		return "", systemError(err)
 	}
+
 	if info, err := os.Stat(program); err != nil || !info.Mode().IsRegular() {
 		return "", logicError("no such command: " + name)
 	}
+
 	return program, nil
 }
 
@@ -130,6 +137,7 @@ func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error
 	if dir == "" {
 		dir = filepath.Join(dataDir, folder.BackupName)
 	}
+
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return "", err
@@ -142,10 +150,12 @@ func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
+
 	if err := store.CopyTo(ctx, path); err != nil {
 		os.Remove(path)
 		return "", err
 	}
+
 	return path, nil
 }
 
@@ -160,18 +170,20 @@ func (h *Handler) execute(ctx context.Context, program, snapshotPath string) err
 	started := time.Now()
 	err := cmd.Run()
 	if ctx.Err() != nil {
-		err = context.Cause(ctx)
+		err = context.Cause(ctx) // says more than "signal: killed"
 	}
 
 	name := filepath.Base(program)
 	if errors.Is(err, exec.ErrWaitDelay) { // the command itself has succeeded
-		h.Log.Warn("command left a background process that can no longer write to its output: redirect that output", "command", name)
+		h.Log.Warn("command left a background process that can no longer write to its output: redirect that output",
+			"command", name)
 		err = nil
 	}
 	if err != nil {
 		h.Log.Error("command failed", "command", name, "error", err, "output", string(output.kept))
 		return logicError("command failed: " + err.Error())
 	}
+
 	h.Log.Info("command finished", "command", name, "copy", snapshotPath, "seconds", time.Since(started).Seconds())
 	return nil
 }
@@ -204,11 +216,13 @@ func commandEnvironment() []string {
 // tailWriter keeps the end of what is written to it.
 type tailWriter struct{ kept []byte }
 
+// Write appends p, and then discards all but the last maxCommandOutput bytes. It never fails.
 func (t *tailWriter) Write(p []byte) (int, error) {
 	tailStart := max(0, len(p)-maxCommandOutput)
 	t.kept = append(t.kept, p[tailStart:]...)
 
 	excess := max(0, len(t.kept)-maxCommandOutput)
 	t.kept = append(t.kept[:0], t.kept[excess:]...)
+
 	return len(p), nil
 }

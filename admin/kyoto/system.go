@@ -13,6 +13,7 @@ import (
 // Values that the operating system does not provide are omitted.
 func systemUsage() map[string]string {
 	usage := map[string]string{}
+
 	var rusage syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &rusage); err == nil {
 		usage["sys_ru_utime"] = formatSeconds(time.Duration(rusage.Utime.Nano()))
@@ -34,6 +35,7 @@ func systemUsage() map[string]string {
 		"MemFree":  "sys_mem_free",
 		"Cached":   "sys_mem_cached",
 	})
+
 	return usage
 }
 
@@ -44,12 +46,14 @@ func copyKilobytes(usage map[string]string, path string, names map[string]string
 	if err != nil {
 		return
 	}
+
 	for line := range strings.Lines(string(data)) {
 		name, value, _ := strings.Cut(line, ":")
 		key, ok := names[name]
 		if !ok {
 			continue
 		}
+
 		number, isKB := strings.CutSuffix(strings.TrimSpace(value), " kB")
 		if kilobytes, err := strconv.ParseInt(number, 10, 64); err == nil && isKB {
 			usage[key] = strconv.FormatInt(kilobytes*1024, 10)
@@ -60,8 +64,12 @@ func copyKilobytes(usage map[string]string, path string, names map[string]string
 // runtimeMemory returns how many bytes the Go runtime has mapped, and how many of those it has not released to the
 // operating system.
 func runtimeMemory() (total, resident string) {
-	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
+	samples := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"},
+	}
 	metrics.Read(samples)
+
 	mapped := samples[0].Value.Uint64()
 	released := samples[1].Value.Uint64()
 	return strconv.FormatUint(mapped, 10), strconv.FormatUint(mapped-released, 10)

@@ -42,6 +42,7 @@ func decodeTSV(add func(key, value string), body string, codec byte) {
 	}
 }
 
+// decodeColumn decodes a key or value of a TSV record. With the codec plain, it returns text unchanged.
 func decodeColumn(text string, codec byte) string {
 	switch codec {
 	case base64B:
@@ -66,9 +67,12 @@ func decodeBase64(text string) string {
 		}
 		return -1 // drops the character
 	}, text)
+
+	// Base64 comes in groups of four characters. A single leftover one has 6 bits, too few for a byte.
 	if len(text)%4 == 1 {
 		text = text[:len(text)-1]
 	}
+
 	decoded, err := base64.RawStdEncoding.DecodeString(text)
 	if err != nil {
 		panic(err) // unreachable: the alphabet and the length are valid
@@ -82,6 +86,7 @@ func unescape(text string, mark byte) string {
 	isURL := mark == '%'
 	out := make([]byte, 0, len(text))
 	for i := 0; i < len(text); i++ {
+		// An escape is the mark followed by two hex digits.
 		if text[i] == mark && i+2 < len(text) {
 			if decoded, err := hex.AppendDecode(out, []byte(text[i+1:i+3])); err == nil {
 				out = decoded
@@ -102,6 +107,7 @@ func unescape(text string, mark byte) string {
 	return string(out)
 }
 
+// isControl reports whether char is an ASCII control character, including DEL (0x7f).
 func isControl(char byte) bool { return char < ' ' || char == 0x7f }
 
 // decodeForm calls add for each pair of a query string or form. It never fails.
@@ -113,13 +119,14 @@ func decodeForm(add func(key, value string), form string) {
 		if pair == "" {
 			continue
 		}
+
 		key, value, _ := strings.Cut(pair, "=")
 		add(unescape(key, '%'), unescape(value, '%'))
 	}
 }
 
-// mediaType splits a Content-Type into the type, in lower case, and the codec of its columns. A codec that we do not
-// know is plain.
+// mediaType splits a Content-Type, such as "text/tab-separated-values; colenc=B", into the type, in lower case, and the
+// codec of its columns. A missing or unknown codec means plain.
 func mediaType(header string) (kind string, codec byte) {
 	kind, rest, _ := strings.Cut(header, ";")
 	for attribute := range strings.SplitSeq(rest, ";") {
@@ -127,6 +134,7 @@ func mediaType(header string) (kind string, codec byte) {
 		if !strings.EqualFold(strings.TrimSpace(key), "colenc") {
 			continue
 		}
+
 		unquoted := strings.Trim(strings.TrimSpace(value), `"`)
 		switch strings.ToUpper(unquoted) {
 		case "B":
@@ -137,6 +145,7 @@ func mediaType(header string) (kind string, codec byte) {
 			codec = urlU
 		}
 	}
+
 	return strings.ToLower(strings.TrimSpace(kind)), codec
 }
 
@@ -165,9 +174,9 @@ type codecEstimate struct {
 	base64Size, urlSize int
 }
 
-// add adds the estimated size of text in base64 and in URL encoding, and notes whether text needs encoding at all. It looks
-// only at the first maxPlain bytes. The estimates are inexact, but follow Kyoto Tycoon's, so that both choose the same
-// encoding.
+// add adds the estimated size of text in base64 and in URL encoding, and notes whether text needs encoding at all. It
+// looks only at the first maxPlain bytes. The estimates are inexact, but follow Kyoto Tycoon's, so that both choose the
+// same encoding.
 func (e *codecEstimate) add(text string) {
 	if len(text) > maxPlain {
 		text = text[:maxPlain]
@@ -188,18 +197,20 @@ func (e *codecEstimate) add(text string) {
 	}
 }
 
+// isPlainURL reports whether URL encoding leaves char unescaped.
 func isPlainURL(char byte) bool {
 	isLetter := ('A' <= char && char <= 'Z') || ('a' <= char && char <= 'z')
 	isDigit := '0' <= char && char <= '9'
 	return isLetter || isDigit || strings.IndexByte("_-.~", char) >= 0
 }
 
-// appendTSV appends the records of records, sorted by the bytes of the encoded key.
+// appendTSV appends each record to dst as a line "key TAB value", sorted by the bytes of the encoded key.
 func appendTSV(dst []byte, records map[string]string, codec byte) []byte {
 	encoded := make(map[string]string, len(records))
 	for key, value := range records {
 		encoded[encodeColumn(key, codec)] = encodeColumn(value, codec)
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(encoded)) {
 		dst = append(dst, key...)
 		dst = append(dst, '\t')
@@ -209,6 +220,7 @@ func appendTSV(dst []byte, records map[string]string, codec byte) []byte {
 	return dst
 }
 
+// encodeColumn encodes a key or value of a TSV record in base64 or URL encoding. Other codecs leave it unchanged.
 func encodeColumn(text string, codec byte) string {
 	switch codec {
 	case base64B:
@@ -219,8 +231,10 @@ func encodeColumn(text string, codec byte) string {
 	return text
 }
 
+// appendEscaped appends text to dst in URL encoding. For example, "a/b" becomes "a%2fb".
 func appendEscaped(dst []byte, text string) []byte {
 	const hexDigits = "0123456789abcdef"
+
 	for i := range len(text) {
 		char := text[i]
 		if isPlainURL(char) {
@@ -232,7 +246,8 @@ func appendEscaped(dst []byte, text string) []byte {
 	return dst
 }
 
-// writeTSV responds with records. Clients match the end of the Content-Type, so colenc must come last.
+// writeTSV sends records as a response of tab-separated values, encoded if necessary. Clients match the end of the
+// Content-Type, so colenc must come last.
 func writeTSV(w http.ResponseWriter, code int, records map[string]string) {
 	codec := chooseCodec(records)
 	contentType := tsvType
@@ -240,6 +255,7 @@ func writeTSV(w http.ResponseWriter, code int, records map[string]string) {
 		contentType += "; colenc=" + string(rune(codec))
 	}
 	body := appendTSV(nil, records, codec)
+
 	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(code)

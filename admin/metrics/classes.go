@@ -57,11 +57,12 @@ type classTables struct {
 func listClasses(from Source, wanted filter, rights *access.Rights) (tables classTables) {
 	source, ok := from.(FullSource)
 	if !ok {
-		return tables
+		return tables // this source does not track job classes
 	}
 
 	tables.named.families = classFamilies
 	tables.failing.families = failingFamilies
+
 	failing := make(map[string]float64) // the number of failing classes, by queue label
 	source.Classes().Each(func(class attempts.Stats) {
 		name := labelText(class.Queue)

@@ -75,6 +75,7 @@ func Handler(options Options) http.Handler {
 	if options.Log == nil {
 		options.Log = slog.New(slog.DiscardHandler)
 	}
+
 	h := &handler{
 		Options:      options,
 		registry:     prometheus.NewRegistry(),
@@ -86,6 +87,7 @@ func Handler(options Options) http.Handler {
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		server{Options: &h.Options},
 	)
+
 	return h
 }
 
@@ -97,6 +99,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: GET, HEAD")
 		return
 	}
+
 	queueFilter, err := parseFilter(r.URL.Query()["queue"])
 	if err != nil {
 		writeError(w, http.StatusBadRequest, err.Error())
@@ -116,11 +119,14 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.writeMetrics(w, noQueues, noClasses)
 		return
 	}
+
 	h.serveWithQueues(r.Context(), w, source, queueFilter, deadline)
 }
 
 // serveWithQueues responds to a scrape that lists queues, unless too many others do or the listing takes too long.
-func (h *handler) serveWithQueues(ctx context.Context, w http.ResponseWriter, source Source, queueFilter filter, deadline time.Time) {
+func (h *handler) serveWithQueues(
+	ctx context.Context, w http.ResponseWriter, source Source, queueFilter filter, deadline time.Time,
+) {
 	select {
 	case h.scrapes <- struct{}{}:
 		defer func() { <-h.scrapes }()
@@ -129,15 +135,18 @@ func (h *handler) serveWithQueues(ctx context.Context, w http.ResponseWriter, so
 		writeError(w, http.StatusServiceUnavailable, message)
 		return
 	}
+
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 
 	queues := table[storage.QueueStats]{families: queueFamilies}
 	var classes classTables
 	if err := h.collectQueues(ctx, source, queueFilter, &queues, &classes); err != nil {
-		writeError(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
+		writeError(w, http.StatusServiceUnavailable,
+			"listing the queues took too long: request fewer queues, or use a simpler expression")
 		return
 	}
+
 	h.writeMetrics(w, &queues, &classes)
 }
 
@@ -173,23 +182,29 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 	})
 }
 
-// collectQueues adds the wanted queues to queues, and their job classes to classes. It fails after scanTimeout, or if ctx is
-// done. Scans run one at a time, so it must not be called from within another. The Source does its own locking.
-func (h *handler) collectQueues(ctx context.Context, source Source, wanted filter, queues *table[storage.QueueStats], classes *classTables) error {
+// collectQueues fills the two tables with the metrics of the wanted queues and their job classes. It fails after
+// scanTimeout, or if ctx is done. Scans run one at a time, so it must not be called from within another. The Source
+// does its own locking.
+func (h *handler) collectQueues(
+	ctx context.Context, source Source, wanted filter, queues *table[storage.QueueStats], classes *classTables,
+) error {
 	return h.scanThrottle.Take(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 		defer cancel()
+
 		*classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
+
 		source.EachQueue("", func(q *storage.QueueStats) bool {
 			if label := labelText(q.Name); wanted.match(label) {
 				queues.add(labelPair("queue", label), q)
 			}
-			return ctx.Err() == nil
+			return ctx.Err() == nil // false stops the scan
 		})
 		return ctx.Err()
 	})
 }
 
+// source returns the store, or nil if there is none or it is still recovering.
 func (o *Options) source() Source {
 	if o.Store == nil {
 		return nil

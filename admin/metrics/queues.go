@@ -108,12 +108,14 @@ type table[T any] struct {
 // escape escapes a label value for Prometheus's text format.
 var escape = strings.NewReplacer(`\`, `\\`, "\n", `\n`, `"`, `\"`)
 
+// labelPair formats a Prometheus label with its value escaped, such as queue="mail".
 func labelPair(name, text string) string { return name + `="` + escape.Replace(text) + `"` }
 
-// add appends a row for stats. Its labels go to t.rows, and its value for each series to t.values, a flat slice that holds
-// one row after another.
+// add appends a row for stats. Its labels go to t.rows, and its value for each series to t.values, a flat slice that
+// holds one row after another.
 func (t *table[T]) add(labels string, stats *T) {
 	t.rows = append(t.rows, labels)
+
 	for i := range t.families {
 		for _, column := range t.families[i].series {
 			t.values = append(t.values, column.read(stats))
@@ -140,6 +142,7 @@ func (t *table[T]) write(out *bufio.Writer) error {
 	for i := range t.families {
 		metric := &t.families[i]
 		metric.writeHeader(out)
+
 		for _, metricSeries := range metric.series {
 			prefix, suffix := metric.aroundRowLabels(metricSeries)
 			if err := t.writeColumn(out, column, prefix, suffix); err != nil {
@@ -160,7 +163,8 @@ func (f *family[T]) writeHeader(out *bufio.Writer) {
 	fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
 }
 
-// aroundRowLabels returns the text before and after a row's labels, in each line of the series metricSeries.
+// aroundRowLabels returns the text before and after a row's labels, in each line of a series. For the line
+// `NAME{queue="mail",state="ready"} 3`, these are `NAME{` and `,state="ready"} `.
 func (f *family[T]) aroundRowLabels(metricSeries series[T]) (prefix, suffix string) {
 	if f.label == "" {
 		return f.name + "{", "} "
@@ -195,6 +199,7 @@ func labelText(name string) string {
 	if utf8.ValidString(name) && !strings.Contains(name, `\x`) {
 		return name
 	}
+
 	var escaped strings.Builder
 	for i, char := range name {
 		_, size := utf8.DecodeRuneInString(name[i:])
@@ -221,11 +226,13 @@ const (
 func matchCost(expr *syntax.Regexp) int {
 	cost := max(1, len(expr.Rune))
 	if expr.Op == syntax.OpCharClass {
-		cost = 1
+		cost = 1 // a class such as [a-z] matches one character; its runes are the bounds of its ranges
 	}
+
 	for _, part := range expr.Sub {
 		cost += matchCost(part)
 	}
+
 	if expr.Op == syntax.OpRepeat {
 		cost *= max(1, expr.Min, expr.Max)
 	}
@@ -239,7 +246,8 @@ func parseFilter(expressions []string) (filter, error) {
 	totalCost := 0
 	for _, text := range expressions {
 		if len(text) > maxExpressionBytes {
-			return nil, fmt.Errorf("queue: the regular expression has %d bytes, and at most %d are allowed", len(text), maxExpressionBytes)
+			return nil, fmt.Errorf("queue: the regular expression has %d bytes, and at most %d are allowed",
+				len(text), maxExpressionBytes)
 		}
 
 		// Parse the text before adding ^ and $, so that a syntax error quotes only what the client sent.
@@ -247,6 +255,7 @@ func parseFilter(expressions []string) (filter, error) {
 		if err != nil {
 			return nil, fmt.Errorf("queue: %w", err)
 		}
+
 		totalCost += matchCost(parsed)
 		if totalCost > maxMatchCost {
 			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: "+
@@ -259,9 +268,11 @@ func parseFilter(expressions []string) (filter, error) {
 		}
 		compiled = append(compiled, anchored)
 	}
+
 	return compiled, nil
 }
 
+// match reports whether any of the filter's expressions matches the queue's name.
 func (f filter) match(queue string) bool {
 	return slices.ContainsFunc(f, func(expr *regexp.Regexp) bool { return expr.MatchString(queue) })
 }

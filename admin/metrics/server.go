@@ -153,6 +153,7 @@ func (s server) Describe(chan<- *prometheus.Desc) {}
 func (s server) Collect(out chan<- prometheus.Metric) {
 	metrics := emitter{out: out}
 	metrics.number("qserver_build_info", "Always 1; the label has the version.", gauge, 1, "version", s.Version)
+
 	if s.HTTPConnections != nil {
 		metrics.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
 	}
@@ -187,10 +188,12 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 func (s server) collectCredentials(metrics emitter) {
 	if s.Certificates != nil {
 		for flag, expiry := range s.Certificates() {
-			metrics.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
+			metrics.number("qserver_certificate_expiry_timestamp_seconds",
+				"Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
 				gauge, float64(expiry.Unix()), "flag", flag)
 		}
 	}
+
 	if s.ReloadFailure != nil {
 		reloadFailed := s.ReloadFailure() != nil
 		metrics.number("qserver_reload_failed",
@@ -204,8 +207,10 @@ func (s server) collectClients(metrics emitter) {
 	clients := s.Clients()
 	metrics.number("qserver_connections", "Open memcached connections.", gauge, float64(clients.Connections))
 	emit(metrics, clientFamilies, &clients)
+
 	for kind, latencies := range clients.Commands {
-		metrics.histogram("qserver_command_seconds", "Command latency from request to response, excluding the time a get waits for a message.",
+		metrics.histogram("qserver_command_seconds",
+			"Command latency from request to response, excluding the time a get waits for a message.",
 			&latencies, "command", kind)
 	}
 }
@@ -215,7 +220,8 @@ func (s server) collectClients(metrics emitter) {
 func (s server) collectStorage(metrics emitter, source Source) {
 	leads := source.Master() == ""
 	stats := source.Stats()
-	metrics.number("qserver_leads", "1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
+	metrics.number("qserver_leads",
+		"1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
 		gauge, boolToFloat(leads))
 
 	const writable = "qserver_writable"
@@ -224,13 +230,14 @@ func (s server) collectStorage(metrics emitter, source Source) {
 	switch {
 	case leads:
 		metrics.number(writable, help, gauge, boolToFloat(source.Writable() == nil))
-	case s.HasLeader != nil:
+	case s.HasLeader != nil: // a cluster node that is not the leader
 		metrics.number(writable, help, gauge, boolToFloat(s.HasLeader()))
 	}
 
 	if leads {
 		emit(metrics, leaderFamilies, &stats)
-		metrics.histogram("qserver_wait_seconds", "Time from a message becoming due to its delivery. It grows when there are too few workers.", &stats.Wait)
+		metrics.histogram("qserver_wait_seconds",
+			"Time from a message becoming due to its delivery. It grows when there are too few workers.", &stats.Wait)
 		metrics.histogram("qserver_work_seconds", "Time from the delivery of a message to its ack.", &stats.Work)
 	}
 
@@ -238,6 +245,7 @@ func (s server) collectStorage(metrics emitter, source Source) {
 	metrics.histogram("qserver_commit_seconds",
 		"Time to write a group commit to the update log, including any fsync. High values indicate a slow disk.",
 		&stats.Commit)
+
 	free, total, err := folder.Space(stats.Path)
 	if err != nil {
 		return // omit the disk's metrics
@@ -257,8 +265,10 @@ func (s server) collectReplication(metrics emitter) {
 
 	if s.ClockOffsets != nil {
 		for name, ahead := range s.ClockOffsets() {
-			metrics.number("qserver_clock_offset_seconds", "How far a cluster node's clock is ahead of the majority, or a slave's ahead of its master; "+
-				"negative if behind. Exported by the leader or master.", gauge, ahead.Seconds(), "server", name)
+			metrics.number("qserver_clock_offset_seconds",
+				"How far a cluster node's clock is ahead of the majority, or a slave's ahead of its master; "+
+					"negative if behind. Exported by the leader or master.",
+				gauge, ahead.Seconds(), "server", name)
 		}
 	}
 
@@ -266,27 +276,34 @@ func (s server) collectReplication(metrics emitter) {
 		return
 	}
 	if master, ok := s.Master(); ok {
-		metrics.number("qserver_master_connected", "1 if this slave is replicating from its master.", gauge, boolToFloat(master.Connected))
-		metrics.number("qserver_master_lag_seconds", "How long this slave has been behind its master, as far as it knows.", gauge, master.Lag.Seconds())
+		metrics.number("qserver_master_connected", "1 if this slave is replicating from its master.",
+			gauge, boolToFloat(master.Connected))
+		metrics.number("qserver_master_lag_seconds",
+			"How long this slave has been behind its master, as far as it knows.",
+			gauge, master.Lag.Seconds())
 	}
 }
 
 // replica emits a replica's connection state, and its lag unless that is negative, which means unknown.
 func (e emitter) replica(state Replica) {
-	e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(state.Connected), "replica", state.Name)
+	e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.",
+		gauge, boolToFloat(state.Connected), "replica", state.Name)
+
 	if state.Records >= 0 {
 		e.number("qserver_replica_lag_records", "Replication lag of the slave or cluster node, in records.",
 			gauge, float64(state.Records), "replica", state.Name)
 	}
+
 	if state.Lag >= 0 {
-		e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.", gauge, state.Lag.Seconds(), "replica", state.Name)
+		e.number("qserver_replica_lag_seconds", "How long the slave or cluster node has been behind.",
+			gauge, state.Lag.Seconds(), "replica", state.Name)
 	}
 }
 
 // emitter sends values to Prometheus as constant metrics.
 type emitter struct{ out chan<- prometheus.Metric }
 
-// emit emits the values that the families read from stats.
+// emit reads the value of each series in families from stats, and sends it to Prometheus.
 func emit[T any](metrics emitter, families []family[T], stats *T) {
 	for _, metric := range families {
 		for _, metricSeries := range metric.series {
@@ -307,18 +324,23 @@ func (e emitter) number(name, help string, kind prometheus.ValueType, value floa
 	e.out <- prometheus.MustNewConstMetric(desc, kind, value, labelValues...)
 }
 
+// histogram emits a histogram of durations, in seconds. label is either empty, or the name and value of one label.
 func (e emitter) histogram(name, help string, counts *histogram.Counts[uint64], label ...string) {
+	// In Prometheus, each bucket includes the counts of all lower ones.
 	buckets := make(map[float64]uint64, len(histogram.Bounds))
 	cumulative := uint64(0)
 	for i, bound := range histogram.Bounds {
 		cumulative += counts.Buckets[i]
 		buckets[bound.Seconds()] = cumulative
 	}
+
 	labelNames, labelValues := labels(label)
 	desc := prometheus.NewDesc(name, help, labelNames, nil)
 	e.out <- prometheus.MustNewConstHistogram(desc, counts.Total(), counts.Sum, buckets, labelValues...)
 }
 
+// labels splits an optional label, such as {"state", "ready"}, into the lists of names and values that Prometheus
+// takes.
 func labels(label []string) (names, values []string) {
 	if len(label) == 0 {
 		return nil, nil

@@ -11,6 +11,7 @@ import (
 func Aside(do func()) {
 	var panicText string
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
 		defer func() {
@@ -18,10 +19,12 @@ func Aside(do func()) {
 				panicText = fmt.Sprintf("%v\n%s", recovered, debug.Stack())
 			}
 		}()
+
 		runtime.LockOSThread() // never unlocked: the priority cannot be restored, so the thread must exit
 		lowerPriority()
 		do()
 	}()
+
 	<-done
 	if panicText != "" {
 		panic(panicText) // in the caller's goroutine, where the HTTP server recovers it

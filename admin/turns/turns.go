@@ -44,8 +44,9 @@ func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 func (t *Turns) endTurn(begun time.Time) {
 	now := time.Now()
 	if t.chargedUntil.Before(begun) {
-		t.chargedUntil = begun
+		t.chargedUntil = begun // idle time earns no credit
 	}
+
 	const chargeFactor = 2 // the call itself, and an equally long rest
 	t.chargedUntil = t.chargedUntil.Add(chargeFactor * now.Sub(begun))
 

@@ -36,7 +36,7 @@ func (l GroupLimit) String() string {
 	return strconv.Itoa(int(l))
 }
 
-// groupOptions returns the options for m's group and key.
+// groupOptions validates the message's group, key and group limit, and formats them as options such as "group=acme".
 func (m Message) groupOptions() ([]string, error) {
 	switch {
 	case !utf8.ValidString(m.Group), !utf8.ValidString(m.Key):
@@ -44,6 +44,7 @@ func (m Message) groupOptions() ([]string, error) {
 	case m.GroupLimit < Ordered:
 		return nil, invalid("group limit %d: expected a positive number, Ordered or Unlimited", m.GroupLimit)
 	}
+
 	var options []string
 	if m.Group != "" {
 		options = append(options, "group="+encodeName(m.Group))
@@ -99,10 +100,12 @@ func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
 	if key == "" || !utf8.ValidString(key) {
 		return false, invalid("key %q: expected UTF-8 text of at least one character", key)
 	}
+
 	req, err := c.config.newRequest(verbDelete, queue, noFlags, nil, "key="+encodeName(key))
 	if err != nil {
 		return false, err
 	}
+
 	reply, err := c.roundTripOnce(ctx, req)
 	if err != nil {
 		return false, fmt.Errorf("cancel %q in %q: %w", key, queue, err)

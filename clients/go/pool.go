@@ -30,6 +30,7 @@ type pool struct {
 func (p *pool) take() (cn *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.closed {
 		return nil, ErrClosed
 	}
@@ -48,10 +49,12 @@ func (p *pool) take() (cn *conn, err error) {
 func (p *pool) keep(cn *conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	full := len(p.idle) == maxConns
 	if cn.broken || p.closed || full {
 		return false
 	}
+
 	p.clearFailureLocked(cn.endpoint)
 	p.host = cn.host
 	p.idle = append(p.idle, cn)
@@ -63,28 +66,35 @@ func (p *pool) clearFailureLocked(server endpoint) {
 	p.failed = slices.DeleteFunc(p.failed, func(other endpoint) bool { return other == server })
 }
 
+// firstHost returns the index of the host that a call should try first.
 func (p *pool) firstHost() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.host
 }
 
-// sort puts a host's endpoints in the order of their last failures, after those without one.
+// sort orders a host's endpoints for connecting: those that have not failed come first, and the latest failure last.
 func (p *pool) sort(endpoints []endpoint) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	slices.SortStableFunc(endpoints, func(a, b endpoint) int { return slices.Index(p.failed, a) - slices.Index(p.failed, b) })
+
+	slices.SortStableFunc(endpoints, func(a, b endpoint) int {
+		// An endpoint that has not failed has the index -1.
+		return slices.Index(p.failed, a) - slices.Index(p.failed, b)
+	})
 }
 
-// deprioritize makes later rounds try the other servers before server. hosts is the number of hosts in the URL.
+// deprioritize makes later rounds try the other servers before this one. hostCount is the number of hosts in the URL.
 func (p *pool) deprioritize(server endpoint, hostCount int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.clearFailureLocked(server)
 	p.failed = append(p.failed, server)
 	if len(p.failed) > maxFailed {
-		p.failed = p.failed[1:]
+		p.failed = p.failed[1:] // forget the oldest failure
 	}
+
 	if p.host == server.host {
 		p.host = (server.host + 1) % hostCount
 	}
@@ -94,6 +104,7 @@ func (p *pool) deprioritize(server endpoint, hostCount int) {
 // held, so it must not call the pool.
 func (p *pool) closeIdle(matches func(*conn) bool) {
 	var closing []*conn
+
 	p.mu.Lock()
 	p.idle = slices.DeleteFunc(p.idle, func(cn *conn) bool {
 		if !matches(cn) {
@@ -103,15 +114,18 @@ func (p *pool) closeIdle(matches func(*conn) bool) {
 		return true
 	})
 	p.mu.Unlock()
+
 	for _, cn := range closing {
 		cn.socket.Close()
 	}
 }
 
+// close closes all idle connections, and stops the pool from handing out or keeping any more.
 func (p *pool) close() {
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
+
 	p.closeIdle(func(*conn) bool { return true })
 }
 
@@ -137,6 +151,7 @@ func (p *pool) awaitTurn(ctx context.Context, limit time.Duration) (stalled time
 			stalled = p.stalledSince(start)
 		}
 	}
+
 	return 0, fmt.Errorf("%w: all %d connections are waiting for it; nothing was sent", ErrUnavailable, maxConns)
 }
 
@@ -148,6 +163,7 @@ func (p *pool) endTurn(answered bool) {
 	<-p.turns
 }
 
+// noteResponse records that a producer's call has just got its response, which restarts the timeout in awaitTurn.
 func (p *pool) noteResponse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

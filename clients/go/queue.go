@@ -32,7 +32,8 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	}
 
 	_, fields, _ := strings.Cut(reply.rest, " ") // skip the queue's name
-	_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &counts.Ready, &counts.Reserved, &counts.Delayed, &counts.Dead)
+	_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d",
+		&counts.Ready, &counts.Reserved, &counts.Delayed, &counts.Dead)
 	if err != nil {
 		return counts, fmt.Errorf("count %q: %w", queue, err)
 	}
@@ -84,5 +85,6 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 		c.avoidEndpoint(cn.endpoint)
 		return nil
 	})
+
 	return reply, errors.Join(err, unknownOutcome)
 }

@@ -72,6 +72,7 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 	if len(flagOptions) > 0 {
 		req.line += " L" + strings.Join(flagOptions, ",")
 	}
+
 	if len(req.line) > maxLine {
 		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)
 	}
@@ -99,7 +100,7 @@ func keyWithOptions(queue string, options []string) (key string, flagOptions []s
 	return key, options[optionsInKey:], nil
 }
 
-// storedName returns a queue's name on the server.
+// storedName validates a queue's name, and returns its name on the server, which starts with the URL's prefix.
 func (c *config) storedName(queue string) (string, error) {
 	if err := checkQueue(queue); err != nil {
 		return queue, err
@@ -113,12 +114,14 @@ func (c *config) storedName(queue string) (string, error) {
 	if inBraces && queue != "{}" {
 		queue = queue[1 : len(queue)-1]
 	}
+
 	if room := maxKey - len(c.prefix); len(queue) > room {
 		return "", invalid("queue name %q: expected at most %d bytes after the prefix %s", queue, room, c.prefix)
 	}
 	return c.prefix + queue, nil
 }
 
+// checkQueue returns an error unless name is a valid queue name.
 func checkQueue(name string) error {
 	validLength := len(name) >= 1 && len(name) <= maxKey
 	if !validLength || strings.ContainsFunc(name, isSeparator) {
@@ -128,12 +131,13 @@ func checkQueue(name string) error {
 	return nil
 }
 
+// isSeparator reports whether char is a slash, space or control character, which no queue name or option may contain.
 func isSeparator(char rune) bool {
 	isSpaceOrControl := char <= ' ' || char == 0x7f
 	return isSpaceOrControl || char == '/'
 }
 
-// roundUp returns duration in whole units. A negative duration is 0.
+// roundUp converts a duration to whole units, rounding up: 1.2 s is 2 seconds. A negative duration is 0.
 func roundUp(duration, unit time.Duration) int64 {
 	if duration <= 0 {
 		return 0
@@ -141,6 +145,7 @@ func roundUp(duration, unit time.Duration) int64 {
 	return int64((duration-1)/unit) + 1
 }
 
+// durationOption formats an option such as "delay=1500ms". It rounds the duration up to milliseconds.
 func durationOption(name string, duration time.Duration) string {
 	return fmt.Sprintf("%s=%dms", name, roundUp(duration, time.Millisecond))
 }

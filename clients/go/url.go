@@ -30,6 +30,7 @@ type config struct {
 // part of a malformed URL can be the password.
 func parseURL(raw string) (*config, error) {
 	parsed := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
+
 	raw = strings.TrimSpace(raw) // a secret from a file often ends in a line break
 	if strings.HasPrefix(raw, `"`) || strings.HasPrefix(raw, "'") {
 		return nil, errors.New("expected no quotes around it")
@@ -64,6 +65,7 @@ func cutScheme(raw string) (rest string, secure bool, err error) {
 	if !ok {
 		return raw, false, nil
 	}
+
 	if scheme != "qserver" && scheme != "qservers" {
 		return "", false, errors.New("the scheme must be qserver or qservers")
 	}
@@ -130,6 +132,7 @@ func (c *config) parseQuery(query string) error {
 		if option == "" {
 			continue
 		}
+
 		name, value, _ := strings.Cut(option, "=")
 		if err := c.setOption(name, unescape(value)); err != nil {
 			return err
@@ -148,8 +151,10 @@ func unescape(text string) string {
 
 var hostPattern = regexp.MustCompile(`^(?:\[([^\[\]\s]+)\]|([\w.-]+))(?::(\d+))?$`)
 
+// isSocket reports whether host is the path of a Unix socket.
 func isSocket(host string) bool { return strings.Contains(host, "/") }
 
+// addHost validates a host of the URL, and appends it to c.hosts. A TCP host without a port gets the default, 11211.
 func (c *config) addHost(host string) error {
 	if isSocket(host) {
 		c.hosts = append(c.hosts, host)
@@ -176,6 +181,7 @@ func (c *config) addHost(host string) error {
 
 var prefixPattern = regexp.MustCompile(`^[A-Za-z0-9._:-]{1,100}$`)
 
+// setOption validates and applies one option of the URL's query, such as timeout=5.
 func (c *config) setOption(name, value string) error {
 	switch name {
 	case "prefix":
@@ -194,6 +200,7 @@ func (c *config) setOption(name, value string) error {
 	return fmt.Errorf("unknown option %s; use ca, cert, key, timeout, retry or prefix", name)
 }
 
+// setPrefix validates and sets the text that precedes every queue name on the server.
 func (c *config) setPrefix(value string) error {
 	if !prefixPattern.MatchString(value) {
 		return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . : _ -")
@@ -202,11 +209,12 @@ func (c *config) setPrefix(value string) error {
 	return nil
 }
 
-// setTLSFile sets one of c's file names, and turns TLS on.
+// setTLSFile stores value, the path in the URL option name, in *file, and turns TLS on.
 func (c *config) setTLSFile(file *string, name, value string) error {
 	if value == "" {
 		return fmt.Errorf("%s must name a file", name)
 	}
+
 	*file = value
 	c.secure = true
 	return nil
@@ -234,6 +242,7 @@ func (c *config) loadTLS() (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("CA certificate: %w", err)
 		}
+
 		tlsConfig.RootCAs = x509.NewCertPool()
 		if !tlsConfig.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, fmt.Errorf("%s contains no PEM certificate", c.ca)
@@ -248,5 +257,6 @@ func (c *config) loadTLS() (*tls.Config, error) {
 		}
 		tlsConfig.Certificates = []tls.Certificate{pair}
 	}
+
 	return tlsConfig, nil
 }
