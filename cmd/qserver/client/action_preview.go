@@ -26,34 +26,34 @@ type actionPreview struct {
 	newDestination bool // action.To does not exist
 }
 
-// preview finds out what the bulk action b would affect, without changing anything: the number of selected messages,
-// samples of them, and whether the destination queue is new. It fails if b is not a valid action.
-func (c *bulkCommand) preview(ctx context.Context, b *bulkRequest) (*actionPreview, error) {
-	if err := b.check(c.queue); err != nil {
+// preview finds out what the bulk action request would affect, without changing anything: the number of selected messages,
+// samples of them, and whether the destination queue is new. It fails if request is not a valid action.
+func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actionPreview, error) {
+	if err := request.check(c.queue); err != nil {
 		return nil, err
 	}
-	port, err := newHTTPClient(c.server)
+	client, err := newHTTPClient(c.server)
 	if err != nil {
 		return nil, err
 	}
 
-	p := &actionPreview{server: port.Address + port.Prefix, queue: c.queue, action: b}
-	if b.Do == "purge" {
-		p.Count, err = c.countPurge(ctx, b)
+	preview := &actionPreview{server: client.Address + client.Prefix, queue: c.queue, action: request}
+	if request.Do == "purge" {
+		preview.Count, err = c.countPurge(ctx, request)
 	} else {
-		p.Count, err = c.countSelected(ctx, b)
+		preview.Count, err = c.countSelected(ctx, request)
 	}
 	if err != nil {
 		return nil, err
 	}
 
 	if !c.showsSamples() { // keep the jobs' contents out of a script's log
-		p.Samples = nil
+		preview.Samples = nil
 	}
-	if b.To != "" {
-		p.newDestination = c.queueMissing(ctx, b.To)
+	if request.To != "" {
+		preview.newDestination = c.queueMissing(ctx, request.To)
 	}
-	return p, nil
+	return preview, nil
 }
 
 // queueMissing reports whether the server says that it has no such queue.
@@ -63,14 +63,14 @@ func (c *bulkCommand) queueMissing(ctx context.Context, name string) bool {
 	return ok && refused.Status == http.StatusNotFound
 }
 
-func (c *bulkCommand) countSelected(ctx context.Context, b *bulkRequest) (apitypes.Count, error) {
-	query := b.query()
-	query.Set("state", b.selectedState())
+func (c *bulkCommand) countSelected(ctx context.Context, request *bulkRequest) (apitypes.Count, error) {
+	query := request.query()
+	query.Set("state", request.selectedState())
 	query.Set("preview", "true")
 	if !c.skipsConfirmation() {
 		query.Set("classes", "true") // for the question
 	}
-	if c.needsSelection(b) {
+	if c.needsSelection(request) {
 		query.Set("select", "true")
 	}
 	return requestCount(ctx, c.server, c.queue, query, c.stderr)
@@ -78,18 +78,18 @@ func (c *bulkCommand) countSelected(ctx context.Context, b *bulkRequest) (apityp
 
 // needsSelection reports whether the server must remember the previewed messages, which can displace another user's
 // preview. Without a question, IDs are selection enough, and a purge must leave the queue empty.
-func (c *bulkCommand) needsSelection(b *bulkRequest) bool {
+func (c *bulkCommand) needsSelection(request *bulkRequest) bool {
 	if c.skipsConfirmation() {
-		return b.IDs == nil && b.Do != "purge"
+		return request.IDs == nil && request.Do != "purge"
 	}
 	return !c.dryRun
 }
 
 // countPurge counts the messages that a purge would delete. If samples are to be shown, it requests a preview.
 // Otherwise, or if the server refuses or is too old to give one, it uses the queue's counters.
-func (c *bulkCommand) countPurge(ctx context.Context, b *bulkRequest) (count apitypes.Count, err error) {
+func (c *bulkCommand) countPurge(ctx context.Context, request *bulkRequest) (count apitypes.Count, err error) {
 	if c.showsSamples() {
-		count, err = c.countSelected(ctx, b)
+		count, err = c.countSelected(ctx, request)
 		if gotPreview := count.States != nil; gotPreview {
 			return count, err
 		}
@@ -99,35 +99,35 @@ func (c *bulkCommand) countPurge(ctx context.Context, b *bulkRequest) (count api
 		}
 	}
 
-	var q apitypes.Queue
-	err = c.server.Send(ctx, http.MethodGet, queuePath(c.queue, ""), nil, &q)
-	count.Count = q.Items
-	count.States = map[string]int64{"ready": q.Ready, "delayed": q.Delayed, "reserved": q.Reserved}
+	var counters apitypes.Queue
+	err = c.server.Send(ctx, http.MethodGet, queuePath(c.queue, ""), nil, &counters)
+	count.Count = counters.Items
+	count.States = map[string]int64{"ready": counters.Ready, "delayed": counters.Delayed, "reserved": counters.Reserved}
 	return count, err
 }
 
 // describeAction describes the action, as in "delete 312 dead messages in mail".
 func (p *actionPreview) describeAction() string {
-	b := p.action
-	n := p.Count.Count
-	what := b.Do + " " + b.describeSelection(p.queue, n)
+	request := p.action
+	count := p.Count.Count
+	description := request.Do + " " + request.describeSelection(p.queue, count)
 	switch {
-	case b.Do == "purge":
-		what = fmt.Sprintf("remove %d %s from %s: %s", n, cli.Plural(int(n), "message"), cli.Quoted(p.queue), p.stateCountsText())
-	case b.onlySetsGroupLimit():
-		what = "set " + b.groupLimitText() + " on up to " + b.describeSelection(p.queue, n)
-	case b.To != "":
-		what += " to " + b.destinationText()
+	case request.Do == "purge":
+		description = fmt.Sprintf("remove %d %s from %s: %s", count, cli.Plural(int(count), "message"), cli.Quoted(p.queue), p.stateCountsText())
+	case request.onlySetsGroupLimit():
+		description = "set " + request.groupLimitText() + " on up to " + request.describeSelection(p.queue, count)
+	case request.To != "":
+		description += " to " + request.destinationText()
 	}
-	return withClasses(what, p.Breakdown)
+	return withClasses(description, p.Breakdown)
 }
 
 // stateCountsText returns a text such as "1 ready, 5 delayed".
 func (p *actionPreview) stateCountsText() string {
 	var parts []string
 	for _, state := range []string{"ready", "delayed", "reserved", "dead"} {
-		if n, selected := p.States[state]; selected {
-			parts = append(parts, fmt.Sprint(n, " ", state))
+		if count, selected := p.States[state]; selected {
+			parts = append(parts, fmt.Sprint(count, " ", state))
 		}
 	}
 	return cmp.Or(strings.Join(parts, ", "), fmt.Sprint(p.Count.Count, " ", p.action.State))
@@ -155,37 +155,37 @@ func (p *actionPreview) text() string {
 }
 
 func sampleTable(samples []apitypes.Message) *cli.Table {
-	const errorColumns = 60
+	const maxErrorWidth = 60
 
 	var matchHead, errorHead string // an empty column without a heading is hidden
-	if slices.ContainsFunc(samples, func(m apitypes.Message) bool { return m.Match != nil }) {
+	if slices.ContainsFunc(samples, func(msg apitypes.Message) bool { return msg.Match != nil }) {
 		matchHead = "match"
 	}
-	if slices.ContainsFunc(samples, func(m apitypes.Message) bool { return m.Error != "" }) {
+	if slices.ContainsFunc(samples, func(msg apitypes.Message) bool { return msg.Error != "" }) {
 		errorHead = "error"
 	}
 
-	t := cli.NewTable(">message", "state", "job", matchHead, errorHead)
-	for _, m := range samples {
-		firstLine, _, _ := strings.Cut(strings.TrimSpace(m.Error), "\n")
-		failure := cli.Shorten(cli.Printable(firstLine), errorColumns)
-		t.Row(fmt.Sprint(m.ID), cli.Printable(m.State), jobSummary(&m), matchText(m.Match), failure)
+	table := cli.NewTable(">message", "state", "job", matchHead, errorHead)
+	for _, msg := range samples {
+		firstLine, _, _ := strings.Cut(strings.TrimSpace(msg.Error), "\n")
+		failure := cli.Shorten(cli.Printable(firstLine), maxErrorWidth)
+		table.Row(fmt.Sprint(msg.ID), cli.Printable(msg.State), jobSummary(&msg), matchText(msg.Match), failure)
 	}
-	return t
+	return table
 }
 
 // jobSummary returns a job's class and first arguments, or else the start of its body.
-func jobSummary(m *apitypes.Message) string {
-	const columns = 40
-	if m.Job == nil {
-		return cli.Shorten(cli.Printable(m.Preview), columns)
+func jobSummary(msg *apitypes.Message) string {
+	const maxWidth = 40
+	if msg.Job == nil {
+		return cli.Shorten(cli.Printable(msg.Preview), maxWidth)
 	}
 
 	var arguments []string
-	for _, a := range m.Job.Arguments {
-		arguments = append(arguments, namedText(a.Name, a.Value))
+	for _, argument := range msg.Job.Arguments {
+		arguments = append(arguments, namedText(argument.Name, argument.Value))
 	}
-	return cli.Selector(m.Job.Class) + "(" + cli.Shorten(strings.Join(arguments, ", "), columns) + ")"
+	return cli.Selector(msg.Job.Class) + "(" + cli.Shorten(strings.Join(arguments, ", "), maxWidth) + ")"
 }
 
 // writeJSON prints the result of -dry-run -json. It has no field "done", so no script can take it for an action.

@@ -80,10 +80,10 @@ func (w actionWatcher) request(ctx context.Context, method string, action *apity
 	return w.send(ctx, method, "/api/v1/actions/"+action.ID, nil, action)
 }
 
-// sleep waits for d, and reports whether an interrupt or the closing of done has cut that short.
-func (w actionWatcher) sleep(d time.Duration, done <-chan struct{}) (interrupted bool) {
+// sleep waits for duration, and reports whether an interrupt or the closing of done has cut that short.
+func (w actionWatcher) sleep(duration time.Duration, done <-chan struct{}) (interrupted bool) {
 	select {
-	case <-time.After(d):
+	case <-time.After(duration):
 		return false
 	case <-done:
 		return true

@@ -99,15 +99,15 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 }
 
 // listAndFollowAudit calls write with the last limit entries that match filter, and then with each new one.
-func listAndFollowAudit(ctx context.Context, r *remote.Server, filter string, limit int, write func([]json.RawMessage) error) error {
+func listAndFollowAudit(ctx context.Context, server *remote.Server, filter string, limit int, write func([]json.RawMessage) error) error {
 	// Subscribe before reading the list, so that no change is missed in between.
-	events, err := r.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
+	events, err := server.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
 	if err != nil {
 		return err
 	}
 	defer events.Body.Close()
 
-	rows, err := fetchAuditEntries(ctx, r, filter, limit)
+	rows, err := fetchAuditEntries(ctx, server, filter, limit)
 	if err != nil {
 		return err
 	}
@@ -121,13 +121,13 @@ func listAndFollowAudit(ctx context.Context, r *remote.Server, filter string, li
 }
 
 // fetchAuditEntries requests the last limit entries that match filter, and returns them oldest first.
-func fetchAuditEntries(ctx context.Context, r *remote.Server, filter string, limit int) ([]json.RawMessage, error) {
+func fetchAuditEntries(ctx context.Context, server *remote.Server, filter string, limit int) ([]json.RawMessage, error) {
 	var rows []json.RawMessage
 	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), maxPageSize))}}
 	if filter != "" {
 		query.Set("filter", filter)
 	}
-	_, err := readRows(ctx, r, withQuery("/api/v1/audit", query), "audit", limit, func(page []json.RawMessage) error {
+	_, err := readRows(ctx, server, withQuery("/api/v1/audit", query), "audit", limit, func(page []json.RawMessage) error {
 		rows = append(rows, page...)
 		return nil
 	})
@@ -158,12 +158,12 @@ func followAudit(ctx context.Context, events io.Reader, filter string, listed []
 //
 //	TIME ann at ADDRESS: ACTION QUEUE DETAILS - RESULT
 func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
-	all, err := remote.Decode[auditEntry](rows)
+	entries, err := remote.Decode[auditEntry](rows)
 	if err != nil {
 		return err
 	}
 
-	for _, entry := range all {
+	for _, entry := range entries {
 		words := []string{wording.Moment(entry.AtMS), entry.who() + ":", entry.Do}
 		if entry.Queue != "" {
 			words = append(words, cli.Quoted(entry.Queue))
@@ -190,14 +190,14 @@ func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 func readEvents(ctx context.Context, stream io.Reader, kind string, use func(data []byte) error) error {
 	lines := bufio.NewScanner(stream)
 	lines.Buffer(nil, 1<<20)
-	event := ""
+	currentKind := ""
 	for lines.Scan() {
 		name, value, _ := strings.Cut(lines.Text(), ":")
 		value = strings.TrimPrefix(value, " ")
 		switch {
 		case name == "event":
-			event = value
-		case name == "data" && event == kind:
+			currentKind = value
+		case name == "data" && currentKind == kind:
 			if err := use([]byte(value)); err != nil {
 				return err
 			}

@@ -73,19 +73,19 @@ func replaceable(path string) (bool, error) {
 	case info.Size() == 0:
 		return true, nil
 	}
-	f, err := os.Open(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return false, err
 	}
-	defer f.Close()
-	head, err := io.ReadAll(io.LimitReader(f, backupfile.MagicLen))
+	defer file.Close()
+	head, err := io.ReadAll(io.LimitReader(file, backupfile.MagicLen))
 	return backupfile.HasMagic(head), err
 }
 
 // directoryError names dir in place of the path in err, which may be that of a temporary file.
 func directoryError(dir string, err error) error {
-	if inner, ok := errors.AsType[*fs.PathError](err); ok {
-		err = inner.Err
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		err = pathErr.Err
 	}
 	return fmt.Errorf("cannot create a file in %s: %w", dir, err)
 }

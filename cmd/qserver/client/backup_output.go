@@ -130,12 +130,12 @@ type syncingFile struct {
 	unsynced int
 }
 
-func (s *syncingFile) Write(p []byte) (int, error) {
-	n, err := s.f.Write(p)
-	s.unsynced += n
+func (s *syncingFile) Write(data []byte) (int, error) {
+	written, err := s.f.Write(data)
+	s.unsynced += written
 	if err == nil && s.unsynced >= storage.SyncEvery {
 		err = s.f.Sync()
 		s.unsynced = 0
 	}
-	return n, err
+	return written, err
 }

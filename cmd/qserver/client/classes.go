@@ -58,12 +58,12 @@ var classSortKeys = map[string]func(apitypes.Class) float64{
 }
 
 // slowdown returns the mean run time after the mark divided by that before it, or 0 if either is unknown.
-func slowdown(c apitypes.Class) float64 {
-	succeededInBoth := c.Before != nil && c.After != nil && c.Before.Succeeded != 0 && c.After.Succeeded != 0
-	if !succeededInBoth || c.Before.RunMeanMS == 0 {
+func slowdown(class apitypes.Class) float64 {
+	succeededInBoth := class.Before != nil && class.After != nil && class.Before.Succeeded != 0 && class.After.Succeeded != 0
+	if !succeededInBoth || class.Before.RunMeanMS == 0 {
 		return 0
 	}
-	return c.After.RunMeanMS / c.Before.RunMeanMS
+	return class.After.RunMeanMS / class.Before.RunMeanMS
 }
 
 type classReport struct {
@@ -124,10 +124,10 @@ func checkClassesFlags(selected *bulkRequest, sort, state string, operands []str
 }
 
 // writeClassTables prints the attempts, the comparison and the backlog in the given state.
-func writeClassTables(s cli.Screen, report *classReport, state string) error {
-	classesErr := writeClasses(s, report)
-	comparisonErr := writeComparison(s, report)
-	backlogErr := writeBacklog(s, report.Backlog, state)
+func writeClassTables(screen cli.Screen, report *classReport, state string) error {
+	classesErr := writeClasses(screen, report)
+	comparisonErr := writeComparison(screen, report)
+	backlogErr := writeBacklog(screen, report.Backlog, state)
 	return errors.Join(classesErr, comparisonErr, backlogErr)
 }
 
@@ -140,25 +140,25 @@ func (r *classReport) sortBy(key func(apitypes.Class) float64) {
 // keepSelected reduces each table to the first limit job classes that match -class and -search, or to all such for 0.
 func (r *classReport) keepSelected(selected *bulkRequest, limit int, stderr io.Writer) {
 	omit := func(class string) bool {
-		f := selected.Filter
-		if f.Class != nil && class != *f.Class {
+		filter := selected.Filter
+		if filter.Class != nil && class != *filter.Class {
 			return true
 		}
-		return f.Search != nil && !selected.search().In(class)
+		return filter.Search != nil && !selected.search().In(class)
 	}
 
-	r.Classes = slices.DeleteFunc(r.Classes, func(c apitypes.Class) bool { return omit(c.Class) })
+	r.Classes = slices.DeleteFunc(r.Classes, func(row apitypes.Class) bool { return omit(row.Class) })
 	r.Classes = limitRows(r.Classes, limit, stderr)
-	if b := r.Backlog; b != nil {
-		b.Classes = slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) })
-		b.Classes = limitRows(b.Classes, limit, stderr)
+	if backlog := r.Backlog; backlog != nil {
+		backlog.Classes = slices.DeleteFunc(backlog.Classes, func(row apitypes.ClassCount) bool { return omit(row.Class) })
+		backlog.Classes = limitRows(backlog.Classes, limit, stderr)
 	}
 }
 
 // readClasses requests all pages of the job class statistics. If operands names a queue, it requests only that
 // queue's, and adds its backlog in the given state.
-func readClasses(ctx context.Context, r *remote.Server, operands []string, state string) (*classReport, error) {
-	report, err := fetchClassPages(ctx, r, operands)
+func readClasses(ctx context.Context, server *remote.Server, operands []string, state string) (*classReport, error) {
+	report, err := fetchClassPages(ctx, server, operands)
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 		return report, nil
 	}
 
-	report.Backlog, err = fetchClassBacklog(ctx, r, operands[0], state)
+	report.Backlog, err = fetchClassBacklog(ctx, server, operands[0], state)
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +175,7 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 
 // fetchClassPages fetches all pages of the job class statistics, and joins them into one report. It leaves the report's
 // Backlog field for the caller to fill in.
-func fetchClassPages(ctx context.Context, r *remote.Server, operands []string) (*classReport, error) {
+func fetchClassPages(ctx context.Context, server *remote.Server, operands []string) (*classReport, error) {
 	report := &classReport{Classes: []apitypes.Class{}}
 	uri := withQuery(listPath("classes", operands), fullPageQuery())
 	for uri != "" {
@@ -183,8 +183,8 @@ func fetchClassPages(ctx context.Context, r *remote.Server, operands []string) (
 			classReport
 			Next string
 		}
-		if err := r.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
-			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, r) {
+		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
+			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, server) {
 				return nil, tooOldError("count job classes")
 			}
 			return nil, err
@@ -197,10 +197,10 @@ func fetchClassPages(ctx context.Context, r *remote.Server, operands []string) (
 }
 
 // fetchClassBacklog requests the number of a queue's messages in the given state, by job class.
-func fetchClassBacklog(ctx context.Context, r *remote.Server, queue, state string) (*apitypes.Backlog, error) {
+func fetchClassBacklog(ctx context.Context, server *remote.Server, queue, state string) (*apitypes.Backlog, error) {
 	backlog := new(apitypes.Backlog)
 	uri := withQuery(queuePath(queue, "backlog"), url.Values{"state": {state}})
-	err := r.Send(ctx, http.MethodGet, uri, nil, backlog)
+	err := server.Send(ctx, http.MethodGet, uri, nil, backlog)
 	queueRemoved := refusedWith(err, http.StatusNotFound) // an empty queue is removed, but its statistics remain
 	if err != nil && !queueRemoved {
 		return nil, err
@@ -209,8 +209,8 @@ func fetchClassBacklog(ctx context.Context, r *remote.Server, queue, state strin
 }
 
 // lacksClassesEndpoint tells an older server from an unknown queue, which both cause 404, by a request without a queue.
-func lacksClassesEndpoint(ctx context.Context, r *remote.Server) bool {
-	err := r.Send(ctx, http.MethodGet, listPath("classes", nil), nil, new(classReport))
+func lacksClassesEndpoint(ctx context.Context, server *remote.Server) bool {
+	err := server.Send(ctx, http.MethodGet, listPath("classes", nil), nil, new(classReport))
 	return refusedWith(err, http.StatusNotFound)
 }
 
@@ -218,47 +218,47 @@ func lacksClassesEndpoint(ctx context.Context, r *remote.Server) bool {
 //
 //	succeeded  failed  wait    run   p95  trouble  queue  class
 //	       40       2  1m1s  800ms  1.6s           mail   App\Sync
-func writeClasses(s cli.Screen, report *classReport) error {
+func writeClasses(screen cli.Screen, report *classReport) error {
 	if len(report.Classes) == 0 {
-		_, err := fmt.Fprintf(s, "no attempts found since %s\n", wording.Moment(report.SinceMS))
+		_, err := fmt.Fprintf(screen, "no attempts found since %s\n", wording.Moment(report.SinceMS))
 		return err
 	}
-	fmt.Fprintf(s, "attempts since %s\n", wording.Moment(report.SinceMS))
+	fmt.Fprintf(screen, "attempts since %s\n", wording.Moment(report.SinceMS))
 
 	headers := []string{">succeeded", ">failed"}
-	anySkipped := slices.ContainsFunc(report.Classes, func(c apitypes.Class) bool { return c.Skipped > 0 })
+	anySkipped := slices.ContainsFunc(report.Classes, func(class apitypes.Class) bool { return class.Skipped > 0 })
 	if anySkipped {
 		headers = append(headers, ">skipped")
 	}
 	headers = append(headers, ">wait", ">run", ">p95", "trouble", "queue", "class")
 	troubleColumn := slices.Index(headers, "trouble")
 
-	t := cli.NewTable(headers...)
-	for _, c := range report.Classes {
-		t.Row(classAttemptsRow(c, anySkipped)...)
-		t.Style(troubleColumn, cli.Yellow)
+	table := cli.NewTable(headers...)
+	for _, class := range report.Classes {
+		table.Row(classAttemptsRow(class, anySkipped)...)
+		table.Style(troubleColumn, cli.Yellow)
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }
 
 // classAttemptsRow returns the cells of one job class for writeClasses.
-func classAttemptsRow(c apitypes.Class, withSkipped bool) []string {
+func classAttemptsRow(class apitypes.Class, withSkipped bool) []string {
 	trouble := ""
-	if c.FailingSinceMS != 0 {
+	if class.FailingSinceMS != 0 {
 		trouble = "failing"
 	}
 
-	row := []string{fmt.Sprint(c.Succeeded), countText(c.Failed)}
+	row := []string{fmt.Sprint(class.Succeeded), countText(class.Failed)}
 	if withSkipped {
-		row = append(row, countText(c.Skipped))
+		row = append(row, countText(class.Skipped))
 	}
 	return append(row,
-		measuredTime(c.WaitMeanMS, c.Succeeded+c.Failed),
-		measuredTime(c.RunMeanMS, c.Succeeded),
-		measuredTime(c.RunP95MS, c.Succeeded),
+		measuredTime(class.WaitMeanMS, class.Succeeded+class.Failed),
+		measuredTime(class.RunMeanMS, class.Succeeded),
+		measuredTime(class.RunP95MS, class.Succeeded),
 		trouble,
-		queueName(c.QueueEscaped),
-		classLabel(c),
+		queueName(class.QueueEscaped),
+		classLabel(class),
 	)
 }
 
@@ -267,61 +267,61 @@ func classAttemptsRow(c apitypes.Class, withSkipped bool) []string {
 //
 //	run before  after  change  failed before  after  queue  class
 //	     100ms   1.5s  15.00x             0%     0%  mail   App\Sync
-func writeComparison(s cli.Screen, report *classReport) error {
+func writeComparison(screen cli.Screen, report *classReport) error {
 	if report.Mark == nil || len(report.Classes) == 0 {
 		return nil
 	}
-	fmt.Fprintf(s, "\nbefore and after the mark %s at %s\n", cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
+	fmt.Fprintf(screen, "\nbefore and after the mark %s at %s\n", cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
 
-	formatPeriod := func(f *apitypes.ClassFigures) (run, failed string) {
-		if f == nil || f.Succeeded+f.Failed == 0 {
+	formatPeriod := func(period *apitypes.ClassFigures) (run, failed string) {
+		if period == nil || period.Succeeded+period.Failed == 0 {
 			return "-", "-"
 		}
-		return measuredTime(f.RunMeanMS, f.Succeeded), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
+		return measuredTime(period.RunMeanMS, period.Succeeded), wording.Percent(float64(period.Failed) / float64(period.Succeeded+period.Failed))
 	}
 
-	t := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
-	for _, c := range report.Classes {
-		runBefore, failedBefore := formatPeriod(c.Before)
-		runAfter, failedAfter := formatPeriod(c.After)
+	table := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
+	for _, class := range report.Classes {
+		runBefore, failedBefore := formatPeriod(class.Before)
+		runAfter, failedAfter := formatPeriod(class.After)
 		change := "-"
-		if factor := slowdown(c); factor > 0 {
+		if factor := slowdown(class); factor > 0 {
 			change = fmt.Sprintf("%.2fx", factor)
 		}
-		t.Row(runBefore, runAfter, change, failedBefore, failedAfter, queueName(c.QueueEscaped), classLabel(c))
+		table.Row(runBefore, runAfter, change, failedBefore, failedAfter, queueName(class.QueueEscaped), classLabel(class))
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }
 
-// writeBacklog prints the number of messages in a state, and a table of their job classes. b may be nil.
-func writeBacklog(s cli.Screen, b *apitypes.Backlog, state string) error {
-	if b == nil {
+// writeBacklog prints the number of messages in a state, and a table of their job classes. backlog may be nil.
+func writeBacklog(screen cli.Screen, backlog *apitypes.Backlog, state string) error {
+	if backlog == nil {
 		return nil
 	}
 	note := ""
-	if b.ClassesPartial {
-		note = fmt.Sprintf("; %d were read, and job classes may be missing", b.Scanned)
+	if backlog.ClassesPartial {
+		note = fmt.Sprintf("; %d were read, and job classes may be missing", backlog.Scanned)
 	}
-	_, err := fmt.Fprintf(s, "\n%d %s %s%s\n", b.Total, state, cli.Plural(int(b.Total), "message"), note)
+	_, err := fmt.Fprintf(screen, "\n%d %s %s%s\n", backlog.Total, state, cli.Plural(int(backlog.Total), "message"), note)
 	if err != nil {
 		return err
 	}
-	if len(b.Classes) == 0 {
+	if len(backlog.Classes) == 0 {
 		return nil
 	}
 
-	t := cli.NewTable(">"+state, "class") // > aligns right
-	for _, c := range b.Classes {
-		t.Row(lowerBoundText(c.Count, b.Scanned < b.Total), className(c.Class))
+	table := cli.NewTable(">"+state, "class") // > aligns right
+	for _, row := range backlog.Classes {
+		table.Row(lowerBoundText(row.Count, backlog.Scanned < backlog.Total), className(row.Class))
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }
 
-func classLabel(c apitypes.Class) string {
-	if c.Other {
+func classLabel(row apitypes.Class) string {
+	if row.Other {
 		return "(other job classes)"
 	}
-	return className(c.Class)
+	return className(row.Class)
 }
 
 // measuredTime formats a time of a job class, which is unknown if no attempts have provided it.

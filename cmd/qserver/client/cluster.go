@@ -133,10 +133,10 @@ var membershipChanges = map[string]struct{ method, path, done string }{
 }
 
 // changeMembership performs one of membershipChanges on the node at address, and prints the result.
-func changeMembership(ctx context.Context, r *remote.Server, action, address string, asJSON bool, stdout io.Writer) error {
+func changeMembership(ctx context.Context, server *remote.Server, action, address string, asJSON bool, stdout io.Writer) error {
 	change := membershipChanges[action]
 	uri := change.path + "?" + url.Values{"address": {address}}.Encode()
-	raw, err := requestJSON(ctx, r, change.method, uri, nil)
+	raw, err := requestJSON(ctx, server, change.method, uri, nil)
 	if refusedWith(err, http.StatusNotFound) {
 		// Only the nodes of a cluster have these endpoints.
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
@@ -152,18 +152,18 @@ func changeMembership(ctx context.Context, r *remote.Server, action, address str
 	return err
 }
 
-func printClusterText(ctx context.Context, r *remote.Server, environ []string, stdout io.Writer) error {
-	s, _, err := pollClusterStatus(ctx, r)
+func printClusterText(ctx context.Context, server *remote.Server, environ []string, stdout io.Writer) error {
+	status, _, err := pollClusterStatus(ctx, server)
 	if err != nil {
 		return err
 	}
-	return writeCluster(cli.NewScreen(stdout, environ), &s)
+	return writeCluster(cli.NewScreen(stdout, environ), &status)
 }
 
 // printClusterJSON prints the cluster's status as the server sends it, with the added field "healthy" and, if that is
 // false, "problem". An unhealthy cluster is not an error.
-func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) error {
-	status, response, pollErr := pollClusterStatus(ctx, r)
+func printClusterJSON(ctx context.Context, server *remote.Server, stdout io.Writer) error {
+	status, response, pollErr := pollClusterStatus(ctx, server)
 	if response == nil { // not even the first request succeeded
 		return pollErr
 	}
@@ -177,10 +177,10 @@ func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) e
 
 // pollClusterStatus polls until it knows whether the followers keep up. Even with an error, it returns the last
 // response that it has received.
-func pollClusterStatus(ctx context.Context, r *remote.Server) (cluster.Status, json.RawMessage, error) {
+func pollClusterStatus(ctx context.Context, server *remote.Server) (cluster.Status, json.RawMessage, error) {
 	var response json.RawMessage
 	status, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
-		if err := r.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err != nil {
+		if err := server.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err != nil {
 			return s, err
 		}
 		err = json.Unmarshal(response, &s)
@@ -202,34 +202,34 @@ func appendHealthFields(object json.RawMessage, problem error) json.RawMessage {
 
 // writeCluster prints the cluster's status as text. It returns an error if the cluster is unhealthy, so that scripts
 // can check the exit code.
-func writeCluster(w cli.Screen, status *cluster.Status) error {
+func writeCluster(screen cli.Screen, status *cluster.Status) error {
 	switch status.Role {
 	case "alone":
-		_, err := fmt.Fprintln(w, "This server is not in a cluster: it was started without -cluster.")
+		_, err := fmt.Fprintln(screen, "This server is not in a cluster: it was started without -cluster.")
 		return err
 	case "joining":
 		return clusterHealthError(status)
 	}
 	if status.Leader != "" {
-		fmt.Fprintf(w, "%s leads %d %s\n\n", status.Leader, len(status.Members), cli.Plural(len(status.Members), "server"))
+		fmt.Fprintf(screen, "%s leads %d %s\n\n", status.Leader, len(status.Members), cli.Plural(len(status.Members), "server"))
 	}
 
-	if err := memberTable(status).Write(w); err != nil {
+	if err := memberTable(status).Write(screen); err != nil {
 		return err
 	}
 
-	writeClusterNotes(w, status)
+	writeClusterNotes(screen, status)
 	return clusterHealthError(status)
 }
 
 // writeClusterNotes prints each node's error and advice, and then the warnings about the whole cluster.
 func writeClusterNotes(w io.Writer, status *cluster.Status) {
-	for _, m := range status.Members {
-		if m.Error != "" {
-			fmt.Fprintf(w, "\n%s: %s\n", m.Address, m.Error)
+	for _, member := range status.Members {
+		if member.Error != "" {
+			fmt.Fprintf(w, "\n%s: %s\n", member.Address, member.Error)
 		}
-		if m.Advice != "" {
-			fmt.Fprintf(w, "  %s\n", m.Advice)
+		if member.Advice != "" {
+			fmt.Fprintf(w, "  %s\n", member.Advice)
 		}
 	}
 	if status.FormatHeldBy != "" {
@@ -243,43 +243,43 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 // memberTable builds the table of each node's state, lag and version.
 func memberTable(status *cluster.Status) *cli.Table {
 	// A lag is known only if both the node and the leader have reported their positions.
-	leaderResponded := slices.ContainsFunc(status.Members, func(m cluster.MemberStatus) bool { return m.Address == status.Leader && m.Reachable })
-	t := cli.NewTable("server", "state", ">records behind", "version")
-	for _, m := range status.Members {
-		state := memberState(&m, status.Leader)
-		behind := fmt.Sprint(m.Lag)
-		storeNotOpen := m.State == cluster.StateCatchingUp && m.LSN == 0 && m.Lag == 0
-		if !m.Reachable || storeNotOpen || !leaderResponded {
+	leaderResponded := slices.ContainsFunc(status.Members, func(member cluster.MemberStatus) bool { return member.Address == status.Leader && member.Reachable })
+	table := cli.NewTable("server", "state", ">records behind", "version")
+	for _, member := range status.Members {
+		state := memberState(&member, status.Leader)
+		behind := fmt.Sprint(member.Lag)
+		storeNotOpen := member.State == cluster.StateCatchingUp && member.LSN == 0 && member.Lag == 0
+		if !member.Reachable || storeNotOpen || !leaderResponded {
 			behind = "?"
 		}
-		t.Row(m.Address, state, behind, m.Version)
+		table.Row(member.Address, state, behind, member.Version)
 	}
-	return t
+	return table
 }
 
 // clusterHealthError returns the cluster's problem with the exit code ExitNotDone, or nil if it is healthy.
-func clusterHealthError(s *cluster.Status) error {
-	if err := s.Err(); err != nil {
+func clusterHealthError(status *cluster.Status) error {
+	if err := status.Err(); err != nil {
 		return cli.WithCode(cli.ExitNotDone, err)
 	}
 	return nil
 }
 
-func memberState(m *cluster.MemberStatus, leader string) string {
+func memberState(member *cluster.MemberStatus, leader string) string {
 	switch {
-	case !m.Reachable && m.State == cluster.StateFaulty:
+	case !member.Reachable && member.State == cluster.StateFaulty:
 		return "not in cluster"
-	case !m.Reachable:
+	case !member.Reachable:
 		return "not there"
-	case m.Address == leader:
+	case member.Address == leader:
 		return "leads"
-	case m.State == cluster.StateStalled:
+	case member.State == cluster.StateStalled:
 		return "stalled"
-	case !m.Voter:
+	case !member.Voter:
 		return "gets a copy"
 	case leader == "":
 		return "waits for a leader"
-	case m.State == cluster.StateCatchingUp:
+	case member.State == cluster.StateCatchingUp:
 		return "catching up"
 	}
 	return "follows"

@@ -35,8 +35,8 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 		return nil
 	}
 
-	all, _ := remote.Decode[apitypes.Queue](rows)
-	for _, q := range all {
+	listed, _ := remote.Decode[apitypes.Queue](rows)
+	for _, q := range listed {
 		name, err := url.PathUnescape(q.NameEscaped)
 		if err != nil {
 			continue

@@ -18,13 +18,13 @@ import (
 const countTimeout = 10 * time.Minute
 
 // requestCount counts the messages that query selects. It adds a request for progress to query, and prints that.
-func requestCount(ctx context.Context, r *remote.Server, queue string, query url.Values, stderr io.Writer) (apitypes.Count, error) {
+func requestCount(ctx context.Context, server *remote.Server, queue string, query url.Values, stderr io.Writer) (apitypes.Count, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 
 	progress := cli.NewProgress(stderr)
 	query.Set("progress", "true")
-	response, err := r.Open(ctx, http.MethodGet, withQuery(queuePath(queue, "count"), query), "", nil)
+	response, err := server.Open(ctx, http.MethodGet, withQuery(queuePath(queue, "count"), query), "", nil)
 	if err != nil {
 		return apitypes.Count{}, err
 	}
@@ -32,7 +32,7 @@ func requestCount(ctx context.Context, r *remote.Server, queue string, query url
 
 	count, err := readCount(response.Body, progress.Report)
 	if err != nil {
-		return count, fmt.Errorf("%s: %w", r.Admin, err)
+		return count, fmt.Errorf("%s: %w", server.Admin, err)
 	}
 	return count, checkApplied(query, apitypes.MessageList{Class: count.Class, Search: count.Search, IgnoreCase: count.IgnoreCase})
 }

@@ -154,7 +154,7 @@ func checkScheduleFlags(schedule *apitypes.Schedule, queue, bodyFile string) err
 // readScheduleBody reads the file of -body-file, and gives any error its exit code.
 func readScheduleBody(path string) ([]byte, error) {
 	body, err := textfile.ReadBytes(path, maxScheduleBody)
-	if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
+	if _, tooLarge := errors.AsType[textfile.TooLargeError](err); tooLarge {
 		return nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
 	}
 	if err != nil {
@@ -165,8 +165,8 @@ func readScheduleBody(path string) ([]byte, error) {
 
 // changeSchedule performs an action on the named recurring job and prints the result. definition is nil unless the
 // action is "add".
-func changeSchedule(ctx context.Context, r *remote.Server, action, name string, definition *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
-	raw, err := sendScheduleAction(ctx, r, action, name, definition)
+func changeSchedule(ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
+	raw, err := sendScheduleAction(ctx, server, action, name, definition)
 	if err != nil {
 		return err
 	}
@@ -187,15 +187,15 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 }
 
 // sendScheduleAction sends the request for an action on the named recurring job, and returns the response.
-func sendScheduleAction(ctx context.Context, r *remote.Server, action, name string, definition *apitypes.Schedule) (json.RawMessage, error) {
+func sendScheduleAction(ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule) (json.RawMessage, error) {
 	path := cronPath + "/" + url.PathEscape(name)
 	switch action {
 	case "add":
-		return requestJSON(ctx, r, http.MethodPut, path, definition)
+		return requestJSON(ctx, server, http.MethodPut, path, definition)
 	case "remove":
-		return requestJSON(ctx, r, http.MethodDelete, path, nil)
+		return requestJSON(ctx, server, http.MethodDelete, path, nil)
 	}
-	return requestJSON(ctx, r, http.MethodPost, path+"/"+action, nil)
+	return requestJSON(ctx, server, http.MethodPost, path+"/"+action, nil)
 }
 
 // scheduleOutcomeText describes the named recurring job after an action, as in "is paused".
@@ -217,25 +217,25 @@ func scheduleOutcomeText(action, name string, schedule *apitypes.Schedule, enque
 }
 
 // listSchedules implements qserver cron list, which prints each recurring job with its next and last run.
-func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
+func listSchedules(ctx context.Context, server *remote.Server, asJSON bool, screen cli.Screen) error {
 	if asJSON {
-		return printListJSON(ctx, r, cronPath, "schedules", s)
+		return printListJSON(ctx, server, cronPath, "schedules", screen)
 	}
 
-	schedules, err := fetchList[apitypes.Schedule](ctx, r, cronPath, "schedules")
+	schedules, err := fetchList[apitypes.Schedule](ctx, server, cronPath, "schedules")
 	if err != nil {
 		return err
 	}
 	if len(schedules) == 0 {
-		_, err := fmt.Fprintln(s, "there are no recurring jobs")
+		_, err := fmt.Fprintln(screen, "there are no recurring jobs")
 		return err
 	}
 
-	t := cli.NewTable("name", "queue", "next", "last", "times")
+	table := cli.NewTable("name", "queue", "next", "last", "times")
 	for _, schedule := range schedules {
-		t.Row(scheduleRow(schedule)...)
+		table.Row(scheduleRow(schedule)...)
 	}
-	if err := t.Write(s); err != nil {
+	if err := table.Write(screen); err != nil {
 		return err
 	}
 
@@ -243,7 +243,7 @@ func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scr
 	if slices.ContainsFunc(schedules, func(job apitypes.Schedule) bool { return job.LegacyDays }) {
 		note = legacyDaysNote
 	}
-	_, err = io.WriteString(s, note)
+	_, err = io.WriteString(screen, note)
 	return err
 }
 

@@ -76,8 +76,8 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 }
 
 // listDeadMessages prints up to limit dead letters that b selects in queue, or says that none matches.
-func (b *bulkRequest) listDeadMessages(ctx context.Context, r *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer) error {
-	found, err := b.writeSelected(ctx, r, queue, limit, asJSON, stdout, stderr)
+func (b *bulkRequest) listDeadMessages(ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer) error {
+	found, err := b.writeSelected(ctx, server, queue, limit, asJSON, stdout, stderr)
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (b *bulkRequest) listDeadMessages(ctx context.Context, r *remote.Server, qu
 }
 
 // writeDeadGroups prints the errors that query has found as a table, or says that there are none.
-func writeDeadGroups(s cli.Screen, list errorList, query errorQuery) error {
+func writeDeadGroups(screen cli.Screen, list errorList, query errorQuery) error {
 	groups, err := remote.Decode[apitypes.ErrorGroup](list.rows)
 	if err != nil {
 		return err
@@ -100,22 +100,22 @@ func writeDeadGroups(s cli.Screen, list errorList, query errorQuery) error {
 		if len(query.queues) == 1 {
 			scopeText += " in " + cli.Quoted(query.queues[0])
 		}
-		_, err := fmt.Fprintf(s, "no dead messages%s\n", scopeText)
+		_, err := fmt.Fprintf(screen, "no dead messages%s\n", scopeText)
 		return err
 	}
-	return writeErrors(s, groups, query.class)
+	return writeErrors(screen, groups, query.class)
 }
 
 // writeErrors prints a table of messages grouped by error. class is the selected job class, or nil for all.
-func writeErrors(s cli.Screen, groups []apitypes.ErrorGroup, class *string) error {
-	t := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error") // > aligns right
-	for _, g := range groups {
-		count := lowerBoundText(g.Count, class != nil && g.ClassesPartial)
-		first := g.First.Local().Format(time.DateTime)
-		last := g.Last.Local().Format(time.DateTime)
-		sampleID := sampleText(g.Sample, g.Breakdown, class)
-		leadingCells := []string{count, first, last, sampleID, cli.Quoted(g.Queue)}
-		addErrorRows(t, g.Error, g.Breakdown, class, leadingCells...)
+func writeErrors(screen cli.Screen, groups []apitypes.ErrorGroup, class *string) error {
+	table := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error") // > aligns right
+	for _, group := range groups {
+		count := lowerBoundText(group.Count, class != nil && group.ClassesPartial)
+		first := group.First.Local().Format(time.DateTime)
+		last := group.Last.Local().Format(time.DateTime)
+		sampleID := sampleText(group.Sample, group.Breakdown, class)
+		leadingCells := []string{count, first, last, sampleID, cli.Quoted(group.Queue)}
+		addErrorRows(table, group.Error, group.Breakdown, class, leadingCells...)
 	}
-	return t.Write(withoutWidthLimit(s))
+	return table.Write(withoutWidthLimit(screen))
 }

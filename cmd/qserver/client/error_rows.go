@@ -36,22 +36,22 @@ type errorList struct {
 	partial  bool // the server has not counted all messages
 }
 
-// fetchErrorGroups requests the dead letters, retries or handled failures that q selects, summarized as one row for
+// fetchErrorGroups requests the dead letters, retries or handled failures that query selects, summarized as one row for
 // each error. It warns on stderr if the list is incomplete.
-func fetchErrorGroups(ctx context.Context, r *remote.Server, q errorQuery, stderr io.Writer) (errorList, error) {
+func fetchErrorGroups(ctx context.Context, server *remote.Server, query errorQuery, stderr io.Writer) (errorList, error) {
 	params := fullPageQuery()
-	if q.class != nil {
-		params.Set("class", *q.class)
+	if query.class != nil {
+		params.Set("class", *query.class)
 	}
-	uri := withQuery(listPath(q.endpoint, q.queues), params)
-	rows, partial, err := r.ListPartial(ctx, uri, q.endpoint)
+	uri := withQuery(listPath(query.endpoint, query.queues), params)
+	rows, partial, err := server.ListPartial(ctx, uri, query.endpoint)
 	if err != nil {
 		return errorList{}, err
 	}
 
-	if q.class != nil {
+	if query.class != nil {
 		// An older server ignores the class parameter. Fail rather than show the errors of other classes.
-		if err := checkClassOfRows(rows, q.endpoint, *q.class); err != nil {
+		if err := checkClassOfRows(rows, query.endpoint, *query.class); err != nil {
 			return errorList{}, err
 		}
 	}
@@ -59,8 +59,8 @@ func fetchErrorGroups(ctx context.Context, r *remote.Server, q errorQuery, stder
 		fmt.Fprintln(stderr, "not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
 	}
 
-	rows = limitRows(rows, q.limit, stderr)
-	return errorList{endpoint: q.endpoint, rows: rows, partial: partial}, nil
+	rows = limitRows(rows, query.limit, stderr)
+	return errorList{endpoint: query.endpoint, rows: rows, partial: partial}, nil
 }
 
 func (l errorList) writeJSON(w io.Writer) error {
@@ -72,17 +72,17 @@ func (l errorList) writeJSON(w io.Writer) error {
 }
 
 func isPartialRow(row json.RawMessage) bool {
-	var g apitypes.RetryGroup
-	return json.Unmarshal(row, &g) == nil && g.Partial
+	var group apitypes.RetryGroup
+	return json.Unmarshal(row, &group) == nil && group.Partial
 }
 
 // checkClassOfRows returns errOlderServer if the rows show that the server ignored the class parameter. Such a server
 // sends errors and retries without a breakdown by job class, and failures of every job class.
-func checkClassOfRows(rows []json.RawMessage, name, class string) error {
+func checkClassOfRows(rows []json.RawMessage, endpoint, class string) error {
 	groups, err := remote.Decode[apitypes.ErrorGroup](rows)
-	for _, g := range groups {
-		hasOtherClass := name == "failures" && g.Class != class
-		lacksBreakdown := name != "failures" && g.Classes == nil && !g.ClassesPartial
+	for _, group := range groups {
+		hasOtherClass := endpoint == "failures" && group.Class != class
+		lacksBreakdown := endpoint != "failures" && group.Classes == nil && !group.ClassesPartial
 		if hasOtherClass || lacksBreakdown {
 			return errOlderServer
 		}
@@ -100,24 +100,24 @@ func errorLabel(class, message string) string {
 
 // addErrorRows adds a row that consists of cells and an error message. A job class precedes the error only if all of
 // the row's messages have it, as with -class. Otherwise, each job class follows on a line of its own.
-func addErrorRows(t *cli.Table, message string, b apitypes.Breakdown, class *string, cells ...string) {
-	if class == nil && len(b.Classes) == 1 && !b.ClassesPartial {
-		class = &b.Classes[0].Class
+func addErrorRows(table *cli.Table, message string, breakdown apitypes.Breakdown, class *string, cells ...string) {
+	if class == nil && len(breakdown.Classes) == 1 && !breakdown.ClassesPartial {
+		class = &breakdown.Classes[0].Class
 	}
 	if class != nil {
-		t.Row(append(cells, errorLabel(*class, message))...)
+		table.Row(append(cells, errorLabel(*class, message))...)
 		return
 	}
-	t.Row(append(cells, errorLabel("", message))...)
-	for _, text := range classCounts(b) {
-		t.Row(append(make([]string, len(cells)), "  "+text)...)
+	table.Row(append(cells, errorLabel("", message))...)
+	for _, text := range classCounts(breakdown) {
+		table.Row(append(make([]string, len(cells)), "  "+text)...)
 	}
 }
 
 // sampleText formats the ID of a row's sample message. It returns "-" if the sample may not have the selected job
 // class.
-func sampleText(id uint64, b apitypes.Breakdown, class *string) string {
-	if class != nil && (id == 0 || b.ClassesPartial) {
+func sampleText(id uint64, breakdown apitypes.Breakdown, class *string) string {
+	if class != nil && (id == 0 || breakdown.ClassesPartial) {
 		return "-"
 	}
 	return fmt.Sprint(id)
@@ -132,14 +132,14 @@ func ofClassText(class *string) string {
 }
 
 // classCounts returns texts such as "230 SyncJob", or none if no message is a framework's job.
-func classCounts(b apitypes.Breakdown) (texts []string) {
-	if !slices.ContainsFunc(b.Classes, func(c apitypes.ClassCount) bool { return c.Class != "" }) {
+func classCounts(breakdown apitypes.Breakdown) (texts []string) {
+	if !slices.ContainsFunc(breakdown.Classes, func(entry apitypes.ClassCount) bool { return entry.Class != "" }) {
 		return nil
 	}
-	for _, c := range b.Classes {
-		texts = append(texts, lowerBoundText(c.Count, b.ClassesPartial)+" "+className(c.Class))
+	for _, entry := range breakdown.Classes {
+		texts = append(texts, lowerBoundText(entry.Count, breakdown.ClassesPartial)+" "+className(entry.Class))
 	}
-	if b.ClassesPartial {
+	if breakdown.ClassesPartial {
 		texts = append(texts, "possibly other job classes")
 	}
 	return texts
@@ -147,16 +147,16 @@ func classCounts(b apitypes.Breakdown) (texts []string) {
 
 func className(class string) string { return cli.Selector(cmp.Or(class, "(no job class)")) }
 
-// lowerBoundText formats n, followed by "+" if the count is partial.
-func lowerBoundText(n int64, partial bool) string {
+// lowerBoundText formats count, followed by "+" if the count is partial.
+func lowerBoundText(count int64, partial bool) string {
 	if partial {
-		return fmt.Sprint(n, "+")
+		return fmt.Sprint(count, "+")
 	}
-	return fmt.Sprint(n)
+	return fmt.Sprint(count)
 }
 
 // withoutWidthLimit lets a table's lines wrap, because a shortened error or job class would select nothing when pasted.
-func withoutWidthLimit(s cli.Screen) cli.Screen {
-	s.Width = 0
-	return s
+func withoutWidthLimit(screen cli.Screen) cli.Screen {
+	screen.Width = 0
+	return screen
 }

@@ -79,25 +79,25 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 }
 
 // writeFailureTable prints one row for each job class and error.
-func writeFailureTable(s cli.Screen, groups []apitypes.FailureGroup) error {
-	t := cli.NewTable(">failures", "first", "last", "queue", "error")
-	for _, g := range groups {
-		first := g.First.Local().Format(time.DateTime)
-		last := g.Last.Local().Format(time.DateTime)
-		t.Row(fmt.Sprint(g.Count), first, last, cli.Quoted(g.Queue), errorLabel(g.Class, g.Error))
+func writeFailureTable(screen cli.Screen, groups []apitypes.FailureGroup) error {
+	table := cli.NewTable(">failures", "first", "last", "queue", "error")
+	for _, group := range groups {
+		first := group.First.Local().Format(time.DateTime)
+		last := group.Last.Local().Format(time.DateTime)
+		table.Row(fmt.Sprint(group.Count), first, last, cli.Quoted(group.Queue), errorLabel(group.Class, group.Error))
 	}
-	return t.Write(withoutWidthLimit(s))
+	return table.Write(withoutWidthLimit(screen))
 }
 
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
-	var b strings.Builder
-	for _, g := range groups {
-		fmt.Fprintf(&b, "%s in %s: %d %s, the last at %s\n", cli.Selector(cmp.Or(g.Class, "jobs")), cli.Quoted(g.Queue), g.Count,
-			cli.Plural(int(g.Count), "failure"), g.Last.Local().Format(time.DateTime))
-		for line := range strings.Lines(g.LastError) {
-			fmt.Fprintf(&b, "  %s\n", cli.Printable(strings.TrimRight(line, "\r\n")))
+	var out strings.Builder
+	for _, group := range groups {
+		fmt.Fprintf(&out, "%s in %s: %d %s, the last at %s\n", cli.Selector(cmp.Or(group.Class, "jobs")), cli.Quoted(group.Queue), group.Count,
+			cli.Plural(int(group.Count), "failure"), group.Last.Local().Format(time.DateTime))
+		for line := range strings.Lines(group.LastError) {
+			fmt.Fprintf(&out, "  %s\n", cli.Printable(strings.TrimRight(line, "\r\n")))
 		}
 	}
-	_, err := io.WriteString(w, b.String())
+	_, err := io.WriteString(w, out.String())
 	return err
 }

@@ -44,52 +44,52 @@ func isUnknownStateError(err error) bool {
 
 // checkGroupFilter returns an error if group is not nil and the server cannot select by message group. An older server
 // would silently ignore the filter in a list or a count.
-func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) error {
+func checkGroupFilter(ctx context.Context, server *remote.Server, group *string) error {
 	if group == nil {
 		return nil
 	}
-	return checkGroupFormat(ctx, r, "-group")
+	return checkGroupFormat(ctx, server, "-group")
 }
 
 // checkGroupFormat returns an error about the named flag if the server has no message groups. The check is skipped if
 // the server is still recovering, or if the user may not read its status.
-func checkGroupFormat(ctx context.Context, r *remote.Server, flag string) error {
-	var s apitypes.Status
-	err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &s)
+func checkGroupFormat(ctx context.Context, server *remote.Server, flag string) error {
+	var status apitypes.Status
+	err := server.Send(ctx, http.MethodGet, "/api/v1/status", nil, &status)
 	if refusedWith(err, http.StatusForbidden) {
 		return nil // the user may see only some queues. An older server still refuses to change a group's messages
 	}
-	recovered := s.Messages != nil
-	if err != nil || !recovered || s.Format >= queue.Format4 {
+	recovered := status.Messages != nil
+	if err != nil || !recovered || status.Format >= queue.Format4 {
 		return err
 	}
 	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s needs data format %d, which is not active on this server; "+
 		"upgrade it, or see qserver status for what holds the format back", flag, queue.Format4))
 }
 
-func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
+func writeMessageGroups(screen cli.Screen, rows []json.RawMessage) error {
 	groups, err := remote.Decode[apitypes.MessageGroup](rows)
 	if err != nil || len(groups) == 0 {
 		return err
 	}
 
-	fmt.Fprintln(s)
-	t := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
-	for _, g := range groups {
-		ready := lowerBoundText(g.Ready, g.Partial)
-		t.Row(ready, fmt.Sprint(g.Reserved), cli.Printable(g.GroupLimit), cli.Quoted(g.Group), groupStateText(&g))
+	fmt.Fprintln(screen)
+	table := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
+	for _, group := range groups {
+		ready := lowerBoundText(group.Ready, group.Partial)
+		table.Row(ready, fmt.Sprint(group.Reserved), cli.Printable(group.GroupLimit), cli.Quoted(group.Group), groupStateText(&group))
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }
 
 // groupStateText says why a message group delivers nothing, or returns "" if nothing blocks it.
-func groupStateText(g *apitypes.MessageGroup) string {
-	if retry := g.HeldBy; retry != nil {
-		why, _, _ := strings.Cut(strings.TrimSpace(retry.Error), "\n")
-		text := fmt.Sprintf("held by %d until %s: %s", retry.ID, retry.Due.Local().Format(time.DateTime), cli.Printable(why))
+func groupStateText(group *apitypes.MessageGroup) string {
+	if retry := group.HeldBy; retry != nil {
+		errorLine, _, _ := strings.Cut(strings.TrimSpace(retry.Error), "\n")
+		text := fmt.Sprintf("held by %d until %s: %s", retry.ID, retry.Due.Local().Format(time.DateTime), cli.Printable(errorLine))
 		return strings.TrimSuffix(text, ": ")
 	}
-	if g.Full {
+	if group.Full {
 		return "at its limit"
 	}
 	return ""
@@ -144,7 +144,7 @@ func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
 
 // warnOfDelayed warns that a group's delayed messages stay in the queue if b moves all of its ready messages. It does
 // nothing for other actions.
-func (b *bulkRequest) warnOfDelayed(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) error {
+func (b *bulkRequest) warnOfDelayed(ctx context.Context, server *remote.Server, queue string, stderr io.Writer) error {
 	movesReady := b.Do == "move" && b.State == "ready"
 	selectsWholeGroup := b.Filter.Group != nil && b.Filter.Text == "" && b.IDs == nil && !b.hasJobFilter()
 	if !movesReady || !selectsWholeGroup {
@@ -152,7 +152,7 @@ func (b *bulkRequest) warnOfDelayed(ctx context.Context, r *remote.Server, queue
 	}
 	delayed := bulkRequest{State: "delayed"}
 	delayed.Filter.Group = b.Filter.Group
-	staying, err := requestCount(ctx, r, queue, delayed.query(), stderr)
+	staying, err := requestCount(ctx, server, queue, delayed.query(), stderr)
 	if n := staying.Count; n > 0 {
 		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.describeCount(queue, n))
 	}

@@ -26,9 +26,9 @@ func commandLine(subcommand, operand string, flags ...string) string {
 	return "qserver " + subcommand + " " + strings.Join(words, " ")
 }
 
-// limitRows returns the first n rows, or all if n is 0, and prints a hint if it omits any.
-func limitRows[T any](rows []T, n int, stderr io.Writer) []T {
-	shown := firstRows(rows, n)
+// limitRows returns the first limit rows, or all if limit is 0, and prints a hint if it omits any.
+func limitRows[T any](rows []T, limit int, stderr io.Writer) []T {
+	shown := firstRows(rows, limit)
 	if len(shown) < len(rows) {
 		fmt.Fprintf(stderr, "showing %d of %d rows; -n 0 lists all\n", len(shown), len(rows))
 	}
@@ -68,11 +68,11 @@ func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 
 // hintRemainingMatches says where the text may remain after a delete by -search, which may be meant to erase a
 // person's data. b.Filter.Search must not be nil. A failed count is only printed, because the delete has succeeded.
-func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) {
+func (b *bulkRequest) hintRemainingMatches(ctx context.Context, server *remote.Server, queue string, stderr io.Writer) {
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
-		b.hintMatchesInState(ctx, r, queue, state, stderr)
+		b.hintMatchesInState(ctx, server, queue, state, stderr)
 	}
-	b.hintRecurringMatches(ctx, r, stderr)
+	b.hintRecurringMatches(ctx, server, stderr)
 
 	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), handled failures (qserver failures -full)\n"+
 		"and unused disk space; to erase it, see docs/erasure.md")
@@ -81,11 +81,11 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, r *remote.Server
 }
 
 // hintMatchesInState repeats the search in one state of queue, and says how many messages match or are unreadable.
-func (b *bulkRequest) hintMatchesInState(ctx context.Context, r *remote.Server, queue, state string, stderr io.Writer) {
+func (b *bulkRequest) hintMatchesInState(ctx context.Context, server *remote.Server, queue, state string, stderr io.Writer) {
 	selection := bulkRequest{State: state}
 	selection.Filter.Search = b.Filter.Search
 	selection.Filter.IgnoreCase = b.Filter.IgnoreCase
-	remaining, err := requestCount(ctx, r, queue, selection.query(), stderr)
+	remaining, err := requestCount(ctx, server, queue, selection.query(), stderr)
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
 		return
@@ -109,25 +109,25 @@ func (b *bulkRequest) peekCommandLine(queue string) string {
 }
 
 // hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
-func (b *bulkRequest) hintRecurringMatches(ctx context.Context, r *remote.Server, stderr io.Writer) {
-	schedules, err := fetchList[apitypes.Schedule](ctx, r, cronPath, "schedules")
+func (b *bulkRequest) hintRecurringMatches(ctx context.Context, server *remote.Server, stderr io.Writer) {
+	schedules, err := fetchList[apitypes.Schedule](ctx, server, cronPath, "schedules")
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot search the recurring jobs: %s\n", cli.Printable(err.Error()))
 		return
 	}
 
 	search := b.search()
-	for _, s := range schedules {
-		body := s.Base64
+	for _, schedule := range schedules {
+		body := schedule.Base64
 		if len(body) == 0 {
-			body = []byte(s.Body)
+			body = []byte(schedule.Body)
 		}
 
-		result := search.Check(body, s.Flags)
+		result := search.Check(body, schedule.Flags)
 		if result.Matched {
-			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n", cli.Quoted(s.Name), commandLine("cron remove", s.Name))
+			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n", cli.Quoted(schedule.Name), commandLine("cron remove", schedule.Name))
 		} else if result.Unread {
-			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n", cli.Quoted(s.Name))
+			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n", cli.Quoted(schedule.Name))
 		}
 	}
 }

@@ -123,37 +123,37 @@ func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
 // advice returns the hints that follow the output of qserver history, on how to find jobs that its flags may have
 // excluded. found indicates whether the search has found any job.
 func (s *attemptSelectors) advice(found bool) string {
-	var b strings.Builder
+	var hints strings.Builder
 	onlyFailed := len(s.outcomes) == 1 && s.outcomes[0] == apitypes.OutcomeFailed
 	if onlyFailed {
-		b.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
+		hints.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
 	}
 
 	if !found {
-		b.WriteString(s.noMatchAdvice())
+		hints.WriteString(s.noMatchAdvice())
 	} else if s.hasTimeRange() {
-		b.WriteString("for a job's attempts outside of the time range, pass only -id ID\n")
+		hints.WriteString("for a job's attempts outside of the time range, pass only -id ID\n")
 	}
-	return b.String()
+	return hints.String()
 }
 
 // noMatchAdvice returns the hints on how to widen a search that has found no job.
 func (s *attemptSelectors) noMatchAdvice() string {
-	var b strings.Builder
+	var hints strings.Builder
 	if s.searchesText() {
-		b.WriteString("only whole words match: try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
+		hints.WriteString("only whole words match: try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
 		if !s.job.Filter.IgnoreCase {
-			b.WriteString("to match both upper and lower case, pass -ignore-case\n")
+			hints.WriteString("to match both upper and lower case, pass -ignore-case\n")
 		}
 	}
 	if s.job.Filter.Class != nil {
-		b.WriteString("-class takes the exact name, as qserver classes lists it\n")
+		hints.WriteString("-class takes the exact name, as qserver classes lists it\n")
 	}
 	if s.hasTimeRange() || len(s.outcomes) > 0 {
-		b.WriteString("to widen the search, omit -since, -until or -outcome\n")
+		hints.WriteString("to widen the search, omit -since, -until or -outcome\n")
 	}
-	b.WriteString("for jobs that are still waiting or running, use qserver peek QUEUE -state all\n")
-	return b.String()
+	hints.WriteString("for jobs that are still waiting or running, use qserver peek QUEUE -state all\n")
+	return hints.String()
 }
 
 // hasTimeRange reports whether -since or -until was given.
