@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -113,7 +112,8 @@ func (p *actionPreview) describeAction() string {
 	description := request.Do + " " + request.describeSelection(p.queue, count)
 	switch {
 	case request.Do == "purge":
-		description = fmt.Sprintf("remove %d %s from %s: %s", count, cli.Plural(int(count), "message"), cli.Quoted(p.queue), p.stateCountsText())
+		noun := cli.Plural(int(count), "message")
+		description = fmt.Sprintf("remove %d %s from %s: %s", count, noun, cli.Quoted(p.queue), p.stateCountsText())
 	case request.onlySetsGroupLimit():
 		description = "set " + request.groupLimitText() + " on up to " + request.describeSelection(p.queue, count)
 	case request.To != "":
@@ -130,7 +130,10 @@ func (p *actionPreview) stateCountsText() string {
 			parts = append(parts, fmt.Sprint(count, " ", state))
 		}
 	}
-	return cmp.Or(strings.Join(parts, ", "), fmt.Sprint(p.Count.Count, " ", p.action.State))
+	if len(parts) == 0 { // an older server sends only the total
+		return fmt.Sprint(p.Count.Count, " ", p.action.State)
+	}
+	return strings.Join(parts, ", ")
 }
 
 // text returns the lines that precede the question.
@@ -185,12 +188,14 @@ func jobSummary(msg *apitypes.Message) string {
 	for _, argument := range msg.Job.Arguments {
 		arguments = append(arguments, namedText(argument.Name, argument.Value))
 	}
-	return cli.Selector(msg.Job.Class) + "(" + cli.Shorten(strings.Join(arguments, ", "), maxWidth) + ")"
+
+	argumentList := cli.Shorten(strings.Join(arguments, ", "), maxWidth)
+	return cli.Selector(msg.Job.Class) + "(" + argumentList + ")"
 }
 
 // writeJSON prints the result of -dry-run -json. It has no field "done", so no script can take it for an action.
 func (p *actionPreview) writeJSON(w io.Writer) error {
-	return json.NewEncoder(w).Encode(struct {
+	type dryRunResult struct {
 		DryRun bool   `json:"dry_run"`
 		Server string `json:"server"`
 		Queue  string `json:"queue"`
@@ -198,5 +203,15 @@ func (p *actionPreview) writeJSON(w io.Writer) error {
 		State  string `json:"state"`
 		To     string `json:"to,omitempty"`
 		apitypes.Count
-	}{true, p.server, p.queue, p.action.Do, p.action.selectedState(), p.action.To, p.Count})
+	}
+
+	return json.NewEncoder(w).Encode(dryRunResult{
+		DryRun: true,
+		Server: p.server,
+		Queue:  p.queue,
+		Do:     p.action.Do,
+		State:  p.action.selectedState(),
+		To:     p.action.To,
+		Count:  p.Count,
+	})
 }

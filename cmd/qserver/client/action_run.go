@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -174,7 +173,13 @@ func (c *bulkCommand) performWithoutPreview(ctx context.Context, request *bulkRe
 // the messages were too many to list and their number has grown.
 func selectionOutdated(err error) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
-	return ok && (refused.Count != nil || strings.Contains(refused.Text, "selection has expired"))
+	if !ok {
+		return false
+	}
+
+	countChanged := refused.Count != nil
+	expired := strings.Contains(refused.Text, "selection has expired")
+	return countChanged || expired
 }
 
 // perform runs request on the server and prints its result. previewed is the number of messages that the user saw.
@@ -188,7 +193,8 @@ func (c *bulkCommand) perform(ctx context.Context, request *bulkRequest, preview
 	}
 
 	if extra := action.Done - previewed; extra > 0 {
-		fmt.Fprintf(c.stderr, "the action included %d more %s than the preview counted\n", extra, cli.Plural(int(extra), "message"))
+		noun := cli.Plural(int(extra), "message")
+		fmt.Fprintf(c.stderr, "the action included %d more %s than the preview counted\n", extra, noun)
 	}
 	if request.Do == "purge" && action.Do == "delete" { // the server deletes the selected messages if the queue has others
 		fmt.Fprintln(c.stderr, "messages that arrived after the question were kept")
@@ -202,15 +208,22 @@ func (c *bulkCommand) finish(ctx context.Context, request *bulkRequest, previewe
 	printErr := request.printResult(c.stdout, c.queue, action, c.asJSON)
 
 	found := action.Done + action.Left + action.Failed
-	if request.Selection != "" && found < previewed && request.selectedState() != apitypes.Live {
-		fmt.Fprintf(c.stderr, "the action left out %d of the %d: delivered, retried, removed or otherwise changed since the preview\n",
+	fewerThanPreviewed := request.Selection != "" && found < previewed
+	if fewerThanPreviewed && request.selectedState() != apitypes.Live {
+		fmt.Fprintf(c.stderr,
+			"the action left out %d of the %d: delivered, retried, removed or otherwise changed since the preview\n",
 			previewed-found, previewed)
 	}
 	if previewed == 0 && found == 0 {
 		request.hintWiderSearch(c.stderr)
 	}
-	if request.Do == "delete" && request.Filter.Search != nil && action.Error == "" {
+	deletedBySearch := request.Do == "delete" && request.Filter.Search != nil
+	if deletedBySearch && action.Error == "" {
 		request.hintRemainingMatches(ctx, c.server, c.queue, c.stderr)
 	}
-	return cmp.Or(request.incompleteError(c.queue, action), printErr)
+
+	if err := request.incompleteError(c.queue, action); err != nil {
+		return err
+	}
+	return printErr
 }

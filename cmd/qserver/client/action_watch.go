@@ -32,6 +32,8 @@ const cancelLimit = 15 * time.Second
 // After an interrupt or the cancellation of ctx, it sends DELETE to cancel the action and then polls again, but
 // tolerates an outage only for cancelLimit. After a second interrupt, it gives up at the next failed request.
 func (w actionWatcher) watch(ctx context.Context, actionName string, action *apitypes.Action) error {
+	const maxPause = 500 * time.Millisecond // between two requests
+
 	method := http.MethodGet
 	maxOutage := outageLimit
 	outageStart := time.Now()
@@ -51,7 +53,7 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 			outageStart = time.Now()
 			ctxDone = nil // a canceled ctx must not count as a second interrupt
 		}
-		pause = min(2*pause, 500*time.Millisecond)
+		pause = min(2*pause, maxPause)
 
 		err := w.request(ctx, method, action)
 		total := action.Done + action.Left
@@ -94,8 +96,12 @@ func (w actionWatcher) sleep(duration time.Duration, done <-chan struct{}) (inte
 
 // isOutage reports whether a request may succeed once the server has restarted or has a leader.
 func isOutage(err error) bool {
-	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
-		return refused.Status >= 500 || refused.Status == http.StatusMisdirectedRequest || refused.Status == http.StatusConflict
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	if !ok {
+		return cli.ExitCode(err) == cli.ExitUnavailable
 	}
-	return cli.ExitCode(err) == cli.ExitUnavailable
+
+	serverFailed := refused.Status >= http.StatusInternalServerError
+	notReady := refused.Status == http.StatusMisdirectedRequest || refused.Status == http.StatusConflict
+	return serverFailed || notReady
 }

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -85,7 +84,8 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		write = writeJSONLines
 	}
 	if *follow {
-		return listAndFollowAudit(ctx, server, filter, limit, func(rows []json.RawMessage) error { return write(stdout, rows) })
+		printRows := func(rows []json.RawMessage) error { return write(stdout, rows) }
+		return listAndFollowAudit(ctx, server, filter, limit, printRows)
 	}
 
 	rows, err := fetchAuditEntries(ctx, server, filter, limit)
@@ -121,13 +121,18 @@ func listAndFollowAudit(ctx context.Context, server *remote.Server, filter strin
 }
 
 // fetchAuditEntries requests the last limit entries that match filter, and returns them oldest first.
-func fetchAuditEntries(ctx context.Context, server *remote.Server, filter string, limit int) ([]json.RawMessage, error) {
-	var rows []json.RawMessage
-	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), maxPageSize))}}
+func fetchAuditEntries(
+	ctx context.Context, server *remote.Server, filter string, limit int,
+) ([]json.RawMessage, error) {
+	pageSize := min(max(limit, 1), maxPageSize)
+	query := url.Values{"limit": {strconv.Itoa(pageSize)}}
 	if filter != "" {
 		query.Set("filter", filter)
 	}
-	_, err := readRows(ctx, server, withQuery("/api/v1/audit", query), "audit", limit, func(page []json.RawMessage) error {
+	uri := withQuery("/api/v1/audit", query)
+
+	var rows []json.RawMessage
+	_, err := readRows(ctx, server, uri, "audit", limit, func(page []json.RawMessage) error {
 		rows = append(rows, page...)
 		return nil
 	})
@@ -188,8 +193,9 @@ func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 //	event: audit
 //	data: {…}
 func readEvents(ctx context.Context, stream io.Reader, kind string, use func(data []byte) error) error {
+	const maxLineBytes = 1 << 20
 	lines := bufio.NewScanner(stream)
-	lines.Buffer(nil, 1<<20)
+	lines.Buffer(nil, maxLineBytes)
 	currentKind := ""
 	for lines.Scan() {
 		name, value, _ := strings.Cut(lines.Text(), ":")
@@ -207,5 +213,10 @@ func readEvents(ctx context.Context, stream io.Reader, kind string, use func(dat
 	if ctx.Err() != nil {
 		return nil
 	}
-	return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server closed the event stream: %w", cmp.Or(lines.Err(), io.EOF)))
+
+	cause := lines.Err()
+	if cause == nil {
+		cause = io.EOF
+	}
+	return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server closed the event stream: %w", cause))
 }

@@ -82,7 +82,8 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 func saveBackup(ctx context.Context, server *remote.Server, name string, stdout, progressOutput io.Writer) (*backupfile.Reader, error) {
 	var file *backupfile.Reader
 	err := writeOutput(ctx, name, stdout, func(ctx context.Context, w io.Writer) (err error) {
-		file, err = download(ctx, server, w, cli.NewProgress(progressOutput).Report)
+		progress := cli.NewProgress(progressOutput)
+		file, err = download(ctx, server, w, progress.Report)
 		if err != nil {
 			return err
 		}
@@ -110,7 +111,8 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watchdog := time.AfterFunc(backupIdleTimeout, func() {
-		cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server has sent nothing for %v", backupIdleTimeout)))
+		idleErr := fmt.Errorf("the server has sent nothing for %v", backupIdleTimeout)
+		cancel(cli.WithCode(cli.ExitUnavailable, idleErr))
 	})
 	defer watchdog.Stop()
 
@@ -120,7 +122,7 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 	}
 	defer response.Body.Close()
 
-	file, err := backupfile.NewReader(watchedReader{response.Body, watchdog})
+	file, err := backupfile.NewReader(watchedReader{r: response.Body, watchdog: watchdog})
 	if err != nil {
 		return nil, explainDownloadError(ctx, err)
 	}
@@ -136,9 +138,11 @@ func explainDownloadError(ctx context.Context, err error) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case refusedWith(err, http.StatusNotFound):
-		return cli.WithCode(cli.ExitNotDone, errors.New("the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"))
+		const reason = "the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"
+		return cli.WithCode(cli.ExitNotDone, errors.New(reason))
 	case errors.Is(err, backupfile.ErrFailed):
-		return cli.WithCode(cli.ExitNotDone, errors.New(cli.Printable(err.Error())))
+		reason := cli.Printable(err.Error()) // the text comes from the server
+		return cli.WithCode(cli.ExitNotDone, errors.New(reason))
 	case errors.Is(err, backupfile.ErrTruncated):
 		return cli.WithCode(cli.ExitUnavailable, errors.New("the connection to the server was lost"))
 	}

@@ -68,8 +68,10 @@ func replaceable(path string) (bool, error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
-	case err != nil || !info.Mode().IsRegular():
+	case err != nil:
 		return false, err
+	case !info.Mode().IsRegular():
+		return false, nil
 	case info.Size() == 0:
 		return true, nil
 	}

@@ -61,15 +61,18 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, err)
 	}
-	temp, err := os.CreateTemp(filepath.Dir(path), ".qserver-partial-")
+
+	dir := filepath.Dir(path)
+	temp, err := os.CreateTemp(dir, ".qserver-partial-")
 	if err != nil {
-		return cli.WithCode(cli.ExitCreate, directoryError(filepath.Dir(path), err))
+		return cli.WithCode(cli.ExitCreate, directoryError(dir, err))
 	}
 
-	switch err := write(ctx, &syncingFile{f: temp}); {
-	case errors.Is(err, errSalvaged):
+	err = write(ctx, &syncingFile{f: temp})
+	if errors.Is(err, errSalvaged) {
 		return keepSalvaged(temp, path+".salvaged", err)
-	case err != nil:
+	}
+	if err != nil {
 		return discardTempFile(temp, err)
 	}
 
@@ -99,10 +102,12 @@ func commitTempFile(temp *os.File, path string) error {
 		return discardTempFile(temp, err)
 	}
 	if err := temp.Close(); err != nil {
-		return errors.Join(err, os.Remove(temp.Name()))
+		removeErr := os.Remove(temp.Name())
+		return errors.Join(err, removeErr)
 	}
 	if err := os.Rename(temp.Name(), path); err != nil {
-		return errors.Join(err, os.Remove(temp.Name()))
+		removeErr := os.Remove(temp.Name())
+		return errors.Join(err, removeErr)
 	}
 	return nil
 }
@@ -133,7 +138,11 @@ type syncingFile struct {
 func (s *syncingFile) Write(data []byte) (int, error) {
 	written, err := s.f.Write(data)
 	s.unsynced += written
-	if err == nil && s.unsynced >= storage.SyncEvery {
+	if err != nil {
+		return written, err
+	}
+
+	if s.unsynced >= storage.SyncEvery {
 		err = s.f.Sync()
 		s.unsynced = 0
 	}

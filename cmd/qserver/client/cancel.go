@@ -43,7 +43,8 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 		return cli.UsageError("cancel: KEY: %w", err)
 	}
 
-	raw, err := requestJSON(ctx, server, http.MethodDelete, keyPath(operands[0], *key), nil)
+	queue := operands[0]
+	raw, err := requestJSON(ctx, server, http.MethodDelete, keyPath(queue, *key), nil)
 	if err != nil {
 		return err
 	}
@@ -55,7 +56,9 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 	if err := json.Unmarshal(raw, &answer); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(stdout, "%d %s canceled in %s\n", answer.Canceled, cli.Plural(answer.Canceled, "message"), cli.Quoted(operands[0]))
+
+	noun := cli.Plural(answer.Canceled, "message")
+	_, err = fmt.Fprintf(stdout, "%d %s canceled in %s\n", answer.Canceled, noun, cli.Quoted(queue))
 	return err
 }
 

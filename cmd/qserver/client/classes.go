@@ -59,7 +59,11 @@ var classSortKeys = map[string]func(apitypes.Class) float64{
 
 // slowdown returns the mean run time after the mark divided by that before it, or 0 if either is unknown.
 func slowdown(class apitypes.Class) float64 {
-	succeededInBoth := class.Before != nil && class.After != nil && class.Before.Succeeded != 0 && class.After.Succeeded != 0
+	if class.Before == nil || class.After == nil {
+		return 0
+	}
+
+	succeededInBoth := class.Before.Succeeded != 0 && class.After.Succeeded != 0
 	if !succeededInBoth || class.Before.RunMeanMS == 0 {
 		return 0
 	}
@@ -101,13 +105,15 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	report.keepSelected(&selected, limit, stderr)
 	if len(report.Classes) == 0 && selected.Filter.Search != nil {
 		// Deferred, so that the hint follows the output.
-		defer fmt.Fprintln(stderr, "-search matches whole words of a name, in the same case unless you add -ignore-case; omit it to list all")
+		defer fmt.Fprintln(stderr, "-search matches whole words of a name, "+
+			"in the same case unless you add -ignore-case; omit it to list all")
 	}
 
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
 	}
-	return writeClassTables(withoutWidthLimit(cli.NewScreen(stdout, environ)), report, *state)
+	screen := withoutWidthLimit(cli.NewScreen(stdout, environ))
+	return writeClassTables(screen, report, *state)
 }
 
 // checkClassesFlags returns a usage error if the flags of qserver classes are invalid or do not fit together.
@@ -116,7 +122,8 @@ func checkClassesFlags(selected *bulkRequest, sort, state string, operands []str
 	case selected.Filter.IgnoreCase && selected.Filter.Search == nil:
 		return errCaseWithoutSearch
 	case classSortKeys[sort] == nil:
-		return cli.UsageError("classes: unknown sort key %q; use one of %s", sort, strings.Join(slices.Sorted(maps.Keys(classSortKeys)), ", "))
+		validKeys := slices.Sorted(maps.Keys(classSortKeys))
+		return cli.UsageError("classes: unknown sort key %q; use one of %s", sort, strings.Join(validKeys, ", "))
 	case state != "ready" && len(operands) == 0:
 		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
 	}
@@ -133,7 +140,10 @@ func writeClassTables(screen cli.Screen, report *classReport, state string) erro
 
 func (r *classReport) sortBy(key func(apitypes.Class) float64) {
 	slices.SortFunc(r.Classes, func(a, b apitypes.Class) int {
-		return cmp.Or(cmp.Compare(key(b), key(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
+		byKeyDescending := cmp.Compare(key(b), key(a))
+		byQueue := cmp.Compare(a.Queue, b.Queue)
+		byClass := cmp.Compare(a.Class, b.Class)
+		return cmp.Or(byKeyDescending, byQueue, byClass)
 	})
 }
 
@@ -277,7 +287,8 @@ func writeComparison(screen cli.Screen, report *classReport) error {
 		if period == nil || period.Succeeded+period.Failed == 0 {
 			return "-", "-"
 		}
-		return measuredTime(period.RunMeanMS, period.Succeeded), wording.Percent(float64(period.Failed) / float64(period.Succeeded+period.Failed))
+		failureRate := float64(period.Failed) / float64(period.Succeeded+period.Failed)
+		return measuredTime(period.RunMeanMS, period.Succeeded), wording.Percent(failureRate)
 	}
 
 	table := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
@@ -288,7 +299,8 @@ func writeComparison(screen cli.Screen, report *classReport) error {
 		if factor := slowdown(class); factor > 0 {
 			change = fmt.Sprintf("%.2fx", factor)
 		}
-		table.Row(runBefore, runAfter, change, failedBefore, failedAfter, queueName(class.QueueEscaped), classLabel(class))
+		queue := queueName(class.QueueEscaped)
+		table.Row(runBefore, runAfter, change, failedBefore, failedAfter, queue, classLabel(class))
 	}
 	return table.Write(screen)
 }
@@ -302,7 +314,8 @@ func writeBacklog(screen cli.Screen, backlog *apitypes.Backlog, state string) er
 	if backlog.ClassesPartial {
 		note = fmt.Sprintf("; %d were read, and job classes may be missing", backlog.Scanned)
 	}
-	_, err := fmt.Fprintf(screen, "\n%d %s %s%s\n", backlog.Total, state, cli.Plural(int(backlog.Total), "message"), note)
+	noun := cli.Plural(int(backlog.Total), "message")
+	_, err := fmt.Fprintf(screen, "\n%d %s %s%s\n", backlog.Total, state, noun, note)
 	if err != nil {
 		return err
 	}
@@ -311,8 +324,9 @@ func writeBacklog(screen cli.Screen, backlog *apitypes.Backlog, state string) er
 	}
 
 	table := cli.NewTable(">"+state, "class") // > aligns right
+	partlyScanned := backlog.Scanned < backlog.Total
 	for _, row := range backlog.Classes {
-		table.Row(lowerBoundText(row.Count, backlog.Scanned < backlog.Total), className(row.Class))
+		table.Row(lowerBoundText(row.Count, partlyScanned), className(row.Class))
 	}
 	return table.Write(screen)
 }

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -168,7 +167,10 @@ func printClusterJSON(ctx context.Context, server *remote.Server, stdout io.Writ
 		return pollErr
 	}
 
-	problem := cmp.Or(pollErr, status.Err())
+	problem := pollErr
+	if problem == nil {
+		problem = status.Err()
+	}
 	if status.Role == "alone" { // a server without a cluster counts as healthy
 		problem = nil
 	}
@@ -179,13 +181,15 @@ func printClusterJSON(ctx context.Context, server *remote.Server, stdout io.Writ
 // response that it has received.
 func pollClusterStatus(ctx context.Context, server *remote.Server) (cluster.Status, json.RawMessage, error) {
 	var response json.RawMessage
-	status, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
+	fetchStatus := func() (status cluster.Status, err error) {
 		if err := server.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err != nil {
-			return s, err
+			return status, err
 		}
-		err = json.Unmarshal(response, &s)
-		return s, err
-	})
+		err = json.Unmarshal(response, &status)
+		return status, err
+	}
+
+	status, err := cluster.Check(ctx, fetchStatus)
 	return status, response, err
 }
 
@@ -211,7 +215,8 @@ func writeCluster(screen cli.Screen, status *cluster.Status) error {
 		return clusterHealthError(status)
 	}
 	if status.Leader != "" {
-		fmt.Fprintf(screen, "%s leads %d %s\n\n", status.Leader, len(status.Members), cli.Plural(len(status.Members), "server"))
+		size := len(status.Members)
+		fmt.Fprintf(screen, "%s leads %d %s\n\n", status.Leader, size, cli.Plural(size, "server"))
 	}
 
 	if err := memberTable(status).Write(screen); err != nil {
@@ -246,12 +251,14 @@ func memberTable(status *cluster.Status) *cli.Table {
 	leaderResponded := slices.ContainsFunc(status.Members, func(member cluster.MemberStatus) bool { return member.Address == status.Leader && member.Reachable })
 	table := cli.NewTable("server", "state", ">records behind", "version")
 	for _, member := range status.Members {
-		state := memberState(&member, status.Leader)
-		behind := fmt.Sprint(member.Lag)
 		storeNotOpen := member.State == cluster.StateCatchingUp && member.LSN == 0 && member.Lag == 0
-		if !member.Reachable || storeNotOpen || !leaderResponded {
-			behind = "?"
+		positionKnown := member.Reachable && !storeNotOpen
+		behind := "?"
+		if positionKnown && leaderResponded {
+			behind = fmt.Sprint(member.Lag)
 		}
+
+		state := memberState(&member, status.Leader)
 		table.Row(member.Address, state, behind, member.Version)
 	}
 	return table

@@ -24,7 +24,8 @@ func requestCount(ctx context.Context, server *remote.Server, queue string, quer
 
 	progress := cli.NewProgress(stderr)
 	query.Set("progress", "true")
-	response, err := server.Open(ctx, http.MethodGet, withQuery(queuePath(queue, "count"), query), "", nil)
+	uri := withQuery(queuePath(queue, "count"), query)
+	response, err := server.Open(ctx, http.MethodGet, uri, "", nil)
 	if err != nil {
 		return apitypes.Count{}, err
 	}
@@ -34,7 +35,10 @@ func requestCount(ctx context.Context, server *remote.Server, queue string, quer
 	if err != nil {
 		return count, fmt.Errorf("%s: %w", server.Admin, err)
 	}
-	return count, checkApplied(query, apitypes.MessageList{Class: count.Class, Search: count.Search, IgnoreCase: count.IgnoreCase})
+
+	// The response repeats the filters that were applied. An older server ignores those that it does not know.
+	applied := apitypes.MessageList{Class: count.Class, Search: count.Search, IgnoreCase: count.IgnoreCase}
+	return count, checkApplied(query, applied)
 }
 
 // readCount passes the progress lines of a count's response to report, and returns the result that follows them.
@@ -42,15 +46,20 @@ func readCount(response io.Reader, report func(step string, done, total int64)) 
 	lines := json.NewDecoder(response)
 	for {
 		var line apitypes.CountLine
-		err := lines.Decode(&line)
-		switch {
-		case err != nil:
-			return apitypes.Count{}, cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the count ended without a result: %w; check qserver status", err))
-		case line.Error != "":
-			return apitypes.Count{}, cli.WithCode(cli.ExitNotDone, &remote.RefusedError{Text: cli.PrintableLines(line.Error)})
-		case line.Progress == nil:
+		if err := lines.Decode(&line); err != nil {
+			err = fmt.Errorf("the count ended without a result: %w; check qserver status", err)
+			return apitypes.Count{}, cli.WithCode(cli.ExitUnavailable, err)
+		}
+
+		if line.Error != "" {
+			refused := &remote.RefusedError{Text: cli.PrintableLines(line.Error)}
+			return apitypes.Count{}, cli.WithCode(cli.ExitNotDone, refused)
+		}
+		if line.Progress == nil { // the last line, which has the result
 			return line.Count, nil
 		}
-		report(fmt.Sprintf("counting, %d found", line.Progress.Count), line.Progress.Searched, line.Progress.Total)
+
+		step := fmt.Sprintf("counting, %d found", line.Progress.Count)
+		report(step, line.Progress.Searched, line.Progress.Total)
 	}
 }

@@ -62,7 +62,8 @@ Common flags:
 func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	action := ""
 	if len(args) > 0 {
-		action, args = args[0], args[1:]
+		action = args[0]
+		args = args[1:]
 	}
 	flags, server, asJSON := commonFlags("cron", environ)
 
@@ -116,7 +117,8 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 	if err != nil {
 		return "", nil, err
 	}
-	name, cronExpression := operands[0], operands[1]
+	name = operands[0]
+	cronExpression := operands[1]
 
 	if err := checkScheduleFlags(schedule, *queue, *bodyFile); err != nil {
 		return "", nil, err
@@ -182,7 +184,8 @@ func changeSchedule(ctx context.Context, server *remote.Server, action, name str
 		return err
 	}
 
-	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), scheduleOutcomeText(action, name, &response.Schedule, response.ID))
+	outcome := scheduleOutcomeText(action, name, &response.Schedule, response.ID)
+	_, err = fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), outcome)
 	return err
 }
 
@@ -194,8 +197,9 @@ func sendScheduleAction(ctx context.Context, server *remote.Server, action, name
 		return requestJSON(ctx, server, http.MethodPut, path, definition)
 	case "remove":
 		return requestJSON(ctx, server, http.MethodDelete, path, nil)
+	default: // run, pause or resume
+		return requestJSON(ctx, server, http.MethodPost, path+"/"+action, nil)
 	}
-	return requestJSON(ctx, server, http.MethodPost, path+"/"+action, nil)
 }
 
 // scheduleOutcomeText describes the named recurring job after an action, as in "is paused".

@@ -110,7 +110,8 @@ func writeDeadGroups(screen cli.Screen, list errorList, query errorQuery) error 
 func writeErrors(screen cli.Screen, groups []apitypes.ErrorGroup, class *string) error {
 	table := cli.NewTable(">messages", "first", "last", ">one of them", "queue", "error") // > aligns right
 	for _, group := range groups {
-		count := lowerBoundText(group.Count, class != nil && group.ClassesPartial)
+		countIsPartial := class != nil && group.ClassesPartial
+		count := lowerBoundText(group.Count, countIsPartial)
 		first := group.First.Local().Format(time.DateTime)
 		last := group.Last.Local().Format(time.DateTime)
 		sampleID := sampleText(group.Sample, group.Breakdown, class)

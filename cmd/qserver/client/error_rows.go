@@ -73,7 +73,10 @@ func (l errorList) writeJSON(w io.Writer) error {
 
 func isPartialRow(row json.RawMessage) bool {
 	var group apitypes.RetryGroup
-	return json.Unmarshal(row, &group) == nil && group.Partial
+	if err := json.Unmarshal(row, &group); err != nil {
+		return false
+	}
+	return group.Partial
 }
 
 // checkClassOfRows returns errOlderServer if the rows show that the server ignored the class parameter. Such a server
@@ -81,9 +84,14 @@ func isPartialRow(row json.RawMessage) bool {
 func checkClassOfRows(rows []json.RawMessage, endpoint, class string) error {
 	groups, err := remote.Decode[apitypes.ErrorGroup](rows)
 	for _, group := range groups {
-		hasOtherClass := endpoint == "failures" && group.Class != class
-		lacksBreakdown := endpoint != "failures" && group.Classes == nil && !group.ClassesPartial
-		if hasOtherClass || lacksBreakdown {
+		var classIgnored bool
+		if endpoint == "failures" {
+			classIgnored = group.Class != class
+		} else {
+			classIgnored = group.Classes == nil && !group.ClassesPartial
+		}
+
+		if classIgnored {
 			return errOlderServer
 		}
 	}
@@ -101,23 +109,30 @@ func errorLabel(class, message string) string {
 // addErrorRows adds a row that consists of cells and an error message. A job class precedes the error only if all of
 // the row's messages have it, as with -class. Otherwise, each job class follows on a line of its own.
 func addErrorRows(table *cli.Table, message string, breakdown apitypes.Breakdown, class *string, cells ...string) {
-	if class == nil && len(breakdown.Classes) == 1 && !breakdown.ClassesPartial {
+	allOfOneClass := len(breakdown.Classes) == 1 && !breakdown.ClassesPartial
+	if class == nil && allOfOneClass {
 		class = &breakdown.Classes[0].Class
 	}
 	if class != nil {
-		table.Row(append(cells, errorLabel(*class, message))...)
+		label := errorLabel(*class, message)
+		table.Row(append(cells, label)...)
 		return
 	}
-	table.Row(append(cells, errorLabel("", message))...)
+
+	label := errorLabel("", message)
+	table.Row(append(cells, label)...)
+
 	for _, text := range classCounts(breakdown) {
-		table.Row(append(make([]string, len(cells)), "  "+text)...)
+		blankCells := make([]string, len(cells))
+		table.Row(append(blankCells, "  "+text)...)
 	}
 }
 
 // sampleText formats the ID of a row's sample message. It returns "-" if the sample may not have the selected job
 // class.
 func sampleText(id uint64, breakdown apitypes.Breakdown, class *string) string {
-	if class != nil && (id == 0 || breakdown.ClassesPartial) {
+	sampleUncertain := id == 0 || breakdown.ClassesPartial
+	if class != nil && sampleUncertain {
 		return "-"
 	}
 	return fmt.Sprint(id)
@@ -133,11 +148,13 @@ func ofClassText(class *string) string {
 
 // classCounts returns texts such as "230 SyncJob", or none if no message is a framework's job.
 func classCounts(breakdown apitypes.Breakdown) (texts []string) {
-	if !slices.ContainsFunc(breakdown.Classes, func(entry apitypes.ClassCount) bool { return entry.Class != "" }) {
+	hasClass := func(entry apitypes.ClassCount) bool { return entry.Class != "" }
+	if !slices.ContainsFunc(breakdown.Classes, hasClass) {
 		return nil
 	}
 	for _, entry := range breakdown.Classes {
-		texts = append(texts, lowerBoundText(entry.Count, breakdown.ClassesPartial)+" "+className(entry.Class))
+		count := lowerBoundText(entry.Count, breakdown.ClassesPartial)
+		texts = append(texts, count+" "+className(entry.Class))
 	}
 	if breakdown.ClassesPartial {
 		texts = append(texts, "possibly other job classes")

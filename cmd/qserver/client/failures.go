@@ -92,10 +92,13 @@ func writeFailureTable(screen cli.Screen, groups []apitypes.FailureGroup) error 
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
 	var out strings.Builder
 	for _, group := range groups {
-		fmt.Fprintf(&out, "%s in %s: %d %s, the last at %s\n", cli.Selector(cmp.Or(group.Class, "jobs")), cli.Quoted(group.Queue), group.Count,
-			cli.Plural(int(group.Count), "failure"), group.Last.Local().Format(time.DateTime))
+		class := cli.Selector(cmp.Or(group.Class, "jobs"))
+		noun := cli.Plural(int(group.Count), "failure")
+		last := group.Last.Local().Format(time.DateTime)
+		fmt.Fprintf(&out, "%s in %s: %d %s, the last at %s\n", class, cli.Quoted(group.Queue), group.Count, noun, last)
 		for line := range strings.Lines(group.LastError) {
-			fmt.Fprintf(&out, "  %s\n", cli.Printable(strings.TrimRight(line, "\r\n")))
+			line = strings.TrimRight(line, "\r\n")
+			fmt.Fprintf(&out, "  %s\n", cli.Printable(line))
 		}
 	}
 	_, err := io.WriteString(w, out.String())

@@ -59,9 +59,14 @@ func checkGroupFormat(ctx context.Context, server *remote.Server, flag string) e
 	if refusedWith(err, http.StatusForbidden) {
 		return nil // the user may see only some queues. An older server still refuses to change a group's messages
 	}
-	recovered := status.Messages != nil
-	if err != nil || !recovered || status.Format >= queue.Format4 {
+	if err != nil {
 		return err
+	}
+
+	recovering := status.Messages == nil
+	supportsGroups := status.Format >= queue.Format4
+	if recovering || supportsGroups {
+		return nil
 	}
 	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s needs data format %d, which is not active on this server; "+
 		"upgrade it, or see qserver status for what holds the format back", flag, queue.Format4))
@@ -69,15 +74,19 @@ func checkGroupFormat(ctx context.Context, server *remote.Server, flag string) e
 
 func writeMessageGroups(screen cli.Screen, rows []json.RawMessage) error {
 	groups, err := remote.Decode[apitypes.MessageGroup](rows)
-	if err != nil || len(groups) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(groups) == 0 {
+		return nil
 	}
 
 	fmt.Fprintln(screen)
 	table := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
 	for _, group := range groups {
 		ready := lowerBoundText(group.Ready, group.Partial)
-		table.Row(ready, fmt.Sprint(group.Reserved), cli.Printable(group.GroupLimit), cli.Quoted(group.Group), groupStateText(&group))
+		limit := cli.Printable(group.GroupLimit)
+		table.Row(ready, fmt.Sprint(group.Reserved), limit, cli.Quoted(group.Group), groupStateText(&group))
 	}
 	return table.Write(screen)
 }
@@ -86,8 +95,9 @@ func writeMessageGroups(screen cli.Screen, rows []json.RawMessage) error {
 func groupStateText(group *apitypes.MessageGroup) string {
 	if retry := group.HeldBy; retry != nil {
 		errorLine, _, _ := strings.Cut(strings.TrimSpace(retry.Error), "\n")
-		text := fmt.Sprintf("held by %d until %s: %s", retry.ID, retry.Due.Local().Format(time.DateTime), cli.Printable(errorLine))
-		return strings.TrimSuffix(text, ": ")
+		due := retry.Due.Local().Format(time.DateTime)
+		text := fmt.Sprintf("held by %d until %s: %s", retry.ID, due, cli.Printable(errorLine))
+		return strings.TrimSuffix(text, ": ") // in case the retry has no error
 	}
 	if group.Full {
 		return "at its limit"
@@ -137,8 +147,13 @@ func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
 
 	live := bulkRequest{State: apitypes.Live, Filter: selected.Filter}
 	left, err := requestCount(ctx, c.server, c.queue, live.query(), c.stderr)
-	if err == nil && left.Count > 0 { // the purge has succeeded even if this count fails
-		fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", noun, left.Count, cli.Plural(int(left.Count), "message"))
+	if err != nil {
+		return // the purge has succeeded even if this count fails
+	}
+
+	if left.Count > 0 {
+		fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n",
+			noun, left.Count, cli.Plural(int(left.Count), "message"))
 	}
 }
 
@@ -146,15 +161,18 @@ func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
 // nothing for other actions.
 func (b *bulkRequest) warnOfDelayed(ctx context.Context, server *remote.Server, queue string, stderr io.Writer) error {
 	movesReady := b.Do == "move" && b.State == "ready"
-	selectsWholeGroup := b.Filter.Group != nil && b.Filter.Text == "" && b.IDs == nil && !b.hasJobFilter()
+	hasOtherFilter := b.Filter.Text != "" || b.IDs != nil || b.hasJobFilter()
+	selectsWholeGroup := b.Filter.Group != nil && !hasOtherFilter
 	if !movesReady || !selectsWholeGroup {
 		return nil
 	}
 	delayed := bulkRequest{State: "delayed"}
 	delayed.Filter.Group = b.Filter.Group
 	staying, err := requestCount(ctx, server, queue, delayed.query(), stderr)
-	if n := staying.Count; n > 0 {
-		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.describeCount(queue, n))
+	if staying.Count > 0 {
+		fmt.Fprintf(stderr,
+			"%s will stay, including any retry that holds the group; use -state delayed to move those\n",
+			delayed.describeCount(queue, staying.Count))
 	}
 	return err
 }

@@ -42,7 +42,8 @@ const unsearchable = "masked arguments and unreadable bodies, such as encrypted 
 func unreadText(unread *int64, state string) string {
 	switch {
 	case unread == nil:
-		return fmt.Sprintf("unread bodies: unknown, because this server is too old to count them; other %s messages may contain the text", state)
+		return fmt.Sprintf("unread bodies: unknown, because this server is too old to count them; "+
+			"other %s messages may contain the text", state)
 	case *unread == 0:
 		return "unread bodies: 0"
 	}
@@ -74,10 +75,12 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, server *remote.S
 	}
 	b.hintRecurringMatches(ctx, server, stderr)
 
-	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), handled failures (qserver failures -full)\n"+
+	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), "+
+		"handled failures (qserver failures -full)\n"+
 		"and unused disk space; to erase it, see docs/erasure.md")
 	fmt.Fprintln(stderr, "it may also remain in", unsearchable)
-	fmt.Fprintln(stderr, "a handled failure stays listed for up to a week after the last similar one; only then can qserver defrag erase it")
+	fmt.Fprintln(stderr, "a handled failure stays listed for up to a week after the last similar one; "+
+		"only then can qserver defrag erase it")
 }
 
 // hintMatchesInState repeats the search in one state of queue, and says how many messages match or are unreadable.
@@ -92,10 +95,12 @@ func (b *bulkRequest) hintMatchesInState(ctx context.Context, server *remote.Ser
 	}
 
 	if remaining.Count > 0 {
-		fmt.Fprintf(stderr, "the text remains in %s: %s\n", selection.describeCount(queue, remaining.Count), b.peekCommandLine(queue))
+		matches := selection.describeCount(queue, remaining.Count)
+		fmt.Fprintf(stderr, "the text remains in %s: %s\n", matches, b.peekCommandLine(queue))
 	}
 	if remaining.Unread != nil && *remaining.Unread > 0 {
-		fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", selection.describeCount(queue, *remaining.Unread))
+		unread := selection.describeCount(queue, *remaining.Unread)
+		fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", unread)
 	}
 }
 

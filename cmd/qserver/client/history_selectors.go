@@ -106,9 +106,8 @@ func (s *attemptSelectors) searchesText() bool {
 
 // maskNote returns a line of warning if the masking of secrets may have affected what -error found, and otherwise "".
 func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
-	hasMaskedError := func(job apitypes.LoggedJob) bool {
-		return slices.ContainsFunc(job.Attempts, func(a apitypes.Attempt) bool { return strings.Contains(a.Error, jobinfo.Mask) })
-	}
+	isMasked := func(attempt apitypes.Attempt) bool { return strings.Contains(attempt.Error, jobinfo.Mask) }
+	hasMaskedError := func(job apitypes.LoggedJob) bool { return slices.ContainsFunc(job.Attempts, isMasked) }
 	switch {
 	case s.job.Filter.Error == nil:
 		return ""
@@ -126,7 +125,8 @@ func (s *attemptSelectors) advice(found bool) string {
 	var hints strings.Builder
 	onlyFailed := len(s.outcomes) == 1 && s.outcomes[0] == apitypes.OutcomeFailed
 	if onlyFailed {
-		hints.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
+		hints.WriteString("for all failures, including dead letters and those that a framework handled, " +
+			"pass -outcome failed,handled,dead\n")
 	}
 
 	if !found {
@@ -141,7 +141,8 @@ func (s *attemptSelectors) advice(found bool) string {
 func (s *attemptSelectors) noMatchAdvice() string {
 	var hints strings.Builder
 	if s.searchesText() {
-		hints.WriteString("only whole words match: try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
+		hints.WriteString("only whole words match: " +
+			"try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
 		if !s.job.Filter.IgnoreCase {
 			hints.WriteString("to match both upper and lower case, pass -ignore-case\n")
 		}

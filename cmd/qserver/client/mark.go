@@ -34,13 +34,14 @@ func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 		return err
 	}
 
-	raw, err := requestJSON(ctx, server, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: operands[0]})
+	text := operands[0]
+	raw, err := requestJSON(ctx, server, http.MethodPost, "/api/v1/marks", apitypes.MarkRequest{Text: text})
 	if err != nil {
 		return err
 	}
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(raw)
 	}
-	_, err = fmt.Fprintf(stdout, "marked: %s\n", cli.Printable(operands[0]))
+	_, err = fmt.Fprintf(stdout, "marked: %s\n", cli.Printable(text))
 	return err
 }
