@@ -25,12 +25,13 @@ type actionPreview struct {
 	newDestination bool // action.To does not exist
 }
 
-// preview finds out what the bulk action request would affect, without changing anything: the number of selected messages,
-// samples of them, and whether the destination queue is new. It fails if request is not a valid action.
+// preview finds out what a bulk action would affect, without changing anything: the number of selected messages,
+// samples of them, and whether the destination queue is new. It fails if the request is not valid.
 func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actionPreview, error) {
 	if err := request.check(c.queue); err != nil {
 		return nil, err
 	}
+
 	client, err := newHTTPClient(c.server)
 	if err != nil {
 		return nil, err
@@ -62,23 +63,27 @@ func (c *bulkCommand) queueMissing(ctx context.Context, name string) bool {
 	return ok && refused.Status == http.StatusNotFound
 }
 
+// countSelected asks the server to count and preview the messages that request selects.
 func (c *bulkCommand) countSelected(ctx context.Context, request *bulkRequest) (apitypes.Count, error) {
 	query := request.query()
 	query.Set("state", request.selectedState())
 	query.Set("preview", "true")
+
 	if !c.skipsConfirmation() {
-		query.Set("classes", "true") // for the question
+		query.Set("classes", "true") // the confirmation prompt lists the job classes
 	}
 	if c.needsSelection(request) {
 		query.Set("select", "true")
 	}
+
 	return requestCount(ctx, c.server, c.queue, query, c.stderr)
 }
 
-// needsSelection reports whether the server must remember the previewed messages, which can displace another user's
-// preview. Without a question, IDs are selection enough, and a purge must leave the queue empty.
+// needsSelection reports whether the server must remember the previewed messages, so that the action can be limited to
+// them. This is requested only when needed, because it can displace another user's preview.
 func (c *bulkCommand) needsSelection(request *bulkRequest) bool {
 	if c.skipsConfirmation() {
+		// IDs already limit the action, and an unconfirmed purge must also delete messages that arrive meanwhile.
 		return request.IDs == nil && request.Do != "purge"
 	}
 	return !c.dryRun
@@ -92,6 +97,7 @@ func (c *bulkCommand) countPurge(ctx context.Context, request *bulkRequest) (cou
 		if gotPreview := count.States != nil; gotPreview {
 			return count, err
 		}
+
 		_, refused := errors.AsType[*remote.RefusedError](err)
 		if err != nil && !refused {
 			return count, err
@@ -110,6 +116,7 @@ func (p *actionPreview) describeAction() string {
 	request := p.action
 	count := p.Count.Count
 	description := request.Do + " " + request.describeSelection(p.queue, count)
+
 	switch {
 	case request.Do == "purge":
 		noun := cli.Plural(int(count), "message")
@@ -119,10 +126,11 @@ func (p *actionPreview) describeAction() string {
 	case request.To != "":
 		description += " to " + request.destinationText()
 	}
+
 	return withClasses(description, p.Breakdown)
 }
 
-// stateCountsText returns a text such as "1 ready, 5 delayed".
+// stateCountsText lists the number of selected messages in each state, as in "1 ready, 5 delayed".
 func (p *actionPreview) stateCountsText() string {
 	var parts []string
 	for _, state := range []string{"ready", "delayed", "reserved", "dead"} {
@@ -130,13 +138,14 @@ func (p *actionPreview) stateCountsText() string {
 			parts = append(parts, fmt.Sprint(count, " ", state))
 		}
 	}
+
 	if len(parts) == 0 { // an older server sends only the total
 		return fmt.Sprint(p.Count.Count, " ", p.action.State)
 	}
 	return strings.Join(parts, ", ")
 }
 
-// text returns the lines that precede the question.
+// text formats the preview for the user: the counts, a table of sample messages, and any warnings.
 func (p *actionPreview) text() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "selected in %s on %s: %s\n", cli.Quoted(p.queue), p.server, p.stateCountsText())
@@ -157,6 +166,7 @@ func (p *actionPreview) text() string {
 	return out.String()
 }
 
+// sampleTable builds a table with one row for each sample message of a preview.
 func sampleTable(samples []apitypes.Message) *cli.Table {
 	const maxErrorWidth = 60
 

@@ -28,10 +28,12 @@ type bulkCommand struct {
 	stdout, stderr io.Writer
 }
 
-// bulkFlags is commonFlags with -yes and -dry-run. The caller sets the command's queue.
+// bulkFlags defines the flags that all bulk commands share: those that select the server, -json, -yes and -dry-run.
+// Parsing them fills in the returned command, except for its queue, which the caller sets.
 func bulkFlags(command string, environ []string, stdout, stderr io.Writer) (*flag.FlagSet, *bulkCommand) {
 	flags := cli.NewFlags(command)
 	bulk := &bulkCommand{server: remote.NewServer(flags, environ), stdout: stdout, stderr: stderr}
+
 	flags.BoolVar(&bulk.asJSON, "json", false, "")
 	flags.BoolVar(&bulk.yes, "yes", false, "")
 	flags.BoolVar(&bulk.dryRun, "dry-run", false, "")
@@ -41,7 +43,8 @@ func bulkFlags(command string, environ []string, stdout, stderr io.Writer) (*fla
 // skipsConfirmation reports whether the action runs without a confirmation.
 func (c *bulkCommand) skipsConfirmation() bool { return c.yes && !c.dryRun }
 
-// showsSamples reports whether the preview lists jobs. A script's log would keep their contents, even after an erasure.
+// showsSamples reports whether the preview lists sample jobs. An unattended run omits them, because a script's log
+// would keep their contents even after an erasure.
 func (c *bulkCommand) showsSamples() bool {
 	return !c.skipsConfirmation() || terminal.File(c.stderr) != nil
 }
@@ -61,11 +64,13 @@ func (c *bulkCommand) run(ctx context.Context, request *bulkRequest) error {
 	return c.runConfirmed(ctx, request)
 }
 
-// prepare resolves the selectors of request, and returns an error if the server would ignore one.
+// prepare validates the request's destination and resolves its filters. It returns an error if the server is too old
+// for a filter and would ignore it.
 func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	if strings.Contains(request.To, "*") {
 		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(request.To))
 	}
+
 	if err := checkGroupFilter(ctx, c.server, request.Filter.Group); err != nil {
 		return err
 	}
@@ -75,6 +80,7 @@ func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	if err := request.checkJobSelectors(ctx, c.server, c.queue); err != nil {
 		return err
 	}
+
 	return request.warnOfDelayed(ctx, c.server, c.queue, c.stderr)
 }
 
@@ -84,6 +90,7 @@ func (c *bulkCommand) runDry(ctx context.Context, request *bulkRequest) error {
 	if err != nil {
 		return err
 	}
+
 	if err := c.checkServer(ctx, request); err != nil {
 		fmt.Fprintln(c.stderr, "without -dry-run, this would be refused:", err)
 	}
@@ -98,7 +105,7 @@ func (c *bulkCommand) runDry(ctx context.Context, request *bulkRequest) error {
 	return err
 }
 
-// runConfirmed shows which messages the bulk action request selects, asks the user for confirmation, and then performs it.
+// runConfirmed shows which messages the request selects, asks the user for confirmation, and then performs it.
 func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) error {
 	preview, err := c.preview(ctx, request)
 	if err != nil {
@@ -108,7 +115,13 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) er
 
 	previewed := preview.Count.Count
 	if previewed == 0 && request.Do != "purge" {
-		nothingDone := apitypes.Action{Queue: c.queue, Do: request.Do, State: request.State, Unread: preview.Unread, Ended: true}
+		nothingDone := apitypes.Action{
+			Queue:  c.queue,
+			Do:     request.Do,
+			State:  request.State,
+			Unread: preview.Unread,
+			Ended:  true,
+		}
 		return c.finish(ctx, request, previewed, nothingDone)
 	}
 
@@ -157,6 +170,7 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, request *bulkR
 func (c *bulkCommand) performWithoutPreview(ctx context.Context, request *bulkRequest, previewErr error) error {
 	request.Selection = ""
 	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), request, cli.NewProgress(c.stderr))
+
 	started := err == nil || action.ID != ""
 	if started {
 		fmt.Fprintln(c.stderr, "the action was not limited by a preview:", previewErr)
@@ -196,7 +210,9 @@ func (c *bulkCommand) perform(ctx context.Context, request *bulkRequest, preview
 		noun := cli.Plural(int(extra), "message")
 		fmt.Fprintf(c.stderr, "the action included %d more %s than the preview counted\n", extra, noun)
 	}
-	if request.Do == "purge" && action.Do == "delete" { // the server deletes the selected messages if the queue has others
+
+	// If the queue has other messages than the selected ones, the server turns a purge into a delete.
+	if request.Do == "purge" && action.Do == "delete" {
 		fmt.Fprintln(c.stderr, "messages that arrived after the question were kept")
 		request = &bulkRequest{Do: "delete", State: apitypes.Live}
 	}
@@ -217,6 +233,7 @@ func (c *bulkCommand) finish(ctx context.Context, request *bulkRequest, previewe
 	if previewed == 0 && found == 0 {
 		request.hintWiderSearch(c.stderr)
 	}
+
 	deletedBySearch := request.Do == "delete" && request.Filter.Search != nil
 	if deletedBySearch && action.Error == "" {
 		request.hintRemainingMatches(ctx, c.server, c.queue, c.stderr)

@@ -58,6 +58,7 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 		err := w.request(ctx, method, action)
 		total := action.Done + action.Left
 		status := fmt.Sprintf("%s: %d of %d", actionName, action.Done, total)
+
 		switch {
 		case err == nil:
 			method = http.MethodGet // any DELETE has arrived, so return to polling
@@ -70,15 +71,18 @@ func (w actionWatcher) watch(ctx context.Context, actionName string, action *api
 		default:
 			status += " (waiting for the server)"
 		}
+
 		w.progress.Report(status, action.Done, total)
 	}
 	return nil
 }
 
-// request updates *action with one request, which outlives ctx because it may be the one that cancels the action.
+// request sends one request about the action, and stores the response in *action. It ignores the cancellation of ctx,
+// because it may be the request that cancels the action on the server.
 func (w actionWatcher) request(ctx context.Context, method string, action *apitypes.Action) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
+
 	return w.send(ctx, method, "/api/v1/actions/"+action.ID, nil, action)
 }
 

@@ -57,6 +57,7 @@ func (c *auditEntry) who() string {
 	if claim == "qserver" {
 		_, claim, _ = strings.Cut(strings.TrimSuffix(c.Via, ")"), "(")
 	}
+
 	if claim == "" {
 		return c.From
 	}
@@ -74,7 +75,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	if err != nil {
 		return err
 	}
-	filter := strings.Join(operands, "")
+	filter := strings.Join(operands, "") // the only operand, or "" if there is none
 
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -92,6 +93,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	if err != nil {
 		return err
 	}
+
 	if limit > 0 && len(rows) == limit {
 		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", limit)
 	}
@@ -99,7 +101,9 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 }
 
 // listAndFollowAudit calls write with the last limit entries that match filter, and then with each new one.
-func listAndFollowAudit(ctx context.Context, server *remote.Server, filter string, limit int, write func([]json.RawMessage) error) error {
+func listAndFollowAudit(
+	ctx context.Context, server *remote.Server, filter string, limit int, write func([]json.RawMessage) error,
+) error {
 	// Subscribe before reading the list, so that no change is missed in between.
 	events, err := server.Open(ctx, http.MethodGet, "/api/v1/events", "", nil)
 	if err != nil {
@@ -136,21 +140,26 @@ func fetchAuditEntries(
 		rows = append(rows, page...)
 		return nil
 	})
-	slices.Reverse(rows)
+
+	slices.Reverse(rows) // the server sends the newest first
 	return rows, err
 }
 
 // followAudit calls use with each audit entry in events that matches filter and is not already listed, until ctx ends.
-func followAudit(ctx context.Context, events io.Reader, filter string, listed []json.RawMessage, use func(json.RawMessage) error) error {
+func followAudit(
+	ctx context.Context, events io.Reader, filter string, listed []json.RawMessage, use func(json.RawMessage) error,
+) error {
 	shown := make(map[string]bool) // a change made just after subscribing is in both the list and the stream
 	for _, row := range listed {
 		shown[string(row)] = true
 	}
+
 	return readEvents(ctx, events, "audit", func(data []byte) error {
 		var change api.Change
 		if err := json.Unmarshal(data, &change); err != nil {
 			return err
 		}
+
 		if shown[string(data)] || !change.Matches(filter) {
 			return nil
 		}
@@ -196,10 +205,12 @@ func readEvents(ctx context.Context, stream io.Reader, kind string, use func(dat
 	const maxLineBytes = 1 << 20
 	lines := bufio.NewScanner(stream)
 	lines.Buffer(nil, maxLineBytes)
+
 	currentKind := ""
 	for lines.Scan() {
 		name, value, _ := strings.Cut(lines.Text(), ":")
 		value = strings.TrimPrefix(value, " ")
+
 		switch {
 		case name == "event":
 			currentKind = value

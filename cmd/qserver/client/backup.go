@@ -72,14 +72,16 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	disconnected := slave != nil && !slave.Connected
 	if *verbose || disconnected {
 		// Standard output may be the backup itself.
-		fmt.Fprintf(stderr, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
-			maintenance.DescribeBackup(file))
+		fmt.Fprintf(stderr, "backup complete: %s, %s when restored\n%s",
+			value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes), maintenance.DescribeBackup(file))
 	}
 	return nil
 }
 
 // saveBackup downloads a backup to the named destination, and returns a reader that describes it.
-func saveBackup(ctx context.Context, server *remote.Server, name string, stdout, progressOutput io.Writer) (*backupfile.Reader, error) {
+func saveBackup(
+	ctx context.Context, server *remote.Server, name string, stdout, progressOutput io.Writer,
+) (*backupfile.Reader, error) {
 	var file *backupfile.Reader
 	err := writeOutput(ctx, name, stdout, func(ctx context.Context, w io.Writer) (err error) {
 		progress := cli.NewProgress(progressOutput)
@@ -87,6 +89,7 @@ func saveBackup(ctx context.Context, server *remote.Server, name string, stdout,
 		if err != nil {
 			return err
 		}
+
 		if file.Tree.Salvaged { // it omits corrupt messages, so it must not replace an earlier backup
 			return errSalvaged
 		}
@@ -107,9 +110,12 @@ func confirmBackup(ctx context.Context, server *remote.Server) error {
 
 // download copies a backup from the server to w and verifies it on the way. It gives up if the server sends nothing for
 // backupIdleTimeout. The returned reader has been read to its end, and serves to describe the backup.
-func download(ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress) (*backupfile.Reader, error) {
+func download(
+	ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress,
+) (*backupfile.Reader, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	watchdog := time.AfterFunc(backupIdleTimeout, func() {
 		idleErr := fmt.Errorf("the server has sent nothing for %v", backupIdleTimeout)
 		cancel(cli.WithCode(cli.ExitUnavailable, idleErr))
@@ -132,11 +138,11 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 	return file, nil
 }
 
-// explainDownloadError rewords err for the user.
+// explainDownloadError rewords the error of a failed backup download for the user, and gives it an exit code.
 func explainDownloadError(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
-		return context.Cause(ctx)
+		return context.Cause(ctx) // an interrupt, or the idle timeout
 	case refusedWith(err, http.StatusNotFound):
 		const reason = "the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"
 		return cli.WithCode(cli.ExitNotDone, errors.New(reason))
@@ -155,6 +161,7 @@ type watchedReader struct {
 	watchdog *time.Timer
 }
 
+// Read reads from the server. The watchdog fires if this one call takes longer than backupIdleTimeout.
 func (w watchedReader) Read(p []byte) (int, error) {
 	w.watchdog.Reset(backupIdleTimeout)
 	defer w.watchdog.Stop()

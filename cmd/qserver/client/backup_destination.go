@@ -13,8 +13,8 @@ import (
 	"qserver/storage/folder"
 )
 
-// resolveDestination resolves the symbolic links in a backup's file name. It returns an error if writing there could destroy
-// other data: the path belongs to a data directory, or is an existing file that is neither empty nor a backup.
+// resolveDestination resolves the symbolic links in a backup's file name. It returns an error if writing there could
+// destroy other data: the path belongs to a data directory, or is an existing file that is neither empty nor a backup.
 func resolveDestination(name string) (string, error) {
 	path, err := resolveLinks(name)
 	if err != nil {
@@ -54,6 +54,7 @@ func physicalPath(path string) string {
 	if filepath.IsAbs(path) {
 		return path
 	}
+
 	cwd, _ := os.Getwd() // may be empty if a parent is inaccessible
 	resolved, err := filepath.EvalSymlinks(cwd)
 	if err != nil {
@@ -62,7 +63,8 @@ func physicalPath(path string) string {
 	return filepath.Join(resolved, path)
 }
 
-// replaceable reports whether path is missing, an empty file or a backup, even an incomplete one.
+// replaceable reports whether a new backup may overwrite path. It may if path is missing, an empty file or a backup,
+// even an incomplete one.
 func replaceable(path string) (bool, error) {
 	info, err := os.Stat(path)
 	switch {
@@ -75,16 +77,19 @@ func replaceable(path string) (bool, error) {
 	case info.Size() == 0:
 		return true, nil
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		return false, err
 	}
 	defer file.Close()
+
 	head, err := io.ReadAll(io.LimitReader(file, backupfile.MagicLen))
 	return backupfile.HasMagic(head), err
 }
 
-// directoryError names dir in place of the path in err, which may be that of a temporary file.
+// directoryError returns an error that says why no file can be created in dir. It drops the path in err, which may be
+// that of a temporary file.
 func directoryError(dir string, err error) error {
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		err = pathErr.Err

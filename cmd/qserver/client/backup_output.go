@@ -19,7 +19,9 @@ var errSalvaged = cli.WithCode(cli.ExitData, errors.New("the backup omits corrup
 
 // writeOutput opens the named destination for binary data and calls write with it. The destination is standard output
 // for "-", a device or pipe, or a regular file, which is replaced only on success. A terminal is refused.
-func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(context.Context, io.Writer) error) (err error) {
+func writeOutput(
+	ctx context.Context, name string, stdout io.Writer, write func(context.Context, io.Writer) error,
+) (err error) {
 	if name == "-" {
 		return writeUnlessTerminal(ctx, stdout, write)
 	}
@@ -40,9 +42,11 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 		return cli.WithCode(cli.ExitCreate, err)
 	}
 	defer func() { err = errors.Join(err, device.Close()) }()
+
 	return writeUnlessTerminal(ctx, device, write)
 }
 
+// writeUnlessTerminal calls write with w, unless w is a terminal, which binary data would garble.
 func writeUnlessTerminal(ctx context.Context, w io.Writer, write func(context.Context, io.Writer) error) error {
 	if terminal.File(w) != nil {
 		return cli.UsageError("refusing to write binary data to a terminal: name a file or redirect the output")
@@ -50,8 +54,8 @@ func writeUnlessTerminal(ctx context.Context, w io.Writer, write func(context.Co
 	return write(ctx, w)
 }
 
-// replaceWithPrivateFile atomically replaces the file at path, or the target of a link there, with a file of mode 0600 that
-// write fills. If writing fails or is interrupted, the old file is unchanged and the new one is removed. If write
+// replaceWithPrivateFile atomically replaces the file at path, or the target of a link there, with a file of mode 0600
+// that write fills. If writing fails or is interrupted, the old file is unchanged and the new one is removed. If write
 // returns errSalvaged, the new file is kept as PATH.salvaged instead, and the error names it.
 func replaceWithPrivateFile(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
 	ctx, stop := cli.Interruptible(ctx)
@@ -82,7 +86,8 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 	return syncRename(path)
 }
 
-// keepSalvaged saves temp under name, and returns writeErr extended by where the messages are.
+// keepSalvaged saves temp, a backup that omits corrupt messages, under name. It returns writeErr with a note that says
+// where the backup is.
 func keepSalvaged(temp *os.File, name string, writeErr error) error {
 	path, err := resolveDestination(name)
 	if err != nil {
@@ -105,6 +110,7 @@ func commitTempFile(temp *os.File, path string) error {
 		removeErr := os.Remove(temp.Name())
 		return errors.Join(err, removeErr)
 	}
+
 	if err := os.Rename(temp.Name(), path); err != nil {
 		removeErr := os.Remove(temp.Name())
 		return errors.Join(err, removeErr)
@@ -135,6 +141,7 @@ type syncingFile struct {
 	unsynced int
 }
 
+// Write writes data to the file, and fsyncs it once storage.SyncEvery bytes have accumulated.
 func (s *syncingFile) Write(data []byte) (int, error) {
 	written, err := s.f.Write(data)
 	s.unsynced += written

@@ -62,6 +62,7 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 	return err
 }
 
+// keyPath returns the API path and query that address the messages with a job key in queue.
 func keyPath(queue, key string) string {
 	return withQuery(queuePath(queue, "keys"), url.Values{"key": {key}})
 }

@@ -57,7 +57,8 @@ var classSortKeys = map[string]func(apitypes.Class) float64{
 	"change":    slowdown,
 }
 
-// slowdown returns the mean run time after the mark divided by that before it, or 0 if either is unknown.
+// slowdown returns the factor by which a job class's mean run time has changed since the last mark, such as a deploy.
+// For example, 2 means twice as slow. It returns 0 if the run time before or after the mark is unknown.
 func slowdown(class apitypes.Class) float64 {
 	if class.Before == nil || class.After == nil {
 		return 0
@@ -138,6 +139,7 @@ func writeClassTables(screen cli.Screen, report *classReport, state string) erro
 	return errors.Join(classesErr, comparisonErr, backlogErr)
 }
 
+// sortBy sorts the job classes by key, largest first. Ties are sorted by queue and then by class name.
 func (r *classReport) sortBy(key func(apitypes.Class) float64) {
 	slices.SortFunc(r.Classes, func(a, b apitypes.Class) int {
 		byKeyDescending := cmp.Compare(key(b), key(a))
@@ -147,7 +149,8 @@ func (r *classReport) sortBy(key func(apitypes.Class) float64) {
 	})
 }
 
-// keepSelected reduces each table to the first limit job classes that match -class and -search, or to all such for 0.
+// keepSelected reduces each table to the first limit job classes that match -class and -search. A limit of 0 keeps all
+// that match.
 func (r *classReport) keepSelected(selected *bulkRequest, limit int, stderr io.Writer) {
 	omit := func(class string) bool {
 		filter := selected.Filter
@@ -159,8 +162,11 @@ func (r *classReport) keepSelected(selected *bulkRequest, limit int, stderr io.W
 
 	r.Classes = slices.DeleteFunc(r.Classes, func(row apitypes.Class) bool { return omit(row.Class) })
 	r.Classes = limitRows(r.Classes, limit, stderr)
+
 	if backlog := r.Backlog; backlog != nil {
-		backlog.Classes = slices.DeleteFunc(backlog.Classes, func(row apitypes.ClassCount) bool { return omit(row.Class) })
+		backlog.Classes = slices.DeleteFunc(backlog.Classes, func(row apitypes.ClassCount) bool {
+			return omit(row.Class)
+		})
 		backlog.Classes = limitRows(backlog.Classes, limit, stderr)
 	}
 }
@@ -188,6 +194,7 @@ func readClasses(ctx context.Context, server *remote.Server, operands []string, 
 func fetchClassPages(ctx context.Context, server *remote.Server, operands []string) (*classReport, error) {
 	report := &classReport{Classes: []apitypes.Class{}}
 	uri := withQuery(listPath("classes", operands), fullPageQuery())
+
 	for uri != "" {
 		var page struct {
 			classReport
@@ -199,6 +206,7 @@ func fetchClassPages(ctx context.Context, server *remote.Server, operands []stri
 			}
 			return nil, err
 		}
+
 		report.Classes = append(report.Classes, page.Classes...)
 		report.ClassList = page.ClassList // the header that each page repeats: start of counting, and last deploy
 		uri = remote.NextPage(uri, page.Next)
@@ -211,6 +219,7 @@ func fetchClassBacklog(ctx context.Context, server *remote.Server, queue, state 
 	backlog := new(apitypes.Backlog)
 	uri := withQuery(queuePath(queue, "backlog"), url.Values{"state": {state}})
 	err := server.Send(ctx, http.MethodGet, uri, nil, backlog)
+
 	queueRemoved := refusedWith(err, http.StatusNotFound) // an empty queue is removed, but its statistics remain
 	if err != nil && !queueRemoved {
 		return nil, err
@@ -218,7 +227,8 @@ func fetchClassBacklog(ctx context.Context, server *remote.Server, queue, state 
 	return backlog, nil
 }
 
-// lacksClassesEndpoint tells an older server from an unknown queue, which both cause 404, by a request without a queue.
+// lacksClassesEndpoint reports whether the server is too old to count job classes. It sends a request without a queue,
+// because an unknown queue would cause a 404 too.
 func lacksClassesEndpoint(ctx context.Context, server *remote.Server) bool {
 	err := server.Send(ctx, http.MethodGet, listPath("classes", nil), nil, new(classReport))
 	return refusedWith(err, http.StatusNotFound)
@@ -281,7 +291,8 @@ func writeComparison(screen cli.Screen, report *classReport) error {
 	if report.Mark == nil || len(report.Classes) == 0 {
 		return nil
 	}
-	fmt.Fprintf(screen, "\nbefore and after the mark %s at %s\n", cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
+	fmt.Fprintf(screen, "\nbefore and after the mark %s at %s\n",
+		cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
 
 	formatPeriod := func(period *apitypes.ClassFigures) (run, failed string) {
 		if period == nil || period.Succeeded+period.Failed == 0 {
@@ -299,6 +310,7 @@ func writeComparison(screen cli.Screen, report *classReport) error {
 		if factor := slowdown(class); factor > 0 {
 			change = fmt.Sprintf("%.2fx", factor)
 		}
+
 		queue := queueName(class.QueueEscaped)
 		table.Row(runBefore, runAfter, change, failedBefore, failedAfter, queue, classLabel(class))
 	}
@@ -310,6 +322,7 @@ func writeBacklog(screen cli.Screen, backlog *apitypes.Backlog, state string) er
 	if backlog == nil {
 		return nil
 	}
+
 	note := ""
 	if backlog.ClassesPartial {
 		note = fmt.Sprintf("; %d were read, and job classes may be missing", backlog.Scanned)
@@ -331,6 +344,7 @@ func writeBacklog(screen cli.Screen, backlog *apitypes.Backlog, state string) er
 	return table.Write(screen)
 }
 
+// classLabel returns the name to print for a row of the statistics, which may sum up several job classes.
 func classLabel(row apitypes.Class) string {
 	if row.Other {
 		return "(other job classes)"
@@ -338,7 +352,8 @@ func classLabel(row apitypes.Class) string {
 	return className(row.Class)
 }
 
-// measuredTime formats a time of a job class, which is unknown if no attempts have provided it.
+// measuredTime formats a wait or run time that was measured over a number of attempts. It returns "-" if there were
+// none.
 func measuredTime(ms float64, attempts int64) string {
 	if attempts == 0 {
 		return "-"
@@ -346,7 +361,7 @@ func measuredTime(ms float64, attempts int64) string {
 	return elapsedText(ms)
 }
 
-// elapsedText formats a wait or run time, more precisely than wording.Age.
+// elapsedText formats a wait or run time more precisely than wording.Age, as in "2.5ms", "250ms" or "2.5s".
 func elapsedText(ms float64) string {
 	switch {
 	case ms < 10:

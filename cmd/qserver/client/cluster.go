@@ -116,10 +116,13 @@ func parseClusterAction(operands []string) (action, target string, err error) {
 	action = operands[0]
 	_, changesMembership := membershipChanges[action]
 	if !changesMembership && action != "recover" {
-		return "", "", cli.UsageError("cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
+		return "", "", cli.UsageError(
+			"cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
 	}
+
 	if len(operands) != 2 {
-		return "", "", cli.UsageError("cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
+		return "", "", cli.UsageError(
+			"cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
 	}
 	return action, operands[1], nil
 }
@@ -131,14 +134,19 @@ var membershipChanges = map[string]struct{ method, path, done string }{
 	"lead":   {http.MethodPost, cluster.LeaderPath, "%s leads\n"},
 }
 
-// changeMembership performs one of membershipChanges on the node at address, and prints the result.
-func changeMembership(ctx context.Context, server *remote.Server, action, address string, asJSON bool, stdout io.Writer) error {
+// changeMembership asks the cluster to add or remove the node at address, or to make it the leader, and prints the
+// result. action must be a key of membershipChanges.
+func changeMembership(
+	ctx context.Context, server *remote.Server, action, address string, asJSON bool, stdout io.Writer,
+) error {
 	change := membershipChanges[action]
 	uri := change.path + "?" + url.Values{"address": {address}}.Encode()
+
 	raw, err := requestJSON(ctx, server, change.method, uri, nil)
 	if refusedWith(err, http.StatusNotFound) {
 		// Only the nodes of a cluster have these endpoints.
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
+			"cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
 	}
 	if err != nil {
 		return err
@@ -151,6 +159,7 @@ func changeMembership(ctx context.Context, server *remote.Server, action, addres
 	return err
 }
 
+// printClusterText requests the cluster's status and prints it. It returns an error if the cluster is unhealthy.
 func printClusterText(ctx context.Context, server *remote.Server, environ []string, stdout io.Writer) error {
 	status, _, err := pollClusterStatus(ctx, server)
 	if err != nil {
@@ -174,11 +183,12 @@ func printClusterJSON(ctx context.Context, server *remote.Server, stdout io.Writ
 	if status.Role == "alone" { // a server without a cluster counts as healthy
 		problem = nil
 	}
+
 	return json.NewEncoder(stdout).Encode(appendHealthFields(response, problem))
 }
 
-// pollClusterStatus polls until it knows whether the followers keep up. Even with an error, it returns the last
-// response that it has received.
+// pollClusterStatus requests the cluster's status repeatedly, until it knows whether the followers keep up. It also
+// returns the last raw response that it has received, even with an error.
 func pollClusterStatus(ctx context.Context, server *remote.Server) (cluster.Status, json.RawMessage, error) {
 	var response json.RawMessage
 	fetchStatus := func() (status cluster.Status, err error) {
@@ -200,6 +210,7 @@ func appendHealthFields(object json.RawMessage, problem error) json.RawMessage {
 	if problem == nil {
 		return append(unclosed, `,"healthy":true}`...)
 	}
+
 	text, _ := json.Marshal(problem.Error()) // cannot fail for a string
 	return fmt.Appendf(unclosed, `,"healthy":false,"problem":%s}`, text)
 }
@@ -214,6 +225,7 @@ func writeCluster(screen cli.Screen, status *cluster.Status) error {
 	case "joining":
 		return clusterHealthError(status)
 	}
+
 	if status.Leader != "" {
 		size := len(status.Members)
 		fmt.Fprintf(screen, "%s leads %d %s\n\n", status.Leader, size, cli.Plural(size, "server"))
@@ -237,6 +249,7 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 			fmt.Fprintf(w, "  %s\n", member.Advice)
 		}
 	}
+
 	if status.FormatHeldBy != "" {
 		fmt.Fprintf(w, "\nThe data format is held at %d by %s.\n", status.Format, status.FormatHeldBy)
 	}
@@ -248,7 +261,10 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 // memberTable builds the table of each node's state, lag and version.
 func memberTable(status *cluster.Status) *cli.Table {
 	// A lag is known only if both the node and the leader have reported their positions.
-	leaderResponded := slices.ContainsFunc(status.Members, func(member cluster.MemberStatus) bool { return member.Address == status.Leader && member.Reachable })
+	leaderResponded := slices.ContainsFunc(status.Members, func(member cluster.MemberStatus) bool {
+		return member.Address == status.Leader && member.Reachable
+	})
+
 	table := cli.NewTable("server", "state", ">records behind", "version")
 	for _, member := range status.Members {
 		storeNotOpen := member.State == cluster.StateCatchingUp && member.LSN == 0 && member.Lag == 0
@@ -272,6 +288,8 @@ func clusterHealthError(status *cluster.Status) error {
 	return nil
 }
 
+// memberState describes a node for the state column of qserver cluster. leader is the leader's address, or "" if there
+// is none.
 func memberState(member *cluster.MemberStatus, leader string) string {
 	switch {
 	case !member.Reachable && member.State == cluster.StateFaulty:

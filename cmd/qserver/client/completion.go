@@ -29,6 +29,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
+
 	const maxNames = 100
 	rows, _, err := fetchQueues(ctx, server, url.Values{"prefix": {prefix}}, maxNames)
 	if err != nil {
@@ -41,6 +42,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 		if err != nil {
 			continue
 		}
+
 		// Older servers ignore the prefix parameter, so check it here too.
 		if strings.HasPrefix(name, prefix) && plainName.MatchString(name) {
 			names = append(names, name)
@@ -58,6 +60,7 @@ func setKnownFlags(flags *flag.FlagSet, words []string) error {
 		if !isServerFlag || valueMissing {
 			continue
 		}
+
 		if !hasValue {
 			value = words[i+1]
 		}

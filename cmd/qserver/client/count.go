@@ -17,8 +17,11 @@ import (
 // countTimeout is how long a server may take to count the matching messages. It may have to read the whole queue.
 const countTimeout = 10 * time.Minute
 
-// requestCount counts the messages that query selects. It adds a request for progress to query, and prints that.
-func requestCount(ctx context.Context, server *remote.Server, queue string, query url.Values, stderr io.Writer) (apitypes.Count, error) {
+// requestCount asks the server to count the messages that query selects, and shows its progress on stderr. It modifies
+// query.
+func requestCount(
+	ctx context.Context, server *remote.Server, queue string, query url.Values, stderr io.Writer,
+) (apitypes.Count, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 

@@ -90,7 +90,9 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	case "":
 		return cli.UsageError("cron: ACTION is missing (qserver cron -help)")
 	}
-	return cli.UsageError("cron: unknown action %q: use list, add, remove, run, pause or resume (qserver cron -help)", action)
+
+	return cli.UsageError(
+		"cron: unknown action %q: use list, add, remove, run, pause or resume (qserver cron -help)", action)
 }
 
 // maxScheduleBody is the server's limit for the body of a recurring job.
@@ -140,6 +142,7 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 func checkScheduleFlags(schedule *apitypes.Schedule, queue, bodyFile string) error {
 	hasBody := schedule.Base64 != nil
 	hasBodyFile := bodyFile != ""
+
 	switch {
 	case queue == "":
 		return cli.UsageError("cron: -queue is missing (qserver cron -help)")
@@ -162,12 +165,16 @@ func readScheduleBody(path string) ([]byte, error) {
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitNoInput, err)
 	}
+
 	return body, nil
 }
 
 // changeSchedule performs an action on the named recurring job and prints the result. definition is nil unless the
 // action is "add".
-func changeSchedule(ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
+func changeSchedule(
+	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule,
+	asJSON bool, stdout io.Writer,
+) error {
 	raw, err := sendScheduleAction(ctx, server, action, name, definition)
 	if err != nil {
 		return err
@@ -190,8 +197,11 @@ func changeSchedule(ctx context.Context, server *remote.Server, action, name str
 }
 
 // sendScheduleAction sends the request for an action on the named recurring job, and returns the response.
-func sendScheduleAction(ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule) (json.RawMessage, error) {
+func sendScheduleAction(
+	ctx context.Context, server *remote.Server, action, name string, definition *apitypes.Schedule,
+) (json.RawMessage, error) {
 	path := cronPath + "/" + url.PathEscape(name)
+
 	switch action {
 	case "add":
 		return requestJSON(ctx, server, http.MethodPut, path, definition)

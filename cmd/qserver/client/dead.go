@@ -45,11 +45,15 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	selected := bulkRequest{State: "dead"}
 	selected.registerJobFlags(flags) // -class and -search
 	selected.registerIgnoreCaseFlag(flags)
-	flags.Func("error", "", func(text string) error { selected.Filter.Error = &text; return nil })
+	flags.Func("error", "", func(text string) error {
+		selected.Filter.Error = &text
+		return nil
+	})
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 	flags.Func("id", "", messageIDsFlag(&selected.IDs))
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
+
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
@@ -58,7 +62,8 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	// List single messages on request, or for a filter such as -search, which cannot be applied to the groups.
 	if *listMessages || selected.hasPerMessageFilter() {
 		if len(operands) != 1 {
-			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
+			return cli.UsageError(
+				"dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
 		return selected.listDeadMessages(ctx, server, operands[0], limit, *asJSON, stdout, stderr)
 	}
@@ -76,7 +81,9 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 }
 
 // listDeadMessages prints up to limit dead letters that b selects in queue, or says that none matches.
-func (b *bulkRequest) listDeadMessages(ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer) error {
+func (b *bulkRequest) listDeadMessages(
+	ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer,
+) error {
 	found, err := b.writeSelected(ctx, server, queue, limit, asJSON, stdout, stderr)
 	if err != nil {
 		return err
@@ -84,6 +91,7 @@ func (b *bulkRequest) listDeadMessages(ctx context.Context, server *remote.Serve
 	if found > 0 || asJSON {
 		return nil
 	}
+
 	_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(queue))
 	b.hintWiderSearch(stderr)
 	return err
@@ -95,6 +103,7 @@ func writeDeadGroups(screen cli.Screen, list errorList, query errorQuery) error 
 	if err != nil {
 		return err
 	}
+
 	if len(groups) == 0 {
 		scopeText := ofClassText(query.class)
 		if len(query.queues) == 1 {
@@ -103,6 +112,7 @@ func writeDeadGroups(screen cli.Screen, list errorList, query errorQuery) error 
 		_, err := fmt.Fprintf(screen, "no dead messages%s\n", scopeText)
 		return err
 	}
+
 	return writeErrors(screen, groups, query.class)
 }
 
@@ -115,8 +125,10 @@ func writeErrors(screen cli.Screen, groups []apitypes.ErrorGroup, class *string)
 		first := group.First.Local().Format(time.DateTime)
 		last := group.Last.Local().Format(time.DateTime)
 		sampleID := sampleText(group.Sample, group.Breakdown, class)
+
 		leadingCells := []string{count, first, last, sampleID, cli.Quoted(group.Queue)}
 		addErrorRows(table, group.Error, group.Breakdown, class, leadingCells...)
 	}
+
 	return table.Write(withoutWidthLimit(screen))
 }

@@ -12,9 +12,11 @@ import "qserver/cmd/qserver/cli"
 // Commands returns this package's subcommands in the order in which the help lists them.
 func Commands() []cli.Command {
 	return cli.Escaping(
-		topCommand(), statusCommand(), queuesCommand(), queueCommand(), classesCommand(), historyCommand(), workersCommand(), auditCommand(),
-		peekCommand(), putCommand(), takeCommand(), retriesCommand(), failuresCommand(), deadCommand(), redriveCommand(),
-		moveCommand(), cancelCommand(), purgeCommand(),
+		topCommand(), statusCommand(), queuesCommand(), queueCommand(),
+		classesCommand(), historyCommand(), workersCommand(), auditCommand(),
+		peekCommand(), putCommand(), takeCommand(),
+		retriesCommand(), failuresCommand(), deadCommand(),
+		redriveCommand(), moveCommand(), cancelCommand(), purgeCommand(),
 		pauseCommand(), resumeCommand(), setCommand(), applyCommand(), cronCommand(), markCommand(),
 		backupCommand(), clusterCommand(), promoteCommand(), followCommand(),
 	)

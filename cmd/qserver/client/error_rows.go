@@ -38,11 +38,14 @@ type errorList struct {
 
 // fetchErrorGroups requests the dead letters, retries or handled failures that query selects, summarized as one row for
 // each error. It warns on stderr if the list is incomplete.
-func fetchErrorGroups(ctx context.Context, server *remote.Server, query errorQuery, stderr io.Writer) (errorList, error) {
+func fetchErrorGroups(
+	ctx context.Context, server *remote.Server, query errorQuery, stderr io.Writer,
+) (errorList, error) {
 	params := fullPageQuery()
 	if query.class != nil {
 		params.Set("class", *query.class)
 	}
+
 	uri := withQuery(listPath(query.endpoint, query.queues), params)
 	rows, partial, err := server.ListPartial(ctx, uri, query.endpoint)
 	if err != nil {
@@ -56,13 +59,15 @@ func fetchErrorGroups(ctx context.Context, server *remote.Server, query errorQue
 		}
 	}
 	if partial || slices.ContainsFunc(rows, isPartialRow) { // only retries have these fields
-		fmt.Fprintln(stderr, "not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
+		fmt.Fprintln(stderr,
+			"not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
 	}
 
 	rows = limitRows(rows, query.limit, stderr)
 	return errorList{endpoint: query.endpoint, rows: rows, partial: partial}, nil
 }
 
+// writeJSON prints the rows under the name of their endpoint, as in {"retries": […], "partial": true}.
 func (l errorList) writeJSON(w io.Writer) error {
 	output := map[string]any{l.endpoint: l.rows}
 	if l.partial {
@@ -71,6 +76,7 @@ func (l errorList) writeJSON(w io.Writer) error {
 	return json.NewEncoder(w).Encode(output)
 }
 
+// isPartialRow reports whether the server has marked a group of retries as not completely counted.
 func isPartialRow(row json.RawMessage) bool {
 	var group apitypes.RetryGroup
 	if err := json.Unmarshal(row, &group); err != nil {
@@ -146,12 +152,14 @@ func ofClassText(class *string) string {
 	return " of class " + cli.Selector(*class)
 }
 
-// classCounts returns texts such as "230 SyncJob", or none if no message is a framework's job.
+// classCounts formats the number of messages of each job class, as in "230 SyncJob". It returns nil if no message has a
+// job class.
 func classCounts(breakdown apitypes.Breakdown) (texts []string) {
 	hasClass := func(entry apitypes.ClassCount) bool { return entry.Class != "" }
 	if !slices.ContainsFunc(breakdown.Classes, hasClass) {
 		return nil
 	}
+
 	for _, entry := range breakdown.Classes {
 		count := lowerBoundText(entry.Count, breakdown.ClassesPartial)
 		texts = append(texts, count+" "+className(entry.Class))
@@ -162,9 +170,10 @@ func classCounts(breakdown apitypes.Breakdown) (texts []string) {
 	return texts
 }
 
+// className formats a job class for a listing, with a placeholder for messages that have none.
 func className(class string) string { return cli.Selector(cmp.Or(class, "(no job class)")) }
 
-// lowerBoundText formats count, followed by "+" if the count is partial.
+// lowerBoundText formats a count as "12", or as "12+" if it is partial.
 func lowerBoundText(count int64, partial bool) string {
 	if partial {
 		return fmt.Sprint(count, "+")

@@ -48,8 +48,10 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	if err != nil {
 		return err
 	}
+
 	if selected.Filter.Search != nil || selected.Filter.IgnoreCase {
-		return cli.UsageError("failures: handled failures keep no arguments to search; use -class, or qserver history -search")
+		return cli.UsageError(
+			"failures: handled failures keep no arguments to search; use -class, or qserver history -search")
 	}
 
 	query := errorQuery{endpoint: "failures", queues: operands, class: selected.Filter.Class, limit: limit}
@@ -89,6 +91,7 @@ func writeFailureTable(screen cli.Screen, groups []apitypes.FailureGroup) error 
 	return table.Write(withoutWidthLimit(screen))
 }
 
+// writeFullFailures prints a summary line for each group of failures, followed by its latest error in full.
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
 	var out strings.Builder
 	for _, group := range groups {
@@ -96,11 +99,13 @@ func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
 		noun := cli.Plural(int(group.Count), "failure")
 		last := group.Last.Local().Format(time.DateTime)
 		fmt.Fprintf(&out, "%s in %s: %d %s, the last at %s\n", class, cli.Quoted(group.Queue), group.Count, noun, last)
+
 		for line := range strings.Lines(group.LastError) {
 			line = strings.TrimRight(line, "\r\n")
 			fmt.Fprintf(&out, "  %s\n", cli.Printable(line))
 		}
 	}
+
 	_, err := io.WriteString(w, out.String())
 	return err
 }

@@ -68,10 +68,12 @@ func checkGroupFormat(ctx context.Context, server *remote.Server, flag string) e
 	if recovering || supportsGroups {
 		return nil
 	}
+
 	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s needs data format %d, which is not active on this server; "+
 		"upgrade it, or see qserver status for what holds the format back", flag, queue.Format4))
 }
 
+// writeMessageGroups prints a blank line and a table of a queue's message groups, or nothing if there are none.
 func writeMessageGroups(screen cli.Screen, rows []json.RawMessage) error {
 	groups, err := remote.Decode[apitypes.MessageGroup](rows)
 	if err != nil {
@@ -99,6 +101,7 @@ func groupStateText(group *apitypes.MessageGroup) string {
 		text := fmt.Sprintf("held by %d until %s: %s", retry.ID, due, cli.Printable(errorLine))
 		return strings.TrimSuffix(text, ": ") // in case the retry has no error
 	}
+
 	if group.Full {
 		return "at its limit"
 	}
@@ -123,15 +126,18 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) e
 	return nil
 }
 
-// purgeEachState is purgeSelected for an older server. Skipped messages do not stop it, but are reported at the end.
+// purgeEachState deletes the selected ready messages and then the delayed ones, for a server that is too old to do both
+// in one action. Skipped messages do not stop it, but are reported at the end.
 func (c *bulkCommand) purgeEachState(ctx context.Context, selected bulkRequest) error {
-	fmt.Fprintln(c.stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")
+	fmt.Fprintln(c.stderr,
+		"this server is older and misses messages that come due during the purge; check the group afterwards")
 
 	// Delete the ready messages first: deleting a retry that holds the group would let them run.
 	readyErr := c.run(ctx, &bulkRequest{Do: "delete", State: "ready", Filter: selected.Filter})
 	if readyErr != nil && !errors.Is(readyErr, errSkipped) {
 		return readyErr
 	}
+
 	if err := c.run(ctx, &bulkRequest{Do: "delete", State: "delayed", Filter: selected.Filter}); err != nil {
 		return err
 	}
@@ -166,6 +172,7 @@ func (b *bulkRequest) warnOfDelayed(ctx context.Context, server *remote.Server, 
 	if !movesReady || !selectsWholeGroup {
 		return nil
 	}
+
 	delayed := bulkRequest{State: "delayed"}
 	delayed.Filter.Group = b.Filter.Group
 	staying, err := requestCount(ctx, server, queue, delayed.query(), stderr)

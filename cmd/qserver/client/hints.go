@@ -18,8 +18,10 @@ import (
 func commandLine(subcommand, operand string, flags ...string) string {
 	words := append([]string{operand}, flags...)
 	if strings.HasPrefix(operand, "-") {
+		// The operand would be taken for a flag, so move it to the end, after "--".
 		words = append(words[1:], "--", operand)
 	}
+
 	for i, word := range words {
 		words[i] = shell.Quote(word)
 	}
@@ -47,7 +49,9 @@ func unreadText(unread *int64, state string) string {
 	case *unread == 0:
 		return "unread bodies: 0"
 	}
-	return fmt.Sprintf("unread bodies: %d; these %s messages were left out, but may contain the text (docs/erasure.md)", *unread, state)
+
+	return fmt.Sprintf("unread bodies: %d; these %s messages were left out, but may contain the text (docs/erasure.md)",
+		*unread, state)
 }
 
 // hintWiderSearch suggests how to widen a search that found nothing. It prints nothing without -search.
@@ -55,6 +59,7 @@ func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 	if b.Filter.Search == nil {
 		return
 	}
+
 	fmt.Fprintln(stderr, "-search misses text in", unsearchable)
 	fmt.Fprintln(stderr, "-search matches whole words; to widen the search:")
 	if !b.Filter.IgnoreCase {
@@ -84,10 +89,13 @@ func (b *bulkRequest) hintRemainingMatches(ctx context.Context, server *remote.S
 }
 
 // hintMatchesInState repeats the search in one state of queue, and says how many messages match or are unreadable.
-func (b *bulkRequest) hintMatchesInState(ctx context.Context, server *remote.Server, queue, state string, stderr io.Writer) {
+func (b *bulkRequest) hintMatchesInState(
+	ctx context.Context, server *remote.Server, queue, state string, stderr io.Writer,
+) {
 	selection := bulkRequest{State: state}
 	selection.Filter.Search = b.Filter.Search
 	selection.Filter.IgnoreCase = b.Filter.IgnoreCase
+
 	remaining, err := requestCount(ctx, server, queue, selection.query(), stderr)
 	if err != nil {
 		fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
@@ -123,16 +131,18 @@ func (b *bulkRequest) hintRecurringMatches(ctx context.Context, server *remote.S
 
 	search := b.search()
 	for _, schedule := range schedules {
-		body := schedule.Base64
+		body := schedule.Base64 // already decoded by encoding/json
 		if len(body) == 0 {
 			body = []byte(schedule.Body)
 		}
 
 		result := search.Check(body, schedule.Flags)
 		if result.Matched {
-			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n", cli.Quoted(schedule.Name), commandLine("cron remove", schedule.Name))
+			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n",
+				cli.Quoted(schedule.Name), commandLine("cron remove", schedule.Name))
 		} else if result.Unread {
-			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n", cli.Quoted(schedule.Name))
+			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n",
+				cli.Quoted(schedule.Name))
 		}
 	}
 }

@@ -37,13 +37,16 @@ func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
 	s.job.registerJobFlags(flags)
 	s.job.registerIgnoreCaseFlag(flags)
 	flags.Func("id", "", messageIDsFlag(&s.job.IDs))
+
 	flags.Func("error", "", func(text string) error {
 		// The text may be pasted from a listing, which escapes single quotes.
 		setError := listedTextFlag(&s.job.Filter.Error)
 		return setError(strings.ReplaceAll(text, cli.EscapedQuote, "'"))
 	})
+
 	flags.Func("since", "", listedTextFlag(&s.since))
 	flags.Func("until", "", listedTextFlag(&s.until))
+
 	flags.Func("outcome", "", func(text string) error {
 		outcomes, err := joblog.ParseOutcomes(text)
 		s.outcomes = append(s.outcomes, outcomes...)
@@ -59,7 +62,8 @@ func (s *attemptSelectors) query(now time.Time) (url.Values, error) {
 		return nil, cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
 	}
 	if s.job.Filter.IgnoreCase && !s.searchesText() {
-		return nil, cli.UsageError("history: -ignore-case applies only to -search and -error: add one of them, or omit it")
+		return nil, cli.UsageError(
+			"history: -ignore-case applies only to -search and -error: add one of them, or omit it")
 	}
 
 	query := s.job.query()
@@ -82,6 +86,7 @@ func (s *attemptSelectors) applyTimeRange(query url.Values, now time.Time) (err 
 		if err != nil {
 			return cli.UsageError("history: -since %q: %v", *s.since, err)
 		}
+
 		s.rangeText = " since " + since.Local().Format(time.DateTime)
 		query.Set("since", since.UTC().Format(time.RFC3339Nano))
 	}
@@ -92,14 +97,17 @@ func (s *attemptSelectors) applyTimeRange(query url.Values, now time.Time) (err 
 			return cli.UsageError("history: -until %q: %v", *s.until, err)
 		}
 		if !since.Before(until) {
-			return cli.UsageError("history: the range %s is empty; -since must be earlier than -until", periodText(since, until))
+			return cli.UsageError("history: the range %s is empty; -since must be earlier than -until",
+				periodText(since, until))
 		}
+
 		s.rangeText += " until " + until.Local().Format(time.DateTime)
 		query.Set("until", until.UTC().Format(time.RFC3339Nano))
 	}
 	return nil
 }
 
+// searchesText reports whether -search or -error was given.
 func (s *attemptSelectors) searchesText() bool {
 	return s.job.Filter.Search != nil || s.job.Filter.Error != nil
 }
@@ -108,6 +116,7 @@ func (s *attemptSelectors) searchesText() bool {
 func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
 	isMasked := func(attempt apitypes.Attempt) bool { return strings.Contains(attempt.Error, jobinfo.Mask) }
 	hasMaskedError := func(job apitypes.LoggedJob) bool { return slices.ContainsFunc(job.Attempts, isMasked) }
+
 	switch {
 	case s.job.Filter.Error == nil:
 		return ""
@@ -147,12 +156,14 @@ func (s *attemptSelectors) noMatchAdvice() string {
 			hints.WriteString("to match both upper and lower case, pass -ignore-case\n")
 		}
 	}
+
 	if s.job.Filter.Class != nil {
 		hints.WriteString("-class takes the exact name, as qserver classes lists it\n")
 	}
 	if s.hasTimeRange() || len(s.outcomes) > 0 {
 		hints.WriteString("to widen the search, omit -since, -until or -outcome\n")
 	}
+
 	hints.WriteString("for jobs that are still waiting or running, use qserver peek QUEUE -state all\n")
 	return hints.String()
 }

@@ -27,6 +27,7 @@ disappear shortly afterwards, qserver top mentions the marker.
 	}
 }
 
+// mark implements qserver mark, which records an event such as a deploy in the server's history.
 func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("mark", environ)
 	operands, err := cli.Parse(flags, args, "TEXT")
@@ -39,6 +40,7 @@ func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	if err != nil {
 		return err
 	}
+
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(raw)
 	}
