@@ -47,25 +47,25 @@ func (c *Classes) UseClock(now func() time.Time) {
 }
 
 // Assign gives a delivery its job class, unless that is empty or the delivery has ended.
-func (c *Classes) Assign(n *Note, class []byte) {
+func (c *Classes) Assign(delivery *Note, class []byte) {
 	if len(class) == 0 {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !n.ended && n.class == nil {
-		n.class = c.names.intern(class)
+	if !delivery.ended && delivery.class == nil {
+		delivery.class = c.names.intern(class)
 	}
 }
 
 // Of returns the job class of a running delivery, or "".
-func (c *Classes) Of(n *Note) string {
+func (c *Classes) Of(delivery *Note) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if n.class == nil {
+	if delivery.class == nil {
 		return ""
 	}
-	return n.class.text
+	return delivery.class.text
 }
 
 // end marks a delivery as ended, and returns its job class, or "" if it has none. If the job failed, succeeded or was
@@ -81,8 +81,8 @@ func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 	}
 	skipped := result.dropped()
 	if failed || skipped || result.Outcome == apitypes.OutcomeSucceeded {
-		if r := c.rowFor(result.Queue, class, result.Time); r != nil {
-			r.add(result, failed, c.deployedAt)
+		if row := c.rowFor(result.Queue, class, result.Time); row != nil {
+			row.add(result, failed, c.deployedAt)
 		}
 	}
 	c.names.release(class)
@@ -128,19 +128,19 @@ func (c *Classes) allLocked() []*row {
 
 func anyRow(*row) bool { return true }
 
-// snapshot copies r under c.mu. The copy's series shares memory with r, and must not be used.
-func (c *Classes) snapshot(r *row) row {
+// snapshot copies row under c.mu. The copy's series shares memory with row, and must not be used.
+func (c *Classes) snapshot(row *row) row {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return *r
+	return *row
 }
 
 // Each calls use for every row, ordered by queue and class. It holds no lock during the calls.
 func (c *Classes) Each(use func(Stats)) {
 	now := c.now().UnixMilli()
-	for _, r := range c.sorted(anyRow) {
-		r := c.snapshot(r)
-		use(r.stats(now))
+	for _, row := range c.sorted(anyRow) {
+		row := c.snapshot(row)
+		use(row.stats(now))
 	}
 }
 
@@ -163,8 +163,8 @@ func (c *Classes) Failing() (failing []Stats) {
 func (c *Classes) ClearFailing() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, r := range c.rows {
-		r.streak = streak{}
+	for _, row := range c.rows {
+		row.streak = streak{}
 	}
 }
 
@@ -176,13 +176,13 @@ func (c *Classes) List() []apitypes.Class {
 	rows := c.sorted(anyRow)
 	list := make([]apitypes.Class, len(rows))
 	for i, liveRow := range rows {
-		r := c.snapshot(liveRow)
-		list[i] = apitypes.Class{Queue: r.queue.name, Class: r.class.text, Other: r.isOther(), ClassFigures: r.total.summary()}
-		if r.streak.failing(now) {
-			list[i].FailingSinceMS = r.streak.first
+		row := c.snapshot(liveRow)
+		list[i] = apitypes.Class{Queue: row.queue.name, Class: row.class.text, Other: row.isOther(), ClassFigures: row.total.summary()}
+		if row.streak.failing(now) {
+			list[i].FailingSinceMS = row.streak.first
 		}
 		if hasDeploy {
-			list[i].Before, list[i].After = new(r.beforeDeploy.summary()), new(r.sinceDeploy.summary())
+			list[i].Before, list[i].After = new(row.beforeDeploy.summary()), new(row.sinceDeploy.summary())
 		}
 	}
 	return list
@@ -192,8 +192,8 @@ func (c *Classes) List() []apitypes.Class {
 func (c *Classes) Series(queue, class string) []apitypes.ClassPoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.rows[rowKey{c.queues[queue], c.names.byText[class]}]; r != nil {
-		return r.series.summary()
+	if row := c.rows[rowKey{c.queues[queue], c.names.byText[class]}]; row != nil {
+		return row.series.summary()
 	}
 	return nil
 }
@@ -210,8 +210,8 @@ func (c *Classes) Since() int64 {
 func (c *Classes) Restart() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, r := range c.rows {
-		c.evict(r)
+	for _, row := range c.rows {
+		c.evict(row)
 	}
 	clear(c.queues)
 	clear(c.candidates)
@@ -222,17 +222,17 @@ func (c *Classes) Restart() {
 // Mark records a deploy, and starts a new "after" period for every class. The period that ends becomes the class's
 // "before" baseline. An existing baseline is kept if the class did not run in that period, or if the period was
 // shorter than sameDeploy.
-func (c *Classes) Mark(m apitypes.Mark) {
+func (c *Classes) Mark(mark apitypes.Mark) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.now().UnixMilli()
-	for _, r := range c.allLocked() {
-		if r.beforeDeploy.count() == 0 || (r.sinceDeploy.count() > 0 && now-c.deployedAt >= sameDeploy) {
-			r.beforeDeploy = r.sinceDeploy
+	for _, row := range c.allLocked() {
+		if row.beforeDeploy.count() == 0 || (row.sinceDeploy.count() > 0 && now-c.deployedAt >= sameDeploy) {
+			row.beforeDeploy = row.sinceDeploy
 		}
-		r.sinceDeploy = periodStats{}
+		row.sinceDeploy = periodStats{}
 	}
-	c.mark, c.deployedAt = &m, now
+	c.mark, c.deployedAt = &mark, now
 }
 
 // LastMark returns the last argument of Mark since Restart, or nil.

@@ -6,18 +6,18 @@ import (
 )
 
 // auditCommand adds a command of the memcached port to the audit log. The audit log does its own locking.
-func (s *instance) auditCommand(c memcache.Change) {
+func (s *instance) auditCommand(change memcache.Change) {
 	result := "ok"
-	if c.Err != nil {
-		result = c.Err.Error()
+	if change.Err != nil {
+		result = change.Err.Error()
 	}
 	s.web.Record(api.Change{
-		Who:    c.User,
-		From:   c.Address,
+		Who:    change.User,
+		From:   change.Address,
 		Via:    "memcached",
-		Do:     c.Action,
-		Queue:  c.Queue,
-		Text:   c.Detail,
+		Do:     change.Action,
+		Queue:  change.Queue,
+		Text:   change.Detail,
 		Result: result,
 	})
 }

@@ -40,8 +40,8 @@ type clientCAs struct {
 }
 
 func openCertificates(settings *config.Config, endpoints []endpoint) (*certificates, error) {
-	c := &certificates{settings: settings, endpoints: endpoints}
-	return c, cmp.Or(c.reload(), c.reloadClientCAs())
+	certs := &certificates{settings: settings, endpoints: endpoints}
+	return certs, cmp.Or(certs.reload(), certs.reloadClientCAs())
 }
 
 // reload reads the server's TLS certificate and key again or, with -tls-issuer-cert, those of the CA from which it
@@ -100,9 +100,9 @@ func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
 		return nil, err
 	}
 
-	get := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &pair, nil }
+	getCertificate := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &pair, nil }
 	return &loadedCertificates{
-		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
+		config:   &tls.Config{GetCertificate: getCertificate, MinVersion: tls.VersionTLS12},
 		leaf:     pair.Leaf,
 		expiries: []expiry{{"tls-cert", c.settings.TLSCert, firstToExpire(&pair)}},
 	}, nil
@@ -137,9 +137,9 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 		return nil, err
 	}
 
-	get := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return renewer.Certificate(time.Now()) }
+	getCertificate := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return renewer.Certificate(time.Now()) }
 	return &loadedCertificates{
-		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
+		config:   &tls.Config{GetCertificate: getCertificate, MinVersion: tls.VersionTLS12},
 		leaf:     issued.Leaf,
 		expiries: []expiry{{"tls-issuer-cert", c.settings.TLSIssuerCert, ca.Certificate}},
 	}, nil
@@ -148,11 +148,11 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 // namesToIssue lists the host names and IP addresses by which clients may reach this server.
 func (c *certificates) namesToIssue() []string {
 	names := append([]string{"localhost", "127.0.0.1", "::1"}, c.settings.AdminHosts...)
-	for _, at := range c.endpoints {
-		names = append(names, hostsOf(at)...)
+	for _, endpoint := range c.endpoints {
+		names = append(names, hostsOf(endpoint)...)
 	}
-	if host, _, err := net.SplitHostPort(c.settings.ClusterListen); err == nil {
-		names = append(names, host)
+	if clusterHost, _, err := net.SplitHostPort(c.settings.ClusterListen); err == nil {
+		names = append(names, clusterHost)
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return name == "" || net.ParseIP(name).IsUnspecified() })
 }

@@ -24,24 +24,24 @@ func (s *instance) clockOffsets() map[string]time.Duration {
 }
 
 // clockProblems returns a problem for each slave or cluster node whose clock is wrong, sorted by server.
-func (s *instance) clockProblems() (all []api.Problem) {
-	texts := make(map[string]string)
+func (s *instance) clockProblems() (problems []api.Problem) {
+	textByServer := make(map[string]string)
 	if s.cluster != nil {
-		texts = s.cluster.WrongClocks()
+		textByServer = s.cluster.WrongClocks()
 	}
 	for name, offset := range s.replica.master.ClockOffsets() {
 		if offset.Wrong() {
-			texts[name] = offset.Describe("slave "+name, "its master")
+			textByServer[name] = offset.Describe("slave "+name, "its master")
 		}
 	}
 
-	for _, server := range slices.Sorted(maps.Keys(texts)) {
-		all = append(all, api.Problem{
+	for _, server := range slices.Sorted(maps.Keys(textByServer)) {
+		problems = append(problems, api.Problem{
 			Kind:   apitypes.ProblemClock,
 			Level:  apitypes.LevelWarn,
 			Server: server,
-			Text:   texts[server],
+			Text:   textByServer[server],
 		})
 	}
-	return all
+	return problems
 }

@@ -44,8 +44,8 @@ func (s *instance) drain(timeout time.Duration) {
 // the goroutine that watches the store.
 func (s *instance) drainContext(timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	var wg sync.WaitGroup
-	wg.Go(func() {
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
 		select {
 		case <-s.store.Failed():
 			cancel()
@@ -54,7 +54,7 @@ func (s *instance) drainContext(timeout time.Duration) (context.Context, context
 	})
 	return ctx, func() {
 		cancel()
-		wg.Wait()
+		watcher.Wait()
 	}
 }
 
@@ -115,14 +115,14 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 // for the goroutine that watches for that.
 func (s *instance) untilNoForwardedClients(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
-	var wg sync.WaitGroup
-	wg.Go(func() {
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
 		defer cancel()
 		s.awaitNoForwardedClients(ctx)
 	})
 	return ctx, func() {
 		cancel()
-		wg.Wait()
+		watcher.Wait()
 	}
 }
 
@@ -152,13 +152,13 @@ func (s *instance) fetchBusyClientsFromLeader(ctx context.Context) (map[string]b
 		return nil, err
 	}
 
-	holders := make(map[string]bool)
-	for _, w := range list.Workers {
-		truncated := w.HeldCount > int64(len(w.Held)) // the messages that are not listed may have no lease
-		holdsUnleased := slices.ContainsFunc(w.Held, func(h apitypes.Held) bool { return h.LeaseMS == 0 })
+	busyClients := make(map[string]bool)
+	for _, worker := range list.Workers {
+		truncated := worker.HeldCount > int64(len(worker.Held)) // the messages that are not listed may have no lease
+		holdsUnleased := slices.ContainsFunc(worker.Held, func(msg apitypes.Held) bool { return msg.LeaseMS == 0 })
 		if truncated || holdsUnleased {
-			holders[w.Address] = true
+			busyClients[worker.Address] = true
 		}
 	}
-	return holders, nil
+	return busyClients, nil
 }

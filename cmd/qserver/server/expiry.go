@@ -19,46 +19,46 @@ type expiry struct {
 
 // expiries returns the first certificate to expire in each of the configured files.
 func (g *credentials) expiries() (all []expiry) {
-	if c := g.certificates; c != nil {
-		all = slices.Clone(c.current.Load().expiries)
-		if cas := c.clientCAs.Load(); cas != nil {
+	if certs := g.certificates; certs != nil {
+		all = slices.Clone(certs.current.Load().expiries)
+		if cas := certs.clientCAs.Load(); cas != nil {
 			all = append(all, cas.expiry)
 		}
 	}
-	if p := g.peerCAs; p != nil {
-		all = append(all, expiry{"admin-ca", p.File, p.FirstToExpire()})
+	if peerCAs := g.peerCAs; peerCAs != nil {
+		all = append(all, expiry{"admin-ca", peerCAs.File, peerCAs.FirstToExpire()})
 	}
-	return slices.DeleteFunc(all, func(e expiry) bool { return e.Certificate == nil })
+	return slices.DeleteFunc(all, func(cert expiry) bool { return cert.Certificate == nil })
 }
 
 // expiring returns the certificates that have expired, or will within expiryNotice.
 func (g *credentials) expiring() []expiry {
-	return slices.DeleteFunc(g.expiries(), func(e expiry) bool { return time.Until(e.NotAfter) >= expiryNotice })
+	return slices.DeleteFunc(g.expiries(), func(cert expiry) bool { return time.Until(cert.NotAfter) >= expiryNotice })
 }
 
 func (g *credentials) expiryByFlag() map[string]time.Time {
 	times := make(map[string]time.Time)
-	for _, e := range g.expiries() {
-		times[e.flag] = e.NotAfter
+	for _, cert := range g.expiries() {
+		times[cert.flag] = cert.NotAfter
 	}
 	return times
 }
 
-func (g *credentials) warnings() (all []string) {
-	for _, e := range g.expiring() {
+func (g *credentials) warnings() (warnings []string) {
+	for _, cert := range g.expiring() {
 		verb := "expires"
-		if time.Now().After(e.NotAfter) {
+		if time.Now().After(cert.NotAfter) {
 			verb = "expired"
 		}
-		all = append(all, fmt.Sprintf("the certificate %q in -%s %s %s at %s: replace it and send SIGHUP",
-			e.Subject, e.flag, e.file, verb, e.NotAfter.UTC().Format(time.RFC3339)))
+		warnings = append(warnings, fmt.Sprintf("the certificate %q in -%s %s %s at %s: replace it and send SIGHUP",
+			cert.Subject, cert.flag, cert.file, verb, cert.NotAfter.UTC().Format(time.RFC3339)))
 	}
-	return all
+	return warnings
 }
 
 func (s *Server) warnOfExpiry() {
-	for _, e := range s.credentials.expiring() {
-		s.log.Warn("the certificate expires soon or has expired", "file", e.file, "ends", e.NotAfter, "subject", e.Subject.String())
+	for _, cert := range s.credentials.expiring() {
+		s.log.Warn("the certificate expires soon or has expired", "file", cert.file, "ends", cert.NotAfter, "subject", cert.Subject.String())
 	}
 }
 

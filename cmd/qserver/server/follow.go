@@ -19,32 +19,32 @@ const switchoverLag = 1000
 
 // serveFollow handles the HTTP request of qserver follow.
 func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replication.RoleAnswer, error) {
-	q := r.URL.Query()
-	var to string
+	query := r.URL.Query()
+	var master string
 	timeout := replication.HandOverTimeout
-	if err := config.Address(&to)(q.Get("master")); err != nil {
-		return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "master=%s: %v", q.Get("master"), err)
+	if err := config.Address(&master)(query.Get("master")); err != nil {
+		return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "master=%s: %v", query.Get("master"), err)
 	}
-	if text := q.Get("timeout"); text != "" {
+	if text := query.Get("timeout"); text != "" {
 		if err := config.Duration(&timeout, time.Millisecond, time.Minute)(text); err != nil {
 			return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "timeout=%s: %v", text, err)
 		}
 	}
-	return s.follow(ctx, to, timeout)
+	return s.follow(ctx, master, timeout)
 }
 
 // fetchPeerStatus requests the replication status of the server at address.
-func (s *instance) fetchPeerStatus(ctx context.Context, address string) (p remote.PeerStatus, err error) {
-	return p, remote.Ask(ctx, s.peerClient(address), http.MethodGet, "/api/v1/replication", nil, &p)
+func (s *instance) fetchPeerStatus(ctx context.Context, address string) (status remote.PeerStatus, err error) {
+	return status, remote.Ask(ctx, s.peerClient(address), http.MethodGet, "/api/v1/replication", nil, &status)
 }
 
 // follow handles qserver follow: it makes this server a slave of the one at address, which must be a replica of the
 // same data. A slave just changes its master. A master swaps roles with that server, which must be its slave; timeout
 // then limits each wait for that slave to catch up. follow holds replica.changeMu throughout.
 func (s *instance) follow(ctx context.Context, address string, timeout time.Duration) (replication.RoleAnswer, error) {
-	r := s.replica
+	replica := s.replica
 	result := replication.RoleAnswer{Role: "slave", Master: address}
-	store, ctx, endChange, err := r.beginChange(ctx)
+	store, ctx, endChange, err := replica.beginChange(ctx)
 	if err != nil {
 		return result, err
 	}
@@ -54,7 +54,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	result.Was = store.Master() // "" if this server is a master
 	result.LSN = self.Position.LSN
 	result.Epoch = self.Epoch
-	alreadyFollows := result.Was == address && r.currentSlave() != nil
+	alreadyFollows := result.Was == address && replica.currentSlave() != nil
 	if alreadyFollows {
 		return result, nil
 	}
@@ -208,9 +208,9 @@ func (s *instance) promotePeer(ctx context.Context, store *storage.Store, addres
 // requestPromotion sends a forced promotion to the server at address. Even with an error, it reports whether a
 // connection was ever made. Without one, the request cannot have reached that server.
 func (s *instance) requestPromotion(ctx context.Context, address string) (epoch uint64, connected bool, err error) {
-	port := s.peerClient(address)
+	client := s.peerClient(address)
 	dialed := false
-	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
+	client.Connect = func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := s.dialer.Dial(ctx, address)
 		if err == nil {
 			dialed = true
@@ -219,13 +219,13 @@ func (s *instance) requestPromotion(ctx context.Context, address string) (epoch 
 	}
 
 	var response replication.RoleAnswer
-	err = remote.Ask(ctx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &response)
+	err = remote.Ask(ctx, client, http.MethodPost, replication.PromotePath+"?force=true", nil, &response)
 	return response.Epoch, dialed, err
 }
 
 // resumeAsMaster makes this server the master again after StepDown. It returns err, joined with any errors of its own.
-func (s *instance) resumeAsMaster(st *storage.Store, err error) error {
-	return errors.Join(err, s.writeRole(""), st.Promote())
+func (s *instance) resumeAsMaster(store *storage.Store, err error) error {
+	return errors.Join(err, s.writeRole(""), store.Promote())
 }
 
 // waitForSlave waits until a slave has all records up to lsn on disk. name is the slave's -sid. It fails at once if
@@ -236,11 +236,11 @@ func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, ti
 	for {
 		// durable has the last LSN on each connected slave's disk, and changed signals when to look again.
 		durable, changed := s.replica.master.Acked()
-		have, connected := durable[name]
+		slaveLSN, connected := durable[name]
 		switch {
 		case !connected:
 			return refusal(http.StatusConflict, "the slave with -sid %s is not currently following this server", name)
-		case have >= lsn:
+		case slaveLSN >= lsn:
 			return nil
 		}
 
@@ -250,7 +250,7 @@ func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, ti
 			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return refusal(http.StatusServiceUnavailable, "switchover canceled: this server is shutting down, or the client disconnected")
 			}
-			return refusal(http.StatusGatewayTimeout, "the slave with -sid %s is %d records behind after %v; this server remains the master", name, lsn-have, timeout)
+			return refusal(http.StatusGatewayTimeout, "the slave with -sid %s is %d records behind after %v; this server remains the master", name, lsn-slaveLSN, timeout)
 		}
 	}
 }

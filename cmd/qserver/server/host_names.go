@@ -25,14 +25,14 @@ const hostNameWait = 2 * time.Minute
 // AwaitHostNames retries the host names in a cluster node's -listen and -admin until they resolve, because
 // orchestrators publish a node's name only after it has started. It gives up after hostNameWait and leaves the error to
 // New.
-func AwaitHostNames(ctx context.Context, c *config.Config, lookup func(context.Context, string) ([]string, error), stderr io.Writer) {
-	if len(c.Cluster) == 0 {
+func AwaitHostNames(ctx context.Context, cfg *config.Config, lookup func(context.Context, string) ([]string, error), stderr io.Writer) {
+	if len(cfg.Cluster) == 0 {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, hostNameWait)
 	defer cancel()
-	for _, host := range []string{hostName(c.Listen), hostName(c.Admin)} {
+	for _, host := range []string{hostName(cfg.Listen), hostName(cfg.Admin)} {
 		if host == "" {
 			continue
 		}

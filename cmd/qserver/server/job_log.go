@@ -55,24 +55,24 @@ func (s *Server) closeJobLog(failed bool) {
 	if s.jobLog == nil {
 		return
 	}
-	wait := time.Second
+	timeout := time.Second
 	if failed {
-		wait = abandonTimeout / 2
+		timeout = abandonTimeout / 2
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), wait)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	s.jobLog.Close(ctx)
 }
 
 // searchJobLogs searches this server's job log and, in a cluster, those of the other nodes. A master and its slaves do
 // not search each other's logs, so there the result notes that it may be incomplete.
-func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.JobHistory, error) {
+func (s *instance) searchJobLogs(ctx context.Context, query joblog.Query) (apitypes.JobHistory, error) {
 	if err := s.acquireJobSearch(ctx); err != nil {
 		return apitypes.JobHistory{}, err
 	}
 	defer s.releaseJobSearch()
 
-	found, err := joblog.Search(ctx, s.jobLogNodes(), q)
+	found, err := joblog.Search(ctx, s.jobLogNodes(), query)
 	searchedAlone := s.cluster == nil && s.jobLog != nil
 	if searchedAlone && s.usesReplication() {
 		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: apitypes.OtherServers,
@@ -113,15 +113,15 @@ func (s *instance) usesReplication() bool { return s.config.SID > 0 || len(s.rep
 
 // scanJobLogForPeer scans this node's job log for another cluster node, which has authenticated the user. It takes
 // the user's permissions from this node's accounts, which may be newer.
-func (s *Server) scanJobLogForPeer(ctx context.Context, r joblog.Request) (joblog.Result, error) {
+func (s *Server) scanJobLogForPeer(ctx context.Context, request joblog.Request) (joblog.Result, error) {
 	// access.Secret is the user name of clients that authenticate with the server's secret instead of an account.
-	needsAccount := r.User != access.Secret
+	needsAccount := request.User != access.Secret
 	if accounts := s.credentials.accounts; accounts != nil && needsAccount {
-		user, ok := accounts.User(r.User)
+		user, ok := accounts.User(request.User)
 		if !ok {
 			return joblog.Result{}, errors.New("the user is not in its -auth-file")
 		}
-		r.Rights = user.Rights.String()
+		request.Rights = user.Rights.String()
 	}
-	return s.jobLog.Scan(ctx, r)
+	return s.jobLog.Scan(ctx, request)
 }

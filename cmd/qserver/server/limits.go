@@ -15,20 +15,20 @@ const ownDescriptors = 128
 // connectionLimits returns the connection limits of the memcached port and the HTTP port. It lowers them to fit the
 // process's limit on open files, so that clients cannot use up the file descriptor that the next segment of the
 // update log needs. Go's runtime has already raised the soft limit to the hard one.
-func connectionLimits(c *config.Config, log *slog.Logger) (memcached, http int) {
+func connectionLimits(cfg *config.Config, log *slog.Logger) (memcached, http int) {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
-		return c.MaxConns, maxAdminConns
+		return cfg.MaxConns, maxAdminConns
 	}
 	limit := int(min(files.Cur, 1<<30))
-	if len(c.Cluster) > 0 {
+	if len(cfg.Cluster) > 0 {
 		limit -= min(cluster.MaxGreeting, limit/2)
 		limit /= 2 // each client may have a connection to the leader, too
 	}
-	memcached, http = shareDescriptors(limit, c.MaxConns)
-	if memcached < c.MaxConns {
+	memcached, http = shareDescriptors(limit, cfg.MaxConns)
+	if memcached < cfg.MaxConns {
 		log.Warn("fewer connections than -max-conns: file descriptors are limited", "limit", files.Cur, "connections", memcached,
-			"max_conns", c.MaxConns, "to_raise_it", "ulimit -n, or LimitNOFILE in a service unit")
+			"max_conns", cfg.MaxConns, "to_raise_it", "ulimit -n, or LimitNOFILE in a service unit")
 	}
 	return memcached, http
 }

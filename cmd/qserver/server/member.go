@@ -16,15 +16,15 @@ import (
 )
 
 func (s *Server) clusterOptions() cluster.Options {
-	c := s.config
+	cfg := s.config
 	return cluster.Options{
 		Dir:     s.dataDir,
-		Address: c.ClusterListen,
-		Peers:   c.Cluster,
+		Address: cfg.ClusterListen,
+		Peers:   cfg.Cluster,
 		Secret:  s.clusterSecret,
-		Timeout: c.ClusterTimeout,
-		Wait:    c.ClusterWait,
-		KeepLog: min(c.LogKeep, 1<<30),
+		Timeout: cfg.ClusterTimeout,
+		Wait:    cfg.ClusterWait,
+		KeepLog: min(cfg.LogKeep, 1<<30),
 		Version: version,
 		FS:      s.options.FS,
 		Log:     s.log,
@@ -51,14 +51,14 @@ func (s *Server) openCluster(ctx context.Context) error {
 		return clusterError(err)
 	}
 
-	ln, err := s.listenCluster()
+	listener, err := s.listenCluster()
 	if err != nil {
 		return errors.Join(err, node.Close())
 	}
 
-	s.log.Info("cluster port open", "address", ln.Addr().String())
+	s.log.Info("cluster port open", "address", listener.Addr().String())
 	s.cluster = node
-	go func() { _ = node.Serve(ln) }()
+	go func() { _ = node.Serve(listener) }()
 	return nil
 }
 
@@ -68,26 +68,26 @@ func (s *Server) openCluster(ctx context.Context) error {
 func (s *Server) listenCluster() (net.Listener, error) {
 	address := s.config.ClusterListen
 	_, port, _ := net.SplitHostPort(address)
-	everywhere, err := resolve("cluster-listen", ":"+port)
+	allInterfaces, err := resolve("cluster-listen", ":"+port)
 	if err != nil {
 		return nil, err
 	}
-	everywhere.text = address // errors name the address as it was configured
+	allInterfaces.text = address // errors name the address as it was configured
 
 	if hostName(address) != "" { // it need not resolve yet: the other nodes look it up each time they connect
-		return s.ports.listen(everywhere)
+		return s.ports.listen(allInterfaces)
 	}
 
-	at, err := resolve("cluster-listen", address)
+	configured, err := resolve("cluster-listen", address)
 	if err != nil {
 		return nil, err
 	}
-	ln, err := s.ports.listen(at)
+	listener, err := s.ports.listen(configured)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		s.log.Warn("the -cluster-listen address is not local to this machine: the cluster port listens on all interfaces", "address", at.text)
-		return s.ports.listen(everywhere)
+		s.log.Warn("the -cluster-listen address is not local to this machine: the cluster port listens on all interfaces", "address", configured.text)
+		return s.ports.listen(allInterfaces)
 	}
-	return ln, err
+	return listener, err
 }
 
 // joinCluster attaches this instance's store and handlers to the cluster node, if there is one.
@@ -103,7 +103,7 @@ func (s *instance) joinCluster() error {
 
 	err := s.cluster.Attach(cluster.Server{
 		Store:         s.store,
-		ServeClient:   func(nc net.Conn, c cluster.Client) { s.memcached.ServeClient(nc, memcache.Client(c)) },
+		ServeClient:   func(conn net.Conn, client cluster.Client) { s.memcached.ServeClient(conn, memcache.Client(client)) },
 		API:           s.web.Trusted(),
 		FinishLeading: s.memcached.FinishLeading,
 		DrainFollower: s.memcached.DrainFollower,
@@ -144,8 +144,8 @@ const clusterCloseTimeout = 3 * time.Second
 type relay struct{ *cluster.Node }
 
 // Connect implements memcache.Cluster.
-func (r relay) Connect(ctx context.Context, c memcache.Client) (net.Conn, error) {
-	return r.Node.Connect(ctx, cluster.Client(c))
+func (r relay) Connect(ctx context.Context, client memcache.Client) (net.Conn, error) {
+	return r.Node.Connect(ctx, cluster.Client(client))
 }
 
 // clusterEvents returns the channel on which the node reports that the server must stop or reopen its store.
@@ -196,12 +196,12 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 		return cannotRejoinError(dataErr, err)
 	}
 
-	aside, err := cluster.SetAsideFor(s.dataDir, dataErr)
+	oldDataDir, err := cluster.SetAsideFor(s.dataDir, dataErr)
 	if err != nil {
 		return errors.Join(dataErr, err)
 	}
 	s.setAside.Store(true) // the statistics report this as damage
-	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", dataErr, "kept_in", aside)
+	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", dataErr, "kept_in", oldDataDir)
 
 	if err := s.openCluster(ctx); err != nil {
 		return err

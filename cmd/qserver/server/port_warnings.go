@@ -7,10 +7,10 @@ import (
 
 // PortWarnings describes the settings of the ports that are valid, but probably not intended. Run logs them.
 func (s *Server) PortWarnings() (warnings []string) {
-	for _, e := range []endpoint{s.listenEndpoint, s.adminEndpoint} {
-		if e.loopbackByAccident() {
+	for _, port := range []endpoint{s.listenEndpoint, s.adminEndpoint} {
+		if port.loopbackByAccident() {
 			warnings = append(warnings, fmt.Sprintf("-%s %s resolves to the loopback address %s, so other machines cannot connect:"+
-				" use 0.0.0.0 or this machine's IP address, or correct /etc/hosts", e.flag, e.text, e.addr.IP))
+				" use 0.0.0.0 or this machine's IP address, or correct /etc/hosts", port.flag, port.text, port.addr.IP))
 		}
 	}
 
@@ -26,14 +26,14 @@ func (s *Server) PortWarnings() (warnings []string) {
 	return warnings
 }
 
-func (s *Server) unencryptedWarning(e endpoint) string {
+func (s *Server) unencryptedWarning(port endpoint) string {
 	remedy := "-tls-cert and -tls-ports both"
 	if s.credentials.certificates != nil {
 		remedy = "-tls-ports both"
-	} else if e.flag == "listen" {
+	} else if port.flag == "listen" {
 		remedy = "-tls-cert"
 	}
-	return fmt.Sprintf("passwords are sent unencrypted: -%s is not a loopback address and does not use TLS (%s)", e.flag, remedy)
+	return fmt.Sprintf("passwords are sent unencrypted: -%s is not a loopback address and does not use TLS (%s)", port.flag, remedy)
 }
 
 // loopbackByAccident reports whether e has an ordinary host name that resolves to loopback, as a machine's own name

@@ -13,8 +13,8 @@ import (
 )
 
 // describeProblem returns a problem's description, in the CLI's wording, and the command to suggest in the log.
-func (s *instance) describeProblem(p *api.Problem) (text, command string) {
-	return wording.Problem(p), s.withAdminFlag(p.Command)
+func (s *instance) describeProblem(problem *api.Problem) (text, command string) {
+	return wording.Problem(problem), s.withAdminFlag(problem.Command)
 }
 
 // withAdminFlag inserts -admin ADDRESS after the subcommand of a suggested command, such as "qserver cluster", if

@@ -24,16 +24,16 @@ func (s *Server) publicReloadFailure() error {
 }
 
 // reloadProblems returns a problem for this server and for each of the followers, if its last reload failed.
-func (s *instance) reloadProblems(followers []cluster.MemberStatus) (all []api.Problem) {
+func (s *instance) reloadProblems(followers []cluster.MemberStatus) (problems []api.Problem) {
 	if err := s.publicReloadFailure(); err != nil {
-		all = append(all, reloadProblem(s.config.ClusterListen, err.Error()))
+		problems = append(problems, reloadProblem(s.config.ClusterListen, err.Error()))
 	}
-	for _, m := range followers {
-		if m.ReloadError != "" {
-			all = append(all, reloadProblem(m.Address, m.ReloadError))
+	for _, follower := range followers {
+		if follower.ReloadError != "" {
+			problems = append(problems, reloadProblem(follower.Address, follower.ReloadError))
 		}
 	}
-	return all
+	return problems
 }
 
 // reloadProblem describes a failed reload. node is empty outside a cluster.

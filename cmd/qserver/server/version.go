@@ -15,31 +15,31 @@ var version = buildVersion(debug.ReadBuildInfo())
 // buildVersion returns a semantic version: the release number, then as build metadata the commit and whether the work
 // tree was modified, as in 1.6.0+0123456789ab.dirty. A build without version control information has the number only.
 func buildVersion(info *debug.BuildInfo, ok bool) string {
-	v := nextRelease
+	semver := nextRelease
 	if !ok || info.Main.Path != "qserver" { // embedded: the tag and commit are another program's
-		return v
+		return semver
 	}
 
 	releaseTag := regexp.MustCompile(`^v(\d+\.\d+\.\d+)(\+|$)`) // v1.6.0 or v1.6.0+dirty, but no pseudo-version
 	if match := releaseTag.FindStringSubmatch(info.Main.Version); match != nil {
-		v = match[1]
+		semver = match[1]
 	}
 
 	settings := make(map[string]string)
-	for _, s := range info.Settings {
-		settings[s.Key] = s.Value
+	for _, setting := range info.Settings {
+		settings[setting.Key] = setting.Value
 	}
 	commit := settings["vcs.revision"]
 	if commit == "" {
-		return v
+		return semver
 	}
 
 	const shortHashLen = 12
-	v += "+" + commit[:min(shortHashLen, len(commit))]
+	semver += "+" + commit[:min(shortHashLen, len(commit))]
 	if settings["vcs.modified"] == "true" {
-		v += ".dirty"
+		semver += ".dirty"
 	}
-	return v
+	return semver
 }
 
 // Version returns the version that the server reports.

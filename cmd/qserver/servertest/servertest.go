@@ -33,21 +33,21 @@ func Start(t testing.TB, flags ...string) *Server {
 	}
 
 	defaults := []string{"-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-drain", "0s"}
-	c, err := config.Parse(append(defaults, flags...), nil) // ignore the environment
+	cfg, err := config.Parse(append(defaults, flags...), nil) // ignore the environment
 	check(err)
 
-	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	logFile, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	check(err)
-	t.Cleanup(func() { finishLog(t, log, flags) })
+	t.Cleanup(func() { finishLog(t, logFile, flags) })
 
 	ready := make(chan struct{})
-	s, err := server.New(c, server.Options{
-		Log:     slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: c.LogLevel})),
+	srv, err := server.New(cfg, server.Options{
+		Log:     slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: cfg.LogLevel})),
 		OnReady: func(*server.Server) { close(ready) },
 	})
 	check(err)
 
-	runErr, stop := runInBackground(t, s)
+	runErr, stop := runInBackground(t, srv)
 	t.Cleanup(stop)
 
 	select {
@@ -57,24 +57,24 @@ func Start(t testing.TB, flags ...string) *Server {
 	case <-time.After(time.Minute):
 		t.Fatal("qserver is not ready after a minute")
 	}
-	return &Server{Server: s, Dir: c.Data, Stop: stop}
+	return &Server{Server: srv, Dir: cfg.Data, Stop: stop}
 }
 
 // finishLog closes the server's log, and prints it if the test has failed.
-func finishLog(t testing.TB, log *os.File, flags []string) {
-	log.Close()
+func finishLog(t testing.TB, logFile *os.File, flags []string) {
+	logFile.Close()
 	if t.Failed() {
-		text, _ := os.ReadFile(log.Name())
+		text, _ := os.ReadFile(logFile.Name())
 		t.Logf("log of qserver %q:\n%s", flags, text)
 	}
 }
 
-// runInBackground runs s, and sends its result on the channel. stop shuts s down, and fails the test on an error.
-func runInBackground(t testing.TB, s *server.Server) (result <-chan error, stop func()) {
+// runInBackground runs srv, and sends its result on the channel. stop shuts srv down, and fails the test on an error.
+func runInBackground(t testing.TB, srv *server.Server) (result <-chan error, stop func()) {
 	runErr := make(chan error, 1)
 	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
 	go func() {
-		runErr <- s.Run(ctx)
+		runErr <- srv.Run(ctx)
 		close(runErr) // so that a repeated stop does not block
 	}()
 
