@@ -80,7 +80,8 @@ func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 		return ""
 	}
 	skipped := result.dropped()
-	if failed || skipped || result.Outcome == apitypes.OutcomeSucceeded {
+	succeeded := result.Outcome == apitypes.OutcomeSucceeded
+	if failed || skipped || succeeded {
 		if row := c.rowFor(result.Queue, class, result.Time); row != nil {
 			row.add(result, failed, c.deployedAt)
 		}
@@ -117,7 +118,8 @@ func (c *Classes) sorted(keep func(*row) bool) []*row {
 
 // allLocked returns all rows in no particular order, including each queue's "other" row. The caller holds c.mu.
 func (c *Classes) allLocked() []*row {
-	rows := slices.AppendSeq(make([]*row, 0, len(c.rows)), maps.Values(c.rows))
+	rows := make([]*row, 0, len(c.rows))
+	rows = slices.AppendSeq(rows, maps.Values(c.rows))
 	for _, q := range c.queues {
 		if q.other != nil {
 			rows = append(rows, q.other)
@@ -138,9 +140,9 @@ func (c *Classes) snapshot(row *row) row {
 // Each calls use for every row, ordered by queue and class. It holds no lock during the calls.
 func (c *Classes) Each(use func(Stats)) {
 	now := c.now().UnixMilli()
-	for _, row := range c.sorted(anyRow) {
-		row := c.snapshot(row)
-		use(row.stats(now))
+	for _, liveRow := range c.sorted(anyRow) {
+		snapshot := c.snapshot(liveRow)
+		use(snapshot.stats(now))
 	}
 }
 
@@ -182,7 +184,8 @@ func (c *Classes) List() []apitypes.Class {
 			list[i].FailingSinceMS = row.streak.first
 		}
 		if hasDeploy {
-			list[i].Before, list[i].After = new(row.beforeDeploy.summary()), new(row.sinceDeploy.summary())
+			list[i].Before = new(row.beforeDeploy.summary())
+			list[i].After = new(row.sinceDeploy.summary())
 		}
 	}
 	return list
@@ -192,7 +195,9 @@ func (c *Classes) List() []apitypes.Class {
 func (c *Classes) Series(queue, class string) []apitypes.ClassPoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if row := c.rows[rowKey{c.queues[queue], c.names.byText[class]}]; row != nil {
+
+	key := rowKey{queue: c.queues[queue], class: c.names.byText[class]}
+	if row := c.rows[key]; row != nil {
 		return row.series.summary()
 	}
 	return nil
@@ -226,13 +231,19 @@ func (c *Classes) Mark(mark apitypes.Mark) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.now().UnixMilli()
+	isNewDeploy := now-c.deployedAt >= sameDeploy
+
 	for _, row := range c.allLocked() {
-		if row.beforeDeploy.count() == 0 || (row.sinceDeploy.count() > 0 && now-c.deployedAt >= sameDeploy) {
+		hasBaseline := row.beforeDeploy.count() != 0
+		ranSinceDeploy := row.sinceDeploy.count() > 0
+		if !hasBaseline || (ranSinceDeploy && isNewDeploy) {
 			row.beforeDeploy = row.sinceDeploy
 		}
 		row.sinceDeploy = periodStats{}
 	}
-	c.mark, c.deployedAt = &mark, now
+
+	c.mark = &mark
+	c.deployedAt = now
 }
 
 // LastMark returns the last argument of Mark since Restart, or nil.

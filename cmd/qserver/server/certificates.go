@@ -41,7 +41,13 @@ type clientCAs struct {
 
 func openCertificates(settings *config.Config, endpoints []endpoint) (*certificates, error) {
 	certs := &certificates{settings: settings, endpoints: endpoints}
-	return certs, cmp.Or(certs.reload(), certs.reloadClientCAs())
+
+	certErr := certs.reload()
+	clientCAErr := certs.reloadClientCAs()
+	if certErr != nil {
+		return certs, certErr
+	}
+	return certs, clientCAErr
 }
 
 // reload reads the server's TLS certificate and key again or, with -tls-issuer-cert, those of the CA from which it
@@ -104,14 +110,16 @@ func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
 	return &loadedCertificates{
 		config:   &tls.Config{GetCertificate: getCertificate, MinVersion: tls.VersionTLS12},
 		leaf:     pair.Leaf,
-		expiries: []expiry{{"tls-cert", c.settings.TLSCert, firstToExpire(&pair)}},
+		expiries: []expiry{{flag: "tls-cert", file: c.settings.TLSCert, Certificate: firstToExpire(&pair)}},
 	}, nil
 }
 
 // firstToExpire returns the certificate in pair's chain that expires first. The chain is valid only until then.
 func firstToExpire(pair *tls.Certificate) *x509.Certificate {
 	first := pair.Leaf
-	for _, der := range pair.Certificate[1:] {
+	issuers := pair.Certificate[1:] // the chain begins with the leaf
+
+	for _, der := range issuers {
 		issuer, err := x509.ParseCertificate(der)
 		if err != nil {
 			continue
@@ -141,7 +149,7 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 	return &loadedCertificates{
 		config:   &tls.Config{GetCertificate: getCertificate, MinVersion: tls.VersionTLS12},
 		leaf:     issued.Leaf,
-		expiries: []expiry{{"tls-issuer-cert", c.settings.TLSIssuerCert, ca.Certificate}},
+		expiries: []expiry{{flag: "tls-issuer-cert", file: c.settings.TLSIssuerCert, Certificate: ca.Certificate}},
 	}, nil
 }
 
@@ -167,12 +175,15 @@ func (c *certificates) config() *tls.Config {
 
 func (c *certificates) configForClient(*tls.ClientHelloInfo) (*tls.Config, error) {
 	config := c.current.Load().config
-	if cas := c.clientCAs.Load(); cas != nil {
-		config = config.Clone()
-		config.ClientCAs = cas.pool
-		config.ClientAuth = tls.RequireAndVerifyClientCert
-		config.SessionTicketsDisabled = true // every connection must present its certificate
+	clientCAs := c.clientCAs.Load()
+	if clientCAs == nil {
+		return config, nil
 	}
+
+	config = config.Clone()
+	config.ClientCAs = clientCAs.pool
+	config.ClientAuth = tls.RequireAndVerifyClientCert
+	config.SessionTicketsDisabled = true // every connection must present its certificate
 	return config, nil
 }
 

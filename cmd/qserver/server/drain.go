@@ -128,17 +128,20 @@ func (s *instance) untilNoForwardedClients(parent context.Context) (context.Cont
 
 // awaitNoForwardedClients returns once this node forwards no connection to the leader, or ctx ends.
 func (s *instance) awaitNoForwardedClients(ctx context.Context) {
+	const pollInterval = 700 * time.Millisecond
+
 	for ctx.Err() == nil && s.memcached.Forwards() {
 		select {
 		case <-ctx.Done():
-		case <-time.After(700 * time.Millisecond):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
 // fetchBusyClientsFromLeader asks the leader for the addresses of the clients that hold messages without a lease.
 func (s *instance) fetchBusyClientsFromLeader(ctx context.Context) (map[string]bool, error) {
-	response, err := s.cluster.GetFromLeader(ctx, "/api/v1/workers", http.Header{"Qserver-Rights": {"see=*"}})
+	header := http.Header{"Qserver-Rights": {"see=*"}} // permission to see all queues
+	response, err := s.cluster.GetFromLeader(ctx, "/api/v1/workers", header)
 	if err != nil {
 		return nil, err
 	}

@@ -26,7 +26,7 @@ func (g *credentials) expiries() (all []expiry) {
 		}
 	}
 	if peerCAs := g.peerCAs; peerCAs != nil {
-		all = append(all, expiry{"admin-ca", peerCAs.File, peerCAs.FirstToExpire()})
+		all = append(all, expiry{flag: "admin-ca", file: peerCAs.File, Certificate: peerCAs.FirstToExpire()})
 	}
 	return slices.DeleteFunc(all, func(cert expiry) bool { return cert.Certificate == nil })
 }
@@ -50,8 +50,11 @@ func (g *credentials) warnings() (warnings []string) {
 		if time.Now().After(cert.NotAfter) {
 			verb = "expired"
 		}
-		warnings = append(warnings, fmt.Sprintf("the certificate %q in -%s %s %s at %s: replace it and send SIGHUP",
-			cert.Subject, cert.flag, cert.file, verb, cert.NotAfter.UTC().Format(time.RFC3339)))
+
+		expiresAt := cert.NotAfter.UTC().Format(time.RFC3339)
+		warning := fmt.Sprintf("the certificate %q in -%s %s %s at %s: replace it and send SIGHUP",
+			cert.Subject, cert.flag, cert.file, verb, expiresAt)
+		warnings = append(warnings, warning)
 	}
 	return warnings
 }

@@ -21,12 +21,15 @@ const switchoverLag = 1000
 func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replication.RoleAnswer, error) {
 	query := r.URL.Query()
 	var master string
-	timeout := replication.HandOverTimeout
-	if err := config.Address(&master)(query.Get("master")); err != nil {
+	parseMaster := config.Address(&master)
+	if err := parseMaster(query.Get("master")); err != nil {
 		return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "master=%s: %v", query.Get("master"), err)
 	}
+
+	timeout := replication.HandOverTimeout
 	if text := query.Get("timeout"); text != "" {
-		if err := config.Duration(&timeout, time.Millisecond, time.Minute)(text); err != nil {
+		parseTimeout := config.Duration(&timeout, time.Millisecond, time.Minute)
+		if err := parseTimeout(text); err != nil {
 			return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "timeout=%s: %v", text, err)
 		}
 	}
@@ -35,7 +38,9 @@ func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replicatio
 
 // fetchPeerStatus requests the replication status of the server at address.
 func (s *instance) fetchPeerStatus(ctx context.Context, address string) (status remote.PeerStatus, err error) {
-	return status, remote.Ask(ctx, s.peerClient(address), http.MethodGet, "/api/v1/replication", nil, &status)
+	client := s.peerClient(address)
+	err = remote.Ask(ctx, client, http.MethodGet, "/api/v1/replication", nil, &status)
+	return status, err
 }
 
 // follow handles qserver follow: it makes this server a slave of the one at address, which must be a replica of the
@@ -112,7 +117,8 @@ func (s *instance) switchMaster(store *storage.Store, oldMaster, address string)
 func (s *instance) swapRoles(ctx context.Context, store *storage.Store, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
 	address := result.Master
 	if peer.Role != "slave" {
-		return refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
+		return refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave;"+
+			" if it has divergent records, run qserver rejoin first", address)
 	}
 	if err := s.transferMasterRole(ctx, store, address, peer, timeout, result); err != nil {
 		return err
@@ -200,9 +206,10 @@ func (s *instance) promotePeer(ctx context.Context, store *storage.Store, addres
 		return 0, s.resumeAsMaster(store, notPromoted)
 	}
 
-	return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
-		" When %[1]s is reachable again, run qserver promote -force on it unless it is the master, and repeat this command."+
-		" Or stop it, and promote this server", address, promoteErr)
+	return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v."+
+		" This server is not accepting writes."+
+		" When %[1]s is reachable again, run qserver promote -force on it unless it is the master,"+
+		" and repeat this command. Or stop it, and promote this server", address, promoteErr)
 }
 
 // requestPromotion sends a forced promotion to the server at address. Even with an error, it reports whether a
@@ -225,7 +232,9 @@ func (s *instance) requestPromotion(ctx context.Context, address string) (epoch 
 
 // resumeAsMaster makes this server the master again after StepDown. It returns err, joined with any errors of its own.
 func (s *instance) resumeAsMaster(store *storage.Store, err error) error {
-	return errors.Join(err, s.writeRole(""), store.Promote())
+	roleErr := s.writeRole(noMaster)
+	promoteErr := store.Promote()
+	return errors.Join(err, roleErr, promoteErr)
 }
 
 // waitForSlave waits until a slave has all records up to lsn on disk. name is the slave's -sid. It fails at once if

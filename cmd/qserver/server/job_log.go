@@ -32,7 +32,10 @@ func (s *Server) newJobLog() *joblog.Log {
 			Log:    s.log,
 		})
 	}
-	if _, err := os.Stat(dir); err == nil && s.config.JobLogAge > 0 {
+
+	_, err := os.Stat(dir)
+	hasOldLog := err == nil
+	if hasOldLog && s.config.JobLogAge > 0 {
 		s.log.Warn("the job log is off, so -job-log-age does not remove its old entries", "advice", "delete "+dir)
 	}
 	return nil
@@ -46,7 +49,11 @@ func (s *Server) jobLogSpace() int64 {
 	if err != nil {
 		return 0
 	}
-	return free - min(256<<20+2*s.config.Memory+2*s.config.SegmentBytes, total/2)
+
+	const storeReserves = 256 << 20
+	checkpointBytes := 2 * s.config.Memory
+	storeBytes := storeReserves + checkpointBytes + 2*s.config.SegmentBytes
+	return free - min(storeBytes, total/2)
 }
 
 // closeJobLog closes the job log, if there is one. The disk may hang, so it waits at most a second, and less if the

@@ -20,7 +20,9 @@ func connectionLimits(cfg *config.Config, log *slog.Logger) (memcached, http int
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
 		return cfg.MaxConns, maxAdminConns
 	}
-	limit := int(min(files.Cur, 1<<30))
+
+	const maxLimit = 1 << 30 // "unlimited" would overflow an int
+	limit := int(min(files.Cur, maxLimit))
 	if len(cfg.Cluster) > 0 {
 		limit -= min(cluster.MaxGreeting, limit/2)
 		limit /= 2 // each client may have a connection to the leader, too
@@ -38,6 +40,11 @@ const maxAdminConns = 1000
 // shareDescriptors divides a limit of file descriptors between the two ports.
 func shareDescriptors(limit, wanted int) (memcached, http int) {
 	free := limit - min(ownDescriptors, limit/2)
-	http = min(maxAdminConns, max(free/8, 1))
-	return min(wanted, max(free-http, 1)), http
+
+	httpShare := max(free/8, 1)
+	http = min(maxAdminConns, httpShare)
+
+	remaining := max(free-http, 1)
+	memcached = min(wanted, remaining)
+	return memcached, http
 }

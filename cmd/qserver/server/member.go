@@ -16,6 +16,8 @@ import (
 )
 
 func (s *Server) clusterOptions() cluster.Options {
+	const maxRaftLogBytes = 1 << 30 // retained for followers that are behind
+
 	cfg := s.config
 	return cluster.Options{
 		Dir:     s.dataDir,
@@ -24,7 +26,7 @@ func (s *Server) clusterOptions() cluster.Options {
 		Secret:  s.clusterSecret,
 		Timeout: cfg.ClusterTimeout,
 		Wait:    cfg.ClusterWait,
-		KeepLog: min(cfg.LogKeep, 1<<30),
+		KeepLog: min(cfg.LogKeep, maxRaftLogBytes),
 		Version: version,
 		FS:      s.options.FS,
 		Log:     s.log,
@@ -37,7 +39,9 @@ func (s *Server) clusterOptions() cluster.Options {
 func (s *Server) openCluster(ctx context.Context) error {
 	if len(s.config.Cluster) == 0 {
 		if cluster.IsMember(s.dataDir) {
-			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s belongs to a cluster: start it with -cluster, or convert it for standalone use with: qserver cluster recover %s", s.dataDir, shell.Quote(s.dataDir)))
+			err := fmt.Errorf("%s belongs to a cluster: start it with -cluster,"+
+				" or convert it for standalone use with: qserver cluster recover %s", s.dataDir, shell.Quote(s.dataDir))
+			return cli.WithCode(cli.ExitConfig, err)
 		}
 		return nil
 	}
@@ -84,7 +88,8 @@ func (s *Server) listenCluster() (net.Listener, error) {
 	}
 	listener, err := s.ports.listen(configured)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		s.log.Warn("the -cluster-listen address is not local to this machine: the cluster port listens on all interfaces", "address", configured.text)
+		s.log.Warn("the -cluster-listen address is not local to this machine:"+
+			" the cluster port listens on all interfaces", "address", configured.text)
 		return s.ports.listen(allInterfaces)
 	}
 	return listener, err
@@ -165,7 +170,9 @@ func clusterError(err error) error {
 	case errors.Is(err, cluster.ErrReopen):
 		return errReopen
 	case errors.Is(err, cluster.ErrRemoved):
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%w; its messages remain in its data directory; to rejoin, move that away and start it with an empty one", err))
+		err = fmt.Errorf("%w; its messages remain in its data directory;"+
+			" to rejoin, move that away and start it with an empty one", err)
+		return cli.WithCode(cli.ExitNotDone, err)
 	case errors.Is(err, cluster.ErrCopy):
 		return cli.WithCode(cli.ExitNotDone, err)
 	case errors.Is(err, cluster.ErrDisk):
@@ -177,7 +184,12 @@ func clusterError(err error) error {
 // needsFreshData reports whether err means that this cluster member's data is corrupt or has diverged, in which case
 // the other nodes may be able to replace it.
 func (s *Server) needsFreshData(err error) bool {
-	return s.cluster != nil && (errors.Is(err, storage.ErrDamaged) || errors.Is(err, cluster.ErrDiverged)) && cluster.IsMember(s.dataDir)
+	if s.cluster == nil {
+		return false
+	}
+
+	dataUnusable := errors.Is(err, storage.ErrDamaged) || errors.Is(err, cluster.ErrDiverged)
+	return dataUnusable && cluster.IsMember(s.dataDir)
 }
 
 // rejoinEmpty moves this node's unusable data aside, provided that the cluster works without it. The node then joins as
@@ -213,11 +225,13 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 // leader (noLeaderErr) whose snapshot could replace that data.
 func cannotRejoinError(dataErr, noLeaderErr error) error {
 	if errors.Is(dataErr, storage.ErrDamaged) {
-		return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", noLeaderErr, dataErr)
+		return fmt.Errorf("start the other nodes first, then this one again,"+
+			" so that it gets a snapshot from them (%w): %w", noLeaderErr, dataErr)
 	}
 	// The records have diverged. The others may have a leader at an address that this node does not list, or may elect
 	// one later. A restart then rejoins, so the exit status must be one after which a service manager restarts the
 	// node.
-	return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%w. No node in its -cluster list leads, so it has not rejoined. Keep its data directory, "+
-		`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, dataErr))
+	err := fmt.Errorf("%w. No node in its -cluster list leads, so it has not rejoined. Keep its data directory, "+
+		`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, dataErr)
+	return cli.WithCode(cli.ExitUnavailable, err)
 }

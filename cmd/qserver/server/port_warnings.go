@@ -9,8 +9,9 @@ import (
 func (s *Server) PortWarnings() (warnings []string) {
 	for _, port := range []endpoint{s.listenEndpoint, s.adminEndpoint} {
 		if port.loopbackByAccident() {
-			warnings = append(warnings, fmt.Sprintf("-%s %s resolves to the loopback address %s, so other machines cannot connect:"+
-				" use 0.0.0.0 or this machine's IP address, or correct /etc/hosts", port.flag, port.text, port.addr.IP))
+			warning := fmt.Sprintf("-%s %s resolves to the loopback address %s, so other machines cannot connect:"+
+				" use 0.0.0.0 or this machine's IP address, or correct /etc/hosts", port.flag, port.text, port.addr.IP)
+			warnings = append(warnings, warning)
 		}
 	}
 
@@ -40,6 +41,10 @@ func (s *Server) unencryptedWarning(port endpoint) string {
 // does on Debian. Names such as app.localhost and ip6-loopback are meant to.
 func (e endpoint) loopbackByAccident() bool {
 	name := strings.ToLower(hostName(e.text))
-	intended := name == "" || strings.Contains(name, "localhost") || strings.Contains(name, "loopback")
+	if name == "" {
+		return false
+	}
+
+	intended := strings.Contains(name, "localhost") || strings.Contains(name, "loopback")
 	return !intended && e.addr.IP.IsLoopback()
 }

@@ -20,8 +20,11 @@ func (s *instance) describeProblem(problem *api.Problem) (text, command string) 
 // withAdminFlag inserts -admin ADDRESS after the subcommand of a suggested command, such as "qserver cluster", if
 // addressForCommands returns an address.
 func (s *instance) withAdminFlag(command string) string {
-	words := strings.SplitN(command, " ", 3)
-	if address := s.addressForCommands(); address != "" && len(words) > 1 {
+	words := strings.SplitN(command, " ", 3) // "qserver", the subcommand and the rest
+	hasSubcommand := len(words) > 1
+
+	address := s.addressForCommands()
+	if address != "" && hasSubcommand {
 		words = slices.Insert(words, 2, "-admin", address)
 	}
 	return strings.Join(words, " ")
@@ -32,13 +35,20 @@ func (s *instance) withAdminFlag(command string) string {
 // name and the CA.
 func (s *instance) addressForCommands() string {
 	host, port, err := net.SplitHostPort(s.AdminAddr())
+	if err != nil || s.config.AdminTLS() {
+		return ""
+	}
+
 	if net.ParseIP(host).IsUnspecified() {
 		host = "127.0.0.1"
 	}
-	switch address := net.JoinHostPort(host, port); {
-	case err != nil || s.config.AdminTLS() || address == "127.0.0.1:1978":
+	address := net.JoinHostPort(host, port)
+
+	const defaultAddress = "127.0.0.1:1978"
+	switch {
+	case address == defaultAddress:
 		return ""
-	case strings.Contains(address, "["):
+	case strings.Contains(address, "["): // a shell would expand the brackets of an IPv6 address
 		return "'" + address + "'"
 	default:
 		return address

@@ -20,9 +20,14 @@ const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker | mcw
 // queue of that name. A path such as a/b is accepted: HTTP clients can use it, and a memcached client gets an error for
 // it rather than another queue.
 func checkAddressable(name []byte) error {
-	const noOptions, keyOptionsOff = 0, false
+	const (
+		noOptions     = 0
+		keyOptionsOff = false
+	)
+
 	var key mcwire.Key
-	if key.Parse(name, noOptions, keyOptionsOff) == nil && bytes.Equal(key.Name, name) {
+	isValidKey := key.Parse(name, noOptions, keyOptionsOff) == nil
+	if isValidKey && bytes.Equal(key.Name, name) {
 		return nil
 	}
 
@@ -38,11 +43,14 @@ func checkAddressable(name []byte) error {
 		}
 	}
 
-	cause, advice := "a / starts the options of a key", "choose another name"
+	cause := "a / starts the options of a key"
+	advice := "choose another name"
 	if !hasSlash {
 		cause = fmt.Sprintf("as a key it means the queue %q", key.Name)
 	} else if flag := optionFlags[option]; flag != "" {
 		advice = fmt.Sprintf("use the queue %q and the flag -%s (%[2]q in JSON)", key.Name, flag)
 	}
-	return fmt.Errorf("memcached clients cannot address a queue named %q, because %s: %s, or start the server with -key-options=off", name, cause, advice)
+
+	return fmt.Errorf("memcached clients cannot address a queue named %q, because %s: %s,"+
+		" or start the server with -key-options=off", name, cause, advice)
 }

@@ -8,5 +8,7 @@ func (s *Server) Startup() (status string, waitsForMaster bool) {
 	if latest := s.latestInstance.Load(); latest != nil {
 		status = latest.recovery.text()
 	}
-	return status, strings.Contains(status, "first copy from the master")
+
+	waitsForMaster = strings.Contains(status, "first copy from the master") // as worded by reportSnapshotProgress
+	return status, waitsForMaster
 }

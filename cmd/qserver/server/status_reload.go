@@ -38,12 +38,15 @@ func (s *instance) reloadProblems(followers []cluster.MemberStatus) (problems []
 
 // reloadProblem describes a failed reload. node is empty outside a cluster.
 func reloadProblem(node, reason string) api.Problem {
+	name := cmp.Or(node, "this server")
+	text := fmt.Sprintf("the last reload of %s failed, so its previous users or certificates still apply: %s",
+		name, reason)
+
 	return api.Problem{
 		Kind:   apitypes.ProblemReload,
 		Level:  apitypes.LevelWarn,
 		Server: node,
-		Text: fmt.Sprintf("the last reload of %s failed, so its previous users or certificates still apply: %s",
-			cmp.Or(node, "this server"), reason),
+		Text:   text,
 		Advice: "fix the file, and reload that server again",
 	}
 }

@@ -40,9 +40,10 @@ func Start(t testing.TB, flags ...string) *Server {
 	check(err)
 	t.Cleanup(func() { finishLog(t, logFile, flags) })
 
+	logHandler := slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: cfg.LogLevel})
 	ready := make(chan struct{})
 	srv, err := server.New(cfg, server.Options{
-		Log:     slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: cfg.LogLevel})),
+		Log:     slog.New(logHandler),
 		OnReady: func(*server.Server) { close(ready) },
 	})
 	check(err)
