@@ -11,6 +11,7 @@ var candidateSeed = maphash.MakeSeed()
 // Classes.mu guards it.
 type candidates map[uint64]int64
 
+// candidateKey hashes a queue and a job class to their key in candidates.
 func candidateKey(queue, class string) uint64 {
 	return maphash.Comparable(candidateSeed, [2]string{queue, class})
 }
@@ -19,12 +20,15 @@ func candidateKey(queue, class string) uint64 {
 func (c candidates) add(key uint64) int64 {
 	count := c[key] + 1
 	c[key] = count
+
 	if len(c) > maxCandidates {
 		c.decrementAll()
 	}
 	return count
 }
 
+// decrementAll lowers every count by one, and removes those that reach zero. This makes room by forgetting rare
+// classes.
 func (c candidates) decrementAll() {
 	for key, count := range c {
 		if count == 1 {

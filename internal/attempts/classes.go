@@ -51,8 +51,10 @@ func (c *Classes) Assign(delivery *Note, class []byte) {
 	if len(class) == 0 {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if !delivery.ended && delivery.class == nil {
 		delivery.class = c.names.intern(class)
 	}
@@ -62,6 +64,7 @@ func (c *Classes) Assign(delivery *Note, class []byte) {
 func (c *Classes) Of(delivery *Note) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if delivery.class == nil {
 		return ""
 	}
@@ -73,12 +76,14 @@ func (c *Classes) Of(delivery *Note) string {
 func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	class := delivery.class
 	delivery.class = nil
 	delivery.ended = true
 	if class == nil {
 		return ""
 	}
+
 	skipped := result.dropped()
 	succeeded := result.Outcome == apitypes.OutcomeSucceeded
 	if failed || skipped || succeeded {
@@ -86,6 +91,7 @@ func (c *Classes) end(delivery *Note, result *Ended, failed bool) string {
 			row.add(result, failed, c.deployedAt)
 		}
 	}
+
 	c.names.release(class)
 	return class.text
 }
@@ -110,8 +116,12 @@ func (c *Classes) sorted(keep func(*row) bool) []*row {
 	c.mu.Lock()
 	rows := slices.DeleteFunc(c.allLocked(), func(r *row) bool { return !keep(r) })
 	c.mu.Unlock()
+
 	slices.SortFunc(rows, func(a, b *row) int {
-		return cmp.Or(cmp.Compare(a.queue.name, b.queue.name), cmp.Compare(a.class.text, b.class.text))
+		return cmp.Or(
+			cmp.Compare(a.queue.name, b.queue.name),
+			cmp.Compare(a.class.text, b.class.text),
+		)
 	})
 	return rows
 }
@@ -120,6 +130,7 @@ func (c *Classes) sorted(keep func(*row) bool) []*row {
 func (c *Classes) allLocked() []*row {
 	rows := make([]*row, 0, len(c.rows))
 	rows = slices.AppendSeq(rows, maps.Values(c.rows))
+
 	for _, q := range c.queues {
 		if q.other != nil {
 			rows = append(rows, q.other)
@@ -128,6 +139,7 @@ func (c *Classes) allLocked() []*row {
 	return rows
 }
 
+// anyRow is the filter with which Classes.sorted keeps all rows.
 func anyRow(*row) bool { return true }
 
 // snapshot copies row under c.mu. The copy's series shares memory with row, and must not be used.
@@ -150,6 +162,7 @@ func (c *Classes) Each(use func(Stats)) {
 func (c *Classes) Failing() (failing []Stats) {
 	now := c.now().UnixMilli()
 	failingRows := c.sorted(func(r *row) bool { return r.streak.failing(now) })
+
 	for _, liveRow := range failingRows {
 		// Check again, because the class may have recovered since it was listed.
 		snapshot := c.snapshot(liveRow)
@@ -165,6 +178,7 @@ func (c *Classes) Failing() (failing []Stats) {
 func (c *Classes) ClearFailing() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, row := range c.rows {
 		row.streak = streak{}
 	}
@@ -176,10 +190,17 @@ func (c *Classes) List() []apitypes.Class {
 	now := c.now().UnixMilli()
 	hasDeploy := c.LastMark() != nil
 	rows := c.sorted(anyRow)
+
 	list := make([]apitypes.Class, len(rows))
 	for i, liveRow := range rows {
 		row := c.snapshot(liveRow)
-		list[i] = apitypes.Class{Queue: row.queue.name, Class: row.class.text, Other: row.isOther(), ClassFigures: row.total.summary()}
+		list[i] = apitypes.Class{
+			Queue:        row.queue.name,
+			Class:        row.class.text,
+			Other:        row.isOther(),
+			ClassFigures: row.total.summary(),
+		}
+
 		if row.streak.failing(now) {
 			list[i].FailingSinceMS = row.streak.first
 		}
@@ -215,11 +236,13 @@ func (c *Classes) Since() int64 {
 func (c *Classes) Restart() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, row := range c.rows {
 		c.evict(row)
 	}
 	clear(c.queues)
 	clear(c.candidates)
+
 	c.since = c.now().UnixMilli()
 	c.mark = nil
 }
@@ -230,6 +253,7 @@ func (c *Classes) Restart() {
 func (c *Classes) Mark(mark apitypes.Mark) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := c.now().UnixMilli()
 	isNewDeploy := now-c.deployedAt >= sameDeploy
 
@@ -250,6 +274,7 @@ func (c *Classes) Mark(mark apitypes.Mark) {
 func (c *Classes) LastMark() *apitypes.Mark {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.mark == nil {
 		return nil
 	}

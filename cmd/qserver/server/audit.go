@@ -11,6 +11,7 @@ func (s *instance) auditCommand(change memcache.Change) {
 	if change.Err != nil {
 		result = change.Err.Error()
 	}
+
 	s.web.Record(api.Change{
 		Who:    change.User,
 		From:   change.Address,

@@ -39,6 +39,7 @@ type clientCAs struct {
 	expiry expiry
 }
 
+// openCertificates loads the server's certificate and the CAs of its clients. If both fail, it returns the first error.
 func openCertificates(settings *config.Config, endpoints []endpoint) (*certificates, error) {
 	certs := &certificates{settings: settings, endpoints: endpoints}
 
@@ -60,7 +61,10 @@ func (c *certificates) reload() error {
 }
 
 // reloadFrom reads a certificate and its key, parses them with load, and puts the result into use.
-func (c *certificates) reloadFrom(flag, certFile, keyFile string, load func(cert, key []byte) (*loadedCertificates, error)) error {
+func (c *certificates) reloadFrom(
+	flag, certFile, keyFile string,
+	load func(cert, key []byte) (*loadedCertificates, error),
+) error {
 	loadError := func(err error) error {
 		return fmt.Errorf("-%s: certificate %s with key %s: %w", flag, certFile, keyFile, err)
 	}
@@ -70,6 +74,7 @@ func (c *certificates) reloadFrom(flag, certFile, keyFile string, load func(cert
 	if err := cmp.Or(certErr, keyErr); err != nil {
 		return loadError(err)
 	}
+
 	loaded, err := load(cert, key)
 	if err != nil {
 		return loadError(err)
@@ -91,6 +96,7 @@ func (c *certificates) reloadClientCAs() error {
 	if err != nil {
 		return fmt.Errorf("-tls-ca: %w", err)
 	}
+
 	c.clientCAs.Store(&clientCAs{
 		pool:   pool,
 		expiry: expiry{flag: "tls-ca", file: file, Certificate: firstToExpire},
@@ -124,10 +130,12 @@ func firstToExpire(pair *tls.Certificate) *x509.Certificate {
 		if err != nil {
 			continue
 		}
+
 		if issuer.NotAfter.Before(first.NotAfter) {
 			first = issuer
 		}
 	}
+
 	return first
 }
 
@@ -159,10 +167,15 @@ func (c *certificates) namesToIssue() []string {
 	for _, endpoint := range c.endpoints {
 		names = append(names, hostsOf(endpoint)...)
 	}
+
 	if clusterHost, _, err := net.SplitHostPort(c.settings.ClusterListen); err == nil {
 		names = append(names, clusterHost)
 	}
-	return slices.DeleteFunc(names, func(name string) bool { return name == "" || net.ParseIP(name).IsUnspecified() })
+
+	// No client uses an empty name, or a wildcard address such as 0.0.0.0.
+	return slices.DeleteFunc(names, func(name string) bool {
+		return name == "" || net.ParseIP(name).IsUnspecified()
+	})
 }
 
 // config returns the TLS configuration of the memcached port. New connections use the files as last reloaded.
@@ -173,6 +186,8 @@ func (c *certificates) config() *tls.Config {
 	}
 }
 
+// configForClient returns the TLS configuration for a new memcached connection. With -tls-ca, it requires a client
+// certificate.
 func (c *certificates) configForClient(*tls.ClientHelloInfo) (*tls.Config, error) {
 	config := c.current.Load().config
 	clientCAs := c.clientCAs.Load()

@@ -16,6 +16,7 @@ func (s *instance) clockOffsets() map[string]time.Duration {
 	if s.cluster != nil && s.cluster.Leads() {
 		maps.Copy(offsets, s.cluster.ClockOffsets())
 	}
+
 	ahead := make(map[string]time.Duration)
 	for server, offset := range offsets {
 		ahead[server] = offset.Ahead
@@ -29,6 +30,7 @@ func (s *instance) clockProblems() (problems []api.Problem) {
 	if s.cluster != nil {
 		textByServer = s.cluster.WrongClocks()
 	}
+
 	for name, offset := range s.replica.master.ClockOffsets() {
 		if offset.Wrong() {
 			textByServer[name] = offset.Describe("slave "+name, "its master")

@@ -44,6 +44,7 @@ func (s *instance) drain(timeout time.Duration) {
 // the goroutine that watches the store.
 func (s *instance) drainContext(timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		select {
@@ -52,6 +53,7 @@ func (s *instance) drainContext(timeout time.Duration) (context.Context, context
 		case <-ctx.Done():
 		}
 	})
+
 	return ctx, func() {
 		cancel()
 		watcher.Wait()
@@ -90,6 +92,7 @@ func (s *instance) drainNode(ctx context.Context, timeout time.Duration) bool {
 // It returns false if jobs are still unfinished after timeout. If the request fails, it logs that and returns true.
 func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) bool {
 	s.memcached.StopAccepting()
+
 	hasForwardedClients := s.memcached.Forwards()
 	if !hasForwardedClients {
 		return true
@@ -115,11 +118,13 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 // for the goroutine that watches for that.
 func (s *instance) untilNoForwardedClients(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
+
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		defer cancel()
 		s.awaitNoForwardedClients(ctx)
 	})
+
 	return ctx, func() {
 		cancel()
 		watcher.Wait()
@@ -146,6 +151,7 @@ func (s *instance) fetchBusyClientsFromLeader(ctx context.Context) (map[string]b
 		return nil, err
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusOK {
 		return nil, errors.New(response.Status)
 	}
@@ -163,5 +169,6 @@ func (s *instance) fetchBusyClientsFromLeader(ctx context.Context) (map[string]b
 			busyClients[worker.Address] = true
 		}
 	}
+
 	return busyClients, nil
 }

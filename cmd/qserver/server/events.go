@@ -13,15 +13,18 @@ func (s *Server) hasData() bool {
 	return err == nil
 }
 
-// markRestart and markElection add an event to the dashboard's charts.
-func (s *instance) markRestart()  { s.web.MarkEvent(history.Restart, s.eventName()) }
+// markRestart marks a restart of this server on the dashboard's charts.
+func (s *instance) markRestart() { s.web.MarkEvent(history.Restart, s.eventName()) }
+
+// markElection marks on the dashboard's charts that this server has become the leader or master.
 func (s *instance) markElection() { s.web.MarkEvent(history.Election, s.eventName()) }
 
-// eventName identifies this server on the charts.
+// eventName returns the name that identifies this server on the dashboard's charts.
 func (s *instance) eventName() string {
 	if s.cluster != nil {
 		return s.config.ClusterListen
 	}
+
 	host, _ := os.Hostname() // the name is optional
 	return host
 }

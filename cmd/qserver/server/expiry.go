@@ -25,17 +25,22 @@ func (g *credentials) expiries() (all []expiry) {
 			all = append(all, cas.expiry)
 		}
 	}
+
 	if peerCAs := g.peerCAs; peerCAs != nil {
 		all = append(all, expiry{flag: "admin-ca", file: peerCAs.File, Certificate: peerCAs.FirstToExpire()})
 	}
+
 	return slices.DeleteFunc(all, func(cert expiry) bool { return cert.Certificate == nil })
 }
 
 // expiring returns the certificates that have expired, or will within expiryNotice.
 func (g *credentials) expiring() []expiry {
-	return slices.DeleteFunc(g.expiries(), func(cert expiry) bool { return time.Until(cert.NotAfter) >= expiryNotice })
+	return slices.DeleteFunc(g.expiries(), func(cert expiry) bool {
+		return time.Until(cert.NotAfter) >= expiryNotice
+	})
 }
 
+// expiryByFlag returns when the first certificate of each file expires, keyed by the flag that names the file.
 func (g *credentials) expiryByFlag() map[string]time.Time {
 	times := make(map[string]time.Time)
 	for _, cert := range g.expiries() {
@@ -44,6 +49,7 @@ func (g *credentials) expiryByFlag() map[string]time.Time {
 	return times
 }
 
+// warnings returns a warning for each certificate file that has expired, or will soon.
 func (g *credentials) warnings() (warnings []string) {
 	for _, cert := range g.expiring() {
 		verb := "expires"
@@ -59,9 +65,11 @@ func (g *credentials) warnings() (warnings []string) {
 	return warnings
 }
 
+// warnOfExpiry logs the TLS certificates that have expired, or will soon.
 func (s *Server) warnOfExpiry() {
 	for _, cert := range s.credentials.expiring() {
-		s.log.Warn("the certificate expires soon or has expired", "file", cert.file, "ends", cert.NotAfter, "subject", cert.Subject.String())
+		s.log.Warn("the certificate expires soon or has expired",
+			"file", cert.file, "ends", cert.NotAfter, "subject", cert.Subject.String())
 	}
 }
 

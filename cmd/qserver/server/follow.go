@@ -20,6 +20,7 @@ const switchoverLag = 1000
 // serveFollow handles the HTTP request of qserver follow.
 func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replication.RoleAnswer, error) {
 	query := r.URL.Query()
+
 	var master string
 	parseMaster := config.Address(&master)
 	if err := parseMaster(query.Get("master")); err != nil {
@@ -33,6 +34,7 @@ func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replicatio
 			return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "timeout=%s: %v", text, err)
 		}
 	}
+
 	return s.follow(ctx, master, timeout)
 }
 
@@ -59,6 +61,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	result.Was = store.Master() // "" if this server is a master
 	result.LSN = self.Position.LSN
 	result.Epoch = self.Epoch
+
 	alreadyFollows := result.Was == address && replica.currentSlave() != nil
 	if alreadyFollows {
 		return result, nil
@@ -75,24 +78,30 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	} else {
 		err = s.swapRoles(ctx, store, &peer, timeout, &result)
 	}
+
 	result.Changed = err == nil
 	return result, err
 }
 
 // checkCanFollow verifies that this server can become a slave of the one at address, and returns that one's status.
-func (s *instance) checkCanFollow(ctx context.Context, self replication.Identity, address string) (peer remote.PeerStatus, err error) {
+func (s *instance) checkCanFollow(
+	ctx context.Context, self replication.Identity, address string,
+) (peer remote.PeerStatus, err error) {
 	if s.config.SID == 0 {
 		return peer, refusal(http.StatusConflict, "this server needs -sid to become a slave")
 	}
+
 	peer, err = s.fetchPeerStatus(ctx, address)
 	if err != nil {
 		return peer, refusal(http.StatusBadGateway, "%v", err)
 	}
+
 	switch {
 	case peer.Node == self.Node:
 		return peer, refusal(http.StatusConflict, "%s is this server itself", address)
 	case peer.History != self.History:
-		return peer, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
+		return peer, refusal(http.StatusConflict,
+			"%s has an unrelated history: neither server is a replica of the other", address)
 	}
 	return peer, nil
 }
@@ -102,24 +111,34 @@ func (s *instance) switchMaster(store *storage.Store, oldMaster, address string)
 	if err := s.writeRole(address); err != nil {
 		return fmt.Errorf("save the role in the data directory: %w", err)
 	}
+
 	s.stopFollowing()
 	if err := store.SwitchMaster(address); err != nil {
 		return err
 	}
+
 	if !s.reopenIfSnapshotReady() {
 		s.startFollowing(address)
 	}
+
 	s.log.Warn("this slave now follows a different master", "master", address, "was_slave_of", oldMaster)
 	return nil
 }
 
 // swapRoles makes this master a slave of peer, the server at result.Master, and sets result.LSN and result.Epoch.
-func (s *instance) swapRoles(ctx context.Context, store *storage.Store, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
+func (s *instance) swapRoles(
+	ctx context.Context,
+	store *storage.Store,
+	peer *remote.PeerStatus,
+	timeout time.Duration,
+	result *replication.RoleAnswer,
+) error {
 	address := result.Master
 	if peer.Role != "slave" {
 		return refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave;"+
 			" if it has divergent records, run qserver rejoin first", address)
 	}
+
 	if err := s.transferMasterRole(ctx, store, address, peer, timeout, result); err != nil {
 		return err
 	}
@@ -135,7 +154,14 @@ func (s *instance) swapRoles(ctx context.Context, store *storage.Store, peer *re
 //
 // If a step fails, this server remains the master. The exception is when it cannot find out whether the slave was
 // promoted. It then keeps refusing writes, because there must never be two masters.
-func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store, address string, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
+func (s *instance) transferMasterRole(
+	ctx context.Context,
+	store *storage.Store,
+	address string,
+	peer *remote.PeerStatus,
+	timeout time.Duration,
+	result *replication.RoleAnswer,
+) error {
 	slaveName := fmt.Sprint(peer.SID)
 	lsn := store.SyncedLSN()
 	nearlyCaughtUp := lsn - min(lsn, switchoverLag)
@@ -160,19 +186,25 @@ func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store,
 	if err != nil {
 		return err
 	}
-	s.log.Info("the slave was promoted", "master", address, "lsn", result.LSN, "seconds_without_writes", time.Since(writesStoppedAt).Seconds())
+
+	s.log.Info("the slave was promoted",
+		"master", address, "lsn", result.LSN, "seconds_without_writes", time.Since(writesStoppedAt).Seconds())
 	return nil
 }
 
 // prepareHandover waits until the slave at address has lastLSN, and saves this server's new role. It is the last step
 // of a switchover that ctx can cancel.
-func (s *instance) prepareHandover(ctx context.Context, address, slaveName string, lastLSN uint64, timeout time.Duration) error {
+func (s *instance) prepareHandover(
+	ctx context.Context, address, slaveName string, lastLSN uint64, timeout time.Duration,
+) error {
 	if err := s.waitForSlave(ctx, slaveName, lastLSN, timeout); err != nil {
 		return err
 	}
+
 	if err := s.writeRole(address); err != nil { // if this server crashes from here on, it restarts as a slave
 		return err
 	}
+
 	return ctx.Err()
 }
 
@@ -182,9 +214,12 @@ func (s *instance) prepareHandover(ctx context.Context, address, slaveName strin
 // After a failure, this server resumes as master only if the request was never sent, or was refused. A request without
 // a response may still take effect, even after the peer has reported that it is a slave, and there would be two
 // masters.
-func (s *instance) promotePeer(ctx context.Context, store *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
+func (s *instance) promotePeer(
+	ctx context.Context, store *storage.Store, address string, timeout time.Duration,
+) (epoch uint64, err error) {
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	epoch, connected, promoteErr := s.requestPromotion(requestCtx, address)
 	if promoteErr == nil {
 		return epoch, nil
@@ -201,6 +236,7 @@ func (s *instance) promotePeer(ctx context.Context, store *storage.Store, addres
 	if roleKnown && peer.Role == "master" {
 		return peer.Epoch, nil
 	}
+
 	_, refused := errors.AsType[*remote.RefusedError](promoteErr)
 	if roleKnown && refused {
 		return 0, s.resumeAsMaster(store, notPromoted)
@@ -242,6 +278,7 @@ func (s *instance) resumeAsMaster(store *storage.Store, err error) error {
 func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	for {
 		// durable has the last LSN on each connected slave's disk, and changed signals when to look again.
 		durable, changed := s.replica.master.Acked()
@@ -257,9 +294,12 @@ func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, ti
 		case <-changed:
 		case <-ctx.Done():
 			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return refusal(http.StatusServiceUnavailable, "switchover canceled: this server is shutting down, or the client disconnected")
+				return refusal(http.StatusServiceUnavailable,
+					"switchover canceled: this server is shutting down, or the client disconnected")
 			}
-			return refusal(http.StatusGatewayTimeout, "the slave with -sid %s is %d records behind after %v; this server remains the master", name, lsn-slaveLSN, timeout)
+			return refusal(http.StatusGatewayTimeout,
+				"the slave with -sid %s is %d records behind after %v; this server remains the master",
+				name, lsn-slaveLSN, timeout)
 		}
 	}
 }

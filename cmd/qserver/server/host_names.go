@@ -25,13 +25,19 @@ const hostNameWait = 2 * time.Minute
 // AwaitHostNames retries the host names in a cluster node's -listen and -admin until they resolve, because
 // orchestrators publish a node's name only after it has started. It gives up after hostNameWait and leaves the error to
 // New.
-func AwaitHostNames(ctx context.Context, cfg *config.Config, lookup func(context.Context, string) ([]string, error), stderr io.Writer) {
+func AwaitHostNames(
+	ctx context.Context,
+	cfg *config.Config,
+	lookup func(context.Context, string) ([]string, error),
+	stderr io.Writer,
+) {
 	if len(cfg.Cluster) == 0 {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, hostNameWait)
 	defer cancel()
+
 	for _, host := range []string{hostName(cfg.Listen), hostName(cfg.Admin)} {
 		if host == "" {
 			continue
@@ -57,6 +63,7 @@ func retryLookup(ctx context.Context, host string, lookup func(context.Context, 
 			return false
 		case <-time.After(time.Second):
 		}
+
 		if _, err := lookup(ctx, host); err == nil {
 			return true
 		}

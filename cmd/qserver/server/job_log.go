@@ -62,10 +62,12 @@ func (s *Server) closeJobLog(failed bool) {
 	if s.jobLog == nil {
 		return
 	}
+
 	timeout := time.Second
 	if failed {
 		timeout = abandonTimeout / 2
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	s.jobLog.Close(ctx)
@@ -80,10 +82,13 @@ func (s *instance) searchJobLogs(ctx context.Context, query joblog.Query) (apity
 	defer s.releaseJobSearch()
 
 	found, err := joblog.Search(ctx, s.jobLogNodes(), query)
+
 	searchedAlone := s.cluster == nil && s.jobLog != nil
 	if searchedAlone && s.usesReplication() {
-		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: apitypes.OtherServers,
-			Error: "a search covers only this server; repeat it on any other that is or was the master"})
+		found.Coverage = append(found.Coverage, apitypes.Coverage{
+			Node:  apitypes.OtherServers,
+			Error: "a search covers only this server; repeat it on any other that is or was the master",
+		})
 	}
 	return found, err
 }
@@ -130,5 +135,6 @@ func (s *Server) scanJobLogForPeer(ctx context.Context, request joblog.Request) 
 		}
 		request.Rights = user.Rights.String()
 	}
+
 	return s.jobLog.Scan(ctx, request)
 }

@@ -24,20 +24,23 @@ func connectionLimits(cfg *config.Config, log *slog.Logger) (memcached, http int
 	const maxLimit = 1 << 30 // "unlimited" would overflow an int
 	limit := int(min(files.Cur, maxLimit))
 	if len(cfg.Cluster) > 0 {
-		limit -= min(cluster.MaxGreeting, limit/2)
-		limit /= 2 // each client may have a connection to the leader, too
+		limit -= min(cluster.MaxGreeting, limit/2) // for connections to the cluster port that have yet to authenticate
+		limit /= 2                                 // each client may have a connection to the leader, too
 	}
+
 	memcached, http = shareDescriptors(limit, cfg.MaxConns)
 	if memcached < cfg.MaxConns {
-		log.Warn("fewer connections than -max-conns: file descriptors are limited", "limit", files.Cur, "connections", memcached,
-			"max_conns", cfg.MaxConns, "to_raise_it", "ulimit -n, or LimitNOFILE in a service unit")
+		log.Warn("fewer connections than -max-conns: file descriptors are limited",
+			"limit", files.Cur, "connections", memcached, "max_conns", cfg.MaxConns,
+			"to_raise_it", "ulimit -n, or LimitNOFILE in a service unit")
 	}
 	return memcached, http
 }
 
 const maxAdminConns = 1000
 
-// shareDescriptors divides a limit of file descriptors between the two ports.
+// shareDescriptors divides a limit of file descriptors between the two ports. Of those that the server does not need
+// itself, the HTTP port gets an eighth, up to maxAdminConns, and the memcached port the rest, up to wanted.
 func shareDescriptors(limit, wanted int) (memcached, http int) {
 	free := limit - min(ownDescriptors, limit/2)
 

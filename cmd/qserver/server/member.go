@@ -15,6 +15,7 @@ import (
 	"qserver/storage"
 )
 
+// clusterOptions translates the server's configuration into the options of its cluster node.
 func (s *Server) clusterOptions() cluster.Options {
 	const maxRaftLogBytes = 1 << 30 // retained for followers that are behind
 
@@ -86,6 +87,7 @@ func (s *Server) listenCluster() (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	listener, err := s.ports.listen(configured)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		s.log.Warn("the -cluster-listen address is not local to this machine:"+
@@ -107,8 +109,10 @@ func (s *instance) joinCluster() error {
 	}
 
 	err := s.cluster.Attach(cluster.Server{
-		Store:         s.store,
-		ServeClient:   func(conn net.Conn, client cluster.Client) { s.memcached.ServeClient(conn, memcache.Client(client)) },
+		Store: s.store,
+		ServeClient: func(conn net.Conn, client cluster.Client) {
+			s.memcached.ServeClient(conn, memcache.Client(client))
+		},
 		API:           s.web.Trusted(),
 		FinishLeading: s.memcached.FinishLeading,
 		DrainFollower: s.memcached.DrainFollower,
@@ -133,8 +137,10 @@ func (s *Server) closeCluster() error {
 	if s.cluster == nil {
 		return nil
 	}
+
 	closed := make(chan error, 1)
 	go func() { closed <- s.cluster.Close() }()
+
 	select {
 	case err := <-closed:
 		return err
@@ -212,8 +218,10 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 	if err != nil {
 		return errors.Join(dataErr, err)
 	}
+
 	s.setAside.Store(true) // the statistics report this as damage
-	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", dataErr, "kept_in", oldDataDir)
+	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept",
+		"error", dataErr, "kept_in", oldDataDir)
 
 	if err := s.openCluster(ctx); err != nil {
 		return err
@@ -228,6 +236,7 @@ func cannotRejoinError(dataErr, noLeaderErr error) error {
 		return fmt.Errorf("start the other nodes first, then this one again,"+
 			" so that it gets a snapshot from them (%w): %w", noLeaderErr, dataErr)
 	}
+
 	// The records have diverged. The others may have a leader at an address that this node does not list, or may elect
 	// one later. A restart then rejoins, so the exit status must be one after which a service manager restarts the
 	// node.

@@ -16,8 +16,9 @@ func (s *Server) PortWarnings() (warnings []string) {
 	}
 
 	if s.config.AuthFile == "" {
-		return warnings
+		return warnings // there are no passwords to protect
 	}
+
 	if !s.config.ListenTLS() && !s.listenEndpoint.addr.IP.IsLoopback() {
 		warnings = append(warnings, s.unencryptedWarning(s.listenEndpoint))
 	}
@@ -27,6 +28,8 @@ func (s *Server) PortWarnings() (warnings []string) {
 	return warnings
 }
 
+// unencryptedWarning returns the warning for a port that receives passwords without TLS. It names the flags that would
+// turn TLS on.
 func (s *Server) unencryptedWarning(port endpoint) string {
 	remedy := "-tls-cert and -tls-ports both"
 	if s.credentials.certificates != nil {
@@ -34,7 +37,9 @@ func (s *Server) unencryptedWarning(port endpoint) string {
 	} else if port.flag == "listen" {
 		remedy = "-tls-cert"
 	}
-	return fmt.Sprintf("passwords are sent unencrypted: -%s is not a loopback address and does not use TLS (%s)", port.flag, remedy)
+
+	return fmt.Sprintf("passwords are sent unencrypted: -%s is not a loopback address and does not use TLS (%s)",
+		port.flag, remedy)
 }
 
 // loopbackByAccident reports whether e has an ordinary host name that resolves to loopback, as a machine's own name

@@ -82,7 +82,8 @@ func logMissingLeader(ctx context.Context, log *slog.Logger, hasLeader func() bo
 
 		misses++
 		if misses == reportAt {
-			log.Warn("problem began", "kind", "no_leader", "problem", "this node has no leader, so it cannot enqueue or deliver messages",
+			log.Warn("problem began", "kind", "no_leader",
+				"problem", "this node has no leader, so it cannot enqueue or deliver messages",
 				"advice", "restart or reconnect a majority of the nodes", "command", command)
 		}
 	}

@@ -10,7 +10,15 @@ import (
 )
 
 // optionFlags maps key options to the flags, and JSON fields, that have the same meaning.
-var optionFlags = map[string]string{"delay": "delay", "pri": "priority", "lease": "lease", "dedup": "dedup", "trace": "trace", "group": "group", "key": "key"}
+var optionFlags = map[string]string{
+	"delay": "delay",
+	"pri":   "priority",
+	"lease": "lease",
+	"dedup": "dedup",
+	"trace": "trace",
+	"group": "group",
+	"key":   "key",
+}
 
 // pathOptions are the key options that are still accepted as part of a queue name. HTTP clients may rely on names
 // such as cache/purge, which were valid before these options existed.
@@ -31,6 +39,7 @@ func checkAddressable(name []byte) error {
 		return nil
 	}
 
+	// In "jobs/delay=5", for example, option is "delay".
 	_, options, hasSlash := strings.Cut(string(name), "/")
 	option, _, hasValue := strings.Cut(options, "=")
 	optionLike := hasValue && strings.TrimFunc(option, unicode.IsLetter) == "" // also a misspelled one

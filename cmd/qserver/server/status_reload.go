@@ -11,12 +11,14 @@ import (
 	"qserver/replication/cluster"
 )
 
-// publicReloadFailure is reloadFailure for users who may not read the server's files, which a syntax error can quote.
+// publicReloadFailure returns the error of the last Reload, if any, in a form that is safe to show to all users. It
+// hides syntax errors, which can quote files that they may not read.
 func (s *Server) publicReloadFailure() error {
 	err := s.reloadFailure()
 	if err == nil {
 		return nil
 	}
+
 	if unreadable, ok := errors.AsType[*fs.PathError](err); ok {
 		return unreadable
 	}
@@ -28,6 +30,7 @@ func (s *instance) reloadProblems(followers []cluster.MemberStatus) (problems []
 	if err := s.publicReloadFailure(); err != nil {
 		problems = append(problems, reloadProblem(s.config.ClusterListen, err.Error()))
 	}
+
 	for _, follower := range followers {
 		if follower.ReloadError != "" {
 			problems = append(problems, reloadProblem(follower.Address, follower.ReloadError))

@@ -29,6 +29,7 @@ func buildVersion(info *debug.BuildInfo, ok bool) string {
 	for _, setting := range info.Settings {
 		settings[setting.Key] = setting.Value
 	}
+
 	commit := settings["vcs.revision"]
 	if commit == "" {
 		return semver

@@ -58,6 +58,7 @@ func Start(t testing.TB, flags ...string) *Server {
 	case <-time.After(time.Minute):
 		t.Fatal("qserver is not ready after a minute")
 	}
+
 	return &Server{Server: srv, Dir: cfg.Data, Stop: stop}
 }
 
@@ -73,7 +74,9 @@ func finishLog(t testing.TB, logFile *os.File, flags []string) {
 // runInBackground runs srv, and sends its result on the channel. stop shuts srv down, and fails the test on an error.
 func runInBackground(t testing.TB, srv *server.Server) (result <-chan error, stop func()) {
 	runErr := make(chan error, 1)
-	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
+
+	// t.Context would end too early: the test's cleanups may still need the server.
+	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		runErr <- srv.Run(ctx)
 		close(runErr) // so that a repeated stop does not block
