@@ -50,17 +50,17 @@ var phpNumberBytes = newByteSet("0123456789+-.EINFA") // with INF and NAN
 // startsPHP reports whether text starts with a serialized PHP string, array or object, even a truncated one. Any other
 // value, such as i:7; must be the whole text.
 func startsPHP(text string) bool {
-	t := phpHeader(text)
-	switch t.tag {
+	header := phpHeader(text)
+	switch header.tag {
 	case 's', 'E': // a string or enum case, as in s:2:"hi";
 		return true
 	case 'a': // an array is empty or starts with a key, as in a:1:{i:0;…, which rules out JSON after "a:7:"
-		return strings.HasPrefix(text, "a:0:{}") || startsLike(t.rest, "i:") || startsLike(t.rest, "s:")
+		return strings.HasPrefix(text, "a:0:{}") || startsLike(header.rest, "i:") || startsLike(header.rest, "s:")
 	case 'O', 'C': // an object, as in O:4:"User":…
-		_, afterClass, complete := strings.Cut(t.rest, `"`)
+		_, afterClass, complete := strings.Cut(header.rest, `"`)
 		return !complete || strings.HasPrefix(afterClass, ":")
 	}
-	return t.tag != 0 && t.rest == ""
+	return header.tag != 0 && header.rest == ""
 }
 
 // startsLike reports whether text starts with prefix, or is cut off inside it.
@@ -71,22 +71,22 @@ func startsLike(text, prefix string) bool {
 // nextPHPToken reads the serialized PHP token with which text starts. Where the header's number is a length, the
 // result's text is the class or string that follows it.
 func nextPHPToken(text string) phpToken {
-	t := phpHeader(text)
-	switch t.tag {
+	token := phpHeader(text)
+	switch token.tag {
 	case 'O', 'C': // an object: O:4:"User":1:{
-		t.text, t.rest, _ = strings.Cut(t.rest, `":`)
-		t.rest = strings.TrimPrefix(t.rest[digits.prefixLen(t.rest):], ":{")
+		token.text, token.rest, _ = strings.Cut(token.rest, `":`)
+		token.rest = strings.TrimPrefix(token.rest[digits.prefixLen(token.rest):], ":{")
 	case 's', 'E': // a string or enum case: s:2:"hi";
-		size, _ := strconv.Atoi(t.text)
-		if size <= len(t.rest) && strings.HasPrefix(t.rest[size:], `";`) {
-			t.text, t.rest = t.rest[:size], t.rest[size+2:]
+		size, _ := strconv.Atoi(token.text)
+		if size <= len(token.rest) && strings.HasPrefix(token.rest[size:], `";`) {
+			token.text, token.rest = token.rest[:size], token.rest[size+2:]
 		} else { // the job log has masked or shortened the string
-			t.text, t.rest, _ = strings.Cut(t.rest, `";`)
+			token.text, token.rest, _ = strings.Cut(token.rest, `";`)
 		}
 	case 'a', 'b', 'r', 'R': // an array, boolean or reference, whose number is not searchable: a:2:{ b:1; r:3;
-		t.text = ""
+		token.text = ""
 	}
-	return t
+	return token
 }
 
 // phpLevel is the top level of serialized PHP, or an open array or object.

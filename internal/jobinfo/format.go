@@ -24,14 +24,14 @@ func (c *parsedJob) format() *apitypes.Job {
 	}
 
 	outputBytes := 0
-	for i, f := range c.arguments {
+	for i, argument := range c.arguments {
 		if i == maxArguments || outputBytes >= maxOutput {
 			job.Truncated = true
 			break
 		}
 
-		name := printableName(f.name)
-		value, truncated := formatArgument(f.value)
+		name := printableName(argument.name)
+		value, truncated := formatArgument(argument.value)
 		if truncated {
 			job.Truncated = true
 		}
@@ -41,17 +41,17 @@ func (c *parsedJob) format() *apitypes.Job {
 	return job
 }
 
-// formatArgument renders n within maxValue.
-func formatArgument(n *node) (text string, truncated bool) {
+// formatArgument renders value within maxValue.
+func formatArgument(value *node) (text string, truncated bool) {
 	// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
-	if n.kind == kindLiteral && !n.truncated && isPlain(n.text, maxValue) {
-		return strings.Clone(n.text), false
+	if value.kind == kindLiteral && !value.truncated && isPlain(value.text, maxValue) {
+		return strings.Clone(value.text), false
 	}
 
-	l := lineWriter{limit: maxValue}
-	l.Grow(64)
-	l.writeValue(n)
-	return l.String(), l.full
+	line := lineWriter{limit: maxValue}
+	line.Grow(64)
+	line.writeValue(value)
+	return line.String(), line.full
 }
 
 // printableName returns a copy of name with unprintable characters escaped, shortened after maxName bytes.
@@ -59,9 +59,9 @@ func printableName(name string) string {
 	if isPlain(name, maxName) {
 		return strings.Clone(name)
 	}
-	l := lineWriter{limit: maxName}
-	l.writeUnquoted(name)
-	return l.String()
+	line := lineWriter{limit: maxName}
+	line.writeUnquoted(name)
+	return line.String()
 }
 
 func isPlain(text string, limit int) bool {
@@ -207,10 +207,10 @@ func (l *lineWriter) writeArguments(arguments []field) {
 
 // writeFields writes the contents of a list or object without its brackets, as in `1, 2` or `x: 1, y: 2`. If l has a
 // masker, the line is for the job log, so it also replaces secrets and shortens long containers.
-func (l *lineWriter) writeFields(n *node) {
+func (l *lineWriter) writeFields(container *node) {
 	count := 0
 	var previous *node
-	for f := range n.allFields {
+	for member := range container.allFields {
 		if count > 0 {
 			l.writePunctuation(", ")
 		}
@@ -219,7 +219,7 @@ func (l *lineWriter) writeFields(n *node) {
 		}
 
 		count++
-		isNested := l.depth > 0 // n is not the job's own argument list
+		isNested := l.depth > 0 // container is not the job's own argument list
 		tooLongForJobLog := l.masker != nil && isNested && count > l.detail.maxElements
 		if tooLongForJobLog {
 			l.shortened = true
@@ -227,28 +227,28 @@ func (l *lineWriter) writeFields(n *node) {
 			break
 		}
 
-		if n.kind == kindObject || f.name != "" {
-			l.writeKey(f.name)
+		if container.kind == kindObject || member.name != "" {
+			l.writeKey(member.name)
 		}
-		l.writeValue(l.maskedValue(n, f, previous)) // previous may label f as a secret, as "--password" does
-		previous = f.value
+		l.writeValue(l.maskedValue(container, member, previous)) // previous may label member as a secret, as "--password" does
+		previous = member.value
 	}
 }
 
-// maskedValue returns the value of a container's field f, or its replacement if the job log must hide it. previous is
-// the value of the field before f, or nil.
-func (l *lineWriter) maskedValue(container *node, f field, previous *node) *node {
+// maskedValue returns the value of a container's field member, or its replacement if the job log must hide it. previous is
+// the value of the field before member, or nil.
+func (l *lineWriter) maskedValue(container *node, member field, previous *node) *node {
 	if l.masker == nil {
-		return f.value
+		return member.value
 	}
 
 	// In a pair such as ["Authorization", "S"], the first element can mark the second as a secret. The job's own
 	// arguments, at depth 0, are not a pair.
 	isPair := l.depth > 0 && container.kind == kindList && len(container.fields) == 2
-	if l.masker.mustMask(container, f) || l.masker.followsLabel(f, previous, isPair) {
-		return l.masker.replacement(f)
+	if l.masker.mustMask(container, member) || l.masker.followsLabel(member, previous, isPair) {
+		return l.masker.replacement(member)
 	}
-	return f.value
+	return member.value
 }
 
 // writePunctuation is writeEscaped for text that needs no escapes.
@@ -301,9 +301,9 @@ func (l *lineWriter) writeEscaped(text string, style quoteStyle) {
 	for text != "" && !l.full {
 		room := l.limit - l.Len()
 		fitting := text[:min(len(text), room)]
-		if n := verbatim.prefixLen(fitting); n > 0 {
-			l.WriteString(text[:n])
-			text = text[n:]
+		if verbatimLen := verbatim.prefixLen(fitting); verbatimLen > 0 {
+			l.WriteString(text[:verbatimLen])
+			text = text[verbatimLen:]
 		} else {
 			text = l.writeCharacter(text, style)
 		}
@@ -354,6 +354,6 @@ func (l *lineWriter) writeDecoded(text string) {
 		l.endWithEllipsis()
 		return
 	}
-	d := decoder{out: &l.Builder}
-	d.decodeNested(text)
+	textDecoder := decoder{out: &l.Builder}
+	textDecoder.decodeNested(text)
 }

@@ -12,8 +12,8 @@ const maxParsedElements = maxArguments
 // parseJSON reads the first value of text, keeping the order of members and the digits of numbers. It returns nil if there is none.
 // It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
 func parseJSON(text string) *node {
-	p := jsonParser{rest: text, valueLimit: maxValues}
-	return p.readValue(0)
+	parser := jsonParser{rest: text, valueLimit: maxValues}
+	return parser.readValue(0)
 }
 
 type jsonParser struct {
@@ -23,12 +23,12 @@ type jsonParser struct {
 	valueLimit int // of values; after a third of it, each inner list counts as long
 }
 
-// consume consumes white space, and then the character c if it follows. It reports whether c was there.
-func (p *jsonParser) consume(c byte) bool {
+// consume consumes white space, and then the character expected if it follows. It reports whether expected was there.
+func (p *jsonParser) consume(expected byte) bool {
 	for p.rest != "" && p.rest[0] <= ' ' {
 		p.rest = p.rest[1:]
 	}
-	if p.rest == "" || p.rest[0] != c {
+	if p.rest == "" || p.rest[0] != expected {
 		return false
 	}
 	p.rest = p.rest[1:]
@@ -79,33 +79,33 @@ func isJSONLiteral(text string) bool {
 
 // readContainer reads a list or object after its opening bracket. On an error, it returns the fields so far in a node that
 // is marked truncated. The rest of a long list is kept as one unparsed node.
-func (p *jsonParser) readContainer(k kind, closing byte, depth int) *node {
-	n := p.nodes.add(node{kind: k, truncated: true})
+func (p *jsonParser) readContainer(containerKind kind, closing byte, depth int) *node {
+	container := p.nodes.add(node{kind: containerKind, truncated: true})
 	fields := make([]field, 0, 32) // on the stack
-	defer func() { n.fields = append(n.fields, fields...) }()
+	defer func() { container.fields = append(container.fields, fields...) }()
 
 	for !p.consume(closing) {
 		if len(fields) > 0 && !p.consume(',') {
-			return n
+			return container
 		}
 
-		if k == kindList && p.isLongList(len(fields), depth) {
+		if containerKind == kindList && p.isLongList(len(fields), depth) {
 			fields = append(fields, field{value: p.skipElements(depth + 1)})
 			continue
 		}
 
-		f := p.readField(k, depth+1)
-		if f.value == nil {
-			return n
+		member := p.readField(containerKind, depth+1)
+		if member.value == nil {
+			return container
 		}
-		fields = append(fields, f)
-		if f.value.truncated {
-			return n
+		fields = append(fields, member)
+		if member.value.truncated {
+			return container
 		}
 	}
 
-	n.truncated = false
-	return n
+	container.truncated = false
+	return container
 }
 
 // isLongList reports whether a list's elements after the first count should stay unparsed. Once a third of the allowed
@@ -116,18 +116,18 @@ func (p *jsonParser) isLongList(count, depth int) bool {
 }
 
 // readField reads an element of a list, or a member of an object with its name. Its value is nil if there is none.
-func (p *jsonParser) readField(container kind, depth int) (f field) {
+func (p *jsonParser) readField(container kind, depth int) (member field) {
 	if container == kindObject {
 		if !p.consume('"') {
 			return field{}
 		}
-		f.name, _ = p.readString()
+		member.name, _ = p.readString()
 		if !p.consume(':') {
 			return field{}
 		}
 	}
-	f.value = p.readValue(depth)
-	return f
+	member.value = p.readValue(depth)
+	return member
 }
 
 // skipElements returns the rest of a list as one unparsed node. The closing bracket, unless it is missing, ends the
@@ -170,9 +170,9 @@ func (p *jsonParser) readString() (text string, complete bool) {
 func unquote(raw string) (text string, ok bool) {
 	decoded := make([]byte, 0, 2048) // on the stack
 	for i := 0; i < len(raw); i++ {
-		c := raw[i]
-		if c != '\\' {
-			decoded = append(decoded, c)
+		char := raw[i]
+		if char != '\\' {
+			decoded = append(decoded, char)
 			continue
 		}
 
@@ -218,12 +218,12 @@ func unterminatedString(raw string) string {
 
 // allFields yields the fields of n. It parses the unparsed rest of a long list on demand, one element at a time.
 func (n *node) allFields(yield func(field) bool) {
-	for _, f := range n.members() {
+	for _, member := range n.members() {
 		var more bool
-		if f.value.kind == kindUnparsed {
-			more = f.value.yieldUnparsed(yield)
+		if member.value.kind == kindUnparsed {
+			more = member.value.yieldUnparsed(yield)
 		} else {
-			more = yield(f)
+			more = yield(member)
 		}
 		if !more {
 			return
@@ -234,10 +234,10 @@ func (n *node) allFields(yield func(field) bool) {
 // yieldUnparsed parses and yields the remaining elements of a long list, which n holds as JSON text such as `4,5,6`. It
 // returns false if yield does, or if an element is malformed or truncated.
 func (n *node) yieldUnparsed(yield func(field) bool) bool {
-	p := jsonParser{rest: n.text, valueLimit: int(n.valueLimit)}
+	parser := jsonParser{rest: n.text, valueLimit: int(n.valueLimit)}
 	for {
-		p.values = 0 // each element may contain up to valueLimit values
-		element := p.readValue(int(n.depth))
+		parser.values = 0 // each element may contain up to valueLimit values
+		element := parser.readValue(int(n.depth))
 		if element == nil {
 			yield(unreadRest()) // a placeholder that shows that elements are missing
 			return false
@@ -248,7 +248,7 @@ func (n *node) yieldUnparsed(yield func(field) bool) bool {
 		if !yield(field{value: element}) || element.truncated {
 			return false
 		}
-		if !p.consume(',') {
+		if !parser.consume(',') {
 			return true
 		}
 	}

@@ -58,13 +58,13 @@ func recognizeLaravel(payload *node) *parsedJob {
 
 // chainedJobArguments returns the arguments of the jobs that are chained to a job. It sets c.hasUnreadValues if any are
 // missing.
-func (c *parsedJob) chainedJobArguments(p *phpParser, job *node) (arguments []field) {
+func (c *parsedJob) chainedJobArguments(parser *phpParser, job *node) (arguments []field) {
 	seen := make(map[*node]bool) // references could repeat a large job
 	for _, next := range job.get("chained").members() {
 		if !seen[next.value] {
 			seen[next.value] = true
-			arguments = append(arguments, laravelArguments(p, p.parse(next.value.str()))...)
-			c.hasUnreadValues = c.hasUnreadValues || p.failed
+			arguments = append(arguments, laravelArguments(parser, parser.parse(next.value.str()))...)
+			c.hasUnreadValues = c.hasUnreadValues || parser.failed
 		}
 	}
 	return arguments
@@ -72,8 +72,8 @@ func (c *parsedJob) chainedJobArguments(p *phpParser, job *node) (arguments []fi
 
 // laravelArguments returns the properties of a Laravel job object that the application has set. Laravel queues
 // mailables, notifications, listeners, events and closures inside jobs of its own, which it unwraps. A signed closure
-// is serialized once more, and is parsed with p.
-func laravelArguments(p *phpParser, job *node) []field {
+// is serialized once more, and is parsed with parser.
+func laravelArguments(parser *phpParser, job *node) []field {
 	if job == nil {
 		return nil
 	}
@@ -95,24 +95,24 @@ func laravelArguments(p *phpParser, job *node) []field {
 	case `Illuminate\Queue\CallQueuedClosure`:
 		closure := job.get("closure", "serializable")
 		if signed := closure.get("serializable"); signed != nil {
-			closure = p.parse(signed.str())
+			closure = parser.parse(signed.str())
 		}
 		return slices.Concat(closure.get("use").members(), fieldsNamed(closure, "function"))
 	}
 	return ownProperties(job)
 }
 
-// ownProperties returns the properties of n, except Laravel's options and the inherited properties that are empty.
-func ownProperties(n *node, inherited ...string) []field {
-	return without(n.members(), func(f field) bool {
-		if slices.Contains(laravelOptions, f.name) {
+// ownProperties returns the properties of object, except Laravel's options and the inherited properties that are empty.
+func ownProperties(object *node, inherited ...string) []field {
+	return without(object.members(), func(property field) bool {
+		if slices.Contains(laravelOptions, property.name) {
 			return true
 		}
-		return f.value.empty() && (f.name == "job" || slices.Contains(inherited, f.name))
+		return property.value.empty() && (property.name == "job" || slices.Contains(inherited, property.name))
 	})
 }
 
-// fieldsNamed returns the fields of n that have one of the names.
-func fieldsNamed(n *node, names ...string) []field {
-	return without(n.members(), func(f field) bool { return !slices.Contains(names, f.name) })
+// fieldsNamed returns the fields of object that have one of the names.
+func fieldsNamed(object *node, names ...string) []field {
+	return without(object.members(), func(member field) bool { return !slices.Contains(names, member.name) })
 }

@@ -9,8 +9,8 @@ const (
 
 // maxFullText returns how much text a search writes for a body of the given size. Compression, escapes and references can all make
 // the text longer than the body.
-func maxFullText(size int) int {
-	return MaxInput + min(maxCompressionRatio*size, max(size, maxDecompressed)*3/2)
+func maxFullText(bodySize int) int {
+	return MaxInput + min(maxCompressionRatio*bodySize, max(bodySize, maxDecompressed)*3/2)
 }
 
 // unreadRest stands for the arguments that a limit or an error has left out.

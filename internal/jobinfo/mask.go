@@ -27,24 +27,24 @@ type Masker struct {
 
 // NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
 func NewMasker(extra []string) *Masker {
-	m := maskerOf(slices.Concat(secretNames, extra))
+	masker := maskerOf(slices.Concat(secretNames, extra))
 	if len(extra) > 0 {
-		m.extra = maskerOf(extra)
+		masker.extra = maskerOf(extra)
 	}
-	return m
+	return masker
 }
 
 // maskerOf returns a Masker for exactly these names, folded to lower-case letters and digits. It indexes each by its
 // first byte for exact comparison, and by its ending for the fast filter in mayNameSecret.
 func maskerOf(names []string) *Masker {
-	m := new(Masker)
+	masker := new(Masker)
 	for _, name := range names {
 		if folded := appendFolded(nil, name); len(folded) > 0 {
-			m.namesByFirstByte[folded[0]] = append(m.namesByFirstByte[folded[0]], string(folded))
-			m.addEnding(string(folded))
+			masker.namesByFirstByte[folded[0]] = append(masker.namesByFirstByte[folded[0]], string(folded))
+			masker.addEnding(string(folded))
 		}
 	}
-	return m
+	return masker
 }
 
 // tail is a hash of the last ASCII letters and digits of a text. Each contributes its five low bits, which ignores case.
@@ -52,7 +52,7 @@ type tail uint64
 
 const trigramCount = 1 << 15 // the number of tails of three characters
 
-func (t tail) shiftIn(c byte) tail { return t<<5 | tail(c&31) }
+func (t tail) shiftIn(char byte) tail { return t<<5 | tail(char&31) }
 
 // ending is the tail of a name, and the bits that it occupies.
 type ending struct{ tail, mask tail }
@@ -62,13 +62,13 @@ var alphanumericBytes = newByteSet(alphanumerics)
 // addEnding registers a folded name with the filter that mayNameSecret uses.
 func (m *Masker) addEnding(name string) {
 	// Pack the name's last characters into an integer, and build a mask of the bits that they occupy.
-	var e ending
-	for _, c := range []byte(name) {
-		e.tail = e.tail.shiftIn(c)
-		e.mask = e.mask.shiftIn(0xff)
+	var nameEnding ending
+	for _, char := range []byte(name) {
+		nameEnding.tail = nameEnding.tail.shiftIn(char)
+		nameEnding.mask = nameEnding.mask.shiftIn(0xff)
 	}
-	m.endings = append(m.endings, e)
-	m.isFinalTrigram[e.tail%trigramCount] = true
+	m.endings = append(m.endings, nameEnding)
+	m.isFinalTrigram[nameEnding.tail%trigramCount] = true
 
 	// The filter can detect only names of at least three characters, all ASCII.
 	m.bypassFilter = m.bypassFilter || len(name) < 3 || alphanumericBytes.prefixLen(name) < len(name)
@@ -77,12 +77,12 @@ func (m *Masker) addEnding(name string) {
 // mayNameSecret reports whether text may contain a secret's name. It rules out most texts in one cheap pass, and can
 // give false positives.
 func (m *Masker) mayNameSecret(text string) bool {
-	var t tail // the latest letters and digits, packed into an integer
+	var recent tail // the latest letters and digits, packed into an integer
 	for i := range len(text) {
-		if c := text[i]; alphanumericBytes[c] {
-			t = t.shiftIn(c)
+		if char := text[i]; alphanumericBytes[char] {
+			recent = recent.shiftIn(char)
 			// The low bits hold the last three characters. Looking those up usually saves the comparison.
-			if m.isFinalTrigram[t%trigramCount] && m.endsWithSecretName(t) {
+			if m.isFinalTrigram[recent%trigramCount] && m.endsWithSecretName(recent) {
 				return true
 			}
 		}
@@ -92,22 +92,22 @@ func (m *Masker) mayNameSecret(text string) bool {
 	return m.bypassFilter || strings.Contains(text, `\u00`)
 }
 
-// endsWithSecretName reports whether t ends with the hash of a secret's name.
-func (m *Masker) endsWithSecretName(t tail) bool {
-	return slices.ContainsFunc(m.endings, func(e ending) bool { return t&e.mask == e.tail })
+// endsWithSecretName reports whether textTail ends with the hash of a secret's name.
+func (m *Masker) endsWithSecretName(textTail tail) bool {
+	return slices.ContainsFunc(m.endings, func(name ending) bool { return textTail&name.mask == name.tail })
 }
 
 // appendFolded appends the letters and digits of name in lower case.
-func appendFolded(b []byte, name string) []byte {
-	for _, r := range name {
+func appendFolded(buf []byte, name string) []byte {
+	for _, char := range name {
 		switch {
-		case 'a' <= r && r <= 'z', '0' <= r && r <= '9':
-			b = append(b, byte(r))
-		case unicode.IsLetter(r):
-			b = utf8.AppendRune(b, unicode.ToLower(r))
+		case 'a' <= char && char <= 'z', '0' <= char && char <= '9':
+			buf = append(buf, byte(char))
+		case unicode.IsLetter(char):
+			buf = utf8.AppendRune(buf, unicode.ToLower(char))
 		}
 	}
-	return b
+	return buf
 }
 
 // isSecret reports whether name contains a secret's name, ignoring case and punctuation.
@@ -116,8 +116,8 @@ func (m *Masker) isSecret(name string) bool {
 		return false
 	}
 	folded := appendFolded(make([]byte, 0, 64), name)
-	for i, c := range folded {
-		for _, secret := range m.namesByFirstByte[c] {
+	for i, char := range folded {
+		for _, secret := range m.namesByFirstByte[char] {
 			if end := i + len(secret); end <= len(folded) && string(folded[i:end]) == secret {
 				return true
 			}
@@ -126,14 +126,14 @@ func (m *Masker) isSecret(name string) bool {
 	return false
 }
 
-// mustMask reports whether the field f of parent must be masked: the application hides it, it has a secret's name, or it
+// mustMask reports whether the field member of parent must be masked: the application hides it, it has a secret's name, or it
 // is the value of a record such as {"name": "password", "value": "S"}.
-func (m *Masker) mustMask(parent *node, f field) bool {
-	return f.value.secret || m.mustMaskByName(f) || (isValueName(f.name) && m.isSecretRecord(parent))
+func (m *Masker) mustMask(parent *node, member field) bool {
+	return member.value.secret || m.mustMaskByName(member) || (isValueName(member.name) && m.isSecretRecord(parent))
 }
 
-func (m *Masker) mustMaskByName(f field) bool {
-	return f.name != "" && m.isSecret(f.name) && !m.keepsAddress(f)
+func (m *Masker) mustMaskByName(member field) bool {
+	return member.name != "" && m.isSecret(member.name) && !m.keepsAddress(member)
 }
 
 // replacement returns what is written in place of a secret. If the secret is an object with an email field, such as
@@ -146,9 +146,9 @@ func (m *Masker) replacement(secret field) *node {
 	hiddenByApp := secret.value.secret
 	hiddenByAppOrOperator := hiddenByApp || m.isExtra(secret.name)
 	if !hiddenByAppOrOperator {
-		for _, f := range secret.value.fields[:min(len(secret.value.fields), maxRecordFields)] {
-			if f.name != "email" && isAddress(f.value) && m.isAddressFieldName(f.name) {
-				kept = append(kept, f)
+		for _, member := range secret.value.fields[:min(len(secret.value.fields), maxRecordFields)] {
+			if member.name != "email" && isAddress(member.value) && m.isAddressFieldName(member.name) {
+				kept = append(kept, member)
 			}
 		}
 	}

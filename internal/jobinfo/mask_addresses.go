@@ -23,16 +23,16 @@ func (m *Masker) isAddressFieldName(name string) bool {
 	return len(name) <= maxTextName && addressName.MatchString(name) && !m.isExtra(name)
 }
 
-// keepsAddress reports whether f is an address that stays visible, or a list of them.
-func (m *Masker) keepsAddress(f field) bool {
-	if !f.value.is(kindList) {
-		return isAddress(f.value) && m.isAddressFieldName(f.name)
+// keepsAddress reports whether member is an address that stays visible, or a list of them.
+func (m *Masker) keepsAddress(member field) bool {
+	if !member.value.is(kindList) {
+		return isAddress(member.value) && m.isAddressFieldName(member.name)
 	}
-	if f.value.isShared() || !m.isAddressFieldName(f.name) {
+	if member.value.isShared() || !m.isAddressFieldName(member.name) {
 		return false
 	}
 
-	for element := range f.value.allFields {
+	for element := range member.value.allFields {
 		if !isAddress(element.value) {
 			return false
 		}

@@ -35,20 +35,20 @@ func (m *Masker) labelsNextElement(element string, isPair bool) bool {
 	if (!isPair && !isOption(element)) || len(element) > maxTextName {
 		return false
 	}
-	lead, name, _ := cutName(element)
-	return lead == "" && m.isSecret(name)
+	beforeName, name, _ := cutName(element)
+	return beforeName == "" && m.isSecret(name)
 }
 
-// followsLabel reports whether f is an element of a list, and the previous one, which may be nil, marks it as a secret.
-func (m *Masker) followsLabel(f field, previous *node, isPair bool) bool {
-	return f.name == "" && m.labelsNextElement(previous.str(), isPair)
+// followsLabel reports whether member is an element of a list, and the previous one, which may be nil, marks it as a secret.
+func (m *Masker) followsLabel(member field, previous *node, isPair bool) bool {
+	return member.name == "" && m.labelsNextElement(previous.str(), isPair)
 }
 
-// isSecretRecord reports whether n has a field "name" or "key" whose value is a secret's name.
-func (m *Masker) isSecretRecord(n *node) bool {
-	return slices.ContainsFunc(n.fields[:min(len(n.fields), maxRecordFields)], func(f field) bool {
-		isLabel := strings.EqualFold(f.name, "name") || strings.EqualFold(f.name, "key")
-		return isLabel && m.isSecret(shorten(f.value.str(), maxTextName))
+// isSecretRecord reports whether record has a field "name" or "key" whose value is a secret's name.
+func (m *Masker) isSecretRecord(record *node) bool {
+	return slices.ContainsFunc(record.fields[:min(len(record.fields), maxRecordFields)], func(member field) bool {
+		isLabel := strings.EqualFold(member.name, "name") || strings.EqualFold(member.name, "key")
+		return isLabel && m.isSecret(shorten(member.value.str(), maxTextName))
 	})
 }
 

@@ -168,7 +168,7 @@ func namedValueRange(beforeName, name, afterName string, nameIsQuoted bool) (sta
 }
 
 // cutName splits text into the name at its end and the text before that name. isQuoted is true if the name was quoted.
-func cutName(text string) (lead, name string, isQuoted bool) {
+func cutName(text string) (beforeName, name string, isQuoted bool) {
 	text = strings.TrimRight(text, " ")
 	if last := len(text) - 1; last > 0 && (text[last] == '"' || text[last] == '\'') {
 		start := strings.LastIndexByte(text[:last], text[last]) + 1
@@ -185,18 +185,18 @@ func cutName(text string) (lead, name string, isQuoted bool) {
 }
 
 func nameStart(text string) int {
-	i := len(text)
-	for i > 0 && (nameBytes[text[i-1]] || text[i-1] >= utf8.RuneSelf) {
-		i--
+	start := len(text)
+	for start > 0 && (nameBytes[text[start-1]] || text[start-1] >= utf8.RuneSelf) {
+		start--
 	}
-	return i
+	return start
 }
 
 // isClassOrFileName reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
-func isClassOrFileName(lead, name, rest string) bool {
-	isClass := strings.HasPrefix(rest, "::") || strings.HasSuffix(lead, "::") || (strings.HasSuffix(lead, `\`) && !isSpaceEscape(`\`+name)) ||
+func isClassOrFileName(beforeName, name, afterName string) bool {
+	isClass := strings.HasPrefix(afterName, "::") || strings.HasSuffix(beforeName, "::") || (strings.HasSuffix(beforeName, `\`) && !isSpaceEscape(`\`+name)) ||
 		strings.HasSuffix(name, "Error") || strings.HasSuffix(name, "Exception")
-	isFile := strings.HasSuffix(lead, "/") || (strings.Contains(name, ".") && digits.prefixLen(rest[1:]) > 0)
+	isFile := strings.HasSuffix(beforeName, "/") || (strings.Contains(name, ".") && digits.prefixLen(afterName[1:]) > 0)
 	return isClass || isFile
 }
 
@@ -249,18 +249,18 @@ func serializedRange(text string) (start, end int) {
 	if len(text) < 3 || text[2] != ':' {
 		return 0, 0
 	}
-	p := phpParser{rest: text[1:]}
-	p.readValue(0)
-	if p.failed { // it is cut off or escaped, so its end is unknown
+	parser := phpParser{rest: text[1:]}
+	parser.readValue(0)
+	if parser.failed { // it is cut off or escaped, so its end is unknown
 		return 1, len(text)
 	}
-	return 1, len(text) - len(p.rest)
+	return 1, len(text) - len(parser.rest)
 }
 
 // elementRange returns the range of an XML element's content. text starts with the > of its opening tag.
 func elementRange(text, name string) (start, end int) {
-	content, _, _ := strings.Cut(text, "</"+name)
-	return 1, len(content)
+	beforeClosingTag, _, _ := strings.Cut(text, "</"+name)
+	return 1, len(beforeClosingTag)
 }
 
 // minPathToken is longer than a word or a numeric ID. Symfony's reset tokens have 40 characters, and Laravel's 64.

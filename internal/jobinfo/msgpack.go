@@ -3,12 +3,12 @@ package jobinfo
 // parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is marked truncated if a
 // value was skipped.
 func parseMsgpack(data string) *node {
-	p := msgpackParser{binaryReader{rest: data}}
-	value := p.readValue(0)
-	if p.failed {
+	parser := msgpackParser{binaryReader{rest: data}}
+	value := parser.readValue(0)
+	if parser.failed {
 		return nil
 	}
-	value.truncated = p.skipped
+	value.truncated = parser.skipped
 	return value
 }
 
@@ -108,16 +108,16 @@ func (p *msgpackParser) readValue(depth int) *node {
 // family's first code stands for one byte, and each later one for twice as many as the one before.
 func sizeInFamily(code, first uint64) uint64 { return 1 << (code - first) }
 
-func (p *msgpackParser) readContainer(k kind, count uint64, depth int) *node {
-	n := &node{kind: k}
+func (p *msgpackParser) readContainer(containerKind kind, count uint64, depth int) *node {
+	container := &node{kind: containerKind}
 	p.failed = p.failed || depth > maxDepth
 	for ; count > 0 && !p.failed; count-- {
 		first := p.readValue(depth + 1)
-		if k == kindObject {
-			n.addEntry(first, p.readValue(depth+1))
+		if containerKind == kindObject {
+			container.addEntry(first, p.readValue(depth+1))
 		} else {
-			n.fields = append(n.fields, field{value: first})
+			container.fields = append(container.fields, field{value: first})
 		}
 	}
-	return n
+	return container
 }

@@ -45,9 +45,9 @@ func (n *node) get(path ...string) *node {
 }
 
 func (n *node) member(name string) *node {
-	for _, f := range n.members() {
-		if f.name == name {
-			return f.value
+	for _, candidate := range n.members() {
+		if candidate.name == name {
+			return candidate.value
 		}
 	}
 	return nil
@@ -61,7 +61,7 @@ func (n *node) at(i int) *node {
 	return n.fields[i].value
 }
 
-func (n *node) is(k kind) bool { return n != nil && n.kind == k }
+func (n *node) is(wanted kind) bool { return n != nil && n.kind == wanted }
 
 // isShared reports whether a PHP reference points to n. Code that abbreviates values must then not read or copy all of
 // n, because doing so for each reference would take quadratic time.

@@ -69,30 +69,30 @@ func (p *phpParser) numberForBackReferences(n *node) {
 // readTagged parses one serialized PHP value whose type tag has already been read. For `s:3:"abc";`, tag is `s:`, and
 // the input starts at the 3. On an error it sets p.failed, and returns nil or a truncated value.
 func (p *phpParser) readTagged(tag string, depth int) *node {
-	n := p.nodes.add(node{})
-	p.numberForBackReferences(n)
+	value := p.nodes.add(node{})
+	p.numberForBackReferences(value)
 
 	switch tag {
 	case "s:":
-		n.kind = kindString
-		n.text = p.readLengthPrefixed(`"`, `";`)
-		n.truncated = p.failed
+		value.kind = kindString
+		value.text = p.readLengthPrefixed(`"`, `";`)
+		value.truncated = p.failed
 	case "a:": // an array
-		p.readMembers(n, depth)
+		p.readMembers(value, depth)
 	case "O:": // an object, which starts with its class
-		n.text = p.readLengthPrefixed(`"`, `":`)
+		value.text = p.readLengthPrefixed(`"`, `":`)
 		if p.failed {
 			return nil
 		}
-		p.readMembers(n, depth)
-		abbreviate(n) // reduces models, dates and the like to what identifies them
+		p.readMembers(value, depth)
+		abbreviate(value) // reduces models, dates and the like to what identifies them
 	default:
-		n.text, n.searchOnly = p.readLiteral(tag)
+		value.text, value.searchOnly = p.readLiteral(tag)
 		if p.failed {
 			return nil
 		}
 	}
-	return n
+	return value
 }
 
 // readLiteral reads a serialized PHP value that is displayed as plain text, and returns that text. The caller has
@@ -133,19 +133,19 @@ func (p *phpParser) readReference() *node {
 	return target
 }
 
-// readMembers reads the count and the key-value pairs of a serialized PHP array or object into n, as in
-// `1:{s:2:"id";i:7;}`. For an object, n.text must already hold the class. An array with the keys 0, 1, … becomes a
+// readMembers reads the count and the key-value pairs of a serialized PHP array or object into container, as in
+// `1:{s:2:"id";i:7;}`. For an object, container.text must already hold the class. An array with the keys 0, 1, … becomes a
 // list.
-func (p *phpParser) readMembers(n *node, depth int) {
-	n.kind = kindObject
-	hasClass := n.text != ""
+func (p *phpParser) readMembers(container *node, depth int) {
+	container.kind = kindObject
+	hasClass := container.text != ""
 	isList := !hasClass
 
 	count := p.readNumber(":{")
-	n.fields = make([]field, 0, min(count, 32))
+	container.fields = make([]field, 0, min(count, 32))
 	for i := 0; i < count && !p.failed; i++ {
 		name := p.readKey()
-		if n.text != "" {
+		if container.text != "" {
 			name = propertyName(name)
 		}
 		value := p.readValue(depth + 1)
@@ -153,18 +153,18 @@ func (p *phpParser) readMembers(n *node, depth int) {
 			continue
 		}
 
-		n.fields = append(n.fields, field{name, value})
+		container.fields = append(container.fields, field{name, value})
 		if isList && name != strconv.Itoa(i) {
 			isList = false
 		}
 	}
 	p.expect("}")
-	n.truncated = p.failed
+	container.truncated = p.failed
 
 	if isList {
-		n.kind = kindList
-		for i := range n.fields {
-			n.fields[i].name = ""
+		container.kind = kindList
+		for i := range container.fields {
+			container.fields[i].name = ""
 		}
 	}
 }
@@ -201,15 +201,15 @@ func (p *phpParser) readLengthPrefixed(opening, closing string) string {
 
 // readNumber reads an unsigned decimal number and the delimiter end. It returns 0 if the parser has failed.
 func (p *phpParser) readNumber(end string) int {
-	size := digits.prefixLen(p.rest)
-	n, err := strconv.Atoi(p.rest[:size])
-	p.rest = p.rest[size:]
+	digitCount := digits.prefixLen(p.rest)
+	number, err := strconv.Atoi(p.rest[:digitCount])
+	p.rest = p.rest[digitCount:]
 	p.expect(end)
 	p.failed = p.failed || err != nil
 	if p.failed {
 		return 0
 	}
-	return n
+	return number
 }
 
 func (p *phpParser) readUntil(end string) string {
@@ -226,55 +226,55 @@ func (p *phpParser) expect(text string) {
 }
 
 // abbreviate reduces Eloquent models, collections, dates and mails to what identifies them.
-func abbreviate(n *node) {
+func abbreviate(object *node) {
 	switch {
-	case n.text == `Illuminate\Contracts\Database\ModelIdentifier` && n.get("id") != nil:
-		n.kind = kindInstance
-		n.text = shorten(n.get("class").str(), maxName)
-		n.fields = []field{{value: n.get("id")}}
-	case strings.HasPrefix(n.text, `Symfony\`) && abbreviateMail(n):
-		// abbreviateMail has recognized n and rewritten it.
-	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil: // a Laravel collection
-		n.kind, n.fields = kindInstance, []field{{value: n.get("items")}}
-	case n.get("attributes") != nil && n.get("primaryKey") != nil: // a model in a class without SerializesModels
-		abbreviateModel(n)
-	case n.get("date") != nil && n.get("timezone_type") != nil && n.get("timezone") != nil: // a DateTime
-		n.kind, n.fields = kindInstance, []field{{value: n.get("date")}, {value: n.get("timezone")}}
+	case object.text == `Illuminate\Contracts\Database\ModelIdentifier` && object.get("id") != nil:
+		object.kind = kindInstance
+		object.text = shorten(object.get("class").str(), maxName)
+		object.fields = []field{{value: object.get("id")}}
+	case strings.HasPrefix(object.text, `Symfony\`) && abbreviateMail(object):
+		// abbreviateMail has recognized object and rewritten it.
+	case object.get("items") != nil && object.get("escapeWhenCastingToString") != nil: // a Laravel collection
+		object.kind, object.fields = kindInstance, []field{{value: object.get("items")}}
+	case object.get("attributes") != nil && object.get("primaryKey") != nil: // a model in a class without SerializesModels
+		abbreviateModel(object)
+	case object.get("date") != nil && object.get("timezone_type") != nil && object.get("timezone") != nil: // a DateTime
+		object.kind, object.fields = kindInstance, []field{{value: object.get("date")}, {value: object.get("timezone")}}
 	}
 }
 
 // abbreviateModel reduces an Eloquent model to its key, as in User(7), or without one to its attributes, as in
 // User({name: "Ann"}). Those in the model's list "hidden" are then marked as secrets.
-func abbreviateModel(n *node) {
-	attributes := n.get("attributes")
+func abbreviateModel(model *node) {
+	attributes := model.get("attributes")
 
 	// PHP back-references can share these lists among many models. Reading them for each would take quadratic time, so
 	// treat the whole model as a secret.
-	if attributes.isShared() || n.get("hidden").isShared() {
-		n.secret = true
+	if attributes.isShared() || model.get("hidden").isShared() {
+		model.secret = true
 		return
 	}
 
-	keyName := n.get("primaryKey").str()
+	keyName := model.get("primaryKey").str()
 	if key := attributes.get(keyName); key != nil {
-		n.searchOnly = attributes
-		n.fields = []field{{value: key}}
+		model.searchOnly = attributes
+		model.fields = []field{{value: key}}
 	} else {
-		markHiddenAttributes(n, attributes)
-		n.fields = []field{{value: attributes}}
+		markHiddenAttributes(model, attributes)
+		model.fields = []field{{value: attributes}}
 	}
-	n.kind = kindInstance
+	model.kind = kindInstance
 }
 
-// markHiddenAttributes marks the attributes in the list "hidden" of the model n as secrets. If the body is cut off
+// markHiddenAttributes marks the attributes in the list "hidden" of the model model as secrets. If the body is cut off
 // before the end of that list, it marks them all.
-func markHiddenAttributes(n, attributes *node) {
-	hideAll := n.truncated && n.get("hidden").missingOrTruncated()
+func markHiddenAttributes(model, attributes *node) {
+	hideAll := model.truncated && model.get("hidden").missingOrTruncated()
 	hidden := make(map[string]bool)
-	for _, f := range n.get("hidden").members() {
-		hidden[shorten(f.value.str(), maxName)] = true
+	for _, attribute := range model.get("hidden").members() {
+		hidden[shorten(attribute.value.str(), maxName)] = true
 	}
-	for _, f := range attributes.fields {
-		f.value.secret = f.value.secret || hidden[f.name] || hideAll
+	for _, attribute := range attributes.fields {
+		attribute.value.secret = attribute.value.secret || hidden[attribute.name] || hideAll
 	}
 }

@@ -7,16 +7,16 @@ import "slices"
 // appears only where it is first used, so the result has no cycles. It is marked truncated if a value was skipped, such
 // as a date or the 128 bits of a UUID.
 func parsePickle(data string) *node {
-	p := pickleParser{binaryReader: binaryReader{rest: data}}
-	for !p.failed {
-		code := byte(p.readBigEndian(1))
-		if code == '.' { // STOP
-			root := p.top()
-			root.truncated = p.skipped
+	parser := pickleParser{binaryReader: binaryReader{rest: data}}
+	for !parser.failed {
+		opcode := byte(parser.readBigEndian(1))
+		if opcode == '.' { // STOP
+			root := parser.top()
+			root.truncated = parser.skipped
 			return root
 		}
-		p.step(code)
-		p.failed = p.failed || max(len(p.memo), len(p.marks)) > maxValues
+		parser.step(opcode)
+		parser.failed = parser.failed || max(len(parser.memo), len(parser.marks)) > maxValues
 	}
 	return nil
 }
@@ -31,8 +31,8 @@ type pickleParser struct {
 // step runs one opcode of a Python pickle, which is a program for a stack machine. It only collects values: where
 // Python would construct an object, it builds a list of the operands. An unknown opcode sets p.failed. The comments
 // give the names from Python's pickletools.
-func (p *pickleParser) step(code byte) {
-	switch code {
+func (p *pickleParser) step(opcode byte) {
+	switch opcode {
 	case 0x80: // PROTO
 		p.take(1)
 	case 0x95: // FRAME
@@ -52,7 +52,7 @@ func (p *pickleParser) step(code byte) {
 	case 'N': // NONE
 		p.push(&node{text: "null"})
 	case 0x88, 0x89: // NEWTRUE, NEWFALSE
-		p.push(boolNode(code == 0x88))
+		p.push(boolNode(opcode == 0x88))
 	case 'K': // BININT1
 		p.push(unsignedNode(p.readLittleEndian(1)))
 	case 'M': // BININT2
@@ -70,8 +70,8 @@ func (p *pickleParser) step(code byte) {
 	case 'X', 'B': // BINUNICODE, BINBYTES
 		p.push(p.readString(p.readLittleEndian(4)))
 	case 0x93: // STACK_GLOBAL
-		name := p.pop(2)
-		if len(name) > 0 && name[0].text == "datetime" { // its classes pack their values into bytes
+		moduleAndName := p.pop(2)
+		if len(moduleAndName) > 0 && moduleAndName[0].text == "datetime" { // its classes pack their values into bytes
 			p.skipped = true
 		}
 		p.push(opaque())
@@ -101,11 +101,11 @@ func (p *pickleParser) step(code byte) {
 }
 
 func (p *pickleParser) readInteger(size uint64) *node {
-	n := p.readLittleEndian(size)
+	bits := p.readLittleEndian(size)
 	if size > 8 {
 		return p.markSkipped()
 	}
-	return signedNode(n, size)
+	return signedNode(bits, size)
 }
 
 // memoized returns a memoized string. Any other value becomes opaque, which keeps the result free of cycles.
@@ -116,16 +116,16 @@ func (p *pickleParser) memoized(index uint64) *node {
 
 	// A search may skip a node that it has already visited, and would then miss the string under a second key. A short
 	// string therefore gets a new node. A long one stays shared, so that its repeats can be skipped.
-	n := p.memo[index]
-	if len(n.text) <= shortTextLen {
-		return &node{kind: kindString, text: n.text}
+	saved := p.memo[index]
+	if len(saved.text) <= shortTextLen {
+		return &node{kind: kindString, text: saved.text}
 	}
-	return n
+	return saved
 }
 
-func (p *pickleParser) push(n *node) {
+func (p *pickleParser) push(value *node) {
 	p.countValue()
-	p.stack = append(p.stack, n)
+	p.stack = append(p.stack, value)
 }
 
 func (p *pickleParser) top() *node {

@@ -11,18 +11,18 @@ import (
 
 // Arguments returns a job's arguments on one line, as listings display them after its class.
 func Arguments(job *apitypes.Job) string {
-	var b strings.Builder
-	for i, a := range job.Arguments {
+	var line strings.Builder
+	for i, argument := range job.Arguments {
 		if i > 0 {
-			b.WriteString(", ")
+			line.WriteString(", ")
 		}
-		if a.Name != "" {
-			b.WriteString(a.Name)
-			b.WriteString(": ")
+		if argument.Name != "" {
+			line.WriteString(argument.Name)
+			line.WriteString(": ")
 		}
-		b.WriteString(a.Value)
+		line.WriteString(argument.Value)
 	}
-	return b.String()
+	return line.String()
 }
 
 // Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. A date or time
@@ -50,14 +50,14 @@ func NewSearch(text string) Search {
 	text, endsWithEllipsis := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
 	text = strings.TrimPrefix(text, ellipsis)
 
-	s := Search{query: text, mayEndInsideWord: endsWithEllipsis, hasMailAddress: strings.Contains(text, "@")}
+	search := Search{query: text, mayEndInsideWord: endsWithEllipsis, hasMailAddress: strings.Contains(text, "@")}
 
 	// The text may be copied from a listing. Note the signs of that, which make the search try displayed forms too: the
 	// placeholder ·, an encoding such as \n or i:18;, and non-Python syntax such as {cc: null}.
-	s.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
-	s.queryLooksEncoded = s.hasUnprintable || encodingSyntax.MatchString(text)
-	s.hasNeutralSyntax = neutralSyntax.MatchString(text)
-	return s.compile()
+	search.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
+	search.queryLooksEncoded = search.hasUnprintable || encodingSyntax.MatchString(text)
+	search.hasNeutralSyntax = neutralSyntax.MatchString(text)
+	return search.compile()
 }
 
 // IgnoringCase returns a search that compares both sides after strings.ToLower. Its Text is in lower case.
@@ -156,18 +156,18 @@ func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 	return occurrence{}
 }
 
-// decodeForSearch uses d to decode the JSON and serialized PHP in text, which is a raw body or a formatted job such as
+// decodeForSearch uses textDecoder to decode the JSON and serialized PHP in text, which is a raw body or a formatted job such as
 // `Greet "Ann"`. ambiguous reports a backslash that may be either literal or an escape, as in 'C:\new'.
-func decodeForSearch(text string, isFormattedJob bool, d decoder) (decoded string, ambiguous bool) {
-	d.out = new(strings.Builder)
-	d.out.Grow(len(text))
+func decodeForSearch(text string, isFormattedJob bool, textDecoder decoder) (decoded string, ambiguous bool) {
+	textDecoder.out = new(strings.Builder)
+	textDecoder.out.Grow(len(text))
 	if isFormattedJob {
 		const escaped = true // formatting escapes every double-quoted string
-		d.decodeText(text, escaped)
+		textDecoder.decodeText(text, escaped)
 	} else {
-		d.decodeValue(text)
+		textDecoder.decodeValue(text)
 	}
-	return d.out.String(), d.ambiguous
+	return textDecoder.out.String(), textDecoder.ambiguous
 }
 
 // mayOccurIn cheaply reports whether the pattern may occur in an encoded text. The text must contain the pattern's
@@ -301,13 +301,13 @@ func (s *Search) nextCandidate(line string, offset, matchedLen int) int {
 	return -1
 }
 
-// advance returns how many bytes of the pattern match after the next byte, c.
-func (s *Search) advance(matched int, c byte) int {
-	for matched > 0 && s.pattern[matched] != c {
-		matched = s.borders[matched]
+// advance returns how many bytes of the pattern match after the next byte, next.
+func (s *Search) advance(matchedLen int, next byte) int {
+	for matchedLen > 0 && s.pattern[matchedLen] != next {
+		matchedLen = s.borders[matchedLen]
 	}
-	if s.pattern[matched] == c {
-		matched++
+	if s.pattern[matchedLen] == next {
+		matchedLen++
 	}
-	return matched
+	return matchedLen
 }

@@ -95,24 +95,24 @@ func (c *parsedJob) decodedText(size int) string { return c.fullText(size, &line
 func (c *parsedJob) undecodedText(size int) string { return c.fullText(size, &lineWriter{}) }
 
 // fullText renders the job as the text that a search reads: its class and unshortened arguments and, on further lines,
-// the values that listings leave out. l must be empty, and determines the syntax. size is the length of the job's body,
+// the values that listings leave out. writer must be empty, and determines the syntax. size is the length of the job's body,
 // from which the text's limit follows. It sets c.hasUnreadValues if any values are missing.
-func (c *parsedJob) fullText(size int, l *lineWriter) string {
-	l.limit = maxFullText(size)
-	l.skipRepeatsAfterBytes = 2 * maxOutput // bounds the text when many references share a value
-	l.Grow(min(size/2, maxOutput))
-	l.writeUnquoted(shorten(c.class, maxName))
-	l.writePunctuation(" ")
-	l.writeArguments(c.arguments)
+func (c *parsedJob) fullText(size int, writer *lineWriter) string {
+	writer.limit = maxFullText(size)
+	writer.skipRepeatsAfterBytes = 2 * maxOutput // bounds the text when many references share a value
+	writer.Grow(min(size/2, maxOutput))
+	writer.writeUnquoted(shorten(c.class, maxName))
+	writer.writePunctuation(" ")
+	writer.writeArguments(c.arguments)
 
 	if c.undisplayedArguments != nil {
-		l.omitted = append(l.omitted, c.undisplayedArguments()...)
+		writer.omitted = append(writer.omitted, c.undisplayedArguments()...)
 	}
-	l.writeOmittedLines()
+	writer.writeOmittedLines()
 
-	c.hasUnreadValues = c.hasUnreadValues || l.full // the text was cut off
-	c.renderedAsPython = l.wrotePython              // tells the search to try the non-Python syntax too
-	return l.String()
+	c.hasUnreadValues = c.hasUnreadValues || writer.full // the text was cut off
+	c.renderedAsPython = writer.wrotePython              // tells the search to try the non-Python syntax too
+	return writer.String()
 }
 
 // writeOmittedLines empties l.omitted onto further lines. Writing those values can add new ones to it.
@@ -174,8 +174,8 @@ func (s Search) isPreviewOf(body string) bool {
 	indent := len(body) - len(strings.TrimLeft(body, " "))
 	rest := body[indent:]
 	for _, typed := range s.query {
-		r, size := utf8.DecodeRuneInString(rest)
-		if size == 0 || PreviewRune(r) != typed {
+		actual, size := utf8.DecodeRuneInString(rest)
+		if size == 0 || PreviewRune(actual) != typed {
 			return false
 		}
 		rest = rest[size:]

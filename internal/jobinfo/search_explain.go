@@ -19,10 +19,10 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 		return Result{Unread: unread} // whether a part of the body could not be searched
 	}
 
-	e := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
-	e.locateField(body)                                 // sets e.path and narrows e.excerpt if a single field matches
-	names := slices.DeleteFunc(e.path, func(name string) bool { return name == "" })
-	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: e.excerpt}
+	locator := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
+	locator.locateField(body)                                 // sets locator.path and narrows locator.excerpt if a single field matches
+	names := slices.DeleteFunc(locator.path, func(name string) bool { return name == "" })
+	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: locator.excerpt}
 }
 
 // explainer looks for the first name or value that matches alone. Its methods report whether they have found it.
@@ -63,39 +63,39 @@ func (e *explainer) locateField(body []byte) bool {
 	return e.findInValue(&node{fields: job.undisplayedArguments()})
 }
 
-func (e *explainer) findInField(f field) bool {
-	e.path = append(e.path, shorten(f.name, maxName))
-	if e.findInValue(f.value) {
+func (e *explainer) findInField(member field) bool {
+	e.path = append(e.path, shorten(member.name, maxName))
+	if e.findInValue(member.value) {
 		return true
 	}
 	e.path = e.path[:len(e.path)-1]
 	return false
 }
 
-// findInValue reports whether the query occurs in n's text, its fields, or the values that its display leaves out. It
+// findInValue reports whether the query occurs in value's text, its fields, or the values that its display leaves out. It
 // visits each node only once.
-func (e *explainer) findInValue(n *node) bool {
-	if n == nil || n.visited || len(e.path) > 2*maxDepth { // references can form cycles and long chains
+func (e *explainer) findInValue(value *node) bool {
+	if value == nil || value.visited || len(e.path) > 2*maxDepth { // references can form cycles and long chains
 		return false
 	}
-	n.visited = true
+	value.visited = true
 
-	if e.findInText(n.text) {
+	if e.findInText(value.text) {
 		return true
 	}
-	for f := range n.allFields {
-		if e.findInText(shorten(f.name, maxName)) || e.findInField(f) {
+	for member := range value.allFields {
+		if e.findInText(shorten(member.name, maxName)) || e.findInField(member) {
 			return true
 		}
 	}
-	return e.findInField(field{value: n.searchOnly})
+	return e.findInField(field{value: value.searchOnly})
 }
 
 func (e *explainer) findInText(text string) bool {
 	if mayBeEncoded(text) {
-		d := decoder{out: new(strings.Builder)}
-		d.decodeNested(text)
-		text = d.out.String()
+		textDecoder := decoder{out: new(strings.Builder)}
+		textDecoder.decodeNested(text)
+		text = textDecoder.out.String()
 	}
 
 	found := e.search.findInDecoded(text)

@@ -91,11 +91,11 @@ func hasShape(line string, start int, shape string) bool {
 		return false
 	}
 	for i := range len(shape) {
-		c := line[start+i]
+		char := line[start+i]
 		allowed := placeholders[shape[i]]
-		matches := c == shape[i]
+		matches := char == shape[i]
 		if allowed != nil {
-			matches = allowed[c]
+			matches = allowed[char]
 		}
 		if !matches {
 			return false

@@ -24,32 +24,32 @@ var detailLevels = []detail{{maxValue, 1000}, {shortTextLen, 1000}, {shortTextLe
 // Summarize describes the job in the first MaxInput bytes of a body for the job log: its class, its ID and one line of
 // arguments, with secrets masked. ok is false if the body is not a known framework's job. A nil m masks the default
 // names.
-func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
+func (m *Masker) Summarize(body []byte) (summary Summary, ok bool) {
 	job := parse(body[:min(len(body), MaxInput)])
 	if job == nil {
-		return s, false
+		return summary, false
 	}
 
 	// Omit the arguments if they cannot be read, or must not outlive the job.
-	s = Summary{Framework: job.framework, Class: printableName(job.class), ID: printableName(job.id)}
+	summary = Summary{Framework: job.framework, Class: printableName(job.class), ID: printableName(job.id)}
 	if job.encrypted || (job.omitArgumentsFromLog && len(job.arguments) > 0) {
-		s.Truncated = true
-		return s, true
+		summary.Truncated = true
+		return summary, true
 	}
 
 	m = cmp.Or(m, defaultMasker)
 	m.markSecretParameters(job)
 	arguments, shortened := m.fitArguments(job, len(body))
-	s.Arguments = arguments
-	s.Truncated = job.truncated || shortened
-	return s, true
+	summary.Arguments = arguments
+	summary.Truncated = job.truncated || shortened
+	return summary, true
 }
 
 // markSecretParameters marks the positional arguments whose names are secret, since they are written without names.
 func (m *Masker) markSecretParameters(job *parsedJob) {
-	for _, f := range job.parameters {
-		if !f.value.secret {
-			f.value.secret = m.mustMaskByName(f)
+	for _, parameter := range job.parameters {
+		if !parameter.value.secret {
+			parameter.value.secret = m.mustMaskByName(parameter)
 		}
 	}
 }
@@ -57,13 +57,13 @@ func (m *Masker) markSecretParameters(job *parsedJob) {
 // fitArguments writes a job's masked arguments with less and less detail, until they fit in maxOutput bytes.
 func (m *Masker) fitArguments(job *parsedJob, bodySize int) (line string, shortened bool) {
 	for _, level := range detailLevels {
-		l := lineWriter{limit: maxOutput, masker: m, detail: level}
-		l.Grow(min(bodySize/4, maxOutput))
-		l.writeArguments(job.arguments)
-		line, shortened = l.String(), l.shortened || l.full
+		writer := lineWriter{limit: maxOutput, masker: m, detail: level}
+		writer.Grow(min(bodySize/4, maxOutput))
+		writer.writeArguments(job.arguments)
+		line, shortened = writer.String(), writer.shortened || writer.full
 
 		// If even the longest escape sequence would still fit, the limit has not cut the line off.
-		if l.Len() < maxOutput-len(`\U00000000`) {
+		if writer.Len() < maxOutput-len(`\U00000000`) {
 			break
 		}
 	}
@@ -88,14 +88,14 @@ func shortenJSON(text string, limit int) string {
 	out := make([]byte, 0, limit+2*shortTextLen)
 	var openBrackets []int // offsets in out
 	for text != "" && len(out) < limit {
-		c := text[0]
+		char := text[0]
 		text = text[1:]
-		out = append(out, c)
-		switch c {
+		out = append(out, char)
+		switch char {
 		case '"':
-			end := closingQuote(text, c)
+			end := closingQuote(text, char)
 			out = append(out, shorten(text[:end], shortTextLen)...)
-			out = append(out, c)
+			out = append(out, char)
 			text = text[min(end+1, len(text)):]
 		case '[', '{':
 			openBrackets = append(openBrackets, len(out)-1)

@@ -17,19 +17,19 @@ var base64EnvelopePrefix = base64.StdEncoding.AppendEncode(nil, []byte(envelopeP
 
 // stripSlashes reverses PHP's addslashes().
 func stripSlashes(escaped []byte) string {
-	b := make([]byte, 0, 2048) // on the stack
+	unescaped := make([]byte, 0, 2048) // on the stack
 	for i := 0; i < len(escaped); i++ {
-		c := escaped[i]
-		if c == '\\' && i+1 < len(escaped) {
+		char := escaped[i]
+		if char == '\\' && i+1 < len(escaped) {
 			i++
-			c = escaped[i]
-			if c == '0' {
-				c = 0
+			char = escaped[i]
+			if char == '0' {
+				char = 0
 			}
 		}
-		b = append(b, c)
+		unescaped = append(unescaped, char)
 	}
-	return string(b)
+	return string(unescaped)
 }
 
 // recognizeSymfonyPHP reads a serialized envelope, which is escaped with addslashes() and, unless it is UTF-8, base64-encoded.

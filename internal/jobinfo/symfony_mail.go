@@ -10,29 +10,29 @@ import (
 // abbreviateMail reduces an object of Symfony's Mime component to what the application has put in it, such as a Subject
 // header to its text. A search for a number would otherwise match Symfony's internals, such as each header's maximum
 // line length. It reports whether it knows the class.
-func abbreviateMail(n *node) bool {
-	// n.text is the object's class. Clearing it displays the object without that name.
-	class := strings.TrimPrefix(n.text, `Symfony\Component\Mime\`)
+func abbreviateMail(object *node) bool {
+	// object.text is the object's class. Clearing it displays the object without that name.
+	class := strings.TrimPrefix(object.text, `Symfony\Component\Mime\`)
 	switch {
 	case class == "Email":
-		n.fields = emailFields(n)
+		object.fields = emailFields(object)
 	case class == `Symfony\Bridge\Twig\Mime\TemplatedEmail`:
-		n.fields = templatedEmailFields(n)
-	case class == `Symfony\Bridge\Twig\Mime\NotificationEmail` && len(n.fields) > 1:
+		object.fields = templatedEmailFields(object)
+	case class == `Symfony\Bridge\Twig\Mime\NotificationEmail` && len(object.fields) > 1:
 		// It is serialized as [options, …, the fields of its parent class TemplatedEmail].
-		inherited := templatedEmailFields(n.element(len(n.fields) - 1))
-		options := n.element(0)
-		n.fields = append(inherited, field{"options", options})
+		inherited := templatedEmailFields(object.element(len(object.fields) - 1))
+		options := object.element(0)
+		object.fields = append(inherited, field{"options", options})
 	case class == "Address":
-		n.text = ""
-	case class == `Header\Headers` && !n.get("headers").isShared():
+		object.text = ""
+	case class == `Header\Headers` && !object.get("headers").isShared():
 		// Unwrap the header list. If several objects referred to it, doing so for each would take quadratic time.
-		n.text = ""
-		n.fields = n.get("headers").members()
+		object.text = ""
+		object.fields = object.get("headers").members()
 	case strings.HasPrefix(class, `Header\`):
-		replaceHeaderWithValue(n)
+		replaceHeaderWithValue(object)
 	case strings.HasPrefix(class, `Part\`):
-		hideBinaryBody(n)
+		hideBinaryBody(object)
 	default:
 		return false
 	}
@@ -51,9 +51,9 @@ func replaceHeaderWithValue(n *node) {
 	}
 }
 
-// hideBinaryBody replaces the body of the MIME part n with a placeholder, unless it is text.
-func hideBinaryBody(n *node) {
-	for _, body := range []*node{n.get("body"), n.get("_parent").element(0)} {
+// hideBinaryBody replaces the body of the MIME part part with a placeholder, unless it is text.
+func hideBinaryBody(part *node) {
+	for _, body := range []*node{part.get("body"), part.get("_parent").element(0)} {
 		if !body.isShared() && !utf8.ValidString(body.str()) { // a large binary file contains every short word
 			*body = node{text: "(binary)"}
 		}
@@ -94,9 +94,9 @@ func emailFields(email *node) []field {
 	fields := slices.Concat(headers, nonEmptyFields(content))
 
 	// The attachments and the values of each header are lists. Show any list of one item as just that item.
-	for i, f := range fields {
-		if f.value.is(kindList) && len(f.value.fields) == 1 {
-			fields[i].value = f.value.element(0)
+	for i, member := range fields {
+		if member.value.is(kindList) && len(member.value.fields) == 1 {
+			fields[i].value = member.value.element(0)
 		}
 	}
 	return fields
@@ -109,5 +109,5 @@ func templatedEmailFields(email *node) []field {
 }
 
 func nonEmptyFields(fields []field) []field {
-	return without(fields, func(f field) bool { return f.value == nil || f.value.empty() })
+	return without(fields, func(member field) bool { return member.value == nil || member.value.empty() })
 }

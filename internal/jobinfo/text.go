@@ -29,11 +29,11 @@ var (
 )
 
 func newByteSet(members string) *byteSet {
-	var s byteSet
-	for _, c := range []byte(members) {
-		s[c] = true
+	var set byteSet
+	for _, member := range []byte(members) {
+		set[member] = true
 	}
-	return &s
+	return &set
 }
 
 // prefixLen returns how many bytes at the start of text are in the set.
@@ -64,11 +64,11 @@ func closingQuote(text string, quote byte) int { return closingNestedQuote(text,
 // then 3, 7 and so on.
 func closingNestedQuote(text string, quote byte, backslashes int) int {
 	for i := 0; ; i++ {
-		n := strings.IndexByte(text[i:], quote)
-		if n < 0 {
+		distance := strings.IndexByte(text[i:], quote)
+		if distance < 0 {
 			return len(text)
 		}
-		i += n
+		i += distance
 		found := 0
 		for found < i && text[i-found-1] == '\\' {
 			found++
@@ -87,11 +87,11 @@ func closingNestedQuote(text string, quote byte, backslashes int) int {
 func closingBracket(text string) int {
 	depth := 0
 	for i := 0; i < len(text); i++ {
-		c := text[i]
-		if !nestingBytes[c] {
+		char := text[i]
+		if !nestingBytes[char] {
 			continue
 		}
-		switch c {
+		switch char {
 		case '"', '\'':
 			i = endOfString(text, i)
 		case '(', '[', '{':
@@ -132,24 +132,24 @@ func unescape(text string) string {
 		return text
 	}
 
-	var b strings.Builder
-	b.Grow(len(text))
+	var out strings.Builder
+	out.Grow(len(text))
 	for {
 		before, after, found := strings.Cut(text, `\`)
-		b.WriteString(before)
+		out.WriteString(before)
 		if !found {
-			return b.String()
+			return out.String()
 		}
 
 		text = strings.TrimLeft(after, `\`)
 		if r, size := unicodeEscape(text); size > 0 {
-			b.WriteRune(r)
+			out.WriteRune(r)
 			text = text[size:]
 			continue
 		}
 		escapesNext := text != "" && strings.IndexByte(`'"/`, text[0]) >= 0
 		if !escapesNext {
-			b.WriteByte('\\')
+			out.WriteByte('\\')
 		}
 	}
 }

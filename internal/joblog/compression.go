@@ -15,11 +15,11 @@ import (
 // compressBefore compresses the closed files with numbers below number. Like all methods of writer, it runs on the
 // writer goroutine and needs no lock.
 func (w *writer) compressBefore(number int64) error {
-	for i, f := range w.closed {
-		if f.compressed || f.number >= number {
+	for i, logFile := range w.closed {
+		if logFile.compressed || logFile.number >= number {
 			continue
 		}
-		if err := w.rewrite(i, f.from); err != nil {
+		if err := w.rewrite(i, logFile.from); err != nil {
 			return err
 		}
 	}
@@ -47,14 +47,14 @@ func (w *writer) rewrite(i int, cutoff int64) error {
 }
 
 // copyEntries writes a file's entries from cutoff on. If the file is corrupt or missing, its period becomes a gap.
-func (w *writer) copyEntries(out io.Writer, f file, cutoff int64) error {
+func (w *writer) copyEntries(out io.Writer, source file, cutoff int64) error {
 	reader := newFileReader(w.Dir)
 	defer reader.close()
-	first := timestampOf(cutoff)
+	earliest := timestampOf(cutoff)
 	var writeErr error
-	readErr := reader.read(context.Background(), f, func(l line) {
-		if writeErr == nil && bytes.Compare(l.timestamp(), first) >= 0 {
-			_, writeErr = out.Write(l)
+	readErr := reader.read(context.Background(), source, func(entry line) {
+		if writeErr == nil && bytes.Compare(entry.timestamp(), earliest) >= 0 {
+			_, writeErr = out.Write(entry)
 		}
 	})
 	if writeErr != nil {
@@ -68,15 +68,15 @@ func (w *writer) copyEntries(out io.Writer, f file, cutoff int64) error {
 	if isOSError && !errors.Is(readErr, fs.ErrNotExist) {
 		return readErr // the file may be intact, as when the process is out of file descriptors
 	}
-	w.addGap(unreadableGap(fromNanos(cutoff), fromNanos(f.to)))
+	w.addGap(unreadableGap(fromNanos(cutoff), fromNanos(source.to)))
 	return w.syncAndSaveState()
 }
 
 // writeCompressed atomically creates or replaces a compressed file with the lines that fill writes, and returns its size.
-func (w *writer) writeCompressed(f file, fill func(io.Writer) error) (int64, error) {
+func (w *writer) writeCompressed(target file, fill func(io.Writer) error) (int64, error) {
 	size, err := w.compress(fill)
 	if err == nil {
-		err = os.Rename(w.path(tempName), w.path(f.compressedName()))
+		err = os.Rename(w.path(tempName), w.path(target.compressedName()))
 	}
 	if err != nil {
 		return 0, errors.Join(err, w.remove(tempName))
