@@ -55,7 +55,9 @@ func startsPHP(text string) bool {
 	case 's', 'E': // a string or enum case, as in s:2:"hi";
 		return true
 	case 'a': // an array is empty or starts with a key, as in a:1:{i:0;…, which rules out JSON after "a:7:"
-		return strings.HasPrefix(text, "a:0:{}") || startsLike(header.rest, "i:") || startsLike(header.rest, "s:")
+		isEmpty := strings.HasPrefix(text, "a:0:{}")
+		startsWithKey := startsLike(header.rest, "i:") || startsLike(header.rest, "s:")
+		return isEmpty || startsWithKey
 	case 'O', 'C': // an object, as in O:4:"User":…
 		_, afterClass, complete := strings.Cut(header.rest, `"`)
 		return !complete || strings.HasPrefix(afterClass, ":")
@@ -75,11 +77,14 @@ func nextPHPToken(text string) phpToken {
 	switch token.tag {
 	case 'O', 'C': // an object: O:4:"User":1:{
 		token.text, token.rest, _ = strings.Cut(token.rest, `":`)
-		token.rest = strings.TrimPrefix(token.rest[digits.prefixLen(token.rest):], ":{")
+		countLen := digits.prefixLen(token.rest)
+		token.rest = strings.TrimPrefix(token.rest[countLen:], ":{")
 	case 's', 'E': // a string or enum case: s:2:"hi";
 		size, _ := strconv.Atoi(token.text)
-		if size <= len(token.rest) && strings.HasPrefix(token.rest[size:], `";`) {
-			token.text, token.rest = token.rest[:size], token.rest[size+2:]
+		hasStatedSize := size <= len(token.rest) && strings.HasPrefix(token.rest[size:], `";`)
+		if hasStatedSize {
+			token.text = token.rest[:size]
+			token.rest = token.rest[size+len(`";`):]
 		} else { // the job log has masked or shortened the string
 			token.text, token.rest, _ = strings.Cut(token.rest, `";`)
 		}
@@ -135,12 +140,16 @@ func (d *decoder) decodePHP(text string) (rest string) {
 type phpStack []phpLevel
 
 // outermostValueEnded reports whether the top-level value has been read to its end.
-func (ls phpStack) outermostValueEnded() bool { return len(ls) == 1 && ls[0].tokens > 0 }
+func (ls phpStack) outermostValueEnded() bool {
+	atTopLevel := len(ls) == 1
+	return atTopLevel && ls[0].tokens > 0
+}
 
 // countMaskedValue counts a secret's placeholder as the value of the key before it, if there is one.
 func (ls phpStack) countMaskedValue() {
-	if level := &ls[len(ls)-1]; level.afterKey() {
-		level.tokens++
+	innermost := &ls[len(ls)-1]
+	if innermost.afterKey() {
+		innermost.tokens++
 	}
 }
 
@@ -159,7 +168,8 @@ func (ls phpStack) countToken(token phpToken) (isKey, isListIndex bool) {
 		}
 	}
 	level.tokens++
-	return isKey, isKey && !level.isMap
+	isListIndex = isKey && !level.isMap
+	return isKey, isListIndex
 }
 
 // afterKey reports whether the last token was a key. Keys and values alternate.
@@ -169,7 +179,10 @@ func (l phpLevel) afterKey() bool { return l.tokens%2 == 1 }
 func (t phpToken) opensContainer() bool { return isPHPContainerTag(t.tag) }
 
 // isPHPContainerTag reports whether tag is the letter that starts a serialized array or object.
-func isPHPContainerTag(tag byte) bool { return tag == 'a' || tag == 'O' || tag == 'C' }
+func isPHPContainerTag(tag byte) bool {
+	const arrayTag, objectTag, serializableObjectTag = 'a', 'O', 'C'
+	return tag == arrayTag || tag == objectTag || tag == serializableObjectTag
+}
 
 // writePHPToken writes a token without its type and length.
 func (d *decoder) writePHPToken(token phpToken, isKey bool) {
@@ -200,6 +213,9 @@ func isCutHeader(text string) bool {
 	if len(text) < 2 || text[1] != ':' {
 		return false
 	}
-	rest := strings.TrimPrefix(text[2+digits.prefixLen(text[2:]):], ":")
+
+	afterTag := text[2:]
+	afterLength := afterTag[digits.prefixLen(afterTag):]
+	rest := strings.TrimPrefix(afterLength, ":")
 	return rest == "" || rest == ellipsis
 }

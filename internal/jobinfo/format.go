@@ -44,7 +44,8 @@ func (c *parsedJob) format() *apitypes.Job {
 // formatArgument renders value within maxValue.
 func formatArgument(value *node) (text string, truncated bool) {
 	// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
-	if value.kind == kindLiteral && !value.truncated && isPlain(value.text, maxValue) {
+	isCompleteLiteral := value.kind == kindLiteral && !value.truncated
+	if isCompleteLiteral && isPlain(value.text, maxValue) {
 		return strings.Clone(value.text), false
 	}
 
@@ -301,7 +302,8 @@ func (l *lineWriter) writeEscaped(text string, style quoteStyle) {
 	for text != "" && !l.full {
 		room := l.limit - l.Len()
 		fitting := text[:min(len(text), room)]
-		if verbatimLen := verbatim.prefixLen(fitting); verbatimLen > 0 {
+		verbatimLen := verbatim.prefixLen(fitting)
+		if verbatimLen > 0 {
 			l.WriteString(text[:verbatimLen])
 			text = text[verbatimLen:]
 		} else {
@@ -336,7 +338,8 @@ func (l *lineWriter) writeCharacter(text string, style quoteStyle) (rest string)
 		char = string(escaped[1 : len(escaped)-1]) // without the quotes
 	}
 
-	if len(char) > l.limit-l.Len() {
+	room := l.limit - l.Len()
+	if len(char) > room {
 		l.endWithEllipsis()
 	} else {
 		l.WriteString(char)

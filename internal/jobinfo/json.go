@@ -74,7 +74,9 @@ func isJSONLiteral(text string) bool {
 	case "null", "true", "false":
 		return true
 	}
-	return digits.prefixLen(text) == len(text) || json.Valid([]byte(text))
+
+	onlyDigits := digits.prefixLen(text) == len(text) // the common case, which saves the slower check
+	return onlyDigits || json.Valid([]byte(text))
 }
 
 // readContainer reads a list or object after its opening bracket. On an error, it returns the fields so far in a node that
@@ -111,8 +113,13 @@ func (p *jsonParser) readContainer(containerKind kind, closing byte, depth int) 
 // isLongList reports whether a list's elements after the first count should stay unparsed. Once a third of the allowed
 // values is used, that holds for every inner list, to leave room for the fields after it.
 func (p *jsonParser) isLongList(count, depth int) bool {
-	tooManyValues := p.values > p.valueLimit/3 && depth > 0 && count > 0
-	return count == maxParsedElements || tooManyValues
+	if count == maxParsedElements {
+		return true
+	}
+
+	isInnerList := depth > 0
+	valuesRunLow := p.values > p.valueLimit/3
+	return isInnerList && valuesRunLow && count > 0
 }
 
 // readField reads an element of a list, or a member of an object with its name. Its value is nil if there is none.
@@ -176,8 +183,10 @@ func unquote(raw string) (text string, ok bool) {
 			continue
 		}
 
-		switch rest := raw[i+1:]; {
-		case rest != "" && (rest[0] == '"' || rest[0] == '\\' || rest[0] == '/'):
+		rest := raw[i+1:]
+		escapesItself := rest != "" && (rest[0] == '"' || rest[0] == '\\' || rest[0] == '/')
+		switch {
+		case escapesItself:
 			decoded = append(decoded, rest[0])
 			i++
 		case strings.HasPrefix(rest, "n"):

@@ -27,7 +27,8 @@ func recognizeLaravel(payload *node) *parsedJob {
 		class:     payload.get("displayName").strIfComplete(),
 		id:        payload.get("uuid").strIfComplete(),
 	}
-	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(kindString) {
+	hasLaravelFields := payload.get("uuid") != nil && payload.get("job").is(kindString)
+	if result.class == "" || !hasLaravelFields {
 		return nil
 	}
 
@@ -61,10 +62,15 @@ func recognizeLaravel(payload *node) *parsedJob {
 func (c *parsedJob) chainedJobArguments(parser *phpParser, job *node) (arguments []field) {
 	seen := make(map[*node]bool) // references could repeat a large job
 	for _, next := range job.get("chained").members() {
-		if !seen[next.value] {
-			seen[next.value] = true
-			arguments = append(arguments, laravelArguments(parser, parser.parse(next.value.str()))...)
-			c.hasUnreadValues = c.hasUnreadValues || parser.failed
+		if seen[next.value] {
+			continue
+		}
+		seen[next.value] = true
+
+		chainedJob := parser.parse(next.value.str()) // each is a string of serialized PHP
+		arguments = append(arguments, laravelArguments(parser, chainedJob)...)
+		if parser.failed {
+			c.hasUnreadValues = true
 		}
 	}
 	return arguments
@@ -84,7 +90,9 @@ func laravelArguments(parser *phpParser, job *node) []field {
 	case `Illuminate\Mail\SendQueuedMailable`:
 		return ownProperties(job.get("mailable"), mailableProperties...)
 	case `Illuminate\Notifications\SendQueuedNotifications`:
-		return slices.Concat(ownProperties(job.get("notification"), "id", "locale"), fieldsNamed(job, "notifiables", "channels"))
+		properties := ownProperties(job.get("notification"), "id", "locale")
+		destinations := fieldsNamed(job, "notifiables", "channels")
+		return slices.Concat(properties, destinations)
 	case `Illuminate\Broadcasting\BroadcastEvent`:
 		return ownProperties(job.get("event"), "socket")
 	case `Illuminate\Events\CallQueuedListener`:
@@ -97,7 +105,8 @@ func laravelArguments(parser *phpParser, job *node) []field {
 		if signed := closure.get("serializable"); signed != nil {
 			closure = parser.parse(signed.str())
 		}
-		return slices.Concat(closure.get("use").members(), fieldsNamed(closure, "function"))
+		capturedVariables := closure.get("use").members()
+		return slices.Concat(capturedVariables, fieldsNamed(closure, "function"))
 	}
 	return ownProperties(job)
 }
@@ -108,11 +117,16 @@ func ownProperties(object *node, inherited ...string) []field {
 		if slices.Contains(laravelOptions, property.name) {
 			return true
 		}
-		return property.value.empty() && (property.name == "job" || slices.Contains(inherited, property.name))
+		if !property.value.empty() {
+			return false
+		}
+
+		return property.name == "job" || slices.Contains(inherited, property.name)
 	})
 }
 
 // fieldsNamed returns the fields of object that have one of the names.
 func fieldsNamed(object *node, names ...string) []field {
-	return without(object.members(), func(member field) bool { return !slices.Contains(names, member.name) })
+	hasOtherName := func(member field) bool { return !slices.Contains(names, member.name) }
+	return without(object.members(), hasOtherName)
 }

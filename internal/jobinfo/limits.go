@@ -10,7 +10,9 @@ const (
 // maxFullText returns how much text a search writes for a body of the given size. Compression, escapes and references can all make
 // the text longer than the body.
 func maxFullText(bodySize int) int {
-	return MaxInput + min(maxCompressionRatio*bodySize, max(bodySize, maxDecompressed)*3/2)
+	limitByRatio := maxCompressionRatio * bodySize
+	limitBySize := max(bodySize, maxDecompressed) * 3 / 2 // 12 MiB for any body of up to 8 MiB
+	return MaxInput + min(limitByRatio, limitBySize)
 }
 
 // unreadRest stands for the arguments that a limit or an error has left out.

@@ -39,10 +39,14 @@ func NewMasker(extra []string) *Masker {
 func maskerOf(names []string) *Masker {
 	masker := new(Masker)
 	for _, name := range names {
-		if folded := appendFolded(nil, name); len(folded) > 0 {
-			masker.namesByFirstByte[folded[0]] = append(masker.namesByFirstByte[folded[0]], string(folded))
-			masker.addEnding(string(folded))
+		folded := appendFolded(nil, name)
+		if len(folded) == 0 {
+			continue
 		}
+
+		firstByte := folded[0]
+		masker.namesByFirstByte[firstByte] = append(masker.namesByFirstByte[firstByte], string(folded))
+		masker.addEnding(string(folded))
 	}
 	return masker
 }
@@ -52,7 +56,11 @@ type tail uint64
 
 const trigramCount = 1 << 15 // the number of tails of three characters
 
-func (t tail) shiftIn(char byte) tail { return t<<5 | tail(char&31) }
+func (t tail) shiftIn(char byte) tail {
+	const bitsPerChar = 5
+	const lowBits = 1<<bitsPerChar - 1
+	return t<<bitsPerChar | tail(char&lowBits)
+}
 
 // ending is the tail of a name, and the bits that it occupies.
 type ending struct{ tail, mask tail }
@@ -71,7 +79,10 @@ func (m *Masker) addEnding(name string) {
 	m.isFinalTrigram[nameEnding.tail%trigramCount] = true
 
 	// The filter can detect only names of at least three characters, all ASCII.
-	m.bypassFilter = m.bypassFilter || len(name) < 3 || alphanumericBytes.prefixLen(name) < len(name)
+	isASCII := alphanumericBytes.prefixLen(name) == len(name)
+	if len(name) < 3 || !isASCII {
+		m.bypassFilter = true
+	}
 }
 
 // mayNameSecret reports whether text may contain a secret's name. It rules out most texts in one cheap pass, and can
@@ -79,12 +90,15 @@ func (m *Masker) addEnding(name string) {
 func (m *Masker) mayNameSecret(text string) bool {
 	var recent tail // the latest letters and digits, packed into an integer
 	for i := range len(text) {
-		if char := text[i]; alphanumericBytes[char] {
-			recent = recent.shiftIn(char)
-			// The low bits hold the last three characters. Looking those up usually saves the comparison.
-			if m.isFinalTrigram[recent%trigramCount] && m.endsWithSecretName(recent) {
-				return true
-			}
+		char := text[i]
+		if !alphanumericBytes[char] {
+			continue
+		}
+		recent = recent.shiftIn(char)
+
+		// The low bits hold the last three characters. Looking those up usually saves the comparison.
+		if m.isFinalTrigram[recent%trigramCount] && m.endsWithSecretName(recent) {
+			return true
 		}
 	}
 
@@ -118,7 +132,8 @@ func (m *Masker) isSecret(name string) bool {
 	folded := appendFolded(make([]byte, 0, 64), name)
 	for i, char := range folded {
 		for _, secret := range m.namesByFirstByte[char] {
-			if end := i + len(secret); end <= len(folded) && string(folded[i:end]) == secret {
+			end := i + len(secret)
+			if end <= len(folded) && string(folded[i:end]) == secret {
 				return true
 			}
 		}
@@ -129,11 +144,16 @@ func (m *Masker) isSecret(name string) bool {
 // mustMask reports whether the field member of parent must be masked: the application hides it, it has a secret's name, or it
 // is the value of a record such as {"name": "password", "value": "S"}.
 func (m *Masker) mustMask(parent *node, member field) bool {
-	return member.value.secret || m.mustMaskByName(member) || (isValueName(member.name) && m.isSecretRecord(parent))
+	if member.value.secret || m.mustMaskByName(member) {
+		return true
+	}
+
+	return isValueName(member.name) && m.isSecretRecord(parent)
 }
 
 func (m *Masker) mustMaskByName(member field) bool {
-	return member.name != "" && m.isSecret(member.name) && !m.keepsAddress(member)
+	hasSecretName := member.name != "" && m.isSecret(member.name)
+	return hasSecretName && !m.keepsAddress(member)
 }
 
 // replacement returns what is written in place of a secret. If the secret is an object with an email field, such as
@@ -141,13 +161,15 @@ func (m *Masker) mustMaskByName(member field) bool {
 func (m *Masker) replacement(secret field) *node {
 	var kept []field
 	if email := secret.value.get("email"); strings.Contains(email.str(), "@") {
-		kept = append(kept, field{"email", email})
+		kept = append(kept, field{name: "email", value: email})
 	}
 	hiddenByApp := secret.value.secret
 	hiddenByAppOrOperator := hiddenByApp || m.isExtra(secret.name)
 	if !hiddenByAppOrOperator {
-		for _, member := range secret.value.fields[:min(len(secret.value.fields), maxRecordFields)] {
-			if member.name != "email" && isAddress(member.value) && m.isAddressFieldName(member.name) {
+		searchedCount := min(len(secret.value.fields), maxRecordFields)
+		for _, member := range secret.value.fields[:searchedCount] {
+			isOtherAddress := member.name != "email" && isAddress(member.value)
+			if isOtherAddress && m.isAddressFieldName(member.name) {
 				kept = append(kept, member)
 			}
 		}
@@ -157,5 +179,7 @@ func (m *Masker) replacement(secret field) *node {
 	if len(kept) == 0 {
 		return masked
 	}
-	return &node{kind: kindObject, fields: append(kept, field{ellipsis, masked})} // {email: "a@b.c", …: [masked]}
+
+	kept = append(kept, field{name: ellipsis, value: masked})
+	return &node{kind: kindObject, fields: kept} // {email: "a@b.c", …: [masked]}
 }

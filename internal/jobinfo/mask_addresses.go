@@ -20,7 +20,11 @@ func (m *Masker) isExtra(name string) bool { return m.extra != nil && m.extra.is
 
 // isAddressFieldName reports whether an address may stay visible under this name.
 func (m *Masker) isAddressFieldName(name string) bool {
-	return len(name) <= maxTextName && addressName.MatchString(name) && !m.isExtra(name)
+	if len(name) > maxTextName {
+		return false
+	}
+
+	return addressName.MatchString(name) && !m.isExtra(name)
 }
 
 // keepsAddress reports whether member is an address that stays visible, or a list of them.
@@ -47,5 +51,6 @@ func (m *Masker) isPlainAddress(before, value string) bool {
 }
 
 func isAddress(n *node) bool {
-	return len(n.strIfComplete()) <= shortTextLen && address.MatchString(n.strIfComplete())
+	text := n.strIfComplete()
+	return len(text) <= shortTextLen && address.MatchString(text)
 }

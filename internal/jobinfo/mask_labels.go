@@ -32,7 +32,8 @@ func isOption(text string) bool { return strings.HasPrefix(text, "-") }
 // labelsNextElement reports whether an element of a list marks the next one as a secret. It must be an option or the
 // first of a pair. A sentence or a mail address is not a label.
 func (m *Masker) labelsNextElement(element string, isPair bool) bool {
-	if (!isPair && !isOption(element)) || len(element) > maxTextName {
+	canBeLabel := isPair || isOption(element)
+	if !canBeLabel || len(element) > maxTextName {
 		return false
 	}
 	beforeName, name, _ := cutName(element)
@@ -41,15 +42,24 @@ func (m *Masker) labelsNextElement(element string, isPair bool) bool {
 
 // followsLabel reports whether member is an element of a list, and the previous one, which may be nil, marks it as a secret.
 func (m *Masker) followsLabel(member field, previous *node, isPair bool) bool {
-	return member.name == "" && m.labelsNextElement(previous.str(), isPair)
+	isListElement := member.name == ""
+	return isListElement && m.labelsNextElement(previous.str(), isPair)
 }
 
 // isSecretRecord reports whether record has a field "name" or "key" whose value is a secret's name.
 func (m *Masker) isSecretRecord(record *node) bool {
-	return slices.ContainsFunc(record.fields[:min(len(record.fields), maxRecordFields)], func(member field) bool {
+	namesSecret := func(member field) bool {
 		isLabel := strings.EqualFold(member.name, "name") || strings.EqualFold(member.name, "key")
-		return isLabel && m.isSecret(shorten(member.value.str(), maxTextName))
-	})
+		if !isLabel {
+			return false
+		}
+
+		label := shorten(member.value.str(), maxTextName)
+		return m.isSecret(label)
+	}
+
+	searchedCount := min(len(record.fields), maxRecordFields)
+	return slices.ContainsFunc(record.fields[:searchedCount], namesSecret)
 }
 
 // inSecretRecord reports whether a field is in an object or HTML tag that names a secret, as "value" is in
@@ -81,7 +91,8 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 		return 0, 0
 	}
 
-	delimiter, value := rest[0], rest[1:]
+	delimiter := rest[0]
+	value := rest[1:]
 	value = value[spaces.prefixLen(value):]
 	if !startsLabeledValue(label, value) {
 		return 0, 0 // no value comes next, as in `--password --verbose`
@@ -114,7 +125,12 @@ func startsLabeledValue(label, text string) bool {
 	if text == "" || strings.IndexByte("-=:", text[0]) >= 0 {
 		return false
 	}
-	isNextOption := isOption(label) && strings.HasPrefix(strings.TrimLeft(text, `\"'`), "--")
+	if !isOption(label) {
+		return true
+	}
+
+	afterQuotes := strings.TrimLeft(text, `\"'`)
+	isNextOption := strings.HasPrefix(afterQuotes, "--")
 	return !isNextOption
 }
 
@@ -124,7 +140,8 @@ func (m *Masker) quotedSecretRange(rest string) (start, end int) {
 	start, end = valueRange(rest, len(" "), spaces)
 
 	const lookahead = 8 // bytes, for the closing quote, its escapes and spaces
-	afterQuote := strings.TrimLeft(rest[end:min(len(rest), end+lookahead)], `\"' `)
+	following := rest[end:min(len(rest), end+lookahead)]
+	afterQuote := strings.TrimLeft(following, `\"' `)
 	isName := strings.HasPrefix(afterQuote, ":") || strings.HasPrefix(afterQuote, "=")
 	if isName && m.isSecret(rest[start:end]) {
 		return 0, 0
@@ -156,8 +173,14 @@ func optionValue(rest string) (start, end int) {
 
 // elementAfter returns the range of the element after a label, unless the list is too long for a pair. rest starts with the comma.
 func elementAfter(label, rest string) (start, end int) {
-	start, end = valueRange(rest, 1, literalEnds)
-	if !isOption(label) && strings.HasPrefix(strings.TrimLeft(rest[end:], `\"' `), ",") {
+	start, end = valueRange(rest, len(","), literalEnds)
+	if isOption(label) {
+		return start, end
+	}
+
+	afterElement := strings.TrimLeft(rest[end:], `\"' `)
+	hasThirdElement := strings.HasPrefix(afterElement, ",")
+	if hasThirdElement {
 		return 0, 0
 	}
 	return start, end
@@ -166,5 +189,11 @@ func elementAfter(label, rest string) (start, end int) {
 // opensString reports whether text starts with a quote that does not appear to close a string.
 func opensString(text string) bool {
 	text = strings.TrimLeft(text, `\`)
-	return len(text) > 1 && (text[0] == '"' || text[0] == '\'') && !literalEnds[text[1]]
+	if len(text) < 2 {
+		return false
+	}
+
+	startsWithQuote := text[0] == '"' || text[0] == '\''
+	closesString := literalEnds[text[1]] // as in `",` or `"]`
+	return startsWithQuote && !closesString
 }

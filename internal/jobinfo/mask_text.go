@@ -1,7 +1,6 @@
 package jobinfo
 
 import (
-	"cmp"
 	"strings"
 	"unicode/utf8"
 )
@@ -27,7 +26,9 @@ var (
 // Mask. It recognizes a secret by its name, as JSON, forms, URLs, HTTP headers, XML and serialized PHP write it, and as
 // Python, Ruby and PHP print it. It also masks the password in scheme://user:password@host.
 func (m *Masker) Text(text string) string {
-	m = cmp.Or(m, defaultMasker)
+	if m == nil {
+		m = defaultMasker
+	}
 
 	switch {
 	case m.mayNameSecret(text):
@@ -94,7 +95,8 @@ func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end 
 	if startOffset >= endOffset {
 		return 0, 0
 	}
-	start, end = i+startOffset, i+endOffset
+	start = i + startOffset
+	end = i + endOffset
 
 	// An email address stays visible under a name such as password_reset_email.
 	value := text[start:min(end, len(text))]
@@ -107,8 +109,11 @@ func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end 
 // secretAfter finds the secret that follows the separator text[i], such as the = of password=S. It looks for the
 // secret's name at the end of text[nameFrom:i]. The range is relative to i, and is empty if there is no secret.
 func (m *Masker) secretAfter(text string, nameFrom, i int) (start, end int) {
-	before, rest := text[nameFrom:i], text[i:]
-	switch separator := text[i]; {
+	before := text[nameFrom:i]
+	rest := text[i:]
+	separator := text[i]
+
+	switch {
 	case strings.HasPrefix(rest, "://"), strings.HasPrefix(rest, `:\/\/`): // https://user:S@host
 		return urlPassword(rest)
 	case commaOrSpace[separator]: // --password S, or ["password", "S"]
@@ -124,7 +129,8 @@ func (m *Masker) secretAfter(text string, nameFrom, i int) (start, end int) {
 // the separator, and the name is at the end of text[nameFrom:i]. The range is relative to i, and is empty if there is
 // no secret.
 func (m *Masker) secretAfterName(text string, nameFrom, i int) (start, end int) {
-	before, rest := text[nameFrom:i], text[i:]
+	before := text[nameFrom:i]
+	rest := text[i:]
 	if text[i] == '/' {
 		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON, as in \/reset-password\/S
 	}
@@ -170,7 +176,10 @@ func namedValueRange(beforeName, name, afterName string, nameIsQuoted bool) (sta
 // cutName splits text into the name at its end and the text before that name. isQuoted is true if the name was quoted.
 func cutName(text string) (beforeName, name string, isQuoted bool) {
 	text = strings.TrimRight(text, " ")
-	if last := len(text) - 1; last > 0 && (text[last] == '"' || text[last] == '\'') {
+
+	last := len(text) - 1
+	endsWithQuote := last > 0 && (text[last] == '"' || text[last] == '\'')
+	if endsWithQuote {
 		start := strings.LastIndexByte(text[:last], text[last]) + 1
 		name = text[start:last]
 		name = name[strings.LastIndexByte(name, 0)+1:] // PHP puts the class before a private property
@@ -186,7 +195,12 @@ func cutName(text string) (beforeName, name string, isQuoted bool) {
 
 func nameStart(text string) int {
 	start := len(text)
-	for start > 0 && (nameBytes[text[start-1]] || text[start-1] >= utf8.RuneSelf) {
+	for start > 0 {
+		char := text[start-1]
+		isASCII := char < utf8.RuneSelf
+		if isASCII && !nameBytes[char] {
+			break
+		}
 		start--
 	}
 	return start
@@ -194,10 +208,20 @@ func nameStart(text string) int {
 
 // isClassOrFileName reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
 func isClassOrFileName(beforeName, name, afterName string) bool {
-	isClass := strings.HasPrefix(afterName, "::") || strings.HasSuffix(beforeName, "::") || (strings.HasSuffix(beforeName, `\`) && !isSpaceEscape(`\`+name)) ||
-		strings.HasSuffix(name, "Error") || strings.HasSuffix(name, "Exception")
-	isFile := strings.HasSuffix(beforeName, "/") || (strings.Contains(name, ".") && digits.prefixLen(afterName[1:]) > 0)
-	return isClass || isFile
+	hasScopeOperator := strings.HasPrefix(afterName, "::") || strings.HasSuffix(beforeName, "::")
+	if hasScopeOperator {
+		return true
+	}
+
+	inPHPNamespace := strings.HasSuffix(beforeName, `\`) && !isSpaceEscape(`\`+name) // App\Token, but not \ntoken
+	isErrorClass := strings.HasSuffix(name, "Error") || strings.HasSuffix(name, "Exception")
+	if inPHPNamespace || isErrorClass {
+		return true
+	}
+
+	inDirectory := strings.HasSuffix(beforeName, "/")
+	hasLineNumber := strings.Contains(name, ".") && digits.prefixLen(afterName[1:]) > 0
+	return inDirectory || hasLineNumber
 }
 
 // valueRange returns the range of the value that starts at the offset from. For a string, that is the text between its
@@ -222,7 +246,8 @@ func cutOpeningQuote(value string) (rest string, length int, ok bool) {
 	}
 
 	backslashes := len(value) - len(fromQuote)
-	quote, rest := fromQuote[0], fromQuote[1:]
+	quote := fromQuote[0]
+	rest = fromQuote[1:]
 	return rest, closingNestedQuote(rest, quote, backslashes), true
 }
 
@@ -237,8 +262,9 @@ func unquotedValueLen(text string, ends *byteSet) int {
 	}
 
 	for ; end < len(text) && !ends[text[end]]; end++ {
-		if c := text[end]; c == '(' || c == '[' || c == '{' {
-			end += 1 + closingBracket(text[end+1:])
+		switch text[end] {
+		case '(', '[', '{':
+			end += 1 + closingBracket(text[end+1:]) // skip to the matching bracket
 		}
 	}
 	return min(end, len(text))
@@ -246,21 +272,24 @@ func unquotedValueLen(text string, ends *byteSet) int {
 
 // serializedRange returns the range of the serialized PHP value after the semicolon with which text starts.
 func serializedRange(text string) (start, end int) {
-	if len(text) < 3 || text[2] != ':' {
+	hasTypeTag := len(text) >= 3 && text[2] == ':' // as in `;s:`
+	if !hasTypeTag {
 		return 0, 0
 	}
-	parser := phpParser{rest: text[1:]}
+	start = len(";")
+	parser := phpParser{rest: text[start:]}
 	parser.readValue(0)
 	if parser.failed { // it is cut off or escaped, so its end is unknown
-		return 1, len(text)
+		return start, len(text)
 	}
-	return 1, len(text) - len(parser.rest)
+
+	return start, len(text) - len(parser.rest)
 }
 
 // elementRange returns the range of an XML element's content. text starts with the > of its opening tag.
 func elementRange(text, name string) (start, end int) {
 	beforeClosingTag, _, _ := strings.Cut(text, "</"+name)
-	return 1, len(beforeClosingTag)
+	return len(">"), len(beforeClosingTag)
 }
 
 // minPathToken is longer than a word or a numeric ID. Symfony's reset tokens have 40 characters, and Laravel's 64.
@@ -270,7 +299,8 @@ const minPathToken = 32
 func pathToken(path string) (start, end int) {
 	for range 2 {
 		// Continue after the previous segment. JSON may escape the slash as \/.
-		afterSlash, ok := strings.CutPrefix(strings.TrimLeft(path[end:], `\`), "/")
+		rest := strings.TrimLeft(path[end:], `\`)
+		afterSlash, ok := strings.CutPrefix(rest, "/")
 		if !ok {
 			break
 		}
@@ -300,7 +330,11 @@ func urlPassword(url string) (start, end int) {
 	}
 
 	// The password ends at the @, or at the ellipsis of a URL that is cut off. With neither, the colon precedes a port.
-	offset := len(url) - len(rest)
-	end = max(strings.LastIndexByte(authority, '@'), strings.Index(authority, ellipsis))
-	return offset + colon + 1, offset + end
+	atSign := strings.LastIndexByte(authority, '@')
+	cutOffAt := strings.Index(authority, ellipsis)
+
+	authorityStart := len(url) - len(rest)
+	start = authorityStart + colon + 1
+	end = authorityStart + max(atSign, cutOffAt)
+	return start, end
 }

@@ -3,7 +3,7 @@ package jobinfo
 // parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is marked truncated if a
 // value was skipped.
 func parseMsgpack(data string) *node {
-	parser := msgpackParser{binaryReader{rest: data}}
+	parser := msgpackParser{binaryReader: binaryReader{rest: data}}
 	value := parser.readValue(0)
 	if parser.failed {
 		return nil
@@ -110,13 +110,17 @@ func sizeInFamily(code, first uint64) uint64 { return 1 << (code - first) }
 
 func (p *msgpackParser) readContainer(containerKind kind, count uint64, depth int) *node {
 	container := &node{kind: containerKind}
-	p.failed = p.failed || depth > maxDepth
+	if depth > maxDepth {
+		p.failed = true
+	}
 	for ; count > 0 && !p.failed; count-- {
-		first := p.readValue(depth + 1)
 		if containerKind == kindObject {
-			container.addEntry(first, p.readValue(depth+1))
+			key := p.readValue(depth + 1)
+			value := p.readValue(depth + 1)
+			container.addEntry(key, value)
 		} else {
-			container.fields = append(container.fields, field{value: first})
+			element := p.readValue(depth + 1)
+			container.fields = append(container.fields, field{value: element})
 		}
 	}
 	return container

@@ -94,12 +94,15 @@ func (n *node) missingOrTruncated() bool { return n == nil || n.truncated }
 
 // empty reports whether n is null or an empty array.
 func (n *node) empty() bool {
-	return (n.is(kindLiteral) && n.text == "null") || (n.is(kindList) && len(n.fields) == 0)
+	isNull := n.is(kindLiteral) && n.text == "null"
+	isEmptyList := n.is(kindList) && len(n.fields) == 0
+	return isNull || isEmptyList
 }
 
 // arguments returns the fields of a container, or any other value as the only argument.
 func (n *node) arguments() []field {
-	if n.is(kindLiteral) || n.is(kindString) || n.is(kindInstance) {
+	isSingleValue := n.is(kindLiteral) || n.is(kindString) || n.is(kindInstance)
+	if isSingleValue {
 		return []field{{value: n}}
 	}
 	return n.members()
@@ -115,7 +118,8 @@ type slab []node
 
 func (s *slab) add(n node) *node {
 	if len(*s) == cap(*s) {
-		*s = make(slab, 0, 8) // 512 bytes
+		const nodesPerSlab = 8 // 512 bytes
+		*s = make(slab, 0, nodesPerSlab)
 	}
 	*s = append(*s, n)
 	return &(*s)[len(*s)-1]

@@ -153,7 +153,7 @@ func (p *phpParser) readMembers(container *node, depth int) {
 			continue
 		}
 
-		container.fields = append(container.fields, field{name, value})
+		container.fields = append(container.fields, field{name: name, value: value})
 		if isList && name != strconv.Itoa(i) {
 			isList = false
 		}
@@ -174,7 +174,9 @@ func propertyName(key string) string {
 	if !strings.HasPrefix(key, "\x00") {
 		return key
 	}
-	return key[strings.LastIndexByte(key, 0)+1:]
+
+	prefixLen := strings.LastIndexByte(key, 0) + 1
+	return key[prefixLen:]
 }
 
 func (p *phpParser) readKey() string {
@@ -205,7 +207,10 @@ func (p *phpParser) readNumber(end string) int {
 	number, err := strconv.Atoi(p.rest[:digitCount])
 	p.rest = p.rest[digitCount:]
 	p.expect(end)
-	p.failed = p.failed || err != nil
+
+	if err != nil {
+		p.failed = true
+	}
 	if p.failed {
 		return 0
 	}
@@ -215,14 +220,18 @@ func (p *phpParser) readNumber(end string) int {
 func (p *phpParser) readUntil(end string) string {
 	text, rest, found := strings.Cut(p.rest, end)
 	p.rest = rest
-	p.failed = p.failed || !found
+	if !found {
+		p.failed = true
+	}
 	return text
 }
 
 func (p *phpParser) expect(text string) {
 	rest, found := strings.CutPrefix(p.rest, text)
 	p.rest = rest
-	p.failed = p.failed || !found
+	if !found {
+		p.failed = true
+	}
 }
 
 // abbreviate reduces Eloquent models, collections, dates and mails to what identifies them.
@@ -235,11 +244,13 @@ func abbreviate(object *node) {
 	case strings.HasPrefix(object.text, `Symfony\`) && abbreviateMail(object):
 		// abbreviateMail has recognized object and rewritten it.
 	case object.get("items") != nil && object.get("escapeWhenCastingToString") != nil: // a Laravel collection
-		object.kind, object.fields = kindInstance, []field{{value: object.get("items")}}
+		object.kind = kindInstance
+		object.fields = []field{{value: object.get("items")}}
 	case object.get("attributes") != nil && object.get("primaryKey") != nil: // a model in a class without SerializesModels
 		abbreviateModel(object)
 	case object.get("date") != nil && object.get("timezone_type") != nil && object.get("timezone") != nil: // a DateTime
-		object.kind, object.fields = kindInstance, []field{{value: object.get("date")}, {value: object.get("timezone")}}
+		object.kind = kindInstance
+		object.fields = []field{{value: object.get("date")}, {value: object.get("timezone")}}
 	}
 }
 
@@ -271,10 +282,13 @@ func abbreviateModel(model *node) {
 func markHiddenAttributes(model, attributes *node) {
 	hideAll := model.truncated && model.get("hidden").missingOrTruncated()
 	hidden := make(map[string]bool)
-	for _, attribute := range model.get("hidden").members() {
-		hidden[shorten(attribute.value.str(), maxName)] = true
+	for _, element := range model.get("hidden").members() {
+		name := shorten(element.value.str(), maxName)
+		hidden[name] = true
 	}
 	for _, attribute := range attributes.fields {
-		attribute.value.secret = attribute.value.secret || hidden[attribute.name] || hideAll
+		if hideAll || hidden[attribute.name] {
+			attribute.value.secret = true
+		}
 	}
 }

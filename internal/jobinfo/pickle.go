@@ -16,7 +16,9 @@ func parsePickle(data string) *node {
 			return root
 		}
 		parser.step(opcode)
-		parser.failed = parser.failed || max(len(parser.memo), len(parser.marks)) > maxValues
+		if len(parser.memo) > maxValues || len(parser.marks) > maxValues {
+			parser.failed = true
+		}
 	}
 	return nil
 }
@@ -46,9 +48,11 @@ func (p *pickleParser) step(opcode byte) {
 	case 0x94: // MEMOIZE
 		p.memo = append(p.memo, p.top())
 	case 'h': // BINGET
-		p.push(p.memoized(p.readLittleEndian(1)))
+		index := p.readLittleEndian(1)
+		p.push(p.memoized(index))
 	case 'j': // LONG_BINGET
-		p.push(p.memoized(p.readLittleEndian(4)))
+		index := p.readLittleEndian(4)
+		p.push(p.memoized(index))
 	case 'N': // NONE
 		p.push(&node{text: "null"})
 	case 0x88, 0x89: // NEWTRUE, NEWFALSE
@@ -60,15 +64,19 @@ func (p *pickleParser) step(opcode byte) {
 	case 'J': // BININT
 		p.push(p.readInteger(4))
 	case 0x8a: // LONG1
-		p.push(p.readInteger(p.readLittleEndian(1)))
+		size := p.readLittleEndian(1)
+		p.push(p.readInteger(size))
 	case 0x8b: // LONG4
-		p.push(p.readInteger(p.readLittleEndian(4)))
+		size := p.readLittleEndian(4)
+		p.push(p.readInteger(size))
 	case 'G': // BINFLOAT
 		p.push(p.readFloat64())
 	case 0x8c, 'C': // SHORT_BINUNICODE, SHORT_BINBYTES
-		p.push(p.readString(p.readLittleEndian(1)))
+		size := p.readLittleEndian(1)
+		p.push(p.readString(size))
 	case 'X', 'B': // BINUNICODE, BINBYTES
-		p.push(p.readString(p.readLittleEndian(4)))
+		size := p.readLittleEndian(4)
+		p.push(p.readString(size))
 	case 0x93: // STACK_GLOBAL
 		moduleAndName := p.pop(2)
 		if len(moduleAndName) > 0 && moduleAndName[0].text == "datetime" { // its classes pack their values into bytes
@@ -172,7 +180,9 @@ func (p *pickleParser) addElements(values []*node) {
 func (p *pickleParser) addEntries(pairs []*node) {
 	parent := p.parentOf(pairs)
 	for i := 1; i < len(pairs); i += 2 {
-		parent.addEntry(pairs[i-1], pairs[i])
+		key := pairs[i-1]
+		value := pairs[i]
+		parent.addEntry(key, value)
 	}
 }
 
@@ -182,7 +192,9 @@ func (p *pickleParser) parentOf(values []*node) *node {
 	for _, value := range values {
 		parent.depth = max(parent.depth, value.depth+1)
 	}
-	if parent.depth > maxDepth || (!parent.is(kindList) && !parent.is(kindObject)) {
+
+	isContainer := parent.is(kindList) || parent.is(kindObject)
+	if !isContainer || parent.depth > maxDepth {
 		p.failed = true
 	}
 	return parent

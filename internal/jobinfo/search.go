@@ -109,13 +109,21 @@ func (s Search) Matches(class, id, arguments string) bool {
 
 	// Celery's arguments are in Python's syntax, {'cc': None}. For a query such as {cc: null}, rewrite them and retry.
 	mayBeCelery := strings.Contains(arguments, "args: ")
-	return s.hasNeutralSyntax && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), isFormattedJob).ok()
+	if !s.hasNeutralSyntax || !mayBeCelery {
+		return false
+	}
+
+	rewritten := class + " " + inNeutralSyntax(arguments)
+	return s.findInText(rewritten, isFormattedJob).ok()
 }
 
 func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }
 
 // In reports whether the text occurs in line, which may be or contain JSON or serialized PHP.
-func (s Search) In(line string) bool { return s.findInText(line, false).ok() }
+func (s Search) In(line string) bool {
+	const isFormattedJob = false
+	return s.findInText(line, isFormattedJob).ok()
+}
 
 // occurrence is the match line[start:end]. The zero value stands for no match.
 type occurrence struct {
@@ -123,7 +131,9 @@ type occurrence struct {
 	start, end int
 }
 
-func wholeLineOccurrence(line string) occurrence { return occurrence{line, 0, len(line)} }
+func wholeLineOccurrence(line string) occurrence {
+	return occurrence{line: line, start: 0, end: len(line)}
+}
 
 func (o occurrence) ok() bool { return o.end > 0 }
 
@@ -187,7 +197,8 @@ func (s Search) mayOccurIn(text string) bool {
 func hasEscapedWordByte(text string) bool {
 	for part := range strings.SplitSeq(text, `\`) {
 		r, _ := parseCodeUnit(part)
-		if lower := unicode.ToLower(r); lower < utf8.RuneSelf && wordBytes[lower] {
+		lower := unicode.ToLower(r)
+		if lower < utf8.RuneSelf && wordBytes[lower] {
 			return true
 		}
 	}
@@ -201,8 +212,9 @@ func (s Search) findInDecoded(line string) occurrence { return s.find(unescape(l
 func (s Search) findInDisplayedText(line string) occurrence {
 	// A query that was cut off may end in a partial escape, as in caf\u00, so first compare it without unescaping.
 	if s.mayEndInsideWord {
-		if i := strings.Index(line, s.query); i >= 0 && isDisplayedBoundary(line, i, s.hasMailAddress) {
-			return occurrence{line, i, i + len(s.query)}
+		start := strings.Index(line, s.query)
+		if start >= 0 && isDisplayedBoundary(line, start, s.hasMailAddress) {
+			return occurrence{line: line, start: start, end: start + len(s.query)}
 		}
 	}
 	return s.find(unescape(line), isDisplayedBoundary)
@@ -224,12 +236,13 @@ func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	}
 
 	if compared == line {
-		return occurrence{line, start, start + len(s.pattern)}
+		return occurrence{line: line, start: start, end: start + len(s.pattern)}
 	}
 
 	// Mapping the characters can change their sizes in bytes, so convert the offsets back to those in line.
 	start = originalByteLen(line, compared[:start])
-	return occurrence{line, start, start + originalByteLen(line[start:], s.pattern)}
+	end := start + originalByteLen(line[start:], s.pattern)
+	return occurrence{line: line, start: start, end: end}
 }
 
 // originalByteLen returns the length in bytes of the prefix of text that has as many characters as other.

@@ -30,7 +30,8 @@ func isBinary(body string, flags uint32) bool {
 	isMsgpack := body != "" && first == utf8.RuneError
 
 	// A pickle of protocol 0 stores its first value with the opcode "p0", and ends with STOP, a period.
-	isTextPickle := flags&pythonPickleFlag != 0 && strings.HasSuffix(body, ".") && strings.Contains(start, "p0\n")
+	hasPickleFlag := flags&pythonPickleFlag != 0
+	isTextPickle := hasPickleFlag && strings.HasSuffix(body, ".") && strings.Contains(start, "p0\n")
 
 	hasControlByte := binaryBytes.index(start) < len(start)
 	return isMsgpack || isTextPickle || hasControlByte
@@ -38,9 +39,15 @@ func isBinary(body string, flags uint32) bool {
 
 // isCompressed reports whether a binary body is compressed by php-memcached, or with zlib or gzip as other clients do.
 func isCompressed(body string, flags uint32) bool {
-	switch body[:min(len(body), 2)] {
-	case "\x78\x01", "\x78\x5e", "\x78\x9c", "\x78\xda", "\x1f\x8b":
+	magic := body[:min(len(body), 2)]
+	switch magic {
+	case "\x78\x01", "\x78\x5e", "\x78\x9c", "\x78\xda": // zlib, at each compression level
+		return true
+	case "\x1f\x8b": // gzip
 		return true
 	}
-	return flags&phpCompressedFlag != 0 && len(body) > 4 && body[3] < 4 // it starts with the original size, in little-endian order
+
+	// php-memcached starts with the original size, as four bytes in little-endian order.
+	startsWithPlausibleSize := len(body) > 4 && body[3] < 4 // under 64 MiB
+	return flags&phpCompressedFlag != 0 && startsWithPlausibleSize
 }

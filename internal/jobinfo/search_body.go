@@ -148,7 +148,12 @@ func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, un
 }
 
 // occursByChance reports whether the text is so short that more than one in 256 random bodies of that size contain it.
-func (s Search) occursByChance(size int) bool { return size>>(8*max(0, len(s.pattern)-1)) > 0 }
+func (s Search) occursByChance(size int) bool {
+	// A text of n bytes occurs once in 256^n random bytes, so test whether size >= 256^(n-1).
+	const bitsPerByte = 8
+	exponent := max(0, len(s.pattern)-1)
+	return size>>(bitsPerByte*exponent) > 0
+}
 
 const (
 	unprintable   = '·'

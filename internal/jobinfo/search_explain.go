@@ -22,7 +22,8 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 	locator := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
 	locator.locateField(body)                                 // sets locator.path and narrows locator.excerpt if a single field matches
 	names := slices.DeleteFunc(locator.path, func(name string) bool { return name == "" })
-	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: locator.excerpt}
+	fieldPath := printableName(strings.Join(names, "."))
+	return Result{Matched: true, Field: fieldPath, Excerpt: locator.excerpt}
 }
 
 // explainer looks for the first name or value that matches alone. Its methods report whether they have found it.
@@ -49,7 +50,7 @@ func (e *explainer) locateField(body []byte) bool {
 		e.path = []string{"(id)"}
 		return true
 	}
-	if e.findInField(field{"(class)", &node{text: job.class}}) {
+	if e.findInField(field{name: "(class)", value: &node{text: job.class}}) {
 		return true
 	}
 	if e.findInValue(&node{fields: job.arguments}) {
@@ -75,7 +76,8 @@ func (e *explainer) findInField(member field) bool {
 // findInValue reports whether the query occurs in value's text, its fields, or the values that its display leaves out. It
 // visits each node only once.
 func (e *explainer) findInValue(value *node) bool {
-	if value == nil || value.visited || len(e.path) > 2*maxDepth { // references can form cycles and long chains
+	tooDeep := len(e.path) > 2*maxDepth
+	if value == nil || value.visited || tooDeep { // references can form cycles and long chains
 		return false
 	}
 	value.visited = true
@@ -84,7 +86,8 @@ func (e *explainer) findInValue(value *node) bool {
 		return true
 	}
 	for member := range value.allFields {
-		if e.findInText(shorten(member.name, maxName)) || e.findInField(member) {
+		name := shorten(member.name, maxName)
+		if e.findInText(name) || e.findInField(member) {
 			return true
 		}
 	}
@@ -112,15 +115,22 @@ func (o occurrence) excerpt() string {
 		start++
 	}
 
-	text := shorten(o.line[start:], min(o.end-start+excerptContext, maxExcerpt))
+	end := o.end + excerptContext
+	text := shorten(o.line[start:], min(end-start, maxExcerpt))
 	if start > 0 {
 		text = ellipsis + text
 	}
-	return strings.Clone(strings.Map(PreviewRune, text))
+
+	printable := strings.Map(PreviewRune, text)
+	return strings.Clone(printable) // so that the excerpt does not keep the whole line alive
 }
 
 // canStartAnyMatch reports whether the offset i is a word boundary, whether or not the query is a mail address.
 func canStartAnyMatch(line string, i int) bool {
+	if !utf8.RuneStart(line[i]) {
+		return false
+	}
+
 	const forAddress, forOtherText = true, false
-	return utf8.RuneStart(line[i]) && isBoundary(line, i, forAddress) && isBoundary(line, i, forOtherText)
+	return isBoundary(line, i, forAddress) && isBoundary(line, i, forOtherText)
 }

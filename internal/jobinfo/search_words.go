@@ -30,12 +30,18 @@ func isBoundary(line string, i int, address bool) bool {
 
 // isDisplayedBoundary is isBoundary for a line with escapes.
 func isDisplayedBoundary(line string, i int, address bool) bool {
-	return isBoundary(line, i, address) || (i >= 2 && isSpaceEscape(line[i-2:]))
+	if isBoundary(line, i, address) {
+		return true
+	}
+
+	escapeStart := i - len(`\n`)
+	return escapeStart >= 0 && isSpaceEscape(line[escapeStart:])
 }
 
 // isSpaceEscape reports whether text starts with a displayed line break or tab.
 func isSpaceEscape(text string) bool {
-	return len(text) >= 2 && text[0] == '\\' && strings.IndexByte("nrt", text[1]) >= 0
+	startsWithEscape := len(text) >= 2 && text[0] == '\\'
+	return startsWithEscape && strings.IndexByte("nrt", text[1]) >= 0
 }
 
 // isInnerPunctuation reports whether line[i] is punctuation inside a number, time, date, UUID or mail address, where it
@@ -55,7 +61,8 @@ func isInnerPunctuation(line string, i int, address bool) bool {
 	case ':':
 		return insideShape(line, i, timeShape)
 	case '-':
-		return insideShape(line, i, dateShape) || insideShape(line, i, lastCenturyShape) || insideShape(line, i, uuidShape)
+		insideDate := insideShape(line, i, dateShape) || insideShape(line, i, lastCenturyShape)
+		return insideDate || insideShape(line, i, uuidShape)
 	}
 	return false
 }
@@ -64,9 +71,17 @@ func isInnerPunctuation(line string, i int, address bool) bool {
 func insideMailAddress(line string, i int) bool {
 	before, _ := utf8.DecodeLastRuneInString(line[:i])
 	after, _ := utf8.DecodeRuneInString(line[i+1:])
-	afterStringPrefix := (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
-	pythonQuote := line[i] == '\'' && afterStringPrefix // as in b'text'
-	return isWordRune(before) && isWordRune(after) && !pythonQuote
+
+	// The quote in Python's b'text' or u'text' opens a string, and joins nothing.
+	afterPrefixLetter := before == 'b' || before == 'u'
+	if line[i] == '\'' && afterPrefixLetter {
+		letterStandsAlone := i == 1 || !wordBytes[line[i-2]]
+		if letterStandsAlone {
+			return false
+		}
+	}
+
+	return isWordRune(before) && isWordRune(after)
 }
 
 // insideShape reports whether the punctuation mark line[i] lies in a part of line that matches shape, a pattern such as
@@ -110,8 +125,12 @@ func isWordRune(r rune) bool {
 	if r < utf8.RuneSelf {
 		return wordBytes[r]
 	}
-	return unicode.In(r, unicode.L, unicode.N, unicode.M) &&
-		!unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
+	if !unicode.In(r, unicode.Letter, unicode.Number, unicode.Mark) {
+		return false
+	}
+
+	writtenWithoutSpaces := unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
+	return !writtenWithoutSpaces
 }
 
 const (
@@ -124,7 +143,8 @@ var base64Bytes = newByteSet(alphanumerics + "+/")
 // insideBase64 reports whether the match line[start:end] is short and lies in base64 data, and how many bytes of that
 // data follow. Such a match is a coincidence: about once in 4 MB of base64, "42" has a + or / on each side.
 func insideBase64(line string, start, end int) (rest int, ok bool) {
-	if end-start > maxCoincidenceLen || base64Bytes.prefixLen(line[start:end]) < end-start { // long, or not all base64
+	match := line[start:end]
+	if len(match) > maxCoincidenceLen || base64Bytes.prefixLen(match) < len(match) { // long, or not all base64
 		return 0, false
 	}
 
@@ -134,5 +154,7 @@ func insideBase64(line string, start, end int) (rest int, ok bool) {
 	}
 	rest = base64Bytes.prefixLen(line[end:])
 	run := line[start : end+rest]
-	return rest, len(run) >= minBase64 && strings.Contains(run, "+") && strings.Contains(run, "/")
+
+	looksLikeBase64 := len(run) >= minBase64 && strings.Contains(run, "+") && strings.Contains(run, "/")
+	return rest, looksLikeBase64
 }

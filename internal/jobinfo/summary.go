@@ -1,9 +1,6 @@
 package jobinfo
 
-import (
-	"cmp"
-	"strings"
-)
+import "strings"
 
 // Summary is what the job log keeps of a job.
 type Summary struct {
@@ -32,12 +29,15 @@ func (m *Masker) Summarize(body []byte) (summary Summary, ok bool) {
 
 	// Omit the arguments if they cannot be read, or must not outlive the job.
 	summary = Summary{Framework: job.framework, Class: printableName(job.class), ID: printableName(job.id)}
-	if job.encrypted || (job.omitArgumentsFromLog && len(job.arguments) > 0) {
+	mustOmitArguments := job.omitArgumentsFromLog && len(job.arguments) > 0
+	if job.encrypted || mustOmitArguments {
 		summary.Truncated = true
 		return summary, true
 	}
 
-	m = cmp.Or(m, defaultMasker)
+	if m == nil {
+		m = defaultMasker
+	}
 	m.markSecretParameters(job)
 	arguments, shortened := m.fitArguments(job, len(body))
 	summary.Arguments = arguments
@@ -60,7 +60,8 @@ func (m *Masker) fitArguments(job *parsedJob, bodySize int) (line string, shorte
 		writer := lineWriter{limit: maxOutput, masker: m, detail: level}
 		writer.Grow(min(bodySize/4, maxOutput))
 		writer.writeArguments(job.arguments)
-		line, shortened = writer.String(), writer.shortened || writer.full
+		line = writer.String()
+		shortened = writer.shortened || writer.full
 
 		// If even the longest escape sequence would still fit, the limit has not cut the line off.
 		if writer.Len() < maxOutput-len(`\U00000000`) {
@@ -76,10 +77,14 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 		return m.Text(string(body))
 	}
 	text := string(body[:limit])
-	if body[0] == '{' || body[0] == '[' {
-		text = shortenJSON(string(body[:min(len(body), MaxInput)]), limit)
+	looksLikeJSON := body[0] == '{' || body[0] == '['
+	if looksLikeJSON {
+		input := body[:min(len(body), MaxInput)]
+		text = shortenJSON(string(input), limit)
 	}
-	return strings.TrimSuffix(m.Text(text+ellipsis), ellipsis) // the ellipsis tells Text that a URL may be incomplete
+
+	masked := m.Text(text + ellipsis) // the ellipsis tells Text that a URL may be incomplete
+	return strings.TrimSuffix(masked, ellipsis)
 }
 
 // shortenJSON abbreviates JSON text to at most limit bytes, for display. It cuts long strings and long inner lists

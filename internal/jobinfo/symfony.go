@@ -45,8 +45,13 @@ func recognizeSymfonyPHP(body []byte) *parsedJob {
 	if message == nil || message.is(kindString) {
 		return nil
 	}
-	arguments := append(lastError(envelope.get("stamps", errorStamp)), message.fields...)
-	return &parsedJob{framework: "Symfony", class: message.text, arguments: arguments, truncated: message.truncated}
+	errorStamps := envelope.get("stamps", errorStamp) // left by earlier attempts
+	return &parsedJob{
+		framework: "Symfony",
+		class:     message.text,
+		arguments: append(lastError(errorStamps), message.fields...),
+		truncated: message.truncated,
+	}
 }
 
 // recognizeSymfonyJSON returns the job in a Symfony Messenger payload, or nil if it finds none. The transport in
@@ -65,8 +70,9 @@ func recognizeSymfonyJSON(payload *node) *parsedJob {
 		return recognizeSymfonyPHP([]byte(body.str()))
 	}
 
+	hasHeaders := job.class != "" && contentType != ""
 	mayHaveBody := body.is(kindString) || payload.truncated // the body may be in the part that was cut off
-	if job.class == "" || contentType == "" || !mayHaveBody {
+	if !hasHeaders || !mayHaveBody {
 		return nil
 	}
 
@@ -75,7 +81,8 @@ func recognizeSymfonyJSON(payload *node) *parsedJob {
 	}
 
 	// A retried message carries its earlier errors in a header. Show the last one before the arguments.
-	stamps := parseJSON(payload.get("headers", "X-Message-Stamp-"+errorStamp).str())
+	errorHeader := payload.get("headers", "X-Message-Stamp-"+errorStamp)
+	stamps := parseJSON(errorHeader.str())
 	job.arguments = append(lastError(stamps), body.arguments()...)
 	job.truncated = body.missingOrTruncated()
 	return job
@@ -89,5 +96,6 @@ func lastError(stamps *node) []field {
 		return nil
 	}
 	last := all[len(all)-1].value
-	return []field{{"(last error)", &node{text: last.get("exceptionClass").str() + ": " + last.get("exceptionMessage").str()}}}
+	description := last.get("exceptionClass").str() + ": " + last.get("exceptionMessage").str()
+	return []field{{name: "(last error)", value: &node{text: description}}}
 }

@@ -22,7 +22,7 @@ func abbreviateMail(object *node) bool {
 		// It is serialized as [options, …, the fields of its parent class TemplatedEmail].
 		inherited := templatedEmailFields(object.element(len(object.fields) - 1))
 		options := object.element(0)
-		object.fields = append(inherited, field{"options", options})
+		object.fields = append(inherited, field{name: "options", value: options})
 	case class == "Address":
 		object.text = ""
 	case class == `Header\Headers` && !object.get("headers").isShared():
@@ -53,7 +53,10 @@ func replaceHeaderWithValue(n *node) {
 
 // hideBinaryBody replaces the body of the MIME part part with a placeholder, unless it is text.
 func hideBinaryBody(part *node) {
-	for _, body := range []*node{part.get("body"), part.get("_parent").element(0)} {
+	ownBody := part.get("body")
+	inheritedBody := part.get("_parent").element(0)
+
+	for _, body := range []*node{ownBody, inheritedBody} {
 		if !body.isShared() && !utf8.ValidString(body.str()) { // a large binary file contains every short word
 			*body = node{text: "(binary)"}
 		}
@@ -78,17 +81,17 @@ func emailFields(email *node) []field {
 
 	message := email.element(messageIndex)
 	content := []field{
-		{"text", email.element(textIndex)},
-		{"html", email.element(htmlIndex)},
-		{"attachments", email.element(attachmentsIndex)},
-		{"body", message.element(bodyIndex)},
+		{name: "text", value: email.element(textIndex)},
+		{name: "html", value: email.element(htmlIndex)},
+		{name: "attachments", value: email.element(attachmentsIndex)},
+		{name: "body", value: message.element(bodyIndex)},
 	}
 
 	// Each header becomes a field, unless copying them is costly: there are many, or other mails refer to them too.
 	headersNode := message.element(headersIndex)
 	headers := headersNode.members()
 	if len(headers) > maxArguments || headersNode.isShared() {
-		headers = []field{{"headers", headersNode}}
+		headers = []field{{name: "headers", value: headersNode}}
 	}
 
 	fields := slices.Concat(headers, nonEmptyFields(content))
@@ -104,8 +107,15 @@ func emailFields(email *node) []field {
 
 // templatedEmailFields names the elements of TemplatedEmail::__serialize().
 func templatedEmailFields(email *node) []field {
-	own := []field{{"htmlTemplate", email.element(0)}, {"textTemplate", email.element(1)}, {"context", email.element(2)}}
-	return append(emailFields(email.element(3)), nonEmptyFields(own)...)
+	// TemplatedEmail::__serialize() lists its own three properties, and then those of its parent class Email.
+	own := []field{
+		{name: "htmlTemplate", value: email.element(0)},
+		{name: "textTemplate", value: email.element(1)},
+		{name: "context", value: email.element(2)},
+	}
+	inherited := emailFields(email.element(3))
+
+	return append(inherited, nonEmptyFields(own)...)
 }
 
 func nonEmptyFields(fields []field) []field {

@@ -175,9 +175,14 @@ func unicodeEscape(text string) (r rune, size int) {
 // parseCodeUnit parses the UTF-16 escape, such as u00e9, with which text starts. It returns 0, 0 if there is none.
 func parseCodeUnit(text string) (r rune, size int) {
 	size = len("uXXXX")
-	if len(text) < size || text[0] != 'u' || hexDigits.prefixLen(text[1:size]) < len("XXXX") {
+	if len(text) < size || text[0] != 'u' {
 		return 0, 0
 	}
-	unit, _ := strconv.ParseUint(text[1:size], 16, 16)
+
+	hex := text[1:size]
+	if hexDigits.prefixLen(hex) < len(hex) {
+		return 0, 0
+	}
+	unit, _ := strconv.ParseUint(hex, 16, 16) // cannot fail for four hex digits
 	return rune(unit), size
 }

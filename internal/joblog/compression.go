@@ -30,7 +30,8 @@ func (w *writer) compressBefore(number int64) error {
 // is complete. The period in the name does not change, so that a running search finds the file.
 func (w *writer) rewrite(i int, cutoff int64) error {
 	old := w.closed[i]
-	size, err := w.writeCompressed(old, func(out io.Writer) error { return w.copyEntries(out, old, cutoff) })
+	copyKeptEntries := func(out io.Writer) error { return w.copyEntries(out, old, cutoff) }
+	size, err := w.writeCompressed(old, copyKeptEntries)
 	if err != nil {
 		return err
 	}
@@ -68,20 +69,25 @@ func (w *writer) copyEntries(out io.Writer, source file, cutoff int64) error {
 	if isOSError && !errors.Is(readErr, fs.ErrNotExist) {
 		return readErr // the file may be intact, as when the process is out of file descriptors
 	}
-	w.addGap(unreadableGap(fromNanos(cutoff), fromNanos(source.to)))
+
+	lostPeriod := unreadableGap(fromNanos(cutoff), fromNanos(source.to))
+	w.addGap(lostPeriod)
 	return w.syncAndSaveState()
 }
 
 // writeCompressed atomically creates or replaces a compressed file with the lines that fill writes, and returns its size.
 func (w *writer) writeCompressed(target file, fill func(io.Writer) error) (int64, error) {
 	size, err := w.compress(fill)
-	if err == nil {
-		err = os.Rename(w.path(tempName), w.path(target.compressedName()))
-	}
 	if err != nil {
 		return 0, errors.Join(err, w.remove(tempName))
 	}
-	return size, syncFile(w.Dir)
+
+	finalPath := w.path(target.compressedName())
+	if err := os.Rename(w.path(tempName), finalPath); err != nil {
+		return 0, errors.Join(err, w.remove(tempName))
+	}
+
+	return size, syncFile(w.Dir) // makes the rename durable
 }
 
 // compress writes the output of fill to the temporary file tempName, fsyncs it, and returns its compressed size.
