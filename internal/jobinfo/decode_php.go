@@ -42,6 +42,7 @@ func phpHeader(text string) phpToken {
 	if !ok || size == 0 {
 		return phpToken{}
 	}
+
 	return phpToken{tag: text[0], text: afterTag[:size], rest: rest}
 }
 
@@ -62,6 +63,7 @@ func startsPHP(text string) bool {
 		_, afterClass, complete := strings.Cut(header.rest, `"`)
 		return !complete || strings.HasPrefix(afterClass, ":")
 	}
+
 	return header.tag != 0 && header.rest == ""
 }
 
@@ -91,6 +93,7 @@ func nextPHPToken(text string) phpToken {
 	case 'a', 'b', 'r', 'R': // an array, boolean or reference, whose number is not searchable: a:2:{ b:1; r:3;
 		token.text = ""
 	}
+
 	return token
 }
 
@@ -113,11 +116,13 @@ func (d *decoder) decodePHP(text string) (rest string) {
 			if isCutHeader(text) { // the text was cut off inside a token, as in s:18
 				return ""
 			}
+
 			if text[0] == '}' {
 				stack = stack[:len(stack)-1]
 			} else if strings.HasPrefix(text, Mask) {
 				stack.countMaskedValue()
 			}
+
 			d.out.WriteByte(text[0])
 			text = text[1:]
 			continue
@@ -128,11 +133,13 @@ func (d *decoder) decodePHP(text string) (rest string) {
 		if isListIndex {
 			continue
 		}
+
 		d.writePHPToken(token, isKey)
 		if token.opensContainer() && len(stack) <= maxPHPDepth {
 			stack = append(stack, phpLevel{})
 		}
 	}
+
 	return text
 }
 
@@ -159,6 +166,7 @@ func (ls phpStack) countToken(token phpToken) (isKey, isListIndex bool) {
 	level := &ls[len(ls)-1]
 	inContainer := len(ls) > 1 // ls[0] is the top level, which has no keys
 	isKey = inContainer && !level.afterKey()
+
 	if isKey {
 		const integerTag = 'i'
 		position := level.tokens / 2 // keys and values alternate
@@ -167,6 +175,7 @@ func (ls phpStack) countToken(token phpToken) (isKey, isListIndex bool) {
 			level.isMap = true
 		}
 	}
+
 	level.tokens++
 	isListIndex = isKey && !level.isMap
 	return isKey, isListIndex
@@ -184,7 +193,8 @@ func isPHPContainerTag(tag byte) bool {
 	return tag == arrayTag || tag == objectTag || tag == serializableObjectTag
 }
 
-// writePHPToken writes a token without its type and length.
+// writePHPToken writes a token of serialized PHP without its type and length. For example, `s:2:"hi";` becomes
+// `"hi";`, and `O:4:"User":1:{` becomes `"User":{`.
 func (d *decoder) writePHPToken(token phpToken, isKey bool) {
 	switch {
 	case token.tag == 's':
@@ -195,7 +205,7 @@ func (d *decoder) writePHPToken(token phpToken, isKey bool) {
 		d.decodeNested(token.text)
 		d.out.WriteString(`";`)
 	case token.opensContainer():
-		if token.text != "" {
+		if token.text != "" { // an object's class; an array has none
 			d.out.WriteString(`"` + token.text + `":`)
 		}
 		d.out.WriteByte('{')

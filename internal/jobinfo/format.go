@@ -35,13 +35,15 @@ func (c *parsedJob) format() *apitypes.Job {
 		if truncated {
 			job.Truncated = true
 		}
+
 		job.Arguments = append(job.Arguments, apitypes.Argument{Name: name, Value: value})
 		outputBytes += len(name) + len(value)
 	}
+
 	return job
 }
 
-// formatArgument renders value within maxValue.
+// formatArgument renders an argument's value as one line of printable text, which it cuts off after maxValue bytes.
 func formatArgument(value *node) (text string, truncated bool) {
 	// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
 	isCompleteLiteral := value.kind == kindLiteral && !value.truncated
@@ -60,11 +62,13 @@ func printableName(name string) string {
 	if isPlain(name, maxName) {
 		return strings.Clone(name)
 	}
+
 	line := lineWriter{limit: maxName}
 	line.writeUnquoted(name)
 	return line.String()
 }
 
+// isPlain reports whether text can be displayed as it is: it has at most limit bytes, all printable ASCII.
 func isPlain(text string, limit int) bool {
 	return len(text) <= limit && unquotedBytes.prefixLen(text) == len(text)
 }
@@ -147,6 +151,7 @@ func (l *lineWriter) writeByKind(n *node) {
 	}
 }
 
+// writeQuoted writes the string n in double quotes, or in single quotes if the current value has Python's syntax.
 func (l *lineWriter) writeQuoted(n *node) {
 	if l.inPython {
 		l.writePunctuation("'")
@@ -177,6 +182,7 @@ func (l *lineWriter) maskedText(n *node) string {
 	if l.masker == nil {
 		return n.text
 	}
+
 	limit := l.detail.maxTextLen
 	if len(n.text) > limit {
 		l.shortened = true
@@ -184,24 +190,29 @@ func (l *lineWriter) maskedText(n *node) string {
 			limit = shortTextLen
 		}
 	}
+
 	return l.masker.Text(shorten(n.text, limit))
 }
 
+// writeContainer writes the fields of a list or object between brackets. If the container lies inside itself or is
+// nested too deeply, an ellipsis replaces the fields.
 func (l *lineWriter) writeContainer(n *node, opening, closing string) {
 	l.writePunctuation(opening)
 	if n.beingWritten || l.depth > 2*maxDepth { // references can form cycles and long chains
 		l.writeUnquoted(ellipsis + closing)
 		return
 	}
+
 	n.beingWritten = true
 	l.depth++
 	l.writeFields(n)
 	l.depth--
 	n.beingWritten = false
+
 	l.closeValue(n, closing)
 }
 
-// writeArguments writes a job's arguments as Arguments does.
+// writeArguments writes a job's arguments, separated by commas and without brackets, as in `7, name: "Ann"`.
 func (l *lineWriter) writeArguments(arguments []field) {
 	l.writeFields(&node{kind: kindList, fields: arguments})
 }
@@ -236,8 +247,8 @@ func (l *lineWriter) writeFields(container *node) {
 	}
 }
 
-// maskedValue returns the value of a container's field member, or its replacement if the job log must hide it. previous is
-// the value of the field before member, or nil.
+// maskedValue returns the value of a container's member, or its replacement if the job log must hide it. previous is
+// the value of the member before it, or nil.
 func (l *lineWriter) maskedValue(container *node, member field, previous *node) *node {
 	if l.masker == nil {
 		return member.value
@@ -252,16 +263,17 @@ func (l *lineWriter) maskedValue(container *node, member field, previous *node) 
 	return member.value
 }
 
-// writePunctuation is writeEscaped for text that needs no escapes.
+// writePunctuation appends text that needs no escapes, such as a bracket or comma, up to the line's limit.
 func (l *lineWriter) writePunctuation(text string) {
 	if l.full || l.Len()+len(text) > l.limit {
-		l.writeUnquoted(text)
+		l.writeUnquoted(text) // cuts the line off at the limit
 		return
 	}
+
 	l.WriteString(text)
 }
 
-// closeValue closes a value, or ends the line if the rest of the value is missing.
+// closeValue writes the closing quote or bracket of n. If n is truncated, it ends the line with an ellipsis instead.
 func (l *lineWriter) closeValue(n *node, closing string) {
 	if n.truncated {
 		l.endWithEllipsis()
@@ -269,6 +281,7 @@ func (l *lineWriter) closeValue(n *node, closing string) {
 	l.writePunctuation(closing)
 }
 
+// endWithEllipsis appends an ellipsis and marks the line as full, so that further writes have no effect.
 func (l *lineWriter) endWithEllipsis() {
 	if !l.full {
 		l.full = true
@@ -276,7 +289,7 @@ func (l *lineWriter) endWithEllipsis() {
 	}
 }
 
-// writeUnquoted is writeEscaped for text outside of quotes, in which no visible character needs an escape.
+// writeUnquoted appends text that stands outside of quotes, where no visible character needs an escape.
 func (l *lineWriter) writeUnquoted(text string) { l.writeEscaped(text, unquoted) }
 
 // quoteStyle is how a text is quoted. Its value lists the visible characters that need an escape.
@@ -357,6 +370,7 @@ func (l *lineWriter) writeDecoded(text string) {
 		l.endWithEllipsis()
 		return
 	}
+
 	textDecoder := decoder{out: &l.Builder}
 	textDecoder.decodeNested(text)
 }

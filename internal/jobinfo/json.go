@@ -23,14 +23,17 @@ type jsonParser struct {
 	valueLimit int // of values; after a third of it, each inner list counts as long
 }
 
-// consume consumes white space, and then the character expected if it follows. It reports whether expected was there.
+// consume skips white space, and then the expected character if it follows. It reports whether that character was
+// there.
 func (p *jsonParser) consume(expected byte) bool {
 	for p.rest != "" && p.rest[0] <= ' ' {
 		p.rest = p.rest[1:]
 	}
+
 	if p.rest == "" || p.rest[0] != expected {
 		return false
 	}
+
 	p.rest = p.rest[1:]
 	return true
 }
@@ -57,16 +60,19 @@ func (p *jsonParser) readValue(depth int) *node {
 	if end == len(p.rest) && depth > 0 { // a number at the end may lack digits
 		return nil
 	}
+
 	text := p.rest[:end]
 	p.rest = p.rest[end:]
 	if !isJSONLiteral(text) {
 		return nil
 	}
+
 	return p.nodes.add(node{text: text})
 }
 
 var literalBytes = newByteSet(alphanumerics + "+-.")
 
+// isJSONLiteral reports whether text, which consists of literalBytes, is a number, true, false or null.
 func isJSONLiteral(text string) bool {
 	switch text {
 	case "":
@@ -100,6 +106,7 @@ func (p *jsonParser) readContainer(containerKind kind, closing byte, depth int) 
 		if member.value == nil {
 			return container
 		}
+
 		fields = append(fields, member)
 		if member.value.truncated {
 			return container
@@ -133,6 +140,7 @@ func (p *jsonParser) readField(container kind, depth int) (member field) {
 			return field{}
 		}
 	}
+
 	member.value = p.readValue(depth)
 	return member
 }
@@ -165,6 +173,7 @@ func (p *jsonParser) readString() (text string, complete bool) {
 	if end >= len(raw) {
 		return unterminatedString(raw), false
 	}
+
 	text, complete = unquote(raw[:end])
 	if complete {
 		p.rest = raw[end+1:]
@@ -208,6 +217,8 @@ func unquote(raw string) (text string, ok bool) {
 	return string(decoded), true
 }
 
+// unquoteAny decodes the contents of a JSON string with encoding/json, which is slower than unquote but knows every
+// escape. ok is false if the string is malformed.
 func unquoteAny(raw string) (text string, ok bool) {
 	err := json.Unmarshal([]byte(`"`+raw+`"`), &text)
 	return text, err == nil
@@ -257,6 +268,7 @@ func (n *node) yieldUnparsed(yield func(field) bool) bool {
 		if !yield(field{value: element}) || element.truncated {
 			return false
 		}
+
 		if !parser.consume(',') {
 			return true
 		}

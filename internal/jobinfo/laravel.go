@@ -54,6 +54,7 @@ func recognizeLaravel(payload *node) *parsedJob {
 		// are parsed only when a search asks for them.
 		result.undisplayedArguments = func() []field { return result.chainedJobArguments(parser, job) }
 	}
+
 	return result
 }
 
@@ -73,6 +74,7 @@ func (c *parsedJob) chainedJobArguments(parser *phpParser, job *node) (arguments
 			c.hasUnreadValues = true
 		}
 	}
+
 	return arguments
 }
 
@@ -108,6 +110,7 @@ func laravelArguments(parser *phpParser, job *node) []field {
 		capturedVariables := closure.get("use").members()
 		return slices.Concat(capturedVariables, fieldsNamed(closure, "function"))
 	}
+
 	return ownProperties(job)
 }
 

@@ -15,5 +15,5 @@ func maxFullText(bodySize int) int {
 	return MaxInput + min(limitByRatio, limitBySize)
 }
 
-// unreadRest stands for the arguments that a limit or an error has left out.
+// unreadRest returns a placeholder for the arguments that a limit or an error has left out. It displays as an ellipsis.
 func unreadRest() field { return field{value: &node{truncated: true}} }

@@ -48,6 +48,7 @@ func maskerOf(names []string) *Masker {
 		masker.namesByFirstByte[firstByte] = append(masker.namesByFirstByte[firstByte], string(folded))
 		masker.addEnding(string(folded))
 	}
+
 	return masker
 }
 
@@ -56,6 +57,7 @@ type tail uint64
 
 const trigramCount = 1 << 15 // the number of tails of three characters
 
+// shiftIn returns the hash with char appended. It keeps only the low bits of char, in which "a" and "A" are equal.
 func (t tail) shiftIn(char byte) tail {
 	const bitsPerChar = 5
 	const lowBits = 1<<bitsPerChar - 1
@@ -75,6 +77,7 @@ func (m *Masker) addEnding(name string) {
 		nameEnding.tail = nameEnding.tail.shiftIn(char)
 		nameEnding.mask = nameEnding.mask.shiftIn(0xff)
 	}
+
 	m.endings = append(m.endings, nameEnding)
 	m.isFinalTrigram[nameEnding.tail%trigramCount] = true
 
@@ -129,6 +132,7 @@ func (m *Masker) isSecret(name string) bool {
 	if !m.mayNameSecret(name) {
 		return false
 	}
+
 	folded := appendFolded(make([]byte, 0, 64), name)
 	for i, char := range folded {
 		for _, secret := range m.namesByFirstByte[char] {
@@ -138,10 +142,11 @@ func (m *Masker) isSecret(name string) bool {
 			}
 		}
 	}
+
 	return false
 }
 
-// mustMask reports whether the field member of parent must be masked: the application hides it, it has a secret's name, or it
+// mustMask reports whether a member of parent must be masked: the application hides it, it has a secret's name, or it
 // is the value of a record such as {"name": "password", "value": "S"}.
 func (m *Masker) mustMask(parent *node, member field) bool {
 	if member.value.secret || m.mustMaskByName(member) {
@@ -151,6 +156,8 @@ func (m *Masker) mustMask(parent *node, member field) bool {
 	return isValueName(member.name) && m.isSecretRecord(parent)
 }
 
+// mustMaskByName reports whether a field's name marks it as a secret. A mail address under a name such as
+// password_reset_email is exempt.
 func (m *Masker) mustMaskByName(member field) bool {
 	hasSecretName := member.name != "" && m.isSecret(member.name)
 	return hasSecretName && !m.keepsAddress(member)
@@ -163,6 +170,7 @@ func (m *Masker) replacement(secret field) *node {
 	if email := secret.value.get("email"); strings.Contains(email.str(), "@") {
 		kept = append(kept, field{name: "email", value: email})
 	}
+
 	hiddenByApp := secret.value.secret
 	hiddenByAppOrOperator := hiddenByApp || m.isExtra(secret.name)
 	if !hiddenByAppOrOperator {

@@ -18,7 +18,7 @@ var (
 // isExtra reports whether name contains one of the names that the operator has added. Those hide addresses too.
 func (m *Masker) isExtra(name string) bool { return m.extra != nil && m.extra.isSecret(name) }
 
-// isAddressFieldName reports whether an address may stay visible under this name.
+// isAddressFieldName reports whether a mail address may stay visible under this name, such as password_reset_email.
 func (m *Masker) isAddressFieldName(name string) bool {
 	if len(name) > maxTextName {
 		return false
@@ -44,12 +44,14 @@ func (m *Masker) keepsAddress(member field) bool {
 	return true
 }
 
-// isPlainAddress is keepsAddress for a value in text. before ends with its name.
+// isPlainAddress reports whether a value in unparsed text is a mail address that stays visible. before is the text
+// that ends with the value's name.
 func (m *Masker) isPlainAddress(before, value string) bool {
 	_, name, _ := cutName(before)
 	return m.isAddressFieldName(name) && addressInText.MatchString(value)
 }
 
+// isAddress reports whether n is a short, complete string that holds only a mail address.
 func isAddress(n *node) bool {
 	text := n.strIfComplete()
 	return len(text) <= shortTextLen && address.MatchString(text)

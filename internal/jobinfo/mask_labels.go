@@ -23,10 +23,12 @@ var (
 	stringEnd    = regexp.MustCompile(`\\*"[,\]}]`)
 )
 
+// isValueName reports whether name is "value", ignoring case. Another field may label such a field as a secret.
 func isValueName(name string) bool {
 	return len(name) == len("value") && strings.EqualFold(name, "value")
 }
 
+// isOption reports whether text looks like a command-line option, such as --password.
 func isOption(text string) bool { return strings.HasPrefix(text, "-") }
 
 // labelsNextElement reports whether an element of a list marks the next one as a secret. It must be an option or the
@@ -36,11 +38,13 @@ func (m *Masker) labelsNextElement(element string, isPair bool) bool {
 	if !canBeLabel || len(element) > maxTextName {
 		return false
 	}
+
 	beforeName, name, _ := cutName(element)
 	return beforeName == "" && m.isSecret(name)
 }
 
-// followsLabel reports whether member is an element of a list, and the previous one, which may be nil, marks it as a secret.
+// followsLabel reports whether member is an element of a list, and the previous one, which may be nil, marks it as a
+// secret.
 func (m *Masker) followsLabel(member field, previous *node, isPair bool) bool {
 	isListElement := member.name == ""
 	return isListElement && m.labelsNextElement(previous.str(), isPair)
@@ -68,6 +72,7 @@ func (m *Masker) isSecretRecord(record *node) bool {
 func (m *Masker) inSecretRecord(before, after string) bool {
 	const maxLookahead = 2 * maxTextName
 	after = after[:min(len(after), maxLookahead)]
+
 	recordStart := strings.LastIndexAny(before, "{}<") + 1
 	recordEnd := recordEnds.index(after)
 	record := before[recordStart:] + after[:recordEnd]
@@ -86,6 +91,7 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	if strings.HasSuffix(before, " ") {
 		return 0, 0 // only the delimiter directly after the label counts
 	}
+
 	beforeLabel, label, isQuoted := cutName(before)
 	if !m.isSecret(label) {
 		return 0, 0
@@ -117,6 +123,7 @@ func (m *Masker) secretInList(beforeLabel, label, rest string) (start, end int) 
 	if !m.labelsNextElement(bareLabel, isFirstInList(beforeLabel)) {
 		return 0, 0
 	}
+
 	return elementAfter(label, rest)
 }
 
@@ -146,6 +153,7 @@ func (m *Masker) quotedSecretRange(rest string) (start, end int) {
 	if isName && m.isSecret(rest[start:end]) {
 		return 0, 0
 	}
+
 	return start, end
 }
 
@@ -171,7 +179,8 @@ func optionValue(rest string) (start, end int) {
 	return start, end
 }
 
-// elementAfter returns the range of the element after a label, unless the list is too long for a pair. rest starts with the comma.
+// elementAfter returns the range in rest of the list element that follows a label. rest starts with the comma between
+// them. Unless the label is an option, the list must be a pair, or else the range is empty.
 func elementAfter(label, rest string) (start, end int) {
 	start, end = valueRange(rest, len(","), literalEnds)
 	if isOption(label) {
@@ -183,6 +192,7 @@ func elementAfter(label, rest string) (start, end int) {
 	if hasThirdElement {
 		return 0, 0
 	}
+
 	return start, end
 }
 

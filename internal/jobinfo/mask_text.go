@@ -91,6 +91,7 @@ func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end 
 	if !insideSecret {
 		nameFrom = max(nameFrom, previousEnd)
 	}
+
 	startOffset, endOffset := m.secretAfter(text, nameFrom, i) // relative to i
 	if startOffset >= endOffset {
 		return 0, 0
@@ -145,6 +146,7 @@ func (m *Masker) secretAfterName(text string, nameFrom, i int) (start, end int) 
 	if !isSecret {
 		return 0, 0
 	}
+
 	return namedValueRange(beforeName, name, rest, isQuoted)
 }
 
@@ -185,14 +187,17 @@ func cutName(text string) (beforeName, name string, isQuoted bool) {
 		name = name[strings.LastIndexByte(name, 0)+1:] // PHP puts the class before a private property
 		return text[:start], unescape(name), true
 	}
+
 	text = strings.TrimSuffix(text, " provided") // as in "Incorrect API key provided"
 	start := nameStart(text)
 	if strings.EqualFold(text[start:], "key") { // as in "API key"
 		start = nameStart(strings.TrimSuffix(text[:start], " "))
 	}
+
 	return text[:start], text[start:], false
 }
 
+// nameStart returns the offset of the unquoted name at the end of text, such as 7 for "/login?password".
 func nameStart(text string) int {
 	start := len(text)
 	for start > 0 {
@@ -203,10 +208,12 @@ func nameStart(text string) int {
 		}
 		start--
 	}
+
 	return start
 }
 
-// isClassOrFileName reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
+// isClassOrFileName reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or
+// "token.rb:12". afterName starts with the colon.
 func isClassOrFileName(beforeName, name, afterName string) bool {
 	hasScopeOperator := strings.HasPrefix(afterName, "::") || strings.HasSuffix(beforeName, "::")
 	if hasScopeOperator {
@@ -232,6 +239,7 @@ func valueRange(text string, from int, ends *byteSet) (start, end int) {
 		start = len(text) - len(rest)
 		return start, start + length
 	}
+
 	return start, start + unquotedValueLen(text[start:], ends)
 }
 
@@ -267,6 +275,7 @@ func unquotedValueLen(text string, ends *byteSet) int {
 			end += 1 + closingBracket(text[end+1:]) // skip to the matching bracket
 		}
 	}
+
 	return min(end, len(text))
 }
 
@@ -276,6 +285,7 @@ func serializedRange(text string) (start, end int) {
 	if !hasTypeTag {
 		return 0, 0
 	}
+
 	start = len(";")
 	parser := phpParser{rest: text[start:]}
 	parser.readValue(0)
@@ -304,6 +314,7 @@ func pathToken(path string) (start, end int) {
 		if !ok {
 			break
 		}
+
 		start = len(path) - len(afterSlash)
 		end = start + tokenBytes.prefixLen(afterSlash)
 		isCutOff := strings.HasPrefix(path[end:], ellipsis) // it may have been long enough
@@ -311,9 +322,12 @@ func pathToken(path string) (start, end int) {
 			return start, end
 		}
 	}
+
 	return 0, 0
 }
 
+// mayHaveURLPassword cheaply reports whether text may contain a URL such as https://user:password@host. If the URL is
+// cut off, an ellipsis may stand in for the @.
 func mayHaveURLPassword(text string) bool {
 	_, afterSlash, _ := strings.Cut(text, "/")
 	return strings.Contains(afterSlash, "@") || strings.Contains(afterSlash, ellipsis)

@@ -8,6 +8,7 @@ func parseMsgpack(data string) *node {
 	if parser.failed {
 		return nil
 	}
+
 	value.truncated = parser.skipped
 	return value
 }
@@ -51,6 +52,7 @@ type msgpackParser struct{ binaryReader }
 func (p *msgpackParser) readValue(depth int) *node {
 	p.countValue()
 	code := p.readBigEndian(1)
+
 	switch {
 	// These codes contain the value, or its length.
 	case code <= msgpackMaxFixint, code >= msgpackMinNegativeFixint:
@@ -108,11 +110,14 @@ func (p *msgpackParser) readValue(depth int) *node {
 // family's first code stands for one byte, and each later one for twice as many as the one before.
 func sizeInFamily(code, first uint64) uint64 { return 1 << (code - first) }
 
+// readContainer reads the count elements of an array, or the count key-value pairs of a map. It sets p.failed if the
+// container is nested too deeply.
 func (p *msgpackParser) readContainer(containerKind kind, count uint64, depth int) *node {
 	container := &node{kind: containerKind}
 	if depth > maxDepth {
 		p.failed = true
 	}
+
 	for ; count > 0 && !p.failed; count-- {
 		if containerKind == kindObject {
 			key := p.readValue(depth + 1)
@@ -123,5 +128,6 @@ func (p *msgpackParser) readContainer(containerKind kind, count uint64, depth in
 			container.fields = append(container.fields, field{value: element})
 		}
 	}
+
 	return container
 }

@@ -36,7 +36,7 @@ type field struct {
 	value *node
 }
 
-// get follows a path of field names.
+// get returns the value at a path of field names, as in get("headers", "type"), or nil if a field is missing.
 func (n *node) get(path ...string) *node {
 	for _, name := range path {
 		n = n.member(name)
@@ -44,6 +44,7 @@ func (n *node) get(path ...string) *node {
 	return n
 }
 
+// member returns the value of the first field with this name, or nil if there is none.
 func (n *node) member(name string) *node {
 	for _, candidate := range n.members() {
 		if candidate.name == name {
@@ -53,7 +54,7 @@ func (n *node) member(name string) *node {
 	return nil
 }
 
-// at returns the value of the field with the index i.
+// at returns the value of the field with the index i, or nil if n has too few fields.
 func (n *node) at(i int) *node {
 	if i >= len(n.members()) {
 		return nil
@@ -61,12 +62,14 @@ func (n *node) at(i int) *node {
 	return n.fields[i].value
 }
 
+// is reports whether n exists and is of the wanted kind.
 func (n *node) is(wanted kind) bool { return n != nil && n.kind == wanted }
 
 // isShared reports whether a PHP reference points to n. Code that abbreviates values must then not read or copy all of
 // n, because doing so for each reference would take quadratic time.
 func (n *node) isShared() bool { return n != nil && n.shared }
 
+// members returns the fields of an object or the elements of a list. A missing value has none.
 func (n *node) members() []field {
 	if n == nil {
 		return nil
@@ -116,11 +119,14 @@ func without(fields []field, match func(field) bool) []field {
 // slab allocates a parser's nodes several at a time.
 type slab []node
 
+// add copies n into the slab and returns the copy's address. A full slab is replaced, not grown, because callers keep
+// pointers into it.
 func (s *slab) add(n node) *node {
 	if len(*s) == cap(*s) {
 		const nodesPerSlab = 8 // 512 bytes
 		*s = make(slab, 0, nodesPerSlab)
 	}
+
 	*s = append(*s, n)
 	return &(*s)[len(*s)-1]
 }

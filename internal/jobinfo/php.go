@@ -17,7 +17,8 @@ type phpParser struct {
 	valueCountUnknown bool    // a Serializable object has added an unknown number of targets
 }
 
-// parse is parsePHP for one of several texts, which count toward maxValues together.
+// parse resets the parser and reads the serialized PHP value with which text starts, or returns nil if there is none.
+// All texts that one parser reads count toward maxValues together.
 func (p *phpParser) parse(text string) *node {
 	*p = phpParser{rest: text, values: p.values, targets: make([]*node, 0, 32)}
 	return p.readValue(0)
@@ -92,6 +93,7 @@ func (p *phpParser) readTagged(tag string, depth int) *node {
 			return nil
 		}
 	}
+
 	return value
 }
 
@@ -118,6 +120,7 @@ func (p *phpParser) readLiteral(tag string) (text string, searchOnly *node) {
 		p.valueCountUnknown = true
 		return class + " {" + ellipsis + "}", &node{kind: kindString, text: contents}
 	}
+
 	p.failed = true
 	return "", nil
 }
@@ -128,14 +131,15 @@ func (p *phpParser) readReference() *node {
 	if number < 1 || number > len(p.targets) {
 		return &node{text: ellipsis}
 	}
+
 	target := p.targets[number-1]
 	target.shared = true
 	return target
 }
 
 // readMembers reads the count and the key-value pairs of a serialized PHP array or object into container, as in
-// `1:{s:2:"id";i:7;}`. For an object, container.text must already hold the class. An array with the keys 0, 1, … becomes a
-// list.
+// `1:{s:2:"id";i:7;}`. For an object, container.text must already hold the class. An array with the keys 0, 1, …
+// becomes a list.
 func (p *phpParser) readMembers(container *node, depth int) {
 	container.kind = kindObject
 	hasClass := container.text != ""
@@ -148,6 +152,7 @@ func (p *phpParser) readMembers(container *node, depth int) {
 		if container.text != "" {
 			name = propertyName(name)
 		}
+
 		value := p.readValue(depth + 1)
 		if value == nil {
 			continue
@@ -158,6 +163,7 @@ func (p *phpParser) readMembers(container *node, depth int) {
 			isList = false
 		}
 	}
+
 	p.expect("}")
 	container.truncated = p.failed
 
@@ -179,22 +185,27 @@ func propertyName(key string) string {
 	return key[prefixLen:]
 }
 
+// readKey reads the key of an array element or property, which is an integer such as `i:0;` or a string such as
+// `s:2:"id";`.
 func (p *phpParser) readKey() string {
 	if strings.HasPrefix(p.rest, "i:") {
 		p.expect("i:")
 		return p.readUntil(";")
 	}
+
 	p.expect("s:")
 	return p.readLengthPrefixed(`"`, `";`)
 }
 
-// readLengthPrefixed reads a length and that many bytes between delimiters. If the input ends first, it fails and returns the bytes so far.
+// readLengthPrefixed reads a length and that many bytes between delimiters, as in `2:"hi";`. If the input ends first,
+// it sets p.failed and returns the bytes so far.
 func (p *phpParser) readLengthPrefixed(opening, closing string) string {
 	size := p.readNumber(":")
 	p.expect(opening)
 	if p.failed {
 		return ""
 	}
+
 	text := p.rest[:min(size, len(p.rest))]
 	p.rest = p.rest[len(text):]
 	p.expect(closing)
@@ -217,6 +228,7 @@ func (p *phpParser) readNumber(end string) int {
 	return number
 }
 
+// readUntil returns the input before the delimiter end, and consumes both. It sets p.failed if end is missing.
 func (p *phpParser) readUntil(end string) string {
 	text, rest, found := strings.Cut(p.rest, end)
 	p.rest = rest
@@ -226,6 +238,7 @@ func (p *phpParser) readUntil(end string) string {
 	return text
 }
 
+// expect consumes text if the input starts with it, and otherwise sets p.failed.
 func (p *phpParser) expect(text string) {
 	rest, found := strings.CutPrefix(p.rest, text)
 	p.rest = rest
@@ -234,7 +247,8 @@ func (p *phpParser) expect(text string) {
 	}
 }
 
-// abbreviate reduces Eloquent models, collections, dates and mails to what identifies them.
+// abbreviate reduces Eloquent models, collections, dates and mails to what identifies them, as in User(7). It
+// recognizes a PHP object by its class, which is in object.text, or by its properties, and rewrites it in place.
 func abbreviate(object *node) {
 	switch {
 	case object.text == `Illuminate\Contracts\Database\ModelIdentifier` && object.get("id") != nil:
@@ -246,7 +260,8 @@ func abbreviate(object *node) {
 	case object.get("items") != nil && object.get("escapeWhenCastingToString") != nil: // a Laravel collection
 		object.kind = kindInstance
 		object.fields = []field{{value: object.get("items")}}
-	case object.get("attributes") != nil && object.get("primaryKey") != nil: // a model in a class without SerializesModels
+	case object.get("attributes") != nil && object.get("primaryKey") != nil:
+		// A model in a class without SerializesModels.
 		abbreviateModel(object)
 	case object.get("date") != nil && object.get("timezone_type") != nil && object.get("timezone") != nil: // a DateTime
 		object.kind = kindInstance
@@ -277,15 +292,17 @@ func abbreviateModel(model *node) {
 	model.kind = kindInstance
 }
 
-// markHiddenAttributes marks the attributes in the list "hidden" of the model model as secrets. If the body is cut off
-// before the end of that list, it marks them all.
+// markHiddenAttributes marks the attributes in a model's list "hidden" as secrets. If the body is cut off before the
+// end of that list, it marks them all.
 func markHiddenAttributes(model, attributes *node) {
 	hideAll := model.truncated && model.get("hidden").missingOrTruncated()
+
 	hidden := make(map[string]bool)
 	for _, element := range model.get("hidden").members() {
 		name := shorten(element.value.str(), maxName)
 		hidden[name] = true
 	}
+
 	for _, attribute := range attributes.fields {
 		if hideAll || hidden[attribute.name] {
 			attribute.value.secret = true

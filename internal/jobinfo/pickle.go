@@ -15,11 +15,13 @@ func parsePickle(data string) *node {
 			root.truncated = parser.skipped
 			return root
 		}
+
 		parser.step(opcode)
 		if len(parser.memo) > maxValues || len(parser.marks) > maxValues {
 			parser.failed = true
 		}
 	}
+
 	return nil
 }
 
@@ -108,6 +110,7 @@ func (p *pickleParser) step(opcode byte) {
 	}
 }
 
+// readInteger reads a signed little-endian integer of size bytes. It skips one that has more than 64 bits.
 func (p *pickleParser) readInteger(size uint64) *node {
 	bits := p.readLittleEndian(size)
 	if size > 8 {
@@ -116,7 +119,8 @@ func (p *pickleParser) readInteger(size uint64) *node {
 	return signedNode(bits, size)
 }
 
-// memoized returns a memoized string. Any other value becomes opaque, which keeps the result free of cycles.
+// memoized returns the string that the pickle has saved under index for reuse. Any other value becomes an opaque
+// placeholder, which keeps the result free of cycles.
 func (p *pickleParser) memoized(index uint64) *node {
 	if index >= uint64(len(p.memo)) || !p.memo[index].is(kindString) {
 		return opaque()
@@ -136,6 +140,7 @@ func (p *pickleParser) push(value *node) {
 	p.stack = append(p.stack, value)
 }
 
+// top returns the value on top of the stack. If the stack is empty, it sets p.failed and returns a placeholder.
 func (p *pickleParser) top() *node {
 	if len(p.stack) == 0 {
 		p.failed = true
@@ -144,22 +149,28 @@ func (p *pickleParser) top() *node {
 	return p.stack[len(p.stack)-1]
 }
 
+// pop removes the top count values from the stack, and returns them oldest first. It sets p.failed if there are too
+// few.
 func (p *pickleParser) pop(count int) []*node {
 	if count < 0 || count > len(p.stack) {
 		p.failed = true
 		return nil
 	}
+
 	kept := len(p.stack) - count
 	popped := slices.Clone(p.stack[kept:])
 	p.stack = p.stack[:kept]
 	return popped
 }
 
+// popToMark removes the latest mark, and pops the values that were pushed after it. It sets p.failed if there is no
+// mark.
 func (p *pickleParser) popToMark() []*node {
 	if len(p.marks) == 0 {
 		p.failed = true
 		return nil
 	}
+
 	mark := p.marks[len(p.marks)-1]
 	p.marks = p.marks[:len(p.marks)-1]
 	return p.pop(len(p.stack) - mark)
@@ -170,6 +181,7 @@ func (p *pickleParser) pushList(values []*node) {
 	p.addElements(values)
 }
 
+// addElements appends values to the container on top of the stack.
 func (p *pickleParser) addElements(values []*node) {
 	parent := p.parentOf(values)
 	for _, value := range values {
@@ -177,6 +189,7 @@ func (p *pickleParser) addElements(values []*node) {
 	}
 }
 
+// addEntries adds entries to the container on top of the stack. In pairs, keys and values alternate.
 func (p *pickleParser) addEntries(pairs []*node) {
 	parent := p.parentOf(pairs)
 	for i := 1; i < len(pairs); i += 2 {
@@ -186,7 +199,8 @@ func (p *pickleParser) addEntries(pairs []*node) {
 	}
 }
 
-// parentOf returns the container that is about to receive values, and checks its depth.
+// parentOf returns the top of the stack, which is about to receive values, and updates its nesting depth. It sets
+// p.failed if that is not a container, or becomes too deep.
 func (p *pickleParser) parentOf(values []*node) *node {
 	parent := p.top()
 	for _, value := range values {

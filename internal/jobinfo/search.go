@@ -22,6 +22,7 @@ func Arguments(job *apitypes.Job) string {
 		}
 		line.WriteString(argument.Value)
 	}
+
 	return line.String()
 }
 
@@ -80,6 +81,7 @@ func (s Search) compile() Search {
 	return s
 }
 
+// normalize returns text in the form that the search compares: unescaped, and in lower case if it ignores case.
 func (s Search) normalize(text string) string {
 	text = unescape(text)
 	if s.ignoreCase {
@@ -117,6 +119,7 @@ func (s Search) Matches(class, id, arguments string) bool {
 	return s.findInText(rewritten, isFormattedJob).ok()
 }
 
+// isID reports whether the search text equals a job's ID. An empty ID matches nothing.
 func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }
 
 // In reports whether the text occurs in line, which may be or contain JSON or serialized PHP.
@@ -135,6 +138,7 @@ func wholeLineOccurrence(line string) occurrence {
 	return occurrence{line: line, start: 0, end: len(line)}
 }
 
+// ok reports whether o is a match. A match is never empty, so it cannot end at 0.
 func (o occurrence) ok() bool { return o.end > 0 }
 
 // findInText returns an occurrence of the search text in text, after decoding any JSON or serialized PHP there. The
@@ -166,17 +170,19 @@ func (s Search) findInText(text string, isFormattedJob bool) occurrence {
 	return occurrence{}
 }
 
-// decodeForSearch uses textDecoder to decode the JSON and serialized PHP in text, which is a raw body or a formatted job such as
-// `Greet "Ann"`. ambiguous reports a backslash that may be either literal or an escape, as in 'C:\new'.
+// decodeForSearch uses textDecoder to decode the JSON and serialized PHP in text, which is a raw body or a formatted
+// job such as `Greet "Ann"`. ambiguous reports a backslash that may be either literal or an escape, as in 'C:\new'.
 func decodeForSearch(text string, isFormattedJob bool, textDecoder decoder) (decoded string, ambiguous bool) {
 	textDecoder.out = new(strings.Builder)
 	textDecoder.out.Grow(len(text))
+
 	if isFormattedJob {
 		const escaped = true // formatting escapes every double-quoted string
 		textDecoder.decodeText(text, escaped)
 	} else {
 		textDecoder.decodeValue(text)
 	}
+
 	return textDecoder.out.String(), textDecoder.ambiguous
 }
 
@@ -205,7 +211,7 @@ func hasEscapedWordByte(text string) bool {
 	return false
 }
 
-// findInDecoded searches decoded text.
+// findInDecoded returns the first whole-word match in a line that has no JSON or serialized PHP left to decode.
 func (s Search) findInDecoded(line string) occurrence { return s.find(unescape(line), isBoundary) }
 
 // findInDisplayedText searches a line that still has its encoding, such as \n or i:18;, as listings display it.
@@ -217,6 +223,7 @@ func (s Search) findInDisplayedText(line string) occurrence {
 			return occurrence{line: line, start: start, end: start + len(s.query)}
 		}
 	}
+
 	return s.find(unescape(line), isDisplayedBoundary)
 }
 
@@ -230,6 +237,7 @@ func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	if s.hasUnprintable {
 		compared = strings.Map(PreviewRune, compared)
 	}
+
 	start := s.index(compared, boundary)
 	if start < 0 {
 		return occurrence{}
@@ -314,11 +322,14 @@ func (s *Search) nextCandidate(line string, offset, matchedLen int) int {
 	return -1
 }
 
-// advance returns how many bytes of the pattern match after the next byte, next.
+// advance takes one step of the Knuth-Morris-Pratt algorithm. Given that the pattern's first matchedLen bytes match
+// so far, it returns how many match after the next byte of the text.
 func (s *Search) advance(matchedLen int, next byte) int {
+	// Fall back to ever shorter partial matches, until the next byte continues one.
 	for matchedLen > 0 && s.pattern[matchedLen] != next {
 		matchedLen = s.borders[matchedLen]
 	}
+
 	if s.pattern[matchedLen] == next {
 		matchedLen++
 	}

@@ -54,8 +54,8 @@ func (c *parsedJob) hasUnsearchableParts() bool {
 	return c.hasUnreadValues || c.encrypted || lacksArguments
 }
 
-// findInDisplayedForms is the fallback for a search text that is not among a job's decoded values. The user may have
-// copied it from a display of the job, so this renders the job in each form that could contain it, and searches that.
+// findInDisplayedForms renders a job in each displayed form that could contain the search text, and searches that. It
+// finds a text that is not among the job's decoded values because the user has copied it from a display.
 func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence {
 	// Only Celery's headers have Python's syntax for tuples and dates.
 	if found := s.findInCeleryHeaders(parsed); found.ok() {
@@ -88,19 +88,21 @@ func (s Search) findInDisplayedForms(parsed *parsedJob, body []byte) occurrence 
 	return occurrence{}
 }
 
-// decodedText returns the fullText of a job with decoded strings.
+// decodedText renders the whole job for a search, with its strings decoded. size is the length of the job's body.
 func (c *parsedJob) decodedText(size int) string { return c.fullText(size, &lineWriter{decoded: true}) }
 
-// undecodedText returns the fullText of a job with its strings escaped, as listings display them.
+// undecodedText renders the whole job for a search, with its strings escaped as listings display them. size is the
+// length of the job's body.
 func (c *parsedJob) undecodedText(size int) string { return c.fullText(size, &lineWriter{}) }
 
 // fullText renders the job as the text that a search reads: its class and unshortened arguments and, on further lines,
-// the values that listings leave out. writer must be empty, and determines the syntax. size is the length of the job's body,
-// from which the text's limit follows. It sets c.hasUnreadValues if any values are missing.
+// the values that listings leave out. writer must be empty, and determines the syntax. size is the length of the job's
+// body, from which the text's limit follows. It sets c.hasUnreadValues if any values are missing.
 func (c *parsedJob) fullText(size int, writer *lineWriter) string {
 	writer.limit = maxFullText(size)
 	writer.skipRepeatsAfterBytes = 2 * maxOutput // bounds the text when many references share a value
 	writer.Grow(min(size/2, maxOutput))
+
 	writer.writeUnquoted(shorten(c.class, maxName))
 	writer.writePunctuation(" ")
 	writer.writeArguments(c.arguments)
@@ -120,6 +122,7 @@ func (l *lineWriter) writeOmittedLines() {
 	for len(l.omitted) > 0 {
 		omitted := l.omitted
 		l.omitted = nil
+
 		l.writePunctuation("\n")
 		l.writeArguments(omitted)
 	}
@@ -130,6 +133,7 @@ func (l *lineWriter) writeOmittedLines() {
 func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, unread bool) {
 	text := string(body)
 	binary := isBinary(text, flags)
+
 	switch {
 	case s.isPreviewOf(text): // the query was pasted from this body's listing
 		return wholeLineOccurrence(s.query), false
@@ -147,7 +151,8 @@ func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, un
 	return s.findInText(text, isFormattedJob), binary || otherCharset
 }
 
-// occursByChance reports whether the text is so short that more than one in 256 random bodies of that size contain it.
+// occursByChance reports whether the search text is so short that random bodies of size bytes contain it about once
+// in 256 times, or more often. For a text of 3 bytes, that holds from 64 KiB on.
 func (s Search) occursByChance(size int) bool {
 	// A text of n bytes occurs once in 256^n random bytes, so test whether size >= 256^(n-1).
 	const bitsPerByte = 8

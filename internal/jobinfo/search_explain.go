@@ -20,7 +20,8 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 	}
 
 	locator := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
-	locator.locateField(body)                                 // sets locator.path and narrows locator.excerpt if a single field matches
+	locator.locateField(body)                                 // sets the path and narrows the excerpt if a single field matches
+
 	names := slices.DeleteFunc(locator.path, func(name string) bool { return name == "" })
 	fieldPath := printableName(strings.Join(names, "."))
 	return Result{Matched: true, Field: fieldPath, Excerpt: locator.excerpt}
@@ -42,6 +43,7 @@ func (e *explainer) locateField(body []byte) bool {
 		if startsPHP(text) {
 			return e.findInValue(parsePHP(text))
 		}
+
 		root := parseJSON(text)
 		return len(root.members()) > 0 && e.findInValue(root)
 	}
@@ -64,17 +66,19 @@ func (e *explainer) locateField(body []byte) bool {
 	return e.findInValue(&node{fields: job.undisplayedArguments()})
 }
 
+// findInField reports whether the query occurs in a field's value. If so, the field's name stays in e.path.
 func (e *explainer) findInField(member field) bool {
 	e.path = append(e.path, shorten(member.name, maxName))
 	if e.findInValue(member.value) {
 		return true
 	}
+
 	e.path = e.path[:len(e.path)-1]
 	return false
 }
 
-// findInValue reports whether the query occurs in value's text, its fields, or the values that its display leaves out. It
-// visits each node only once.
+// findInValue reports whether the query occurs in value's text, its fields, or the values that its display leaves out.
+// It visits each node only once.
 func (e *explainer) findInValue(value *node) bool {
 	tooDeep := len(e.path) > 2*maxDepth
 	if value == nil || value.visited || tooDeep { // references can form cycles and long chains
@@ -85,15 +89,18 @@ func (e *explainer) findInValue(value *node) bool {
 	if e.findInText(value.text) {
 		return true
 	}
+
 	for member := range value.allFields {
 		name := shorten(member.name, maxName)
 		if e.findInText(name) || e.findInField(member) {
 			return true
 		}
 	}
+
 	return e.findInField(field{value: value.searchOnly})
 }
 
+// findInText reports whether the query occurs in text, once that is decoded. If so, it sets e.excerpt to the match.
 func (e *explainer) findInText(text string) bool {
 	if mayBeEncoded(text) {
 		textDecoder := decoder{out: new(strings.Builder)}

@@ -25,10 +25,12 @@ func isBoundary(line string, i int, address bool) bool {
 	if isWordRune(before) && isWordRune(after) {
 		return false
 	}
+
 	return !isInnerPunctuation(line, i-1, address) && !isInnerPunctuation(line, i, address)
 }
 
-// isDisplayedBoundary is isBoundary for a line with escapes.
+// isDisplayedBoundary reports whether the offset i is a word boundary in a line that still has its escapes. A word
+// can also start after an escape for white space, as "lee" does in `\nlee`.
 func isDisplayedBoundary(line string, i int, address bool) bool {
 	if isBoundary(line, i, address) {
 		return true
@@ -38,7 +40,7 @@ func isDisplayedBoundary(line string, i int, address bool) bool {
 	return escapeStart >= 0 && isSpaceEscape(line[escapeStart:])
 }
 
-// isSpaceEscape reports whether text starts with a displayed line break or tab.
+// isSpaceEscape reports whether text starts with one of the escapes \n, \r and \t.
 func isSpaceEscape(text string) bool {
 	startsWithEscape := len(text) >= 2 && text[0] == '\\'
 	return startsWithEscape && strings.IndexByte("nrt", text[1]) >= 0
@@ -105,6 +107,7 @@ func hasShape(line string, start int, shape string) bool {
 	if start < 0 || start+len(shape) > len(line) {
 		return false
 	}
+
 	for i := range len(shape) {
 		char := line[start+i]
 		allowed := placeholders[shape[i]]
@@ -116,6 +119,7 @@ func hasShape(line string, start int, shape string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 

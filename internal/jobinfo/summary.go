@@ -39,6 +39,7 @@ func (m *Masker) Summarize(body []byte) (summary Summary, ok bool) {
 		m = defaultMasker
 	}
 	m.markSecretParameters(job)
+
 	arguments, shortened := m.fitArguments(job, len(body))
 	summary.Arguments = arguments
 	summary.Truncated = job.truncated || shortened
@@ -68,6 +69,7 @@ func (m *Masker) fitArguments(job *parsedJob, bodySize int) (line string, shorte
 			break
 		}
 	}
+
 	return line, shortened
 }
 
@@ -76,6 +78,7 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 	if len(body) <= limit {
 		return m.Text(string(body))
 	}
+
 	text := string(body[:limit])
 	looksLikeJSON := body[0] == '{' || body[0] == '['
 	if looksLikeJSON {
@@ -92,10 +95,12 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 func shortenJSON(text string, limit int) string {
 	out := make([]byte, 0, limit+2*shortTextLen)
 	var openBrackets []int // offsets in out
+
 	for text != "" && len(out) < limit {
 		char := text[0]
 		text = text[1:]
 		out = append(out, char)
+
 		switch char {
 		case '"':
 			end := closingQuote(text, char)
@@ -109,10 +114,11 @@ func shortenJSON(text string, limit int) string {
 		case ',':
 			if endsInLongInnerList(out, openBrackets, limit/2) {
 				out = append(out, ellipsis...)
-				text = text[closingBracket(text):]
+				text = text[closingBracket(text):] // skip the rest of the list
 			}
 		}
 	}
+
 	return string(out[:min(len(out), limit)])
 }
 
@@ -121,6 +127,7 @@ func endsInLongInnerList(out []byte, openBrackets []int, maxBytes int) bool {
 	if len(openBrackets) < 2 {
 		return false
 	}
+
 	innermost := openBrackets[len(openBrackets)-1]
 	return out[innermost] == '[' && len(out)-innermost > maxBytes
 }

@@ -15,7 +15,7 @@ const errorStamp = `Symfony\Component\Messenger\Stamp\ErrorDetailsStamp`
 
 var base64EnvelopePrefix = base64.StdEncoding.AppendEncode(nil, []byte(envelopePrefix))
 
-// stripSlashes reverses PHP's addslashes().
+// stripSlashes removes the escapes that PHP's addslashes() adds: \" becomes ", and \0 becomes a NUL byte.
 func stripSlashes(escaped []byte) string {
 	unescaped := make([]byte, 0, 2048) // on the stack
 	for i := 0; i < len(escaped); i++ {
@@ -29,10 +29,12 @@ func stripSlashes(escaped []byte) string {
 		}
 		unescaped = append(unescaped, char)
 	}
+
 	return string(unescaped)
 }
 
-// recognizeSymfonyPHP reads a serialized envelope, which is escaped with addslashes() and, unless it is UTF-8, base64-encoded.
+// recognizeSymfonyPHP returns the job in a Symfony Messenger envelope in serialized PHP, or nil if it finds none. The
+// envelope is escaped with addslashes() and, unless it is UTF-8, base64-encoded.
 func recognizeSymfonyPHP(body []byte) *parsedJob {
 	if bytes.HasPrefix(body, base64EnvelopePrefix) {
 		body, _ = base64.StdEncoding.AppendDecode(nil, body) // up to the first error
@@ -40,11 +42,13 @@ func recognizeSymfonyPHP(body []byte) *parsedJob {
 	if !bytes.HasPrefix(body, []byte(envelopePrefix)) {
 		return nil
 	}
+
 	envelope := parsePHP(stripSlashes(body))
 	message := envelope.get("message")
 	if message == nil || message.is(kindString) {
 		return nil
 	}
+
 	errorStamps := envelope.get("stamps", errorStamp) // left by earlier attempts
 	return &parsedJob{
 		framework: "Symfony",
@@ -95,6 +99,7 @@ func lastError(stamps *node) []field {
 	if len(all) == 0 {
 		return nil
 	}
+
 	last := all[len(all)-1].value
 	description := last.get("exceptionClass").str() + ": " + last.get("exceptionMessage").str()
 	return []field{{name: "(last error)", value: &node{text: description}}}

@@ -36,6 +36,7 @@ func abbreviateMail(object *node) bool {
 	default:
 		return false
 	}
+
 	return true
 }
 
@@ -51,7 +52,7 @@ func replaceHeaderWithValue(n *node) {
 	}
 }
 
-// hideBinaryBody replaces the body of the MIME part part with a placeholder, unless it is text.
+// hideBinaryBody replaces the body of a MIME part with a placeholder, unless it is text.
 func hideBinaryBody(part *node) {
 	ownBody := part.get("body")
 	inheritedBody := part.get("_parent").element(0)
@@ -63,7 +64,8 @@ func hideBinaryBody(part *node) {
 	}
 }
 
-// element is at for code that abbreviates. It marks an element of a shared value as shared, since every reference reaches it too.
+// element returns the value of the field with the index i, or nil. If PHP references share n, it marks that value as
+// shared too, since every reference reaches it. Code that abbreviates values relies on that mark.
 func (n *node) element(i int) *node {
 	element := n.at(i)
 	if element != nil && n.shared {
@@ -105,7 +107,7 @@ func emailFields(email *node) []field {
 	return fields
 }
 
-// templatedEmailFields names the elements of TemplatedEmail::__serialize().
+// templatedEmailFields returns the headers, content and templates of a Symfony TemplatedEmail as named fields.
 func templatedEmailFields(email *node) []field {
 	// TemplatedEmail::__serialize() lists its own three properties, and then those of its parent class Email.
 	own := []field{

@@ -69,7 +69,8 @@ func closingNestedQuote(text string, quote byte, backslashes int) int {
 			return len(text)
 		}
 		i += distance
-		found := 0
+
+		found := 0 // backslashes directly before this quote
 		for found < i && text[i-found-1] == '\\' {
 			found++
 		}
@@ -91,6 +92,7 @@ func closingBracket(text string) int {
 		if !nestingBytes[char] {
 			continue
 		}
+
 		switch char {
 		case '"', '\'':
 			i = endOfString(text, i)
@@ -103,6 +105,7 @@ func closingBracket(text string) int {
 			depth--
 		}
 	}
+
 	return len(text)
 }
 
@@ -115,11 +118,12 @@ func endOfString(text string, opening int) int {
 	return contentStart + contentLen + backslashes
 }
 
-// shorten replaces what exceeds limit bytes with an ellipsis.
+// shorten cuts text to at most limit bytes without splitting a character, and adds an ellipsis if it has cut anything.
 func shorten(text string, limit int) string {
 	if len(text) <= limit {
 		return text
 	}
+
 	for limit > 0 && !utf8.RuneStart(text[limit]) {
 		limit--
 	}
@@ -147,6 +151,7 @@ func unescape(text string) string {
 			text = text[size:]
 			continue
 		}
+
 		escapesNext := text != "" && strings.IndexByte(`'"/`, text[0]) >= 0
 		if !escapesNext {
 			out.WriteByte('\\')
@@ -168,6 +173,7 @@ func unicodeEscape(text string) (r rune, size int) {
 	if r == utf8.RuneError {
 		return 0, 0
 	}
+
 	lowStart := len(text) - len(rest)
 	return r, lowStart + lowSize
 }
@@ -183,6 +189,7 @@ func parseCodeUnit(text string) (r rune, size int) {
 	if hexDigits.prefixLen(hex) < len(hex) {
 		return 0, 0
 	}
+
 	unit, _ := strconv.ParseUint(hex, 16, 16) // cannot fail for four hex digits
 	return rune(unit), size
 }

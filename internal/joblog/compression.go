@@ -19,10 +19,12 @@ func (w *writer) compressBefore(number int64) error {
 		if logFile.compressed || logFile.number >= number {
 			continue
 		}
+
 		if err := w.rewrite(i, logFile.from); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -35,11 +37,13 @@ func (w *writer) rewrite(i int, cutoff int64) error {
 	if err != nil {
 		return err
 	}
-	if !old.compressed {
+
+	if !old.compressed { // otherwise the new file has the same name, and has replaced it
 		if err := w.remove(old.name()); err != nil {
 			return err
 		}
 	}
+
 	w.closed = slices.Clone(w.closed) // searches share it
 	w.closed[i].compressed = true
 	w.closed[i].size = size
@@ -47,10 +51,12 @@ func (w *writer) rewrite(i int, cutoff int64) error {
 	return nil
 }
 
-// copyEntries writes a file's entries from cutoff on. If the file is corrupt or missing, its period becomes a gap.
+// copyEntries writes a file's entries from cutoff on, in Unix ns, to out. If the file is corrupt or missing, it records
+// that period as a gap in the log.
 func (w *writer) copyEntries(out io.Writer, source file, cutoff int64) error {
 	reader := newFileReader(w.Dir)
 	defer reader.close()
+
 	earliest := timestampOf(cutoff)
 	var writeErr error
 	readErr := reader.read(context.Background(), source, func(entry line) {
@@ -113,5 +119,6 @@ func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
 	if err := errors.Join(fillErr, flushErr, syncErr); err != nil {
 		return 0, err
 	}
+
 	return out.Seek(0, io.SeekCurrent)
 }
