@@ -45,34 +45,34 @@ start after kill -9 and after SIGTERM.`,
 	},
 }
 
-// measureQueues measures what n queues of one message each cost a server: its memory and disk usage, the time of
+// measureQueues measures what queueCount queues of one message each cost a server: its memory and disk usage, the time of
 // statistics and restarts, and the rates of filling and draining.
-func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
+func (l *load) measureQueues(ctx context.Context, e *env, queueCount int64) error {
 	recorder := e.newPhaseRecorder(l.server)
 
 	err := inOrder(
 		recorder.step("empty", noMessages, func() error { return nil }),
-		recorder.step("one message each", n, func() error { return l.repeatAcrossSessions(n, enqueueOne) }),
-		func() error { return l.checkCount(ctx, n) },
-		func() error { return l.timeStatistics(ctx, e, n) },
+		recorder.step("one message each", queueCount, func() error { return l.repeatAcrossSessions(queueCount, enqueueOne) }),
+		func() error { return l.checkCount(ctx, queueCount) },
+		func() error { return l.timeStatistics(ctx, e, queueCount) },
 		func() error { return l.measureInterference(ctx, e) },
 		func() error { return recorder.restart(ctx, l, withSIGKILL) },
 		func() error { return recorder.restart(ctx, l, withSIGTERM) },
-		recorder.step("all taken", n, func() error { return l.repeatAcrossSessions(n, getDelete) }),
+		recorder.step("all taken", queueCount, func() error { return l.repeatAcrossSessions(queueCount, getDelete) }),
 	)
 	if err != nil {
 		return err
 	}
 
 	const filledRow = 1 // "one message each"
-	perQueue := int64(recorder.anonGrowthAt(filledRow)) / n
+	perQueue := int64(recorder.anonGrowthAt(filledRow)) / queueCount
 	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, perQueue, len(l.msg.body))
 	return nil
 }
 
-// repeatAcrossSessions runs an operation n times, divided among the sessions.
-func (l *load) repeatAcrossSessions(n int64, do operation) error {
-	return l.eachSession(func(s *session) error { return s.repeat(s.shareOf(n), do) })
+// repeatAcrossSessions runs an operation total times, divided among the sessions.
+func (l *load) repeatAcrossSessions(total int64, do operation) error {
+	return l.eachSession(func(s *session) error { return s.repeat(s.shareOf(total), do) })
 }
 
 // anonGrowthAt returns how much more anonymous memory a row of the table shows than the empty server had.
@@ -81,15 +81,15 @@ func (w *phaseRecorder) anonGrowthAt(row int) size {
 	return w.t.Rows[row][column].(size) - w.empty.Anon
 }
 
-// timeStatistics times the commands and endpoints that report on queues. The server must have exactly n queues.
-func (l *load) timeStatistics(ctx context.Context, e *env, n int64) error {
-	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.rounds), "command", "took", "answer")
-	for _, command := range l.statisticsCommands(ctx, n) {
+// timeStatistics times the commands and endpoints that report on queues. The server must have exactly queueCount queues.
+func (l *load) timeStatistics(ctx context.Context, e *env, queueCount int64) error {
+	timings := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(queueCount), e.rounds), "command", "took", "answer")
+	for _, command := range l.statisticsCommands(ctx, queueCount) {
 		took, answer, err := command.medianTime(e.rounds)
 		if err != nil {
 			return fmt.Errorf("%s: %w", command.name, err)
 		}
-		t.row(command.name, took, fmt.Sprintf("%s %s", count(answer), command.unit))
+		timings.row(command.name, took, fmt.Sprintf("%s %s", count(answer), command.unit))
 	}
 	return nil
 }
@@ -100,8 +100,8 @@ type statisticsCommand struct {
 	run        func() (int, error) // returns the size of the response, in unit
 }
 
-// statisticsCommands returns the commands to time on a server that has n queues.
-func (l *load) statisticsCommands(ctx context.Context, n int64) []statisticsCommand {
+// statisticsCommands returns the commands to time on a server that has queueCount queues.
+func (l *load) statisticsCommands(ctx context.Context, queueCount int64) []statisticsCommand {
 	stats := func(section string) func() (int, error) {
 		return func() (int, error) {
 			lines, err := l.sessions[0].memcache().Stats(section)
@@ -112,7 +112,7 @@ func (l *load) statisticsCommands(ctx context.Context, n int64) []statisticsComm
 	return []statisticsCommand{
 		{"stats", "lines", stats("")},
 		{"stats queues", "lines", stats("queues")},
-		{"GET /api/v1/queues, pages of 1,000", "bytes", func() (int, error) { return l.listAllQueues(ctx, n) }},
+		{"GET /api/v1/queues, pages of 1,000", "bytes", func() (int, error) { return l.listAllQueues(ctx, queueCount) }},
 		{"GET " + oldestPage, "bytes", func() (int, error) {
 			_, size, err := getJSON[queuesPage](ctx, l.server, oldestPage)
 			return size, err
@@ -137,20 +137,20 @@ func (c statisticsCommand) medianTime(rounds int) (median duration, answer int, 
 	return duration(spreadOf(took).Median), answer, nil
 }
 
-// listAllQueues reads all pages of the queue list, which must have n queues, and returns their total size.
-func (l *load) listAllQueues(ctx context.Context, n int64) (bytes int, err error) {
-	queues := int64(0)
+// listAllQueues reads all pages of the queue list, which must have want queues, and returns their total size.
+func (l *load) listAllQueues(ctx context.Context, want int64) (bytes int, err error) {
+	listed := int64(0)
 	for path := "/api/v1/queues?limit=1000"; path != ""; {
 		page, size, err := getJSON[queuesPage](ctx, l.server, path)
 		if err != nil {
 			return 0, err
 		}
-		queues += int64(len(page.Queues))
+		listed += int64(len(page.Queues))
 		bytes += size
 		path = page.Next
 	}
-	if queues != n {
-		err = fmt.Errorf("%d queues are listed, %d are there", queues, n)
+	if listed != want {
+		err = fmt.Errorf("%d queues are listed, %d are there", listed, want)
 	}
 	return bytes, err
 }
@@ -163,18 +163,18 @@ const (
 // measureInterference reports how much continuous HTTP requests for statistics slow down queue commands.
 func (l *load) measureInterference(ctx context.Context, e *env) error {
 	paths := []string{"", oldestPage, scrape}
-	took := make([][]float64, len(paths))
+	p99sByPath := make([][]float64, len(paths))
 	err := inRounds(e.rounds, paths, func(i int, path string) error {
 		p99, err := l.commandP99During(ctx, e, path)
-		took[i] = append(took[i], float64(p99))
+		p99sByPath[i] = append(p99sByPath[i], float64(p99))
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	t := e.table(l.name+": set, get and delete, one each millisecond on each of 4 connections", "while somebody asks for", "median p99", "ratio")
+	results := e.table(l.name+": set, get and delete, one each millisecond on each of 4 connections", "while somebody asks for", "median p99", "ratio")
 	for i, path := range paths {
-		t.row(cmp.Or(path, "nothing"), duration(spreadOf(took[i]).Median), ratios(took[i], took[0]))
+		results.row(cmp.Or(path, "nothing"), duration(spreadOf(p99sByPath[i]).Median), ratios(p99sByPath[i], p99sByPath[0]))
 	}
 	return nil
 }
@@ -185,20 +185,20 @@ func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.
 	until, stop := context.WithTimeout(ctx, e.warmUpTime+e.window)
 	defer stop()
 
-	var asking sync.WaitGroup
+	var requester sync.WaitGroup
 	var httpErr error
 	if path != "" {
-		asking.Go(func() { httpErr = l.keepRequesting(ctx, path, until.Done()) })
+		requester.Go(func() { httpErr = l.keepRequesting(ctx, path, until.Done()) })
 	}
 
-	all := newLatencies()
+	commandTimes := newLatencies()
 	warmUpEnd := time.Now().Add(e.warmUpTime)
 	err := inParallel(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
-		return s.timePacedCommands(until, warmUpEnd, all)
+		return s.timePacedCommands(until, warmUpEnd, commandTimes)
 	})
 
-	asking.Wait()
-	return all.percentile(99), errors.Join(err, httpErr)
+	requester.Wait()
+	return commandTimes.percentile(99), errors.Join(err, httpErr)
 }
 
 // keepRequesting repeats a GET of path until it fails or stop is closed, which lets the current request finish.

@@ -29,8 +29,8 @@ func (t target) startRabbitMQ(ctx context.Context, e *env) (*server, error) {
 			first.otherNodes = append(first.otherNodes, &server{target: t})
 		}
 	}
-	c := rabbitCluster{nodes: first.nodes(), epmd: first.helper}
-	if err := c.start(ctx, e); err != nil {
+	cluster := rabbitCluster{nodes: first.nodes(), epmd: first.helper}
+	if err := cluster.start(ctx, e); err != nil {
 		return nil, errors.Join(err, first.stop())
 	}
 	return first, nil
@@ -45,7 +45,7 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 	if err := c.startPortMapper(ctx, e); err != nil {
 		return err
 	}
-	if err := inParallel(c.nodes, func(s *server) error { return c.startNode(ctx, e, s) }); err != nil {
+	if err := inParallel(c.nodes, func(node *server) error { return c.startNode(ctx, e, node) }); err != nil {
 		return err
 	}
 	if err := c.awaitMembers(ctx); err != nil {
@@ -64,8 +64,8 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 // choosePorts avoids ephemeral ports, which an outgoing connection could take during the seconds that a node needs to start.
 func (c rabbitCluster) choosePorts() (err error) {
 	addresses := []*string{&c.epmd.addr}
-	for _, s := range c.nodes {
-		addresses = append(addresses, &s.addr, &s.clusterAddr)
+	for _, node := range c.nodes {
+		addresses = append(addresses, &node.addr, &node.clusterAddr)
 	}
 	var taken []string
 	for _, address := range addresses {
@@ -120,7 +120,7 @@ func (c rabbitCluster) awaitMembers(ctx context.Context) error {
 }
 
 // envArgs returns the arguments with which env(1) runs a command for a node, isolated from the machine's own RabbitMQ settings.
-func (c rabbitCluster) envArgs(s *server, command ...string) []string {
+func (c rabbitCluster) envArgs(node *server, command ...string) []string {
 	return slices.Concat([]string{
 		"-i",
 		"PATH=" + os.Getenv("PATH"),
@@ -129,17 +129,17 @@ func (c rabbitCluster) envArgs(s *server, command ...string) []string {
 		"ERL_EPMD_PORT=" + portOf(c.epmd.addr),
 		"ERL_AFLAGS=-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
 		"ERL_CRASH_DUMP_SECONDS=0",
-		"RABBITMQ_NODENAME=" + rabbitName(s),
-		"RABBITMQ_DIST_PORT=" + portOf(s.clusterAddr),
+		"RABBITMQ_NODENAME=" + rabbitName(node),
+		"RABBITMQ_DIST_PORT=" + portOf(node.clusterAddr),
 		"RABBITMQ_CTL_DIST_PORT_MIN=0",
 		"RABBITMQ_CTL_DIST_PORT_MAX=0",
-		"RABBITMQ_CONFIG_FILE=" + filepath.Join(s.data, "rabbitmq.conf"),
-		"RABBITMQ_CONFIG_FILES=" + filepath.Join(s.data, "conf.d"),
-		"RABBITMQ_ADVANCED_CONFIG_FILE=" + filepath.Join(s.data, "advanced.config"),
-		"RABBITMQ_CONF_ENV_FILE=" + filepath.Join(s.data, "rabbitmq-env.conf"),
-		"RABBITMQ_ENABLED_PLUGINS_FILE=" + filepath.Join(s.data, "enabled_plugins"),
-		"RABBITMQ_MNESIA_BASE=" + s.data,
-		"RABBITMQ_LOG_BASE=" + s.data,
+		"RABBITMQ_CONFIG_FILE=" + filepath.Join(node.data, "rabbitmq.conf"),
+		"RABBITMQ_CONFIG_FILES=" + filepath.Join(node.data, "conf.d"),
+		"RABBITMQ_ADVANCED_CONFIG_FILE=" + filepath.Join(node.data, "advanced.config"),
+		"RABBITMQ_CONF_ENV_FILE=" + filepath.Join(node.data, "rabbitmq-env.conf"),
+		"RABBITMQ_ENABLED_PLUGINS_FILE=" + filepath.Join(node.data, "enabled_plugins"),
+		"RABBITMQ_MNESIA_BASE=" + node.data,
+		"RABBITMQ_LOG_BASE=" + node.data,
 		"RABBITMQ_LOGS=-",
 		// The cores are shared, so schedulers neither spin nor stay on one core.
 		"RABBITMQ_SCHEDULER_BUSY_WAIT_THRESHOLD=none",
@@ -149,7 +149,7 @@ func (c rabbitCluster) envArgs(s *server, command ...string) []string {
 	}, command)
 }
 
-func rabbitName(s *server) string { return "bench" + portOf(s.clusterAddr) + "@localhost" }
+func rabbitName(node *server) string { return "bench" + portOf(node.clusterAddr) + "@localhost" }
 
 func portOf(address string) string {
 	_, port, _ := net.SplitHostPort(address)

@@ -46,10 +46,10 @@ func (t target) startRedisNode(ctx context.Context, e *env, flags ...string) (*s
 
 // awaitReplicas waits until every replica has fsynced a write.
 func (s *server) awaitReplicas(ctx context.Context) error {
-	c, err := client.Dial(ctx, s.protocol, s.addr)
+	conn, err := client.Dial(ctx, s.protocol, s.addr)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	return client.WithReplicas(c, len(s.otherNodes)).Set([]byte("readiness-probe"), 0, nil)
+	defer conn.Close()
+	return client.WithReplicas(conn, len(s.otherNodes)).Set([]byte("readiness-probe"), 0, nil)
 }

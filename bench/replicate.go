@@ -65,26 +65,26 @@ type replicationSide struct {
 	Seconds float64 `json:"lag_seconds"`
 }
 
-func (s *server) replication(ctx context.Context) (r replication, err error) {
-	r, _, err = getJSON[replication](ctx, s, "/api/v1/replication")
-	return r, err
+func (s *server) replication(ctx context.Context) (status replication, err error) {
+	status, _, err = getJSON[replication](ctx, s, "/api/v1/replication")
+	return status, err
 }
 
 // awaitReplication polls the slave's replication status until ready accepts it, for up to a minute.
-func (s *server) awaitReplication(ctx context.Context, what string, ready func(r replication) bool) error {
+func (s *server) awaitReplication(ctx context.Context, what string, ready func(status replication) bool) error {
 	return eventually(ctx, "the slave "+what, func() bool {
-		r, err := s.replication(ctx)
-		return err == nil && ready(r)
+		status, err := s.replication(ctx)
+		return err == nil && ready(status)
 	})
 }
 
 // awaitCatchUp waits until a slave or follower has all records that master had at the time of the call.
 func (s *server) awaitCatchUp(ctx context.Context, master *server) error {
-	m, err := master.replication(ctx)
+	masterStatus, err := master.replication(ctx)
 	if err != nil {
 		return err
 	}
-	return s.awaitReplication(ctx, "catches up", func(r replication) bool { return r.LSN >= m.LSN })
+	return s.awaitReplication(ctx, "catches up", func(status replication) bool { return status.LSN >= masterStatus.LSN })
 }
 
 // run measures replication from master: what a slave costs it, how far the slave lags, how fast it catches up, and how
@@ -104,26 +104,26 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	}
 	defer backlog.close()
 
-	m := &masterWithSlaves{master: master, work: work}
-	defer func() { err = errors.Join(err, m.stopSlaves()) }()
-	t := e.table(fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers), "what", "figure", "aim")
+	deployment := &masterWithSlaves{master: master, work: work}
+	defer func() { err = errors.Join(err, deployment.stopSlaves()) }()
+	results := e.table(fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers), "what", "figure", "aim")
 
-	first, fullRate, err := m.measureFirstSlave(ctx, e, t)
+	firstSlave, fullRate, err := deployment.measureFirstSlave(ctx, e, results)
 	if err != nil {
 		return err
 	}
-	if err := work.measureLag(ctx, e, t, first, float64(fullRate)/2); err != nil {
+	if err := work.measureLag(ctx, e, results, firstSlave, float64(fullRate)/2); err != nil {
 		return err
 	}
-	if err := r.measureCatchUp(ctx, e, t, first, backlog); err != nil {
+	if err := r.measureCatchUp(ctx, e, results, firstSlave, backlog); err != nil {
 		return err
 	}
 
-	second, err := m.measureSnapshot(ctx, e, t, r.n)
+	secondSlave, err := deployment.measureSnapshot(ctx, e, results, r.n)
 	if err != nil {
 		return err
 	}
-	return m.failOverTo(ctx, second, backlog)
+	return deployment.failOverTo(ctx, secondSlave, backlog)
 }
 
 // A masterWithSlaves is a master, the measured traffic on it, and the slaves that have been started so far.
@@ -156,8 +156,8 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 	return slave, rateWithSlave, nil
 }
 
-// measureSnapshot starts and returns a second slave under load, and adds the cost of its snapshot of n messages to t.
-func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table, n int64) (*server, error) {
+// measureSnapshot starts and returns a second slave under load, and adds the cost of its snapshot of messageCount messages to t.
+func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table, messageCount int64) (*server, error) {
 	rateBefore, _, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 
 	rateText := fmt.Sprintf("%v, %.0f %% of %v", rateDuring, 100*rateDuring/rateBefore, rateBefore)
 	t.row("jobs per second while a slave loads its snapshot", rateText, snapshotRateTarget)
-	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(n)), duration(took), noGoal)
+	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(messageCount)), duration(took), noGoal)
 	return slave, nil
 }
 
@@ -184,22 +184,22 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 func (m *masterWithSlaves) startSlave(ctx context.Context, e *env, sid string) (*server, time.Duration, error) {
 	host, port, _ := net.SplitHostPort(m.master.admin)
 	began := time.Now()
-	t := m.master.target
-	t.flags = t.flags[:2] // Keep only -sync and its value.
-	s, err := t.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
+	slaveTarget := m.master.target
+	slaveTarget.flags = slaveTarget.flags[:2] // Keep only -sync and its value.
+	slave, err := slaveTarget.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
 	if err != nil {
 		return nil, 0, err
 	}
-	m.slaves = append(m.slaves, s)
+	m.slaves = append(m.slaves, slave)
 
-	err = s.awaitReplication(ctx, "follows", func(r replication) bool { return r.Master.State == "following" && r.LSN > 0 })
-	return s, time.Since(began), err
+	err = slave.awaitReplication(ctx, "follows", func(status replication) bool { return status.Master.State == "following" && status.LSN > 0 })
+	return slave, time.Since(began), err
 }
 
 // stopSlaves stops every slave, even if some fail to.
 func (m *masterWithSlaves) stopSlaves() (err error) {
-	for _, s := range m.slaves {
-		err = errors.Join(err, s.stop())
+	for _, slave := range m.slaves {
+		err = errors.Join(err, slave.stop())
 	}
 	return err
 }
@@ -262,11 +262,11 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 func sampleSlaveLag(ctx context.Context, master, slave *server) (applied, durable *latencies) {
 	applied, durable = newLatencies(), newLatencies()
 	for sleep(ctx, 10*time.Millisecond) == nil {
-		if v, err := slave.replication(ctx); err == nil {
-			applied.add(time.Duration(v.Master.Seconds * float64(time.Second)))
+		if status, err := slave.replication(ctx); err == nil {
+			applied.add(time.Duration(status.Master.Seconds * float64(time.Second)))
 		}
-		if v, err := master.replication(ctx); err == nil && len(v.Slaves) > 0 {
-			durable.add(time.Duration(v.Slaves[0].Seconds * float64(time.Second)))
+		if status, err := master.replication(ctx); err == nil && len(status.Slaves) > 0 {
+			durable.add(time.Duration(status.Slaves[0].Seconds * float64(time.Second)))
 		}
 	}
 	return applied, durable
@@ -305,9 +305,9 @@ func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (per
 
 	var jobCount atomic.Int64
 	runJob := func(s *session) (int64, error) {
-		n := jobCount.Add(1)
+		jobNumber := jobCount.Add(1)
 		if maxRate > noLimit {
-			dueAfter := time.Duration(float64(n) / maxRate * float64(time.Second))
+			dueAfter := time.Duration(float64(jobNumber) / maxRate * float64(time.Second))
 			time.Sleep(dueAfter - time.Since(began))
 		}
 		if _, err := enqueueOne(s); err != nil {

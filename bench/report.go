@@ -104,18 +104,18 @@ func (e *env) write(w io.Writer, complete bool) error {
 }
 
 func (r *report) text() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s\n%s\n%s\n", r.Scenario, r.Title, r.Machine, r.Command)
+	var out strings.Builder
+	fmt.Fprintf(&out, "%s: %s\n%s\n%s\n", r.Scenario, r.Title, r.Machine, r.Command)
 	for _, t := range r.Tables {
-		fmt.Fprintf(&b, "\n%s\n", t.Name)
-		tw := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
-		fmt.Fprintln(tw, strings.Join(t.Columns, "\t"))
+		fmt.Fprintf(&out, "\n%s\n", t.Name)
+		aligned := tabwriter.NewWriter(&out, 0, 0, 3, ' ', 0)
+		fmt.Fprintln(aligned, strings.Join(t.Columns, "\t"))
 		for _, row := range t.Rows {
-			fmt.Fprintln(tw, strings.Join(cells(row), "\t"))
+			fmt.Fprintln(aligned, strings.Join(cells(row), "\t"))
 		}
-		tw.Flush()
+		aligned.Flush()
 	}
-	return b.String() + "\n" + r.notes()
+	return out.String() + "\n" + r.notes()
 }
 
 func (r *report) notes() string {
@@ -135,27 +135,27 @@ type section struct {
 }
 
 // readSections returns the parts of a Markdown file between the lines "<!-- begin NAME: ARGS -->" and "<!-- end NAME -->".
-func readSections(file string) (all []section, err error) {
+func readSections(file string) (sections []section, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
 
-	at := 0
+	offset := 0
 	for {
-		s, ok := nextSectionHead(text, at)
+		found, ok := nextSectionHead(text, offset)
 		if !ok {
-			return all, nil
+			return sections, nil
 		}
-		length := bytes.Index(text[s.from:], []byte("<!-- end "+s.name+" -->\n"))
+		length := bytes.Index(text[found.from:], []byte("<!-- end "+found.name+" -->\n"))
 		if length < 0 {
-			return nil, fmt.Errorf("%s: section %q has no end", file, s.name)
+			return nil, fmt.Errorf("%s: section %q has no end", file, found.name)
 		}
 
-		s.file = file
-		s.to = s.from + length
-		all = append(all, s)
-		at = s.to
+		found.file = file
+		found.to = found.from + length
+		sections = append(sections, found)
+		offset = found.to
 	}
 }
 
@@ -213,23 +213,23 @@ func (s share) String() string { return strconv.FormatFloat(100*float64(s), 'f',
 
 // String puts a comma at each thousand.
 func (c count) String() string {
-	s := strconv.FormatInt(int64(c), 10)
-	for i := len(s) - 3; i > 0 && s[i-1] != '-'; i -= 3 {
-		s = s[:i] + "," + s[i:]
+	text := strconv.FormatInt(int64(c), 10)
+	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
+		text = text[:i] + "," + text[i:]
 	}
-	return s
+	return text
 }
 
 func (s size) String() string {
-	switch f := float64(s); {
+	switch byteCount := float64(s); {
 	case s < 0:
 		return "-" + (-s).String()
 	case s >= 1<<30:
-		return fmt.Sprintf("%.2f GiB", f/(1<<30))
+		return fmt.Sprintf("%.2f GiB", byteCount/(1<<30))
 	case s >= 1<<20:
-		return fmt.Sprintf("%.1f MiB", f/(1<<20))
+		return fmt.Sprintf("%.1f MiB", byteCount/(1<<20))
 	case s >= 1<<10:
-		return fmt.Sprintf("%.0f KiB", f/(1<<10))
+		return fmt.Sprintf("%.0f KiB", byteCount/(1<<10))
 	}
 	return fmt.Sprintf("%d B", int64(s))
 }
@@ -259,8 +259,8 @@ type spread[T ~float64] struct {
 
 // spreadOf summarizes at least one round. The median of an even number of rounds is the mean of the middle two.
 func spreadOf[T ~float64](turns []T) spread[T] {
-	s := slices.Sorted(slices.Values(turns))
-	return spread[T]{Median: (s[len(s)/2] + s[(len(s)-1)/2]) / 2, Min: s[0], Max: s[len(s)-1], Turns: turns}
+	sorted := slices.Sorted(slices.Values(turns))
+	return spread[T]{Median: (sorted[len(sorted)/2] + sorted[(len(sorted)-1)/2]) / 2, Min: sorted[0], Max: sorted[len(sorted)-1], Turns: turns}
 }
 
 func (s spread[T]) String() string {
@@ -272,11 +272,11 @@ func (s spread[T]) String() string {
 
 // ratios returns the spread of of[i]/by[i]. It pairs results by round, because those were measured close together.
 func ratios[T ~float64](of, by []T) spread[ratio] {
-	r := make([]ratio, min(len(of), len(by)))
-	for i := range r {
-		r[i] = ratio(of[i] / by[i])
+	byRound := make([]ratio, min(len(of), len(by)))
+	for i := range byRound {
+		byRound[i] = ratio(of[i] / by[i])
 	}
-	return spreadOf(r)
+	return spreadOf(byRound)
 }
 
 // latencies is a histogram from 1 µs to 1 minute with three significant digits. Its methods are safe for concurrent use.
@@ -294,10 +294,10 @@ func newLatencies() *latencies {
 	return &latencies{histogram: hdrhistogram.New(int64(minLatency), int64(maxLatency), 3)}
 }
 
-// add records d, clamped to the histogram's range.
-func (l *latencies) add(d time.Duration) {
+// add records latency, clamped to the histogram's range.
+func (l *latencies) add(latency time.Duration) {
 	l.mu.Lock()
-	l.histogram.RecordValue(int64(min(max(d, minLatency), maxLatency))) // cannot fail within its range
+	l.histogram.RecordValue(int64(min(max(latency, minLatency), maxLatency))) // cannot fail within its range
 	l.mu.Unlock()
 }
 
@@ -324,8 +324,8 @@ func (l *latencies) percentile(percentile float64) time.Duration {
 var percentiles = []string{"p50", "p90", "p99", "p99.9", "max"}
 
 func (l *latencies) percentiles() (values []any) {
-	for _, p := range []float64{50, 90, 99, 99.9, 100} {
-		values = append(values, duration(l.percentile(p)))
+	for _, percent := range []float64{50, 90, 99, 99.9, 100} {
+		values = append(values, duration(l.percentile(percent)))
 	}
 	return values
 }

@@ -41,8 +41,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 
 	clusterName := r.members[0].String()
 	title := fmt.Sprintf("%s: from kill -9 of the leader, with %v jobs retrying", clusterName, count(r.retries.jobs))
-	t := r.table(title, retryColumns...)
-	addRetryRow(t, retryRow{
+	results := r.table(title, retryColumns...)
+	addRetryRow(results, retryRow{
 		kind:          "none",
 		enqueueMedian: duration(idleTimes.percentile(50)),
 		enqueueMax:    duration(idleTimes.percentile(100)),
@@ -54,7 +54,7 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
-		addRetryRow(t, row)
+		addRetryRow(results, row)
 	}
 	return nil
 }
@@ -113,9 +113,9 @@ var retryColumns = []string{
 	"jobs", "retries/s", "next enqueue, median", "max", "median to idle", "next retry, median", "aim",
 }
 
-// addRetryRow adds r to a table that has retryColumns.
-func addRetryRow(t *table, r retryRow) {
-	t.row(r.kind, r.retryRate, r.enqueueMedian, r.enqueueMax, r.ratioToIdle, r.retryMedian, r.targetRatio)
+// addRetryRow adds row to a table that has retryColumns.
+func addRetryRow(t *table, row retryRow) {
+	t.row(row.kind, row.retryRate, row.enqueueMedian, row.enqueueMax, row.ratioToIdle, row.retryMedian, row.targetRatio)
 }
 
 // A retryLoad is a backlog of jobs that always fail.
@@ -127,18 +127,18 @@ type retryLoad struct {
 }
 
 // fill enqueues the jobs, and then fails deliveries until there have been at least as many failures as jobs.
-func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
+func (w *retryLoad) fill(ctx context.Context, enqueueOption keyOption) error {
 	leader, err := w.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	l, err := openBacklog(ctx, leader, shapeConnections, shape{enqueueOption: put}, int64(w.retries.jobs), w.msg)
+	backlog, err := openBacklog(ctx, leader, shapeConnections, shape{enqueueOption: enqueueOption}, int64(w.retries.jobs), w.msg)
 	if err != nil {
 		return err
 	}
-	defer l.close()
-	w.queue = l.queue
-	if err := l.fill(); err != nil {
+	defer backlog.close()
+	w.queue = backlog.queue
+	if err := backlog.fill(); err != nil {
 		return err
 	}
 
@@ -152,32 +152,32 @@ func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
 
 // failJobsWhile takes batches of jobs on a new connection, and releases each job with a random delay. It passes each
 // batch's start time and size to shouldContinue, and stops when that returns false. Calls may run concurrently.
-func (w *retryLoad) failJobsWhile(ctx context.Context, s *server, shouldContinue func(began time.Time, n int) bool) error {
-	c, err := s.dial(ctx)
+func (w *retryLoad) failJobsWhile(ctx context.Context, node *server, shouldContinue func(began time.Time, jobCount int) bool) error {
+	conn, err := node.dial(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	worker := batchWorker{session: &session{Conn: c}}
+	worker := batchWorker{session: &session{Conn: conn}}
 	releaseOption := randomReleaseOption(w.retries.backoffMS)
 	key := []byte(w.queue)
 	for {
 		began := time.Now()
-		n, err := worker.reserveBatch(key)
+		jobCount, err := worker.reserveBatch(key)
 		if err != nil {
 			return err
 		}
-		if err := worker.releaseBatch(key, n, releaseOption); err != nil {
+		if err := worker.releaseBatch(key, jobCount, releaseOption); err != nil {
 			return err
 		}
 
-		if !shouldContinue(began, n) {
+		if !shouldContinue(began, jobCount) {
 			return nil
 		}
 
 		// A short batch means that no more jobs are ready yet.
-		if n < workerBatchSize {
+		if jobCount < workerBatchSize {
 			time.Sleep(5 * time.Millisecond)
 		}
 	}
@@ -192,26 +192,26 @@ func randomReleaseOption(mostMS int) keyOption {
 
 // reserveBatch pipelines workerBatchSize gets, and returns how many messages arrived. It does not verify them.
 func (w *batchWorker) reserveBatch(key []byte) (int, error) {
-	n := 0
+	received := 0
 	for range workerBatchSize {
 		w.AppendGet(key, 0)
 	}
 	err := w.exchange(workerBatchSize, func() error {
 		body, _, err := w.ReadValue()
 		if body != nil {
-			n++
+			received++
 		}
 		return err
 	})
-	return n, err
+	return received, err
 }
 
-// releaseBatch pipelines n deletes with the option release. It does not check that they find a message.
-func (w *batchWorker) releaseBatch(key []byte, n int, release keyOption) error {
-	for range n {
+// releaseBatch pipelines jobCount deletes with the option release. It does not check that they find a message.
+func (w *batchWorker) releaseBatch(key []byte, jobCount int, release keyOption) error {
+	for range jobCount {
 		w.AppendDelete(w.withOption(key, release))
 	}
-	return w.exchange(n, func() error {
+	return w.exchange(jobCount, func() error {
 		_, err := w.ReadDeleted()
 		return err
 	})
@@ -230,8 +230,8 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 		stopWorkers()
 	}}
 	var workers sync.WaitGroup
-	for _, s := range survivors {
-		workers.Go(func() { w.workAndReconnect(ctx, workersCtx, s, watch) })
+	for _, node := range survivors {
+		workers.Go(func() { w.workAndReconnect(ctx, workersCtx, node, watch) })
 	}
 
 	err := sleep(ctx, w.window)
@@ -249,9 +249,9 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 	return killedAt, nil
 }
 
-// workAndReconnect retries jobs on s until loopCtx ends, and reports each batch to watch. It reconnects after an error,
+// workAndReconnect retries jobs on node until loopCtx ends, and reports each batch to watch. It reconnects after an error,
 // because killing the leader closes the connection. Connections use ctx, so a batch in flight can still finish.
-func (w *retryLoad) workAndReconnect(ctx, loopCtx context.Context, s *server, watch *retryWatch) {
+func (w *retryLoad) workAndReconnect(ctx, loopCtx context.Context, node *server, watch *retryWatch) {
 	afterBatch := func(began time.Time, jobCount int) (keepGoing bool) {
 		w.retried.Add(int64(jobCount))
 		if jobCount > 0 && watch.claimFirstRetry(began) {
@@ -259,7 +259,7 @@ func (w *retryLoad) workAndReconnect(ctx, loopCtx context.Context, s *server, wa
 		}
 		return loopCtx.Err() == nil
 	}
-	repeatUntilSuccess(loopCtx, func() error { return w.failJobsWhile(ctx, s, afterBatch) })
+	repeatUntilSuccess(loopCtx, func() error { return w.failJobsWhile(ctx, node, afterBatch) })
 }
 
 // A retryWatch finds the first batch of retries that began after the leader was killed.

@@ -102,7 +102,7 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 // scaleCell measures the operations that ops selects, and adds each server's rates and CPU times to table. loads has
 // one element per server, all with the same number of connections and size of bodies.
 func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
-	n, bytes := len(loads[0].sessions), len(loads[0].msg.body)
+	connections, bodyBytes := len(loads[0].sessions), len(loads[0].msg.body)
 	for _, op := range scaleOperations {
 		if !slices.Contains(ops, op.kind) && !slices.Contains(ops, "all") {
 			continue
@@ -113,8 +113,8 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 			return fmt.Errorf("%s: %w", op.name, err)
 		}
 
-		table.add(op.name, bytes, n, rates)
-		table.addCPU(op.name, bytes, n, cpu)
+		table.add(op.name, bodyBytes, connections, rates)
+		table.addCPU(op.name, bodyBytes, connections, cpu)
 	}
 	return nil
 }

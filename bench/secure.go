@@ -35,23 +35,23 @@ func (t target) newCredentials(ctx context.Context, e *env) (*credentials, error
 	if err != nil {
 		return nil, err
 	}
-	c := &credentials{
+	creds := &credentials{
 		certFile: filepath.Join(dir, "cert.pem"),
 		keyFile:  filepath.Join(dir, "key.pem"),
 		authFile: filepath.Join(dir, "users"),
 	}
-	if err := c.issueCertificate(); err != nil {
+	if err := creds.issueCertificate(); err != nil {
 		return nil, err
 	}
 
 	if t.isRedis() {
-		c.password = rand.Text() // Redis gets it on the command line.
-		return c, nil
+		creds.password = rand.Text() // Redis gets it on the command line.
+		return creds, nil
 	}
-	if c.password, err = e.createLoginToken(ctx, c.authFile); err != nil {
+	if creds.password, err = e.createLoginToken(ctx, creds.authFile); err != nil {
 		return nil, err
 	}
-	return c, nil
+	return creds, nil
 }
 
 // createLoginToken adds loginUser to qserver's file of users, and returns the user's token.
@@ -101,16 +101,16 @@ func (c *credentials) issueCertificate() error {
 
 // secureFlags returns the flags that make the server require TLS and a login; nil for a plaintext server.
 func (s *server) secureFlags() []string {
-	c := s.credentials
-	if c == nil {
+	creds := s.credentials
+	if creds == nil {
 		return nil
 	}
 	if s.isQserver {
-		return []string{"-tls-cert", c.certFile, "-tls-key", c.keyFile, "-auth-file", c.authFile}
+		return []string{"-tls-cert", creds.certFile, "-tls-key", creds.keyFile, "-auth-file", creds.authFile}
 	}
 	_, port, _ := net.SplitHostPort(s.addr)
-	return []string{"--port", "0", "--tls-port", port, "--tls-cert-file", c.certFile, "--tls-key-file", c.keyFile,
-		"--tls-auth-clients", "no", "--requirepass", c.password}
+	return []string{"--port", "0", "--tls-port", port, "--tls-cert-file", creds.certFile, "--tls-key-file", creds.keyFile,
+		"--tls-auth-clients", "no", "--requirepass", creds.password}
 }
 
 // dialSecure connects over TLS and logs in.

@@ -117,12 +117,12 @@ func (s *server) launch(ctx context.Context, e *env) (err error) {
 	if !s.isQserver {
 		return s.runPeer(ctx, e)
 	}
-	ready := "/readyz"
+	probePath := "/readyz"
 	if slices.Contains(s.flags, "-mhost") { // A slave's readiness depends on its master.
-		ready = "/healthz"
+		probePath = "/healthz"
 	}
 	return s.exec(ctx, e, s.binary, s.commandLine(), func() bool {
-		_, err := s.http(ctx, "GET", ready)
+		_, err := s.http(ctx, "GET", probePath)
 		return err == nil
 	})
 }
@@ -176,8 +176,8 @@ func (s *server) freeAddress() (string, error) {
 // exec starts the server's program and waits until it is ready.
 func (s *server) exec(ctx context.Context, e *env, path string, args []string, ready func() bool) (err error) {
 	began := time.Now()
-	log := filepath.Join(e.dir, filepath.Base(path)+".log")
-	if s.proc, err = e.startServer(ctx, log, path, args...); err == nil {
+	logFile := filepath.Join(e.dir, filepath.Base(path)+".log")
+	if s.proc, err = e.startServer(ctx, logFile, path, args...); err == nil {
 		err = s.proc.await(ctx, ready)
 	}
 	if err != nil {
@@ -226,13 +226,13 @@ var issuedPorts sync.Map
 // freePort returns a loopback address that was free a moment ago, and never the same one twice.
 func freePort() (string, error) {
 	for range 1000 {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			return "", err
 		}
-		ln.Close()
-		if _, issued := issuedPorts.LoadOrStore(ln.Addr().String(), true); !issued {
-			return ln.Addr().String(), nil
+		listener.Close()
+		if _, issued := issuedPorts.LoadOrStore(listener.Addr().String(), true); !issued {
+			return listener.Addr().String(), nil
 		}
 	}
 	return "", errors.New("no unused port was found")

@@ -47,17 +47,17 @@ func (s *session) key(sequence int64) []byte {
 // nextGetKey returns the key from which the session gets its next message. It is valid until the next call of key.
 func (s *session) nextGetKey() []byte { return s.key(s.taken) }
 
-// numberedKey overwrites the last ten bytes of s.currentKey with n, and returns it. The layout must be manyQueues or
+// numberedKey overwrites the last ten bytes of s.currentKey with number, and returns it. The layout must be manyQueues or
 // keyEach.
-func (s *session) numberedKey(n int64) []byte {
-	putDigits(s.currentKey[len(s.currentKey)-10:], n)
+func (s *session) numberedKey(number int64) []byte {
+	putDigits(s.currentKey[len(s.currentKey)-10:], number)
 	return s.currentKey
 }
 
 // memcache returns the underlying memcached client, or nil if the session uses another protocol.
 func (s *session) memcache() *client.Memcache {
-	m, _ := s.Protocol.(*client.Memcache)
-	return m
+	conn, _ := s.Protocol.(*client.Memcache)
+	return conn
 }
 
 var errMissing = errors.New("a stored message is missing")
@@ -89,8 +89,8 @@ func (s *session) get(key []byte, wait time.Duration) (id int64, err error) {
 
 // ack deletes a reserved message. It returns an error if the server finds none.
 func (s *session) ack(key []byte) error {
-	ok, err := s.Delete(key)
-	if err == nil && !ok {
+	found, err := s.Delete(key)
+	if err == nil && !found {
 		err = errors.New("the server did not find a message that it had just delivered")
 	}
 	return err
@@ -177,18 +177,18 @@ func leaseAck(s *session) (int64, error) {
 	}
 
 	key := s.nextGetKey()
-	m, err := s.memcache().Lease(key, noWait, time.Minute)
+	leased, err := s.memcache().Lease(key, noWait, time.Minute)
 	if err != nil {
 		return 0, err
 	}
-	if m.Body == nil {
+	if leased.Body == nil {
 		return 0, s.shortfallError()
 	}
 
-	if _, err := s.verifyAndCount(m.Body, m.Flags); err != nil {
+	if _, err := s.verifyAndCount(leased.Body, leased.Flags); err != nil {
 		return 0, err
 	}
-	if ok, err := s.memcache().Ack(key, m.Receipt); err != nil || !ok {
+	if found, err := s.memcache().Ack(key, leased.Receipt); err != nil || !found {
 		return 0, errors.Join(err, errMissing)
 	}
 	return 1, nil
@@ -225,13 +225,13 @@ const setOverheadBytes = 40
 // streamed stores some messages without replies, and returns when the server has read them.
 func streamed(s *session) (int64, error) {
 	batchBytes := min(256<<10, (2<<20)/len(s.load.sessions))
-	n := max(batchBytes/(len(s.msg.body)+setOverheadBytes), 1)
-	return int64(n), s.setNoreply(int64(n))
+	batchSize := max(batchBytes/(len(s.msg.body)+setOverheadBytes), 1)
+	return int64(batchSize), s.setNoreply(int64(batchSize))
 }
 
-// setNoreply sends n noreply sets, and then a version command, whose response shows that the server has read them.
-func (s *session) setNoreply(n int64) error {
-	for range n {
+// setNoreply sends count noreply sets, and then a version command, whose response shows that the server has read them.
+func (s *session) setNoreply(count int64) error {
+	for range count {
 		s.memcache().AppendSetNoreply(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
 		s.advanceSequence()
 		if s.Pending() >= sendBytes {
@@ -249,8 +249,8 @@ func (s *session) metaBatch() int64 { return int64(max(min(64, 512<<10/len(s.msg
 
 // metaSet enqueues a batch of messages with memcached's meta set command, "ms", and returns their number.
 func metaSet(s *session) (int64, error) {
-	n := s.metaBatch()
-	for range n {
+	batchSize := s.metaBatch()
+	for range batchSize {
 		s.memcache().AppendMetaSet(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
 		s.advanceSequence()
 	}
@@ -263,48 +263,48 @@ func metaSet(s *session) (int64, error) {
 	if body != nil {
 		err = errors.New("a batch of ms was answered by a value")
 	}
-	return n, err
+	return batchSize, err
 }
 
 // metaTake gets, verifies and deletes a batch of messages in one round trip, with memcached's meta commands. It returns
 // how many it took, which is 0 if none is left.
 func metaTake(s *session) (int64, error) {
-	n := s.nextBatchSize(s.metaBatch())
-	if n == 0 {
+	requested := s.nextBatchSize(s.metaBatch())
+	if requested == 0 {
 		return 0, nil
 	}
 
-	for i := range n {
+	for i := range requested {
 		s.memcache().AppendMetaTake(s.key(s.taken + i))
 	}
 	if err := s.memcache().FlushMeta(); err != nil {
 		return 0, err
 	}
 
-	took, err := s.receiveMetaBatch()
+	received, err := s.receiveMetaBatch()
 	if err != nil {
-		return took, err
+		return received, err
 	}
-	if took < n {
-		return took, s.shortfallError()
+	if received < requested {
+		return received, s.shortfallError()
 	}
-	return took, nil
+	return received, nil
 }
 
 // receiveMetaBatch reads and verifies messages until the batch ends, and returns their number, even with an error.
-func (s *session) receiveMetaBatch() (took int64, err error) {
+func (s *session) receiveMetaBatch() (received int64, err error) {
 	for {
 		body, flags, err := s.ReadValue()
 		if err != nil {
-			return took, err
+			return received, err
 		}
 		if body == nil { // the end of the batch
-			return took, nil
+			return received, nil
 		}
 		if _, err := s.verifyAndCount(body, flags); err != nil {
-			return took, err
+			return received, err
 		}
-		took++
+		received++
 	}
 }
 
@@ -323,16 +323,16 @@ func (s *session) fill(n int64) error {
 	return nil
 }
 
-// setMany stores n messages in one round trip.
-func (s *session) setMany(n int64) error {
-	for range n {
+// setMany stores count messages in one round trip.
+func (s *session) setMany(count int64) error {
+	for range count {
 		s.AppendSet(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
 		s.sent++
 	}
 	if err := s.Flush(); err != nil {
 		return err
 	}
-	for range n {
+	for range count {
 		if err := s.ReadStored(); err != nil {
 			return err
 		}
@@ -387,47 +387,47 @@ func (s *session) drainFrom(key func(sequence int64) []byte, maxBatchSize int64)
 	}
 }
 
-// takeMany gets, verifies and acks up to n of the session's next messages, and returns how many arrived.
-func (s *session) takeMany(n int64, key func(sequence int64) []byte) (int64, error) {
+// takeMany gets, verifies and acks up to count of the session's next messages, and returns how many arrived.
+func (s *session) takeMany(count int64, key func(sequence int64) []byte) (int64, error) {
 	first := s.taken
 	batchKey := func(i int64) []byte { return key(first + i) }
-	ids, err := s.getMany(n, batchKey)
+	ids, err := s.getMany(count, batchKey)
 	if err != nil {
 		return 0, err
 	}
 
-	took := int64(len(ids))
-	return took, s.ackMany(took, batchKey)
+	received := int64(len(ids))
+	return received, s.ackMany(received, batchKey)
 }
 
-// ackMany pipelines n deletes, each of which must find a message.
-func (s *session) ackMany(n int64, key func(i int64) []byte) error {
-	for i := range n {
+// ackMany pipelines count deletes, each of which must find a message.
+func (s *session) ackMany(count int64, key func(i int64) []byte) error {
+	for i := range count {
 		s.AppendDelete(key(i))
 	}
-	if n > 0 {
+	if count > 0 {
 		if err := s.Flush(); err != nil {
 			return err
 		}
 	}
-	for range n {
-		if ok, err := s.ReadDeleted(); err != nil || !ok {
+	for range count {
+		if found, err := s.ReadDeleted(); err != nil || !found {
 			return errors.Join(err, errMissing)
 		}
 	}
 	return nil
 }
 
-// getMany pipelines n gets, and returns the numbers of the messages that arrive. It does not ack them.
-func (s *session) getMany(n int64, key func(i int64) []byte) (ids []int64, err error) {
-	for i := range n {
+// getMany pipelines count gets, and returns the numbers of the messages that arrive. It does not ack them.
+func (s *session) getMany(count int64, key func(i int64) []byte) (ids []int64, err error) {
+	for i := range count {
 		s.AppendGet(key(i), s.load.minGetTimeout)
 	}
 	if err := s.Flush(); err != nil {
 		return nil, err
 	}
 
-	for range n {
+	for range count {
 		body, flags, err := s.ReadValue()
 		if err != nil {
 			return nil, err

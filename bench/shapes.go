@@ -93,23 +93,23 @@ func (c *shapeCase) String() string {
 // c.shape is the order in which the messages arrive and leave, such as FIFO or by priority. The CPU times and pauses
 // are added to the results in c, which keeps only the latest round's disk writes.
 func (c *shapeCase) measure(ctx context.Context, e *env, msg *message) error {
-	s, err := c.startServer(ctx, e)
+	srv, err := c.startServer(ctx, e)
 	if err != nil {
 		return err
 	}
 	defer func() {
-		s.proc.kill() // a clean shutdown would only take time
-		s.stop()
+		srv.proc.kill() // a clean shutdown would only take time
+		srv.stop()
 	}()
 
-	backlog, err := openBacklog(ctx, s, shapeConnections, c.shape, c.n, msg)
+	backlog, err := openBacklog(ctx, srv, shapeConnections, c.shape, c.n, msg)
 	if err != nil {
 		return err
 	}
 	defer backlog.close()
 
 	// The bystander is a light load on another queue. Its latencies show how much the backlog delays unrelated jobs.
-	bystander, err := openBystander(ctx, s, newLatencies())
+	bystander, err := openBystander(ctx, srv, newLatencies())
 	if err != nil {
 		return err
 	}
@@ -142,27 +142,27 @@ type shapeRound struct {
 
 // fill enqueues the backlog, and records the server's CPU time per message and its I/O counters afterwards.
 func (r *shapeRound) fill(ctx context.Context, e *env) (err error) {
-	l := r.backlog
-	if r.fillCPU, err = r.measurePhaseCPU(ctx, e, "fill", l.fill); err != nil {
+	backlog := r.backlog
+	if r.fillCPU, err = r.measurePhaseCPU(ctx, e, "fill", backlog.fill); err != nil {
 		return err
 	}
-	r.writes.payloadBytes = l.msg.payloadBytes(l.n)
-	r.writes.afterFill, err = l.proc.fileIO()
+	r.writes.payloadBytes = backlog.msg.payloadBytes(backlog.n)
+	r.writes.afterFill, err = backlog.proc.fileIO()
 	return err
 }
 
 // restart kills the server, starts it again and reconnects.
 func (r *shapeRound) restart(ctx context.Context, e *env) (err error) {
-	s := r.backlog.server
-	if err := crashAndRestart(ctx, e, s); err != nil {
+	srv := r.backlog.server
+	if err := crashAndRestart(ctx, e, srv); err != nil {
 		return err
 	}
 
 	// The new process's counters start at zero, so they show what the recovery has cost.
-	if r.writes.afterRestart, err = s.proc.fileIO(); err != nil {
+	if r.writes.afterRestart, err = srv.proc.fileIO(); err != nil {
 		return err
 	}
-	if r.restartCPU, err = s.proc.cpu(); err != nil {
+	if r.restartCPU, err = srv.proc.cpu(); err != nil {
 		return err
 	}
 
@@ -175,17 +175,17 @@ func (r *shapeRound) restart(ctx context.Context, e *env) (err error) {
 // drain consumes the backlog, and checks that no message is lost or left. It records the server's CPU time per message
 // and its I/O counters afterwards.
 func (r *shapeRound) drain(ctx context.Context, e *env) (err error) {
-	l := r.backlog
-	if r.drainCPU, err = r.measurePhaseCPU(ctx, e, "drain", l.drain); err != nil {
+	backlog := r.backlog
+	if r.drainCPU, err = r.measurePhaseCPU(ctx, e, "drain", backlog.drain); err != nil {
 		return err
 	}
-	if err := errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0)); err != nil {
+	if err := errors.Join(backlog.checkAllReceived(), backlog.checkCount(ctx, 0)); err != nil {
 		return err
 	}
 
 	// Wait, so that the bytes written can include the last checkpoint.
 	time.Sleep(r.shapeCase.settle)
-	r.writes.afterDrain, err = l.proc.fileIO()
+	r.writes.afterDrain, err = backlog.proc.fileIO()
 	return err
 }
 
@@ -212,47 +212,47 @@ func (c *shapeCase) startServer(ctx context.Context, e *env) (*server, error) {
 }
 
 // record adds a finished round to the results.
-func (c *shapeCase) record(r *shapeRound) {
-	c.writes = r.writes
-	c.fill = append(c.fill, r.fillCPU)
-	c.drain = append(c.drain, r.drainCPU)
-	c.restart = append(c.restart, ratio(r.restartCPU.Seconds()))
-	c.recordPauses(r.backlog, r.bystander.waits)
+func (c *shapeCase) record(round *shapeRound) {
+	c.writes = round.writes
+	c.fill = append(c.fill, round.fillCPU)
+	c.drain = append(c.drain, round.drainCPU)
+	c.restart = append(c.restart, ratio(round.restartCPU.Seconds()))
+	c.recordPauses(round.backlog, round.bystander.waits)
 }
 
 // recordPauses adds a round's slowest round trips and its bystander's waits to the results.
-func (c *shapeCase) recordPauses(l *backlogLoad, waits *latencies) {
+func (c *shapeCase) recordPauses(backlog *backlogLoad, waits *latencies) {
 	c.bystander.merge(waits)
 	c.p99 = append(c.p99, ratio(waits.percentile(99).Seconds()*1000))
-	for _, w := range l.workers {
-		c.stall = max(c.stall, w.stall)
-		c.slowestGetBatch = max(c.slowestGetBatch, w.slowestGetBatch)
+	for _, worker := range backlog.workers {
+		c.stall = max(c.stall, worker.stall)
+		c.slowestGetBatch = max(c.slowestGetBatch, worker.slowestGetBatch)
 	}
 }
 
 // phase runs do while it samples memory and prints progress. It returns the server's CPU time per message in µs.
-func (c *shapeCase) phase(e *env, name string, l *backlogLoad, do func() error) (ratio, error) {
-	before, err := l.proc.cpu()
+func (c *shapeCase) phase(e *env, name string, backlog *backlogLoad, do func() error) (ratio, error) {
+	cpuBefore, err := backlog.proc.cpu()
 	if err != nil {
 		return 0, err
 	}
 
 	began := time.Now()
-	if err := c.runSampled(e, name, l, do); err != nil {
+	if err := c.runSampled(e, name, backlog, do); err != nil {
 		return 0, fmt.Errorf("%s: %w", name, err)
 	}
-	c.peak = max(c.peak, l.proc.sampleAnon())
+	c.peak = max(c.peak, backlog.proc.sampleAnon())
 
-	after, err := l.proc.cpu()
+	cpuAfter, err := backlog.proc.cpu()
 	if err != nil {
 		return 0, err
 	}
-	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, duration(time.Since(began)), duration(after-before), l.proc.peakAnon)
-	return ratio((after - before).Microseconds()) / ratio(c.n), nil
+	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, duration(time.Since(began)), duration(cpuAfter-cpuBefore), backlog.proc.peakAnon)
+	return ratio((cpuAfter - cpuBefore).Microseconds()) / ratio(c.n), nil
 }
 
 // runSampled samples the server's memory and prints the progress of the phase name until do returns.
-func (c *shapeCase) runSampled(e *env, name string, l *backlogLoad, do func() error) error {
+func (c *shapeCase) runSampled(e *env, name string, backlog *backlogLoad, do func() error) error {
 	done := make(chan error)
 	go func() { done <- do() }()
 
@@ -261,9 +261,9 @@ func (c *shapeCase) runSampled(e *env, name string, l *backlogLoad, do func() er
 	for {
 		select {
 		case <-sample:
-			l.proc.sampleAnon()
+			backlog.proc.sampleAnon()
 		case <-progress:
-			fmt.Fprintf(e.stderr, "shapes: %v: %s at %v\n", c, name, count(l.progress.Load()))
+			fmt.Fprintf(e.stderr, "shapes: %v: %s at %v\n", c, name, count(backlog.progress.Load()))
 		case err := <-done:
 			return err
 		}
@@ -271,18 +271,18 @@ func (c *shapeCase) runSampled(e *env, name string, l *backlogLoad, do func() er
 }
 
 // crashAndRestart kills qserver or Redis, and waits until it has recovered its data.
-func crashAndRestart(ctx context.Context, e *env, s *server) error {
-	if s.isQserver {
-		return s.restart(ctx, e, withSIGKILL)
+func crashAndRestart(ctx context.Context, e *env, srv *server) error {
+	if srv.isQserver {
+		return srv.restart(ctx, e, withSIGKILL)
 	}
-	s.proc.kill()
-	return s.exec(ctx, e, s.proc.cmd.Path, s.proc.cmd.Args[1:], func() bool {
-		c, err := s.dial(ctx)
+	srv.proc.kill()
+	return srv.exec(ctx, e, srv.proc.cmd.Path, srv.proc.cmd.Args[1:], func() bool {
+		conn, err := srv.dial(ctx)
 		if err != nil {
 			return false
 		}
-		defer c.Close()
-		_, _, err = c.Get([]byte("absent"), noWait) // fails while Redis is loading
+		defer conn.Close()
+		_, _, err = conn.Get([]byte("absent"), noWait) // fails while Redis is loading
 		return err == nil
 	})
 }
@@ -317,20 +317,20 @@ func (e *env) newShapeTable(name string, columns ...string) *table {
 
 // reportShapeCosts adds the table of each case's CPU time and memory.
 func reportShapeCosts(e *env, cases []*shapeCase) {
-	t := e.newShapeTable("Server CPU time and peak anonymous memory",
+	costs := e.newShapeTable("Server CPU time and peak anonymous memory",
 		"fill, µs each", "drain, µs each", "restart, s", "memory")
-	for _, c := range cases {
-		c.addRow(t, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
+	for _, result := range cases {
+		result.addRow(costs, spreadOf(result.fill), spreadOf(result.drain), spreadOf(result.restart), result.peak)
 	}
 }
 
 // reportShapePauses adds the table of each case's slowest round trip and slowest pipelined batch of gets. It also shows
 // the waits of bystanders, which are unrelated jobs that pass through another queue meanwhile.
 func reportShapePauses(e *env, cases []*shapeCase) {
-	t := e.newShapeTable("Pauses",
+	pauses := e.newShapeTable("Pauses",
 		"slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
-	for _, c := range cases {
-		c.addPauseRow(t)
+	for _, result := range cases {
+		result.addPauseRow(pauses)
 	}
 }
 
@@ -349,28 +349,28 @@ func reportShapeRatios(e *env, cases []*shapeCase) {
 	columns := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
 	byShape := e.newShapeTable("Relative to "+fifoShape, columns...)
 	bySize := e.newShapeTable("Relative to the first size", columns...)
-	for _, c := range cases {
-		sameSizeFIFO := c.baselines(cases, fifoShape, c.n)
-		c.addRatioRows(e, byShape, sameSizeFIFO, shapeTargetsNote)
+	for _, result := range cases {
+		sameSizeFIFO := result.baselines(cases, fifoShape, result.n)
+		result.addRatioRows(e, byShape, sameSizeFIFO, shapeTargetsNote)
 
-		sameShapeFirstSize := c.baselines(cases, c.shape.name, cases[0].n)
-		c.addRatioRows(e, bySize, sameShapeFirstSize, sizeTargetsNote)
+		sameShapeFirstSize := result.baselines(cases, result.shape.name, cases[0].n)
+		result.addRatioRows(e, bySize, sameShapeFirstSize, sizeTargetsNote)
 	}
 }
 
 // addPauseRow adds the slowest round trips and the bystander's waits to t.
 func (c *shapeCase) addPauseRow(t *table) {
-	var gets any // a sorted set has none
+	var slowestGets any // a sorted set has none
 	if c.slowestGetBatch > 0 {
-		gets = duration(c.slowestGetBatch)
+		slowestGets = duration(c.slowestGetBatch)
 	}
-	c.addRow(t, duration(c.stall), gets, duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)), count(c.bystander.count()))
+	c.addRow(t, duration(c.stall), slowestGets, duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)), count(c.bystander.count()))
 }
 
 // baselines returns the other cases of the same server that have the given shape and size.
-func (c *shapeCase) baselines(cases []*shapeCase, shape string, n int64) (found []*shapeCase) {
+func (c *shapeCase) baselines(cases []*shapeCase, shape string, messageCount int64) (found []*shapeCase) {
 	for _, base := range cases {
-		matches := base.target.name == c.target.name && base.shape.name == shape && base.n == n
+		matches := base.target.name == c.target.name && base.shape.name == shape && base.n == messageCount
 		if matches && base != c {
 			found = append(found, base)
 		}

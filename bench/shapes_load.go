@@ -45,9 +45,9 @@ const (
 
 var randomPriority = keyOption{name: "/pri=", value: func(w *batchWorker) int64 { return int64(w.random.Uint32()) }}
 
-// inGroups spreads the messages evenly over n groups.
-func inGroups(n int64) keyOption {
-	return keyOption{name: "/group=tenant", value: func(w *batchWorker) int64 { return w.id(w.sent) % n }}
+// inGroups spreads the messages evenly over groupCount groups.
+func inGroups(groupCount int64) keyOption {
+	return keyOption{name: "/group=tenant", value: func(w *batchWorker) int64 { return w.id(w.sent) % groupCount }}
 }
 
 var bury = keyOption{name: "/bury"}
@@ -79,8 +79,8 @@ var allShapes = []shape{
 }
 
 func describeShapes() (text string) {
-	for _, s := range allShapes {
-		text += fmt.Sprintf("\n  %-11s %s", s.name, s.about)
+	for _, shape := range allShapes {
+		text += fmt.Sprintf("\n  %-11s %s", shape.name, shape.about)
 	}
 	return text
 }
@@ -109,29 +109,29 @@ type batchWorker struct {
 	slowestGetBatch time.Duration // the longest round trip of a batch of gets
 }
 
-// openBacklog opens connections to s that can fill and drain a backlog of n messages. shape determines the order in
+// openBacklog opens connections to srv that can fill and drain a backlog of messageCount messages. shape determines the order in
 // which these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
-func openBacklog(ctx context.Context, s *server, connections int, shape shape, n int64, msg *message) (*backlogLoad, error) {
-	o := loadOptions{layout: oneQueue, queue: "shapes", queues: shape.queues, msg: msg}
+func openBacklog(ctx context.Context, srv *server, connections int, shape shape, messageCount int64, msg *message) (*backlogLoad, error) {
+	options := loadOptions{layout: oneQueue, queue: "shapes", queues: shape.queues, msg: msg}
 	if shape.queues > 0 {
-		o.layout = manyQueues
+		options.layout = manyQueues
 	}
-	opened, err := s.openLoad(ctx, connections, o)
+	opened, err := srv.openLoad(ctx, connections, options)
 	if err != nil {
 		return nil, err
 	}
 
-	l := &backlogLoad{
+	backlog := &backlogLoad{
 		load:             opened,
 		shape:            shape,
-		n:                n,
-		isRedisSortedSet: !s.isQserver && shape.redis == redisSortedSet,
+		n:                messageCount,
+		isRedisSortedSet: !srv.isQserver && shape.redis == redisSortedSet,
 		began:            time.Now(),
 	}
-	for i, session := range l.sessions {
-		l.workers = append(l.workers, &batchWorker{session: session, backlog: l, random: rand.New(rand.NewPCG(1, uint64(i)))})
+	for i, session := range backlog.sessions {
+		backlog.workers = append(backlog.workers, &batchWorker{session: session, backlog: backlog, random: rand.New(rand.NewPCG(1, uint64(i)))})
 	}
-	return l, nil
+	return backlog, nil
 }
 
 // fill enqueues the backlog. If the shape has a fail option, it also delivers and fails each message once.
@@ -195,10 +195,10 @@ func (w *batchWorker) shortDelay() time.Duration {
 }
 
 // withOption returns key with the option appended. The result is valid until the next call.
-func (w *batchWorker) withOption(key []byte, o keyOption) []byte {
-	w.buffer = append(append(w.buffer[:0], key...), o.name...)
-	if o.value != nil {
-		w.buffer = append(strconv.AppendInt(w.buffer, o.value(w), 10), o.unit...)
+func (w *batchWorker) withOption(key []byte, option keyOption) []byte {
+	w.buffer = append(append(w.buffer[:0], key...), option.name...)
+	if option.value != nil {
+		w.buffer = append(strconv.AppendInt(w.buffer, option.value(w), 10), option.unit...)
 	}
 	return w.buffer
 }
@@ -213,11 +213,11 @@ func (w *batchWorker) reservationKey(getID int64) []byte {
 
 func (w *batchWorker) recordStall(since time.Time) { w.stall = max(w.stall, time.Since(since)) }
 
-// exchange sends the n pending commands and reads their replies.
-func (w *batchWorker) exchange(n int, read func() error) error {
+// exchange sends the count pending commands and reads their replies.
+func (w *batchWorker) exchange(count int, read func() error) error {
 	defer w.recordStall(time.Now())
 	err := w.Flush()
-	for ; n > 0 && err == nil; n-- {
+	for ; count > 0 && err == nil; count-- {
 		err = read()
 	}
 	return err
@@ -226,8 +226,8 @@ func (w *batchWorker) exchange(n int, read func() error) error {
 // enqueue stores the worker's next batch. It returns false if the worker had already stored its share.
 func (w *batchWorker) enqueue() (more bool, err error) {
 	shape := &w.backlog.shape
-	n := min(workerBatchSize, w.shareOf(w.backlog.n)-w.sent)
-	for range n {
+	batchSize := min(workerBatchSize, w.shareOf(w.backlog.n)-w.sent)
+	for range batchSize {
 		key, body := w.key(w.sent), w.msg.bodyOf(w.id(w.sent))
 		switch {
 		case w.backlog.isRedisSortedSet:
@@ -241,13 +241,13 @@ func (w *batchWorker) enqueue() (more bool, err error) {
 		}
 		w.sent++
 	}
-	w.backlog.progress.Add(n)
-	return n > 0, w.exchange(int(n), w.ReadStored)
+	w.backlog.progress.Add(batchSize)
+	return batchSize > 0, w.exchange(int(batchSize), w.ReadStored)
 }
 
-// consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option o, such as
+// consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option option, such as
 // "/bury". It returns false if no message arrived.
-func (w *batchWorker) consume(o keyOption) (more bool, err error) {
+func (w *batchWorker) consume(option keyOption) (more bool, err error) {
 	heldBefore := len(w.heldGetIDs)
 	err = w.holdBatch()
 	more = len(w.heldGetIDs) > heldBefore
@@ -256,15 +256,15 @@ func (w *batchWorker) consume(o keyOption) (more bool, err error) {
 	}
 
 	// While messages keep coming, leave shape.held of them reserved, so that they can be acked in random order.
-	n := len(w.heldGetIDs)
+	deleteCount := len(w.heldGetIDs)
 	if more {
-		n -= w.backlog.shape.held
+		deleteCount -= w.backlog.shape.held
 	}
-	if n <= 0 {
+	if deleteCount <= 0 {
 		return more, nil
 	}
 
-	return more, w.deleteHeld(n, o)
+	return more, w.deleteHeld(deleteCount, option)
 }
 
 // holdBatch sends a batch of gets, and verifies the messages that they reserve.
@@ -297,18 +297,18 @@ func (w *batchWorker) readGetReply() error {
 	return err
 }
 
-// deleteHeld deletes n reservations with the key option o: random ones if the shape holds any back, or else the oldest.
-func (w *batchWorker) deleteHeld(n int, o keyOption) error {
-	for range n {
+// deleteHeld deletes count reservations with the key option option: random ones if the shape holds any back, or else the oldest.
+func (w *batchWorker) deleteHeld(count int, option keyOption) error {
+	for range count {
 		if w.backlog.shape.held > 0 {
 			i := w.random.IntN(len(w.heldGetIDs))
 			w.heldGetIDs[0], w.heldGetIDs[i] = w.heldGetIDs[i], w.heldGetIDs[0]
 		}
-		w.AppendDelete(w.withOption(w.reservationKey(w.heldGetIDs[0]), o))
+		w.AppendDelete(w.withOption(w.reservationKey(w.heldGetIDs[0]), option))
 		w.heldGetIDs = w.heldGetIDs[1:]
 	}
-	w.backlog.progress.Add(int64(n))
-	return w.exchange(n, func() error {
+	w.backlog.progress.Add(int64(count))
+	return w.exchange(count, func() error {
 		if ok, err := w.ReadDeleted(); !ok {
 			return cmp.Or(err, errMissing)
 		}
@@ -321,8 +321,8 @@ func (w *batchWorker) deleteHeld(n int, o keyOption) error {
 func (w *batchWorker) replenish() (more bool, err error) {
 	if w.backlog.shape.needsKick {
 		defer w.recordStall(time.Now())
-		n, err := w.memcache().Kick(w.currentKey, 100*workerBatchSize)
-		return n > 0, err
+		kicked, err := w.memcache().Kick(w.currentKey, 100*workerBatchSize)
+		return kicked > 0, err
 	}
 
 	allConsumed := w.backlog.progress.Load() >= w.backlog.n
@@ -336,10 +336,10 @@ func (w *batchWorker) replenish() (more bool, err error) {
 
 func (w *batchWorker) pop() (more bool, err error) {
 	defer w.recordStall(time.Now())
-	n, err := w.SortedSet().Pop(w.currentKey, workerBatchSize, func(body []byte) error {
+	popped, err := w.SortedSet().Pop(w.currentKey, workerBatchSize, func(body []byte) error {
 		_, err := w.verifyAndCount(body, 0)
 		return err
 	})
-	w.backlog.progress.Add(n)
-	return n > 0, err
+	w.backlog.progress.Add(popped)
+	return popped > 0, err
 }

@@ -11,19 +11,19 @@ import (
 type fileIO struct{ written, read size }
 
 // fileIO reads the process's I/O counters from /proc. It fails on systems other than Linux.
-func (p *process) fileIO() (io fileIO, err error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.cmd.Process.Pid))
+func (p *process) fileIO() (counters fileIO, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.cmd.Process.Pid))
 	if err != nil {
-		return io, fmt.Errorf("bytes written: %w", err)
+		return counters, fmt.Errorf("bytes written: %w", err)
 	}
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(string(text)) {
 		name, rest, _ := strings.Cut(line, ":")
-		if field := map[string]*size{"write_bytes": &io.written, "rchar": &io.read}[name]; field != nil {
+		if field := map[string]*size{"write_bytes": &counters.written, "rchar": &counters.read}[name]; field != nil {
 			n, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
 			*field = size(n)
 		}
 	}
-	return io, nil
+	return counters, nil
 }
 
 // shapeWrites are the counters of one round, each since the start of its process.
@@ -35,29 +35,29 @@ type shapeWrites struct {
 // mixedMessage returns a template for bodies whose sizes are spread evenly from minBytes to maxBytes. A body's size
 // looks random, but depends only on its message number, so that the receiver can verify it.
 func mixedMessage(minBytes, maxBytes int) *message {
-	m := newMessage(max(minBytes, maxBytes))
+	msg := newMessage(max(minBytes, maxBytes))
 	if maxBytes > minBytes {
 		sizeCount := uint64(maxBytes - minBytes + 1)
-		m.length = func(n int64) int64 { return int64(minBytes) + int64(scramble(n)%sizeCount) }
+		msg.length = func(id int64) int64 { return int64(minBytes) + int64(scramble(id)%sizeCount) }
 	}
-	return m
+	return msg
 }
 
 // scramble hashes n to 56 bits. The multipliers are those of the SplitMix64 generator.
 func scramble(n int64) uint64 {
-	h := uint64(n) * 0x9e3779b97f4a7c15
-	h ^= h >> 30
-	h *= 0xbf58476d1ce4e5b9
-	h ^= h >> 27
-	return h >> 8
+	hash := uint64(n) * 0x9e3779b97f4a7c15
+	hash ^= hash >> 30
+	hash *= 0xbf58476d1ce4e5b9
+	hash ^= hash >> 27
+	return hash >> 8
 }
 
-// payloadBytes returns the total size of the first n bodies.
-func (m *message) payloadBytes(n int64) (total size) {
+// payloadBytes returns the total size of the first messageCount bodies.
+func (m *message) payloadBytes(messageCount int64) (total size) {
 	if m.length == nil {
-		return size(n) * size(len(m.body))
+		return size(messageCount) * size(len(m.body))
 	}
-	for i := range n {
+	for i := range messageCount {
 		total += size(m.length(i))
 	}
 	return total
@@ -69,22 +69,22 @@ func reportWrites(e *env, cases []*shapeCase) {
 		"shape", "messages", "server", "payload",
 		"fill", "restart", "drain", "total",
 		"restart reads", "restart writes")
-	for _, c := range cases {
-		w := c.writes
-		if w.payloadBytes <= 0 || !c.target.isQserver {
+	for _, result := range cases {
+		writes := result.writes
+		if writes.payloadBytes <= 0 || !result.target.isQserver {
 			continue
 		}
 
 		// The counters belong to the process, so they begin again at zero with the restart.
-		fill := w.afterFill.written
-		restart := w.afterRestart.written
-		drain := w.afterDrain.written - restart
+		fill := writes.afterFill.written
+		restart := writes.afterRestart.written
+		drain := writes.afterDrain.written - restart
 		total := fill + restart + drain
 
-		perPayloadByte := func(written size) ratio { return ratio(written) / ratio(w.payloadBytes) }
+		perPayloadByte := func(written size) ratio { return ratio(written) / ratio(writes.payloadBytes) }
 		t.row(
-			c.shape.name, count(c.n), c.target.name, w.payloadBytes,
+			result.shape.name, count(result.n), result.target.name, writes.payloadBytes,
 			perPayloadByte(fill), perPayloadByte(restart), perPayloadByte(drain), perPayloadByte(total),
-			w.afterRestart.read, w.afterRestart.written)
+			writes.afterRestart.read, writes.afterRestart.written)
 	}
 }

@@ -26,23 +26,23 @@ func slowDisk(delay time.Duration) []string {
 }
 
 // startServer is startProcess with the delay of -fsync-delay.
-func (e *env) startServer(ctx context.Context, log, path string, args ...string) (*process, error) {
+func (e *env) startServer(ctx context.Context, logFile, path string, args ...string) (*process, error) {
 	wrapper := slowDisk(e.fsyncDelay)
-	line := slices.Concat(wrapper, []string{path}, args)
-	p, err := startProcess(ctx, log, line[0], line[1:]...)
+	commandLine := slices.Concat(wrapper, []string{path}, args)
+	proc, err := startProcess(ctx, logFile, commandLine[0], commandLine[1:]...)
 	if err == nil {
-		p.cmd.Path, p.cmd.Args = path, line[len(wrapper):] // for messages and restarts
+		proc.cmd.Path, proc.cmd.Args = path, commandLine[len(wrapper):] // for messages and restarts
 	}
-	return p, err
+	return proc, err
 }
 
 // parseFsyncDelay reads the value of -fsync-delay.
-func parseFsyncDelay(s string) (time.Duration, error) {
-	d, err := time.ParseDuration(s)
-	if err != nil || (d != 0 && d < time.Microsecond) {
+func parseFsyncDelay(value string) (time.Duration, error) {
+	delay, err := time.ParseDuration(value)
+	if err != nil || (delay != 0 && delay < time.Microsecond) {
 		return 0, errors.New("expected 0, or a duration of at least 1us such as 2ms")
 	}
-	return d, nil
+	return delay, nil
 }
 
 // checkFsyncDelay returns an error unless the delay can be added to the fsyncs of every server.

@@ -27,21 +27,21 @@ type packet struct {
 
 // startSlowLink forwards connections to the server until ctx ends.
 func startSlowLink(ctx context.Context, server string, delay time.Duration) (*slowLink, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	context.AfterFunc(ctx, func() { ln.Close() })
+	context.AfterFunc(ctx, func() { listener.Close() })
 
-	l := &slowLink{addr: ln.Addr().String(), server: server, delay: delay, inFlight: make(chan packet, 4096), delays: newLatencies()}
-	go l.accept(ctx, ln)
-	go l.deliver(ctx)
-	return l, nil
+	link := &slowLink{addr: listener.Addr().String(), server: server, delay: delay, inFlight: make(chan packet, 4096), delays: newLatencies()}
+	go link.accept(ctx, listener)
+	go link.deliver(ctx)
+	return link, nil
 }
 
-func (l *slowLink) accept(ctx context.Context, ln net.Listener) {
+func (l *slowLink) accept(ctx context.Context, listener net.Listener) {
 	for {
-		conn, err := ln.Accept()
+		conn, err := listener.Accept()
 		if err != nil {
 			return
 		}
@@ -82,9 +82,9 @@ func (l *slowLink) readRequests(ctx context.Context, conn, server net.Conn) {
 func (l *slowLink) deliver(ctx context.Context) {
 	for {
 		select {
-		case p := <-l.inFlight:
-			if err := l.send(p); err != nil {
-				p.to.Close()
+		case request := <-l.inFlight:
+			if err := l.send(request); err != nil {
+				request.to.Close()
 			}
 		case <-ctx.Done():
 			return
@@ -93,16 +93,16 @@ func (l *slowLink) deliver(ctx context.Context) {
 }
 
 // send writes a packet when it is due.
-func (l *slowLink) send(p packet) error {
-	if len(p.data) == 0 {
+func (l *slowLink) send(request packet) error {
+	if len(request.data) == 0 {
 		return io.EOF
 	}
-	if err := sleepUntil(p.sent.Add(l.delay)); err != nil {
+	if err := sleepUntil(request.sent.Add(l.delay)); err != nil {
 		return err
 	}
 
-	l.delays.add(time.Since(p.sent))
-	_, err := p.to.Write(p.data)
+	l.delays.add(time.Since(request.sent))
+	_, err := request.to.Write(request.data)
 	return err
 }
 

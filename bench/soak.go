@@ -117,10 +117,10 @@ func soakTargets(base target) []target {
 // runSoakDeployments runs the deployments at the same time, and prints each failure at once.
 func runSoakDeployments(ctx context.Context, e *env, deployments []*soakDeployment, rate int) error {
 	progress := log.New(e.stderr, "soak: ", 0).Printf
-	return inParallel(deployments, func(d *soakDeployment) error {
-		if err := d.run(ctx, e, rate, progress); err != nil {
-			progress("%s has failed: %v", d.name, err) // the others may run for a long time yet
-			return fmt.Errorf("%s: %w", d.name, err)
+	return inParallel(deployments, func(deployment *soakDeployment) error {
+		if err := deployment.run(ctx, e, rate, progress); err != nil {
+			progress("%s has failed: %v", deployment.name, err) // the others may run for a long time yet
+			return fmt.Errorf("%s: %w", deployment.name, err)
 		}
 		return nil
 	})
@@ -149,20 +149,20 @@ func (d *soakDeployment) run(ctx context.Context, e *env, rate int, progress fun
 func (d *soakDeployment) sampleAndRestart(ctx context.Context, e *env, work *soak.Workload, progress func(string, ...any)) error {
 	d.samples = make(map[string][]int64)
 	began := time.Now()
-	for i := 1; i <= soakSamples; i++ {
-		sampleTime := began.Add(e.window * time.Duration(i) / soakSamples)
+	for sampleNumber := 1; sampleNumber <= soakSamples; sampleNumber++ {
+		sampleTime := began.Add(e.window * time.Duration(sampleNumber) / soakSamples)
 		if err := sleep(ctx, time.Until(sampleTime)); err != nil {
 			return err
 		}
 		if err := d.sample(ctx); err != nil {
 			return err
 		}
-		if err := d.restartAfterSample(ctx, e, work, i); err != nil {
+		if err := d.restartAfterSample(ctx, e, work, sampleNumber); err != nil {
 			return err
 		}
 
 		// The deployments run side by side, so only the one without restarts prints the progress.
-		if len(d.serversToRestart) == 0 && i%3 == 0 {
+		if len(d.serversToRestart) == 0 && sampleNumber%3 == 0 {
 			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
 		}
 	}
@@ -196,11 +196,11 @@ func (d *soakDeployment) workloadOptions(dir string, rate int) soak.Options {
 	file := filepath.Join(dir, d.name+".backup")
 	backup := func(ctx context.Context) error { return backUpAndCheck(ctx, binary, admin, file) }
 
-	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(d.serversToRestart) > 0, Backup: backup}
-	for _, s := range d.members {
-		o.Addresses = append(o.Addresses, s.addr)
+	options := soak.Options{Admin: admin, Rate: rate, Restarts: len(d.serversToRestart) > 0, Backup: backup}
+	for _, node := range d.members {
+		options.Addresses = append(options.Addresses, node.addr)
 	}
-	return o
+	return options
 }
 
 // backUpAndCheck writes a backup of the server at admin to file, checks it and removes it.
@@ -251,34 +251,34 @@ func (d *soakDeployment) awaitSameCount(ctx context.Context, queue string) error
 // the first node, so that this is always sampled in the same role.
 func (d *soakDeployment) restart(ctx context.Context, e *env, restartIndex int) error {
 	// Each server in turn is restarted twice: first with SIGTERM, and then with SIGKILL.
-	s := d.serversToRestart[(restartIndex/2)%len(d.serversToRestart)]
+	node := d.serversToRestart[(restartIndex/2)%len(d.serversToRestart)]
 	useSIGKILL := restartIndex%2 == 1
 
-	if err := d.lead(ctx, s); err != nil {
+	if err := d.lead(ctx, node); err != nil {
 		return err
 	}
-	if s.proc.exited() {
-		return fmt.Errorf("the server has exited: %s", s.proc.logTail())
+	if node.proc.exited() {
+		return fmt.Errorf("the server has exited: %s", node.proc.logTail())
 	}
-	if err := s.restart(ctx, e, useSIGKILL); err != nil {
+	if err := node.restart(ctx, e, useSIGKILL); err != nil {
 		return err
 	}
 	return d.lead(ctx, d.members[0])
 }
 
-// lead transfers leadership to s and waits until it leads. It does nothing for a single server.
-func (d *soakDeployment) lead(ctx context.Context, s *server) (err error) {
+// lead transfers leadership to node and waits until it leads. It does nothing for a single server.
+func (d *soakDeployment) lead(ctx context.Context, node *server) (err error) {
 	if len(d.members) == 1 {
 		return nil
 	}
-	timeout := eventually(ctx, "the leadership is transferred", func() bool {
+	timeoutErr := eventually(ctx, "the leadership is transferred", func() bool {
 		var leader *server
-		if leader, err = d.members.awaitLeader(ctx); err == nil && leader != s {
-			err = leader.command(ctx, "cluster", "lead", s.clusterAddr)
+		if leader, err = d.members.awaitLeader(ctx); err == nil && leader != node {
+			err = leader.command(ctx, "cluster", "lead", node.clusterAddr)
 		}
-		return err == nil && leader == s
+		return err == nil && leader == node
 	})
-	return errors.Join(timeout, err)
+	return errors.Join(timeoutErr, err)
 }
 
 // sample appends the first server's current use of each of soakResources, such as its heap and goroutines, to
@@ -289,12 +289,12 @@ func (d *soakDeployment) sample(ctx context.Context) error {
 		return err
 	}
 
-	for _, r := range soakResources {
-		value, err := r.valueIn(text)
+	for _, resource := range soakResources {
+		value, err := resource.valueIn(text)
 		if err != nil {
-			return fmt.Errorf("metric %s: %w", r.metric, err)
+			return fmt.Errorf("metric %s: %w", resource.metric, err)
 		}
-		d.samples[r.metric] = append(d.samples[r.metric], int64(value))
+		d.samples[resource.metric] = append(d.samples[resource.metric], int64(value))
 	}
 	return nil
 }
@@ -322,8 +322,8 @@ func (r soakResource) valueIn(metrics string) (float64, error) {
 // was long enough to show leaks. In that case, it returns an error for each resource that keeps growing.
 func reportSoak(e *env, t target, deployments []*soakDeployment, judged bool) error {
 	columns := []string{"count"}
-	for _, d := range deployments {
-		columns = append(columns, d.name)
+	for _, deployment := range deployments {
+		columns = append(columns, deployment.name)
 	}
 	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.rounds), columns...)
 	addOutcomeRow(work, deployments, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
@@ -348,8 +348,8 @@ func reportSoak(e *env, t target, deployments []*soakDeployment, judged bool) er
 // addOutcomeRow adds a row to t with one count for each deployment.
 func addOutcomeRow(t *table, deployments []*soakDeployment, name string, value func(soak.Outcome) int) {
 	cells := []any{name}
-	for _, d := range deployments {
-		cells = append(cells, count(value(d.outcome)))
+	for _, deployment := range deployments {
+		cells = append(cells, count(value(deployment.outcome)))
 	}
 	t.row(cells...)
 }
@@ -358,10 +358,10 @@ func addOutcomeRow(t *table, deployments []*soakDeployment, name string, value f
 // for each deployment that ran too few jobs.
 func reportResourceTrends(e *env, deployments []*soakDeployment, judged bool) (err error) {
 	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
-	for _, d := range deployments {
-		growthErr := d.addTrendRows(resources)
+	for _, deployment := range deployments {
+		growthErr := deployment.addTrendRows(resources)
 		if judged {
-			err = errors.Join(err, growthErr, d.checkEnoughJobs())
+			err = errors.Join(err, growthErr, deployment.checkEnoughJobs())
 		}
 	}
 	return err
@@ -369,49 +369,49 @@ func reportResourceTrends(e *env, deployments []*soakDeployment, judged bool) (e
 
 // addTrendRows adds a row to t for each resource that has a trend, and returns an error for each that keeps growing.
 func (d *soakDeployment) addTrendRows(t *table) (err error) {
-	for _, r := range soakResources {
-		trend, ok := d.trendOf(r)
+	for _, resource := range soakResources {
+		trend, ok := d.trendOf(resource)
 		if !ok {
 			continue
 		}
 
-		first, second, last := r.cell(trend.Medians[0]), r.cell(trend.Medians[1]), r.cell(trend.Medians[2])
-		t.row(d.name, r.name, first, second, last, r.cell(trend.Limit))
+		first, second, last := resource.cell(trend.Medians[0]), resource.cell(trend.Medians[1]), resource.cell(trend.Medians[2])
+		t.row(d.name, resource.name, first, second, last, resource.cell(trend.Limit))
 		if !trend.Flat() {
-			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", d.name, r.name, second, last))
+			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", d.name, resource.name, second, last))
 		}
 	}
 	return err
 }
 
 // trendOf returns the trend of a resource, or false if its samples cannot show one.
-func (d *soakDeployment) trendOf(r soakResource) (soak.Trend, bool) {
-	incomplete := len(d.samples[r.metric]) < soakSamples
-	resetByRestarts := d.name == "restarted" && r.metric != "disk"
+func (d *soakDeployment) trendOf(resource soakResource) (soak.Trend, bool) {
+	incomplete := len(d.samples[resource.metric]) < soakSamples
+	resetByRestarts := d.name == "restarted" && resource.metric != "disk"
 	if incomplete || resetByRestarts {
 		return soak.Trend{}, false
 	}
 
 	// Disk usage rises and falls, so its limit is based on an earlier peak instead of a median.
-	cyclic := r.metric == "disk"
-	return soak.TrendOf(d.samples[r.metric], r.slack, cyclic), true
+	cyclic := resource.metric == "disk"
+	return soak.TrendOf(d.samples[resource.metric], resource.slack, cyclic), true
 }
 
 // cell returns an amount of the resource as a table cell in its unit.
-func (r soakResource) cell(n int64) any {
+func (r soakResource) cell(amount int64) any {
 	if r.bytes {
-		return size(n)
+		return size(amount)
 	}
-	return count(n)
+	return count(amount)
 }
 
 // checkEnoughJobs returns an error if the deployment ran jobs, but too few to show leaks.
 func (d *soakDeployment) checkEnoughJobs() error {
 	// Each job of the main producer uses exactly one of these three features, so their sum counts its jobs.
 	used := d.outcome.Used
-	n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
-	if n > 0 && n < soak.SteadyJobs {
-		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", d.name, n)
+	jobCount := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
+	if jobCount > 0 && jobCount < soak.SteadyJobs {
+		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", d.name, jobCount)
 	}
 	return nil
 }

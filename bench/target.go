@@ -145,10 +145,10 @@ const (
 // parseServer reads one word of -servers: [3x]KIND[/SETTING][+tls][+follower]. Examples are "memcached", "redis/always"
 // and "3xqserver/enqueue+tls".
 func parseServer(word string) (t target, err error) {
-	one, clustered := strings.CutPrefix(word, clusterPrefix)
-	one, viaFollower := strings.CutSuffix(one, followerSuffix)
-	one, secure := strings.CutSuffix(one, tlsSuffix)
-	kind, setting, _ := strings.Cut(one, "/")
+	rest, clustered := strings.CutPrefix(word, clusterPrefix)
+	rest, viaFollower := strings.CutSuffix(rest, followerSuffix)
+	rest, secure := strings.CutSuffix(rest, tlsSuffix)
+	kind, setting, _ := strings.Cut(rest, "/")
 
 	t, known := parseServerKind(kind, setting)
 	t.name = word
