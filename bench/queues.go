@@ -24,8 +24,8 @@ stats queues, pages of GET /api/v1/queues and a scrape of the metrics of 10,000 
 a message each millisecond, alternately with and without a client that keeps requesting these. Finally, it times a
 start after kill -9 and after SIGTERM.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		var n, connections, bytes int
-		positiveVar(fs, &n, "n", 100_000, "queues")
+		var queueCount, connections, bytes int
+		positiveVar(fs, &queueCount, "n", 100_000, "queues")
 		positiveVar(fs, &connections, "connections", 16, "connections")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
 		return func(ctx context.Context, e *env) error {
@@ -33,9 +33,11 @@ start after kill -9 and after SIGTERM.`,
 			if err != nil {
 				return err
 			}
-			return e.withLoads(ctx, all, connections, loadOptions{layout: keyEach, queue: "queue", msg: newMessage(bytes)}, func(loads []*load) error {
+
+			options := loadOptions{layout: keyEach, queue: "queue", msg: newMessage(bytes)}
+			return e.withLoads(ctx, all, connections, options, func(loads []*load) error {
 				for _, l := range loads {
-					if err := l.measureQueues(ctx, e, int64(n)); err != nil {
+					if err := l.measureQueues(ctx, e, int64(queueCount)); err != nil {
 						return fmt.Errorf("%v: %w", l, err)
 					}
 				}
@@ -78,18 +80,21 @@ func (l *load) repeatAcrossSessions(total int64, do operation) error {
 // anonGrowthAt returns how much more anonymous memory a row of the table shows than the empty server had.
 func (w *phaseRecorder) anonGrowthAt(row int) size {
 	column := slices.Index(w.t.Columns, "anonymous")
-	return w.t.Rows[row][column].(size) - w.empty.Anon
+	anonymous := w.t.Rows[row][column].(size)
+	return anonymous - w.empty.Anon
 }
 
 // timeStatistics times the commands and endpoints that report on queues. The server must have exactly queueCount queues.
 func (l *load) timeStatistics(ctx context.Context, e *env, queueCount int64) error {
-	timings := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(queueCount), e.rounds), "command", "took", "answer")
+	title := fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(queueCount), e.rounds)
+	timings := e.table(title, "command", "took", "answer")
 	for _, command := range l.statisticsCommands(ctx, queueCount) {
 		took, answer, err := command.medianTime(e.rounds)
 		if err != nil {
 			return fmt.Errorf("%s: %w", command.name, err)
 		}
-		timings.row(command.name, took, fmt.Sprintf("%s %s", count(answer), command.unit))
+		answerSize := fmt.Sprintf("%s %s", count(answer), command.unit)
+		timings.row(command.name, took, answerSize)
 	}
 	return nil
 }
@@ -108,19 +113,22 @@ func (l *load) statisticsCommands(ctx context.Context, queueCount int64) []stati
 			return len(lines), err
 		}
 	}
+	listQueues := func() (int, error) { return l.listAllQueues(ctx, queueCount) }
+	getOldestPage := func() (int, error) {
+		_, size, err := getJSON[queuesPage](ctx, l.server, oldestPage)
+		return size, err
+	}
+	scrapeMetrics := func() (int, error) {
+		body, err := l.http(ctx, http.MethodGet, scrape)
+		return len(body), err
+	}
 
 	return []statisticsCommand{
-		{"stats", "lines", stats("")},
-		{"stats queues", "lines", stats("queues")},
-		{"GET /api/v1/queues, pages of 1,000", "bytes", func() (int, error) { return l.listAllQueues(ctx, queueCount) }},
-		{"GET " + oldestPage, "bytes", func() (int, error) {
-			_, size, err := getJSON[queuesPage](ctx, l.server, oldestPage)
-			return size, err
-		}},
-		{"GET " + scrape, "bytes", func() (int, error) {
-			body, err := l.http(ctx, http.MethodGet, scrape)
-			return len(body), err
-		}},
+		{name: "stats", unit: "lines", run: stats("")},
+		{name: "stats queues", unit: "lines", run: stats("queues")},
+		{name: "GET /api/v1/queues, pages of 1,000", unit: "bytes", run: listQueues},
+		{name: "GET " + oldestPage, unit: "bytes", run: getOldestPage},
+		{name: "GET " + scrape, unit: "bytes", run: scrapeMetrics},
 	}
 }
 
@@ -140,7 +148,8 @@ func (c statisticsCommand) medianTime(rounds int) (median duration, answer int, 
 // listAllQueues reads all pages of the queue list, which must have want queues, and returns their total size.
 func (l *load) listAllQueues(ctx context.Context, want int64) (bytes int, err error) {
 	listed := int64(0)
-	for path := "/api/v1/queues?limit=1000"; path != ""; {
+	path := "/api/v1/queues?limit=1000"
+	for path != "" { // The last page has no link to a next one.
 		page, size, err := getJSON[queuesPage](ctx, l.server, path)
 		if err != nil {
 			return 0, err
@@ -150,9 +159,9 @@ func (l *load) listAllQueues(ctx context.Context, want int64) (bytes int, err er
 		path = page.Next
 	}
 	if listed != want {
-		err = fmt.Errorf("%d queues are listed, %d are there", listed, want)
+		return bytes, fmt.Errorf("%d queues are listed, %d are there", listed, want)
 	}
-	return bytes, err
+	return bytes, nil
 }
 
 const (
@@ -172,9 +181,13 @@ func (l *load) measureInterference(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
-	results := e.table(l.name+": set, get and delete, one each millisecond on each of 4 connections", "while somebody asks for", "median p99", "ratio")
+	title := l.name + ": set, get and delete, one each millisecond on each of 4 connections"
+	results := e.table(title, "while somebody asks for", "median p99", "ratio")
+
+	baseline := p99sByPath[0]
 	for i, path := range paths {
-		results.row(cmp.Or(path, "nothing"), duration(spreadOf(p99sByPath[i]).Median), ratios(p99sByPath[i], p99sByPath[0]))
+		median := duration(spreadOf(p99sByPath[i]).Median)
+		results.row(cmp.Or(path, "nothing"), median, ratios(p99sByPath[i], baseline))
 	}
 	return nil
 }
@@ -193,7 +206,8 @@ func (l *load) commandP99During(ctx context.Context, e *env, path string) (time.
 
 	commandTimes := newLatencies()
 	warmUpEnd := time.Now().Add(e.warmUpTime)
-	err := inParallel(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
+	sessions := l.sessions[:min(4, len(l.sessions))]
+	err := inParallel(sessions, func(s *session) error {
 		return s.timePacedCommands(until, warmUpEnd, commandTimes)
 	})
 

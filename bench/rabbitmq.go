@@ -23,7 +23,8 @@ type rabbitCluster struct {
 
 // startRabbitMQ starts one node or a cluster. It returns the first node, which will lead all queues.
 func (t target) startRabbitMQ(ctx context.Context, e *env) (*server, error) {
-	first := &server{target: t, helper: &server{target: target{name: "epmd for " + t.name}}}
+	portMapper := &server{target: target{name: "epmd for " + t.name}}
+	first := &server{target: t, helper: portMapper}
 	if t.clustered {
 		for range clusterSize - 1 {
 			first.otherNodes = append(first.otherNodes, &server{target: t})
@@ -86,10 +87,15 @@ func (c rabbitCluster) startPortMapper(ctx context.Context, e *env) error {
 	if c.epmd.data, err = os.MkdirTemp(dir, "rabbitmq-"); err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(c.epmd.data, ".erlang.cookie"), []byte(rand.Text()), 0o400); err != nil {
+
+	// The nodes authenticate each other with a shared secret in their home directory.
+	cookieFile := filepath.Join(c.epmd.data, ".erlang.cookie")
+	if err := os.WriteFile(cookieFile, []byte(rand.Text()), 0o400); err != nil {
 		return err
 	}
-	return c.epmd.exec(ctx, e, "epmd", []string{"-address", "127.0.0.1", "-port", portOf(c.epmd.addr)}, c.epmd.accepts)
+
+	args := []string{"-address", "127.0.0.1", "-port", portOf(c.epmd.addr)}
+	return c.epmd.exec(ctx, e, "epmd", args, c.epmd.accepts)
 }
 
 func (c rabbitCluster) startNode(ctx context.Context, e *env, s *server) (err error) {
@@ -101,10 +107,14 @@ func (c rabbitCluster) startNode(ctx context.Context, e *env, s *server) (err er
 	for i, node := range c.nodes {
 		fmt.Fprintf(&config, "cluster_formation.classic_config.nodes.%d = %s\n", i+1, rabbitName(node))
 	}
-	if err := os.WriteFile(filepath.Join(s.data, "rabbitmq.conf"), []byte(config.String()), 0o600); err != nil {
+
+	configFile := filepath.Join(s.data, "rabbitmq.conf")
+	if err := os.WriteFile(configFile, []byte(config.String()), 0o600); err != nil {
 		return err
 	}
-	return s.exec(ctx, e, "env", c.envArgs(s, programs["rabbitmq"].path), s.accepts)
+
+	args := c.envArgs(s, programs["rabbitmq"].path)
+	return s.exec(ctx, e, "env", args, s.accepts)
 }
 
 // awaitMembers waits until all nodes have joined. A queue that is declared earlier would silently get fewer replicas.

@@ -32,7 +32,8 @@ func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) 
 	}
 
 	if err := primary.awaitReplicas(ctx); err != nil {
-		return nil, errors.Join(fmt.Errorf("start %s, which needs version 7.2 or later: %w", t.name, err), primary.stop())
+		startErr := fmt.Errorf("start %s, which needs version 7.2 or later: %w", t.name, err)
+		return nil, errors.Join(startErr, primary.stop())
 	}
 	return primary, nil
 }
@@ -51,5 +52,8 @@ func (s *server) awaitReplicas(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	return client.WithReplicas(conn, len(s.otherNodes)).Set([]byte("readiness-probe"), 0, nil)
+
+	// A set on this connection returns only when all replicas have confirmed it.
+	replicated := client.WithReplicas(conn, len(s.otherNodes))
+	return replicated.Set([]byte("readiness-probe"), noFlags, nil)
 }

@@ -29,7 +29,8 @@ snapshot under load, is promoted, and must deliver all messages. Targets: lag un
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the slave misses, and that its snapshot contains")
 		return func(ctx context.Context, e *env) error {
 			r.n = int64(n)
-			return e.withEachServer(ctx, isSingleQserver, func(s *server) error { return r.run(ctx, e, s) }, "-sid", masterID)
+			measure := func(master *server) error { return r.run(ctx, e, master) }
+			return e.withEachServer(ctx, isSingleQserver, measure, "-sid", masterID)
 		}
 	},
 }
@@ -106,13 +107,17 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 
 	deployment := &masterWithSlaves{master: master, work: work}
 	defer func() { err = errors.Join(err, deployment.stopSlaves()) }()
-	results := e.table(fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers), "what", "figure", "aim")
+
+	title := fmt.Sprintf("master and slave, %v, bodies of %d bytes, %d workers", master, r.size, r.workers)
+	results := e.table(title, "what", "figure", "aim")
 
 	firstSlave, fullRate, err := deployment.measureFirstSlave(ctx, e, results)
 	if err != nil {
 		return err
 	}
-	if err := work.measureLag(ctx, e, results, firstSlave, float64(fullRate)/2); err != nil {
+
+	halfRate := float64(fullRate) / 2
+	if err := work.measureLag(ctx, e, results, firstSlave, halfRate); err != nil {
 		return err
 	}
 	if err := r.measureCatchUp(ctx, e, results, firstSlave, backlog); err != nil {
@@ -176,7 +181,9 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 
 	rateText := fmt.Sprintf("%v, %.0f %% of %v", rateDuring, 100*rateDuring/rateBefore, rateBefore)
 	t.row("jobs per second while a slave loads its snapshot", rateText, snapshotRateTarget)
-	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(messageCount)), duration(took), noGoal)
+
+	label := fmt.Sprintf("snapshot of %v messages, until the slave follows", count(messageCount))
+	t.row(label, duration(took), noGoal)
 	return slave, nil
 }
 
@@ -192,7 +199,8 @@ func (m *masterWithSlaves) startSlave(ctx context.Context, e *env, sid string) (
 	}
 	m.slaves = append(m.slaves, slave)
 
-	err = slave.awaitReplication(ctx, "follows", func(status replication) bool { return status.Master.State == "following" && status.LSN > 0 })
+	isFollowing := func(status replication) bool { return status.Master.State == "following" && status.LSN > 0 }
+	err = slave.awaitReplication(ctx, "follows", isFollowing)
 	return slave, time.Since(began), err
 }
 
@@ -252,7 +260,8 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 		return fmt.Sprintf("p50 %v, p99 %v, max %v",
 			duration(lags.percentile(50)), duration(lags.percentile(99)), duration(lags.percentile(100)))
 	}
-	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", actualRate), summarize(applied), lagTarget)
+	appliedLabel := fmt.Sprintf("lag at %v messages a second: applied on the slave", actualRate)
+	t.row(appliedLabel, summarize(applied), lagTarget)
 	t.row("the same: durable on the slave and acked", summarize(durable), lagTarget)
 	return nil
 }
@@ -260,8 +269,15 @@ func (l *load) measureLag(ctx context.Context, e *env, t *table, slave *server, 
 // sampleSlaveLag samples two lags until ctx ends: the slave reports its lag in applying records, and the master the lag
 // until the slave has confirmed them as durable.
 func sampleSlaveLag(ctx context.Context, master, slave *server) (applied, durable *latencies) {
-	applied, durable = newLatencies(), newLatencies()
-	for sleep(ctx, 10*time.Millisecond) == nil {
+	applied = newLatencies()
+	durable = newLatencies()
+
+	for {
+		if err := sleep(ctx, 10*time.Millisecond); err != nil {
+			return applied, durable
+		}
+
+		// A failed request only loses one sample.
 		if status, err := slave.replication(ctx); err == nil {
 			applied.add(time.Duration(status.Master.Seconds * float64(time.Second)))
 		}
@@ -269,7 +285,6 @@ func sampleSlaveLag(ctx context.Context, master, slave *server) (applied, durabl
 			durable.add(time.Duration(status.Slaves[0].Seconds * float64(time.Second)))
 		}
 	}
-	return applied, durable
 }
 
 // measureCatchUp stops the slave while the master's backlog is filled, and adds the rate at which it catches up to t.
@@ -287,9 +302,11 @@ func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, sla
 	}
 	const targetRate = rate(500_000)
 	measuredRate := rateSince(began, r.n)
-	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), measuredRate, targetRate)
+	label := fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n))
+	t.row(label, measuredRate, targetRate)
 
-	if got, err := slave.queueItems(ctx, "backlog"); err != nil || got != r.n {
+	got, err := slave.queueItems(ctx, "backlog")
+	if err != nil || got != r.n {
 		return errors.Join(err, fmt.Errorf("the slave counts %d messages of %d after it has caught up", got, r.n))
 	}
 	return nil
@@ -318,6 +335,7 @@ func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (per
 	perSecond, _, loopErr := l.runClosedLoop(ctx, e, l.sessions, runJob)
 
 	cpuAfter, afterErr := l.proc.cpu()
-	cpuPerJob := (cpuAfter - cpuBefore) / time.Duration(max(jobCount.Load(), 1))
+	jobs := max(jobCount.Load(), 1) // avoids a division by zero
+	cpuPerJob := (cpuAfter - cpuBefore) / time.Duration(jobs)
 	return perSecond, cpuPerJob, errors.Join(beforeErr, loopErr, afterErr)
 }

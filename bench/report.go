@@ -52,7 +52,8 @@ func (t *table) row(values ...any) { t.Rows = append(t.Rows, values) }
 
 // note adds a remark, once.
 func (r *report) note(format string, args ...any) {
-	if note := fmt.Sprintf(format, args...); !slices.Contains(r.Notes, note) {
+	note := fmt.Sprintf(format, args...)
+	if !slices.Contains(r.Notes, note) {
 		r.Notes = append(r.Notes, note)
 	}
 }
@@ -108,7 +109,8 @@ func (r *report) text() string {
 	fmt.Fprintf(&out, "%s: %s\n%s\n%s\n", r.Scenario, r.Title, r.Machine, r.Command)
 	for _, t := range r.Tables {
 		fmt.Fprintf(&out, "\n%s\n", t.Name)
-		aligned := tabwriter.NewWriter(&out, 0, 0, 3, ' ', 0)
+		const columnGap = 3
+		aligned := tabwriter.NewWriter(&out, 0, 0, columnGap, ' ', 0)
 		fmt.Fprintln(aligned, strings.Join(t.Columns, "\t"))
 		for _, row := range t.Rows {
 			fmt.Fprintln(aligned, strings.Join(cells(row), "\t"))
@@ -147,7 +149,8 @@ func readSections(file string) (sections []section, err error) {
 		if !ok {
 			return sections, nil
 		}
-		length := bytes.Index(text[found.from:], []byte("<!-- end "+found.name+" -->\n"))
+		endMarker := []byte("<!-- end " + found.name + " -->\n")
+		length := bytes.Index(text[found.from:], endMarker)
 		if length < 0 {
 			return nil, fmt.Errorf("%s: section %q has no end", file, found.name)
 		}
@@ -192,8 +195,10 @@ func (r *report) replaceIn(file string) error {
 	introduction := string(text[:sections[0].from])
 	markdown := r.markdown(introduction)
 
-	before, after := text[:sections[at].from], text[sections[at].to:]
-	return os.WriteFile(file, slices.Concat(before, []byte(markdown), after), 0o644)
+	before := text[:sections[at].from]
+	after := text[sections[at].to:]
+	updated := slices.Concat(before, []byte(markdown), after)
+	return os.WriteFile(file, updated, 0o644)
 }
 
 // These are the types of table cells. Each prints in a readable form, and marshals to JSON as a plain number in its
@@ -221,15 +226,22 @@ func (c count) String() string {
 }
 
 func (s size) String() string {
-	switch byteCount := float64(s); {
+	const (
+		kib = 1 << 10
+		mib = 1 << 20
+		gib = 1 << 30
+	)
+
+	byteCount := float64(s)
+	switch {
 	case s < 0:
 		return "-" + (-s).String()
-	case s >= 1<<30:
-		return fmt.Sprintf("%.2f GiB", byteCount/(1<<30))
-	case s >= 1<<20:
-		return fmt.Sprintf("%.1f MiB", byteCount/(1<<20))
-	case s >= 1<<10:
-		return fmt.Sprintf("%.0f KiB", byteCount/(1<<10))
+	case s >= gib:
+		return fmt.Sprintf("%.2f GiB", byteCount/gib)
+	case s >= mib:
+		return fmt.Sprintf("%.1f MiB", byteCount/mib)
+	case s >= kib:
+		return fmt.Sprintf("%.0f KiB", byteCount/kib)
 	}
 	return fmt.Sprintf("%d B", int64(s))
 }
@@ -241,9 +253,9 @@ func (s duration) String() string {
 	case d >= time.Second:
 		return fmt.Sprintf("%.2f s", d.Seconds())
 	case d >= time.Millisecond:
-		return fmt.Sprintf("%.2f ms", float64(d)/1e6)
+		return fmt.Sprintf("%.2f ms", float64(d)/float64(time.Millisecond))
 	default:
-		return fmt.Sprintf("%.0f µs", float64(d)/1e3)
+		return fmt.Sprintf("%.0f µs", float64(d)/float64(time.Microsecond))
 	}
 }
 
@@ -260,7 +272,15 @@ type spread[T ~float64] struct {
 // spreadOf summarizes at least one round. The median of an even number of rounds is the mean of the middle two.
 func spreadOf[T ~float64](turns []T) spread[T] {
 	sorted := slices.Sorted(slices.Values(turns))
-	return spread[T]{Median: (sorted[len(sorted)/2] + sorted[(len(sorted)-1)/2]) / 2, Min: sorted[0], Max: sorted[len(sorted)-1], Turns: turns}
+	upperMiddle := sorted[len(sorted)/2]
+	lowerMiddle := sorted[(len(sorted)-1)/2]
+
+	return spread[T]{
+		Median: (upperMiddle + lowerMiddle) / 2,
+		Min:    sorted[0],
+		Max:    sorted[len(sorted)-1],
+		Turns:  turns,
+	}
 }
 
 func (s spread[T]) String() string {
@@ -291,13 +311,16 @@ const (
 )
 
 func newLatencies() *latencies {
-	return &latencies{histogram: hdrhistogram.New(int64(minLatency), int64(maxLatency), 3)}
+	const significantDigits = 3
+	return &latencies{histogram: hdrhistogram.New(int64(minLatency), int64(maxLatency), significantDigits)}
 }
 
 // add records latency, clamped to the histogram's range.
 func (l *latencies) add(latency time.Duration) {
+	clamped := min(max(latency, minLatency), maxLatency)
+
 	l.mu.Lock()
-	l.histogram.RecordValue(int64(min(max(latency, minLatency), maxLatency))) // cannot fail within its range
+	l.histogram.RecordValue(int64(clamped)) // cannot fail within its range
 	l.mu.Unlock()
 }
 

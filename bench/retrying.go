@@ -132,7 +132,8 @@ func (w *retryLoad) fill(ctx context.Context, enqueueOption keyOption) error {
 	if err != nil {
 		return err
 	}
-	backlog, err := openBacklog(ctx, leader, shapeConnections, shape{enqueueOption: enqueueOption}, int64(w.retries.jobs), w.msg)
+	jobCount := int64(w.retries.jobs)
+	backlog, err := openBacklog(ctx, leader, shapeConnections, shape{enqueueOption: enqueueOption}, jobCount, w.msg)
 	if err != nil {
 		return err
 	}
@@ -144,7 +145,7 @@ func (w *retryLoad) fill(ctx context.Context, enqueueOption keyOption) error {
 
 	var failures atomic.Int64
 	needsMoreFailures := func(_ time.Time, justFailed int) bool {
-		return failures.Add(int64(justFailed)) < int64(w.retries.jobs)
+		return failures.Add(int64(justFailed)) < jobCount
 	}
 	serverByWorker := slices.Repeat(members{leader}, shapeConnections) // All workers connect to the leader.
 	return inParallel(serverByWorker, func(s *server) error { return w.failJobsWhile(ctx, s, needsMoreFailures) })
@@ -192,10 +193,11 @@ func randomReleaseOption(mostMS int) keyOption {
 
 // reserveBatch pipelines workerBatchSize gets, and returns how many messages arrived. It does not verify them.
 func (w *batchWorker) reserveBatch(key []byte) (int, error) {
-	received := 0
 	for range workerBatchSize {
-		w.AppendGet(key, 0)
+		w.AppendGet(key, noWait)
 	}
+
+	received := 0
 	err := w.exchange(workerBatchSize, func() error {
 		body, _, err := w.ReadValue()
 		if body != nil {
@@ -284,7 +286,10 @@ func (r *retryWatch) claimFirstRetry(began time.Time) bool {
 
 // repeatUntilSuccess calls do until it succeeds or ctx ends, with producerPause between the attempts.
 func repeatUntilSuccess(ctx context.Context, do func() error) {
-	for do() != nil {
+	for {
+		if err := do(); err == nil {
+			return
+		}
 		if err := sleep(ctx, producerPause); err != nil {
 			return
 		}
@@ -297,7 +302,8 @@ func (w *retryLoad) verifyAndPurge(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if got, err := leader.queueItems(ctx, w.queue); err != nil || got != int64(w.retries.jobs) {
+	got, err := leader.queueItems(ctx, w.queue)
+	if err != nil || got != int64(w.retries.jobs) {
 		return errors.Join(err, fmt.Errorf("the leader counts %d jobs of %d", got, w.retries.jobs))
 	}
 	return leader.command(ctx, "purge", "-yes", w.queue)

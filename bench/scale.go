@@ -18,13 +18,13 @@ type scaleOperation struct {
 
 // scaleOperations lists the operations in the order in which they are measured. -ops selects them by kind.
 var scaleOperations = []scaleOperation{
-	{"set", "set", false, enqueueOne},
-	{"take", "get+delete", true, getDelete},
-	{"lease", "leased get+delete", true, leaseAck},
-	{"chain", "close/open", true, ackAndGetOne},
-	{"noreply", "noreply set", false, streamed},
-	{"meta", "set, pipelined meta", false, metaSet},
-	{"meta", "get+delete, pipelined meta", true, metaTake},
+	{kind: "set", name: "set", do: enqueueOne},
+	{kind: "take", name: "get+delete", consumesMessages: true, do: getDelete},
+	{kind: "lease", name: "leased get+delete", consumesMessages: true, do: leaseAck},
+	{kind: "chain", name: "close/open", consumesMessages: true, do: ackAndGetOne},
+	{kind: "noreply", name: "noreply set", do: streamed},
+	{kind: "meta", name: "set, pipelined meta", do: metaSet},
+	{kind: "meta", name: "get+delete, pipelined meta", consumesMessages: true, do: metaTake},
 }
 
 var scale = scenario{
@@ -43,16 +43,19 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 		var ops []string
 		parsedVar(fs, &connections, "connections", "1,8,64", "numbers of connections", listOf(positive))
 		parsedVar(fs, &sizes, "sizes", "200", "bytes of a body, comma separated", listOf(bodySize))
-		parsedVar(fs, &ops, "ops", "set,take,chain", "what to measure: set, take (get+delete), lease (the same with a lease and a receipt), chain (close/open), noreply, meta; or all",
+		parsedVar(fs, &ops, "ops", "set,take,chain",
+			"what to measure: set, take (get+delete), lease (the same with a lease and a receipt), "+
+				"chain (close/open), noreply, meta; or all",
 			listOf(oneOf("set", "take", "lease", "chain", "noreply", "meta", "all")))
 		shared := fs.Bool("shared", false, "all connections share one queue")
 		limit := fs.Int("max-deliveries", 0, "the setting max_deliveries of all queues, but not with -before; 0: none")
 
 		return func(ctx context.Context, e *env) error {
-			o := loadOptions{queue: "bench"}
+			options := loadOptions{queue: "bench"}
 			what := "a queue each"
 			if *shared {
-				o.layout, what = oneQueue, "one queue"
+				options.layout = oneQueue
+				what = "one queue"
 			}
 
 			all, err := e.targets(nil)
@@ -63,9 +66,9 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 			table := e.newComparison(all, fmt.Sprintf("%s, %d rounds", what, e.rounds))
 			table.addCPUTables(e, what)
 			for _, bytes := range sizes {
-				o.msg = newMessage(bytes)
+				options.msg = newMessage(bytes)
 				for _, n := range connections {
-					err := e.withLoads(ctx, all, n, o, func(loads []*load) error {
+					err := e.withLoads(ctx, all, n, options, func(loads []*load) error {
 						if err := applyDeliveryLimit(ctx, loads, *limit); err != nil {
 							return err
 						}
@@ -102,9 +105,12 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 // scaleCell measures the operations that ops selects, and adds each server's rates and CPU times to table. loads has
 // one element per server, all with the same number of connections and size of bodies.
 func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
-	connections, bodyBytes := len(loads[0].sessions), len(loads[0].msg.body)
+	connections := len(loads[0].sessions)
+	bodyBytes := len(loads[0].msg.body)
+
 	for _, op := range scaleOperations {
-		if !slices.Contains(ops, op.kind) && !slices.Contains(ops, "all") {
+		selected := slices.Contains(ops, op.kind) || slices.Contains(ops, "all")
+		if !selected {
 			continue
 		}
 
@@ -121,8 +127,11 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 
 // measureRounds measures the operation on each load, of which there is one per server. It returns the rates and the CPU
 // times per operation, by server and round. A server that cannot run the operation gets no results.
-func (op scaleOperation) measureRounds(ctx context.Context, e *env, loads []*load) (rates [][]rate, cpuTimes [][]microseconds, err error) {
-	connections, bodyBytes := len(loads[0].sessions), len(loads[0].msg.body)
+func (op scaleOperation) measureRounds(
+	ctx context.Context, e *env, loads []*load,
+) (rates [][]rate, cpuTimes [][]microseconds, err error) {
+	connections := len(loads[0].sessions)
+	bodyBytes := len(loads[0].msg.body)
 	rates = make([][]rate, len(loads))
 	cpuTimes = make([][]microseconds, len(loads))
 	err = inRounds(e.rounds, loads, func(i int, l *load) error {

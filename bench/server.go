@@ -94,16 +94,20 @@ func (t target) emptyDataDir(e *env) (string, error) {
 // runPeer starts a peer on its data directory.
 func (s *server) runPeer(ctx context.Context, e *env) error {
 	host, port, _ := net.SplitHostPort(s.addr)
-	return s.exec(ctx, e, programs[s.protocol].path, slices.Concat(s.args(e, host, port, s.data), s.secureFlags(), s.flags), s.accepts)
+	baseArgs := s.args(e, host, port, s.data)
+	args := slices.Concat(baseArgs, s.secureFlags(), s.flags)
+	return s.exec(ctx, e, programs[s.protocol].path, args, s.accepts)
 }
 
 // accepts reports whether the server accepts connections.
 func (s *server) accepts() bool {
 	conn, err := net.Dial("tcp", s.addr)
-	if err == nil {
-		conn.Close()
+	if err != nil {
+		return false
 	}
-	return err == nil
+
+	conn.Close()
+	return true
 }
 
 // launch starts a server on its data directory, and waits until it is ready.
@@ -121,10 +125,11 @@ func (s *server) launch(ctx context.Context, e *env) (err error) {
 	if slices.Contains(s.flags, "-mhost") { // A slave's readiness depends on its master.
 		probePath = "/healthz"
 	}
-	return s.exec(ctx, e, s.binary, s.commandLine(), func() bool {
+	isReady := func() bool {
 		_, err := s.http(ctx, "GET", probePath)
 		return err == nil
-	})
+	}
+	return s.exec(ctx, e, s.binary, s.commandLine(), isReady)
 }
 
 // commandLine returns the arguments of a qserver.
@@ -177,10 +182,12 @@ func (s *server) freeAddress() (string, error) {
 func (s *server) exec(ctx context.Context, e *env, path string, args []string, ready func() bool) (err error) {
 	began := time.Now()
 	logFile := filepath.Join(e.dir, filepath.Base(path)+".log")
-	if s.proc, err = e.startServer(ctx, logFile, path, args...); err == nil {
-		err = s.proc.await(ctx, ready)
-	}
+	s.proc, err = e.startServer(ctx, logFile, path, args...)
 	if err != nil {
+		return fmt.Errorf("start %s: %w", s.name, err)
+	}
+
+	if err := s.proc.await(ctx, ready); err != nil {
 		return fmt.Errorf("start %s: %w", s.name, err)
 	}
 	s.startupTime = time.Since(began)
@@ -225,14 +232,17 @@ var issuedPorts sync.Map
 
 // freePort returns a loopback address that was free a moment ago, and never the same one twice.
 func freePort() (string, error) {
-	for range 1000 {
+	const maxAttempts = 1000
+	for range maxAttempts {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			return "", err
 		}
 		listener.Close()
-		if _, issued := issuedPorts.LoadOrStore(listener.Addr().String(), true); !issued {
-			return listener.Addr().String(), nil
+
+		address := listener.Addr().String()
+		if _, issued := issuedPorts.LoadOrStore(address, true); !issued {
+			return address, nil
 		}
 	}
 	return "", errors.New("no unused port was found")

@@ -50,7 +50,9 @@ func (s *session) nextGetKey() []byte { return s.key(s.taken) }
 // numberedKey overwrites the last ten bytes of s.currentKey with number, and returns it. The layout must be manyQueues or
 // keyEach.
 func (s *session) numberedKey(number int64) []byte {
-	putDigits(s.currentKey[len(s.currentKey)-10:], number)
+	const digits = 10
+	suffix := s.currentKey[len(s.currentKey)-digits:]
+	putDigits(suffix, number)
 	return s.currentKey
 }
 
@@ -90,10 +92,13 @@ func (s *session) get(key []byte, wait time.Duration) (id int64, err error) {
 // ack deletes a reserved message. It returns an error if the server finds none.
 func (s *session) ack(key []byte) error {
 	found, err := s.Delete(key)
-	if err == nil && !found {
-		err = errors.New("the server did not find a message that it had just delivered")
+	if err != nil {
+		return err
 	}
-	return err
+	if !found {
+		return errors.New("the server did not find a message that it had just delivered")
+	}
+	return nil
 }
 
 // ackAndGet acks the held message and gets another in one round trip. It returns the new number, or -1 if there is none.
@@ -143,7 +148,10 @@ func (s *session) advanceSequence() {
 
 // enqueueOne is the operation that enqueues one message. Even a failed set uses up its sequence number.
 func enqueueOne(s *session) (int64, error) {
-	err := s.Set(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+	key := s.key(s.sent)
+	body := s.msg.bodyOf(s.id(s.sent))
+
+	err := s.Set(key, s.msg.flags, body)
 	s.advanceSequence()
 	return 1, err
 }
@@ -188,7 +196,8 @@ func leaseAck(s *session) (int64, error) {
 	if _, err := s.verifyAndCount(leased.Body, leased.Flags); err != nil {
 		return 0, err
 	}
-	if found, err := s.memcache().Ack(key, leased.Receipt); err != nil || !found {
+	found, err := s.memcache().Ack(key, leased.Receipt)
+	if err != nil || !found {
 		return 0, errors.Join(err, errMissing)
 	}
 	return 1, nil
@@ -210,8 +219,11 @@ func ackAndGetOne(s *session) (int64, error) {
 		return 0, nil
 	}
 	id, err := s.ackAndGet(s.nextGetKey(), noWait)
-	if err != nil || id < 0 {
+	if err != nil {
 		return 0, err
+	}
+	if id < 0 { // The queue is empty.
+		return 0, nil
 	}
 	return 1, nil
 }
@@ -224,15 +236,23 @@ const setOverheadBytes = 40
 
 // streamed stores some messages without replies, and returns when the server has read them.
 func streamed(s *session) (int64, error) {
-	batchBytes := min(256<<10, (2<<20)/len(s.load.sessions))
-	batchSize := max(batchBytes/(len(s.msg.body)+setOverheadBytes), 1)
-	return int64(batchSize), s.setNoreply(int64(batchSize))
+	const (
+		maxSessionBytes = 256 << 10
+		maxTotalBytes   = 2 << 20 // of all sessions together
+	)
+	batchBytes := min(maxSessionBytes, maxTotalBytes/len(s.load.sessions))
+
+	bytesPerSet := len(s.msg.body) + setOverheadBytes
+	batchSize := int64(max(batchBytes/bytesPerSet, 1))
+	return batchSize, s.setNoreply(batchSize)
 }
 
 // setNoreply sends count noreply sets, and then a version command, whose response shows that the server has read them.
 func (s *session) setNoreply(count int64) error {
 	for range count {
-		s.memcache().AppendSetNoreply(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+		key := s.key(s.sent)
+		body := s.msg.bodyOf(s.id(s.sent))
+		s.memcache().AppendSetNoreply(key, s.msg.flags, body)
 		s.advanceSequence()
 		if s.Pending() >= sendBytes {
 			if err := s.Flush(); err != nil {
@@ -245,13 +265,23 @@ func (s *session) setNoreply(count int64) error {
 }
 
 // metaBatch returns the number of messages in one batch of meta commands.
-func (s *session) metaBatch() int64 { return int64(max(min(64, 512<<10/len(s.msg.body)), 1)) }
+func (s *session) metaBatch() int64 {
+	const (
+		maxMessages = 64
+		maxBytes    = 512 << 10
+	)
+
+	batchSize := min(maxMessages, maxBytes/len(s.msg.body))
+	return int64(max(batchSize, 1))
+}
 
 // metaSet enqueues a batch of messages with memcached's meta set command, "ms", and returns their number.
 func metaSet(s *session) (int64, error) {
 	batchSize := s.metaBatch()
 	for range batchSize {
-		s.memcache().AppendMetaSet(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+		key := s.key(s.sent)
+		body := s.msg.bodyOf(s.id(s.sent))
+		s.memcache().AppendMetaSet(key, s.msg.flags, body)
 		s.advanceSequence()
 	}
 	if err := s.memcache().FlushMeta(); err != nil {
@@ -261,7 +291,7 @@ func metaSet(s *session) (int64, error) {
 	// The sets are quiet: on success, the server sends only the end of the batch, which ReadValue returns as nil.
 	body, _, err := s.ReadValue()
 	if body != nil {
-		err = errors.New("a batch of ms was answered by a value")
+		return batchSize, errors.New("a batch of ms was answered by a value")
 	}
 	return batchSize, err
 }
@@ -315,8 +345,8 @@ func (s *session) fill(n int64) error {
 	setsPerWrite := sendBytes/bytesPerSet + 1
 	batch := int64(min(maxBatch, setsPerWrite))
 
-	for ; n > 0; n -= batch {
-		if err := s.setMany(min(n, batch)); err != nil {
+	for remaining := n; remaining > 0; remaining -= batch {
+		if err := s.setMany(min(remaining, batch)); err != nil {
 			return err
 		}
 	}
@@ -326,7 +356,9 @@ func (s *session) fill(n int64) error {
 // setMany stores count messages in one round trip.
 func (s *session) setMany(count int64) error {
 	for range count {
-		s.AppendSet(s.key(s.sent), s.msg.flags, s.msg.bodyOf(s.id(s.sent)))
+		key := s.key(s.sent)
+		body := s.msg.bodyOf(s.id(s.sent))
+		s.AppendSet(key, s.msg.flags, body)
 		s.sent++
 	}
 	if err := s.Flush(); err != nil {
@@ -411,7 +443,8 @@ func (s *session) ackMany(count int64, key func(i int64) []byte) error {
 		}
 	}
 	for range count {
-		if found, err := s.ReadDeleted(); err != nil || !found {
+		found, err := s.ReadDeleted()
+		if err != nil || !found {
 			return errors.Join(err, errMissing)
 		}
 	}
@@ -432,21 +465,26 @@ func (s *session) getMany(count int64, key func(i int64) []byte) (ids []int64, e
 		if err != nil {
 			return nil, err
 		}
-		if body != nil {
-			id, err := s.verifyAndCount(body, flags)
-			if err != nil {
-				return nil, err
-			}
-			ids = append(ids, id)
+		if body == nil {
+			continue // no message was ready
 		}
+
+		id, err := s.verifyAndCount(body, flags)
+		if err != nil {
+			return nil, err
+		}
+		ids = append(ids, id)
 	}
 	return ids, nil
 }
 
 // greet sends a first command to qserver, which would otherwise close a connection that stays unused during a long setup.
 func (s *session) greet() (err error) {
-	if c, ok := s.Protocol.(interface{ Version() (string, error) }); ok && s.load.isQserver {
-		_, err = c.Version()
+	conn, hasVersionCommand := s.Protocol.(interface{ Version() (string, error) })
+	if !hasVersionCommand || !s.load.isQserver {
+		return nil
 	}
+
+	_, err = conn.Version()
 	return err
 }

@@ -203,7 +203,8 @@ func (c *shapeCase) startServer(ctx context.Context, e *env) (*server, error) {
 	t := c.target
 	if !t.isQserver {
 		t.flags = []string{"--auto-aof-rewrite-percentage", "0"}
-		e.note("Redis's log rewriting is off, because it takes a second process. That spares Redis memory and pauses, but slows its restart")
+		e.note("Redis's log rewriting is off, because it takes a second process. " +
+			"That spares Redis memory and pauses, but slows its restart")
 		if c.shape.redis == redisSortedSet {
 			e.note("Sorted sets use ZADD and ZPOPMIN of 100, without acks")
 		}
@@ -223,7 +224,8 @@ func (c *shapeCase) record(round *shapeRound) {
 // recordPauses adds a round's slowest round trips and its bystander's waits to the results.
 func (c *shapeCase) recordPauses(backlog *backlogLoad, waits *latencies) {
 	c.bystander.merge(waits)
-	c.p99 = append(c.p99, ratio(waits.percentile(99).Seconds()*1000))
+	p99Millis := waits.percentile(99).Seconds() * 1000
+	c.p99 = append(c.p99, ratio(p99Millis))
 	for _, worker := range backlog.workers {
 		c.stall = max(c.stall, worker.stall)
 		c.slowestGetBatch = max(c.slowestGetBatch, worker.slowestGetBatch)
@@ -247,8 +249,12 @@ func (c *shapeCase) phase(e *env, name string, backlog *backlogLoad, do func() e
 	if err != nil {
 		return 0, err
 	}
-	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n", c, name, duration(time.Since(began)), duration(cpuAfter-cpuBefore), backlog.proc.peakAnon)
-	return ratio((cpuAfter - cpuBefore).Microseconds()) / ratio(c.n), nil
+
+	elapsed := time.Since(began)
+	cpuUsed := cpuAfter - cpuBefore
+	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n",
+		c, name, duration(elapsed), duration(cpuUsed), backlog.proc.peakAnon)
+	return ratio(cpuUsed.Microseconds()) / ratio(c.n), nil
 }
 
 // runSampled samples the server's memory and prints the progress of the phase name until do returns.
@@ -275,16 +281,20 @@ func crashAndRestart(ctx context.Context, e *env, srv *server) error {
 	if srv.isQserver {
 		return srv.restart(ctx, e, withSIGKILL)
 	}
-	srv.proc.kill()
-	return srv.exec(ctx, e, srv.proc.cmd.Path, srv.proc.cmd.Args[1:], func() bool {
+
+	hasRecovered := func() bool {
 		conn, err := srv.dial(ctx)
 		if err != nil {
 			return false
 		}
 		defer conn.Close()
+
 		_, _, err = conn.Get([]byte("absent"), noWait) // fails while Redis is loading
 		return err == nil
-	})
+	}
+
+	srv.proc.kill()
+	return srv.exec(ctx, e, srv.proc.cmd.Path, srv.proc.cmd.Args[1:], hasRecovered)
 }
 
 // cpu returns the CPU time of the fill and the drain together, by round.
@@ -364,14 +374,23 @@ func (c *shapeCase) addPauseRow(t *table) {
 	if c.slowestGetBatch > 0 {
 		slowestGets = duration(c.slowestGetBatch)
 	}
-	c.addRow(t, duration(c.stall), slowestGets, duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)), count(c.bystander.count()))
+
+	waitP999 := duration(c.bystander.percentile(99.9))
+	longestWait := duration(c.bystander.percentile(100))
+	bystanderJobs := count(c.bystander.count())
+	c.addRow(t, duration(c.stall), slowestGets, waitP999, longestWait, bystanderJobs)
 }
 
 // baselines returns the other cases of the same server that have the given shape and size.
 func (c *shapeCase) baselines(cases []*shapeCase, shape string, messageCount int64) (found []*shapeCase) {
 	for _, base := range cases {
-		matches := base.target.name == c.target.name && base.shape.name == shape && base.n == messageCount
-		if matches && base != c {
+		if base == c {
+			continue
+		}
+
+		sameServer := base.target.name == c.target.name
+		wantedBacklog := base.shape.name == shape && base.n == messageCount
+		if sameServer && wantedBacklog {
 			found = append(found, base)
 		}
 	}
@@ -381,9 +400,12 @@ func (c *shapeCase) baselines(cases []*shapeCase, shape string, messageCount int
 // addRatioRows adds the ratios of c to each of baselines to t, with a note on the target ratios.
 func (c *shapeCase) addRatioRows(e *env, t *table, baselines []*shapeCase, targets string) {
 	for _, base := range baselines {
+		stallRatio := ratio(c.stall) / ratio(base.stall)
+		bystanderRatio := ratio(c.bystander.percentile(99.9)) / ratio(base.bystander.percentile(99.9))
+
 		c.addRow(t,
-			ratio(c.stall)/ratio(base.stall),
-			ratio(c.bystander.percentile(99.9))/ratio(base.bystander.percentile(99.9)),
+			stallRatio,
+			bystanderRatio,
 			ratiosOrNone(c.cpu(), base.cpu()),
 			ratiosOrNone(c.fill, base.fill),
 			ratiosOrNone(c.drain, base.drain),
@@ -399,7 +421,9 @@ func (c *shapeCase) addRow(t *table, values ...any) {
 	if !c.target.isQserver {
 		name += ", " + c.shape.redis
 	}
-	t.row(append([]any{c.shape.name, count(c.n), name}, values...)...)
+
+	labels := []any{c.shape.name, count(c.n), name}
+	t.row(append(labels, values...)...)
 }
 
 // ratiosOrNone returns an empty cell if a round of the baseline was too short to measure.

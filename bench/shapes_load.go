@@ -33,7 +33,11 @@ type keyOption struct {
 }
 
 func delayOption(name string, delay func(w *batchWorker) time.Duration) keyOption {
-	return keyOption{name, "ms", func(w *batchWorker) int64 { return delay(w).Milliseconds() }}
+	return keyOption{
+		name:  name,
+		unit:  "ms",
+		value: func(w *batchWorker) int64 { return delay(w).Milliseconds() },
+	}
 }
 
 const (
@@ -47,7 +51,8 @@ var randomPriority = keyOption{name: "/pri=", value: func(w *batchWorker) int64 
 
 // inGroups spreads the messages evenly over groupCount groups.
 func inGroups(groupCount int64) keyOption {
-	return keyOption{name: "/group=tenant", value: func(w *batchWorker) int64 { return w.id(w.sent) % groupCount }}
+	nextGroup := func(w *batchWorker) int64 { return w.id(w.sent) % groupCount }
+	return keyOption{name: "/group=tenant", value: nextGroup}
 }
 
 var bury = keyOption{name: "/bury"}
@@ -129,17 +134,23 @@ func openBacklog(ctx context.Context, srv *server, connections int, shape shape,
 		began:            time.Now(),
 	}
 	for i, session := range backlog.sessions {
-		backlog.workers = append(backlog.workers, &batchWorker{session: session, backlog: backlog, random: rand.New(rand.NewPCG(1, uint64(i)))})
+		random := rand.New(rand.NewPCG(1, uint64(i))) // the same seeds in every run
+		backlog.workers = append(backlog.workers, &batchWorker{session: session, backlog: backlog, random: random})
 	}
 	return backlog, nil
 }
 
 // fill enqueues the backlog. If the shape has a fail option, it also delivers and fails each message once.
 func (l *backlogLoad) fill() error {
-	if err := l.runWorkersUntilDone((*batchWorker).enqueue); err != nil || l.shape.fail.name == "" {
+	if err := l.runWorkersUntilDone((*batchWorker).enqueue); err != nil {
 		return err
 	}
-	if err := l.runWorkersUntilDone(func(w *batchWorker) (bool, error) { return w.consume(l.shape.fail) }); err != nil {
+	if l.shape.fail.name == "" {
+		return nil
+	}
+
+	failBatch := func(w *batchWorker) (more bool, err error) { return w.consume(l.shape.fail) }
+	if err := l.runWorkersUntilDone(failBatch); err != nil {
 		return err
 	}
 	err := l.checkAllReceived()
@@ -172,8 +183,12 @@ func (l *backlogLoad) drain() error {
 func (l *backlogLoad) runWorkersUntilDone(step func(w *batchWorker) (more bool, err error)) error {
 	return inParallel(l.workers, func(w *batchWorker) error {
 		for {
-			if more, err := step(w); !more || err != nil {
+			more, err := step(w)
+			if err != nil {
 				return err
+			}
+			if !more {
+				return nil
 			}
 		}
 	})
@@ -181,24 +196,36 @@ func (l *backlogLoad) runWorkersUntilDone(step func(w *batchWorker) (more bool, 
 
 // longDelay returns a random duration that outlasts the run.
 func (w *batchWorker) longDelay() time.Duration {
-	return 24*time.Hour + time.Duration(w.random.Int64N(int64(12*24*time.Hour)))
+	const day = 24 * time.Hour
+	extra := time.Duration(w.random.Int64N(int64(12 * day)))
+	return day + extra
 }
 
 // shortDelay returns a random delay that should end shortly after the restart, and updates w.lastDue. It assumes that the
 // fill and the restart take 8 µs per message, or 8 µs per KB if the bodies are larger than 1 KB.
 func (w *batchWorker) shortDelay() time.Duration {
 	now := time.Now()
-	window := time.Duration(w.backlog.n) * time.Duration(max(1000, len(w.msg.body))) * 4
-	start := max(0, 2*window-now.Sub(w.backlog.began))
-	w.lastDue = now.Add(start + window)
-	return start + time.Duration(w.random.Int64N(int64(window)))
+	const timePerByte = 8 * time.Nanosecond
+	bytesPerMessage := max(1000, len(w.msg.body))
+	fillAndRestartTime := time.Duration(w.backlog.n) * time.Duration(bytesPerMessage) * timePerByte
+
+	// The delays end within a window that opens when the restart should be over.
+	elapsed := now.Sub(w.backlog.began)
+	minDelay := max(0, fillAndRestartTime-elapsed)
+	window := fillAndRestartTime / 2
+	w.lastDue = now.Add(minDelay + window)
+
+	return minDelay + time.Duration(w.random.Int64N(int64(window)))
 }
 
 // withOption returns key with the option appended. The result is valid until the next call.
 func (w *batchWorker) withOption(key []byte, option keyOption) []byte {
-	w.buffer = append(append(w.buffer[:0], key...), option.name...)
+	w.buffer = append(w.buffer[:0], key...)
+	w.buffer = append(w.buffer, option.name...)
+
 	if option.value != nil {
-		w.buffer = append(strconv.AppendInt(w.buffer, option.value(w), 10), option.unit...)
+		w.buffer = strconv.AppendInt(w.buffer, option.value(w), 10)
+		w.buffer = append(w.buffer, option.unit...)
 	}
 	return w.buffer
 }
@@ -208,7 +235,10 @@ func (w *batchWorker) reservationKey(getID int64) []byte {
 	if w.backlog.shape.held == 0 {
 		return w.key(getID)
 	}
-	return w.withOption(w.key(getID), keyOption{name: "/n=", value: func(*batchWorker) int64 { return getID }})
+
+	// A tag such as "/n=42" lets the delete pick this reservation out of the many that are held.
+	tag := keyOption{name: "/n=", value: func(*batchWorker) int64 { return getID }}
+	return w.withOption(w.key(getID), tag)
 }
 
 func (w *batchWorker) recordStall(since time.Time) { w.stall = max(w.stall, time.Since(since)) }
@@ -216,19 +246,27 @@ func (w *batchWorker) recordStall(since time.Time) { w.stall = max(w.stall, time
 // exchange sends the count pending commands and reads their replies.
 func (w *batchWorker) exchange(count int, read func() error) error {
 	defer w.recordStall(time.Now())
-	err := w.Flush()
-	for ; count > 0 && err == nil; count-- {
-		err = read()
+
+	if err := w.Flush(); err != nil {
+		return err
 	}
-	return err
+
+	for range count {
+		if err := read(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // enqueue stores the worker's next batch. It returns false if the worker had already stored its share.
 func (w *batchWorker) enqueue() (more bool, err error) {
 	shape := &w.backlog.shape
-	batchSize := min(workerBatchSize, w.shareOf(w.backlog.n)-w.sent)
+	remaining := w.shareOf(w.backlog.n) - w.sent
+	batchSize := min(workerBatchSize, remaining)
 	for range batchSize {
-		key, body := w.key(w.sent), w.msg.bodyOf(w.id(w.sent))
+		key := w.key(w.sent)
+		body := w.msg.bodyOf(w.id(w.sent))
 		switch {
 		case w.backlog.isRedisSortedSet:
 			score := shape.enqueueOption.value(w) // Redis sorts by the number that qserver gets as a delay.
@@ -304,7 +342,9 @@ func (w *batchWorker) deleteHeld(count int, option keyOption) error {
 			i := w.random.IntN(len(w.heldGetIDs))
 			w.heldGetIDs[0], w.heldGetIDs[i] = w.heldGetIDs[i], w.heldGetIDs[0]
 		}
-		w.AppendDelete(w.withOption(w.reservationKey(w.heldGetIDs[0]), option))
+
+		key := w.reservationKey(w.heldGetIDs[0])
+		w.AppendDelete(w.withOption(key, option))
 		w.heldGetIDs = w.heldGetIDs[1:]
 	}
 	w.backlog.progress.Add(int64(count))
@@ -337,7 +377,7 @@ func (w *batchWorker) replenish() (more bool, err error) {
 func (w *batchWorker) pop() (more bool, err error) {
 	defer w.recordStall(time.Now())
 	popped, err := w.SortedSet().Pop(w.currentKey, workerBatchSize, func(body []byte) error {
-		_, err := w.verifyAndCount(body, 0)
+		_, err := w.verifyAndCount(body, noFlags)
 		return err
 	})
 	w.backlog.progress.Add(popped)

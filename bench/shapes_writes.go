@@ -17,10 +17,14 @@ func (p *process) fileIO() (counters fileIO, err error) {
 		return counters, fmt.Errorf("bytes written: %w", err)
 	}
 	for line := range strings.Lines(string(text)) {
-		name, rest, _ := strings.Cut(line, ":")
-		if field := map[string]*size{"write_bytes": &counters.written, "rchar": &counters.read}[name]; field != nil {
-			n, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
-			*field = size(n)
+		name, rest, _ := strings.Cut(line, ":") // as in "write_bytes: 4096"
+		value, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
+
+		switch name {
+		case "write_bytes":
+			counters.written = size(value)
+		case "rchar":
+			counters.read = size(value)
 		}
 	}
 	return counters, nil
@@ -38,7 +42,10 @@ func mixedMessage(minBytes, maxBytes int) *message {
 	msg := newMessage(max(minBytes, maxBytes))
 	if maxBytes > minBytes {
 		sizeCount := uint64(maxBytes - minBytes + 1)
-		msg.length = func(id int64) int64 { return int64(minBytes) + int64(scramble(id)%sizeCount) }
+		msg.length = func(id int64) int64 {
+			extraBytes := scramble(id) % sizeCount
+			return int64(minBytes) + int64(extraBytes)
+		}
 	}
 	return msg
 }

@@ -30,16 +30,21 @@ func (e *env) startServer(ctx context.Context, logFile, path string, args ...str
 	wrapper := slowDisk(e.fsyncDelay)
 	commandLine := slices.Concat(wrapper, []string{path}, args)
 	proc, err := startProcess(ctx, logFile, commandLine[0], commandLine[1:]...)
-	if err == nil {
-		proc.cmd.Path, proc.cmd.Args = path, commandLine[len(wrapper):] // for messages and restarts
+	if err != nil {
+		return proc, err
 	}
-	return proc, err
+
+	// Messages and restarts need the server's own command line, without the wrapper.
+	proc.cmd.Path = path
+	proc.cmd.Args = commandLine[len(wrapper):]
+	return proc, nil
 }
 
 // parseFsyncDelay reads the value of -fsync-delay.
 func parseFsyncDelay(value string) (time.Duration, error) {
 	delay, err := time.ParseDuration(value)
-	if err != nil || (delay != 0 && delay < time.Microsecond) {
+	tooShort := delay != 0 && delay < time.Microsecond // strace is given whole microseconds
+	if err != nil || tooShort {
 		return 0, errors.New("expected 0, or a duration of at least 1us such as 2ms")
 	}
 	return delay, nil
@@ -52,15 +57,19 @@ func (e *env) checkFsyncDelay() error {
 		return nil
 	}
 	if len(e.externalTargets) > 0 {
-		return fmt.Errorf("-fsync-delay cannot slow down %s, which is already running: name it in -servers, or pass -fsync-delay 0", e.externalTargets[0].name)
+		return fmt.Errorf("-fsync-delay cannot slow down %s, which is already running: "+
+			"name it in -servers, or pass -fsync-delay 0", e.externalTargets[0].name)
 	}
 	if _, err := exec.LookPath(wrapper[0]); err != nil {
 		return fmt.Errorf("-fsync-delay needs strace, on Linux: install it, or pass -fsync-delay 0 (%w)", err)
 	}
 	// strace only warns if it cannot filter, and then slows down every system call.
-	if out, err := exec.Command(wrapper[0], slices.Concat(wrapper[1:], []string{"true"})...).CombinedOutput(); err != nil || len(out) > 0 {
-		return fmt.Errorf("-fsync-delay needs strace 5.3 or later and permission to trace (in a container: --cap-add SYS_PTRACE): %w",
-			errors.Join(err, errors.New(string(bytes.TrimSpace(out)))))
+	trialArgs := slices.Concat(wrapper[1:], []string{"true"})
+	out, err := exec.Command(wrapper[0], trialArgs...).CombinedOutput()
+	if err != nil || len(out) > 0 {
+		warning := errors.New(string(bytes.TrimSpace(out)))
+		return fmt.Errorf("-fsync-delay needs strace 5.3 or later and permission to trace "+
+			"(in a container: --cap-add SYS_PTRACE): %w", errors.Join(err, warning))
 	}
 	return nil
 }

@@ -68,8 +68,11 @@ func (l *slowLink) readRequests(ctx context.Context, conn, server net.Conn) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := conn.Read(buf)
+
+		// Even a failed read is queued, because an empty packet closes the server's side.
+		request := packet{to: server, data: bytes.Clone(buf[:n]), sent: time.Now()}
 		select {
-		case l.inFlight <- packet{to: server, data: bytes.Clone(buf[:n]), sent: time.Now()}:
+		case l.inFlight <- request:
 		case <-ctx.Done():
 			return
 		}

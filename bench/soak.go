@@ -53,11 +53,11 @@ type soakResource struct {
 
 // soakResources are sampled on the first server of each deployment.
 var soakResources = []soakResource{
-	{"live heap", "go_memstats_heap_alloc_bytes", 1 << 20, true},
-	{"anonymous memory", "anon", 8 << 20, true},
-	{"descriptors", "process_open_fds", 5, false},
-	{"goroutines", "go_goroutines", 5, false},
-	{"disk", "disk", 16 << 20, true},
+	{name: "live heap", metric: "go_memstats_heap_alloc_bytes", slack: 1 << 20, bytes: true},
+	{name: "anonymous memory", metric: "anon", slack: 8 << 20, bytes: true},
+	{name: "descriptors", metric: "process_open_fds", slack: 5},
+	{name: "goroutines", metric: "go_goroutines", slack: 5},
+	{name: "disk", metric: "disk", slack: 16 << 20, bytes: true},
 }
 
 // A soakDeployment is a group of servers with its own workload and results.
@@ -80,9 +80,13 @@ func runSoak(ctx context.Context, e *env, base target, rate int) error {
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
 
 	return e.withServers(ctx, soakTargets(base), func(servers []*server) error {
-		master, standalone, leader := servers[0], servers[1], servers[2]
+		master := servers[0]
+		standalone := servers[1]
+		leader := servers[2]
+
 		host, port, _ := net.SplitHostPort(master.admin)
-		slave, err := base.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
+		slaveFlags := append(flags, "-sid", "2", "-mhost", host, "-mport", port)
+		slave, err := base.start(ctx, e, slaveFlags...)
 		if err != nil {
 			return err
 		}
@@ -90,7 +94,7 @@ func runSoak(ctx context.Context, e *env, base target, rate int) error {
 		deployments := []*soakDeployment{
 			{name: "steady", members: members{master}, slave: slave},
 			{name: "restarted", members: members{standalone}, serversToRestart: members{standalone}},
-			{name: "cluster", members: append(members{leader}, leader.otherNodes...), serversToRestart: leader.otherNodes},
+			{name: "cluster", members: leader.nodes(), serversToRestart: leader.otherNodes},
 		}
 
 		runErr := runSoakDeployments(ctx, e, deployments, rate)
@@ -273,10 +277,16 @@ func (d *soakDeployment) lead(ctx context.Context, node *server) (err error) {
 	}
 	timeoutErr := eventually(ctx, "the leadership is transferred", func() bool {
 		var leader *server
-		if leader, err = d.members.awaitLeader(ctx); err == nil && leader != node {
-			err = leader.command(ctx, "cluster", "lead", node.clusterAddr)
+		leader, err = d.members.awaitLeader(ctx)
+		if err != nil {
+			return false
 		}
-		return err == nil && leader == node
+		if leader == node {
+			return true
+		}
+
+		err = leader.command(ctx, "cluster", "lead", node.clusterAddr)
+		return false // The next attempt checks whether the transfer worked.
 	})
 	return errors.Join(timeoutErr, err)
 }
@@ -375,7 +385,10 @@ func (d *soakDeployment) addTrendRows(t *table) (err error) {
 			continue
 		}
 
-		first, second, last := resource.cell(trend.Medians[0]), resource.cell(trend.Medians[1]), resource.cell(trend.Medians[2])
+		// There is one median for each third of the run.
+		first := resource.cell(trend.Medians[0])
+		second := resource.cell(trend.Medians[1])
+		last := resource.cell(trend.Medians[2])
 		t.row(d.name, resource.name, first, second, last, resource.cell(trend.Limit))
 		if !trend.Flat() {
 			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", d.name, resource.name, second, last))

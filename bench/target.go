@@ -39,10 +39,23 @@ func (t target) String() string { return t.name }
 
 // can reports whether the server supports an operation: set, take, lease, chain, noreply or meta.
 func (t target) can(operation string) bool {
-	known := map[string]string{"queue": "take lease chain noreply meta", "kestrel": "take chain", "memcached": "take noreply meta",
-		"tycoon": "take noreply", "append": "", "baseline": ""}
-	operations, ok := known[t.protocol]
-	return operation == "set" || (!ok && operation == "take") || strings.Contains(operations, operation)
+	if operation == "set" {
+		return true
+	}
+
+	operationsByProtocol := map[string]string{
+		"queue":     "take lease chain noreply meta",
+		"kestrel":   "take chain",
+		"memcached": "take noreply meta",
+		"tycoon":    "take noreply",
+		"append":    "",
+		"baseline":  "",
+	}
+	operations, listed := operationsByProtocol[t.protocol]
+	if !listed && operation == "take" {
+		return true // All other protocols support just set and take.
+	}
+	return strings.Contains(operations, operation)
 }
 
 // supports reports whether the server may take part in a scenario, which can have conditions of its own.
@@ -107,7 +120,8 @@ func (e *env) namedTargets() ([]target, error) {
 		}
 		found = append(found, t)
 		if t.isQserver && e.before != "" {
-			t.name, t.binary = beforePrefix+t.name, e.before
+			t.name = beforePrefix + t.name
+			t.binary = e.before
 			found = append(found, t)
 		}
 	}
@@ -133,7 +147,9 @@ func (e *env) serverWords() (distinct []string) {
 func isQueue(t target) bool         { return !t.cache && t.protocol != "append" }
 func isSingleQserver(t target) bool { return t.isQserver && !t.clustered }
 func isSingleManaged(t target) bool {
-	return t.externalSpec == "" && t.protocol != "append" && !t.clustered
+	startedByBench := t.externalSpec == ""
+	hasProcess := t.protocol != "append" // That target is only a file.
+	return startedByBench && hasProcess && !t.clustered
 }
 
 // Suffixes of a word of -servers, in this order.
@@ -189,7 +205,8 @@ func (t target) supportsModifiers(kind, setting string) bool {
 	case t.secure:
 		return t.isRedis() && !t.clustered
 	case t.clustered:
-		return kind == "jetstream" || kind == "rabbitmq" || (t.isRedis() && setting == "always")
+		durableRedis := t.isRedis() && setting == "always"
+		return kind == "jetstream" || kind == "rabbitmq" || durableRedis
 	}
 	return true
 }
@@ -204,11 +221,15 @@ func parseTarget(value string) (target, error) {
 	name, rest, hasProtocol := strings.Cut(value, "=")
 	protocol, addr, hasAddr := strings.Cut(rest, "@")
 	addr, admin, _ := strings.Cut(addr, "+")
-	if !hasProtocol || !hasAddr || name == "" || addr == "" {
+
+	hasSeparators := hasProtocol && hasAddr
+	if !hasSeparators || name == "" || addr == "" {
 		return target{}, fmt.Errorf("%q is not of the form name=protocol@addr", value)
 	}
-	if !slices.Contains(client.Protocols(), protocol) {
-		return target{}, fmt.Errorf("no protocol %q: use one of %s", protocol, strings.Join(client.Protocols(), ", "))
+
+	protocols := client.Protocols()
+	if !slices.Contains(protocols, protocol) {
+		return target{}, fmt.Errorf("no protocol %q: use one of %s", protocol, strings.Join(protocols, ", "))
 	}
 
 	cache := protocol == "memcached"
