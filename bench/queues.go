@@ -28,6 +28,7 @@ start after kill -9 and after SIGTERM.`,
 		positiveVar(fs, &queueCount, "n", 100_000, "queues")
 		positiveVar(fs, &connections, "connections", 16, "connections")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
+
 		return func(ctx context.Context, e *env) error {
 			all, err := e.targets(isSingleQserver)
 			if err != nil {
@@ -47,8 +48,8 @@ start after kill -9 and after SIGTERM.`,
 	},
 }
 
-// measureQueues measures what queueCount queues of one message each cost a server: its memory and disk usage, the time of
-// statistics and restarts, and the rates of filling and draining.
+// measureQueues measures what queueCount queues of one message each cost a server: its memory and disk usage, the time
+// of statistics and restarts, and the rates of filling and draining.
 func (l *load) measureQueues(ctx context.Context, e *env, queueCount int64) error {
 	recorder := e.newPhaseRecorder(l.server)
 
@@ -68,11 +69,13 @@ func (l *load) measureQueues(ctx context.Context, e *env, queueCount int64) erro
 
 	const filledRow = 1 // "one message each"
 	perQueue := int64(recorder.anonGrowthAt(filledRow)) / queueCount
-	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, perQueue, len(l.msg.body))
+
+	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body",
+		l.name, perQueue, len(l.msg.body))
 	return nil
 }
 
-// repeatAcrossSessions runs an operation total times, divided among the sessions.
+// repeatAcrossSessions divides total repetitions of an operation among the sessions, and runs them.
 func (l *load) repeatAcrossSessions(total int64, do operation) error {
 	return l.eachSession(func(s *session) error { return s.repeat(s.shareOf(total), do) })
 }
@@ -84,7 +87,8 @@ func (w *phaseRecorder) anonGrowthAt(row int) size {
 	return anonymous - w.empty.Anon
 }
 
-// timeStatistics times the commands and endpoints that report on queues. The server must have exactly queueCount queues.
+// timeStatistics times the commands and endpoints that report on queues. The server must have exactly queueCount
+// queues.
 func (l *load) timeStatistics(ctx context.Context, e *env, queueCount int64) error {
 	title := fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(queueCount), e.rounds)
 	timings := e.table(title, "command", "took", "answer")
@@ -93,6 +97,7 @@ func (l *load) timeStatistics(ctx context.Context, e *env, queueCount int64) err
 		if err != nil {
 			return fmt.Errorf("%s: %w", command.name, err)
 		}
+
 		answerSize := fmt.Sprintf("%s %s", count(answer), command.unit)
 		timings.row(command.name, took, answerSize)
 	}
@@ -140,12 +145,15 @@ func (c statisticsCommand) medianTime(rounds int) (median duration, answer int, 
 		if answer, err = c.run(); err != nil {
 			return 0, 0, err
 		}
+
 		took = append(took, float64(time.Since(began)))
 	}
+
 	return duration(spreadOf(took).Median), answer, nil
 }
 
-// listAllQueues reads all pages of the queue list, which must have want queues, and returns their total size.
+// listAllQueues reads all pages of the queue list and returns their total size. It fails if the number of queues
+// differs from want.
 func (l *load) listAllQueues(ctx context.Context, want int64) (bytes int, err error) {
 	listed := int64(0)
 	path := "/api/v1/queues?limit=1000"
@@ -154,10 +162,12 @@ func (l *load) listAllQueues(ctx context.Context, want int64) (bytes int, err er
 		if err != nil {
 			return 0, err
 		}
+
 		listed += int64(len(page.Queues))
 		bytes += size
 		path = page.Next
 	}
+
 	if listed != want {
 		return bytes, fmt.Errorf("%d queues are listed, %d are there", listed, want)
 	}
@@ -171,7 +181,7 @@ const (
 
 // measureInterference reports how much continuous HTTP requests for statistics slow down queue commands.
 func (l *load) measureInterference(ctx context.Context, e *env) error {
-	paths := []string{"", oldestPage, scrape}
+	paths := []string{"", oldestPage, scrape} // "" is the baseline, without HTTP requests
 	p99sByPath := make([][]float64, len(paths))
 	err := inRounds(e.rounds, paths, func(i int, path string) error {
 		p99, err := l.commandP99During(ctx, e, path)
@@ -181,6 +191,7 @@ func (l *load) measureInterference(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
+
 	title := l.name + ": set, get and delete, one each millisecond on each of 4 connections"
 	results := e.table(title, "while somebody asks for", "median p99", "ratio")
 
@@ -231,14 +242,21 @@ func (s *session) timePacedCommands(ctx context.Context, warmUpEnd time.Time, to
 	key := fmt.Appendf(nil, "beside%d", s.index)
 	commands := []func() error{
 		func() error { return s.Set(key, s.msg.flags, s.msg.body) },
-		func() error { _, _, err := s.Get(key, noWait); return err },
-		func() error { _, err := s.Delete(key); return err },
+		func() error {
+			_, _, err := s.Get(key, noWait)
+			return err
+		},
+		func() error {
+			_, err := s.Delete(key)
+			return err
+		},
 	}
 
 	next := time.Now()
 	for ctx.Err() == nil {
 		next = next.Add(time.Millisecond)
 		time.Sleep(time.Until(next))
+
 		for _, command := range commands {
 			began := time.Now()
 			if err := command(); err != nil {

@@ -30,6 +30,7 @@ func (t target) startRabbitMQ(ctx context.Context, e *env) (*server, error) {
 			first.otherNodes = append(first.otherNodes, &server{target: t})
 		}
 	}
+
 	cluster := rabbitCluster{nodes: first.nodes(), epmd: first.helper}
 	if err := cluster.start(ctx, e); err != nil {
 		return nil, errors.Join(err, first.stop())
@@ -46,6 +47,7 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 	if err := c.startPortMapper(ctx, e); err != nil {
 		return err
 	}
+
 	if err := inParallel(c.nodes, func(node *server) error { return c.startNode(ctx, e, node) }); err != nil {
 		return err
 	}
@@ -62,12 +64,14 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 	return conn.Close()
 }
 
-// choosePorts avoids ephemeral ports, which an outgoing connection could take during the seconds that a node needs to start.
+// choosePorts assigns addresses to the port mapper and the nodes. It avoids ephemeral ports, which an outgoing
+// connection could take during the seconds that a node needs to start.
 func (c rabbitCluster) choosePorts() (err error) {
 	addresses := []*string{&c.epmd.addr}
 	for _, node := range c.nodes {
 		addresses = append(addresses, &node.addr, &node.clusterAddr)
 	}
+
 	var taken []string
 	for _, address := range addresses {
 		if *address, err = nonEphemeralPort(taken); err != nil {
@@ -98,10 +102,12 @@ func (c rabbitCluster) startPortMapper(ctx context.Context, e *env) error {
 	return c.epmd.exec(ctx, e, "epmd", args, c.epmd.accepts)
 }
 
+// startNode creates a node's data directory and configuration, starts it, and waits until it accepts connections.
 func (c rabbitCluster) startNode(ctx context.Context, e *env, s *server) (err error) {
 	if s.data, err = os.MkdirTemp(c.epmd.data, "data-"); err != nil {
 		return err
 	}
+
 	var config strings.Builder
 	fmt.Fprintf(&config, "listeners.tcp.1 = %s\ndistribution.listener.interface = 127.0.0.1\n", s.addr)
 	for i, node := range c.nodes {
@@ -122,6 +128,7 @@ func (c rabbitCluster) awaitMembers(ctx context.Context) error {
 	if len(c.nodes) == 1 {
 		return nil
 	}
+
 	args := c.envArgs(c.nodes[0], "rabbitmqctl", "await_online_nodes", fmt.Sprint(len(c.nodes)), "--timeout", "60")
 	if out, err := exec.CommandContext(ctx, "env", args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("rabbitmqctl await_online_nodes: %w: %s", err, out)
@@ -159,8 +166,10 @@ func (c rabbitCluster) envArgs(node *server, command ...string) []string {
 	}, command)
 }
 
+// rabbitName returns a node's Erlang name, such as "bench25672@localhost". The port makes it unique.
 func rabbitName(node *server) string { return "bench" + portOf(node.clusterAddr) + "@localhost" }
 
+// portOf returns the port of a "host:port" address, or "" if the address is malformed.
 func portOf(address string) string {
 	_, port, _ := net.SplitHostPort(address)
 	return port

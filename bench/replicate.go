@@ -27,6 +27,7 @@ snapshot under load, is promoted, and must deliver all messages. Targets: lag un
 		positiveVar(fs, &r.workers, "workers", 8, "connections")
 		parsedVar(fs, &r.size, "size", "200", "bytes of a body", bodySize)
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the slave misses, and that its snapshot contains")
+
 		return func(ctx context.Context, e *env) error {
 			r.n = int64(n)
 			measure := func(master *server) error { return r.run(ctx, e, master) }
@@ -66,6 +67,7 @@ type replicationSide struct {
 	Seconds float64 `json:"lag_seconds"`
 }
 
+// replication fetches the server's replication status from its HTTP API.
 func (s *server) replication(ctx context.Context) (status replication, err error) {
 	status, _, err = getJSON[replication](ctx, s, "/api/v1/replication")
 	return status, err
@@ -85,6 +87,7 @@ func (s *server) awaitCatchUp(ctx context.Context, master *server) error {
 	if err != nil {
 		return err
 	}
+
 	return s.awaitReplication(ctx, "catches up", func(status replication) bool { return status.LSN >= masterStatus.LSN })
 }
 
@@ -99,6 +102,7 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		return err
 	}
 	defer work.close()
+
 	backlog, err := master.openLoad(ctx, 1, loadOptions{queue: "backlog", msg: msg})
 	if err != nil {
 		return err
@@ -144,10 +148,12 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 	if err != nil {
 		return nil, 0, err
 	}
+
 	slave, _, err := m.startSlave(ctx, e, firstSlaveID)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	rateWithSlave, cpuWithSlave, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
 		return nil, 0, err
@@ -161,7 +167,8 @@ func (m *masterWithSlaves) measureFirstSlave(ctx context.Context, e *env, t *tab
 	return slave, rateWithSlave, nil
 }
 
-// measureSnapshot starts and returns a second slave under load, and adds the cost of its snapshot of messageCount messages to t.
+// measureSnapshot starts and returns a second slave under load, and adds the cost of its snapshot of messageCount
+// messages to t.
 func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table, messageCount int64) (*server, error) {
 	rateBefore, _, err := m.work.measureJobRate(ctx, e, noLimit)
 	if err != nil {
@@ -191,6 +198,7 @@ func (m *masterWithSlaves) measureSnapshot(ctx context.Context, e *env, t *table
 func (m *masterWithSlaves) startSlave(ctx context.Context, e *env, sid string) (*server, time.Duration, error) {
 	host, port, _ := net.SplitHostPort(m.master.admin)
 	began := time.Now()
+
 	slaveTarget := m.master.target
 	slaveTarget.flags = slaveTarget.flags[:2] // Keep only -sync and its value.
 	slave, err := slaveTarget.start(ctx, e, "-sid", sid, "-mhost", host, "-mport", port)
@@ -220,6 +228,7 @@ func (m *masterWithSlaves) failOverTo(ctx context.Context, slave *server, backlo
 	if err := slave.awaitCatchUp(ctx, m.master); err != nil {
 		return err
 	}
+
 	if err := m.master.proc.stop(); err != nil {
 		return err
 	}
@@ -281,6 +290,7 @@ func sampleSlaveLag(ctx context.Context, master, slave *server) (applied, durabl
 		if status, err := slave.replication(ctx); err == nil {
 			applied.add(time.Duration(status.Master.Seconds * float64(time.Second)))
 		}
+
 		if status, err := master.replication(ctx); err == nil && len(status.Slaves) > 0 {
 			durable.add(time.Duration(status.Slaves[0].Seconds * float64(time.Second)))
 		}
@@ -300,6 +310,7 @@ func (r *replicateRun) measureCatchUp(ctx context.Context, e *env, t *table, sla
 	if err := slave.awaitCatchUp(ctx, backlog.server); err != nil {
 		return err
 	}
+
 	const targetRate = rate(500_000)
 	measuredRate := rateSince(began, r.n)
 	label := fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n))
@@ -316,7 +327,9 @@ const noLimit = 0
 
 // measureJobRate makes each session store, get and delete messages, together at most maxRate per second unless that is
 // noLimit. It returns the messages per second and the master's CPU time per message.
-func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (perSecond rate, cpu time.Duration, err error) {
+func (l *load) measureJobRate(
+	ctx context.Context, e *env, maxRate float64,
+) (perSecond rate, cpu time.Duration, err error) {
 	cpuBefore, beforeErr := l.proc.cpu()
 	began := time.Now()
 
@@ -327,6 +340,7 @@ func (l *load) measureJobRate(ctx context.Context, e *env, maxRate float64) (per
 			dueAfter := time.Duration(float64(jobNumber) / maxRate * float64(time.Second))
 			time.Sleep(dueAfter - time.Since(began))
 		}
+
 		if _, err := enqueueOne(s); err != nil {
 			return 0, err
 		}

@@ -39,6 +39,7 @@ type table struct {
 	Rows    [][]any
 }
 
+// table adds an empty table to the report and returns it.
 func (r *report) table(name string, columns ...string) *table {
 	t := &table{Name: name, Columns: columns}
 	r.Tables = append(r.Tables, t)
@@ -48,9 +49,10 @@ func (r *report) table(name string, columns ...string) *table {
 // noGoal is the empty cell in the column "aim" of a result that has no target value.
 var noGoal any
 
+// row appends a row with one value for each column.
 func (t *table) row(values ...any) { t.Rows = append(t.Rows, values) }
 
-// note adds a remark, once.
+// note adds a formatted remark to the report, unless it already has the same one.
 func (r *report) note(format string, args ...any) {
 	note := fmt.Sprintf(format, args...)
 	if !slices.Contains(r.Notes, note) {
@@ -64,7 +66,7 @@ func (r *report) notePeer(note string) {
 	r.peers = append(r.peers, note)
 }
 
-// MarshalJSON writes each row as an object by column.
+// MarshalJSON encodes the table with each row as an object, whose keys are the column names.
 func (t *table) MarshalJSON() ([]byte, error) {
 	rows := make([]map[string]any, len(t.Rows))
 	for i, row := range t.Rows {
@@ -73,10 +75,11 @@ func (t *table) MarshalJSON() ([]byte, error) {
 			rows[i][t.Columns[j]] = value
 		}
 	}
+
 	return json.Marshal(map[string]any{"name": t.Name, "columns": t.Columns, "rows": rows})
 }
 
-// cells returns a row as text.
+// cells formats each value of a row as text. A nil value becomes an empty cell.
 func cells(row []any) []string {
 	texts := make([]string, len(row))
 	for i, value := range row {
@@ -95,20 +98,25 @@ func (e *env) write(w io.Writer, complete bool) error {
 			return err
 		}
 	}
+
 	if e.json {
 		enc := json.NewEncoder(w)
 		enc.SetIndent("", "  ")
 		return enc.Encode(e.report)
 	}
+
 	_, err := io.WriteString(w, e.text())
 	return err
 }
 
+// text formats the report for a terminal: a heading, the tables with aligned columns, and the notes.
 func (r *report) text() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%s: %s\n%s\n%s\n", r.Scenario, r.Title, r.Machine, r.Command)
+
 	for _, t := range r.Tables {
 		fmt.Fprintf(&out, "\n%s\n", t.Name)
+
 		const columnGap = 3
 		aligned := tabwriter.NewWriter(&out, 0, 0, columnGap, ' ', 0)
 		fmt.Fprintln(aligned, strings.Join(t.Columns, "\t"))
@@ -117,9 +125,11 @@ func (r *report) text() string {
 		}
 		aligned.Flush()
 	}
+
 	return out.String() + "\n" + r.notes()
 }
 
+// notes formats the report's notes as a bulleted list.
 func (r *report) notes() string {
 	if len(r.Notes) == 0 {
 		return ""
@@ -149,6 +159,7 @@ func readSections(file string) (sections []section, err error) {
 		if !ok {
 			return sections, nil
 		}
+
 		endMarker := []byte("<!-- end " + found.name + " -->\n")
 		length := bytes.Index(text[found.from:], endMarker)
 		if length < 0 {
@@ -182,10 +193,12 @@ func (r *report) replaceIn(file string) error {
 	if err != nil {
 		return err
 	}
+
 	at := slices.IndexFunc(sections, func(s section) bool { return s.name == r.Section })
 	if at < 0 {
 		return fmt.Errorf("%s has no section %q", file, r.Section)
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return err
@@ -212,19 +225,23 @@ type (
 	share    float64 // a fraction, printed as a percentage
 )
 
+// String rounds the rate to a whole number, as in "12,346".
 func (r rate) String() string  { return count(r + 0.5).String() }
 func (r ratio) String() string { return strconv.FormatFloat(float64(r), 'f', 2, 64) }
 func (s share) String() string { return strconv.FormatFloat(100*float64(s), 'f', 1, 64) + " %" }
 
-// String puts a comma at each thousand.
+// String formats the count with thousands separators, as in "-1,234,567".
 func (c count) String() string {
 	text := strconv.FormatInt(int64(c), 10)
+
+	// Insert commas from the right, but none directly after a minus sign.
 	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
 		text = text[:i] + "," + text[i:]
 	}
 	return text
 }
 
+// String formats the size in the largest binary unit that fits, as in "1.5 MiB".
 func (s size) String() string {
 	const (
 		kib = 1 << 10
@@ -246,6 +263,7 @@ func (s size) String() string {
 	return fmt.Sprintf("%d B", int64(s))
 }
 
+// String formats the duration in the largest unit that fits, as in "250 µs", "1.50 s" or "2m5s".
 func (s duration) String() string {
 	switch d := time.Duration(s); {
 	case d >= time.Minute:
@@ -259,6 +277,7 @@ func (s duration) String() string {
 	}
 }
 
+// MarshalJSON encodes the duration as a number of seconds.
 func (s duration) MarshalJSON() ([]byte, error) { return json.Marshal(time.Duration(s).Seconds()) }
 
 // A spread holds the results of several rounds, with their median, minimum and maximum.
@@ -283,6 +302,7 @@ func spreadOf[T ~float64](turns []T) spread[T] {
 	}
 }
 
+// String formats the spread as "median (min..max)", or as a single value if there was only one round.
 func (s spread[T]) String() string {
 	if len(s.Turns) == 1 {
 		return fmt.Sprint(s.Median)
@@ -337,6 +357,7 @@ func (l *latencies) count() int64 {
 	return l.histogram.TotalCount()
 }
 
+// percentile returns the latency at a percentile from 0 to 100: 50 gives the median, and 100 the maximum.
 func (l *latencies) percentile(percentile float64) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -346,6 +367,7 @@ func (l *latencies) percentile(percentile float64) time.Duration {
 // percentiles are the column headings for the values that latencies.percentiles returns.
 var percentiles = []string{"p50", "p90", "p99", "p99.9", "max"}
 
+// percentiles returns the table cells for the columns p50, p90, p99, p99.9 and max.
 func (l *latencies) percentiles() (values []any) {
 	for _, percent := range []float64{50, 90, 99, 99.9, 100} {
 		values = append(values, duration(l.percentile(percent)))

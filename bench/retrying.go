@@ -132,12 +132,14 @@ func (w *retryLoad) fill(ctx context.Context, enqueueOption keyOption) error {
 	if err != nil {
 		return err
 	}
+
 	jobCount := int64(w.retries.jobs)
 	backlog, err := openBacklog(ctx, leader, shapeConnections, shape{enqueueOption: enqueueOption}, jobCount, w.msg)
 	if err != nil {
 		return err
 	}
 	defer backlog.close()
+
 	w.queue = backlog.queue
 	if err := backlog.fill(); err != nil {
 		return err
@@ -153,7 +155,9 @@ func (w *retryLoad) fill(ctx context.Context, enqueueOption keyOption) error {
 
 // failJobsWhile takes batches of jobs on a new connection, and releases each job with a random delay. It passes each
 // batch's start time and size to shouldContinue, and stops when that returns false. Calls may run concurrently.
-func (w *retryLoad) failJobsWhile(ctx context.Context, node *server, shouldContinue func(began time.Time, jobCount int) bool) error {
+func (w *retryLoad) failJobsWhile(
+	ctx context.Context, node *server, shouldContinue func(began time.Time, jobCount int) bool,
+) error {
 	conn, err := node.dial(ctx)
 	if err != nil {
 		return err
@@ -213,6 +217,7 @@ func (w *batchWorker) releaseBatch(key []byte, jobCount int, release keyOption) 
 	for range jobCount {
 		w.AppendDelete(w.withOption(key, release))
 	}
+
 	return w.exchange(jobCount, func() error {
 		_, err := w.ReadDeleted()
 		return err
@@ -231,6 +236,7 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 		w.timesToRetry.add(sinceKill)
 		stopWorkers()
 	}}
+
 	var workers sync.WaitGroup
 	for _, node := range survivors {
 		workers.Go(func() { w.workAndReconnect(ctx, workersCtx, node, watch) })
@@ -251,8 +257,8 @@ func (w *retryLoad) retryAcrossKill(ctx context.Context, leader *server, survivo
 	return killedAt, nil
 }
 
-// workAndReconnect retries jobs on node until loopCtx ends, and reports each batch to watch. It reconnects after an error,
-// because killing the leader closes the connection. Connections use ctx, so a batch in flight can still finish.
+// workAndReconnect retries jobs on node until loopCtx ends, and reports each batch to watch. It reconnects after an
+// error, because killing the leader closes the connection. Connections use ctx, so a batch in flight can still finish.
 func (w *retryLoad) workAndReconnect(ctx, loopCtx context.Context, node *server, watch *retryWatch) {
 	afterBatch := func(began time.Time, jobCount int) (keepGoing bool) {
 		w.retried.Add(int64(jobCount))
@@ -302,9 +308,11 @@ func (w *retryLoad) verifyAndPurge(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	got, err := leader.queueItems(ctx, w.queue)
 	if err != nil || got != int64(w.retries.jobs) {
 		return errors.Join(err, fmt.Errorf("the leader counts %d jobs of %d", got, w.retries.jobs))
 	}
+
 	return leader.command(ctx, "purge", "-yes", w.queue)
 }

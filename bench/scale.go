@@ -65,6 +65,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 
 			table := e.newComparison(all, fmt.Sprintf("%s, %d rounds", what, e.rounds))
 			table.addCPUTables(e, what)
+
 			for _, bytes := range sizes {
 				options.msg = newMessage(bytes)
 				for _, n := range connections {
@@ -79,6 +80,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 					}
 				}
 			}
+
 			table.summary(e)
 			return nil
 		}
@@ -95,6 +97,7 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 		if !l.isQserver || strings.HasPrefix(l.name, beforePrefix) {
 			continue
 		}
+
 		if err := l.limitDeliveries(ctx, limit); err != nil {
 			return err
 		}
@@ -134,6 +137,7 @@ func (op scaleOperation) measureRounds(
 	bodyBytes := len(loads[0].msg.body)
 	rates = make([][]rate, len(loads))
 	cpuTimes = make([][]microseconds, len(loads))
+
 	err = inRounds(e.rounds, loads, func(i int, l *load) error {
 		// The target "append" is no server but a plain file, as a baseline for a single writer.
 		concurrentAppend := l.protocol == "append" && connections > 1

@@ -35,6 +35,7 @@ func (t target) newCredentials(ctx context.Context, e *env) (*credentials, error
 	if err != nil {
 		return nil, err
 	}
+
 	creds := &credentials{
 		certFile: filepath.Join(dir, "cert.pem"),
 		keyFile:  filepath.Join(dir, "key.pem"),
@@ -48,6 +49,7 @@ func (t target) newCredentials(ctx context.Context, e *env) (*credentials, error
 		creds.password = rand.Text() // Redis gets it on the command line.
 		return creds, nil
 	}
+
 	if creds.password, err = e.createLoginToken(ctx, creds.authFile); err != nil {
 		return nil, err
 	}
@@ -60,6 +62,7 @@ func (e *env) createLoginToken(ctx context.Context, authFile string) (string, er
 	if err != nil {
 		return "", err
 	}
+
 	token, err := exec.CommandContext(ctx, binary, "passwd", "-token", authFile, loginUser).Output()
 	if err != nil {
 		return "", fmt.Errorf("qserver passwd: %w", err)
@@ -105,12 +108,21 @@ func (s *server) secureFlags() []string {
 	if creds == nil {
 		return nil
 	}
+
 	if s.isQserver {
 		return []string{"-tls-cert", creds.certFile, "-tls-key", creds.keyFile, "-auth-file", creds.authFile}
 	}
+
+	// The server is Redis or Valkey.
 	_, port, _ := net.SplitHostPort(s.addr)
-	return []string{"--port", "0", "--tls-port", port, "--tls-cert-file", creds.certFile, "--tls-key-file", creds.keyFile,
-		"--tls-auth-clients", "no", "--requirepass", creds.password}
+	return []string{
+		"--port", "0", // turns off the plaintext port
+		"--tls-port", port,
+		"--tls-cert-file", creds.certFile,
+		"--tls-key-file", creds.keyFile,
+		"--tls-auth-clients", "no",
+		"--requirepass", creds.password,
+	}
 }
 
 // dialSecure connects over TLS and logs in.

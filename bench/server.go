@@ -80,6 +80,7 @@ func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err e
 		}
 		s.flags = slices.Concat(s.flags, strings.Fields(e.serverFlags), flags)
 	}
+
 	return s.launch(ctx, e)
 }
 
@@ -91,7 +92,7 @@ func (t target) emptyDataDir(e *env) (string, error) {
 	return os.MkdirTemp(e.dir, "data-")
 }
 
-// runPeer starts a peer on its data directory.
+// runPeer starts a server other than qserver, such as Redis, and waits until it accepts connections.
 func (s *server) runPeer(ctx context.Context, e *env) error {
 	host, port, _ := net.SplitHostPort(s.addr)
 	baseArgs := s.args(e, host, port, s.data)
@@ -115,16 +116,19 @@ func (s *server) launch(ctx context.Context, e *env) (err error) {
 	if err := s.choosePorts(); err != nil {
 		return err
 	}
+
 	if s.protocol == "baseline" {
 		return s.startBaseline(ctx, e)
 	}
 	if !s.isQserver {
 		return s.runPeer(ctx, e)
 	}
+
 	probePath := "/readyz"
 	if slices.Contains(s.flags, "-mhost") { // A slave's readiness depends on its master.
 		probePath = "/healthz"
 	}
+
 	isReady := func() bool {
 		_, err := s.http(ctx, "GET", probePath)
 		return err == nil
@@ -190,6 +194,7 @@ func (s *server) exec(ctx context.Context, e *env, path string, args []string, r
 	if err := s.proc.await(ctx, ready); err != nil {
 		return fmt.Errorf("start %s: %w", s.name, err)
 	}
+
 	s.startupTime = time.Since(began)
 	return nil
 }
@@ -201,6 +206,7 @@ func (s *server) restart(ctx context.Context, e *env, kill bool) error {
 	} else if err := s.proc.stop(); err != nil {
 		return err
 	}
+
 	return s.launch(ctx, e)
 }
 
@@ -213,6 +219,7 @@ func (s *server) stop() error {
 	return err
 }
 
+// stopOne stops this node's process, if it was started here, and then removes its data directory.
 func (s *server) stopOne() error {
 	if s.data != "" {
 		defer os.RemoveAll(s.data)
@@ -220,6 +227,7 @@ func (s *server) stopOne() error {
 	if s.proc == nil {
 		return nil
 	}
+
 	if s.protocol == "rabbitmq" { // its data is discarded, so a clean shutdown would only take time
 		s.proc.kill()
 		return nil

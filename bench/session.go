@@ -47,8 +47,8 @@ func (s *session) key(sequence int64) []byte {
 // nextGetKey returns the key from which the session gets its next message. It is valid until the next call of key.
 func (s *session) nextGetKey() []byte { return s.key(s.taken) }
 
-// numberedKey overwrites the last ten bytes of s.currentKey with number, and returns it. The layout must be manyQueues or
-// keyEach.
+// numberedKey overwrites the last ten bytes of s.currentKey with number, and returns it. The layout must be manyQueues
+// or keyEach.
 func (s *session) numberedKey(number int64) []byte {
 	const digits = 10
 	suffix := s.currentKey[len(s.currentKey)-digits:]
@@ -73,19 +73,22 @@ func (s *session) verifyAndCount(body []byte, flags uint32) (id int64, err error
 	if err := s.load.seen.mark(id); err != nil {
 		return 0, err
 	}
+
 	if s.load.ordered() && id != s.id(s.taken) {
 		return 0, fmt.Errorf("message %d came where %d was expected", id, s.id(s.taken))
 	}
+
 	s.taken++
 	return id, nil
 }
 
-// get takes a message without acking it. It returns its number, -1 if there is none.
+// get reserves and verifies a message without acking it. It returns the message's number, or -1 if none arrived.
 func (s *session) get(key []byte, wait time.Duration) (id int64, err error) {
 	body, flags, err := s.Get(key, max(wait, s.load.minGetTimeout))
 	if err != nil || body == nil {
 		return -1, err
 	}
+
 	return s.verifyAndCount(body, flags)
 }
 
@@ -107,11 +110,13 @@ func (s *session) ackAndGet(key []byte, wait time.Duration) (id int64, err error
 	if err := s.Flush(); err != nil {
 		return -1, err
 	}
+
 	body, flags, err := s.ReadValue()
 	s.hasUnacked = body != nil
 	if err != nil || !s.hasUnacked {
 		return -1, err
 	}
+
 	return s.verifyAndCount(body, flags)
 }
 
@@ -120,6 +125,7 @@ func (s *session) ackHeld() error {
 	if !s.hasUnacked {
 		return nil
 	}
+
 	s.hasUnacked = false
 	return s.ack(s.key(0))
 }
@@ -146,7 +152,8 @@ func (s *session) advanceSequence() {
 	}
 }
 
-// enqueueOne is the operation that enqueues one message. Even a failed set uses up its sequence number.
+// enqueueOne enqueues the session's next message and returns a count of 1. Even a failed set uses up its sequence
+// number.
 func enqueueOne(s *session) (int64, error) {
 	key := s.key(s.sent)
 	body := s.msg.bodyOf(s.id(s.sent))
@@ -196,6 +203,7 @@ func leaseAck(s *session) (int64, error) {
 	if _, err := s.verifyAndCount(leased.Body, leased.Flags); err != nil {
 		return 0, err
 	}
+
 	found, err := s.memcache().Ack(key, leased.Receipt)
 	if err != nil || !found {
 		return 0, errors.Join(err, errMissing)
@@ -203,8 +211,9 @@ func leaseAck(s *session) (int64, error) {
 	return 1, nil
 }
 
-// shortfallError judges a get that found fewer messages than nextBatchSize allowed. That is the normal end of a shared
-// queue. In an ordered load, the session asks only for messages that it stored itself, so some are lost.
+// shortfallError returns the error, if any, for a get that found fewer messages than nextBatchSize allowed. That is the
+// normal end of a shared queue. In an ordered load, the session asks only for messages that it stored itself, so some
+// are lost.
 func (s *session) shortfallError() error {
 	if s.load.ordered() {
 		return errMissing
@@ -218,6 +227,7 @@ func ackAndGetOne(s *session) (int64, error) {
 	if s.hasTakenAll() {
 		return 0, nil
 	}
+
 	id, err := s.ackAndGet(s.nextGetKey(), noWait)
 	if err != nil {
 		return 0, err
@@ -234,7 +244,7 @@ const sendBytes = 32 << 10
 // setOverheadBytes is the approximate size of a set without its body.
 const setOverheadBytes = 40
 
-// streamed stores some messages without replies, and returns when the server has read them.
+// streamed sends a batch of noreply sets, and returns their number once the server has read them.
 func streamed(s *session) (int64, error) {
 	const (
 		maxSessionBytes = 256 << 10
@@ -254,12 +264,14 @@ func (s *session) setNoreply(count int64) error {
 		body := s.msg.bodyOf(s.id(s.sent))
 		s.memcache().AppendSetNoreply(key, s.msg.flags, body)
 		s.advanceSequence()
+
 		if s.Pending() >= sendBytes {
 			if err := s.Flush(); err != nil {
 				return err
 			}
 		}
 	}
+
 	_, err := s.memcache().Version()
 	return err
 }
@@ -331,6 +343,7 @@ func (s *session) receiveMetaBatch() (received int64, err error) {
 		if body == nil { // the end of the batch
 			return received, nil
 		}
+
 		if _, err := s.verifyAndCount(body, flags); err != nil {
 			return received, err
 		}
@@ -364,6 +377,7 @@ func (s *session) setMany(count int64) error {
 	if err := s.Flush(); err != nil {
 		return err
 	}
+
 	for range count {
 		if err := s.ReadStored(); err != nil {
 			return err
@@ -377,6 +391,7 @@ func (s *session) drain() error {
 	if err := s.ackHeld(); err != nil {
 		return err
 	}
+
 	if s.load.layout != manyQueues {
 		const batchSize = 64
 		return s.drainFrom(s.key, batchSize)
@@ -442,6 +457,7 @@ func (s *session) ackMany(count int64, key func(i int64) []byte) error {
 			return err
 		}
 	}
+
 	for range count {
 		found, err := s.ReadDeleted()
 		if err != nil || !found {

@@ -50,7 +50,13 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 					}
 					for _, t := range targets {
 						if t.isQserver || s.redis != "" {
-							cases = append(cases, &shapeCase{target: t, shape: s, n: int64(n), settle: *settle, bystander: newLatencies()})
+							cases = append(cases, &shapeCase{
+								target:    t,
+								shape:     s,
+								n:         int64(n),
+								settle:    *settle,
+								bystander: newLatencies(),
+							})
 						}
 					}
 				}
@@ -60,7 +66,9 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 			}
 
 			// Report what was measured even if a round fails.
-			err = inRounds(e.rounds, cases, func(_ int, c *shapeCase) error { return c.measure(ctx, e, mixedMessage(bytes, maxBytes)) })
+			err = inRounds(e.rounds, cases, func(_ int, c *shapeCase) error {
+				return c.measure(ctx, e, mixedMessage(bytes, maxBytes))
+			})
 			measured := slices.DeleteFunc(cases, func(c *shapeCase) bool { return len(c.drain) == 0 })
 			reportShapes(e, measured)
 			return err
@@ -125,6 +133,7 @@ func (c *shapeCase) measure(ctx context.Context, e *env, msg *message) error {
 	if err := round.drain(ctx, e); err != nil {
 		return err
 	}
+
 	c.record(round)
 	return nil
 }
@@ -146,6 +155,7 @@ func (r *shapeRound) fill(ctx context.Context, e *env) (err error) {
 	if r.fillCPU, err = r.measurePhaseCPU(ctx, e, "fill", backlog.fill); err != nil {
 		return err
 	}
+
 	r.writes.payloadBytes = backlog.msg.payloadBytes(backlog.n)
 	r.writes.afterFill, err = backlog.proc.fileIO()
 	return err
@@ -209,6 +219,7 @@ func (c *shapeCase) startServer(ctx context.Context, e *env) (*server, error) {
 			e.note("Sorted sets use ZADD and ZPOPMIN of 100, without acks")
 		}
 	}
+
 	return t.start(ctx, e)
 }
 
@@ -226,6 +237,7 @@ func (c *shapeCase) recordPauses(backlog *backlogLoad, waits *latencies) {
 	c.bystander.merge(waits)
 	p99Millis := waits.percentile(99).Seconds() * 1000
 	c.p99 = append(c.p99, ratio(p99Millis))
+
 	for _, worker := range backlog.workers {
 		c.stall = max(c.stall, worker.stall)
 		c.slowestGetBatch = max(c.slowestGetBatch, worker.slowestGetBatch)
@@ -359,6 +371,7 @@ func reportShapeRatios(e *env, cases []*shapeCase) {
 	columns := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
 	byShape := e.newShapeTable("Relative to "+fifoShape, columns...)
 	bySize := e.newShapeTable("Relative to the first size", columns...)
+
 	for _, result := range cases {
 		sameSizeFIFO := result.baselines(cases, fifoShape, result.n)
 		result.addRatioRows(e, byShape, sameSizeFIFO, shapeTargetsNote)
@@ -426,7 +439,8 @@ func (c *shapeCase) addRow(t *table, values ...any) {
 	t.row(append(labels, values...)...)
 }
 
-// ratiosOrNone returns an empty cell if a round of the baseline was too short to measure.
+// ratiosOrNone returns the ratios of[i]/by[i] as a table cell. The cell is empty (nil) if a round of the baseline was
+// too short to measure.
 func ratiosOrNone(of, by []ratio) any {
 	if slices.Contains(by, 0) {
 		return nil

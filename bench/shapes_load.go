@@ -32,6 +32,7 @@ type keyOption struct {
 	value      func(w *batchWorker) int64 // nil if it has none
 }
 
+// delayOption returns a key option whose value is the result of delay in milliseconds, as in "/delay=250ms".
 func delayOption(name string, delay func(w *batchWorker) time.Duration) keyOption {
 	return keyOption{
 		name:  name,
@@ -49,7 +50,7 @@ const (
 
 var randomPriority = keyOption{name: "/pri=", value: func(w *batchWorker) int64 { return int64(w.random.Uint32()) }}
 
-// inGroups spreads the messages evenly over groupCount groups.
+// inGroups returns a key option, such as "/group=tenant7", that spreads messages evenly over groupCount groups.
 func inGroups(groupCount int64) keyOption {
 	nextGroup := func(w *batchWorker) int64 { return w.id(w.sent) % groupCount }
 	return keyOption{name: "/group=tenant", value: nextGroup}
@@ -83,6 +84,7 @@ var allShapes = []shape{
 	{name: "groupeach", about: "a message group for each message", enqueueOption: inGroups(math.MaxInt64)},
 }
 
+// describeShapes lists the name and description of each shape, one per line, for the scenario's help text.
 func describeShapes() (text string) {
 	for _, shape := range allShapes {
 		text += fmt.Sprintf("\n  %-11s %s", shape.name, shape.about)
@@ -114,13 +116,16 @@ type batchWorker struct {
 	slowestGetBatch time.Duration // the longest round trip of a batch of gets
 }
 
-// openBacklog opens connections to srv that can fill and drain a backlog of messageCount messages. shape determines the order in
-// which these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
-func openBacklog(ctx context.Context, srv *server, connections int, shape shape, messageCount int64, msg *message) (*backlogLoad, error) {
+// openBacklog opens connections to srv that can fill and drain a backlog of messageCount messages. shape determines the
+// order in which these arrive and leave. Nothing is enqueued yet, and the caller must close the result.
+func openBacklog(
+	ctx context.Context, srv *server, connections int, shape shape, messageCount int64, msg *message,
+) (*backlogLoad, error) {
 	options := loadOptions{layout: oneQueue, queue: "shapes", queues: shape.queues, msg: msg}
 	if shape.queues > 0 {
 		options.layout = manyQueues
 	}
+
 	opened, err := srv.openLoad(ctx, connections, options)
 	if err != nil {
 		return nil, err
@@ -153,6 +158,7 @@ func (l *backlogLoad) fill() error {
 	if err := l.runWorkersUntilDone(failBatch); err != nil {
 		return err
 	}
+
 	err := l.checkAllReceived()
 	l.seen = newLedger(l.senders) // the drain delivers every message again
 	return err
@@ -241,9 +247,10 @@ func (w *batchWorker) reservationKey(getID int64) []byte {
 	return w.withOption(w.key(getID), tag)
 }
 
+// recordStall saves the duration of a round trip that has just ended, if it is the worker's longest so far.
 func (w *batchWorker) recordStall(since time.Time) { w.stall = max(w.stall, time.Since(since)) }
 
-// exchange sends the count pending commands and reads their replies.
+// exchange sends the pending commands, and calls read count times to read their replies.
 func (w *batchWorker) exchange(count int, read func() error) error {
 	defer w.recordStall(time.Now())
 
@@ -264,6 +271,7 @@ func (w *batchWorker) enqueue() (more bool, err error) {
 	shape := &w.backlog.shape
 	remaining := w.shareOf(w.backlog.n) - w.sent
 	batchSize := min(workerBatchSize, remaining)
+
 	for range batchSize {
 		key := w.key(w.sent)
 		body := w.msg.bodyOf(w.id(w.sent))
@@ -279,11 +287,12 @@ func (w *batchWorker) enqueue() (more bool, err error) {
 		}
 		w.sent++
 	}
+
 	w.backlog.progress.Add(batchSize)
 	return batchSize > 0, w.exchange(int(batchSize), w.ReadStored)
 }
 
-// consume reserves and verifies a batch of messages, and then deletes reserved messages with the key option option, such as
+// consume reserves and verifies a batch of messages, and then deletes reserved messages with a key option, such as
 // "/bury". It returns false if no message arrived.
 func (w *batchWorker) consume(option keyOption) (more bool, err error) {
 	heldBefore := len(w.heldGetIDs)
@@ -335,7 +344,7 @@ func (w *batchWorker) readGetReply() error {
 	return err
 }
 
-// deleteHeld deletes count reservations with the key option option: random ones if the shape holds any back, or else the oldest.
+// deleteHeld deletes count reservations with a key option: random ones if the shape holds any back, or else the oldest.
 func (w *batchWorker) deleteHeld(count int, option keyOption) error {
 	for range count {
 		if w.backlog.shape.held > 0 {
@@ -347,6 +356,7 @@ func (w *batchWorker) deleteHeld(count int, option keyOption) error {
 		w.AppendDelete(w.withOption(key, option))
 		w.heldGetIDs = w.heldGetIDs[1:]
 	}
+
 	w.backlog.progress.Add(int64(count))
 	return w.exchange(count, func() error {
 		if ok, err := w.ReadDeleted(); !ok {
@@ -370,16 +380,20 @@ func (w *batchWorker) replenish() (more bool, err error) {
 	if allConsumed || longOverdue {
 		return false, nil
 	}
+
 	time.Sleep(20 * time.Millisecond)
 	return true, nil
 }
 
+// pop removes a batch of messages from a Redis sorted set and verifies them. It returns false if the set was empty.
 func (w *batchWorker) pop() (more bool, err error) {
 	defer w.recordStall(time.Now())
+
 	popped, err := w.SortedSet().Pop(w.currentKey, workerBatchSize, func(body []byte) error {
 		_, err := w.verifyAndCount(body, noFlags)
 		return err
 	})
+
 	w.backlog.progress.Add(popped)
 	return popped > 0, err
 }

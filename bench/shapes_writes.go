@@ -16,6 +16,7 @@ func (p *process) fileIO() (counters fileIO, err error) {
 	if err != nil {
 		return counters, fmt.Errorf("bytes written: %w", err)
 	}
+
 	for line := range strings.Lines(string(text)) {
 		name, rest, _ := strings.Cut(line, ":") // as in "write_bytes: 4096"
 		value, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
@@ -61,9 +62,10 @@ func scramble(n int64) uint64 {
 
 // payloadBytes returns the total size of the first messageCount bodies.
 func (m *message) payloadBytes(messageCount int64) (total size) {
-	if m.length == nil {
+	if m.length == nil { // All bodies have the same size.
 		return size(messageCount) * size(len(m.body))
 	}
+
 	for i := range messageCount {
 		total += size(m.length(i))
 	}
@@ -76,6 +78,7 @@ func reportWrites(e *env, cases []*shapeCase) {
 		"shape", "messages", "server", "payload",
 		"fill", "restart", "drain", "total",
 		"restart reads", "restart writes")
+
 	for _, result := range cases {
 		writes := result.writes
 		if writes.payloadBytes <= 0 || !result.target.isQserver {

@@ -21,11 +21,16 @@ func slowDisk(delay time.Duration) []string {
 	if delay == 0 {
 		return nil
 	}
-	return []string{"strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync,fsync,sigaltstack,set_robust_list",
-		"-e", fmt.Sprintf("inject=fdatasync,fsync:delay_exit=%d", delay.Microseconds())}
+
+	return []string{
+		"strace", "-D", "-f", "-qq", "--seccomp-bpf",
+		"-o", "/dev/null",
+		"-e", "trace=fdatasync,fsync,sigaltstack,set_robust_list",
+		"-e", fmt.Sprintf("inject=fdatasync,fsync:delay_exit=%d", delay.Microseconds()),
+	}
 }
 
-// startServer is startProcess with the delay of -fsync-delay.
+// startServer starts a server's process. If -fsync-delay is set, it runs under strace, which slows down its fsyncs.
 func (e *env) startServer(ctx context.Context, logFile, path string, args ...string) (*process, error) {
 	wrapper := slowDisk(e.fsyncDelay)
 	commandLine := slices.Concat(wrapper, []string{path}, args)
@@ -56,6 +61,7 @@ func (e *env) checkFsyncDelay() error {
 	if wrapper == nil {
 		return nil
 	}
+
 	if len(e.externalTargets) > 0 {
 		return fmt.Errorf("-fsync-delay cannot slow down %s, which is already running: "+
 			"name it in -servers, or pass -fsync-delay 0", e.externalTargets[0].name)
@@ -63,6 +69,7 @@ func (e *env) checkFsyncDelay() error {
 	if _, err := exec.LookPath(wrapper[0]); err != nil {
 		return fmt.Errorf("-fsync-delay needs strace, on Linux: install it, or pass -fsync-delay 0 (%w)", err)
 	}
+
 	// strace only warns if it cannot filter, and then slows down every system call.
 	trialArgs := slices.Concat(wrapper[1:], []string{"true"})
 	out, err := exec.Command(wrapper[0], trialArgs...).CombinedOutput()

@@ -33,12 +33,20 @@ func startSlowLink(ctx context.Context, server string, delay time.Duration) (*sl
 	}
 	context.AfterFunc(ctx, func() { listener.Close() })
 
-	link := &slowLink{addr: listener.Addr().String(), server: server, delay: delay, inFlight: make(chan packet, 4096), delays: newLatencies()}
+	link := &slowLink{
+		addr:     listener.Addr().String(),
+		server:   server,
+		delay:    delay,
+		inFlight: make(chan packet, 4096),
+		delays:   newLatencies(),
+	}
+
 	go link.accept(ctx, listener)
 	go link.deliver(ctx)
 	return link, nil
 }
 
+// accept forwards each new connection in a goroutine of its own, until the listener fails or is closed.
 func (l *slowLink) accept(ctx context.Context, listener net.Listener) {
 	for {
 		conn, err := listener.Accept()
@@ -52,18 +60,21 @@ func (l *slowLink) accept(ctx context.Context, listener net.Listener) {
 // forward serves one connection until the server's side is closed.
 func (l *slowLink) forward(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
+
 	server, err := net.Dial("tcp", l.server)
 	if err != nil {
 		return
 	}
 	defer server.Close()
+
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
 
 	go l.readRequests(ctx, conn, server)
-	io.Copy(conn, server)
+	io.Copy(conn, server) // Replies are not delayed.
 }
 
+// readRequests queues what the client sends on conn for delayed delivery to server, until a read fails or ctx ends.
 func (l *slowLink) readRequests(ctx context.Context, conn, server net.Conn) {
 	buf := make([]byte, 64<<10)
 	for {
@@ -76,12 +87,14 @@ func (l *slowLink) readRequests(ctx context.Context, conn, server net.Conn) {
 		case <-ctx.Done():
 			return
 		}
+
 		if err != nil {
 			return
 		}
 	}
 }
 
+// deliver sends the queued packets to the server in order, each after its delay, until ctx ends.
 func (l *slowLink) deliver(ctx context.Context) {
 	for {
 		select {
@@ -98,8 +111,9 @@ func (l *slowLink) deliver(ctx context.Context) {
 // send writes a packet when it is due.
 func (l *slowLink) send(request packet) error {
 	if len(request.data) == 0 {
-		return io.EOF
+		return io.EOF // the client has disconnected
 	}
+
 	if err := sleepUntil(request.sent.Add(l.delay)); err != nil {
 		return err
 	}
@@ -109,16 +123,18 @@ func (l *slowLink) send(request packet) error {
 	return err
 }
 
-// sleepUntil is more precise than time.Sleep; see pacer.
+// sleepUntil blocks until the given time. It uses a pacer, which is more precise than time.Sleep.
 func sleepUntil(due time.Time) error {
 	if time.Now().After(due) {
 		return nil
 	}
-	timer, err := newPacer(due, time.Hour)
+
+	timer, err := newPacer(due, time.Hour) // Only the first tick is used, so the interval does not matter.
 	if err != nil {
 		return err
 	}
 	defer timer.close()
+
 	_, err = timer.wait()
 	return err
 }

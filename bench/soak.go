@@ -114,7 +114,8 @@ func soakTargets(base target) []target {
 
 	clustered := base
 	clustered.clustered = true
-	clustered.flags = slices.Concat(base.flags, []string{"-cluster-timeout", "1s"}) // an election changes the sampled node's role
+	// Avoid needless elections, which would change the sampled node's role.
+	clustered.flags = slices.Concat(base.flags, []string{"-cluster-timeout", "1s"})
 	return []target{master, base, clustered}
 }
 
@@ -150,14 +151,18 @@ func (d *soakDeployment) run(ctx context.Context, e *env, rate int, progress fun
 }
 
 // sampleAndRestart takes soakSamples samples over e.window, each followed by the restarts that are due.
-func (d *soakDeployment) sampleAndRestart(ctx context.Context, e *env, work *soak.Workload, progress func(string, ...any)) error {
+func (d *soakDeployment) sampleAndRestart(
+	ctx context.Context, e *env, work *soak.Workload, progress func(string, ...any),
+) error {
 	d.samples = make(map[string][]int64)
 	began := time.Now()
+
 	for sampleNumber := 1; sampleNumber <= soakSamples; sampleNumber++ {
 		sampleTime := began.Add(e.window * time.Duration(sampleNumber) / soakSamples)
 		if err := sleep(ctx, time.Until(sampleTime)); err != nil {
 			return err
 		}
+
 		if err := d.sample(ctx); err != nil {
 			return err
 		}
@@ -210,9 +215,11 @@ func (d *soakDeployment) workloadOptions(dir string, rate int) soak.Options {
 // backUpAndCheck writes a backup of the server at admin to file, checks it and removes it.
 func backUpAndCheck(ctx context.Context, binary, admin, file string) error {
 	defer os.Remove(file)
+
 	if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
 		return fmt.Errorf("qserver backup: %w: %s", err, out)
 	}
+
 	if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
 	}
@@ -261,12 +268,14 @@ func (d *soakDeployment) restart(ctx context.Context, e *env, restartIndex int) 
 	if err := d.lead(ctx, node); err != nil {
 		return err
 	}
+
 	if node.proc.exited() {
 		return fmt.Errorf("the server has exited: %s", node.proc.logTail())
 	}
 	if err := node.restart(ctx, e, useSIGKILL); err != nil {
 		return err
 	}
+
 	return d.lead(ctx, d.members[0])
 }
 
@@ -275,6 +284,7 @@ func (d *soakDeployment) lead(ctx context.Context, node *server) (err error) {
 	if len(d.members) == 1 {
 		return nil
 	}
+
 	timeoutErr := eventually(ctx, "the leadership is transferred", func() bool {
 		var leader *server
 		leader, err = d.members.awaitLeader(ctx)
@@ -318,6 +328,7 @@ func (s *server) soakMetrics(ctx context.Context) (string, error) {
 	if err := errors.Join(gcErr, metricsErr, memoryErr, diskErr); err != nil {
 		return "", err
 	}
+
 	return fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total())), nil
 }
 
@@ -335,6 +346,7 @@ func reportSoak(e *env, t target, deployments []*soakDeployment, judged bool) er
 	for _, deployment := range deployments {
 		columns = append(columns, deployment.name)
 	}
+
 	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.rounds), columns...)
 	addOutcomeRow(work, deployments, "acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
 	addOutcomeRow(work, deployments, "lost", func(o soak.Outcome) int { return o.Lost })
@@ -349,8 +361,10 @@ func reportSoak(e *env, t target, deployments []*soakDeployment, judged bool) er
 	for _, feature := range soak.Features {
 		addOutcomeRow(features, deployments, string(feature), func(o soak.Outcome) int { return o.Used[feature] })
 	}
+
 	if !judged {
-		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
+		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up",
+			count(soak.SteadyJobs))
 	}
 	return growthErr
 }
@@ -390,6 +404,7 @@ func (d *soakDeployment) addTrendRows(t *table) (err error) {
 		second := resource.cell(trend.Medians[1])
 		last := resource.cell(trend.Medians[2])
 		t.row(d.name, resource.name, first, second, last, resource.cell(trend.Limit))
+
 		if !trend.Flat() {
 			err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", d.name, resource.name, second, last))
 		}
@@ -424,7 +439,8 @@ func (d *soakDeployment) checkEnoughJobs() error {
 	used := d.outcome.Used
 	jobCount := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]
 	if jobCount > 0 && jobCount < soak.SteadyJobs {
-		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", d.name, jobCount)
+		return fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate",
+			d.name, jobCount)
 	}
 	return nil
 }

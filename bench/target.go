@@ -95,11 +95,13 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
 			continue
 		}
+
 		suitable := t.supports(e.Scenario) && (filter == nil || filter(t))
 		if !suitable {
 			e.note("%s is left out: it does not support this scenario", t.name)
 			continue
 		}
+
 		all = append(all, t)
 		e.noteProgram(t)
 	}
@@ -119,6 +121,7 @@ func (e *env) namedTargets() ([]target, error) {
 			return nil, err
 		}
 		found = append(found, t)
+
 		if t.isQserver && e.before != "" {
 			t.name = beforePrefix + t.name
 			t.binary = e.before
@@ -144,8 +147,12 @@ func (e *env) serverWords() (distinct []string) {
 	return distinct
 }
 
-func isQueue(t target) bool         { return !t.cache && t.protocol != "append" }
+// isQueue reports whether t is a message queue, rather than a cache or the plain file of the "append" target.
+func isQueue(t target) bool { return !t.cache && t.protocol != "append" }
+
 func isSingleQserver(t target) bool { return t.isQserver && !t.clustered }
+
+// isSingleManaged reports whether t is a single server process that bench starts itself.
 func isSingleManaged(t target) bool {
 	startedByBench := t.externalSpec == ""
 	hasProcess := t.protocol != "append" // That target is only a file.
@@ -182,7 +189,12 @@ func parseServer(word string) (t target, err error) {
 func parseServerKind(kind, setting string) (t target, known bool) {
 	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
 	if kind == "qserver" || kind == "tycoon" {
-		t = target{protocol: "queue", isQserver: true, blocksByDefault: kind == "tycoon", flags: []string{"-sync", setting}}
+		t = target{
+			protocol:        "queue",
+			isQserver:       true,
+			blocksByDefault: kind == "tycoon",
+			flags:           []string{"-sync", setting},
+		}
 
 		// The caller has removed the valid modifiers, such as "+tls".
 		hasUnknownModifier := strings.Contains(setting, "+")
@@ -199,7 +211,7 @@ func parseServerKind(kind, setting string) (t target, known bool) {
 func (t target) supportsModifiers(kind, setting string) bool {
 	switch {
 	case kind == "qserver":
-		return t.clustered || !t.viaFollower
+		return t.clustered || !t.viaFollower // Only a cluster has followers.
 	case t.viaFollower:
 		return false
 	case t.secure:
