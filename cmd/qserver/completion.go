@@ -106,7 +106,7 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 	before, word := words[1:len(words)-1], words[len(words)-1]
 
 	choices := choicesFor(ctx, before, word, environ)
-	return slices.DeleteFunc(choices, func(s string) bool { return !strings.HasPrefix(s, word) })
+	return slices.DeleteFunc(choices, func(choice string) bool { return !strings.HasPrefix(choice, word) })
 }
 
 // choicesFor returns the shell completions for word, the argument that the user is typing: server flags, command names
@@ -115,8 +115,8 @@ func choicesFor(ctx context.Context, before []string, word string, environ []str
 	switch {
 	case len(before) == 0 && strings.HasPrefix(word, "-"):
 		var flagNames []string
-		for _, f := range config.Flags() {
-			flagNames = append(flagNames, "-"+f.Name)
+		for _, serverFlag := range config.Flags() {
+			flagNames = append(flagNames, "-"+serverFlag.Name)
 		}
 		return flagNames
 	case len(before) == 0:
@@ -125,29 +125,29 @@ func choicesFor(ctx context.Context, before []string, word string, environ []str
 		return append(commandNames(), "servers")
 	}
 
-	c, ok := findCommand(before[0])
+	command, ok := findCommand(before[0])
 	if !ok {
 		return nil
 	}
-	return argumentCandidates(ctx, c, before[1:], word, environ)
+	return argumentCandidates(ctx, command, before[1:], word, environ)
 }
 
 // flagLine matches a flag in a command's help. It captures the flag and the placeholder of its value, if it takes one.
 var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 
-// argumentCandidates returns the candidates for word, an argument of the command c. before holds the arguments between
+// argumentCandidates returns the candidates for word, an argument of the command command. before holds the arguments between
 // the command's name and word. The caller filters the result by prefix.
 //
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
-func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) []string {
-	flagNames, flagPlaceholders := flagsInHelp(c.Help)
+func argumentCandidates(ctx context.Context, command cli.Command, before []string, word string, environ []string) []string {
+	flagNames, flagPlaceholders := flagsInHelp(command.Help)
 	if strings.HasPrefix(word, "-") {
 		return flagNames
 	}
 
 	args := append(slices.Clone(before), word)
-	placeholder := lastPlaceholder(args, operandPlaceholders(c.Usage), flagPlaceholders)
+	placeholder := lastPlaceholder(args, operandPlaceholders(command.Usage), flagPlaceholders)
 	switch {
 	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
 		return queueCandidates(ctx, before, word, environ)

@@ -48,19 +48,19 @@ override the environment, which overrides the file.
 // checkConfig implements qserver config. It prints the effective values only if the whole configuration is valid.
 func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	var effective bytes.Buffer
-	c, err := describeConfig(&effective, args, environ)
+	cfg, err := describeConfig(&effective, args, environ)
 	if err != nil {
 		return err
 	}
 
 	// Report the mistakes of both checks at once. The server is never run.
-	s, serverErr := server.New(c, server.Options{})
-	pathsErr := checkPaths(c)
+	srv, serverErr := server.New(cfg, server.Options{})
+	pathsErr := checkPaths(cfg)
 	if err := errors.Join(serverErr, pathsErr); err != nil {
 		return err
 	}
 
-	printConfigWarnings(stderr, c, s)
+	printConfigWarnings(stderr, cfg, srv)
 	_, err = effective.WriteTo(stdout)
 	return err
 }
@@ -73,25 +73,25 @@ func describeConfig(effective io.Writer, args, environ []string) (*config.Config
 	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultConfigFile(environ, systemConfigFile))
 
 	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
-	c, err := config.Describe(effective, memoryLimit, args, environ)
+	cfg, err := config.Describe(effective, memoryLimit, args, environ)
 	if word, ok := errors.AsType[config.WordError](err); ok {
 		return nil, cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)", string(word))
 	}
 	if err != nil {
 		return nil, settingsError(err)
 	}
-	return c, nil
+	return cfg, nil
 }
 
 // printConfigWarnings prints the notes and warnings about a valid configuration.
-func printConfigWarnings(stderr io.Writer, c *config.Config, s *server.Server) {
-	for _, note := range c.Notes {
+func printConfigWarnings(stderr io.Writer, cfg *config.Config, srv *server.Server) {
+	for _, note := range cfg.Notes {
 		fmt.Fprintln(stderr, "qserver:", note)
 	}
-	if warning := c.MemoryWarning(); warning != "" {
+	if warning := cfg.MemoryWarning(); warning != "" {
 		fmt.Fprintln(stderr, "qserver: warning:", warning)
 	}
-	for _, warning := range s.PortWarnings() {
+	for _, warning := range srv.PortWarnings() {
 		fmt.Fprintln(stderr, "qserver: warning:", warning)
 	}
 }
@@ -106,13 +106,13 @@ func settingsError(err error) error {
 }
 
 // checkPaths checks the paths that server.New does not, because the server uses them only later.
-func checkPaths(c *config.Config) error {
+func checkPaths(cfg *config.Config) error {
 	err := errors.Join(
-		flagPathError("-data", c.Data, checkDataPath(c)),
-		flagPathError("-log", c.Log, checkLogPath(c.Log)),
-		flagPathError("-pid", c.PIDFile, checkRuntimePath(c.PIDFile, c.Data)),
-		flagPathError("-socket", c.Socket, checkRuntimePath(c.Socket, c.Data)),
-		flagPathError("-cmd", c.Programs, checkProgramsPath(c.Programs)),
+		flagPathError("-data", cfg.Data, checkDataPath(cfg)),
+		flagPathError("-log", cfg.Log, checkLogPath(cfg.Log)),
+		flagPathError("-pid", cfg.PIDFile, checkRuntimePath(cfg.PIDFile, cfg.Data)),
+		flagPathError("-socket", cfg.Socket, checkRuntimePath(cfg.Socket, cfg.Data)),
+		flagPathError("-cmd", cfg.Programs, checkProgramsPath(cfg.Programs)),
 	)
 	return cli.WithCode(cli.ExitCreate, err)
 }
@@ -126,11 +126,11 @@ func flagPathError(flag, path string, err error) error {
 }
 
 // checkDataPath checks the data directory or, since the server creates missing ones, its nearest existing ancestor.
-func checkDataPath(c *config.Config) error {
-	if c.CheckData() != nil {
+func checkDataPath(cfg *config.Config) error {
+	if cfg.CheckData() != nil {
 		return nil // server.New reports a regular file
 	}
-	return checkDirectory(nearestExisting(c.Data), unix.W_OK)
+	return checkDirectory(nearestExisting(cfg.Data), unix.W_OK)
 }
 
 // checkLogPath checks that the log is writable, unless it goes to a standard stream.

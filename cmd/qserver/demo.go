@@ -63,44 +63,44 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 
-	data := filepath.Join(dir, "data")
-	if err := demo.WritePast(data); err != nil {
+	dataDir := filepath.Join(dir, "data")
+	if err := demo.WritePast(dataDir); err != nil {
 		return err
 	}
 
 	args := []string{
-		"-data", data,
+		"-data", dataDir,
 		"-admin", availableAddress(address),
 		"-listen", "127.0.0.1:0",
 		"-drain", "1s",
 		"-job-log", "64MiB",
 		"-log", filepath.Join(dir, "log"),
 	}
-	c, err := config.Parse(args, nil) // ignore the environment
+	cfg, err := config.Parse(args, nil) // ignore the environment
 	if err != nil {
 		return cli.WithCode(cli.ExitUsage, err)
 	}
-	return serveWithSimulation(ctx, c, stdout)
+	return serveWithSimulation(ctx, cfg, stdout)
 }
 
 // serveWithSimulation runs a server and, once that is ready, the simulation. When either ends, it stops the other.
-func serveWithSimulation(ctx context.Context, c *config.Config, stdout io.Writer) error {
+func serveWithSimulation(ctx context.Context, cfg *config.Config, stdout io.Writer) error {
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer cancel()
 
 	var simulation sync.WaitGroup
 	var simulationErr error
-	startSimulation := func(s *server.Server) {
-		fmt.Fprintf(stdout, "Open http://%s in a browser.\nMemcached clients connect to %s.\nA simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n", s.AdminAddr(), s.Addr())
+	startSimulation := func(srv *server.Server) {
+		fmt.Fprintf(stdout, "Open http://%s in a browser.\nMemcached clients connect to %s.\nA simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n", srv.AdminAddr(), srv.Addr())
 		simulation.Go(func() {
 			defer cancel()
-			err := demo.Run(ctx, s.Addr(), s.AdminAddr())
+			err := demo.Run(ctx, srv.Addr(), srv.AdminAddr())
 			if ctx.Err() == nil { // an interrupted setup is no error
 				simulationErr = err
 			}
 		})
 	}
-	serveErr := serve(ctx, c, io.Discard, io.Discard, startSimulation)
+	serveErr := serve(ctx, cfg, io.Discard, io.Discard, startSimulation)
 
 	cancel()
 	simulation.Wait()
@@ -109,10 +109,10 @@ func serveWithSimulation(ctx context.Context, c *config.Config, stdout io.Writer
 
 // availableAddress returns address if it can be listened on, and otherwise a loopback address that selects a free port.
 func availableAddress(address string) string {
-	ln, err := net.Listen("tcp", address)
+	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		return "127.0.0.1:0"
 	}
-	defer ln.Close()
-	return ln.Addr().String()
+	defer listener.Close()
+	return listener.Addr().String()
 }

@@ -40,7 +40,7 @@ with 1. It needs no credentials.
 // It prints that state, or fails with ExitNotDone if the server is not in it.
 func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags := cli.NewFlags("health")
-	r := remote.NewServer(flags, environ)
+	target := remote.NewServer(flags, environ)
 	live := flags.Bool("live", false, "")
 	workers := flags.Bool("workers", false, "")
 	if _, err := cli.Parse(flags, args); err != nil {
@@ -50,7 +50,7 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return cli.UsageError("health: use either -live or -workers")
 	}
 
-	port, err := r.Port("") // a client for the server that the flags and environment select
+	port, err := target.Port("") // a client for the server that the flags and environment select
 	if err != nil {
 		return err
 	}

@@ -59,30 +59,30 @@ func help(args []string, stdout io.Writer) error {
 		_, err := io.WriteString(stdout, serversHelp)
 		return err
 	}
-	c, ok := findCommand(args[0])
+	command, ok := findCommand(args[0])
 	if !ok {
 		return cli.UsageError("unknown command %q (qserver -help lists the commands)", args[0])
 	}
-	return writeCommandHelp(stdout, c)
+	return writeCommandHelp(stdout, command)
 }
 
 func writeHelp(w io.Writer) error {
-	var b strings.Builder
-	b.WriteString(helpHead)
+	var text strings.Builder
+	text.WriteString(helpHead)
 
-	for _, g := range commandGroups() {
-		fmt.Fprintf(&b, "\n%s:\n", g.heading)
-		for _, c := range g.commands {
-			fmt.Fprintf(&b, "  %-39s %s\n", strings.TrimSpace("qserver "+c.Name+" "+c.Usage), c.Short)
+	for _, group := range commandGroups() {
+		fmt.Fprintf(&text, "\n%s:\n", group.heading)
+		for _, command := range group.commands {
+			fmt.Fprintf(&text, "  %-39s %s\n", strings.TrimSpace("qserver "+command.Name+" "+command.Usage), command.Short)
 		}
 	}
-	b.WriteString("  qserver help COMMAND                    show help for a command\n")
-	b.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
-	b.WriteString(helpExample)
-	writeServerFlags(&b)
-	b.WriteString(helpFoot)
+	text.WriteString("  qserver help COMMAND                    show help for a command\n")
+	text.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
+	text.WriteString(helpExample)
+	writeServerFlags(&text)
+	text.WriteString(helpFoot)
 
-	_, err := io.WriteString(w, b.String())
+	_, err := io.WriteString(w, text.String())
 	return err
 }
 
@@ -90,23 +90,23 @@ func writeHelp(w io.Writer) error {
 //
 //	Data:
 //	  -data DIR              data directory, created if missing (default ./qserver-data)
-func writeServerFlags(b *strings.Builder) {
+func writeServerFlags(out *strings.Builder) {
 	const nameWidth = 22
 	nextLine := "\n  " + strings.Repeat(" ", nameWidth) // continues at the end of the name's column
-	writeRow := func(name, text string) { fmt.Fprintf(b, "  %-*s %s\n", nameWidth, name, text) }
+	writeRow := func(name, text string) { fmt.Fprintf(out, "  %-*s %s\n", nameWidth, name, text) }
 
 	group := ""
-	for _, f := range config.Flags() {
-		if f.Group != group {
-			group = f.Group
-			fmt.Fprintf(b, "\n%s:\n", group)
+	for _, serverFlag := range config.Flags() {
+		if serverFlag.Group != group {
+			group = serverFlag.Group
+			fmt.Fprintf(out, "\n%s:\n", group)
 		}
 
-		text := strings.ReplaceAll(f.Help, "\n", nextLine+" ")
-		if f.Default != "" {
-			text += " (default " + f.Default + ")"
+		text := strings.ReplaceAll(serverFlag.Help, "\n", nextLine+" ")
+		if serverFlag.Default != "" {
+			text += " (default " + serverFlag.Default + ")"
 		}
-		name := strings.TrimSpace("-" + f.Name + " " + f.Unit)
+		name := strings.TrimSpace("-" + serverFlag.Name + " " + serverFlag.Unit)
 		if len(name) > nameWidth {
 			name += nextLine
 		}
@@ -116,8 +116,8 @@ func writeServerFlags(b *strings.Builder) {
 	writeRow("-version", "print the version")
 }
 
-func writeCommandHelp(w io.Writer, c cli.Command) error {
-	_, err := fmt.Fprintf(w, "usage: %s\n\n%s", strings.TrimSpace("qserver "+c.Name+" "+c.Usage), c.Help)
+func writeCommandHelp(w io.Writer, command cli.Command) error {
+	_, err := fmt.Fprintf(w, "usage: %s\n\n%s", strings.TrimSpace("qserver "+command.Name+" "+command.Usage), command.Help)
 	return err
 }
 

@@ -20,18 +20,18 @@ const systemConfigFile = "/etc/qserver/qserver.yaml"
 
 // defaultConfigFile returns the configuration file that subcommands read: QSERVER_CONFIG if it is set, or else the path
 // in system if it exists, or else "".
-func defaultConfigFile(environ []string, system string) string {
-	if _, err := os.Stat(system); err != nil {
-		system = ""
+func defaultConfigFile(environ []string, systemFile string) string {
+	if _, err := os.Stat(systemFile); err != nil {
+		systemFile = ""
 	}
-	return cmp.Or(cli.Getenv(environ, "QSERVER_CONFIG"), system)
+	return cmp.Or(cli.Getenv(environ, "QSERVER_CONFIG"), systemFile)
 }
 
 // onLocalServer makes commands default to the server that the configuration file describes.
 func onLocalServer(commands ...cli.Command) []cli.Command {
-	for i, c := range commands {
+	for i, command := range commands {
 		commands[i].Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-			if c.Name == "put" && ignoresWorkerURL(args, environ) {
+			if command.Name == "put" && ignoresWorkerURL(args, environ) {
 				fmt.Fprintln(stderr, "warning: put ignores the server, login and prefix in the worker's QSERVER_URL; "+
 					"select the server with -admin or QSERVER_ADMIN")
 			}
@@ -40,26 +40,26 @@ func onLocalServer(commands ...cli.Command) []cli.Command {
 			if err != nil {
 				return err
 			}
-			return c.Run(ctx, args, environ, stdout, stderr)
+			return command.Run(ctx, args, environ, stdout, stderr)
 		}
 	}
 	return commands
 }
 
 // withLocalServer adds the address and CA from the configuration file to environ, unless the user has chosen a server.
-func withLocalServer(args, environ []string, system string) ([]string, error) {
-	file := defaultConfigFile(environ, system)
+func withLocalServer(args, environ []string, systemFile string) ([]string, error) {
+	file := defaultConfigFile(environ, systemFile)
 	if file == "" || !usesDefaultServer(args, environ) {
 		return environ, nil
 	}
-	c, err := config.ParseHTTPPort(file, environ)
+	cfg, err := config.ParseHTTPPort(file, environ)
 	if err != nil {
 		return nil, settingsError(fmt.Errorf("%w; correct it, or choose a server with -admin", err))
 	}
-	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+c.Admin)
-	if c.AdminTLS() {
-		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert, c.TLSIssuerCert))
-		environ = append(environ, remote.OwnCertificateVariable+"="+cmp.Or(c.TLSCert, c.TLSIssuerCert))
+	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+cfg.Admin)
+	if cfg.AdminTLS() {
+		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(cfg.AdminCA, cfg.TLSCert, cfg.TLSIssuerCert))
+		environ = append(environ, remote.OwnCertificateVariable+"="+cmp.Or(cfg.TLSCert, cfg.TLSIssuerCert))
 	}
 	return environ, nil
 }

@@ -106,16 +106,16 @@ func (q *logQueue) drain() {
 func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 	notice := q.lossNotice(dropped)
 	text := append(notice, batch...)
-	n, err := q.write(text)
-	if n > 0 {
-		q.midLine = text[n-1] != '\n'
+	written, err := q.write(text)
+	if written > 0 {
+		q.midLine = text[written-1] != '\n'
 	}
 
 	// The write may have stopped anywhere. Only if it got past the notice have the earlier losses been reported.
 	unreported, unwritten := dropped, batch
-	if n >= len(notice) {
+	if written >= len(notice) {
 		unreported = 0
-		unwritten = unwrittenLines(batch, n-len(notice))
+		unwritten = unwrittenLines(batch, written-len(notice))
 	}
 
 	if err != nil && q.fallback != nil {

@@ -24,35 +24,35 @@ type logFile struct {
 
 // open opens the file for appending. It must precede the first Write.
 func (l *logFile) open() error {
-	f, err := openAppend(l.path, 0)
+	file, err := openAppend(l.path, 0)
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, fmt.Errorf("-log: %w", err))
 	}
-	l.file.Store(f)
+	l.file.Store(file)
 	return nil
 }
 
-func openAppend(path string, flags int) (*os.File, error) {
-	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|flags, 0o600)
+func openAppend(path string, extraFlags int) (*os.File, error) {
+	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|extraFlags, 0o600)
 }
 
 func (l *logFile) Write(p []byte) (int, error) {
-	f := l.file.Load()
-	n, err := f.Write(p)
-	if errors.Is(err, os.ErrClosed) && f != l.file.Load() { // reopened meanwhile
-		rest, err := l.Write(p[n:])
-		return n + rest, err
+	file := l.file.Load()
+	written, err := file.Write(p)
+	if errors.Is(err, os.ErrClosed) && file != l.file.Load() { // reopened meanwhile
+		writtenToNew, err := l.Write(p[written:])
+		return written + writtenToNew, err
 	}
-	return n, err
+	return written, err
 }
 
 // Reopen opens the path again. After an error the old file stays in use.
 func (l *logFile) Reopen() error {
-	f, err := openAppend(l.path, syscall.O_NONBLOCK) // do not wait for the reader of a named pipe
+	file, err := openAppend(l.path, syscall.O_NONBLOCK) // do not wait for the reader of a named pipe
 	if err != nil {
 		return err
 	}
-	return l.file.Swap(f).Close()
+	return l.file.Swap(file).Close()
 }
 
 func (l *logFile) isOpen() bool { return l.file.Load() != nil }
@@ -70,20 +70,20 @@ type serverOutput struct {
 	journal bool // standard error is connected to the journal
 }
 
-// newServerOutput returns the output that c configures. If there is a log file, the caller must open it before logging.
-func newServerOutput(c *config.Config, stdout, stderr io.Writer) *serverOutput {
-	o := &serverOutput{stderrQueue: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
-	switch c.Log {
+// newServerOutput returns the output that cfg configures. If there is a log file, the caller must open it before logging.
+func newServerOutput(cfg *config.Config, stdout, stderr io.Writer) *serverOutput {
+	output := &serverOutput{stderrQueue: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
+	switch cfg.Log {
 	case "":
-		o.logQueue = o.stderrQueue
+		output.logQueue = output.stderrQueue
 	case "-":
-		o.logQueue = &logQueue{write: journald.Wrap(stdout, journald.Info).Write, fallback: o.stderrQueue}
+		output.logQueue = &logQueue{write: journald.Wrap(stdout, journald.Info).Write, fallback: output.stderrQueue}
 	default:
-		o.file = &logFile{path: c.Log}
-		o.logQueue = &logQueue{write: o.file.Write, fallback: o.stderrQueue}
+		output.file = &logFile{path: cfg.Log}
+		output.logQueue = &logQueue{write: output.file.Write, fallback: output.stderrQueue}
 	}
-	o.log = slog.New(slog.NewTextHandler(o.logQueue, &slog.HandlerOptions{Level: c.LogLevel}))
-	return o
+	output.log = slog.New(slog.NewTextHandler(output.logQueue, &slog.HandlerOptions{Level: cfg.LogLevel}))
+	return output
 }
 
 // stderrAt returns standard error for plain lines, which get this priority in the journal.

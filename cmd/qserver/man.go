@@ -28,29 +28,29 @@ func manCommand() cli.Command {
 
 // manPage returns the manual page qserver(1) in roff format. It is built from the same texts as the help.
 func manPage() string {
-	var b manWriter
-	fmt.Fprintf(&b, ".TH QSERVER 1 \"\" \"qserver %s\"\n", server.Version())
-	b.WriteString(".SH NAME\nqserver \\- durable message queue for memcached clients\n.SH SYNOPSIS\n")
-	b.verbatim("qserver [flags]\nqserver COMMAND [arguments]")
-	b.macro("SH", "DESCRIPTION")
+	var page manWriter
+	fmt.Fprintf(&page, ".TH QSERVER 1 \"\" \"qserver %s\"\n", server.Version())
+	page.WriteString(".SH NAME\nqserver \\- durable message queue for memcached clients\n.SH SYNOPSIS\n")
+	page.verbatim("qserver [flags]\nqserver COMMAND [arguments]")
+	page.macro("SH", "DESCRIPTION")
 	description, _, _ := strings.Cut(helpHead, "\n\n")
-	b.paragraphs(description + "\n" + helpFoot)
+	page.paragraphs(description + "\n" + helpFoot)
 
-	b.serverFlags()
-	for _, g := range commandGroups() {
-		b.commandGroup(g)
+	page.serverFlags()
+	for _, group := range commandGroups() {
+		page.commandGroup(group)
 	}
 
-	b.macro("SH", "SAVED SERVERS")
-	b.verbatim(serversHelp)
-	b.macro("SH", "FILES")
-	b.item(systemConfigFile, "configuration of qserver.service")
-	b.item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
-	b.item(manualDir+"/docs/README.md", "the manual's table of contents")
-	b.item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
-	b.macro("SH", "EXAMPLES")
-	b.verbatim(helpExample)
-	return b.String()
+	page.macro("SH", "SAVED SERVERS")
+	page.verbatim(serversHelp)
+	page.macro("SH", "FILES")
+	page.item(systemConfigFile, "configuration of qserver.service")
+	page.item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
+	page.item(manualDir+"/docs/README.md", "the manual's table of contents")
+	page.item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
+	page.macro("SH", "EXAMPLES")
+	page.verbatim(helpExample)
+	return page.String()
 }
 
 // manWriter builds a manual page in roff format.
@@ -60,25 +60,25 @@ type manWriter struct{ strings.Builder }
 func (b *manWriter) serverFlags() {
 	b.macro("SH", "SERVER FLAGS")
 	group := ""
-	for _, f := range config.Flags() {
-		if f.Group != group {
-			group = f.Group
+	for _, serverFlag := range config.Flags() {
+		if serverFlag.Group != group {
+			group = serverFlag.Group
 			b.macro("SS", group)
 		}
-		text := f.Help
-		if f.Default != "" {
-			text += " (default " + f.Default + ")"
+		text := serverFlag.Help
+		if serverFlag.Default != "" {
+			text += " (default " + serverFlag.Default + ")"
 		}
-		b.item("-"+f.Name+" "+f.Unit, text)
+		b.item("-"+serverFlag.Name+" "+serverFlag.Unit, text)
 	}
 }
 
-// commandGroup writes a section with the help of each command in g.
-func (b *manWriter) commandGroup(g commandGroup) {
-	b.macro("SH", strings.ToUpper(g.heading))
-	for _, c := range g.commands {
-		b.macro("SS", strings.TrimSpace("qserver "+c.Name+" "+c.Usage))
-		b.verbatim(c.Help)
+// commandGroup writes a section with the help of each command in group.
+func (b *manWriter) commandGroup(group commandGroup) {
+	b.macro("SH", strings.ToUpper(group.heading))
+	for _, command := range group.commands {
+		b.macro("SS", strings.TrimSpace("qserver "+command.Name+" "+command.Usage))
+		b.verbatim(command.Help)
 	}
 }
 
@@ -106,16 +106,16 @@ func (b *manWriter) paragraphs(text string) {
 
 // escapeRoff escapes text, so that it is printed as written and can be pasted into a shell.
 func escapeRoff(text string) string {
-	var b strings.Builder
-	for _, r := range strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^", `\(ha`).Replace(text) {
+	var escaped strings.Builder
+	for _, char := range strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^", `\(ha`).Replace(text) {
 		switch {
-		case r > '~':
-			fmt.Fprintf(&b, `\[u%04X]`, r)
-		case r == '.' && (b.Len() == 0 || strings.HasSuffix(b.String(), "\n")):
-			b.WriteString(`\&.`)
+		case char > '~':
+			fmt.Fprintf(&escaped, `\[u%04X]`, char)
+		case char == '.' && (escaped.Len() == 0 || strings.HasSuffix(escaped.String(), "\n")):
+			escaped.WriteString(`\&.`)
 		default:
-			b.WriteRune(r)
+			escaped.WriteRune(char)
 		}
 	}
-	return b.String()
+	return escaped.String()
 }

@@ -16,11 +16,11 @@ import (
 // parseServerFlags is config.Parse with defaults that fit the memory limit of the container.
 func parseServerFlags(args, environ []string, containerLimit func() (uint64, error)) (*config.Config, error) {
 	limit, limitErr := containerMemory(containerLimit)
-	c, err := config.ParseWithin(limit, args, environ)
+	cfg, err := config.ParseWithin(limit, args, environ)
 	if err == nil && limitErr != nil {
-		c.Notes = append(c.Notes, "container memory limit is unknown, assuming none: "+limitErr.Error())
+		cfg.Notes = append(cfg.Notes, "container memory limit is unknown, assuming none: "+limitErr.Error())
 	}
-	return c, err
+	return cfg, err
 }
 
 // containerMemory returns the container's memory limit in bytes, or 0 if there is none or it is unknown.
@@ -36,19 +36,19 @@ func containerMemory(containerLimit func() (uint64, error)) (int64, error) {
 }
 
 // limitHeap manages the runtime's memory limit until ctx ends, unless the operator has set GOMEMLIMIT.
-func limitHeap(ctx context.Context, c *config.Config, log *slog.Logger) {
+func limitHeap(ctx context.Context, cfg *config.Config, log *slog.Logger) {
 	if limit := os.Getenv("GOMEMLIMIT"); limit != "" {
 		log.Info("the heap limit is fixed", "GOMEMLIMIT", limit)
 		return
 	}
-	heaplimit.Run(ctx, heapBounds(c))
+	heaplimit.Run(ctx, heapBounds(cfg))
 }
 
 // heapBounds returns the range of the runtime's memory limit. The floor is -memory plus headroom for a checkpoint and
 // for garbage. The ceiling leaves a fifth of a container's memory to the page cache.
-func heapBounds(c *config.Config) heaplimit.Bounds {
+func heapBounds(cfg *config.Config) heaplimit.Bounds {
 	return heaplimit.Bounds{
-		Floor:   c.Memory + max(0, c.Memory-64<<20)/3 + 44<<20,
-		Ceiling: c.ContainerMemory / 5 * 4,
+		Floor:   cfg.Memory + max(0, cfg.Memory-64<<20)/3 + 44<<20,
+		Ceiling: cfg.ContainerMemory / 5 * 4,
 	}
 }

@@ -121,7 +121,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 }
 
 // prepareChange validates the auth file, and returns the result of buildChange, or an empty change for -delete.
-func (o *passwdFlags) prepareChange(path, user string, stdin *os.File, stderr io.Writer) (c access.Change, token string, err error) {
+func (o *passwdFlags) prepareChange(path, user string, stdin *os.File, stderr io.Writer) (change access.Change, token string, err error) {
 	mayCreate := !o.remove
 	file, err := readUsers(path, mayCreate)
 	if err != nil {
@@ -180,17 +180,17 @@ func (o *passwdFlags) editUsers(file *access.File, path, user string, change acc
 
 // lockDirectory waits for an exclusive lock on dir. Closing the result releases it.
 func lockDirectory(dir string) (io.Closer, error) {
-	d, err := os.Open(dir)
+	dirFile, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
 	for err = syscall.EINTR; err == syscall.EINTR; {
-		err = syscall.Flock(int(d.Fd()), syscall.LOCK_EX)
+		err = syscall.Flock(int(dirFile.Fd()), syscall.LOCK_EX)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), d.Close())
+		return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), dirFile.Close())
 	}
-	return d, nil
+	return dirFile, nil
 }
 
 // readUsers reads and parses an auth file. It fails if the file is invalid, so that such a file is never rewritten. If
@@ -209,20 +209,20 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 
 // buildChange builds the change that the flags request, and reads a password if one is needed. exists reports whether
 // the user is already in the file. token is the newly generated token, or "" without -token.
-func (o *passwdFlags) buildChange(exists bool, stdin *os.File, stderr io.Writer) (c access.Change, token string, err error) {
-	c.Rights = o.rights
-	c.Close = o.closeConnections
+func (o *passwdFlags) buildChange(exists bool, stdin *os.File, stderr io.Writer) (change access.Change, token string, err error) {
+	change.Rights = o.rights
+	change.Close = o.closeConnections
 	switch {
 	case o.token:
-		token, c.Hash = access.NewToken()
-	case exists && c.Rights != nil && !o.closeConnections: // change only the permissions
+		token, change.Hash = access.NewToken()
+	case exists && change.Rights != nil && !o.closeConnections: // change only the permissions
 	default:
 		var password []byte
 		if password, err = askPassword(stdin, stderr); err == nil {
-			c.Hash, err = access.HashPassword(password)
+			change.Hash, err = access.HashPassword(password)
 		}
 	}
-	return c, token, err
+	return change, token, err
 }
 
 // askPassword prompts for a password twice if stdin is a terminal, and otherwise reads its first line.

@@ -42,24 +42,24 @@ func listenForReloads() (net.Listener, error) {
 	}
 
 	os.Remove(path) // a server that was killed may have had the same process ID
-	ln, err := net.Listen("unix", path)
+	listener, err := net.Listen("unix", path)
 	if err != nil {
 		return nil, err
 	}
 	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(err, ln.Close())
+		return nil, errors.Join(err, listener.Close())
 	}
-	return ln, nil
+	return listener, nil
 }
 
 // serveReloads serves the socket to which systemctl reload connects. For each connection, it calls reload and replies
-// with reloadSucceeded or the error's text. When ctx ends, it closes ln and returns.
-func serveReloads(ctx context.Context, ln net.Listener, reload func() error) {
-	defer ln.Close()
-	context.AfterFunc(ctx, func() { ln.Close() })
+// with reloadSucceeded or the error's text. When ctx ends, it closes listener and returns.
+func serveReloads(ctx context.Context, listener net.Listener, reload func() error) {
+	defer listener.Close()
+	context.AfterFunc(ctx, func() { listener.Close() })
 
 	for {
-		conn, err := ln.Accept()
+		conn, err := listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}

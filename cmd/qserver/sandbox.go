@@ -27,10 +27,10 @@ func explainSandbox(err error, inUnit bool) error {
 }
 
 // checkPrivateTmp returns an error if systemd will delete the data directory when the service stops.
-func checkPrivateTmp(data string) error {
+func checkPrivateTmp(dataDir string) error {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo") // absent on systems without systemd
-	if abs, err := filepath.Abs(data); err == nil && inPrivateTmp(abs, string(mounts)) {
-		return fmt.Errorf("%s is in the unit's private temporary directory (PrivateTmp=): move it to /var/lib", abs)
+	if path, err := filepath.Abs(dataDir); err == nil && inPrivateTmp(path, string(mounts)) {
+		return fmt.Errorf("%s is in the unit's private temporary directory (PrivateTmp=): move it to /var/lib", path)
 	}
 	return nil
 }

@@ -53,9 +53,9 @@ type notification struct {
 
 // sendAll passes each notification to send, for as long as the process runs.
 func (q notificationQueue) sendAll(send func(state string)) {
-	for n := range q {
-		send(n.state)
-		close(n.sent)
+	for next := range q {
+		send(next.state)
+		close(next.sent)
 	}
 }
 
@@ -151,8 +151,8 @@ func (m *serviceManager) notify(change func() []string) {
 	}
 }
 
-func extendTimeout(d time.Duration) string {
-	return fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", d.Microseconds())
+func extendTimeout(duration time.Duration) string {
+	return fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", duration.Microseconds())
 }
 
 func statusLine(text string) string { return "STATUS=" + strings.ReplaceAll(text, "\n", "; ") }

@@ -71,34 +71,34 @@ const maxConcurrency = 4096
 // Everything after "--" is the command to run for each job.
 func parseWorkOptions(args, environ []string) (workOptions, error) {
 	const month = 30 * 24 * time.Hour
-	o := workOptions{concurrency: 1}
+	options := workOptions{concurrency: 1}
 	flags := cli.NewFlags("work")
-	flags.StringVar(&o.url, "url", cli.Getenv(environ, "QSERVER_URL"), "")
-	flags.BoolVar(&o.newline, "newline", false, "")
-	flags.Func("concurrency", "", value.Count(&o.concurrency, 1, maxConcurrency))
-	flags.Func("lease", "", value.Duration(&o.lease, time.Second, month))
-	flags.Func("timeout", "", value.Duration(&o.timeout, 0, month))
+	flags.StringVar(&options.url, "url", cli.Getenv(environ, "QSERVER_URL"), "")
+	flags.BoolVar(&options.newline, "newline", false, "")
+	flags.Func("concurrency", "", value.Count(&options.concurrency, 1, maxConcurrency))
+	flags.Func("lease", "", value.Duration(&options.lease, time.Second, month))
+	flags.Func("timeout", "", value.Duration(&options.timeout, 0, month))
 
 	if separator := slices.Index(args, "--"); separator >= 0 {
-		o.command = args[separator+1:]
+		options.command = args[separator+1:]
 		args = args[:separator]
 	}
 
 	// Explain two likely mistakes before the flag parser rejects them with a general error.
 	if hasFlag(args, "admin", "server") {
-		return o, cli.UsageError("work: a worker uses the memcached port, not the HTTP port: select the server with -url or QSERVER_URL")
+		return options, cli.UsageError("work: a worker uses the memcached port, not the HTTP port: select the server with -url or QSERVER_URL")
 	}
-	if len(o.command) == 0 && !hasFlag(args, "help", "h") {
-		return o, cli.UsageError("work: put the command after --, as in: qserver work mail -- ./send-mail")
+	if len(options.command) == 0 && !hasFlag(args, "help", "h") {
+		return options, cli.UsageError("work: put the command after --, as in: qserver work mail -- ./send-mail")
 	}
 
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
-		return o, err
+		return options, err
 	}
 
-	o.queues, err = parseQueueList(operands[0])
-	return o, err
+	options.queues, err = parseQueueList(operands[0])
+	return options, err
 }
 
 // parseQueueList splits a list such as "mail,newsletter". It rejects patterns.
@@ -114,7 +114,7 @@ func parseQueueList(list string) (queues []string, err error) {
 
 // work logs through a queue, so that a blocked standard error delays neither a job's result nor the exit.
 func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	o, err := parseWorkOptions(args, environ)
+	options, err := parseWorkOptions(args, environ)
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	log := &logQueue{write: journald.Wrap(stderr, journald.Error).Write}
 
 	logger := slog.New(slog.NewTextHandler(log, nil))
-	if err := runWorker(ctx, o, environ, stdout, stderr, logger); err != nil {
+	if err := runWorker(ctx, options, environ, stdout, stderr, logger); err != nil {
 		printError(log, err)
 		log.flush(failureFlushWait)
 		return printedError{err}

@@ -24,12 +24,12 @@ type Command struct {
 
 // Escaping returns the commands with their standard output passed through terminal.Escape.
 func Escaping(commands ...Command) (escaping []Command) {
-	for _, c := range commands {
-		run := c.Run
-		c.Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
+	for _, command := range commands {
+		run := command.Run
+		command.Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 			return run(ctx, args, environ, terminal.Escape(stdout), stderr)
 		}
-		escaping = append(escaping, c)
+		escaping = append(escaping, command)
 	}
 	return escaping
 }

@@ -20,10 +20,10 @@ func Confirm(what string, stdin *os.File, stderr io.Writer) error {
 	if !term.IsTerminal(int(stdin.Fd())) {
 		return UsageError("nothing was changed: this would %s, and there is no terminal to confirm on; pass -yes to proceed", what)
 	}
-	in := bufio.NewReader(stdin)
+	input := bufio.NewReader(stdin)
 	for {
 		fmt.Fprintf(stderr, "%s? [y/n] ", what)
-		answer, err := in.ReadString('\n')
+		answer, err := input.ReadString('\n')
 		switch strings.ToLower(strings.TrimSpace(answer)) {
 		case "y", "yes":
 			return nil

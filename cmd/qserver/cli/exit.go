@@ -54,8 +54,8 @@ func ExitCode(err error) int {
 	if err == nil {
 		return 0
 	}
-	if e, ok := errors.AsType[*codeError](err); ok {
-		return e.code
+	if coded, ok := errors.AsType[*codeError](err); ok {
+		return coded.code
 	}
 
 	switch {

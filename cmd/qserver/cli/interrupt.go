@@ -42,10 +42,10 @@ func Stoppable(ctx context.Context) (_ context.Context, stop func()) {
 	}
 }
 
-func notifyUnlessIgnored(c chan<- os.Signal, signals ...os.Signal) {
-	for _, s := range signals {
-		if !signal.Ignored(s) {
-			signal.Notify(c, s)
+func notifyUnlessIgnored(received chan<- os.Signal, signals ...os.Signal) {
+	for _, sig := range signals {
+		if !signal.Ignored(sig) {
+			signal.Notify(received, sig)
 		}
 	}
 }

@@ -18,16 +18,16 @@ type Screen struct {
 // NewScreen detects whether w is a terminal, and its size. NO_COLOR (https://no-color.org) and TERM=dumb disable
 // colours.
 func NewScreen(w io.Writer, environ []string) Screen {
-	s := Screen{Writer: w}
-	f := terminal.File(w)
-	if f == nil {
-		return s
+	screen := Screen{Writer: w}
+	file := terminal.File(w)
+	if file == nil {
+		return screen
 	}
-	if width, height, err := term.GetSize(int(f.Fd())); err == nil {
-		s.Width, s.Height = width, height
+	if width, height, err := term.GetSize(int(file.Fd())); err == nil {
+		screen.Width, screen.Height = width, height
 	}
-	s.Colour = Getenv(environ, "NO_COLOR") == "" && Getenv(environ, "TERM") != "dumb"
-	return s
+	screen.Colour = Getenv(environ, "NO_COLOR") == "" && Getenv(environ, "TERM") != "dumb"
+	return screen
 }
 
 // Style holds the parameters of an ANSI escape sequence that styles text. The empty Style leaves text plain.

@@ -27,10 +27,10 @@ var plainOptions = strings.Fields(`
 func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
 	// Wrap each selector, so that ParseArgs below stores the first such error in mistake.
 	var mistake error
-	flags.VisitAll(func(f *flag.Flag) {
-		isSelector := !isSwitch(f) && !slices.Contains(plainOptions, f.Name)
+	flags.VisitAll(func(option *flag.Flag) {
+		isSelector := !isSwitch(option) && !slices.Contains(plainOptions, option.Name)
 		if isSelector {
-			f.Value = &selector{Value: f.Value, name: f.Name, flags: flags, args: args, mistake: &mistake}
+			option.Value = &selector{Value: option.Value, name: option.Name, flags: flags, args: args, mistake: &mistake}
 		}
 	})
 
@@ -109,9 +109,9 @@ func (s *selector) isNextFlag(text string) bool {
 	return false
 }
 
-// isSwitch reports whether f needs no value.
-func isSwitch(f *flag.Flag) bool {
-	value, ok := f.Value.(interface{ IsBoolFlag() bool })
+// isSwitch reports whether option needs no value.
+func isSwitch(option *flag.Flag) bool {
+	value, ok := option.Value.(interface{ IsBoolFlag() bool })
 	return ok && value.IsBoolFlag()
 }
 
@@ -119,10 +119,10 @@ func isSwitch(f *flag.Flag) bool {
 // parsing, for a form of a command that reads only some of its flags. form names it, as in "cluster remove". A switch
 // that is turned off counts as not given.
 func OnlyFlags(flags *flag.FlagSet, form, allowed string) (err error) {
-	flags.Visit(func(f *flag.Flag) {
-		off := isSwitch(f) && f.Value.String() == "false"
-		if !off && !slices.Contains(strings.Fields(allowed), f.Name) {
-			err = UsageError("-%s does not apply to %s; nothing was changed (qserver %s -help)", f.Name, form, flags.Name())
+	flags.Visit(func(option *flag.Flag) {
+		off := isSwitch(option) && option.Value.String() == "false"
+		if !off && !slices.Contains(strings.Fields(allowed), option.Name) {
+			err = UsageError("-%s does not apply to %s; nothing was changed (qserver %s -help)", option.Name, form, flags.Name())
 		}
 	})
 	return err

@@ -27,13 +27,13 @@ type cell struct {
 // NewTable returns a table with the given column headings. The prefix > right-aligns a column, as for numbers. The
 // prefix ~ marks the column to truncate if the terminal is too narrow. An example is NewTable("~queue", ">ready"). If
 // all headings are empty, the table has no header row.
-func NewTable(heads ...string) *Table {
-	t := &Table{alignRight: make([]bool, len(heads)), truncatedColumn: -1}
-	for i, head := range heads {
-		name, right := strings.CutPrefix(head, ">")
-		name, shorten := strings.CutPrefix(name, "~")
-		t.alignRight[i] = right
-		if shorten {
+func NewTable(headings ...string) *Table {
+	t := &Table{alignRight: make([]bool, len(headings)), truncatedColumn: -1}
+	for i, heading := range headings {
+		name, alignRight := strings.CutPrefix(heading, ">")
+		name, truncate := strings.CutPrefix(name, "~")
+		t.alignRight[i] = alignRight
+		if truncate {
 			t.truncatedColumn = i
 		}
 		t.headings = append(t.headings, name)
@@ -55,7 +55,7 @@ func (t *Table) Style(column int, style Style) { t.rows[len(t.rows)-1][column].s
 
 // columnWidths returns the width of each column, and by how much the table is wider than the screen. If the table does
 // not fit, columns whose cells are all empty get the width 0, which hides them.
-func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
+func (t *Table) columnWidths(screen Screen) (widths []int, excess int) {
 	widths = make([]int, len(t.headings))
 	tableWidth := -len(columnGap) // the last column has no gap
 	for i := range t.headings {
@@ -63,8 +63,8 @@ func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
 		tableWidth += widths[i] + len(columnGap)
 	}
 
-	unlimited := s.Width == 0
-	if unlimited || tableWidth <= s.Width {
+	unlimited := screen.Width == 0
+	if unlimited || tableWidth <= screen.Width {
 		return widths, 0
 	}
 
@@ -74,7 +74,7 @@ func (t *Table) columnWidths(s Screen) (widths []int, excess int) {
 			widths[i] = 0
 		}
 	}
-	return widths, max(tableWidth-s.Width, 0)
+	return widths, max(tableWidth-screen.Width, 0)
 }
 
 // fullWidth returns the width that a column needs for its heading and all its cells.
@@ -91,23 +91,23 @@ func (t *Table) isEmptyColumn(column int) bool {
 	return !slices.ContainsFunc(t.rows, func(row []cell) bool { return row[column].text != "" })
 }
 
-// Write prints the table, truncated to the screen's width. If s.Width is 0, as for a pipe, nothing is truncated.
-func (t *Table) Write(s Screen) error {
-	widths, excess := t.columnWidths(s)
-	if i := t.truncatedColumn; i >= 0 {
-		widths[i] = truncatedWidth(widths[i], excess, s.Width)
+// Write prints the table, truncated to the screen's width. If screen.Width is 0, as for a pipe, nothing is truncated.
+func (t *Table) Write(screen Screen) error {
+	widths, excess := t.columnWidths(screen)
+	if column := t.truncatedColumn; column >= 0 {
+		widths[column] = truncatedWidth(widths[column], excess, screen.Width)
 	}
 
-	var b strings.Builder
+	var text strings.Builder
 	hasHeadings := strings.Join(t.headings, "") != ""
 	if hasHeadings {
-		b.WriteString(t.formatRow(s, t.headerRow(), widths))
+		text.WriteString(t.formatRow(screen, t.headerRow(), widths))
 	}
 	for _, row := range t.rows {
-		b.WriteString(t.formatRow(s, row, widths))
+		text.WriteString(t.formatRow(screen, row, widths))
 	}
 
-	_, err := io.WriteString(s, b.String())
+	_, err := io.WriteString(screen, text.String())
 	return err
 }
 
@@ -122,18 +122,18 @@ func truncatedWidth(width, excess, screenWidth int) int {
 
 // headerRow returns the headings as bold cells.
 func (t *Table) headerRow() []cell {
-	heads := make([]cell, len(t.headings))
-	for i, head := range t.headings {
-		heads[i] = cell{head, Bold}
+	row := make([]cell, len(t.headings))
+	for i, heading := range t.headings {
+		row[i] = cell{heading, Bold}
 	}
-	return heads
+	return row
 }
 
 // formatRow returns one line of the table. Its cells are padded to widths, and truncated at the screen's edge.
-func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
+func (t *Table) formatRow(screen Screen, row []cell, widths []int) string {
 	var line strings.Builder
-	remaining := cmp.Or(s.Width, math.MaxInt) // the room that is left on the line
-	for i, c := range row {
+	remaining := cmp.Or(screen.Width, math.MaxInt) // the room that is left on the line
+	for i, content := range row {
 		// A width of 0 hides the column.
 		if widths[i] == 0 {
 			continue
@@ -143,16 +143,16 @@ func (t *Table) formatRow(s Screen, row []cell, widths []int) string {
 			remaining -= len(columnGap)
 		}
 
-		text, used := t.formatCell(s, c, i, widths[i], remaining)
+		text, used := t.formatCell(screen, content, i, widths[i], remaining)
 		line.WriteString(text)
 		remaining -= used
 	}
 	return strings.TrimRight(line.String(), " ") + "\n"
 }
 
-// formatCell returns c painted, padded to width and cut to the room left on the line, and how much room it uses.
-func (t *Table) formatCell(s Screen, c cell, column, width, room int) (painted string, used int) {
-	text := c.text
+// formatCell returns content painted, padded to width and cut to the room left on the line, and how much room it uses.
+func (t *Table) formatCell(screen Screen, content cell, column, width, room int) (painted string, used int) {
+	text := content.text
 	if column == t.truncatedColumn {
 		text = Shorten(text, width)
 	}
@@ -161,7 +161,7 @@ func (t *Table) formatCell(s Screen, c cell, column, width, room int) (painted s
 	// Measure the text before Paint adds escape sequences, which take no room.
 	textWidth := displayWidth(text)
 	padding := max(min(width, room)-textWidth, 0)
-	return t.align(column, s.Paint(c.style, text), padding), textWidth + padding
+	return t.align(column, screen.Paint(content.style, text), padding), textWidth + padding
 }
 
 // align adds padding spaces on the side of text that its column requires, but none at the end of the line.

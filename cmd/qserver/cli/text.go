@@ -12,9 +12,9 @@ import (
 	eastasian "golang.org/x/text/width"
 )
 
-// Plural appends "s" to word unless n is 1.
-func Plural(n int, word string) string {
-	if n == 1 {
+// Plural appends "s" to word unless count is 1.
+func Plural(count int, word string) string {
+	if count == 1 {
 		return word
 	}
 	return word + "s"
@@ -23,8 +23,8 @@ func Plural(n int, word string) string {
 // Quoted returns name unchanged, or as a Go string literal if it is empty or contains a double quote, an unprintable
 // character or invalid UTF-8.
 func Quoted(name string) string {
-	odd := func(r rune) bool { return r == unicode.ReplacementChar || r == '"' || !unicode.IsPrint(r) }
-	if name == "" || strings.ContainsFunc(name, odd) {
+	needsQuotes := func(char rune) bool { return char == unicode.ReplacementChar || char == '"' || !unicode.IsPrint(char) }
+	if name == "" || strings.ContainsFunc(name, needsQuotes) {
 		return strconv.Quote(name)
 	}
 	return name
@@ -47,59 +47,59 @@ func PrintableLines(text string) string {
 
 // escapeExcept implements Printable, but leaves the characters in keep unescaped.
 func escapeExcept(text, keep string) string {
-	var b strings.Builder
+	var escaped strings.Builder
 	for text != "" {
-		r, size := utf8.DecodeRuneInString(text)
+		codePoint, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]
-		if utf8.ValidString(char) && (unicode.IsGraphic(r) || unicode.Is(unicode.Join_Control, r) || strings.ContainsRune(keep, r)) {
-			b.WriteString(char)
+		if utf8.ValidString(char) && (unicode.IsGraphic(codePoint) || unicode.Is(unicode.Join_Control, codePoint) || strings.ContainsRune(keep, codePoint)) {
+			escaped.WriteString(char)
 		} else {
-			b.WriteString(strings.Trim(strconv.Quote(char), `"`))
+			escaped.WriteString(strings.Trim(strconv.Quote(char), `"`))
 		}
 	}
-	return b.String()
+	return escaped.String()
 }
 
 // displayWidth returns the number of terminal columns that text occupies.
-func displayWidth(text string) (n int) {
-	for _, r := range text {
-		switch kind := eastasian.LookupRune(r).Kind(); {
-		case unicode.In(r, unicode.Mn, unicode.Me, unicode.Join_Control): // combining marks and joiners have no width
+func displayWidth(text string) (columns int) {
+	for _, char := range text {
+		switch kind := eastasian.LookupRune(char).Kind(); {
+		case unicode.In(char, unicode.Mn, unicode.Me, unicode.Join_Control): // combining marks and joiners have no width
 		case kind == eastasian.EastAsianWide || kind == eastasian.EastAsianFullwidth:
-			n += 2
+			columns += 2
 		default:
-			n++
+			columns++
 		}
 	}
-	return n
+	return columns
 }
 
-// Shorten truncates text to at most n terminal columns, and marks the cut with "…".
-func Shorten(text string, n int) string {
-	if displayWidth(text) <= n {
+// Shorten truncates text to at most maxWidth terminal columns, and marks the cut with "…".
+func Shorten(text string, maxWidth int) string {
+	if displayWidth(text) <= maxWidth {
 		return text
 	}
-	if n <= 0 {
+	if maxWidth <= 0 {
 		return ""
 	}
 	end := 0
-	left := n - 1
-	for i, r := range text {
-		left -= displayWidth(string(r))
-		if left < 0 {
+	columnsLeft := maxWidth - 1
+	for i, char := range text {
+		columnsLeft -= displayWidth(string(char))
+		if columnsLeft < 0 {
 			break
 		}
-		end = i + utf8.RuneLen(r)
+		end = i + utf8.RuneLen(char)
 	}
 	return text[:end] + "…"
 }
 
 // Getenv returns the last value of the named variable in environ, or "" if it is not set.
 func Getenv(environ []string, name string) (value string) {
-	for _, e := range environ {
-		if v, ok := strings.CutPrefix(e, name+"="); ok {
-			value = v
+	for _, entry := range environ {
+		if entryValue, ok := strings.CutPrefix(entry, name+"="); ok {
+			value = entryValue
 		}
 	}
 	return value

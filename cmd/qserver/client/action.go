@@ -53,9 +53,9 @@ func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
 	flags.Func("rate", "", value.Rate(&b.Rate))
 }
 
-// describeSelection describes n selected messages with their filters, as in "312 dead messages in mail with error Timeout".
-func (b *bulkRequest) describeSelection(queue string, n int64) string {
-	text := b.describeCount(queue, n)
+// describeSelection describes count selected messages with their filters, as in "312 dead messages in mail with error Timeout".
+func (b *bulkRequest) describeSelection(queue string, count int64) string {
+	text := b.describeCount(queue, count)
 	if b.Filter.Error != nil {
 		text += " with error " + cli.Quoted(*b.Filter.Error)
 	}
@@ -72,16 +72,16 @@ func (b *bulkRequest) describeSelection(queue string, n int64) string {
 }
 
 // withClasses adds the job classes of its messages to a confirmation.
-func withClasses(what string, b apitypes.Breakdown) string {
-	if counts := classCounts(b); counts != nil {
+func withClasses(what string, breakdown apitypes.Breakdown) string {
+	if counts := classCounts(breakdown); counts != nil {
 		return what + " (" + strings.Join(counts, ", ") + ")"
 	}
 	return what
 }
 
-// describeCount describes n selected messages briefly, as in "312 dead messages in mail".
-func (b *bulkRequest) describeCount(queue string, n int64) string {
-	text := fmt.Sprintf("%d %s %s", n, b.State, cli.Plural(int(n), "message")) + ofClassText(b.Filter.Class)
+// describeCount describes count selected messages briefly, as in "312 dead messages in mail".
+func (b *bulkRequest) describeCount(queue string, count int64) string {
+	text := fmt.Sprintf("%d %s %s", count, b.State, cli.Plural(int(count), "message")) + ofClassText(b.Filter.Class)
 	if b.Filter.Group != nil {
 		text += " of group " + cli.Quoted(*b.Filter.Group)
 	}
@@ -130,12 +130,12 @@ func messageIDsFlag(ids *[]uint64) func(list string) error {
 }
 
 // writeAction prints the result of an action for -json, which omits the escaped name and ends with the states.
-func writeAction(w io.Writer, a apitypes.Action) error {
-	a.Escaped = ""
+func writeAction(w io.Writer, action apitypes.Action) error {
+	action.Escaped = ""
 	return json.NewEncoder(w).Encode(struct {
 		apitypes.Action
 		States map[string]int64 `json:"states,omitempty"`
-	}{a, a.States})
+	}{action, action.States})
 }
 
 // explainCountChange rewords the error of an action that the server refused because the number of matching messages
@@ -230,21 +230,21 @@ func (b *bulkRequest) printReadyAndDelayed(w io.Writer, queue string, result api
 
 // runAction starts an action and waits until it has finished. SIGINT and SIGTERM cancel the action. So does SIGHUP,
 // because the user cannot interrupt the command once its terminal has closed.
-func runAction(ctx context.Context, r *remote.Server, uri string, body *bulkRequest, p *cli.Progress) (action apitypes.Action, err error) {
+func runAction(ctx context.Context, server *remote.Server, uri string, body *bulkRequest, progress *cli.Progress) (action apitypes.Action, err error) {
 	request := *body
 	request.To, request.ToEscaped = "", url.PathEscape(body.To) // JSON cannot carry arbitrary bytes
-	counting, cancel := context.WithTimeout(ctx, countTimeout)
+	countCtx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	if err := r.Send(counting, http.MethodPost, uri, request, &action); err != nil {
+	if err := server.Send(countCtx, http.MethodPost, uri, request, &action); err != nil {
 		return action, err
 	}
-	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	cancelSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
-		ends = append(ends, syscall.SIGHUP)
+		cancelSignals = append(cancelSignals, syscall.SIGHUP)
 	}
 	interrupts := make(chan os.Signal, 1)
-	signal.Notify(interrupts, ends...)
+	signal.Notify(interrupts, cancelSignals...)
 	defer signal.Stop(interrupts)
-	err = actionWatcher{r.Send, p, interrupts}.watch(ctx, body.Do, &action)
+	err = actionWatcher{server.Send, progress, interrupts}.watch(ctx, body.Do, &action)
 	return action, err
 }

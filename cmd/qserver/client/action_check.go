@@ -16,11 +16,11 @@ import (
 
 // check returns a usage error for an action that any server would refuse, so that no preview offers it.
 // TestDryRunAgreesWithTheAction compares it with the server's rules.
-func (b *bulkRequest) check(from string) error {
+func (b *bulkRequest) check(sourceQueue string) error {
 	if b.Do == "purge" {
 		return nil
 	}
-	return cmp.Or(b.checkState(from), b.checkDestination(from), b.checkOptions())
+	return cmp.Or(b.checkState(sourceQueue), b.checkDestination(sourceQueue), b.checkOptions())
 }
 
 // checkState returns a usage error if the action b.Do cannot apply to the messages of sourceQueue in b.State. Two
@@ -43,8 +43,8 @@ func (b *bulkRequest) checkState(sourceQueue string) error {
 	return nil
 }
 
-func (b *bulkRequest) checkDestination(from string) error {
-	to := cmp.Or(b.To, from)
+func (b *bulkRequest) checkDestination(sourceQueue string) error {
+	to := cmp.Or(b.To, sourceQueue)
 	nameErr := settings.Scope{Name: b.To}.Check()
 
 	switch {
@@ -52,10 +52,10 @@ func (b *bulkRequest) checkDestination(from string) error {
 		return cli.UsageError("-delete and -to cannot be combined: omit one of them")
 	case b.To != "" && nameErr != nil:
 		return cli.UsageError("the destination %q is invalid: %w", b.To, nameErr)
-	case b.GroupLimit != nil && to == from && b.State != apitypes.Live && b.State != "dead":
+	case b.GroupLimit != nil && to == sourceQueue && b.State != apitypes.Live && b.State != "dead":
 		return cli.UsageError("within a queue, -group-limit applies to ready, delayed and reserved messages together: omit -state")
-	case b.State == "ready" && b.Do != "delete" && to == from:
-		return cli.UsageError("these messages are already ready in %s: the destination must be another queue", cli.Quoted(from))
+	case b.State == "ready" && b.Do != "delete" && to == sourceQueue:
+		return cli.UsageError("these messages are already ready in %s: the destination must be another queue", cli.Quoted(sourceQueue))
 	}
 	return nil
 }
@@ -70,10 +70,10 @@ func (b *bulkRequest) checkOptions() error {
 	return nil
 }
 
-// checkServer returns an error if this server would count the messages of b, but then refuse to change them. A check
+// checkServer returns an error if this server would count the messages of request, but then refuse to change them. A check
 // passes if the server does not give the facts for it.
-func (c *bulkCommand) checkServer(ctx context.Context, b *bulkRequest) error {
-	return cli.WithCode(cli.ExitNotDone, cmp.Or(c.checkRole(ctx), c.checkPermission(ctx, b), c.checkFormat(ctx, b)))
+func (c *bulkCommand) checkServer(ctx context.Context, request *bulkRequest) error {
+	return cli.WithCode(cli.ExitNotDone, cmp.Or(c.checkRole(ctx), c.checkPermission(ctx, request), c.checkFormat(ctx, request)))
 }
 
 func (c *bulkCommand) checkRole(ctx context.Context) error {
@@ -87,7 +87,7 @@ func (c *bulkCommand) checkRole(ctx context.Context) error {
 
 // checkPermission returns an error if the user may not manage the source or destination queue. It is only an early
 // check of what the server enforces anyway, so it returns nil if it cannot find out the user's permissions.
-func (c *bulkCommand) checkPermission(ctx context.Context, b *bulkRequest) error {
+func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest) error {
 	var me struct{ User, Rights string }
 	if err := c.server.Send(ctx, http.MethodGet, "/api/v1/me", nil, &me); err != nil {
 		return nil
@@ -97,16 +97,16 @@ func (c *bulkCommand) checkPermission(ctx context.Context, b *bulkRequest) error
 		return nil
 	}
 
-	for _, name := range []string{c.queue, b.To} {
-		if name != "" && !rights.May(access.Manage, name) {
-			return fmt.Errorf("user %s needs the permission manage on %s, but has only: %s", cli.Quoted(me.User), cli.Quoted(name), cli.Printable(me.Rights))
+	for _, queue := range []string{c.queue, request.To} {
+		if queue != "" && !rights.May(access.Manage, queue) {
+			return fmt.Errorf("user %s needs the permission manage on %s, but has only: %s", cli.Quoted(me.User), cli.Quoted(queue), cli.Printable(me.Rights))
 		}
 	}
 	return nil
 }
 
-func (c *bulkCommand) checkFormat(ctx context.Context, b *bulkRequest) error {
-	if b.GroupLimit == nil {
+func (c *bulkCommand) checkFormat(ctx context.Context, request *bulkRequest) error {
+	if request.GroupLimit == nil {
 		return nil
 	}
 	return checkGroupFormat(ctx, c.server, "-group-limit")
