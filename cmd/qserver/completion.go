@@ -103,7 +103,9 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 	if len(words) < 2 {
 		return nil
 	}
-	before, word := words[1:len(words)-1], words[len(words)-1]
+	last := len(words) - 1
+	before := words[1:last]
+	word := words[last]
 
 	choices := choicesFor(ctx, before, word, environ)
 	return slices.DeleteFunc(choices, func(choice string) bool { return !strings.HasPrefix(choice, word) })
@@ -149,7 +151,7 @@ func argumentCandidates(ctx context.Context, command cli.Command, before []strin
 	args := append(slices.Clone(before), word)
 	placeholder := lastPlaceholder(args, operandPlaceholders(command.Usage), flagPlaceholders)
 	switch {
-	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
+	case placeholder == "QUEUE", placeholder == "TO", placeholder == "FILTER":
 		return queueCandidates(ctx, before, word, environ)
 	case placeholder == "SERVER":
 		return remote.ServerNames()
@@ -167,7 +169,8 @@ func argumentCandidates(ctx context.Context, command cli.Command, before []strin
 func flagsInHelp(help string) (names []string, placeholders map[string]string) {
 	placeholders = make(map[string]string)
 	for _, match := range flagLine.FindAllStringSubmatch(help, -1) {
-		name, placeholder := match[1], match[2]
+		name := match[1]
+		placeholder := match[2]
 		placeholders[name] = placeholder
 		names = append(names, name)
 	}
@@ -223,6 +226,9 @@ func lastPlaceholder(args, operandPlaceholders []string, flagPlaceholders map[st
 
 // operandPlaceholders returns the placeholders of a command's arguments, without flags.
 func operandPlaceholders(usage string) []string {
-	words := strings.Fields(strings.NewReplacer("[", "", "]", "").Replace(usage))
-	return slices.DeleteFunc(words, func(w string) bool { return w == "flags" || strings.HasPrefix(w, "-") })
+	withoutBrackets := strings.NewReplacer("[", "", "]", "").Replace(usage)
+	words := strings.Fields(withoutBrackets)
+
+	isFlag := func(word string) bool { return word == "flags" || strings.HasPrefix(word, "-") }
+	return slices.DeleteFunc(words, isFlag)
 }

@@ -70,7 +70,8 @@ func describeConfig(effective io.Writer, args, environ []string) (*config.Config
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		args = append([]string{"-config"}, args...) // FILE is short for -config FILE
 	}
-	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultConfigFile(environ, systemConfigFile))
+	defaultFile := defaultConfigFile(environ, systemConfigFile)
+	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultFile)
 
 	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
 	cfg, err := config.Describe(effective, memoryLimit, args, environ)

@@ -49,7 +49,8 @@ func parseAndRunDemo(ctx context.Context, args, _ []string, stdout, _ io.Writer)
 	host, _, err := net.SplitHostPort(*address)
 	loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
 	if err != nil || !loopback {
-		return cli.WithCode(cli.ExitUsage, fmt.Errorf("-admin is %q: the demo has no authentication, so it needs a loopback address, such as 127.0.0.1:1978", *address))
+		return cli.UsageError("-admin is %q: the demo has no authentication, "+
+			"so it needs a loopback address, such as 127.0.0.1:1978", *address)
 	}
 	return runDemo(ctx, *address, stdout)
 }
@@ -91,7 +92,10 @@ func serveWithSimulation(ctx context.Context, cfg *config.Config, stdout io.Writ
 	var simulation sync.WaitGroup
 	var simulationErr error
 	startSimulation := func(srv *server.Server) {
-		fmt.Fprintf(stdout, "Open http://%s in a browser.\nMemcached clients connect to %s.\nA simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n", srv.AdminAddr(), srv.Addr())
+		fmt.Fprintf(stdout, "Open http://%s in a browser.\n"+
+			"Memcached clients connect to %s.\n"+
+			"A simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n",
+			srv.AdminAddr(), srv.Addr())
 		simulation.Go(func() {
 			defer cancel()
 			err := demo.Run(ctx, srv.Addr(), srv.AdminAddr())

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -90,9 +89,14 @@ func probeHealth(ctx context.Context, port replication.Client, path string) erro
 // checkHealthResponse returns nil if a health endpoint has responded with success, and otherwise the server's reason.
 func checkHealthResponse(code int, body []byte) error {
 	var response struct{ Status, Error string }
-	if json.Unmarshal(body, &response) == nil && code == http.StatusOK && response.Status == "ok" {
+	parseErr := json.Unmarshal(body, &response)
+	healthy := code == http.StatusOK && response.Status == "ok"
+	if parseErr == nil && healthy {
 		return nil
 	}
-	reason := cmp.Or(response.Error, fmt.Sprintf("unexpected response with HTTP status %d", code))
+	reason := response.Error
+	if reason == "" {
+		reason = fmt.Sprintf("unexpected response with HTTP status %d", code)
+	}
 	return fmt.Errorf("%s", cli.Printable(reason))
 }

@@ -55,13 +55,14 @@ func help(args []string, stdout io.Writer) error {
 	if len(args) == 0 {
 		return writeHelp(stdout)
 	}
-	if args[0] == "servers" {
+	topic := args[0]
+	if topic == "servers" {
 		_, err := io.WriteString(stdout, serversHelp)
 		return err
 	}
-	command, ok := findCommand(args[0])
+	command, ok := findCommand(topic)
 	if !ok {
-		return cli.UsageError("unknown command %q (qserver -help lists the commands)", args[0])
+		return cli.UsageError("unknown command %q (qserver -help lists the commands)", topic)
 	}
 	return writeCommandHelp(stdout, command)
 }
@@ -73,7 +74,8 @@ func writeHelp(w io.Writer) error {
 	for _, group := range commandGroups() {
 		fmt.Fprintf(&text, "\n%s:\n", group.heading)
 		for _, command := range group.commands {
-			fmt.Fprintf(&text, "  %-39s %s\n", strings.TrimSpace("qserver "+command.Name+" "+command.Usage), command.Short)
+			usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
+			fmt.Fprintf(&text, "  %-39s %s\n", usage, command.Short)
 		}
 	}
 	text.WriteString("  qserver help COMMAND                    show help for a command\n")
@@ -117,7 +119,8 @@ func writeServerFlags(out *strings.Builder) {
 }
 
 func writeCommandHelp(w io.Writer, command cli.Command) error {
-	_, err := fmt.Fprintf(w, "usage: %s\n\n%s", strings.TrimSpace("qserver "+command.Name+" "+command.Usage), command.Help)
+	usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
+	_, err := fmt.Fprintf(w, "usage: %s\n\n%s", usage, command.Help)
 	return err
 }
 

@@ -21,10 +21,14 @@ const systemConfigFile = "/etc/qserver/qserver.yaml"
 // defaultConfigFile returns the configuration file that subcommands read: QSERVER_CONFIG if it is set, or else the path
 // in system if it exists, or else "".
 func defaultConfigFile(environ []string, systemFile string) string {
-	if _, err := os.Stat(systemFile); err != nil {
-		systemFile = ""
+	if file := cli.Getenv(environ, "QSERVER_CONFIG"); file != "" {
+		return file
 	}
-	return cmp.Or(cli.Getenv(environ, "QSERVER_CONFIG"), systemFile)
+
+	if _, err := os.Stat(systemFile); err != nil {
+		return ""
+	}
+	return systemFile
 }
 
 // onLocalServer makes commands default to the server that the configuration file describes.
@@ -58,21 +62,26 @@ func withLocalServer(args, environ []string, systemFile string) ([]string, error
 	}
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+cfg.Admin)
 	if cfg.AdminTLS() {
-		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(cfg.AdminCA, cfg.TLSCert, cfg.TLSIssuerCert))
-		environ = append(environ, remote.OwnCertificateVariable+"="+cmp.Or(cfg.TLSCert, cfg.TLSIssuerCert))
+		ownCertificate := cmp.Or(cfg.TLSCert, cfg.TLSIssuerCert)
+		caFile := cmp.Or(cfg.AdminCA, ownCertificate)
+		environ = append(environ, "QSERVER_ADMIN_CA="+caFile)
+		environ = append(environ, remote.OwnCertificateVariable+"="+ownCertificate)
 	}
 	return environ, nil
 }
 
 // usesDefaultServer reports whether a command needs a server, and the user has chosen none.
 func usesDefaultServer(args, environ []string) bool {
-	return cli.Getenv(environ, "QSERVER_ADMIN") == "" && !hasFlag(args, "admin", "server", "help", "h")
+	serverChosen := cli.Getenv(environ, "QSERVER_ADMIN") != "" || hasFlag(args, "admin", "server")
+	wantsHelp := hasFlag(args, "help", "h")
+	return !serverChosen && !wantsHelp
 }
 
 // ignoresWorkerURL reports whether a command would use the default server inside a job whose worker was given a URL.
 func ignoresWorkerURL(args, environ []string) bool {
 	inJob := cli.Getenv(environ, "QSERVER_JOB_ID") != ""
-	return inJob && cli.Getenv(environ, "QSERVER_URL") != "" && usesDefaultServer(args, environ)
+	workerHasURL := cli.Getenv(environ, "QSERVER_URL") != ""
+	return inJob && workerHasURL && usesDefaultServer(args, environ)
 }
 
 // hasFlag reports whether args contains one of the named flags before any "--".

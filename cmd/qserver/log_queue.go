@@ -62,11 +62,13 @@ func (q *logQueue) flush(limit time.Duration) {
 	q.mu.Lock()
 	drained := q.drained
 	q.mu.Unlock()
-	if drained != nil {
-		select {
-		case <-drained:
-		case <-time.After(limit):
-		}
+	if drained == nil {
+		return // nothing is queued or being written
+	}
+
+	select {
+	case <-drained:
+	case <-time.After(limit):
 	}
 }
 
@@ -85,16 +87,20 @@ func (q *logQueue) drain() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.lines) > 0 {
+		// Take at least one line, and then as many as fit into the batch.
 		batch := q.popLocked()
-		dropped := q.dropped
 		for len(q.lines) > 0 && len(batch)+len(q.lines[0]) <= maxLogBatch {
 			batch = append(batch, q.popLocked()...)
 		}
+
+		dropped := q.dropped
 		q.dropped = 0
+
 		q.mu.Unlock()
-		dropped = q.writeBatch(batch, dropped)
+		unreported := q.writeBatch(batch, dropped)
 		q.mu.Lock()
-		q.dropped += dropped
+
+		q.dropped += unreported // Write may have dropped more lines meanwhile
 	}
 	close(q.drained)
 	q.drained = nil
@@ -112,7 +118,8 @@ func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 	}
 
 	// The write may have stopped anywhere. Only if it got past the notice have the earlier losses been reported.
-	unreported, unwritten := dropped, batch
+	unreported := dropped
+	unwritten := batch
 	if written >= len(notice) {
 		unreported = 0
 		unwritten = unwrittenLines(batch, written-len(notice))
@@ -122,7 +129,9 @@ func (q *logQueue) writeBatch(batch []byte, dropped int) int {
 		q.writeToFallback(unwritten, err)
 	}
 	q.failing = err != nil
-	return unreported + bytes.Count(unwritten, []byte("\n"))
+
+	newlyLost := bytes.Count(unwritten, []byte("\n"))
+	return unreported + newlyLost
 }
 
 // lossNotice returns the text that must precede the next batch, which is empty if nothing was lost.
@@ -147,7 +156,8 @@ func unwrittenLines(batch []byte, n int) []byte {
 // writeToFallback redirects lines whose write has failed with err. It reports only the first of consecutive failures.
 func (q *logQueue) writeToFallback(lines []byte, err error) {
 	if !q.failing {
-		slog.New(slog.NewTextHandler(q.fallback, nil)).Error("cannot write the log; using standard error until that works again", "error", err)
+		logger := slog.New(slog.NewTextHandler(q.fallback, nil))
+		logger.Error("cannot write the log; using standard error until that works again", "error", err)
 	}
 	for line := range bytes.Lines(lines) {
 		q.fallback.Write(line)

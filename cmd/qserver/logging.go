@@ -39,7 +39,8 @@ func openAppend(path string, extraFlags int) (*os.File, error) {
 func (l *logFile) Write(p []byte) (int, error) {
 	file := l.file.Load()
 	written, err := file.Write(p)
-	if errors.Is(err, os.ErrClosed) && file != l.file.Load() { // reopened meanwhile
+	reopened := errors.Is(err, os.ErrClosed) && file != l.file.Load()
+	if reopened {
 		writtenToNew, err := l.Write(p[written:])
 		return written + writtenToNew, err
 	}
@@ -52,7 +53,8 @@ func (l *logFile) Reopen() error {
 	if err != nil {
 		return err
 	}
-	return l.file.Swap(file).Close()
+	previous := l.file.Swap(file)
+	return previous.Close()
 }
 
 func (l *logFile) isOpen() bool { return l.file.Load() != nil }
@@ -82,7 +84,8 @@ func newServerOutput(cfg *config.Config, stdout, stderr io.Writer) *serverOutput
 		output.file = &logFile{path: cfg.Log}
 		output.logQueue = &logQueue{write: output.file.Write, fallback: output.stderrQueue}
 	}
-	output.log = slog.New(slog.NewTextHandler(output.logQueue, &slog.HandlerOptions{Level: cfg.LogLevel}))
+	handler := slog.NewTextHandler(output.logQueue, &slog.HandlerOptions{Level: cfg.LogLevel})
+	output.log = slog.New(handler)
 	return output
 }
 

@@ -77,7 +77,8 @@ func (b *manWriter) serverFlags() {
 func (b *manWriter) commandGroup(group commandGroup) {
 	b.macro("SH", strings.ToUpper(group.heading))
 	for _, command := range group.commands {
-		b.macro("SS", strings.TrimSpace("qserver "+command.Name+" "+command.Usage))
+		usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
+		b.macro("SS", usage)
 		b.verbatim(command.Help)
 	}
 }
@@ -96,22 +97,38 @@ func (b *manWriter) macro(name, argument string) {
 
 // verbatim writes text that keeps its line breaks.
 func (b *manWriter) verbatim(text string) {
-	fmt.Fprintf(b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n")))
+	escaped := escapeRoff(strings.Trim(text, "\n"))
+	fmt.Fprintf(b, ".nf\n%s\n.fi\n", escaped) // .nf turns the filling of lines off, and .fi on again
 }
 
 // paragraphs writes running text, in which a blank line begins a paragraph.
 func (b *manWriter) paragraphs(text string) {
-	b.WriteString(strings.ReplaceAll(escapeRoff(strings.TrimSpace(text)), "\n\n", "\n.PP\n") + "\n")
+	escaped := escapeRoff(strings.TrimSpace(text))
+	withParagraphMacros := strings.ReplaceAll(escaped, "\n\n", "\n.PP\n")
+	b.WriteString(withParagraphMacros + "\n")
 }
 
 // escapeRoff escapes text, so that it is printed as written and can be pasted into a shell.
 func escapeRoff(text string) string {
+	// roff would interpret these characters, or print typographic variants of them.
+	punctuation := strings.NewReplacer(
+		`\`, `\e`,
+		"-", `\-`,
+		"'", `\(aq`,
+		"`", `\(ga`,
+		`"`, `\(dq`,
+		"~", `\(ti`,
+		"^", `\(ha`,
+	)
+	text = punctuation.Replace(text)
+
 	var escaped strings.Builder
-	for _, char := range strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^", `\(ha`).Replace(text) {
+	for _, char := range text {
+		atLineStart := escaped.Len() == 0 || strings.HasSuffix(escaped.String(), "\n")
 		switch {
-		case char > '~':
+		case char > '~': // beyond printable ASCII
 			fmt.Fprintf(&escaped, `\[u%04X]`, char)
-		case char == '.' && (escaped.Len() == 0 || strings.HasSuffix(escaped.String(), "\n")):
+		case char == '.' && atLineStart: // would start a macro
 			escaped.WriteString(`\&.`)
 		default:
 			escaped.WriteRune(char)

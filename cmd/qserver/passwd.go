@@ -76,7 +76,8 @@ func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err
 		return options, "", "", err
 	}
 
-	path, user = operands[0], operands[1]
+	path = operands[0]
+	user = operands[1]
 	if err := access.CheckName(user); err != nil {
 		return options, "", "", cli.UsageError("passwd: %w", err)
 	}
@@ -170,7 +171,8 @@ func (o *passwdFlags) editUsers(file *access.File, path, user string, change acc
 
 	text = file.Set(user, change)
 	if len(text) > textfile.MaxListSize { // the server would no longer start
-		return nil, "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
+		tooLarge := textfile.TooLargeError{Limit: textfile.MaxListSize}
+		return nil, "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, tooLarge))
 	}
 	if exists {
 		return text, "changed", nil
@@ -184,20 +186,24 @@ func lockDirectory(dir string) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	for err = syscall.EINTR; err == syscall.EINTR; {
-		err = syscall.Flock(int(dirFile.Fd()), syscall.LOCK_EX)
+	for {
+		err := syscall.Flock(int(dirFile.Fd()), syscall.LOCK_EX)
+		if err == syscall.EINTR {
+			continue // a signal has interrupted the wait
+		}
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), dirFile.Close())
+		}
+		return dirFile, nil
 	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), dirFile.Close())
-	}
-	return dirFile, nil
 }
 
 // readUsers reads and parses an auth file. It fails if the file is invalid, so that such a file is never rewritten. If
 // mayCreate is set, a missing file is treated as empty.
 func readUsers(path string, mayCreate bool) (*access.File, error) {
 	text, err := textfile.ReadBytes(path, textfile.MaxListSize)
-	if err != nil && !(mayCreate && errors.Is(err, fs.ErrNotExist)) {
+	treatAsEmpty := mayCreate && errors.Is(err, fs.ErrNotExist)
+	if err != nil && !treatAsEmpty {
 		return nil, cli.WithCode(cli.ExitConfig, err)
 	}
 	file, err := access.ParseFile(path, text)
@@ -212,17 +218,22 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 func (o *passwdFlags) buildChange(exists bool, stdin *os.File, stderr io.Writer) (change access.Change, token string, err error) {
 	change.Rights = o.rights
 	change.Close = o.closeConnections
-	switch {
-	case o.token:
+	if o.token {
 		token, change.Hash = access.NewToken()
-	case exists && change.Rights != nil && !o.closeConnections: // change only the permissions
-	default:
-		var password []byte
-		if password, err = askPassword(stdin, stderr); err == nil {
-			change.Hash, err = access.HashPassword(password)
-		}
+		return change, token, nil
 	}
-	return change, token, err
+
+	onlyPermissions := change.Rights != nil && !o.closeConnections
+	if exists && onlyPermissions {
+		return change, "", nil // the user keeps the password or token
+	}
+
+	password, err := askPassword(stdin, stderr)
+	if err != nil {
+		return change, "", err
+	}
+	change.Hash, err = access.HashPassword(password)
+	return change, "", err
 }
 
 // askPassword prompts for a password twice if stdin is a terminal, and otherwise reads its first line.
@@ -257,19 +268,23 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 
 // readPasswordLine reads and validates the password on the first line of stdin.
 func readPasswordLine(stdin io.Reader) ([]byte, error) {
-	line, err := bufio.NewReader(textfile.NewReader(io.LimitReader(stdin, 4096))).ReadBytes('\n')
+	const maxInputBytes = 4096
+	input := textfile.NewReader(io.LimitReader(stdin, maxInputBytes))
+	line, err := bufio.NewReader(input).ReadBytes('\n')
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("standard input: %w", err)
 	}
-	line = textfile.FirstLine(line)
-	if err := checkPassword(line); err != nil {
+	password := textfile.FirstLine(line)
+	if err := checkPassword(password); err != nil {
 		return nil, fmt.Errorf("standard input: %w", err)
 	}
-	return line, nil
+	return password, nil
 }
 
 func checkPassword(password []byte) error {
-	if len(password) == 0 || len(password) > access.MaxPassword || bytes.IndexByte(password, 0) >= 0 {
+	validLength := len(password) >= 1 && len(password) <= access.MaxPassword
+	hasNUL := bytes.IndexByte(password, 0) >= 0
+	if !validLength || hasNUL {
 		return cli.UsageError("expected a password of 1 to %d bytes; nothing was changed", access.MaxPassword)
 	}
 	return nil

@@ -85,7 +85,8 @@ func requestReload(args []string) error {
 	if err != nil || pid <= 0 {
 		return cli.UsageError("%s: expected the server's process ID; use systemctl reload qserver", reloadArgument)
 	}
-	return cli.WithCode(cli.ExitNotDone, reloadProcess(int(pid)))
+	err = reloadProcess(int(pid))
+	return cli.WithCode(cli.ExitNotDone, err)
 }
 
 func reloadProcess(pid int) error {
@@ -94,7 +95,8 @@ func reloadProcess(pid int) error {
 		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 			return fmt.Errorf("cannot send SIGHUP to process %d: %w", pid, err)
 		}
-		return fmt.Errorf("sent SIGHUP, but cannot confirm the reload: %w; look for the result in the server's log", err)
+		return fmt.Errorf("sent SIGHUP, but cannot confirm the reload: %w; "+
+			"look for the result in the server's log", err)
 	}
 	defer conn.Close()
 
@@ -103,7 +105,8 @@ func reloadProcess(pid int) error {
 		return errors.New("the server stopped before it confirmed the reload; see its log")
 	}
 	if string(reply) != reloadSucceeded {
-		return fmt.Errorf("the reload failed: %s; the previous version stays in use until you correct that and reload again", reply)
+		return fmt.Errorf("the reload failed: %s; "+
+			"the previous version stays in use until you correct that and reload again", reply)
 	}
 	return nil
 }

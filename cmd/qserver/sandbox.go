@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 )
@@ -15,21 +14,34 @@ import (
 // started the process.
 func explainSandbox(err error, inUnit bool) error {
 	if errors.Is(err, syscall.EROFS) {
-		return fmt.Errorf("%w; under systemd, create the directory and allow it with ReadWritePaths=DIR in: systemctl edit qserver", err)
+		return fmt.Errorf("%w; under systemd, create the directory and allow it with ReadWritePaths=DIR in: "+
+			"systemctl edit qserver", err)
 	}
-	failed, ok := errors.AsType[*fs.PathError](err)
-	deniedInUnit := ok && inUnit && errors.Is(failed, fs.ErrPermission)
-	protected := []string{"/home", "/root", "/run/user"}
-	if deniedInUnit && slices.ContainsFunc(protected, func(dir string) bool { return isWithin(failed.Path, dir) }) {
-		return fmt.Errorf("%w; a unit with ProtectHome=yes cannot use this path at all: choose another, and allow it with ReadWritePaths=", err)
+
+	pathErr, ok := errors.AsType[*fs.PathError](err)
+	denied := ok && errors.Is(pathErr, fs.ErrPermission)
+	if !inUnit || !denied {
+		return err
+	}
+
+	for _, protectedDir := range []string{"/home", "/root", "/run/user"} {
+		if isWithin(pathErr.Path, protectedDir) {
+			return fmt.Errorf("%w; a unit with ProtectHome=yes cannot use this path at all: "+
+				"choose another, and allow it with ReadWritePaths=", err)
+		}
 	}
 	return err
 }
 
 // checkPrivateTmp returns an error if systemd will delete the data directory when the service stops.
 func checkPrivateTmp(dataDir string) error {
+	path, err := filepath.Abs(dataDir)
+	if err != nil {
+		return nil // there is no way to tell
+	}
+
 	mounts, _ := os.ReadFile("/proc/self/mountinfo") // absent on systems without systemd
-	if path, err := filepath.Abs(dataDir); err == nil && inPrivateTmp(path, string(mounts)) {
+	if inPrivateTmp(path, string(mounts)) {
 		return fmt.Errorf("%s is in the unit's private temporary directory (PrivateTmp=): move it to /var/lib", path)
 	}
 	return nil
@@ -44,7 +56,9 @@ func inPrivateTmp(path, mountinfo string) (private bool) {
 		if len(fields) <= 4 {
 			continue
 		}
-		root, mountPoint := fields[3], fields[4]
+
+		root := fields[3]
+		mountPoint := fields[4]
 		if isWithin(path, mountPoint) && len(mountPoint) >= len(innermost) {
 			innermost = mountPoint
 			private = strings.Contains(root, "/systemd-private-")
@@ -54,5 +68,6 @@ func inPrivateTmp(path, mountinfo string) (private bool) {
 }
 
 func isWithin(path, dir string) bool {
-	return strings.HasPrefix(path+"/", strings.TrimSuffix(dir, "/")+"/")
+	dirPrefix := strings.TrimSuffix(dir, "/") + "/" // the slash keeps /home from matching /homework
+	return strings.HasPrefix(path+"/", dirPrefix)
 }

@@ -24,9 +24,11 @@ type serviceManager struct {
 }
 
 func newServiceManager() *serviceManager {
-	return &serviceManager{send: inBackground(func(state string) {
-		_, _ = daemon.SdNotify(false, state) // systemd reports a lost notification as a timeout
-	})}
+	sendToSystemd := func(state string) {
+		const unsetEnvironment = false
+		_, _ = daemon.SdNotify(unsetEnvironment, state) // systemd reports a lost notification as a timeout
+	}
+	return &serviceManager{send: inBackground(sendToSystemd)}
 }
 
 const (
@@ -73,11 +75,13 @@ func (q notificationQueue) addAndWait(state string) {
 
 // dropOldestIfFull makes room, so that adding a notification cannot block.
 func (q notificationQueue) dropOldestIfFull() {
-	if len(q) == cap(q) {
-		select {
-		case <-q:
-		default:
-		}
+	if len(q) < cap(q) {
+		return
+	}
+
+	select {
+	case <-q:
+	default: // sendAll has emptied the queue meanwhile
 	}
 }
 
@@ -86,10 +90,12 @@ func (q notificationQueue) dropOldestIfFull() {
 // it has reached its peers.
 func (m *serviceManager) reportStartup(ctx context.Context, startup func() (status string, waitsForMaster bool), ready <-chan struct{}) {
 	for {
-		if status, waitsForMaster := startup(); waitsForMaster {
+		status, waitsForMaster := startup()
+		if waitsForMaster {
 			m.notifyStarted(status)
 		} else {
-			m.notify(func() []string { return []string{extendTimeout(timeoutMargin), statusLine(cmp.Or(status, "starting"))} })
+			status = cmp.Or(status, "starting")
+			m.notify(func() []string { return []string{extendTimeout(timeoutMargin), statusLine(status)} })
 		}
 		select {
 		case <-ctx.Done():
@@ -146,9 +152,13 @@ func (m *serviceManager) notify(change func() []string) {
 	if m.stopped {
 		return
 	}
-	if lines := change(); len(lines) > 0 {
-		m.send(strings.TrimSpace(strings.Join(lines, "\n")))
+	lines := change()
+	if len(lines) == 0 {
+		return
 	}
+
+	state := strings.Join(lines, "\n")
+	m.send(strings.TrimSpace(state))
 }
 
 func extendTimeout(duration time.Duration) string {

@@ -86,7 +86,8 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 
 	// Explain two likely mistakes before the flag parser rejects them with a general error.
 	if hasFlag(args, "admin", "server") {
-		return options, cli.UsageError("work: a worker uses the memcached port, not the HTTP port: select the server with -url or QSERVER_URL")
+		return options, cli.UsageError("work: a worker uses the memcached port, not the HTTP port: " +
+			"select the server with -url or QSERVER_URL")
 	}
 	if len(options.command) == 0 && !hasFlag(args, "help", "h") {
 		return options, cli.UsageError("work: put the command after --, as in: qserver work mail -- ./send-mail")
@@ -153,7 +154,8 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 	defer guard.Close()
 
 	if os.Getpid() == 1 {
-		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; run it under an init, as with docker run --init")
+		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; " +
+			"run it under an init, as with docker run --init")
 	}
 	runner := jobcommand.Runner{
 		Command: options.command,
@@ -203,7 +205,8 @@ func (o workOptions) commandEnviron(environ []string) []string {
 // explainWorkerError gives the error that ended a worker its exit code and, for a failed login, a hint.
 func explainWorkerError(err error) error {
 	if errors.Is(err, qserver.ErrAuth) {
-		err = fmt.Errorf("%w; the login and CA go into the URL, as in QSERVER_URL=qserver://USER:PASSWORD@HOST?ca=FILE", err)
+		err = fmt.Errorf("%w; the login and CA go into the URL, "+
+			"as in QSERVER_URL=qserver://USER:PASSWORD@HOST?ca=FILE", err)
 	}
 	return cli.WithCode(workExitCode(err), fmt.Errorf("work: %w", err))
 }
@@ -226,7 +229,8 @@ func runWhileGuarded(ctx context.Context, worker qserver.Worker, guard *jobcomma
 		stopWorker()
 	}
 	worker.Logger.Info("worker stopping once its running jobs have finished; Ctrl-C now would kill them")
-	return errors.Join(<-result, guardErr)
+	workerErr := <-result
+	return errors.Join(workerErr, guardErr)
 }
 
 func workExitCode(err error) int {

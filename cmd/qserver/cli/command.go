@@ -53,13 +53,21 @@ func ParseOperands(flags *flag.FlagSet, args []string) ([]string, error) {
 // each of names. Names in brackets, such as "[ID]", are optional and must come last.
 func Parse(flags *flag.FlagSet, args []string, names ...string) ([]string, error) {
 	operands, err := ParseOperands(flags, args)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case len(operands) < len(names) && names[len(operands)][0] != '[':
-		return nil, UsageError("%s: %s is missing (qserver %s -help)", flags.Name(), names[len(operands)], flags.Name())
-	case len(operands) > len(names):
-		return nil, UsageError("%s: unexpected argument %q (qserver %s -help)", flags.Name(), operands[len(names)], flags.Name())
+	}
+
+	command := flags.Name()
+	if len(operands) < len(names) {
+		missing := names[len(operands)]
+		optional := missing[0] == '['
+		if !optional {
+			return nil, UsageError("%s: %s is missing (qserver %s -help)", command, missing, command)
+		}
+	}
+	if len(operands) > len(names) {
+		surplus := operands[len(names)]
+		return nil, UsageError("%s: unexpected argument %q (qserver %s -help)", command, surplus, command)
 	}
 	return operands, nil
 }

@@ -18,7 +18,8 @@ var ErrDeclined = WithCode(ExitNotDone, errors.New("nothing was changed"))
 // ErrDeclined for no or the end of the input. If stdin is not a terminal, it returns a usage error that suggests -yes.
 func Confirm(what string, stdin *os.File, stderr io.Writer) error {
 	if !term.IsTerminal(int(stdin.Fd())) {
-		return UsageError("nothing was changed: this would %s, and there is no terminal to confirm on; pass -yes to proceed", what)
+		return UsageError("nothing was changed: this would %s, and there is no terminal to confirm on; "+
+			"pass -yes to proceed", what)
 	}
 	input := bufio.NewReader(stdin)
 	for {

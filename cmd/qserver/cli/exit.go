@@ -38,15 +38,19 @@ func (e *codeError) Unwrap() error { return e.err }
 
 // WithCode attaches an exit code to err, unless it already has one. It returns nil if err is nil.
 func WithCode(code int, err error) error {
-	if _, ok := errors.AsType[*codeError](err); ok || err == nil {
+	if err == nil {
+		return nil
+	}
+	if _, hasCode := errors.AsType[*codeError](err); hasCode {
 		return err
 	}
-	return &codeError{code, err}
+
+	return &codeError{code: code, err: err}
 }
 
 // UsageError formats an error about the command line or the environment. Its exit code is ExitUsage.
 func UsageError(format string, args ...any) error {
-	return &codeError{ExitUsage, fmt.Errorf(format, args...)}
+	return &codeError{code: ExitUsage, err: fmt.Errorf(format, args...)}
 }
 
 // ExitCode returns the exit code attached to err, or else derives one from the kind of error. It returns 0 for nil.
@@ -82,9 +86,7 @@ func isSystemCallError(err error) bool {
 
 // isNetworkError reports whether err comes from any network operation or DNS lookup.
 func isNetworkError(err error) bool {
-	if _, ok := errors.AsType[*net.OpError](err); ok {
-		return true
-	}
-	_, ok := errors.AsType[*net.DNSError](err)
-	return ok
+	_, isOpError := errors.AsType[*net.OpError](err)
+	_, isDNSError := errors.AsType[*net.DNSError](err)
+	return isOpError || isDNSError
 }

@@ -54,5 +54,6 @@ func ProgressText(step string, done, total int64) string {
 	if total <= 0 {
 		return fmt.Sprintf("%s: %d", step, done)
 	}
-	return fmt.Sprintf("%s: %d %%", step, min(int64(float64(done)/float64(total)*100), 100))
+	percent := int64(float64(done) / float64(total) * 100)
+	return fmt.Sprintf("%s: %d %%", step, min(percent, 100))
 }

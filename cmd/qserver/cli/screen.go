@@ -24,7 +24,8 @@ func NewScreen(w io.Writer, environ []string) Screen {
 		return screen
 	}
 	if width, height, err := term.GetSize(int(file.Fd())); err == nil {
-		screen.Width, screen.Height = width, height
+		screen.Width = width
+		screen.Height = height
 	}
 	screen.Colour = Getenv(environ, "NO_COLOR") == "" && Getenv(environ, "TERM") != "dumb"
 	return screen
@@ -46,5 +47,6 @@ func (s Screen) Paint(style Style, text string) string {
 	if style == "" || text == "" || !s.Colour {
 		return text
 	}
-	return "\x1b[" + string(style) + "m" + text + "\x1b[0m"
+	const resetStyle = "\x1b[0m"
+	return "\x1b[" + string(style) + "m" + text + resetStyle
 }

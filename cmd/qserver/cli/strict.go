@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -40,8 +39,10 @@ func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
 		return operands, nil
 	case slices.Contains(operands, ""):
 		return nil, errors.New("an argument is empty")
+	case mistake != nil:
+		return operands, mistake
 	}
-	return operands, cmp.Or(mistake, err)
+	return operands, err
 }
 
 // onlyLists reports whether a parsed command line is a form of a strict command that changes nothing.
@@ -54,7 +55,8 @@ func onlyLists(flags *flag.FlagSet, operands []string) bool {
 	case "set":
 		return len(operands) <= 1
 	case "retries":
-		return !isOn("now") && !isOn("bury") && !isOn("delete")
+		changesJobs := isOn("now") || isOn("bury") || isOn("delete")
+		return !changesJobs
 	}
 	return false
 }
@@ -74,12 +76,15 @@ func (s *selector) Set(text string) error {
 	err := s.Value.Set(text)
 
 	accumulates := s.name == "id"
+	valueChanged := s.previous != nil && *s.previous != text
+	wronglyEmpty := text == "" && s.name != "error" // an empty -error selects only the jobs that failed without one
+
 	switch {
-	case s.previous != nil && *s.previous != text && !accumulates:
+	case valueChanged && !accumulates:
 		s.recordMistake(text, "the flag can be given only once")
 	case s.isNextFlag(text):
 		s.recordMistake(text, fmt.Sprintf("its value is missing; if you mean this text, write -%s=%s", s.name, text))
-	case err == nil && text == "" && s.name != "error": // an empty -error selects only the jobs that failed without one
+	case err == nil && wronglyEmpty:
 		s.recordMistake(text, "the value is empty; to use the default, omit the flag")
 	}
 
@@ -101,8 +106,9 @@ func (s *selector) isNextFlag(text string) bool {
 		return false
 	}
 
-	for i, arg := range s.args[1:] {
-		if arg == text && strings.TrimLeft(s.args[i], "-") == s.name {
+	for i := 1; i < len(s.args); i++ {
+		followsThisFlag := strings.TrimLeft(s.args[i-1], "-") == s.name
+		if s.args[i] == text && followsThisFlag {
 			return true
 		}
 	}
@@ -120,9 +126,13 @@ func isSwitch(option *flag.Flag) bool {
 // that is turned off counts as not given.
 func OnlyFlags(flags *flag.FlagSet, form, allowed string) (err error) {
 	flags.Visit(func(option *flag.Flag) {
-		off := isSwitch(option) && option.Value.String() == "false"
-		if !off && !slices.Contains(strings.Fields(allowed), option.Name) {
-			err = UsageError("-%s does not apply to %s; nothing was changed (qserver %s -help)", option.Name, form, flags.Name())
+		if isSwitch(option) && option.Value.String() == "false" {
+			return
+		}
+
+		if !slices.Contains(strings.Fields(allowed), option.Name) {
+			err = UsageError("-%s does not apply to %s; nothing was changed (qserver %s -help)",
+				option.Name, form, flags.Name())
 		}
 	})
 	return err

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"io"
 	"math"
 	"slices"
@@ -51,7 +50,10 @@ func (t *Table) Row(texts ...string) {
 }
 
 // Style gives a style to a column of the last row.
-func (t *Table) Style(column int, style Style) { t.rows[len(t.rows)-1][column].style = style }
+func (t *Table) Style(column int, style Style) {
+	lastRow := t.rows[len(t.rows)-1]
+	lastRow[column].style = style
+}
 
 // columnWidths returns the width of each column, and by how much the table is wider than the screen. If the table does
 // not fit, columns whose cells are all empty get the width 0, which hides them.
@@ -88,7 +90,8 @@ func (t *Table) fullWidth(column int) int {
 
 // isEmptyColumn reports whether a column has no text below its heading.
 func (t *Table) isEmptyColumn(column int) bool {
-	return !slices.ContainsFunc(t.rows, func(row []cell) bool { return row[column].text != "" })
+	hasText := func(row []cell) bool { return row[column].text != "" }
+	return !slices.ContainsFunc(t.rows, hasText)
 }
 
 // Write prints the table, truncated to the screen's width. If screen.Width is 0, as for a pipe, nothing is truncated.
@@ -124,15 +127,19 @@ func truncatedWidth(width, excess, screenWidth int) int {
 func (t *Table) headerRow() []cell {
 	row := make([]cell, len(t.headings))
 	for i, heading := range t.headings {
-		row[i] = cell{heading, Bold}
+		row[i] = cell{text: heading, style: Bold}
 	}
 	return row
 }
 
 // formatRow returns one line of the table. Its cells are padded to widths, and truncated at the screen's edge.
 func (t *Table) formatRow(screen Screen, row []cell, widths []int) string {
+	remaining := screen.Width // the room that is left on the line
+	if remaining == 0 {
+		remaining = math.MaxInt // no limit, as for a pipe
+	}
+
 	var line strings.Builder
-	remaining := cmp.Or(screen.Width, math.MaxInt) // the room that is left on the line
 	for i, content := range row {
 		// A width of 0 hides the column.
 		if widths[i] == 0 {
@@ -161,7 +168,9 @@ func (t *Table) formatCell(screen Screen, content cell, column, width, room int)
 	// Measure the text before Paint adds escape sequences, which take no room.
 	textWidth := displayWidth(text)
 	padding := max(min(width, room)-textWidth, 0)
-	return t.align(column, screen.Paint(content.style, text), padding), textWidth + padding
+
+	styled := screen.Paint(content.style, text)
+	return t.align(column, styled, padding), textWidth + padding
 }
 
 // align adds padding spaces on the side of text that its column requires, but none at the end of the line.

@@ -23,7 +23,10 @@ func Plural(count int, word string) string {
 // Quoted returns name unchanged, or as a Go string literal if it is empty or contains a double quote, an unprintable
 // character or invalid UTF-8.
 func Quoted(name string) string {
-	needsQuotes := func(char rune) bool { return char == unicode.ReplacementChar || char == '"' || !unicode.IsPrint(char) }
+	needsQuotes := func(char rune) bool {
+		invalidUTF8 := char == unicode.ReplacementChar
+		return invalidUTF8 || char == '"' || !unicode.IsPrint(char)
+	}
 	if name == "" || strings.ContainsFunc(name, needsQuotes) {
 		return strconv.Quote(name)
 	}
@@ -42,7 +45,8 @@ func Selector(text string) string { return strings.ReplaceAll(Printable(text), "
 
 // PrintableLines is Printable for a text of several lines. It keeps line breaks and tabs.
 func PrintableLines(text string) string {
-	return escapeExcept(strings.ReplaceAll(text, "\r\n", "\n"), "\n\t")
+	text = strings.ReplaceAll(text, "\r\n", "\n")
+	return escapeExcept(text, "\n\t")
 }
 
 // escapeExcept implements Printable, but leaves the characters in keep unescaped.
@@ -52,10 +56,13 @@ func escapeExcept(text, keep string) string {
 		codePoint, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]
-		if utf8.ValidString(char) && (unicode.IsGraphic(codePoint) || unicode.Is(unicode.Join_Control, codePoint) || strings.ContainsRune(keep, codePoint)) {
+		printable := unicode.IsGraphic(codePoint) || unicode.Is(unicode.Join_Control, codePoint)
+		allowed := printable || strings.ContainsRune(keep, codePoint)
+		if utf8.ValidString(char) && allowed {
 			escaped.WriteString(char)
 		} else {
-			escaped.WriteString(strings.Trim(strconv.Quote(char), `"`))
+			quoted := strconv.Quote(char)
+			escaped.WriteString(strings.Trim(quoted, `"`))
 		}
 	}
 	return escaped.String()
@@ -64,8 +71,10 @@ func escapeExcept(text, keep string) string {
 // displayWidth returns the number of terminal columns that text occupies.
 func displayWidth(text string) (columns int) {
 	for _, char := range text {
-		switch kind := eastasian.LookupRune(char).Kind(); {
-		case unicode.In(char, unicode.Mn, unicode.Me, unicode.Join_Control): // combining marks and joiners have no width
+		kind := eastasian.LookupRune(char).Kind()
+		switch {
+		case unicode.In(char, unicode.Mn, unicode.Me, unicode.Join_Control):
+			// Combining marks and joiners have no width.
 		case kind == eastasian.EastAsianWide || kind == eastasian.EastAsianFullwidth:
 			columns += 2
 		default:

@@ -81,7 +81,8 @@ func withClasses(what string, breakdown apitypes.Breakdown) string {
 
 // describeCount describes count selected messages briefly, as in "312 dead messages in mail".
 func (b *bulkRequest) describeCount(queue string, count int64) string {
-	text := fmt.Sprintf("%d %s %s", count, b.State, cli.Plural(int(count), "message")) + ofClassText(b.Filter.Class)
+	noun := cli.Plural(int(count), "message")
+	text := fmt.Sprintf("%d %s %s", count, b.State, noun) + ofClassText(b.Filter.Class)
 	if b.Filter.Group != nil {
 		text += " of group " + cli.Quoted(*b.Filter.Group)
 	}
@@ -132,10 +133,12 @@ func messageIDsFlag(ids *[]uint64) func(list string) error {
 // writeAction prints the result of an action for -json, which omits the escaped name and ends with the states.
 func writeAction(w io.Writer, action apitypes.Action) error {
 	action.Escaped = ""
-	return json.NewEncoder(w).Encode(struct {
+	// The outer States hides the embedded one, which moves it to the end of the JSON object.
+	output := struct {
 		apitypes.Action
 		States map[string]int64 `json:"states,omitempty"`
-	}{action, action.States})
+	}{Action: action, States: action.States}
+	return json.NewEncoder(w).Encode(output)
 }
 
 // explainCountChange rewords the error of an action that the server refused because the number of matching messages
@@ -145,8 +148,10 @@ func explainCountChange(err error) error {
 	if !ok || refused.Count == nil {
 		return err
 	}
-	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("nothing was changed: the selection now has %d %s; run the command again, or pass -yes to skip this check",
-		*refused.Count, cli.Plural(int(*refused.Count), "message")))
+	count := *refused.Count
+	err = fmt.Errorf("nothing was changed: the selection now has %d %s; "+
+		"run the command again, or pass -yes to skip this check", count, cli.Plural(int(count), "message"))
+	return cli.WithCode(cli.ExitNotDone, err)
 }
 
 // errSkipped is wrapped by the error of an action that ran to its end, but left out some messages.
@@ -154,23 +159,27 @@ var errSkipped = errors.New("skipped")
 
 // incompleteError returns an error if an action has left out some of its messages.
 func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) error {
-	peekState := strings.Replace(b.State, apitypes.Waiting, "ready", 1) // for the suggested qserver peek
-	idsNotDone := int64(len(b.IDs)) - action.Done                       // of those given with -id
-	skipped := max(action.Failed, idsNotDone)
-	spansStates := b.State == apitypes.Live || b.State == apitypes.Waiting
+	if action.Error != "" {
+		noun := cli.Plural(int(action.Left), "message")
+		err := fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, noun, b.State)
+		return cli.WithCode(cli.ExitNotDone, err)
+	}
 
-	switch {
-	case action.Error != "":
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s",
-			action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
-	case spansStates && action.Failed > 0:
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
-			"%d %s %w while workers were retrying them; pause the queue and run the command again",
-			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped))
-	case skipped > 0 && !b.onlySetsGroupLimit():
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
-			"%d %s %w: no longer %s, or unreadable; %s lists the remaining ones", skipped,
-			cli.Plural(int(skipped), "message"), errSkipped, b.State, commandLine("peek", queue, "-state", peekState)))
+	spansStates := b.State == apitypes.Live || b.State == apitypes.Waiting
+	if spansStates && action.Failed > 0 {
+		err := fmt.Errorf("%d %s %w while workers were retrying them; pause the queue and run the command again",
+			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped)
+		return cli.WithCode(cli.ExitNotDone, err)
+	}
+
+	idsNotDone := int64(len(b.IDs)) - action.Done // of those given with -id
+	skipped := max(action.Failed, idsNotDone)
+	if skipped > 0 && !b.onlySetsGroupLimit() {
+		peekState := strings.Replace(b.State, apitypes.Waiting, "ready", 1)
+		peekCommand := commandLine("peek", queue, "-state", peekState)
+		err := fmt.Errorf("%d %s %w: no longer %s, or unreadable; %s lists the remaining ones",
+			skipped, cli.Plural(int(skipped), "message"), errSkipped, b.State, peekCommand)
+		return cli.WithCode(cli.ExitNotDone, err)
 	}
 	return nil
 }
@@ -232,7 +241,8 @@ func (b *bulkRequest) printReadyAndDelayed(w io.Writer, queue string, result api
 // because the user cannot interrupt the command once its terminal has closed.
 func runAction(ctx context.Context, server *remote.Server, uri string, body *bulkRequest, progress *cli.Progress) (action apitypes.Action, err error) {
 	request := *body
-	request.To, request.ToEscaped = "", url.PathEscape(body.To) // JSON cannot carry arbitrary bytes
+	request.To = ""
+	request.ToEscaped = url.PathEscape(body.To) // JSON cannot carry arbitrary bytes
 	countCtx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	if err := server.Send(countCtx, http.MethodPost, uri, request, &action); err != nil {
@@ -245,6 +255,7 @@ func runAction(ctx context.Context, server *remote.Server, uri string, body *bul
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, cancelSignals...)
 	defer signal.Stop(interrupts)
-	err = actionWatcher{server.Send, progress, interrupts}.watch(ctx, body.Do, &action)
+	watcher := actionWatcher{send: server.Send, progress: progress, interrupts: interrupts}
+	err = watcher.watch(ctx, body.Do, &action)
 	return action, err
 }

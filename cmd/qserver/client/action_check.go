@@ -20,51 +20,76 @@ func (b *bulkRequest) check(sourceQueue string) error {
 	if b.Do == "purge" {
 		return nil
 	}
-	return cmp.Or(b.checkState(sourceQueue), b.checkDestination(sourceQueue), b.checkOptions())
+
+	if err := b.checkState(sourceQueue); err != nil {
+		return err
+	}
+	if err := b.checkDestination(sourceQueue); err != nil {
+		return err
+	}
+	return b.checkOptions()
 }
 
 // checkState returns a usage error if the action b.Do cannot apply to the messages of sourceQueue in b.State. Two
 // values stand for several states: Waiting is ready or delayed, and Live is anything but dead.
 func (b *bulkRequest) checkState(sourceQueue string) error {
-	valid := slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State)
+	knownStates := []string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}
+	valid := slices.Contains(knownStates, b.State)
 	if b.State == apitypes.Live {
 		// Live is valid only for a deletion, or for setting group limits without moving the messages.
-		valid = b.Do == "delete" || (b.onlySetsGroupLimit() && b.To == sourceQueue)
+		setsLimitInPlace := b.onlySetsGroupLimit() && b.To == sourceQueue
+		valid = b.Do == "delete" || setsLimitInPlace
 	}
 
 	switch {
 	case !valid:
 		return cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	case b.State == apitypes.Waiting && b.Do != "delete":
-		return cli.UsageError("%s: only a deletion can select ready and delayed messages together: use -state delayed or -state ready", b.Do)
+		return cli.UsageError("%s: only a deletion can select ready and delayed messages together: "+
+			"use -state delayed or -state ready", b.Do)
 	case b.State == "reserved" && b.Do != "release":
-		return cli.UsageError("a worker has these messages: release them first, with %s", commandLine("redrive", sourceQueue, "-state", "reserved"))
+		releaseCommand := commandLine("redrive", sourceQueue, "-state", "reserved")
+		return cli.UsageError("a worker has these messages: release them first, with %s", releaseCommand)
 	}
 	return nil
 }
 
 func (b *bulkRequest) checkDestination(sourceQueue string) error {
-	to := cmp.Or(b.To, sourceQueue)
-	nameErr := settings.Scope{Name: b.To}.Check()
+	if b.To != "" {
+		if b.Do == "delete" {
+			return cli.UsageError("-delete and -to cannot be combined: omit one of them")
+		}
 
-	switch {
-	case b.Do == "delete" && b.To != "":
-		return cli.UsageError("-delete and -to cannot be combined: omit one of them")
-	case b.To != "" && nameErr != nil:
-		return cli.UsageError("the destination %q is invalid: %w", b.To, nameErr)
-	case b.GroupLimit != nil && to == sourceQueue && b.State != apitypes.Live && b.State != "dead":
-		return cli.UsageError("within a queue, -group-limit applies to ready, delayed and reserved messages together: omit -state")
-	case b.State == "ready" && b.Do != "delete" && to == sourceQueue:
-		return cli.UsageError("these messages are already ready in %s: the destination must be another queue", cli.Quoted(sourceQueue))
+		destination := settings.Scope{Name: b.To}
+		if err := destination.Check(); err != nil {
+			return cli.UsageError("the destination %q is invalid: %w", b.To, err)
+		}
+		if b.To != sourceQueue {
+			return nil
+		}
+	}
+
+	// The remaining rules apply to actions within one queue.
+	onlySomeLiveStates := b.State != apitypes.Live && b.State != "dead"
+	if b.GroupLimit != nil && onlySomeLiveStates {
+		return cli.UsageError("within a queue, -group-limit applies to ready, delayed and reserved messages " +
+			"together: omit -state")
+	}
+	if b.State == "ready" && b.Do != "delete" {
+		return cli.UsageError("these messages are already ready in %s: the destination must be another queue",
+			cli.Quoted(sourceQueue))
 	}
 	return nil
 }
 
 func (b *bulkRequest) checkOptions() error {
-	switch {
-	case b.IDs != nil && (b.Filter.Error != nil || b.Filter.Text != ""):
+	hasFilter := b.Filter.Error != nil || b.Filter.Text != ""
+	if b.IDs != nil && hasFilter {
 		return cli.UsageError("-id cannot be combined with -error or -filter: omit one of them")
-	case b.Rate != 0 && (b.Rate < 0.001 || b.Rate > 1e6):
+	}
+
+	rateOutOfRange := b.Rate < 0.001 || b.Rate > 1e6
+	if b.Rate != 0 && rateOutOfRange { // 0 means unlimited
 		return cli.UsageError("-rate must be 0.001 to 1000000 messages a second")
 	}
 	return nil
@@ -73,13 +98,21 @@ func (b *bulkRequest) checkOptions() error {
 // checkServer returns an error if this server would count the messages of request, but then refuse to change them. A check
 // passes if the server does not give the facts for it.
 func (c *bulkCommand) checkServer(ctx context.Context, request *bulkRequest) error {
-	return cli.WithCode(cli.ExitNotDone, cmp.Or(c.checkRole(ctx), c.checkPermission(ctx, request), c.checkFormat(ctx, request)))
+	roleErr := c.checkRole(ctx)
+	permissionErr := c.checkPermission(ctx, request)
+	formatErr := c.checkFormat(ctx, request)
+
+	firstErr := cmp.Or(roleErr, permissionErr, formatErr)
+	return cli.WithCode(cli.ExitNotDone, firstErr)
 }
 
 func (c *bulkCommand) checkRole(ctx context.Context) error {
 	var status struct{ Role string }
-	err := c.server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &status)
-	if err == nil && status.Role == "slave" {
+	if err := c.server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &status); err != nil {
+		return nil // the role is unknown; a slave will refuse the action anyway
+	}
+
+	if status.Role == "slave" {
 		return fmt.Errorf("%s is a slave, which is read-only: run the command on its master", c.server.Admin)
 	}
 	return nil
