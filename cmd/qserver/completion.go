@@ -79,6 +79,7 @@ func completion(ctx context.Context, args, environ []string, stdout, _ io.Writer
 	if !ok {
 		return cli.UsageError("completion: unknown shell %q: use bash, zsh or fish (qserver completion -help)", shell)
 	}
+
 	_, err = io.WriteString(stdout, script)
 	return err
 }
@@ -89,6 +90,7 @@ func printCompletions(ctx context.Context, line string, environ []string, stdout
 	if len(found) == 0 {
 		return cli.WithCode(cli.ExitNotDone, errors.New("no completions found"))
 	}
+
 	_, err := fmt.Fprintln(stdout, strings.Join(found, "\n"))
 	return err
 }
@@ -98,11 +100,12 @@ func printCompletions(ctx context.Context, line string, environ []string, stdout
 func candidates(ctx context.Context, line string, environ []string) []string {
 	words := strings.Fields(line)
 	if strings.HasSuffix(line, " ") {
-		words = append(words, "")
+		words = append(words, "") // the user is about to start a new word
 	}
 	if len(words) < 2 {
-		return nil
+		return nil // only the program's name so far
 	}
+
 	last := len(words) - 1
 	before := words[1:last]
 	word := words[last]
@@ -137,12 +140,14 @@ func choicesFor(ctx context.Context, before []string, word string, environ []str
 // flagLine matches a flag in a command's help. It captures the flag and the placeholder of its value, if it takes one.
 var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 
-// argumentCandidates returns the candidates for word, an argument of the command command. before holds the arguments between
+// argumentCandidates returns the completions for word, an argument of a subcommand. before holds the arguments between
 // the command's name and word. The caller filters the result by prefix.
 //
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
-func argumentCandidates(ctx context.Context, command cli.Command, before []string, word string, environ []string) []string {
+func argumentCandidates(
+	ctx context.Context, command cli.Command, before []string, word string, environ []string,
+) []string {
 	flagNames, flagPlaceholders := flagsInHelp(command.Help)
 	if strings.HasPrefix(word, "-") {
 		return flagNames
@@ -150,6 +155,7 @@ func argumentCandidates(ctx context.Context, command cli.Command, before []strin
 
 	args := append(slices.Clone(before), word)
 	placeholder := lastPlaceholder(args, operandPlaceholders(command.Usage), flagPlaceholders)
+
 	switch {
 	case placeholder == "QUEUE", placeholder == "TO", placeholder == "FILTER":
 		return queueCandidates(ctx, before, word, environ)
@@ -171,6 +177,7 @@ func flagsInHelp(help string) (names []string, placeholders map[string]string) {
 	for _, match := range flagLine.FindAllStringSubmatch(help, -1) {
 		name := match[1]
 		placeholder := match[2]
+
 		placeholders[name] = placeholder
 		names = append(names, name)
 	}
@@ -224,7 +231,8 @@ func lastPlaceholder(args, operandPlaceholders []string, flagPlaceholders map[st
 	return placeholder
 }
 
-// operandPlaceholders returns the placeholders of a command's arguments, without flags.
+// operandPlaceholders returns the placeholders of a command's arguments, without flags. For example, the usage
+// "[flags] QUEUE [ID]" gives QUEUE and ID.
 func operandPlaceholders(usage string) []string {
 	withoutBrackets := strings.NewReplacer("[", "", "]", "").Replace(usage)
 	words := strings.Fields(withoutBrackets)

@@ -70,13 +70,15 @@ func describeConfig(effective io.Writer, args, environ []string) (*config.Config
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		args = append([]string{"-config"}, args...) // FILE is short for -config FILE
 	}
+
 	defaultFile := defaultConfigFile(environ, systemConfigFile)
 	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultFile)
 
 	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
 	cfg, err := config.Describe(effective, memoryLimit, args, environ)
 	if word, ok := errors.AsType[config.WordError](err); ok {
-		return nil, cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)", string(word))
+		return nil, cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)",
+			string(word))
 	}
 	if err != nil {
 		return nil, settingsError(err)
@@ -89,9 +91,11 @@ func printConfigWarnings(stderr io.Writer, cfg *config.Config, srv *server.Serve
 	for _, note := range cfg.Notes {
 		fmt.Fprintln(stderr, "qserver:", note)
 	}
+
 	if warning := cfg.MemoryWarning(); warning != "" {
 		fmt.Fprintln(stderr, "qserver: warning:", warning)
 	}
+
 	for _, warning := range srv.PortWarnings() {
 		fmt.Fprintln(stderr, "qserver: warning:", warning)
 	}
@@ -162,6 +166,8 @@ func checkProgramsPath(dir string) error {
 // nearestExisting returns path if it exists, and otherwise its closest ancestor that does.
 func nearestExisting(path string) string {
 	path = filepath.Clean(path)
+
+	// The root and "." are their own parents.
 	for isMissing(path) && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
 	}
@@ -177,7 +183,7 @@ func isMissing(path string) bool {
 func checkWritable(file string) error {
 	info, err := os.Stat(file)
 	switch {
-	case err != nil:
+	case err != nil: // presumably the file does not exist yet
 		return checkDirectory(filepath.Dir(file), unix.W_OK)
 	case info.IsDir():
 		return unix.EISDIR
@@ -188,6 +194,7 @@ func checkWritable(file string) error {
 // checkDirectory returns an error unless dir is a directory to which this user has the given access, such as
 // unix.W_OK.
 func checkDirectory(dir string, access uint32) error {
+	// The suffix "/." makes the call fail if dir is not a directory.
 	if err := unix.Access(dir+"/.", access); err != nil {
 		return fmt.Errorf("directory %s: %w", dir, err)
 	}

@@ -52,6 +52,7 @@ func parseAndRunDemo(ctx context.Context, args, _ []string, stdout, _ io.Writer)
 		return cli.UsageError("-admin is %q: the demo has no authentication, "+
 			"so it needs a loopback address, such as 127.0.0.1:1978", *address)
 	}
+
 	return runDemo(ctx, *address, stdout)
 }
 
@@ -81,6 +82,7 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 	if err != nil {
 		return cli.WithCode(cli.ExitUsage, err)
 	}
+
 	return serveWithSimulation(ctx, cfg, stdout)
 }
 
@@ -96,6 +98,7 @@ func serveWithSimulation(ctx context.Context, cfg *config.Config, stdout io.Writ
 			"Memcached clients connect to %s.\n"+
 			"A simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n",
 			srv.AdminAddr(), srv.Addr())
+
 		simulation.Go(func() {
 			defer cancel()
 			err := demo.Run(ctx, srv.Addr(), srv.AdminAddr())
@@ -118,5 +121,6 @@ func availableAddress(address string) string {
 		return "127.0.0.1:0"
 	}
 	defer listener.Close()
+
 	return listener.Addr().String()
 }

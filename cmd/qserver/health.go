@@ -42,6 +42,7 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	target := remote.NewServer(flags, environ)
 	live := flags.Bool("live", false, "")
 	workers := flags.Bool("workers", false, "")
+
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
@@ -94,6 +95,7 @@ func checkHealthResponse(code int, body []byte) error {
 	if parseErr == nil && healthy {
 		return nil
 	}
+
 	reason := response.Error
 	if reason == "" {
 		reason = fmt.Sprintf("unexpected response with HTTP status %d", code)

@@ -55,11 +55,13 @@ func help(args []string, stdout io.Writer) error {
 	if len(args) == 0 {
 		return writeHelp(stdout)
 	}
+
 	topic := args[0]
 	if topic == "servers" {
 		_, err := io.WriteString(stdout, serversHelp)
 		return err
 	}
+
 	command, ok := findCommand(topic)
 	if !ok {
 		return cli.UsageError("unknown command %q (qserver -help lists the commands)", topic)
@@ -67,6 +69,7 @@ func help(args []string, stdout io.Writer) error {
 	return writeCommandHelp(stdout, command)
 }
 
+// writeHelp prints the text of qserver -help: the commands, an example and the server's flags.
 func writeHelp(w io.Writer) error {
 	var text strings.Builder
 	text.WriteString(helpHead)
@@ -80,6 +83,7 @@ func writeHelp(w io.Writer) error {
 	}
 	text.WriteString("  qserver help COMMAND                    show help for a command\n")
 	text.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
+
 	text.WriteString(helpExample)
 	writeServerFlags(&text)
 	text.WriteString(helpFoot)
@@ -108,16 +112,19 @@ func writeServerFlags(out *strings.Builder) {
 		if serverFlag.Default != "" {
 			text += " (default " + serverFlag.Default + ")"
 		}
+
 		name := strings.TrimSpace("-" + serverFlag.Name + " " + serverFlag.Unit)
 		if len(name) > nameWidth {
 			name += nextLine
 		}
 		writeRow(name, text)
 	}
+
 	writeRow("-help", "print this help")
 	writeRow("-version", "print the version")
 }
 
+// writeCommandHelp prints a subcommand's usage line and help text.
 func writeCommandHelp(w io.Writer, command cli.Command) error {
 	usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
 	_, err := fmt.Fprintf(w, "usage: %s\n\n%s", usage, command.Help)

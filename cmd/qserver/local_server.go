@@ -18,8 +18,8 @@ import (
 // not, so that a server started by hand never opens the service's data.
 const systemConfigFile = "/etc/qserver/qserver.yaml"
 
-// defaultConfigFile returns the configuration file that subcommands read: QSERVER_CONFIG if it is set, or else the path
-// in system if it exists, or else "".
+// defaultConfigFile returns the configuration file that subcommands read: QSERVER_CONFIG if it is set, or else
+// systemFile if it exists, or else "".
 func defaultConfigFile(environ []string, systemFile string) string {
 	if file := cli.Getenv(environ, "QSERVER_CONFIG"); file != "" {
 		return file
@@ -56,10 +56,12 @@ func withLocalServer(args, environ []string, systemFile string) ([]string, error
 	if file == "" || !usesDefaultServer(args, environ) {
 		return environ, nil
 	}
+
 	cfg, err := config.ParseHTTPPort(file, environ)
 	if err != nil {
 		return nil, settingsError(fmt.Errorf("%w; correct it, or choose a server with -admin", err))
 	}
+
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+cfg.Admin)
 	if cfg.AdminTLS() {
 		ownCertificate := cmp.Or(cfg.TLSCert, cfg.TLSIssuerCert)
@@ -90,6 +92,8 @@ func hasFlag(args []string, names ...string) bool {
 		if arg == "--" {
 			break
 		}
+
+		// A flag may be written as -name, --name or -name=value.
 		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 		if strings.HasPrefix(arg, "-") && slices.Contains(names, name) {
 			return true

@@ -38,6 +38,8 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	q.lines = append(q.lines, bytes.Clone(line))
 	q.size += len(line)
+
+	// Make room by dropping the oldest lines, but never the new one.
 	for q.size > maxQueuedLog && len(q.lines) > 1 {
 		q.popLocked()
 		q.dropped++
@@ -62,6 +64,7 @@ func (q *logQueue) flush(limit time.Duration) {
 	q.mu.Lock()
 	drained := q.drained
 	q.mu.Unlock()
+
 	if drained == nil {
 		return // nothing is queued or being written
 	}
@@ -75,7 +78,7 @@ func (q *logQueue) flush(limit time.Duration) {
 // popLocked removes and returns the oldest line. The caller must hold q.mu, and the queue must not be empty.
 func (q *logQueue) popLocked() []byte {
 	line := q.lines[0]
-	q.lines[0] = nil
+	q.lines[0] = nil // lets the garbage collector free the line
 	q.lines = q.lines[1:]
 	q.size -= len(line)
 	return line
@@ -86,6 +89,7 @@ func (q *logQueue) popLocked() []byte {
 func (q *logQueue) drain() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	for len(q.lines) > 0 {
 		// Take at least one line, and then as many as fit into the batch.
 		batch := q.popLocked()
@@ -102,6 +106,7 @@ func (q *logQueue) drain() {
 
 		q.dropped += unreported // Write may have dropped more lines meanwhile
 	}
+
 	close(q.drained)
 	q.drained = nil
 }
@@ -140,6 +145,7 @@ func (q *logQueue) lossNotice(dropped int) []byte {
 	if q.midLine {
 		notice.WriteByte('\n') // end the line that the last write cut off
 	}
+
 	if dropped > 0 {
 		logger := slog.New(slog.NewTextHandler(&notice, nil))
 		logger.Warn("log lines dropped", "lines", dropped)
@@ -159,6 +165,7 @@ func (q *logQueue) writeToFallback(lines []byte, err error) {
 		logger := slog.New(slog.NewTextHandler(q.fallback, nil))
 		logger.Error("cannot write the log; using standard error until that works again", "error", err)
 	}
+
 	for line := range bytes.Lines(lines) {
 		q.fallback.Write(line)
 	}

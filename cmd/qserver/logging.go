@@ -28,17 +28,21 @@ func (l *logFile) open() error {
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, fmt.Errorf("-log: %w", err))
 	}
+
 	l.file.Store(file)
 	return nil
 }
 
+// openAppend opens a file for appending. It creates a missing one, with access for its owner only.
 func openAppend(path string, extraFlags int) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|extraFlags, 0o600)
 }
 
+// Write appends p to the log file. If Reopen closes that file meanwhile, the rest of p goes to the new one.
 func (l *logFile) Write(p []byte) (int, error) {
 	file := l.file.Load()
 	written, err := file.Write(p)
+
 	reopened := errors.Is(err, os.ErrClosed) && file != l.file.Load()
 	if reopened {
 		writtenToNew, err := l.Write(p[written:])
@@ -53,6 +57,7 @@ func (l *logFile) Reopen() error {
 	if err != nil {
 		return err
 	}
+
 	previous := l.file.Swap(file)
 	return previous.Close()
 }
@@ -72,24 +77,31 @@ type serverOutput struct {
 	journal bool // standard error is connected to the journal
 }
 
-// newServerOutput returns the output that cfg configures. If there is a log file, the caller must open it before logging.
+// newServerOutput returns the output that cfg configures. If there is a log file, the caller must open it before
+// logging.
 func newServerOutput(cfg *config.Config, stdout, stderr io.Writer) *serverOutput {
-	output := &serverOutput{stderrQueue: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
+	output := &serverOutput{
+		stderrQueue: &logQueue{write: journald.Wrap(stderr, journald.Info).Write},
+		journal:     journald.Connected(stderr),
+	}
+
 	switch cfg.Log {
-	case "":
+	case "": // standard error
 		output.logQueue = output.stderrQueue
-	case "-":
+	case "-": // standard output
 		output.logQueue = &logQueue{write: journald.Wrap(stdout, journald.Info).Write, fallback: output.stderrQueue}
 	default:
 		output.file = &logFile{path: cfg.Log}
 		output.logQueue = &logQueue{write: output.file.Write, fallback: output.stderrQueue}
 	}
+
 	handler := slog.NewTextHandler(output.logQueue, &slog.HandlerOptions{Level: cfg.LogLevel})
 	output.log = slog.New(handler)
 	return output
 }
 
-// stderrAt returns standard error for plain lines, which get this priority in the journal.
+// stderrAt returns a writer to standard error. If that goes to systemd's journal, its plain lines get the given
+// priority.
 func (o *serverOutput) stderrAt(priority journald.Priority) io.Writer {
 	if !o.journal {
 		return o.stderrQueue
@@ -121,10 +133,12 @@ func (o *serverOutput) close(failure error) {
 	if o.logQueue != o.stderrQueue {
 		o.logQueue.flush(wait)
 	}
+
 	if hasFile {
 		if err := o.file.Close(); err != nil {
 			printError(o.stderrAt(journald.Error), err)
 		}
 	}
+
 	o.stderrQueue.flush(wait) // last, to include any error from closing the file
 }

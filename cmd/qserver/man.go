@@ -20,6 +20,7 @@ func manCommand() cli.Command {
 			if _, err := cli.Parse(cli.NewFlags("man"), args); err != nil {
 				return err
 			}
+
 			_, err := io.WriteString(stdout, manPage())
 			return err
 		},
@@ -32,6 +33,7 @@ func manPage() string {
 	fmt.Fprintf(&page, ".TH QSERVER 1 \"\" \"qserver %s\"\n", server.Version())
 	page.WriteString(".SH NAME\nqserver \\- durable message queue for memcached clients\n.SH SYNOPSIS\n")
 	page.verbatim("qserver [flags]\nqserver COMMAND [arguments]")
+
 	page.macro("SH", "DESCRIPTION")
 	description, _, _ := strings.Cut(helpHead, "\n\n")
 	page.paragraphs(description + "\n" + helpFoot)
@@ -43,13 +45,16 @@ func manPage() string {
 
 	page.macro("SH", "SAVED SERVERS")
 	page.verbatim(serversHelp)
+
 	page.macro("SH", "FILES")
 	page.item(systemConfigFile, "configuration of qserver.service")
 	page.item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
 	page.item(manualDir+"/docs/README.md", "the manual's table of contents")
 	page.item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
+
 	page.macro("SH", "EXAMPLES")
 	page.verbatim(helpExample)
+
 	return page.String()
 }
 
@@ -59,12 +64,14 @@ type manWriter struct{ strings.Builder }
 // serverFlags writes the section on the server's flags, with a subsection for each group.
 func (b *manWriter) serverFlags() {
 	b.macro("SH", "SERVER FLAGS")
+
 	group := ""
 	for _, serverFlag := range config.Flags() {
 		if serverFlag.Group != group {
 			group = serverFlag.Group
 			b.macro("SS", group)
 		}
+
 		text := serverFlag.Help
 		if serverFlag.Default != "" {
 			text += " (default " + serverFlag.Default + ")"
@@ -76,6 +83,7 @@ func (b *manWriter) serverFlags() {
 // commandGroup writes a section with the help of each command in group.
 func (b *manWriter) commandGroup(group commandGroup) {
 	b.macro("SH", strings.ToUpper(group.heading))
+
 	for _, command := range group.commands {
 		usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
 		b.macro("SS", usage)

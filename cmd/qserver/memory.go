@@ -13,7 +13,8 @@ import (
 	"qserver/internal/heaplimit"
 )
 
-// parseServerFlags is config.Parse with defaults that fit the memory limit of the container.
+// parseServerFlags builds the server's configuration from args and environ, with defaults that fit the container's
+// memory limit. If it cannot read that limit, it assumes none, and adds a note to the configuration.
 func parseServerFlags(args, environ []string, containerLimit func() (uint64, error)) (*config.Config, error) {
 	limit, limitErr := containerMemory(containerLimit)
 	cfg, err := config.ParseWithin(limit, args, environ)
@@ -47,6 +48,7 @@ func limitHeap(ctx context.Context, cfg *config.Config, log *slog.Logger) {
 		log.Info("the heap limit is fixed", "GOMEMLIMIT", limit)
 		return
 	}
+
 	heaplimit.Run(ctx, heapBounds(cfg))
 }
 

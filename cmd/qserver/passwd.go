@@ -71,6 +71,7 @@ func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err
 		options.rights, err = access.Parse(text)
 		return err
 	})
+
 	operands, err := cli.Parse(flags, args, "FILE", "USER")
 	if err != nil {
 		return options, "", "", err
@@ -81,10 +82,12 @@ func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err
 	if err := access.CheckName(user); err != nil {
 		return options, "", "", cli.UsageError("passwd: %w", err)
 	}
+
 	onlyRemoves := options == passwdFlags{remove: true}
 	if options.remove && !onlyRemoves {
 		return options, "", "", cli.UsageError("passwd: -delete cannot be combined with other flags")
 	}
+
 	return options, path, user, nil
 }
 
@@ -104,6 +107,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
+
 	outcome, err := options.updateAuthFile(path, user, change)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
@@ -114,6 +118,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 		_, err = io.WriteString(stdout, message)
 		return err
 	}
+
 	// Standard output has the token alone, for scripts.
 	fmt.Fprintf(stderr, "%sThe token is shown only once. HTTP clients send it as \"Authorization: Bearer TOKEN\","+
 		" memcached clients as the password of %s.\n", message, user)
@@ -121,13 +126,17 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	return err
 }
 
-// prepareChange validates the auth file, and returns the result of buildChange, or an empty change for -delete.
-func (o *passwdFlags) prepareChange(path, user string, stdin *os.File, stderr io.Writer) (change access.Change, token string, err error) {
+// prepareChange validates the auth file, and builds the change to user that the flags request, which may prompt for a
+// password. The change is empty for -delete. token is the newly generated token, or "" without -token.
+func (o *passwdFlags) prepareChange(
+	path, user string, stdin *os.File, stderr io.Writer,
+) (change access.Change, token string, err error) {
 	mayCreate := !o.remove
 	file, err := readUsers(path, mayCreate)
 	if err != nil {
 		return access.Change{}, "", err
 	}
+
 	if o.remove {
 		return access.Change{}, "", nil
 	}
@@ -152,15 +161,20 @@ func (o *passwdFlags) updateAuthFile(path, user string, change access.Change) (o
 	if err != nil {
 		return "", err
 	}
+
 	text, outcome, err := o.editUsers(file, path, user, change)
 	if err != nil {
 		return "", err
 	}
+
 	return outcome, folder.WriteFile(path, text)
 }
 
-// editUsers returns the new text of the auth file, whose path is used in errors.
-func (o *passwdFlags) editUsers(file *access.File, path, user string, change access.Change) (text []byte, outcome string, err error) {
+// editUsers adds, changes or removes user, and returns the auth file's new text and a word for what it has done. It
+// writes nothing: path only appears in errors.
+func (o *passwdFlags) editUsers(
+	file *access.File, path, user string, change access.Change,
+) (text []byte, outcome string, err error) {
 	exists := file.Has(user)
 	if !exists && change.Hash == "" { // a new user needs a password or token
 		return nil, "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("no user %s in %s", user, path))
@@ -174,6 +188,7 @@ func (o *passwdFlags) editUsers(file *access.File, path, user string, change acc
 		tooLarge := textfile.TooLargeError{Limit: textfile.MaxListSize}
 		return nil, "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, tooLarge))
 	}
+
 	if exists {
 		return text, "changed", nil
 	}
@@ -186,6 +201,7 @@ func lockDirectory(dir string) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for {
 		err := syscall.Flock(int(dirFile.Fd()), syscall.LOCK_EX)
 		if err == syscall.EINTR {
@@ -206,6 +222,7 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 	if err != nil && !treatAsEmpty {
 		return nil, cli.WithCode(cli.ExitConfig, err)
 	}
+
 	file, err := access.ParseFile(path, text)
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, err)
@@ -215,9 +232,12 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 
 // buildChange builds the change that the flags request, and reads a password if one is needed. exists reports whether
 // the user is already in the file. token is the newly generated token, or "" without -token.
-func (o *passwdFlags) buildChange(exists bool, stdin *os.File, stderr io.Writer) (change access.Change, token string, err error) {
+func (o *passwdFlags) buildChange(
+	exists bool, stdin *os.File, stderr io.Writer,
+) (change access.Change, token string, err error) {
 	change.Rights = o.rights
 	change.Close = o.closeConnections
+
 	if o.token {
 		token, change.Hash = access.NewToken()
 		return change, token, nil
@@ -274,6 +294,7 @@ func readPasswordLine(stdin io.Reader) ([]byte, error) {
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("standard input: %w", err)
 	}
+
 	password := textfile.FirstLine(line)
 	if err := checkPassword(password); err != nil {
 		return nil, fmt.Errorf("standard input: %w", err)
@@ -281,6 +302,7 @@ func readPasswordLine(stdin io.Reader) ([]byte, error) {
 	return password, nil
 }
 
+// checkPassword returns a usage error if a password is empty, is too long or contains a NUL byte.
 func checkPassword(password []byte) error {
 	validLength := len(password) >= 1 && len(password) <= access.MaxPassword
 	hasNUL := bytes.IndexByte(password, 0) >= 0

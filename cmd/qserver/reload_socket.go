@@ -27,6 +27,7 @@ const (
 
 // reloadSocket returns the socket's path for a server process, or "" if there is no runtime directory.
 func reloadSocket(pid int) string {
+	// systemd separates several directories with colons. Use the first.
 	dir, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":")
 	if dir == "" {
 		return ""
@@ -46,6 +47,7 @@ func listenForReloads() (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, errors.Join(err, listener.Close())
 	}
@@ -72,6 +74,7 @@ func serveReloads(ctx context.Context, listener net.Listener, reload func() erro
 		if err := reload(); err != nil {
 			reply = err.Error()
 		}
+
 		conn.SetWriteDeadline(time.Now().Add(time.Minute))
 		io.WriteString(conn, reply)
 		conn.Close()
@@ -81,14 +84,18 @@ func serveReloads(ctx context.Context, listener net.Listener, reload func() erro
 // requestReload makes the server whose process ID is in args reload, and returns the result. It reads no configuration,
 // so a mistake there cannot prevent a revocation. systemd limits how long it waits.
 func requestReload(args []string) error {
+	// Joining the arguments makes any surplus one a parse error.
 	pid, err := strconv.ParseInt(strings.Join(args, " "), 10, 32)
 	if err != nil || pid <= 0 {
 		return cli.UsageError("%s: expected the server's process ID; use systemctl reload qserver", reloadArgument)
 	}
+
 	err = reloadProcess(int(pid))
 	return cli.WithCode(cli.ExitNotDone, err)
 }
 
+// reloadProcess asks a server to reload by connecting to its socket, and waits for the result. If it cannot connect, it
+// sends SIGHUP instead, and returns an error because the result is unknown.
 func reloadProcess(pid int) error {
 	conn, err := net.Dial("unix", reloadSocket(pid))
 	if err != nil { // as when an older release still runs after an upgrade

@@ -52,6 +52,7 @@ func checkPrivateTmp(dataDir string) error {
 func inPrivateTmp(path, mountinfo string) (private bool) {
 	innermost := ""
 	for line := range strings.Lines(mountinfo) {
+		// A line starts with: ID, parent's ID, device, root within that device, mount point.
 		fields := strings.Fields(line)
 		if len(fields) <= 4 {
 			continue
@@ -67,6 +68,7 @@ func inPrivateTmp(path, mountinfo string) (private bool) {
 	return private
 }
 
+// isWithin reports whether path is dir or lies below it.
 func isWithin(path, dir string) bool {
 	dirPrefix := strings.TrimSuffix(dir, "/") + "/" // the slash keeps /home from matching /homework
 	return strings.HasPrefix(path+"/", dirPrefix)

@@ -88,7 +88,9 @@ func (q notificationQueue) dropOldestIfFull() {
 // reportStartup extends systemd's start timeout every second, so that a recovery may take any length of time. It
 // reports the service as started once the server is ready or is waiting for its master. A cluster node is ready before
 // it has reached its peers.
-func (m *serviceManager) reportStartup(ctx context.Context, startup func() (status string, waitsForMaster bool), ready <-chan struct{}) {
+func (m *serviceManager) reportStartup(
+	ctx context.Context, startup func() (status string, waitsForMaster bool), ready <-chan struct{},
+) {
 	for {
 		status, waitsForMaster := startup()
 		if waitsForMaster {
@@ -97,6 +99,7 @@ func (m *serviceManager) reportStartup(ctx context.Context, startup func() (stat
 			status = cmp.Or(status, "starting")
 			m.notify(func() []string { return []string{extendTimeout(timeoutMargin), statusLine(status)} })
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -108,6 +111,7 @@ func (m *serviceManager) reportStartup(ctx context.Context, startup func() (stat
 	}
 }
 
+// notifyStarted tells systemd that the service has started, with a text for systemctl status.
 func (m *serviceManager) notifyStarted(status string) {
 	m.notify(func() []string {
 		m.up = true
@@ -115,11 +119,13 @@ func (m *serviceManager) notifyStarted(status string) {
 	})
 }
 
-// notifyReloading and reloaded are silent during startup, when READY=1 would complete the start job.
+// notifyReloading tells systemd that a reload has begun. It does nothing during startup.
 func (m *serviceManager) notifyReloading() {
 	m.notifyIfUp(daemon.SdNotifyReloading, daemon.SdNotifyMonotonicUsec())
 }
 
+// notifyReloaded tells systemd that a reload has ended, and shows any error in the service's status. It does nothing
+// during startup, when its READY=1 would complete the start job.
 func (m *serviceManager) notifyReloaded(err error) {
 	status := "running"
 	if err != nil {
@@ -128,6 +134,7 @@ func (m *serviceManager) notifyReloaded(err error) {
 	m.notifyIfUp(daemon.SdNotifyReady, statusLine(status))
 }
 
+// notifyStopping tells systemd that the shutdown has begun, and asks for enough time to drain. No notification follows.
 func (m *serviceManager) notifyStopping(drain time.Duration) {
 	m.notify(func() []string {
 		m.stopped = true
@@ -135,6 +142,7 @@ func (m *serviceManager) notifyStopping(drain time.Duration) {
 	})
 }
 
+// notifyIfUp sends lines to systemd, but only once the service has been reported as started.
 func (m *serviceManager) notifyIfUp(lines ...string) {
 	m.notify(func() []string {
 		if !m.up {
@@ -149,9 +157,11 @@ func (m *serviceManager) notifyIfUp(lines ...string) {
 func (m *serviceManager) notify(change func() []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.stopped {
 		return
 	}
+
 	lines := change()
 	if len(lines) == 0 {
 		return
@@ -161,8 +171,10 @@ func (m *serviceManager) notify(change func() []string) {
 	m.send(strings.TrimSpace(state))
 }
 
+// extendTimeout formats the notification that asks systemd to wait at least this much longer for a start or stop.
 func extendTimeout(duration time.Duration) string {
 	return fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", duration.Microseconds())
 }
 
+// statusLine formats the notification that sets the text in systemctl status, which must be a single line.
 func statusLine(text string) string { return "STATUS=" + strings.ReplaceAll(text, "\n", "; ") }

@@ -72,6 +72,7 @@ const maxConcurrency = 4096
 func parseWorkOptions(args, environ []string) (workOptions, error) {
 	const month = 30 * 24 * time.Hour
 	options := workOptions{concurrency: 1}
+
 	flags := cli.NewFlags("work")
 	flags.StringVar(&options.url, "url", cli.Getenv(environ, "QSERVER_URL"), "")
 	flags.BoolVar(&options.newline, "newline", false, "")
@@ -113,7 +114,7 @@ func parseQueueList(list string) (queues []string, err error) {
 	return queues, nil
 }
 
-// work logs through a queue, so that a blocked standard error delays neither a job's result nor the exit.
+// work implements qserver work, which runs a command for each job until it is stopped.
 func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	options, err := parseWorkOptions(args, environ)
 	if err != nil {
@@ -122,20 +123,25 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 
 	ctx, stop := cli.Stoppable(ctx)
 	defer stop()
-	log := &logQueue{write: journald.Wrap(stderr, journald.Error).Write}
 
+	// Log through a queue, so that a blocked standard error delays neither a job's result nor the exit.
+	log := &logQueue{write: journald.Wrap(stderr, journald.Error).Write}
 	logger := slog.New(slog.NewTextHandler(log, nil))
+
 	if err := runWorker(ctx, options, environ, stdout, stderr, logger); err != nil {
 		printError(log, err)
 		log.flush(failureFlushWait)
 		return printedError{err}
 	}
+
 	log.flush(exitFlushWait)
 	return nil
 }
 
 // runWorker runs options.command for each job, until ctx ends or the worker fails.
-func runWorker(ctx context.Context, options workOptions, environ []string, stdout, stderr io.Writer, logger *slog.Logger) error {
+func runWorker(
+	ctx context.Context, options workOptions, environ []string, stdout, stderr io.Writer, logger *slog.Logger,
+) error {
 	client, err := qserver.NewClient(options.url)
 	if err != nil {
 		return cli.UsageError("work: %w", err)
@@ -157,6 +163,7 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; " +
 			"run it under an init, as with docker run --init")
 	}
+
 	runner := jobcommand.Runner{
 		Command: options.command,
 		Newline: options.newline,
@@ -176,7 +183,8 @@ func runWorker(ctx context.Context, options workOptions, environ []string, stdou
 		Logger:      logger,
 	}
 
-	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(options.queues, ","), "concurrency", options.concurrency)
+	logger.Info("worker starting",
+		"server", client.String(), "queues", strings.Join(options.queues, ","), "concurrency", options.concurrency)
 	if err := runWhileGuarded(ctx, worker, guard); err != nil {
 		return explainWorkerError(err)
 	}
@@ -216,6 +224,7 @@ func explainWorkerError(err error) error {
 func runWhileGuarded(ctx context.Context, worker qserver.Worker, guard *jobcommand.Guard) error {
 	ctx, stopWorker := context.WithCancel(ctx)
 	defer stopWorker()
+
 	result := make(chan error, 1)
 	go func() { result <- worker.Run(ctx) }()
 
@@ -228,11 +237,13 @@ func runWhileGuarded(ctx context.Context, worker qserver.Worker, guard *jobcomma
 		guardErr = errors.New("the guard process has exited, so commands could outlive this worker; restart the worker")
 		stopWorker()
 	}
+
 	worker.Logger.Info("worker stopping once its running jobs have finished; Ctrl-C now would kill them")
 	workerErr := <-result
 	return errors.Join(workerErr, guardErr)
 }
 
+// workExitCode returns the exit code for the error that ended a worker.
 func workExitCode(err error) int {
 	switch {
 	case errors.Is(err, qserver.ErrCannotWork):

@@ -69,6 +69,7 @@ func Parse(flags *flag.FlagSet, args []string, names ...string) ([]string, error
 		surplus := operands[len(names)]
 		return nil, UsageError("%s: unexpected argument %q (qserver %s -help)", command, surplus, command)
 	}
+
 	return operands, nil
 }
 
@@ -76,7 +77,7 @@ func Parse(flags *flag.FlagSet, args []string, names ...string) ([]string, error
 // in 32 bits.
 func Number[T int | uint32](to *T, least T) func(string) error {
 	most := uint32(math.MaxUint32)
-	if T(most) < 0 { // an int of 32 bits
+	if T(most) < 0 { // T is int, and overflows on this 32-bit platform
 		most = math.MaxInt32
 	}
 	return value.Count(to, least, T(most))

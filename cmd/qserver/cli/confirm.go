@@ -21,6 +21,7 @@ func Confirm(what string, stdin *os.File, stderr io.Writer) error {
 		return UsageError("nothing was changed: this would %s, and there is no terminal to confirm on; "+
 			"pass -yes to proceed", what)
 	}
+
 	input := bufio.NewReader(stdin)
 	for {
 		fmt.Fprintf(stderr, "%s? [y/n] ", what)
@@ -31,6 +32,8 @@ func Confirm(what string, stdin *os.File, stderr io.Writer) error {
 		case "n", "no":
 			return ErrDeclined
 		}
+
+		// The error comes second, because an answer may end at EOF without a line break.
 		if err != nil {
 			return ErrDeclined
 		}

@@ -65,7 +65,9 @@ func ExitCode(err error) int {
 	switch {
 	case errors.Is(err, storage.ErrInUse):
 		return ExitInUse
-	case errors.Is(err, storage.ErrDamaged), errors.Is(err, storage.ErrNewerFormat), errors.Is(err, folder.ErrUnfinishedRestore):
+	case errors.Is(err, storage.ErrDamaged),
+		errors.Is(err, storage.ErrNewerFormat),
+		errors.Is(err, folder.ErrUnfinishedRestore):
 		return ExitData
 	case isNetworkError(err):
 		return ExitUnavailable
@@ -77,6 +79,7 @@ func ExitCode(err error) int {
 	return ExitSoftware
 }
 
+// isSystemCallError reports whether err comes from a file operation or another system call.
 func isSystemCallError(err error) bool {
 	_, isPathError := errors.AsType[*fs.PathError](err)
 	_, isSyscallError := errors.AsType[*os.SyscallError](err)

@@ -25,7 +25,7 @@ func NewProgress(w io.Writer) *Progress {
 	return &Progress{w: w, now: time.Now, every: time.Second, last: time.Now()}
 }
 
-// NewTerminalProgress is NewProgress for a command that runs on a schedule. It prints nothing unless w is a terminal,
+// NewTerminalProgress returns a Progress that prints only if w is a terminal. It suits commands that run on a schedule,
 // because cron mails any output.
 func NewTerminalProgress(w io.Writer) *Progress {
 	if terminal.File(w) == nil {
@@ -44,6 +44,7 @@ func (p *Progress) Report(step string, done, total int64) {
 		p.last = now
 	}
 	p.mu.Unlock()
+
 	if due {
 		fmt.Fprintf(p.w, "qserver: %s\n", ProgressText(step, done, total))
 	}
@@ -54,6 +55,7 @@ func ProgressText(step string, done, total int64) string {
 	if total <= 0 {
 		return fmt.Sprintf("%s: %d", step, done)
 	}
+
 	percent := int64(float64(done) / float64(total) * 100)
 	return fmt.Sprintf("%s: %d %%", step, min(percent, 100))
 }

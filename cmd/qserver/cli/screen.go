@@ -21,12 +21,14 @@ func NewScreen(w io.Writer, environ []string) Screen {
 	screen := Screen{Writer: w}
 	file := terminal.File(w)
 	if file == nil {
-		return screen
+		return screen // not a terminal
 	}
+
 	if width, height, err := term.GetSize(int(file.Fd())); err == nil {
 		screen.Width = width
 		screen.Height = height
 	}
+
 	screen.Colour = Getenv(environ, "NO_COLOR") == "" && Getenv(environ, "TERM") != "dumb"
 	return screen
 }
@@ -47,6 +49,7 @@ func (s Screen) Paint(style Style, text string) string {
 	if style == "" || text == "" || !s.Colour {
 		return text
 	}
+
 	const resetStyle = "\x1b[0m"
 	return "\x1b[" + string(style) + "m" + text + resetStyle
 }

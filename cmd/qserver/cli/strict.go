@@ -29,7 +29,13 @@ func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
 	flags.VisitAll(func(option *flag.Flag) {
 		isSelector := !isSwitch(option) && !slices.Contains(plainOptions, option.Name)
 		if isSelector {
-			option.Value = &selector{Value: option.Value, name: option.Name, flags: flags, args: args, mistake: &mistake}
+			option.Value = &selector{
+				Value:   option.Value,
+				name:    option.Name,
+				flags:   flags,
+				args:    args,
+				mistake: &mistake,
+			}
 		}
 	})
 
@@ -72,6 +78,8 @@ type selector struct {
 	mistake  *error  // the first one of the command line
 }
 
+// Set passes text to the wrapped flag, and returns its error. It also records a mistake if the value contradicts an
+// earlier one, is missing or is empty, for parseStrictly to report.
 func (s *selector) Set(text string) error {
 	err := s.Value.Set(text)
 
@@ -92,7 +100,8 @@ func (s *selector) Set(text string) error {
 	return err
 }
 
-// recordMistake records a mistake, worded like the errors of package flag.
+// recordMistake saves an error about this flag's value, worded like those of package flag, unless the command line
+// already has one.
 func (s *selector) recordMistake(text, reason string) {
 	if *s.mistake == nil {
 		*s.mistake = fmt.Errorf("invalid value %q for flag -%s: %s", text, s.name, reason)

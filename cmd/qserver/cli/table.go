@@ -31,6 +31,7 @@ func NewTable(headings ...string) *Table {
 	for i, heading := range headings {
 		name, alignRight := strings.CutPrefix(heading, ">")
 		name, truncate := strings.CutPrefix(name, "~")
+
 		t.alignRight[i] = alignRight
 		if truncate {
 			t.truncatedColumn = i
@@ -145,6 +146,7 @@ func (t *Table) formatRow(screen Screen, row []cell, widths []int) string {
 		if widths[i] == 0 {
 			continue
 		}
+
 		if i > 0 {
 			line.WriteString(columnGap)
 			remaining -= len(columnGap)
@@ -154,10 +156,12 @@ func (t *Table) formatRow(screen Screen, row []cell, widths []int) string {
 		line.WriteString(text)
 		remaining -= used
 	}
+
 	return strings.TrimRight(line.String(), " ") + "\n"
 }
 
-// formatCell returns content painted, padded to width and cut to the room left on the line, and how much room it uses.
+// formatCell styles a cell's text, pads it to width and cuts it to the room left on the line. It also returns how much
+// of that room the result uses.
 func (t *Table) formatCell(screen Screen, content cell, column, width, room int) (painted string, used int) {
 	text := content.text
 	if column == t.truncatedColumn {

@@ -27,6 +27,7 @@ func Quoted(name string) string {
 		invalidUTF8 := char == unicode.ReplacementChar
 		return invalidUTF8 || char == '"' || !unicode.IsPrint(char)
 	}
+
 	if name == "" || strings.ContainsFunc(name, needsQuotes) {
 		return strconv.Quote(name)
 	}
@@ -39,23 +40,25 @@ func Printable(text string) string { return escapeExcept(text, "") }
 // EscapedQuote is how Selector writes a single quote.
 const EscapedQuote = `\x27`
 
-// Selector is Printable for a job class or an error that users paste between single quotes. No part of the result can
-// end those quotes.
+// Selector escapes control characters, invalid UTF-8 and single quotes in a job class or an error. Users can then paste
+// it between single quotes in a shell, because no part of the result can end those quotes.
 func Selector(text string) string { return strings.ReplaceAll(Printable(text), "'", EscapedQuote) }
 
-// PrintableLines is Printable for a text of several lines. It keeps line breaks and tabs.
+// PrintableLines escapes control characters and invalid UTF-8 in text, but keeps its line breaks and tabs.
 func PrintableLines(text string) string {
 	text = strings.ReplaceAll(text, "\r\n", "\n")
 	return escapeExcept(text, "\n\t")
 }
 
-// escapeExcept implements Printable, but leaves the characters in keep unescaped.
+// escapeExcept replaces unprintable characters and invalid UTF-8 with Go escapes such as \x1b, but leaves the
+// characters in keep unchanged.
 func escapeExcept(text, keep string) string {
 	var escaped strings.Builder
 	for text != "" {
 		codePoint, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]
+
 		printable := unicode.IsGraphic(codePoint) || unicode.Is(unicode.Join_Control, codePoint)
 		allowed := printable || strings.ContainsRune(keep, codePoint)
 		if utf8.ValidString(char) && allowed {
@@ -92,8 +95,9 @@ func Shorten(text string, maxWidth int) string {
 	if maxWidth <= 0 {
 		return ""
 	}
+
 	end := 0
-	columnsLeft := maxWidth - 1
+	columnsLeft := maxWidth - 1 // one is needed for the "…"
 	for i, char := range text {
 		columnsLeft -= displayWidth(string(char))
 		if columnsLeft < 0 {
@@ -101,6 +105,7 @@ func Shorten(text string, maxWidth int) string {
 		}
 		end = i + utf8.RuneLen(char)
 	}
+
 	return text[:end] + "…"
 }
 

@@ -40,7 +40,11 @@ const selectionHelp = `  -error TEXT      only dead letters with this complete e
 func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
 	b.registerJobFlags(flags)
 	b.registerIgnoreCaseFlag(flags)
-	flags.Func("error", "", func(text string) error { b.Filter.Error = &text; return nil })
+
+	flags.Func("error", "", func(text string) error {
+		b.Filter.Error = &text
+		return nil
+	})
 	flags.Func("filter", "", func(text string) error {
 		b.Filter.Text = text
 		if text == "" { // perhaps a script's variable is not set
@@ -48,14 +52,17 @@ func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
 		}
 		return nil
 	})
+
 	flags.Func("group", "", nameFlag(&b.Filter.Group))
 	flags.Func("id", "", messageIDsFlag(&b.IDs))
 	flags.Func("rate", "", value.Rate(&b.Rate))
 }
 
-// describeSelection describes count selected messages with their filters, as in "312 dead messages in mail with error Timeout".
+// describeSelection describes the selected messages with their count and filters, as in "312 dead messages in mail with
+// error Timeout".
 func (b *bulkRequest) describeSelection(queue string, count int64) string {
 	text := b.describeCount(queue, count)
+
 	if b.Filter.Error != nil {
 		text += " with error " + cli.Quoted(*b.Filter.Error)
 	}
@@ -68,10 +75,11 @@ func (b *bulkRequest) describeSelection(queue string, count int64) string {
 	if b.Filter.IgnoreCase {
 		text += " (ignoring case)"
 	}
+
 	return text
 }
 
-// withClasses adds the job classes of its messages to a confirmation.
+// withClasses appends the number of messages in each job class, if known, to what, the text of a confirmation prompt.
 func withClasses(what string, breakdown apitypes.Breakdown) string {
 	if counts := classCounts(breakdown); counts != nil {
 		return what + " (" + strings.Join(counts, ", ") + ")"
@@ -79,7 +87,7 @@ func withClasses(what string, breakdown apitypes.Breakdown) string {
 	return what
 }
 
-// describeCount describes count selected messages briefly, as in "312 dead messages in mail".
+// describeCount describes the selected messages briefly, as in "312 dead messages in mail".
 func (b *bulkRequest) describeCount(queue string, count int64) string {
 	noun := cli.Plural(int(count), "message")
 	text := fmt.Sprintf("%d %s %s", count, b.State, noun) + ofClassText(b.Filter.Class)
@@ -94,6 +102,7 @@ func (b *bulkRequest) onlySetsGroupLimit() bool {
 	return b.GroupLimit != nil && b.State == apitypes.Live
 }
 
+// groupLimitText formats the new group limit, a JSON number or string, as in group_limit=3 or group_limit=ordered.
 func (b *bulkRequest) groupLimitText() string {
 	return "group_limit=" + strings.Trim(string(b.GroupLimit), `"`)
 }
@@ -106,7 +115,8 @@ func (b *bulkRequest) destinationText() string {
 	return cli.Quoted(b.To) + " with " + b.groupLimitText()
 }
 
-// selectedState returns b.State, which the request for a purge leaves empty.
+// selectedState returns the state of the messages that b acts on. A purge leaves b.State empty, and covers all live
+// ones.
 func (b *bulkRequest) selectedState() string {
 	if b.Do == "purge" {
 		return apitypes.Live
@@ -122,6 +132,7 @@ func messageIDsFlag(ids *[]uint64) func(list string) error {
 			if err != nil {
 				return errors.New("expected message IDs, such as 17,18")
 			}
+
 			if !slices.Contains(*ids, id) {
 				*ids = append(*ids, id)
 			}
@@ -133,6 +144,7 @@ func messageIDsFlag(ids *[]uint64) func(list string) error {
 // writeAction prints the result of an action for -json, which omits the escaped name and ends with the states.
 func writeAction(w io.Writer, action apitypes.Action) error {
 	action.Escaped = ""
+
 	// The outer States hides the embedded one, which moves it to the end of the JSON object.
 	output := struct {
 		apitypes.Action
@@ -148,6 +160,7 @@ func explainCountChange(err error) error {
 	if !ok || refused.Count == nil {
 		return err
 	}
+
 	count := *refused.Count
 	err = fmt.Errorf("nothing was changed: the selection now has %d %s; "+
 		"run the command again, or pass -yes to skip this check", count, cli.Plural(int(count), "message"))
@@ -181,6 +194,7 @@ func (b *bulkRequest) incompleteError(queue string, action apitypes.Action) erro
 			skipped, cli.Plural(int(skipped), "message"), errSkipped, b.State, peekCommand)
 		return cli.WithCode(cli.ExitNotDone, err)
 	}
+
 	return nil
 }
 
@@ -195,6 +209,7 @@ func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Act
 	if asJSON {
 		return writeAction(w, result)
 	}
+
 	_, err := fmt.Fprintln(w, b.resultText(queue, result))
 	return err
 }
@@ -202,7 +217,8 @@ func (b *bulkRequest) printResult(w io.Writer, queue string, result apitypes.Act
 // resultText says in one line what b has done.
 func (b *bulkRequest) resultText(queue string, result apitypes.Action) string {
 	if b.Do == "purge" {
-		return fmt.Sprintf("%d %s removed from %s: %d ready, %d delayed, %d reserved", result.Done, cli.Plural(int(result.Done), "message"), cli.Quoted(queue),
+		return fmt.Sprintf("%d %s removed from %s: %d ready, %d delayed, %d reserved",
+			result.Done, cli.Plural(int(result.Done), "message"), cli.Quoted(queue),
 			result.States["ready"], result.States["delayed"], result.States["reserved"])
 	}
 
@@ -219,6 +235,7 @@ func (b *bulkRequest) resultText(queue string, result apitypes.Action) string {
 // printReadyAndDelayed splits the result of an action on waiting messages by state, and prints each part.
 func (b *bulkRequest) printReadyAndDelayed(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
 	delayed := result.States["delayed"]
+
 	part := *b
 	part.State = "ready"
 	result.State = "ready"
@@ -239,15 +256,19 @@ func (b *bulkRequest) printReadyAndDelayed(w io.Writer, queue string, result api
 
 // runAction starts an action and waits until it has finished. SIGINT and SIGTERM cancel the action. So does SIGHUP,
 // because the user cannot interrupt the command once its terminal has closed.
-func runAction(ctx context.Context, server *remote.Server, uri string, body *bulkRequest, progress *cli.Progress) (action apitypes.Action, err error) {
+func runAction(
+	ctx context.Context, server *remote.Server, uri string, body *bulkRequest, progress *cli.Progress,
+) (action apitypes.Action, err error) {
 	request := *body
 	request.To = ""
 	request.ToEscaped = url.PathEscape(body.To) // JSON cannot carry arbitrary bytes
+
 	countCtx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	if err := server.Send(countCtx, http.MethodPost, uri, request, &action); err != nil {
 		return action, err
 	}
+
 	cancelSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
 		cancelSignals = append(cancelSignals, syscall.SIGHUP)
@@ -255,6 +276,7 @@ func runAction(ctx context.Context, server *remote.Server, uri string, body *bul
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, cancelSignals...)
 	defer signal.Stop(interrupts)
+
 	watcher := actionWatcher{send: server.Send, progress: progress, interrupts: interrupts}
 	err = watcher.watch(ctx, body.Do, &action)
 	return action, err

@@ -54,6 +54,8 @@ func (b *bulkRequest) checkState(sourceQueue string) error {
 	return nil
 }
 
+// checkDestination returns a usage error if the destination queue b.To is invalid, or makes no sense for the action.
+// An empty b.To means sourceQueue.
 func (b *bulkRequest) checkDestination(sourceQueue string) error {
 	if b.To != "" {
 		if b.Do == "delete" {
@@ -82,6 +84,7 @@ func (b *bulkRequest) checkDestination(sourceQueue string) error {
 	return nil
 }
 
+// checkOptions returns a usage error if -id is combined with a filter, or -rate is out of range.
 func (b *bulkRequest) checkOptions() error {
 	hasFilter := b.Filter.Error != nil || b.Filter.Text != ""
 	if b.IDs != nil && hasFilter {
@@ -95,8 +98,8 @@ func (b *bulkRequest) checkOptions() error {
 	return nil
 }
 
-// checkServer returns an error if this server would count the messages of request, but then refuse to change them. A check
-// passes if the server does not give the facts for it.
+// checkServer returns an error if this server would count the messages of request, but then refuse to change them. A
+// check passes if the server does not give the facts for it.
 func (c *bulkCommand) checkServer(ctx context.Context, request *bulkRequest) error {
 	roleErr := c.checkRole(ctx)
 	permissionErr := c.checkPermission(ctx, request)
@@ -106,6 +109,7 @@ func (c *bulkCommand) checkServer(ctx context.Context, request *bulkRequest) err
 	return cli.WithCode(cli.ExitNotDone, firstErr)
 }
 
+// checkRole returns an error if the server is a slave, and therefore read-only.
 func (c *bulkCommand) checkRole(ctx context.Context) error {
 	var status struct{ Role string }
 	if err := c.server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &status); err != nil {
@@ -125,6 +129,7 @@ func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest)
 	if err := c.server.Send(ctx, http.MethodGet, "/api/v1/me", nil, &me); err != nil {
 		return nil
 	}
+
 	rights, err := access.Parse(me.Rights)
 	if err != nil {
 		return nil
@@ -132,12 +137,14 @@ func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest)
 
 	for _, queue := range []string{c.queue, request.To} {
 		if queue != "" && !rights.May(access.Manage, queue) {
-			return fmt.Errorf("user %s needs the permission manage on %s, but has only: %s", cli.Quoted(me.User), cli.Quoted(queue), cli.Printable(me.Rights))
+			return fmt.Errorf("user %s needs the permission manage on %s, but has only: %s",
+				cli.Quoted(me.User), cli.Quoted(queue), cli.Printable(me.Rights))
 		}
 	}
 	return nil
 }
 
+// checkFormat returns an error if the request sets a group limit, but the server's data format does not support groups.
 func (c *bulkCommand) checkFormat(ctx context.Context, request *bulkRequest) error {
 	if request.GroupLimit == nil {
 		return nil
