@@ -44,15 +44,15 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 	}
 	defer socket.Close()
 
-	s := &baselineServer{listener: int(socket.Fd()), file: file, conns: make(map[int]*baselineConn)}
-	if s.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
+	srv := &baselineServer{listener: int(socket.Fd()), file: file, conns: make(map[int]*baselineConn)}
+	if srv.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return os.NewSyscallError("epoll_create1", err)
 	}
-	defer unix.Close(s.epoll)
-	if err := s.watch(s.listener); err != nil {
+	defer unix.Close(srv.epoll)
+	if err := srv.watch(srv.listener); err != nil {
 		return err
 	}
-	return s.serve(ctx)
+	return srv.serve(ctx)
 }
 
 // listenForEpoll listens at addr, and keeps only a duplicate of the descriptor, for the server's own epoll loop.
@@ -87,7 +87,7 @@ func (s *baselineServer) serve(ctx context.Context) error {
 	events := make([]unix.EpollEvent, 1024)
 	input := make([]byte, 64<<10)
 	for ctx.Err() == nil {
-		n, err := unix.EpollWait(s.epoll, events, timeoutMS)
+		readyCount, err := unix.EpollWait(s.epoll, events, timeoutMS)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		} else if err != nil {
@@ -95,16 +95,16 @@ func (s *baselineServer) serve(ctx context.Context) error {
 		}
 
 		// One fsync covers all requests that have arrived.
-		for _, e := range events[:n] {
-			if err := s.read(int(e.Fd), input); err != nil {
+		for _, event := range events[:readyCount] {
+			if err := s.read(int(event.Fd), input); err != nil {
 				return err
 			}
 		}
 		if err := s.sync(); err != nil {
 			return err
 		}
-		for _, e := range events[:n] {
-			s.reply(int(e.Fd))
+		for _, event := range events[:readyCount] {
+			s.reply(int(event.Fd))
 		}
 	}
 	return nil
@@ -120,12 +120,12 @@ func (s *baselineServer) read(fd int, input []byte) error {
 		s.conns[fd] = &baselineConn{}
 		return errors.Join(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), s.watch(fd))
 	}
-	n, _ := unix.Read(fd, input)
-	if n <= 0 {
+	bytesRead, _ := unix.Read(fd, input)
+	if bytesRead <= 0 {
 		delete(s.conns, fd)
 		return unix.Close(fd)
 	}
-	return s.conns[fd].receive(input[:n], &s.batch)
+	return s.conns[fd].receive(input[:bytesRead], &s.batch)
 }
 
 // sync writes the collected bodies to the file, calls fdatasync and empties the batch.
@@ -149,8 +149,8 @@ func (s *baselineServer) sync() error {
 }
 
 func (s *baselineServer) reply(fd int) {
-	if c := s.conns[fd]; c != nil && len(c.out) > 0 {
-		unix.Write(fd, c.out) // This blocks until all is sent. The next read detects a disconnect.
-		c.out = c.out[:0]
+	if conn := s.conns[fd]; conn != nil && len(conn.out) > 0 {
+		unix.Write(fd, conn.out) // This blocks until all is sent. The next read detects a disconnect.
+		conn.out = conn.out[:0]
 	}
 }

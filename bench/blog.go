@@ -41,10 +41,10 @@ after the drain, and how long defrag takes.`,
 }
 
 // runBlog repeats the experiment of the blog post about Kyoto Tycoon, and reports each server's rates beside the
-// published ones. In each round, one connection stores n messages one by one, and then gets and deletes them. If php is
+// published ones. In each round, one connection stores perRound messages one by one, and then gets and deletes them. If php is
 // set, the client is PHP's Memcached.
-func runBlog(ctx context.Context, e *env, n int, php bool) error {
-	all, err := e.targets(func(t target) bool {
+func runBlog(ctx context.Context, e *env, perRound int, php bool) error {
+	targets, err := e.targets(func(t target) bool {
 		if php && !isQueue(t) {
 			return false
 		}
@@ -53,19 +53,19 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	if err != nil {
 		return err
 	}
-	sets, takes, err := measureBlogRates(ctx, e, all, n, php)
+	setRates, dequeueRates, err := measureBlogRates(ctx, e, targets, perRound, php)
 	if err != nil {
 		return err
 	}
 
-	addBlogTables(e, all, n, sets, takes)
+	addBlogTables(e, targets, perRound, setRates, dequeueRates)
 	return nil
 }
 
-// measureBlogRates repeats the benchmark of the blog post about Kyoto Tycoon: one connection stores n messages, and
+// measureBlogRates repeats the benchmark of the blog post about Kyoto Tycoon: one connection stores perRound messages, and
 // then gets and deletes them. It returns the rates of these two steps, by server and round. If usePHP is set, it
 // measures with PHP's Memcached client instead of the Go client.
-func measureBlogRates(ctx context.Context, e *env, targets []target, n int, usePHP bool) (setRates, dequeueRates [][]rate, err error) {
+func measureBlogRates(ctx context.Context, e *env, targets []target, perRound int, usePHP bool) (setRates, dequeueRates [][]rate, err error) {
 	runRound := (*load).sequentialRound
 	if usePHP {
 		runRound = (*load).phpRound
@@ -75,62 +75,62 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, n int, useP
 	const connections = 1
 	options := loadOptions{queue: "testkey", msg: blogMessage()}
 	err = e.withLoads(ctx, targets, connections, options, func(loads []*load) error {
-		for _, l := range loads {
-			if _, _, err := l.sequentialRound(ctx, min(n, 1000)); err != nil { // a warm-up
-				return fmt.Errorf("%v: %w", l, err)
+		for _, workload := range loads {
+			if _, _, err := workload.sequentialRound(ctx, min(perRound, 1000)); err != nil { // a warm-up
+				return fmt.Errorf("%v: %w", workload, err)
 			}
 		}
-		return inRounds(e.rounds, loads, func(i int, l *load) error {
-			setSeconds, dequeueSeconds, roundErr := runRound(l, ctx, n)
+		return inRounds(e.rounds, loads, func(i int, workload *load) error {
+			setSeconds, dequeueSeconds, roundErr := runRound(workload, ctx, perRound)
 			const wantRemaining = 0
-			countErr := l.checkCount(ctx, wantRemaining)
+			countErr := workload.checkCount(ctx, wantRemaining)
 			if err := errors.Join(roundErr, countErr); err != nil {
 				return err
 			}
-			setRates[i] = append(setRates[i], rate(float64(n)/setSeconds))
-			dequeueRates[i] = append(dequeueRates[i], rate(float64(n)/dequeueSeconds))
+			setRates[i] = append(setRates[i], rate(float64(perRound)/setSeconds))
+			dequeueRates[i] = append(dequeueRates[i], rate(float64(perRound)/dequeueSeconds))
 			return nil
 		})
 	})
 	return setRates, dequeueRates, err
 }
 
-// addBlogTables compares the servers' rates, from rounds of n messages, with the published ones.
-func addBlogTables(e *env, all []target, n int, sets, takes [][]rate) {
-	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(n*e.rounds), len(blogBody)),
+// addBlogTables compares the servers' rates, from rounds of perRound messages, with the published ones.
+func addBlogTables(e *env, targets []target, perRound int, setRates, dequeueRates [][]rate) {
+	results := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(perRound*e.rounds), len(blogBody)),
 		"server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
-	t.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
-	for i, c := range all {
-		set, take := spreadOf(sets[i]), spreadOf(takes[i])
-		t.row(c.name, set, ratio(set.Median/blogSet), take, ratio(take.Median/blogTake))
+	results.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
+	for i, srv := range targets {
+		set, take := spreadOf(setRates[i]), spreadOf(dequeueRates[i])
+		results.row(srv.name, set, ratio(set.Median/blogSet), take, ratio(take.Median/blogTake))
 	}
 
 	// Also compare the servers with each other.
-	table := e.newComparison(all, "one connection")
-	table.add("set", len(blogBody), 1, sets)
-	table.add("get+delete", len(blogBody), 1, takes)
-	table.summary(e)
+	compared := e.newComparison(targets, "one connection")
+	compared.add("set", len(blogBody), 1, setRates)
+	compared.add("get+delete", len(blogBody), 1, dequeueRates)
+	compared.summary(e)
 }
 
-// sequentialRound stores n messages one by one, and then gets and deletes them. It returns each phase's duration.
-func (l *load) sequentialRound(ctx context.Context, n int) (setSeconds, dequeueSeconds float64, err error) {
-	s := l.sessions[0]
+// sequentialRound stores total messages one by one, and then gets and deletes them. It returns each phase's duration.
+func (l *load) sequentialRound(ctx context.Context, total int) (setSeconds, dequeueSeconds float64, err error) {
+	sess := l.sessions[0]
 	began := time.Now()
-	setErr := s.repeat(int64(n), enqueueOne)
+	setErr := sess.repeat(int64(total), enqueueOne)
 	setSeconds = time.Since(began).Seconds()
 
-	// On memcached, the sets may have overwritten a single key. The gets need n separate messages.
+	// On memcached, the sets may have overwritten a single key. The gets need total separate messages.
 	var fillErr error
 	if l.overwritesOneKey {
-		fillErr = s.fill(int64(n))
+		fillErr = sess.fill(int64(total))
 	}
-	countErr := l.checkCount(ctx, int64(n))
+	countErr := l.checkCount(ctx, int64(total))
 	if err := errors.Join(setErr, fillErr, countErr); err != nil {
 		return 0, 0, err
 	}
 
 	began = time.Now()
-	err = s.repeat(int64(n), getDelete)
+	err = sess.repeat(int64(total), getDelete)
 	return setSeconds, time.Since(began).Seconds(), err
 }
 
@@ -138,12 +138,12 @@ func (l *load) sequentialRound(ctx context.Context, n int) (setSeconds, dequeueS
 var blogScript string
 
 // phpRound is like sequentialRound, but uses PHP's Memcached client. The script verifies the messages.
-func (l *load) phpRound(ctx context.Context, n int) (setSeconds, dequeueSeconds float64, err error) {
+func (l *load) phpRound(ctx context.Context, total int) (setSeconds, dequeueSeconds float64, err error) {
 	host, port, err := net.SplitHostPort(l.addr)
 	if err != nil {
 		return 0, 0, err
 	}
-	out, err := exec.CommandContext(ctx, "php", "-r", strings.TrimPrefix(blogScript, "<?php"), "--", host, port, strconv.Itoa(n)).CombinedOutput()
+	out, err := exec.CommandContext(ctx, "php", "-r", strings.TrimPrefix(blogScript, "<?php"), "--", host, port, strconv.Itoa(total)).CombinedOutput()
 	if err != nil {
 		return 0, 0, fmt.Errorf("PHP's client: %w: %s", err, out)
 	}
@@ -151,49 +151,49 @@ func (l *load) phpRound(ctx context.Context, n int) (setSeconds, dequeueSeconds 
 	return setSeconds, dequeueSeconds, err
 }
 
-// runBlogBacklog fills each server with n messages and drains it. For qserver, it also times a defrag.
-func runBlogBacklog(ctx context.Context, e *env, n int64) error {
+// runBlogBacklog fills each server with backlogSize messages and drains it. For qserver, it also times a defrag.
+func runBlogBacklog(ctx context.Context, e *env, backlogSize int64) error {
 	if _, err := e.targets(isSingleManaged); err != nil { // The report already names the servers that were left out.
 		return nil
 	}
-	t := e.table(fmt.Sprintf("a backlog of %s messages of %d bytes", count(n), len(blogBody)),
+	results := e.table(fmt.Sprintf("a backlog of %s messages of %d bytes", count(backlogSize), len(blogBody)),
 		"server", "set a second", "RSS", "anonymous", "on disk", "on disk when all was taken", "defrag", "on disk then")
-	t.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
-	return e.withEachServer(ctx, isSingleManaged, func(s *server) error {
-		s.overwritesOneKey = false // else there is no backlog
-		row, err := s.blogBacklog(ctx, n)
-		t.row(row...)
+	results.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
+	return e.withEachServer(ctx, isSingleManaged, func(srv *server) error {
+		srv.overwritesOneKey = false // else there is no backlog
+		row, err := srv.blogBacklog(ctx, backlogSize)
+		results.row(row...)
 		return err
 	})
 }
 
-// blogBacklog fills the server with n messages and drains it. It returns a table row with the server's name, the
+// blogBacklog fills the server with backlogSize messages and drains it. It returns a table row with the server's name, the
 // enqueue rate, the resident and anonymous memory when full, and the disk usage when full and when drained. The last
 // two cells, which only qserver fills, are the duration of a defrag and the disk usage after it.
-func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
-	l, err := s.openLoad(ctx, 1, loadOptions{queue: "testkey", msg: blogMessage()})
+func (s *server) blogBacklog(ctx context.Context, backlogSize int64) ([]any, error) {
+	workload, err := s.openLoad(ctx, 1, loadOptions{queue: "testkey", msg: blogMessage()})
 	if err != nil {
 		return nil, err
 	}
-	defer l.close()
+	defer workload.close()
 
 	began := time.Now()
-	if err := l.sessions[0].repeat(n, enqueueOne); err != nil {
+	if err := workload.sessions[0].repeat(backlogSize, enqueueOne); err != nil {
 		return nil, err
 	}
-	perSecond := rateSince(began, n)
+	perSecond := rateSince(began, backlogSize)
 
-	m, memoryErr := s.proc.memory()
+	memoryUse, memoryErr := s.proc.memory()
 	full, diskErr := s.diskUsage()
-	countErr := l.checkCount(ctx, n)
-	drainErr := l.drainAndCheck(ctx)
+	countErr := workload.checkCount(ctx, backlogSize)
+	drainErr := workload.drainAndCheck(ctx)
 	if err := errors.Join(memoryErr, diskErr, countErr, drainErr); err != nil {
 		return nil, err
 	}
 
 	// The caller reports the row even if a later reading of the disk usage fails.
 	empty, err := s.diskUsage()
-	row := []any{s.name, perSecond, m.RSS, m.Anon, full.total(), empty.total()}
+	row := []any{s.name, perSecond, memoryUse.RSS, memoryUse.Anon, full.total(), empty.total()}
 	if err != nil || !s.isQserver {
 		return append(row, nil, nil), err // without the figures of defrag
 	}

@@ -19,9 +19,9 @@ type bystander struct {
 	waits *latencies // from when a job was due until a worker had it
 }
 
-func openBystander(ctx context.Context, s *server, waits *latencies) (bystander, error) {
-	l, err := s.openLoad(ctx, 2*bystanderWorkers, loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers})
-	return bystander{l, waits}, err
+func openBystander(ctx context.Context, srv *server, waits *latencies) (bystander, error) {
+	workload, err := srv.openLoad(ctx, 2*bystanderWorkers, loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers})
+	return bystander{workload, waits}, err
 }
 
 // during measures how much the callback `do` delays unrelated jobs. While the callback runs on a new goroutine, it
@@ -49,8 +49,8 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 func (b bystander) restartLoop(e *env) *openLoop {
 	// Forget the previous call. Message numbers must start at 0, because they determine when each job is due.
 	b.load.seen = newLedger(b.load.senders)
-	for _, s := range b.load.sessions {
-		s.sent = 0
+	for _, sess := range b.load.sessions {
+		sess.sent = 0
 	}
 
 	loop := b.newOpenLoop(e, takeOptions{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
@@ -65,19 +65,19 @@ func (b bystander) restartLoop(e *env) *openLoop {
 // reportBystanders adds a table of how long bystanders waited for a worker. These are unrelated jobs that pass through
 // another queue during each case. The ratio to Redis uses the rounds' p99, which varies far less than the extremes.
 func reportBystanders(e *env, cases []*shapeCase) {
-	t := e.newShapeTable("The bystander's wait", "p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max")
-	for _, c := range cases {
+	results := e.newShapeTable("The bystander's wait", "p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max")
+	for _, current := range cases {
 		redisIndex := slices.IndexFunc(cases, func(other *shapeCase) bool {
 			isRedis := !other.target.isQserver // No other server takes part.
-			sameWorkload := other.shape.name == c.shape.name && other.n == c.n
+			sameWorkload := other.shape.name == current.shape.name && other.n == current.n
 			return isRedis && sameWorkload
 		})
 
 		var toRedis any // A nil cell stays empty.
-		if redisIndex >= 0 && c.target.isQserver {
-			toRedis = ratiosOrNone(c.p99, cases[redisIndex].p99)
+		if redisIndex >= 0 && current.target.isQserver {
+			toRedis = ratiosOrNone(current.p99, cases[redisIndex].p99)
 		}
-		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis,
-			duration(c.bystander.percentile(99.9)), duration(c.bystander.percentile(100)))
+		results.row(current.shape.name, count(current.n), current.target.name, spreadOf(current.p99), toRedis,
+			duration(current.bystander.percentile(99.9)), duration(current.bystander.percentile(100)))
 	}
 }

@@ -88,30 +88,30 @@ type claimTrial struct {
 	takeMode      string  // poll, wait or batch
 }
 
-// runTrial starts the target servers, and adds a row to t for each server and round.
-func (c *claimRun) runTrial(ctx context.Context, e *env, targets []target, trial claimTrial, t *table) error {
+// runTrial starts the target servers, and adds a row to results for each server and round.
+func (c *claimRun) runTrial(ctx context.Context, e *env, targets []target, trial claimTrial, results *table) error {
 	return e.withServers(ctx, targets, func(servers []*server) error {
-		return inRounds(e.rounds, servers, func(_ int, s *server) error {
-			return c.measureServer(ctx, e, s, trial, t)
+		return inRounds(e.rounds, servers, func(_ int, srv *server) error {
+			return c.measureServer(ctx, e, srv, trial, results)
 		})
 	})
 }
 
-// measureServer enqueues jobs on s at the trial's fixed rate, and measures whether the workers keep up. It adds a row
-// to t, which must have claimColumns.
-func (c *claimRun) measureServer(ctx context.Context, e *env, s *server, trial claimTrial, t *table) error {
+// measureServer enqueues jobs on srv at the trial's fixed rate, and measures whether the workers keep up. It adds a row
+// to results, which must have claimColumns.
+func (c *claimRun) measureServer(ctx context.Context, e *env, srv *server, trial claimTrial, results *table) error {
 	// By Little's law, for example, 450 jobs per second of 300 ms each keep 135 workers busy.
 	busyWorkers := trial.jobsPerSecond * c.jobDuration.Seconds()
 	workers := roundUpWorkers(busyWorkers * trial.workerFactor)
 	const producers = 4
 	options := loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers}
-	l, err := s.openLoad(ctx, producers+workers, options)
+	workload, err := srv.openLoad(ctx, producers+workers, options)
 	if err != nil {
 		return err
 	}
-	defer l.close()
+	defer workload.close()
 
-	loop := l.newOpenLoop(e, c.takeOptions, trial.jobsPerSecond)
+	loop := workload.newOpenLoop(e, c.takeOptions, trial.jobsPerSecond)
 	loop.mode = trial.takeMode
 	loop.warmUpTime += c.jobDuration // No job can finish before then.
 	loop.drainTimeout = time.Second + 2*c.jobDuration
@@ -131,8 +131,8 @@ func (c *claimRun) measureServer(ctx context.Context, e *env, s *server, trial c
 	p99 := duration(loop.startLatency.percentile(99))
 	slowest := duration(loop.startLatency.percentile(100))
 
-	t.row(
-		s.name, rate(trial.jobsPerSecond), ratio(busyWorkers), count(workers), trial.takeMode, // the setup
+	results.row(
+		srv.name, rate(trial.jobsPerSecond), ratio(busyWorkers), count(workers), trial.takeMode, // the setup
 		rate(throughput), p50, p99, slowest, // what the workers achieved
 		rate(getsPerSecond), loop.cpu, // what it cost the server
 		keptUp,

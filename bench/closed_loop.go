@@ -70,32 +70,32 @@ func (l *load) startClosedLoop(sessions []*session, do operation) *closedLoop {
 	l.stopped = make(chan struct{})
 	l.stop.Store(false)
 
-	c := &closedLoop{load: l, sessions: sessions, errs: make([]error, len(sessions)), ended: make(chan struct{}, len(sessions))}
-	for i, s := range sessions {
-		c.working.Go(func() {
-			c.errs[i] = c.work(s, do)
-			c.ended <- struct{}{}
+	loop := &closedLoop{load: l, sessions: sessions, errs: make([]error, len(sessions)), ended: make(chan struct{}, len(sessions))}
+	for i, sess := range sessions {
+		loop.working.Go(func() {
+			loop.errs[i] = loop.work(sess, do)
+			loop.ended <- struct{}{}
 		})
 	}
-	return c
+	return loop
 }
 
 // work repeats an operation until the loop is stopped, the operation fails or no message is left.
-func (c *closedLoop) work(s *session, do operation) error {
+func (c *closedLoop) work(sess *session, do operation) error {
 	for !c.load.stop.Load() {
-		n, err := do(s)
-		if err != nil || n == 0 {
+		handled, err := do(sess)
+		if err != nil || handled == 0 {
 			return err
 		}
-		s.done.Add(n)
+		sess.done.Add(handled)
 	}
 	return nil
 }
 
-// wait returns true after d, or false as soon as a session or ctx has ended.
-func (c *closedLoop) wait(ctx context.Context, d time.Duration) bool {
+// wait returns true after period, or false as soon as a session or ctx has ended.
+func (c *closedLoop) wait(ctx context.Context, period time.Duration) bool {
 	select {
-	case <-time.After(d):
+	case <-time.After(period):
 		return true
 	case <-ctx.Done():
 	case <-c.ended:
@@ -106,8 +106,8 @@ func (c *closedLoop) wait(ctx context.Context, d time.Duration) bool {
 
 // handled returns how many messages the sessions have handled so far.
 func (c *closedLoop) handled() (total int64) {
-	for _, s := range c.sessions {
-		total += s.done.Load()
+	for _, sess := range c.sessions {
+		total += sess.done.Load()
 	}
 	return total
 }
@@ -160,11 +160,11 @@ func (l *load) measure(ctx context.Context, e *env, consumesMessages bool, do op
 }
 
 // remaining returns how many messages were stored and not yet taken.
-func (l *load) remaining() (n int64) {
-	for _, s := range l.sessions {
-		n += s.sent - s.taken
+func (l *load) remaining() (total int64) {
+	for _, sess := range l.sessions {
+		total += sess.sent - sess.taken
 	}
-	return n
+	return total
 }
 
 // starved reports whether too few messages remain to fill every session's prefetch. Such sessions wait instead of ending the window,
@@ -183,8 +183,8 @@ func (l *load) prefillQueues(consumesMessages bool, maxPerSession int64) error {
 		queued = 0
 	}
 
-	return l.eachSession(func(s *session) error {
-		if err := s.ackHeld(); err != nil {
+	return l.eachSession(func(sess *session) error {
+		if err := sess.ackHeld(); err != nil {
 			return err
 		}
 		if !consumesMessages {
@@ -192,10 +192,10 @@ func (l *load) prefillQueues(consumesMessages bool, maxPerSession int64) error {
 		}
 
 		if l.ordered() { // Each session reads back only its own messages.
-			ownQueued := s.sent - s.taken
-			return s.fill(l.prefillPerSession - ownQueued)
+			ownQueued := sess.sent - sess.taken
+			return sess.fill(l.prefillPerSession - ownQueued)
 		}
 		// The sessions share their messages, so each makes up an equal part of the shortfall.
-		return s.fill(l.prefillPerSession - queued/sessionCount)
+		return sess.fill(l.prefillPerSession - queued/sessionCount)
 	})
 }

@@ -95,9 +95,9 @@ func (r *clusterRun) idle(ctx context.Context) error {
 		return err
 	}
 
-	before := make([]time.Duration, len(r.members))
-	for i, s := range r.members {
-		if before[i], err = s.proc.cpu(); err != nil {
+	cpuBefore := make([]time.Duration, len(r.members))
+	for i, node := range r.members {
+		if cpuBefore[i], err = node.proc.cpu(); err != nil {
 			return err
 		}
 	}
@@ -105,16 +105,16 @@ func (r *clusterRun) idle(ctx context.Context) error {
 		return err
 	}
 
-	for i, s := range r.members {
-		after, err := s.proc.cpu()
+	for i, node := range r.members {
+		cpuAfter, err := node.proc.cpu()
 		if err != nil {
 			return err
 		}
 		role := "a follower"
-		if s == leader {
+		if node == leader {
 			role = "the leader"
 		}
-		r.figures.row("CPU time of "+role+" when idle, share of a core", share(float64(after-before[i])/float64(r.window)), "under 1 %")
+		r.figures.row("CPU time of "+role+" when idle, share of a core", share(float64(cpuAfter-cpuBefore[i])/float64(r.window)), "under 1 %")
 	}
 	return nil
 }
@@ -123,10 +123,10 @@ func (r *clusterRun) idle(ctx context.Context) error {
 // gets no response.
 func (r *clusterRun) transferLeadership(ctx context.Context) error {
 	gaps := newLatencies()
-	err := r.runDisruptionRounds(ctx, "handover", len(r.members), func(leader *server, c *producerPool) error {
+	err := r.runDisruptionRounds(ctx, "handover", len(r.members), func(leader *server, producers *producerPool) error {
 		next := r.members.after(leader)
-		return c.enqueueDuring(ctx, r.members, func() error {
-			return c.timeHandover(ctx, leader, next, gaps)
+		return producers.enqueueDuring(ctx, r.members, func() error {
+			return producers.timeHandover(ctx, leader, next, gaps)
 		})
 	})
 
@@ -146,8 +146,8 @@ func (c *producerPool) timeHandover(ctx context.Context, leader, next *server, g
 		return err
 	}
 
-	for _, one := range c.all {
-		gaps.add(one.longestGap(began))
+	for _, producer := range c.all {
+		gaps.add(producer.longestGap(began))
 	}
 	return nil
 }
@@ -193,35 +193,35 @@ func (r *clusterRun) timeFailovers(ctx context.Context, killLeader leaderKiller)
 }
 
 // timeRecovery waits for each producer's first acknowledged enqueue after a kill, and adds the delay to times.
-func (c *producerPool) timeRecovery(ctx context.Context, killed time.Time, times *latencies) error {
-	answers, err := c.awaitAnswers(ctx, killed)
+func (c *producerPool) timeRecovery(ctx context.Context, killedAt time.Time, times *latencies) error {
+	answers, err := c.awaitAnswers(ctx, killedAt)
 	if err != nil {
 		return err
 	}
-	for _, a := range answers {
-		times.add(a.got.Sub(killed))
+	for _, reply := range answers {
+		times.add(reply.got.Sub(killedAt))
 	}
 	return nil
 }
 
 // rejoin starts a stopped node, and waits until it has caught up with the leader.
-func (r *clusterRun) rejoin(ctx context.Context, s *server) error {
-	if err := s.launch(ctx, r.env); err != nil {
+func (r *clusterRun) rejoin(ctx context.Context, node *server) error {
+	if err := node.launch(ctx, r.env); err != nil {
 		return err
 	}
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	return s.awaitCatchUp(ctx, leader)
+	return node.awaitCatchUp(ctx, leader)
 }
 
-// addLatencyRows adds rows for the median, p90 and maximum of l. The arguments median and most are the targets to print.
-func (r *clusterRun) addLatencyRows(l *latencies, what string, median, most any) {
-	if n := l.count(); n > 0 {
-		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), duration(l.percentile(50)), median)
-		r.figures.row("the same, p90", duration(l.percentile(90)), noGoal)
-		r.figures.row("the same, maximum", duration(l.percentile(100)), most)
+// addLatencyRows adds rows for the median, p90 and maximum of times. The arguments median and most are the targets to print.
+func (r *clusterRun) addLatencyRows(times *latencies, what string, medianGoal, maxGoal any) {
+	if samples := times.count(); samples > 0 {
+		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(samples)), duration(times.percentile(50)), medianGoal)
+		r.figures.row("the same, p90", duration(times.percentile(90)), noGoal)
+		r.figures.row("the same, maximum", duration(times.percentile(100)), maxGoal)
 	}
 }
 
@@ -256,12 +256,12 @@ func (r *clusterRun) runDisruptionRounds(ctx context.Context, part string, produ
 }
 
 // verifyAtLeader drains the current leader and verifies the producers' messages.
-func (r *clusterRun) verifyAtLeader(ctx context.Context, c *producerPool) error {
+func (r *clusterRun) verifyAtLeader(ctx context.Context, producers *producerPool) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	return c.drainAndVerify(ctx, leader)
+	return producers.drainAndVerify(ctx, leader)
 }
 
 // catchUpClients is the number of clients that enqueue while a follower catches up.
@@ -315,13 +315,13 @@ type catchUpResult struct {
 }
 
 // timeCatchUp measures the producers first in the undisturbed cluster, and then while the follower fetches a backlog.
-func (r *clusterRun) timeCatchUp(ctx context.Context, c *producerPool, leader, follower *server, backlog *load) (catchUpResult, error) {
+func (r *clusterRun) timeCatchUp(ctx context.Context, producers *producerPool, leader, follower *server, backlog *load) (catchUpResult, error) {
 	result := catchUpResult{before: newLatencies(), meanwhile: newLatencies()}
 	began := time.Now()
 	if err := sleep(ctx, r.window); err != nil {
 		return result, err
 	}
-	c.collectLatencies(result.before, began)
+	producers.collectLatencies(result.before, began)
 
 	// Make the follower fall behind.
 	if err := follower.proc.stop(); err != nil {
@@ -339,7 +339,7 @@ func (r *clusterRun) timeCatchUp(ctx context.Context, c *producerPool, leader, f
 		return result, err
 	}
 	result.took = time.Since(restarted)
-	c.collectLatencies(result.meanwhile, restarted)
+	producers.collectLatencies(result.meanwhile, restarted)
 	return result, nil
 }
 

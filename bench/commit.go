@@ -33,7 +33,7 @@ another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
 // disk as it is, and slow those to measure with -fsync-delay added to every fsync.
 func runCommit(ctx context.Context, e *env, local, slow []int) error {
 	if e.fsyncDelay == 0 { // both lists are then for the same disk
-		slow = slices.DeleteFunc(slow, func(n int) bool { return slices.Contains(local, n) })
+		slow = slices.DeleteFunc(slow, func(connections int) bool { return slices.Contains(local, connections) })
 	}
 	if len(local) == 0 && len(slow) == 0 {
 		return errors.New("nothing to measure: expected a number of connections in -local or -slow")
@@ -44,20 +44,20 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 		}
 	}
 
-	all, err := e.targets(func(t target) bool { return t.protocol != "append" })
+	targets, err := e.targets(func(t target) bool { return t.protocol != "append" })
 	if err != nil {
 		return err
 	}
-	c, err := newCommitTables(e, all)
+	tables, err := newCommitTables(e, targets)
 	if err != nil {
 		return err
 	}
 
 	slowDelay := e.fsyncDelay // measureDisk overwrites it
-	if err := c.measureDisk(ctx, e, 0, local); err != nil {
+	if err := tables.measureDisk(ctx, e, 0, local); err != nil {
 		return err
 	}
-	return c.measureDisk(ctx, e, slowDelay, slow)
+	return tables.measureDisk(ctx, e, slowDelay, slow)
 }
 
 // commitTargetRatios are the targets for the ratio of one server to another, by connections and disk.
@@ -80,21 +80,21 @@ type commitTables struct {
 	ratios, rates  *table
 }
 
-func newCommitTables(e *env, all []target) (*commitTables, error) {
+func newCommitTables(e *env, targets []target) (*commitTables, error) {
 	var names []string
-	for _, t := range all {
+	for _, t := range targets {
 		names = append(names, t.name)
 	}
-	against := slices.Index(names, cmp.Or(e.against, names[len(names)-1]))
-	if against < 0 {
+	referenceIndex := slices.Index(names, cmp.Or(e.against, names[len(names)-1]))
+	if referenceIndex < 0 {
 		return nil, fmt.Errorf("-against %s: expected one of %q", e.against, names)
 	}
 	row := []string{"connections", "disk"}
 	return &commitTables{
-		servers:        all,
-		referenceIndex: against,
-		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[against], e.rounds),
-			slices.Concat(row, names[:against], names[against+1:], []string{"aim"})...),
+		servers:        targets,
+		referenceIndex: referenceIndex,
+		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[referenceIndex], e.rounds),
+			slices.Concat(row, names[:referenceIndex], names[referenceIndex+1:], []string{"aim"})...),
 		rates: e.table("enqueues per second", slices.Concat(row, names)...),
 	}, nil
 }
@@ -102,9 +102,9 @@ func newCommitTables(e *env, all []target) (*commitTables, error) {
 // measureDisk sets e.fsyncDelay, which new servers get, and measures each number of connections with it.
 func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Duration, connections []int) error {
 	e.fsyncDelay = delay
-	for _, n := range connections {
-		if err := c.measure(ctx, e, n); err != nil {
-			return fmt.Errorf("%d connections, %s disk: %w", n, diskName(delay), err)
+	for _, connectionCount := range connections {
+		if err := c.measure(ctx, e, connectionCount); err != nil {
+			return fmt.Errorf("%d connections, %s disk: %w", connectionCount, diskName(delay), err)
 		}
 	}
 	return nil
@@ -113,8 +113,8 @@ func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Durat
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
 	ratesByServer := make([][]rate, len(c.servers))
 	err := e.withLoads(ctx, c.servers, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
-		return inRounds(e.rounds, loads, func(i int, l *load) error {
-			perSecond, _, err := l.runClosedLoop(ctx, e, l.sessions, enqueueOne)
+		return inRounds(e.rounds, loads, func(i int, workload *load) error {
+			perSecond, _, err := workload.runClosedLoop(ctx, e, workload.sessions, enqueueOne)
 			ratesByServer[i] = append(ratesByServer[i], perSecond)
 			return err
 		})

@@ -71,20 +71,20 @@ var rateColumns = []string{"operation", "bytes", "connections", "server", "a sec
 
 // pairUp decides which of the servers are compared with each other. It returns a comparison that has these pairs, but
 // no tables yet.
-func (e *env) pairUp(all []target) *comparison {
-	c := &comparison{targets: all, ratiosToBefore: make(map[string]ratio)}
+func (e *env) pairUp(targets []target) *comparison {
+	compared := &comparison{targets: targets, ratiosToBefore: make(map[string]ratio)}
 	if e.against != "" {
-		c.pairs = c.pairsAgainst(e.against)
-		return c
+		compared.pairs = compared.pairsAgainst(e.against)
+		return compared
 	}
 
-	for _, t := range all {
-		c.pairs = append(c.pairs, c.defaultPairs(t)...)
+	for _, t := range targets {
+		compared.pairs = append(compared.pairs, compared.defaultPairs(t)...)
 		if t.isQserver {
-			c.pairs = append(c.pairs, c.qserverPairs(t)...)
+			compared.pairs = append(compared.pairs, compared.qserverPairs(t)...)
 		}
 	}
-	return c
+	return compared
 }
 
 // pairsAgainst pairs every other server with the named one, if that is measured.
@@ -102,15 +102,15 @@ func (c *comparison) pairsAgainst(name string) (found []pair) {
 
 // defaultPairs pairs t with the measured servers that pairs lists for it, and with itself without its last modifier.
 func (c *comparison) defaultPairs(t target) (found []pair) {
-	for _, p := range pairs {
-		if t.name == p.ours && c.isMeasured(p.theirs) {
-			found = append(found, p)
+	for _, listed := range pairs {
+		if t.name == listed.ours && c.isMeasured(listed.theirs) {
+			found = append(found, listed)
 		}
 	}
 
 	// Show what a modifier costs: compare "qserver/enqueue+tls" with "qserver/enqueue", for example.
-	if last := strings.LastIndex(t.name, "+"); last >= 0 && c.isMeasured(t.name[:last]) {
-		found = append(found, pair{ours: t.name, theirs: t.name[:last]})
+	if lastPlus := strings.LastIndex(t.name, "+"); lastPlus >= 0 && c.isMeasured(t.name[:lastPlus]) {
+		found = append(found, pair{ours: t.name, theirs: t.name[:lastPlus]})
 	}
 	return found
 }
@@ -133,13 +133,13 @@ func (c *comparison) isMeasured(name string) bool {
 }
 
 // newComparison pairs up the servers and makes the two tables.
-func (e *env) newComparison(all []target, what string) *comparison {
-	c := e.pairUp(all)
-	c.rates = e.table(what+": operations per second", rateColumns...)
-	if len(c.pairs) > 0 {
-		c.ratios = e.table(what+": ratios by round", "operation", "bytes", "connections", "server", "against", "ratio", "aim")
+func (e *env) newComparison(targets []target, caption string) *comparison {
+	compared := e.pairUp(targets)
+	compared.rates = e.table(caption+": operations per second", rateColumns...)
+	if len(compared.pairs) > 0 {
+		compared.ratios = e.table(caption+": ratios by round", "operation", "bytes", "connections", "server", "against", "ratio", "aim")
 	}
-	return c
+	return compared
 }
 
 // add reports one workload: a row with each server's rate, and a row with the ratio of each pair of servers.
@@ -153,18 +153,18 @@ func (c *comparison) add(operation string, bytes, connections int, ratesByServer
 		}
 	}
 
-	for _, p := range c.pairs {
-		ours, theirs := ratesByName[p.ours], ratesByName[p.theirs]
+	for _, pair := range c.pairs {
+		ours, theirs := ratesByName[pair.ours], ratesByName[pair.theirs]
 		if ours == nil || theirs == nil {
 			continue
 		}
 		measured := ratios(ours, theirs)
-		goal := p.targetRatio(operation, bytes, connections)
-		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, measured, goal)
+		goal := pair.targetRatio(operation, bytes, connections)
+		c.ratios.row(operation, count(bytes), count(connections), pair.ours, pair.theirs, measured, goal)
 
 		// Comparisons with an earlier build of qserver also go into the summary.
-		if strings.HasPrefix(p.theirs, beforePrefix) {
-			workload := fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)
+		if strings.HasPrefix(pair.theirs, beforePrefix) {
+			workload := fmt.Sprintf("%s, %s, %d connections, %d bytes", pair.ours, operation, connections, bytes)
 			c.ratiosToBefore[workload] = measured.Median
 		}
 	}
@@ -178,10 +178,10 @@ func (m microseconds) String() string { return fmt.Sprintf("%.1f", float64(m)) }
 var cpuColumns = []string{"operation", "bytes", "connections", "server", "µs"}
 
 // addCPUTables makes the tables of addCPU.
-func (c *comparison) addCPUTables(e *env, what string) {
-	c.cpu = e.table(what+": server CPU time per operation, µs", cpuColumns...)
+func (c *comparison) addCPUTables(e *env, caption string) {
+	c.cpu = e.table(caption+": server CPU time per operation, µs", cpuColumns...)
 	if len(c.pairs) > 0 {
-		c.cpuRatios = e.table(what+": ratios of CPU time by round", "operation", "bytes", "connections", "server", "against", "ratio")
+		c.cpuRatios = e.table(caption+": ratios of CPU time by round", "operation", "bytes", "connections", "server", "against", "ratio")
 	}
 }
 
@@ -196,10 +196,10 @@ func (c *comparison) addCPU(operation string, bytes, connections int, timesBySer
 		}
 	}
 
-	for _, p := range c.pairs {
-		ours, theirs := timesByName[p.ours], timesByName[p.theirs]
+	for _, pair := range c.pairs {
+		ours, theirs := timesByName[pair.ours], timesByName[pair.theirs]
 		if ours != nil && theirs != nil {
-			c.cpuRatios.row(operation, count(bytes), count(connections), p.ours, p.theirs, ratios(ours, theirs))
+			c.cpuRatios.row(operation, count(bytes), count(connections), pair.ours, pair.theirs, ratios(ours, theirs))
 		}
 	}
 }
@@ -209,18 +209,18 @@ func (c *comparison) summary(e *env) {
 	if len(c.ratiosToBefore) == 0 {
 		return
 	}
-	var all []ratio
-	var low []string
-	for name, r := range c.ratiosToBefore {
-		all = append(all, r)
-		if r < 0.9 {
-			low = append(low, fmt.Sprintf("%v %s", r, name))
+	var medians []ratio
+	var regressions []string
+	for workload, median := range c.ratiosToBefore {
+		medians = append(medians, median)
+		if median < 0.9 {
+			regressions = append(regressions, fmt.Sprintf("%v %s", median, workload))
 		}
 	}
-	s := spreadOf(all)
-	e.note("this build against the one before, %d cells: median %v, lowest %v, highest %v", len(all), s.Median, s.Min, s.Max)
-	slices.SortFunc(low, cmp.Compare)
-	for _, cell := range low {
-		e.note("under 0.9: %s", cell)
+	overall := spreadOf(medians)
+	e.note("this build against the one before, %d cells: median %v, lowest %v, highest %v", len(medians), overall.Median, overall.Min, overall.Max)
+	slices.SortFunc(regressions, cmp.Compare)
+	for _, regression := range regressions {
+		e.note("under 0.9: %s", regression)
 	}
 }

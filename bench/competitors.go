@@ -26,33 +26,33 @@ var programs = map[string]struct{ path, version, about string }{
 // installedCompetitors expands "peers" in -servers: it returns each installed competitor after the qserver that it is
 // compared with. That qserver is listed even if its competitor is missing, and the result can contain duplicates.
 func (e *env) installedCompetitors() (serverNames []string) {
-	for _, p := range pairs {
+	for _, pair := range pairs {
 		// Clusters, TLS and memcached's variant with a key for each message run only if they are named explicitly.
-		isCluster := strings.HasPrefix(p.ours, clusterPrefix)
-		usesTLS := strings.HasSuffix(p.ours, tlsSuffix)
-		if isCluster || usesTLS || p.theirs == "memcached/each" {
+		isCluster := strings.HasPrefix(pair.ours, clusterPrefix)
+		usesTLS := strings.HasSuffix(pair.ours, tlsSuffix)
+		if isCluster || usesTLS || pair.theirs == "memcached/each" {
 			continue
 		}
-		serverNames = append(serverNames, p.ours)
+		serverNames = append(serverNames, pair.ours)
 
-		kind, setting, _ := strings.Cut(p.theirs, "/")
+		kind, setting, _ := strings.Cut(pair.theirs, "/")
 		needsProgram := kind != "append" // That one is no server: bench itself appends to a file.
 		if _, err := exec.LookPath(programs[kind].path); needsProgram && err != nil {
 			e.note("%s %s is left out: %v", kind, setting, err)
 			continue
 		}
-		serverNames = append(serverNames, p.theirs)
+		serverNames = append(serverNames, pair.theirs)
 	}
 	return serverNames
 }
 
 // noteProgram adds a peer's version and usage note to the report.
 func (e *env) noteProgram(t target) {
-	p, ok := programs[t.protocol]
-	if !ok || t.externalSpec != "" || p.version == "" { // RabbitMQ reports its version once it runs
+	program, ok := programs[t.protocol]
+	if !ok || t.externalSpec != "" || program.version == "" { // RabbitMQ reports its version once it runs
 		return
 	}
-	e.notePeer(peerVersion(t.protocol) + ": " + p.about)
+	e.notePeer(peerVersion(t.protocol) + ": " + program.about)
 }
 
 // peerVersion returns the version that a peer's program prints, or "" if it is not installed.
@@ -97,8 +97,8 @@ func parseCompetitor(kind, setting string) (t target, ok bool) {
 
 func memcachedArgs(e *env, host, port, _ string) []string {
 	args := []string{"-l", host, "-p", port, "-m", "4096", "-t", "2", "-c", "16384", "-U", "0"}
-	if u, err := user.Current(); err == nil && u.Uid == "0" {
-		args = append(args, "-u", u.Username) // it refuses to run as root unless told to
+	if account, err := user.Current(); err == nil && account.Uid == "0" {
+		args = append(args, "-u", account.Username) // it refuses to run as root unless told to
 	}
 	if e.largeBodies {
 		args = append(args, "-I", "256m")
@@ -131,24 +131,24 @@ func beanstalkdArgs(syncMode string, interval time.Duration) peerArgs {
 }
 
 func redisArgs(setting string) peerArgs {
-	return func(_ *env, host, port, data string) []string {
+	return func(_ *env, host, port, dataDir string) []string {
 		if setting == "default" {
-			return []string{"--bind", host, "--port", port, "--dir", data}
+			return []string{"--bind", host, "--port", port, "--dir", dataDir}
 		}
-		return []string{"--bind", host, "--port", port, "--dir", data, "--save", "", "--appendonly", "yes",
+		return []string{"--bind", host, "--port", port, "--dir", dataDir, "--save", "", "--appendonly", "yes",
 			"--appendfsync", setting, "--maxclients", "16000", "--loglevel", "warning"}
 	}
 }
 
 // jetStreamArgs returns a function that also writes the configuration file.
 func jetStreamArgs(setting string) peerArgs {
-	return func(_ *env, host, port, data string) []string {
-		sync := ""
+	return func(_ *env, host, port, dataDir string) []string {
+		syncOption := ""
 		if setting != "default" {
-			sync = ", sync_interval: " + setting
+			syncOption = ", sync_interval: " + setting
 		}
-		config := fmt.Sprintf("listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n", host, port, data, sync)
-		path := filepath.Join(data, "nats.conf")
+		config := fmt.Sprintf("listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n", host, port, dataDir, syncOption)
+		path := filepath.Join(dataDir, "nats.conf")
 		os.WriteFile(path, []byte(config), 0o600) // If this fails, the server reports it at startup.
 		return []string{"-c", path}
 	}

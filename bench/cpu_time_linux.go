@@ -11,10 +11,10 @@ import (
 
 // cpu returns the CPU time of the process so far. It reads the process's clock, because /proc rounds to 10 ms.
 func (p *process) cpu() (time.Duration, error) {
-	clock := ^int32(p.cmd.Process.Pid)<<3 | 2 // as clock_getcpuclockid computes it
-	var t unix.Timespec
-	if err := unix.ClockGettime(clock, &t); err != nil {
+	clockID := ^int32(p.cmd.Process.Pid)<<3 | 2 // as clock_getcpuclockid computes it
+	var cpuTime unix.Timespec
+	if err := unix.ClockGettime(clockID, &cpuTime); err != nil {
 		return 0, fmt.Errorf("CPU time: %w", err)
 	}
-	return time.Duration(t.Nano()), nil
+	return time.Duration(cpuTime.Nano()), nil
 }

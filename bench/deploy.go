@@ -57,7 +57,7 @@ type kill struct{ signaledAt, exitedAt time.Time }
 // runDeploy checks that running jobs survive restarts of the server t, and reports what became of them. names selects
 // the parts: "rolling" restarts a cluster node by node, "single" restarts a single server, and "kill" kills a cluster's
 // leader. The parts run at the same time, each with its own servers and workers.
-func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOptions) error {
+func runDeploy(ctx context.Context, e *env, t target, names []string, options fleetOptions) error {
 	var targets []target
 	for _, name := range names {
 		t.clustered = name != "single"
@@ -67,46 +67,46 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 
 	return e.withServers(ctx, targets, func(servers []*server) error {
 		var parts []*deployPart
-		for i, s := range servers {
-			parts = append(parts, &deployPart{name: names[i], members: append(members{s}, s.otherNodes...)})
+		for i, srv := range servers {
+			parts = append(parts, &deployPart{name: names[i], members: append(members{srv}, srv.otherNodes...)})
 		}
 
-		if err := runDeployParts(ctx, e, parts, o); err != nil {
+		if err := runDeployParts(ctx, e, parts, options); err != nil {
 			return err
 		}
 
-		return reportDeploy(e, t, parts, o)
+		return reportDeploy(e, t, parts, options)
 	})
 }
 
 // runDeployParts runs all parts at the same time, and prints their progress.
-func runDeployParts(ctx context.Context, e *env, parts []*deployPart, o fleetOptions) error {
+func runDeployParts(ctx context.Context, e *env, parts []*deployPart, options fleetOptions) error {
 	var printing sync.Mutex
-	return inParallel(parts, func(p *deployPart) error {
+	return inParallel(parts, func(part *deployPart) error {
 		progress := func(turn int) {
 			printing.Lock()
 			defer printing.Unlock()
-			fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", p.name, turn, e.rounds)
+			fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", part.name, turn, e.rounds)
 		}
-		if err := p.run(ctx, e, o, progress); err != nil {
-			return fmt.Errorf("%s: %w", p.name, err)
+		if err := part.run(ctx, e, options, progress); err != nil {
+			return fmt.Errorf("%s: %w", part.name, err)
 		}
 		return nil
 	})
 }
 
 // reportDeploy adds the table of outcomes. It returns an error if a job was lost, dead or repeated without a cause.
-func reportDeploy(e *env, t target, parts []*deployPart, o fleetOptions) (err error) {
-	table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, duration(shortestJob), duration(o.longest), e.rounds),
+func reportDeploy(e *env, t target, parts []*deployPart, options fleetOptions) (err error) {
+	results := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, options.workers, duration(shortestJob), duration(options.longest), e.rounds),
 		"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
-	for _, p := range parts {
-		r := &p.outcome
-		table.row(p.name, count(r.jobs), count(r.reconnected), count(r.lost), count(r.repeats), count(r.dead), duration(r.longestWait))
-		if len(r.ages) > 0 {
-			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", p.name, slices.Max(r.ages))
+	for _, part := range parts {
+		outcome := &part.outcome
+		results.row(part.name, count(outcome.jobs), count(outcome.reconnected), count(outcome.lost), count(outcome.repeats), count(outcome.dead), duration(outcome.longestWait))
+		if len(outcome.ages) > 0 {
+			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", part.name, slices.Max(outcome.ages))
 		}
-		if r.lost+r.dead+r.unexplained > 0 {
-			err = errors.Join(err, fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window", p.name, r.lost, r.dead, r.unexplained))
+		if outcome.lost+outcome.dead+outcome.unexplained > 0 {
+			err = errors.Join(err, fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window", part.name, outcome.lost, outcome.dead, outcome.unexplained))
 		}
 	}
 	return err
@@ -114,17 +114,17 @@ func reportDeploy(e *env, t target, parts []*deployPart, o fleetOptions) (err er
 
 // run restarts or kills the part's servers in each of e.rounds rounds, while a producer and workers use them. It then
 // lets the workers empty the queue, and sets p.outcome. It calls progress after every fifth round.
-func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress func(turn int)) error {
+func (p *deployPart) run(ctx context.Context, e *env, options fleetOptions, progress func(turn int)) error {
 	// With only one attempt allowed, a restart that wrongly uses up an attempt shows as a dead letter.
 	first := p.members[0]
 	if err := first.command(ctx, "set", fleetQueue, "max_deliveries=1"); err != nil {
 		return err
 	}
 
-	f := startFleet(ctx, p.members, o)
-	defer f.stop()
+	clients := startFleet(ctx, p.members, options)
+	defer clients.stop()
 	for turn := 1; turn <= e.rounds; turn++ {
-		if err := p.disturb(ctx, e, f); err != nil {
+		if err := p.disturb(ctx, e, clients); err != nil {
 			return fmt.Errorf("turn %d: %w", turn, err)
 		}
 		if turn%5 == 0 {
@@ -132,15 +132,15 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 		}
 	}
 
-	f.stopProducing()
-	return p.awaitOutcome(ctx, f)
+	clients.stopProducing()
+	return p.awaitOutcome(ctx, clients)
 }
 
-// awaitOutcome waits until the workers of f have emptied the servers' only queue, and stops them. It then counts the
+// awaitOutcome waits until the workers of clients have emptied the servers' only queue, and stops them. It then counts the
 // lost, repeated and dead jobs in p.outcome.
-func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
+func (p *deployPart) awaitOutcome(ctx context.Context, clients *fleet) error {
 	// A job whose delivery was lost comes back only when its lease lapses.
-	limit := time.Now().Add(f.lease + f.longest + time.Minute)
+	deadline := time.Now().Add(clients.lease + clients.longest + time.Minute)
 	var queues []struct{ Items, Dead int }
 	for {
 		page, _, err := getJSON[struct{ Queues []struct{ Items, Dead int } }](ctx, p.members[0], "/api/v1/queues")
@@ -150,8 +150,8 @@ func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 			break
 		}
 
-		if time.Now().After(limit) {
-			stopErr := f.stop()
+		if time.Now().After(deadline) {
+			stopErr := clients.stop()
 			return errors.Join(err, stopErr, fmt.Errorf("the workers did not empty the queue: %+v", queues))
 		}
 		if err := sleep(ctx, 100*time.Millisecond); err != nil {
@@ -159,8 +159,8 @@ func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 		}
 	}
 
-	stopErr := f.stop()
-	p.outcome = countOutcomes(f.jobs, p.kills)
+	stopErr := clients.stop()
+	p.outcome = countOutcomes(clients.jobs, p.kills)
 	for _, q := range queues {
 		p.outcome.dead += q.Dead
 	}
@@ -168,20 +168,20 @@ func (p *deployPart) awaitOutcome(ctx context.Context, f *fleet) error {
 }
 
 // disturb runs one round: it either kills and restarts the leader, or restarts all servers one after another.
-func (p *deployPart) disturb(ctx context.Context, e *env, f *fleet) error {
+func (p *deployPart) disturb(ctx context.Context, e *env, clients *fleet) error {
 	if p.name == "kill" {
 		return p.killLeader(ctx, e)
 	}
 
-	for _, s := range p.members {
-		if err := errors.Join(sleep(ctx, e.window/time.Duration(len(p.members))), s.proc.stop()); err != nil {
+	for _, node := range p.members {
+		if err := errors.Join(sleep(ctx, e.window/time.Duration(len(p.members))), node.proc.stop()); err != nil {
 			return err
 		}
-		if err := p.startAgain(ctx, e, s); err != nil {
+		if err := p.startAgain(ctx, e, node); err != nil {
 			return err
 		}
 	}
-	f.generation.Add(1)
+	clients.generation.Add(1)
 	return nil
 }
 
@@ -195,22 +195,22 @@ func (p *deployPart) killLeader(ctx context.Context, e *env) error {
 		return err
 	}
 
-	sent := time.Now()
+	signaledAt := time.Now()
 	leader.proc.kill()
-	p.kills = append(p.kills, kill{sent, time.Now()})
+	p.kills = append(p.kills, kill{signaledAt, time.Now()})
 	return p.startAgain(ctx, e, leader)
 }
 
 // startAgain starts a stopped server and waits until it has caught up with its cluster.
-func (p *deployPart) startAgain(ctx context.Context, e *env, s *server) error {
-	if err := s.launch(ctx, e); err != nil || len(p.members) == 1 {
+func (p *deployPart) startAgain(ctx context.Context, e *env, node *server) error {
+	if err := node.launch(ctx, e); err != nil || len(p.members) == 1 {
 		return err
 	}
 	leader, err := p.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	return s.awaitCatchUp(ctx, leader)
+	return node.awaitCatchUp(ctx, leader)
 }
 
 type deployOutcome struct {
@@ -222,26 +222,26 @@ type deployOutcome struct {
 
 // countOutcomes counts the jobs that were lost or ran more than once, and finds the longest wait for a worker. kills
 // lists when leaders were killed, oldest first.
-func countOutcomes(jobs []fleetJob, kills []kill) (o deployOutcome) {
-	for _, j := range jobs {
+func countOutcomes(jobs []fleetJob, kills []kill) (outcome deployOutcome) {
+	for _, job := range jobs {
 		// A job whose enqueue was never acknowledged need not run.
-		if !j.stored && len(j.runs) == 0 {
+		if !job.stored && len(job.runs) == 0 {
 			continue
 		}
 
-		o.jobs++
-		if len(j.runs) == 0 {
-			o.lost++
+		outcome.jobs++
+		if len(job.runs) == 0 {
+			outcome.lost++
 			continue
 		}
-		if j.reconnected {
-			o.reconnected++
+		if job.reconnected {
+			outcome.reconnected++
 		}
-		o.longestWait = max(o.longestWait, j.runs[0].receivedAt.Sub(j.sent))
+		outcome.longestWait = max(outcome.longestWait, job.runs[0].receivedAt.Sub(job.sent))
 
-		o.addRepeats(j.runs, kills)
+		outcome.addRepeats(job.runs, kills)
 	}
-	return o
+	return outcome
 }
 
 // addRepeats counts the runs that follow a job's first.
@@ -263,12 +263,12 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 // leaseAge takes two consecutive runs of a job, and returns how old the first one's lease was when a leader was last
 // killed between them. killed is false if none was.
 func leaseAge(run, next jobRun, kills []kill) (age time.Duration, killed bool) {
-	for _, k := range kills {
+	for _, crash := range kills {
 		// The exact moments of a lease and a crash are unknown, so accept any kill that may lie between the leases.
-		mayFollowRun := k.exitedAt.After(run.requestedAt)
-		mayPrecedeNext := k.signaledAt.Before(next.receivedAt)
+		mayFollowRun := crash.exitedAt.After(run.requestedAt)
+		mayPrecedeNext := crash.signaledAt.Before(next.receivedAt)
 		if mayFollowRun && mayPrecedeNext {
-			age = max(0, k.signaledAt.Sub(run.receivedAt)) // The lease was at least this old.
+			age = max(0, crash.signaledAt.Sub(run.receivedAt)) // The lease was at least this old.
 			killed = true
 		}
 	}

@@ -39,33 +39,33 @@ type env struct {
 	idleCheckTime      time.Duration
 }
 
-// newEnv returns the environment for one run of the scenario s. It defines on fs the flags that all scenarios share,
-// with the defaults of s. Parsing fs then fills in the environment.
-func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
-	e := &env{stderr: stderr, report: report{Scenario: s.name, Title: s.title}}
+// newEnv returns the environment for one run of the scenario chosen. It defines on fs the flags that all scenarios share,
+// with the defaults of chosen. Parsing fs then fills in the environment.
+func newEnv(fs *flag.FlagSet, chosen scenario, stderr io.Writer) *env {
+	e := &env{stderr: stderr, report: report{Scenario: chosen.name, Title: chosen.title}}
 	fs.BoolVar(&e.json, "json", false, "print the report as JSON")
 	fs.StringVar(&e.sectionsFile, "markdown", "", "also replace the scenario's section in this Markdown `file`")
-	fs.StringVar(&e.Section, "section", s.name, "`name` of that section")
+	fs.StringVar(&e.Section, "section", chosen.name, "`name` of that section")
 	fs.Func("tables", "`numbers` of the tables to write to that section, from 1 and comma separated; all by default", func(list string) (err error) {
 		e.published, err = listOf(positive)(list)
 		return err
 	})
 
-	e.defineServerFlags(fs, s)
+	e.defineServerFlags(fs, chosen)
 
-	parsedVar(fs, &e.window, "seconds", fmt.Sprint(s.seconds), "length of each measured window", positiveSeconds)
-	parsedVar(fs, &e.warmUpTime, "warmup", fmt.Sprint(s.seconds/5), "seconds of load before each window", nonNegativeSeconds)
-	parsedVar(fs, &e.rounds, "turns", strconv.Itoa(s.rounds), "number of rounds in which each server is measured", positive)
+	parsedVar(fs, &e.window, "seconds", fmt.Sprint(chosen.seconds), "length of each measured window", positiveSeconds)
+	parsedVar(fs, &e.warmUpTime, "warmup", fmt.Sprint(chosen.seconds/5), "seconds of load before each window", nonNegativeSeconds)
+	parsedVar(fs, &e.rounds, "turns", strconv.Itoa(chosen.rounds), "number of rounds in which each server is measured", positive)
 	fs.DurationVar(&e.idleCheckTime, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
 	return e
 }
 
 // defineServerFlags defines the flags that select and configure the servers.
-func (e *env) defineServerFlags(fs *flag.FlagSet, s scenario) {
-	fs.StringVar(&e.servers, "servers", s.servers, serversUsage)
+func (e *env) defineServerFlags(fs *flag.FlagSet, chosen scenario) {
+	fs.StringVar(&e.servers, "servers", chosen.servers, serversUsage)
 	fs.Func("target", targetUsage, func(value string) error {
-		t, err := parseTarget(value)
-		e.externalTargets = append(e.externalTargets, t)
+		external, err := parseTarget(value)
+		e.externalTargets = append(e.externalTargets, external)
 		return err
 	})
 	fs.StringVar(&e.against, "against", "", "`server` that all others are compared with; by default, each is compared with those that have the same fsync guarantee")
@@ -73,35 +73,35 @@ func (e *env) defineServerFlags(fs *flag.FlagSet, s scenario) {
 	fs.StringVar(&e.before, "before", "", "`path` of another build of qserver, which is measured beside this one")
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
-	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.defaultFsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
+	parsedVar(fs, &e.fsyncDelay, "fsync-delay", chosen.defaultFsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
 }
 
 // positiveSeconds is like nonNegativeSeconds, but also rejects 0.
-func positiveSeconds(s string) (time.Duration, error) {
-	if f, err := strconv.ParseFloat(s, 64); err == nil && f == 0 {
+func positiveSeconds(text string) (time.Duration, error) {
+	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds == 0 {
 		return 0, errors.New("must be above 0")
 	}
-	return nonNegativeSeconds(s)
+	return nonNegativeSeconds(text)
 }
 
 // nonNegativeSeconds parses a duration that is written as a number of seconds, such as 0.5.
-func nonNegativeSeconds(s string) (time.Duration, error) {
-	f, err := strconv.ParseFloat(s, 64)
+func nonNegativeSeconds(text string) (time.Duration, error) {
+	seconds, err := strconv.ParseFloat(text, 64)
 	if err != nil {
 		return 0, err
 	}
-	if f < 0 {
+	if seconds < 0 {
 		return 0, errors.New("must be above 0")
 	}
-	return time.Duration(f * float64(time.Second)), nil
+	return time.Duration(seconds * float64(time.Second)), nil
 }
 
 // open creates the run's temporary directory, which the caller must remove. It records the machine and the command
 // line in the report.
-func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
+func (e *env) open(fs *flag.FlagSet, chosen scenario) (err error) {
 	// Fail early if the user has passed -fsync-delay and it cannot work here. A scenario that delays fsyncs by default
 	// makes this check later, because the selected measurements may not need the delay.
-	scenarioChecksDelay := s.defaultFsyncDelay != 0
+	scenarioChecksDelay := chosen.defaultFsyncDelay != 0
 	if !scenarioChecksDelay {
 		if err := e.checkFsyncDelay(); err != nil {
 			return err
@@ -113,7 +113,7 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	}
 
 	e.Machine = thisMachine(e.dir)
-	e.Command = e.commandToRepeat(fs, s)
+	e.Command = e.commandToRepeat(fs, chosen)
 
 	const maxBusyShare = 0.05
 	busyShare := measureCPUUse(e.idleCheckTime)
@@ -125,21 +125,21 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 }
 
 // commandToRepeat returns the run's command line, without the flags that concern only its output or this machine.
-func (e *env) commandToRepeat(fs *flag.FlagSet, s scenario) string {
+func (e *env) commandToRepeat(fs *flag.FlagSet, chosen scenario) string {
 	var command strings.Builder
-	command.WriteString("go run ./bench " + s.name)
-	fs.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}, f.Name) {
+	command.WriteString("go run ./bench " + chosen.name)
+	fs.Visit(func(option *flag.Flag) {
+		if slices.Contains([]string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}, option.Name) {
 			return
 		}
-		value := f.Value.String()
+		value := option.Value.String()
 		if value == "" || strings.Contains(value, " ") {
 			value = "'" + value + "'"
 		}
-		command.WriteString(" -" + f.Name + "=" + value)
+		command.WriteString(" -" + option.Name + "=" + value)
 	})
-	for _, t := range e.externalTargets {
-		command.WriteString(" -target " + t.externalSpec)
+	for _, external := range e.externalTargets {
+		command.WriteString(" -target " + external.externalSpec)
 	}
 	return command.String()
 }
@@ -177,16 +177,16 @@ func sleep(ctx context.Context, d time.Duration) error {
 }
 
 // fastestOf calls do the given number of times, and returns the duration of the fastest call.
-func fastestOf(times int, do func() error) (least time.Duration, err error) {
-	least = time.Hour
+func fastestOf(times int, do func() error) (fastest time.Duration, err error) {
+	fastest = time.Hour
 	for range times {
 		began := time.Now()
 		if err := do(); err != nil {
 			return 0, err
 		}
-		least = min(least, time.Since(began))
+		fastest = min(fastest, time.Since(began))
 	}
-	return least, nil
+	return fastest, nil
 }
 
 // parsedFlag is a flag.Value with a custom parser, so that an invalid value is rejected during flag parsing.
@@ -198,95 +198,95 @@ type parsedFlag[T any] struct {
 
 func (f *parsedFlag[T]) String() string { return f.text }
 
-func (f *parsedFlag[T]) Set(s string) (err error) {
-	f.text = s
-	*f.value, err = f.parse(s)
+func (f *parsedFlag[T]) Set(text string) (err error) {
+	f.text = text
+	*f.value, err = f.parse(text)
 	return err
 }
 
 // parsedVar defines a flag that parse converts. The default value is parsed too, and an invalid one panics.
-func parsedVar[T any](fs *flag.FlagSet, p *T, name, value, usage string, parse func(string) (T, error)) {
-	f := &parsedFlag[T]{value: p, parse: parse}
-	if err := f.Set(value); err != nil {
+func parsedVar[T any](fs *flag.FlagSet, dest *T, name, defaultText, usage string, parse func(string) (T, error)) {
+	option := &parsedFlag[T]{value: dest, parse: parse}
+	if err := option.Set(defaultText); err != nil {
 		panic("default of -" + name + ": " + err.Error())
 	}
-	fs.Var(f, name, usage)
+	fs.Var(option, name, usage)
 }
 
 // positiveVar adds a flag that is a whole number above 0.
-func positiveVar(fs *flag.FlagSet, p *int, name string, value int, usage string) {
-	parsedVar(fs, p, name, strconv.Itoa(value), usage, positive)
+func positiveVar(fs *flag.FlagSet, dest *int, name string, defaultValue int, usage string) {
+	parsedVar(fs, dest, name, strconv.Itoa(defaultValue), usage, positive)
 }
 
-func positive(s string) (int, error) {
-	n, err := strconv.Atoi(s)
-	if err != nil || n < 1 {
+func positive(text string) (int, error) {
+	number, err := strconv.Atoi(text)
+	if err != nil || number < 1 {
 		return 0, errors.New("expected a whole number above 0")
 	}
-	return n, nil
+	return number, nil
 }
 
-func positiveFloat(s string) (float64, error) {
-	f, err := strconv.ParseFloat(s, 64)
-	if err != nil || !(f > 0) {
+func positiveFloat(text string) (float64, error) {
+	number, err := strconv.ParseFloat(text, 64)
+	if err != nil || !(number > 0) {
 		return 0, errors.New("expected a number above 0")
 	}
-	return f, nil
+	return number, nil
 }
 
 // oneOf returns a parser that accepts only the given words.
 func oneOf(words ...string) func(string) (string, error) {
-	return func(s string) (string, error) {
-		if !slices.Contains(words, s) {
-			return "", fmt.Errorf("%q is not one of %s", s, strings.Join(words, ", "))
+	return func(text string) (string, error) {
+		if !slices.Contains(words, text) {
+			return "", fmt.Errorf("%q is not one of %s", text, strings.Join(words, ", "))
 		}
-		return s, nil
+		return text, nil
 	}
 }
 
 // listOf returns a parser for a comma-separated list. An empty string is an empty list.
 func listOf[T any](parse func(string) (T, error)) func(string) ([]T, error) {
-	return func(s string) (all []T, err error) {
-		for word := range strings.SplitSeq(s, ",") {
-			if s == "" {
+	return func(list string) (values []T, err error) {
+		for word := range strings.SplitSeq(list, ",") {
+			if list == "" {
 				break
 			}
-			one, err := parse(strings.TrimSpace(word))
+			value, err := parse(strings.TrimSpace(word))
 			if err != nil {
 				return nil, err
 			}
-			all = append(all, one)
+			values = append(values, value)
 		}
-		return all, nil
+		return values, nil
 	}
 }
 
 // withServers starts all servers, calls do, and stops them.
-func (e *env) withServers(ctx context.Context, all []target, do func(servers []*server) error, flags ...string) (err error) {
+func (e *env) withServers(ctx context.Context, targets []target, do func(servers []*server) error, flags ...string) (err error) {
 	var servers []*server
 	defer func() {
-		for _, s := range servers {
-			err = errors.Join(err, s.stop())
+		for _, srv := range servers {
+			err = errors.Join(err, srv.stop())
 		}
 	}()
-	fmt.Fprintf(e.stderr, "%s: %v\n", e.Scenario, all)
-	for _, t := range all {
-		s, err := t.start(ctx, e, flags...)
+	fmt.Fprintf(e.stderr, "%s: %v\n", e.Scenario, targets)
+	for _, t := range targets {
+		srv, err := t.start(ctx, e, flags...)
 		if err != nil {
 			return err
 		}
-		servers = append(servers, s)
+		servers = append(servers, srv)
 	}
 	return do(servers)
 }
 
 // withEachServer starts each selected server that filter accepts, calls do, and stops it before starting the next.
 func (e *env) withEachServer(ctx context.Context, filter func(target) bool, do func(s *server) error, flags ...string) error {
-	all, err := e.targets(filter)
+	targets, err := e.targets(filter)
 	if err != nil {
 		return err
 	}
-	for _, t := range all {
+	for _, t := range targets {
 		if err := e.withServers(ctx, []target{t}, func(s []*server) error { return do(s[0]) }, flags...); err != nil {
 			return fmt.Errorf("%v: %w", t, err)
 		}
@@ -294,27 +294,27 @@ func (e *env) withEachServer(ctx context.Context, filter func(target) bool, do f
 	return nil
 }
 
-// withLoads starts all servers, opens a load of n sessions on each, and calls do. If that succeeds, it drains and
+// withLoads starts all servers, opens a load of sessionCount sessions on each, and calls do. If that succeeds, it drains and
 // verifies the remaining messages. It always stops the servers.
-func (e *env) withLoads(ctx context.Context, all []target, n int, o loadOptions, do func(loads []*load) error) error {
-	return e.withServers(ctx, all, func(servers []*server) error {
+func (e *env) withLoads(ctx context.Context, targets []target, sessionCount int, options loadOptions, do func(loads []*load) error) error {
+	return e.withServers(ctx, targets, func(servers []*server) error {
 		var loads []*load
-		for _, s := range servers {
-			l, err := s.openLoad(ctx, n, o)
+		for _, srv := range servers {
+			workload, err := srv.openLoad(ctx, sessionCount, options)
 			if err != nil {
-				return fmt.Errorf("%v: %w", s, err)
+				return fmt.Errorf("%v: %w", srv, err)
 			}
-			defer l.close()
-			loads = append(loads, l)
+			defer workload.close()
+			loads = append(loads, workload)
 		}
 
 		if err := do(loads); err != nil {
 			return err
 		}
 
-		for _, l := range loads {
-			if err := l.drainAndCheck(ctx); err != nil {
-				return fmt.Errorf("%v: %w", l, err)
+		for _, workload := range loads {
+			if err := workload.drainAndCheck(ctx); err != nil {
+				return fmt.Errorf("%v: %w", workload, err)
 			}
 		}
 		return nil
@@ -323,14 +323,14 @@ func (e *env) withLoads(ctx context.Context, all []target, n int, o loadOptions,
 
 // inRounds calls do for every element once per round, and reverses the order after each round: A B C, C B A, A B C.
 // It stops at the first error.
-func inRounds[T any](rounds int, all []T, do func(i int, one T) error) error {
+func inRounds[T any](rounds int, elements []T, do func(i int, one T) error) error {
 	for round := range rounds {
-		for i := range all {
+		for i := range elements {
 			if round%2 == 1 {
-				i = len(all) - 1 - i
+				i = len(elements) - 1 - i
 			}
-			if err := do(i, all[i]); err != nil {
-				return fmt.Errorf("%v, turn %d: %w", all[i], round+1, err)
+			if err := do(i, elements[i]); err != nil {
+				return fmt.Errorf("%v, turn %d: %w", elements[i], round+1, err)
 			}
 		}
 	}
@@ -342,26 +342,26 @@ func inRounds[T any](rounds int, all []T, do func(i int, one T) error) error {
 func thisMachine(dir string) string {
 	raiseOpenFileLimit()
 
-	words := []string{fmt.Sprintf("%d cores", runtime.NumCPU())}
+	facts := []string{fmt.Sprintf("%d cores", runtime.NumCPU())}
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		_, rest, _ := strings.Cut(string(info), "model name")
 		model, _, _ := strings.Cut(rest, "\n")
-		words = append(words, strings.TrimLeft(model, "\t :"))
+		facts = append(facts, strings.TrimLeft(model, "\t :"))
 	}
 
 	kernel, _, _ := strings.Cut(firstLineOf("uname", "-r"), "-")
-	words = append(words, runtime.GOOS+"/"+runtime.GOARCH+" "+kernel)
+	facts = append(facts, runtime.GOOS+"/"+runtime.GOARCH+" "+kernel)
 	if runtime.GOOS == "linux" {
-		words = append(words, firstLineOf("findmnt", "-n", "-o", "FSTYPE", "-T", dir))
+		facts = append(facts, firstLineOf("findmnt", "-n", "-o", "FSTYPE", "-T", dir))
 	}
-	return strings.Join(append(words, runtime.Version()), ", ")
+	return strings.Join(append(facts, runtime.Version()), ", ")
 }
 
 func raiseOpenFileLimit() {
-	var files unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
-		files.Cur = files.Max
-		unix.Setrlimit(unix.RLIMIT_NOFILE, &files)
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
+		limit.Cur = limit.Max
+		unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
 	}
 }
 

@@ -48,19 +48,19 @@ type fleetJob struct {
 // A jobRun is one delivery: when its get was sent, and when the response arrived.
 type jobRun struct{ requestedAt, receivedAt time.Time }
 
-// startFleet starts one producer and o.workers workers, which reconnect to the next of the servers after an error. The
+// startFleet starts one producer and options.workers workers, which reconnect to the next of the servers after an error. The
 // caller must end them with the fleet's stop. To let the queue drain first, call stopProducing.
-func startFleet(ctx context.Context, servers members, o fleetOptions) *fleet {
-	f := &fleet{fleetOptions: o}
-	for _, s := range servers {
-		f.addresses = append(f.addresses, s.addr)
+func startFleet(ctx context.Context, servers members, options fleetOptions) *fleet {
+	f := &fleet{fleetOptions: options}
+	for _, srv := range servers {
+		f.addresses = append(f.addresses, srv.addr)
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	var producer, workers sync.WaitGroup
 	var enough atomic.Bool
 	producer.Go(func() { f.produce(ctx, &enough) })
-	for i := range o.workers {
+	for i := range options.workers {
 		workers.Go(func() { f.work(ctx, i) })
 	}
 
@@ -88,9 +88,9 @@ func (f *fleet) locked(do func()) {
 // busy. The others wait in a get, so a restart also interrupts waiting gets, and a job whose lease is lost is
 // redelivered at once.
 func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
-	c := &client.Roaming{Addresses: f.addresses}
+	conn := &client.Roaming{Addresses: f.addresses}
 	msg := newMessage(fleetJobBytes)
-	defer c.Disconnect()
+	defer conn.Disconnect()
 
 	for ctx.Err() == nil && !enough.Load() {
 		id, ok := f.addJobIfNeeded()
@@ -99,7 +99,7 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 			continue
 		}
 
-		stored := c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id))) })
+		stored := conn.Try(ctx, func() error { return conn.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id))) })
 		if stored {
 			f.locked(func() {
 				f.jobs[id].stored = true
@@ -122,8 +122,8 @@ func (f *fleet) addJobIfNeeded() (id int, ok bool) {
 
 // work leases, runs and acks jobs until ctx is canceled or a job is corrupt. It takes f.mu to record each run.
 func (f *fleet) work(ctx context.Context, worker int) {
-	c := &client.Roaming{Addresses: f.addresses, Next: worker} // Next spreads the workers over the servers.
-	defer c.Disconnect()
+	conn := &client.Roaming{Addresses: f.addresses, Next: worker} // Next spreads the workers over the servers.
+	defer conn.Disconnect()
 	expected := newMessage(fleetJobBytes) // to verify the bodies against
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
 
@@ -132,11 +132,11 @@ func (f *fleet) work(ctx context.Context, worker int) {
 		// The generation changes after each round of restarts. Reconnect then, as a redeployed worker would.
 		if current := f.generation.Load(); current != generation {
 			generation = current
-			c.Disconnect()
+			conn.Disconnect()
 		}
 
 		requestedAt := time.Now()
-		job, ok := f.leaseJob(ctx, c)
+		job, ok := f.leaseJob(ctx, conn)
 		if !ok {
 			continue
 		}
@@ -151,15 +151,15 @@ func (f *fleet) work(ctx context.Context, worker int) {
 		}
 
 		// Ack retries until some node responds.
-		reconnected := c.Ack(ctx, []byte(fleetQueue), job.Receipt)
+		reconnected := conn.Ack(ctx, []byte(fleetQueue), job.Receipt)
 		f.recordAck(id, isFirstRun, reconnected)
 	}
 }
 
 // leaseJob waits up to a second for a job, and reports whether it got one.
-func (f *fleet) leaseJob(ctx context.Context, c *client.Roaming) (job client.Leased, ok bool) {
-	answered := c.Try(ctx, func() (err error) {
-		job, err = c.Memcache().Lease([]byte(fleetQueue), time.Second, f.lease)
+func (f *fleet) leaseJob(ctx context.Context, conn *client.Roaming) (job client.Leased, ok bool) {
+	answered := conn.Try(ctx, func() (err error) {
+		job, err = conn.Memcache().Lease([]byte(fleetQueue), time.Second, f.lease)
 		return err
 	})
 	return job, answered && job.Body != nil
@@ -175,9 +175,9 @@ func (f *fleet) jobDuration(random *rand.Rand) time.Duration {
 func (f *fleet) recordAck(id int64, isFirstRun, reconnected bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	j := &f.jobs[id]
-	j.reconnected = j.reconnected || reconnected
-	if isFirstRun && j.stored {
+	job := &f.jobs[id]
+	job.reconnected = job.reconnected || reconnected
+	if isFirstRun && job.stored {
 		f.pending--
 	}
 }

@@ -87,8 +87,8 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	}
 
 	err = e.withServers(ctx, targets, func(servers []*server) error {
-		return inRounds(e.rounds, servers, func(i int, s *server) error {
-			highestRate, runs, err := f.measureRound(ctx, e, s, msg)
+		return inRounds(e.rounds, servers, func(i int, srv *server) error {
+			highestRate, runs, err := f.measureRound(ctx, e, srv, msg)
 			if err != nil {
 				return err
 			}
@@ -117,10 +117,10 @@ func (f *flowRun) canMeasure(t target) bool {
 
 // measureRound measures one server once: first its highest throughput, and then its latencies in a run at each of
 // -rates, such as "10000" per second or "25%" of the highest. highestRate is 0 with -highest=false.
-func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *message) (highestRate rate, runs runsByRate, err error) {
+func (f *flowRun) measureRound(ctx context.Context, e *env, srv *server, msg *message) (highestRate rate, runs runsByRate, err error) {
 	sharedQueue := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
 	if f.withHighest {
-		if highestRate, err = f.measureHighestRate(ctx, e, s, sharedQueue); err != nil {
+		if highestRate, err = f.measureHighestRate(ctx, e, srv, sharedQueue); err != nil {
 			return 0, nil, fmt.Errorf("highest rate: %w", err)
 		}
 	}
@@ -128,7 +128,7 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 	runs = make(runsByRate)
 	for _, rateSpec := range f.rateSpecs {
 		perSecond := offeredRate(rateSpec, highestRate)
-		run, err := f.runAtRate(ctx, e, s, rateSpec, perSecond, f.consumers, sharedQueue)
+		run, err := f.runAtRate(ctx, e, srv, rateSpec, perSecond, f.consumers, sharedQueue)
 		if err != nil {
 			return 0, nil, err
 		}
@@ -139,12 +139,12 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 	if f.ownQueueConsumers == 0 {
 		return highestRate, runs, nil
 	}
-	if s.protocol == "rabbitmq" {
-		e.note("%s is left out of -many: its client uses one queue per connection", s.name)
+	if srv.protocol == "rabbitmq" {
+		e.note("%s is left out of -many: its client uses one queue per connection", srv.name)
 		return highestRate, runs, nil
 	}
 	ownQueues := loadOptions{layout: manyQueues, queues: f.ownQueueConsumers, queue: "many", msg: msg, senders: f.producers}
-	run, err := f.runAtRate(ctx, e, s, ownQueuesLabel, f.ownQueueRate, f.ownQueueConsumers, ownQueues)
+	run, err := f.runAtRate(ctx, e, srv, ownQueuesLabel, f.ownQueueRate, f.ownQueueConsumers, ownQueues)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -152,15 +152,15 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, s *server, msg *mess
 	return highestRate, runs, nil
 }
 
-// runAtRate sends messages through s at a fixed rate, and returns the finished run. label names the run in its error.
-func (f *flowRun) runAtRate(ctx context.Context, e *env, s *server, label string, perSecond float64, consumers int, o loadOptions) (*openLoop, error) {
-	l, err := s.openLoad(ctx, f.producers+consumers, o)
+// runAtRate sends messages through srv at a fixed rate, and returns the finished run. label names the run in its error.
+func (f *flowRun) runAtRate(ctx context.Context, e *env, srv *server, label string, perSecond float64, consumers int, options loadOptions) (*openLoop, error) {
+	workload, err := srv.openLoad(ctx, f.producers+consumers, options)
 	if err != nil {
 		return nil, err
 	}
-	defer l.close()
+	defer workload.close()
 
-	loop := l.newOpenLoop(e, f.takeOptions, perSecond)
+	loop := workload.newOpenLoop(e, f.takeOptions, perSecond)
 	if err := loop.run(ctx); err != nil {
 		return nil, fmt.Errorf("%s: %w", label, err)
 	}
@@ -170,9 +170,9 @@ func (f *flowRun) runAtRate(ctx context.Context, e *env, s *server, label string
 // offeredRate converts an entry of -rates to messages per second. The entry is such a number, as in "10000", or a share
 // of the highest throughput, as in "25%".
 func offeredRate(rateSpec string, highest rate) float64 {
-	number, percent := strings.CutSuffix(rateSpec, "%")
+	number, isPercent := strings.CutSuffix(rateSpec, "%")
 	perSecond, _ := positiveFloat(number) // The flag's parser has validated it.
-	if percent {
+	if isPercent {
 		perSecond *= float64(highest) / 100
 	}
 	return perSecond
@@ -203,11 +203,11 @@ type inSeconds float64
 
 func (t inSeconds) String() string { return duration(t * inSeconds(time.Second)).String() }
 
-// addCPUTable writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
-func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, runsByServer []runsByRate) {
+// addCPUTable writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that compared compares.
+func (f *flowRun) addCPUTable(e *env, caption string, compared *comparison, runsByServer []runsByRate) {
 	var rows [][]any
 	for _, rateSpec := range f.rateSpecs {
-		for _, row := range comparisonRows(c, runsByServer, rateSpec, (*openLoop).cpuPerMessage) {
+		for _, row := range comparisonRows(compared, runsByServer, rateSpec, (*openLoop).cpuPerMessage) {
 			rows = append(rows, append([]any{rateSpec}, row...))
 		}
 	}
@@ -218,21 +218,21 @@ func (f *flowRun) addCPUTable(e *env, caption string, c *comparison, runsByServe
 
 // cpuPerMessage returns the servers' CPU time per completed message, or 0 if it is unknown.
 func (o *openLoop) cpuPerMessage() time.Duration {
-	through := o.completed.Load()
-	if through == 0 {
+	completed := o.completed.Load()
+	if completed == 0 {
 		return 0
 	}
-	return o.cpuTime / time.Duration(through)
+	return o.cpuTime / time.Duration(completed)
 }
 
 // addP99Table writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
-func (f *flowRun) addP99Table(e *env, caption string, c *comparison, runsByServer []runsByRate) {
+func (f *flowRun) addP99Table(e *env, caption string, compared *comparison, runsByServer []runsByRate) {
 	var rows [][]any
 	for _, rateSpec := range f.rateSpecs {
-		for _, row := range comparisonRows(c, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.startLatency.percentile(99) }) {
+		for _, row := range comparisonRows(compared, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.startLatency.percentile(99) }) {
 			rows = append(rows, append([]any{rateSpec, "end to end"}, row...))
 		}
-		for _, row := range comparisonRows(c, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.setLatency.percentile(99) }) {
+		for _, row := range comparisonRows(compared, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.setLatency.percentile(99) }) {
 			rows = append(rows, append([]any{rateSpec, "set response"}, row...))
 		}
 	}
@@ -242,12 +242,12 @@ func (f *flowRun) addP99Table(e *env, caption string, c *comparison, runsByServe
 }
 
 // comparisonRows returns table rows that compare the servers by one metric, such as the p99 latency, in their runs at
-// the rate rateSpec. runsByServer is in the order of c.targets. A row has four cells: a server, the median and range of
+// the rate rateSpec. runsByServer is in the order of compared.targets. A row has four cells: a server, the median and range of
 // its metric, the server that it is compared with, and the ratio between them.
-func comparisonRows(c *comparison, runsByServer []runsByRate, rateSpec string, metric func(*openLoop) time.Duration) (rows [][]any) {
+func comparisonRows(compared *comparison, runsByServer []runsByRate, rateSpec string, metric func(*openLoop) time.Duration) (rows [][]any) {
 	// Leave out a server whose metric is unknown (0) in any run.
 	valuesByServer := make(map[string][]inSeconds)
-	for i, server := range c.targets {
+	for i, server := range compared.targets {
 		var values []inSeconds
 		for _, run := range runsByServer[i][rateSpec] {
 			values = append(values, inSeconds(metric(run).Seconds()))
@@ -257,39 +257,39 @@ func comparisonRows(c *comparison, runsByServer []runsByRate, rateSpec string, m
 		}
 	}
 
-	for _, server := range c.targets {
+	for _, server := range compared.targets {
 		if valuesByServer[server.name] != nil {
-			rows = append(rows, c.figureRows(server.name, valuesByServer)...)
+			rows = append(rows, compared.figureRows(server.name, valuesByServer)...)
 		}
 	}
 	return rows
 }
 
 // figureRows returns a row for each comparison of the named server, or else a single row without a ratio.
-func (c *comparison) figureRows(name string, figures map[string][]inSeconds) (rows [][]any) {
-	own := figures[name]
-	for _, p := range c.pairs {
-		if p.ours == name && figures[p.theirs] != nil {
-			rows = append(rows, []any{name, spreadOf(own), p.theirs, ratios(own, figures[p.theirs])})
+func (c *comparison) figureRows(name string, figuresByServer map[string][]inSeconds) (rows [][]any) {
+	ours := figuresByServer[name]
+	for _, pair := range c.pairs {
+		if pair.ours == name && figuresByServer[pair.theirs] != nil {
+			rows = append(rows, []any{name, spreadOf(ours), pair.theirs, ratios(ours, figuresByServer[pair.theirs])})
 		}
 	}
 	if len(rows) == 0 {
-		return [][]any{{name, spreadOf(own), nil, nil}}
+		return [][]any{{name, spreadOf(ours), nil, nil}}
 	}
 	return rows
 }
 
 // measureHighestRate returns the end-to-end throughput while producers enqueue as fast as they can.
-func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o loadOptions) (rate, error) {
-	l, err := s.openLoad(ctx, f.producers+f.consumers, o)
+func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, options loadOptions) (rate, error) {
+	workload, err := s.openLoad(ctx, f.producers+f.consumers, options)
 	if err != nil {
 		return 0, err
 	}
-	defer l.close()
+	defer workload.close()
 
 	// This semaphore limits how far the producers get ahead of the consumers.
 	inFlight := make(chan struct{}, f.outstanding)
-	both, _, err := l.runClosedLoop(ctx, e, l.sessions, func(s *session) (int64, error) {
+	combinedRate, _, err := workload.runClosedLoop(ctx, e, workload.sessions, func(s *session) (int64, error) {
 		if s.index < f.producers {
 			return f.produceOne(s, inFlight)
 		}
@@ -298,23 +298,23 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, o l
 	if err != nil {
 		return 0, err
 	}
-	return both / 2, l.drainAndCheck(ctx) // Each message was counted by both its producer and its consumer.
+	return combinedRate / 2, workload.drainAndCheck(ctx) // Each message was counted by both its producer and its consumer.
 }
 
 // produceOne takes a slot of inFlight and stores a message. It returns 1, or 0 once the measurement has ended.
-func (f *flowRun) produceOne(s *session, inFlight chan<- struct{}) (int64, error) {
+func (f *flowRun) produceOne(sess *session, inFlight chan<- struct{}) (int64, error) {
 	select {
 	case inFlight <- struct{}{}:
-		return enqueueOne(s)
-	case <-s.load.stopped:
+		return enqueueOne(sess)
+	case <-sess.load.stopped:
 		return 0, nil
 	}
 }
 
 // consumeOne waits for a message and frees its slot of inFlight. It returns 1, or 0 once the measurement has ended.
-func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error) {
-	for !s.load.stop.Load() {
-		id, err := f.takeOptions.getOne(s, s.currentKey)
+func (f *flowRun) consumeOne(sess *session, inFlight <-chan struct{}) (int64, error) {
+	for !sess.load.stop.Load() {
+		id, err := f.takeOptions.getOne(sess, sess.currentKey)
 		if err != nil {
 			return 0, err
 		}
@@ -326,7 +326,7 @@ func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error
 		if f.takeOptions.mode == "close/open" {
 			return 1, nil // The next get acks the message.
 		}
-		return 1, s.ack(s.currentKey)
+		return 1, sess.ack(sess.currentKey)
 	}
 	return 0, nil
 }
@@ -335,27 +335,27 @@ func (f *flowRun) consumeOne(s *session, inFlight <-chan struct{}) (int64, error
 // time until a consumer had the message, and the time until its set was acknowledged. runsByServer[i] holds the runs of
 // server targets[i] by rate. They must have ended, because their histograms are read without locking.
 func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []runsByRate, rates []string) {
-	t := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
-	for i, c := range targets {
+	results := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
+	for i, srv := range targets {
 		for _, rateSpec := range rates {
 			if rounds := runsByServer[i][rateSpec]; len(rounds) > 0 {
-				addMergedLatencyRows(t, c.name, rounds)
+				addMergedLatencyRows(results, srv.name, rounds)
 			}
 		}
 	}
 }
 
-// addMergedLatencyRows merges the rounds of the named server at one rate, and adds their two rows to t.
-func addMergedLatencyRows(t *table, name string, rounds []*openLoop) {
-	var wanted, through []rate
+// addMergedLatencyRows merges the rounds of the named server at one rate, and adds their two rows to results.
+func addMergedLatencyRows(results *table, name string, rounds []*openLoop) {
+	var wanted, achieved []rate
 	started, stored := newLatencies(), newLatencies()
-	for _, o := range rounds {
-		wanted = append(wanted, rate(o.perSecond))
-		through = append(through, rate(float64(o.completed.Load())/o.window.Seconds()))
-		started.histogram.Merge(o.startLatency.histogram)
-		stored.histogram.Merge(o.setLatency.histogram)
+	for _, round := range rounds {
+		wanted = append(wanted, rate(round.perSecond))
+		achieved = append(achieved, rate(float64(round.completed.Load())/round.window.Seconds()))
+		started.histogram.Merge(round.startLatency.histogram)
+		stored.histogram.Merge(round.setLatency.histogram)
 	}
 
-	t.row(append([]any{name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)
-	t.row(append([]any{name, spreadOf(wanted).Median, spreadOf(through).Median, "set response"}, stored.percentiles()...)...)
+	results.row(append([]any{name, spreadOf(wanted).Median, spreadOf(achieved).Median, "end to end"}, started.percentiles()...)...)
+	results.row(append([]any{name, spreadOf(wanted).Median, spreadOf(achieved).Median, "set response"}, stored.percentiles()...)...)
 }

@@ -76,17 +76,17 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 	},
 }
 
-// hold makes the session other reserve the oldest message, and then enqueues and acks n more.
-func hold(l *load, other *session, n int64) error {
-	first := l.sessions[0]
+// hold makes the session other reserve the oldest message, and then enqueues and acks ackCount more.
+func hold(workload *load, holder *session, ackCount int64) error {
+	first := workload.sessions[0]
 	if _, err := enqueueOne(first); err != nil {
 		return err
 	}
-	if id, err := other.get(other.currentKey, noWait); err != nil || id < 0 {
+	if id, err := holder.get(holder.currentKey, noWait); err != nil || id < 0 {
 		return errors.Join(err, errMissing)
 	}
-	for ; n > 0; n -= 10_000 {
-		if err := errors.Join(first.fill(min(n, 10_000)), first.drain()); err != nil {
+	for ; ackCount > 0; ackCount -= 10_000 {
+		if err := errors.Join(first.fill(min(ackCount, 10_000)), first.drain()); err != nil {
 			return err
 		}
 	}
@@ -115,15 +115,15 @@ func (axis growAxis) measure(ctx context.Context, e *env, results *table, subjec
 	instances := slices.Repeat([]target{subject}, len(axis.sizes))
 	return e.withServers(ctx, instances, func(servers []*server) error {
 		var points []*growPoint
-		for i, s := range servers {
+		for i, srv := range servers {
 			size := axis.sizes[i]
-			l, err := axis.openLoad(ctx, s, size, workers, msg)
+			workload, err := axis.openLoad(ctx, srv, size, workers, msg)
 			if err != nil {
 				return err
 			}
-			defer l.close()
+			defer workload.close()
 
-			point, err := axis.growTo(l, size)
+			point, err := axis.growTo(workload, size)
 			if err != nil {
 				return err
 			}
@@ -150,24 +150,24 @@ func (axis growAxis) measure(ctx context.Context, e *env, results *table, subjec
 	})
 }
 
-// openLoad opens the sessions that are measured at size n, and a spare one after them.
-func (a growAxis) openLoad(ctx context.Context, s *server, n, workers int, msg *message) (*load, error) {
+// openLoad opens the sessions that are measured at size axisSize, and a spare one after them.
+func (a growAxis) openLoad(ctx context.Context, srv *server, axisSize, workers int, msg *message) (*load, error) {
 	senders := workers
 	if a.name == "connections" {
-		senders = n
+		senders = axisSize
 	}
-	return s.openLoad(ctx, senders+1, loadOptions{layout: a.layout, queues: n, queue: "grow", msg: msg, senders: senders})
+	return srv.openLoad(ctx, senders+1, loadOptions{layout: a.layout, queues: axisSize, queue: "grow", msg: msg, senders: senders})
 }
 
-// growTo brings the server of l to size n, and returns the point to measure.
-func (a growAxis) growTo(l *load, n int) (*growPoint, error) {
+// growTo brings the server of workload to size axisSize, and returns the point to measure.
+func (a growAxis) growTo(workload *load, axisSize int) (*growPoint, error) {
 	// The spare session is not measured, so setUp can use it to hold a message.
-	spare := l.sessions[len(l.sessions)-1]
-	g := &growPoint{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
-	if err := a.setUp(l, spare, int64(n)); err != nil {
-		return nil, fmt.Errorf("fill %d: %w", n, err)
+	spare := workload.sessions[len(workload.sessions)-1]
+	point := &growPoint{load: workload, n: axisSize, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
+	if err := a.setUp(workload, spare, int64(axisSize)); err != nil {
+		return nil, fmt.Errorf("fill %d: %w", axisSize, err)
 	}
-	return g, nil
+	return point, nil
 }
 
 // partsFor divides the axis into parts whose sizes can be measured side by side. An external server exists only once, so
@@ -178,9 +178,9 @@ func (a growAxis) partsFor(t target) []growAxis {
 	}
 
 	var parts []growAxis
-	for _, n := range a.sizes {
+	for _, axisSize := range a.sizes {
 		part := a
-		part.sizes = []int{n}
+		part.sizes = []int{axisSize}
 		parts = append(parts, part)
 	}
 	return parts
@@ -191,8 +191,8 @@ func (a growAxis) partsFor(t target) []growAxis {
 func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error {
 	// Worker i rotates through the sessions i, i+workers, i+2*workers and so on.
 	sessionsByWorker := make([][]*session, workers)
-	for i, s := range g.sessions[:g.senders] { // The spare session after the senders is not measured.
-		sessionsByWorker[i%workers] = append(sessionsByWorker[i%workers], s)
+	for i, sess := range g.sessions[:g.senders] { // The spare session after the senders is not measured.
+		sessionsByWorker[i%workers] = append(sessionsByWorker[i%workers], sess)
 	}
 
 	round := growRound{sets: newLatencies(), gets: newLatencies(), getDeletes: newLatencies()}
@@ -220,15 +220,15 @@ type growRound struct{ sets, gets, getDeletes *latencies }
 
 // timeMessage enqueues a message, gets one and deletes it with an ack, and records the latencies. It returns the number
 // of messages enqueued, which is 1 even if a later step fails.
-func (r growRound) timeMessage(s *session) (int64, error) {
+func (r growRound) timeMessage(sess *session) (int64, error) {
 	began := time.Now()
-	if _, err := enqueueOne(s); err != nil {
+	if _, err := enqueueOne(sess); err != nil {
 		return 0, err
 	}
 
 	enqueuedAt := time.Now()
-	key := s.key(s.lastSequence())
-	id, err := s.get(key, noWait)
+	key := sess.key(sess.lastSequence())
+	id, err := sess.get(key, noWait)
 	if err != nil {
 		return 1, err
 	}
@@ -237,7 +237,7 @@ func (r growRound) timeMessage(s *session) (int64, error) {
 	}
 
 	receivedAt := time.Now()
-	if err := s.ack(key); err != nil {
+	if err := sess.ack(key); err != nil {
 		return 1, err
 	}
 
@@ -250,20 +250,20 @@ func (r growRound) timeMessage(s *session) (int64, error) {
 // addRound adds the latencies and rates of a finished round to the results.
 func (g *growPoint) addRound(round growRound, workers int) error {
 	// The operations were interleaved, so derive each one's rate from its mean latency.
-	for i, l := range []*latencies{growSet: round.sets, growGet: round.gets, growGetDelete: round.getDeletes} {
-		if l.count() == 0 {
+	for op, times := range []*latencies{growSet: round.sets, growGet: round.gets, growGetDelete: round.getDeletes} {
+		if times.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}
-		g.times[i].histogram.Merge(l.histogram)
-		g.rates[i] = append(g.rates[i], rate(float64(workers)*float64(time.Second)/l.histogram.Mean()))
+		g.times[op].histogram.Merge(times.histogram)
+		g.rates[op] = append(g.rates[op], rate(float64(workers)*float64(time.Second)/times.histogram.Mean()))
 	}
 	return nil
 }
 
-// reportAndVerify adds a row to t with the results at size g.n, such as a backlog of that many messages. It then drains
+// reportAndVerify adds a row to results with the results at size g.n, such as a backlog of that many messages. It then drains
 // and verifies the remaining messages, or only checks their count if there are more than drainLimit. baseline holds the
 // results at the first size, for comparison.
-func (g *growPoint) reportAndVerify(ctx context.Context, t *table, axis growAxis, baseline *growPoint,
+func (g *growPoint) reportAndVerify(ctx context.Context, results *table, axis growAxis, baseline *growPoint,
 	drainLimit int64) error {
 	var targetRatio, rss, onDisk any // A nil cell stays empty.
 	if text := axis.targetBySize[g.n]; text != "" && g.isQserver {
@@ -282,7 +282,7 @@ func (g *growPoint) reportAndVerify(ctx context.Context, t *table, axis growAxis
 	perSecond := func(op int) any { return spreadOf(g.rates[op]) }
 	p99 := func(op int) any { return duration(g.times[op].percentile(99)) }
 	vsBaseline := func(op int) any { return ratios(g.rates[op], baseline.rates[op]) }
-	t.row(
+	results.row(
 		g.name, count(g.n),
 		perSecond(growSet), p99(growSet),
 		perSecond(growGet), p99(growGet),
@@ -314,24 +314,24 @@ func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error
 }
 
 // awaitIdle waits up to a minute for the servers to become idle, because they may still be writing files after a fill.
-func (e *env) awaitIdle(ctx context.Context, all []*server) error {
+func (e *env) awaitIdle(ctx context.Context, servers []*server) error {
 	const (
 		interval   = 300 * time.Millisecond
 		maxIdleCPU = interval / 20
 		limit      = time.Minute
 	)
-	last := make([]time.Duration, len(all))
+	previousCPU := make([]time.Duration, len(servers))
 	for began := time.Now(); time.Since(began) < limit; {
 		busy := false
-		for i, s := range all {
-			if s.proc == nil {
+		for i, srv := range servers {
+			if srv.proc == nil {
 				continue
 			}
-			now, err := s.proc.cpu()
-			if err == nil && now-last[i] > maxIdleCPU {
+			currentCPU, err := srv.proc.cpu()
+			if err == nil && currentCPU-previousCPU[i] > maxIdleCPU {
 				busy = true
 			}
-			last[i] = now
+			previousCPU[i] = currentCPU
 		}
 
 		if !busy {

@@ -22,22 +22,22 @@ func readCPUTimes() cpuTimes {
 // parseCPUTimes parses the first line of /proc/stat, whose fields after "cpu" are numbers of ticks:
 //
 //	cpu user nice system idle iowait irq softirq steal guest guest_nice
-func parseCPUTimes(stat string) (t cpuTimes) {
+func parseCPUTimes(stat string) (times cpuTimes) {
 	const idleField, iowaitField, stealField = 4, 5, 8
 
 	line, _, _ := strings.Cut(stat, "\n")
 	for i, word := range strings.Fields(line) {
-		n, _ := strconv.ParseInt(word, 10, 64) // 0 for the name of the line
-		t.total += n
+		ticks, _ := strconv.ParseInt(word, 10, 64) // 0 for the name of the line
+		times.total += ticks
 		switch i {
 		case idleField, iowaitField:
-			t.idle += n
+			times.idle += ticks
 		case stealField:
-			t.steal = n
-			return t // the guest times that follow are part of the user times
+			times.steal = ticks
+			return times // the guest times that follow are part of the user times
 		}
 	}
-	return t
+	return times
 }
 
 // since returns the shares of the CPU time after before that were not idle, and that were stolen.
@@ -49,12 +49,12 @@ func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
 	return 1 - float64(t.idle-before.idle)/total, float64(t.steal-before.steal) / total
 }
 
-// measureCPUUse watches the machine for d, and returns the share of its CPU time that was in use.
-func measureCPUUse(d time.Duration) float64 {
+// measureCPUUse watches the machine for period, and returns the share of its CPU time that was in use.
+func measureCPUUse(period time.Duration) float64 {
 	before := readCPUTimes()
-	time.Sleep(d)
-	share, _ := readCPUTimes().since(before)
-	return share
+	time.Sleep(period)
+	busyShare, _ := readCPUTimes().since(before)
+	return busyShare
 }
 
 // watchSteal samples the steal time, which is the CPU time that the host of a virtual machine gives to other guests.

@@ -29,40 +29,40 @@ only, all block on -queues queues, and one message is enqueued for each. Target:
 	},
 }
 
-// idle measures the memory and CPU time that n inactive connections cost a server. It adds a row to t for the server
+// idle measures the memory and CPU time that connections inactive connections cost a server. It adds a row to results for the server
 // without connections, one with idle connections and, for qserver, one with all of them blocked in a get.
-func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOptions) error {
+func (s *server) idle(ctx context.Context, e *env, results *table, connections int, options loadOptions) error {
 	empty, err := s.proc.memory()
 	if err != nil {
 		return err
 	}
 
-	w := &idleWatch{env: e, server: s, table: t, connections: n, emptyRSS: empty.RSS}
-	if err := w.measure(ctx, noConnections, noGoal); err != nil {
+	watch := &idleWatch{env: e, server: s, table: results, connections: connections, emptyRSS: empty.RSS}
+	if err := watch.measure(ctx, noConnections, noGoal); err != nil {
 		return err
 	}
 
 	// The first session is an extra one, which enqueues at the end.
-	l, err := s.openLoad(ctx, n+1, o)
+	workload, err := s.openLoad(ctx, connections+1, options)
 	if err != nil {
 		return err
 	}
-	defer l.close()
+	defer workload.close()
 
 	// Measure connections that have served a request, not just been accepted.
-	if err := l.warmUpWithEmptyGets(); err != nil {
+	if err := workload.warmUpWithEmptyGets(); err != nil {
 		return err
 	}
 
 	const memoryGoal = "RSS under 80 MB (76.3 MiB) at 10,000" // printed beside the result
-	if err := w.measure(ctx, fmt.Sprintf("%s idle", count(n)), memoryGoal); err != nil {
+	if err := watch.measure(ctx, fmt.Sprintf("%s idle", count(connections)), memoryGoal); err != nil {
 		return err
 	}
 	if !s.isQserver {
 		return nil
 	}
 
-	return w.measureWaiting(ctx, l)
+	return watch.measureWaiting(ctx, workload)
 }
 
 // warmUpWithEmptyGets uses each session once, for a get that must find no message.
@@ -90,27 +90,27 @@ type idleWatch struct {
 // measure lets the server settle, and then adds a row with its CPU and memory usage. connectionState is noConnections
 // or a description such as "10,000 idle". memoryTarget is the goal to print beside qserver's result, or noGoal.
 func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryTarget any) error {
-	s := w.server
+	srv := w.server
 	if err := sleep(ctx, w.env.warmUpTime); err != nil {
 		return err
 	}
-	cpu, err := s.proc.coreShareDuring(ctx, w.env.window)
+	cpu, err := srv.proc.coreShareDuring(ctx, w.env.window)
 	if err != nil {
 		return err
 	}
-	m, err := s.proc.memory()
+	memoryUse, err := srv.proc.memory()
 	if err != nil {
 		return err
 	}
 
 	var bytesPerConnection any
 	if connectionState != noConnections {
-		bytesPerConnection = count(m.RSS-w.emptyRSS) / count(w.connections)
+		bytesPerConnection = count(memoryUse.RSS-w.emptyRSS) / count(w.connections)
 	}
-	if !s.isQserver {
+	if !srv.isQserver {
 		memoryTarget = noGoal
 	}
-	w.table.row(s.name, connectionState, m.RSS, m.Anon, bytesPerConnection, cpu, memoryTarget)
+	w.table.row(srv.name, connectionState, memoryUse.RSS, memoryUse.Anon, bytesPerConnection, cpu, memoryTarget)
 	return nil
 }
 
@@ -130,42 +130,42 @@ func (p *process) coreShareDuring(ctx context.Context, window time.Duration) (sh
 	return share(float64(after-before) / float64(window)), nil
 }
 
-// measureWaiting measures the server while the connections of l wait for messages, and checks that each then gets one.
-func (w *idleWatch) measureWaiting(ctx context.Context, l *load) error {
-	n := w.connections
+// measureWaiting measures the server while the connections of workload wait for messages, and checks that each then gets one.
+func (w *idleWatch) measureWaiting(ctx context.Context, workload *load) error {
+	connections := w.connections
 
-	// Block each of the n connections in a get.
+	// Block each of the connections connections in a get.
 	getsDone := make(chan error, 1)
 	getTimeout := w.env.window + 5*time.Minute // far longer than the measurement
-	go func() { getsDone <- l.awaitOneMessageEach(getTimeout) }()
+	go func() { getsDone <- workload.awaitOneMessageEach(getTimeout) }()
 
 	// abortGets ends the gets by closing their connections, and returns an error that says how many were served.
 	abortGets := func() error {
-		l.close()
-		incomplete := fmt.Errorf("%d of %d connections got their message", l.seen.received(), n)
+		workload.close()
+		incomplete := fmt.Errorf("%d of %d connections got their message", workload.seen.received(), connections)
 		return errors.Join(incomplete, <-getsDone)
 	}
 
 	const memoryTarget = "RSS under 100 MB (95.4 MiB) at 10,000" // printed beside the result
-	rowLabel := fmt.Sprintf("%s waiting", count(n))
+	rowLabel := fmt.Sprintf("%s waiting", count(connections))
 	if err := w.measure(ctx, rowLabel, memoryTarget); err != nil {
 		return errors.Join(err, abortGets())
 	}
 
 	// Enqueue a message for each connection.
-	if err := l.sessions[0].repeat(int64(n), enqueueOne); err != nil {
+	if err := workload.sessions[0].repeat(int64(connections), enqueueOne); err != nil {
 		return errors.Join(err, abortGets())
 	}
 
 	// Wait for the gets to finish. Give up after a second without progress.
 	for {
-		before := l.seen.received()
+		before := workload.seen.received()
 		select {
 		case err := <-getsDone:
-			return errors.Join(err, l.drainAndCheck(ctx))
+			return errors.Join(err, workload.drainAndCheck(ctx))
 		case <-time.After(time.Second):
 		}
-		if l.seen.received() == before {
+		if workload.seen.received() == before {
 			return abortGets()
 		}
 	}

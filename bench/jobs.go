@@ -164,8 +164,8 @@ func (j *jobsStep) runIfFeasible(ctx context.Context, e *env, t target) (passed 
 		return false, nil
 	}
 
-	err = e.withServers(ctx, []target{t}, func(s []*server) (err error) {
-		passed, err = j.run(ctx, e, s[0])
+	err = e.withServers(ctx, []target{t}, func(servers []*server) (err error) {
+		passed, err = j.run(ctx, e, servers[0])
 		return err
 	})
 	return passed, err
@@ -203,28 +203,28 @@ func (j *jobsStep) meanBusyWorkers() float64 { return float64(j.perSecond) * j.j
 // startLimit is the highest p99 start latency with which a step passes.
 const startLimit = time.Second
 
-// run sends j.perSecond jobs per second through s to the workers of j.workforce, and adds a row to j.steps. The
+// run sends j.perSecond jobs per second through srv to the workers of j.workforce, and adds a row to j.steps. The
 // measurement is divided into intervals, called frames. It has passed if, in every frame, 99% of the jobs started
 // within startLimit.
-func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err error) {
+func (j *jobsStep) run(ctx context.Context, e *env, srv *server) (passed bool, err error) {
 	const producers = 4
-	l, err := s.openLoad(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
+	workload, err := srv.openLoad(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
 	if err != nil {
 		return false, err
 	}
-	defer l.close()
+	defer workload.close()
 
-	loop := j.newLoop(ctx, e, l)
-	worst, err := loop.runCheckingFrames(ctx)
+	loop := j.newLoop(ctx, e, workload)
+	worstP99, err := loop.runCheckingFrames(ctx)
 
-	passed = worst <= startLimit
-	j.addRow(s, loop, worst, passed)
+	passed = worstP99 <= startLimit
+	j.addRow(srv, loop, worstP99, passed)
 	return passed, err
 }
 
-// newLoop returns a load generator that sends j.perSecond jobs per second over the connections of l.
-func (j *jobsStep) newLoop(ctx context.Context, e *env, l *load) *openLoop {
-	loop := l.newOpenLoop(e, takeOptions{mode: "wait", wait: j.wait}, float64(j.perSecond))
+// newLoop returns a load generator that sends j.perSecond jobs per second over the connections of workload.
+func (j *jobsStep) newLoop(ctx context.Context, e *env, workload *load) *openLoop {
+	loop := workload.newOpenLoop(e, takeOptions{mode: "wait", wait: j.wait}, float64(j.perSecond))
 
 	// Allow for slow jobs: the workers need time to get busy before the measurement, and to finish after it.
 	loop.warmUpTime += 2 * j.jobTime
@@ -255,12 +255,12 @@ func (o *openLoop) runCheckingFrames(ctx context.Context) (worstP99 time.Duratio
 }
 
 // addRow adds the step's outcome to j.steps. worstP99 is the highest p99 of its frames.
-func (j *jobsStep) addRow(s *server, loop *openLoop, worstP99 time.Duration, passed bool) {
+func (j *jobsStep) addRow(srv *server, loop *openLoop, worstP99 time.Duration, passed bool) {
 	verdict := "no"
 	if passed {
 		verdict = "yes"
 	}
-	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()),
+	j.steps.row(srv.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()),
 		duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
 		duration(loop.jobDuration.percentile(50)), duration(loop.jobDuration.percentile(99)), duration(worstP99), verdict)
 }
