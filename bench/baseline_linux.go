@@ -77,7 +77,9 @@ func preallocate(file *os.File) error {
 }
 
 func (s *baselineServer) watch(fd int) error {
-	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)}))
+	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)}
+	err := unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &event)
+	return os.NewSyscallError("epoll_ctl", err) // nil if err is nil
 }
 
 // serve is the server's event loop. Until ctx ends, it reads from all ready sockets, syncs the bodies that arrived, and
@@ -90,7 +92,8 @@ func (s *baselineServer) serve(ctx context.Context) error {
 		readyCount, err := unix.EpollWait(s.epoll, events, timeoutMS)
 		if errors.Is(err, unix.EINTR) {
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return os.NewSyscallError("epoll_wait", err)
 		}
 
@@ -113,12 +116,15 @@ func (s *baselineServer) serve(ctx context.Context) error {
 // read accepts a connection, or reads from one that is ready.
 func (s *baselineServer) read(fd int, input []byte) error {
 	if fd == s.listener {
-		fd, _, err := unix.Accept4(fd, unix.SOCK_CLOEXEC)
+		connFD, _, err := unix.Accept4(fd, unix.SOCK_CLOEXEC)
 		if err != nil {
 			return os.NewSyscallError("accept", err)
 		}
-		s.conns[fd] = &baselineConn{}
-		return errors.Join(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), s.watch(fd))
+
+		s.conns[connFD] = &baselineConn{}
+		noDelayErr := unix.SetsockoptInt(connFD, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
+		watchErr := s.watch(connFD)
+		return errors.Join(noDelayErr, watchErr)
 	}
 	bytesRead, _ := unix.Read(fd, input)
 	if bytesRead <= 0 {
@@ -149,8 +155,11 @@ func (s *baselineServer) sync() error {
 }
 
 func (s *baselineServer) reply(fd int) {
-	if conn := s.conns[fd]; conn != nil && len(conn.out) > 0 {
-		unix.Write(fd, conn.out) // This blocks until all is sent. The next read detects a disconnect.
-		conn.out = conn.out[:0]
+	conn := s.conns[fd]
+	if conn == nil || len(conn.out) == 0 {
+		return
 	}
+
+	unix.Write(fd, conn.out) // This blocks until all is sent. The next read detects a disconnect.
+	conn.out = conn.out[:0]
 }

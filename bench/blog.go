@@ -27,13 +27,18 @@ PHP-serialized array of 243 bytes, client flags 4) one by one, then gets and del
 With -php the client is PHP's Memcached. Then each server gets -backlog messages: rate, memory, disk, disk usage
 after the drain, and how long defrag takes.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		var n int
-		positiveVar(fs, &n, "n", 50_000, "messages")
+		var messages int
+		positiveVar(fs, &messages, "n", 50_000, "messages")
 		php := fs.Bool("php", false, "the client is PHP's Memcached")
 		backlog := fs.Uint("backlog", 100_000, "size of the backlog (the blog had 3,000,000); 0 skips it")
 		return func(ctx context.Context, e *env) error {
-			if err := runBlog(ctx, e, max(n/e.rounds, 1), *php); err != nil || *backlog == 0 {
+			perRound := max(messages/e.rounds, 1)
+			if err := runBlog(ctx, e, perRound, *php); err != nil {
 				return err
+			}
+
+			if *backlog == 0 {
+				return nil
 			}
 			return runBlogBacklog(ctx, e, int64(*backlog))
 		}
@@ -71,12 +76,14 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, perRound in
 		runRound = (*load).phpRound
 	}
 
-	setRates, dequeueRates = make([][]rate, len(targets)), make([][]rate, len(targets))
+	setRates = make([][]rate, len(targets))
+	dequeueRates = make([][]rate, len(targets))
 	const connections = 1
 	options := loadOptions{queue: "testkey", msg: blogMessage()}
 	err = e.withLoads(ctx, targets, connections, options, func(loads []*load) error {
+		warmUpMessages := min(perRound, 1000)
 		for _, workload := range loads {
-			if _, _, err := workload.sequentialRound(ctx, min(perRound, 1000)); err != nil { // a warm-up
+			if _, _, err := workload.sequentialRound(ctx, warmUpMessages); err != nil {
 				return fmt.Errorf("%v: %w", workload, err)
 			}
 		}
@@ -97,18 +104,20 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, perRound in
 
 // addBlogTables compares the servers' rates, from rounds of perRound messages, with the published ones.
 func addBlogTables(e *env, targets []target, perRound int, setRates, dequeueRates [][]rate) {
-	results := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(perRound*e.rounds), len(blogBody)),
-		"server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
+	caption := fmt.Sprintf("%s messages of %d bytes, operations per second", count(perRound*e.rounds), len(blogBody))
+	results := e.table(caption, "server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
 	results.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
 	for i, srv := range targets {
-		set, take := spreadOf(setRates[i]), spreadOf(dequeueRates[i])
+		set := spreadOf(setRates[i])
+		take := spreadOf(dequeueRates[i])
 		results.row(srv.name, set, ratio(set.Median/blogSet), take, ratio(take.Median/blogTake))
 	}
 
 	// Also compare the servers with each other.
+	const connections = 1
 	compared := e.newComparison(targets, "one connection")
-	compared.add("set", len(blogBody), 1, setRates)
-	compared.add("get+delete", len(blogBody), 1, dequeueRates)
+	compared.add("set", len(blogBody), connections, setRates)
+	compared.add("get+delete", len(blogBody), connections, dequeueRates)
 	compared.summary(e)
 }
 
@@ -143,7 +152,9 @@ func (l *load) phpRound(ctx context.Context, total int) (setSeconds, dequeueSeco
 	if err != nil {
 		return 0, 0, err
 	}
-	out, err := exec.CommandContext(ctx, "php", "-r", strings.TrimPrefix(blogScript, "<?php"), "--", host, port, strconv.Itoa(total)).CombinedOutput()
+	code := strings.TrimPrefix(blogScript, "<?php") // php -r takes code without the opening tag.
+	cmd := exec.CommandContext(ctx, "php", "-r", code, "--", host, port, strconv.Itoa(total))
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return 0, 0, fmt.Errorf("PHP's client: %w: %s", err, out)
 	}
@@ -156,7 +167,8 @@ func runBlogBacklog(ctx context.Context, e *env, backlogSize int64) error {
 	if _, err := e.targets(isSingleManaged); err != nil { // The report already names the servers that were left out.
 		return nil
 	}
-	results := e.table(fmt.Sprintf("a backlog of %s messages of %d bytes", count(backlogSize), len(blogBody)),
+	caption := fmt.Sprintf("a backlog of %s messages of %d bytes", count(backlogSize), len(blogBody))
+	results := e.table(caption,
 		"server", "set a second", "RSS", "anonymous", "on disk", "on disk when all was taken", "defrag", "on disk then")
 	results.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
 	return e.withEachServer(ctx, isSingleManaged, func(srv *server) error {
@@ -212,7 +224,8 @@ func (s *server) stopAndDefrag(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	began := time.Now()
-	if out, err := exec.CommandContext(ctx, s.proc.cmd.Path, "defrag", s.data).CombinedOutput(); err != nil {
+	defrag := exec.CommandContext(ctx, s.proc.cmd.Path, "defrag", s.data)
+	if out, err := defrag.CombinedOutput(); err != nil {
 		return 0, fmt.Errorf("defrag: %w: %s", err, out)
 	}
 	return time.Since(began), nil

@@ -20,8 +20,10 @@ type bystander struct {
 }
 
 func openBystander(ctx context.Context, srv *server, waits *latencies) (bystander, error) {
-	workload, err := srv.openLoad(ctx, 2*bystanderWorkers, loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers})
-	return bystander{workload, waits}, err
+	const connections = 2 * bystanderWorkers // one producer for each worker
+	options := loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers}
+	workload, err := srv.openLoad(ctx, connections, options)
+	return bystander{load: workload, waits: waits}, err
 }
 
 // during measures how much the callback `do` delays unrelated jobs. While the callback runs on a new goroutine, it
@@ -77,7 +79,9 @@ func reportBystanders(e *env, cases []*shapeCase) {
 		if redisIndex >= 0 && current.target.isQserver {
 			toRedis = ratiosOrNone(current.p99, cases[redisIndex].p99)
 		}
-		results.row(current.shape.name, count(current.n), current.target.name, spreadOf(current.p99), toRedis,
-			duration(current.bystander.percentile(99.9)), duration(current.bystander.percentile(100)))
+		p999 := duration(current.bystander.percentile(99.9))
+		slowest := duration(current.bystander.percentile(100))
+		results.row(current.shape.name, count(current.n), current.target.name,
+			spreadOf(current.p99), toRedis, p999, slowest)
 	}
 }

@@ -45,7 +45,8 @@ type claimRun struct {
 // batching. Worker counts are given as factors: 2 means twice as many workers as the rate keeps busy.
 func (c *claimRun) run(ctx context.Context, e *env) error {
 	targets, err := e.targets(func(t target) bool {
-		return isQueue(t) && t.protocol != "kestrel" && t.protocol != "tycoon"
+		excluded := t.protocol == "kestrel" || t.protocol == "tycoon"
+		return isQueue(t) && !excluded
 	})
 	if err != nil {
 		return err
@@ -142,8 +143,9 @@ func (c *claimRun) measureServer(ctx context.Context, e *env, srv *server, trial
 
 // roundUpWorkers rounds up to a whole number of workers, and at least one.
 func roundUpWorkers(workers float64) int {
-	const roundingError = 1e-9
-	return max(int(math.Ceil(workers-roundingError)), 1)
+	const roundingError = 1e-9 // so that 135.0000000001 gives 135, not 136
+	rounded := int(math.Ceil(workers - roundingError))
+	return max(rounded, 1)
 }
 
 // recordUnstartedJobs records the maximum latency for each job that was due in the window but never started.

@@ -84,8 +84,11 @@ func (l *load) startClosedLoop(sessions []*session, do operation) *closedLoop {
 func (c *closedLoop) work(sess *session, do operation) error {
 	for !c.load.stop.Load() {
 		handled, err := do(sess)
-		if err != nil || handled == 0 {
+		if err != nil {
 			return err
+		}
+		if handled == 0 {
+			return nil
 		}
 		sess.done.Add(handled)
 	}
@@ -169,7 +172,10 @@ func (l *load) remaining() (total int64) {
 
 // starved reports whether too few messages remain to fill every session's prefetch. Such sessions wait instead of ending the window,
 // which would understate the rate.
-func (l *load) starved() bool { return l.remaining() < l.prefetch()*int64(len(l.sessions)) }
+func (l *load) starved() bool {
+	totalPrefetch := l.prefetch() * int64(len(l.sessions))
+	return l.remaining() < totalPrefetch
+}
 
 // prefillQueues prepares the queues for a measurement. It drains them if they hold more than maxPerSession messages per
 // session. If the measured operation consumes messages, it then tops them up to l.prefillPerSession per session.

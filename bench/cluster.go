@@ -24,20 +24,25 @@ enqueue latency meanwhile. Every acknowledged message must survive. To measure a
 qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256 -ops set,take.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
-		var n int
-		parsedVar(fs, &parts, "parts", "idle,handover,failover,catchup", "what to measure", listOf(oneOf("idle", "handover", "failover", "retrying", "catchup")))
-		positiveVar(fs, &n, "n", 1_000_000, "messages that the follower misses")
+		var missedMessages int
+		parsedVar(fs, &parts, "parts", "idle,handover,failover,catchup", "what to measure",
+			listOf(oneOf("idle", "handover", "failover", "retrying", "catchup")))
+		positiveVar(fs, &missedMessages, "n", 1_000_000, "messages that the follower misses")
+
 		var retries retryOptions
-		parsedVar(fs, &retries.kinds, "retries", "plain,grouped,ordered", "kinds of retrying jobs: without groups, in 1,000 groups, or each in an ordered group",
-			listOf(oneOf(slices.Sorted(maps.Keys(enqueueOptionByKind))...)))
+		retryKinds := slices.Sorted(maps.Keys(enqueueOptionByKind))
+		parsedVar(fs, &retries.kinds, "retries", "plain,grouped,ordered",
+			"kinds of retrying jobs: without groups, in 1,000 groups, or each in an ordered group",
+			listOf(oneOf(retryKinds...)))
 		positiveVar(fs, &retries.jobs, "jobs", 100_000, "jobs that retry")
 		positiveVar(fs, &retries.backoffMS, "backoff-ms", 10_000, "longest random delay of a retry, in milliseconds")
 		return func(ctx context.Context, e *env) error {
-			return e.withEachServer(ctx, func(t target) bool { return t.isQserver && t.clustered }, func(s *server) error {
+			isQserverCluster := func(t target) bool { return t.isQserver && t.clustered }
+			return e.withEachServer(ctx, isQserverCluster, func(srv *server) error {
 				r := &clusterRun{
 					env:            e,
-					members:        append(members{s}, s.otherNodes...),
-					missedMessages: int64(n),
+					members:        append(members{srv}, srv.otherNodes...),
+					missedMessages: int64(missedMessages),
 					retries:        retries,
 					msg:            newMessage(200),
 				}
@@ -114,7 +119,8 @@ func (r *clusterRun) idle(ctx context.Context) error {
 		if node == leader {
 			role = "the leader"
 		}
-		r.figures.row("CPU time of "+role+" when idle, share of a core", share(float64(cpuAfter-cpuBefore[i])/float64(r.window)), "under 1 %")
+		coreShare := share(float64(cpuAfter-cpuBefore[i]) / float64(r.window))
+		r.figures.row("CPU time of "+role+" when idle, share of a core", coreShare, "under 1 %")
 	}
 	return nil
 }
@@ -218,11 +224,15 @@ func (r *clusterRun) rejoin(ctx context.Context, node *server) error {
 
 // addLatencyRows adds rows for the median, p90 and maximum of times. The arguments median and most are the targets to print.
 func (r *clusterRun) addLatencyRows(times *latencies, what string, medianGoal, maxGoal any) {
-	if samples := times.count(); samples > 0 {
-		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(samples)), duration(times.percentile(50)), medianGoal)
-		r.figures.row("the same, p90", duration(times.percentile(90)), noGoal)
-		r.figures.row("the same, maximum", duration(times.percentile(100)), maxGoal)
+	samples := times.count()
+	if samples <= 0 {
+		return
 	}
+
+	medianLabel := fmt.Sprintf("%s, median of %v", what, count(samples))
+	r.figures.row(medianLabel, duration(times.percentile(50)), medianGoal)
+	r.figures.row("the same, p90", duration(times.percentile(90)), noGoal)
+	r.figures.row("the same, maximum", duration(times.percentile(100)), maxGoal)
 }
 
 // runDisruptionRounds opens the given number of clients for a queue named part. Once per round, it passes them and the
@@ -247,7 +257,8 @@ func (r *clusterRun) runDisruptionRounds(ctx context.Context, part string, produ
 		if err := disrupt(leader, producers); err != nil {
 			return fmt.Errorf("turn %d: %w", round+1, err)
 		}
-		if done := round + 1; done%10 == 0 && done < r.rounds {
+		const roundsPerProgressLine = 10
+		if done := round + 1; done%roundsPerProgressLine == 0 && done < r.rounds {
 			fmt.Fprintf(r.stderr, "cluster: %s %d of %d\n", part, done, r.rounds)
 		}
 	}
@@ -274,7 +285,8 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	producers, err := leader.openProducers(ctx, catchUpClients, loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg})
+	options := loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg}
+	producers, err := leader.openProducers(ctx, catchUpClients, options)
 	if err != nil {
 		return err
 	}
@@ -345,11 +357,16 @@ func (r *clusterRun) timeCatchUp(ctx context.Context, producers *producerPool, l
 
 // addCatchUpRows adds rows for the duration of a catch-up, and for how much it slowed down enqueues.
 func (r *clusterRun) addCatchUpRows(result catchUpResult) {
-	before, meanwhile := result.before.percentile(99), result.meanwhile.percentile(99)
+	before := result.before.percentile(99)
+	meanwhile := result.meanwhile.percentile(99)
 	slowdown := float64(meanwhile) / float64(before)
-	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages)), duration(result.took), "under 10 s")
+
+	catchUpLabel := fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.missedMessages))
+	r.figures.row(catchUpLabel, duration(result.took), "under 10 s")
+
+	slowdownText := fmt.Sprintf("%v, %.2f x", duration(meanwhile), slowdown)
 	r.figures.row("p99 of an enqueue before", duration(before), noGoal)
-	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", duration(meanwhile), slowdown), "1.5 x")
+	r.figures.row("the same while the follower catches up", slowdownText, "1.5 x")
 }
 
 // promoteAndCheckBacklog makes the follower the leader, and checks that it has the whole backlog.
@@ -365,8 +382,10 @@ func (r *clusterRun) promoteAndCheckBacklog(ctx context.Context, follower *serve
 		return err
 	}
 
-	if got, err := follower.queueItems(ctx, "backlog"); err != nil || got != r.missedMessages {
-		return errors.Join(err, fmt.Errorf("the follower counts %d messages of %d after it has caught up", got, r.missedMessages))
+	got, err := follower.queueItems(ctx, "backlog")
+	if err != nil || got != r.missedMessages {
+		countErr := fmt.Errorf("the follower counts %d messages of %d after it has caught up", got, r.missedMessages)
+		return errors.Join(err, countErr)
 	}
 	return nil
 }

@@ -85,17 +85,20 @@ func newCommitTables(e *env, targets []target) (*commitTables, error) {
 	for _, t := range targets {
 		names = append(names, t.name)
 	}
-	referenceIndex := slices.Index(names, cmp.Or(e.against, names[len(names)-1]))
+	referenceName := cmp.Or(e.against, names[len(names)-1])
+	referenceIndex := slices.Index(names, referenceName)
 	if referenceIndex < 0 {
 		return nil, fmt.Errorf("-against %s: expected one of %q", e.against, names)
 	}
-	row := []string{"connections", "disk"}
+	workloadColumns := []string{"connections", "disk"}
+	ratioColumns := slices.Concat(workloadColumns, names[:referenceIndex], names[referenceIndex+1:], []string{"aim"})
+	ratioCaption := fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", referenceName, e.rounds)
+
 	return &commitTables{
 		servers:        targets,
 		referenceIndex: referenceIndex,
-		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[referenceIndex], e.rounds),
-			slices.Concat(row, names[:referenceIndex], names[referenceIndex+1:], []string{"aim"})...),
-		rates: e.table("enqueues per second", slices.Concat(row, names)...),
+		ratios:         e.table(ratioCaption, ratioColumns...),
+		rates:          e.table("enqueues per second", slices.Concat(workloadColumns, names)...),
 	}, nil
 }
 
@@ -112,17 +115,21 @@ func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Durat
 
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
 	ratesByServer := make([][]rate, len(c.servers))
-	err := e.withLoads(ctx, c.servers, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
+	options := loadOptions{queue: "bench", msg: newMessage(200)}
+
+	err := e.withLoads(ctx, c.servers, connections, options, func(loads []*load) error {
 		return inRounds(e.rounds, loads, func(i int, workload *load) error {
 			perSecond, _, err := workload.runClosedLoop(ctx, e, workload.sessions, enqueueOne)
 			ratesByServer[i] = append(ratesByServer[i], perSecond)
 			return err
 		})
 	})
-	if err == nil {
-		c.add(connections, diskName(e.fsyncDelay), ratesByServer)
+	if err != nil {
+		return err
 	}
-	return err
+
+	c.add(connections, diskName(e.fsyncDelay), ratesByServer)
+	return nil
 }
 
 // add reports one workload: a row of each server's median rate, and a row of their ratios to the reference server.

@@ -50,7 +50,8 @@ func (p pair) targetRatio(operation string, bytes, connections int) any {
 	}
 
 	const anyOperation = ""
-	for _, key := range []string{fmt.Sprint(operation, " ", connections), operation, anyOperation} {
+	exactWorkload := fmt.Sprint(operation, " ", connections) // such as "set 64"
+	for _, key := range []string{exactWorkload, operation, anyOperation} {
 		if text := p.targetRatios[key]; text != "" {
 			return text
 		}
@@ -154,7 +155,8 @@ func (c *comparison) add(operation string, bytes, connections int, ratesByServer
 	}
 
 	for _, pair := range c.pairs {
-		ours, theirs := ratesByName[pair.ours], ratesByName[pair.theirs]
+		ours := ratesByName[pair.ours]
+		theirs := ratesByName[pair.theirs]
 		if ours == nil || theirs == nil {
 			continue
 		}
@@ -197,7 +199,8 @@ func (c *comparison) addCPU(operation string, bytes, connections int, timesBySer
 	}
 
 	for _, pair := range c.pairs {
-		ours, theirs := timesByName[pair.ours], timesByName[pair.theirs]
+		ours := timesByName[pair.ours]
+		theirs := timesByName[pair.theirs]
 		if ours != nil && theirs != nil {
 			c.cpuRatios.row(operation, count(bytes), count(connections), pair.ours, pair.theirs, ratios(ours, theirs))
 		}

@@ -49,15 +49,19 @@ func (e *env) installedCompetitors() (serverNames []string) {
 // noteProgram adds a peer's version and usage note to the report.
 func (e *env) noteProgram(t target) {
 	program, ok := programs[t.protocol]
-	if !ok || t.externalSpec != "" || program.version == "" { // RabbitMQ reports its version once it runs
-		return
+	if !ok || t.externalSpec != "" {
+		return // not a competitor that bench starts
+	}
+	if program.version == "" {
+		return // RabbitMQ has no version flag. It reports its version once it runs.
 	}
 	e.notePeer(peerVersion(t.protocol) + ": " + program.about)
 }
 
 // peerVersion returns the version that a peer's program prints, or "" if it is not installed.
 func peerVersion(protocol string) string {
-	out, _ := exec.Command(programs[protocol].path, programs[protocol].version).Output()
+	program := programs[protocol]
+	out, _ := exec.Command(program.path, program.version).Output()
 	version, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
 	version, _, _ = strings.Cut(version, " sha=") // Drop Redis's build details.
 	return version
@@ -81,7 +85,7 @@ func parseCompetitor(kind, setting string) (t target, ok bool) {
 		ok = setting == "" || setting == "each"
 		t.args = memcachedArgs
 	case "beanstalkd":
-		ok = isInterval || setting == "each" || setting == "never" || setting == "default"
+		ok = isInterval || slices.Contains([]string{"each", "never", "default"}, setting)
 		t.args = beanstalkdArgs(setting, interval)
 	case "rabbitmq":
 		ok = setting == "quorum"
@@ -97,7 +101,9 @@ func parseCompetitor(kind, setting string) (t target, ok bool) {
 
 func memcachedArgs(e *env, host, port, _ string) []string {
 	args := []string{"-l", host, "-p", port, "-m", "4096", "-t", "2", "-c", "16384", "-U", "0"}
-	if account, err := user.Current(); err == nil && account.Uid == "0" {
+	account, err := user.Current()
+	isRoot := err == nil && account.Uid == "0"
+	if isRoot {
 		args = append(args, "-u", account.Username) // it refuses to run as root unless told to
 	}
 	if e.largeBodies {
@@ -147,7 +153,8 @@ func jetStreamArgs(setting string) peerArgs {
 		if setting != "default" {
 			syncOption = ", sync_interval: " + setting
 		}
-		config := fmt.Sprintf("listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n", host, port, dataDir, syncOption)
+		const configFormat = "listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n"
+		config := fmt.Sprintf(configFormat, host, port, dataDir, syncOption)
 		path := filepath.Join(dataDir, "nats.conf")
 		os.WriteFile(path, []byte(config), 0o600) // If this fails, the server reports it at startup.
 		return []string{"-c", path}

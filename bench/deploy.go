@@ -22,18 +22,24 @@ rolling: three nodes are restarted in turn, and each worker reconnects after its
 of three gets kill -9. The run fails if a job is lost, dead or run twice, unless a killed leader had leased it less than a second earlier.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
-		var o fleetOptions
-		parsedVar(fs, &parts, "parts", "rolling,single,kill", "what to run, all at the same time", listOf(oneOf("rolling", "single", "kill")))
-		positiveVar(fs, &o.workers, "workers", 50, "workers of each part")
-		fs.DurationVar(&o.longest, "longest", 30*time.Second, "duration of the longest job")
-		fs.DurationVar(&o.lease, "lease", time.Minute, "lease of each job, in whole seconds")
+		var options fleetOptions
+		parsedVar(fs, &parts, "parts", "rolling,single,kill", "what to run, all at the same time",
+			listOf(oneOf("rolling", "single", "kill")))
+		positiveVar(fs, &options.workers, "workers", 50, "workers of each part")
+		fs.DurationVar(&options.longest, "longest", 30*time.Second, "duration of the longest job")
+		fs.DurationVar(&options.lease, "lease", time.Minute, "lease of each job, in whole seconds")
+
 		return func(ctx context.Context, e *env) error {
-			if o.longest < shortestJob || o.lease.Truncate(time.Second) <= o.longest {
+			leaseOutlastsJobs := options.lease.Truncate(time.Second) > options.longest
+			if options.longest < shortestJob || !leaseOutlastsJobs {
 				return fmt.Errorf("-longest must be at least %v, and shorter than -lease", shortestJob)
 			}
-			all, err := e.targets(func(t target) bool { return t.isQserver && !t.clustered && t.externalSpec == "" })
-			for _, t := range all {
-				err = errors.Join(err, runDeploy(ctx, e, t, parts, o))
+
+			targets, err := e.targets(func(t target) bool {
+				return t.isQserver && !t.clustered && t.externalSpec == ""
+			})
+			for _, t := range targets {
+				err = errors.Join(err, runDeploy(ctx, e, t, parts, options))
 			}
 			return err
 		}
@@ -68,7 +74,8 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, options fl
 	return e.withServers(ctx, targets, func(servers []*server) error {
 		var parts []*deployPart
 		for i, srv := range servers {
-			parts = append(parts, &deployPart{name: names[i], members: append(members{srv}, srv.otherNodes...)})
+			nodes := append(members{srv}, srv.otherNodes...)
+			parts = append(parts, &deployPart{name: names[i], members: nodes})
 		}
 
 		if err := runDeployParts(ctx, e, parts, options); err != nil {
@@ -97,7 +104,9 @@ func runDeployParts(ctx context.Context, e *env, parts []*deployPart, options fl
 
 // reportDeploy adds the table of outcomes. It returns an error if a job was lost, dead or repeated without a cause.
 func reportDeploy(e *env, t target, parts []*deployPart, options fleetOptions) (err error) {
-	results := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, options.workers, duration(shortestJob), duration(options.longest), e.rounds),
+	caption := fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds",
+		t, options.workers, duration(shortestJob), duration(options.longest), e.rounds)
+	results := e.table(caption,
 		"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
 	for _, part := range parts {
 		outcome := &part.outcome
@@ -105,8 +114,11 @@ func reportDeploy(e *env, t target, parts []*deployPart, options fleetOptions) (
 		if len(outcome.ages) > 0 {
 			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", part.name, slices.Max(outcome.ages))
 		}
-		if outcome.lost+outcome.dead+outcome.unexplained > 0 {
-			err = errors.Join(err, fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window", part.name, outcome.lost, outcome.dead, outcome.unexplained))
+		failures := outcome.lost + outcome.dead + outcome.unexplained
+		if failures > 0 {
+			partErr := fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window",
+				part.name, outcome.lost, outcome.dead, outcome.unexplained)
+			err = errors.Join(err, partErr)
 		}
 	}
 	return err
@@ -174,7 +186,10 @@ func (p *deployPart) disturb(ctx context.Context, e *env, clients *fleet) error 
 	}
 
 	for _, node := range p.members {
-		if err := errors.Join(sleep(ctx, e.window/time.Duration(len(p.members))), node.proc.stop()); err != nil {
+		pause := e.window / time.Duration(len(p.members))
+		sleepErr := sleep(ctx, pause)
+		stopErr := node.proc.stop()
+		if err := errors.Join(sleepErr, stopErr); err != nil {
 			return err
 		}
 		if err := p.startAgain(ctx, e, node); err != nil {
@@ -197,14 +212,17 @@ func (p *deployPart) killLeader(ctx context.Context, e *env) error {
 
 	signaledAt := time.Now()
 	leader.proc.kill()
-	p.kills = append(p.kills, kill{signaledAt, time.Now()})
+	p.kills = append(p.kills, kill{signaledAt: signaledAt, exitedAt: time.Now()})
 	return p.startAgain(ctx, e, leader)
 }
 
 // startAgain starts a stopped server and waits until it has caught up with its cluster.
 func (p *deployPart) startAgain(ctx context.Context, e *env, node *server) error {
-	if err := node.launch(ctx, e); err != nil || len(p.members) == 1 {
+	if err := node.launch(ctx, e); err != nil {
 		return err
+	}
+	if len(p.members) == 1 {
+		return nil // A single server has no leader to catch up with.
 	}
 	leader, err := p.members.awaitLeader(ctx)
 	if err != nil {
@@ -237,7 +255,8 @@ func countOutcomes(jobs []fleetJob, kills []kill) (outcome deployOutcome) {
 		if job.reconnected {
 			outcome.reconnected++
 		}
-		outcome.longestWait = max(outcome.longestWait, job.runs[0].receivedAt.Sub(job.sent))
+		waitForWorker := job.runs[0].receivedAt.Sub(job.sent)
+		outcome.longestWait = max(outcome.longestWait, waitForWorker)
 
 		outcome.addRepeats(job.runs, kills)
 	}
@@ -250,7 +269,8 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 	// leaseWindow. Such a lease is not guaranteed to survive a crash.
 	for i, next := range runs[1:] {
 		o.repeats++
-		age, killed := leaseAge(runs[i], next, kills)
+		previous := runs[i]
+		age, killed := leaseAge(previous, next, kills)
 		if killed {
 			o.ages = append(o.ages, duration(age))
 		}

@@ -46,7 +46,8 @@ func newEnv(fs *flag.FlagSet, chosen scenario, stderr io.Writer) *env {
 	fs.BoolVar(&e.json, "json", false, "print the report as JSON")
 	fs.StringVar(&e.sectionsFile, "markdown", "", "also replace the scenario's section in this Markdown `file`")
 	fs.StringVar(&e.Section, "section", chosen.name, "`name` of that section")
-	fs.Func("tables", "`numbers` of the tables to write to that section, from 1 and comma separated; all by default", func(list string) (err error) {
+	const tablesUsage = "`numbers` of the tables to write to that section, from 1 and comma separated; all by default"
+	fs.Func("tables", tablesUsage, func(list string) (err error) {
 		e.published, err = listOf(positive)(list)
 		return err
 	})
@@ -68,7 +69,8 @@ func (e *env) defineServerFlags(fs *flag.FlagSet, chosen scenario) {
 		e.externalTargets = append(e.externalTargets, external)
 		return err
 	})
-	fs.StringVar(&e.against, "against", "", "`server` that all others are compared with; by default, each is compared with those that have the same fsync guarantee")
+	fs.StringVar(&e.against, "against", "", "`server` that all others are compared with; "+
+		"by default, each is compared with those that have the same fsync guarantee")
 	fs.StringVar(&e.binary, "server", "", "`path` of a qserver binary; built from cmd/qserver if empty")
 	fs.StringVar(&e.before, "before", "", "`path` of another build of qserver, which is measured beside this one")
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
@@ -128,8 +130,9 @@ func (e *env) open(fs *flag.FlagSet, chosen scenario) (err error) {
 func (e *env) commandToRepeat(fs *flag.FlagSet, chosen scenario) string {
 	var command strings.Builder
 	command.WriteString("go run ./bench " + chosen.name)
+	omitted := []string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}
 	fs.Visit(func(option *flag.Flag) {
-		if slices.Contains([]string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}, option.Name) {
+		if slices.Contains(omitted, option.Name) {
 			return
 		}
 		value := option.Value.String()
@@ -147,13 +150,16 @@ func (e *env) commandToRepeat(fs *flag.FlagSet, chosen scenario) string {
 // qserver returns the path of the server's binary, which is built on the first call unless one was given.
 // The first call must not run concurrently with another.
 func (e *env) qserver(ctx context.Context) (string, error) {
-	if e.binary == "" {
-		path := filepath.Join(e.dir, "qserver")
-		if err := build(ctx, path); err != nil {
-			return "", err
-		}
-		e.binary = path
+	if e.binary != "" {
+		return e.binary, nil
 	}
+
+	path := filepath.Join(e.dir, "qserver")
+	if err := build(ctx, path); err != nil {
+		return "", err
+	}
+
+	e.binary = path
 	return e.binary, nil
 }
 
@@ -247,10 +253,11 @@ func oneOf(words ...string) func(string) (string, error) {
 // listOf returns a parser for a comma-separated list. An empty string is an empty list.
 func listOf[T any](parse func(string) (T, error)) func(string) ([]T, error) {
 	return func(list string) (values []T, err error) {
+		if list == "" {
+			return nil, nil
+		}
+
 		for word := range strings.SplitSeq(list, ",") {
-			if list == "" {
-				break
-			}
 			value, err := parse(strings.TrimSpace(word))
 			if err != nil {
 				return nil, err
@@ -281,13 +288,16 @@ func (e *env) withServers(ctx context.Context, targets []target, do func(servers
 }
 
 // withEachServer starts each selected server that filter accepts, calls do, and stops it before starting the next.
-func (e *env) withEachServer(ctx context.Context, filter func(target) bool, do func(s *server) error, flags ...string) error {
+func (e *env) withEachServer(
+	ctx context.Context, filter func(target) bool, do func(srv *server) error, flags ...string,
+) error {
 	targets, err := e.targets(filter)
 	if err != nil {
 		return err
 	}
+	useOnlyServer := func(servers []*server) error { return do(servers[0]) }
 	for _, t := range targets {
-		if err := e.withServers(ctx, []target{t}, func(s []*server) error { return do(s[0]) }, flags...); err != nil {
+		if err := e.withServers(ctx, []target{t}, useOnlyServer, flags...); err != nil {
 			return fmt.Errorf("%v: %w", t, err)
 		}
 	}
@@ -325,8 +335,9 @@ func (e *env) withLoads(ctx context.Context, targets []target, sessionCount int,
 // It stops at the first error.
 func inRounds[T any](rounds int, elements []T, do func(i int, one T) error) error {
 	for round := range rounds {
+		reversed := round%2 == 1
 		for i := range elements {
-			if round%2 == 1 {
+			if reversed {
 				i = len(elements) - 1 - i
 			}
 			if err := do(i, elements[i]); err != nil {
@@ -352,17 +363,22 @@ func thisMachine(dir string) string {
 	kernel, _, _ := strings.Cut(firstLineOf("uname", "-r"), "-")
 	facts = append(facts, runtime.GOOS+"/"+runtime.GOARCH+" "+kernel)
 	if runtime.GOOS == "linux" {
-		facts = append(facts, firstLineOf("findmnt", "-n", "-o", "FSTYPE", "-T", dir))
+		fileSystem := firstLineOf("findmnt", "-n", "-o", "FSTYPE", "-T", dir)
+		facts = append(facts, fileSystem)
 	}
-	return strings.Join(append(facts, runtime.Version()), ", ")
+
+	facts = append(facts, runtime.Version())
+	return strings.Join(facts, ", ")
 }
 
 func raiseOpenFileLimit() {
 	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
-		limit.Cur = limit.Max
-		unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return
 	}
+
+	limit.Cur = limit.Max
+	unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
 }
 
 // firstLineOf runs a command and returns the first line of its output, if any.

@@ -113,7 +113,8 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 func (f *fleet) addJobIfNeeded() (id int, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.pending >= f.workers-f.workers/10 {
+	maxPending := f.workers - f.workers/10 // A tenth of the workers should be waiting in a get.
+	if f.pending >= maxPending {
 		return 0, false
 	}
 	f.jobs = append(f.jobs, fleetJob{sent: time.Now()})
@@ -168,7 +169,8 @@ func (f *fleet) leaseJob(ctx context.Context, conn *client.Roaming) (job client.
 // jobDuration draws a duration that is log-uniform between shortestJob and f.longest.
 func (f *fleet) jobDuration(random *rand.Rand) time.Duration {
 	maxFactor := float64(f.longest) / float64(shortestJob)
-	return time.Duration(float64(shortestJob) * math.Pow(maxFactor, random.Float64()))
+	factor := math.Pow(maxFactor, random.Float64()) // from 1 to maxFactor, with each doubling equally likely
+	return time.Duration(float64(shortestJob) * factor)
 }
 
 // recordAck records the end of a run. Only a job's first run makes room for the producer's next job.
@@ -193,8 +195,9 @@ func (f *fleet) recordRun(expected *message, job client.Leased, requestedAt time
 			f.corrupt = err
 			return
 		}
-		isFirstRun = len(f.jobs[id].runs) == 0
-		f.jobs[id].runs = append(f.jobs[id].runs, jobRun{requestedAt, time.Now()})
+		history := &f.jobs[id]
+		isFirstRun = len(history.runs) == 0
+		history.runs = append(history.runs, jobRun{requestedAt: requestedAt, receivedAt: time.Now()})
 	})
 	return id, isFirstRun, err
 }

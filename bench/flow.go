@@ -27,14 +27,20 @@ Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the hig
 		positiveVar(fs, &f.consumers, "consumers", 16, "connections that wait for messages")
 		parsedVar(fs, &f.size, "size", "200", "bytes of a body", bodySize)
 		positiveVar(fs, &f.outstanding, "outstanding", 1000, "how many messages may be in flight at the highest rate")
-		parsedVar(fs, &f.rateSpecs, "rates", "10000,25%", "messages a second, or shares of the highest rate; empty: none", listOf(func(s string) (string, error) {
-			_, err := positiveFloat(strings.TrimSuffix(s, "%"))
-			return s, err
-		}))
-		parsedVar(fs, &f.takeOptions.mode, "take", "wait", "how consumers take: wait, close/open or plain", oneOf("wait", "close/open", "plain"))
-		fs.BoolVar(&f.withHighest, "highest", true, "measure the highest rate; -highest=false skips this part and its tables")
+		checkRateSpec := func(spec string) (string, error) {
+			_, err := positiveFloat(strings.TrimSuffix(spec, "%"))
+			return spec, err
+		}
+		parsedVar(fs, &f.rateSpecs, "rates", "10000,25%",
+			"messages a second, or shares of the highest rate; empty: none", listOf(checkRateSpec))
+		parsedVar(fs, &f.takeOptions.mode, "take", "wait",
+			"how consumers take: wait, close/open or plain", oneOf("wait", "close/open", "plain"))
+		fs.BoolVar(&f.withHighest, "highest", true,
+			"measure the highest rate; -highest=false skips this part and its tables")
+
 		many := fs.Uint("many", 1000, "consumers that each wait on their own queue; 0 skips this part")
-		parsedVar(fs, &f.ownQueueRate, "many-rate", "2000", "messages per second for those consumers, in total", positiveFloat)
+		parsedVar(fs, &f.ownQueueRate, "many-rate", "2000",
+			"messages per second for those consumers, in total", positiveFloat)
 		fs.DurationVar(&f.takeOptions.wait, "wait", time.Second, "how long a get waits")
 		return func(ctx context.Context, e *env) error {
 			f.ownQueueConsumers = int(*many)
@@ -212,7 +218,8 @@ func (f *flowRun) addCPUTable(e *env, caption string, compared *comparison, runs
 		}
 	}
 	if len(rows) > 0 {
-		e.table(caption+": server CPU time per message", "rate", "server", "CPU time", "against", "ratio").Rows = rows
+		results := e.table(caption+": server CPU time per message", "rate", "server", "CPU time", "against", "ratio")
+		results.Rows = rows
 	}
 }
 
@@ -227,17 +234,21 @@ func (o *openLoop) cpuPerMessage() time.Duration {
 
 // addP99Table writes a table of each round's p99. A stall changes only one round here, whereas it can decide the p99 of the joined rounds.
 func (f *flowRun) addP99Table(e *env, caption string, compared *comparison, runsByServer []runsByRate) {
+	endToEndP99 := func(run *openLoop) time.Duration { return run.startLatency.percentile(99) }
+	setResponseP99 := func(run *openLoop) time.Duration { return run.setLatency.percentile(99) }
+
 	var rows [][]any
 	for _, rateSpec := range f.rateSpecs {
-		for _, row := range comparisonRows(compared, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.startLatency.percentile(99) }) {
+		for _, row := range comparisonRows(compared, runsByServer, rateSpec, endToEndP99) {
 			rows = append(rows, append([]any{rateSpec, "end to end"}, row...))
 		}
-		for _, row := range comparisonRows(compared, runsByServer, rateSpec, func(o *openLoop) time.Duration { return o.setLatency.percentile(99) }) {
+		for _, row := range comparisonRows(compared, runsByServer, rateSpec, setResponseP99) {
 			rows = append(rows, append([]any{rateSpec, "set response"}, row...))
 		}
 	}
 	if len(rows) > 0 {
-		e.table(caption+": p99 by round", "rate", "latency", "server", "p99", "against", "ratio").Rows = rows
+		results := e.table(caption+": p99 by round", "rate", "latency", "server", "p99", "against", "ratio")
+		results.Rows = rows
 	}
 }
 
@@ -250,7 +261,8 @@ func comparisonRows(compared *comparison, runsByServer []runsByRate, rateSpec st
 	for i, server := range compared.targets {
 		var values []inSeconds
 		for _, run := range runsByServer[i][rateSpec] {
-			values = append(values, inSeconds(metric(run).Seconds()))
+			seconds := metric(run).Seconds()
+			values = append(values, inSeconds(seconds))
 		}
 		if !slices.Contains(values, 0) {
 			valuesByServer[server.name] = values
@@ -269,8 +281,9 @@ func comparisonRows(compared *comparison, runsByServer []runsByRate, rateSpec st
 func (c *comparison) figureRows(name string, figuresByServer map[string][]inSeconds) (rows [][]any) {
 	ours := figuresByServer[name]
 	for _, pair := range c.pairs {
-		if pair.ours == name && figuresByServer[pair.theirs] != nil {
-			rows = append(rows, []any{name, spreadOf(ours), pair.theirs, ratios(ours, figuresByServer[pair.theirs])})
+		theirs := figuresByServer[pair.theirs]
+		if pair.ours == name && theirs != nil {
+			rows = append(rows, []any{name, spreadOf(ours), pair.theirs, ratios(ours, theirs)})
 		}
 	}
 	if len(rows) == 0 {
@@ -280,8 +293,8 @@ func (c *comparison) figureRows(name string, figuresByServer map[string][]inSeco
 }
 
 // measureHighestRate returns the end-to-end throughput while producers enqueue as fast as they can.
-func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, options loadOptions) (rate, error) {
-	workload, err := s.openLoad(ctx, f.producers+f.consumers, options)
+func (f *flowRun) measureHighestRate(ctx context.Context, e *env, srv *server, options loadOptions) (rate, error) {
+	workload, err := srv.openLoad(ctx, f.producers+f.consumers, options)
 	if err != nil {
 		return 0, err
 	}
@@ -289,16 +302,17 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, s *server, opt
 
 	// This semaphore limits how far the producers get ahead of the consumers.
 	inFlight := make(chan struct{}, f.outstanding)
-	combinedRate, _, err := workload.runClosedLoop(ctx, e, workload.sessions, func(s *session) (int64, error) {
-		if s.index < f.producers {
-			return f.produceOne(s, inFlight)
+	combinedRate, _, err := workload.runClosedLoop(ctx, e, workload.sessions, func(sess *session) (int64, error) {
+		if sess.index < f.producers {
+			return f.produceOne(sess, inFlight)
 		}
-		return f.consumeOne(s, inFlight)
+		return f.consumeOne(sess, inFlight)
 	})
 	if err != nil {
 		return 0, err
 	}
-	return combinedRate / 2, workload.drainAndCheck(ctx) // Each message was counted by both its producer and its consumer.
+	throughput := combinedRate / 2 // Each message was counted by both its producer and its consumer.
+	return throughput, workload.drainAndCheck(ctx)
 }
 
 // produceOne takes a slot of inFlight and stores a message. It returns 1, or 0 once the measurement has ended.
@@ -335,7 +349,8 @@ func (f *flowRun) consumeOne(sess *session, inFlight <-chan struct{}) (int64, er
 // time until a consumer had the message, and the time until its set was acknowledged. runsByServer[i] holds the runs of
 // server targets[i] by rate. They must have ended, because their histograms are read without locking.
 func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []runsByRate, rates []string) {
-	results := e.table(caption+", latency from the intended time", append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)...)
+	columns := append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)
+	results := e.table(caption+", latency from the intended time", columns...)
 	for i, srv := range targets {
 		for _, rateSpec := range rates {
 			if rounds := runsByServer[i][rateSpec]; len(rounds) > 0 {
@@ -348,14 +363,21 @@ func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runs
 // addMergedLatencyRows merges the rounds of the named server at one rate, and adds their two rows to results.
 func addMergedLatencyRows(results *table, name string, rounds []*openLoop) {
 	var wanted, achieved []rate
-	started, stored := newLatencies(), newLatencies()
+	started := newLatencies()
+	stored := newLatencies()
 	for _, round := range rounds {
+		throughput := float64(round.completed.Load()) / round.window.Seconds()
 		wanted = append(wanted, rate(round.perSecond))
-		achieved = append(achieved, rate(float64(round.completed.Load())/round.window.Seconds()))
+		achieved = append(achieved, rate(throughput))
 		started.histogram.Merge(round.startLatency.histogram)
 		stored.histogram.Merge(round.setLatency.histogram)
 	}
 
-	results.row(append([]any{name, spreadOf(wanted).Median, spreadOf(achieved).Median, "end to end"}, started.percentiles()...)...)
-	results.row(append([]any{name, spreadOf(wanted).Median, spreadOf(achieved).Median, "set response"}, stored.percentiles()...)...)
+	addRow := func(label string, times *latencies) {
+		row := []any{name, spreadOf(wanted).Median, spreadOf(achieved).Median, label}
+		row = append(row, times.percentiles()...)
+		results.row(row...)
+	}
+	addRow("end to end", started)
+	addRow("set response", stored)
 }

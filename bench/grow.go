@@ -30,13 +30,22 @@ used round-robin, or the messages acked while an older one stays unacked. The se
 -workers enqueues a message and gets and deletes one, so that the size stays constant. An operation's rate is the number
 of workers divided by its mean latency. A backlog larger than -drain is only counted at the end, not drained.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		fill := func(l *load, _ *session, n int64) error {
-			return inParallel(l.sessions[:l.senders], func(s *session) error { return s.fill(s.shareOf(n)) })
+		fill := func(workload *load, _ *session, total int64) error {
+			senders := workload.sessions[:workload.senders]
+			return inParallel(senders, func(sess *session) error { return sess.fill(sess.shareOf(total)) })
 		}
+		noSetUp := func(*load, *session, int64) error { return nil }
+
 		axes := []growAxis{
-			{name: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, targetBySize: map[int]string{10_000_000: "get 0.85"}},
-			{name: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill, targetBySize: map[int]string{100_000: "get+delete 0.7"}},
-			{name: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: func(*load, *session, int64) error { return nil }},
+			{
+				name: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill,
+				targetBySize: map[int]string{10_000_000: "get 0.85"},
+			},
+			{
+				name: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill,
+				targetBySize: map[int]string{100_000: "get+delete 0.7"},
+			},
+			{name: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: noSetUp},
 			{name: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: hold},
 		}
 		defaults := []string{"10,10000,100000", "1,1000,10000", "1,64,1000", "1000,50000"}
@@ -44,9 +53,10 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 			parsedVar(fs, &axes[i].sizes, axes[i].name, defaults[i], axes[i].title, listOf(positive))
 		}
 
-		var words []string
+		var selectedAxes []string
 		var workers, bytes, drain int
-		parsedVar(fs, &words, "axes", "backlog,queues,connections,held", "dimensions to vary", listOf(oneOf("backlog", "queues", "connections", "held")))
+		parsedVar(fs, &selectedAxes, "axes", "backlog,queues,connections,held", "dimensions to vary",
+			listOf(oneOf("backlog", "queues", "connections", "held")))
 		positiveVar(fs, &workers, "workers", 8, "goroutines that store and take")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
 		positiveVar(fs, &drain, "drain", 1_000_000, "largest backlog that is drained and checked in the end")
@@ -58,15 +68,18 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 			}
 
 			for _, axis := range axes {
-				if !slices.Contains(words, axis.name) {
+				if !slices.Contains(selectedAxes, axis.name) {
 					continue
 				}
-				t := e.table(axis.title, "server", axis.name, "set a second", "set p99", "get a second", "get p99", "get+delete a second",
+
+				results := e.table(axis.title, "server", axis.name,
+					"set a second", "set p99", "get a second", "get p99", "get+delete a second",
 					"set, of the first", "get, of the first", "get+delete, of the first", "aim", "RSS", "on disk")
-				for _, one := range all {
-					for _, part := range axis.partsFor(one) {
-						if err := part.measure(ctx, e, t, one, workers, int64(drain), newMessage(bytes)); err != nil {
-							return fmt.Errorf("%v, %s: %w", one, axis.name, err)
+				for _, subject := range all {
+					for _, part := range axis.partsFor(subject) {
+						err := part.measure(ctx, e, results, subject, workers, int64(drain), newMessage(bytes))
+						if err != nil {
+							return fmt.Errorf("%v, %s: %w", subject, axis.name, err)
 						}
 					}
 				}
@@ -82,11 +95,16 @@ func hold(workload *load, holder *session, ackCount int64) error {
 	if _, err := enqueueOne(first); err != nil {
 		return err
 	}
-	if id, err := holder.get(holder.currentKey, noWait); err != nil || id < 0 {
+	id, err := holder.get(holder.currentKey, noWait)
+	if err != nil || id < 0 { // A negative ID means that there was no message.
 		return errors.Join(err, errMissing)
 	}
-	for ; ackCount > 0; ackCount -= 10_000 {
-		if err := errors.Join(first.fill(min(ackCount, 10_000)), first.drain()); err != nil {
+
+	const batchSize = 10_000
+	for remaining := ackCount; remaining > 0; remaining -= batchSize {
+		fillErr := first.fill(min(remaining, batchSize))
+		drainErr := first.drain()
+		if err := errors.Join(fillErr, drainErr); err != nil {
 			return err
 		}
 	}
@@ -156,14 +174,20 @@ func (a growAxis) openLoad(ctx context.Context, srv *server, axisSize, workers i
 	if a.name == "connections" {
 		senders = axisSize
 	}
-	return srv.openLoad(ctx, senders+1, loadOptions{layout: a.layout, queues: axisSize, queue: "grow", msg: msg, senders: senders})
+	options := loadOptions{layout: a.layout, queues: axisSize, queue: "grow", msg: msg, senders: senders}
+	return srv.openLoad(ctx, senders+1, options)
 }
 
 // growTo brings the server of workload to size axisSize, and returns the point to measure.
 func (a growAxis) growTo(workload *load, axisSize int) (*growPoint, error) {
+	point := &growPoint{
+		load:  workload,
+		n:     axisSize,
+		times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()},
+	}
+
 	// The spare session is not measured, so setUp can use it to hold a message.
 	spare := workload.sessions[len(workload.sessions)-1]
-	point := &growPoint{load: workload, n: axisSize, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
 	if err := a.setUp(workload, spare, int64(axisSize)); err != nil {
 		return nil, fmt.Errorf("fill %d: %w", axisSize, err)
 	}
@@ -199,7 +223,8 @@ func (g *growPoint) measureRound(ctx context.Context, e *env, workers int) error
 	nextByWorker := make([]int, workers)
 	timeNextMessage := func(firstSession *session) (int64, error) {
 		worker := firstSession.index // Worker i's first session is session i.
-		sessions, next := sessionsByWorker[worker], nextByWorker[worker]
+		sessions := sessionsByWorker[worker]
+		next := nextByWorker[worker]
 		nextByWorker[worker] = (next + 1) % len(sessions)
 		return round.timeMessage(sessions[next])
 	}
@@ -249,13 +274,16 @@ func (r growRound) timeMessage(sess *session) (int64, error) {
 
 // addRound adds the latencies and rates of a finished round to the results.
 func (g *growPoint) addRound(round growRound, workers int) error {
-	// The operations were interleaved, so derive each one's rate from its mean latency.
-	for op, times := range []*latencies{growSet: round.sets, growGet: round.gets, growGetDelete: round.getDeletes} {
+	timesByOperation := []*latencies{growSet: round.sets, growGet: round.gets, growGetDelete: round.getDeletes}
+	for op, times := range timesByOperation {
 		if times.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}
 		g.times[op].histogram.Merge(times.histogram)
-		g.rates[op] = append(g.rates[op], rate(float64(workers)*float64(time.Second)/times.histogram.Mean()))
+		// The operations were interleaved, so derive each one's rate from its mean latency. For example, 8 workers
+		// with a mean of 1 ms make 8,000 operations per second.
+		perSecond := float64(workers) * float64(time.Second) / times.histogram.Mean()
+		g.rates[op] = append(g.rates[op], rate(perSecond))
 	}
 	return nil
 }
@@ -276,7 +304,8 @@ func (g *growPoint) reportAndVerify(ctx context.Context, results *table, axis gr
 		if err := errors.Join(memoryErr, diskErr); err != nil {
 			return err
 		}
-		rss, onDisk = memory.RSS, disk.total()
+		rss = memory.RSS
+		onDisk = disk.total()
 	}
 
 	perSecond := func(op int) any { return spreadOf(g.rates[op]) }
@@ -321,7 +350,8 @@ func (e *env) awaitIdle(ctx context.Context, servers []*server) error {
 		limit      = time.Minute
 	)
 	previousCPU := make([]time.Duration, len(servers))
-	for began := time.Now(); time.Since(began) < limit; {
+	began := time.Now()
+	for time.Since(began) < limit {
 		busy := false
 		for i, srv := range servers {
 			if srv.proc == nil {

@@ -23,7 +23,11 @@ func readCPUTimes() cpuTimes {
 //
 //	cpu user nice system idle iowait irq softirq steal guest guest_nice
 func parseCPUTimes(stat string) (times cpuTimes) {
-	const idleField, iowaitField, stealField = 4, 5, 8
+	const (
+		idleField   = 4
+		iowaitField = 5
+		stealField  = 8
+	)
 
 	line, _, _ := strings.Cut(stat, "\n")
 	for i, word := range strings.Fields(line) {
@@ -46,7 +50,9 @@ func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
 	if total == 0 {
 		return 0, 0
 	}
-	return 1 - float64(t.idle-before.idle)/total, float64(t.steal-before.steal) / total
+	idleShare := float64(t.idle-before.idle) / total
+	stolen = float64(t.steal-before.steal) / total
+	return 1 - idleShare, stolen
 }
 
 // measureCPUUse watches the machine for period, and returns the share of its CPU time that was in use.

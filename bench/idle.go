@@ -17,14 +17,20 @@ var idle = scenario{
 	about: `Opens -n connections, sends a get for an empty queue on each, and measures the idle server for -seconds. Then, on qserver
 only, all block on -queues queues, and one message is enqueued for each. Target: under 80 MB, waiting under 100 MB.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		var n, queues int
-		positiveVar(fs, &n, "n", 10_000, "connections")
+		var connections, queues int
+		positiveVar(fs, &connections, "n", 10_000, "connections")
 		positiveVar(fs, &queues, "queues", 100, "queues that the blocked gets are spread over")
+
 		return func(ctx context.Context, e *env) error {
-			t := e.table(fmt.Sprintf("%s connections, watched for %s", count(n), duration(e.window)),
+			caption := fmt.Sprintf("%s connections, watched for %s", count(connections), duration(e.window))
+			results := e.table(caption,
 				"server", "connections", "RSS", "anonymous", "bytes a connection", "of a core", "aim")
-			o := loadOptions{layout: manyQueues, queues: queues, queue: "idle", msg: newMessage(minBody), senders: 1}
-			return e.withEachServer(ctx, isSingleManaged, func(s *server) error { return s.idle(ctx, e, t, n, o) })
+
+			msg := newMessage(minBody)
+			options := loadOptions{layout: manyQueues, queues: queues, queue: "idle", msg: msg, senders: 1}
+			return e.withEachServer(ctx, isSingleManaged, func(srv *server) error {
+				return srv.idle(ctx, e, results, connections, options)
+			})
 		}
 	},
 }
@@ -55,7 +61,8 @@ func (s *server) idle(ctx context.Context, e *env, results *table, connections i
 	}
 
 	const memoryGoal = "RSS under 80 MB (76.3 MiB) at 10,000" // printed beside the result
-	if err := watch.measure(ctx, fmt.Sprintf("%s idle", count(connections)), memoryGoal); err != nil {
+	rowLabel := fmt.Sprintf("%s idle", count(connections))
+	if err := watch.measure(ctx, rowLabel, memoryGoal); err != nil {
 		return err
 	}
 	if !s.isQserver {
@@ -68,7 +75,8 @@ func (s *server) idle(ctx context.Context, e *env, results *table, connections i
 // warmUpWithEmptyGets uses each session once, for a get that must find no message.
 func (l *load) warmUpWithEmptyGets() error {
 	for _, session := range l.sessions {
-		if body, _, err := session.Get(session.key(0), l.minGetTimeout); err != nil || body != nil {
+		body, _, err := session.Get(session.key(0), l.minGetTimeout)
+		if err != nil || body != nil {
 			return errors.Join(err, errors.New("an empty server has a message"))
 		}
 	}

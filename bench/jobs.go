@@ -48,9 +48,9 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 			}
 
 			// Try the smallest workforces first.
-			for _, p := range processes {
-				for _, t := range threads {
-					j.workforces = append(j.workforces, workforce{p, t})
+			for _, processCount := range processes {
+				for _, threadCount := range threads {
+					j.workforces = append(j.workforces, workforce{processes: processCount, threads: threadCount})
 				}
 			}
 			slices.SortFunc(j.workforces, func(a, b workforce) int {
@@ -123,8 +123,9 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 
 // timeJob times both parts of a job without contention, so that steps with too few workers or cores can be skipped.
 func (j *jobsRun) timeJob(ctx context.Context, kind string) (ioTime, cpuTime time.Duration, err error) {
-	ioTime, ioErr := fastestOf(3, func() error { return j.doIO(ctx, kind) })
-	cpuTime, cpuErr := fastestOf(3, func() error { return j.compute(kind) })
+	const attempts = 3
+	ioTime, ioErr := fastestOf(attempts, func() error { return j.doIO(ctx, kind) })
+	cpuTime, cpuErr := fastestOf(attempts, func() error { return j.compute(kind) })
 	if err := errors.Join(ioErr, cpuErr); err != nil {
 		return 0, 0, fmt.Errorf("a job of kind %s: %w", kind, err)
 	}
@@ -158,8 +159,11 @@ func (j *jobsStep) rampUp(ctx context.Context, e *env, t target, fewest *table) 
 
 // runIfFeasible runs the step on a new server, unless Little's law shows that it has too few workers or cores to pass.
 func (j *jobsStep) runIfFeasible(ctx context.Context, e *env, t target) (passed bool, err error) {
+	neededCores := float64(j.perSecond) * j.cpuTime.Seconds()
+	usableCores := min(j.cores, j.workforce.processes) // Only one thread of a process computes at a time.
+
 	enoughWorkers := j.meanBusyWorkers() <= float64(j.workforce.workers())
-	enoughCores := float64(j.perSecond)*j.cpuTime.Seconds() <= float64(min(j.cores, j.workforce.processes))
+	enoughCores := neededCores <= float64(usableCores)
 	if !enoughWorkers || !enoughCores {
 		return false, nil
 	}
@@ -172,18 +176,20 @@ func (j *jobsStep) runIfFeasible(ctx context.Context, e *env, t target) (passed 
 }
 
 // doIO is the part of a job that waits: an HTTP request.
-func (j *jobsRun) doIO(ctx context.Context, kind string) (err error) {
-	if kind != "cpu" {
-		err = httpDo(ctx, http.MethodGet, j.url, "", io.Discard)
+func (j *jobsRun) doIO(ctx context.Context, kind string) error {
+	if kind == "cpu" {
+		return nil
 	}
-	return err
+	return httpDo(ctx, http.MethodGet, j.url, "", io.Discard)
 }
 
 // compute is the part of a job that burns CPU time.
-func (j *jobsRun) compute(kind string) (err error) {
-	if kind != "io" {
-		_, err = bcrypt.GenerateFromPassword([]byte("correct horse battery staple"), j.cost)
+func (j *jobsRun) compute(kind string) error {
+	if kind == "io" {
+		return nil
 	}
+
+	_, err := bcrypt.GenerateFromPassword([]byte("correct horse battery staple"), j.cost)
 	return err
 }
 
@@ -208,7 +214,8 @@ const startLimit = time.Second
 // within startLimit.
 func (j *jobsStep) run(ctx context.Context, e *env, srv *server) (passed bool, err error) {
 	const producers = 4
-	workload, err := srv.openLoad(ctx, producers+j.workforce.workers(), loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers})
+	options := loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers}
+	workload, err := srv.openLoad(ctx, producers+j.workforce.workers(), options)
 	if err != nil {
 		return false, err
 	}
@@ -260,9 +267,13 @@ func (j *jobsStep) addRow(srv *server, loop *openLoop, worstP99 time.Duration, p
 	if passed {
 		verdict = "yes"
 	}
+	startP50 := duration(loop.startLatency.percentile(50))
+	startP99 := duration(loop.startLatency.percentile(99))
+	jobP50 := duration(loop.jobDuration.percentile(50))
+	jobP99 := duration(loop.jobDuration.percentile(99))
+
 	j.steps.row(srv.name, j.kind, count(j.cores), rate(j.perSecond), j.workforce, ratio(j.meanBusyWorkers()),
-		duration(loop.startLatency.percentile(50)), duration(loop.startLatency.percentile(99)),
-		duration(loop.jobDuration.percentile(50)), duration(loop.jobDuration.percentile(99)), duration(worstP99), verdict)
+		startP50, startP99, jobP50, jobP99, duration(worstP99), verdict)
 }
 
 // newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.
