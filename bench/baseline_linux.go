@@ -49,9 +49,11 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return os.NewSyscallError("epoll_create1", err)
 	}
 	defer unix.Close(srv.epoll)
+
 	if err := srv.watch(srv.listener); err != nil {
 		return err
 	}
+
 	return srv.serve(ctx)
 }
 
@@ -61,33 +63,38 @@ func listenForEpoll(addr string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	socket, err := ln.(*net.TCPListener).File()
 	return socket, errors.Join(err, ln.Close())
 }
 
 // preallocate writes and syncs baselineFileBytes of zeros.
 func preallocate(file *os.File) error {
-	page := make([]byte, os.Getpagesize()) // larger writes would make larger pages in the cache, which each fsync writes whole
+	// Write page by page. Larger writes would make larger pages in the cache, which each fsync writes whole.
+	page := make([]byte, os.Getpagesize())
 	for range baselineFileBytes / len(page) {
 		if _, err := file.Write(page); err != nil {
 			return err
 		}
 	}
+
 	return file.Sync()
 }
 
+// watch makes the event loop wake up when fd is readable.
 func (s *baselineServer) watch(fd int) error {
 	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)}
 	err := unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &event)
 	return os.NewSyscallError("epoll_ctl", err) // nil if err is nil
 }
 
-// serve is the server's event loop. Until ctx ends, it reads from all ready sockets, syncs the bodies that arrived, and
-// then sends the replies.
+// serve runs the server's event loop. Until ctx ends, it reads from all ready sockets, syncs the bodies that arrived,
+// and then sends the replies.
 func (s *baselineServer) serve(ctx context.Context) error {
 	const timeoutMS = 100
 	events := make([]unix.EpollEvent, 1024)
 	input := make([]byte, 64<<10)
+
 	for ctx.Err() == nil {
 		readyCount, err := unix.EpollWait(s.epoll, events, timeoutMS)
 		if errors.Is(err, unix.EINTR) {
@@ -106,6 +113,7 @@ func (s *baselineServer) serve(ctx context.Context) error {
 		if err := s.sync(); err != nil {
 			return err
 		}
+
 		for _, event := range events[:readyCount] {
 			s.reply(int(event.Fd))
 		}
@@ -126,11 +134,13 @@ func (s *baselineServer) read(fd int, input []byte) error {
 		watchErr := s.watch(connFD)
 		return errors.Join(noDelayErr, watchErr)
 	}
+
 	bytesRead, _ := unix.Read(fd, input)
-	if bytesRead <= 0 {
+	if bytesRead <= 0 { // The client has disconnected, or the read has failed.
 		delete(s.conns, fd)
 		return unix.Close(fd)
 	}
+
 	return s.conns[fd].receive(input[:bytesRead], &s.batch)
 }
 
@@ -140,20 +150,23 @@ func (s *baselineServer) sync() error {
 	if len(bodies) == 0 {
 		return nil
 	}
+
 	if s.offset+int64(len(bodies)) > baselineFileBytes {
-		s.offset = 0
+		s.offset = 0 // Wrap around, so that the file does not grow.
 	}
 	if _, err := s.file.WriteAt(bodies, s.offset); err != nil {
 		return err
 	}
 	s.offset += int64(len(bodies))
 	s.batch.bodies = bodies[:0]
+
 	if err := unix.Fdatasync(int(s.file.Fd())); err != nil {
 		return fmt.Errorf("fdatasync %s: %w", s.file.Name(), err)
 	}
 	return nil
 }
 
+// reply sends the pending responses of the connection fd, if it is still open.
 func (s *baselineServer) reply(fd int) {
 	conn := s.conns[fd]
 	if conn == nil || len(conn.out) == 0 {

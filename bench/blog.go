@@ -31,6 +31,7 @@ after the drain, and how long defrag takes.`,
 		positiveVar(fs, &messages, "n", 50_000, "messages")
 		php := fs.Bool("php", false, "the client is PHP's Memcached")
 		backlog := fs.Uint("backlog", 100_000, "size of the backlog (the blog had 3,000,000); 0 skips it")
+
 		return func(ctx context.Context, e *env) error {
 			perRound := max(messages/e.rounds, 1)
 			if err := runBlog(ctx, e, perRound, *php); err != nil {
@@ -46,8 +47,8 @@ after the drain, and how long defrag takes.`,
 }
 
 // runBlog repeats the experiment of the blog post about Kyoto Tycoon, and reports each server's rates beside the
-// published ones. In each round, one connection stores perRound messages one by one, and then gets and deletes them. If php is
-// set, the client is PHP's Memcached.
+// published ones. In each round, one connection stores perRound messages one by one, and then gets and deletes them. If
+// php is set, the client is PHP's Memcached.
 func runBlog(ctx context.Context, e *env, perRound int, php bool) error {
 	targets, err := e.targets(func(t target) bool {
 		if php && !isQueue(t) {
@@ -58,6 +59,7 @@ func runBlog(ctx context.Context, e *env, perRound int, php bool) error {
 	if err != nil {
 		return err
 	}
+
 	setRates, dequeueRates, err := measureBlogRates(ctx, e, targets, perRound, php)
 	if err != nil {
 		return err
@@ -67,10 +69,12 @@ func runBlog(ctx context.Context, e *env, perRound int, php bool) error {
 	return nil
 }
 
-// measureBlogRates repeats the benchmark of the blog post about Kyoto Tycoon: one connection stores perRound messages, and
-// then gets and deletes them. It returns the rates of these two steps, by server and round. If usePHP is set, it
+// measureBlogRates repeats the benchmark of the blog post about Kyoto Tycoon: one connection stores perRound messages,
+// and then gets and deletes them. It returns the rates of these two steps, by server and round. If usePHP is set, it
 // measures with PHP's Memcached client instead of the Go client.
-func measureBlogRates(ctx context.Context, e *env, targets []target, perRound int, usePHP bool) (setRates, dequeueRates [][]rate, err error) {
+func measureBlogRates(
+	ctx context.Context, e *env, targets []target, perRound int, usePHP bool,
+) (setRates, dequeueRates [][]rate, err error) {
 	runRound := (*load).sequentialRound
 	if usePHP {
 		runRound = (*load).phpRound
@@ -78,6 +82,7 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, perRound in
 
 	setRates = make([][]rate, len(targets))
 	dequeueRates = make([][]rate, len(targets))
+
 	const connections = 1
 	options := loadOptions{queue: "testkey", msg: blogMessage()}
 	err = e.withLoads(ctx, targets, connections, options, func(loads []*load) error {
@@ -87,13 +92,16 @@ func measureBlogRates(ctx context.Context, e *env, targets []target, perRound in
 				return fmt.Errorf("%v: %w", workload, err)
 			}
 		}
+
 		return inRounds(e.rounds, loads, func(i int, workload *load) error {
 			setSeconds, dequeueSeconds, roundErr := runRound(workload, ctx, perRound)
+
 			const wantRemaining = 0
 			countErr := workload.checkCount(ctx, wantRemaining)
 			if err := errors.Join(roundErr, countErr); err != nil {
 				return err
 			}
+
 			setRates[i] = append(setRates[i], rate(float64(perRound)/setSeconds))
 			dequeueRates[i] = append(dequeueRates[i], rate(float64(perRound)/dequeueSeconds))
 			return nil
@@ -121,14 +129,15 @@ func addBlogTables(e *env, targets []target, perRound int, setRates, dequeueRate
 	compared.summary(e)
 }
 
-// sequentialRound stores total messages one by one, and then gets and deletes them. It returns each phase's duration.
+// sequentialRound stores the given number of messages one by one, and then gets and deletes them. It returns each
+// phase's duration.
 func (l *load) sequentialRound(ctx context.Context, total int) (setSeconds, dequeueSeconds float64, err error) {
 	sess := l.sessions[0]
 	began := time.Now()
 	setErr := sess.repeat(int64(total), enqueueOne)
 	setSeconds = time.Since(began).Seconds()
 
-	// On memcached, the sets may have overwritten a single key. The gets need total separate messages.
+	// On memcached, the sets may have overwritten a single key. Each get needs a message of its own.
 	var fillErr error
 	if l.overwritesOneKey {
 		fillErr = sess.fill(int64(total))
@@ -146,18 +155,21 @@ func (l *load) sequentialRound(ctx context.Context, total int) (setSeconds, dequ
 //go:embed blog.php
 var blogScript string
 
-// phpRound is like sequentialRound, but uses PHP's Memcached client. The script verifies the messages.
+// phpRound makes PHP's Memcached client store the given number of messages, and then get, verify and delete them. It
+// returns each phase's duration.
 func (l *load) phpRound(ctx context.Context, total int) (setSeconds, dequeueSeconds float64, err error) {
 	host, port, err := net.SplitHostPort(l.addr)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	code := strings.TrimPrefix(blogScript, "<?php") // php -r takes code without the opening tag.
 	cmd := exec.CommandContext(ctx, "php", "-r", code, "--", host, port, strconv.Itoa(total))
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return 0, 0, fmt.Errorf("PHP's client: %w: %s", err, out)
 	}
+
 	_, err = fmt.Sscan(string(out), &setSeconds, &dequeueSeconds)
 	return setSeconds, dequeueSeconds, err
 }
@@ -167,10 +179,13 @@ func runBlogBacklog(ctx context.Context, e *env, backlogSize int64) error {
 	if _, err := e.targets(isSingleManaged); err != nil { // The report already names the servers that were left out.
 		return nil
 	}
+
 	caption := fmt.Sprintf("a backlog of %s messages of %d bytes", count(backlogSize), len(blogBody))
 	results := e.table(caption,
 		"server", "set a second", "RSS", "anonymous", "on disk", "on disk when all was taken", "defrag", "on disk then")
-	results.row("Kyoto Tycoon at 3,000,000, as published", blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
+	results.row("Kyoto Tycoon at 3,000,000, as published",
+		blogSet, size(162<<20), nil, size(774<<20), size(813<<20), duration(2*time.Second), nil)
+
 	return e.withEachServer(ctx, isSingleManaged, func(srv *server) error {
 		srv.overwritesOneKey = false // else there is no backlog
 		row, err := srv.blogBacklog(ctx, backlogSize)
@@ -179,9 +194,9 @@ func runBlogBacklog(ctx context.Context, e *env, backlogSize int64) error {
 	})
 }
 
-// blogBacklog fills the server with backlogSize messages and drains it. It returns a table row with the server's name, the
-// enqueue rate, the resident and anonymous memory when full, and the disk usage when full and when drained. The last
-// two cells, which only qserver fills, are the duration of a defrag and the disk usage after it.
+// blogBacklog fills the server with backlogSize messages and drains it. It returns a table row with the server's name,
+// the enqueue rate, the resident and anonymous memory when full, and the disk usage when full and when drained. The
+// last two cells, which only qserver fills, are the duration of a defrag and the disk usage after it.
 func (s *server) blogBacklog(ctx context.Context, backlogSize int64) ([]any, error) {
 	workload, err := s.openLoad(ctx, 1, loadOptions{queue: "testkey", msg: blogMessage()})
 	if err != nil {
@@ -214,6 +229,7 @@ func (s *server) blogBacklog(ctx context.Context, backlogSize int64) ([]any, err
 	if err != nil {
 		return nil, err
 	}
+
 	defragmented, err := s.diskUsage()
 	return append(row, duration(defragTime), defragmented.total()), err
 }
@@ -223,6 +239,7 @@ func (s *server) stopAndDefrag(ctx context.Context) (time.Duration, error) {
 	if err := s.proc.stop(); err != nil {
 		return 0, err
 	}
+
 	began := time.Now()
 	defrag := exec.CommandContext(ctx, s.proc.cmd.Path, "defrag", s.data)
 	if out, err := defrag.CombinedOutput(); err != nil {

@@ -19,6 +19,8 @@ type bystander struct {
 	waits *latencies // from when a job was due until a worker had it
 }
 
+// openBystander connects producers and workers to a separate queue on srv, to measure how much another load delays
+// unrelated jobs. Each job's wait for a worker will be added to waits.
 func openBystander(ctx context.Context, srv *server, waits *latencies) (bystander, error) {
 	const connections = 2 * bystanderWorkers // one producer for each worker
 	options := loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers}
@@ -67,7 +69,8 @@ func (b bystander) restartLoop(e *env) *openLoop {
 // reportBystanders adds a table of how long bystanders waited for a worker. These are unrelated jobs that pass through
 // another queue during each case. The ratio to Redis uses the rounds' p99, which varies far less than the extremes.
 func reportBystanders(e *env, cases []*shapeCase) {
-	results := e.newShapeTable("The bystander's wait", "p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max")
+	results := e.newShapeTable("The bystander's wait",
+		"p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max")
 	for _, current := range cases {
 		redisIndex := slices.IndexFunc(cases, func(other *shapeCase) bool {
 			isRedis := !other.target.isQserver // No other server takes part.
@@ -79,6 +82,7 @@ func reportBystanders(e *env, cases []*shapeCase) {
 		if redisIndex >= 0 && current.target.isQserver {
 			toRedis = ratiosOrNone(current.p99, cases[redisIndex].p99)
 		}
+
 		p999 := duration(current.bystander.percentile(99.9))
 		slowest := duration(current.bystander.percentile(100))
 		results.row(current.shape.name, count(current.n), current.target.name,

@@ -23,11 +23,16 @@ of the jobs ran and p99 to the start of a job is under a second.`,
 		c := &claimRun{}
 		fs.DurationVar(&c.jobDuration, "job", 300*time.Millisecond, "how long a job takes")
 		parsedVar(fs, &c.rates, "rates", "450,1000,2000", "jobs a second, comma separated", listOf(positiveFloat))
-		parsedVar(fs, &c.headroomFactors, "headroom", "1,1.1,1.33", "workers for each rate, as multiples of L", listOf(positiveFloat))
-		parsedVar(fs, &c.surplusFactors, "crowd", "1.33,4", "workers for the comparison of modes, as multiples of the first rate's L", listOf(positiveFloat))
-		parsedVar(fs, &c.modes, "modes", "poll,wait,batch", "how workers take jobs", listOf(oneOf("poll", "wait", "batch")))
+		parsedVar(fs, &c.headroomFactors, "headroom", "1,1.1,1.33",
+			"workers for each rate, as multiples of L", listOf(positiveFloat))
+		parsedVar(fs, &c.surplusFactors, "crowd", "1.33,4",
+			"workers for the comparison of modes, as multiples of the first rate's L", listOf(positiveFloat))
+
+		parsedVar(fs, &c.modes, "modes", "poll,wait,batch",
+			"how workers take jobs", listOf(oneOf("poll", "wait", "batch")))
 		fs.DurationVar(&c.takeOptions.poll, "poll", 100*time.Millisecond, "how long a polling worker sleeps")
-		fs.DurationVar(&c.takeOptions.wait, "wait", 500*time.Millisecond, "how long a get waits, in the modes wait and batch")
+		fs.DurationVar(&c.takeOptions.wait, "wait", 500*time.Millisecond,
+			"how long a get waits, in the modes wait and batch")
 		positiveVar(fs, &c.takeOptions.batchSize, "k", 5, "jobs that a worker takes at once, in the mode batch")
 		return c.run
 	},
@@ -104,6 +109,7 @@ func (c *claimRun) measureServer(ctx context.Context, e *env, srv *server, trial
 	// By Little's law, for example, 450 jobs per second of 300 ms each keep 135 workers busy.
 	busyWorkers := trial.jobsPerSecond * c.jobDuration.Seconds()
 	workers := roundUpWorkers(busyWorkers * trial.workerFactor)
+
 	const producers = 4
 	options := loadOptions{layout: oneQueue, queue: "jobs", msg: newMessage(200), senders: producers}
 	workload, err := srv.openLoad(ctx, producers+workers, options)

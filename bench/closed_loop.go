@@ -26,7 +26,9 @@ func (t target) warmUp(wanted time.Duration) time.Duration {
 // early and hadEnoughMessages is false.
 //
 // Only one measurement may run on a load at a time, with sole use of its sessions.
-func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, op operation) (perSecond rate, hadEnoughMessages bool, err error) {
+func (l *load) runClosedLoop(
+	ctx context.Context, e *env, sessions []*session, op operation,
+) (perSecond rate, hadEnoughMessages bool, err error) {
 	loop := l.startClosedLoop(sessions, op)
 	warmedUp := loop.wait(ctx, l.warmUp(e.warmUpTime))
 
@@ -40,6 +42,7 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, o
 	for hadEnoughMessages && loop.handled() == handledBefore {
 		hadEnoughMessages = loop.wait(ctx, e.window)
 	}
+
 	handled := loop.handled() - handledBefore
 	took := time.Since(began)
 	cpu := l.cpuIfKnown() - cpuBefore
@@ -52,6 +55,7 @@ func (l *load) runClosedLoop(ctx context.Context, e *env, sessions []*session, o
 	if took < min(e.window, minWindow) {
 		return 0, hadEnoughMessages, errWindowTooShort
 	}
+
 	l.cpuPerOperation = microseconds(float64(cpu.Microseconds()) / float64(max(handled, 1)))
 	return rate(float64(handled) / took.Seconds()), hadEnoughMessages, nil
 }
@@ -70,7 +74,13 @@ func (l *load) startClosedLoop(sessions []*session, do operation) *closedLoop {
 	l.stopped = make(chan struct{})
 	l.stop.Store(false)
 
-	loop := &closedLoop{load: l, sessions: sessions, errs: make([]error, len(sessions)), ended: make(chan struct{}, len(sessions))}
+	loop := &closedLoop{
+		load:     l,
+		sessions: sessions,
+		errs:     make([]error, len(sessions)),
+		ended:    make(chan struct{}, len(sessions)),
+	}
+
 	for i, sess := range sessions {
 		loop.working.Go(func() {
 			loop.errs[i] = loop.work(sess, do)
@@ -90,19 +100,21 @@ func (c *closedLoop) work(sess *session, do operation) error {
 		if handled == 0 {
 			return nil
 		}
+
 		sess.done.Add(handled)
 	}
 	return nil
 }
 
-// wait returns true after period, or false as soon as a session or ctx has ended.
+// wait sleeps for period, but wakes up as soon as a session or ctx has ended. It reports whether it slept the whole
+// time.
 func (c *closedLoop) wait(ctx context.Context, period time.Duration) bool {
 	select {
 	case <-time.After(period):
 		return true
 	case <-ctx.Done():
 	case <-c.ended:
-		c.ended <- struct{}{} // for the next wait
+		c.ended <- struct{}{} // Put the token back, so that the next wait also returns at once.
 	}
 	return false
 }
@@ -152,12 +164,14 @@ func (l *load) measure(ctx context.Context, e *env, consumesMessages bool, do op
 			return 0, err
 		}
 		perSecond, fullWindow, err := l.runClosedLoop(ctx, e, l.sessions, do)
+
 		hadEnough := fullWindow && !l.starved()
 		canStoreMore := consumesMessages && l.prefillPerSession < maxPerSession
 		failed := err != nil && !errors.Is(err, errWindowTooShort)
 		if hadEnough || !canStoreMore || failed {
 			return perSecond, err
 		}
+
 		l.prefillPerSession = min(4*l.prefillPerSession, maxPerSession)
 	}
 }
@@ -201,6 +215,7 @@ func (l *load) prefillQueues(consumesMessages bool, maxPerSession int64) error {
 			ownQueued := sess.sent - sess.taken
 			return sess.fill(l.prefillPerSession - ownQueued)
 		}
+
 		// The sessions share their messages, so each makes up an equal part of the shortfall.
 		return sess.fill(l.prefillPerSession - queued/sessionCount)
 	})

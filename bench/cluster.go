@@ -36,6 +36,7 @@ qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256
 			listOf(oneOf(retryKinds...)))
 		positiveVar(fs, &retries.jobs, "jobs", 100_000, "jobs that retry")
 		positiveVar(fs, &retries.backoffMS, "backoff-ms", 10_000, "longest random delay of a retry, in milliseconds")
+
 		return func(ctx context.Context, e *env) error {
 			isQserverCluster := func(t target) bool { return t.isQserver && t.clustered }
 			return e.withEachServer(ctx, isQserverCluster, func(srv *server) error {
@@ -80,6 +81,7 @@ func (r *clusterRun) run(ctx context.Context, selected []string) error {
 		if !slices.Contains(selected, part.name) {
 			continue
 		}
+
 		fmt.Fprintf(r.stderr, "cluster: %s\n", part.name)
 		if err := part.run(ctx); err != nil {
 			return fmt.Errorf("%s: %w", part.name, err)
@@ -106,6 +108,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := sleep(ctx, r.window); err != nil {
 		return err
 	}
@@ -115,6 +118,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		role := "a follower"
 		if node == leader {
 			role = "the leader"
@@ -158,6 +162,7 @@ func (c *producerPool) timeHandover(ctx context.Context, leader, next *server, g
 	return nil
 }
 
+// failover kills the leader in each round, and reports how long producers then wait for an acknowledged enqueue.
 func (r *clusterRun) failover(ctx context.Context) error {
 	times, err := r.timeFailovers(ctx, killAtOnce)
 	r.addLatencyRows(times, "kill -9 of the leader to the next acknowledged enqueue", "under 0.8 s", "at most 1.2 s")
@@ -186,6 +191,7 @@ func (r *clusterRun) timeFailovers(ctx context.Context, killLeader leaderKiller)
 			if err != nil {
 				return err
 			}
+
 			if err := producers.timeRecovery(ctx, killedAt, times); err != nil {
 				return err
 			}
@@ -204,6 +210,7 @@ func (c *producerPool) timeRecovery(ctx context.Context, killedAt time.Time, tim
 	if err != nil {
 		return err
 	}
+
 	for _, reply := range answers {
 		times.add(reply.got.Sub(killedAt))
 	}
@@ -215,6 +222,7 @@ func (r *clusterRun) rejoin(ctx context.Context, node *server) error {
 	if err := node.launch(ctx, r.env); err != nil {
 		return err
 	}
+
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
@@ -222,7 +230,8 @@ func (r *clusterRun) rejoin(ctx context.Context, node *server) error {
 	return node.awaitCatchUp(ctx, leader)
 }
 
-// addLatencyRows adds rows for the median, p90 and maximum of times. The arguments median and most are the targets to print.
+// addLatencyRows adds rows for the median, p90 and maximum of times, if there are any. The goals are printed beside
+// them.
 func (r *clusterRun) addLatencyRows(times *latencies, what string, medianGoal, maxGoal any) {
 	samples := times.count()
 	if samples <= 0 {
@@ -238,11 +247,14 @@ func (r *clusterRun) addLatencyRows(times *latencies, what string, medianGoal, m
 // runDisruptionRounds opens the given number of clients for a queue named part. Once per round, it passes them and the
 // current leader to `disrupt`, which should disrupt the cluster while they enqueue. Afterwards, it checks that every
 // acknowledged message has survived.
-func (r *clusterRun) runDisruptionRounds(ctx context.Context, part string, producerCount int, disrupt func(leader *server, producers *producerPool) error) error {
+func (r *clusterRun) runDisruptionRounds(
+	ctx context.Context, part string, producerCount int, disrupt func(leader *server, producers *producerPool) error,
+) error {
 	leader, err := r.members.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
+
 	producers, err := leader.openProducers(ctx, producerCount, loadOptions{layout: oneQueue, queue: part, msg: r.msg})
 	if err != nil {
 		return err
@@ -257,6 +269,7 @@ func (r *clusterRun) runDisruptionRounds(ctx context.Context, part string, produ
 		if err := disrupt(leader, producers); err != nil {
 			return fmt.Errorf("turn %d: %w", round+1, err)
 		}
+
 		const roundsPerProgressLine = 10
 		if done := round + 1; done%roundsPerProgressLine == 0 && done < r.rounds {
 			fmt.Fprintf(r.stderr, "cluster: %s %d of %d\n", part, done, r.rounds)
@@ -285,6 +298,7 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	options := loadOptions{layout: oneQueue, queue: "catchup", msg: r.msg}
 	producers, err := leader.openProducers(ctx, catchUpClients, options)
 	if err != nil {
@@ -327,7 +341,9 @@ type catchUpResult struct {
 }
 
 // timeCatchUp measures the producers first in the undisturbed cluster, and then while the follower fetches a backlog.
-func (r *clusterRun) timeCatchUp(ctx context.Context, producers *producerPool, leader, follower *server, backlog *load) (catchUpResult, error) {
+func (r *clusterRun) timeCatchUp(
+	ctx context.Context, producers *producerPool, leader, follower *server, backlog *load,
+) (catchUpResult, error) {
 	result := catchUpResult{before: newLatencies(), meanwhile: newLatencies()}
 	began := time.Now()
 	if err := sleep(ctx, r.window); err != nil {
@@ -350,6 +366,7 @@ func (r *clusterRun) timeCatchUp(ctx context.Context, producers *producerPool, l
 	if err := follower.awaitCatchUp(ctx, leader); err != nil {
 		return result, err
 	}
+
 	result.took = time.Since(restarted)
 	producers.collectLatencies(result.meanwhile, restarted)
 	return result, nil
@@ -375,6 +392,7 @@ func (r *clusterRun) promoteAndCheckBacklog(ctx context.Context, follower *serve
 	if err != nil {
 		return err
 	}
+
 	if err := leader.command(ctx, "cluster", "lead", follower.clusterAddr); err != nil {
 		return err
 	}

@@ -35,6 +35,7 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 	if e.fsyncDelay == 0 { // both lists are then for the same disk
 		slow = slices.DeleteFunc(slow, func(connections int) bool { return slices.Contains(local, connections) })
 	}
+
 	if len(local) == 0 && len(slow) == 0 {
 		return errors.New("nothing to measure: expected a number of connections in -local or -slow")
 	}
@@ -48,6 +49,7 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 	if err != nil {
 		return err
 	}
+
 	tables, err := newCommitTables(e, targets)
 	if err != nil {
 		return err
@@ -66,6 +68,7 @@ var commitTargetRatios = map[[2]string]map[string]string{
 	{"3xqserver/enqueue", beforePrefix + "3xqserver/enqueue"}: {"8 +2ms": "1.4 (against d15a7e8)"},
 }
 
+// diskName returns the report's label for a disk with delay added to each fsync, such as "+2ms", or "local" for none.
 func diskName(delay time.Duration) string {
 	if delay == 0 {
 		return "local"
@@ -80,16 +83,20 @@ type commitTables struct {
 	ratios, rates  *table
 }
 
+// newCommitTables adds two empty tables to the report: the servers' ratios to a reference server, and their enqueue
+// rates. The reference is the server named by -against, or else the last of targets.
 func newCommitTables(e *env, targets []target) (*commitTables, error) {
 	var names []string
 	for _, t := range targets {
 		names = append(names, t.name)
 	}
+
 	referenceName := cmp.Or(e.against, names[len(names)-1])
 	referenceIndex := slices.Index(names, referenceName)
 	if referenceIndex < 0 {
 		return nil, fmt.Errorf("-against %s: expected one of %q", e.against, names)
 	}
+
 	workloadColumns := []string{"connections", "disk"}
 	ratioColumns := slices.Concat(workloadColumns, names[:referenceIndex], names[referenceIndex+1:], []string{"aim"})
 	ratioCaption := fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", referenceName, e.rounds)
@@ -113,6 +120,8 @@ func (c *commitTables) measureDisk(ctx context.Context, e *env, delay time.Durat
 	return nil
 }
 
+// measure starts the servers, measures their enqueue rates with the given number of connections, and adds a row to
+// each table.
 func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
 	ratesByServer := make([][]rate, len(c.servers))
 	options := loadOptions{queue: "bench", msg: newMessage(200)}

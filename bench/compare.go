@@ -93,6 +93,7 @@ func (c *comparison) pairsAgainst(name string) (found []pair) {
 	if !c.isMeasured(name) {
 		return nil
 	}
+
 	for _, t := range c.targets {
 		if t.name != name {
 			found = append(found, pair{ours: t.name, theirs: name})
@@ -133,12 +134,14 @@ func (c *comparison) isMeasured(name string) bool {
 	return slices.ContainsFunc(c.targets, func(t target) bool { return t.name == name })
 }
 
-// newComparison pairs up the servers and makes the two tables.
+// newComparison pairs up the servers. It adds an empty table for their rates to the report and, if there are pairs, one
+// for their ratios.
 func (e *env) newComparison(targets []target, caption string) *comparison {
 	compared := e.pairUp(targets)
 	compared.rates = e.table(caption+": operations per second", rateColumns...)
 	if len(compared.pairs) > 0 {
-		compared.ratios = e.table(caption+": ratios by round", "operation", "bytes", "connections", "server", "against", "ratio", "aim")
+		compared.ratios = e.table(caption+": ratios by round",
+			"operation", "bytes", "connections", "server", "against", "ratio", "aim")
 	}
 	return compared
 }
@@ -160,6 +163,7 @@ func (c *comparison) add(operation string, bytes, connections int, ratesByServer
 		if ours == nil || theirs == nil {
 			continue
 		}
+
 		measured := ratios(ours, theirs)
 		goal := pair.targetRatio(operation, bytes, connections)
 		c.ratios.row(operation, count(bytes), count(connections), pair.ours, pair.theirs, measured, goal)
@@ -179,11 +183,12 @@ func (m microseconds) String() string { return fmt.Sprintf("%.1f", float64(m)) }
 
 var cpuColumns = []string{"operation", "bytes", "connections", "server", "µs"}
 
-// addCPUTables makes the tables of addCPU.
+// addCPUTables adds empty tables for the servers' CPU time and its ratios to the report. addCPU fills them.
 func (c *comparison) addCPUTables(e *env, caption string) {
 	c.cpu = e.table(caption+": server CPU time per operation, µs", cpuColumns...)
 	if len(c.pairs) > 0 {
-		c.cpuRatios = e.table(caption+": ratios of CPU time by round", "operation", "bytes", "connections", "server", "against", "ratio")
+		c.cpuRatios = e.table(caption+": ratios of CPU time by round",
+			"operation", "bytes", "connections", "server", "against", "ratio")
 	}
 }
 
@@ -212,6 +217,7 @@ func (c *comparison) summary(e *env) {
 	if len(c.ratiosToBefore) == 0 {
 		return
 	}
+
 	var medians []ratio
 	var regressions []string
 	for workload, median := range c.ratiosToBefore {
@@ -220,8 +226,11 @@ func (c *comparison) summary(e *env) {
 			regressions = append(regressions, fmt.Sprintf("%v %s", median, workload))
 		}
 	}
+
 	overall := spreadOf(medians)
-	e.note("this build against the one before, %d cells: median %v, lowest %v, highest %v", len(medians), overall.Median, overall.Min, overall.Max)
+	e.note("this build against the one before, %d cells: median %v, lowest %v, highest %v",
+		len(medians), overall.Median, overall.Min, overall.Max)
+
 	slices.SortFunc(regressions, cmp.Compare)
 	for _, regression := range regressions {
 		e.note("under 0.9: %s", regression)

@@ -55,6 +55,7 @@ func (e *env) noteProgram(t target) {
 	if program.version == "" {
 		return // RabbitMQ has no version flag. It reports its version once it runs.
 	}
+
 	e.notePeer(peerVersion(t.protocol) + ": " + program.about)
 }
 
@@ -62,6 +63,7 @@ func (e *env) noteProgram(t target) {
 func peerVersion(protocol string) string {
 	program := programs[protocol]
 	out, _ := exec.Command(program.path, program.version).Output()
+
 	version, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
 	version, _, _ = strings.Cut(version, " sha=") // Drop Redis's build details.
 	return version
@@ -99,16 +101,26 @@ func parseCompetitor(kind, setting string) (t target, ok bool) {
 	return t, ok
 }
 
+// memcachedArgs returns the command-line arguments with which bench starts memcached.
 func memcachedArgs(e *env, host, port, _ string) []string {
-	args := []string{"-l", host, "-p", port, "-m", "4096", "-t", "2", "-c", "16384", "-U", "0"}
+	args := []string{
+		"-l", host,
+		"-p", port,
+		"-m", "4096", // MiB of memory, so that it evicts nothing
+		"-t", "2", // threads
+		"-c", "16384", // connection limit
+		"-U", "0", // no UDP
+	}
+
 	account, err := user.Current()
 	isRoot := err == nil && account.Uid == "0"
 	if isRoot {
 		args = append(args, "-u", account.Username) // it refuses to run as root unless told to
 	}
 	if e.largeBodies {
-		args = append(args, "-I", "256m")
+		args = append(args, "-I", "256m") // maximum item size
 	}
+
 	return args
 }
 
@@ -128,6 +140,7 @@ func beanstalkdArgs(syncMode string, interval time.Duration) peerArgs {
 		if syncMode == "default" {
 			return []string{"-l", host, "-p", port}
 		}
+
 		args := []string{"-l", host, "-p", port, "-b", logDir, "-z", fmt.Sprint(maxJobBytes), fsyncFlag}
 		if e.largeBodies {
 			args = append(args, "-s", fmt.Sprint(logFileBytes))
@@ -136,17 +149,27 @@ func beanstalkdArgs(syncMode string, interval time.Duration) peerArgs {
 	}
 }
 
+// redisArgs returns a function that builds the command line of Redis or Valkey. setting is the fsync policy of the
+// append-only file, such as "always", or "default" to keep the server's own persistence settings.
 func redisArgs(setting string) peerArgs {
 	return func(_ *env, host, port, dataDir string) []string {
 		if setting == "default" {
 			return []string{"--bind", host, "--port", port, "--dir", dataDir}
 		}
-		return []string{"--bind", host, "--port", port, "--dir", dataDir, "--save", "", "--appendonly", "yes",
-			"--appendfsync", setting, "--maxclients", "16000", "--loglevel", "warning"}
+
+		return []string{
+			"--bind", host, "--port", port, "--dir", dataDir,
+			"--save", "", // no snapshots
+			"--appendonly", "yes",
+			"--appendfsync", setting,
+			"--maxclients", "16000",
+			"--loglevel", "warning",
+		}
 	}
 }
 
-// jetStreamArgs returns a function that also writes the configuration file.
+// jetStreamArgs returns a function that writes a configuration file for NATS JetStream, and returns the arguments that
+// load it. setting is the sync_interval, or "default" to leave it unset.
 func jetStreamArgs(setting string) peerArgs {
 	return func(_ *env, host, port, dataDir string) []string {
 		syncOption := ""
@@ -155,6 +178,7 @@ func jetStreamArgs(setting string) peerArgs {
 		}
 		const configFormat = "listen: \"%s:%s\"\nmax_payload: 64MB\nmax_pending: 256MB\njetstream { store_dir: %q%s }\n"
 		config := fmt.Sprintf(configFormat, host, port, dataDir, syncOption)
+
 		path := filepath.Join(dataDir, "nats.conf")
 		os.WriteFile(path, []byte(config), 0o600) // If this fails, the server reports it at startup.
 		return []string{"-c", path}

@@ -15,6 +15,7 @@ func (p *process) cpu() (time.Duration, error) {
 	const schedulerClock = 2 // the kernel's CPUCLOCK_SCHED
 	pid := int32(p.cmd.Process.Pid)
 	clockID := ^pid<<3 | schedulerClock
+
 	var cpuTime unix.Timespec
 	if err := unix.ClockGettime(clockID, &cpuTime); err != nil {
 		return 0, fmt.Errorf("CPU time: %w", err)

@@ -95,6 +95,7 @@ func runDeployParts(ctx context.Context, e *env, parts []*deployPart, options fl
 			defer printing.Unlock()
 			fmt.Fprintf(e.stderr, "deploy: %s %d of %d\n", part.name, turn, e.rounds)
 		}
+
 		if err := part.run(ctx, e, options, progress); err != nil {
 			return fmt.Errorf("%s: %w", part.name, err)
 		}
@@ -108,12 +109,16 @@ func reportDeploy(e *env, t target, parts []*deployPart, options fleetOptions) (
 		t, options.workers, duration(shortestJob), duration(options.longest), e.rounds)
 	results := e.table(caption,
 		"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
+
 	for _, part := range parts {
 		outcome := &part.outcome
-		results.row(part.name, count(outcome.jobs), count(outcome.reconnected), count(outcome.lost), count(outcome.repeats), count(outcome.dead), duration(outcome.longestWait))
+		results.row(part.name, count(outcome.jobs), count(outcome.reconnected),
+			count(outcome.lost), count(outcome.repeats), count(outcome.dead), duration(outcome.longestWait))
 		if len(outcome.ages) > 0 {
-			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", part.name, slices.Max(outcome.ages))
+			e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed",
+				part.name, slices.Max(outcome.ages))
 		}
+
 		failures := outcome.lost + outcome.dead + outcome.unexplained
 		if failures > 0 {
 			partErr := fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window",
@@ -135,6 +140,7 @@ func (p *deployPart) run(ctx context.Context, e *env, options fleetOptions, prog
 
 	clients := startFleet(ctx, p.members, options)
 	defer clients.stop()
+
 	for turn := 1; turn <= e.rounds; turn++ {
 		if err := p.disturb(ctx, e, clients); err != nil {
 			return fmt.Errorf("turn %d: %w", turn, err)
@@ -148,11 +154,12 @@ func (p *deployPart) run(ctx context.Context, e *env, options fleetOptions, prog
 	return p.awaitOutcome(ctx, clients)
 }
 
-// awaitOutcome waits until the workers of clients have emptied the servers' only queue, and stops them. It then counts the
-// lost, repeated and dead jobs in p.outcome.
+// awaitOutcome waits until the clients have emptied the servers' only queue, and stops them. It then counts the lost,
+// repeated and dead jobs in p.outcome.
 func (p *deployPart) awaitOutcome(ctx context.Context, clients *fleet) error {
 	// A job whose delivery was lost comes back only when its lease lapses.
 	deadline := time.Now().Add(clients.lease + clients.longest + time.Minute)
+
 	var queues []struct{ Items, Dead int }
 	for {
 		page, _, err := getJSON[struct{ Queues []struct{ Items, Dead int } }](ctx, p.members[0], "/api/v1/queues")
@@ -192,11 +199,13 @@ func (p *deployPart) disturb(ctx context.Context, e *env, clients *fleet) error 
 		if err := errors.Join(sleepErr, stopErr); err != nil {
 			return err
 		}
+
 		if err := p.startAgain(ctx, e, node); err != nil {
 			return err
 		}
 	}
-	clients.generation.Add(1)
+
+	clients.generation.Add(1) // Each worker reconnects after its current job.
 	return nil
 }
 
@@ -205,6 +214,7 @@ func (p *deployPart) killLeader(ctx context.Context, e *env) error {
 	if err := sleep(ctx, e.window); err != nil {
 		return err
 	}
+
 	leader, err := p.members.awaitLeader(ctx)
 	if err != nil {
 		return err
@@ -213,6 +223,7 @@ func (p *deployPart) killLeader(ctx context.Context, e *env) error {
 	signaledAt := time.Now()
 	leader.proc.kill()
 	p.kills = append(p.kills, kill{signaledAt: signaledAt, exitedAt: time.Now()})
+
 	return p.startAgain(ctx, e, leader)
 }
 
@@ -224,6 +235,7 @@ func (p *deployPart) startAgain(ctx context.Context, e *env, node *server) error
 	if len(p.members) == 1 {
 		return nil // A single server has no leader to catch up with.
 	}
+
 	leader, err := p.members.awaitLeader(ctx)
 	if err != nil {
 		return err
@@ -252,6 +264,7 @@ func countOutcomes(jobs []fleetJob, kills []kill) (outcome deployOutcome) {
 			outcome.lost++
 			continue
 		}
+
 		if job.reconnected {
 			outcome.reconnected++
 		}
@@ -274,6 +287,7 @@ func (o *deployOutcome) addRepeats(runs []jobRun, kills []kill) {
 		if killed {
 			o.ages = append(o.ages, duration(age))
 		}
+
 		if !killed || age >= leaseWindow {
 			o.unexplained++
 		}

@@ -39,13 +39,15 @@ type env struct {
 	idleCheckTime      time.Duration
 }
 
-// newEnv returns the environment for one run of the scenario chosen. It defines on fs the flags that all scenarios share,
-// with the defaults of chosen. Parsing fs then fills in the environment.
+// newEnv returns the environment for one run of the chosen scenario. It defines on fs the flags that all scenarios
+// share, with that scenario's defaults. Parsing fs then fills in the environment.
 func newEnv(fs *flag.FlagSet, chosen scenario, stderr io.Writer) *env {
 	e := &env{stderr: stderr, report: report{Scenario: chosen.name, Title: chosen.title}}
+
 	fs.BoolVar(&e.json, "json", false, "print the report as JSON")
 	fs.StringVar(&e.sectionsFile, "markdown", "", "also replace the scenario's section in this Markdown `file`")
 	fs.StringVar(&e.Section, "section", chosen.name, "`name` of that section")
+
 	const tablesUsage = "`numbers` of the tables to write to that section, from 1 and comma separated; all by default"
 	fs.Func("tables", tablesUsage, func(list string) (err error) {
 		e.published, err = listOf(positive)(list)
@@ -55,9 +57,12 @@ func newEnv(fs *flag.FlagSet, chosen scenario, stderr io.Writer) *env {
 	e.defineServerFlags(fs, chosen)
 
 	parsedVar(fs, &e.window, "seconds", fmt.Sprint(chosen.seconds), "length of each measured window", positiveSeconds)
-	parsedVar(fs, &e.warmUpTime, "warmup", fmt.Sprint(chosen.seconds/5), "seconds of load before each window", nonNegativeSeconds)
-	parsedVar(fs, &e.rounds, "turns", strconv.Itoa(chosen.rounds), "number of rounds in which each server is measured", positive)
-	fs.DurationVar(&e.idleCheckTime, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
+	parsedVar(fs, &e.warmUpTime, "warmup", fmt.Sprint(chosen.seconds/5),
+		"seconds of load before each window", nonNegativeSeconds)
+	parsedVar(fs, &e.rounds, "turns", strconv.Itoa(chosen.rounds),
+		"number of rounds in which each server is measured", positive)
+	fs.DurationVar(&e.idleCheckTime, "idle-check", 300*time.Millisecond,
+		"how long to check that the machine is idle before the run; 0 also ignores steal time")
 	return e
 }
 
@@ -71,19 +76,23 @@ func (e *env) defineServerFlags(fs *flag.FlagSet, chosen scenario) {
 	})
 	fs.StringVar(&e.against, "against", "", "`server` that all others are compared with; "+
 		"by default, each is compared with those that have the same fsync guarantee")
+
 	fs.StringVar(&e.binary, "server", "", "`path` of a qserver binary; built from cmd/qserver if empty")
 	fs.StringVar(&e.before, "before", "", "`path` of another build of qserver, which is measured beside this one")
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
+
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
-	parsedVar(fs, &e.fsyncDelay, "fsync-delay", chosen.defaultFsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
+	parsedVar(fs, &e.fsyncDelay, "fsync-delay", chosen.defaultFsyncDelay.String(),
+		"`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
 }
 
-// positiveSeconds is like nonNegativeSeconds, but also rejects 0.
+// positiveSeconds parses a duration that is written as a number of seconds above 0, such as 0.5.
 func positiveSeconds(text string) (time.Duration, error) {
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds == 0 {
 		return 0, errors.New("must be above 0")
 	}
-	return nonNegativeSeconds(text)
+
+	return nonNegativeSeconds(text) // This rejects malformed and negative numbers.
 }
 
 // nonNegativeSeconds parses a duration that is written as a number of seconds, such as 0.5.
@@ -95,6 +104,7 @@ func nonNegativeSeconds(text string) (time.Duration, error) {
 	if seconds < 0 {
 		return 0, errors.New("must be above 0")
 	}
+
 	return time.Duration(seconds * float64(time.Second)), nil
 }
 
@@ -130,17 +140,21 @@ func (e *env) open(fs *flag.FlagSet, chosen scenario) (err error) {
 func (e *env) commandToRepeat(fs *flag.FlagSet, chosen scenario) string {
 	var command strings.Builder
 	command.WriteString("go run ./bench " + chosen.name)
+
 	omitted := []string{"json", "markdown", "section", "tables", "server", "dir", "idle-check", "target"}
 	fs.Visit(func(option *flag.Flag) {
 		if slices.Contains(omitted, option.Name) {
 			return
 		}
+
 		value := option.Value.String()
 		if value == "" || strings.Contains(value, " ") {
 			value = "'" + value + "'"
 		}
 		command.WriteString(" -" + option.Name + "=" + value)
 	})
+
+	// -target can be repeated, and its flag does not keep the values.
 	for _, external := range e.externalTargets {
 		command.WriteString(" -target " + external.externalSpec)
 	}
@@ -163,6 +177,7 @@ func (e *env) qserver(ctx context.Context) (string, error) {
 	return e.binary, nil
 }
 
+// build compiles qserver into a binary at path. It passes flags to "go build".
 func build(ctx context.Context, path string, flags ...string) error {
 	args := slices.Concat([]string{"build"}, flags, []string{"-o", path, "qserver/cmd/qserver"})
 	out, err := exec.CommandContext(ctx, "go", args...).CombinedOutput()
@@ -184,7 +199,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 
 // fastestOf calls do the given number of times, and returns the duration of the fastest call.
 func fastestOf(times int, do func() error) (fastest time.Duration, err error) {
-	fastest = time.Hour
+	fastest = time.Hour // longer than any call is expected to take
 	for range times {
 		began := time.Now()
 		if err := do(); err != nil {
@@ -204,6 +219,7 @@ type parsedFlag[T any] struct {
 
 func (f *parsedFlag[T]) String() string { return f.text }
 
+// Set parses text into the flag's variable, and keeps the text for String.
 func (f *parsedFlag[T]) Set(text string) (err error) {
 	f.text = text
 	*f.value, err = f.parse(text)
@@ -224,6 +240,7 @@ func positiveVar(fs *flag.FlagSet, dest *int, name string, defaultValue int, usa
 	parsedVar(fs, dest, name, strconv.Itoa(defaultValue), usage, positive)
 }
 
+// positive parses a whole number above 0.
 func positive(text string) (int, error) {
 	number, err := strconv.Atoi(text)
 	if err != nil || number < 1 {
@@ -232,9 +249,10 @@ func positive(text string) (int, error) {
 	return number, nil
 }
 
+// positiveFloat parses a number above 0, such as 1.5.
 func positiveFloat(text string) (float64, error) {
 	number, err := strconv.ParseFloat(text, 64)
-	if err != nil || !(number > 0) {
+	if err != nil || !(number > 0) { // Unlike "<= 0", this also rejects NaN.
 		return 0, errors.New("expected a number above 0")
 	}
 	return number, nil
@@ -269,13 +287,16 @@ func listOf[T any](parse func(string) (T, error)) func(string) ([]T, error) {
 }
 
 // withServers starts all servers, calls do, and stops them.
-func (e *env) withServers(ctx context.Context, targets []target, do func(servers []*server) error, flags ...string) (err error) {
+func (e *env) withServers(
+	ctx context.Context, targets []target, do func(servers []*server) error, flags ...string,
+) (err error) {
 	var servers []*server
 	defer func() {
 		for _, srv := range servers {
 			err = errors.Join(err, srv.stop())
 		}
 	}()
+
 	fmt.Fprintf(e.stderr, "%s: %v\n", e.Scenario, targets)
 	for _, t := range targets {
 		srv, err := t.start(ctx, e, flags...)
@@ -284,6 +305,7 @@ func (e *env) withServers(ctx context.Context, targets []target, do func(servers
 		}
 		servers = append(servers, srv)
 	}
+
 	return do(servers)
 }
 
@@ -295,6 +317,7 @@ func (e *env) withEachServer(
 	if err != nil {
 		return err
 	}
+
 	useOnlyServer := func(servers []*server) error { return do(servers[0]) }
 	for _, t := range targets {
 		if err := e.withServers(ctx, []target{t}, useOnlyServer, flags...); err != nil {
@@ -304,9 +327,11 @@ func (e *env) withEachServer(
 	return nil
 }
 
-// withLoads starts all servers, opens a load of sessionCount sessions on each, and calls do. If that succeeds, it drains and
-// verifies the remaining messages. It always stops the servers.
-func (e *env) withLoads(ctx context.Context, targets []target, sessionCount int, options loadOptions, do func(loads []*load) error) error {
+// withLoads starts all servers, opens a load of sessionCount sessions on each, and calls do. If that succeeds, it
+// drains and verifies the remaining messages. It always stops the servers.
+func (e *env) withLoads(
+	ctx context.Context, targets []target, sessionCount int, options loadOptions, do func(loads []*load) error,
+) error {
 	return e.withServers(ctx, targets, func(servers []*server) error {
 		var loads []*load
 		for _, srv := range servers {
@@ -355,6 +380,7 @@ func thisMachine(dir string) string {
 
 	facts := []string{fmt.Sprintf("%d cores", runtime.NumCPU())}
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
+		// The line looks like "model name\t: AMD EPYC".
 		_, rest, _ := strings.Cut(string(info), "model name")
 		model, _, _ := strings.Cut(rest, "\n")
 		facts = append(facts, strings.TrimLeft(model, "\t :"))
@@ -371,6 +397,7 @@ func thisMachine(dir string) string {
 	return strings.Join(facts, ", ")
 }
 
+// raiseOpenFileLimit tries to raise the limit on open files to the hard limit, for scenarios with many connections.
 func raiseOpenFileLimit() {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

@@ -48,8 +48,8 @@ type fleetJob struct {
 // A jobRun is one delivery: when its get was sent, and when the response arrived.
 type jobRun struct{ requestedAt, receivedAt time.Time }
 
-// startFleet starts one producer and options.workers workers, which reconnect to the next of the servers after an error. The
-// caller must end them with the fleet's stop. To let the queue drain first, call stopProducing.
+// startFleet starts one producer and options.workers workers, which reconnect to the next of the servers after an
+// error. The caller must end them with the fleet's stop. To let the queue drain first, call stopProducing.
 func startFleet(ctx context.Context, servers members, options fleetOptions) *fleet {
 	f := &fleet{fleetOptions: options}
 	for _, srv := range servers {
@@ -99,7 +99,9 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 			continue
 		}
 
-		stored := conn.Try(ctx, func() error { return conn.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id))) })
+		stored := conn.Try(ctx, func() error {
+			return conn.Set([]byte(fleetQueue), msg.flags, msg.bodyOf(int64(id)))
+		})
 		if stored {
 			f.locked(func() {
 				f.jobs[id].stored = true
@@ -113,10 +115,12 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 func (f *fleet) addJobIfNeeded() (id int, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	maxPending := f.workers - f.workers/10 // A tenth of the workers should be waiting in a get.
 	if f.pending >= maxPending {
 		return 0, false
 	}
+
 	f.jobs = append(f.jobs, fleetJob{sent: time.Now()})
 	return len(f.jobs) - 1, true
 }
@@ -125,6 +129,7 @@ func (f *fleet) addJobIfNeeded() (id int, ok bool) {
 func (f *fleet) work(ctx context.Context, worker int) {
 	conn := &client.Roaming{Addresses: f.addresses, Next: worker} // Next spreads the workers over the servers.
 	defer conn.Disconnect()
+
 	expected := newMessage(fleetJobBytes) // to verify the bodies against
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
 
@@ -144,7 +149,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 
 		id, isFirstRun, err := f.recordRun(expected, job, requestedAt)
 		if err != nil {
-			return
+			return // recordRun has saved the error for f.stop.
 		}
 
 		if err := sleep(ctx, f.jobDuration(random)); err != nil {
@@ -177,6 +182,7 @@ func (f *fleet) jobDuration(random *rand.Rand) time.Duration {
 func (f *fleet) recordAck(id int64, isFirstRun, reconnected bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	job := &f.jobs[id]
 	job.reconnected = job.reconnected || reconnected
 	if isFirstRun && job.stored {
@@ -184,9 +190,13 @@ func (f *fleet) recordAck(id int64, isFirstRun, reconnected bool) {
 	}
 }
 
-// recordRun verifies and records a delivery. It returns the job's number, and whether this is its first run.
-func (f *fleet) recordRun(expected *message, job client.Leased, requestedAt time.Time) (id int64, isFirstRun bool, err error) {
+// recordRun verifies and records a delivery. It returns the job's number, and whether this is its first run. If the job
+// is corrupt or unknown, it also saves the error in f.corrupt.
+func (f *fleet) recordRun(
+	expected *message, job client.Leased, requestedAt time.Time,
+) (id int64, isFirstRun bool, err error) {
 	id, err = expected.verify(job.Body, job.Flags)
+
 	f.locked(func() {
 		if err == nil && id >= int64(len(f.jobs)) {
 			err = fmt.Errorf("job %d was never enqueued", id)
@@ -195,6 +205,7 @@ func (f *fleet) recordRun(expected *message, job client.Leased, requestedAt time
 			f.corrupt = err
 			return
 		}
+
 		history := &f.jobs[id]
 		isFirstRun = len(history.runs) == 0
 		history.runs = append(history.runs, jobRun{requestedAt: requestedAt, receivedAt: time.Now()})

@@ -27,6 +27,7 @@ Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the hig
 		positiveVar(fs, &f.consumers, "consumers", 16, "connections that wait for messages")
 		parsedVar(fs, &f.size, "size", "200", "bytes of a body", bodySize)
 		positiveVar(fs, &f.outstanding, "outstanding", 1000, "how many messages may be in flight at the highest rate")
+
 		checkRateSpec := func(spec string) (string, error) {
 			_, err := positiveFloat(strings.TrimSuffix(spec, "%"))
 			return spec, err
@@ -42,6 +43,7 @@ Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the hig
 		parsedVar(fs, &f.ownQueueRate, "many-rate", "2000",
 			"messages per second for those consumers, in total", positiveFloat)
 		fs.DurationVar(&f.takeOptions.wait, "wait", time.Second, "how long a get waits")
+
 		return func(ctx context.Context, e *env) error {
 			f.ownQueueConsumers = int(*many)
 			return f.run(ctx, e)
@@ -98,6 +100,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 			if err != nil {
 				return err
 			}
+
 			runsByServer[i].appendAll(runs)
 			if f.withHighest {
 				highestRatesByServer[i] = append(highestRatesByServer[i], highestRate)
@@ -123,7 +126,9 @@ func (f *flowRun) canMeasure(t target) bool {
 
 // measureRound measures one server once: first its highest throughput, and then its latencies in a run at each of
 // -rates, such as "10000" per second or "25%" of the highest. highestRate is 0 with -highest=false.
-func (f *flowRun) measureRound(ctx context.Context, e *env, srv *server, msg *message) (highestRate rate, runs runsByRate, err error) {
+func (f *flowRun) measureRound(
+	ctx context.Context, e *env, srv *server, msg *message,
+) (highestRate rate, runs runsByRate, err error) {
 	sharedQueue := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
 	if f.withHighest {
 		if highestRate, err = f.measureHighestRate(ctx, e, srv, sharedQueue); err != nil {
@@ -149,17 +154,27 @@ func (f *flowRun) measureRound(ctx context.Context, e *env, srv *server, msg *me
 		e.note("%s is left out of -many: its client uses one queue per connection", srv.name)
 		return highestRate, runs, nil
 	}
-	ownQueues := loadOptions{layout: manyQueues, queues: f.ownQueueConsumers, queue: "many", msg: msg, senders: f.producers}
+
+	ownQueues := loadOptions{
+		layout:  manyQueues,
+		queues:  f.ownQueueConsumers,
+		queue:   "many",
+		msg:     msg,
+		senders: f.producers,
+	}
 	run, err := f.runAtRate(ctx, e, srv, ownQueuesLabel, f.ownQueueRate, f.ownQueueConsumers, ownQueues)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	runs[ownQueuesLabel] = append(runs[ownQueuesLabel], run)
 	return highestRate, runs, nil
 }
 
 // runAtRate sends messages through srv at a fixed rate, and returns the finished run. label names the run in its error.
-func (f *flowRun) runAtRate(ctx context.Context, e *env, srv *server, label string, perSecond float64, consumers int, options loadOptions) (*openLoop, error) {
+func (f *flowRun) runAtRate(
+	ctx context.Context, e *env, srv *server, label string, perSecond float64, consumers int, options loadOptions,
+) (*openLoop, error) {
 	workload, err := srv.openLoad(ctx, f.producers+consumers, options)
 	if err != nil {
 		return nil, err
@@ -186,12 +201,14 @@ func offeredRate(rateSpec string, highest rate) float64 {
 
 // report adds the scenario's tables. highest and runsByServer have an element for each server in targets.
 func (f *flowRun) report(e *env, targets []target, highest [][]rate, runsByServer []runsByRate) {
-	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.takeOptions.mode, f.size)
+	caption := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes",
+		f.producers, f.consumers, f.takeOptions.mode, f.size)
 	if f.withHighest {
 		table := e.newComparison(targets, caption+": highest rate")
 		table.add("jobs", f.size, f.producers+f.consumers, highest)
 		table.summary(e)
 	}
+
 	f.addLatencyTable(e, caption, targets, runsByServer, f.rateSpecs)
 	if f.ownQueueConsumers > 0 {
 		ownQueuesCaption := fmt.Sprintf("%d producers, %d consumers (%s) on as many queues",
@@ -209,7 +226,7 @@ type inSeconds float64
 
 func (t inSeconds) String() string { return duration(t * inSeconds(time.Second)).String() }
 
-// addCPUTable writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that compared compares.
+// addCPUTable adds a table of the servers' CPU time per message at each rate, with the ratio of each compared pair.
 func (f *flowRun) addCPUTable(e *env, caption string, compared *comparison, runsByServer []runsByRate) {
 	var rows [][]any
 	for _, rateSpec := range f.rateSpecs {
@@ -217,6 +234,7 @@ func (f *flowRun) addCPUTable(e *env, caption string, compared *comparison, runs
 			rows = append(rows, append([]any{rateSpec}, row...))
 		}
 	}
+
 	if len(rows) > 0 {
 		results := e.table(caption+": server CPU time per message", "rate", "server", "CPU time", "against", "ratio")
 		results.Rows = rows
@@ -246,6 +264,7 @@ func (f *flowRun) addP99Table(e *env, caption string, compared *comparison, runs
 			rows = append(rows, append([]any{rateSpec, "set response"}, row...))
 		}
 	}
+
 	if len(rows) > 0 {
 		results := e.table(caption+": p99 by round", "rate", "latency", "server", "p99", "against", "ratio")
 		results.Rows = rows
@@ -253,9 +272,11 @@ func (f *flowRun) addP99Table(e *env, caption string, compared *comparison, runs
 }
 
 // comparisonRows returns table rows that compare the servers by one metric, such as the p99 latency, in their runs at
-// the rate rateSpec. runsByServer is in the order of compared.targets. A row has four cells: a server, the median and range of
-// its metric, the server that it is compared with, and the ratio between them.
-func comparisonRows(compared *comparison, runsByServer []runsByRate, rateSpec string, metric func(*openLoop) time.Duration) (rows [][]any) {
+// the rate rateSpec. runsByServer is in the order of compared.targets. A row has four cells: a server, the median and
+// range of its metric, the server that it is compared with, and the ratio between them.
+func comparisonRows(
+	compared *comparison, runsByServer []runsByRate, rateSpec string, metric func(*openLoop) time.Duration,
+) (rows [][]any) {
 	// Leave out a server whose metric is unknown (0) in any run.
 	valuesByServer := make(map[string][]inSeconds)
 	for i, server := range compared.targets {
@@ -286,6 +307,7 @@ func (c *comparison) figureRows(name string, figuresByServer map[string][]inSeco
 			rows = append(rows, []any{name, spreadOf(ours), pair.theirs, ratios(ours, theirs)})
 		}
 	}
+
 	if len(rows) == 0 {
 		return [][]any{{name, spreadOf(ours), nil, nil}}
 	}
@@ -311,6 +333,7 @@ func (f *flowRun) measureHighestRate(ctx context.Context, e *env, srv *server, o
 	if err != nil {
 		return 0, err
 	}
+
 	throughput := combinedRate / 2 // Each message was counted by both its producer and its consumer.
 	return throughput, workload.drainAndCheck(ctx)
 }
@@ -333,7 +356,7 @@ func (f *flowRun) consumeOne(sess *session, inFlight <-chan struct{}) (int64, er
 			return 0, err
 		}
 		if id < 0 {
-			continue
+			continue // The get found no message.
 		}
 
 		<-inFlight
@@ -351,6 +374,7 @@ func (f *flowRun) consumeOne(sess *session, inFlight <-chan struct{}) (int64, er
 func (f *flowRun) addLatencyTable(e *env, caption string, targets []target, runsByServer []runsByRate, rates []string) {
 	columns := append([]string{"server", "wanted a second", "through a second", "latency"}, percentiles...)
 	results := e.table(caption+", latency from the intended time", columns...)
+
 	for i, srv := range targets {
 		for _, rateSpec := range rates {
 			if rounds := runsByServer[i][rateSpec]; len(rounds) > 0 {

@@ -89,12 +89,14 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 	},
 }
 
-// hold makes the session other reserve the oldest message, and then enqueues and acks ackCount more.
+// hold leaves one old message reserved by holder, and then enqueues and acks ackCount newer ones. This sets up the
+// measurement of whether an unacked message slows the server down.
 func hold(workload *load, holder *session, ackCount int64) error {
 	first := workload.sessions[0]
 	if _, err := enqueueOne(first); err != nil {
 		return err
 	}
+
 	id, err := holder.get(holder.currentKey, noWait)
 	if err != nil || id < 0 { // A negative ID means that there was no message.
 		return errors.Join(err, errMissing)
@@ -129,7 +131,9 @@ type growPoint struct {
 // measure shows how the subject server slows down as one dimension grows, such as its backlog. It starts an instance
 // for each of axis.sizes, measures them in alternating rounds, and adds a row for each to results. The remaining
 // messages are then drained and verified, or only counted if there are more than drainLimit.
-func (axis growAxis) measure(ctx context.Context, e *env, results *table, subject target, workers int, drainLimit int64, msg *message) error {
+func (axis growAxis) measure(
+	ctx context.Context, e *env, results *table, subject target, workers int, drainLimit int64, msg *message,
+) error {
 	instances := slices.Repeat([]target{subject}, len(axis.sizes))
 	return e.withServers(ctx, instances, func(servers []*server) error {
 		var points []*growPoint
@@ -151,6 +155,7 @@ func (axis growAxis) measure(ctx context.Context, e *env, results *table, subjec
 		if err := e.awaitIdle(ctx, servers); err != nil {
 			return err
 		}
+
 		err := inRounds(e.rounds, points, func(_ int, point *growPoint) error {
 			return point.measureRound(ctx, e, min(workers, point.senders))
 		})
@@ -168,17 +173,19 @@ func (axis growAxis) measure(ctx context.Context, e *env, results *table, subjec
 	})
 }
 
-// openLoad opens the sessions that are measured at size axisSize, and a spare one after them.
+// openLoad opens the sessions that are measured at one size of the axis, and a spare one after them.
 func (a growAxis) openLoad(ctx context.Context, srv *server, axisSize, workers int, msg *message) (*load, error) {
 	senders := workers
 	if a.name == "connections" {
 		senders = axisSize
 	}
+
 	options := loadOptions{layout: a.layout, queues: axisSize, queue: "grow", msg: msg, senders: senders}
 	return srv.openLoad(ctx, senders+1, options)
 }
 
-// growTo brings the server of workload to size axisSize, and returns the point to measure.
+// growTo brings the workload's server to axisSize, such as a backlog of that many messages. It returns the point to
+// measure.
 func (a growAxis) growTo(workload *load, axisSize int) (*growPoint, error) {
 	point := &growPoint{
 		load:  workload,
@@ -279,7 +286,9 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 		if times.count() == 0 {
 			return errors.New("nothing was done within the window")
 		}
+
 		g.times[op].histogram.Merge(times.histogram)
+
 		// The operations were interleaved, so derive each one's rate from its mean latency. For example, 8 workers
 		// with a mean of 1 ms make 8,000 operations per second.
 		perSecond := float64(workers) * float64(time.Second) / times.histogram.Mean()
@@ -288,7 +297,7 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 	return nil
 }
 
-// reportAndVerify adds a row to results with the results at size g.n, such as a backlog of that many messages. It then drains
+// reportAndVerify adds a row with the results at size g.n, such as a backlog of that many messages. It then drains
 // and verifies the remaining messages, or only checks their count if there are more than drainLimit. baseline holds the
 // results at the first size, for comparison.
 func (g *growPoint) reportAndVerify(ctx context.Context, results *table, axis growAxis, baseline *growPoint,
@@ -346,17 +355,19 @@ func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error
 func (e *env) awaitIdle(ctx context.Context, servers []*server) error {
 	const (
 		interval   = 300 * time.Millisecond
-		maxIdleCPU = interval / 20
+		maxIdleCPU = interval / 20 // 5% of a core
 		limit      = time.Minute
 	)
+
 	previousCPU := make([]time.Duration, len(servers))
 	began := time.Now()
 	for time.Since(began) < limit {
 		busy := false
 		for i, srv := range servers {
 			if srv.proc == nil {
-				continue
+				continue // An external server has no process to inspect.
 			}
+
 			currentCPU, err := srv.proc.cpu()
 			if err == nil && currentCPU-previousCPU[i] > maxIdleCPU {
 				busy = true

@@ -14,6 +14,7 @@ type cpuTimes struct {
 	total int64
 }
 
+// readCPUTimes returns the machine's CPU times since boot, or zeros if /proc/stat cannot be read.
 func readCPUTimes() cpuTimes {
 	stat, _ := os.ReadFile("/proc/stat")
 	return parseCPUTimes(string(stat))
@@ -33,6 +34,7 @@ func parseCPUTimes(stat string) (times cpuTimes) {
 	for i, word := range strings.Fields(line) {
 		ticks, _ := strconv.ParseInt(word, 10, 64) // 0 for the name of the line
 		times.total += ticks
+
 		switch i {
 		case idleField, iowaitField:
 			times.idle += ticks
@@ -44,12 +46,14 @@ func parseCPUTimes(stat string) (times cpuTimes) {
 	return times
 }
 
-// since returns the shares of the CPU time after before that were not idle, and that were stolen.
+// since returns two shares of the CPU time that has passed since the reading before, each from 0 to 1: how much was not
+// idle, and how much the virtual machine's host gave to others.
 func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
 	total := float64(t.total - before.total)
 	if total == 0 {
 		return 0, 0
 	}
+
 	idleShare := float64(t.idle-before.idle) / total
 	stolen = float64(t.steal-before.steal) / total
 	return 1 - idleShare, stolen
@@ -84,7 +88,8 @@ func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 	}
 }
 
-// sampleSteal samples once a second, starting from last, until the worst stolen share is received from result.
+// sampleSteal measures each second's share of stolen CPU time, starting from the reading last. It offers the highest
+// share so far on result, and returns once that has been received.
 func sampleSteal(read func() cpuTimes, last cpuTimes, result chan<- float64) {
 	worst := 0.0
 	for {

@@ -35,8 +35,8 @@ only, all block on -queues queues, and one message is enqueued for each. Target:
 	},
 }
 
-// idle measures the memory and CPU time that connections inactive connections cost a server. It adds a row to results for the server
-// without connections, one with idle connections and, for qserver, one with all of them blocked in a get.
+// idle measures the memory and CPU time that inactive connections cost a server. It adds a row to results for the
+// server without connections, one with idle connections and, for qserver, one with all of them blocked in a get.
 func (s *server) idle(ctx context.Context, e *env, results *table, connections int, options loadOptions) error {
 	empty, err := s.proc.memory()
 	if err != nil {
@@ -102,6 +102,7 @@ func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryT
 	if err := sleep(ctx, w.env.warmUpTime); err != nil {
 		return err
 	}
+
 	cpu, err := srv.proc.coreShareDuring(ctx, w.env.window)
 	if err != nil {
 		return err
@@ -111,13 +112,14 @@ func (w *idleWatch) measure(ctx context.Context, connectionState string, memoryT
 		return err
 	}
 
-	var bytesPerConnection any
+	var bytesPerConnection any // A nil cell stays empty.
 	if connectionState != noConnections {
 		bytesPerConnection = count(memoryUse.RSS-w.emptyRSS) / count(w.connections)
 	}
 	if !srv.isQserver {
 		memoryTarget = noGoal
 	}
+
 	w.table.row(srv.name, connectionState, memoryUse.RSS, memoryUse.Anon, bytesPerConnection, cpu, memoryTarget)
 	return nil
 }
@@ -128,9 +130,11 @@ func (p *process) coreShareDuring(ctx context.Context, window time.Duration) (sh
 	if err != nil {
 		return 0, err
 	}
+
 	if err := sleep(ctx, window); err != nil {
 		return 0, err
 	}
+
 	after, err := p.cpu()
 	if err != nil {
 		return 0, err
@@ -138,11 +142,12 @@ func (p *process) coreShareDuring(ctx context.Context, window time.Duration) (sh
 	return share(float64(after-before) / float64(window)), nil
 }
 
-// measureWaiting measures the server while the connections of workload wait for messages, and checks that each then gets one.
+// measureWaiting measures the server while the workload's connections wait for messages, and checks that each then gets
+// one.
 func (w *idleWatch) measureWaiting(ctx context.Context, workload *load) error {
 	connections := w.connections
 
-	// Block each of the connections connections in a get.
+	// Block each connection in a get.
 	getsDone := make(chan error, 1)
 	getTimeout := w.env.window + 5*time.Minute // far longer than the measurement
 	go func() { getsDone <- workload.awaitOneMessageEach(getTimeout) }()
@@ -173,6 +178,7 @@ func (w *idleWatch) measureWaiting(ctx context.Context, workload *load) error {
 			return errors.Join(err, workload.drainAndCheck(ctx))
 		case <-time.After(time.Second):
 		}
+
 		if workload.seen.received() == before {
 			return abortGets()
 		}
@@ -184,6 +190,7 @@ func (l *load) awaitOneMessageEach(timeout time.Duration) error {
 	return inParallel(l.sessions[1:], func(session *session) error {
 		queue := int64((session.index - 1) % l.queues)
 		key := session.numberedKey(queue)
+
 		id, err := session.get(key, timeout)
 		if err == nil && id%int64(l.queues) != queue {
 			err = fmt.Errorf("message %d came from queue %s", id, key)
@@ -192,6 +199,7 @@ func (l *load) awaitOneMessageEach(timeout time.Duration) error {
 			l.close() // This interrupts the other sessions' gets.
 			return err
 		}
+
 		return session.ack(key)
 	})
 }

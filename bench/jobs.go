@@ -34,7 +34,9 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 		parsedVar(fs, &kinds, "kinds", "io,cpu,mixed", "what jobs do", listOf(oneOf("io", "cpu", "mixed")))
 		parsedVar(fs, &processes, "processes", "1,2,4", "numbers of worker processes", listOf(positive))
 		parsedVar(fs, &threads, "threads", "3,8,15", "threads of each", listOf(positive))
-		parsedVar(fs, &cores, "cores", fmt.Sprint(runtime.NumCPU()), "numbers of cores that the workers may use", listOf(positive))
+		parsedVar(fs, &cores, "cores", fmt.Sprint(runtime.NumCPU()),
+			"numbers of cores that the workers may use", listOf(positive))
+
 		delay := fs.Duration("delay", 50*time.Millisecond, "how long the HTTP server takes")
 		positiveVar(fs, &j.cost, "cost", 7, "bcrypt's cost from 4 to 31; each increment doubles the time")
 		fs.DurationVar(&j.wait, "wait", 500*time.Millisecond, "how long a worker's get waits")
@@ -62,6 +64,7 @@ most a second in every -frame. The rate goes up by -ramp from step to step, the 
 				io.WriteString(w, "done\n")
 			}))
 			defer site.Close()
+
 			j.url = site.URL
 			return j.run(ctx, e, kinds, cores)
 		}
@@ -175,7 +178,7 @@ func (j *jobsStep) runIfFeasible(ctx context.Context, e *env, t target) (passed 
 	return passed, err
 }
 
-// doIO is the part of a job that waits: an HTTP request.
+// doIO simulates a job's I/O with a request to the slow local HTTP server. Jobs of kind "cpu" skip it.
 func (j *jobsRun) doIO(ctx context.Context, kind string) error {
 	if kind == "cpu" {
 		return nil
@@ -183,7 +186,7 @@ func (j *jobsRun) doIO(ctx context.Context, kind string) error {
 	return httpDo(ctx, http.MethodGet, j.url, "", io.Discard)
 }
 
-// compute is the part of a job that burns CPU time.
+// compute simulates a job's CPU work by hashing a password. Jobs of kind "io" skip it.
 func (j *jobsRun) compute(kind string) error {
 	if kind == "io" {
 		return nil
@@ -253,10 +256,13 @@ func (o *openLoop) runCheckingFrames(ctx context.Context) (worstP99 time.Duratio
 	var checker sync.WaitGroup
 	checkCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	checker.Go(func() { worstP99 = o.checkFrames(checkCtx) })
+
 	if err = o.run(ctx); err != nil {
 		cancel()
 	}
+
 	checker.Wait()
 	return worstP99, err
 }
@@ -267,6 +273,7 @@ func (j *jobsStep) addRow(srv *server, loop *openLoop, worstP99 time.Duration, p
 	if passed {
 		verdict = "yes"
 	}
+
 	startP50 := duration(loop.startLatency.percentile(50))
 	startP99 := duration(loop.startLatency.percentile(99))
 	jobP50 := duration(loop.jobDuration.percentile(50))
@@ -279,16 +286,20 @@ func (j *jobsStep) addRow(srv *server, loop *openLoop, worstP99 time.Duration, p
 // newHandler returns the function that runs a job. To compute, a worker needs its process's interpreter lock and a core.
 func (j *jobsStep) newHandler(ctx context.Context) func(worker int) error {
 	interpreters := make([]sync.Mutex, j.workforce.processes)
-	cores := make(chan struct{}, j.cores)
+	cores := make(chan struct{}, j.cores) // a semaphore
+
 	return func(worker int) error {
 		if err := j.doIO(ctx, j.kind); err != nil {
 			return err
 		}
+
 		interpreter := &interpreters[worker%len(interpreters)]
 		interpreter.Lock()
 		defer interpreter.Unlock()
+
 		cores <- struct{}{}
 		defer func() { <-cores }()
+
 		return j.compute(j.kind)
 	}
 }
