@@ -10,13 +10,13 @@ import (
 	"qserver/storage/settings"
 )
 
-// setJobOptions copies the key's message group, group limit and job key to p.
-func setJobOptions(p *storage.PutRequest, k *wire.Key) (err error) {
-	p.Group, p.Key = k.Group(), k.JobKey()
-	if k.Options&wire.OptGroupLimit == 0 {
+// setJobOptions copies the key's message group, group limit and job key to req.
+func setJobOptions(req *storage.PutRequest, key *wire.Key) (err error) {
+	req.Group, req.Key = key.Group(), key.JobKey()
+	if key.Options&wire.OptGroupLimit == 0 {
 		return nil
 	}
-	if p.GroupLimit, err = settings.ParseGroupLimit(k.GroupLimit()); err != nil {
+	if req.GroupLimit, err = settings.ParseGroupLimit(key.GroupLimit()); err != nil {
 		return wire.InvalidValue("group_limit", err.Error())
 	}
 	return nil
@@ -35,14 +35,14 @@ func (c *conn) clientResendsInOrder() bool {
 
 // checkReplace validates the options of a replace command. If it has any, they must include key=, which names the job
 // to replace.
-func checkReplace(k *wire.Key) error {
+func checkReplace(key *wire.Key) error {
 	switch {
-	case k.Options == 0, k.Options&wire.OptKey != 0: // jobs, or jobs/key=a
+	case key.Options == 0, key.Options&wire.OptKey != 0: // jobs, or jobs/key=a
 		return nil
-	case k.Options&wire.JobOptions != 0: // jobs/group=g gets a fixed error text
+	case key.Options&wire.JobOptions != 0: // jobs/group=g gets a fixed error text
 		return wire.ErrReplace
 	}
-	return k.Refuse(k.Options, "needs key= in a replace") // jobs/delay=5 gets an error that names the option
+	return key.Refuse(key.Options, "needs key= in a replace") // jobs/delay=5 gets an error that names the option
 }
 
 // cancel handles `delete QUEUE/key=K`, which cancels the waiting job with that key. If it returns false, it has replied
@@ -69,20 +69,20 @@ type keyDescription struct {
 	Due   int64  `json:"due_ms,omitempty"` // only of a delayed message
 }
 
-// keyInfo describes the message that has k's job key. The result has no receipt, since the message may be another
+// keyInfo describes the message that has queueKey's job key. The result has no receipt, since the message may be another
 // worker's.
-func (c *conn) keyInfo(k *wire.Key) (d storage.Delivery, found bool, err error) {
-	key := k.JobKey()
-	i, err := c.session.KeyInfo(k.Name, key)
+func (c *conn) keyInfo(queueKey *wire.Key) (reply storage.Delivery, found bool, err error) {
+	jobKey := queueKey.JobKey()
+	info, err := c.session.KeyInfo(queueKey.Name, jobKey)
 	if errors.Is(err, storage.ErrNotFound) {
-		return d, false, nil
+		return reply, false, nil
 	} else if err != nil {
-		return d, false, err
+		return reply, false, err
 	}
-	about := keyDescription{ID: i.ID, Key: key, State: i.State.String()}
-	if i.State == storage.Delayed {
-		about.Due = i.Due.UnixMilli()
+	about := keyDescription{ID: info.ID, Key: jobKey, State: info.State.String()}
+	if info.State == storage.Delayed {
+		about.Due = info.Due.UnixMilli()
 	}
-	d.Body, err = json.Marshal(about)
-	return d, err == nil, err
+	reply.Body, err = json.Marshal(about)
+	return reply, err == nil, err
 }

@@ -12,30 +12,30 @@ import (
 
 // metaGet handles mg, the meta get. Depending on its flags, it sets the lease of a reserved message, peeks at the head
 // of the queue, or reserves a message.
-func (c *conn) metaGet(m *wire.Meta) {
-	err := m.Parse(wire.VerbMetaGet, c.cmd.Args)
-	if err != nil || !m.Has(flagQuiet) {
+func (c *conn) metaGet(meta *wire.Meta) {
+	err := meta.Parse(wire.VerbMetaGet, c.cmd.Args)
+	if err != nil || !meta.Has(flagQuiet) {
 		c.protoState.getPipeline.reset() // only a valid, quiet get continues a pipelined multi-get
 	}
 
 	switch {
 	case err != nil:
 		c.rejectCommand(err)
-	case m.Has(flagTime) && !m.Has(flagValue):
-		c.metaTouch(m)
-	case m.Has(flagTime) && m.Has(flagPeek):
+	case meta.Has(flagTime) && !meta.Has(flagValue):
+		c.metaTouch(meta)
+	case meta.Has(flagTime) && meta.Has(flagPeek):
 		c.rejectCommand(wire.ErrFlag) // a peek takes no lease
-	case !m.Has(flagValue) || m.Has(flagPeek):
-		c.metaPeek(m)
+	case !meta.Has(flagValue) || meta.Has(flagPeek):
+		c.metaPeek(meta)
 	default:
-		c.metaReserve(m)
+		c.metaReserve(meta)
 	}
 }
 
 // metaTouch handles a meta get that has a time but asks for no value, such as `mg jobs T60`. It sets the lease of a
 // message that is already reserved.
-func (c *conn) metaTouch(m *wire.Meta) {
-	lease, err := c.parseMetaTouch(m)
+func (c *conn) metaTouch(meta *wire.Meta) {
+	lease, err := c.parseMetaTouch(meta)
 	if err != nil {
 		c.rejectCommand(err)
 		return
@@ -45,7 +45,7 @@ func (c *conn) metaTouch(m *wire.Meta) {
 	err = c.renew(lease)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[touchMisses]++
-		c.replyMetaMiss(m)
+		c.replyMetaMiss(meta)
 		return
 	}
 	if err != nil {
@@ -58,16 +58,16 @@ func (c *conn) metaTouch(m *wire.Meta) {
 }
 
 // parseMetaTouch parses the key of a touch into c.cmd.Key, checks the flags and the permission, and returns the lease.
-func (c *conn) parseMetaTouch(m *wire.Meta) (time.Duration, error) {
+func (c *conn) parseMetaTouch(meta *wire.Meta) (time.Duration, error) {
 	// The message is not loaded, so refuse the flags that ask for its properties or for a peek.
 	const propertyFlags = "cfhls" // receipt, client flags, redelivered, age and size
-	if m.HasAny(propertyFlags) || m.Has(flagPeek) {
+	if meta.HasAny(propertyFlags) || meta.Has(flagPeek) {
 		return 0, wire.ErrFlag
 	}
 	if err := c.parseMetaKey(wire.TouchOptions); err != nil {
 		return 0, err
 	}
-	lease, ok := c.leaseTime(m.Exptime)
+	lease, ok := c.leaseTime(meta.Exptime)
 	if !ok {
 		return 0, wire.ErrExptime
 	}
@@ -75,22 +75,22 @@ func (c *conn) parseMetaTouch(m *wire.Meta) (time.Duration, error) {
 }
 
 // replyMetaMiss replies EN to a get that found nothing, unless the get is quiet.
-func (c *conn) replyMetaMiss(m *wire.Meta) {
-	if !m.Has(flagQuiet) {
+func (c *conn) replyMetaMiss(meta *wire.Meta) {
+	if !meta.Has(flagQuiet) {
 		c.replyMetaCode("EN")
 	}
 }
 
 // metaPeek replies with the message at the head of the queue, without reserving it. With the option close or abort, it
 // ends a reservation instead and replies with a miss.
-func (c *conn) metaPeek(m *wire.Meta) {
+func (c *conn) metaPeek(meta *wire.Meta) {
 	if err := c.parseMetaKey(wire.LookOptions); err != nil {
 		c.rejectCommand(err)
 		return
 	}
 
 	if c.cmd.Key.Options&(wire.OptClose|wire.OptAbort) != 0 {
-		c.metaEndReservation(m)
+		c.metaEndReservation(meta)
 		return
 	}
 	if err := c.checkPermission(access.See); err != nil {
@@ -99,12 +99,12 @@ func (c *conn) metaPeek(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
-	d, found, err := c.session.Peek(c.cmd.Key.Name)
-	c.replyMetaResult(m, d, found, err)
+	msg, found, err := c.session.Peek(c.cmd.Key.Name)
+	c.replyMetaResult(meta, msg, found, err)
 }
 
 // metaEndReservation applies the option close or abort of c.cmd.Key, and replies with a miss.
-func (c *conn) metaEndReservation(m *wire.Meta) {
+func (c *conn) metaEndReservation(meta *wire.Meta) {
 	if err := c.checkPermission(access.Take); err != nil {
 		c.rejectCommand(err)
 		return
@@ -113,47 +113,47 @@ func (c *conn) metaEndReservation(m *wire.Meta) {
 	c.counts[cmdGet]++
 	if c.endEarlierReservations(&getState{}, &c.cmd.Key) {
 		c.counts[getMisses]++
-		c.replyMetaMiss(m)
+		c.replyMetaMiss(meta)
 	}
 }
 
 // replyMetaResult counts the result of a get, and replies with the error, the message or a miss.
-func (c *conn) replyMetaResult(m *wire.Meta, d storage.Delivery, found bool, err error) {
+func (c *conn) replyMetaResult(meta *wire.Meta, msg storage.Delivery, found bool, err error) {
 	switch {
 	case err != nil:
 		c.replyStoreError(err)
 	case found:
 		c.counts[getHits]++
-		if m.Has(flagQuiet) {
+		if meta.Has(flagQuiet) {
 			c.protoState.getPipeline.cancelWait() // a pipeline of quiet gets waits only if all of them miss
 		}
-		c.replyMetaValue(m, &d)
+		c.replyMetaValue(meta, &msg)
 	default:
 		c.counts[getMisses]++
-		c.replyMetaMiss(m)
+		c.replyMetaMiss(meta)
 	}
 }
 
-// replyMetaValue replies with the requested flags of d, and with its body if the flag v is set.
-func (c *conn) replyMetaValue(m *wire.Meta, d *storage.Delivery) {
-	item := itemOf(d)
-	if !m.Has(flagValue) {
+// replyMetaValue replies with the requested flags of msg, and with its body if the flag v is set.
+func (c *conn) replyMetaValue(meta *wire.Meta, msg *storage.Delivery) {
+	item := itemOf(msg)
+	if !meta.Has(flagValue) {
 		c.replyMeta("HD", item)
 		return
 	}
 
-	b := c.out.begin()
-	b = m.AppendValue(b, item) // only the header line
-	b = c.out.appendBody(b, d.Body)
-	b = append(b, '\r', '\n')
-	c.out.finish(b)
+	buf := c.out.begin()
+	buf = meta.AppendValue(buf, item) // only the header line
+	buf = c.out.appendBody(buf, msg.Body)
+	buf = append(buf, '\r', '\n')
+	c.out.finish(buf)
 }
 
 // metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in
 // deferMetaGet.
-func (c *conn) metaReserve(m *wire.Meta) {
+func (c *conn) metaReserve(meta *wire.Meta) {
 	err := c.parseMetaKey(wire.OneOptions)
-	lease, ok := c.metaLease(m)
+	lease, ok := c.metaLease(meta)
 	if err == nil && !ok {
 		err = wire.ErrExptime
 	}
@@ -166,33 +166,33 @@ func (c *conn) metaReserve(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
-	c.runMetaReserve(m, lease)
+	c.runMetaReserve(meta, lease)
 }
 
 // runMetaReserve serves a validated meta get, such as `mg jobs v`, whose key is in c.cmd.Key. It replies with a message
 // or a miss, or sets up a wait for a message. A quiet get is one part of a pipelined multi-get, whose state is in
 // c.protoState.getPipeline.
-func (c *conn) runMetaReserve(m *wire.Meta, lease time.Duration) {
-	gets := &c.protoState.getPipeline
+func (c *conn) runMetaReserve(meta *wire.Meta, lease time.Duration) {
+	pipeline := &c.protoState.getPipeline
 
 	// A repeated get in a pipeline takes no second message if the client could not tell the replies apart.
-	skipRepeats := m.Has(flagQuiet) && metaProtocol{}.skipsRepeats(c)
-	if skipRepeats && gets.servedRequests.has(c.cmd.Args) {
+	skipRepeats := meta.Has(flagQuiet) && metaProtocol{}.skipsRepeats(c)
+	if skipRepeats && pipeline.servedRequests.has(c.cmd.Args) {
 		c.counts[getMisses]++
 		return
 	}
 
-	found := c.metaFetch(m, lease)
+	found := c.metaFetch(meta, lease)
 	if skipRepeats && found {
-		gets.servedRequests.add(bytes.Clone(c.cmd.Args))
+		pipeline.servedRequests.add(bytes.Clone(c.cmd.Args))
 	}
 }
 
 // metaFetch serves a validated meta get (mg), whose key is in c.cmd.Key. It replies with a message or a miss, or defers
 // the get until a message arrives. It reports whether it found one.
-func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
+func (c *conn) metaFetch(meta *wire.Meta, lease time.Duration) bool {
 	key := &c.cmd.Key
-	quiet := m.Has(flagQuiet)
+	quiet := meta.Has(flagQuiet)
 
 	// A key such as jobs/close or jobs/abort first acks or releases the connection's previous message.
 	pipeline := &c.protoState.getPipeline
@@ -202,7 +202,7 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	}
 	if onlyEndsReservations(key) {
 		c.counts[getMisses]++
-		c.replyMetaMiss(m)
+		c.replyMetaMiss(meta)
 		return false
 	}
 
@@ -210,27 +210,27 @@ func (c *conn) metaFetch(m *wire.Meta, lease time.Duration) bool {
 	if missed := err == nil && !found; missed {
 		// A quiet get is part of a pipelined multi-get, and shares the wait if any of those gets has a timeout.
 		if quiet || c.waitTimeout(key) > 0 {
-			c.deferMetaGet(m, quiet)
+			c.deferMetaGet(meta, quiet)
 			return false
 		}
 	}
 
-	c.replyMetaResult(m, delivery, found, err)
+	c.replyMetaResult(meta, delivery, found, err)
 	return found
 }
 
 // metaLease returns the lease that the flag T requests, or leaseUnspecified without T. ok is false if the expiry is in
 // the past.
-func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
-	if !m.Has(flagTime) {
+func (c *conn) metaLease(meta *wire.Meta) (lease time.Duration, ok bool) {
+	if !meta.Has(flagTime) {
 		return leaseUnspecified, true
 	}
-	return c.leaseTime(m.Exptime)
+	return c.leaseTime(meta.Exptime)
 }
 
 // deferMetaGet saves a get that found no message, to run it again when one arrives. A quiet get is part of a pipeline,
 // whose wait starts at the final no-op command. Any other get starts its wait now.
-func (c *conn) deferMetaGet(m *wire.Meta, quiet bool) {
+func (c *conn) deferMetaGet(meta *wire.Meta, quiet bool) {
 	pipeline := &c.protoState.getPipeline
 	c.counts[getMisses]++
 	pipeline.saveMiss(c.waitTimeout(&c.cmd.Key), c.cmd.Args)
@@ -242,8 +242,8 @@ func (c *conn) deferMetaGet(m *wire.Meta, quiet bool) {
 	c.endGetPipeline(metaProtocol{}, func(delivered int, ok bool) {
 		if missed := ok && delivered == 0; missed {
 			// The miss echoes flags of the request. Use the saved copy, since the input buffer may have been reused.
-			m.Parse(wire.VerbMetaGet, pipeline.request(0))
-			c.replyMetaMiss(m)
+			meta.Parse(wire.VerbMetaGet, pipeline.request(0))
+			c.replyMetaMiss(meta)
 		}
 		pipeline.reset()
 	})
@@ -265,7 +265,9 @@ func (metaProtocol) skipsRepeats(c *conn) bool {
 	return c.protoState.meta.Has(flagKey) && !c.protoState.meta.Has(flagOpaque)
 }
 
-func (metaProtocol) deliver(c *conn, d storage.Delivery) { c.replyMetaValue(&c.protoState.meta, &d) }
+func (metaProtocol) deliver(c *conn, msg storage.Delivery) {
+	c.replyMetaValue(&c.protoState.meta, &msg)
+}
 
 func (metaProtocol) miss(c *conn) {
 	if c.protoState.meta.Has(flagQuiet) {

@@ -39,12 +39,12 @@ func printable(name string) string {
 
 // checkPermission returns a *permissionError unless the user has the permission for every queue in c.cmd.Key.
 func (c *conn) checkPermission(right access.Right) error {
-	r := c.rights.Load()
-	if r == nil {
+	rights := c.rights.Load()
+	if rights == nil {
 		return nil
 	}
 	for name := range c.cmd.Key.Queues {
-		if !r.MayBytes(right, name) {
+		if !rights.MayBytes(right, name) {
 			return &permissionError{c.user.Name, right, string(name)}
 		}
 	}
@@ -59,9 +59,9 @@ func (c *conn) checkGlobalPermission(right access.Right) error {
 	return &permissionError{c.user.Name, right, ""}
 }
 
-// permissionToStore returns the permission that the storage command v needs for c.cmd.Key.
-func (c *conn) permissionToStore(v wire.Verb) access.Right {
-	if v == wire.VerbCas || c.cmd.Key.Options&(wire.OptFail|wire.OptWorker) != 0 { // commands of workers
+// permissionToStore returns the permission that the storage command verb needs for c.cmd.Key.
+func (c *conn) permissionToStore(verb wire.Verb) access.Right {
+	if verb == wire.VerbCas || c.cmd.Key.Options&(wire.OptFail|wire.OptWorker) != 0 { // commands of workers
 		return access.Take
 	}
 	return access.Put
@@ -90,19 +90,19 @@ func (c *conn) maySeeStats(q *storage.QueueStats) bool {
 }
 
 // replyDenied counts, logs and replies to a command whose user lacks a permission.
-func (c *conn) replyDenied(r *permissionError) {
+func (c *conn) replyDenied(denied *permissionError) {
 	c.counts[cmdDenied]++
-	c.srv.warnRateLimited(r.user, "command refused: its user lacks the right", "user", r.user, "right", r.right, "queue", r.queue, "peer", c.peer)
+	c.srv.warnRateLimited(denied.user, "command refused: its user lacks the right", "user", denied.user, "right", denied.right, "queue", denied.queue, "peer", c.peer)
 	if c.cmd.Protocol == wire.Binary {
-		c.replyBinaryError(wire.StatusNotAllowed, r.Error())
+		c.replyBinaryError(wire.StatusNotAllowed, denied.Error())
 		return
 	}
-	c.replyTextError("CLIENT_ERROR " + r.Error() + "\r\n")
+	c.replyTextError("CLIENT_ERROR " + denied.Error() + "\r\n")
 }
 
 // permissionRevoked reports whether the user has lost the permission to take from a queue that the connection is
 // waiting on. c.pendingGet must not be nil.
 func (c *conn) permissionRevoked() bool {
-	r := c.rights.Load()
-	return r != nil && slices.ContainsFunc(c.pendingGet.queues, func(queue []byte) bool { return !r.MayBytes(access.Take, queue) })
+	rights := c.rights.Load()
+	return rights != nil && slices.ContainsFunc(c.pendingGet.queues, func(queue []byte) bool { return !rights.MayBytes(access.Take, queue) })
 }

@@ -50,8 +50,8 @@ func (c *conn) purgeAll() bool {
 		return false
 	}
 	c.prepareToBlock()
-	n, err := c.srv.Store.PurgeAll()
-	c.audit("purge", nil, fmt.Sprintf("%d in all queues", n), err)
+	count, err := c.srv.Store.PurgeAll()
+	c.audit("purge", nil, fmt.Sprintf("%d in all queues", count), err)
 	if err != nil {
 		c.replyStoreError(err)
 	}
@@ -83,7 +83,7 @@ func (c *conn) flushQueue() {
 
 // purgeCounted handles `incr QUEUE/purge 1`, with the results of purgeQueue. Without accounts every client would have
 // the permission, so then it requires AllowFlushAll.
-func (c *conn) purgeCounted() (n int, ok bool) {
+func (c *conn) purgeCounted() (count int, ok bool) {
 	err := c.checkPermission(access.Manage)
 	if err == nil && c.cmd.Delta != 1 { // unlike kick's delta, this one does not limit the number of messages
 		err = wire.InvalidValue("purge", "expected a delta of 1, which empties the whole queue")
@@ -100,7 +100,7 @@ func (c *conn) purgeCounted() (n int, ok bool) {
 
 // purgeQueue purges the key's queue and returns the number of messages removed. It may block, and the caller must have
 // checked the permission. If ok is false, it has replied with the error.
-func (c *conn) purgeQueue() (n int, ok bool) {
+func (c *conn) purgeQueue() (count int, ok bool) {
 	c.counts[cmdFlush]++
 	if !c.commit() {
 		return 0, false
@@ -125,17 +125,17 @@ func (c *conn) purgeQueue() (n int, ok bool) {
 // connection's earlier commands and deletes one dead letter. It may block. If it returns true, the caller replies;
 // otherwise deleteDead has replied with the error or "not found".
 func (c *conn) deleteDead() bool {
-	k := &c.cmd.Key
+	key := &c.cmd.Key
 	if err := c.checkPermission(access.Manage); err != nil {
 		c.rejectCommand(err)
 		return false
 	}
 
 	// A receipt or a release applies only to reserved messages. The meta flag I, which asks for a release, has by now
-	// been added to k.Options.
-	hasOtherOptions := k.Options != wire.OptDead || k.Receipt != 0
+	// been added to key.Options.
+	hasOtherOptions := key.Options != wire.OptDead || key.Receipt != 0
 	if hasOtherOptions {
-		err := k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I") // only builds the error
+		err := key.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I") // only builds the error
 		c.rejectCommand(err)
 		return false
 	}
@@ -143,7 +143,7 @@ func (c *conn) deleteDead() bool {
 	if !c.commit() {
 		return false
 	}
-	err := c.session.DeleteDead(k.Name, k.DeadID)
+	err := c.session.DeleteDead(key.Name, key.DeadID)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[deleteMisses]++
 		c.replyNoEffect(wire.NotFound)
@@ -155,8 +155,8 @@ func (c *conn) deleteDead() bool {
 	}
 
 	// A failed deletion is audited too.
-	detail := fmt.Sprintf("dead letter %d", k.DeadID)
-	c.audit("delete", k.Name, detail, err)
+	detail := fmt.Sprintf("dead letter %d", key.DeadID)
+	c.audit("delete", key.Name, detail, err)
 	if err != nil {
 		c.replyStoreError(err)
 		return false

@@ -14,29 +14,29 @@ import (
 // withSelectedReservation calls do for the reservation that the command's key selects, in whichever of the key's queues
 // has it. It returns do's error. A key with several queues needs a receipt, or the result is wire.ErrNeedsReceipt.
 func (c *conn) withSelectedReservation(do func(queue []byte, p storage.Pick) error) error {
-	k := &c.cmd.Key
-	if k.Options&wire.OptOr == 0 {
-		return do(k.Name, pick(k))
+	key := &c.cmd.Key
+	if key.Options&wire.OptOr == 0 {
+		return do(key.Name, pick(key))
 	}
-	if k.Receipt == 0 {
+	if key.Receipt == 0 {
 		return wire.ErrNeedsReceipt
 	}
-	missing := storage.ErrNotFound
-	for name := range k.Queues {
-		switch err := do(name, pick(k)); {
+	missErr := storage.ErrNotFound
+	for name := range key.Queues {
+		switch err := do(name, pick(key)); {
 		case errors.Is(err, storage.ErrReceiptOver):
-			missing = err
+			missErr = err
 		case !errors.Is(err, storage.ErrNotFound):
 			return err
 		}
 	}
-	return missing
+	return missErr
 }
 
-// latestInfo describes the latest of the reservations that k selects in its queues. queue is nil if there is none.
-func (c *conn) latestInfo(k *wire.Key) (queue []byte, latest storage.Info, err error) {
-	for name := range k.Queues {
-		switch i, err := c.session.Info(name, pick(k)); {
+// latestInfo describes the latest of the reservations that key selects in its queues. queue is nil if there is none.
+func (c *conn) latestInfo(key *wire.Key) (queue []byte, latest storage.Info, err error) {
+	for name := range key.Queues {
+		switch i, err := c.session.Info(name, pick(key)); {
 		case errors.Is(err, storage.ErrNotFound):
 		case err != nil:
 			return nil, latest, err
@@ -47,22 +47,22 @@ func (c *conn) latestInfo(k *wire.Key) (queue []byte, latest storage.Info, err e
 	return queue, latest, nil
 }
 
-// countAwaitedQueues returns the number of queues that k adds to a wait. That is 0 if k cannot wait.
-func countAwaitedQueues(k *wire.Key) (n int) {
-	if k.Reserves() {
-		for range k.Queues {
-			n++
+// countAwaitedQueues returns the number of queues that key adds to a wait. That is 0 if key cannot wait.
+func countAwaitedQueues(key *wire.Key) (count int) {
+	if key.Reserves() {
+		for range key.Queues {
+			count++
 		}
 	}
-	return n
+	return count
 }
 
-// keyIndexOfQueue returns the index of the key of g that names one of the queues for which g has waited. For example,
-// `get a/or=b c` waits for a, b and c, so queues 0 and 1 belong to key 0, and queue 2 to key 1. If g has several keys,
+// keyIndexOfQueue returns the index of the key of get that names one of the queues for which get has waited. For example,
+// `get a/or=b c` waits for a, b and c, so queues 0 and 1 belong to key 0, and queue 2 to key 1. If get has several keys,
 // it overwrites c.cmd.Key.
-func (c *conn) keyIndexOfQueue(g *getState, queueIndex int) int {
-	last := g.keyCount - 1
-	rest := g.keys
+func (c *conn) keyIndexOfQueue(get *getState, queueIndex int) int {
+	last := get.keyCount - 1
+	rest := get.keys
 	queuesSeen := 0
 	for i := range last {
 		var word []byte

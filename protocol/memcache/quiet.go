@@ -39,15 +39,15 @@ func (c *conn) enqueuesQuietly() bool {
 }
 
 // reportIfQuietEnqueue tells the store that the current command was refused, if it is a quiet enqueue.
-func (c *conn) reportIfQuietEnqueue(why error) {
+func (c *conn) reportIfQuietEnqueue(reason error) {
 	if !c.enqueuesQuietly() {
 		return
 	}
-	name := c.cmd.Key.Name
+	queueName := c.cmd.Key.Name
 	if c.checkPermission(access.Put) != nil { // a user must not trigger a warning about a queue that they cannot write to
-		name = nil
+		queueName = nil
 	}
-	c.srv.Store.CountQuietRefusal(name, c.peer, why.Error())
+	c.srv.Store.CountQuietRefusal(queueName, c.peer, reason.Error())
 }
 
 // reportQuietIfPaused is reportIfQuietEnqueue for storage.ErrNotStored, which has several causes.
