@@ -12,11 +12,14 @@ import (
 
 // setJobOptions copies the key's message group, group limit and job key to req.
 func setJobOptions(req *storage.PutRequest, key *wire.Key) (err error) {
-	req.Group, req.Key = key.Group(), key.JobKey()
+	req.Group = key.Group()
+	req.Key = key.JobKey()
 	if key.Options&wire.OptGroupLimit == 0 {
 		return nil
 	}
-	if req.GroupLimit, err = settings.ParseGroupLimit(key.GroupLimit()); err != nil {
+
+	req.GroupLimit, err = settings.ParseGroupLimit(key.GroupLimit())
+	if err != nil {
 		return wire.InvalidValue("group_limit", err.Error())
 	}
 	return nil
@@ -29,8 +32,13 @@ func setJobOptions(req *storage.PutRequest, key *wire.Key) (err error) {
 // The client packages enqueue with ms and a dedup ID, and reconnect after such an error anyway. Other clients may need
 // their connection.
 func (c *conn) clientResendsInOrder() bool {
-	o := c.cmd.Key.Options
-	return c.cmd.Protocol == wire.MetaText && o&wire.OptDedup != 0 && o&wire.JobOptions != 0
+	if c.cmd.Protocol != wire.MetaText {
+		return false
+	}
+
+	hasDedupID := c.cmd.Key.Options&wire.OptDedup != 0
+	hasGroupOrJobKey := c.cmd.Key.Options&wire.JobOptions != 0
+	return hasDedupID && hasGroupOrJobKey
 }
 
 // checkReplace validates the options of a replace command. If it has any, they must include key=, which names the job
@@ -76,7 +84,8 @@ func (c *conn) keyInfo(queueKey *wire.Key) (reply storage.Delivery, found bool, 
 	info, err := c.session.KeyInfo(queueKey.Name, jobKey)
 	if errors.Is(err, storage.ErrNotFound) {
 		return reply, false, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return reply, false, err
 	}
 	about := keyDescription{ID: info.ID, Key: jobKey, State: info.State.String()}

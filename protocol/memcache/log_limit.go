@@ -21,7 +21,8 @@ const noSubject = ""
 
 // warnRateLimited logs a warning, unless it was logged within the last minute with the same subject.
 func (s *Server) warnRateLimited(subject, msg string, args ...any) {
-	if s.warnings.due(msg + "\x00" + subject) {
+	key := msg + "\x00" + subject
+	if s.warnings.due(key) {
 		s.log().Warn(msg, args...)
 	}
 }
@@ -31,7 +32,8 @@ func (n *warningLimiter) due(key string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := time.Now()
-	if last, ok := n.last[key]; ok && now.Sub(last) < warningInterval {
+	lastLogged, ok := n.last[key]
+	if ok && now.Sub(lastLogged) < warningInterval {
 		return false
 	}
 	if n.last == nil || len(n.last) >= maxWarningKeys {

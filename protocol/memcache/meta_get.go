@@ -152,15 +152,18 @@ func (c *conn) replyMetaValue(meta *wire.Meta, msg *storage.Delivery) {
 // metaReserve handles an mg that reserves a message. If there is none, a quiet or blocking get continues in
 // deferMetaGet.
 func (c *conn) metaReserve(meta *wire.Meta) {
-	err := c.parseMetaKey(wire.OneOptions)
+	if err := c.parseMetaKey(wire.OneOptions); err != nil {
+		c.rejectCommand(err)
+		return
+	}
+
 	lease, ok := c.metaLease(meta)
-	if err == nil && !ok {
-		err = wire.ErrExptime
+	if !ok {
+		c.rejectCommand(wire.ErrExptime)
+		return
 	}
-	if err == nil {
-		err = c.checkPermission(c.permissionToGet())
-	}
-	if err != nil {
+
+	if err := c.checkPermission(c.permissionToGet()); err != nil {
 		c.rejectCommand(err)
 		return
 	}

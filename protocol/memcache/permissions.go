@@ -28,11 +28,12 @@ func (r *permissionError) Error() string {
 
 // printable escapes the control and non-ASCII characters of name, and truncates the result to 64 bytes.
 func printable(name string) string {
-	const most = 64
-	text := strconv.QuoteToASCII(name)
-	text = text[1 : len(text)-1]
-	if len(text) > most {
-		return text[:most-3] + "..."
+	quoted := strconv.QuoteToASCII(name)
+	text := quoted[1 : len(quoted)-1] // without the quotes
+
+	const maxLength = 64
+	if len(text) > maxLength {
+		return text[:maxLength-len("...")] + "..."
 	}
 	return text
 }
@@ -45,7 +46,7 @@ func (c *conn) checkPermission(right access.Right) error {
 	}
 	for name := range c.cmd.Key.Queues {
 		if !rights.MayBytes(right, name) {
-			return &permissionError{c.user.Name, right, string(name)}
+			return &permissionError{user: c.user.Name, right: right, queue: string(name)}
 		}
 	}
 	return nil
@@ -56,12 +57,14 @@ func (c *conn) checkGlobalPermission(right access.Right) error {
 	if c.rights.Load().MayAll(right, "") {
 		return nil
 	}
-	return &permissionError{c.user.Name, right, ""}
+	return &permissionError{user: c.user.Name, right: right}
 }
 
 // permissionToStore returns the permission that the storage command verb needs for c.cmd.Key.
 func (c *conn) permissionToStore(verb wire.Verb) access.Right {
-	if verb == wire.VerbCas || c.cmd.Key.Options&(wire.OptFail|wire.OptWorker) != 0 { // commands of workers
+	// Workers use cas to save their progress, and set to report a failure or their name.
+	isWorkerCommand := verb == wire.VerbCas || c.cmd.Key.Options&(wire.OptFail|wire.OptWorker) != 0
+	if isWorkerCommand {
 		return access.Take
 	}
 	return access.Put
@@ -104,5 +107,10 @@ func (c *conn) replyDenied(denied *permissionError) {
 // waiting on. c.pendingGet must not be nil.
 func (c *conn) permissionRevoked() bool {
 	rights := c.rights.Load()
-	return rights != nil && slices.ContainsFunc(c.pendingGet.queues, func(queue []byte) bool { return !rights.MayBytes(access.Take, queue) })
+	if rights == nil { // the user is not restricted
+		return false
+	}
+
+	isForbidden := func(queue []byte) bool { return !rights.MayBytes(access.Take, queue) }
+	return slices.ContainsFunc(c.pendingGet.queues, isForbidden)
 }

@@ -27,15 +27,17 @@ func (c *conn) flushAll() {
 
 // checkFlushAllowed reports whether flush_all is allowed. If not, it has replied with the error.
 func (c *conn) checkFlushAllowed() bool {
-	if !c.srv.AllowFlushAll {
-		c.srv.warnRateLimited(c.host(), "flush_all refused", "peer", c.peer)
-		if c.cmd.Protocol == wire.Binary {
-			c.replyBinaryError(wire.StatusNotAllowed, "flush_all not allowed")
-		} else {
-			c.replyTextError(wire.NoFlush)
-		}
+	if c.srv.AllowFlushAll {
+		return true
 	}
-	return c.srv.AllowFlushAll
+
+	c.srv.warnRateLimited(c.host(), "flush_all refused", "peer", c.peer)
+	if c.cmd.Protocol == wire.Binary {
+		c.replyBinaryError(wire.StatusNotAllowed, "flush_all not allowed")
+	} else {
+		c.replyTextError(wire.NoFlush)
+	}
+	return false
 }
 
 // purgeAll checks the permission, commits the connection's earlier commands and purges every queue. It may block. If it
@@ -51,11 +53,15 @@ func (c *conn) purgeAll() bool {
 	}
 	c.prepareToBlock()
 	count, err := c.srv.Store.PurgeAll()
-	c.audit("purge", nil, fmt.Sprintf("%d in all queues", count), err)
+
+	// A failed purge is audited too.
+	detail := fmt.Sprintf("%d in all queues", count)
+	c.audit("purge", nil, detail, err)
 	if err != nil {
 		c.replyStoreError(err)
+		return false
 	}
-	return err == nil
+	return true
 }
 
 // flushQueue handles Kestrel's `flush QUEUE`, which purges one queue.
@@ -84,14 +90,18 @@ func (c *conn) flushQueue() {
 // purgeCounted handles `incr QUEUE/purge 1`, with the results of purgeQueue. Without accounts every client would have
 // the permission, so then it requires AllowFlushAll.
 func (c *conn) purgeCounted() (count int, ok bool) {
-	err := c.checkPermission(access.Manage)
-	if err == nil && c.cmd.Delta != 1 { // unlike kick's delta, this one does not limit the number of messages
-		err = wire.InvalidValue("purge", "expected a delta of 1, which empties the whole queue")
-	}
-	if err != nil {
+	if err := c.checkPermission(access.Manage); err != nil {
 		c.rejectCommand(err)
 		return 0, false
 	}
+
+	if c.cmd.Delta != 1 { // unlike kick's delta, this one does not limit the number of messages
+		err := wire.InvalidValue("purge", "expected a delta of 1, which empties the whole queue")
+		c.rejectCommand(err)
+		return 0, false
+	}
+
+	// Without accounts every client has the permission, so the operator must have allowed flushing.
 	if c.srv.Accounts == nil && !c.checkFlushAllowed() {
 		return 0, false
 	}
@@ -115,10 +125,13 @@ func (c *conn) purgeQueue() (count int, ok bool) {
 
 	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
 	c.audit("purge", c.cmd.Key.Name, detail, err)
+
+	count = int(purged.Ready + purged.Delayed + purged.Reserved)
 	if err != nil {
 		c.replyStoreError(err)
+		return count, false
 	}
-	return int(purged.Ready + purged.Delayed + purged.Reserved), err == nil
+	return count, true
 }
 
 // deleteDead handles `delete QUEUE/dead=ID`, already parsed into c.cmd.Key. It checks the permission, commits the

@@ -13,9 +13,9 @@ import (
 
 // withSelectedReservation calls do for the reservation that the command's key selects, in whichever of the key's queues
 // has it. It returns do's error. A key with several queues needs a receipt, or the result is wire.ErrNeedsReceipt.
-func (c *conn) withSelectedReservation(do func(queue []byte, p storage.Pick) error) error {
+func (c *conn) withSelectedReservation(do func(queue []byte, selector storage.Pick) error) error {
 	key := &c.cmd.Key
-	if key.Options&wire.OptOr == 0 {
+	if singleQueue := key.Options&wire.OptOr == 0; singleQueue {
 		return do(key.Name, pick(key))
 	}
 	if key.Receipt == 0 {
@@ -23,11 +23,13 @@ func (c *conn) withSelectedReservation(do func(queue []byte, p storage.Pick) err
 	}
 	missErr := storage.ErrNotFound
 	for name := range key.Queues {
-		switch err := do(name, pick(key)); {
+		err := do(name, pick(key))
+		switch {
 		case errors.Is(err, storage.ErrReceiptOver):
-			missErr = err
-		case !errors.Is(err, storage.ErrNotFound):
-			return err
+			missErr = err // more precise than "not found", but a later queue may still have the reservation
+		case errors.Is(err, storage.ErrNotFound): // try the next queue
+		default:
+			return err // nil on success
 		}
 	}
 	return missErr
@@ -36,12 +38,17 @@ func (c *conn) withSelectedReservation(do func(queue []byte, p storage.Pick) err
 // latestInfo describes the latest of the reservations that key selects in its queues. queue is nil if there is none.
 func (c *conn) latestInfo(key *wire.Key) (queue []byte, latest storage.Info, err error) {
 	for name := range key.Queues {
-		switch i, err := c.session.Info(name, pick(key)); {
-		case errors.Is(err, storage.ErrNotFound):
-		case err != nil:
+		info, err := c.session.Info(name, pick(key))
+		if errors.Is(err, storage.ErrNotFound) {
+			continue
+		}
+		if err != nil {
 			return nil, latest, err
-		case i.Receipt > latest.Receipt:
-			queue, latest = name, i
+		}
+
+		if info.Receipt > latest.Receipt { // later reservations have higher receipts
+			queue = name
+			latest = info
 		}
 	}
 	return queue, latest, nil
@@ -49,10 +56,12 @@ func (c *conn) latestInfo(key *wire.Key) (queue []byte, latest storage.Info, err
 
 // countAwaitedQueues returns the number of queues that key adds to a wait. That is 0 if key cannot wait.
 func countAwaitedQueues(key *wire.Key) (count int) {
-	if key.Reserves() {
-		for range key.Queues {
-			count++
-		}
+	if !key.Reserves() {
+		return 0
+	}
+
+	for range key.Queues {
+		count++
 	}
 	return count
 }

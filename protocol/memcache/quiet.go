@@ -44,17 +44,20 @@ func (c *conn) reportIfQuietEnqueue(reason error) {
 		return
 	}
 	queueName := c.cmd.Key.Name
-	if c.checkPermission(access.Put) != nil { // a user must not trigger a warning about a queue that they cannot write to
-		queueName = nil
+	if err := c.checkPermission(access.Put); err != nil {
+		queueName = nil // a user must not trigger a warning about a queue that they cannot write to
 	}
 	c.srv.Store.CountQuietRefusal(queueName, c.peer, reason.Error())
 }
 
 // reportQuietIfPaused is reportIfQuietEnqueue for storage.ErrNotStored, which has several causes.
 func (c *conn) reportQuietIfPaused() {
-	if c.enqueuesQuietly() {
-		if q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name); q.Pause.Enqueue {
-			c.reportIfQuietEnqueue(errPaused)
-		}
+	if !c.enqueuesQuietly() {
+		return
+	}
+
+	q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name)
+	if q.Pause.Enqueue {
+		c.reportIfQuietEnqueue(errPaused)
 	}
 }
