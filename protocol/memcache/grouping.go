@@ -60,11 +60,13 @@ func (c *conn) cancel() bool {
 		c.rejectCommand(err)
 		return false
 	}
+
 	if _, err := c.session.Cancel(c.cmd.Key.Name, c.cmd.Key.JobKey()); err != nil {
 		c.counts[deleteMisses]++
 		c.replyStoreError(err)
 		return false
 	}
+
 	c.counts[deleteHits]++
 	return true
 }
@@ -77,8 +79,8 @@ type keyDescription struct {
 	Due   int64  `json:"due_ms,omitempty"` // only of a delayed message
 }
 
-// keyInfo describes the message that has queueKey's job key. The result has no receipt, since the message may be another
-// worker's.
+// keyInfo handles `get QUEUE/key=K/info`. It returns a pseudo-message whose body describes the job with the key K in
+// JSON. The result has no receipt, since the job may be another worker's.
 func (c *conn) keyInfo(queueKey *wire.Key) (reply storage.Delivery, found bool, err error) {
 	jobKey := queueKey.JobKey()
 	info, err := c.session.KeyInfo(queueKey.Name, jobKey)
@@ -88,10 +90,12 @@ func (c *conn) keyInfo(queueKey *wire.Key) (reply storage.Delivery, found bool, 
 	if err != nil {
 		return reply, false, err
 	}
+
 	about := keyDescription{ID: info.ID, Key: jobKey, State: info.State.String()}
 	if info.State == storage.Delayed {
 		about.Due = info.Due.UnixMilli()
 	}
+
 	reply.Body, err = json.Marshal(about)
 	return reply, err == nil, err
 }

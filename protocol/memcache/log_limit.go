@@ -31,11 +31,14 @@ func (s *Server) warnRateLimited(subject, msg string, args ...any) {
 func (n *warningLimiter) due(key string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	now := time.Now()
 	lastLogged, ok := n.last[key]
 	if ok && now.Sub(lastLogged) < warningInterval {
 		return false
 	}
+
+	// Start over when the map is full, so that peers cannot make it grow without limit.
 	if n.last == nil || len(n.last) >= maxWarningKeys {
 		n.last = make(map[string]time.Time)
 	}

@@ -64,13 +64,16 @@ func (c *conn) parseMetaTouch(meta *wire.Meta) (time.Duration, error) {
 	if meta.HasAny(propertyFlags) || meta.Has(flagPeek) {
 		return 0, wire.ErrFlag
 	}
+
 	if err := c.parseMetaKey(wire.TouchOptions); err != nil {
 		return 0, err
 	}
+
 	lease, ok := c.leaseTime(meta.Exptime)
 	if !ok {
 		return 0, wire.ErrExptime
 	}
+
 	return lease, c.checkPermission(access.Take)
 }
 
@@ -93,6 +96,7 @@ func (c *conn) metaPeek(meta *wire.Meta) {
 		c.metaEndReservation(meta)
 		return
 	}
+
 	if err := c.checkPermission(access.See); err != nil {
 		c.rejectCommand(err)
 		return
@@ -255,23 +259,29 @@ func (c *conn) deferMetaGet(meta *wire.Meta, quiet bool) {
 // metaProtocol implements getProtocol for mg.
 type metaProtocol struct{}
 
+// restoreGet makes a saved mg the connection's current command again, and returns the lease that it requests. It
+// ignores errors, because the request was validated before it was saved.
 func (metaProtocol) restoreGet(c *conn, request []byte) time.Duration {
 	c.protoState.meta.Parse(wire.VerbMetaGet, request)
 	c.parseMetaKey(wire.OneOptions)
+
 	lease, _ := c.metaLease(&c.protoState.meta)
 	return lease
 }
 
-// skipsRepeats is true if the client matches replies by key alone (k without O), because it would overlook a second
-// message.
+// skipsRepeats reports whether identical gets in a pipeline must receive only one message. That is so if the client
+// matches replies by key alone (k without O), because it would overlook a second message.
 func (metaProtocol) skipsRepeats(c *conn) bool {
 	return c.protoState.meta.Has(flagKey) && !c.protoState.meta.Has(flagOpaque)
 }
 
+// deliver replies to the current mg with msg.
 func (metaProtocol) deliver(c *conn, msg storage.Delivery) {
 	c.replyMetaValue(&c.protoState.meta, &msg)
 }
 
+// miss replies that no message has arrived, when the peer hangs up during a wait. Quiet gets report no misses, so only
+// the mn that ends their pipeline is answered.
 func (metaProtocol) miss(c *conn) {
 	if c.protoState.meta.Has(flagQuiet) {
 		c.out.text(wire.Noop)

@@ -17,13 +17,16 @@ type permissionError struct {
 	queue string // empty for all queues
 }
 
-// Error truncates long names, so that the text fits the line buffers of clients.
+// Error names the user, the permission and the queue. It truncates long names, so that the text fits the line buffers
+// of clients.
 func (r *permissionError) Error() string {
 	queue := "all queues"
 	if r.queue != "" {
 		queue = "queue " + printable(r.queue)
 	}
-	return fmt.Sprintf("user %s lacks the right %s for %s; an operator can give it with qserver passwd -rights", printable(r.user), r.right, queue)
+
+	return fmt.Sprintf("user %s lacks the right %s for %s; an operator can give it with qserver passwd -rights",
+		printable(r.user), r.right, queue)
 }
 
 // printable escapes the control and non-ASCII characters of name, and truncates the result to 64 bytes.
@@ -41,9 +44,10 @@ func printable(name string) string {
 // checkPermission returns a *permissionError unless the user has the permission for every queue in c.cmd.Key.
 func (c *conn) checkPermission(right access.Right) error {
 	rights := c.rights.Load()
-	if rights == nil {
+	if rights == nil { // the user is not restricted
 		return nil
 	}
+
 	for name := range c.cmd.Key.Queues {
 		if !rights.MayBytes(right, name) {
 			return &permissionError{user: c.user.Name, right: right, queue: string(name)}
@@ -60,7 +64,7 @@ func (c *conn) checkGlobalPermission(right access.Right) error {
 	return &permissionError{user: c.user.Name, right: right}
 }
 
-// permissionToStore returns the permission that the storage command verb needs for c.cmd.Key.
+// permissionToStore returns the permission that a storage command, such as set or cas, needs for c.cmd.Key.
 func (c *conn) permissionToStore(verb wire.Verb) access.Right {
 	// Workers use cas to save their progress, and set to report a failure or their name.
 	isWorkerCommand := verb == wire.VerbCas || c.cmd.Key.Options&(wire.OptFail|wire.OptWorker) != 0
@@ -84,6 +88,7 @@ func (c *conn) permissionToGet() access.Right {
 		}
 		return access.Put
 	}
+
 	return access.Take
 }
 
@@ -95,7 +100,9 @@ func (c *conn) maySeeStats(q *storage.QueueStats) bool {
 // replyDenied counts, logs and replies to a command whose user lacks a permission.
 func (c *conn) replyDenied(denied *permissionError) {
 	c.counts[cmdDenied]++
-	c.srv.warnRateLimited(denied.user, "command refused: its user lacks the right", "user", denied.user, "right", denied.right, "queue", denied.queue, "peer", c.peer)
+	c.srv.warnRateLimited(denied.user, "command refused: its user lacks the right",
+		"user", denied.user, "right", denied.right, "queue", denied.queue, "peer", c.peer)
+
 	if c.cmd.Protocol == wire.Binary {
 		c.replyBinaryError(wire.StatusNotAllowed, denied.Error())
 		return

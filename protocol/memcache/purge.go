@@ -47,10 +47,12 @@ func (c *conn) purgeAll() bool {
 		c.rejectCommand(err)
 		return false
 	}
+
 	c.counts[cmdFlush]++
 	if !c.commit() {
 		return false
 	}
+
 	c.prepareToBlock()
 	count, err := c.srv.Store.PurgeAll()
 
@@ -87,8 +89,8 @@ func (c *conn) flushQueue() {
 	}
 }
 
-// purgeCounted handles `incr QUEUE/purge 1`, with the results of purgeQueue. Without accounts every client would have
-// the permission, so then it requires AllowFlushAll.
+// purgeCounted handles `incr QUEUE/purge 1`. It empties the queue and returns the number of messages removed. If ok is
+// false, it has replied with the error.
 func (c *conn) purgeCounted() (count int, ok bool) {
 	if err := c.checkPermission(access.Manage); err != nil {
 		c.rejectCommand(err)
@@ -105,6 +107,7 @@ func (c *conn) purgeCounted() (count int, ok bool) {
 	if c.srv.Accounts == nil && !c.checkFlushAllowed() {
 		return 0, false
 	}
+
 	return c.purgeQueue()
 }
 
@@ -156,6 +159,7 @@ func (c *conn) deleteDead() bool {
 	if !c.commit() {
 		return false
 	}
+
 	err := c.session.DeleteDead(key.Name, key.DeadID)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[deleteMisses]++

@@ -21,6 +21,7 @@ func (c *conn) withSelectedReservation(do func(queue []byte, selector storage.Pi
 	if key.Receipt == 0 {
 		return wire.ErrNeedsReceipt
 	}
+
 	missErr := storage.ErrNotFound
 	for name := range key.Queues {
 		err := do(name, pick(key))
@@ -32,6 +33,7 @@ func (c *conn) withSelectedReservation(do func(queue []byte, selector storage.Pi
 			return err // nil on success
 		}
 	}
+
 	return missErr
 }
 
@@ -51,6 +53,7 @@ func (c *conn) latestInfo(key *wire.Key) (queue []byte, latest storage.Info, err
 			latest = info
 		}
 	}
+
 	return queue, latest, nil
 }
 
@@ -66,21 +69,24 @@ func countAwaitedQueues(key *wire.Key) (count int) {
 	return count
 }
 
-// keyIndexOfQueue returns the index of the key of get that names one of the queues for which get has waited. For example,
-// `get a/or=b c` waits for a, b and c, so queues 0 and 1 belong to key 0, and queue 2 to key 1. If get has several keys,
-// it overwrites c.cmd.Key.
+// keyIndexOfQueue returns the index of the key that names one of the queues for which a text get has waited. For
+// example, `get a/or=b c` waits for a, b and c, so queues 0 and 1 belong to key 0, and queue 2 to key 1. If the get has
+// several keys, it overwrites c.cmd.Key.
 func (c *conn) keyIndexOfQueue(get *getState, queueIndex int) int {
 	last := get.keyCount - 1
 	rest := get.keys
 	queuesSeen := 0
+
 	for i := range last {
 		var word []byte
 		word, rest = wire.CutWord(rest)
 		c.cmd.Key.Parse(word, wire.GetOptions, c.srv.NoKeyOptions) // checkKeys has validated it
+
 		queuesSeen += countAwaitedQueues(&c.cmd.Key)
 		if queueIndex < queuesSeen {
 			return i
 		}
 	}
-	return last
+
+	return last // no earlier key names the queue
 }

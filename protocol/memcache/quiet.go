@@ -43,14 +43,17 @@ func (c *conn) reportIfQuietEnqueue(reason error) {
 	if !c.enqueuesQuietly() {
 		return
 	}
+
 	queueName := c.cmd.Key.Name
 	if err := c.checkPermission(access.Put); err != nil {
 		queueName = nil // a user must not trigger a warning about a queue that they cannot write to
 	}
+
 	c.srv.Store.CountQuietRefusal(queueName, c.peer, reason.Error())
 }
 
-// reportQuietIfPaused is reportIfQuietEnqueue for storage.ErrNotStored, which has several causes.
+// reportQuietIfPaused tells the store that a quiet enqueue was refused, if its queue is paused. It must look that up,
+// because storage.ErrNotStored has several causes.
 func (c *conn) reportQuietIfPaused() {
 	if !c.enqueuesQuietly() {
 		return
