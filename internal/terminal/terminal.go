@@ -14,11 +14,11 @@ import (
 
 // File returns the terminal that w writes to, or nil if it writes elsewhere.
 func File(w io.Writer) *os.File {
-	if e, ok := w.(escaper); ok {
-		w = e.to
+	if wrapper, ok := w.(escaper); ok {
+		w = wrapper.to
 	}
-	if f, ok := w.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		return f
+	if file, ok := w.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+		return file
 	}
 	return nil
 }
@@ -26,8 +26,8 @@ func File(w io.Writer) *os.File {
 // Escape returns w itself unless it is a terminal. On a terminal, DEL, C1 and bidirectional controls are written as \uXXXX, so JSON keeps
 // its value. ESC and the other C0 controls pass, for colors and layout. Each Write must consist of whole characters.
 func Escape(w io.Writer) io.Writer {
-	if f := File(w); f != nil {
-		return escaper{f}
+	if file := File(w); file != nil {
+		return escaper{file}
 	}
 	return w
 }
@@ -35,15 +35,15 @@ func Escape(w io.Writer) io.Writer {
 type escaper struct{ to io.Writer }
 
 func (e escaper) Write(p []byte) (int, error) {
-	out := make([]byte, 0, len(p))
-	for _, r := range string(p) {
-		if r > ' ' && unicode.In(r, unicode.Cc, unicode.Bidi_Control) {
-			out = fmt.Appendf(out, `\u%04x`, r)
+	escaped := make([]byte, 0, len(p))
+	for _, char := range string(p) {
+		if char > ' ' && unicode.In(char, unicode.Cc, unicode.Bidi_Control) {
+			escaped = fmt.Appendf(escaped, `\u%04x`, char)
 		} else {
-			out = utf8.AppendRune(out, r)
+			escaped = utf8.AppendRune(escaped, char)
 		}
 	}
-	if _, err := e.to.Write(out); err != nil {
+	if _, err := e.to.Write(escaped); err != nil {
 		return 0, err
 	}
 	return len(p), nil

@@ -54,8 +54,8 @@ func Decode(content []byte) []byte {
 // be data, as in a message or a password.
 func DecodeLines(content []byte) []byte {
 	text := bytes.Clone(Decode(content))
-	for i, c := range text {
-		if c == '\r' && !bytes.HasPrefix(text[i:], []byte("\r\n")) {
+	for i, char := range text {
+		if char == '\r' && !bytes.HasPrefix(text[i:], []byte("\r\n")) {
 			text[i] = '\n'
 		}
 	}

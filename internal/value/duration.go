@@ -47,8 +47,8 @@ func durationUnit(name string) time.Duration {
 // A capital M without hours or seconds is refused: systemd and others read 1M as a month, and a TTL of a minute in its place loses messages.
 func ParseDuration(text string) (time.Duration, error) {
 	text = clean(text)
-	if d, err := time.ParseDuration(text); err == nil {
-		return d, nil
+	if duration, err := time.ParseDuration(text); err == nil {
+		return duration, nil
 	}
 
 	parts, negative := cutSign(text)
@@ -116,8 +116,8 @@ func ParsePeriod(text string) (time.Duration, error) {
 }
 
 // FormatDuration writes 1h and 1m30s, not 1h0m0s. time.ParseDuration can read the result.
-func FormatDuration(d time.Duration) string {
-	text := d.String()
+func FormatDuration(duration time.Duration) string {
+	text := duration.String()
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")
 	}

@@ -46,26 +46,26 @@ const (
 	syncSucceeded             // synced; it stays pending if it follows a lost change, to preserve their order
 )
 
-// apply returns the file contents b after the change. It may modify b.
-func (c *change) apply(b []byte) []byte {
+// apply returns the file contents contents after the change. It may modify contents.
+func (c *change) apply(contents []byte) []byte {
 	if c.resize {
-		return resize(b, c.offset)
+		return resize(contents, c.offset)
 	}
-	if end := c.offset + int64(len(c.data)); end > int64(len(b)) {
-		b = resize(b, end)
+	if end := c.offset + int64(len(c.data)); end > int64(len(contents)) {
+		contents = resize(contents, end)
 	}
-	copy(b[c.offset:], c.data)
-	return b
+	copy(contents[c.offset:], c.data)
+	return contents
 }
 
-func resize(b []byte, size int64) []byte {
-	if size <= int64(len(b)) {
-		return b[:size:size] // drop the capacity, so that the truncated bytes read as zeros if the file grows again
+func resize(contents []byte, size int64) []byte {
+	if size <= int64(len(contents)) {
+		return contents[:size:size] // drop the capacity, so that the truncated bytes read as zeros if the file grows again
 	}
-	if size > int64(cap(b)) {
-		b = append(make([]byte, 0, max(size, 2*int64(len(b)))), b...)
+	if size > int64(cap(contents)) {
+		contents = append(make([]byte, 0, max(size, 2*int64(len(contents)))), contents...)
 	}
-	return b[:size]
+	return contents[:size]
 }
 
 // disk is the state of a file system: what reads see, what is durable, and the unsynced changes. It has no lock of its
@@ -83,77 +83,77 @@ func newDisk() *disk {
 
 // put creates a file whose name and contents are already durable.
 func (d *disk) put(name string, data []byte) {
-	n := &inode{
+	node := &inode{
 		id:      len(d.inodes),
 		data:    append([]byte(nil), data...),
 		size:    int64(len(data)),
 		durable: append([]byte(nil), data...),
 	}
-	d.inodes = append(d.inodes, n)
-	d.names[name], d.durable[name] = n, n
+	d.inodes = append(d.inodes, node)
+	d.names[name], d.durable[name] = node, node
 }
 
 // clone copies a disk on which everything is durable.
 func (d *disk) clone() *disk {
-	c := newDisk()
-	for _, n := range d.inodes {
-		m := &inode{id: n.id, data: n.content(), size: n.size, durable: n.content()}
-		c.inodes = append(c.inodes, m)
+	cloned := newDisk()
+	for _, node := range d.inodes {
+		nodeCopy := &inode{id: node.id, data: node.content(), size: node.size, durable: node.content()}
+		cloned.inodes = append(cloned.inodes, nodeCopy)
 	}
-	for name, n := range d.names {
-		c.names[name], c.durable[name] = c.inodes[n.id], c.inodes[n.id]
+	for name, node := range d.names {
+		cloned.names[name], cloned.durable[name] = cloned.inodes[node.id], cloned.inodes[node.id]
 	}
-	return c
+	return cloned
 }
 
 // apply performs one operation on the simulated disk. Reads see a change at once, but a crash may undo it until it is
 // synced: by Sync for a file's contents, and by SyncDir for its name.
-func (d *disk) apply(s step) {
-	switch s.kind {
+func (d *disk) apply(op step) {
+	switch op.kind {
 	case Create:
-		n := &inode{id: len(d.inodes)}
-		d.inodes = append(d.inodes, n)
-		s.inode = n.id
-		d.applyNameChange(d.names, s)
-		d.pending = append(d.pending, s)
+		node := &inode{id: len(d.inodes)}
+		d.inodes = append(d.inodes, node)
+		op.inode = node.id
+		d.applyNameChange(d.names, op)
+		d.pending = append(d.pending, op)
 	case Rename, Remove:
-		d.applyNameChange(d.names, s)
-		d.pending = append(d.pending, s)
+		d.applyNameChange(d.names, op)
+		d.pending = append(d.pending, op)
 	case SyncDir:
-		d.syncDir(s.name)
+		d.syncDir(op.name)
 	case Write:
-		d.inodes[s.inode].write(s.offset, s.data)
+		d.inodes[op.inode].write(op.offset, op.data)
 	case Truncate:
-		newSize := s.offset // the offset at which the file is cut
-		d.inodes[s.inode].truncate(newSize)
+		newSize := op.offset // the offset at which the file is cut
+		d.inodes[op.inode].truncate(newSize)
 	case Sync:
-		d.inodes[s.inode].sync(s.failed)
+		d.inodes[op.inode].sync(op.failed)
 	}
 }
 
 // syncDir makes a directory's pending changes durable. Those of other directories stay pending.
 func (d *disk) syncDir(dir string) {
-	var rest []step
-	for _, p := range d.pending {
-		if filepath.Dir(p.name) == dir {
-			d.applyNameChange(d.durable, p)
+	var stillPending []step
+	for _, op := range d.pending {
+		if filepath.Dir(op.name) == dir {
+			d.applyNameChange(d.durable, op)
 		} else {
-			rest = append(rest, p)
+			stillPending = append(stillPending, op)
 		}
 	}
-	d.pending = rest
+	d.pending = stillPending
 }
 
 // applyNameChange applies a Create, Rename or Remove step to names.
-func (d *disk) applyNameChange(names map[string]*inode, s step) {
-	switch s.kind {
+func (d *disk) applyNameChange(names map[string]*inode, op step) {
+	switch op.kind {
 	case Create:
-		names[s.name] = d.inodes[s.inode]
+		names[op.name] = d.inodes[op.inode]
 	case Rename:
-		delete(names, s.name)
-		names[s.to] = d.inodes[s.inode]
+		delete(names, op.name)
+		names[op.to] = d.inodes[op.inode]
 	case Remove:
-		delete(names, s.name)
+		delete(names, op.name)
 	}
 }
 
@@ -162,10 +162,10 @@ func (n *inode) content() []byte { return resize(append([]byte(nil), n.data...),
 
 // write makes data visible to reads, and records the change as unsynced.
 func (n *inode) write(offset int64, data []byte) {
-	c := change{offset: offset, data: data}
-	n.data = c.apply(n.data)
+	written := change{offset: offset, data: data}
+	n.data = written.apply(n.data)
 	n.size = max(n.size, int64(len(n.data)))
-	n.pending = append(n.pending, c)
+	n.pending = append(n.pending, written)
 }
 
 // truncate sets the size that reads see, and records the change as unsynced.
@@ -182,14 +182,14 @@ func (n *inode) truncate(size int64) {
 func (n *inode) sync(failed bool) {
 	anyLost := false
 	for i := range n.pending {
-		c := &n.pending[i]
-		if c.fate == notSynced {
-			c.fate = syncSucceeded
+		entry := &n.pending[i]
+		if entry.fate == notSynced {
+			entry.fate = syncSucceeded
 			if failed {
-				c.fate = syncFailed
+				entry.fate = syncFailed
 			}
 		}
-		anyLost = anyLost || c.fate == syncFailed
+		anyLost = anyLost || entry.fate == syncFailed
 	}
 	if anyLost {
 		return
@@ -218,8 +218,8 @@ const (
 // Policies returns all policies.
 func Policies() []Policy {
 	var all []Policy
-	for p := range policies {
-		all = append(all, p)
+	for policy := range policies {
+		all = append(all, policy)
 	}
 	return all
 }
@@ -270,30 +270,30 @@ func (r *Replay) N() int {
 }
 
 // Crash returns a file system as it could be after a power cut here. The same seed gives the same one.
-func (r *Replay) Crash(p Policy, seed uint64) *FS {
-	rng := rand.New(rand.NewPCG(seed, uint64(r.next)<<8|uint64(p)))
-	names := r.disk.crashNames(p, rng)
+func (r *Replay) Crash(policy Policy, seed uint64) *FS {
+	rng := rand.New(rand.NewPCG(seed, uint64(r.next)<<8|uint64(policy)))
+	names := r.disk.crashNames(policy, rng)
 	after := newDisk()
-	done := make(map[*inode][]byte)
+	contents := make(map[*inode][]byte)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		n := names[name]
-		if _, ok := done[n]; !ok {
-			done[n] = n.crash(p, rng)
+		node := names[name]
+		if _, ok := contents[node]; !ok {
+			contents[node] = node.crash(policy, rng)
 		}
-		after.put(name, done[n])
+		after.put(name, contents[node])
 	}
 	return from(after)
 }
 
 // Crash is Replay's Crash after the last operation.
-func (f *FS) Crash(p Policy, seed uint64) *FS {
+func (f *FS) Crash(policy Policy, seed uint64) *FS {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return (&Replay{disk: f.disk, next: len(f.steps)}).Crash(p, seed)
+	return (&Replay{disk: f.disk, next: len(f.steps)}).Crash(policy, seed)
 }
 
 // crashNames returns the directory entries that survive a crash.
-func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
+func (d *disk) crashNames(policy Policy, rng *rand.Rand) map[string]*inode {
 	names := maps.Clone(d.durable)
 
 	// Unless the policy decides, a random mode says which of the unsynced changes survive.
@@ -304,29 +304,29 @@ func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
 		modeCount
 	)
 	mode := rng.IntN(modeCount)
-	for _, s := range d.pending {
+	for _, op := range d.pending {
 		keep := mode != keepNone
 		if mode == keepSome {
 			keep = rng.IntN(2) == 0
 		}
-		switch p {
+		switch policy {
 		case Kept:
 			keep = true
 		case Dropped:
 			keep = false
 		}
 		if keep {
-			d.applyNameChange(names, s)
+			d.applyNameChange(names, op)
 		}
 	}
 	return names
 }
 
-// crash returns the bytes that the file could hold after a power cut. Synced changes always survive, and the policy p
+// crash returns the bytes that the file could hold after a power cut. Synced changes always survive, and the policy policy
 // decides which of the unsynced ones do.
-func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
-	if p == Mixed {
-		p = randomPolicy(rng)
+func (n *inode) crash(policy Policy, rng *rand.Rand) []byte {
+	if policy == Mixed {
+		policy = randomPolicy(rng)
 	}
 
 	contents, unsynced := n.contentsAfterSyncs(rng) // a change whose Sync failed survives at random
@@ -334,14 +334,14 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 		return contents
 	}
 
-	switch p {
+	switch policy {
 	case Kept:
 		contents = applyChanges(unsynced, contents)
 	case TornSectors, TornBytes:
-		// The power fails during change k: the earlier ones survive, and a part of this one.
-		k := rng.IntN(len(unsynced))
-		contents = applyChanges(unsynced[:k], contents)
-		contents = keepPartOfWrite(&unsynced[k], contents, p, rng)
+		// The power fails during change torn: the earlier ones survive, and a part of this one.
+		torn := rng.IntN(len(unsynced))
+		contents = applyChanges(unsynced[:torn], contents)
+		contents = keepPartOfWrite(&unsynced[torn], contents, policy, rng)
 	case Reordered:
 		contents = keepRandomBlocks(unsynced, contents, pageSize, rng)
 	case Scattered:
@@ -352,87 +352,87 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 
 // contentsAfterSyncs returns the contents that the file's Syncs leave after a crash, and the changes that no Sync has
 // covered.
-func (n *inode) contentsAfterSyncs(rng *rand.Rand) (b []byte, unsynced []change) {
+func (n *inode) contentsAfterSyncs(rng *rand.Rand) (contents []byte, unsynced []change) {
 	// Bring the durable contents up to date. Sync puts this work off, because most files never see a crash.
 	n.durable = applyChanges(n.synced, n.durable)
 	n.synced = nil
 
 	// A change whose Sync failed survives at random, and one that was synced after it always does.
-	b = append([]byte(nil), n.durable...)
-	for _, c := range n.pending {
-		switch c.fate {
+	contents = append([]byte(nil), n.durable...)
+	for _, entry := range n.pending {
+		switch entry.fate {
 		case notSynced:
-			unsynced = append(unsynced, c)
+			unsynced = append(unsynced, entry)
 		case syncSucceeded:
-			b = c.apply(b)
+			contents = entry.apply(contents)
 		case syncFailed:
 			if rng.IntN(2) == 0 {
-				b = c.apply(b)
+				contents = entry.apply(contents)
 			}
 		}
 	}
-	return b, unsynced
+	return contents, unsynced
 }
 
-// applyChanges returns the file contents b after all the changes. It may modify b.
-func applyChanges(changes []change, b []byte) []byte {
+// applyChanges returns the file contents contents after all the changes. It may modify contents.
+func applyChanges(changes []change, contents []byte) []byte {
 	for i := range changes {
-		b = changes[i].apply(b)
+		contents = changes[i].apply(contents)
 	}
-	return b
+	return contents
 }
 
-// keepPartOfWrite applies a random part of a write to b: a prefix for TornBytes, and otherwise a subset of its sectors.
-func keepPartOfWrite(c *change, b []byte, p Policy, rng *rand.Rand) []byte {
-	if c.resize || len(c.data) == 0 {
-		return b
+// keepPartOfWrite applies a random part of a write to contents: a prefix for TornBytes, and otherwise a subset of its sectors.
+func keepPartOfWrite(write *change, contents []byte, policy Policy, rng *rand.Rand) []byte {
+	if write.resize || len(write.data) == 0 {
+		return contents
 	}
-	if p == TornBytes {
-		part := change{offset: c.offset, data: c.data[:rng.IntN(len(c.data)+1)]}
-		return part.apply(b)
+	if policy == TornBytes {
+		part := change{offset: write.offset, data: write.data[:rng.IntN(len(write.data)+1)]}
+		return part.apply(contents)
 	}
-	end := c.offset + int64(len(c.data))
-	for from := c.offset; from < end; {
+	end := write.offset + int64(len(write.data))
+	for from := write.offset; from < end; {
 		to := min(end, from/sectorSize*sectorSize+sectorSize)
 		if rng.IntN(2) == 0 {
-			part := change{offset: from, data: c.data[from-c.offset : to-c.offset]}
-			b = part.apply(b)
+			part := change{offset: from, data: write.data[from-write.offset : to-write.offset]}
+			contents = part.apply(contents)
 		}
 		from = to
 	}
-	return b
+	return contents
 }
 
 // keepRandomBlocks returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the
 // synced contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of
 // the versions that it went through, and the file with one of its lengths.
-func keepRandomBlocks(pending []change, durable []byte, block int64, rng *rand.Rand) []byte {
+func keepRandomBlocks(pending []change, durable []byte, blockSize int64, rng *rand.Rand) []byte {
 	size, finalSize := chooseCrashSize(pending, durable, rng)
 	longest := int64(max(finalSize, len(durable)))
 
 	versions := make(map[int64]int) // block number to how many of the changes have reached it
-	for n := int64(0); n*block < longest; n++ {
-		versions[n] = rng.IntN(len(pending) + 1)
+	for blockNumber := int64(0); blockNumber*blockSize < longest; blockNumber++ {
+		versions[blockNumber] = rng.IntN(len(pending) + 1)
 	}
 
-	b := append([]byte(nil), durable...)
-	b = resize(b, longest)
-	for i, c := range pending {
-		if !c.resize {
-			c.copyToBlocks(b, block, func(n int64) bool { return i < versions[n] })
+	contents := append([]byte(nil), durable...)
+	contents = resize(contents, longest)
+	for i, entry := range pending {
+		if !entry.resize {
+			entry.copyToBlocks(contents, blockSize, func(blockNumber int64) bool { return i < versions[blockNumber] })
 		}
 	}
-	return resize(b, int64(size))
+	return resize(contents, int64(size))
 }
 
 // chooseCrashSize returns the file's length after a random number of the pending changes, and after all of them.
 func chooseCrashSize(pending []change, durable []byte, rng *rand.Rand) (chosen, final int) {
-	k := rng.IntN(len(pending) + 1)
-	b := append([]byte(nil), durable...)
-	b = applyChanges(pending[:k], b)
-	chosen = len(b)
-	b = applyChanges(pending[k:], b)
-	return chosen, len(b)
+	survivors := rng.IntN(len(pending) + 1)
+	contents := append([]byte(nil), durable...)
+	contents = applyChanges(pending[:survivors], contents)
+	chosen = len(contents)
+	contents = applyChanges(pending[survivors:], contents)
+	return chosen, len(contents)
 }
 
 // copyToBlocks applies the write c to the file contents dst block by block, and skips the blocks for which persisted is

@@ -66,7 +66,7 @@ var _ ulog.FS = (*FS)(nil)
 // New returns an empty file system.
 func New() *FS { return from(newDisk()) }
 
-func from(d *disk) *FS { return &FS{disk: d, start: d.clone(), space: -1} }
+func from(initial *disk) *FS { return &FS{disk: initial, start: initial.clone(), space: -1} }
 
 // Inject arranges for fn to be called before each later operation. If fn returns an error, the operation fails with
 // it. A failed write stores nothing, unless [Short] wraps the error. fn runs with the FS locked, so it must not call
@@ -79,8 +79,8 @@ func (f *FS) Inject(fn func(Op) error) {
 
 // Nth returns a function for Inject that makes the operation with the number n fail with err.
 func Nth(n int, err error) func(Op) error {
-	return func(o Op) error {
-		if o.N == n {
+	return func(op Op) error {
+		if op.N == n {
 			return err
 		}
 		return nil
@@ -120,11 +120,11 @@ func (f *FS) Len() int {
 func (f *FS) ReadFile(name string) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	n := f.disk.names[filepath.Clean(name)]
-	if n == nil {
+	node := f.disk.names[filepath.Clean(name)]
+	if node == nil {
 		return nil, pathError("read", name, fs.ErrNotExist)
 	}
-	return n.content(), nil
+	return node.content(), nil
 }
 
 // HasFile reports whether the directory contains a file. It is not recorded as an operation.
@@ -143,8 +143,8 @@ func (f *FS) HasFile(dir string) bool {
 func (f *FS) WriteFile(name string, data []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, d := range []*disk{f.disk, f.start} {
-		d.put(filepath.Clean(name), data)
+	for _, state := range []*disk{f.disk, f.start} {
+		state.put(filepath.Clean(name), data)
 	}
 }
 
@@ -152,24 +152,24 @@ func (f *FS) WriteFile(name string, data []byte) {
 func (f *FS) Clone() *FS {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	d := newDisk()
-	for name, n := range f.disk.names {
-		d.put(name, n.content())
+	cloned := newDisk()
+	for name, node := range f.disk.names {
+		cloned.put(name, node.content())
 	}
-	return from(d)
+	return from(cloned)
 }
 
 func pathError(op, name string, err error) error { return &os.PathError{Op: op, Path: name, Err: err} }
 
 // recordAndCheck numbers and records an operation, and returns the injected error, if any. The caller must hold f.mu.
-func (f *FS) recordAndCheck(o Op) error {
-	o.N = len(f.ops)
-	f.ops = append(f.ops, o)
+func (f *FS) recordAndCheck(op Op) error {
+	op.N = len(f.ops)
+	f.ops = append(f.ops, op)
 	if f.inject == nil {
 		return nil
 	}
-	if err := f.inject(o); err != nil {
-		return &os.PathError{Op: string(o.Kind), Path: o.Name, Err: err}
+	if err := f.inject(op); err != nil {
+		return &os.PathError{Op: string(op.Kind), Path: op.Name, Err: err}
 	}
 	return nil
 }
@@ -194,9 +194,9 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	defer f.mu.Unlock()
 
 	name = filepath.Clean(name)
-	n := f.disk.names[name]
+	node := f.disk.names[name]
 	kind := Open
-	if n == nil && flag&os.O_CREATE != 0 {
+	if node == nil && flag&os.O_CREATE != 0 {
 		kind = Create
 	}
 
@@ -206,17 +206,17 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	}
 
 	switch {
-	case n == nil && kind == Open:
+	case node == nil && kind == Open:
 		return nil, pathError("open", name, fs.ErrNotExist)
-	case n != nil && flag&(os.O_CREATE|os.O_EXCL) == os.O_CREATE|os.O_EXCL:
+	case node != nil && flag&(os.O_CREATE|os.O_EXCL) == os.O_CREATE|os.O_EXCL:
 		return nil, pathError("open", name, fs.ErrExist)
-	case n == nil:
+	case node == nil:
 		f.applyStep(step{kind: Create, name: name})
-		n = f.disk.names[name]
+		node = f.disk.names[name]
 	case flag&os.O_TRUNC != 0:
-		f.applyStep(step{kind: Truncate, inode: n.id})
+		f.applyStep(step{kind: Truncate, inode: node.id})
 	}
-	return &file{fs: f, name: name, inode: n}, nil
+	return &file{fs: f, name: name, inode: node}, nil
 }
 
 // ReadDir returns the sorted names of the files in a directory.
@@ -244,11 +244,11 @@ func (f *FS) Rename(from, to string) error {
 	if err := f.recordAndCheck(Op{Kind: Rename, Name: from, To: to}); err != nil {
 		return err
 	}
-	n := f.disk.names[from]
-	if n == nil {
+	node := f.disk.names[from]
+	if node == nil {
 		return pathError("rename", from, fs.ErrNotExist)
 	}
-	f.applyStep(step{kind: Rename, name: from, to: to, inode: n.id})
+	f.applyStep(step{kind: Rename, name: from, to: to, inode: node.id})
 	return nil
 }
 
@@ -288,13 +288,13 @@ type file struct {
 
 // recordAndCheck records an operation on this file. It fails if the test injects an error or the file is closed. The
 // caller must hold h.fs.mu.
-func (h *file) recordAndCheck(o Op) error {
-	o.Name = h.name
-	if err := h.fs.recordAndCheck(o); err != nil {
+func (h *file) recordAndCheck(op Op) error {
+	op.Name = h.name
+	if err := h.fs.recordAndCheck(op); err != nil {
 		return err
 	}
 	if h.closed {
-		return pathError(string(o.Kind), h.name, os.ErrClosed)
+		return pathError(string(op.Kind), h.name, os.ErrClosed)
 	}
 	return nil
 }
@@ -310,13 +310,13 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	}
 
 	// A file can be longer than its stored data, as after Allocate. The rest reads as zeros.
-	n := int(min(int64(len(p)), h.inode.size-off))
+	count := int(min(int64(len(p)), h.inode.size-off))
 	copied := copy(p, h.inode.data[min(off, int64(len(h.inode.data))):])
-	clear(p[copied:n])
-	if n < len(p) {
-		return n, io.EOF
+	clear(p[copied:count])
+	if count < len(p) {
+		return count, io.EOF
 	}
-	return n, nil
+	return count, nil
 }
 
 // WriteAt implements io.WriterAt, with simulated faults. At the limit of SetSpace, it writes what fits and returns
@@ -325,41 +325,41 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
 
-	n, err := h.beginWrite(off, int64(len(p)))
-	if n > 0 {
-		h.fs.applyStep(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p[:n]...)})
+	count, err := h.beginWrite(off, int64(len(p)))
+	if count > 0 {
+		h.fs.applyStep(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p[:count]...)})
 	}
-	return int(n), err
+	return int(count), err
 }
 
-// beginWrite is recordAndCheck for a write of n bytes. It also returns how many of them to store, even beside an error.
-func (h *file) beginWrite(off, n int64) (int64, error) {
-	err := h.recordAndCheck(Op{Kind: Write, Offset: off, Len: n})
+// beginWrite is recordAndCheck for a write of size bytes. It also returns how many of them to store, even beside an error.
+func (h *file) beginWrite(off, size int64) (int64, error) {
+	err := h.recordAndCheck(Op{Kind: Write, Offset: off, Len: size})
 	if _, isShort := errors.AsType[*short](err); isShort {
-		return n / 2, err
+		return size / 2, err
 	}
 	if err != nil {
 		return 0, err
 	}
 
-	if maxSize := h.fs.maxSize(h.inode); off+n > maxSize {
-		return max(0, min(n, maxSize-off)), pathError("write", h.name, syscall.ENOSPC)
+	if maxSize := h.fs.maxSize(h.inode); off+size > maxSize {
+		return max(0, min(size, maxSize-off)), pathError("write", h.name, syscall.ENOSPC)
 	}
-	return n, nil
+	return size, nil
 }
 
-// maxSize returns the size to which n may grow under the limit of SetSpace. The caller must hold f.mu.
-func (f *FS) maxSize(n *inode) int64 {
+// maxSize returns the size to which node may grow under the limit of SetSpace. The caller must hold f.mu.
+func (f *FS) maxSize(node *inode) int64 {
 	if f.space < 0 {
 		return 1 << 62
 	}
-	left := f.space
+	available := f.space
 	for _, other := range f.disk.names {
-		if other != n {
-			left -= other.size
+		if other != node {
+			available -= other.size
 		}
 	}
-	return max(left, n.size)
+	return max(available, node.size)
 }
 
 // Size returns the file's length, unless the file is closed or the test injects an error.

@@ -16,20 +16,20 @@ func (p *Process) Connect(t testing.TB) *Conn {
 }
 
 // logIn starts TLS and authenticates, if the server requires that.
-func (p *Process) logIn(c *Conn) *Conn {
-	c.t.Helper()
+func (p *Process) logIn(conn *Conn) *Conn {
+	conn.t.Helper()
 	if p.Production == nil {
-		return c
+		return conn
 	}
 
 	if !p.Production.plainMemcached {
-		c.Conn = tls.Client(c.Conn, p.Production.TLS)
-		c.R.Reset(c.Conn)
+		conn.Conn = tls.Client(conn.Conn, p.Production.TLS)
+		conn.R.Reset(conn.Conn)
 	}
 
 	login := Operator + " " + p.Production.Password(Operator)
-	c.Do(fmt.Sprintf("set login 0 0 %d\r\n%s\r\n", len(login), login), "STORED")
-	return c
+	conn.Do(fmt.Sprintf("set login 0 0 %d\r\n%s\r\n", len(login), login), "STORED")
+	return conn
 }
 
 // URL returns the URL of a path on the HTTP port.

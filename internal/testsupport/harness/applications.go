@@ -53,10 +53,10 @@ func RunIn(dir string, argv []string, variables ...string) error {
 // Each name is installed once.
 func PHPApp(t testing.TB, name string, prepare func(dir string) error) string {
 	t.Helper()
-	file := Package(t, "php")
+	packageFile := Package(t, "php")
 	testmode.NeedProgram(t, "composer")
 	return application(t, "php", name, func(dir string) error {
-		archive, err := zip.OpenReader(file)
+		archive, err := zip.OpenReader(packageFile)
 		if err != nil {
 			return err
 		}
@@ -96,17 +96,17 @@ func copyOf(source string) func(dir string) error {
 func SpawnGroup(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	p := Spawn(t, cmd)
+	process := Spawn(t, cmd)
 	t.Cleanup(func() {
-		if p.Running() {
-			syscall.Kill(-p.Pid, syscall.SIGKILL)
+		if process.Running() {
+			syscall.Kill(-process.Pid, syscall.SIGKILL)
 		}
-		out := p.Output()
+		out := process.Output()
 		if t.Failed() {
 			t.Logf("%s printed:\n%s", cmd, out[max(0, len(out)-4000):])
 		}
 	})
-	return p
+	return process
 }
 
 // StartRedis starts a private Redis without snapshots at address, and skips the test if Redis is not installed.
@@ -114,10 +114,10 @@ func StartRedis(t testing.TB, address, dir string, args ...string) *Process {
 	t.Helper()
 	Need(t, "redis-server", "-c", "command -v redis-server", "sh")
 	args = append([]string{"--bind", "127.0.0.1", "--port", PortOf(address), "--dir", dir, "--save", ""}, args...)
-	p := Spawn(t, exec.Command("redis-server", args...))
-	if out, ok := p.Line("Ready to accept connections"); !ok {
+	redis := Spawn(t, exec.Command("redis-server", args...))
+	if out, ok := redis.Line("Ready to accept connections"); !ok {
 		t.Fatalf("Redis did not start:\n%s", out)
 	}
-	p.Addr, p.Dir = address, dir
-	return p
+	redis.Addr, redis.Dir = address, dir
+	return redis
 }

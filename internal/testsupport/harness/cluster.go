@@ -30,18 +30,18 @@ type Cluster struct {
 	SecretFile string
 }
 
-// NewCluster prepares a cluster with n free addresses.
-func NewCluster(t testing.TB, n int) Cluster {
+// NewCluster prepares a cluster with nodeCount free addresses.
+func NewCluster(t testing.TB, nodeCount int) Cluster {
 	t.Helper()
-	c := Cluster{SecretFile: filepath.Join(t.TempDir(), "secret")}
+	shared := Cluster{SecretFile: filepath.Join(t.TempDir(), "secret")}
 	// The clusters recorded in e2e/compat have this secret.
-	if err := os.WriteFile(c.SecretFile, []byte("not a secret, only a test"), 0o600); err != nil {
+	if err := os.WriteFile(shared.SecretFile, []byte("not a secret, only a test"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for range n {
-		c.Peers = append(c.Peers, FreeAddress(t))
+	for range nodeCount {
+		shared.Peers = append(shared.Peers, FreeAddress(t))
 	}
-	return c
+	return shared
 }
 
 // Flags returns the flags of the node at a cluster address, followed by more.
@@ -62,9 +62,9 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 			}
 
 			healthy := 0
-			for _, m := range status.Members {
-				caughtUp := m.LSN > 0 && m.Lag < 10
-				if m.Voter && m.Reachable && caughtUp && m.Error == "" {
+			for _, member := range status.Members {
+				caughtUp := member.LSN > 0 && member.Lag < 10
+				if member.Voter && member.Reachable && caughtUp && member.Error == "" {
 					healthy++
 				}
 			}

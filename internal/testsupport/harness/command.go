@@ -58,8 +58,8 @@ func (c Command) MustRun(t testing.TB) string {
 // Environ is the test's environment without the variables that configure qserver. It also lets Python cache bytecode:
 // an [Environment] comes with none, and compiling Celery takes most of each start.
 func Environ() []string {
-	return slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return strings.HasPrefix(v, "QSERVER_") || strings.HasPrefix(v, "PYTHONDONTWRITEBYTECODE=")
+	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return strings.HasPrefix(variable, "QSERVER_") || strings.HasPrefix(variable, "PYTHONDONTWRITEBYTECODE=")
 	})
 }
 

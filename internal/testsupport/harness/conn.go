@@ -22,30 +22,32 @@ type Conn struct {
 }
 
 // NewConn wraps a connection whose deadlines the caller sets.
-func NewConn(nc net.Conn) *Conn { return &Conn{Conn: nc, R: bufio.NewReaderSize(nc, 64<<10)} }
+func NewConn(netConn net.Conn) *Conn {
+	return &Conn{Conn: netConn, R: bufio.NewReaderSize(netConn, 64<<10)}
+}
 
 // Dial opens a connection on which each request and response may take up to Timeout.
 func Dial(address string) (*Conn, error) {
-	nc, err := net.DialTimeout("tcp", address, Timeout)
+	netConn, err := net.DialTimeout("tcp", address, Timeout)
 	if err != nil {
 		return nil, err
 	}
-	c := NewConn(nc)
-	c.renew = true
-	c.renewDeadline()
-	return c, nil
+	conn := NewConn(netConn)
+	conn.renew = true
+	conn.renewDeadline()
+	return conn, nil
 }
 
 // MustDial is Dial for a connection that is closed at the end of the test.
 func MustDial(t testing.TB, address string) *Conn {
 	t.Helper()
-	c, err := Dial(address)
+	conn, err := Dial(address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.t = t
-	t.Cleanup(func() { c.Close() })
-	return c
+	conn.t = t
+	t.Cleanup(func() { conn.Close() })
+	return conn
 }
 
 func (c *Conn) renewDeadline() {
@@ -63,14 +65,14 @@ func (c *Conn) Write(b []byte) (int, error) {
 // Line reads one line.
 func (c *Conn) Line() (string, error) {
 	c.renewDeadline()
-	l, err := c.R.ReadString('\n')
-	return strings.TrimSuffix(l, "\r\n"), err
+	line, err := c.R.ReadString('\n')
+	return strings.TrimSuffix(line, "\r\n"), err
 }
 
 // Count returns the number of messages in a queue.
 func (c *Conn) Count(queue string) (int, error) {
-	n, err := c.Stat(queue + "_items")
-	return max(n, 0), err
+	count, err := c.Stat(queue + "_items")
+	return max(count, 0), err
 }
 
 // Stat returns a number from "stats queues", such as jobs_items, or -1 if there is none.
@@ -78,14 +80,14 @@ func (c *Conn) Stat(name string) (int, error) {
 	if _, err := io.WriteString(c, "stats queues\r\n"); err != nil {
 		return 0, err
 	}
-	n := -1
+	value := -1
 	for {
-		l, err := c.Line()
-		if err != nil || l == "END" {
-			return n, err
+		line, err := c.Line()
+		if err != nil || line == "END" {
+			return value, err
 		}
-		if v, ok := strings.CutPrefix(l, "STAT queue_"+name+" "); ok {
-			if n, err = strconv.Atoi(v); err != nil {
+		if text, ok := strings.CutPrefix(line, "STAT queue_"+name+" "); ok {
+			if value, err = strconv.Atoi(text); err != nil {
 				return 0, err
 			}
 		}

@@ -46,7 +46,7 @@ type Authority struct {
 // NewAuthority creates a certificate authority and writes its certificate to dir.
 func NewAuthority(t testing.TB, dir, name string) *Authority {
 	t.Helper()
-	a := &Authority{File: filepath.Join(dir, name+".pem")}
+	authority := &Authority{File: filepath.Join(dir, name+".pem")}
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
 		Subject:               pkix.Name{CommonName: name},
@@ -55,8 +55,8 @@ func NewAuthority(t testing.TB, dir, name string) *Authority {
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign,
 	}
-	a.key, a.Cert = a.sign(t, template, a.File)
-	return a
+	authority.key, authority.Cert = authority.sign(t, template, authority.File)
+	return authority
 }
 
 // sign creates a key and a certificate, and writes the certificate to file. If the CA has no certificate yet, the new

@@ -54,21 +54,21 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := http.NewRequestWithContext(t.Context(), method, p.URL("/api/v1/"+path), strings.NewReader(string(text)))
+	req, err := http.NewRequestWithContext(t.Context(), method, p.URL("/api/v1/"+path), strings.NewReader(string(text)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if p.Production == nil {
-		r.SetBasicAuth("ann", "secret of ann") // for servers that require authentication
+		req.SetBasicAuth("ann", "secret of ann") // for servers that require authentication
 	}
 
-	got, err := p.HTTPClient().Do(r)
+	res, err := p.HTTPClient().Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer got.Body.Close()
-	if err := json.NewDecoder(got.Body).Decode(&response); err != nil || got.StatusCode >= 300 {
-		t.Fatalf("%s %s: %s, %v, %v", request, text, got.Status, response, err)
+	defer res.Body.Close()
+	if err := json.NewDecoder(res.Body).Decode(&response); err != nil || res.StatusCode >= 300 {
+		t.Fatalf("%s %s: %s, %v, %v", request, text, res.Status, response, err)
 	}
 	return response
 }
@@ -79,8 +79,8 @@ func (p *Process) First(t testing.TB, queue, state string) any {
 	return p.API(t, "GET queues/"+queue+"/messages?state="+state, nil)["messages"].([]any)[0].(map[string]any)["id"]
 }
 
-// WaitDead waits until a queue has exactly n dead letters.
-func (p *Process) WaitDead(t testing.TB, queue string, n int) {
+// WaitDead waits until a queue has exactly count dead letters.
+func (p *Process) WaitDead(t testing.TB, queue string, count int) {
 	t.Helper()
-	Eventually(t, fmt.Sprintf("%d dead messages", n), func() bool { return p.State(t, queue).Dead == n })
+	Eventually(t, fmt.Sprintf("%d dead messages", count), func() bool { return p.State(t, queue).Dead == count })
 }

@@ -35,20 +35,20 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 	lineNumber, nextBlockFile := 0, ""
 	for line := range strings.Lines(string(text)) {
 		lineNumber++
-		language, fence := strings.CutPrefix(strings.TrimSpace(line), "```")
+		language, isFence := strings.CutPrefix(strings.TrimSpace(line), "```")
 		switch {
-		case fence && block == nil:
+		case isFence && block == nil:
 			block = &CodeBlock{Line: lineNumber + 1, Language: language, File: nextBlockFile}
 			nextBlockFile = ""
-		case fence:
+		case isFence:
 			blocks = append(blocks, *block)
 			block = nil
 		case block != nil:
 			block.Text += line
 		case line != "\n": // prose, of which only the last line can name the file
 			nextBlockFile = ""
-			if m := trailingFileName.FindStringSubmatch(line); m != nil {
-				nextBlockFile = m[1]
+			if match := trailingFileName.FindStringSubmatch(line); match != nil {
+				nextBlockFile = match[1]
 			}
 		}
 	}
@@ -80,9 +80,9 @@ include page.conf;
 }
 `
 
-// StartNginx runs nginx in front of s with the configuration on a page of the docs, and returns its address. modules
+// StartNginx runs nginx in front of server with the configuration on a page of the docs, and returns its address. modules
 // are the paths of the nginx modules to load. The only one that the docs need is memc.
-func StartNginx(t testing.TB, s *Process, page string, modules ...string) string {
+func StartNginx(t testing.TB, server *Process, page string, modules ...string) string {
 	t.Helper()
 	nginx := testmode.NeedProgram(t, "nginx")
 	for _, file := range modules {
@@ -100,13 +100,13 @@ func StartNginx(t testing.TB, s *Process, page string, modules ...string) string
 	dir := t.TempDir()
 	config := load.String() + fmt.Sprintf(nginxConfigFormat, address)
 
-	// The docs use the default ports, so replace them with those of s.
+	// The docs use the default ports, so replace them with those of server.
 	const docsMemcachedPort, docsHTTPPort = "11211", "1978"
-	toActualPorts := strings.NewReplacer(docsMemcachedPort, s.Port(), docsHTTPPort, PortOf(s.HTTP))
+	toActualPorts := strings.NewReplacer(docsMemcachedPort, server.Port(), docsHTTPPort, PortOf(server.HTTP))
 	files := map[string]string{"nginx.conf": config}
-	for _, b := range CodeBlocks(t, page) {
-		if b.Language == "nginx" {
-			files["page.conf"] = toActualPorts.Replace(b.Text)
+	for _, block := range CodeBlocks(t, page) {
+		if block.Language == "nginx" {
+			files["page.conf"] = toActualPorts.Replace(block.Text)
 		}
 	}
 
@@ -116,10 +116,10 @@ func StartNginx(t testing.TB, s *Process, page string, modules ...string) string
 		}
 	}
 
-	p := Spawn(t, exec.Command(nginx, "-p", dir, "-c", "nginx.conf"))
+	process := Spawn(t, exec.Command(nginx, "-p", dir, "-c", "nginx.conf"))
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("nginx printed\n%s", p.Output())
+			t.Logf("nginx printed\n%s", process.Output())
 		}
 	})
 	WaitListening(t, address)

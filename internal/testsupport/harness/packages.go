@@ -28,21 +28,21 @@ var packages = map[string]*clientPackage{"php": {}, "python": {}, "ruby": {}, "n
 func Package(t testing.TB, language string) string {
 	t.Helper()
 	testmode.Integration(t, "the build tools of a client package")
-	p := packages[language]
-	if p == nil {
+	pkg := packages[language]
+	if pkg == nil {
 		t.Fatalf("there is no client package for %q", language)
 	}
-	p.once.Do(func() { p.err = p.build(language) })
-	if exit, ok := errors.AsType[*exec.ExitError](p.err); ok {
+	pkg.once.Do(func() { pkg.err = pkg.build(language) })
+	if exit, ok := errors.AsType[*exec.ExitError](pkg.err); ok {
 		if exit.ExitCode() == toolMissing {
 			t.Skipf("%s", exit.Stderr)
 		}
 		t.Logf("%s", exit.Stderr)
 	}
-	if p.err != nil {
-		t.Fatalf("building the %s package: %v", language, p.err)
+	if pkg.err != nil {
+		t.Fatalf("building the %s package: %v", language, pkg.err)
 	}
-	return p.file
+	return pkg.file
 }
 
 func (p *clientPackage) build(language string) error {
@@ -59,7 +59,7 @@ func (p *clientPackage) build(language string) error {
 }
 
 func removePackages() {
-	for _, p := range packages {
-		os.RemoveAll(p.dir)
+	for _, pkg := range packages {
+		os.RemoveAll(pkg.dir)
 	}
 }

@@ -73,9 +73,9 @@ func PortOf(address string) string {
 func WaitListening(t testing.TB, address string) {
 	t.Helper()
 	Eventually(t, "a program at "+address, func() bool {
-		nc, err := net.Dial("tcp", address)
+		conn, err := net.Dial("tcp", address)
 		if err == nil {
-			nc.Close()
+			conn.Close()
 		}
 		return err == nil
 	})

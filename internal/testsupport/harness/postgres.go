@@ -31,7 +31,7 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 
-	p := &Postgres{Dir: dir, t: t, bin: bin, asUser: &syscall.SysProcAttr{}}
+	server := &Postgres{Dir: dir, t: t, bin: bin, asUser: &syscall.SysProcAttr{}}
 	if os.Getuid() == 0 {
 		account, err := user.Lookup("postgres")
 		if err != nil {
@@ -42,17 +42,17 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 		if err := errors.Join(uidErr, gidErr, os.Chown(dir, uid, gid)); err != nil {
 			t.Fatal(err)
 		}
-		p.asUser.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
+		server.asUser.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
 	}
 
-	initdb := p.command("initdb", "-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
+	initdb := server.command("initdb", "-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
 	if out, err := initdb.CombinedOutput(); err != nil {
 		t.Fatalf("initdb: %v\n%s", err, out)
 	}
 
-	p.Start()
-	t.Cleanup(func() { p.Stop(syscall.SIGINT) })
-	return p
+	server.Start()
+	t.Cleanup(func() { server.Stop(syscall.SIGINT) })
+	return server
 }
 
 func (p *Postgres) command(program string, args ...string) *exec.Cmd {

@@ -70,9 +70,9 @@ func (p *Process) Exec(cmd *exec.Cmd) error {
 // Spawn starts any command, and kills it at the end of the test.
 func Spawn(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
-	p := &Process{T: t}
-	p.spawn(cmd)
-	return p
+	process := &Process{T: t}
+	process.spawn(cmd)
+	return process
 }
 
 func (p *Process) spawn(cmd *exec.Cmd) {
@@ -84,13 +84,13 @@ func (p *Process) spawn(cmd *exec.Cmd) {
 }
 
 // Write appends to the collected output.
-func (p *Process) Write(b []byte) (int, error) {
+func (p *Process) Write(data []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.Log != nil {
-		p.Log.Write(b)
+		p.Log.Write(data)
 	}
-	return p.output.Write(b)
+	return p.output.Write(data)
 }
 
 // Output returns what the latest run has printed so far.
@@ -121,8 +121,8 @@ func (p *Process) Line(text string) (line string, ok bool) {
 
 // Logged returns the value of key in the first log line so far that contains text, or "".
 func (p *Process) Logged(text, key string) string {
-	if m := regexp.MustCompile(regexp.QuoteMeta(text) + ".* " + key + `=(\S+)`).FindStringSubmatch(p.Output()); m != nil {
-		return m[1]
+	if match := regexp.MustCompile(regexp.QuoteMeta(text) + ".* " + key + `=(\S+)`).FindStringSubmatch(p.Output()); match != nil {
+		return match[1]
 	}
 	return ""
 }

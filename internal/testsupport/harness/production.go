@@ -38,30 +38,30 @@ type Production struct {
 // StartProduction is [NewProduction] followed by [Production.Start].
 func StartProduction(t testing.TB, serverFlags ...string) *Production {
 	t.Helper()
-	p := NewProduction(t)
-	p.Start(serverFlags...)
-	return p
+	production := NewProduction(t)
+	production.Start(serverFlags...)
+	return production
 }
 
 // NewProduction runs qserver init with these flags, and installs its bundle for each node. It starts nothing.
 func NewProduction(t testing.TB, initFlags ...string) *Production {
 	t.Helper()
-	p := &Production{t: t, dir: DataDir(t), plainMemcached: slices.Contains(initFlags, "-plain-memcached")}
-	p.runInit("", slices.Concat([]string{"-dir", p.File("")}, initFlags, productionHosts)...)
+	production := &Production{t: t, dir: DataDir(t), plainMemcached: slices.Contains(initFlags, "-plain-memcached")}
+	production.runInit("", slices.Concat([]string{"-dir", production.File("")}, initFlags, productionHosts)...)
 
-	p.CA = p.File("ca.pem")
-	p.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
-	if !p.TLS.RootCAs.AppendCertsFromPEM([]byte(p.read("ca.pem"))) {
-		t.Fatalf("%s has no certificate", p.CA)
+	production.CA = production.File("ca.pem")
+	production.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
+	if !production.TLS.RootCAs.AppendCertsFromPEM([]byte(production.read("ca.pem"))) {
+		t.Fatalf("%s has no certificate", production.CA)
 	}
 
 	for range productionHosts {
-		p.peers = append(p.peers, FreeAddress(t))
+		production.peers = append(production.peers, FreeAddress(t))
 	}
 	for i, host := range productionHosts {
-		p.Nodes = append(p.Nodes, p.install(host, p.peers[i]))
+		production.Nodes = append(production.Nodes, production.install(host, production.peers[i]))
 	}
-	return p
+	return production
 }
 
 // runInit runs qserver init with a home of its own, because it adds to the user's server list.

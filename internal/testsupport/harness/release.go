@@ -28,13 +28,13 @@ var released struct {
 // Only a benchmark gets an optimized binary, because optimizing takes longer than most tests use it.
 func ReleaseBinary(t testing.TB, release string) string {
 	t.Helper()
-	dir, name := os.Getenv("QSERVER_TEST_RELEASES"), "qserver-"+release
+	keepDir, name := os.Getenv("QSERVER_TEST_RELEASES"), "qserver-"+release
 	_, isBenchmark := t.(*testing.B)
 	if isBenchmark {
 		name += "-optimized"
 	}
-	kept := filepath.Join(dir, name)
-	if _, err := os.Stat(kept); dir != "" && err == nil {
+	kept := filepath.Join(keepDir, name)
+	if _, err := os.Stat(kept); keepDir != "" && err == nil {
 		return kept
 	}
 
@@ -46,7 +46,7 @@ func ReleaseBinary(t testing.TB, release string) string {
 			args = append(args, "-gcflags=qserver/...=-N -l -dwarf=false", "-ldflags=-w")
 		}
 		_, err := output(source, "env", append(args, "./cmd/qserver")...)
-		if err != nil || dir == "" {
+		if err != nil || keepDir == "" {
 			return err
 		}
 		return keepBinary(path, kept)

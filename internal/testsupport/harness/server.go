@@ -18,15 +18,15 @@ const AnyPort = "127.0.0.1:0"
 // StartProgram starts a server with default settings. At the end of the test it must shut down cleanly.
 func StartProgram(t testing.TB, program string, args ...string) *Process {
 	t.Helper()
-	p := &Process{T: t, Program: []string{program}, Dir: t.TempDir(), Addr: AnyPort, Args: args}
-	p.Start()
+	server := &Process{T: t, Program: []string{program}, Dir: t.TempDir(), Addr: AnyPort, Args: args}
+	server.Start()
 	t.Cleanup(func() {
-		p.Stop()
+		server.Stop()
 		if t.Failed() {
-			t.Logf("qserver printed\n%s", p.Output())
+			t.Logf("qserver printed\n%s", server.Output())
 		}
 	})
-	return p
+	return server
 }
 
 // NewNode prepares a server for crash tests. Its log segments and memory are small, so that they fill up often.
@@ -45,9 +45,9 @@ func NewNode(t testing.TB, dir, address string, args ...string) *Process {
 // StartNode starts a server that can be killed and restarted with the same address and data.
 func StartNode(t testing.TB, args ...string) *Process {
 	t.Helper()
-	p := NewNode(t, DataDir(t), FreeAddress(t), args...)
-	p.Start()
-	return p
+	node := NewNode(t, DataDir(t), FreeAddress(t), args...)
+	node.Start()
+	return node
 }
 
 // DataDir returns a temporary directory that is kept if the test fails.
@@ -84,11 +84,11 @@ func (p *Process) Launch() {
 // Ready waits until the server is serving, and reads its addresses from its log. It returns false if the server exits
 // first, or after Timeout.
 func (p *Process) Ready() bool {
-	_, ok := p.Line("msg=ready")
+	_, ready := p.Line("msg=ready")
 	if pid, err := strconv.Atoi(p.Logged("qserver starts", "pid")); err == nil {
 		p.Pid = pid
 	}
-	if !ok {
+	if !ready {
 		return false
 	}
 
@@ -120,13 +120,13 @@ func (p *Process) HTTPPort() string { return PortOf(p.HTTP) }
 // Stat returns a number from "stats queues", such as jobs_items, or -1 if there is none.
 func (p *Process) Stat(name string) int {
 	p.T.Helper()
-	c := p.Connect(p.T)
-	defer c.Close()
-	n, err := c.Stat(name)
+	conn := p.Connect(p.T)
+	defer conn.Close()
+	value, err := conn.Stat(name)
 	if err != nil {
 		p.T.Fatalf("stats: %v", err)
 	}
-	return n
+	return value
 }
 
 // Talk sends commands on a new connection and returns all responses. The last command must be quit.
@@ -134,34 +134,34 @@ func (p *Process) Talk(t testing.TB, commands string) string {
 	t.Helper()
 
 	// Avoid MustDial: its t.Cleanup could close the connection while a background goroutine is still in Talk.
-	c, err := Dial(p.Addr)
+	conn, err := Dial(p.Addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	c.t = t
-	return talk(t, p.logIn(c), commands)
+	conn.t = t
+	return talk(t, p.logIn(conn), commands)
 }
 
 // TalkTo is Talk for any address.
 func TalkTo(t testing.TB, network, address, commands string) string {
 	t.Helper()
-	nc, err := net.Dial(network, address)
+	conn, err := net.Dial(network, address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return talk(t, nc, commands)
+	return talk(t, conn, commands)
 }
 
-func talk(t testing.TB, nc net.Conn, commands string) string {
+func talk(t testing.TB, conn net.Conn, commands string) string {
 	t.Helper()
-	defer nc.Close()
-	nc.SetDeadline(time.Now().Add(Timeout))
-	if _, err := io.WriteString(nc, commands); err != nil {
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(Timeout))
+	if _, err := io.WriteString(conn, commands); err != nil {
 		t.Fatal(err)
 	}
-	reply, err := io.ReadAll(nc)
+	reply, err := io.ReadAll(conn)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -33,11 +33,11 @@ type threadWait struct{ total, stall time.Duration }
 // It watches the test process and, on Linux, these processes and their descendants. Call it after the programs have
 // booted, because a boot on a busy machine is one long stall.
 func WatchStalls(t testing.TB, processes ...*Process) *Stalls {
-	s := &Stalls{threads: map[string]threadWait{}}
-	for _, p := range processes {
-		s.pids = append(s.pids, p.Pid)
+	stalls := &Stalls{threads: map[string]threadWait{}}
+	for _, process := range processes {
+		stalls.pids = append(stalls.pids, process.Pid)
 	}
-	s.sample()
+	stalls.sample()
 
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -47,11 +47,11 @@ func WatchStalls(t testing.TB, processes ...*Process) *Stalls {
 			case <-t.Context().Done():
 				return
 			case <-time.After(stallInterval):
-				s.sample()
+				stalls.sample()
 			}
 		}
 	})
-	return s
+	return stalls
 }
 
 // Longest returns the longest stall so far.
@@ -76,14 +76,14 @@ func (s *Stalls) Over(margin time.Duration) string {
 func (s *Stalls) sample() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	first := s.sampled.IsZero()
+	isFirstSample := s.sampled.IsZero()
 	now := time.Now()
-	if !first {
+	if !isFirstSample {
 		s.record("the test process", now.Sub(s.sampled)-stallInterval)
 	}
 	for _, pid := range s.pids {
 		eachThread(strconv.Itoa(pid), func(dir string, waited time.Duration) {
-			if first {
+			if isFirstSample {
 				s.threads[dir] = threadWait{total: waited}
 			}
 			s.observe(dir, waited, now.Sub(s.sampled))

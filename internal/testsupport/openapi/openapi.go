@@ -41,17 +41,17 @@ func Read(t *testing.T, text []byte) *Description {
 		t.Fatal(err)
 	}
 
-	d := &Description{
+	description := &Description{
 		t:       t,
 		doc:     doc.(map[string]any),
 		schemas: jsonschema.NewCompiler(),
 		called:  map[string]bool{},
 		seen:    map[string]bool{},
 	}
-	if err := d.schemas.AddResource("openapi.json", doc); err != nil {
+	if err := description.schemas.AddResource("openapi.json", doc); err != nil {
 		t.Fatal(err)
 	}
-	return d
+	return description
 }
 
 var pointer = strings.NewReplacer("~", "~0", "/", "~1")
@@ -152,8 +152,8 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	if ref, ok := schema["$ref"].(string); ok {
 		schema, where = d.at(strings.Split(strings.TrimPrefix(ref, "#/"), "/")...)
 	}
-	if either, ok := schema["anyOf"].([]any); ok && value != nil {
-		d.markSeen(either[0].(map[string]any), where+"/anyOf/0", value)
+	if alternatives, ok := schema["anyOf"].([]any); ok && value != nil {
+		d.markSeen(alternatives[0].(map[string]any), where+"/anyOf/0", value)
 	}
 
 	switch value := value.(type) {
@@ -161,8 +161,8 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 		d.markPropertiesSeen(schema, where, value)
 	case []any:
 		if items, ok := schema["items"].(map[string]any); ok {
-			for _, v := range value {
-				d.markSeen(items, where+"/items", v)
+			for _, item := range value {
+				d.markSeen(items, where+"/items", item)
 			}
 		}
 	}
@@ -172,13 +172,13 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 func (d *Description) markPropertiesSeen(schema map[string]any, where string, object map[string]any) {
 	properties, _ := schema["properties"].(map[string]any)
 	others, _ := schema["additionalProperties"].(map[string]any)
-	for name, v := range object {
+	for name, member := range object {
 		if others != nil {
-			d.markSeen(others, where+"/additionalProperties", v)
+			d.markSeen(others, where+"/additionalProperties", member)
 		}
-		if p, ok := properties[name].(map[string]any); ok {
+		if property, ok := properties[name].(map[string]any); ok {
 			d.seen[where+"/properties/"+name] = true
-			d.markSeen(p, where+"/properties/"+name, v)
+			d.markSeen(property, where+"/properties/"+name, member)
 		}
 	}
 }
@@ -187,8 +187,8 @@ func (d *Description) markPropertiesSeen(schema map[string]any, where string, ob
 // "schemas/NAME/PROPERTY". It does not list those that are nested in an unseen property.
 func (d *Description) Unseen() (list []string) {
 	schemas, _ := d.at("components", "schemas")
-	for name, s := range schemas {
-		list = d.appendUnseen(list, s.(map[string]any), "/components/schemas/"+name)
+	for name, schema := range schemas {
+		list = d.appendUnseen(list, schema.(map[string]any), "/components/schemas/"+name)
 	}
 	slices.Sort(list)
 	return list
@@ -197,9 +197,9 @@ func (d *Description) Unseen() (list []string) {
 // appendUnseen appends the unseen properties of one schema, whose JSON pointer is where.
 func (d *Description) appendUnseen(list []string, schema map[string]any, where string) []string {
 	properties, _ := schema["properties"].(map[string]any)
-	for name, p := range properties {
+	for name, property := range properties {
 		if at := where + "/properties/" + name; d.seen[at] {
-			list = d.appendUnseen(list, p.(map[string]any), at)
+			list = d.appendUnseen(list, property.(map[string]any), at)
 		} else {
 			list = append(list, strings.TrimPrefix(strings.ReplaceAll(at, "/properties", ""), "/components/"))
 		}

@@ -21,8 +21,8 @@ func ReadImage(t testing.TB, dir string) Image {
 	t.Helper()
 	image := make(Image)
 	root := os.DirFS(dir)
-	err := fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() {
+	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
 			image[name], err = fs.ReadFile(root, name)
 		}
 		return err
@@ -107,10 +107,10 @@ func (m Image) segmentsByDir() map[string][]string {
 // comes from older.
 func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) (losses []Loss) {
 	// Start at 2, because Losses already removes each single file.
-	for n := 2; n < len(segments); n++ {
+	for count := 2; count < len(segments); count++ {
 		losses = append(losses,
-			m.withoutFiles(fmt.Sprintf("%s without its first %d", dir, n), segments[:n]...),
-			m.withoutFiles(fmt.Sprintf("%s without its last %d", dir, n), segments[len(segments)-n:]...),
+			m.withoutFiles(fmt.Sprintf("%s without its first %d", dir, count), segments[:count]...),
+			m.withoutFiles(fmt.Sprintf("%s without its last %d", dir, count), segments[len(segments)-count:]...),
 		)
 	}
 	return append(losses, m.withoutFiles("no "+dir, dir+"/"), m.withFilesFrom("older "+dir, older, dir+"/"))

@@ -14,10 +14,10 @@ import (
 
 // UseMemory makes t.TempDir return directories in memory, if more than 1 GiB is free there. Call it from TestMain.
 func UseMemory() {
-	memory := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
-	var st syscall.Statfs_t
-	if err := syscall.Statfs(memory, &st); err == nil && int64(st.Bavail)*st.Bsize > 1<<30 {
-		os.Setenv("TMPDIR", memory)
+	memoryDir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
+	var stat syscall.Statfs_t
+	if err := syscall.Statfs(memoryDir, &stat); err == nil && int64(stat.Bavail)*stat.Bsize > 1<<30 {
+		os.Setenv("TMPDIR", memoryDir)
 	}
 }
 

@@ -20,11 +20,11 @@ func parseSeed(text string) (uint64, error) {
 	if text == "" {
 		return 1, nil
 	}
-	n, err := strconv.ParseUint(text, 10, 32) // simulations number their variants in the upper half
-	if err != nil || n == 0 {
+	number, err := strconv.ParseUint(text, 10, 32) // simulations number their variants in the upper half
+	if err != nil || number == 0 {
 		return 1, fmt.Errorf("%s is %q: set it to a number from 1 to 4294967295, or unset it", seedVariable, text)
 	}
-	return n, nil
+	return number, nil
 }
 
 // Seed returns the seed for a test's random choices: 1, or the value of QSERVER_TEST_SEED. It logs the command that repeats
@@ -61,9 +61,9 @@ func SeedFlag(name string) *uint64 {
 // because they change the size of a simulation and so its course.
 func repeatCommand(build *debug.BuildInfo, test string, seed uint64, short bool) string {
 	words := []string{fmt.Sprintf("%s=%d go test -count=1", seedVariable, seed)}
-	for _, s := range build.Settings {
-		if s.Key == "-race" || s.Key == "-tags" {
-			words = append(words, s.Key+"="+s.Value)
+	for _, setting := range build.Settings {
+		if setting.Key == "-race" || setting.Key == "-tags" {
+			words = append(words, setting.Key+"="+setting.Value)
 		}
 	}
 	if short {

@@ -23,7 +23,7 @@ func Reduced() bool {
 	}
 	if Race && testing.Verbose() {
 		test := callingTest()
-		if _, done := reported.LoadOrStore(test, true); !done {
+		if _, alreadyReported := reported.LoadOrStore(test, true); !alreadyReported {
 			fmt.Println("testmode: reduced", test)
 		}
 	}
@@ -51,8 +51,8 @@ func callingTest() string {
 	for more := true; more; {
 		var frame runtime.Frame
 		frame, more = frames.Next()
-		if m := testFunction.FindStringSubmatch(frame.Function); m != nil && m[1] != "TestMain" {
-			test = m[1]
+		if match := testFunction.FindStringSubmatch(frame.Function); match != nil && match[1] != "TestMain" {
+			test = match[1]
 		}
 	}
 	return test
@@ -70,7 +70,7 @@ func Size[T any](normal, reduced T) T {
 // so a test and a BenchmarkTarget function can share one scenario.
 func Target(tb testing.TB, what string, took, limit time.Duration) {
 	tb.Helper()
-	if _, ok := tb.(*testing.B); ok && took > limit {
+	if _, isBenchmark := tb.(*testing.B); isBenchmark && took > limit {
 		tb.Errorf("%s took %v, want at most %v", what, took, limit)
 	}
 }

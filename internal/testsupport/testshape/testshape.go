@@ -52,19 +52,19 @@ var activeRun atomic.Pointer[run]
 // Active reports whether a test is running with a shape.
 func Active() bool { return activeRun.Load() != nil }
 
-// Run runs f as a subtest, at its smallest size, in which jobs have this shape. It fails if f has shaped no job.
-func (s Shape) Run(t *testing.T, name string, f func(*testing.T)) {
-	r := &run{shape: s}
-	activeRun.Store(r)
+// Run runs test as a subtest, at its smallest size, in which jobs have this shape. It fails if test has shaped no job.
+func (s Shape) Run(t *testing.T, name string, test func(*testing.T)) {
+	active := &run{shape: s}
+	activeRun.Store(active)
 	defer activeRun.Store(nil)
 	t.Run(name+"/"+string(s), func(t *testing.T) {
 		t.Cleanup(func() {
-			if r.jobs.Load() == 0 && !t.Skipped() {
+			if active.jobs.Load() == 0 && !t.Skipped() {
 				t.Error("no enqueue has passed through testshape")
 			}
 		})
 		testmode.Shrink(t)
-		f(t)
+		test(t)
 	})
 }
 
@@ -94,49 +94,49 @@ var groupNames = sync.OnceValue(func() (names []string) {
 })
 
 // Apply adds a message group, a job key or both to an enqueue, so that a test for plain jobs also covers those. [Run]
-// selects the combination, which is called a shape. Apply returns p unchanged outside of Run, if p already has a group
+// selects the combination, which is called a shape. Apply returns request unchanged outside of Run, if request already has a group
 // or key, or if its mode or priority rules them out.
-func Apply(p storage.PutRequest) storage.PutRequest {
+func Apply(request storage.PutRequest) storage.PutRequest {
 	active := activeRun.Load()
-	hasShape := p.Group != "" || p.Key != ""
-	canBeShaped := p.Mode == storage.PutSet && p.Priority <= queue.MaxGroupPriority
+	hasShape := request.Group != "" || request.Key != ""
+	canBeShaped := request.Mode == storage.PutSet && request.Priority <= queue.MaxGroupPriority
 	if active == nil || hasShape || !canBeShaped {
-		return p
+		return request
 	}
 
 	// Number the jobs, so that each gets its own key and the groups are used in rotation.
-	n := int(active.jobs.Add(1) - 1)
+	jobNumber := int(active.jobs.Add(1) - 1)
 	names := groupNames()
-	key := strconv.Itoa(n)
+	key := strconv.Itoa(jobNumber)
 	switch active.shape {
 	case Keyed:
-		p.Key = key
+		request.Key = key
 	case Grouped:
-		p.Group, p.Key = names[0], key
+		request.Group, request.Key = names[0], key
 	case Ordered:
-		p.Group, p.GroupLimit = names[0], settings.GroupOrdered
+		request.Group, request.GroupLimit = names[0], settings.GroupOrdered
 	case Few: // three unordered groups
-		p.Group = names[n%3]
+		request.Group = names[jobNumber%3]
 	case Many: // many ordered groups, and keys too
-		p.Group = names[n%len(names)]
-		p.GroupLimit = settings.GroupOrdered
-		p.Key = key
+		request.Group = names[jobNumber%len(names)]
+		request.GroupLimit = settings.GroupOrdered
+		request.Key = key
 	}
-	return p
+	return request
 }
 
 // Options returns the suffix, such as "/group=7/key=0", to append to the queue's name in a memcached set. It gives the
 // next job the group and key that the current variant of the test calls for. It is empty outside of [Run].
 func Options() (options string) {
-	p := Apply(storage.PutRequest{}) // fills in only the group and key options
-	if p.Group != "" {
-		options += "/group=" + p.Group
+	request := Apply(storage.PutRequest{}) // fills in only the group and key options
+	if request.Group != "" {
+		options += "/group=" + request.Group
 	}
-	if p.GroupLimit != 0 {
-		options += fmt.Sprint("/group_limit=", p.GroupLimit)
+	if request.GroupLimit != 0 {
+		options += fmt.Sprint("/group_limit=", request.GroupLimit)
 	}
-	if p.Key != "" {
-		options += "/key=" + p.Key
+	if request.Key != "" {
+		options += "/key=" + request.Key
 	}
 	return options
 }
