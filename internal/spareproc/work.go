@@ -20,10 +20,14 @@ var (
 // while the server is idle. It never blocks.
 func NoteWork() {
 	// Stop counting at minWork, so that busy threads only read the counter and do not contend for it.
-	if workCount.Load() < minWork && workCount.Add(1) == minWork {
+	if workCount.Load() >= minWork {
+		return
+	}
+
+	if workCount.Add(1) == minWork {
 		select {
 		case enoughWork <- struct{}{}:
-		default:
+		default: // a signal is already pending
 		}
 	}
 }

@@ -27,7 +27,7 @@ func File(w io.Writer) *os.File {
 // its value. ESC and the other C0 controls pass, for colors and layout. Each Write must consist of whole characters.
 func Escape(w io.Writer) io.Writer {
 	if file := File(w); file != nil {
-		return escaper{file}
+		return escaper{to: file}
 	}
 	return w
 }
@@ -37,7 +37,8 @@ type escaper struct{ to io.Writer }
 func (e escaper) Write(p []byte) (int, error) {
 	escaped := make([]byte, 0, len(p))
 	for _, char := range string(p) {
-		if char > ' ' && unicode.In(char, unicode.Cc, unicode.Bidi_Control) {
+		isC0OrSpace := char <= ' ' // needed for colors and layout
+		if !isC0OrSpace && unicode.In(char, unicode.Cc, unicode.Bidi_Control) {
 			escaped = fmt.Appendf(escaped, `\u%04x`, char)
 		} else {
 			escaped = utf8.AppendRune(escaped, char)

@@ -19,10 +19,12 @@ const (
 type TooLargeError struct{ Limit int64 }
 
 func (e TooLargeError) Error() string {
-	amount, unit := e.Limit, "bytes"
+	amount := e.Limit
+	unit := "bytes"
 	for _, larger := range []string{"KiB", "MiB", "GiB"} {
 		if amount%1024 == 0 {
-			amount, unit = amount/1024, larger
+			amount /= 1024
+			unit = larger
 		}
 	}
 	return fmt.Sprintf("larger than the limit of %d %s", amount, unit)
@@ -36,7 +38,7 @@ func ReadBytes(path string, limit int64) ([]byte, error) {
 	}
 	defer file.Close()
 	content, err := ReadRest(nil, file, limit)
-	if err == (TooLargeError{limit}) {
+	if err == (TooLargeError{Limit: limit}) {
 		err = &fs.PathError{Op: "read", Path: path, Err: err}
 	}
 	return content, err
@@ -47,12 +49,13 @@ func ReadBytes(path string, limit int64) ([]byte, error) {
 func ReadRest(head []byte, file *os.File, limit int64) ([]byte, error) {
 	size := int64(len(head))
 	if unread, known := unreadSize(file); known && size+unread > limit {
-		return nil, TooLargeError{limit}
+		return nil, TooLargeError{Limit: limit}
 	}
 
+	const pieceSize = 64 << 10
 	pieces := [][]byte{head} // a growing buffer would take several times the limit
 	for size <= limit {
-		piece := make([]byte, 64<<10)
+		piece := make([]byte, pieceSize)
 		count, err := io.ReadFull(file, piece)
 		atEnd := err == io.EOF || err == io.ErrUnexpectedEOF
 		if err != nil && !atEnd {
@@ -67,7 +70,7 @@ func ReadRest(head []byte, file *os.File, limit int64) ([]byte, error) {
 	}
 
 	if size > limit {
-		return nil, TooLargeError{limit}
+		return nil, TooLargeError{Limit: limit}
 	}
 	return bytes.Join(pieces, nil), nil
 }

@@ -55,7 +55,8 @@ func Decode(content []byte) []byte {
 func DecodeLines(content []byte) []byte {
 	text := bytes.Clone(Decode(content))
 	for i, char := range text {
-		if char == '\r' && !bytes.HasPrefix(text[i:], []byte("\r\n")) {
+		isLoneCR := char == '\r' && !bytes.HasPrefix(text[i:], []byte("\r\n"))
+		if isLoneCR {
 			text[i] = '\n'
 		}
 	}
@@ -88,7 +89,9 @@ func SecretForms(content []byte) [][]byte {
 	if bytes.Equal(text, content) {
 		return [][]byte{content}
 	}
-	text = bytes.TrimSpace(bytes.TrimSuffix(text, []byte("\ufffd"))) // trimming cuts a final UTF-16BE newline in half
+	// The caller's trimming cuts a final UTF-16BE newline in half, and the other half decodes as U+FFFD.
+	text = bytes.TrimSuffix(text, []byte("\ufffd"))
+	text = bytes.TrimSpace(text)
 	if len(text) == 0 {
 		return [][]byte{content}
 	}

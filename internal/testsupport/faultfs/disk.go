@@ -2,6 +2,7 @@ package faultfs
 
 import (
 	"maps"
+	"math"
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
@@ -63,7 +64,9 @@ func resize(contents []byte, size int64) []byte {
 		return contents[:size:size] // drop the capacity, so that the truncated bytes read as zeros if the file grows again
 	}
 	if size > int64(cap(contents)) {
-		contents = append(make([]byte, 0, max(size, 2*int64(len(contents)))), contents...)
+		capacity := max(size, 2*int64(len(contents)))
+		grown := make([]byte, 0, capacity)
+		contents = append(grown, contents...)
 	}
 	return contents[:size]
 }
@@ -90,7 +93,8 @@ func (d *disk) put(name string, data []byte) {
 		durable: append([]byte(nil), data...),
 	}
 	d.inodes = append(d.inodes, node)
-	d.names[name], d.durable[name] = node, node
+	d.names[name] = node
+	d.durable[name] = node
 }
 
 // clone copies a disk on which everything is durable.
@@ -101,7 +105,9 @@ func (d *disk) clone() *disk {
 		cloned.inodes = append(cloned.inodes, nodeCopy)
 	}
 	for name, node := range d.names {
-		cloned.names[name], cloned.durable[name] = cloned.inodes[node.id], cloned.inodes[node.id]
+		nodeCopy := cloned.inodes[node.id]
+		cloned.names[name] = nodeCopy
+		cloned.durable[name] = nodeCopy
 	}
 	return cloned
 }
@@ -158,7 +164,10 @@ func (d *disk) applyNameChange(names map[string]*inode, op step) {
 }
 
 // content returns a copy of what reads see.
-func (n *inode) content() []byte { return resize(append([]byte(nil), n.data...), n.size) }
+func (n *inode) content() []byte {
+	data := append([]byte(nil), n.data...)
+	return resize(data, n.size)
+}
 
 // write makes data visible to reads, and records the change as unsynced.
 func (n *inode) write(offset int64, data []byte) {
@@ -244,7 +253,11 @@ type Replay struct {
 func (f *FS) Replay() *Replay {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return &Replay{disk: f.start.clone(), steps: f.steps[:len(f.steps):len(f.steps)], next: -1}
+	return &Replay{
+		disk:  f.start.clone(),
+		steps: slices.Clip(f.steps),
+		next:  -1, // the first call of Next applies nothing
+	}
 }
 
 // Next applies the next operation, and returns false if none is left. The first call applies nothing, so that a loop
@@ -264,14 +277,16 @@ func (r *Replay) Next() bool {
 // numbers have been applied.
 func (r *Replay) N() int {
 	if r.next >= len(r.steps) {
-		return 1<<63 - 1
+		return math.MaxInt64
 	}
 	return r.steps[r.next].op
 }
 
 // Crash returns a file system as it could be after a power cut here. The same seed gives the same one.
 func (r *Replay) Crash(policy Policy, seed uint64) *FS {
-	rng := rand.New(rand.NewPCG(seed, uint64(r.next)<<8|uint64(policy)))
+	// Each combination of crash point and policy gets its own random sequence.
+	stream := uint64(r.next)<<8 | uint64(policy)
+	rng := rand.New(rand.NewPCG(seed, stream))
 	names := r.disk.crashNames(policy, rng)
 	after := newDisk()
 	contents := make(map[*inode][]byte)
@@ -289,7 +304,8 @@ func (r *Replay) Crash(policy Policy, seed uint64) *FS {
 func (f *FS) Crash(policy Policy, seed uint64) *FS {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return (&Replay{disk: f.disk, next: len(f.steps)}).Crash(policy, seed)
+	atEnd := &Replay{disk: f.disk, next: len(f.steps)}
+	return atEnd.Crash(policy, seed)
 }
 
 // crashNames returns the directory entries that survive a crash.
@@ -388,12 +404,14 @@ func keepPartOfWrite(write *change, contents []byte, policy Policy, rng *rand.Ra
 		return contents
 	}
 	if policy == TornBytes {
-		part := change{offset: write.offset, data: write.data[:rng.IntN(len(write.data)+1)]}
+		prefixLen := rng.IntN(len(write.data) + 1)
+		part := change{offset: write.offset, data: write.data[:prefixLen]}
 		return part.apply(contents)
 	}
 	end := write.offset + int64(len(write.data))
 	for from := write.offset; from < end; {
-		to := min(end, from/sectorSize*sectorSize+sectorSize)
+		sectorStart := from / sectorSize * sectorSize
+		to := min(end, sectorStart+sectorSize)
 		if rng.IntN(2) == 0 {
 			part := change{offset: from, data: write.data[from-write.offset : to-write.offset]}
 			contents = part.apply(contents)
@@ -419,7 +437,8 @@ func keepRandomBlocks(pending []change, durable []byte, blockSize int64, rng *ra
 	contents = resize(contents, longest)
 	for i, entry := range pending {
 		if !entry.resize {
-			entry.copyToBlocks(contents, blockSize, func(blockNumber int64) bool { return i < versions[blockNumber] })
+			reachedBlock := func(blockNumber int64) bool { return i < versions[blockNumber] }
+			entry.copyToBlocks(contents, blockSize, reachedBlock)
 		}
 	}
 	return resize(contents, int64(size))

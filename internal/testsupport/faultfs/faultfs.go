@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"sync"
 	"syscall"
@@ -88,7 +89,7 @@ func Nth(n int, err error) func(Op) error {
 }
 
 // Short wraps an error for a Write: half of the bytes are written before it fails.
-func Short(err error) error { return &short{err} }
+func Short(err error) error { return &short{error: err} }
 
 type short struct{ error }
 
@@ -106,7 +107,7 @@ func (f *FS) SetSpace(bytes int64) {
 func (f *FS) Ops() []Op {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.ops[:len(f.ops):len(f.ops)]
+	return slices.Clip(f.ops) // so that a caller's append cannot overwrite later operations
 }
 
 // Len returns the number of operations so far, which is the number of the next one.
@@ -205,10 +206,11 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 		return nil, err
 	}
 
+	const createExclusive = os.O_CREATE | os.O_EXCL
 	switch {
 	case node == nil && kind == Open:
 		return nil, pathError("open", name, fs.ErrNotExist)
-	case node != nil && flag&(os.O_CREATE|os.O_EXCL) == os.O_CREATE|os.O_EXCL:
+	case node != nil && flag&createExclusive == createExclusive:
 		return nil, pathError("open", name, fs.ErrExist)
 	case node == nil:
 		f.applyStep(step{kind: Create, name: name})
@@ -240,7 +242,8 @@ func (f *FS) ReadDir(dir string) ([]string, error) {
 func (f *FS) Rename(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	from, to = filepath.Clean(from), filepath.Clean(to)
+	from = filepath.Clean(from)
+	to = filepath.Clean(to)
 	if err := f.recordAndCheck(Op{Kind: Rename, Name: from, To: to}); err != nil {
 		return err
 	}
@@ -310,8 +313,10 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	}
 
 	// A file can be longer than its stored data, as after Allocate. The rest reads as zeros.
-	count := int(min(int64(len(p)), h.inode.size-off))
-	copied := copy(p, h.inode.data[min(off, int64(len(h.inode.data))):])
+	remaining := h.inode.size - off
+	count := int(min(int64(len(p)), remaining))
+	start := min(off, int64(len(h.inode.data)))
+	copied := copy(p, h.inode.data[start:])
 	clear(p[copied:count])
 	if count < len(p) {
 		return count, io.EOF
@@ -327,7 +332,8 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 
 	count, err := h.beginWrite(off, int64(len(p)))
 	if count > 0 {
-		h.fs.applyStep(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p[:count]...)})
+		data := append([]byte(nil), p[:count]...)
+		h.fs.applyStep(step{kind: Write, inode: h.inode.id, offset: off, data: data})
 	}
 	return int(count), err
 }
@@ -343,7 +349,8 @@ func (h *file) beginWrite(off, size int64) (int64, error) {
 	}
 
 	if maxSize := h.fs.maxSize(h.inode); off+size > maxSize {
-		return max(0, min(size, maxSize-off)), pathError("write", h.name, syscall.ENOSPC)
+		fitting := max(0, min(size, maxSize-off))
+		return fitting, pathError("write", h.name, syscall.ENOSPC)
 	}
 	return size, nil
 }
@@ -351,7 +358,8 @@ func (h *file) beginWrite(off, size int64) (int64, error) {
 // maxSize returns the size to which node may grow under the limit of SetSpace. The caller must hold f.mu.
 func (f *FS) maxSize(node *inode) int64 {
 	if f.space < 0 {
-		return 1 << 62
+		const unlimited = 1 << 62
+		return unlimited
 	}
 	available := f.space
 	for _, other := range f.disk.names {

@@ -57,7 +57,8 @@ func (p *Process) httpClient(dial func(address string) (net.Conn, error)) *http.
 	}
 
 	transport.TLSClientConfig = p.Production.TLS
-	return &http.Client{Transport: operatorTransport{transport, p.Production.Password(Operator)}}
+	authenticated := operatorTransport{next: transport, password: p.Production.Password(Operator)}
+	return &http.Client{Transport: authenticated}
 }
 
 type operatorTransport struct {

@@ -55,7 +55,7 @@ func PHPApp(t testing.TB, name string, prepare func(dir string) error) string {
 	t.Helper()
 	packageFile := Package(t, "php")
 	testmode.NeedProgram(t, "composer")
-	return application(t, "php", name, func(dir string) error {
+	installPackage := func(dir string) error {
 		archive, err := zip.OpenReader(packageFile)
 		if err != nil {
 			return err
@@ -64,27 +64,42 @@ func PHPApp(t testing.TB, name string, prepare func(dir string) error) string {
 		if err := os.CopyFS(filepath.Join(dir, "packages", "qserver"), archive); err != nil {
 			return err
 		}
-		return RunIn(dir, []string{"sh", "-ec", `echo '{"repositories": {"packagist.org": false}}' >composer.json
+
+		const script = `echo '{"repositories": {"packagist.org": false}}' >composer.json
 			composer config repositories.qserver path packages/qserver
-			composer require --no-audit qserver/qserver`}, "COMPOSER_HOME="+filepath.Join(dir, ".composer"), "COMPOSER_NO_INTERACTION=1")
-	}, prepare)
+			composer require --no-audit qserver/qserver`
+		composerHome := filepath.Join(dir, ".composer")
+		return RunIn(dir, []string{"sh", "-ec", script}, "COMPOSER_HOME="+composerHome, "COMPOSER_NO_INTERACTION=1")
+	}
+
+	return application(t, "php", name, installPackage, prepare)
 }
 
 // PythonApp returns the directory of a copy of source, with the wheel installed in its subdirectory "site".
 func PythonApp(t testing.TB, env Environment, source string) string {
 	t.Helper()
-	pip := env.Argv(t, "python3", "-m", "pip", "install", "--no-index", "--target", "site", Package(t, "python"))
-	return application(t, "python", filepath.Base(source)+"-"+string(env),
-		func(dir string) error { return RunIn(dir, pip) }, copyOf(source))
+
+	wheel := Package(t, "python")
+	pip := env.Argv(t, "python3", "-m", "pip", "install", "--no-index", "--target", "site", wheel)
+	installWheel := func(dir string) error { return RunIn(dir, pip) }
+
+	name := filepath.Base(source) + "-" + string(env)
+	return application(t, "python", name, installWheel, copyOf(source))
 }
 
 // RubyApp returns the directory of a copy of source, in which its install.sh has run with the gem's file and the arguments. That
 // installs the gem in the subdirectory "gems", which programs need as GEM_HOME. Earlier releases' scripts are run this way too.
 func RubyApp(t testing.TB, env Environment, source string, args ...string) string {
 	t.Helper()
-	install := append(env.Argv(t, "sh", "install.sh", Package(t, "ruby")), args...)
-	return application(t, "ruby", filepath.Base(source)+"-"+string(env), copyOf(source),
-		func(dir string) error { return RunIn(dir, install, "GEM_HOME="+filepath.Join(dir, "gems")) })
+	gem := Package(t, "ruby")
+	argv := env.Argv(t, "sh", "install.sh", gem)
+	argv = append(argv, args...)
+	installGem := func(dir string) error {
+		return RunIn(dir, argv, "GEM_HOME="+filepath.Join(dir, "gems"))
+	}
+
+	name := filepath.Base(source) + "-" + string(env)
+	return application(t, "ruby", name, copyOf(source), installGem)
 }
 
 func copyOf(source string) func(dir string) error {
@@ -103,7 +118,9 @@ func SpawnGroup(t testing.TB, cmd *exec.Cmd) *Process {
 		}
 		out := process.Output()
 		if t.Failed() {
-			t.Logf("%s printed:\n%s", cmd, out[max(0, len(out)-4000):])
+			const maxLoggedBytes = 4000
+			tailStart := max(0, len(out)-maxLoggedBytes)
+			t.Logf("%s printed:\n%s", cmd, out[tailStart:])
 		}
 	})
 	return process
@@ -118,6 +135,7 @@ func StartRedis(t testing.TB, address, dir string, args ...string) *Process {
 	if out, ok := redis.Line("Ready to accept connections"); !ok {
 		t.Fatalf("Redis did not start:\n%s", out)
 	}
-	redis.Addr, redis.Dir = address, dir
+	redis.Addr = address
+	redis.Dir = dir
 	return redis
 }

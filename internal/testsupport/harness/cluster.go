@@ -19,7 +19,11 @@ import (
 func Await(t testing.TB, what string, check func() error) {
 	t.Helper()
 	var err error
-	if !poll(func() bool { err = check(); return err == nil }) {
+	succeeded := poll(func() bool {
+		err = check()
+		return err == nil
+	})
+	if !succeeded {
 		t.Fatalf("%s: not within %v: %v", what, Timeout, err)
 	}
 }
@@ -46,7 +50,12 @@ func NewCluster(t testing.TB, nodeCount int) Cluster {
 
 // Flags returns the flags of the node at a cluster address, followed by more.
 func (c Cluster) Flags(address string, more ...string) []string {
-	return append([]string{"-cluster", strings.Join(c.Peers, ","), "-cluster-listen", address, "-cluster-secret-file", c.SecretFile}, more...)
+	flags := []string{
+		"-cluster", strings.Join(c.Peers, ","),
+		"-cluster-listen", address,
+		"-cluster-secret-file", c.SecretFile,
+	}
+	return append(flags, more...)
 }
 
 // AwaitLeader waits until each of these nodes reports that all of them are healthy voters, and returns their leader. Followers may
@@ -63,8 +72,10 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 
 			healthy := 0
 			for _, member := range status.Members {
-				caughtUp := member.LSN > 0 && member.Lag < 10
-				if member.Voter && member.Reachable && caughtUp && member.Error == "" {
+				const lagLimit = 10
+				caughtUp := member.LSN > 0 && member.Lag < lagLimit
+				working := member.Reachable && member.Error == ""
+				if member.Voter && working && caughtUp {
 					healthy++
 				}
 			}

@@ -38,8 +38,12 @@ func (c Command) Run(t testing.TB) (string, error) {
 
 	out, err := cmd.Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
-		err = cli.WithCode(exit.ExitCode(), errors.New(strings.TrimPrefix(strings.TrimSpace(stderr.String()), "qserver: ")))
-	} else if err != nil && t.Context().Err() == nil {
+		message := strings.TrimSpace(stderr.String())
+		message = strings.TrimPrefix(message, "qserver: ")
+		return string(out), cli.WithCode(exit.ExitCode(), errors.New(message))
+	}
+
+	if err != nil && t.Context().Err() == nil {
 		t.Errorf("qserver %q: %v\n%s", c.Args, err, &stderr) // a hang must not pass for an expected failure
 	}
 	return string(out), err

@@ -23,7 +23,8 @@ type Conn struct {
 
 // NewConn wraps a connection whose deadlines the caller sets.
 func NewConn(netConn net.Conn) *Conn {
-	return &Conn{Conn: netConn, R: bufio.NewReaderSize(netConn, 64<<10)}
+	const bufferSize = 64 << 10
+	return &Conn{Conn: netConn, R: bufio.NewReaderSize(netConn, bufferSize)}
 }
 
 // Dial opens a connection on which each request and response may take up to Timeout.
@@ -86,10 +87,15 @@ func (c *Conn) Stat(name string) (int, error) {
 		if err != nil || line == "END" {
 			return value, err
 		}
-		if text, ok := strings.CutPrefix(line, "STAT queue_"+name+" "); ok {
-			if value, err = strconv.Atoi(text); err != nil {
-				return 0, err
-			}
+
+		text, found := strings.CutPrefix(line, "STAT queue_"+name+" ")
+		if !found {
+			continue
+		}
+
+		value, err = strconv.Atoi(text)
+		if err != nil {
+			return 0, err
 		}
 	}
 }
@@ -123,11 +129,15 @@ func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
 	if _, err := io.ReadFull(c.R, data); err != nil {
 		return "", 0, false, err
 	}
+	body = string(data[:size])
 	end, err := c.Line()
-	if err == nil && end != "END" { // only END may follow the body
-		err = fmt.Errorf("behind a value: %q", end)
+	if err != nil {
+		return body, receipt, true, err
 	}
-	return string(data[:size]), receipt, true, err
+	if end != "END" { // only END may follow the body
+		return body, receipt, true, fmt.Errorf("behind a value: %q", end)
+	}
+	return body, receipt, true, nil
 }
 
 // Ask sends a command and returns its one-line response.

@@ -25,11 +25,13 @@ func WriteAccounts(t testing.TB, path string, users ...string) {
 	t.Helper()
 	var text strings.Builder
 	for i := 0; i < len(users); i += 2 {
-		hash, err := bcrypt.GenerateFromPassword([]byte(users[i+1]), bcrypt.MinCost)
+		name := users[i]
+		password := users[i+1]
+		hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost)
 		if err != nil {
 			t.Fatal(err)
 		}
-		fmt.Fprintf(&text, "%s:%s\n", users[i], hash)
+		fmt.Fprintf(&text, "%s:%s\n", name, hash)
 	}
 	if err := os.WriteFile(path, []byte(text.String()), 0o600); err != nil {
 		t.Fatal(err)
@@ -68,9 +70,11 @@ func (a *Authority) sign(t testing.TB, template *x509.Certificate, file string) 
 		t.Fatal(err)
 	}
 
-	parent, signer := a.Cert, a.key
+	parent := a.Cert
+	signer := a.key
 	if parent == nil {
-		parent, signer = template, key
+		parent = template
+		signer = key
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, &key.PublicKey, signer)
 	if err != nil {
@@ -94,15 +98,18 @@ func (a *Authority) Issue(t testing.TB, dir, name string, serial int64) (certFil
 // IssueUntil is like Issue, for a certificate that expires at the given time.
 func (a *Authority) IssueUntil(t testing.TB, dir, name string, serial int64, expiry time.Time) (certFile, keyFile string) {
 	t.Helper()
-	certFile, keyFile = filepath.Join(dir, name+".pem"), filepath.Join(dir, name+"-key.pem")
-	key, _ := a.sign(t, &x509.Certificate{
+	certFile = filepath.Join(dir, name+".pem")
+	keyFile = filepath.Join(dir, name+"-key.pem")
+
+	template := &x509.Certificate{
 		SerialNumber: big.NewInt(serial),
 		Subject:      pkix.Name{CommonName: name},
 		NotAfter:     expiry,
 		IPAddresses:  []net.IP{net.IPv4(127, 0, 0, 1)},
 		DNSNames:     []string{"localhost"},
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}, certFile)
+	}
+	key, _ := a.sign(t, template, certFile)
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +120,8 @@ func (a *Authority) IssueUntil(t testing.TB, dir, name string, serial int64, exp
 
 func writePEM(t testing.TB, file, kind string, der []byte) {
 	t.Helper()
-	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
+	encoded := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
+	if err := os.WriteFile(file, encoded, 0o600); err != nil {
 		t.Fatal(err)
 	}
 }

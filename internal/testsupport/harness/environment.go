@@ -54,7 +54,8 @@ func (e Environment) entryPoint() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	path, err := exec.LookPath(filepath.Join(cache, "qserver-tests", "env", string(e), "enter"))
+	script := filepath.Join(cache, "qserver-tests", "env", string(e), "enter")
+	path, err := exec.LookPath(script)
 	if err != nil {
 		return "", fmt.Errorf("the %s environment is not installed: run scripts/environments/install %[1]s", e)
 	}

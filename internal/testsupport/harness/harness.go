@@ -45,13 +45,16 @@ var buildAhead = sync.OnceValues(func() (string, error) {
 
 // buildInto builds qserver in a new directory, whose name it stores in dir.
 func buildInto(dir *string, flags ...string) (path string, err error) {
-	if *dir, err = os.MkdirTemp("", "qserver-built"); err != nil {
+	*dir, err = os.MkdirTemp("", "qserver-built")
+	if err != nil {
 		return "", err
 	}
 	path = filepath.Join(*dir, "qserver")
 	race := fmt.Sprint("-race=", os.Getenv("QSERVER_TEST_RACE") != "")
 	args := append([]string{"build", "-buildvcs=false", race, "-o", path}, flags...)
-	if out, err := exec.Command("go", append(args, "qserver/cmd/qserver")...).CombinedOutput(); err != nil {
+	args = append(args, "qserver/cmd/qserver")
+
+	if out, err := exec.Command("go", args...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build: %w\n%s", err, out)
 	}
 	return path, nil
@@ -88,7 +91,10 @@ func Eventually(t testing.TB, what string, done func() bool) {
 
 // poll waits until done returns true. It returns false if that takes longer than Timeout.
 func poll(done func() bool) bool {
-	const minPause, maxPause = 5 * time.Millisecond, 200 * time.Millisecond
+	const (
+		minPause = 5 * time.Millisecond
+		maxPause = 200 * time.Millisecond
+	)
 	start := time.Now()
 	for !done() {
 		elapsed := time.Since(start)

@@ -54,7 +54,8 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	req, err := http.NewRequestWithContext(t.Context(), method, p.URL("/api/v1/"+path), strings.NewReader(string(text)))
+	url := p.URL("/api/v1/" + path)
+	req, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(string(text)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +68,8 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	if err := json.NewDecoder(res.Body).Decode(&response); err != nil || res.StatusCode >= 300 {
+	err = json.NewDecoder(res.Body).Decode(&response)
+	if err != nil || res.StatusCode >= 300 {
 		t.Fatalf("%s %s: %s, %v, %v", request, text, res.Status, response, err)
 	}
 	return response
@@ -76,7 +78,11 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 // First returns the ID of a queue's first message in the given state. There must be one.
 func (p *Process) First(t testing.TB, queue, state string) any {
 	t.Helper()
-	return p.API(t, "GET queues/"+queue+"/messages?state="+state, nil)["messages"].([]any)[0].(map[string]any)["id"]
+
+	response := p.API(t, "GET queues/"+queue+"/messages?state="+state, nil)
+	messages := response["messages"].([]any)
+	first := messages[0].(map[string]any)
+	return first["id"]
 }
 
 // WaitDead waits until a queue has exactly count dead letters.

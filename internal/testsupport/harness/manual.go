@@ -31,8 +31,9 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 	}
 
 	var blocks []CodeBlock
-	var block *CodeBlock
-	lineNumber, nextBlockFile := 0, ""
+	var block *CodeBlock // nil outside a block
+	lineNumber := 0
+	nextBlockFile := ""
 	for line := range strings.Lines(string(text)) {
 		lineNumber++
 		language, isFence := strings.CutPrefix(strings.TrimSpace(line), "```")

@@ -50,10 +50,15 @@ func (p *clientPackage) build(language string) error {
 	if err != nil {
 		return err
 	}
-	if p.dir, err = os.MkdirTemp("", "qserver-package"); err != nil {
+	moduleRoot := filepath.Dir(string(goMod))
+
+	p.dir, err = os.MkdirTemp("", "qserver-package")
+	if err != nil {
 		return err
 	}
-	out, err := exec.Command(filepath.Join(filepath.Dir(string(goMod)), "scripts", "build-packages"), p.dir, language).Output()
+
+	script := filepath.Join(moduleRoot, "scripts", "build-packages")
+	out, err := exec.Command(script, p.dir, language).Output()
 	p.file = strings.TrimSpace(string(out))
 	return err
 }

@@ -60,7 +60,8 @@ func canBind(port int) bool {
 		return false
 	}
 	defer syscall.Close(fd)
-	return syscall.Bind(fd, &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}) == nil
+	loopback := &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}
+	return syscall.Bind(fd, loopback) == nil
 }
 
 // PortOf returns the port of host:port.
@@ -74,9 +75,11 @@ func WaitListening(t testing.TB, address string) {
 	t.Helper()
 	Eventually(t, "a program at "+address, func() bool {
 		conn, err := net.Dial("tcp", address)
-		if err == nil {
-			conn.Close()
+		if err != nil {
+			return false
 		}
-		return err == nil
+
+		conn.Close()
+		return true
 	})
 }

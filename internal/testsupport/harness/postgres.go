@@ -35,11 +35,13 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 	if os.Getuid() == 0 {
 		account, err := user.Lookup("postgres")
 		if err != nil {
-			t.Skip("PostgreSQL refuses to run as root, and there is no user postgres: install it from the system's package, which makes one")
+			t.Skip("PostgreSQL refuses to run as root, and there is no user postgres: " +
+				"install it from the system's package, which makes one")
 		}
 		uid, uidErr := strconv.Atoi(account.Uid)
 		gid, gidErr := strconv.Atoi(account.Gid)
-		if err := errors.Join(uidErr, gidErr, os.Chown(dir, uid, gid)); err != nil {
+		chownErr := os.Chown(dir, uid, gid)
+		if err := errors.Join(uidErr, gidErr, chownErr); err != nil {
 			t.Fatal(err)
 		}
 		server.asUser.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
@@ -69,7 +71,10 @@ func (p *Postgres) Start() {
 	if err := p.cmd.Start(); err != nil {
 		p.t.Fatal(err)
 	}
-	Eventually(p.t, "start of PostgreSQL", func() bool { return p.command("pg_isready", "-q", "-h", p.Dir).Run() == nil })
+	Eventually(p.t, "start of PostgreSQL", func() bool {
+		probe := p.command("pg_isready", "-q", "-h", p.Dir)
+		return probe.Run() == nil
+	})
 }
 
 // Stop signals the server and waits until it exits. SIGQUIT is a crash: it writes nothing more, and the next start recovers.

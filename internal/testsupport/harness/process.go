@@ -46,7 +46,8 @@ func (p *Process) Exec(cmd *exec.Cmd) error {
 	p.output.Reset()
 	p.mu.Unlock()
 
-	cmd.Stdout, cmd.Stderr = p, p
+	cmd.Stdout = p
+	cmd.Stderr = p
 	cmd.WaitDelay = 10 * time.Second // an orphaned grandchild may keep the output pipe open
 	if err := cmd.Start(); err != nil {
 		return err
@@ -107,7 +108,8 @@ func (p *Process) Line(text string) (line string, ok bool) {
 		for candidate := range strings.Lines(p.Output()) {
 			isComplete := strings.HasSuffix(candidate, "\n")
 			if isComplete && strings.Contains(candidate, text) {
-				line, ok = candidate, true
+				line = candidate
+				ok = true
 				return true
 			}
 		}
@@ -121,10 +123,12 @@ func (p *Process) Line(text string) (line string, ok bool) {
 
 // Logged returns the value of key in the first log line so far that contains text, or "".
 func (p *Process) Logged(text, key string) string {
-	if match := regexp.MustCompile(regexp.QuoteMeta(text) + ".* " + key + `=(\S+)`).FindStringSubmatch(p.Output()); match != nil {
-		return match[1]
+	pattern := regexp.MustCompile(regexp.QuoteMeta(text) + ".* " + key + `=(\S+)`)
+	match := pattern.FindStringSubmatch(p.Output())
+	if match == nil {
+		return ""
 	}
-	return ""
+	return match[1]
 }
 
 // Running reports whether the process has started and not exited.
@@ -165,7 +169,8 @@ func (p *Process) Stop() {
 // WantExit waits until the process exits, which it must do with this code.
 func (p *Process) WantExit(code int) {
 	p.T.Helper()
-	if !poll(func() bool { return !p.Running() }) {
+	exited := poll(func() bool { return !p.Running() })
+	if !exited {
 		p.T.Fatalf("%s does not exit:\n%s", p.Cmd, p.Output())
 	}
 	if p.Cmd.ProcessState.ExitCode() != code {

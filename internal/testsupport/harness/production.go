@@ -46,12 +46,19 @@ func StartProduction(t testing.TB, serverFlags ...string) *Production {
 // NewProduction runs qserver init with these flags, and installs its bundle for each node. It starts nothing.
 func NewProduction(t testing.TB, initFlags ...string) *Production {
 	t.Helper()
-	production := &Production{t: t, dir: DataDir(t), plainMemcached: slices.Contains(initFlags, "-plain-memcached")}
-	production.runInit("", slices.Concat([]string{"-dir", production.File("")}, initFlags, productionHosts)...)
+	production := &Production{
+		t:              t,
+		dir:            DataDir(t),
+		plainMemcached: slices.Contains(initFlags, "-plain-memcached"),
+	}
+	setupDir := production.File("")
+	initArgs := slices.Concat([]string{"-dir", setupDir}, initFlags, productionHosts)
+	production.runInit("", initArgs...)
 
 	production.CA = production.File("ca.pem")
 	production.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
-	if !production.TLS.RootCAs.AppendCertsFromPEM([]byte(production.read("ca.pem"))) {
+	caPEM := []byte(production.read("ca.pem"))
+	if !production.TLS.RootCAs.AppendCertsFromPEM(caPEM) {
 		t.Fatalf("%s has no certificate", production.CA)
 	}
 
@@ -59,7 +66,8 @@ func NewProduction(t testing.TB, initFlags ...string) *Production {
 		production.peers = append(production.peers, FreeAddress(t))
 	}
 	for i, host := range productionHosts {
-		production.Nodes = append(production.Nodes, production.install(host, production.peers[i]))
+		node := production.install(host, production.peers[i])
+		production.Nodes = append(production.Nodes, node)
 	}
 	return production
 }
@@ -169,7 +177,8 @@ func (p *Production) Follower() *Process {
 }
 
 func (p *Production) running() []*Process {
-	return slices.DeleteFunc(slices.Clone(p.Nodes), func(node *Process) bool { return !node.Running() })
+	isStopped := func(node *Process) bool { return !node.Running() }
+	return slices.DeleteFunc(slices.Clone(p.Nodes), isStopped)
 }
 
 // Peer returns a node's cluster address.
@@ -216,7 +225,8 @@ func (p *Production) AddUser(user, rights string) string {
 	p.write(p.File(user+".password"), token)
 
 	for _, host := range productionHosts {
-		p.write(filepath.Join(p.dir, host, "etc/qserver/users"), p.read("users"))
+		authFile := filepath.Join(p.dir, host, "etc/qserver/users")
+		p.write(authFile, p.read("users"))
 	}
 
 	for _, node := range p.running() {
@@ -232,12 +242,14 @@ func (p *Production) AddUser(user, rights string) string {
 func (p *Production) URL(user string, addresses ...string) string {
 	p.t.Helper()
 	if len(addresses) == 0 {
-		for _, node := range append(p.Followers(), p.Leader()) {
+		nodes := append(p.Followers(), p.Leader())
+		for _, node := range nodes {
 			addresses = append(addresses, node.Addr)
 		}
 	}
 
-	authority := url.UserPassword(user, p.Password(user)).String() + "@" + strings.Join(addresses, ",")
+	credentials := url.UserPassword(user, p.Password(user))
+	authority := credentials.String() + "@" + strings.Join(addresses, ",")
 	if p.plainMemcached {
 		return "qserver://" + authority
 	}

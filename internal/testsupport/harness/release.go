@@ -28,7 +28,8 @@ var released struct {
 // Only a benchmark gets an optimized binary, because optimizing takes longer than most tests use it.
 func ReleaseBinary(t testing.TB, release string) string {
 	t.Helper()
-	keepDir, name := os.Getenv("QSERVER_TEST_RELEASES"), "qserver-"+release
+	keepDir := os.Getenv("QSERVER_TEST_RELEASES")
+	name := "qserver-" + release
 	_, isBenchmark := t.(*testing.B)
 	if isBenchmark {
 		name += "-optimized"
@@ -45,9 +46,13 @@ func ReleaseBinary(t testing.TB, release string) string {
 		if !isBenchmark {
 			args = append(args, "-gcflags=qserver/...=-N -l -dwarf=false", "-ldflags=-w")
 		}
-		_, err := output(source, "env", append(args, "./cmd/qserver")...)
-		if err != nil || keepDir == "" {
+		args = append(args, "./cmd/qserver")
+		if _, err := output(source, "env", args...); err != nil {
 			return err
+		}
+
+		if keepDir == "" {
+			return nil
 		}
 		return keepBinary(path, kept)
 	})
@@ -56,7 +61,9 @@ func ReleaseBinary(t testing.TB, release string) string {
 // keepBinary copies a binary atomically, because another test package may be about to run it. A child process does the writing:
 // a fork of this one could inherit the open file, which would make it impossible to execute.
 func keepBinary(from, to string) error {
-	_, err := output(".", "sh", "-ec", `mkdir -p "${1%/*}"; cp "$0" "$1.$$"; mv "$1.$$" "$1"`, from, to)
+	// $0 is from and $1 is to. The shell's process ID, $$, makes the temporary name unique.
+	const copyAndRename = `mkdir -p "${1%/*}"; cp "$0" "$1.$$"; mv "$1.$$" "$1"`
+	_, err := output(".", "sh", "-ec", copyAndRename, from, to)
 	return err
 }
 
@@ -90,11 +97,13 @@ func releaseFile(t testing.TB, name string, create func(path string) error) stri
 		}
 	}
 	path := filepath.Join(released.dir, name)
-	if _, err := os.Stat(path); err != nil {
-		if err := create(path); err != nil {
-			os.RemoveAll(path)
-			t.Fatal(err)
-		}
+	if _, err := os.Stat(path); err == nil {
+		return path
+	}
+
+	if err := create(path); err != nil {
+		os.RemoveAll(path) // the next call must not find a partial result
+		t.Fatal(err)
 	}
 	return path
 }

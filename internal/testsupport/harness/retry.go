@@ -25,7 +25,8 @@ func retryIfStarved(t testing.TB, out io.Writer, try func(scale int) *Miss) {
 	t.Helper()
 	const widest = 9
 	for scale := 1; ; scale *= 3 {
-		switch miss := try(scale); {
+		miss := try(scale)
+		switch {
 		case miss == nil:
 			return
 		case miss.Evidence == "":

@@ -171,7 +171,8 @@ func talk(t testing.TB, conn net.Conn, commands string) string {
 // EnqueueJob enqueues a job in the queue "jobs".
 func (p *Process) EnqueueJob(t testing.TB, job string) {
 	t.Helper()
-	if got := p.Talk(t, fmt.Sprintf("set jobs 0 0 %d\r\n%s\r\nquit\r\n", len(job), job)); got != "STORED\r\n" {
+	commands := fmt.Sprintf("set jobs 0 0 %d\r\n%s\r\nquit\r\n", len(job), job)
+	if got := p.Talk(t, commands); got != "STORED\r\n" {
 		t.Fatalf("set: got %q", got)
 	}
 }

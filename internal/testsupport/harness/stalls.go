@@ -69,7 +69,9 @@ func (s *Stalls) Over(margin time.Duration) string {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return fmt.Sprintf("%s stalled for %v, beyond the margin of %v", s.victim, s.longest.Round(time.Millisecond), margin)
+
+	longest := s.longest.Round(time.Millisecond)
+	return fmt.Sprintf("%s stalled for %v, beyond the margin of %v", s.victim, longest, margin)
 }
 
 // sample locks s.mu and updates the longest stall. A late sample counts as a stall of the test process.
@@ -78,15 +80,16 @@ func (s *Stalls) sample() {
 	defer s.mu.Unlock()
 	isFirstSample := s.sampled.IsZero()
 	now := time.Now()
+	elapsed := now.Sub(s.sampled)
 	if !isFirstSample {
-		s.record("the test process", now.Sub(s.sampled)-stallInterval)
+		s.record("the test process", elapsed-stallInterval)
 	}
 	for _, pid := range s.pids {
 		eachThread(strconv.Itoa(pid), func(dir string, waited time.Duration) {
 			if isFirstSample {
 				s.threads[dir] = threadWait{total: waited}
 			}
-			s.observe(dir, waited, now.Sub(s.sampled))
+			s.observe(dir, waited, elapsed)
 		})
 	}
 	s.sampled = now
@@ -107,7 +110,8 @@ func (s *Stalls) observe(thread string, total, interval time.Duration) {
 // record keeps the stall if it is the longest so far. The caller must hold s.mu.
 func (s *Stalls) record(victim string, stall time.Duration) {
 	if stall > s.longest {
-		s.longest, s.victim = stall, victim
+		s.longest = stall
+		s.victim = victim
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"maps"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -65,24 +66,28 @@ func (d *Description) at(path ...string) (found map[string]any, where string) {
 			return nil, ""
 		}
 		if ref, ok := next["$ref"].(string); ok {
-			return d.at(append(strings.Split(strings.TrimPrefix(ref, "#/"), "/"), path[i+1:]...)...)
+			target := strings.Split(strings.TrimPrefix(ref, "#/"), "/")
+			target = append(target, path[i+1:]...)
+			return d.at(target...)
 		}
-		found, where = next, where+"/"+pointer.Replace(name)
+		found = next
+		where += "/" + pointer.Replace(name)
 	}
 	return found, where
 }
 
 // Path returns the spec's template that matches a request path, such as /api/v1/queues/{name}, or "" if none does.
 func (d *Description) Path(target string) string {
+	partMatches := func(wanted, got string) bool {
+		isParameter := strings.HasPrefix(wanted, "{")
+		return isParameter || wanted == got
+	}
+
 	parts := strings.Split(target, "/")
 	paths, _ := d.at("paths")
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		wanted := strings.Split(path, "/")
-		same := len(wanted) == len(parts)
-		for i := 0; same && i < len(parts); i++ {
-			same = wanted[i] == parts[i] || strings.HasPrefix(wanted[i], "{")
-		}
-		if same {
+		if slices.EqualFunc(wanted, parts, partMatches) {
 			return path
 		}
 	}
@@ -94,7 +99,8 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	d.t.Helper()
 	target, _, _ = strings.Cut(target, "?")
 	path := d.Path(target)
-	operation, _ := d.at("paths", path, strings.ToLower(method))
+	methodKey := strings.ToLower(method)
+	operation, _ := d.at("paths", path, methodKey)
 	if operation == nil {
 		d.t.Errorf("%s %s is not in the description", method, target)
 		return
@@ -106,9 +112,9 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	}
 
 	// If the spec has no JSON schema for the response, only its media type can be checked.
-	schema, where := d.at("paths", path, strings.ToLower(method), "responses", code, "content", "application/json", "schema")
+	schema, where := d.at("paths", path, methodKey, "responses", code, "content", "application/json", "schema")
 	if schema == nil {
-		content, _ := d.at("paths", path, strings.ToLower(method), "responses", code, "content")
+		content, _ := d.at("paths", path, methodKey, "responses", code, "content")
 		mediaType := strings.Split(contentType, ";")[0]
 		if content[mediaType] == nil {
 			d.t.Errorf("%s %s: %d of type %s is not in the description", method, target, status, contentType)
@@ -130,7 +136,9 @@ func (d *Description) Check(method, target string, status int, contentType strin
 // responseKey returns the key under which the spec lists a response: its status, or "default" for an error. A 503 from
 // /readyz is a regular answer.
 func responseKey(path string, status int) string {
-	if status == 200 || status == 202 || (path == "/readyz" && status == 503) {
+	succeeded := status == http.StatusOK || status == http.StatusAccepted
+	notReady := path == "/readyz" && status == http.StatusServiceUnavailable
+	if succeeded || notReady {
 		return strconv.Itoa(status)
 	}
 	return "default"
@@ -150,7 +158,8 @@ func (d *Description) validate(where string, value any) error {
 func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	// Follow a reference. Of several alternatives, only the first is tracked.
 	if ref, ok := schema["$ref"].(string); ok {
-		schema, where = d.at(strings.Split(strings.TrimPrefix(ref, "#/"), "/")...)
+		target := strings.Split(strings.TrimPrefix(ref, "#/"), "/")
+		schema, where = d.at(target...)
 	}
 	if alternatives, ok := schema["anyOf"].([]any); ok && value != nil {
 		d.markSeen(alternatives[0].(map[string]any), where+"/anyOf/0", value)
@@ -177,8 +186,9 @@ func (d *Description) markPropertiesSeen(schema map[string]any, where string, ob
 			d.markSeen(others, where+"/additionalProperties", member)
 		}
 		if property, ok := properties[name].(map[string]any); ok {
-			d.seen[where+"/properties/"+name] = true
-			d.markSeen(property, where+"/properties/"+name, member)
+			propertyPointer := where + "/properties/" + name
+			d.seen[propertyPointer] = true
+			d.markSeen(property, propertyPointer, member)
 		}
 	}
 }
@@ -198,11 +208,16 @@ func (d *Description) Unseen() (list []string) {
 func (d *Description) appendUnseen(list []string, schema map[string]any, where string) []string {
 	properties, _ := schema["properties"].(map[string]any)
 	for name, property := range properties {
-		if at := where + "/properties/" + name; d.seen[at] {
-			list = d.appendUnseen(list, property.(map[string]any), at)
-		} else {
-			list = append(list, strings.TrimPrefix(strings.ReplaceAll(at, "/properties", ""), "/components/"))
+		propertyPointer := where + "/properties/" + name
+		if d.seen[propertyPointer] {
+			list = d.appendUnseen(list, property.(map[string]any), propertyPointer)
+			continue
 		}
+
+		// For example, /components/schemas/Queue/properties/name is listed as schemas/Queue/name.
+		label := strings.ReplaceAll(propertyPointer, "/properties", "")
+		label = strings.TrimPrefix(label, "/components/")
+		list = append(list, label)
 	}
 	if items, ok := schema["items"].(map[string]any); ok {
 		list = d.appendUnseen(list, items, where+"/items")
@@ -216,7 +231,12 @@ func (d *Description) Unanswered() (list []string) {
 	paths, _ := d.at("paths")
 	for path, methods := range paths {
 		for method := range methods.(map[string]any) {
-			if operation := strings.ToUpper(method) + " " + path; method != "parameters" && !d.called[operation] {
+			if method == "parameters" {
+				continue // not a method, but what the path's methods share
+			}
+
+			operation := strings.ToUpper(method) + " " + path
+			if !d.called[operation] {
 				list = append(list, operation)
 			}
 		}

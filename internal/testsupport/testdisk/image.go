@@ -22,9 +22,14 @@ func ReadImage(t testing.TB, dir string) Image {
 	image := make(Image)
 	root := os.DirFS(dir)
 	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && !entry.IsDir() {
-			image[name], err = fs.ReadFile(root, name)
+		if err != nil {
+			return err
 		}
+		if entry.IsDir() {
+			return nil
+		}
+
+		image[name], err = fs.ReadFile(root, name)
 		return err
 	})
 	if err != nil {
@@ -51,9 +56,17 @@ func (m Image) Write(t testing.TB) string {
 
 // Names returns the sorted paths of the files that have one of the prefixes.
 func (m Image) Names(prefixes ...string) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool {
-		return !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
-	})
+	lacksPrefix := func(name string) bool {
+		for _, prefix := range prefixes {
+			if strings.HasPrefix(name, prefix) {
+				return false
+			}
+		}
+		return true
+	}
+
+	names := slices.Sorted(maps.Keys(m))
+	return slices.DeleteFunc(names, lacksPrefix)
 }
 
 // Replace returns a copy of m in which the files that have one of the prefixes come from other. If other is nil, those
@@ -97,7 +110,8 @@ func (m Image) segmentsByDir() map[string][]string {
 	logs := make(map[string][]string)
 	for _, name := range m.Names("") {
 		if path.Ext(name) == ".ulog" {
-			logs[path.Dir(name)] = append(logs[path.Dir(name)], name)
+			dir := path.Dir(name)
+			logs[dir] = append(logs[dir], name)
 		}
 	}
 	return logs
@@ -108,12 +122,16 @@ func (m Image) segmentsByDir() map[string][]string {
 func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) (losses []Loss) {
 	// Start at 2, because Losses already removes each single file.
 	for count := 2; count < len(segments); count++ {
+		first := segments[:count]
+		last := segments[len(segments)-count:]
 		losses = append(losses,
-			m.withoutFiles(fmt.Sprintf("%s without its first %d", dir, count), segments[:count]...),
-			m.withoutFiles(fmt.Sprintf("%s without its last %d", dir, count), segments[len(segments)-count:]...),
+			m.withoutFiles(fmt.Sprintf("%s without its first %d", dir, count), first...),
+			m.withoutFiles(fmt.Sprintf("%s without its last %d", dir, count), last...),
 		)
 	}
-	return append(losses, m.withoutFiles("no "+dir, dir+"/"), m.withFilesFrom("older "+dir, older, dir+"/"))
+	missingLog := m.withoutFiles("no "+dir, dir+"/")
+	olderLog := m.withFilesFrom("older "+dir, older, dir+"/")
+	return append(losses, missingLog, olderLog)
 }
 
 // withFilesFrom returns a named copy of m in which the files with these prefixes come from other, or are missing if it

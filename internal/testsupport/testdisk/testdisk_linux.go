@@ -16,7 +16,13 @@ import (
 func UseMemory() {
 	memoryDir := cmp.Or(os.Getenv("QSERVER_TEST_MEMORY_DIR"), "/dev/shm")
 	var stat syscall.Statfs_t
-	if err := syscall.Statfs(memoryDir, &stat); err == nil && int64(stat.Bavail)*stat.Bsize > 1<<30 {
+	if err := syscall.Statfs(memoryDir, &stat); err != nil {
+		return
+	}
+
+	const minFreeBytes = 1 << 30
+	freeBytes := int64(stat.Bavail) * stat.Bsize
+	if freeBytes > minFreeBytes {
 		os.Setenv("TMPDIR", memoryDir)
 	}
 }

@@ -34,21 +34,24 @@ func Seed(tb testing.TB) uint64 {
 	if seedErr != nil {
 		tb.Fatal(seedErr)
 	}
-	if _, ok := tb.(*testing.B); !ok {
-		build, _ := debug.ReadBuildInfo()
-		command := repeatCommand(build, tb.Name(), seed, testing.Short())
-		if Matrix() {
-			command = MatrixVariable + "=1 " + command
-		}
-		tb.Log("to repeat:", command)
+	if _, isBenchmark := tb.(*testing.B); isBenchmark {
+		return seed
 	}
+
+	build, _ := debug.ReadBuildInfo()
+	command := repeatCommand(build, tb.Name(), seed, testing.Short())
+	if Matrix() {
+		command = MatrixVariable + "=1 " + command
+	}
+	tb.Log("to repeat:", command)
 	return seed
 }
 
 // Rand returns a new generator that starts from [Seed].
 func Rand(tb testing.TB) *rand.Rand {
 	tb.Helper()
-	return rand.New(rand.NewPCG(Seed(tb), 2))
+	source := rand.NewPCG(Seed(tb), 2) // the second half of the seed is arbitrary
+	return rand.New(source)
 }
 
 // SeedFlag defines a flag that overrides QSERVER_TEST_SEED, and returns the address of the seed.

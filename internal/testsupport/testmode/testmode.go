@@ -45,17 +45,24 @@ var (
 // callingTest returns the name of the top-level test on the stack. If there is none, as in a goroutine that a helper function
 // started, it returns a pattern that matches every test.
 func callingTest() string {
+	const maxDepth = 100
+	callers := make([]uintptr, maxDepth)
+	depth := runtime.Callers(0, callers)
+	frames := runtime.CallersFrames(callers[:depth])
+
+	// The outermost test function comes last, and wins.
 	test := "Test.*"
-	callers := make([]uintptr, 100)
-	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
-	for more := true; more; {
-		var frame runtime.Frame
-		frame, more = frames.Next()
-		if match := testFunction.FindStringSubmatch(frame.Function); match != nil && match[1] != "TestMain" {
+	for {
+		frame, more := frames.Next()
+		match := testFunction.FindStringSubmatch(frame.Function)
+		if match != nil && match[1] != "TestMain" {
 			test = match[1]
 		}
+
+		if !more {
+			return test
+		}
 	}
-	return test
 }
 
 // Size returns reduced if [Reduced] is true, and normal otherwise.

@@ -71,9 +71,12 @@ func (s Shape) Run(t *testing.T, name string, test func(*testing.T)) {
 // Run runs each test with each shape. At reduced size, it runs each with only one, and the shapes take turns.
 func Run(t *testing.T, shapes []Shape, tests ...func(*testing.T)) {
 	for i, test := range tests {
-		name := strings.TrimPrefix(path.Ext(runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name()), ".Test")
+		// Name the subtest after the function: "qserver/storage.TestRetry" becomes "Retry".
+		function := runtime.FuncForPC(reflect.ValueOf(test).Pointer())
+		name := strings.TrimPrefix(path.Ext(function.Name()), ".Test")
 		for j, shape := range shapes {
-			if !testmode.Reduced() || j == i%len(shapes) {
+			hasTurn := j == i%len(shapes)
+			if !testmode.Reduced() || hasTurn {
 				shape.Run(t, name, test)
 			}
 		}
@@ -112,9 +115,11 @@ func Apply(request storage.PutRequest) storage.PutRequest {
 	case Keyed:
 		request.Key = key
 	case Grouped:
-		request.Group, request.Key = names[0], key
+		request.Group = names[0]
+		request.Key = key
 	case Ordered:
-		request.Group, request.GroupLimit = names[0], settings.GroupOrdered
+		request.Group = names[0]
+		request.GroupLimit = settings.GroupOrdered
 	case Few: // three unordered groups
 		request.Group = names[jobNumber%3]
 	case Many: // many ordered groups, and keys too
