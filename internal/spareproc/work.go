@@ -32,7 +32,7 @@ func NoteWork() {
 	}
 }
 
-// takeWork reports whether there was enough work since its last call.
+// takeWork resets the work count, and reports whether it had reached minWork.
 func takeWork() bool { return workCount.Swap(0) >= minWork }
 
 // awaitWork sleeps until NoteWork has counted minWork commands or log writes, which means that the server is no longer
@@ -44,5 +44,6 @@ func awaitWork(ctx context.Context) bool {
 		case <-enoughWork:
 		}
 	}
+
 	return ctx.Err() == nil
 }

@@ -17,6 +17,7 @@ func File(w io.Writer) *os.File {
 	if wrapper, ok := w.(escaper); ok {
 		w = wrapper.to
 	}
+
 	if file, ok := w.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
 		return file
 	}
@@ -34,6 +35,7 @@ func Escape(w io.Writer) io.Writer {
 
 type escaper struct{ to io.Writer }
 
+// Write writes p to the terminal, with DEL, C1 and bidirectional control characters replaced by \uXXXX.
 func (e escaper) Write(p []byte) (int, error) {
 	escaped := make([]byte, 0, len(p))
 	for _, char := range string(p) {
@@ -44,6 +46,7 @@ func (e escaper) Write(p []byte) (int, error) {
 			escaped = utf8.AppendRune(escaped, char)
 		}
 	}
+
 	if _, err := e.to.Write(escaped); err != nil {
 		return 0, err
 	}

@@ -18,6 +18,7 @@ const (
 // TooLargeError refuses input of more than Limit bytes.
 type TooLargeError struct{ Limit int64 }
 
+// Error states the limit in the largest unit that divides it evenly, such as "4 MiB".
 func (e TooLargeError) Error() string {
 	amount := e.Limit
 	unit := "bytes"
@@ -27,16 +28,18 @@ func (e TooLargeError) Error() string {
 			unit = larger
 		}
 	}
+
 	return fmt.Sprintf("larger than the limit of %d %s", amount, unit)
 }
 
-// ReadBytes is os.ReadFile for a file of at most limit bytes.
+// ReadBytes returns the contents of a file. If it has more than limit bytes, the error wraps a [TooLargeError].
 func ReadBytes(path string, limit int64) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
+
 	content, err := ReadRest(nil, file, limit)
 	if err == (TooLargeError{Limit: limit}) {
 		err = &fs.PathError{Op: "read", Path: path, Err: err}
@@ -44,8 +47,8 @@ func ReadBytes(path string, limit int64) ([]byte, error) {
 	return content, err
 }
 
-// ReadRest returns head followed by the rest of file, or a TooLargeError if they exceed limit together. It refuses a regular file by its
-// size, and stops reading a pipe or device just past the limit.
+// ReadRest returns head followed by the rest of file, or a TooLargeError if they exceed limit together. It refuses a
+// regular file by its size, and stops reading a pipe or device just past the limit.
 func ReadRest(head []byte, file *os.File, limit int64) ([]byte, error) {
 	size := int64(len(head))
 	if unread, known := unreadSize(file); known && size+unread > limit {
@@ -81,6 +84,7 @@ func unreadSize(file *os.File) (size int64, known bool) {
 	if err != nil || !info.Mode().IsRegular() {
 		return 0, false
 	}
+
 	offset, err := file.Seek(0, io.SeekCurrent)
 	if err != nil {
 		return 0, false

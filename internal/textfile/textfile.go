@@ -23,6 +23,7 @@ type reader struct {
 	started bool
 }
 
+// Read implements io.Reader. Its first call peeks at one byte, to decide whether the input needs decoding.
 func (r *reader) Read(p []byte) (int, error) {
 	if !r.started {
 		buffered := bufio.NewReader(r.source)
@@ -30,15 +31,18 @@ func (r *reader) Read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
+
 		r.source = buffered
 		r.started = true
 		if mayHaveBOM(first) {
 			r.source = transform.NewReader(buffered, decoder())
 		}
 	}
+
 	return r.source.Read(p)
 }
 
+// mayHaveBOM reports whether the first byte could begin a byte order mark: EF in UTF-8, and FE or FF in UTF-16.
 func mayHaveBOM(start []byte) bool { return len(start) > 0 && start[0] >= 0xEF }
 
 // Decode returns the text of a file's content. The result may share memory with content.
@@ -46,12 +50,13 @@ func Decode(content []byte) []byte {
 	if !mayHaveBOM(content) { // avoid the copy
 		return content
 	}
+
 	text, _, _ := transform.Bytes(decoder(), content) // never fails: malformed UTF-16 becomes U+FFFD
 	return text
 }
 
-// DecodeLines is like Decode, but also converts each CR that is not part of a CRLF to LF. Do not use it where a CR can
-// be data, as in a message or a password.
+// DecodeLines returns the text of a file's content, with each CR that is not part of a CRLF converted to LF. Do not use
+// it where a CR can be data, as in a message or a password.
 func DecodeLines(content []byte) []byte {
 	text := bytes.Clone(Decode(content))
 	for i, char := range text {
@@ -89,13 +94,17 @@ func SecretForms(content []byte) [][]byte {
 	if bytes.Equal(text, content) {
 		return [][]byte{content}
 	}
+
 	// The caller's trimming cuts a final UTF-16BE newline in half, and the other half decodes as U+FFFD.
 	text = bytes.TrimSuffix(text, []byte("\ufffd"))
 	text = bytes.TrimSpace(text)
 	if len(text) == 0 {
 		return [][]byte{content}
 	}
+
 	return [][]byte{text, content}
 }
 
+// decoder returns a transformer that drops a byte order mark and converts from the encoding that it names to UTF-8.
+// Input without one passes through unchanged.
 func decoder() transform.Transformer { return unicode.BOMOverride(transform.Nop) }

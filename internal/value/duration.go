@@ -104,6 +104,7 @@ func mayMeanMonths(units []string) bool {
 			return false
 		}
 	}
+
 	return slices.Contains(units, "M")
 }
 
@@ -115,14 +116,17 @@ func ParsePeriod(text string) (time.Duration, error) {
 	return ParseDuration(text)
 }
 
-// FormatDuration writes 1h and 1m30s, not 1h0m0s. time.ParseDuration can read the result.
+// FormatDuration formats a duration without trailing zero units: 1h instead of 1h0m0s. time.ParseDuration can read the
+// result.
 func FormatDuration(duration time.Duration) string {
 	text := duration.String()
+
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")
 	}
 	if strings.HasSuffix(text, "h0m") {
 		text = strings.TrimSuffix(text, "0m")
 	}
+
 	return text
 }

@@ -47,11 +47,12 @@ const (
 	syncSucceeded             // synced; it stays pending if it follows a lost change, to preserve their order
 )
 
-// apply returns the file contents contents after the change. It may modify contents.
+// apply returns a file's contents after the change. It may modify its argument.
 func (c *change) apply(contents []byte) []byte {
 	if c.resize {
 		return resize(contents, c.offset)
 	}
+
 	if end := c.offset + int64(len(c.data)); end > int64(len(contents)) {
 		contents = resize(contents, end)
 	}
@@ -59,10 +60,12 @@ func (c *change) apply(contents []byte) []byte {
 	return contents
 }
 
+// resize cuts contents to size, or pads it with zeros.
 func resize(contents []byte, size int64) []byte {
 	if size <= int64(len(contents)) {
 		return contents[:size:size] // drop the capacity, so that the truncated bytes read as zeros if the file grows again
 	}
+
 	if size > int64(cap(contents)) {
 		capacity := max(size, 2*int64(len(contents)))
 		grown := make([]byte, 0, capacity)
@@ -92,6 +95,7 @@ func (d *disk) put(name string, data []byte) {
 		size:    int64(len(data)),
 		durable: append([]byte(nil), data...),
 	}
+
 	d.inodes = append(d.inodes, node)
 	d.names[name] = node
 	d.durable[name] = node
@@ -104,6 +108,7 @@ func (d *disk) clone() *disk {
 		nodeCopy := &inode{id: node.id, data: node.content(), size: node.size, durable: node.content()}
 		cloned.inodes = append(cloned.inodes, nodeCopy)
 	}
+
 	for name, node := range d.names {
 		nodeCopy := cloned.inodes[node.id]
 		cloned.names[name] = nodeCopy
@@ -147,6 +152,7 @@ func (d *disk) syncDir(dir string) {
 			stillPending = append(stillPending, op)
 		}
 	}
+
 	d.pending = stillPending
 }
 
@@ -163,7 +169,7 @@ func (d *disk) applyNameChange(names map[string]*inode, op step) {
 	}
 }
 
-// content returns a copy of what reads see.
+// content returns a copy of the file's bytes as reads see them, including unsynced writes.
 func (n *inode) content() []byte {
 	data := append([]byte(nil), n.data...)
 	return resize(data, n.size)
@@ -183,6 +189,7 @@ func (n *inode) truncate(size int64) {
 	if size < int64(len(n.data)) {
 		n.data = resize(n.data, size)
 	}
+
 	n.pending = append(n.pending, change{offset: size, resize: true})
 }
 
@@ -200,9 +207,11 @@ func (n *inode) sync(failed bool) {
 		}
 		anyLost = anyLost || entry.fate == syncFailed
 	}
+
 	if anyLost {
 		return
 	}
+
 	n.synced = append(n.synced, n.pending...)
 	n.pending = nil
 }
@@ -253,6 +262,7 @@ type Replay struct {
 func (f *FS) Replay() *Replay {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	return &Replay{
 		disk:  f.start.clone(),
 		steps: slices.Clip(f.steps),
@@ -266,6 +276,7 @@ func (r *Replay) Next() bool {
 	if r.next >= len(r.steps) {
 		return false
 	}
+
 	if r.next >= 0 {
 		r.disk.apply(r.steps[r.next])
 	}
@@ -288,8 +299,9 @@ func (r *Replay) Crash(policy Policy, seed uint64) *FS {
 	stream := uint64(r.next)<<8 | uint64(policy)
 	rng := rand.New(rand.NewPCG(seed, stream))
 	names := r.disk.crashNames(policy, rng)
+
 	after := newDisk()
-	contents := make(map[*inode][]byte)
+	contents := make(map[*inode][]byte) // a file that survives under two names has the same bytes under both
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		node := names[name]
 		if _, ok := contents[node]; !ok {
@@ -297,13 +309,15 @@ func (r *Replay) Crash(policy Policy, seed uint64) *FS {
 		}
 		after.put(name, contents[node])
 	}
+
 	return from(after)
 }
 
-// Crash is Replay's Crash after the last operation.
+// Crash returns a file system as it could be after a power cut now. The same seed gives the same one.
 func (f *FS) Crash(policy Policy, seed uint64) *FS {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	atEnd := &Replay{disk: f.disk, next: len(f.steps)}
 	return atEnd.Crash(policy, seed)
 }
@@ -320,25 +334,29 @@ func (d *disk) crashNames(policy Policy, rng *rand.Rand) map[string]*inode {
 		modeCount
 	)
 	mode := rng.IntN(modeCount)
+
 	for _, op := range d.pending {
 		keep := mode != keepNone
 		if mode == keepSome {
 			keep = rng.IntN(2) == 0
 		}
+
 		switch policy {
 		case Kept:
 			keep = true
 		case Dropped:
 			keep = false
 		}
+
 		if keep {
 			d.applyNameChange(names, op)
 		}
 	}
+
 	return names
 }
 
-// crash returns the bytes that the file could hold after a power cut. Synced changes always survive, and the policy policy
+// crash returns the bytes that the file could hold after a power cut. Synced changes always survive, and the policy
 // decides which of the unsynced ones do.
 func (n *inode) crash(policy Policy, rng *rand.Rand) []byte {
 	if policy == Mixed {
@@ -354,7 +372,7 @@ func (n *inode) crash(policy Policy, rng *rand.Rand) []byte {
 	case Kept:
 		contents = applyChanges(unsynced, contents)
 	case TornSectors, TornBytes:
-		// The power fails during change torn: the earlier ones survive, and a part of this one.
+		// The power fails during a random change: the earlier ones survive, and a part of this one.
 		torn := rng.IntN(len(unsynced))
 		contents = applyChanges(unsynced[:torn], contents)
 		contents = keepPartOfWrite(&unsynced[torn], contents, policy, rng)
@@ -390,7 +408,7 @@ func (n *inode) contentsAfterSyncs(rng *rand.Rand) (contents []byte, unsynced []
 	return contents, unsynced
 }
 
-// applyChanges returns the file contents contents after all the changes. It may modify contents.
+// applyChanges returns a file's contents after all the changes. It may modify contents.
 func applyChanges(changes []change, contents []byte) []byte {
 	for i := range changes {
 		contents = changes[i].apply(contents)
@@ -398,16 +416,19 @@ func applyChanges(changes []change, contents []byte) []byte {
 	return contents
 }
 
-// keepPartOfWrite applies a random part of a write to contents: a prefix for TornBytes, and otherwise a subset of its sectors.
+// keepPartOfWrite applies a random part of a write to contents: a prefix for TornBytes, and otherwise a subset of its
+// sectors.
 func keepPartOfWrite(write *change, contents []byte, policy Policy, rng *rand.Rand) []byte {
 	if write.resize || len(write.data) == 0 {
 		return contents
 	}
+
 	if policy == TornBytes {
 		prefixLen := rng.IntN(len(write.data) + 1)
 		part := change{offset: write.offset, data: write.data[:prefixLen]}
 		return part.apply(contents)
 	}
+
 	end := write.offset + int64(len(write.data))
 	for from := write.offset; from < end; {
 		sectorStart := from / sectorSize * sectorSize
@@ -422,8 +443,8 @@ func keepPartOfWrite(write *change, contents []byte, policy Policy, rng *rand.Ra
 }
 
 // keepRandomBlocks returns a file's bytes after a crash of a disk that writes blocks in any order. durable is the
-// synced contents, pending the changes since then, and block the size of a block in bytes. Each block ends up in one of
-// the versions that it went through, and the file with one of its lengths.
+// synced contents, and pending the changes since then. Each block ends up in one of the versions that it went through,
+// and the file with one of its lengths.
 func keepRandomBlocks(pending []change, durable []byte, blockSize int64, rng *rand.Rand) []byte {
 	size, finalSize := chooseCrashSize(pending, durable, rng)
 	longest := int64(max(finalSize, len(durable)))
@@ -441,6 +462,7 @@ func keepRandomBlocks(pending []change, durable []byte, blockSize int64, rng *ra
 			entry.copyToBlocks(contents, blockSize, reachedBlock)
 		}
 	}
+
 	return resize(contents, int64(size))
 }
 
@@ -450,6 +472,7 @@ func chooseCrashSize(pending []change, durable []byte, rng *rand.Rand) (chosen, 
 	contents := append([]byte(nil), durable...)
 	contents = applyChanges(pending[:survivors], contents)
 	chosen = len(contents)
+
 	contents = applyChanges(pending[survivors:], contents)
 	return chosen, len(contents)
 }
@@ -462,6 +485,7 @@ func (c *change) copyToBlocks(dst []byte, blockSize int64, persisted func(number
 		blockNumber := from / blockSize
 		blockEnd := (blockNumber + 1) * blockSize
 		to := min(end, blockEnd)
+
 		if persisted(blockNumber) && to <= int64(len(dst)) {
 			copy(dst[from:to], c.data[from-c.offset:to-c.offset])
 		}

@@ -67,6 +67,7 @@ var _ ulog.FS = (*FS)(nil)
 // New returns an empty file system.
 func New() *FS { return from(newDisk()) }
 
+// from returns a file system without a space limit that starts from the given disk, which must be fully durable.
 func from(initial *disk) *FS { return &FS{disk: initial, start: initial.clone(), space: -1} }
 
 // Inject arranges for fn to be called before each later operation. If fn returns an error, the operation fails with
@@ -121,6 +122,7 @@ func (f *FS) Len() int {
 func (f *FS) ReadFile(name string) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	node := f.disk.names[filepath.Clean(name)]
 	if node == nil {
 		return nil, pathError("read", name, fs.ErrNotExist)
@@ -132,6 +134,7 @@ func (f *FS) ReadFile(name string) ([]byte, error) {
 func (f *FS) HasFile(dir string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for name := range f.disk.names {
 		if filepath.Dir(name) == filepath.Clean(dir) {
 			return true
@@ -144,6 +147,7 @@ func (f *FS) HasFile(dir string) bool {
 func (f *FS) WriteFile(name string, data []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for _, state := range []*disk{f.disk, f.start} {
 		state.put(filepath.Clean(name), data)
 	}
@@ -153,6 +157,7 @@ func (f *FS) WriteFile(name string, data []byte) {
 func (f *FS) Clone() *FS {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	cloned := newDisk()
 	for name, node := range f.disk.names {
 		cloned.put(name, node.content())
@@ -166,6 +171,7 @@ func pathError(op, name string, err error) error { return &os.PathError{Op: op, 
 func (f *FS) recordAndCheck(op Op) error {
 	op.N = len(f.ops)
 	f.ops = append(f.ops, op)
+
 	if f.inject == nil {
 		return nil
 	}
@@ -175,7 +181,8 @@ func (f *FS) recordAndCheck(op Op) error {
 	return nil
 }
 
-// applyStep applies a step and keeps it for Replay. It is called with mu held.
+// applyStep changes the disk for the operation that was recorded last, and keeps the step for Replay. The caller must
+// hold f.mu.
 func (f *FS) applyStep(s step) {
 	s.op = len(f.ops) - 1
 	f.steps = append(f.steps, s)
@@ -218,6 +225,7 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	case flag&os.O_TRUNC != 0:
 		f.applyStep(step{kind: Truncate, inode: node.id})
 	}
+
 	return &file{fs: f, name: name, inode: node}, nil
 }
 
@@ -225,15 +233,18 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 func (f *FS) ReadDir(dir string) ([]string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if err := f.recordAndCheck(Op{Kind: ReadDir, Name: dir}); err != nil {
 		return nil, err
 	}
+
 	var names []string
 	for name := range f.disk.names {
 		if filepath.Dir(name) == filepath.Clean(dir) {
 			names = append(names, filepath.Base(name))
 		}
 	}
+
 	sort.Strings(names)
 	return names, nil
 }
@@ -242,15 +253,18 @@ func (f *FS) ReadDir(dir string) ([]string, error) {
 func (f *FS) Rename(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	from = filepath.Clean(from)
 	to = filepath.Clean(to)
 	if err := f.recordAndCheck(Op{Kind: Rename, Name: from, To: to}); err != nil {
 		return err
 	}
+
 	node := f.disk.names[from]
 	if node == nil {
 		return pathError("rename", from, fs.ErrNotExist)
 	}
+
 	f.applyStep(step{kind: Rename, name: from, to: to, inode: node.id})
 	return nil
 }
@@ -259,13 +273,16 @@ func (f *FS) Rename(from, to string) error {
 func (f *FS) Remove(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	name = filepath.Clean(name)
 	if err := f.recordAndCheck(Op{Kind: Remove, Name: name}); err != nil {
 		return err
 	}
+
 	if f.disk.names[name] == nil {
 		return pathError("remove", name, fs.ErrNotExist)
 	}
+
 	f.applyStep(step{kind: Remove, name: name})
 	return nil
 }
@@ -274,9 +291,11 @@ func (f *FS) Remove(name string) error {
 func (f *FS) SyncDir(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if err := f.recordAndCheck(Op{Kind: SyncDir, Name: dir}); err != nil {
 		return err
 	}
+
 	f.applyStep(step{kind: SyncDir, name: filepath.Clean(dir)})
 	return nil
 }
@@ -296,15 +315,18 @@ func (h *file) recordAndCheck(op Op) error {
 	if err := h.fs.recordAndCheck(op); err != nil {
 		return err
 	}
+
 	if h.closed {
 		return pathError(string(op.Kind), h.name, os.ErrClosed)
 	}
 	return nil
 }
 
+// ReadAt implements io.ReaderAt. It sees unsynced writes, and fails if the test injects an error.
 func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
+
 	if err := h.recordAndCheck(Op{Kind: Read, Offset: off, Len: int64(len(p))}); err != nil {
 		return 0, err
 	}
@@ -318,6 +340,7 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	start := min(off, int64(len(h.inode.data)))
 	copied := copy(p, h.inode.data[start:])
 	clear(p[copied:count])
+
 	if count < len(p) {
 		return count, io.EOF
 	}
@@ -338,7 +361,8 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	return int(count), err
 }
 
-// beginWrite is recordAndCheck for a write of size bytes. It also returns how many of them to store, even beside an error.
+// beginWrite records a write of size bytes, and checks it for an injected error and a full disk. It returns how many of
+// the bytes to store, even beside an error. The caller must hold h.fs.mu.
 func (h *file) beginWrite(off, size int64) (int64, error) {
 	err := h.recordAndCheck(Op{Kind: Write, Offset: off, Len: size})
 	if _, isShort := errors.AsType[*short](err); isShort {
@@ -361,12 +385,14 @@ func (f *FS) maxSize(node *inode) int64 {
 		const unlimited = 1 << 62
 		return unlimited
 	}
+
 	available := f.space
 	for _, other := range f.disk.names {
 		if other != node {
 			available -= other.size
 		}
 	}
+
 	return max(available, node.size)
 }
 
@@ -374,21 +400,25 @@ func (f *FS) maxSize(node *inode) int64 {
 func (h *file) Size() (int64, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
+
 	if err := h.recordAndCheck(Op{Kind: Size}); err != nil {
 		return 0, err
 	}
 	return h.inode.size, nil
 }
 
+// Allocate extends the file with zeros to size, if it is shorter. Beyond the limit of SetSpace, it fails with ENOSPC.
 func (h *file) Allocate(size int64) error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
+
 	if err := h.recordAndCheck(Op{Kind: Allocate, Len: size}); err != nil {
 		return err
 	}
 	if size > h.fs.maxSize(h.inode) {
 		return pathError("allocate", h.name, syscall.ENOSPC)
 	}
+
 	if size > h.inode.size {
 		h.fs.applyStep(step{kind: Truncate, inode: h.inode.id, offset: size})
 	}
@@ -400,17 +430,21 @@ func (h *file) Allocate(size int64) error {
 func (h *file) Sync() error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
+
 	err := h.recordAndCheck(Op{Kind: Sync})
 	if errors.Is(err, os.ErrClosed) {
 		return err
 	}
+
 	h.fs.applyStep(step{kind: Sync, inode: h.inode.id, failed: err != nil})
 	return err
 }
 
+// Close closes the file, even if it returns an injected error.
 func (h *file) Close() error {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
+
 	err := h.recordAndCheck(Op{Kind: Close})
 	h.closed = true
 	return err

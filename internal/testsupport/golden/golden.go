@@ -15,12 +15,14 @@ var Update = flag.Bool("update", false, "rewrite the golden files of testdata")
 // Equal fails the test if got differs from the named file in testdata.
 func Equal(t *testing.T, file string, got []byte) {
 	t.Helper()
+
 	path := filepath.Join("testdata", file)
 	if *Update {
 		if err := os.WriteFile(path, got, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

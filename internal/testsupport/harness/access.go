@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// Connect is [MustDial] for the memcached port. On a node of a [Production], it uses TLS and authenticates.
+// Connect opens a connection to the memcached port, which is closed at the end of the test. On a node of a
+// [Production], it uses TLS and authenticates.
 func (p *Process) Connect(t testing.TB) *Conn {
 	t.Helper()
 	return p.logIn(MustDial(t, p.Addr))
@@ -27,6 +28,7 @@ func (p *Process) logIn(conn *Conn) *Conn {
 		conn.R.Reset(conn.Conn)
 	}
 
+	// A memcached client logs in with a set whose body is "USER PASSWORD".
 	login := Operator + " " + p.Production.Password(Operator)
 	conn.Do(fmt.Sprintf("set login 0 0 %d\r\n%s\r\n", len(login), login), "STORED")
 	return conn
@@ -46,12 +48,14 @@ func (p *Process) HTTPClient() *http.Client {
 	return p.httpClient(nil)
 }
 
-// httpClient is HTTPClient that connects with dial, unless that is nil.
+// httpClient returns a new client for the HTTP port, as HTTPClient describes. If dial is not nil, it opens the
+// connections.
 func (p *Process) httpClient(dial func(address string) (net.Conn, error)) *http.Client {
 	transport := &http.Transport{DisableKeepAlives: true}
 	if dial != nil {
 		transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) { return dial(address) }
 	}
+
 	if p.Production == nil {
 		return &http.Client{Transport: transport}
 	}
@@ -66,9 +70,10 @@ type operatorTransport struct {
 	password string
 }
 
+// RoundTrip sends the request as [Operator], unless it already has credentials.
 func (o operatorTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Header.Get("Authorization") == "" {
-		r = r.Clone(r.Context())
+		r = r.Clone(r.Context()) // a RoundTripper must not modify its caller's request
 		r.SetBasicAuth(Operator, o.password)
 	}
 	return o.next.RoundTrip(r)
@@ -88,19 +93,20 @@ func (p *Process) Command(args ...string) Command {
 	return Command{Args: args, Env: p.Env()}
 }
 
-// Run is [Run] for a subcommand that calls this server.
+// Run runs a subcommand against this server, and returns its standard output. See [Command.Run] for the error.
 func (p *Process) Run(t testing.TB, args ...string) (string, error) {
 	t.Helper()
 	return p.Command(args...).Run(t)
 }
 
-// MustRun is [MustRun] for a subcommand that calls this server.
+// MustRun runs a subcommand against this server, and returns its standard output. An error fails the test.
 func (p *Process) MustRun(t testing.TB, args ...string) string {
 	t.Helper()
 	return p.Command(args...).MustRun(t)
 }
 
-// PipeTo is [PipeTo] for a subcommand that calls this server.
+// PipeTo runs a subcommand against this server with the given standard input, and returns its standard output. An error
+// fails the test.
 func (p *Process) PipeTo(t testing.TB, stdin string, args ...string) string {
 	t.Helper()
 	return Command{Args: args, Env: p.Env(), Stdin: stdin}.MustRun(t)

@@ -15,9 +15,11 @@ import (
 
 var applications sync.Map // by directory, the func() error that installs it
 
-// application returns a directory outside the checkout, which the steps fill once per test package. name identifies it.
+// application installs a test application by running the steps, and returns its directory, which is outside the
+// checkout. Each name is installed once per language and test package.
 func application(t testing.TB, language, name string, steps ...func(dir string) error) string {
 	t.Helper()
+
 	packageFile := Package(t, language) // the built client package, in a directory of its own
 	dir := filepath.Join(filepath.Dir(packageFile), name)
 	install := func() error {
@@ -43,6 +45,7 @@ func RunIn(dir string, argv []string, variables ...string) error {
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Dir = dir
 	cmd.Env = append(Environ(), variables...)
+
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", cmd, err, out)
 	}
@@ -55,12 +58,14 @@ func PHPApp(t testing.TB, name string, prepare func(dir string) error) string {
 	t.Helper()
 	packageFile := Package(t, "php")
 	testmode.NeedProgram(t, "composer")
+
 	installPackage := func(dir string) error {
 		archive, err := zip.OpenReader(packageFile)
 		if err != nil {
 			return err
 		}
 		defer archive.Close()
+
 		if err := os.CopyFS(filepath.Join(dir, "packages", "qserver"), archive); err != nil {
 			return err
 		}
@@ -91,6 +96,7 @@ func PythonApp(t testing.TB, env Environment, source string) string {
 // installs the gem in the subdirectory "gems", which programs need as GEM_HOME. Earlier releases' scripts are run this way too.
 func RubyApp(t testing.TB, env Environment, source string, args ...string) string {
 	t.Helper()
+
 	gem := Package(t, "ruby")
 	argv := env.Argv(t, "sh", "install.sh", gem)
 	argv = append(argv, args...)
@@ -102,6 +108,7 @@ func RubyApp(t testing.TB, env Environment, source string, args ...string) strin
 	return application(t, "ruby", name, copyOf(source), installGem)
 }
 
+// copyOf returns an installation step that copies the directory source into the application's directory.
 func copyOf(source string) func(dir string) error {
 	return func(dir string) error { return os.CopyFS(dir, os.DirFS(source)) }
 }
@@ -110,12 +117,15 @@ func copyOf(source string) func(dir string) error {
 // the program's output.
 func SpawnGroup(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	process := Spawn(t, cmd)
+
 	t.Cleanup(func() {
 		if process.Running() {
-			syscall.Kill(-process.Pid, syscall.SIGKILL)
+			syscall.Kill(-process.Pid, syscall.SIGKILL) // a negative ID selects the whole group
 		}
+
 		out := process.Output()
 		if t.Failed() {
 			const maxLoggedBytes = 4000
@@ -123,6 +133,7 @@ func SpawnGroup(t testing.TB, cmd *exec.Cmd) *Process {
 			t.Logf("%s printed:\n%s", cmd, out[tailStart:])
 		}
 	})
+
 	return process
 }
 
@@ -130,11 +141,13 @@ func SpawnGroup(t testing.TB, cmd *exec.Cmd) *Process {
 func StartRedis(t testing.TB, address, dir string, args ...string) *Process {
 	t.Helper()
 	Need(t, "redis-server", "-c", "command -v redis-server", "sh")
+
 	args = append([]string{"--bind", "127.0.0.1", "--port", PortOf(address), "--dir", dir, "--save", ""}, args...)
 	redis := Spawn(t, exec.Command("redis-server", args...))
 	if out, ok := redis.Line("Ready to accept connections"); !ok {
 		t.Fatalf("Redis did not start:\n%s", out)
 	}
+
 	redis.Addr = address
 	redis.Dir = dir
 	return redis

@@ -18,6 +18,7 @@ import (
 // Await polls until check returns nil. After Timeout, it fails the test with the last error.
 func Await(t testing.TB, what string, check func() error) {
 	t.Helper()
+
 	var err error
 	succeeded := poll(func() bool {
 		err = check()
@@ -37,11 +38,13 @@ type Cluster struct {
 // NewCluster prepares a cluster with nodeCount free addresses.
 func NewCluster(t testing.TB, nodeCount int) Cluster {
 	t.Helper()
+
 	shared := Cluster{SecretFile: filepath.Join(t.TempDir(), "secret")}
 	// The clusters recorded in e2e/compat have this secret.
 	if err := os.WriteFile(shared.SecretFile, []byte("not a secret, only a test"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for range nodeCount {
 		shared.Peers = append(shared.Peers, FreeAddress(t))
 	}
@@ -62,6 +65,7 @@ func (c Cluster) Flags(address string, more ...string) []string {
 // not have applied the last few records: an idle leader tells them of its last commit only after one or two election timeouts.
 func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 	t.Helper()
+
 	Await(t, "a healthy cluster", func() error {
 		leader = nil
 		for _, node := range nodes {
@@ -79,6 +83,7 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 					healthy++
 				}
 			}
+
 			if status.Leader == "" || healthy != len(nodes) {
 				return fmt.Errorf("%s reports %+v", node.HTTP, status)
 			}
@@ -100,11 +105,13 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 func (p *Process) GetJSON(path string, response any) error {
 	client := p.httpClient(p.Dial)
 	client.Timeout = 3 * time.Second
+
 	res, err := client.Get(p.URL(path))
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
+
 	if res.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(res.Body)
 		return fmt.Errorf("%s: %s", res.Status, body)

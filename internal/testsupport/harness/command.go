@@ -30,6 +30,7 @@ func (c Command) Run(t testing.TB) (string, error) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*Timeout) // outlasts any wait that runs beside it
 	defer cancel()
+
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, c.Program, c.Args...)
 	cmd.Env = append(Environ(), c.Env...)
@@ -49,9 +50,10 @@ func (c Command) Run(t testing.TB) (string, error) {
 	return string(out), err
 }
 
-// MustRun is Run for a command that must succeed.
+// MustRun runs the command and returns its standard output. An error fails the test.
 func (c Command) MustRun(t testing.TB) string {
 	t.Helper()
+
 	out, err := c.Run(t)
 	if err != nil {
 		t.Fatalf("qserver %q: %v\n%s", c.Args, err, out)
@@ -59,15 +61,15 @@ func (c Command) MustRun(t testing.TB) string {
 	return out
 }
 
-// Environ is the test's environment without the variables that configure qserver. It also lets Python cache bytecode:
-// an [Environment] comes with none, and compiling Celery takes most of each start.
+// Environ returns the test's environment without the variables that configure qserver. It also lets Python cache
+// bytecode: an [Environment] comes with none, and compiling Celery takes most of each start.
 func Environ() []string {
 	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
 		return strings.HasPrefix(variable, "QSERVER_") || strings.HasPrefix(variable, "PYTHONDONTWRITEBYTECODE=")
 	})
 }
 
-// Run is [Command.Run] for a command that has only arguments.
+// Run runs a subcommand and returns its standard output. See [Command.Run] for the error.
 func Run(t testing.TB, args ...string) (string, error) {
 	t.Helper()
 	return Command{Args: args}.Run(t)
@@ -79,7 +81,7 @@ func MustRun(t testing.TB, args ...string) string {
 	return PipeTo(t, "", args...)
 }
 
-// PipeTo is MustRun with standard input.
+// PipeTo runs a subcommand with the given standard input, and returns its standard output. An error fails the test.
 func PipeTo(t testing.TB, stdin string, args ...string) string {
 	t.Helper()
 	return Command{Args: args, Stdin: stdin}.MustRun(t)

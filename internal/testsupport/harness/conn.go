@@ -33,24 +33,28 @@ func Dial(address string) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conn := NewConn(netConn)
 	conn.renew = true
 	conn.renewDeadline()
 	return conn, nil
 }
 
-// MustDial is Dial for a connection that is closed at the end of the test.
+// MustDial opens a connection with [Dial], and closes it at the end of the test. An error fails the test.
 func MustDial(t testing.TB, address string) *Conn {
 	t.Helper()
+
 	conn, err := Dial(address)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conn.t = t
 	t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
+// renewDeadline allows the next request or response to take Timeout, unless the caller sets the deadlines.
 func (c *Conn) renewDeadline() {
 	if c.renew {
 		c.SetDeadline(time.Now().Add(Timeout))
@@ -63,7 +67,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Line reads one line.
+// Line reads one line, and returns it without its CRLF.
 func (c *Conn) Line() (string, error) {
 	c.renewDeadline()
 	line, err := c.R.ReadString('\n')
@@ -73,7 +77,7 @@ func (c *Conn) Line() (string, error) {
 // Count returns the number of messages in a queue.
 func (c *Conn) Count(queue string) (int, error) {
 	count, err := c.Stat(queue + "_items")
-	return max(count, 0), err
+	return max(count, 0), err // Stat returns -1 for an unknown queue
 }
 
 // Stat returns a number from "stats queues", such as jobs_items, or -1 if there is none.
@@ -81,6 +85,7 @@ func (c *Conn) Stat(name string) (int, error) {
 	if _, err := io.WriteString(c, "stats queues\r\n"); err != nil {
 		return 0, err
 	}
+
 	value := -1
 	for {
 		line, err := c.Line()
@@ -129,6 +134,7 @@ func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
 	if _, err := io.ReadFull(c.R, data); err != nil {
 		return "", 0, false, err
 	}
+
 	body = string(data[:size])
 	end, err := c.Line()
 	if err != nil {
@@ -143,9 +149,11 @@ func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
 // Ask sends a command and returns its one-line response.
 func (c *Conn) Ask(command string) string {
 	c.t.Helper()
+
 	if _, err := io.WriteString(c, command); err != nil {
 		c.t.Fatal(err)
 	}
+
 	got, err := c.Line()
 	if err != nil {
 		c.t.Fatalf("%q: %v", command, err)
@@ -164,13 +172,16 @@ func (c *Conn) Do(command, response string) {
 // Take sends a gets command and stores the receipt in c.Receipt. ok is false if there is no message.
 func (c *Conn) Take(key string) (body string, ok bool) {
 	c.t.Helper()
+
 	if _, err := io.WriteString(c, "gets "+key+"\r\n"); err != nil {
 		c.t.Fatal(err)
 	}
+
 	body, receipt, ok, err := c.Value()
 	if err != nil {
 		c.t.Fatalf("gets %s: %v", key, err)
 	}
+
 	c.Receipt = receipt
 	return body, ok
 }
@@ -186,11 +197,13 @@ func (c *Conn) WantTaken(key, body string) {
 // WantSoon polls until it can take a message, which must have this body.
 func (c *Conn) WantSoon(key, body string) {
 	c.t.Helper()
+
 	var got string
 	Eventually(c.t, "a message in "+key, func() (ok bool) {
 		got, ok = c.Take(key)
 		return ok
 	})
+
 	if got != body {
 		c.t.Fatalf("gets %s: got %q, want %q", key, got, body)
 	}

@@ -23,6 +23,7 @@ import (
 // cost, to keep tests fast.
 func WriteAccounts(t testing.TB, path string, users ...string) {
 	t.Helper()
+
 	var text strings.Builder
 	for i := 0; i < len(users); i += 2 {
 		name := users[i]
@@ -33,6 +34,7 @@ func WriteAccounts(t testing.TB, path string, users ...string) {
 		}
 		fmt.Fprintf(&text, "%s:%s\n", name, hash)
 	}
+
 	if err := os.WriteFile(path, []byte(text.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -48,6 +50,7 @@ type Authority struct {
 // NewAuthority creates a certificate authority and writes its certificate to dir.
 func NewAuthority(t testing.TB, dir, name string) *Authority {
 	t.Helper()
+
 	authority := &Authority{File: filepath.Join(dir, name+".pem")}
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
@@ -57,6 +60,7 @@ func NewAuthority(t testing.TB, dir, name string) *Authority {
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign,
 	}
+
 	authority.key, authority.Cert = authority.sign(t, template, authority.File)
 	return authority
 }
@@ -65,6 +69,7 @@ func NewAuthority(t testing.TB, dir, name string) *Authority {
 // one is self-signed.
 func (a *Authority) sign(t testing.TB, template *x509.Certificate, file string) (*ecdsa.PrivateKey, *x509.Certificate) {
 	t.Helper()
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -76,6 +81,7 @@ func (a *Authority) sign(t testing.TB, template *x509.Certificate, file string) 
 		parent = template
 		signer = key
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, &key.PublicKey, signer)
 	if err != nil {
 		t.Fatal(err)
@@ -95,9 +101,10 @@ func (a *Authority) Issue(t testing.TB, dir, name string, serial int64) (certFil
 	return a.IssueUntil(t, dir, name, serial, time.Now().Add(time.Hour))
 }
 
-// IssueUntil is like Issue, for a certificate that expires at the given time.
+// IssueUntil writes a certificate for localhost that is valid until expiry, and its key. It overwrites existing files.
 func (a *Authority) IssueUntil(t testing.TB, dir, name string, serial int64, expiry time.Time) (certFile, keyFile string) {
 	t.Helper()
+
 	certFile = filepath.Join(dir, name+".pem")
 	keyFile = filepath.Join(dir, name+"-key.pem")
 
@@ -110,16 +117,19 @@ func (a *Authority) IssueUntil(t testing.TB, dir, name string, serial int64, exp
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	key, _ := a.sign(t, template, certFile)
+
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		t.Fatal(err)
 	}
 	writePEM(t, keyFile, "PRIVATE KEY", der)
+
 	return certFile, keyFile
 }
 
 func writePEM(t testing.TB, file, kind string, der []byte) {
 	t.Helper()
+
 	encoded := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 	if err := os.WriteFile(file, encoded, 0o600); err != nil {
 		t.Fatal(err)

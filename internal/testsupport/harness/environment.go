@@ -26,10 +26,12 @@ const (
 func (e Environment) Argv(t testing.TB, program string, args ...string) []string {
 	t.Helper()
 	testmode.Integration(t, program)
+
 	argv := append([]string{program}, args...)
 	if e == Host {
 		return argv
 	}
+
 	enter, err := e.entryPoint()
 	if err != nil {
 		t.Skip(err)
@@ -49,11 +51,13 @@ func (e Environment) Repeats(main Environment) bool {
 	return e != main && main.Installed()
 }
 
+// entryPoint returns the path of the script that runs a program in the environment. It fails if that is not installed.
 func (e Environment) entryPoint() (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
 	}
+
 	script := filepath.Join(cache, "qserver-tests", "env", string(e), "enter")
 	path, err := exec.LookPath(script)
 	if err != nil {

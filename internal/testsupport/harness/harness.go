@@ -26,6 +26,7 @@ var buildDir, aheadDir string
 // Main runs a package's tests and removes the binaries and the client packages that were built for them. Call it from TestMain.
 func Main(m *testing.M) {
 	m.Run()
+
 	os.RemoveAll(buildDir)
 	os.RemoveAll(aheadDir)
 	os.RemoveAll(released.dir)
@@ -49,6 +50,7 @@ func buildInto(dir *string, flags ...string) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	path = filepath.Join(*dir, "qserver")
 	race := fmt.Sprint("-race=", os.Getenv("QSERVER_TEST_RACE") != "")
 	args := append([]string{"build", "-buildvcs=false", race, "-o", path}, flags...)
@@ -63,6 +65,7 @@ func buildInto(dir *string, flags ...string) (path string, err error) {
 // Binary returns the path of the qserver under test.
 func Binary(t testing.TB) string {
 	t.Helper()
+
 	path, err := build()
 	if err != nil {
 		t.Fatal(err)
@@ -74,6 +77,7 @@ func Binary(t testing.TB) string {
 // with Binary, so it costs only a link.
 func BinaryTwoHoursAhead(t testing.TB) string {
 	t.Helper()
+
 	path, err := buildAhead()
 	if err != nil {
 		t.Fatal(err)
@@ -81,7 +85,7 @@ func BinaryTwoHoursAhead(t testing.TB) string {
 	return path
 }
 
-// Eventually polls a condition until it is true.
+// Eventually polls until done returns true. After Timeout, it fails the test with a message that starts with what.
 func Eventually(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	if !poll(done) {
@@ -95,6 +99,7 @@ func poll(done func() bool) bool {
 		minPause = 5 * time.Millisecond
 		maxPause = 200 * time.Millisecond
 	)
+
 	start := time.Now()
 	for !done() {
 		elapsed := time.Since(start)
@@ -126,6 +131,7 @@ func Need(t testing.TB, what, flag, check string, programs ...string) string {
 	if testing.Short() {
 		t.Skipf("it runs %s: run it without -short", what)
 	}
+
 	for _, program := range programs {
 		probe := exec.Command(program, flag, check)
 		key := [3]string{program, flag, check}
@@ -133,6 +139,7 @@ func Need(t testing.TB, what, flag, check string, programs ...string) string {
 			return program
 		}
 	}
+
 	t.Skipf("%s is not installed: scripts/install-test-tools installs it", what)
 	return ""
 }

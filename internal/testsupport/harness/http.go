@@ -12,11 +12,13 @@ import (
 // Fetch gets a path from the HTTP port and returns the body. It fails the test unless the status is 200.
 func (p *Process) Fetch(t testing.TB, path string) []byte {
 	t.Helper()
+
 	response, err := p.HTTPClient().Get(p.URL(path))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(response.Body)
 	if err != nil || response.StatusCode != http.StatusOK {
 		t.Fatalf("%s: %s, %v", path, response.Status, err)
@@ -33,10 +35,12 @@ type QueueState struct {
 // State returns a queue's counts. They are zero if the queue does not exist.
 func (p *Process) State(t testing.TB, queue string) QueueState {
 	t.Helper()
+
 	var list struct{ Queues []QueueState }
 	if err := json.Unmarshal(p.Fetch(t, "/api/v1/queues"), &list); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, q := range list.Queues {
 		if q.Name == queue {
 			return q
@@ -49,11 +53,13 @@ func (p *Process) State(t testing.TB, queue string) QueueState {
 // the decoded response, and fails the test if the request does not succeed.
 func (p *Process) API(t testing.TB, request string, body any) (response map[string]any) {
 	t.Helper()
+
 	method, path, _ := strings.Cut(request, " ")
 	text, err := json.Marshal(body)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	url := p.URL("/api/v1/" + path)
 	req, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(string(text)))
 	if err != nil {
@@ -68,6 +74,7 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
+
 	err = json.NewDecoder(res.Body).Decode(&response)
 	if err != nil || res.StatusCode >= 300 {
 		t.Fatalf("%s %s: %s, %v, %v", request, text, res.Status, response, err)
@@ -88,5 +95,7 @@ func (p *Process) First(t testing.TB, queue, state string) any {
 // WaitDead waits until a queue has exactly count dead letters.
 func (p *Process) WaitDead(t testing.TB, queue string, count int) {
 	t.Helper()
-	Eventually(t, fmt.Sprintf("%d dead messages", count), func() bool { return p.State(t, queue).Dead == count })
+	Eventually(t, fmt.Sprintf("%d dead messages", count), func() bool {
+		return p.State(t, queue).Dead == count
+	})
 }

@@ -25,6 +25,7 @@ var trailingFileName = regexp.MustCompile("`([\\w.]+)`:\n$")
 // colon, as in "Save this as `worker.py`:", that name becomes the block's File.
 func CodeBlocks(t testing.TB, path string) []CodeBlock {
 	t.Helper()
+
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -81,10 +82,11 @@ include page.conf;
 }
 `
 
-// StartNginx runs nginx in front of server with the configuration on a page of the docs, and returns its address. modules
-// are the paths of the nginx modules to load. The only one that the docs need is memc.
+// StartNginx runs nginx in front of server with the configuration on a page of the docs, and returns its address.
+// modules are the paths of the nginx modules to load. The only one that the docs need is memc.
 func StartNginx(t testing.TB, server *Process, page string, modules ...string) string {
 	t.Helper()
+
 	nginx := testmode.NeedProgram(t, "nginx")
 	for _, file := range modules {
 		if _, err := os.Stat(file); err != nil {
@@ -97,6 +99,7 @@ func StartNginx(t testing.TB, server *Process, page string, modules ...string) s
 	for _, module := range modules {
 		load.WriteString("load_module " + module + ";\n")
 	}
+
 	address := FreeAddress(t)
 	dir := t.TempDir()
 	config := load.String() + fmt.Sprintf(nginxConfigFormat, address)
@@ -123,6 +126,7 @@ func StartNginx(t testing.TB, server *Process, page string, modules ...string) s
 			t.Logf("nginx printed\n%s", process.Output())
 		}
 	})
+
 	WaitListening(t, address)
 	return address
 }

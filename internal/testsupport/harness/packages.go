@@ -28,10 +28,12 @@ var packages = map[string]*clientPackage{"php": {}, "python": {}, "ruby": {}, "n
 func Package(t testing.TB, language string) string {
 	t.Helper()
 	testmode.Integration(t, "the build tools of a client package")
+
 	pkg := packages[language]
 	if pkg == nil {
 		t.Fatalf("there is no client package for %q", language)
 	}
+
 	pkg.once.Do(func() { pkg.err = pkg.build(language) })
 	if exit, ok := errors.AsType[*exec.ExitError](pkg.err); ok {
 		if exit.ExitCode() == toolMissing {
@@ -42,9 +44,11 @@ func Package(t testing.TB, language string) string {
 	if pkg.err != nil {
 		t.Fatalf("building the %s package: %v", language, pkg.err)
 	}
+
 	return pkg.file
 }
 
+// build runs scripts/build-packages for one language, and sets p.dir and p.file to where the result is.
 func (p *clientPackage) build(language string) error {
 	goMod, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {

@@ -55,11 +55,13 @@ func FreeAddress(t testing.TB) string {
 func canBind(port int) bool {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
+
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err != nil {
 		return false
 	}
 	defer syscall.Close(fd)
+
 	loopback := &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}
 	return syscall.Bind(fd, loopback) == nil
 }
@@ -73,6 +75,7 @@ func PortOf(address string) string {
 // WaitListening waits until a program listens on the address.
 func WaitListening(t testing.TB, address string) {
 	t.Helper()
+
 	Eventually(t, "a program at "+address, func() bool {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {

@@ -25,6 +25,7 @@ type Postgres struct {
 // StartPostgres creates a database cluster with the programs in the directory bin, and serves it until the end of the test.
 func StartPostgres(t testing.TB, bin string) *Postgres {
 	t.Helper()
+
 	dir, err := os.MkdirTemp("", "qserver-postgres") // t.TempDir is closed to other users
 	if err != nil {
 		t.Fatal(err)
@@ -38,6 +39,7 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 			t.Skip("PostgreSQL refuses to run as root, and there is no user postgres: " +
 				"install it from the system's package, which makes one")
 		}
+
 		uid, uidErr := strconv.Atoi(account.Uid)
 		gid, gidErr := strconv.Atoi(account.Gid)
 		chownErr := os.Chown(dir, uid, gid)
@@ -47,7 +49,8 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 		server.asUser.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
 	}
 
-	initdb := server.command("initdb", "-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
+	initdb := server.command("initdb",
+		"-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
 	if out, err := initdb.CombinedOutput(); err != nil {
 		t.Fatalf("initdb: %v\n%s", err, out)
 	}
@@ -57,6 +60,7 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 	return server
 }
 
+// command prepares one of PostgreSQL's programs to run in the server's directory, as the server's user.
 func (p *Postgres) command(program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(filepath.Join(p.bin, program), args...)
 	cmd.Dir = p.Dir
@@ -67,10 +71,12 @@ func (p *Postgres) command(program string, args ...string) *exec.Cmd {
 // Start starts a stopped server, and waits until it accepts connections.
 func (p *Postgres) Start() {
 	p.t.Helper()
+
 	p.cmd = p.command("postgres", "-D", "data", "-k", p.Dir, "-c", "listen_addresses=")
 	if err := p.cmd.Start(); err != nil {
 		p.t.Fatal(err)
 	}
+
 	Eventually(p.t, "start of PostgreSQL", func() bool {
 		probe := p.command("pg_isready", "-q", "-h", p.Dir)
 		return probe.Run() == nil
@@ -85,7 +91,11 @@ func (p *Postgres) Stop(signal syscall.Signal) {
 
 // PSQL returns a command that runs each statement in its own transaction, and prints the values that they return.
 func (p *Postgres) PSQL(database, statements string) *exec.Cmd {
-	cmd := p.command("psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-h", p.Dir, "-U", "postgres", "-d", database)
+	cmd := p.command("psql",
+		"-X",             // ignore .psqlrc
+		"-q", "-A", "-t", // print only the values
+		"-v", "ON_ERROR_STOP=1",
+		"-h", p.Dir, "-U", "postgres", "-d", database)
 	cmd.Stdin = strings.NewReader(statements)
 	return cmd
 }
@@ -93,6 +103,7 @@ func (p *Postgres) PSQL(database, statements string) *exec.Cmd {
 // Do runs statements that must succeed, and returns their output.
 func (p *Postgres) Do(database, statements string) string {
 	p.t.Helper()
+
 	out, err := p.PSQL(database, statements).CombinedOutput()
 	if err != nil {
 		p.t.Fatalf("%s: %v\n%s", statements, err, out)

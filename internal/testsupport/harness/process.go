@@ -57,9 +57,11 @@ func (p *Process) Exec(cmd *exec.Cmd) error {
 	p.Cmd = cmd
 	p.Pid = cmd.Process.Pid
 	p.Ended = ended
+
 	go func() {
 		defer close(ended)
 		cmd.Wait()
+
 		// A killed process cannot report a race through its exit code.
 		if output := p.Output(); p.T != nil && strings.Contains(output, "WARNING: DATA RACE") {
 			p.T.Errorf("%s has a data race:\n%s", cmd, output)
@@ -76,6 +78,7 @@ func Spawn(t testing.TB, cmd *exec.Cmd) *Process {
 	return process
 }
 
+// spawn starts cmd as the process's next run, and kills it at the end of the test.
 func (p *Process) spawn(cmd *exec.Cmd) {
 	p.T.Helper()
 	if err := p.Exec(cmd); err != nil {
@@ -88,6 +91,7 @@ func (p *Process) spawn(cmd *exec.Cmd) {
 func (p *Process) Write(data []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.Log != nil {
 		p.Log.Write(data)
 	}
@@ -115,6 +119,7 @@ func (p *Process) Line(text string) (line string, ok bool) {
 		}
 		return !running
 	})
+
 	if !ok {
 		return p.Output(), false
 	}
@@ -151,10 +156,11 @@ func (p *Process) Signal(signal syscall.Signal) {
 // Kill sends SIGKILL and waits for the process, and its wrapper, to exit.
 func (p *Process) Kill() {
 	p.Signal(syscall.SIGKILL)
+
 	select {
 	case <-p.Ended:
 	case <-time.After(5 * time.Second):
-		p.Cmd.Process.Kill()
+		p.Cmd.Process.Kill() // a wrapper, such as strace, may outlive the server
 		<-p.Ended
 	}
 }
@@ -169,10 +175,12 @@ func (p *Process) Stop() {
 // WantExit waits until the process exits, which it must do with this code.
 func (p *Process) WantExit(code int) {
 	p.T.Helper()
+
 	exited := poll(func() bool { return !p.Running() })
 	if !exited {
 		p.T.Fatalf("%s does not exit:\n%s", p.Cmd, p.Output())
 	}
+
 	if p.Cmd.ProcessState.ExitCode() != code {
 		p.T.Fatalf("%s: %v, want exit code %d:\n%s", p.Cmd, p.Cmd.ProcessState, code, p.Output())
 	}
@@ -182,6 +190,7 @@ func (p *Process) WantExit(code int) {
 func (p *Process) Suspend() {
 	p.T.Helper()
 	p.Signal(syscall.SIGSTOP)
+
 	Eventually(p.T, "all threads stop", func() bool {
 		stats, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.Pid))
 		for _, path := range stats {

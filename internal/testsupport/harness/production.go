@@ -35,7 +35,7 @@ type Production struct {
 	plainMemcached bool
 }
 
-// StartProduction is [NewProduction] followed by [Production.Start].
+// StartProduction sets up a three-node cluster with [NewProduction], and starts it with the given flags.
 func StartProduction(t testing.TB, serverFlags ...string) *Production {
 	t.Helper()
 	production := NewProduction(t)
@@ -46,6 +46,7 @@ func StartProduction(t testing.TB, serverFlags ...string) *Production {
 // NewProduction runs qserver init with these flags, and installs its bundle for each node. It starts nothing.
 func NewProduction(t testing.TB, initFlags ...string) *Production {
 	t.Helper()
+
 	production := &Production{
 		t:              t,
 		dir:            DataDir(t),
@@ -82,9 +83,11 @@ func (p *Production) runInit(stdin string, args ...string) {
 	}.MustRun(p.t)
 }
 
-// install prepares the node whose cluster address is self.
+// install unpacks the bundle of qserver init for one host, and returns its node, not yet started. self is the node's
+// cluster address.
 func (p *Production) install(host, self string) *Process {
 	p.t.Helper()
+
 	root := filepath.Join(p.dir, host)
 	p.runInit(p.read("bundle"), "-node", host, "-root", root)
 
@@ -110,6 +113,7 @@ func (p *Production) install(host, self string) *Process {
 // through a follower. The nodes are killed at the end of the test.
 func (p *Production) Start(serverFlags ...string) {
 	p.t.Helper()
+
 	for _, node := range p.Nodes {
 		node.Args = append(node.Args, serverFlags...)
 		node.Launch()
@@ -138,18 +142,22 @@ func (p *Production) logIfFailed() {
 	if !p.t.Failed() {
 		return
 	}
+
 	for _, node := range p.Nodes {
 		p.t.Logf("the node at %s printed\n%s", node.HTTP, node.Output())
 	}
 }
 
+// awaitNewestFormat waits until the node reports that its cluster has upgraded to the newest data format.
 func (p *Production) awaitNewestFormat(node *Process) {
 	p.t.Helper()
+
 	Await(p.t, "the newest data format", func() error {
 		var status cluster.Status
 		if err := node.GetJSON(cluster.StatusPath, &status); err != nil {
 			return err
 		}
+
 		if status.Format != queue.NewestFormat {
 			return fmt.Errorf("%s reports %+v", node.HTTP, status)
 		}
@@ -163,7 +171,7 @@ func (p *Production) Leader() *Process {
 	return AwaitLeader(p.t, p.running()...)
 }
 
-// Followers waits like Leader, and returns the other running nodes.
+// Followers waits until the running nodes are healthy, and returns all of them but the leader.
 func (p *Production) Followers() []*Process {
 	p.t.Helper()
 	leader := p.Leader()
@@ -176,6 +184,7 @@ func (p *Production) Follower() *Process {
 	return p.Followers()[0]
 }
 
+// running returns a new slice of the nodes that have started and not exited.
 func (p *Production) running() []*Process {
 	isStopped := func(node *Process) bool { return !node.Running() }
 	return slices.DeleteFunc(slices.Clone(p.Nodes), isStopped)
@@ -191,8 +200,10 @@ func (p *Production) File(name string) string {
 	return filepath.Join(p.dir, "qserver-setup", name)
 }
 
+// read returns the contents of a file in the directory that qserver init wrote.
 func (p *Production) read(name string) string {
 	p.t.Helper()
+
 	text, err := os.ReadFile(p.File(name))
 	if err != nil {
 		p.t.Fatal(err)
@@ -210,6 +221,7 @@ func (p *Production) write(path, text string) {
 // Password returns the password of "operator", "app", "prometheus" or an added user. It is also a bearer token.
 func (p *Production) Password(user string) string {
 	p.t.Helper()
+
 	file := user + ".password"
 	if user == "prometheus" {
 		file = "prometheus.token"
@@ -221,6 +233,7 @@ func (p *Production) Password(user string) string {
 // it. Calls must not overlap.
 func (p *Production) AddUser(user, rights string) string {
 	p.t.Helper()
+
 	token := MustRun(p.t, "passwd", "-token", "-rights", rights, p.File("users"), user)
 	p.write(p.File(user+".password"), token)
 

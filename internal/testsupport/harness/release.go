@@ -28,12 +28,14 @@ var released struct {
 // Only a benchmark gets an optimized binary, because optimizing takes longer than most tests use it.
 func ReleaseBinary(t testing.TB, release string) string {
 	t.Helper()
+
 	keepDir := os.Getenv("QSERVER_TEST_RELEASES")
 	name := "qserver-" + release
 	_, isBenchmark := t.(*testing.B)
 	if isBenchmark {
 		name += "-optimized"
 	}
+
 	kept := filepath.Join(keepDir, name)
 	if _, err := os.Stat(kept); keepDir != "" && err == nil {
 		return kept
@@ -73,11 +75,13 @@ func ReleaseSource(t testing.TB, release string) string {
 	if _, err := output(".", "git", "cat-file", "-e", release+"^{commit}"); err != nil {
 		t.Skipf("release %s can't be built: this checkout has no git history with that commit (%v)", release, err)
 	}
+
 	return releaseFile(t, release, func(dir string) error {
 		root, err := output(".", "git", "rev-parse", "--show-toplevel")
 		if err != nil {
 			return err
 		}
+
 		// git archive would omit the PHP package's tests, which are marked export-ignore. The index is a temporary one.
 		const checkout = `export GIT_INDEX_FILE="$1.index" && git read-tree "$0" && git checkout-index --all --prefix="$1/"`
 		_, err = output(strings.TrimSpace(string(root)), "sh", "-c", checkout, release, dir)
@@ -90,12 +94,14 @@ func releaseFile(t testing.TB, name string, create func(path string) error) stri
 	t.Helper()
 	released.mu.Lock()
 	defer released.mu.Unlock()
+
 	if released.dir == "" {
 		var err error
 		if released.dir, err = os.MkdirTemp("", "qserver-releases"); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	path := filepath.Join(released.dir, name)
 	if _, err := os.Stat(path); err == nil {
 		return path
@@ -108,11 +114,13 @@ func releaseFile(t testing.TB, name string, create func(path string) error) stri
 	return path
 }
 
+// output runs a program in dir and returns its standard output. An error includes its standard error.
 func output(dir, program string, args ...string) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd := exec.Command(program, args...)
 	cmd.Dir = dir
 	cmd.Stderr = &stderr
+
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w: %s", cmd, err, bytes.TrimSpace(stderr.Bytes()))

@@ -21,8 +21,11 @@ func RetryIfStarved(t testing.TB, try func(scale int) *Miss) {
 	retryIfStarved(t, os.Stdout, try)
 }
 
+// retryIfStarved calls try with the scales 1, 3 and 9, for as long as it misses a margin because the machine starved.
+// It reports each retry to out.
 func retryIfStarved(t testing.TB, out io.Writer, try func(scale int) *Miss) {
 	t.Helper()
+
 	const widest = 9
 	for scale := 1; ; scale *= 3 {
 		miss := try(scale)

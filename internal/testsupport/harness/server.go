@@ -18,8 +18,10 @@ const AnyPort = "127.0.0.1:0"
 // StartProgram starts a server with default settings. At the end of the test it must shut down cleanly.
 func StartProgram(t testing.TB, program string, args ...string) *Process {
 	t.Helper()
+
 	server := &Process{T: t, Program: []string{program}, Dir: t.TempDir(), Addr: AnyPort, Args: args}
 	server.Start()
+
 	t.Cleanup(func() {
 		server.Stop()
 		if t.Failed() {
@@ -53,10 +55,12 @@ func StartNode(t testing.TB, args ...string) *Process {
 // DataDir returns a temporary directory that is kept if the test fails.
 func DataDir(t testing.TB) string {
 	t.Helper()
+
 	dir, err := os.MkdirTemp("", "qserver-data")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the data directory is kept: %s", dir)
@@ -75,6 +79,7 @@ func (p *Process) Flags() []string {
 // Launch starts the server without waiting for it. It is killed at the end of the test.
 func (p *Process) Launch() {
 	p.T.Helper()
+
 	args := slices.Concat(p.Program, p.Flags())
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = Environ()
@@ -85,6 +90,8 @@ func (p *Process) Launch() {
 // first, or after Timeout.
 func (p *Process) Ready() bool {
 	_, ready := p.Line("msg=ready")
+
+	// Signals must reach the server, not a wrapper such as strace, even if it never became ready.
 	if pid, err := strconv.Atoi(p.Logged("qserver starts", "pid")); err == nil {
 		p.Pid = pid
 	}
@@ -120,8 +127,10 @@ func (p *Process) HTTPPort() string { return PortOf(p.HTTP) }
 // Stat returns a number from "stats queues", such as jobs_items, or -1 if there is none.
 func (p *Process) Stat(name string) int {
 	p.T.Helper()
+
 	conn := p.Connect(p.T)
 	defer conn.Close()
+
 	value, err := conn.Stat(name)
 	if err != nil {
 		p.T.Fatalf("stats: %v", err)
@@ -144,9 +153,10 @@ func (p *Process) Talk(t testing.TB, commands string) string {
 	return talk(t, p.logIn(conn), commands)
 }
 
-// TalkTo is Talk for any address.
+// TalkTo sends commands on a new connection to any address, and returns all responses. The last command must be quit.
 func TalkTo(t testing.TB, network, address, commands string) string {
 	t.Helper()
+
 	conn, err := net.Dial(network, address)
 	if err != nil {
 		t.Fatal(err)
@@ -154,13 +164,16 @@ func TalkTo(t testing.TB, network, address, commands string) string {
 	return talk(t, conn, commands)
 }
 
+// talk sends commands, and returns all that the server sends until it hangs up. It closes conn.
 func talk(t testing.TB, conn net.Conn, commands string) string {
 	t.Helper()
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(Timeout))
 	if _, err := io.WriteString(conn, commands); err != nil {
 		t.Fatal(err)
 	}
+
 	reply, err := io.ReadAll(conn)
 	if err != nil {
 		t.Fatal(err)
@@ -171,6 +184,7 @@ func talk(t testing.TB, conn net.Conn, commands string) string {
 // EnqueueJob enqueues a job in the queue "jobs".
 func (p *Process) EnqueueJob(t testing.TB, job string) {
 	t.Helper()
+
 	commands := fmt.Sprintf("set jobs 0 0 %d\r\n%s\r\nquit\r\n", len(job), job)
 	if got := p.Talk(t, commands); got != "STORED\r\n" {
 		t.Fatalf("set: got %q", got)

@@ -51,12 +51,14 @@ func WatchStalls(t testing.TB, processes ...*Process) *Stalls {
 			}
 		}
 	})
+
 	return stalls
 }
 
 // Longest returns the longest stall so far.
 func (s *Stalls) Longest() time.Duration {
 	s.sample()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.longest
@@ -67,6 +69,7 @@ func (s *Stalls) Over(margin time.Duration) string {
 	if s.Longest() <= margin {
 		return ""
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -78,31 +81,35 @@ func (s *Stalls) Over(margin time.Duration) string {
 func (s *Stalls) sample() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	isFirstSample := s.sampled.IsZero()
 	now := time.Now()
 	elapsed := now.Sub(s.sampled)
 	if !isFirstSample {
 		s.record("the test process", elapsed-stallInterval)
 	}
+
 	for _, pid := range s.pids {
 		eachThread(strconv.Itoa(pid), func(dir string, waited time.Duration) {
 			if isFirstSample {
-				s.threads[dir] = threadWait{total: waited}
+				s.threads[dir] = threadWait{total: waited} // earlier waits do not count
 			}
 			s.observe(dir, waited, elapsed)
 		})
 	}
+
 	s.sampled = now
 }
 
-// observe takes a thread's total wait for a CPU. A stall lasts while the thread waits for most of each interval, so
-// the short waits of a thread that wakes often do not add up. The caller must hold s.mu.
+// observe extends or ends a thread's stall, given its total wait for a CPU. A stall lasts while the thread waits for
+// most of each interval, so the short waits of a thread that wakes often do not add up. The caller must hold s.mu.
 func (s *Stalls) observe(thread string, total, interval time.Duration) {
 	last := s.threads[thread]
 	next := threadWait{total: total}
 	if waited := total - last.total; waited >= interval/2 {
 		next.stall = last.stall + waited
 	}
+
 	s.threads[thread] = next
 	s.record(thread, next.stall)
 }
@@ -119,11 +126,13 @@ func (s *Stalls) record(victim string, stall time.Duration) {
 func eachThread(pid string, visit func(dir string, waited time.Duration)) {
 	dirs, _ := filepath.Glob("/proc/" + pid + "/task/*")
 	for _, dir := range dirs {
+		// schedstat starts with the nanoseconds that the thread has run, and those that it has waited.
 		var ran, waited time.Duration
 		stat, _ := os.ReadFile(dir + "/schedstat") // the thread may have ended
 		if _, err := fmt.Sscan(string(stat), &ran, &waited); err == nil {
 			visit(dir, waited)
 		}
+
 		children, _ := os.ReadFile(dir + "/children")
 		for child := range strings.FieldsSeq(string(children)) {
 			eachThread(child, visit)

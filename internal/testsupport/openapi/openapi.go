@@ -29,10 +29,12 @@ type Description struct {
 // Read parses a spec in YAML, and fails the test if it cannot.
 func Read(t *testing.T, text []byte) *Description {
 	t.Helper()
+
 	var raw any
 	if err := yaml.Unmarshal(text, &raw); err != nil {
 		t.Fatal(err)
 	}
+
 	asJSON, err := json.Marshal(raw) // the validator needs JSON's number types
 	if err != nil {
 		t.Fatal(err)
@@ -65,11 +67,13 @@ func (d *Description) at(path ...string) (found map[string]any, where string) {
 		if !ok {
 			return nil, ""
 		}
+
 		if ref, ok := next["$ref"].(string); ok {
 			target := strings.Split(strings.TrimPrefix(ref, "#/"), "/")
 			target = append(target, path[i+1:]...)
 			return d.at(target...)
 		}
+
 		found = next
 		where += "/" + pointer.Replace(name)
 	}
@@ -97,6 +101,7 @@ func (d *Description) Path(target string) string {
 // Check fails the test if a response does not match the spec. It also records coverage for Unseen and Unanswered.
 func (d *Description) Check(method, target string, status int, contentType string, body []byte) {
 	d.t.Helper()
+
 	target, _, _ = strings.Cut(target, "?")
 	path := d.Path(target)
 	methodKey := strings.ToLower(method)
@@ -177,7 +182,8 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	}
 }
 
-// markPropertiesSeen is markSeen for the members of a JSON object.
+// markPropertiesSeen records in d.seen which properties of schema occur in a JSON object, at any depth. where is the
+// schema's JSON pointer within the spec.
 func (d *Description) markPropertiesSeen(schema map[string]any, where string, object map[string]any) {
 	properties, _ := schema["properties"].(map[string]any)
 	others, _ := schema["additionalProperties"].(map[string]any)
@@ -185,6 +191,7 @@ func (d *Description) markPropertiesSeen(schema map[string]any, where string, ob
 		if others != nil {
 			d.markSeen(others, where+"/additionalProperties", member)
 		}
+
 		if property, ok := properties[name].(map[string]any); ok {
 			propertyPointer := where + "/properties/" + name
 			d.seen[propertyPointer] = true
@@ -200,6 +207,7 @@ func (d *Description) Unseen() (list []string) {
 	for name, schema := range schemas {
 		list = d.appendUnseen(list, schema.(map[string]any), "/components/schemas/"+name)
 	}
+
 	slices.Sort(list)
 	return list
 }
@@ -219,6 +227,7 @@ func (d *Description) appendUnseen(list []string, schema map[string]any, where s
 		label = strings.TrimPrefix(label, "/components/")
 		list = append(list, label)
 	}
+
 	if items, ok := schema["items"].(map[string]any); ok {
 		list = d.appendUnseen(list, items, where+"/items")
 	}
@@ -241,6 +250,7 @@ func (d *Description) Unanswered() (list []string) {
 			}
 		}
 	}
+
 	slices.Sort(list)
 	return list
 }

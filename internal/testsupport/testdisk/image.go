@@ -19,6 +19,7 @@ type Image map[string][]byte
 // ReadImage reads all files below dir.
 func ReadImage(t testing.TB, dir string) Image {
 	t.Helper()
+
 	image := make(Image)
 	root := os.DirFS(dir)
 	err := fs.WalkDir(root, ".", func(name string, entry fs.DirEntry, err error) error {
@@ -35,12 +36,14 @@ func ReadImage(t testing.TB, dir string) Image {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return image
 }
 
 // Write writes the files to a new temporary directory, and returns its path.
 func (m Image) Write(t testing.TB) string {
 	t.Helper()
+
 	dir := t.TempDir()
 	for name, content := range m {
 		name = filepath.Join(dir, name)
@@ -51,6 +54,7 @@ func (m Image) Write(t testing.TB) string {
 			t.Fatal(err)
 		}
 	}
+
 	return dir
 }
 
@@ -76,6 +80,7 @@ func (m Image) Replace(other Image, prefixes ...string) Image {
 	for _, name := range m.Names(prefixes...) {
 		delete(result, name)
 	}
+
 	for _, name := range other.Names(prefixes...) {
 		result[name] = other[name]
 	}
@@ -129,6 +134,7 @@ func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) 
 			m.withoutFiles(fmt.Sprintf("%s without its last %d", dir, count), last...),
 		)
 	}
+
 	missingLog := m.withoutFiles("no "+dir, dir+"/")
 	olderLog := m.withFilesFrom("older "+dir, older, dir+"/")
 	return append(losses, missingLog, olderLog)
@@ -137,7 +143,10 @@ func (m Image) copiesWithDamagedLog(older Image, dir string, segments []string) 
 // withFilesFrom returns a named copy of m in which the files with these prefixes come from other, or are missing if it
 // is nil.
 func (m Image) withFilesFrom(name string, other Image, prefixes ...string) Loss {
-	return Loss{Name: strings.ReplaceAll(name, "/", ":"), Image: m.Replace(other, prefixes...)}
+	return Loss{
+		Name:  strings.ReplaceAll(name, "/", ":"), // in a subtest's name, a slash would start another level
+		Image: m.Replace(other, prefixes...),
+	}
 }
 
 // withoutFiles returns a named copy of m that lacks the files with these prefixes.

@@ -40,6 +40,7 @@ func Small(t testing.TB, bytes int64) (dir string, resize func(bytes int64)) {
 	if err := mount(0, bytes); err != nil {
 		t.Skipf("SKIP limits: a small file system can't be mounted here (in a container: --cap-add SYS_ADMIN): %v", err)
 	}
+
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, 0); err != nil {
 			t.Error(err)

@@ -22,6 +22,7 @@ func Integration(t testing.TB, needs string) {
 func NeedProgram(t testing.TB, name string) string {
 	t.Helper()
 	Integration(t, name)
+
 	path, err := exec.LookPath(name)
 	if err != nil {
 		path, err = exec.LookPath("/usr/sbin/" + name) // usually only on root's PATH

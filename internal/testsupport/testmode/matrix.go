@@ -8,7 +8,7 @@ import (
 // MatrixVariable is the environment variable that scripts/test matrix sets.
 const MatrixVariable = "QSERVER_TEST_MATRIX"
 
-// Matrix reports whether this run is for the repetitions that CI leaves out.
+// Matrix reports whether this is a run of "scripts/test matrix", which covers the test variants that CI leaves out.
 func Matrix() bool { return os.Getenv(MatrixVariable) != "" }
 
 // Divide assigns a subtest either to CI or to scripts/test matrix, and skips it in the other run. A repetition belongs to

@@ -16,10 +16,12 @@ const seedVariable = "QSERVER_TEST_SEED"
 
 var seed, seedErr = parseSeed(os.Getenv(seedVariable))
 
+// parseSeed parses the value of QSERVER_TEST_SEED. It returns the default seed, 1, for empty text and beside an error.
 func parseSeed(text string) (uint64, error) {
 	if text == "" {
 		return 1, nil
 	}
+
 	number, err := strconv.ParseUint(text, 10, 32) // simulations number their variants in the upper half
 	if err != nil || number == 0 {
 		return 1, fmt.Errorf("%s is %q: set it to a number from 1 to 4294967295, or unset it", seedVariable, text)
@@ -44,6 +46,7 @@ func Seed(tb testing.TB) uint64 {
 		command = MatrixVariable + "=1 " + command
 	}
 	tb.Log("to repeat:", command)
+
 	return seed
 }
 

@@ -21,12 +21,14 @@ func Reduced() bool {
 	if forceReduced.Load() {
 		return true
 	}
+
 	if Race && testing.Verbose() {
 		test := callingTest()
 		if _, alreadyReported := reported.LoadOrStore(test, true); !alreadyReported {
 			fmt.Println("testmode: reduced", test)
 		}
 	}
+
 	return Race || testing.Short()
 }
 

@@ -57,12 +57,14 @@ func (s Shape) Run(t *testing.T, name string, test func(*testing.T)) {
 	active := &run{shape: s}
 	activeRun.Store(active)
 	defer activeRun.Store(nil)
+
 	t.Run(name+"/"+string(s), func(t *testing.T) {
 		t.Cleanup(func() {
 			if active.jobs.Load() == 0 && !t.Skipped() {
 				t.Error("no enqueue has passed through testshape")
 			}
 		})
+
 		testmode.Shrink(t)
 		test(t)
 	})
@@ -90,6 +92,7 @@ var groupNames = sync.OnceValue(func() (names []string) {
 		name := strconv.Itoa(i)
 		byHash[queue.HashGroup(name)] = name
 	}
+
 	for _, hash := range slices.Sorted(maps.Keys(byHash)) {
 		names = append(names, byHash[hash])
 	}
@@ -97,8 +100,8 @@ var groupNames = sync.OnceValue(func() (names []string) {
 })
 
 // Apply adds a message group, a job key or both to an enqueue, so that a test for plain jobs also covers those. [Run]
-// selects the combination, which is called a shape. Apply returns request unchanged outside of Run, if request already has a group
-// or key, or if its mode or priority rules them out.
+// selects the combination, which is called a shape. Apply returns request unchanged outside of Run, if request already
+// has a group or key, or if its mode or priority rules them out.
 func Apply(request storage.PutRequest) storage.PutRequest {
 	active := activeRun.Load()
 	hasShape := request.Group != "" || request.Key != ""
@@ -111,6 +114,7 @@ func Apply(request storage.PutRequest) storage.PutRequest {
 	jobNumber := int(active.jobs.Add(1) - 1)
 	names := groupNames()
 	key := strconv.Itoa(jobNumber)
+
 	switch active.shape {
 	case Keyed:
 		request.Key = key
@@ -134,6 +138,7 @@ func Apply(request storage.PutRequest) storage.PutRequest {
 // next job the group and key that the current variant of the test calls for. It is empty outside of [Run].
 func Options() (options string) {
 	request := Apply(storage.PutRequest{}) // fills in only the group and key options
+
 	if request.Group != "" {
 		options += "/group=" + request.Group
 	}
