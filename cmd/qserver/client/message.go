@@ -52,23 +52,23 @@ type rawMessagePage = struct {
 	Unread   *int64 // the number of bodies that a search could not read; nil if the server omits it
 }
 
-// readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. n is
+// readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. count is
 // their number, and more reports whether it stopped before the end of the list. It warns on stderr if a search may have
 // missed messages because the server could not read their bodies.
-func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
+func readMessages(ctx context.Context, server *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (count int, more bool, err error) {
 	var unreadByPage []*int64 // nil for a page whose server is too old to count unread bodies
 	var useErr error
 	uri := withQuery(queuePath(queue, "messages"), query)
-	for uri != "" && n < limit {
+	for uri != "" && count < limit {
 		// An older server ignores filters that it does not know, so the response is checked against query.
 		var page rawMessagePage
-		if err := getAndCheckFilters(ctx, r, uri, query, &page); err != nil {
-			return n, false, err
+		if err := getAndCheckFilters(ctx, server, uri, query, &page); err != nil {
+			return count, false, err
 		}
 		unreadByPage = append(unreadByPage, page.Unread)
 
-		rows := firstRows(page.Messages, limit-n)
-		n += len(rows)
+		rows := firstRows(page.Messages, limit-count)
+		count += len(rows)
 		uri = remote.NextPage(uri, page.Next)
 		more = uri != "" || len(rows) < len(page.Messages)
 		useErr = use(rows)
@@ -78,7 +78,7 @@ func readMessages(ctx context.Context, r *remote.Server, queue string, query url
 	}
 
 	warnOfUnreadBodies(stderr, query, sumUnreadBodies(unreadByPage))
-	return n, more, useErr
+	return count, more, useErr
 }
 
 // sumUnreadBodies adds up counts of unread bodies, or returns nil if any is unknown.
@@ -103,9 +103,9 @@ func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
 
 // writeMessageTexts decodes messages and prints them as text.
 func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
-	all, err := remote.Decode[apitypes.Message](rows)
-	for i := range all {
-		err = errors.Join(err, writeMessage(w, &all[i]))
+	messages, err := remote.Decode[apitypes.Message](rows)
+	for i := range messages {
+		err = errors.Join(err, writeMessage(w, &messages[i]))
 	}
 	return err
 }
@@ -118,87 +118,87 @@ func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
 //	enqueued    2026-01-02 03:04:05
 //	body        7 bytes
 //	to: ann
-func writeMessage(w io.Writer, m *apitypes.Message) error {
-	var b strings.Builder
-	row := func(name, value string) { fmt.Fprintf(&b, "%-12s%s\n", name, value) }
+func writeMessage(w io.Writer, msg *apitypes.Message) error {
+	var attributes strings.Builder
+	row := func(name, value string) { fmt.Fprintf(&attributes, "%-12s%s\n", name, value) }
 
-	writeIdentityRows(m, row)
-	writeDeliveryRows(m, row)
+	writeIdentityRows(msg, row)
+	writeDeliveryRows(msg, row)
 
-	body, size := describeBody(m)
+	body, size := describeBody(msg)
 	row("body", size)
-	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
+	_, err := fmt.Fprintf(w, "%s%s\n\n", attributes.String(), body)
 	return err
 }
 
 // writeIdentityRows writes a message's ID, state, group, key and job, and the text that a search has found in it.
-func writeIdentityRows(m *apitypes.Message, row func(name, value string)) {
-	row("message", strconv.FormatUint(m.ID, 10))
-	if m.State != "" && m.State != "dead" {
-		row("state", m.State)
+func writeIdentityRows(msg *apitypes.Message, row func(name, value string)) {
+	row("message", strconv.FormatUint(msg.ID, 10))
+	if msg.State != "" && msg.State != "dead" {
+		row("state", msg.State)
 	}
-	if m.Group != "" {
+	if msg.Group != "" {
 		limit := ""
-		if m.GroupLimit != "" {
-			limit = " (limit: " + cli.Printable(m.GroupLimit) + ")"
+		if msg.GroupLimit != "" {
+			limit = " (limit: " + cli.Printable(msg.GroupLimit) + ")"
 		}
-		row("group", cli.Quoted(m.Group)+limit)
+		row("group", cli.Quoted(msg.Group)+limit)
 	}
-	if m.Key != "" {
-		row("key", cli.Quoted(m.Key))
+	if msg.Key != "" {
+		row("key", cli.Quoted(msg.Key))
 	}
-	if m.Job != nil {
-		writeJob(m.Job, row)
+	if msg.Job != nil {
+		writeJob(msg.Job, row)
 	}
-	if m.Match != nil {
-		row("match", matchText(m.Match))
+	if msg.Match != nil {
+		row("match", matchText(msg.Match))
 	}
 }
 
 // writeDeliveryRows writes who holds a message, how it has failed, its times and its trace.
-func writeDeliveryRows(m *apitypes.Message, row func(name, value string)) {
+func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 	timeRow := func(name string, t time.Time) {
 		if !t.IsZero() {
 			row(name, t.Local().Format(time.DateTime))
 		}
 	}
 
-	if h := m.Holder; h != nil {
+	if holder := msg.Holder; holder != nil {
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s",
-			workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
+			workerLabel(holder.Name, holder.User, holder.Address), wording.Duration(holder.HeldMS), leaseText(holder.LeaseMS)))
 	}
-	if m.Error != "" {
-		row("error", indented(m.Error))
+	if msg.Error != "" {
+		row("error", indented(msg.Error))
 	}
-	timeRow("died", m.Died)
-	if m.LastWorker != "" {
-		row("last worker", cli.Printable(m.LastWorker))
+	timeRow("died", msg.Died)
+	if msg.LastWorker != "" {
+		row("last worker", cli.Printable(msg.LastWorker))
 	}
-	timeRow("due", m.Due)
+	timeRow("due", msg.Due)
 
 	failed := "never"
-	if failures := m.Deliveries; failures > 0 { // a delivery in progress is not counted
+	if failures := msg.Deliveries; failures > 0 { // a delivery in progress is not counted
 		failed = fmt.Sprintf("%d %s", failures, cli.Plural(int(failures), "time"))
 	}
 	row("failed", failed)
-	timeRow("enqueued", m.Enqueued)
-	if m.Trace != "" {
-		row("trace", cli.Printable(m.Trace))
+	timeRow("enqueued", msg.Enqueued)
+	if msg.Trace != "" {
+		row("trace", cli.Printable(msg.Trace))
 	}
 }
 
 // describeBody returns the part of a message's body that the server has sent, in printable form, and a text such as
 // "900 bytes, showing the first 240".
-func describeBody(m *apitypes.Message) (body, size string) {
-	size = fmt.Sprintf("%d %s", m.Size, cli.Plural(m.Size, "byte"))
-	shownBytes := len(m.Base64)
-	if m.Body != "" {
-		shownBytes = len(m.Body)
-		body = cli.PrintableLines(m.Body)
+func describeBody(msg *apitypes.Message) (body, size string) {
+	size = fmt.Sprintf("%d %s", msg.Size, cli.Plural(msg.Size, "byte"))
+	shownBytes := len(msg.Base64)
+	if msg.Body != "" {
+		shownBytes = len(msg.Body)
+		body = cli.PrintableLines(msg.Body)
 	} else if shownBytes > 0 {
-		body = strconv.Quote(string(m.Base64))
+		body = strconv.Quote(string(msg.Base64))
 	}
-	if shownBytes < m.Size {
+	if shownBytes < msg.Size {
 		size += fmt.Sprintf(", showing the first %d", shownBytes)
 	}
 	return body, size
@@ -222,8 +222,8 @@ func writeJob(job *apitypes.Job, row func(name, value string)) {
 	if job.ID != "" {
 		row("job-id", cli.Printable(job.ID))
 	}
-	for _, a := range job.Arguments {
-		row("argument", namedText(a.Name, a.Value))
+	for _, argument := range job.Arguments {
+		row("argument", namedText(argument.Name, argument.Value))
 	}
 }
 
@@ -236,9 +236,9 @@ func namedText(name, value string) string {
 }
 
 // matchText returns the text that a search has found, after its field. It returns "" for nil.
-func matchText(m *apitypes.Match) string {
-	if m == nil {
+func matchText(match *apitypes.Match) string {
+	if match == nil {
 		return ""
 	}
-	return namedText(m.Field, m.Text)
+	return namedText(match.Field, match.Text)
 }

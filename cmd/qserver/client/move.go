@@ -33,22 +33,22 @@ reserved messages then get the new limit in place.
 }
 
 func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, c := bulkFlags("move", environ, stdout, stderr)
-	body := bulkRequest{Do: "move"}
-	body.registerFlags(flags)
-	flags.StringVar(&body.State, "state", "ready", "")
-	flags.Func("group-limit", "", groupLimitFlag(&body.GroupLimit))
+	flags, bulk := bulkFlags("move", environ, stdout, stderr)
+	request := bulkRequest{Do: "move"}
+	request.registerFlags(flags)
+	flags.StringVar(&request.State, "state", "ready", "")
+	flags.Func("group-limit", "", groupLimitFlag(&request.GroupLimit))
 	operands, err := cli.Parse(flags, args, "QUEUE", "TO")
 	if err != nil {
 		return err
 	}
 
-	c.queue = operands[0]
-	body.To = operands[1]
-	if body.GroupLimit != nil && body.To == operands[0] && !isSet(flags, "state") {
-		body.State = apitypes.Live
+	bulk.queue = operands[0]
+	request.To = operands[1]
+	if request.GroupLimit != nil && request.To == operands[0] && !isSet(flags, "state") {
+		request.State = apitypes.Live
 	}
-	return c.run(ctx, &body)
+	return bulk.run(ctx, &request)
 }
 
 func purgeCommand() cli.Command {
@@ -75,7 +75,7 @@ With -class, -search or -group, only ready and delayed messages are deleted: run
 }
 
 func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, c := bulkFlags("purge", environ, stdout, stderr)
+	flags, bulk := bulkFlags("purge", environ, stdout, stderr)
 	var selected bulkRequest
 	selected.registerJobFlags(flags)
 	selected.registerIgnoreCaseFlag(flags)
@@ -85,9 +85,9 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		return err
 	}
 
-	c.queue = operands[0]
+	bulk.queue = operands[0]
 	if selected.Filter.Group != nil || selected.hasJobFilter() {
-		return c.purgeSelected(ctx, selected)
+		return bulk.purgeSelected(ctx, selected)
 	}
-	return c.run(ctx, &bulkRequest{Do: "purge"})
+	return bulk.run(ctx, &bulkRequest{Do: "purge"})
 }

@@ -54,25 +54,25 @@ func resumeCommand() cli.Command {
 // pause implements qserver pause, which stops the deliveries, the enqueues or both for a queue or a pattern of queues.
 func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("pause", environ)
-	var body apitypes.PauseRequest
-	flags.StringVar(&body.What, "what", "reserve", "")
-	flags.StringVar(&body.Reason, "reason", "", "")
-	const maxLength = 10 * 365 * 24 * time.Hour
-	var length time.Duration
-	flags.Func("for", "", config.Duration(&length, time.Second, maxLength))
+	var request apitypes.PauseRequest
+	flags.StringVar(&request.What, "what", "reserve", "")
+	flags.StringVar(&request.Reason, "reason", "", "")
+	const maxDuration = 10 * 365 * 24 * time.Hour
+	var duration time.Duration
+	flags.Func("for", "", config.Duration(&duration, time.Second, maxDuration))
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
-	if !slices.Contains([]string{"", "reserve", "enqueue", "both"}, body.What) {
-		return cli.UsageError("pause: -what must be reserve, enqueue or both, not %q", body.What)
+	if !slices.Contains([]string{"", "reserve", "enqueue", "both"}, request.What) {
+		return cli.UsageError("pause: -what must be reserve, enqueue or both, not %q", request.What)
 	}
 
-	body.By = remote.Operator(environ) // the local user and host
-	if length > 0 {
-		body.Until = length.String()
+	request.By = remote.Operator(environ) // the local user and host
+	if duration > 0 {
+		request.Until = duration.String()
 	}
-	return changePause(ctx, server, operands[0], "pause", body, *asJSON, stdout)
+	return changePause(ctx, server, operands[0], "pause", request, *asJSON, stdout)
 }
 
 func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
@@ -85,13 +85,13 @@ func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 }
 
 // changePause pauses or resumes a queue or pattern, and prints its new state. action is "pause" or "resume".
-func changePause(ctx context.Context, r *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer) error {
+func changePause(ctx context.Context, server *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer) error {
 	scope, err := parseScope(queue)
 	if err != nil {
 		return cli.UsageError("%s: %w", action, err)
 	}
 
-	raw, err := requestJSON(ctx, r, http.MethodPost, scopePath(scope, action), body)
+	raw, err := requestJSON(ctx, server, http.MethodPost, scopePath(scope, action), body)
 	if err != nil {
 		return err
 	}
@@ -104,21 +104,21 @@ func changePause(ctx context.Context, r *remote.Server, queue, action string, bo
 
 // writePauseState decodes the response to a pause or resume, and prints the state of the queue or pattern.
 func writePauseState(stdout io.Writer, queue string, raw json.RawMessage) error {
-	var q struct {
+	var response struct {
 		apitypes.Queue
 		Items *int64 `json:"items"` // absent for a pattern
 	}
-	if err := json.Unmarshal(raw, &q); err != nil {
+	if err := json.Unmarshal(raw, &response); err != nil {
 		return err
 	}
 
-	text := cli.Quoted(queue) + " is " + cmp.Or(wording.Pause(q.Paused), "resumed")
+	text := cli.Quoted(queue) + " is " + cmp.Or(wording.Pause(response.Paused), "resumed")
 	switch {
-	case q.Items == nil: // a pattern has no counts
-	case q.EnqueuedTotal == 0: // perhaps the name is wrong
+	case response.Items == nil: // a pattern has no counts
+	case response.EnqueuedTotal == 0: // perhaps the name is wrong
 		text += " (it has never had a message)"
 	default:
-		text += fmt.Sprintf(" (%d ready, %d reserved)", q.Ready, q.Reserved)
+		text += fmt.Sprintf(" (%d ready, %d reserved)", response.Ready, response.Reserved)
 	}
 	_, err := fmt.Fprintln(stdout, text)
 	return err

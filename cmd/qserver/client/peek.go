@@ -57,32 +57,32 @@ type peeker struct {
 // that match the flags.
 func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("peek")
-	p := peeker{server: remote.NewServer(flags, environ), limit: 10, stdout: stdout, stderr: stderr}
-	p.registerFlags(flags)
+	command := peeker{server: remote.NewServer(flags, environ), limit: 10, stdout: stdout, stderr: stderr}
+	command.registerFlags(flags)
 	var key *string
 	flags.Func("key", "", nameFlag(&key))
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
 	}
-	p.queue = operands[0]
-	p.stateGiven = isSet(flags, "state")
+	command.queue = operands[0]
+	command.stateGiven = isSet(flags, "state")
 
 	hasKey := key != nil
 	hasID := len(operands) == 2
-	if err := p.checkSelectors(ctx, hasKey, hasID); err != nil {
+	if err := command.checkSelectors(ctx, hasKey, hasID); err != nil {
 		return err
 	}
 
 	switch {
 	case hasKey:
-		return p.printByKey(ctx, *key)
+		return command.printByKey(ctx, *key)
 	case hasID:
-		return p.printByIDOperand(ctx, operands[1])
-	case p.raw:
-		return p.printFirstMatchingBody(ctx)
+		return command.printByIDOperand(ctx, operands[1])
+	case command.raw:
+		return command.printFirstMatchingBody(ctx)
 	default:
-		return p.printMatches(ctx)
+		return command.printMatches(ctx)
 	}
 }
 
@@ -149,11 +149,11 @@ func (p *peeker) printByID(ctx context.Context, id uint64) error {
 		return json.NewEncoder(p.stdout).Encode(raw)
 	}
 
-	var m apitypes.Message
-	if err := json.Unmarshal(raw, &m); err != nil {
+	var msg apitypes.Message
+	if err := json.Unmarshal(raw, &msg); err != nil {
 		return err
 	}
-	return writeMessage(p.stdout, &m)
+	return writeMessage(p.stdout, &msg)
 }
 
 // printFirstMatchingBody prints the body of the first selected message. It fails if there is none.
@@ -211,14 +211,14 @@ func (p *peeker) noMatchError() error {
 }
 
 // writeFirstBody writes the body of the first message that the query finds, if there is one.
-func writeFirstBody(ctx context.Context, r *remote.Server, queue string, query url.Values, stdout, stderr io.Writer) (found bool, err error) {
-	var first []apitypes.Message
-	_, _, err = readMessages(ctx, r, queue, query, 1, stderr, func(rows []json.RawMessage) (err error) {
-		first, err = remote.Decode[apitypes.Message](rows) // may be empty, because each page searches only part of the queue
+func writeFirstBody(ctx context.Context, server *remote.Server, queue string, query url.Values, stdout, stderr io.Writer) (found bool, err error) {
+	var messages []apitypes.Message
+	_, _, err = readMessages(ctx, server, queue, query, 1, stderr, func(rows []json.RawMessage) (err error) {
+		messages, err = remote.Decode[apitypes.Message](rows) // may be empty, because each page searches only part of the queue
 		return err
 	})
-	if len(first) == 1 {
-		return true, writeBody(ctx, r, queue, first[0].Group, first[0].ID, stdout)
+	if len(messages) == 1 {
+		return true, writeBody(ctx, server, queue, messages[0].Group, messages[0].ID, stdout)
 	}
 	return false, err
 }
@@ -232,13 +232,13 @@ func messagePath(queue, group string, id uint64, part string) string {
 	return withQuery(uri, url.Values{"group": {group}})
 }
 
-func writeBody(ctx context.Context, r *remote.Server, queue, group string, id uint64, stdout io.Writer) error {
-	answer, err := r.Open(ctx, http.MethodGet, messagePath(queue, group, id, "/body"), "", nil)
+func writeBody(ctx context.Context, server *remote.Server, queue, group string, id uint64, stdout io.Writer) error {
+	response, err := server.Open(ctx, http.MethodGet, messagePath(queue, group, id, "/body"), "", nil)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	if err == nil {
 		_, err = stdout.Write(escapeIfTerminal(stdout, body))
 	}

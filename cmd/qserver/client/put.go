@@ -125,9 +125,9 @@ func bodyFromOperand(operand string, stderr io.Writer) []byte {
 }
 
 // putMessage enqueues one message and prints the result.
-func putMessage(ctx context.Context, r *remote.Server, queue string, message newMessage, asJSON bool, stdout io.Writer) error {
+func putMessage(ctx context.Context, server *remote.Server, queue string, message newMessage, asJSON bool, stdout io.Writer) error {
 	var response apitypes.Enqueued
-	err := r.Send(ctx, http.MethodPost, queuePath(queue, "messages"), message, &response)
+	err := server.Send(ctx, http.MethodPost, queuePath(queue, "messages"), message, &response)
 	if err != nil {
 		return err
 	}

@@ -29,11 +29,11 @@ type bodyLimit func() (int64, error)
 
 // newBodyLimit returns a bodyLimit that requests the limit on first use, by enqueuing an empty stream. That request
 // needs the same permission as the message, and reaches the same node.
-func newBodyLimit(ctx context.Context, r *remote.Server, queue string) bodyLimit {
+func newBodyLimit(ctx context.Context, server *remote.Server, queue string) bodyLimit {
 	return sync.OnceValues(func() (int64, error) {
 		ctx, cancel := context.WithTimeout(ctx, remote.ChangeTimeout)
 		defer cancel()
-		response, err := r.Open(ctx, http.MethodPost, queuePath(queue, "messages"), "application/x-ndjson", []byte("\n"))
+		response, err := server.Open(ctx, http.MethodPost, queuePath(queue, "messages"), "application/x-ndjson", []byte("\n"))
 		if err != nil {
 			return 0, err
 		}

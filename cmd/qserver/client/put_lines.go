@@ -115,9 +115,9 @@ func (s *lineSender) resumeAdvice(stream *streamReader) string {
 
 // withGracePeriod returns a context that ends a grace period after ctx does.
 func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stopWatching := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
-	return longer, func() {
+	return graceCtx, func() {
 		stopWatching()
 		cancel()
 	}
@@ -302,7 +302,7 @@ func (s *lineSender) renumber(refused *remote.RefusedError) {
 // mayHaveTakenEffect reports whether a request failed after it may have reached the server, and without a definite
 // refusal.
 func mayHaveTakenEffect(err error) bool {
-	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+	if netErr, ok := errors.AsType[*net.OpError](err); ok && netErr.Op == "dial" {
 		return false
 	}
 	return cli.ExitCode(err) == cli.ExitUnavailable

@@ -36,27 +36,27 @@ type streamReader struct {
 
 // Read waits for input and reads it. The first read after a flush schedules the next flush. Once a signal has canceled
 // ctx, Read counts the bytes so that awaitInput can limit them.
-func (r *streamReader) Read(p []byte) (int, error) {
+func (r *streamReader) Read(buf []byte) (int, error) {
 	if err := r.awaitInput(); err != nil {
 		return 0, err
 	}
-	n, err := r.file.Read(p)
+	count, err := r.file.Read(buf)
 
 	// Keep enough of the first bytes to recognize a UTF-16 byte order mark.
 	const bomSize = 2
 	missing := bomSize - len(r.firstBytes)
-	r.firstBytes += string(p[:min(n, missing)])
+	r.firstBytes += string(buf[:min(count, missing)])
 
 	if r.flushAt.IsZero() {
 		r.flushAt = time.Now().Add(gatherTime)
 	}
 	if r.ctx.Err() != nil {
-		r.bytesAfterCancel += n
+		r.bytesAfterCancel += count
 		if err == io.EOF { // the same signal may have ended the writer, so the input is not known to be complete
 			err = context.Cause(r.ctx)
 		}
 	}
-	return n, err
+	return count, err
 }
 
 // isUTF16 reports whether the input began with a UTF-16 byte order mark.

@@ -77,20 +77,20 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 }
 
 // fetch fills the report with the server's responses about the named queue.
-func (report *queueReport) fetch(ctx context.Context, r *remote.Server, name string) (err error) {
-	if err := r.Send(ctx, http.MethodGet, queuePath(name, ""), nil, &report.Queue); err != nil {
+func (report *queueReport) fetch(ctx context.Context, server *remote.Server, name string) (err error) {
+	if err := server.Send(ctx, http.MethodGet, queuePath(name, ""), nil, &report.Queue); err != nil {
 		return err
 	}
-	if err := r.Send(ctx, http.MethodGet, queuePath(name, "settings"), nil, &report.Settings); err != nil {
+	if err := server.Send(ctx, http.MethodGet, queuePath(name, "settings"), nil, &report.Settings); err != nil {
 		return err
 	}
-	if report.Errors, err = firstPage(ctx, r, queuePath(name, "errors"), url.Values{}, "errors"); err != nil {
+	if report.Errors, err = firstPage(ctx, server, queuePath(name, "errors"), url.Values{}, "errors"); err != nil {
 		return err
 	}
-	if report.Reserved, err = firstPage(ctx, r, queuePath(name, "messages"), url.Values{"state": {"reserved"}}, "messages"); err != nil {
+	if report.Reserved, err = firstPage(ctx, server, queuePath(name, "messages"), url.Values{"state": {"reserved"}}, "messages"); err != nil {
 		return err
 	}
-	report.Groups, err = firstPage(ctx, r, queuePath(name, "groups"), url.Values{}, "groups")
+	report.Groups, err = firstPage(ctx, server, queuePath(name, "groups"), url.Values{}, "groups")
 	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
 		return err
 	}
@@ -98,21 +98,21 @@ func (report *queueReport) fetch(ctx context.Context, r *remote.Server, name str
 }
 
 // firstPage requests the first shownRows rows of a list. name is the response's field that holds the rows.
-func firstPage(ctx context.Context, r *remote.Server, uri string, query url.Values, name string) ([]json.RawMessage, error) {
+func firstPage(ctx context.Context, server *remote.Server, uri string, query url.Values, field string) ([]json.RawMessage, error) {
 	query.Set("limit", strconv.Itoa(shownRows))
 	var page map[string]json.RawMessage
-	if err := r.Send(ctx, http.MethodGet, withQuery(uri, query), nil, &page); err != nil {
+	if err := server.Send(ctx, http.MethodGet, withQuery(uri, query), nil, &page); err != nil {
 		return nil, err
 	}
 	rows := []json.RawMessage{}
-	err := json.Unmarshal(page[name], &rows)
+	err := json.Unmarshal(page[field], &rows)
 	return rows, err
 }
 
 // writeQueue decodes the server's responses about one queue and prints them. A title with the queue's name and any
 // problem comes first, then labeled rows such as "oldest    3h12m", and then tables of its message groups, reserved
 // messages and dead letters' errors.
-func writeQueue(s cli.Screen, name string, report *queueReport) error {
+func writeQueue(screen cli.Screen, name string, report *queueReport) error {
 	var q apitypes.Queue
 	var queueSettings map[string]apitypes.Setting
 	errorGroups, groupsErr := remote.Decode[apitypes.ErrorGroup](report.Errors)
@@ -123,27 +123,27 @@ func writeQueue(s cli.Screen, name string, report *queueReport) error {
 		return err
 	}
 
-	writeQueueSummary(s, name, &q, queueSettings)
-	if err := writeMessageGroups(s, report.Groups); err != nil {
+	writeQueueSummary(screen, name, &q, queueSettings)
+	if err := writeMessageGroups(screen, report.Groups); err != nil {
 		return err
 	}
-	if err := writeReserved(s, reserved); err != nil {
+	if err := writeReserved(screen, reserved); err != nil {
 		return err
 	}
 
-	return writeDeadErrors(s, errorGroups)
+	return writeDeadErrors(screen, errorGroups)
 }
 
 // writeQueueSummary prints a queue's title and its labeled rows.
-func writeQueueSummary(s cli.Screen, name string, q *apitypes.Queue, queueSettings map[string]apitypes.Setting) {
+func writeQueueSummary(screen cli.Screen, name string, q *apitypes.Queue, queueSettings map[string]apitypes.Setting) {
 	row := func(name, format string, args ...any) {
-		fmt.Fprintf(s, "%-10s%s\n", name, fmt.Sprintf(format, args...))
+		fmt.Fprintf(screen, "%-10s%s\n", name, fmt.Sprintf(format, args...))
 	}
 
 	trouble, style := problemLabel(q)
-	title := s.Paint(cli.Bold, cli.Quoted(name))
-	troubleSuffix := strings.TrimRight("  "+s.Paint(style, trouble), " ")
-	fmt.Fprintln(s, title+troubleSuffix)
+	title := screen.Paint(cli.Bold, cli.Quoted(name))
+	troubleSuffix := strings.TrimRight("  "+screen.Paint(style, trouble), " ")
+	fmt.Fprintln(screen, title+troubleSuffix)
 
 	writeQueueProblems(row, q)
 	writeQueueBacklog(row, q)
@@ -165,12 +165,12 @@ func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 		row("problem", "%s", wording.SpinningJob(q.ProblemJob, q.ProblemAttempts))
 		row("", "to %s: %s", cli.Printable(q.ProblemAdvice), cli.Printable(q.ProblemCommand))
 	}
-	if p := q.Paused; p != nil {
+	if paused := q.Paused; paused != nil {
 		until := "it is resumed"
-		if !p.Until.IsZero() {
-			until = p.Until.Local().Format(time.DateTime)
+		if !paused.Until.IsZero() {
+			until = paused.Until.Local().Format(time.DateTime)
 		}
-		row("paused", "since %s, until %s", p.Since.Local().Format(time.DateTime), until)
+		row("paused", "since %s, until %s", paused.Since.Local().Format(time.DateTime), until)
 	}
 }
 
@@ -208,8 +208,8 @@ func writeQueueActivity(row rowWriter, q *apitypes.Queue) {
 func writeNonDefaultSettings(row rowWriter, queueSettings map[string]apitypes.Setting) {
 	var nonDefault []string
 	for _, name := range settings.Names() {
-		if v, ok := queueSettings[name]; ok && v.From != "default" {
-			nonDefault = append(nonDefault, name+"="+settingText(v.Value)+" ("+v.From+")")
+		if setting, ok := queueSettings[name]; ok && setting.From != "default" {
+			nonDefault = append(nonDefault, name+"="+settingText(setting.Value)+" ("+setting.From+")")
 		}
 	}
 	if len(nonDefault) > 0 {
@@ -218,37 +218,37 @@ func writeNonDefaultSettings(row rowWriter, queueSettings map[string]apitypes.Se
 }
 
 // writeDeadErrors prints a table of the errors of a queue's dead letters, if there are any.
-func writeDeadErrors(s cli.Screen, errorGroups []apitypes.ErrorGroup) error {
+func writeDeadErrors(screen cli.Screen, errorGroups []apitypes.ErrorGroup) error {
 	if len(errorGroups) == 0 {
 		return nil
 	}
-	fmt.Fprintln(s)
-	t := cli.NewTable(">dead", ">one of them", "error") // > aligns right
+	fmt.Fprintln(screen)
+	table := cli.NewTable(">dead", ">one of them", "error") // > aligns right
 	var anyClass *string
-	for _, g := range errorGroups {
-		leadingCells := []string{fmt.Sprint(g.Count), fmt.Sprint(g.Sample)}
-		addErrorRows(t, g.Error, g.Breakdown, anyClass, leadingCells...)
+	for _, group := range errorGroups {
+		leadingCells := []string{fmt.Sprint(group.Count), fmt.Sprint(group.Sample)}
+		addErrorRows(table, group.Error, group.Breakdown, anyClass, leadingCells...)
 	}
-	return t.Write(withoutWidthLimit(s))
+	return table.Write(withoutWidthLimit(screen))
 }
 
 // writeReserved prints a table of the reserved messages and their holders, if there are any.
-func writeReserved(s cli.Screen, reserved []apitypes.Message) error {
+func writeReserved(screen cli.Screen, reserved []apitypes.Message) error {
 	if len(reserved) == 0 {
 		return nil
 	}
 
-	fmt.Fprintln(s)
-	t := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
-	for _, m := range reserved {
-		h := m.Holder
-		if h == nil {
-			h = new(apitypes.Holder)
+	fmt.Fprintln(screen)
+	table := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
+	for _, msg := range reserved {
+		holder := msg.Holder
+		if holder == nil {
+			holder = new(apitypes.Holder)
 		}
-		if m.Job != nil {
-			m.Preview = m.Job.Class + " " + jobinfo.Arguments(m.Job)
+		if msg.Job != nil {
+			msg.Preview = msg.Job.Class + " " + jobinfo.Arguments(msg.Job)
 		}
-		t.Row(fmt.Sprint(m.ID), workerLabel(h.Name, h.User, h.Address), wording.Age(h.HeldMS), leaseText(h.LeaseMS), countText(int64(m.Deliveries)), cli.Printable(m.Preview))
+		table.Row(fmt.Sprint(msg.ID), workerLabel(holder.Name, holder.User, holder.Address), wording.Age(holder.HeldMS), leaseText(holder.LeaseMS), countText(int64(msg.Deliveries)), cli.Printable(msg.Preview))
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }

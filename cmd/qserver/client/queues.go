@@ -54,7 +54,7 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	rows, about, err := fetchQueues(ctx, server, queueListQuery(*sort, operands), limit)
+	rows, summary, err := fetchQueues(ctx, server, queueListQuery(*sort, operands), limit)
 	if err != nil {
 		return err
 	}
@@ -70,9 +70,9 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 
 	screen := cli.NewScreen(stdout, environ)
 	if len(operands) == 0 && limit == allRows {
-		return writeQueueOverview(screen, listed, about)
+		return writeQueueOverview(screen, listed, summary)
 	}
-	return writeQueues(screen, listed, about)
+	return writeQueues(screen, listed, summary)
 }
 
 // queueListQuery returns the URL parameters for a sort key and the optional FILTER operand.
@@ -90,16 +90,16 @@ func queueListQuery(sort string, operands []string) url.Values {
 
 // writeQueueOverview is like writeQueues, but hides Celery's control queues unless they are paused or have a problem.
 // It modifies all.
-func writeQueueOverview(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) error {
+func writeQueueOverview(screen cli.Screen, all []apitypes.Queue, summary apitypes.QueueList) error {
 	shown := slices.DeleteFunc(all, isHealthyControlQueue)
-	if err := writeQueues(s, shown, about); err != nil {
+	if err := writeQueues(screen, shown, summary); err != nil {
 		return err
 	}
 
 	if len(shown) == len(all) {
 		return nil
 	}
-	_, err := fmt.Fprintln(s, "to list Celery's control queues, run: qserver queues .pidbox")
+	_, err := fmt.Fprintln(screen, "to list Celery's control queues, run: qserver queues .pidbox")
 	return err
 }
 
@@ -108,24 +108,24 @@ func isHealthyControlQueue(q apitypes.Queue) bool {
 }
 
 // writeQueues writes the table of queues, the number of matching queues, and the paused patterns.
-func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) error {
-	if err := queueTable(all).Write(s); err != nil {
+func writeQueues(screen cli.Screen, listed []apitypes.Queue, summary apitypes.QueueList) error {
+	if err := queueTable(listed).Write(screen); err != nil {
 		return err
 	}
 
-	matching := max(about.Matching, int64(len(all)))
+	matching := max(summary.Matching, int64(len(listed)))
 	text := fmt.Sprintf("%d %s", matching, cli.Plural(int(matching), "queue"))
-	if int64(len(all)) < matching {
-		text = fmt.Sprintf("%d of %s", len(all), text)
+	if int64(len(listed)) < matching {
+		text = fmt.Sprintf("%d of %s", len(listed), text)
 	}
-	if _, err := fmt.Fprintln(s, text); err != nil {
+	if _, err := fmt.Fprintln(screen, text); err != nil {
 		return err
 	}
 
-	for _, p := range about.PausedPatterns {
-		pattern := p.Pattern
-		p.Pattern = "" // or wording.Pause would name it again
-		if _, err := fmt.Fprintf(s, "pattern %s is %s\n", cli.Quoted(pattern), wording.Pause(&p)); err != nil {
+	for _, paused := range summary.PausedPatterns {
+		pattern := paused.Pattern
+		paused.Pattern = "" // or wording.Pause would name it again
+		if _, err := fmt.Fprintf(screen, "pattern %s is %s\n", cli.Quoted(pattern), wording.Pause(&paused)); err != nil {
 			return err
 		}
 	}
@@ -134,7 +134,7 @@ func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) e
 
 // fetchQueues requests up to limit queues that match query, or all for allRows. about holds the number of matching
 // queues and the paused patterns.
-func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, limit int) (rows []json.RawMessage, about apitypes.QueueList, err error) {
+func fetchQueues(ctx context.Context, server *remote.Server, query url.Values, limit int) (rows []json.RawMessage, summary apitypes.QueueList, err error) {
 	if limit == allRows {
 		limit = math.MaxInt
 	}
@@ -142,37 +142,37 @@ func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, limit 
 
 	uri := withQuery("/api/v1/queues", query)
 	for uri != "" && len(rows) < limit {
-		var answer struct {
+		var page struct {
 			Queues []json.RawMessage
 			apitypes.QueueList
 			Next string
 		}
-		if err := r.Send(ctx, http.MethodGet, uri, nil, &answer); err != nil {
-			return nil, about, err
+		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
+			return nil, summary, err
 		}
 
-		rows = append(rows, answer.Queues...)
-		about = answer.QueueList
-		about.Matching = max(about.Matching, int64(len(rows)))
-		uri = remote.NextPage(uri, answer.Next)
+		rows = append(rows, page.Queues...)
+		summary = page.QueueList
+		summary.Matching = max(summary.Matching, int64(len(rows)))
+		uri = remote.NextPage(uri, page.Next)
 	}
-	return firstRows(rows, limit), about, nil
+	return firstRows(rows, limit), summary, nil
 }
 
 // queueTable builds the table of queues. It adds columns for the failure rate and the retries only if a queue has any,
 // so that the usual table stays narrow.
 func queueTable(all []apitypes.Queue) *cli.Table {
 	// The prefix > right-aligns a column, and ~ marks the one to truncate if the terminal is too narrow.
-	head := []string{"~queue", ">ready", ">reserved", ">delayed", ">dead", ">oldest", ">in/s", ">out/s", ">workers"}
+	headers := []string{"~queue", ">ready", ">reserved", ">delayed", ">dead", ">oldest", ">in/s", ">out/s", ">workers"}
 	anyFailures := slices.ContainsFunc(all, func(q apitypes.Queue) bool { return q.FailureRate > 0 || q.Retrying > 0 })
 	if anyFailures {
-		head = append(head, ">failed", ">retries")
+		headers = append(headers, ">failed", ">retries")
 	}
-	head = append(head, "trouble")
-	deadColumn := slices.Index(head, ">dead")
-	troubleColumn := slices.Index(head, "trouble")
+	headers = append(headers, "trouble")
+	deadColumn := slices.Index(headers, ">dead")
+	troubleColumn := slices.Index(headers, "trouble")
 
-	t := cli.NewTable(head...)
+	table := cli.NewTable(headers...)
 	for i := range all {
 		q := &all[i]
 		row := []string{
@@ -192,11 +192,11 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		trouble, style := problemLabel(q)
 		row = append(row, trouble)
 
-		t.Row(row...)
-		t.Style(deadColumn, cli.Yellow)
-		t.Style(troubleColumn, style)
+		table.Row(row...)
+		table.Style(deadColumn, cli.Yellow)
+		table.Style(troubleColumn, style)
 	}
-	return t
+	return table
 }
 
 // writeJSONLines prints one JSON value per line.

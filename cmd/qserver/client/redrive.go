@@ -88,8 +88,8 @@ func redriveAction(request *bulkRequest, remove bool) string {
 }
 
 // stopActions cancels every running bulk action on a queue, and prints how many there were.
-func stopActions(ctx context.Context, r *remote.Server, queue string, asJSON bool, stdout io.Writer) error {
-	rows, err := r.List(ctx, "/api/v1/actions", "actions")
+func stopActions(ctx context.Context, server *remote.Server, queue string, asJSON bool, stdout io.Writer) error {
+	rows, err := server.List(ctx, "/api/v1/actions", "actions")
 	if err != nil {
 		return err
 	}
@@ -99,12 +99,12 @@ func stopActions(ctx context.Context, r *remote.Server, queue string, asJSON boo
 	}
 
 	stopped := 0
-	for _, a := range actions {
-		actionQueue, _ := url.PathUnescape(a.Escaped)
-		if actionQueue != queue || a.Ended {
+	for _, action := range actions {
+		actionQueue, _ := url.PathUnescape(action.Escaped)
+		if actionQueue != queue || action.Ended {
 			continue
 		}
-		if err := r.Send(ctx, http.MethodDelete, "/api/v1/actions/"+a.ID, nil, &a); err != nil {
+		if err := server.Send(ctx, http.MethodDelete, "/api/v1/actions/"+action.ID, nil, &action); err != nil {
 			return err
 		}
 		stopped++

@@ -22,21 +22,21 @@ const serverHelp = `  -admin ADDRESS   HTTP address or URL of the server (QSERVE
 `
 
 // commonFlags returns a flag set with the flags that most commands have: those that select the server, and -json.
-func commonFlags(command string, environ []string) (flags *flag.FlagSet, r *remote.Server, asJSON *bool) {
+func commonFlags(command string, environ []string) (flags *flag.FlagSet, server *remote.Server, asJSON *bool) {
 	flags = cli.NewFlags(command)
 	return flags, remote.NewServer(flags, environ), flags.Bool("json", false, "")
 }
 
 // isSet reports whether the command line has the named flag.
-func isSet(flags *flag.FlagSet, name string) (set bool) {
-	flags.Visit(func(f *flag.Flag) { set = set || f.Name == name })
-	return set
+func isSet(flags *flag.FlagSet, name string) (found bool) {
+	flags.Visit(func(given *flag.Flag) { found = found || given.Name == name })
+	return found
 }
 
 // requestJSON sends a request and returns the response undecoded, so that -json can print all of its fields.
-func requestJSON(ctx context.Context, r *remote.Server, method, uri string, body any) (json.RawMessage, error) {
+func requestJSON(ctx context.Context, server *remote.Server, method, uri string, body any) (json.RawMessage, error) {
 	var response json.RawMessage
-	if err := r.Send(ctx, method, uri, body, &response); err != nil {
+	if err := server.Send(ctx, method, uri, body, &response); err != nil {
 		return nil, err
 	}
 	return response, nil
@@ -47,11 +47,11 @@ var errEnough = errors.New("enough")
 
 // readRows passes the first limit rows of a list to use, page by page, and returns their number. name is the response's
 // field that holds the rows. A limit of 0 passes no rows.
-func readRows(ctx context.Context, r *remote.Server, uri, name string, limit int, use func([]json.RawMessage) error) (n int, err error) {
-	err = r.Pages(ctx, uri, name, func(rows []json.RawMessage) error {
-		rows = rows[:min(len(rows), limit-n)]
-		n += len(rows)
-		if err := use(rows); err != nil || n < limit {
+func readRows(ctx context.Context, server *remote.Server, uri, field string, limit int, use func([]json.RawMessage) error) (count int, err error) {
+	err = server.Pages(ctx, uri, field, func(rows []json.RawMessage) error {
+		rows = rows[:min(len(rows), limit-count)]
+		count += len(rows)
+		if err := use(rows); err != nil || count < limit {
 			return err
 		}
 		return errEnough
@@ -59,12 +59,12 @@ func readRows(ctx context.Context, r *remote.Server, uri, name string, limit int
 	if errors.Is(err, errEnough) {
 		err = nil
 	}
-	return n, err
+	return count, err
 }
 
 // fetchList requests all pages of a list and decodes the rows, which are in the named field of each response.
-func fetchList[T any](ctx context.Context, r *remote.Server, path, field string) ([]T, error) {
-	rows, err := r.List(ctx, withQuery(path, fullPageQuery()), field)
+func fetchList[T any](ctx context.Context, server *remote.Server, path, field string) ([]T, error) {
+	rows, err := server.List(ctx, withQuery(path, fullPageQuery()), field)
 	if err != nil {
 		return nil, err
 	}
@@ -72,8 +72,8 @@ func fetchList[T any](ctx context.Context, r *remote.Server, path, field string)
 }
 
 // printListJSON requests all pages of a list and prints them as one object, with the rows in the named field.
-func printListJSON(ctx context.Context, r *remote.Server, path, field string, stdout io.Writer) error {
-	rows, err := r.List(ctx, withQuery(path, fullPageQuery()), field)
+func printListJSON(ctx context.Context, server *remote.Server, path, field string, stdout io.Writer) error {
+	rows, err := server.List(ctx, withQuery(path, fullPageQuery()), field)
 	if err != nil {
 		return err
 	}
@@ -89,12 +89,12 @@ func fullPageQuery() url.Values {
 	return url.Values{"limit": {strconv.Itoa(maxPageSize)}}
 }
 
-// firstRows returns the first n rows, or all for 0.
-func firstRows[T any](rows []T, n int) []T {
-	if n == 0 {
+// firstRows returns the first limit rows, or all for 0.
+func firstRows[T any](rows []T, limit int) []T {
+	if limit == 0 {
 		return rows
 	}
-	return rows[:min(n, len(rows))]
+	return rows[:min(limit, len(rows))]
 }
 
 // refusedWith reports whether err is a response with this HTTP status.
@@ -104,6 +104,6 @@ func refusedWith(err error, status int) bool {
 }
 
 // tooOldError returns an error that says that the server is too old to do something, such as "count job classes".
-func tooOldError(to string) error {
-	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", to))
+func tooOldError(task string) error {
+	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", task))
 }

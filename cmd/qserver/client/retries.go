@@ -147,12 +147,12 @@ func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {
 	return err
 }
 
-func writeRetries(s cli.Screen, groups []apitypes.RetryGroup, class *string) error {
-	t := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
-	for _, g := range groups {
-		partial := g.Partial || (class != nil && g.ClassesPartial)
-		addErrorRows(t, g.Error, g.Breakdown, class, lowerBoundText(g.Count, partial),
-			fmt.Sprint(g.Attempt), g.NextDue.Local().Format(time.DateTime), sampleText(g.Sample, g.Breakdown, class), cli.Quoted(g.Queue))
+func writeRetries(screen cli.Screen, groups []apitypes.RetryGroup, class *string) error {
+	table := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
+	for _, group := range groups {
+		partial := group.Partial || (class != nil && group.ClassesPartial)
+		addErrorRows(table, group.Error, group.Breakdown, class, lowerBoundText(group.Count, partial),
+			fmt.Sprint(group.Attempt), group.NextDue.Local().Format(time.DateTime), sampleText(group.Sample, group.Breakdown, class), cli.Quoted(group.Queue))
 	}
-	return t.Write(withoutWidthLimit(s))
+	return table.Write(withoutWidthLimit(screen))
 }

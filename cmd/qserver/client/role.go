@@ -112,12 +112,12 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
-	var to string
-	if err := config.Address(&to)(operands[0]); err != nil {
+	var newMaster string
+	if err := config.Address(&newMaster)(operands[0]); err != nil {
 		return cli.UsageError("follow %s: %w", operands[0], err)
 	}
 
-	query := url.Values{"master": {to}, "timeout": {timeout.String()}}
+	query := url.Values{"master": {newMaster}, "timeout": {timeout.String()}}
 	uri := FollowPath + "?" + query.Encode()
 	raw, err := requestJSON(ctx, server, http.MethodPost, uri, nil)
 	if err != nil {
@@ -127,11 +127,11 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return json.NewEncoder(stdout).Encode(raw)
 	}
 
-	var got RoleAnswer
-	if err := json.Unmarshal(raw, &got); err != nil {
+	var result RoleAnswer
+	if err := json.Unmarshal(raw, &result); err != nil {
 		return err
 	}
 
-	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n", server.Admin, got.Path, got.Master, got.LSN)
+	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n", server.Admin, result.Path, result.Master, result.LSN)
 	return err
 }

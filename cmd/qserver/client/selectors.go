@@ -75,8 +75,8 @@ func (b *bulkRequest) hasJobFilter() bool {
 
 // hasPerMessageFilter reports whether b has a selector that a list of error classes cannot apply.
 func (b *bulkRequest) hasPerMessageFilter() bool {
-	f := b.Filter
-	return f.Error != nil || f.Text != "" || f.Group != nil || f.Search != nil || f.IgnoreCase || b.IDs != nil
+	filter := b.Filter
+	return filter.Error != nil || filter.Text != "" || filter.Group != nil || filter.Search != nil || filter.IgnoreCase || b.IDs != nil
 }
 
 // query returns the selectors of b as the URL parameters of a list or count request.
@@ -115,14 +115,14 @@ func (b *bulkRequest) query() url.Values {
 
 var errOlderServer = tooOldError("select by job class or with -search")
 
-// getAndCheckFilters requests a list or count of messages and decodes it into v. It fails if the server has ignored a
+// getAndCheckFilters requests a list or count of messages and decodes it into result. It fails if the server has ignored a
 // class or search filter of query. uri must already contain query.
-func getAndCheckFilters(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
+func getAndCheckFilters(ctx context.Context, server *remote.Server, uri string, query url.Values, result any) error {
 	if query.Has("ignore_case") && !query.Has("search") {
 		return errCaseWithoutSearch
 	}
 	var response json.RawMessage
-	if err := r.Send(ctx, http.MethodGet, uri, nil, &response); err != nil {
+	if err := server.Send(ctx, http.MethodGet, uri, nil, &response); err != nil {
 		return err
 	}
 	var echo apitypes.MessageList
@@ -132,7 +132,7 @@ func getAndCheckFilters(ctx context.Context, r *remote.Server, uri string, query
 	if err := checkApplied(query, echo); err != nil {
 		return err
 	}
-	return json.Unmarshal(response, v)
+	return json.Unmarshal(response, result)
 }
 
 // checkApplied fails unless a response echoes the class, search and ignore_case of query, which an older server ignores.
@@ -148,7 +148,7 @@ func checkApplied(query url.Values, echo apitypes.MessageList) error {
 }
 
 // checkJobSelectors returns an error if an action cannot apply -class and -search.
-func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, queue string) error {
+func (b *bulkRequest) checkJobSelectors(ctx context.Context, server *remote.Server, queue string) error {
 	if !b.hasJobFilter() {
 		return nil
 	}
@@ -166,7 +166,7 @@ func (b *bulkRequest) checkJobSelectors(ctx context.Context, r *remote.Server, q
 
 	uri := withQuery(queuePath(queue, "messages"), query)
 	var unusedResponse struct{}
-	return getAndCheckFilters(ctx, r, uri, query, &unusedResponse)
+	return getAndCheckFilters(ctx, server, uri, query, &unusedResponse)
 }
 
 // errorEndpoints maps a message state to the endpoint that lists its errors.
@@ -176,7 +176,7 @@ var errorEndpoints = map[string]string{"dead": "errors", apitypes.Retrying: "ret
 // "[SendInvoice] Timeout", may have a job class and escapes that the stored error lacks. resolveErrorFilter requests
 // the same listing, finds the row, and sets b.Filter to its error and job class. If an error has exactly the given
 // text, or no row matches, the filter is unchanged.
-func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, queue string) error {
+func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Server, queue string) error {
 	endpoint, hasListing := errorEndpoints[b.State]
 	if b.Filter.Error == nil || !hasListing {
 		return nil
@@ -186,12 +186,12 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, 
 		return nil
 	}
 
-	groups, err := fetchListedErrors(ctx, r, endpoint, queue)
+	groups, err := fetchListedErrors(ctx, server, endpoint, queue)
 	if err != nil {
 		return err
 	}
 
-	isExact := slices.ContainsFunc(groups, func(g apitypes.ErrorGroup) bool { return g.Error == pasted })
+	isExact := slices.ContainsFunc(groups, func(group apitypes.ErrorGroup) bool { return group.Error == pasted })
 	if isExact {
 		return nil
 	}
@@ -204,8 +204,8 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, r *remote.Server, 
 }
 
 // fetchListedErrors returns the errors that endpoint lists for a queue, or none if the user may not see them.
-func fetchListedErrors(ctx context.Context, r *remote.Server, endpoint, queue string) ([]apitypes.ErrorGroup, error) {
-	list, err := fetchErrorGroups(ctx, r, errorQuery{endpoint: endpoint, queues: []string{queue}}, io.Discard)
+func fetchListedErrors(ctx context.Context, server *remote.Server, endpoint, queue string) ([]apitypes.ErrorGroup, error) {
+	list, err := fetchErrorGroups(ctx, server, errorQuery{endpoint: endpoint, queues: []string{queue}}, io.Discard)
 	// A user who may change messages but not list them has no listing to copy from.
 	if refusedWith(err, http.StatusForbidden) {
 		return nil, nil
@@ -231,11 +231,11 @@ func (b *bulkRequest) requireListedClass(class string) error {
 
 // findListedError returns the job class, which may be "", and the error that a listing of groups shows as label.
 func findListedError(groups []apitypes.ErrorGroup, label string) (class, message string, found bool) {
-	for _, g := range groups {
+	for _, group := range groups {
 		// Try each label that a listing can show: with one of the row's job classes, or with none.
-		for _, c := range append(g.Classes, apitypes.ClassCount{Class: g.Class}, apitypes.ClassCount{}) {
-			if errorLabel(c.Class, g.Error) == cli.Selector(label) { // its quotes may be escaped or not
-				return c.Class, g.Error, true
+		for _, candidate := range append(group.Classes, apitypes.ClassCount{Class: group.Class}, apitypes.ClassCount{}) {
+			if errorLabel(candidate.Class, group.Error) == cli.Selector(label) { // its quotes may be escaped or not
+				return candidate.Class, group.Error, true
 			}
 		}
 	}

@@ -111,25 +111,25 @@ func parseSetScope(operand string, args []string) (settings.Scope, error) {
 }
 
 // patchOrGetSettings applies the NAME=VALUE assignments, if any, and returns the settings that are then in effect.
-func patchOrGetSettings(ctx context.Context, r *remote.Server, scope settings.Scope, assignments []string) (json.RawMessage, error) {
+func patchOrGetSettings(ctx context.Context, server *remote.Server, scope settings.Scope, assignments []string) (json.RawMessage, error) {
 	uri := scopePath(scope, "settings")
 	if len(assignments) == 0 {
-		return requestJSON(ctx, r, http.MethodGet, uri, nil)
+		return requestJSON(ctx, server, http.MethodGet, uri, nil)
 	}
 
 	change, err := parseAssignments(assignments)
 	if err != nil {
 		return nil, err
 	}
-	return requestJSON(ctx, r, http.MethodPatch, uri, change)
+	return requestJSON(ctx, server, http.MethodPatch, uri, change)
 }
 
 // parseAssignments parses words of the form NAME=VALUE.
 func parseAssignments(words []string) (map[string]string, error) {
 	values := make(map[string]string)
 	for _, word := range words {
-		name, value, ok := strings.Cut(word, "=")
-		if _, duplicate := values[name]; !ok || duplicate {
+		name, value, hasValue := strings.Cut(word, "=")
+		if _, duplicate := values[name]; !hasValue || duplicate {
 			return nil, cli.UsageError("set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
 		}
 		values[name] = value
@@ -140,22 +140,22 @@ func parseAssignments(words []string) (map[string]string, error) {
 // parseScope parses a queue name or a pattern such as "mail.*". It rejects a * before the end, which would be taken
 // literally rather than as a wildcard.
 func parseScope(text string) (settings.Scope, error) {
-	of := settings.ParseScope(text)
-	if strings.Contains(of.Name, "*") {
-		return of, fmt.Errorf("%s: * is allowed only at the end, where it matches every name with that prefix", cli.Quoted(text))
+	scope := settings.ParseScope(text)
+	if strings.Contains(scope.Name, "*") {
+		return scope, fmt.Errorf("%s: * is allowed only at the end, where it matches every name with that prefix", cli.Quoted(text))
 	}
-	return of, nil
+	return scope, nil
 }
 
 // writeSettings prints the name, effective value and source of each setting.
-func writeSettings(s cli.Screen, all map[string]apitypes.Setting) error {
-	t := cli.NewTable("", "", "")
+func writeSettings(screen cli.Screen, effective map[string]apitypes.Setting) error {
+	table := cli.NewTable("", "", "")
 	for _, name := range settings.Names() {
-		if v, ok := all[name]; ok {
-			t.Row(name, settingText(v.Value), v.From)
+		if setting, ok := effective[name]; ok {
+			table.Row(name, settingText(setting.Value), setting.From)
 		}
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }
 
 // settingText returns a setting's JSON value as it is written on the command line, without quotes.
@@ -168,25 +168,25 @@ func settingText(value json.RawMessage) string {
 }
 
 // listSettings prints a line for each queue or pattern that has settings of its own, as in "mail.*  lease=30s".
-func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
+func listSettings(ctx context.Context, server *remote.Server, asJSON bool, screen cli.Screen) error {
 	if asJSON {
-		return printListJSON(ctx, r, "/api/v1/settings", "settings", s)
+		return printListJSON(ctx, server, "/api/v1/settings", "settings", screen)
 	}
 
-	entries, err := fetchList[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings")
+	entries, err := fetchList[apitypes.OwnSettings](ctx, server, "/api/v1/settings", "settings")
 	if err != nil {
 		return err
 	}
 	if len(entries) == 0 {
-		_, err := fmt.Fprintln(s, "no queue has explicit settings")
+		_, err := fmt.Fprintln(screen, "no queue has explicit settings")
 		return err
 	}
 
-	t := cli.NewTable("", "") // two columns without headings
+	table := cli.NewTable("", "") // two columns without headings
 	for _, entry := range entries {
-		t.Row(queueName(entry.NameEscaped), ownSettingsText(entry))
+		table.Row(queueName(entry.NameEscaped), ownSettingsText(entry))
 	}
-	return t.Write(s)
+	return table.Write(screen)
 }
 
 // ownSettingsText lists an entry's settings as NAME=VALUE, followed by its pause, if any.

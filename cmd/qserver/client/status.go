@@ -37,14 +37,14 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
-	answer, err := fetchStatus(remote.ReportingOutages(ctx), server)
+	report, err := fetchStatus(remote.ReportingOutages(ctx), server)
 	switch {
-	case answer.Status != nil && !*asJSON: // without a leader the queues are unavailable, but the node's status is still shown
-		return writeStatus(cli.NewScreen(stdout, environ), answer, err)
+	case report.Status != nil && !*asJSON: // without a leader the queues are unavailable, but the node's status is still shown
+		return writeStatus(cli.NewScreen(stdout, environ), report, err)
 	case err != nil:
 		return err
 	}
-	return json.NewEncoder(stdout).Encode(answer)
+	return json.NewEncoder(stdout).Encode(report)
 }
 
 // statusReport collects the server's raw responses for qserver status. It is also the output of -json.
@@ -57,45 +57,45 @@ type statusReport struct {
 
 // fetchStatus requests the server's status, its replication state and, unless it is still recovering, all queues. With
 // an error, it also returns the responses that it has received so far.
-func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
-	answer := statusReport{Queues: []json.RawMessage{}}
-	if err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &answer.Status); err != nil {
-		return answer, err
+func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, error) {
+	report := statusReport{Queues: []json.RawMessage{}}
+	if err := server.Send(ctx, http.MethodGet, "/api/v1/status", nil, &report.Status); err != nil {
+		return report, err
 	}
 
 	var state apitypes.Status
-	if err := json.Unmarshal(answer.Status, &state); err != nil {
-		return answer, err
+	if err := json.Unmarshal(report.Status, &state); err != nil {
+		return report, err
 	}
 
-	err := r.Send(ctx, http.MethodGet, replication.StatusPath, nil, &answer.Replication)
+	err := server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &report.Replication)
 	_, refused := errors.AsType[*remote.RefusedError](err)
 	if err != nil && !refused { // not every server has this endpoint
-		return answer, err
+		return report, err
 	}
 
 	if recovering := state.Messages == nil; recovering {
-		return answer, nil
+		return report, nil
 	}
-	rows, about, err := fetchQueues(ctx, r, url.Values{}, allRows)
-	answer.queueSummary = about
-	answer.Queues = append(answer.Queues, rows...)
-	return answer, err
+	rows, summary, err := fetchQueues(ctx, server, url.Values{}, allRows)
+	report.queueSummary = summary
+	report.Queues = append(report.Queues, rows...)
+	return report, err
 }
 
 // writeStatus prints the server's status and its queues. It omits the queues while the server is recovering. If
 // fetchErr is not nil, it omits them too, and returns that error.
-func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
-	var s apitypes.Status
-	if err := json.Unmarshal(report.Status, &s); err != nil {
+func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
+	var status apitypes.Status
+	if err := json.Unmarshal(report.Status, &status); err != nil {
 		return err
 	}
 
-	writeStatusHeadline(w, &s)
-	replicationErr := writeReplication(w, report.Replication)
-	recovering := s.Log == nil || s.Tree == nil || s.Memory == nil
+	writeStatusHeadline(screen, &status)
+	replicationErr := writeReplication(screen, report.Replication)
+	recovering := status.Log == nil || status.Tree == nil || status.Memory == nil
 	if !recovering {
-		writeServerFigures(w, &s)
+		writeServerFigures(screen, &status)
 	}
 
 	// Errors are returned only now, so that the status above is always shown.
@@ -109,40 +109,40 @@ func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 		return nil
 	}
 
-	all, err := remote.Decode[apitypes.Queue](report.Queues)
+	listed, err := remote.Decode[apitypes.Queue](report.Queues)
 	if err != nil {
 		return err
 	}
-	return writeQueues(w, all, report.queueSummary)
+	return writeQueues(screen, listed, report.queueSummary)
 }
 
 // writeStatusHeadline prints the server's version, process ID, uptime and readiness, followed by its warnings.
-func writeStatusHeadline(w io.Writer, s *apitypes.Status) {
+func writeStatusHeadline(w io.Writer, status *apitypes.Status) {
 	state := "ready"
-	if !s.Ready {
-		state = "not ready: " + s.Reason
+	if !status.Ready {
+		state = "not ready: " + status.Reason
 	}
-	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, wording.Duration(s.UptimeMS), state)
-	for _, text := range s.Warnings {
-		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
+	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", status.Version, status.PID, wording.Duration(status.UptimeMS), state)
+	for _, warning := range status.Warnings {
+		fmt.Fprintf(w, "warning      %s\n", cli.Printable(warning))
 	}
 }
 
 // writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.
-func writeServerFigures(w io.Writer, s *apitypes.Status) {
-	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n", s.Path, config.RoundSize(s.Tree.Bytes), config.RoundSize(s.Log.Bytes))
-	if s.FormatHeldBy != "" {
-		fmt.Fprintf(w, "format       %d, held back by %s\n", s.Format, s.FormatHeldBy)
-	} else if s.Format != 0 {
-		fmt.Fprintf(w, "format       %d\n", s.Format)
+func writeServerFigures(w io.Writer, status *apitypes.Status) {
+	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n", status.Path, config.RoundSize(status.Tree.Bytes), config.RoundSize(status.Log.Bytes))
+	if status.FormatHeldBy != "" {
+		fmt.Fprintf(w, "format       %d, held back by %s\n", status.Format, status.FormatHeldBy)
+	} else if status.Format != 0 {
+		fmt.Fprintf(w, "format       %d\n", status.Format)
 	}
-	fmt.Fprintf(w, "records      %d, on disk up to %d, in the tree up to %d\n", s.Log.LSN, s.Log.SyncedLSN, s.Tree.LSN)
-	fmt.Fprintf(w, "memory       %s of %s\n", config.RoundSize(s.Memory.Bytes), config.RoundSize(s.Memory.LimitBytes))
-	if m := s.Messages; m != nil && m.FailedAttemptsTotal+m.HandledFailuresTotal > 0 {
-		fmt.Fprintf(w, "failures     %d failed %s since the start; %d of all %d acks reported a failure\n", m.FailedAttemptsTotal,
-			cli.Plural(int(m.FailedAttemptsTotal), "attempt"), m.HandledFailuresTotal, m.AckedTotal)
+	fmt.Fprintf(w, "records      %d, on disk up to %d, in the tree up to %d\n", status.Log.LSN, status.Log.SyncedLSN, status.Tree.LSN)
+	fmt.Fprintf(w, "memory       %s of %s\n", config.RoundSize(status.Memory.Bytes), config.RoundSize(status.Memory.LimitBytes))
+	if totals := status.Messages; totals != nil && totals.FailedAttemptsTotal+totals.HandledFailuresTotal > 0 {
+		fmt.Fprintf(w, "failures     %d failed %s since the start; %d of all %d acks reported a failure\n", totals.FailedAttemptsTotal,
+			cli.Plural(int(totals.FailedAttemptsTotal), "attempt"), totals.HandledFailuresTotal, totals.AckedTotal)
 	}
-	fmt.Fprintf(w, "connections  %d, %d busy\n\n", s.Connections.Open, s.Connections.Busy)
+	fmt.Fprintf(w, "connections  %d, %d busy\n\n", status.Connections.Open, status.Connections.Busy)
 }
 
 // peer is a master or slave in /api/v1/replication.
@@ -179,19 +179,19 @@ func writeReplication(w io.Writer, response json.RawMessage) error {
 	if response == nil {
 		return nil
 	}
-	var r struct {
+	var peers struct {
 		Master *peer
 		Slaves []peer
 	}
-	decodeErr := json.Unmarshal(response, &r)
-	if r.Master != nil {
-		fmt.Fprintf(w, "master       %s: %v\n", cli.Printable(r.Master.Address), r.Master)
+	decodeErr := json.Unmarshal(response, &peers)
+	if peers.Master != nil {
+		fmt.Fprintf(w, "master       %s: %v\n", cli.Printable(peers.Master.Address), peers.Master)
 	}
-	for _, p := range r.Slaves {
-		serverID := strings.Trim(string(p.SID), `"`) // SID is raw JSON
-		label := serverID + " at " + p.Address
+	for _, slave := range peers.Slaves {
+		serverID := strings.Trim(string(slave.SID), `"`) // SID is raw JSON
+		label := serverID + " at " + slave.Address
 		label = strings.TrimSuffix(label, " at ") // if there is no address
-		fmt.Fprintf(w, "slave        %s: %v\n", cli.Printable(label), p)
+		fmt.Fprintf(w, "slave        %s: %v\n", cli.Printable(label), slave)
 	}
 	return decodeErr
 }

@@ -125,16 +125,16 @@ func isClearlyOffset(at time.Time, local *time.Location, hasDate bool) bool {
 // the two forms that the dashboard shows: a GMT offset, and an abbreviation of now's zone.
 func withNumericZone(text string, now time.Time) string {
 	start := strings.LastIndexByte(text, ' ') + 1
-	lead, word := text[:start], text[start:]
-	if m := gmtOffset.FindStringSubmatch(word); m != nil {
-		sign, hours, colonMinutes := cmp.Or(m[1], "+"), m[2], m[3]
-		return fmt.Sprintf("%s%s%02s%s", lead, sign, hours, colonMinutes)
+	prefix, lastWord := text[:start], text[start:]
+	if match := gmtOffset.FindStringSubmatch(lastWord); match != nil {
+		sign, hours, colonMinutes := cmp.Or(match[1], "+"), match[2], match[3]
+		return fmt.Sprintf("%s%s%02s%s", prefix, sign, hours, colonMinutes)
 	}
 
 	// Look through a whole year, to find the abbreviations of both standard and daylight saving time.
 	for months := range 12 {
-		if at := now.AddDate(0, -months, 0); at.Format("MST") == word {
-			return lead + at.Format("-07:00")
+		if at := now.AddDate(0, -months, 0); at.Format("MST") == lastWord {
+			return prefix + at.Format("-07:00")
 		}
 	}
 	return text
@@ -218,8 +218,8 @@ func parseTimeOfDay(text string, local *time.Location) (clock time.Time, zone *t
 		if clock, err := time.Parse(layout, text); err == nil {
 			return clock, local, nil
 		}
-		for _, offset := range []string{"Z07:00", "Z0700", "Z07"} {
-			if clock, err := time.ParseInLocation(layout+offset, text, time.UTC); err == nil {
+		for _, offsetLayout := range []string{"Z07:00", "Z0700", "Z07"} {
+			if clock, err := time.ParseInLocation(layout+offsetLayout, text, time.UTC); err == nil {
 				return clock, clock.Location(), nil
 			}
 		}

@@ -55,16 +55,16 @@ func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		return err
 	}
 	screen := cli.NewScreen(stdout, environ)
-	a := fetchTop(ctx, server, *sort)
+	report := fetchTop(ctx, server, *sort)
 	switch {
-	case a.err != nil:
-		return a.err
+	case report.err != nil:
+		return report.err
 	case *asJSON:
-		return json.NewEncoder(stdout).Encode(a)
+		return json.NewEncoder(stdout).Encode(report)
 	case screen.Width == 0 || !term.IsTerminal(int(os.Stdin.Fd())):
-		return writeTop(screen, server.Admin, &a)
+		return writeTop(screen, server.Admin, &report)
 	}
-	return runTopDisplay(ctx, server, a, environ, stdout)
+	return runTopDisplay(ctx, server, report, environ, stdout)
 }
 
 // topReport is the result of one refresh: the server's responses or an error, and the requested sort order.
@@ -75,19 +75,19 @@ type topReport struct {
 	err     error
 }
 
-func fetchTop(ctx context.Context, r *remote.Server, sort string) topReport {
+func fetchTop(ctx context.Context, server *remote.Server, sort string) topReport {
 	ctx = remote.ReportingOutages(ctx)
-	a := topReport{sort: sort}
-	a.err = r.Send(ctx, http.MethodGet, "/api/v1/summary", nil, &a.Summary)
-	if a.err == nil {
-		a.Queues, _, a.err = fetchQueues(ctx, r, url.Values{"sort": {sort}}, 100)
+	report := topReport{sort: sort}
+	report.err = server.Send(ctx, http.MethodGet, "/api/v1/summary", nil, &report.Summary)
+	if report.err == nil {
+		report.Queues, _, report.err = fetchQueues(ctx, server, url.Values{"sort": {sort}}, 100)
 	}
-	return a
+	return report
 }
 
 // runTopDisplay runs the interactive display of qserver top until the user quits, a signal arrives or ctx is canceled.
 // It then restores the terminal.
-func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
+func runTopDisplay(ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	stdin := int(os.Stdin.Fd())
 	terminalState, err := term.MakeRaw(stdin)
 	if err != nil {
@@ -97,11 +97,11 @@ func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, env
 	io.WriteString(stdout, "\x1b[?1049h\x1b[?25l") // switch to the alternate screen and hide the cursor
 	defer io.WriteString(stdout, "\x1b[?25h\x1b[?1049l")
 
-	return runTopEventLoop(ctx, r, initial, environ, stdout)
+	return runTopEventLoop(ctx, server, initial, environ, stdout)
 }
 
 // runTopEventLoop redraws the screen after each key, resize and refresh, until it is time to quit.
-func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
+func runTopEventLoop(ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stopSignals, resized := make(chan os.Signal, 1), make(chan os.Signal, 1)
@@ -113,7 +113,7 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 	go readKeys(ctx, os.Stdin, keys)
 
 	refresher := topRefresher{
-		server:    r,
+		server:    server,
 		sort:      initial.sort,
 		displayed: initial,
 		timer:     time.NewTimer(topInterval),
@@ -122,7 +122,7 @@ func runTopEventLoop(ctx context.Context, r *remote.Server, initial topReport, e
 	defer refresher.timer.Stop()
 
 	for {
-		if err := draw(cli.NewScreen(stdout, environ), r.Admin, &refresher.displayed); err != nil {
+		if err := draw(cli.NewScreen(stdout, environ), server.Admin, &refresher.displayed); err != nil {
 			return err
 		}
 		select {
@@ -205,9 +205,9 @@ func readKeys(ctx context.Context, in io.Reader, keys chan<- byte) {
 }
 
 // draw repaints the terminal in place with a single write. It omits the lines that do not fit.
-func draw(s cli.Screen, address string, report *topReport) error {
+func draw(screen cli.Screen, address string, report *topReport) error {
 	var text bytes.Buffer
-	page := s
+	page := screen
 	page.Writer = &text
 	if err := writeTop(page, address, report); err != nil {
 		return err
@@ -215,8 +215,8 @@ func draw(s cli.Screen, address string, report *topReport) error {
 
 	lines := strings.Split(strings.TrimSuffix(text.String(), "\n"), "\n")
 	keyHelp := "q quit  sort by: t trouble  n name  r ready  d dead  a age  i in  o out  w workers"
-	footer := s.Paint(cli.Faint, cli.Shorten(keyHelp, s.Width))
-	bodyHeight := min(len(lines), max(s.Height-1, 1))
+	footer := screen.Paint(cli.Faint, cli.Shorten(keyHelp, screen.Width))
+	bodyHeight := min(len(lines), max(screen.Height-1, 1))
 	lines = append(lines[:bodyHeight], footer)
 
 	const (
@@ -224,15 +224,15 @@ func draw(s cli.Screen, address string, report *topReport) error {
 		eraseRestOfLine = "\x1b[K"
 		eraseBelow      = "\x1b[J"
 	)
-	_, err := io.WriteString(s, cursorHome+strings.Join(lines, eraseRestOfLine+"\r\n")+eraseRestOfLine+eraseBelow)
+	_, err := io.WriteString(screen, cursorHome+strings.Join(lines, eraseRestOfLine+"\r\n")+eraseRestOfLine+eraseBelow)
 	return err
 }
 
 // writeTop prints one screen of qserver top for the server at address: a headline, the current problems, and the table
 // of queues.
-func writeTop(s cli.Screen, address string, report *topReport) error {
-	var sum apitypes.Summary[api.Problem]
-	if err := json.Unmarshal(report.Summary, &sum); err != nil {
+func writeTop(screen cli.Screen, address string, report *topReport) error {
+	var summary apitypes.Summary[api.Problem]
+	if err := json.Unmarshal(report.Summary, &summary); err != nil {
 		return err
 	}
 	queueRows, err := remote.Decode[apitypes.Queue](report.Queues)
@@ -241,63 +241,63 @@ func writeTop(s cli.Screen, address string, report *topReport) error {
 	}
 
 	// Workers that poll are invisible between polls. Add them to both the summary and the rows.
-	addPollingWorkers(&sum, queueRows)
+	addPollingWorkers(&summary, queueRows)
 
-	writeTopLine(s, cli.Bold, topHeadline(address, &sum))
+	writeTopLine(screen, cli.Bold, topHeadline(address, &summary))
 	if report.err != nil {
-		writeTopLine(s, cli.Red, "cannot refresh: "+report.err.Error())
+		writeTopLine(screen, cli.Red, "cannot refresh: "+report.err.Error())
 	}
-	writeTopProblems(s, sum.Problems)
+	writeTopProblems(screen, summary.Problems)
 
-	fmt.Fprintln(s)
-	return queueTable(queueRows).Write(s)
+	fmt.Fprintln(screen)
+	return queueTable(queueRows).Write(screen)
 }
 
 // writeTopProblems prints each problem in the color of its level, or says that there are none.
-func writeTopProblems(s cli.Screen, problems []api.Problem) {
+func writeTopProblems(screen cli.Screen, problems []api.Problem) {
 	const unstyled cli.Style = ""
 	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
 	for i := range problems {
-		p := &problems[i]
-		writeTopLine(s, levelStyles[p.Level], wording.Problem(p))
-		if p.Job != 0 { // one job keeps failing without a delay, so show the command that deals with it
-			writeTopLine(s, unstyled, "  to "+cli.Printable(p.Advice)+":")
-			writeTopLine(s, unstyled, "    "+cli.Printable(p.Command))
+		problem := &problems[i]
+		writeTopLine(screen, levelStyles[problem.Level], wording.Problem(problem))
+		if problem.Job != 0 { // one job keeps failing without a delay, so show the command that deals with it
+			writeTopLine(screen, unstyled, "  to "+cli.Printable(problem.Advice)+":")
+			writeTopLine(screen, unstyled, "    "+cli.Printable(problem.Command))
 		}
 	}
 	if len(problems) == 0 {
-		writeTopLine(s, unstyled, "no problems")
+		writeTopLine(screen, unstyled, "no problems")
 	}
 }
 
 // writeTopLine prints a line of styled text, shortened to the screen's width.
-func writeTopLine(s cli.Screen, style cli.Style, text string) {
-	if s.Width > 0 {
-		text = cli.Shorten(text, s.Width)
+func writeTopLine(screen cli.Screen, style cli.Style, text string) {
+	if screen.Width > 0 {
+		text = cli.Shorten(text, screen.Width)
 	}
-	fmt.Fprintln(s, s.Paint(style, text))
+	fmt.Fprintln(screen, screen.Paint(style, text))
 }
 
 // topHeadline summarizes all queues of the server at address in one line.
-func topHeadline(address string, sum *apitypes.Summary[api.Problem]) string {
+func topHeadline(address string, summary *apitypes.Summary[api.Problem]) string {
 	failed := ""
-	if sum.FailureRate > 0 {
-		failed = "; " + wording.Percent(sum.FailureRate) + " failed"
+	if summary.FailureRate > 0 {
+		failed = "; " + wording.Percent(summary.FailureRate) + " failed"
 	}
 	return fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
-		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, cli.Plural(int(sum.Queues), "queue"), sum.Ready, sum.Reserved,
-		sum.Delayed, sum.Dead, sum.Workers, cli.Plural(sum.Workers, "worker"), sum.InPerS, sum.OutPerS, failed)
+		address, time.UnixMilli(summary.NowMS).Local().Format(time.TimeOnly), summary.Queues, cli.Plural(int(summary.Queues), "queue"), summary.Ready, summary.Reserved,
+		summary.Delayed, summary.Dead, summary.Workers, cli.Plural(summary.Workers, "worker"), summary.InPerS, summary.OutPerS, failed)
 }
 
 // addPollingWorkers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A
 // polling worker whose jobs finish or fail at once is rarely seen holding one. It modifies sum and queues.
-func addPollingWorkers(sum *apitypes.Summary[api.Problem], queues []apitypes.Queue) {
+func addPollingWorkers(summary *apitypes.Summary[api.Problem], queues []apitypes.Queue) {
 	const recentMS = 10_000
 	for i := range queues {
 		q := &queues[i]
-		if q.ConsumersWaiting+q.ConsumersWorking == 0 && sum.NowMS-q.LastTakenMS <= recentMS {
+		if q.ConsumersWaiting+q.ConsumersWorking == 0 && summary.NowMS-q.LastTakenMS <= recentMS {
 			q.ConsumersWaiting = 1
-			sum.Workers = max(sum.Workers, 1)
+			summary.Workers = max(summary.Workers, 1)
 		}
 	}
 }

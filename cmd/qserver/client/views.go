@@ -64,19 +64,19 @@ func leaseText(ms int64) string {
 }
 
 // queuePath returns the URL of a queue's endpoint what, such as "messages", or of the queue itself if what is "".
-func queuePath(name, what string) string { return scopePath(settings.Scope{Name: name}, what) }
+func queuePath(name, endpoint string) string { return scopePath(settings.Scope{Name: name}, endpoint) }
 
 // scopePath is like queuePath, but also accepts a pattern. The result may already have a query, so add parameters with
 // withQuery.
-func scopePath(of settings.Scope, what string) string {
+func scopePath(scope settings.Scope, endpoint string) string {
 	kind := "queues"
-	if of.Prefix {
+	if scope.Prefix {
 		kind = "patterns"
-	} else if of.Name == "." || of.Name == ".." || strings.Contains(of.Name, "/") {
+	} else if scope.Name == "." || scope.Name == ".." || strings.Contains(scope.Name, "/") {
 		// Proxies decode and normalize paths, which would turn the queue "mail/" into "mail".
-		return withQuery(strings.TrimSuffix("/api/v1/queue/"+what, "/"), url.Values{"name": {of.Name}})
+		return withQuery(strings.TrimSuffix("/api/v1/queue/"+endpoint, "/"), url.Values{"name": {scope.Name}})
 	}
-	return strings.TrimSuffix("/api/v1/"+kind+"/"+url.PathEscape(of.String())+"/"+what, "/")
+	return strings.TrimSuffix("/api/v1/"+kind+"/"+url.PathEscape(scope.String())+"/"+endpoint, "/")
 }
 
 // withQuery appends parameters to uri, which may already have some.
@@ -110,9 +110,9 @@ func rateText(perSecond float64) string {
 }
 
 // countText formats a count. It returns "" for 0, so that other counts stand out in a table.
-func countText(n int64) string {
-	if n == 0 {
+func countText(count int64) string {
+	if count == 0 {
 		return ""
 	}
-	return fmt.Sprint(n)
+	return fmt.Sprint(count)
 }
