@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,7 +22,11 @@ import (
 // stops after that many, and says on stderr if there may be more. It modifies query.
 func writeMessages(ctx context.Context, server *remote.Server, queue string, query url.Values, limit int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	if limit > 0 {
-		query.Set("limit", strconv.Itoa(min(limit, maxPageSize)))
+		pageSize := min(limit, maxPageSize)
+		query.Set("limit", strconv.Itoa(pageSize))
+	}
+	if limit == allRows {
+		limit = math.MaxInt
 	}
 
 	writePage := func(rows []json.RawMessage) error {
@@ -32,8 +35,7 @@ func writeMessages(ctx context.Context, server *remote.Server, queue string, que
 		}
 		return writeMessageTexts(stdout, rows)
 	}
-	maxMessages := cmp.Or(limit, math.MaxInt)
-	written, more, err := readMessages(ctx, server, queue, query, maxMessages, stderr, writePage)
+	written, more, err := readMessages(ctx, server, queue, query, limit, stderr, writePage)
 	if err != nil {
 		return written, err
 	}
@@ -97,7 +99,8 @@ func sumUnreadBodies(counts []*int64) *int64 {
 func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
 	mayHaveUnread := unread == nil || *unread > 0
 	if query.Has("search") && mayHaveUnread {
-		fmt.Fprintln(stderr, unreadText(unread, query.Get("state")))
+		warning := unreadText(unread, query.Get("state"))
+		fmt.Fprintln(stderr, warning)
 	}
 }
 
@@ -105,7 +108,8 @@ func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
 func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
 	messages, err := remote.Decode[apitypes.Message](rows)
 	for i := range messages {
-		err = errors.Join(err, writeMessage(w, &messages[i]))
+		writeErr := writeMessage(w, &messages[i])
+		err = errors.Join(err, writeErr)
 	}
 	return err
 }
@@ -164,8 +168,9 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 	}
 
 	if holder := msg.Holder; holder != nil {
-		row("held by", fmt.Sprintf("%s for %v, lease left: %s",
-			workerLabel(holder.Name, holder.User, holder.Address), wording.Duration(holder.HeldMS), leaseText(holder.LeaseMS)))
+		worker := workerLabel(holder.Name, holder.User, holder.Address)
+		heldFor := wording.Duration(holder.HeldMS)
+		row("held by", fmt.Sprintf("%s for %v, lease left: %s", worker, heldFor, leaseText(holder.LeaseMS)))
 	}
 	if msg.Error != "" {
 		row("error", indented(msg.Error))
@@ -190,14 +195,17 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 // describeBody returns the part of a message's body that the server has sent, in printable form, and a text such as
 // "900 bytes, showing the first 240".
 func describeBody(msg *apitypes.Message) (body, size string) {
-	size = fmt.Sprintf("%d %s", msg.Size, cli.Plural(msg.Size, "byte"))
-	shownBytes := len(msg.Base64)
+	// The server sends text in Body and binary data in Base64, which encoding/json has already decoded.
+	shownBytes := 0
 	if msg.Body != "" {
 		shownBytes = len(msg.Body)
 		body = cli.PrintableLines(msg.Body)
-	} else if shownBytes > 0 {
+	} else if len(msg.Base64) > 0 {
+		shownBytes = len(msg.Base64)
 		body = strconv.Quote(string(msg.Base64))
 	}
+
+	size = fmt.Sprintf("%d %s", msg.Size, cli.Plural(msg.Size, "byte"))
 	if shownBytes < msg.Size {
 		size += fmt.Sprintf(", showing the first %d", shownBytes)
 	}

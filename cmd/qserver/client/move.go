@@ -45,8 +45,10 @@ func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 
 	bulk.queue = operands[0]
 	request.To = operands[1]
-	if request.GroupLimit != nil && request.To == operands[0] && !isSet(flags, "state") {
-		request.State = apitypes.Live
+
+	setsLimitInPlace := request.GroupLimit != nil && request.To == bulk.queue
+	if setsLimitInPlace && !isSet(flags, "state") {
+		request.State = apitypes.Live // ready, delayed and reserved
 	}
 	return bulk.run(ctx, &request)
 }

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -112,7 +111,12 @@ func writePauseState(stdout io.Writer, queue string, raw json.RawMessage) error 
 		return err
 	}
 
-	text := cli.Quoted(queue) + " is " + cmp.Or(wording.Pause(response.Paused), "resumed")
+	state := "resumed"
+	if pauseText := wording.Pause(response.Paused); pauseText != "" {
+		state = pauseText
+	}
+
+	text := cli.Quoted(queue) + " is " + state
 	switch {
 	case response.Items == nil: // a pattern has no counts
 	case response.EnqueuedTotal == 0: // perhaps the name is wrong

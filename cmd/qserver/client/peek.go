@@ -88,7 +88,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 
 // checkSelectors returns an error if the selectors conflict, or if the server cannot apply -group.
 func (p *peeker) checkSelectors(ctx context.Context, hasKey, hasID bool) error {
-	if p.selected.hasJobFilter() && (hasKey || hasID) {
+	selectsOneMessage := hasKey || hasID
+	if selectsOneMessage && p.selected.hasJobFilter() {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
 
@@ -141,7 +142,8 @@ func (p *peeker) printByID(ctx context.Context, id uint64) error {
 		return writeBody(ctx, p.server, p.queue, group, id, p.stdout)
 	}
 
-	raw, err := requestJSON(ctx, p.server, http.MethodGet, messagePath(p.queue, group, id, ""), nil)
+	uri := messagePath(p.queue, group, id, "")
+	raw, err := requestJSON(ctx, p.server, http.MethodGet, uri, nil)
 	if err != nil {
 		return err
 	}
@@ -161,8 +163,12 @@ func (p *peeker) printFirstMatchingBody(ctx context.Context) error {
 	query := p.selected.query()
 	for _, state := range p.states() {
 		query.Set("state", state)
-		if found, err := writeFirstBody(ctx, p.server, p.queue, query, p.stdout, p.stderr); err != nil || found {
+		found, err := writeFirstBody(ctx, p.server, p.queue, query, p.stdout, p.stderr)
+		if err != nil {
 			return err
+		}
+		if found {
+			return nil
 		}
 	}
 
@@ -187,7 +193,8 @@ func (p *peeker) printMatches(ctx context.Context) error {
 	// its preview.
 	selectsLikePurge := p.selected.hasJobFilter() || p.selected.Filter.Group != nil
 	if selectsLikePurge && !p.stateGiven {
-		fmt.Fprintln(p.stderr, "only ready messages are listed; add -state all for the others, or preview a purge with qserver purge -dry-run")
+		fmt.Fprintln(p.stderr, "only ready messages are listed; "+
+			"add -state all for the others, or preview a purge with qserver purge -dry-run")
 	}
 	if written > 0 {
 		return nil
@@ -207,20 +214,27 @@ func (p *peeker) states() []string {
 }
 
 func (p *peeker) noMatchError() error {
-	return fmt.Errorf("%s has no matching message that is %s", cli.Quoted(p.queue), strings.Join(p.states(), " or "))
+	states := strings.Join(p.states(), " or ")
+	return fmt.Errorf("%s has no matching message that is %s", cli.Quoted(p.queue), states)
 }
 
 // writeFirstBody writes the body of the first message that the query finds, if there is one.
 func writeFirstBody(ctx context.Context, server *remote.Server, queue string, query url.Values, stdout, stderr io.Writer) (found bool, err error) {
 	var messages []apitypes.Message
-	_, _, err = readMessages(ctx, server, queue, query, 1, stderr, func(rows []json.RawMessage) (err error) {
-		messages, err = remote.Decode[apitypes.Message](rows) // may be empty, because each page searches only part of the queue
+	decodePage := func(rows []json.RawMessage) (err error) {
+		// A page may be empty, because each one searches only part of the queue.
+		messages, err = remote.Decode[apitypes.Message](rows)
 		return err
-	})
-	if len(messages) == 1 {
-		return true, writeBody(ctx, server, queue, messages[0].Group, messages[0].ID, stdout)
 	}
-	return false, err
+
+	const limit = 1
+	_, _, err = readMessages(ctx, server, queue, query, limit, stderr, decodePage)
+	if len(messages) != limit {
+		return false, err
+	}
+
+	first := &messages[0]
+	return true, writeBody(ctx, server, queue, first.Group, first.ID, stdout)
 }
 
 // messagePath returns the URL of a message, followed by part, such as "/body". group is "" if it is not known.
@@ -233,14 +247,17 @@ func messagePath(queue, group string, id uint64, part string) string {
 }
 
 func writeBody(ctx context.Context, server *remote.Server, queue, group string, id uint64, stdout io.Writer) error {
-	response, err := server.Open(ctx, http.MethodGet, messagePath(queue, group, id, "/body"), "", nil)
+	uri := messagePath(queue, group, id, "/body")
+	response, err := server.Open(ctx, http.MethodGet, uri, "", nil)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
-	if err == nil {
-		_, err = stdout.Write(escapeIfTerminal(stdout, body))
+	if err != nil {
+		return err
 	}
+
+	_, err = stdout.Write(escapeIfTerminal(stdout, body))
 	return err
 }

@@ -144,8 +144,10 @@ func putMessage(ctx context.Context, server *remote.Server, queue string, messag
 // describeOutcome describes the server's response to the message.
 func (m *newMessage) describeOutcome(queue string, response apitypes.Enqueued) string {
 	name := cli.Quoted(queue)
+	enqueued := len(response.IDs) == 1 && response.IDs[0] != 0
+
 	switch {
-	case len(response.IDs) == 1 && response.IDs[0] != 0:
+	case enqueued:
 		return fmt.Sprintf("message %d enqueued in %s", response.IDs[0], name)
 	case !m.Unique:
 		return name + " already received a message with this -dedup ID: nothing was enqueued"

@@ -33,15 +33,20 @@ func newBodyLimit(ctx context.Context, server *remote.Server, queue string) body
 	return sync.OnceValues(func() (int64, error) {
 		ctx, cancel := context.WithTimeout(ctx, remote.ChangeTimeout)
 		defer cancel()
-		response, err := server.Open(ctx, http.MethodPost, queuePath(queue, "messages"), "application/x-ndjson", []byte("\n"))
+
+		uri := queuePath(queue, "messages")
+		response, err := server.Open(ctx, http.MethodPost, uri, "application/x-ndjson", []byte("\n"))
 		if err != nil {
 			return 0, err
 		}
 		defer response.Body.Close()
-		if limit, err := strconv.ParseInt(response.Header.Get(apitypes.MaxItemSizeHeader), 10, 64); err == nil {
-			return limit, nil
+
+		header := response.Header.Get(apitypes.MaxItemSizeHeader)
+		limit, err := strconv.ParseInt(header, 10, 64)
+		if err != nil {
+			return largestBody, nil // an older server does not send the header
 		}
-		return largestBody, nil // an older server
+		return limit, nil
 	})
 }
 
@@ -111,7 +116,8 @@ func checkLineSize(lineNumber int, pieces [][]byte, size int64, limit bodyLimit)
 
 // lineTooLongError returns the error for a line that exceeds maxSize. pieces holds the start of that line.
 func lineTooLongError(lineNumber int, pieces [][]byte, maxSize int64) error {
-	err := inputError(fmt.Sprintf("line %d of standard input", lineNumber), textfile.TooLargeError{Limit: maxSize})
+	inputName := fmt.Sprintf("line %d of standard input", lineNumber)
+	err := inputError(inputName, textfile.TooLargeError{Limit: maxSize})
 	if lineNumber == 1 && arrayStart.Match(pieces[0]) {
 		return fmt.Errorf("%w; %s", err, arrayAdvice)
 	}
@@ -126,7 +132,8 @@ const arrayAdvice = "the input looks like a JSON array, but -lines expects NDJSO
 // opensJSON reports whether a trimmed line starts a JSON value that continues on the next line.
 func opensJSON(line []byte) bool {
 	if bytes.HasPrefix(line, []byte(`{"`)) {
-		return bytes.ContainsAny(line[len(line)-1:], ",{[")
+		lastByte := line[len(line)-1:]
+		return bytes.ContainsAny(lastByte, ",{[")
 	}
 	return string(line) == "{" || string(line) == "["
 }
@@ -140,11 +147,13 @@ func isCutUTF16(line []byte) bool {
 
 // inputError names the input that caused err, which may be nil.
 func inputError(name string, err error) error {
-	if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("message too large: %s is %w (the server's -max-item-size)", name, err))
+	if err == nil {
+		return nil
 	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
+
+	if _, tooLarge := errors.AsType[textfile.TooLargeError](err); tooLarge {
+		err = fmt.Errorf("message too large: %s is %w (the server's -max-item-size)", name, err)
+		return cli.WithCode(cli.ExitNotDone, err)
 	}
-	return nil
+	return fmt.Errorf("%s: %w", name, err)
 }

@@ -3,7 +3,6 @@ package client
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -77,12 +76,16 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(sendCtx) }}
 	readErr := s.readLines(ctx, sendCtx, stream)
 	sendErr := s.flush(sendCtx)
-
-	if s.blankLines > 0 && !s.raw && sendErr == nil {
-		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blankLines, cli.Plural(s.blankLines, "line"))
+	if sendErr != nil {
+		return s.reportOutcome(stream, sendErr)
 	}
 
-	return s.reportOutcome(stream, cmp.Or(sendErr, readErr))
+	if s.blankLines > 0 && !s.raw {
+		fmt.Fprintf(s.stderr,
+			"qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n",
+			s.blankLines, cli.Plural(s.blankLines, "line"))
+	}
+	return s.reportOutcome(stream, readErr)
 }
 
 // newHTTPClient returns a client for the server that the flags and environment select. It reads the credential files.
@@ -90,13 +93,15 @@ func newHTTPClient(server *remote.Server) (replication.Client, error) { return s
 
 // reportOutcome prints how many lines were enqueued or, if the run ended with err, adds to err where to resume.
 func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
-	summary := fmt.Sprintf("%d %s enqueued in %s", s.linesStored, cli.Plural(s.linesStored, "message"), cli.Quoted(s.queue))
-	if errors.Is(err, cli.ErrInterrupted) {
+	noun := cli.Plural(s.linesStored, "message")
+	summary := fmt.Sprintf("%d %s enqueued in %s", s.linesStored, noun, cli.Quoted(s.queue))
+
+	switch {
+	case errors.Is(err, cli.ErrInterrupted):
 		err = fmt.Errorf("%w: %s", cli.ErrInterrupted, summary)
-	}
-	if err == nil && !s.asJSON {
-		_, err = fmt.Fprintln(s.stdout, summary)
-		err = wrapPrintError(summary, err)
+	case err == nil && !s.asJSON: // with -json, flush has printed the result of each batch
+		_, printErr := fmt.Fprintln(s.stdout, summary)
+		err = wrapPrintError(summary, printErr)
 	}
 	if err != nil && s.linesStored > 0 {
 		return fmt.Errorf("%w; to resume at line %d: %s", err, s.linesStored+1, s.resumeAdvice(stream))
@@ -106,17 +111,21 @@ func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
 
 // resumeAdvice says how to enqueue the lines of stream that have not been stored.
 func (s *lineSender) resumeAdvice(stream *streamReader) string {
+	nextLine := s.linesStored + 1
 	if stream.isUTF16() && !s.raw { // tail would drop the byte order mark, and could cut a character in half
-		return fmt.Sprintf("%s | tail -n +%d | qserver put -lines …", convertUTF16, s.linesStored+1)
+		return fmt.Sprintf("%s | tail -n +%d | qserver put -lines …", convertUTF16, nextLine)
 	}
+
 	return fmt.Sprintf("tail -n +%d FILE | qserver put -lines …; "+
-		"if the input already came from tail -n +N, repeat that command with %d added to N instead", s.linesStored+1, s.linesStored)
+		"if the input already came from tail -n +N, repeat that command with %d added to N instead",
+		nextLine, s.linesStored)
 }
 
 // withGracePeriod returns a context that ends a grace period after ctx does.
 func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stopWatching := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
+	startGracePeriod := func() { time.AfterFunc(grace, cancel) }
+	stopWatching := context.AfterFunc(ctx, startGracePeriod)
 	return graceCtx, func() {
 		stopWatching()
 		cancel()
@@ -130,7 +139,9 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 	if !s.raw {
 		input = textfile.NewReader(input)
 	}
-	lines := bufio.NewReaderSize(input, 64<<10)
+
+	const bufferSize = 64 << 10
+	lines := bufio.NewReaderSize(input, bufferSize)
 	limit := newBodyLimit(sendCtx, s.server, s.queue)
 
 	for {
@@ -231,17 +242,21 @@ func (s *lineSender) checkFormat(line []byte) error {
 		return nil
 	}
 
-	var advice string
 	line = bytes.TrimSpace(line)
+	lineNumber := s.linesRead + 1
+
+	var advice string
 	switch {
-	case s.linesRead == 0 && string(line) == "[":
+	case lineNumber == 1 && string(line) == "[":
 		return errArrayLines
-	case s.linesRead == 0 && arrayStart.Match(line):
+	case lineNumber == 1 && arrayStart.Match(line):
 		advice = arrayAdvice
 	case opensJSON(line):
-		advice = fmt.Sprintf("line %d looks like a fragment of JSON; print each value on one line, as jq -c does", s.linesRead+1)
+		advice = fmt.Sprintf("line %d looks like a fragment of JSON; print each value on one line, as jq -c does",
+			lineNumber)
 	case isCutUTF16(line):
-		advice = fmt.Sprintf("line %d looks like UTF-16 without a byte order mark; convert the whole file first: %s", s.linesRead+1, convertUTF16)
+		advice = fmt.Sprintf("line %d looks like UTF-16 without a byte order mark; convert the whole file first: %s",
+			lineNumber, convertUTF16)
 	default:
 		return nil
 	}
@@ -253,8 +268,11 @@ func (s *lineSender) checkFormat(line []byte) error {
 
 // flush sends the batch. After a failure, it always returns that error.
 func (s *lineSender) flush(ctx context.Context) error {
-	if s.sendErr != nil || s.batch.Len() == 0 {
+	if s.sendErr != nil {
 		return s.sendErr
+	}
+	if s.batch.Len() == 0 {
+		return nil
 	}
 	enqueued, err := s.post(ctx)
 	s.batch = bytes.Buffer{} // not Reset: net/http may still be reading a request that was refused early
@@ -263,7 +281,8 @@ func (s *lineSender) flush(ctx context.Context) error {
 		err = fmt.Errorf("%w; lines %d to %d may or may not have been stored", err, s.linesStored+1, s.linesRead)
 	}
 	if s.asJSON {
-		err = errors.Join(err, json.NewEncoder(s.stdout).Encode(enqueued))
+		printErr := json.NewEncoder(s.stdout).Encode(enqueued)
+		err = errors.Join(err, printErr)
 	}
 	s.sendErr = err
 	return err
@@ -272,7 +291,9 @@ func (s *lineSender) flush(ctx context.Context) error {
 // post sends the batch. It returns the IDs of the lines that are known to be stored, even if it also returns an error.
 func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
 	var enqueued apitypes.Enqueued
-	response, err := remote.Open(ctx, s.client, http.MethodPost, queuePath(s.queue, "messages"), "application/x-ndjson", s.batch.Bytes())
+
+	uri := queuePath(s.queue, "messages")
+	response, err := remote.Open(ctx, s.client, http.MethodPost, uri, "application/x-ndjson", s.batch.Bytes())
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
 		enqueued.IDs = refused.IDs
 		s.renumber(refused)
@@ -294,9 +315,12 @@ func (s *lineSender) renumber(refused *remote.RefusedError) {
 		return
 	}
 	lineInBatch := len(refused.IDs) + 1
+	lineInInput := s.linesStored + lineInBatch
+
+	// The text has the form "ADDRESS: line 3: REASON".
 	address, reason, _ := strings.Cut(refused.Text, ": ")
 	reason = strings.TrimPrefix(reason, fmt.Sprintf("line %d: ", lineInBatch))
-	refused.Text = fmt.Sprintf("%s: line %d: %s", address, s.linesStored+lineInBatch, reason)
+	refused.Text = fmt.Sprintf("%s: line %d: %s", address, lineInInput, reason)
 }
 
 // mayHaveTakenEffect reports whether a request failed after it may have reached the server, and without a definite

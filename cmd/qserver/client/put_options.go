@@ -41,7 +41,8 @@ func (m *newMessage) registerFlags(flags *flag.FlagSet) {
 func optionalNumber(to **uint32) func(string) error {
 	return func(text string) error {
 		*to = new(uint32)
-		return cli.Number(*to, 0)(text)
+		parse := cli.Number(*to, 0)
+		return parse(text)
 	}
 }
 
@@ -53,7 +54,10 @@ func optionalDuration(to *string, least, most time.Duration) func(string) error 
 		if text == "" {
 			return nil
 		}
-		return value.Duration(new(time.Duration), least, most)(text)
+
+		var unused time.Duration // the server receives the text
+		validate := value.Duration(&unused, least, most)
+		return validate(text)
 	}
 }
 

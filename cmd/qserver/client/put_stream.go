@@ -45,7 +45,8 @@ func (r *streamReader) Read(buf []byte) (int, error) {
 	// Keep enough of the first bytes to recognize a UTF-16 byte order mark.
 	const bomSize = 2
 	missing := bomSize - len(r.firstBytes)
-	r.firstBytes += string(buf[:min(count, missing)])
+	keep := min(count, missing)
+	r.firstBytes += string(buf[:keep])
 
 	if r.flushAt.IsZero() {
 		r.flushAt = time.Now().Add(gatherTime)
@@ -98,8 +99,11 @@ func isReadable(file *os.File, timeout time.Duration) bool {
 		files.Set(fd)
 		limit := unix.NsecToTimeval(max(timeout, 0).Nanoseconds())
 		ready, err := unix.Select(fd+1, &files, nil, nil, &limit)
-		if err != unix.EINTR {
-			return ready > 0 || err != nil
+		if err == unix.EINTR {
+			continue // interrupted by a signal
 		}
+
+		// After another error, let the caller try to read, which reports the problem.
+		return ready > 0 || err != nil
 	}
 }

@@ -84,10 +84,15 @@ func (report *queueReport) fetch(ctx context.Context, server *remote.Server, nam
 	if err := server.Send(ctx, http.MethodGet, queuePath(name, "settings"), nil, &report.Settings); err != nil {
 		return err
 	}
-	if report.Errors, err = firstPage(ctx, server, queuePath(name, "errors"), url.Values{}, "errors"); err != nil {
+
+	report.Errors, err = firstPage(ctx, server, queuePath(name, "errors"), url.Values{}, "errors")
+	if err != nil {
 		return err
 	}
-	if report.Reserved, err = firstPage(ctx, server, queuePath(name, "messages"), url.Values{"state": {"reserved"}}, "messages"); err != nil {
+
+	onlyReserved := url.Values{"state": {"reserved"}}
+	report.Reserved, err = firstPage(ctx, server, queuePath(name, "messages"), onlyReserved, "messages")
+	if err != nil {
 		return err
 	}
 	report.Groups, err = firstPage(ctx, server, queuePath(name, "groups"), url.Values{}, "groups")
@@ -196,7 +201,8 @@ func writeQueueActivity(row rowWriter, q *apitypes.Queue) {
 		row("handled", "%d of %d acks reported a failure; qserver failures lists their errors", q.HandledFailuresTotal, q.AckedTotal)
 	}
 	if q.AckedTotal > 0 && q.MeanMS > 0 {
-		row("work", "%v per message on average", wording.Duration(int64(math.Ceil(q.MeanMS))))
+		meanMS := int64(math.Ceil(q.MeanMS))
+		row("work", "%v per message on average", wording.Duration(meanMS))
 	}
 	workers := fmt.Sprintf("%d working, %d waiting", q.ConsumersWorking, q.ConsumersWaiting)
 	if q.LastTakenMS > 0 {

@@ -78,12 +78,15 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 // queueListQuery returns the URL parameters for a sort key and the optional FILTER operand.
 func queueListQuery(sort string, operands []string) url.Values {
 	query := url.Values{"sort": {sort}}
-	if len(operands) == 1 {
-		if prefix, ok := strings.CutSuffix(operands[0], "*"); ok {
-			query.Set("prefix", prefix)
-		} else {
-			query.Set("filter", operands[0])
-		}
+	if len(operands) != 1 {
+		return query
+	}
+
+	filter := operands[0]
+	if prefix, isPattern := strings.CutSuffix(filter, "*"); isPattern {
+		query.Set("prefix", prefix)
+	} else {
+		query.Set("filter", filter)
 	}
 	return query
 }
@@ -104,7 +107,8 @@ func writeQueueOverview(screen cli.Screen, all []apitypes.Queue, summary apitype
 }
 
 func isHealthyControlQueue(q apitypes.Queue) bool {
-	return settings.IsControlQueue(q.Name) && q.Problem == "" && q.Paused == nil
+	healthy := q.Problem == "" && q.Paused == nil
+	return settings.IsControlQueue(q.Name) && healthy
 }
 
 // writeQueues writes the table of queues, the number of matching queues, and the paused patterns.
@@ -113,10 +117,11 @@ func writeQueues(screen cli.Screen, listed []apitypes.Queue, summary apitypes.Qu
 		return err
 	}
 
-	matching := max(summary.Matching, int64(len(listed)))
+	shown := int64(len(listed))
+	matching := max(summary.Matching, shown)
 	text := fmt.Sprintf("%d %s", matching, cli.Plural(int(matching), "queue"))
-	if int64(len(listed)) < matching {
-		text = fmt.Sprintf("%d of %s", len(listed), text)
+	if shown < matching {
+		text = fmt.Sprintf("%d of %s", shown, text) // as in "5 of 12 queues"
 	}
 	if _, err := fmt.Fprintln(screen, text); err != nil {
 		return err
@@ -125,7 +130,9 @@ func writeQueues(screen cli.Screen, listed []apitypes.Queue, summary apitypes.Qu
 	for _, paused := range summary.PausedPatterns {
 		pattern := paused.Pattern
 		paused.Pattern = "" // or wording.Pause would name it again
-		if _, err := fmt.Fprintf(screen, "pattern %s is %s\n", cli.Quoted(pattern), wording.Pause(&paused)); err != nil {
+		state := wording.Pause(&paused)
+
+		if _, err := fmt.Fprintf(screen, "pattern %s is %s\n", cli.Quoted(pattern), state); err != nil {
 			return err
 		}
 	}
@@ -138,7 +145,8 @@ func fetchQueues(ctx context.Context, server *remote.Server, query url.Values, l
 	if limit == allRows {
 		limit = math.MaxInt
 	}
-	query.Set("limit", strconv.Itoa(min(limit, maxPageSize)))
+	pageSize := min(limit, maxPageSize)
+	query.Set("limit", strconv.Itoa(pageSize))
 
 	uri := withQuery("/api/v1/queues", query)
 	for uri != "" && len(rows) < limit {

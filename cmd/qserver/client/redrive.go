@@ -59,7 +59,8 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 
 	bulk.queue = operands[0]
 	if *stop {
-		if err := cli.OnlyFlags(flags, "redrive -stop", remote.Flags+" json stop yes"); err != nil {
+		allowedFlags := remote.Flags + " json stop yes"
+		if err := cli.OnlyFlags(flags, "redrive -stop", allowedFlags); err != nil {
 			return err
 		}
 		return stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout)
@@ -68,7 +69,8 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	request.Do = redriveAction(&request, *remove)
 
 	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.
-	needsConfirmation := request.Do == "delete" || (request.Do == "release" && request.IDs == nil)
+	releasesWithoutIDs := request.Do == "release" && request.IDs == nil
+	needsConfirmation := request.Do == "delete" || releasesWithoutIDs
 	if !needsConfirmation {
 		bulk.yes = true
 	}

@@ -24,12 +24,18 @@ const serverHelp = `  -admin ADDRESS   HTTP address or URL of the server (QSERVE
 // commonFlags returns a flag set with the flags that most commands have: those that select the server, and -json.
 func commonFlags(command string, environ []string) (flags *flag.FlagSet, server *remote.Server, asJSON *bool) {
 	flags = cli.NewFlags(command)
-	return flags, remote.NewServer(flags, environ), flags.Bool("json", false, "")
+	server = remote.NewServer(flags, environ)
+	asJSON = flags.Bool("json", false, "")
+	return flags, server, asJSON
 }
 
 // isSet reports whether the command line has the named flag.
 func isSet(flags *flag.FlagSet, name string) (found bool) {
-	flags.Visit(func(given *flag.Flag) { found = found || given.Name == name })
+	flags.Visit(func(given *flag.Flag) {
+		if given.Name == name {
+			found = true
+		}
+	})
 	return found
 }
 
@@ -49,22 +55,28 @@ var errEnough = errors.New("enough")
 // field that holds the rows. A limit of 0 passes no rows.
 func readRows(ctx context.Context, server *remote.Server, uri, field string, limit int, use func([]json.RawMessage) error) (count int, err error) {
 	err = server.Pages(ctx, uri, field, func(rows []json.RawMessage) error {
-		rows = rows[:min(len(rows), limit-count)]
-		count += len(rows)
-		if err := use(rows); err != nil || count < limit {
+		wanted := min(len(rows), limit-count)
+		count += wanted
+		if err := use(rows[:wanted]); err != nil {
 			return err
 		}
-		return errEnough
+
+		if count >= limit {
+			return errEnough
+		}
+		return nil
 	})
+
 	if errors.Is(err, errEnough) {
-		err = nil
+		return count, nil
 	}
 	return count, err
 }
 
 // fetchList requests all pages of a list and decodes the rows, which are in the named field of each response.
 func fetchList[T any](ctx context.Context, server *remote.Server, path, field string) ([]T, error) {
-	rows, err := server.List(ctx, withQuery(path, fullPageQuery()), field)
+	uri := withQuery(path, fullPageQuery())
+	rows, err := server.List(ctx, uri, field)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +85,8 @@ func fetchList[T any](ctx context.Context, server *remote.Server, path, field st
 
 // printListJSON requests all pages of a list and prints them as one object, with the rows in the named field.
 func printListJSON(ctx context.Context, server *remote.Server, path, field string, stdout io.Writer) error {
-	rows, err := server.List(ctx, withQuery(path, fullPageQuery()), field)
+	uri := withQuery(path, fullPageQuery())
+	rows, err := server.List(ctx, uri, field)
 	if err != nil {
 		return err
 	}
@@ -91,7 +104,7 @@ func fullPageQuery() url.Values {
 
 // firstRows returns the first limit rows, or all for 0.
 func firstRows[T any](rows []T, limit int) []T {
-	if limit == 0 {
+	if limit == allRows {
 		return rows
 	}
 	return rows[:min(limit, len(rows))]
@@ -105,5 +118,6 @@ func refusedWith(err error, status int) bool {
 
 // tooOldError returns an error that says that the server is too old to do something, such as "count job classes".
 func tooOldError(task string) error {
-	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", task))
+	err := fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", task)
+	return cli.WithCode(cli.ExitNotDone, err)
 }

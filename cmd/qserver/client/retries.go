@@ -150,9 +150,13 @@ func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {
 func writeRetries(screen cli.Screen, groups []apitypes.RetryGroup, class *string) error {
 	table := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
 	for _, group := range groups {
-		partial := group.Partial || (class != nil && group.ClassesPartial)
-		addErrorRows(table, group.Error, group.Breakdown, class, lowerBoundText(group.Count, partial),
-			fmt.Sprint(group.Attempt), group.NextDue.Local().Format(time.DateTime), sampleText(group.Sample, group.Breakdown, class), cli.Quoted(group.Queue))
+		classCountIsPartial := class != nil && group.ClassesPartial
+		count := lowerBoundText(group.Count, group.Partial || classCountIsPartial)
+		nextDue := group.NextDue.Local().Format(time.DateTime)
+		sampleID := sampleText(group.Sample, group.Breakdown, class)
+
+		leadingCells := []string{count, fmt.Sprint(group.Attempt), nextDue, sampleID, cli.Quoted(group.Queue)}
+		addErrorRows(table, group.Error, group.Breakdown, class, leadingCells...)
 	}
 	return table.Write(withoutWidthLimit(screen))
 }

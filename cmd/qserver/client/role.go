@@ -73,7 +73,8 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 
 	fmt.Fprintf(stdout, "%s (data directory %s) is the master from record %d, in epoch %d; it was a slave of %s\n", server.Admin, result.Path, result.LSN, result.Epoch, result.Was)
 	if result.Missing > 0 {
-		fmt.Fprintf(stdout, "known to be missing: %d %s from the old master\n", result.Missing, cli.Plural(int(result.Missing), "record"))
+		noun := cli.Plural(int(result.Missing), "record")
+		fmt.Fprintf(stdout, "known to be missing: %d %s from the old master\n", result.Missing, noun)
 	}
 	if result.Warning != "" {
 		fmt.Fprintf(stdout, "WARNING: %s\n", result.Warning)
@@ -112,8 +113,9 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
-	var newMaster string
-	if err := config.Address(&newMaster)(operands[0]); err != nil {
+
+	newMaster, err := parseHostPort(operands[0])
+	if err != nil {
 		return cli.UsageError("follow %s: %w", operands[0], err)
 	}
 

@@ -27,7 +27,10 @@ const jobHelp = `  -class NAME      only jobs of exactly this class, as listed; 
 // registerJobFlags registers -class and -search, which match a job as listings display it.
 func (b *bulkRequest) registerJobFlags(flags *flag.FlagSet) {
 	flags.Func("class", "", func(listed string) error {
-		return listedTextFlag(&b.Filter.Class)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
+		// The name may be pasted from a listing, which escapes single quotes.
+		class := strings.ReplaceAll(listed, cli.EscapedQuote, "'")
+		setClass := listedTextFlag(&b.Filter.Class)
+		return setClass(class)
 	})
 	flags.Func("search", "", listedTextFlag(&b.Filter.Search))
 }
@@ -76,7 +79,10 @@ func (b *bulkRequest) hasJobFilter() bool {
 // hasPerMessageFilter reports whether b has a selector that a list of error classes cannot apply.
 func (b *bulkRequest) hasPerMessageFilter() bool {
 	filter := b.Filter
-	return filter.Error != nil || filter.Text != "" || filter.Group != nil || filter.Search != nil || filter.IgnoreCase || b.IDs != nil
+	searches := filter.Search != nil || filter.IgnoreCase
+	byContent := filter.Error != nil || filter.Text != ""
+	byGroupOrID := filter.Group != nil || b.IDs != nil
+	return searches || byContent || byGroupOrID
 }
 
 // query returns the selectors of b as the URL parameters of a list or count request.
@@ -138,7 +144,9 @@ func getAndCheckFilters(ctx context.Context, server *remote.Server, uri string, 
 // checkApplied fails unless a response echoes the class, search and ignore_case of query, which an older server ignores.
 // Check every response, because the leader can change between two requests.
 func checkApplied(query url.Values, echo apitypes.MessageList) error {
-	if (query.Has("class") && echo.Class == "") || (query.Has("search") && echo.Search == "") {
+	classIgnored := query.Has("class") && echo.Class == ""
+	searchIgnored := query.Has("search") && echo.Search == ""
+	if classIgnored || searchIgnored {
 		return errOlderServer
 	}
 	if query.Has("ignore_case") && !echo.IgnoreCase {
@@ -205,9 +213,10 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Ser
 
 // fetchListedErrors returns the errors that endpoint lists for a queue, or none if the user may not see them.
 func fetchListedErrors(ctx context.Context, server *remote.Server, endpoint, queue string) ([]apitypes.ErrorGroup, error) {
-	list, err := fetchErrorGroups(ctx, server, errorQuery{endpoint: endpoint, queues: []string{queue}}, io.Discard)
-	// A user who may change messages but not list them has no listing to copy from.
+	query := errorQuery{endpoint: endpoint, queues: []string{queue}}
+	list, err := fetchErrorGroups(ctx, server, query, io.Discard)
 	if refusedWith(err, http.StatusForbidden) {
+		// A user who may change messages but not list them has no listing to copy from.
 		return nil, nil
 	}
 	if err != nil {
@@ -231,10 +240,13 @@ func (b *bulkRequest) requireListedClass(class string) error {
 
 // findListedError returns the job class, which may be "", and the error that a listing of groups shows as label.
 func findListedError(groups []apitypes.ErrorGroup, label string) (class, message string, found bool) {
+	wanted := cli.Selector(label) // its quotes may be escaped or not
+
 	for _, group := range groups {
 		// Try each label that a listing can show: with one of the row's job classes, or with none.
-		for _, candidate := range append(group.Classes, apitypes.ClassCount{Class: group.Class}, apitypes.ClassCount{}) {
-			if errorLabel(candidate.Class, group.Error) == cli.Selector(label) { // its quotes may be escaped or not
+		candidates := append(group.Classes, apitypes.ClassCount{Class: group.Class}, apitypes.ClassCount{})
+		for _, candidate := range candidates {
+			if errorLabel(candidate.Class, group.Error) == wanted {
 				return candidate.Class, group.Error, true
 			}
 		}

@@ -129,8 +129,10 @@ func parseAssignments(words []string) (map[string]string, error) {
 	values := make(map[string]string)
 	for _, word := range words {
 		name, value, hasValue := strings.Cut(word, "=")
-		if _, duplicate := values[name]; !hasValue || duplicate {
-			return nil, cli.UsageError("set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
+		_, duplicate := values[name]
+		if !hasValue || duplicate {
+			return nil, cli.UsageError(
+				"set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
 		}
 		values[name] = value
 	}
@@ -161,10 +163,10 @@ func writeSettings(screen cli.Screen, effective map[string]apitypes.Setting) err
 // settingText returns a setting's JSON value as it is written on the command line, without quotes.
 func settingText(value json.RawMessage) string {
 	var text string
-	if json.Unmarshal(value, &text) == nil {
-		return text
+	if err := json.Unmarshal(value, &text); err != nil {
+		return string(value) // not a string, such as a number
 	}
-	return string(value)
+	return text
 }
 
 // listSettings prints a line for each queue or pattern that has settings of its own, as in "mail.*  lease=30s".

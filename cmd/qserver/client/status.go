@@ -37,11 +37,13 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
+
 	report, err := fetchStatus(remote.ReportingOutages(ctx), server)
-	switch {
-	case report.Status != nil && !*asJSON: // without a leader the queues are unavailable, but the node's status is still shown
+	if report.Status != nil && !*asJSON {
+		// Show the node's status even after an error. Without a leader, for example, only the queues are unavailable.
 		return writeStatus(cli.NewScreen(stdout, environ), report, err)
-	case err != nil:
+	}
+	if err != nil {
 		return err
 	}
 	return json.NewEncoder(stdout).Encode(report)
@@ -122,7 +124,8 @@ func writeStatusHeadline(w io.Writer, status *apitypes.Status) {
 	if !status.Ready {
 		state = "not ready: " + status.Reason
 	}
-	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", status.Version, status.PID, wording.Duration(status.UptimeMS), state)
+	uptime := wording.Duration(status.UptimeMS)
+	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", status.Version, status.PID, uptime, state)
 	for _, warning := range status.Warnings {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(warning))
 	}
@@ -138,9 +141,13 @@ func writeServerFigures(w io.Writer, status *apitypes.Status) {
 	}
 	fmt.Fprintf(w, "records      %d, on disk up to %d, in the tree up to %d\n", status.Log.LSN, status.Log.SyncedLSN, status.Tree.LSN)
 	fmt.Fprintf(w, "memory       %s of %s\n", config.RoundSize(status.Memory.Bytes), config.RoundSize(status.Memory.LimitBytes))
-	if totals := status.Messages; totals != nil && totals.FailedAttemptsTotal+totals.HandledFailuresTotal > 0 {
-		fmt.Fprintf(w, "failures     %d failed %s since the start; %d of all %d acks reported a failure\n", totals.FailedAttemptsTotal,
-			cli.Plural(int(totals.FailedAttemptsTotal), "attempt"), totals.HandledFailuresTotal, totals.AckedTotal)
+
+	totals := status.Messages
+	anyFailures := totals != nil && totals.FailedAttemptsTotal+totals.HandledFailuresTotal > 0
+	if anyFailures {
+		noun := cli.Plural(int(totals.FailedAttemptsTotal), "attempt")
+		fmt.Fprintf(w, "failures     %d failed %s since the start; %d of all %d acks reported a failure\n",
+			totals.FailedAttemptsTotal, noun, totals.HandledFailuresTotal, totals.AckedTotal)
 	}
 	fmt.Fprintf(w, "connections  %d, %d busy\n\n", status.Connections.Open, status.Connections.Busy)
 }
@@ -163,7 +170,8 @@ func (p peer) String() string {
 		state += " (disconnected, needs a new snapshot)"
 	}
 
-	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), wording.Duration(int64(p.Seconds*1000)))
+	lagMS := int64(p.Seconds * 1000)
+	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), wording.Duration(lagMS))
 	if p.State == "connecting" || p.Error != "" {
 		lag = "unknown"
 	}

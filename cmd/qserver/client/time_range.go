@@ -117,23 +117,35 @@ func nextOccurrence(clock time.Time, zone *time.Location, start time.Time) time.
 func isClearlyOffset(at time.Time, local *time.Location, hasDate bool) bool {
 	_, offset := at.Zone()
 	_, localOffset := at.In(local).Zone()
-	sinceMidnight := at.Hour()*3600 + at.Minute()*60
-	return offset == localOffset || (hasDate && -offset <= sinceMidnight)
+	if offset == localOffset {
+		return true // both readings begin at the same moment
+	}
+
+	// As a range, the text would span these seconds since midnight. One that ends on the next day does not fit a date.
+	rangeStart := at.Hour()*3600 + at.Minute()*60
+	rangeEnd := -offset
+	return hasDate && rangeEnd <= rangeStart
 }
 
 // withNumericZone replaces a time zone at the end of text with its offset: "14:00 GMT+9" becomes "14:00 +09". It knows
 // the two forms that the dashboard shows: a GMT offset, and an abbreviation of now's zone.
 func withNumericZone(text string, now time.Time) string {
 	start := strings.LastIndexByte(text, ' ') + 1
-	prefix, lastWord := text[:start], text[start:]
+	prefix := text[:start]
+	lastWord := text[start:]
+
 	if match := gmtOffset.FindStringSubmatch(lastWord); match != nil {
-		sign, hours, colonMinutes := cmp.Or(match[1], "+"), match[2], match[3]
+		sign := cmp.Or(match[1], "+") // a plain GMT becomes +00
+		hours := match[2]
+		colonMinutes := match[3]
 		return fmt.Sprintf("%s%s%02s%s", prefix, sign, hours, colonMinutes)
 	}
 
 	// Look through a whole year, to find the abbreviations of both standard and daylight saving time.
 	for months := range 12 {
-		if at := now.AddDate(0, -months, 0); at.Format("MST") == lastWord {
+		at := now.AddDate(0, -months, 0)
+		abbreviation := at.Format("MST")
+		if abbreviation == lastWord {
 			return prefix + at.Format("-07:00")
 		}
 	}
@@ -148,12 +160,19 @@ func checkClockChange(at, clock time.Time) error {
 	_, oldOffset := before.Zone()
 	_, newOffset := after.Zone()
 	shift := time.Duration(newOffset-oldOffset) * time.Second
+	if shift == 0 {
+		return nil // the clocks do not change around that day
+	}
+
 	showsClock := func(t time.Time) bool { return t.Format(time.TimeOnly) == clock.Format(time.TimeOnly) }
-	occursOnce := showsClock(at) && !showsClock(at.Add(shift)) && !showsClock(at.Add(-shift))
-	if shift == 0 || occursOnce {
+	skipped := !showsClock(at)
+	repeated := showsClock(at.Add(shift)) || showsClock(at.Add(-shift))
+	if !skipped && !repeated {
 		return nil
 	}
-	return fmt.Errorf("a change of the clocks skips or repeats %s on that day; append a space and %s to the time for before the change, or %s for after it",
+
+	return fmt.Errorf("a change of the clocks skips or repeats %s on that day; "+
+		"append a space and %s to the time for before the change, or %s for after it",
 		clock.Format("15:04"), before.Format("-07:00"), after.Format("-07:00"))
 }
 
@@ -198,11 +217,16 @@ func cutNumericDate(text string) (day time.Time, rest string, found bool) {
 // than a month after now.
 func cutMonthAndDay(text string, now time.Time) (day time.Time, rest string, found bool) {
 	words := strings.Fields(text)
+	inOneMonth := now.AddDate(0, 1, 0)
+
 	for _, layout := range []string{"Jan 2", "2 Jan", "1月2日"} {
-		dateWords := min(len(strings.Fields(layout)), len(words))
+		layoutWords := len(strings.Fields(layout))
+		dateWords := min(layoutWords, len(words))
+		date := strings.Join(words[:dateWords], " ")
+
 		for _, year := range []int{now.Year() + 1, now.Year(), now.Year() - 1} {
-			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, strings.Join(words[:dateWords], " ")))
-			if err == nil && day.Before(now.AddDate(0, 1, 0)) {
+			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, date))
+			if err == nil && day.Before(inOneMonth) {
 				return day, strings.Join(words[dateWords:], " "), true
 			}
 		}

@@ -56,12 +56,16 @@ func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	}
 	screen := cli.NewScreen(stdout, environ)
 	report := fetchTop(ctx, server, *sort)
-	switch {
-	case report.err != nil:
+	if report.err != nil {
 		return report.err
-	case *asJSON:
+	}
+	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
-	case screen.Width == 0 || !term.IsTerminal(int(os.Stdin.Fd())):
+	}
+
+	stdoutIsTerminal := screen.Width != 0
+	interactive := stdoutIsTerminal && term.IsTerminal(int(os.Stdin.Fd()))
+	if !interactive {
 		return writeTop(screen, server.Admin, &report)
 	}
 	return runTopDisplay(ctx, server, report, environ, stdout)
@@ -79,9 +83,12 @@ func fetchTop(ctx context.Context, server *remote.Server, sort string) topReport
 	ctx = remote.ReportingOutages(ctx)
 	report := topReport{sort: sort}
 	report.err = server.Send(ctx, http.MethodGet, "/api/v1/summary", nil, &report.Summary)
-	if report.err == nil {
-		report.Queues, _, report.err = fetchQueues(ctx, server, url.Values{"sort": {sort}}, 100)
+	if report.err != nil {
+		return report
 	}
+
+	const maxQueues = 100
+	report.Queues, _, report.err = fetchQueues(ctx, server, url.Values{"sort": {sort}}, maxQueues)
 	return report
 }
 
@@ -94,8 +101,14 @@ func runTopDisplay(ctx context.Context, server *remote.Server, initial topReport
 		return fmt.Errorf("top: %w", err)
 	}
 	defer term.Restore(stdin, terminalState)
-	io.WriteString(stdout, "\x1b[?1049h\x1b[?25l") // switch to the alternate screen and hide the cursor
-	defer io.WriteString(stdout, "\x1b[?25h\x1b[?1049l")
+	const (
+		enterAlternateScreen = "\x1b[?1049h"
+		leaveAlternateScreen = "\x1b[?1049l"
+		hideCursor           = "\x1b[?25l"
+		showCursor           = "\x1b[?25h"
+	)
+	io.WriteString(stdout, enterAlternateScreen+hideCursor)
+	defer io.WriteString(stdout, showCursor+leaveAlternateScreen)
 
 	return runTopEventLoop(ctx, server, initial, environ, stdout)
 }
@@ -104,7 +117,9 @@ func runTopDisplay(ctx context.Context, server *remote.Server, initial topReport
 func runTopEventLoop(ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stopSignals, resized := make(chan os.Signal, 1), make(chan os.Signal, 1)
+
+	stopSignals := make(chan os.Signal, 1)
+	resized := make(chan os.Signal, 1)
 	signal.Notify(stopSignals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	signal.Notify(resized, syscall.SIGWINCH)
 	defer signal.Stop(stopSignals)
@@ -122,7 +137,8 @@ func runTopEventLoop(ctx context.Context, server *remote.Server, initial topRepo
 	defer refresher.timer.Stop()
 
 	for {
-		if err := draw(cli.NewScreen(stdout, environ), server.Admin, &refresher.displayed); err != nil {
+		screen := cli.NewScreen(stdout, environ) // its size may have changed
+		if err := draw(screen, server.Admin, &refresher.displayed); err != nil {
 			return err
 		}
 		select {
@@ -135,9 +151,10 @@ func runTopEventLoop(ctx context.Context, server *remote.Server, initial topRepo
 			refresher.start(ctx)
 		case report := <-refresher.reports:
 			refresher.finish(ctx, report)
-		case key, ok := <-keys:
-			const ctrlC = 3
-			if !ok || key == 'q' || key == ctrlC {
+		case key, inputOpen := <-keys:
+			const ctrlC = 3 // in raw mode, Ctrl-C arrives as a byte instead of a signal
+			quit := key == 'q' || key == ctrlC
+			if !inputOpen || quit {
 				return nil
 			}
 			if sort := sortKeys[key]; sort != "" {
@@ -216,7 +233,8 @@ func draw(screen cli.Screen, address string, report *topReport) error {
 	lines := strings.Split(strings.TrimSuffix(text.String(), "\n"), "\n")
 	keyHelp := "q quit  sort by: t trouble  n name  r ready  d dead  a age  i in  o out  w workers"
 	footer := screen.Paint(cli.Faint, cli.Shorten(keyHelp, screen.Width))
-	bodyHeight := min(len(lines), max(screen.Height-1, 1))
+	roomAboveFooter := max(screen.Height-1, 1)
+	bodyHeight := min(len(lines), roomAboveFooter)
 	lines = append(lines[:bodyHeight], footer)
 
 	const (
@@ -224,7 +242,8 @@ func draw(screen cli.Screen, address string, report *topReport) error {
 		eraseRestOfLine = "\x1b[K"
 		eraseBelow      = "\x1b[J"
 	)
-	_, err := io.WriteString(screen, cursorHome+strings.Join(lines, eraseRestOfLine+"\r\n")+eraseRestOfLine+eraseBelow)
+	content := strings.Join(lines, eraseRestOfLine+"\r\n")
+	_, err := io.WriteString(screen, cursorHome+content+eraseRestOfLine+eraseBelow)
 	return err
 }
 
@@ -284,9 +303,14 @@ func topHeadline(address string, summary *apitypes.Summary[api.Problem]) string 
 	if summary.FailureRate > 0 {
 		failed = "; " + wording.Percent(summary.FailureRate) + " failed"
 	}
+
+	now := time.UnixMilli(summary.NowMS).Local().Format(time.TimeOnly)
 	return fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
-		address, time.UnixMilli(summary.NowMS).Local().Format(time.TimeOnly), summary.Queues, cli.Plural(int(summary.Queues), "queue"), summary.Ready, summary.Reserved,
-		summary.Delayed, summary.Dead, summary.Workers, cli.Plural(summary.Workers, "worker"), summary.InPerS, summary.OutPerS, failed)
+		address, now,
+		summary.Queues, cli.Plural(int(summary.Queues), "queue"),
+		summary.Ready, summary.Reserved, summary.Delayed, summary.Dead,
+		summary.Workers, cli.Plural(summary.Workers, "worker"),
+		summary.InPerS, summary.OutPerS, failed)
 }
 
 // addPollingWorkers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A
@@ -295,7 +319,9 @@ func addPollingWorkers(summary *apitypes.Summary[api.Problem], queues []apitypes
 	const recentMS = 10_000
 	for i := range queues {
 		q := &queues[i]
-		if q.ConsumersWaiting+q.ConsumersWorking == 0 && summary.NowMS-q.LastTakenMS <= recentMS {
+		noWorkerSeen := q.ConsumersWaiting+q.ConsumersWorking == 0
+		deliveredRecently := summary.NowMS-q.LastTakenMS <= recentMS
+		if noWorkerSeen && deliveredRecently {
 			q.ConsumersWaiting = 1
 			summary.Workers = max(summary.Workers, 1)
 		}

@@ -69,14 +69,19 @@ func queuePath(name, endpoint string) string { return scopePath(settings.Scope{N
 // scopePath is like queuePath, but also accepts a pattern. The result may already have a query, so add parameters with
 // withQuery.
 func scopePath(scope settings.Scope, endpoint string) string {
+	// Proxies decode and normalize paths, which would turn the queue "mail/" into "mail". Put such a name in the query.
+	unsafeInPath := scope.Name == "." || scope.Name == ".." || strings.Contains(scope.Name, "/")
+	if unsafeInPath && !scope.Prefix {
+		path := strings.TrimSuffix("/api/v1/queue/"+endpoint, "/")
+		return withQuery(path, url.Values{"name": {scope.Name}})
+	}
+
 	kind := "queues"
 	if scope.Prefix {
 		kind = "patterns"
-	} else if scope.Name == "." || scope.Name == ".." || strings.Contains(scope.Name, "/") {
-		// Proxies decode and normalize paths, which would turn the queue "mail/" into "mail".
-		return withQuery(strings.TrimSuffix("/api/v1/queue/"+endpoint, "/"), url.Values{"name": {scope.Name}})
 	}
-	return strings.TrimSuffix("/api/v1/"+kind+"/"+url.PathEscape(scope.String())+"/"+endpoint, "/")
+	path := "/api/v1/" + kind + "/" + url.PathEscape(scope.String()) + "/" + endpoint
+	return strings.TrimSuffix(path, "/")
 }
 
 // withQuery appends parameters to uri, which may already have some.
