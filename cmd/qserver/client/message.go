@@ -20,7 +20,10 @@ import (
 
 // writeMessages prints the messages of a queue that match query, and returns how many it printed. Unless limit is 0, it
 // stops after that many, and says on stderr if there may be more. It modifies query.
-func writeMessages(ctx context.Context, server *remote.Server, queue string, query url.Values, limit int, asJSON bool, stdout, stderr io.Writer) (int, error) {
+func writeMessages(
+	ctx context.Context, server *remote.Server, queue string, query url.Values, limit int,
+	asJSON bool, stdout, stderr io.Writer,
+) (int, error) {
 	if limit > 0 {
 		pageSize := min(limit, maxPageSize)
 		query.Set("limit", strconv.Itoa(pageSize))
@@ -41,7 +44,8 @@ func writeMessages(ctx context.Context, server *remote.Server, queue string, que
 	}
 
 	if more {
-		fmt.Fprintf(stderr, "stopped after %d %s %s, and there may be more; -n 0 lists all\n", written, query.Get("state"), cli.Plural(written, "message"))
+		fmt.Fprintf(stderr, "stopped after %d %s %s, and there may be more; -n 0 lists all\n",
+			written, query.Get("state"), cli.Plural(written, "message"))
 	}
 	return written, nil
 }
@@ -54,12 +58,16 @@ type rawMessagePage = struct {
 	Unread   *int64 // the number of bodies that a search could not read; nil if the server omits it
 }
 
-// readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. count is
-// their number, and more reports whether it stopped before the end of the list. It warns on stderr if a search may have
-// missed messages because the server could not read their bodies.
-func readMessages(ctx context.Context, server *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (count int, more bool, err error) {
+// readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. count
+// is their number, and more reports whether it stopped before the end of the list. It warns on stderr if a search may
+// have missed messages because the server could not read their bodies.
+func readMessages(
+	ctx context.Context, server *remote.Server, queue string, query url.Values, limit int,
+	stderr io.Writer, use func([]json.RawMessage) error,
+) (count int, more bool, err error) {
 	var unreadByPage []*int64 // nil for a page whose server is too old to count unread bodies
 	var useErr error
+
 	uri := withQuery(queuePath(queue, "messages"), query)
 	for uri != "" && count < limit {
 		// An older server ignores filters that it does not know, so the response is checked against query.
@@ -73,6 +81,7 @@ func readMessages(ctx context.Context, server *remote.Server, queue string, quer
 		count += len(rows)
 		uri = remote.NextPage(uri, page.Next)
 		more = uri != "" || len(rows) < len(page.Messages)
+
 		useErr = use(rows)
 		if useErr != nil {
 			break
@@ -95,7 +104,8 @@ func sumUnreadBodies(counts []*int64) *int64 {
 	return &sum
 }
 
-// warnOfUnreadBodies prints a warning if query is a search and unread is positive or unknown.
+// warnOfUnreadBodies warns that a search may have missed messages whose bodies the server could not read. unread is
+// their number, or nil if it is unknown. It prints nothing if query is not a search.
 func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
 	mayHaveUnread := unread == nil || *unread > 0
 	if query.Has("search") && mayHaveUnread {
@@ -104,7 +114,7 @@ func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
 	}
 }
 
-// writeMessageTexts decodes messages and prints them as text.
+// writeMessageTexts decodes messages and prints them as text. It continues after an error, and returns all errors.
 func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
 	messages, err := remote.Decode[apitypes.Message](rows)
 	for i := range messages {
@@ -141,6 +151,7 @@ func writeIdentityRows(msg *apitypes.Message, row func(name, value string)) {
 	if msg.State != "" && msg.State != "dead" {
 		row("state", msg.State)
 	}
+
 	if msg.Group != "" {
 		limit := ""
 		if msg.GroupLimit != "" {
@@ -151,6 +162,7 @@ func writeIdentityRows(msg *apitypes.Message, row func(name, value string)) {
 	if msg.Key != "" {
 		row("key", cli.Quoted(msg.Key))
 	}
+
 	if msg.Job != nil {
 		writeJob(msg.Job, row)
 	}
@@ -172,6 +184,7 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 		heldFor := wording.Duration(holder.HeldMS)
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", worker, heldFor, leaseText(holder.LeaseMS)))
 	}
+
 	if msg.Error != "" {
 		row("error", indented(msg.Error))
 	}
@@ -186,6 +199,7 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 		failed = fmt.Sprintf("%d %s", failures, cli.Plural(int(failures), "time"))
 	}
 	row("failed", failed)
+
 	timeRow("enqueued", msg.Enqueued)
 	if msg.Trace != "" {
 		row("trace", cli.Printable(msg.Trace))
@@ -227,6 +241,7 @@ func writeJob(job *apitypes.Job, row func(name, value string)) {
 		notes += ", arguments truncated"
 	}
 	row("job", cli.Selector(job.Class+" ("+notes+")"))
+
 	if job.ID != "" {
 		row("job-id", cli.Printable(job.ID))
 	}
@@ -243,7 +258,7 @@ func namedText(name, value string) string {
 	return cli.Printable(value)
 }
 
-// matchText returns the text that a search has found, after its field. It returns "" for nil.
+// matchText formats what a search has found as "field: text". It returns "" for nil.
 func matchText(match *apitypes.Match) string {
 	if match == nil {
 		return ""

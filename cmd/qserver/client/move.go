@@ -32,12 +32,14 @@ reserved messages then get the new limit in place.
 	}
 }
 
+// move implements qserver move, which moves messages to another queue, or changes their group limit in place.
 func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("move", environ, stdout, stderr)
 	request := bulkRequest{Do: "move"}
 	request.registerFlags(flags)
 	flags.StringVar(&request.State, "state", "ready", "")
 	flags.Func("group-limit", "", groupLimitFlag(&request.GroupLimit))
+
 	operands, err := cli.Parse(flags, args, "QUEUE", "TO")
 	if err != nil {
 		return err
@@ -76,12 +78,15 @@ With -class, -search or -group, only ready and delayed messages are deleted: run
 	}
 }
 
+// purge implements qserver purge, which deletes all of a queue's messages except its dead letters. With a filter, it
+// deletes only the ready and delayed messages that match.
 func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, bulk := bulkFlags("purge", environ, stdout, stderr)
 	var selected bulkRequest
 	selected.registerJobFlags(flags)
 	selected.registerIgnoreCaseFlag(flags)
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
+
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err

@@ -59,6 +59,7 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	const maxDuration = 10 * 365 * 24 * time.Hour
 	var duration time.Duration
 	flags.Func("for", "", config.Duration(&duration, time.Second, maxDuration))
+
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
@@ -74,17 +75,21 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	return changePause(ctx, server, operands[0], "pause", request, *asJSON, stdout)
 }
 
+// resume implements qserver resume, which ends the pause of a queue or a pattern of queues.
 func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("resume", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
+
 	return changePause(ctx, server, operands[0], "resume", nil, *asJSON, stdout)
 }
 
 // changePause pauses or resumes a queue or pattern, and prints its new state. action is "pause" or "resume".
-func changePause(ctx context.Context, server *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer) error {
+func changePause(
+	ctx context.Context, server *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer,
+) error {
 	scope, err := parseScope(queue)
 	if err != nil {
 		return cli.UsageError("%s: %w", action, err)
@@ -124,6 +129,7 @@ func writePauseState(stdout io.Writer, queue string, raw json.RawMessage) error 
 	default:
 		text += fmt.Sprintf(" (%d ready, %d reserved)", response.Ready, response.Reserved)
 	}
+
 	_, err := fmt.Fprintln(stdout, text)
 	return err
 }

@@ -61,6 +61,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	command.registerFlags(flags)
 	var key *string
 	flags.Func("key", "", nameFlag(&key))
+
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
@@ -97,6 +98,7 @@ func (p *peeker) checkSelectors(ctx context.Context, hasKey, hasID bool) error {
 	if err := checkGroupFilter(ctx, p.server, p.selected.Filter.Group); err != nil {
 		return err
 	}
+
 	if hasKey && hasID {
 		return cli.UsageError("peek: give ID or -key, not both")
 	}
@@ -110,12 +112,15 @@ func (p *peeker) printByIDOperand(ctx context.Context, operand string) error {
 	if err := parseIDs(operand); err != nil || len(ids) != 1 {
 		return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operand)
 	}
+
 	return p.printByID(ctx, ids[0])
 }
 
+// registerFlags binds the flags of qserver peek, except -key, to p's fields.
 func (p *peeker) registerFlags(flags *flag.FlagSet) {
 	flags.BoolVar(&p.asJSON, "json", false, "")
 	flags.BoolVar(&p.raw, "raw", false, "")
+
 	flags.StringVar(&p.selected.State, "state", "ready", "")
 	flags.StringVar(&p.selected.Filter.Text, "filter", "", "")
 	p.selected.registerJobFlags(flags)
@@ -124,6 +129,7 @@ func (p *peeker) registerFlags(flags *flag.FlagSet) {
 	flags.Func("n", "", cli.Number(&p.limit, 0))
 }
 
+// printByKey looks up the newest live message that has a job key, and prints it.
 func (p *peeker) printByKey(ctx context.Context, key string) error {
 	var job apitypes.KeyedJob
 	if err := p.server.Send(ctx, http.MethodGet, keyPath(p.queue, key), nil, &job); err != nil {
@@ -196,6 +202,7 @@ func (p *peeker) printMatches(ctx context.Context) error {
 		fmt.Fprintln(p.stderr, "only ready messages are listed; "+
 			"add -state all for the others, or preview a purge with qserver purge -dry-run")
 	}
+
 	if written > 0 {
 		return nil
 	}
@@ -219,7 +226,9 @@ func (p *peeker) noMatchError() error {
 }
 
 // writeFirstBody writes the body of the first message that the query finds, if there is one.
-func writeFirstBody(ctx context.Context, server *remote.Server, queue string, query url.Values, stdout, stderr io.Writer) (found bool, err error) {
+func writeFirstBody(
+	ctx context.Context, server *remote.Server, queue string, query url.Values, stdout, stderr io.Writer,
+) (found bool, err error) {
 	var messages []apitypes.Message
 	decodePage := func(rows []json.RawMessage) (err error) {
 		// A page may be empty, because each one searches only part of the queue.
@@ -246,6 +255,7 @@ func messagePath(queue, group string, id uint64, part string) string {
 	return withQuery(uri, url.Values{"group": {group}})
 }
 
+// writeBody downloads one message's body and writes it to stdout, escaped if that is a terminal.
 func writeBody(ctx context.Context, server *remote.Server, queue, group string, id uint64, stdout io.Writer) error {
 	uri := messagePath(queue, group, id, "/body")
 	response, err := server.Open(ctx, http.MethodGet, uri, "", nil)
@@ -253,6 +263,7 @@ func writeBody(ctx context.Context, server *remote.Server, queue, group string, 
 		return err
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return err

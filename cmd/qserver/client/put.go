@@ -63,6 +63,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	raw := flags.Bool("raw", false, "")
 	var message newMessage
 	message.registerFlags(flags)
+
 	operands, err := cli.Parse(flags, args, "QUEUE", "[BODY]")
 	if err != nil {
 		return err
@@ -77,6 +78,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	if *lines {
 		ctx, stop := cli.Stoppable(ctx)
 		defer stop()
+
 		sender := lineSender{
 			server:   server,
 			queue:    queue,
@@ -98,6 +100,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 			return err
 		}
 	}
+
 	return putMessage(ctx, server, queue, message, *asJSON, stdout)
 }
 
@@ -125,7 +128,9 @@ func bodyFromOperand(operand string, stderr io.Writer) []byte {
 }
 
 // putMessage enqueues one message and prints the result.
-func putMessage(ctx context.Context, server *remote.Server, queue string, message newMessage, asJSON bool, stdout io.Writer) error {
+func putMessage(
+	ctx context.Context, server *remote.Server, queue string, message newMessage, asJSON bool, stdout io.Writer,
+) error {
 	var response apitypes.Enqueued
 	err := server.Send(ctx, http.MethodPost, queuePath(queue, "messages"), message, &response)
 	if err != nil {
@@ -141,7 +146,7 @@ func putMessage(ctx context.Context, server *remote.Server, queue string, messag
 	return wrapPrintError(outcome, err)
 }
 
-// describeOutcome describes the server's response to the message.
+// describeOutcome tells the user whether the server has enqueued the message, or has dropped it as a duplicate.
 func (m *newMessage) describeOutcome(queue string, response apitypes.Enqueued) string {
 	name := cli.Quoted(queue)
 	enqueued := len(response.IDs) == 1 && response.IDs[0] != 0

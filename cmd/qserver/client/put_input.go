@@ -65,6 +65,7 @@ func readBody(stdin *os.File, fetchLimit bodyLimit) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	body, err = textfile.ReadRest(body, stdin, maxSize)
 	if err != nil {
 		return body, inputError("standard input", err)
@@ -86,7 +87,7 @@ func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, err
 
 		switch readErr {
 		case bufio.ErrBufferFull: // the line continues
-			pieces = append(pieces, bytes.Clone(piece))
+			pieces = append(pieces, bytes.Clone(piece)) // the next read overwrites piece
 		case nil, io.EOF:
 			pieces = append(pieces, piece)
 			return bytes.Join(pieces, nil), readErr
@@ -102,6 +103,7 @@ func checkLineSize(lineNumber int, pieces [][]byte, size int64, limit bodyLimit)
 	if size <= smallBody {
 		return nil
 	}
+
 	maxSize, err := limit()
 	if err != nil {
 		return err
@@ -118,6 +120,7 @@ func checkLineSize(lineNumber int, pieces [][]byte, size int64, limit bodyLimit)
 func lineTooLongError(lineNumber int, pieces [][]byte, maxSize int64) error {
 	inputName := fmt.Sprintf("line %d of standard input", lineNumber)
 	err := inputError(inputName, textfile.TooLargeError{Limit: maxSize})
+
 	if lineNumber == 1 && arrayStart.Match(pieces[0]) {
 		return fmt.Errorf("%w; %s", err, arrayAdvice)
 	}
@@ -145,7 +148,8 @@ func isCutUTF16(line []byte) bool {
 	return bytes.HasPrefix(line, []byte{0}) || bytes.HasSuffix(line, []byte{0})
 }
 
-// inputError names the input that caused err, which may be nil.
+// inputError adds the name of an input, such as "standard input", to an error from reading it. It returns nil if err is
+// nil.
 func inputError(name string, err error) error {
 	if err == nil {
 		return nil

@@ -103,6 +103,7 @@ func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
 		_, printErr := fmt.Fprintln(s.stdout, summary)
 		err = wrapPrintError(summary, printErr)
 	}
+
 	if err != nil && s.linesStored > 0 {
 		return fmt.Errorf("%w; to resume at line %d: %s", err, s.linesStored+1, s.resumeAdvice(stream))
 	}
@@ -126,6 +127,7 @@ func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context,
 	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	startGracePeriod := func() { time.AfterFunc(grace, cancel) }
 	stopWatching := context.AfterFunc(ctx, startGracePeriod)
+
 	return graceCtx, func() {
 		stopWatching()
 		cancel()
@@ -137,7 +139,7 @@ func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context,
 func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReader) error {
 	var input io.Reader = stream
 	if !s.raw {
-		input = textfile.NewReader(input)
+		input = textfile.NewReader(input) // strips a byte order mark and converts UTF-16
 	}
 
 	const bufferSize = 64 << 10
@@ -209,7 +211,8 @@ func (s *lineSender) checkTruncatedLine(ctx context.Context) error {
 	}
 
 	if s.linesStored > 0 {
-		fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.linesRead+1)
+		fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n",
+			s.linesRead+1)
 	}
 	return nil
 }
@@ -266,7 +269,8 @@ func (s *lineSender) checkFormat(line []byte) error {
 	return nil
 }
 
-// flush sends the batch. After a failure, it always returns that error.
+// flush sends the batch of lines to the server and, with -json, prints the response. After a failure, it sends nothing
+// more and always returns that error.
 func (s *lineSender) flush(ctx context.Context) error {
 	if s.sendErr != nil {
 		return s.sendErr
@@ -274,16 +278,19 @@ func (s *lineSender) flush(ctx context.Context) error {
 	if s.batch.Len() == 0 {
 		return nil
 	}
+
 	enqueued, err := s.post(ctx)
 	s.batch = bytes.Buffer{} // not Reset: net/http may still be reading a request that was refused early
 	s.linesStored += len(enqueued.IDs)
 	if mayHaveTakenEffect(err) {
 		err = fmt.Errorf("%w; lines %d to %d may or may not have been stored", err, s.linesStored+1, s.linesRead)
 	}
+
 	if s.asJSON {
 		printErr := json.NewEncoder(s.stdout).Encode(enqueued)
 		err = errors.Join(err, printErr)
 	}
+
 	s.sendErr = err
 	return err
 }
@@ -295,13 +302,14 @@ func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
 	uri := queuePath(s.queue, "messages")
 	response, err := remote.Open(ctx, s.client, http.MethodPost, uri, "application/x-ndjson", s.batch.Bytes())
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
-		enqueued.IDs = refused.IDs
+		enqueued.IDs = refused.IDs // the lines before the refused one were stored
 		s.renumber(refused)
 	}
 	if err != nil {
 		return enqueued, err
 	}
 	defer response.Body.Close()
+
 	if err := json.NewDecoder(response.Body).Decode(&enqueued); err != nil {
 		return enqueued, cli.WithCode(cli.ExitUnavailable, fmt.Errorf("cannot read the server's response: %w", err))
 	}
@@ -312,8 +320,9 @@ func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
 // the batch, and omits the number for the first line.
 func (s *lineSender) renumber(refused *remote.RefusedError) {
 	if s.linesStored == 0 {
-		return
+		return // in the first batch, the numbers are the same
 	}
+
 	lineInBatch := len(refused.IDs) + 1
 	lineInInput := s.linesStored + lineInBatch
 
@@ -327,7 +336,7 @@ func (s *lineSender) renumber(refused *remote.RefusedError) {
 // refusal.
 func mayHaveTakenEffect(err error) bool {
 	if netErr, ok := errors.AsType[*net.OpError](err); ok && netErr.Op == "dial" {
-		return false
+		return false // no connection, so nothing was sent
 	}
 	return cli.ExitCode(err) == cli.ExitUnavailable
 }

@@ -23,16 +23,20 @@ const (
 // newMessage is a message to enqueue. Its body is always sent in the Base64 field, because it need not be text.
 type newMessage apitypes.NewMessage
 
+// registerFlags binds the flags of qserver put that set a message's options to m's fields.
 func (m *newMessage) registerFlags(flags *flag.FlagSet) {
 	flags.Func("priority", "", optionalNumber(&m.Priority))
 	flags.Func("flags", "", cli.Number(&m.Flags, 0))
+
 	flags.Func("group", "", nameFlag(&m.Group))
 	flags.Func("key", "", nameFlag(&m.Key))
 	flags.BoolVar(&m.Unique, "unique", false, "")
 	flags.Func("group-limit", "", groupLimitFlag(&m.GroupLimit))
+
 	flags.Func("delay", "", optionalDuration(&m.Delay, 0, maxDelayOrTTL))
 	flags.Func("ttl", "", optionalDuration(&m.TTL, time.Millisecond, maxDelayOrTTL))
 	flags.Func("lease", "", optionalDuration(&m.Lease, time.Second, maxLease))
+
 	flags.Func("trace", "", boundedText(&m.Trace, queue.MaxTrace))
 	flags.Func("dedup", "", boundedText(&m.Dedup, maxDedupBytes))
 }
@@ -70,6 +74,7 @@ func boundedText(to *string, maxBytes int) func(string) error {
 		if !utf8.ValidString(text) {
 			return errors.New("not valid UTF-8")
 		}
+
 		*to = text
 		return nil
 	}

@@ -40,6 +40,7 @@ func (r *streamReader) Read(buf []byte) (int, error) {
 	if err := r.awaitInput(); err != nil {
 		return 0, err
 	}
+
 	count, err := r.file.Read(buf)
 
 	// Keep enough of the first bytes to recognize a UTF-16 byte order mark.
@@ -51,6 +52,7 @@ func (r *streamReader) Read(buf []byte) (int, error) {
 	if r.flushAt.IsZero() {
 		r.flushAt = time.Now().Add(gatherTime)
 	}
+
 	if r.ctx.Err() != nil {
 		r.bytesAfterCancel += count
 		if err == io.EOF { // the same signal may have ended the writer, so the input is not known to be complete
@@ -98,6 +100,7 @@ func isReadable(file *os.File, timeout time.Duration) bool {
 		var files unix.FdSet
 		files.Set(fd)
 		limit := unix.NsecToTimeval(max(timeout, 0).Nanoseconds())
+
 		ready, err := unix.Select(fd+1, &files, nil, nil, &limit)
 		if err == unix.EINTR {
 			continue // interrupted by a signal

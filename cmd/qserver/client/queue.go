@@ -69,9 +69,12 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
 	}
+
 	longestTable := max(len(report.Groups), len(report.Reserved), len(report.Errors))
 	if longestTable >= shownRows {
-		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n", shownRows)
+		// Deferred, so that the hint follows the output.
+		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n",
+			shownRows)
 	}
 	return writeQueue(cli.NewScreen(stdout, environ), name, &report)
 }
@@ -95,6 +98,7 @@ func (report *queueReport) fetch(ctx context.Context, server *remote.Server, nam
 	if err != nil {
 		return err
 	}
+
 	report.Groups, err = firstPage(ctx, server, queuePath(name, "groups"), url.Values{}, "groups")
 	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
 		return err
@@ -102,13 +106,17 @@ func (report *queueReport) fetch(ctx context.Context, server *remote.Server, nam
 	return nil
 }
 
-// firstPage requests the first shownRows rows of a list. name is the response's field that holds the rows.
-func firstPage(ctx context.Context, server *remote.Server, uri string, query url.Values, field string) ([]json.RawMessage, error) {
+// firstPage requests the first shownRows rows of a list, which are in the named field of the response. It modifies
+// query.
+func firstPage(
+	ctx context.Context, server *remote.Server, uri string, query url.Values, field string,
+) ([]json.RawMessage, error) {
 	query.Set("limit", strconv.Itoa(shownRows))
 	var page map[string]json.RawMessage
 	if err := server.Send(ctx, http.MethodGet, withQuery(uri, query), nil, &page); err != nil {
 		return nil, err
 	}
+
 	rows := []json.RawMessage{}
 	err := json.Unmarshal(page[field], &rows)
 	return rows, err
@@ -147,7 +155,7 @@ func writeQueueSummary(screen cli.Screen, name string, q *apitypes.Queue, queueS
 
 	trouble, style := problemLabel(q)
 	title := screen.Paint(cli.Bold, cli.Quoted(name))
-	troubleSuffix := strings.TrimRight("  "+screen.Paint(style, trouble), " ")
+	troubleSuffix := strings.TrimRight("  "+screen.Paint(style, trouble), " ") // no trailing spaces without trouble
 	fmt.Fprintln(screen, title+troubleSuffix)
 
 	writeQueueProblems(row, q)
@@ -159,6 +167,7 @@ func writeQueueSummary(screen cli.Screen, name string, q *apitypes.Queue, queueS
 // rowWriter prints a line that consists of a name and a formatted value.
 type rowWriter func(name, format string, args ...any)
 
+// writeQueueProblems writes the rows about a queue's problem and its pause, if it has either.
 func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 	if q.ProblemText != "" {
 		row("problem", "%s", cli.Printable(q.ProblemText))
@@ -166,10 +175,12 @@ func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 	if q.Problem == apitypes.ProblemClassFailing {
 		row("classes", "qserver classes shows which job class is failing")
 	}
-	if q.ProblemJob != 0 {
+
+	if q.ProblemJob != 0 { // the ID of a job that keeps failing without a delay
 		row("problem", "%s", wording.SpinningJob(q.ProblemJob, q.ProblemAttempts))
 		row("", "to %s: %s", cli.Printable(q.ProblemAdvice), cli.Printable(q.ProblemCommand))
 	}
+
 	if paused := q.Paused; paused != nil {
 		until := "it is resumed"
 		if !paused.Until.IsZero() {
@@ -179,8 +190,11 @@ func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 	}
 }
 
+// writeQueueBacklog writes a queue's message counts and, where they apply, its blocked groups, retries and oldest age.
 func writeQueueBacklog(row rowWriter, q *apitypes.Queue) {
-	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s", q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
+	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s",
+		q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
+
 	if q.GroupsFull {
 		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
 	}
@@ -192,18 +206,23 @@ func writeQueueBacklog(row rowWriter, q *apitypes.Queue) {
 	}
 }
 
+// writeQueueActivity writes the rows about a queue's throughput, failures, mean work time and workers.
 func writeQueueActivity(row rowWriter, q *apitypes.Queue) {
 	row("rate", "%.1f/s in, %.1f/s out", q.InPerS, q.OutPerS)
+
 	if q.FailedAttemptsTotal > 0 || q.FailureRate > 0 {
-		row("failures", "%s of recent attempts; %d since the server started", wording.Percent(q.FailureRate), q.FailedAttemptsTotal)
+		row("failures", "%s of recent attempts; %d since the server started",
+			wording.Percent(q.FailureRate), q.FailedAttemptsTotal)
 	}
 	if q.HandledFailuresTotal > 0 {
-		row("handled", "%d of %d acks reported a failure; qserver failures lists their errors", q.HandledFailuresTotal, q.AckedTotal)
+		row("handled", "%d of %d acks reported a failure; qserver failures lists their errors",
+			q.HandledFailuresTotal, q.AckedTotal)
 	}
 	if q.AckedTotal > 0 && q.MeanMS > 0 {
 		meanMS := int64(math.Ceil(q.MeanMS))
 		row("work", "%v per message on average", wording.Duration(meanMS))
 	}
+
 	workers := fmt.Sprintf("%d working, %d waiting", q.ConsumersWorking, q.ConsumersWaiting)
 	if q.LastTakenMS > 0 {
 		workers += "; a message was last taken at " + wording.Moment(q.LastTakenMS)
@@ -211,6 +230,7 @@ func writeQueueActivity(row rowWriter, q *apitypes.Queue) {
 	row("workers", "%s", workers)
 }
 
+// writeNonDefaultSettings writes one row that lists each explicit setting as "NAME=VALUE (SOURCE)", if there are any.
 func writeNonDefaultSettings(row rowWriter, queueSettings map[string]apitypes.Setting) {
 	var nonDefault []string
 	for _, name := range settings.Names() {
@@ -218,6 +238,7 @@ func writeNonDefaultSettings(row rowWriter, queueSettings map[string]apitypes.Se
 			nonDefault = append(nonDefault, name+"="+settingText(setting.Value)+" ("+setting.From+")")
 		}
 	}
+
 	if len(nonDefault) > 0 {
 		row("settings", "%s", strings.Join(nonDefault, ", "))
 	}
@@ -228,9 +249,10 @@ func writeDeadErrors(screen cli.Screen, errorGroups []apitypes.ErrorGroup) error
 	if len(errorGroups) == 0 {
 		return nil
 	}
+
 	fmt.Fprintln(screen)
 	table := cli.NewTable(">dead", ">one of them", "error") // > aligns right
-	var anyClass *string
+	var anyClass *string                                    // nil, because no job class is selected
 	for _, group := range errorGroups {
 		leadingCells := []string{fmt.Sprint(group.Count), fmt.Sprint(group.Sample)}
 		addErrorRows(table, group.Error, group.Breakdown, anyClass, leadingCells...)
@@ -254,7 +276,15 @@ func writeReserved(screen cli.Screen, reserved []apitypes.Message) error {
 		if msg.Job != nil {
 			msg.Preview = msg.Job.Class + " " + jobinfo.Arguments(msg.Job)
 		}
-		table.Row(fmt.Sprint(msg.ID), workerLabel(holder.Name, holder.User, holder.Address), wording.Age(holder.HeldMS), leaseText(holder.LeaseMS), countText(int64(msg.Deliveries)), cli.Printable(msg.Preview))
+
+		table.Row(
+			fmt.Sprint(msg.ID),
+			workerLabel(holder.Name, holder.User, holder.Address),
+			wording.Age(holder.HeldMS),
+			leaseText(holder.LeaseMS),
+			countText(int64(msg.Deliveries)),
+			cli.Printable(msg.Preview),
+		)
 	}
 	return table.Write(screen)
 }

@@ -91,8 +91,8 @@ func queueListQuery(sort string, operands []string) url.Values {
 	return query
 }
 
-// writeQueueOverview is like writeQueues, but hides Celery's control queues unless they are paused or have a problem.
-// It modifies all.
+// writeQueueOverview prints the unfiltered list of queues. It hides Celery's control queues, unless they are paused or
+// have a problem, and then says how to list them. It modifies all.
 func writeQueueOverview(screen cli.Screen, all []apitypes.Queue, summary apitypes.QueueList) error {
 	shown := slices.DeleteFunc(all, isHealthyControlQueue)
 	if err := writeQueues(screen, shown, summary); err != nil {
@@ -106,6 +106,7 @@ func writeQueueOverview(screen cli.Screen, all []apitypes.Queue, summary apitype
 	return err
 }
 
+// isHealthyControlQueue reports whether q is one of Celery's control queues, and is neither paused nor in trouble.
 func isHealthyControlQueue(q apitypes.Queue) bool {
 	healthy := q.Problem == "" && q.Paused == nil
 	return settings.IsControlQueue(q.Name) && healthy
@@ -139,9 +140,11 @@ func writeQueues(screen cli.Screen, listed []apitypes.Queue, summary apitypes.Qu
 	return nil
 }
 
-// fetchQueues requests up to limit queues that match query, or all for allRows. about holds the number of matching
+// fetchQueues requests up to limit queues that match query, or all for allRows. summary holds the number of matching
 // queues and the paused patterns.
-func fetchQueues(ctx context.Context, server *remote.Server, query url.Values, limit int) (rows []json.RawMessage, summary apitypes.QueueList, err error) {
+func fetchQueues(
+	ctx context.Context, server *remote.Server, query url.Values, limit int,
+) (rows []json.RawMessage, summary apitypes.QueueList, err error) {
 	if limit == allRows {
 		limit = math.MaxInt
 	}
@@ -164,6 +167,7 @@ func fetchQueues(ctx context.Context, server *remote.Server, query url.Values, l
 		summary.Matching = max(summary.Matching, int64(len(rows)))
 		uri = remote.NextPage(uri, page.Next)
 	}
+
 	return firstRows(rows, limit), summary, nil
 }
 
@@ -177,6 +181,7 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		headers = append(headers, ">failed", ">retries")
 	}
 	headers = append(headers, "trouble")
+
 	deadColumn := slices.Index(headers, ">dead")
 	troubleColumn := slices.Index(headers, "trouble")
 
@@ -217,6 +222,7 @@ func writeJSONLines(w io.Writer, rows []json.RawMessage) error {
 	return nil
 }
 
+// retriesText formats the number of a queue's retries as "12", as "12+" if not all were counted, or as "" for none.
 func retriesText(q *apitypes.Queue) string {
 	if q.RetryingPartial {
 		return lowerBoundText(q.Retrying, true)

@@ -52,6 +52,7 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	flags.StringVar(&request.State, "state", "dead", "")
 	remove := flags.Bool("delete", false, "")
 	stop := flags.Bool("stop", false, "")
+
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
@@ -106,6 +107,7 @@ func stopActions(ctx context.Context, server *remote.Server, queue string, asJSO
 		if actionQueue != queue || action.Ended {
 			continue
 		}
+
 		if err := server.Send(ctx, http.MethodDelete, "/api/v1/actions/"+action.ID, nil, &action); err != nil {
 			return err
 		}

@@ -51,9 +51,11 @@ func requestJSON(ctx context.Context, server *remote.Server, method, uri string,
 // errEnough stops the paging in readRows once it has reached its limit.
 var errEnough = errors.New("enough")
 
-// readRows passes the first limit rows of a list to use, page by page, and returns their number. name is the response's
-// field that holds the rows. A limit of 0 passes no rows.
-func readRows(ctx context.Context, server *remote.Server, uri, field string, limit int, use func([]json.RawMessage) error) (count int, err error) {
+// readRows passes the first limit rows of a list to use, page by page, and returns their number. The rows are in the
+// named field of each response. A limit of 0 passes no rows.
+func readRows(
+	ctx context.Context, server *remote.Server, uri, field string, limit int, use func([]json.RawMessage) error,
+) (count int, err error) {
 	err = server.Pages(ctx, uri, field, func(rows []json.RawMessage) error {
 		wanted := min(len(rows), limit-count)
 		count += wanted
@@ -98,11 +100,12 @@ const (
 	allRows     = 0    // as a limit on the number of rows
 )
 
+// fullPageQuery returns the URL parameters that request a list in pages of the largest size.
 func fullPageQuery() url.Values {
 	return url.Values{"limit": {strconv.Itoa(maxPageSize)}}
 }
 
-// firstRows returns the first limit rows, or all for 0.
+// firstRows returns at most limit rows from the start, or all of them if limit is allRows.
 func firstRows[T any](rows []T, limit int) []T {
 	if limit == allRows {
 		return rows
@@ -116,7 +119,7 @@ func refusedWith(err error, status int) bool {
 	return ok && refused.Status == status
 }
 
-// tooOldError returns an error that says that the server is too old to do something, such as "count job classes".
+// tooOldError returns an error that says that the server is too old for a task, such as "count job classes".
 func tooOldError(task string) error {
 	err := fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", task)
 	return cli.WithCode(cli.ExitNotDone, err)

@@ -56,6 +56,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	listMessages := flags.Bool("messages", false, "")
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
+
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
@@ -94,15 +95,18 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	return listRetryErrors(ctx, bulk, &request, query, environ)
 }
 
-// chosenRetryAction returns the one action whose flag was given, or "" if there is none.
+// chosenRetryAction returns the action whose flag was given, or "" if there is none. It returns a usage error if there
+// are several, or if an action is combined with a flag for listing.
 func chosenRetryAction(actionFlags map[string]*bool, hasListFlags bool) (string, error) {
 	chosen := ""
 	for action, given := range actionFlags {
 		if !*given {
 			continue
 		}
+
 		if chosen != "" || hasListFlags {
-			return "", cli.UsageError("retries: -now, -bury and -delete cannot be combined with each other, -messages or -n")
+			return "", cli.UsageError(
+				"retries: -now, -bury and -delete cannot be combined with each other, -messages or -n")
 		}
 		chosen = action
 	}
@@ -115,6 +119,7 @@ func listRetryMessages(ctx context.Context, bulk *bulkCommand, request *bulkRequ
 	if err != nil {
 		return err
 	}
+
 	if found == 0 && !bulk.asJSON {
 		return writeNoRetries(request, bulk.stdout, bulk.stderr)
 	}
@@ -122,7 +127,9 @@ func listRetryMessages(ctx context.Context, bulk *bulkCommand, request *bulkRequ
 }
 
 // listRetryErrors prints one row for each error that query finds.
-func listRetryErrors(ctx context.Context, bulk *bulkCommand, request *bulkRequest, query errorQuery, environ []string) error {
+func listRetryErrors(
+	ctx context.Context, bulk *bulkCommand, request *bulkRequest, query errorQuery, environ []string,
+) error {
 	list, err := fetchErrorGroups(ctx, bulk.server, query, bulk.stderr)
 	if err != nil {
 		return err
@@ -141,12 +148,14 @@ func listRetryErrors(ctx context.Context, bulk *bulkCommand, request *bulkReques
 	return writeRetries(cli.NewScreen(bulk.stdout, environ), groups, request.Filter.Class)
 }
 
+// writeNoRetries says that no retries were found and, after a search, how to widen it.
 func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {
 	_, err := fmt.Fprintln(stdout, "no retries found")
 	selected.hintWiderSearch(stderr)
 	return err
 }
 
+// writeRetries prints a table of retries grouped by error. class is the selected job class, or nil for all.
 func writeRetries(screen cli.Screen, groups []apitypes.RetryGroup, class *string) error {
 	table := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
 	for _, group := range groups {
@@ -158,5 +167,6 @@ func writeRetries(screen cli.Screen, groups []apitypes.RetryGroup, class *string
 		leadingCells := []string{count, fmt.Sprint(group.Attempt), nextDue, sampleID, cli.Quoted(group.Queue)}
 		addErrorRows(table, group.Error, group.Breakdown, class, leadingCells...)
 	}
+
 	return table.Write(withoutWidthLimit(screen))
 }

@@ -71,7 +71,8 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 		return err
 	}
 
-	fmt.Fprintf(stdout, "%s (data directory %s) is the master from record %d, in epoch %d; it was a slave of %s\n", server.Admin, result.Path, result.LSN, result.Epoch, result.Was)
+	fmt.Fprintf(stdout, "%s (data directory %s) is the master from record %d, in epoch %d; it was a slave of %s\n",
+		server.Admin, result.Path, result.LSN, result.Epoch, result.Was)
 	if result.Missing > 0 {
 		noun := cli.Plural(int(result.Missing), "record")
 		fmt.Fprintf(stdout, "known to be missing: %d %s from the old master\n", result.Missing, noun)
@@ -134,6 +135,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n", server.Admin, result.Path, result.Master, result.LSN)
+	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n",
+		server.Admin, result.Path, result.Master, result.LSN)
 	return err
 }

@@ -66,6 +66,7 @@ func listedTextFlag(to **string) func(string) error {
 		case !utf8.ValidString(text):
 			return errors.New(`not valid UTF-8; type it as it is listed, with escapes such as \xff`)
 		}
+
 		*to = &text
 		return nil
 	}
@@ -76,7 +77,8 @@ func (b *bulkRequest) hasJobFilter() bool {
 	return b.Filter.Class != nil || b.Filter.Search != nil || b.Filter.IgnoreCase
 }
 
-// hasPerMessageFilter reports whether b has a selector that a list of error classes cannot apply.
+// hasPerMessageFilter reports whether b has a filter that applies only to individual messages, and not to a list that
+// groups them by error. This is true of every filter except -class.
 func (b *bulkRequest) hasPerMessageFilter() bool {
 	filter := b.Filter
 	searches := filter.Search != nil || filter.IgnoreCase
@@ -99,6 +101,7 @@ func (b *bulkRequest) query() url.Values {
 			query.Set(name, *text)
 		}
 	}
+
 	if b.Filter.IgnoreCase {
 		query.Set("ignore_case", "true")
 	}
@@ -121,16 +124,18 @@ func (b *bulkRequest) query() url.Values {
 
 var errOlderServer = tooOldError("select by job class or with -search")
 
-// getAndCheckFilters requests a list or count of messages and decodes it into result. It fails if the server has ignored a
-// class or search filter of query. uri must already contain query.
+// getAndCheckFilters requests a list or count of messages and decodes it into result. It fails if the server has
+// ignored a class or search filter of query. uri must already contain query.
 func getAndCheckFilters(ctx context.Context, server *remote.Server, uri string, query url.Values, result any) error {
 	if query.Has("ignore_case") && !query.Has("search") {
 		return errCaseWithoutSearch
 	}
+
 	var response json.RawMessage
 	if err := server.Send(ctx, http.MethodGet, uri, nil, &response); err != nil {
 		return err
 	}
+
 	var echo apitypes.MessageList
 	if err := json.Unmarshal(response, &echo); err != nil {
 		return err
@@ -138,17 +143,20 @@ func getAndCheckFilters(ctx context.Context, server *remote.Server, uri string, 
 	if err := checkApplied(query, echo); err != nil {
 		return err
 	}
+
 	return json.Unmarshal(response, result)
 }
 
-// checkApplied fails unless a response echoes the class, search and ignore_case of query, which an older server ignores.
-// Check every response, because the leader can change between two requests.
+// checkApplied returns an error if the server has ignored the class, search or ignore_case parameter of query, as an
+// older one does. A server that applies them echoes them in its response. Check every response, because the leader can
+// change between two requests.
 func checkApplied(query url.Values, echo apitypes.MessageList) error {
 	classIgnored := query.Has("class") && echo.Class == ""
 	searchIgnored := query.Has("search") && echo.Search == ""
 	if classIgnored || searchIgnored {
 		return errOlderServer
 	}
+
 	if query.Has("ignore_case") && !echo.IgnoreCase {
 		return tooOldError("search with -ignore-case")
 	}
@@ -189,6 +197,7 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Ser
 	if b.Filter.Error == nil || !hasListing {
 		return nil
 	}
+
 	pasted := *b.Filter.Error
 	if !strings.ContainsAny(pasted, `[\`) { // it has neither a class prefix nor an escape
 		return nil
@@ -203,16 +212,20 @@ func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Ser
 	if isExact {
 		return nil
 	}
+
 	class, message, found := findListedError(groups, pasted)
 	if !found {
 		return nil
 	}
+
 	b.Filter.Error = &message
 	return b.requireListedClass(class)
 }
 
 // fetchListedErrors returns the errors that endpoint lists for a queue, or none if the user may not see them.
-func fetchListedErrors(ctx context.Context, server *remote.Server, endpoint, queue string) ([]apitypes.ErrorGroup, error) {
+func fetchListedErrors(
+	ctx context.Context, server *remote.Server, endpoint, queue string,
+) ([]apitypes.ErrorGroup, error) {
 	query := errorQuery{endpoint: endpoint, queues: []string{queue}}
 	list, err := fetchErrorGroups(ctx, server, query, io.Discard)
 	if refusedWith(err, http.StatusForbidden) {
@@ -222,6 +235,7 @@ func fetchListedErrors(ctx context.Context, server *remote.Server, endpoint, que
 	if err != nil {
 		return nil, err
 	}
+
 	return remote.Decode[apitypes.ErrorGroup](list.rows)
 }
 
@@ -230,6 +244,7 @@ func (b *bulkRequest) requireListedClass(class string) error {
 	if class == "" {
 		return nil
 	}
+
 	if b.Filter.Class == nil {
 		b.Filter.Class = &class
 	} else if *b.Filter.Class != class {
@@ -238,7 +253,8 @@ func (b *bulkRequest) requireListedClass(class string) error {
 	return nil
 }
 
-// findListedError returns the job class, which may be "", and the error that a listing of groups shows as label.
+// findListedError searches groups for the error that a listing shows as label, such as "[SendInvoice] Timeout". It
+// returns that error's job class, which may be "", and its message.
 func findListedError(groups []apitypes.ErrorGroup, label string) (class, message string, found bool) {
 	wanted := cli.Selector(label) // its quotes may be escaped or not
 
@@ -256,7 +272,9 @@ func findListedError(groups []apitypes.ErrorGroup, label string) (class, message
 
 // writeSelected prints the messages of a queue that match b's filters, and returns how many it printed. It stops after
 // limit messages, unless that is 0.
-func (b *bulkRequest) writeSelected(ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer) (int, error) {
+func (b *bulkRequest) writeSelected(
+	ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer,
+) (int, error) {
 	// An older server would silently ignore -group.
 	if err := checkGroupFilter(ctx, server, b.Filter.Group); err != nil {
 		return 0, err
@@ -266,5 +284,6 @@ func (b *bulkRequest) writeSelected(ctx context.Context, server *remote.Server, 
 	if err := b.resolveErrorFilter(ctx, server, queue); err != nil {
 		return 0, err
 	}
+
 	return writeMessages(ctx, server, queue, b.query(), limit, asJSON, stdout, stderr)
 }

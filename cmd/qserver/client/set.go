@@ -111,7 +111,9 @@ func parseSetScope(operand string, args []string) (settings.Scope, error) {
 }
 
 // patchOrGetSettings applies the NAME=VALUE assignments, if any, and returns the settings that are then in effect.
-func patchOrGetSettings(ctx context.Context, server *remote.Server, scope settings.Scope, assignments []string) (json.RawMessage, error) {
+func patchOrGetSettings(
+	ctx context.Context, server *remote.Server, scope settings.Scope, assignments []string,
+) (json.RawMessage, error) {
 	uri := scopePath(scope, "settings")
 	if len(assignments) == 0 {
 		return requestJSON(ctx, server, http.MethodGet, uri, nil)
@@ -134,6 +136,7 @@ func parseAssignments(words []string) (map[string]string, error) {
 			return nil, cli.UsageError(
 				"set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
 		}
+
 		values[name] = value
 	}
 	return values, nil
@@ -144,14 +147,15 @@ func parseAssignments(words []string) (map[string]string, error) {
 func parseScope(text string) (settings.Scope, error) {
 	scope := settings.ParseScope(text)
 	if strings.Contains(scope.Name, "*") {
-		return scope, fmt.Errorf("%s: * is allowed only at the end, where it matches every name with that prefix", cli.Quoted(text))
+		return scope, fmt.Errorf("%s: * is allowed only at the end, where it matches every name with that prefix",
+			cli.Quoted(text))
 	}
 	return scope, nil
 }
 
 // writeSettings prints the name, effective value and source of each setting.
 func writeSettings(screen cli.Screen, effective map[string]apitypes.Setting) error {
-	table := cli.NewTable("", "", "")
+	table := cli.NewTable("", "", "") // three columns without headings
 	for _, name := range settings.Names() {
 		if setting, ok := effective[name]; ok {
 			table.Row(name, settingText(setting.Value), setting.From)
@@ -199,6 +203,7 @@ func ownSettingsText(entry apitypes.OwnSettings) string {
 			words = append(words, name+"="+settingText(value))
 		}
 	}
+
 	if entry.Paused != nil {
 		words = append(words, "("+wording.Pause(entry.Paused)+")")
 	}

@@ -32,6 +32,7 @@ the output of qserver queues. For the nodes of a cluster, use qserver cluster.
 	}
 }
 
+// status implements qserver status, which prints a running server's status, its replication state and its queues.
 func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("status", environ)
 	if _, err := cli.Parse(flags, args); err != nil {
@@ -46,6 +47,7 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	return json.NewEncoder(stdout).Encode(report)
 }
 
@@ -79,6 +81,7 @@ func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, erro
 	if recovering := state.Messages == nil; recovering {
 		return report, nil
 	}
+
 	rows, summary, err := fetchQueues(ctx, server, url.Values{}, allRows)
 	report.queueSummary = summary
 	report.Queues = append(report.Queues, rows...)
@@ -126,6 +129,7 @@ func writeStatusHeadline(w io.Writer, status *apitypes.Status) {
 	}
 	uptime := wording.Duration(status.UptimeMS)
 	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", status.Version, status.PID, uptime, state)
+
 	for _, warning := range status.Warnings {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(warning))
 	}
@@ -133,14 +137,19 @@ func writeStatusHeadline(w io.Writer, status *apitypes.Status) {
 
 // writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.
 func writeServerFigures(w io.Writer, status *apitypes.Status) {
-	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n", status.Path, config.RoundSize(status.Tree.Bytes), config.RoundSize(status.Log.Bytes))
+	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n",
+		status.Path, config.RoundSize(status.Tree.Bytes), config.RoundSize(status.Log.Bytes))
+
 	if status.FormatHeldBy != "" {
 		fmt.Fprintf(w, "format       %d, held back by %s\n", status.Format, status.FormatHeldBy)
 	} else if status.Format != 0 {
 		fmt.Fprintf(w, "format       %d\n", status.Format)
 	}
-	fmt.Fprintf(w, "records      %d, on disk up to %d, in the tree up to %d\n", status.Log.LSN, status.Log.SyncedLSN, status.Tree.LSN)
-	fmt.Fprintf(w, "memory       %s of %s\n", config.RoundSize(status.Memory.Bytes), config.RoundSize(status.Memory.LimitBytes))
+
+	fmt.Fprintf(w, "records      %d, on disk up to %d, in the tree up to %d\n",
+		status.Log.LSN, status.Log.SyncedLSN, status.Tree.LSN)
+	fmt.Fprintf(w, "memory       %s of %s\n",
+		config.RoundSize(status.Memory.Bytes), config.RoundSize(status.Memory.LimitBytes))
 
 	totals := status.Messages
 	anyFailures := totals != nil && totals.FailedAttemptsTotal+totals.HandledFailuresTotal > 0
@@ -149,6 +158,7 @@ func writeServerFigures(w io.Writer, status *apitypes.Status) {
 		fmt.Fprintf(w, "failures     %d failed %s since the start; %d of all %d acks reported a failure\n",
 			totals.FailedAttemptsTotal, noun, totals.HandledFailuresTotal, totals.AckedTotal)
 	}
+
 	fmt.Fprintf(w, "connections  %d, %d busy\n\n", status.Connections.Open, status.Connections.Busy)
 }
 
@@ -161,6 +171,7 @@ type peer struct {
 	Seconds               float64 `json:"lag_seconds"`
 }
 
+// String describes the peer's state, lag and any error, as in "connecting for 5s, lag unknown; connection refused".
 func (p peer) String() string {
 	state := p.State
 	switch p.State {
@@ -187,11 +198,13 @@ func writeReplication(w io.Writer, response json.RawMessage) error {
 	if response == nil {
 		return nil
 	}
+
 	var peers struct {
 		Master *peer
 		Slaves []peer
 	}
 	decodeErr := json.Unmarshal(response, &peers)
+
 	if peers.Master != nil {
 		fmt.Fprintf(w, "master       %s: %v\n", cli.Printable(peers.Master.Address), peers.Master)
 	}
@@ -201,5 +214,6 @@ func writeReplication(w io.Writer, response json.RawMessage) error {
 		label = strings.TrimSuffix(label, " at ") // if there is no address
 		fmt.Fprintf(w, "slave        %s: %v\n", cli.Printable(label), slave)
 	}
+
 	return decodeErr
 }

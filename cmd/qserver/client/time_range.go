@@ -57,6 +57,7 @@ func parseDateAndTime(text string, now, start time.Time) (time.Time, error) {
 	if hasDate && rest == "" {
 		rest = "00:00"
 	}
+
 	clock, zone, err := parseTimeOfDay(rest, now.Location())
 	if err != nil {
 		return time.Time{}, err
@@ -84,14 +85,16 @@ func parseDateAndTime(text string, now, start time.Time) (time.Time, error) {
 	return parsed, nil
 }
 
-// clockOnDay returns the time of day clock in zone, on the date of day.
+// clockOnDay combines the date of day with the time of day of clock, in the given zone.
 func clockOnDay(clock time.Time, zone *time.Location, day time.Time) time.Time {
 	return clockDaysLater(clock, zone, day, 0)
 }
 
-// clockDaysLater returns the time of day clock in zone, daysLater days after the date of day.
+// clockDaysLater combines a date with the time of day of clock, in the given zone. The date is daysLater days after
+// that of day, or before it if daysLater is negative.
 func clockDaysLater(clock time.Time, zone *time.Location, day time.Time, daysLater int) time.Time {
-	return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
+	return time.Date(day.Year(), day.Month(), day.Day()+daysLater,
+		clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
 }
 
 // latestOccurrence returns the last time, up to now, at which the time of day in zone was clock.
@@ -112,8 +115,8 @@ func nextOccurrence(clock time.Time, zone *time.Location, start time.Time) time.
 	return clockDaysLater(clock, zone, start.In(zone), 1)
 }
 
-// isClearlyOffset reports whether the negative offset of at can be trusted not to be the end of a range. Either it is the
-// local one, so that both readings begin together, or that range would not end on the given date.
+// isClearlyOffset reports whether text such as "14:00-05:00", which was parsed as at, can safely be read as a time with
+// a UTC offset, rather than as the range from 14:00 to 05:00.
 func isClearlyOffset(at time.Time, local *time.Location, hasDate bool) bool {
 	_, offset := at.Zone()
 	_, localOffset := at.In(local).Zone()
@@ -176,7 +179,7 @@ func checkClockChange(at, clock time.Time) error {
 		clock.Format("15:04"), before.Format("-07:00"), after.Format("-07:00"))
 }
 
-// cutDate splits upper-case text into its date and the rest. The date has a form such as YESTERDAY, JAN 2 or 2026-01-02.
+// cutDate splits upper-case text into its date, such as YESTERDAY, JAN 2 or 2026-01-02, and the rest.
 func cutDate(text string, now time.Time) (day time.Time, rest string, found bool) {
 	if day, rest, found := cutRelativeDay(text, now); found {
 		return day, rest, true
@@ -187,7 +190,7 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 	return cutNumericDate(text)
 }
 
-// cutRelativeDay is cutDate for TODAY or YESTERDAY, at either end of text.
+// cutRelativeDay removes TODAY or YESTERDAY from either end of text, and returns that day and the remaining text.
 func cutRelativeDay(text string, now time.Time) (day time.Time, rest string, found bool) {
 	for daysAgo, name := range []string{"TODAY", "YESTERDAY"} {
 		if rest, ok := strings.CutPrefix(text, name); ok {
@@ -200,12 +203,14 @@ func cutRelativeDay(text string, now time.Time) (day time.Time, rest string, fou
 	return time.Time{}, text, false
 }
 
-// cutNumericDate is cutDate for a date such as 2026-01-02, which ends at a space or at the T of ISO 8601.
+// cutNumericDate removes a date such as 2026-01-02 or 2026/1/2 from the start of text, and returns it and the remaining
+// text. The date ends at a space or at the T of ISO 8601.
 func cutNumericDate(text string) (day time.Time, rest string, found bool) {
 	date, rest, _ := strings.Cut(text, " ")
 	if strings.Contains(date, "T") {
 		date, rest, _ = strings.Cut(text, "T")
 	}
+
 	day, err := time.Parse("2006-1-2", strings.ReplaceAll(date, "/", "-"))
 	if err != nil {
 		return time.Time{}, text, false
@@ -213,8 +218,8 @@ func cutNumericDate(text string) (day time.Time, rest string, found bool) {
 	return day, rest, true
 }
 
-// cutMonthAndDay is cutDate for a date without a year, such as JAN 2. It chooses the latest year that puts the date less
-// than a month after now.
+// cutMonthAndDay removes a date without a year, such as JAN 2, from the start of text, and returns it and the remaining
+// text. It chooses the latest year that puts the date less than a month after now.
 func cutMonthAndDay(text string, now time.Time) (day time.Time, rest string, found bool) {
 	words := strings.Fields(text)
 	inOneMonth := now.AddDate(0, 1, 0)
@@ -238,15 +243,18 @@ func cutMonthAndDay(text string, now time.Time) (day time.Time, rest string, fou
 // Zone abbreviations other than UTC are rejected, because they are ambiguous.
 func parseTimeOfDay(text string, local *time.Location) (clock time.Time, zone *time.Location, err error) {
 	text = strings.NewReplacer(" ", "", "UTC", "Z").Replace(text)
+
 	for _, layout := range []string{"15:04", "15:04:05", "3PM", "3:04PM", "3:04:05PM"} {
 		if clock, err := time.Parse(layout, text); err == nil {
 			return clock, local, nil
 		}
+
 		for _, offsetLayout := range []string{"Z07:00", "Z0700", "Z07"} {
 			if clock, err := time.ParseInLocation(layout+offsetLayout, text, time.UTC); err == nil {
 				return clock, clock.Location(), nil
 			}
 		}
 	}
+
 	return time.Time{}, nil, errTimeSyntax
 }

@@ -48,12 +48,15 @@ var sortKeys = map[byte]string{'t': "trouble", 'n': "name", 'r': "ready", 'd': "
 
 const topInterval = 2 * time.Second
 
+// top implements qserver top, which shows a server's problems and queues. On a terminal, it refreshes them until the
+// user quits. Otherwise, or with -json, it prints them once.
 func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("top", environ)
 	sort := flags.String("sort", "trouble", "")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
+
 	screen := cli.NewScreen(stdout, environ)
 	report := fetchTop(ctx, server, *sort)
 	if report.err != nil {
@@ -79,6 +82,7 @@ type topReport struct {
 	err     error
 }
 
+// fetchTop requests the server's summary and its first queues in the given order. It stores any error in the report.
 func fetchTop(ctx context.Context, server *remote.Server, sort string) topReport {
 	ctx = remote.ReportingOutages(ctx)
 	report := topReport{sort: sort}
@@ -94,13 +98,16 @@ func fetchTop(ctx context.Context, server *remote.Server, sort string) topReport
 
 // runTopDisplay runs the interactive display of qserver top until the user quits, a signal arrives or ctx is canceled.
 // It then restores the terminal.
-func runTopDisplay(ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
+func runTopDisplay(
+	ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer,
+) error {
 	stdin := int(os.Stdin.Fd())
 	terminalState, err := term.MakeRaw(stdin)
 	if err != nil {
 		return fmt.Errorf("top: %w", err)
 	}
 	defer term.Restore(stdin, terminalState)
+
 	const (
 		enterAlternateScreen = "\x1b[?1049h"
 		leaveAlternateScreen = "\x1b[?1049l"
@@ -114,7 +121,9 @@ func runTopDisplay(ctx context.Context, server *remote.Server, initial topReport
 }
 
 // runTopEventLoop redraws the screen after each key, resize and refresh, until it is time to quit.
-func runTopEventLoop(ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
+func runTopEventLoop(
+	ctx context.Context, server *remote.Server, initial topReport, environ []string, stdout io.Writer,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -124,6 +133,7 @@ func runTopEventLoop(ctx context.Context, server *remote.Server, initial topRepo
 	signal.Notify(resized, syscall.SIGWINCH)
 	defer signal.Stop(stopSignals)
 	defer signal.Stop(resized)
+
 	keys := make(chan byte)
 	go readKeys(ctx, os.Stdin, keys)
 
@@ -141,6 +151,7 @@ func runTopEventLoop(ctx context.Context, server *remote.Server, initial topRepo
 		if err := draw(screen, server.Admin, &refresher.displayed); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -208,11 +219,13 @@ func (t *topRefresher) sortBy(ctx context.Context, sort string) {
 // interrupted, so it may stay blocked until the process exits.
 func readKeys(ctx context.Context, in io.Reader, keys chan<- byte) {
 	defer close(keys)
+
 	var key [1]byte
 	for {
 		if _, err := in.Read(key[:]); err != nil {
 			return
 		}
+
 		select {
 		case keys <- key[0]:
 		case <-ctx.Done():
@@ -276,6 +289,7 @@ func writeTop(screen cli.Screen, address string, report *topReport) error {
 func writeTopProblems(screen cli.Screen, problems []api.Problem) {
 	const unstyled cli.Style = ""
 	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
+
 	for i := range problems {
 		problem := &problems[i]
 		writeTopLine(screen, levelStyles[problem.Level], wording.Problem(problem))
@@ -284,6 +298,7 @@ func writeTopProblems(screen cli.Screen, problems []api.Problem) {
 			writeTopLine(screen, unstyled, "    "+cli.Printable(problem.Command))
 		}
 	}
+
 	if len(problems) == 0 {
 		writeTopLine(screen, unstyled, "no problems")
 	}
@@ -313,10 +328,12 @@ func topHeadline(address string, summary *apitypes.Summary[api.Problem]) string 
 		summary.InPerS, summary.OutPerS, failed)
 }
 
-// addPollingWorkers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A
-// polling worker whose jobs finish or fail at once is rarely seen holding one. It modifies sum and queues.
+// addPollingWorkers counts at least one worker for each queue that has just delivered a message, as the dashboard's
+// charts do. A polling worker whose jobs finish or fail at once is rarely seen holding one. It modifies summary and
+// queues.
 func addPollingWorkers(summary *apitypes.Summary[api.Problem], queues []apitypes.Queue) {
 	const recentMS = 10_000
+
 	for i := range queues {
 		q := &queues[i]
 		noWorkerSeen := q.ConsumersWaiting+q.ConsumersWorking == 0

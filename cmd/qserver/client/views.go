@@ -63,11 +63,11 @@ func leaseText(ms int64) string {
 	return wording.Duration(ms).String()
 }
 
-// queuePath returns the URL of a queue's endpoint what, such as "messages", or of the queue itself if what is "".
+// queuePath returns the URL of a queue's endpoint, such as "messages", or of the queue itself if endpoint is "".
 func queuePath(name, endpoint string) string { return scopePath(settings.Scope{Name: name}, endpoint) }
 
-// scopePath is like queuePath, but also accepts a pattern. The result may already have a query, so add parameters with
-// withQuery.
+// scopePath returns the URL of an endpoint of a queue or pattern, as in "/api/v1/queues/mail/settings". endpoint may be
+// "". The result may already have a query, so add parameters with withQuery.
 func scopePath(scope settings.Scope, endpoint string) string {
 	// Proxies decode and normalize paths, which would turn the queue "mail/" into "mail". Put such a name in the query.
 	unsafeInPath := scope.Name == "." || scope.Name == ".." || strings.Contains(scope.Name, "/")
@@ -101,12 +101,12 @@ func queueName(escaped string) string {
 	return cli.Quoted(name)
 }
 
-// rateText formats a rate per second. It returns "" for 0.
+// rateText formats a rate per second, as in "<0.1", "2.5" or "120". It returns "" for 0.
 func rateText(perSecond float64) string {
 	switch {
 	case perSecond <= 0:
 		return ""
-	case perSecond < 0.05:
+	case perSecond < 0.05: // would be rounded to 0
 		return "<0.1"
 	case perSecond < 10:
 		return strings.TrimSuffix(fmt.Sprintf("%.1f", perSecond), ".0")
