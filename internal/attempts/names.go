@@ -26,15 +26,15 @@ type names struct {
 
 // intern returns the name with this text. The caller must release it.
 func (ns *names) intern(text []byte) *name {
-	n := ns.byText[string(text)]
-	if n == nil {
-		n = ns.add(text)
+	class := ns.byText[string(text)]
+	if class == nil {
+		class = ns.add(text)
 	}
-	n.uses++
-	if n.uses == 1 {
-		ns.usedBytes += n.bytes()
+	class.uses++
+	if class.uses == 1 {
+		ns.usedBytes += class.bytes()
 	}
-	return n
+	return class
 }
 
 // add stores a new name with no references. It returns ns.unknown if the names in use have reached their limit.
@@ -43,18 +43,18 @@ func (ns *names) add(text []byte) *name {
 		return &ns.unknown
 	}
 	if ns.bytes-ns.usedBytes > maxIdleNameBytes {
-		maps.DeleteFunc(ns.byText, func(_ string, n *name) bool { return n.uses == 0 })
+		maps.DeleteFunc(ns.byText, func(_ string, class *name) bool { return class.uses == 0 })
 		ns.bytes = ns.usedBytes
 	}
-	n := &name{text: string(text)}
-	ns.byText[n.text] = n
-	ns.bytes += n.bytes()
-	return n
+	class := &name{text: string(text)}
+	ns.byText[class.text] = class
+	ns.bytes += class.bytes()
+	return class
 }
 
-func (ns *names) release(n *name) {
-	n.uses--
-	if n.uses == 0 {
-		ns.usedBytes -= n.bytes()
+func (ns *names) release(class *name) {
+	class.uses--
+	if class.uses == 0 {
+		ns.usedBytes -= class.bytes()
 	}
 }

@@ -65,19 +65,19 @@ type Recorder struct {
 
 // SetRunTime notes how long a job ran according to its worker. End must follow before the store is unlocked, and counts the rest of the
 // delivery as waiting.
-func (r *Recorder) SetRunTime(n *Note, runTime time.Duration) {
-	r.runTimeOwner = n
+func (r *Recorder) SetRunTime(delivery *Note, runTime time.Duration) {
+	r.runTimeOwner = delivery
 	r.runTime = runTime
 }
 
 // Keep retains up to jobinfo.MaxInput bytes of a delivery's body for the job log. It does nothing if the log is off or
 // the memory limit would be exceeded. The caller must not modify body afterwards.
-func (r *Recorder) Keep(n *Note, body []byte) {
+func (r *Recorder) Keep(delivery *Note, body []byte) {
 	capacity := maxBodyBytes
 	if cap(body) > largeBody {
 		capacity /= 2 // a few long jobs with large bodies must not cost all others their arguments
 	}
-	needed := r.Log != nil && !n.ended && n.bodySlot == 0 && body != nil
+	needed := r.Log != nil && !delivery.ended && delivery.bodySlot == 0 && body != nil
 	cost := bodyCost + min(cap(body), jobinfo.MaxInput)
 	if !needed || r.bodyBytes+cost > capacity {
 		return
@@ -87,8 +87,8 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 		body = bytes.Clone(body[:min(len(body), jobinfo.MaxInput)])
 	}
 
-	n.bodySlot = r.allocateBodySlot()
-	r.bodies[n.bodySlot-1] = body
+	delivery.bodySlot = r.allocateBodySlot()
+	r.bodies[delivery.bodySlot-1] = body
 	r.bodyBytes += bodyCost + cap(body)
 }
 
@@ -123,23 +123,23 @@ func (r *Recorder) End(delivery *Note, result *Ended, failed bool) {
 }
 
 // Discard ends a Note without a record: no client received the message, or the delivery continues on another server.
-func (r *Recorder) Discard(n *Note) {
-	r.Classes.end(n, &Ended{}, false)
-	r.dropBody(n)
+func (r *Recorder) Discard(delivery *Note) {
+	r.Classes.end(delivery, &Ended{}, false)
+	r.dropBody(delivery)
 }
 
-// log passes a copy of e to the job log, if there is one, with the body that was kept for n. Log.Add takes the job
+// log passes a copy of result to the job log, if there is one, with the body that was kept for delivery. Log.Add takes the job
 // log's own mutex, and does no I/O.
-func (r *Recorder) log(n *Note, e *Ended) {
+func (r *Recorder) log(delivery *Note, result *Ended) {
 	if r.Log == nil {
 		return
 	}
 
 	// A local copy would escape to the heap, so reuse a field.
-	r.scratchEntry = *e
-	if n.bodySlot != 0 {
-		r.scratchEntry.Body = r.bodies[n.bodySlot-1] // slots count from 1
-	} else if cap(e.Body) > jobinfo.MaxInput {
+	r.scratchEntry = *result
+	if delivery.bodySlot != 0 {
+		r.scratchEntry.Body = r.bodies[delivery.bodySlot-1] // slots count from 1
+	} else if cap(result.Body) > jobinfo.MaxInput {
 		r.scratchEntry.Body = nil // the log's queue would keep the whole large buffer alive
 	}
 	r.scratchEntry.NoBody = r.scratchEntry.Body == nil
@@ -147,12 +147,12 @@ func (r *Recorder) log(n *Note, e *Ended) {
 	r.scratchEntry = Ended{} // lets the body be garbage collected
 }
 
-func (r *Recorder) dropBody(n *Note) {
-	if n.bodySlot != 0 {
-		r.bodyBytes -= bodyCost + cap(r.bodies[n.bodySlot-1])
-		r.bodies[n.bodySlot-1] = nil
-		r.freeSlots = append(r.freeSlots, n.bodySlot)
-		n.bodySlot = 0
+func (r *Recorder) dropBody(delivery *Note) {
+	if delivery.bodySlot != 0 {
+		r.bodyBytes -= bodyCost + cap(r.bodies[delivery.bodySlot-1])
+		r.bodies[delivery.bodySlot-1] = nil
+		r.freeSlots = append(r.freeSlots, delivery.bodySlot)
+		delivery.bodySlot = 0
 	}
 }
 
@@ -185,32 +185,32 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	result.Class = r.Classes.Of(&note)
 	result.Wait = note.wait()
 	r.log(&note, result)
-	u := &Unproven{note: note, entry: *result, failed: failed}
-	u.entry.Error, u.entry.Body = nil, nil
-	r.unprovenBytes += u.bytes()
-	return u
+	unproven := &Unproven{note: note, entry: *result, failed: failed}
+	unproven.entry.Error, unproven.entry.Body = nil, nil
+	r.unprovenBytes += unproven.bytes()
+	return unproven
 }
 
 // Prove counts and logs a delivery whose ack was ambiguous, and has turned out to be for this delivery. now is in Unix
-// ms. It does nothing if u is nil or has already ended.
-func (r *Recorder) Prove(u *Unproven, now int64) {
-	if u == nil || u.note.ended {
+// ms. It does nothing if unproven is nil or has already ended.
+func (r *Recorder) Prove(unproven *Unproven, now int64) {
+	if unproven == nil || unproven.note.ended {
 		return
 	}
-	u.entry.Time = now
-	u.entry.Outcome = apitypes.OutcomeSucceeded
-	if u.failed {
-		u.entry.Outcome = apitypes.OutcomeHandled // the job failed, but its worker dealt with that and acked it
+	unproven.entry.Time = now
+	unproven.entry.Outcome = apitypes.OutcomeSucceeded
+	if unproven.failed {
+		unproven.entry.Outcome = apitypes.OutcomeHandled // the job failed, but its worker dealt with that and acked it
 	}
-	r.unprovenBytes -= u.bytes()
-	r.End(&u.note, &u.entry, u.failed)
+	r.unprovenBytes -= unproven.bytes()
+	r.End(&unproven.note, &unproven.entry, unproven.failed)
 }
 
-// Forget releases u without counting it. It does nothing if u is nil or has already ended.
-func (r *Recorder) Forget(u *Unproven) {
-	if u != nil && !u.note.ended {
-		r.unprovenBytes -= u.bytes()
-		r.Discard(&u.note)
+// Forget releases unproven without counting it. It does nothing if unproven is nil or has already ended.
+func (r *Recorder) Forget(unproven *Unproven) {
+	if unproven != nil && !unproven.note.ended {
+		r.unprovenBytes -= unproven.bytes()
+		r.Discard(&unproven.note)
 	}
 }
 

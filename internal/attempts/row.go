@@ -59,7 +59,7 @@ func (r *row) weight(now int64) int64 {
 }
 
 func (r *row) stats(now int64) Stats {
-	s := Stats{
+	stats := Stats{
 		Queue:        r.queue.name,
 		Class:        r.class.text,
 		Other:        r.isOther(),
@@ -71,9 +71,9 @@ func (r *row) stats(now int64) Stats {
 		FailedInARow: r.streak.failures,
 	}
 	if r.streak.failing(now) {
-		s.FailingSince = r.streak.first
+		stats.FailingSince = r.streak.first
 	}
-	return s
+	return stats
 }
 
 // periodStats accumulates the attempts of one period.
@@ -86,14 +86,14 @@ type periodStats struct {
 
 func (f *periodStats) count() int64 { return f.succeeded + f.failed }
 
-func (f *periodStats) add(e *Ended, failed bool) {
+func (f *periodStats) add(attempt *Ended, failed bool) {
 	if failed {
 		f.failed++
 	} else {
 		f.succeeded++
-		f.run.Add(e.Run)
+		f.run.Add(attempt.Run)
 	}
-	f.waitMS += milliseconds(e.Wait)
+	f.waitMS += milliseconds(attempt.Wait)
 }
 
 func (f *periodStats) summary() apitypes.ClassFigures {
@@ -107,7 +107,7 @@ func (f *periodStats) summary() apitypes.ClassFigures {
 	}
 }
 
-func mean(sum float64, n int64) float64 { return sum / float64(max(1, n)) }
+func mean(sum float64, count int64) float64 { return sum / float64(max(1, count)) }
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 

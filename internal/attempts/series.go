@@ -42,13 +42,13 @@ func (s *series) add(attempt *Ended, failed, firstSinceDeploy bool, deployedAt i
 		*s = append(*s, point{})
 	}
 
-	p := s.newest()
-	p.at = at
+	newest := s.newest()
+	newest.at = at
 	if failed {
-		p.failed++
+		newest.failed++
 	} else {
-		p.succeeded++
-		p.runMS += milliseconds(attempt.Run)
+		newest.succeeded++
+		newest.runMS += milliseconds(attempt.Run)
 	}
 }
 
@@ -82,9 +82,9 @@ func (s series) shrink(now, deployedAt int64) series {
 
 func (s series) summary() []apitypes.ClassPoint {
 	points := make([]apitypes.ClassPoint, len(s))
-	for i, p := range s {
-		succeeded, failed := int64(p.succeeded), int64(p.failed)
-		points[i] = apitypes.ClassPoint{AtMS: p.at, Succeeded: succeeded, Failed: failed, RunMeanMS: mean(p.runMS, succeeded)}
+	for i, point := range s {
+		succeeded, failed := int64(point.succeeded), int64(point.failed)
+		points[i] = apitypes.ClassPoint{AtMS: point.at, Succeeded: succeeded, Failed: failed, RunMeanMS: mean(point.runMS, succeeded)}
 	}
 	return points
 }

@@ -84,7 +84,9 @@ func (t *table) findOrAddQueue(queue string, now int64) *queueRows {
 	return q
 }
 
-func searchedRecently(searched, now int64) bool { return searched <= now && now < searched+searchEvery }
+func searchedRecently(searchedAt, now int64) bool {
+	return searchedAt <= now && now < searchedAt+searchEvery
+}
 
 // admit gives a job class its own row of statistics. It returns nil for the placeholder that stands for unknown
 // classes, or if the table is full and no row can be evicted.
@@ -103,9 +105,9 @@ func (t *table) admit(key rowKey, now int64) *row {
 	delete(t.candidates, candidate)
 	key.class.uses++
 	key.queue.rows++
-	r := &row{rowKey: key, earlierAttempts: attempts - 1, series: make(series, 0, maxPoints)}
-	t.rows[key] = r
-	return r
+	added := &row{rowKey: key, earlierAttempts: attempts - 1, series: make(series, 0, maxPoints)}
+	t.rows[key] = added
+	return added
 }
 
 // evictRowFor frees space in the table for a job class of q that has the given number of attempts. It reports whether
@@ -132,14 +134,14 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 // minNeeded is the fewest attempts to which any row would yield.
 func (t *table) chooseVictim(q *queueRows, attempts, now int64) (victim *row, minNeeded int64) {
 	minNeeded = unreachableAttempts
-	for _, r := range t.rows {
-		needed := q.attemptsToReplace(r, now)
+	for _, candidate := range t.rows {
+		needed := q.attemptsToReplace(candidate, now)
 		minNeeded = min(minNeeded, needed)
 		if attempts < needed {
 			continue
 		}
-		if victim == nil || evictionOrder(r, victim, now) < 0 {
-			victim = r
+		if victim == nil || evictionOrder(candidate, victim, now) < 0 {
+			victim = candidate
 		}
 	}
 	return victim, minNeeded
@@ -218,9 +220,9 @@ func (t *table) evictQueue(now int64) bool {
 		return false
 	}
 
-	for _, r := range t.rows {
-		if r.queue == victim {
-			t.evict(r)
+	for _, row := range t.rows {
+		if row.queue == victim {
+			t.evict(row)
 		}
 	}
 	delete(t.queues, victim.name)
@@ -230,26 +232,26 @@ func (t *table) evictQueue(now int64) bool {
 // longestIdleQueue returns the least recently active of the idle queues that have no failing class, or nil.
 func (t *table) longestIdleQueue(now int64) *queueRows {
 	failing := make(map[*queueRows]bool)
-	for _, r := range t.rows {
-		if r.streak.failing(now) {
-			failing[r.queue] = true
+	for _, row := range t.rows {
+		if row.streak.failing(now) {
+			failing[row.queue] = true
 		}
 	}
 
-	var victim *queueRows
+	var longestIdle *queueRows
 	for _, q := range t.queues {
 		if failing[q] || !q.isIdle(now) {
 			continue
 		}
-		if victim == nil || q.lastAttempt < victim.lastAttempt {
-			victim = q
+		if longestIdle == nil || q.lastAttempt < longestIdle.lastAttempt {
+			longestIdle = q
 		}
 	}
-	return victim
+	return longestIdle
 }
 
-func (t *table) evict(r *row) {
-	delete(t.rows, r.rowKey)
-	r.queue.rows--
-	t.names.release(r.class)
+func (t *table) evict(victim *row) {
+	delete(t.rows, victim.rowKey)
+	victim.queue.rows--
+	t.names.release(victim.class)
 }

@@ -72,14 +72,14 @@ func Generate() (certPEM, keyPEM []byte, err error) {
 
 // Parse loads the CA whose key is in keyPEM. certsPEM may also contain other CAs, as it does while one is replaced.
 func Parse(certsPEM, keyPEM []byte) (*CA, error) {
-	mismatch := errors.New("found no PEM certificate")
+	lastErr := errors.New("found no PEM certificate")
 	for block, rest := pem.Decode(certsPEM); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
 		pair, err := tls.X509KeyPair(pem.EncodeToMemory(block), keyPEM)
 		if err != nil {
-			mismatch = err
+			lastErr = err
 			continue
 		}
 
@@ -88,7 +88,7 @@ func Parse(certsPEM, keyPEM []byte) (*CA, error) {
 		}
 		return &CA{Certificate: pair.Leaf, key: pair.PrivateKey}, nil
 	}
-	return nil, mismatch
+	return nil, lastErr
 }
 
 // issue creates a server's key, and its certificate for these host names and IP addresses.

@@ -114,8 +114,8 @@ func (r *Reader) checkMagic() error {
 // Size is how many bytes have been read.
 func (r *Reader) Size() int64 { return r.offset }
 
-func (r *Reader) corrupt(what string) error {
-	return invalid(fmt.Sprintf("the backup is corrupt before offset %d: %s", r.offset, what))
+func (r *Reader) corrupt(reason string) error {
+	return invalid(fmt.Sprintf("the backup is corrupt before offset %d: %s", r.offset, reason))
 }
 
 func (r *Reader) readError(err error) error {
@@ -125,15 +125,15 @@ func (r *Reader) readError(err error) error {
 	return err
 }
 
-// readChecksummed reads n bytes and their checksum into r.rawFrame, and verifies the checksum.
-func (r *Reader) readChecksummed(n int) error {
-	r.rawFrame = slices.Grow(r.rawFrame[:0], n+4)[:n+4]
+// readChecksummed reads size bytes and their checksum into r.rawFrame, and verifies the checksum.
+func (r *Reader) readChecksummed(size int) error {
+	r.rawFrame = slices.Grow(r.rawFrame[:0], size+4)[:size+4]
 	if _, err := io.ReadFull(r.r, r.rawFrame); err != nil {
 		return r.readError(err)
 	}
 	r.offset += int64(len(r.rawFrame))
-	r.sum = crc32.Update(r.sum, castagnoli, r.rawFrame[:n])
-	if r.sum != le.Uint32(r.rawFrame[n:]) {
+	r.sum = crc32.Update(r.sum, castagnoli, r.rawFrame[:size])
+	if r.sum != le.Uint32(r.rawFrame[size:]) {
 		return r.corrupt("checksum mismatch")
 	}
 	return nil
@@ -146,15 +146,15 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	if err != nil {
 		return 0, nil, r.readError(err)
 	}
-	n := le.Uint32(head[1:])
-	if n > maxPayload {
+	payloadLen := le.Uint32(head[1:])
+	if payloadLen > maxPayload {
 		r.offset += headLen
 		return 0, nil, r.corrupt("invalid frame length")
 	}
-	if err := r.readChecksummed(headLen + int(n)); err != nil {
+	if err := r.readChecksummed(headLen + int(payloadLen)); err != nil {
 		return 0, nil, err
 	}
-	return r.rawFrame[0], r.rawFrame[headLen:][:n], nil
+	return r.rawFrame[0], r.rawFrame[headLen:][:payloadLen], nil
 }
 
 // forEachFrame reads and validates the rest of the backup, and calls use for each frame. The end frame reaches use only
@@ -325,14 +325,14 @@ func (u *chunkUnpacker) start(packed []byte, size int) error {
 }
 
 // wait waits for the remaining writes by taking back every buffer, and returns the first error among them.
-func (u *chunkUnpacker) wait() (err error) {
+func (u *chunkUnpacker) wait() (firstErr error) {
 	for range unpackers {
 		buf := <-u.freeBuffers
-		if err == nil {
-			err = buf.err
+		if firstErr == nil {
+			firstErr = buf.err
 		}
 	}
-	return err
+	return firstErr
 }
 
 // chunkBuffer holds one chunk before and after decompression, and the error of unpacking it.

@@ -26,15 +26,15 @@ func NewWriter(w io.Writer, h Header) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &Writer{w: w}
-	b.encoder, err = zstd.NewWriter(&b.packed, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize))
+	backup := &Writer{w: w}
+	backup.encoder, err = zstd.NewWriter(&backup.packed, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize))
 	if err != nil {
 		return nil, err
 	}
-	if err := b.writeChecksummed(le.AppendUint32([]byte(magic), version)); err != nil {
+	if err := backup.writeChecksummed(le.AppendUint32([]byte(magic), version)); err != nil {
 		return nil, err
 	}
-	return b, b.writeFrame(kindHeader, header)
+	return backup, backup.writeFrame(kindHeader, header)
 }
 
 // Progress reports how many bytes of the tree are verified.
@@ -46,8 +46,8 @@ func (w *Writer) Progress(done, total int64) error {
 func (w *Writer) Checkpointing(records uint64) error { return w.Progress(int64(records), 0) }
 
 // BeginTree writes the frame that describes the tree. Call it before Write.
-func (w *Writer) BeginTree(t Tree) error {
-	payload, err := json.Marshal(t)
+func (w *Writer) BeginTree(tree Tree) error {
+	payload, err := json.Marshal(tree)
 	if err != nil {
 		return err
 	}
@@ -55,13 +55,13 @@ func (w *Writer) BeginTree(t Tree) error {
 }
 
 // Write compresses bytes of the store's tree file into the backup. Every chunkSize bytes of input become one frame.
-func (w *Writer) Write(p []byte) (written int, err error) {
-	for len(p) > 0 {
+func (w *Writer) Write(data []byte) (written int, err error) {
+	for len(data) > 0 {
 		freeInChunk := chunkSize - w.filled
-		n, err := w.encoder.Write(p[:min(len(p), freeInChunk)])
-		p = p[n:]
-		written += n
-		w.filled += n
+		consumed, err := w.encoder.Write(data[:min(len(data), freeInChunk)])
+		data = data[consumed:]
+		written += consumed
+		w.filled += consumed
 		if err != nil {
 			return written, err
 		}
@@ -99,8 +99,8 @@ func (w *Writer) Finish() error {
 }
 
 // Failure returns the frame that tells the reader why the backup ends here. It must follow the last write that succeeded.
-func (w *Writer) Failure(why error) []byte {
-	frame, _ := w.appendChecksum(appendFrame(nil, kindFailure, []byte(why.Error())))
+func (w *Writer) Failure(cause error) []byte {
+	frame, _ := w.appendChecksum(appendFrame(nil, kindFailure, []byte(cause.Error())))
 	return frame
 }
 
@@ -113,18 +113,18 @@ func (w *Writer) writeFrame(kind byte, payload []byte) error {
 	return w.writeChecksummed(w.frame)
 }
 
-// writeChecksummed writes b and its checksum in one call.
-func (w *Writer) writeChecksummed(b []byte) error {
-	b, sum := w.appendChecksum(b)
-	if _, err := w.w.Write(b); err != nil {
+// writeChecksummed writes data and its checksum in one call.
+func (w *Writer) writeChecksummed(data []byte) error {
+	data, sum := w.appendChecksum(data)
+	if _, err := w.w.Write(data); err != nil {
 		return err
 	}
 	w.sum = sum
 	return nil
 }
 
-// appendChecksum appends the running checksum to b, and also returns that checksum. It does not update w.sum.
-func (w *Writer) appendChecksum(b []byte) ([]byte, uint32) {
-	sum := crc32.Update(w.sum, castagnoli, b)
-	return le.AppendUint32(b, sum), sum
+// appendChecksum appends the running checksum to data, and also returns that checksum. It does not update w.sum.
+func (w *Writer) appendChecksum(data []byte) ([]byte, uint32) {
+	sum := crc32.Update(w.sum, castagnoli, data)
+	return le.AppendUint32(data, sum), sum
 }

@@ -43,40 +43,40 @@ func PostponeGC(size int64) (resume func()) {
 	}
 	runtime.GC()
 
-	p := &postponed
-	p.Lock()
-	defer p.Unlock()
-	p.activeCopies++
-	if p.activeCopies > 1 { // already postponed, so only make room for this copy
-		p.temporaryLimit += size
-		debug.SetMemoryLimit(p.temporaryLimit)
+	state := &postponed
+	state.Lock()
+	defer state.Unlock()
+	state.activeCopies++
+	if state.activeCopies > 1 { // already postponed, so only make room for this copy
+		state.temporaryLimit += size
+		debug.SetMemoryLimit(state.temporaryLimit)
 		return resumeGC
 	}
 
 	// Turn the collector off, so that only the memory limit triggers it. Save both settings for resumeGC.
 	const queryOnly, noLimit, gcOff = -1, math.MaxInt64, -1
-	p.temporaryLimit = memoryInUse() + slack + size
-	p.savedLimit = debug.SetMemoryLimit(queryOnly)
-	if p.savedLimit != noLimit {
-		p.temporaryLimit = max(p.temporaryLimit, p.savedLimit) // a lower limit would cause collections instead of postponing them
+	state.temporaryLimit = memoryInUse() + slack + size
+	state.savedLimit = debug.SetMemoryLimit(queryOnly)
+	if state.savedLimit != noLimit {
+		state.temporaryLimit = max(state.temporaryLimit, state.savedLimit) // a lower limit would cause collections instead of postponing them
 	}
-	debug.SetMemoryLimit(p.temporaryLimit)
-	p.savedGCPercent = debug.SetGCPercent(gcOff) // waits for a collection in progress
+	debug.SetMemoryLimit(state.temporaryLimit)
+	state.savedGCPercent = debug.SetGCPercent(gcOff) // waits for a collection in progress
 	return resumeGC
 }
 
 // resumeGC ends one call of PostponeGC. The last of several overlapping calls restores the collector's settings.
 func resumeGC() {
-	p := &postponed
-	p.Lock()
-	defer p.Unlock()
-	p.activeCopies--
-	if p.activeCopies > 0 {
+	state := &postponed
+	state.Lock()
+	defer state.Unlock()
+	state.activeCopies--
+	if state.activeCopies > 0 {
 		return
 	}
-	debug.SetGCPercent(p.savedGCPercent)
-	if debug.SetMemoryLimit(-1) == p.temporaryLimit { // otherwise the program has set a new limit
-		debug.SetMemoryLimit(p.savedLimit)
+	debug.SetGCPercent(state.savedGCPercent)
+	if debug.SetMemoryLimit(-1) == state.temporaryLimit { // otherwise the program has set a new limit
+		debug.SetMemoryLimit(state.savedLimit)
 	}
 }
 
@@ -84,10 +84,10 @@ func resumeGC() {
 // stopWorld would pause the process until the large copy ends. stopWorld runs under the lock of postponed, so it must
 // not call PostponeGC, SetMemoryLimit or UnlessPostponed.
 func UnlessPostponed(stopWorld func()) {
-	p := &postponed
-	p.Lock()
-	defer p.Unlock()
-	if p.activeCopies == 0 {
+	state := &postponed
+	state.Lock()
+	defer state.Unlock()
+	if state.activeCopies == 0 {
 		stopWorld()
 	}
 }
@@ -95,22 +95,22 @@ func UnlessPostponed(stopWorld func()) {
 // SetMemoryLimit sets the runtime's soft memory limit, and returns the previous one. While PostponeGC holds off garbage
 // collection for a large copy, a lower limit could trigger a collection, so it applies only after the last such copy.
 func SetMemoryLimit(limit int64) (previous int64) {
-	p := &postponed
-	p.Lock()
-	defer p.Unlock()
-	if p.activeCopies == 0 {
+	state := &postponed
+	state.Lock()
+	defer state.Unlock()
+	if state.activeCopies == 0 {
 		return debug.SetMemoryLimit(limit)
 	}
-	previous = p.savedLimit
-	p.savedLimit = limit // resumeGC applies it
-	p.temporaryLimit = max(p.temporaryLimit, limit)
-	debug.SetMemoryLimit(p.temporaryLimit)
+	previous = state.savedLimit
+	state.savedLimit = limit // resumeGC applies it
+	state.temporaryLimit = max(state.temporaryLimit, limit)
+	debug.SetMemoryLimit(state.temporaryLimit)
 	return previous
 }
 
 // memoryInUse returns the amount that the runtime compares with its memory limit.
 func memoryInUse() int64 {
-	s := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
-	metrics.Read(s)
-	return int64(s[0].Value.Uint64() - s[1].Value.Uint64())
+	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
+	metrics.Read(samples)
+	return int64(samples[0].Value.Uint64() - samples[1].Value.Uint64())
 }

@@ -33,21 +33,21 @@ const (
 	cheapScan   = 48 << 20 // up to here, memory matters more than the cost of collections
 )
 
-// limit returns the memory limit for u. Its headroom for garbage is proportional to the cost of a collection, so that
+// limit returns the memory limit for memory. Its headroom for garbage is proportional to the cost of a collection, so that
 // the cost per allocated byte is bounded.
-func (b Bounds) limit(u usage) int64 {
-	needed := u.live + u.overhead
+func (b Bounds) limit(memory usage) int64 {
+	needed := memory.live + memory.overhead
 
 	// The bytes to scan measure that cost. Allow a quarter of them, which saves memory in a small heap, or three
 	// quarters of those beyond cheapScan, which saves CPU time in a large one.
-	headroom := max(u.scanned/4, (u.scanned-cheapScan)*3/4)
+	headroom := max(memory.scanned/4, (memory.scanned-cheapScan)*3/4)
 	limit := max(b.Floor, needed+headroom)
 	if b.Ceiling > 0 {
 		limit = min(limit, b.Ceiling)
 	}
 
 	// Keep some headroom even if that exceeds the ceiling, or the collector would run continuously.
-	essentialHeadroom := max(minHeadroom, u.live/8)
+	essentialHeadroom := max(minHeadroom, memory.live/8)
 	return max(limit, needed+essentialHeadroom)
 }
 
@@ -72,16 +72,16 @@ func (p *peak) add(value int64, now time.Time) int64 {
 }
 
 // Run adjusts the limit until ctx ends, and then restores it. The limit belongs to the process, so only package main may call this.
-func Run(ctx context.Context, b Bounds) {
-	original := bulk.SetMemoryLimit(b.Floor)
+func Run(ctx context.Context, bounds Bounds) {
+	original := bulk.SetMemoryLimit(bounds.Floor)
 	defer bulk.SetMemoryLimit(original)
 	var recent peak
 	for ctx.Err() == nil {
 		collected := make(chan struct{})
 		// The new object is unreachable at once, so its cleanup signals that a collection has run.
-		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
+		runtime.AddCleanup(new(*byte), func(done chan struct{}) { close(done) }, collected)
 
-		wanted := b.limit(readUsage())
+		wanted := bounds.limit(readUsage())
 		recentPeak := recent.add(wanted, time.Now())
 		bulk.SetMemoryLimit(recentPeak) // unlike package debug, bulk does not lower it during a large copy
 
@@ -93,7 +93,7 @@ func Run(ctx context.Context, b Bounds) {
 }
 
 func readUsage() usage {
-	s := []metrics.Sample{
+	samples := []metrics.Sample{
 		{Name: "/gc/heap/live:bytes"},
 		{Name: "/gc/scan/total:bytes"},
 		{Name: "/memory/classes/total:bytes"},
@@ -101,7 +101,7 @@ func readUsage() usage {
 		{Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/memory/classes/heap/objects:bytes"},
 	}
-	metrics.Read(s)
-	value := func(i int) int64 { return int64(s[i].Value.Uint64()) }
+	metrics.Read(samples)
+	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
 	return usage{live: value(0), scanned: value(1), overhead: value(2) - value(3) - value(4) - value(5)}
 }

@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// Write responds with v and a newline. It panics if v cannot be marshaled.
-func Write(w http.ResponseWriter, status int, v any) {
-	body, err := json.Marshal(v)
+// Write responds with value and a newline. It panics if value cannot be marshaled.
+func Write(w http.ResponseWriter, status int, value any) {
+	body, err := json.Marshal(value)
 	if err != nil {
 		panic(err)
 	}
@@ -32,8 +32,8 @@ func AllowMethods(w http.ResponseWriter, r *http.Request, methods ...string) boo
 	if slices.Contains(methods, r.Method) {
 		return true
 	}
-	list := strings.Join(methods, ", ")
-	w.Header().Set("Allow", list)
-	WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: "+list)
+	allowed := strings.Join(methods, ", ")
+	w.Header().Set("Allow", allowed)
+	WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: "+allowed)
 	return false
 }

@@ -55,12 +55,12 @@ func StartGuard(stderr io.Writer) (*Guard, error) {
 		return nil, err
 	}
 
-	g := &Guard{process: cmd.Process, pipe: writeEnd, exited: make(chan struct{})}
+	guard := &Guard{process: cmd.Process, pipe: writeEnd, exited: make(chan struct{})}
 	go func() {
 		cmd.Wait()
-		close(g.exited)
+		close(guard.exited)
 	}()
-	return g, nil
+	return guard, nil
 }
 
 // Exited returns a channel that is closed when the guard has exited. The worker should then take no more jobs.

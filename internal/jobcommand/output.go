@@ -25,7 +25,7 @@ func (o *Output) busy() bool { return len(o.writing) > 0 }
 
 // write waits until text has been written. Once the job's context has ended or the worker is stopping, it gives up
 // after outputWait and returns false. The text may then be lost.
-func (o *Output) write(job context.Context, text []byte) bool {
+func (o *Output) write(jobCtx context.Context, text []byte) bool {
 	abandoned := make(chan struct{})
 	defer close(abandoned)
 	written := o.startWrite(bytes.Clone(text), abandoned)
@@ -33,7 +33,7 @@ func (o *Output) write(job context.Context, text []byte) bool {
 	select {
 	case <-written:
 		return true
-	case <-job.Done():
+	case <-jobCtx.Done():
 	case <-o.stopping:
 	}
 

@@ -68,7 +68,7 @@ var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
 // copyStderr copies the command's standard error to the worker's output until the pipe is closed, and keeps its end in
 // p.stderrTail for the job's error message. Once the job's context has ended or the worker is stopping, it gives up on
 // an output that blocks, and sets p.stderrLost.
-func (p *process) copyStderr(job context.Context, to *Output) {
+func (p *process) copyStderr(jobCtx context.Context, output *Output) {
 	defer close(p.stderrEnded)
 	defer p.stderrPipe.Close()
 	buffer := copyBuffers.Get().(*[64 << 10]byte)
@@ -76,17 +76,17 @@ func (p *process) copyStderr(job context.Context, to *Output) {
 
 	blocked := false
 	for {
-		n, err := p.stderrPipe.Read(buffer[:])
+		size, err := p.stderrPipe.Read(buffer[:])
 		if err != nil {
 			return
 		}
-		p.stderrTail.add(buffer[:n])
+		p.stderrTail.add(buffer[:size])
 
 		// After a write has been given up, drop the text until the output is free again.
-		if blocked && to.busy() {
+		if blocked && output.busy() {
 			continue
 		}
-		written := to.write(job, buffer[:n])
+		written := output.write(jobCtx, buffer[:size])
 		blocked = !written
 		if blocked {
 			p.stderrLost.Store(true)

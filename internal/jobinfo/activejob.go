@@ -76,8 +76,8 @@ func (c *parsedJob) setRecurringTask(class string, triggerArguments *node) {
 	c.id = "" // the trigger's ID is the same in every run
 
 	// Only the worker knows the class's arguments. The trigger holds the task's key instead.
-	for _, f := range triggerArguments.members() {
-		c.arguments = append(c.arguments, field{"recurring_task", f.value})
+	for _, argument := range triggerArguments.members() {
+		c.arguments = append(c.arguments, field{"recurring_task", argument.value})
 	}
 	c.truncated = triggerArguments.missingOrTruncated()
 }
@@ -102,8 +102,8 @@ func (c *parsedJob) addActiveJobArguments(arguments *node) {
 // name applies to all further arguments.
 func pairWithParameterNames(parameters *node, arguments []field) (named []field) {
 	var names []string
-	for f := range parameters.allFields {
-		names = append(names, f.value.str())
+	for parameter := range parameters.allFields {
+		names = append(names, parameter.value.str())
 		if len(names) == maxOutput { // no more arguments fit into the job log
 			break
 		}
@@ -136,43 +136,43 @@ func parameterName(names []string, i int, argument *node) string {
 	return shorten(names[min(i, last)], maxTextName)
 }
 
-// unwrapActiveJobValues rewrites n and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby
+// unwrapActiveJobValues rewrites value and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby
 // values that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
-func unwrapActiveJobValues(n *node) {
-	if len(n.fields) == 0 {
+func unwrapActiveJobValues(value *node) {
+	if len(value.fields) == 0 {
 		return
 	}
-	for _, f := range n.fields {
-		unwrapActiveJobValues(f.value)
+	for _, member := range value.fields {
+		unwrapActiveJobValues(member.value)
 	}
 
 	// Read the markers, and then remove them.
-	globalID := n.get("_aj_globalid").str()
-	serializer := n.get("_aj_serialized").str()
-	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
+	globalID := value.get("_aj_globalid").str()
+	serializer := value.get("_aj_serialized").str()
+	value.fields = slices.DeleteFunc(value.fields, func(member field) bool { return strings.HasPrefix(member.name, "_aj_") })
 
 	if globalID != "" {
-		n.kind, n.text = kindLiteral, globalID
+		value.kind, value.text = kindLiteral, globalID
 		return
 	}
-	applySerializer(n, serializer)
+	applySerializer(value, serializer)
 }
 
-// applySerializer rewrites n as the Ruby value that the named ActiveJob serializer, if any, has encoded in its fields.
-func applySerializer(n *node, serializer string) {
+// applySerializer rewrites object as the Ruby value that the named ActiveJob serializer, if any, has encoded in its fields.
+func applySerializer(object *node, serializer string) {
 	class := strings.TrimPrefix(serializer, "ActiveJob::Serializers::")
 	class = strings.TrimSuffix(class, "Serializer")
-	value := n.get("value")
-	valueSuffices := value != nil && (len(n.fields) == 1 || class == "Duration" || class == "TimeWithZone")
+	value := object.get("value")
+	valueSuffices := value != nil && (len(object.fields) == 1 || class == "Duration" || class == "TimeWithZone")
 
 	switch {
 	case class == "Symbol" && value != nil:
-		n.kind, n.text = kindLiteral, ":"+value.text
+		object.kind, object.text = kindLiteral, ":"+value.text
 	case class != "" && valueSuffices: // displayed as Class(value)
-		n.kind = kindInstance
-		n.text = class
-		n.fields = []field{{value: value}}
+		object.kind = kindInstance
+		object.text = class
+		object.fields = []field{{value: value}}
 	case class != "": // displayed as Class {name: value}
-		n.text = class
+		object.text = class
 	}
 }

@@ -31,18 +31,18 @@ func (r *binaryReader) take(size uint64) string {
 	return taken
 }
 
-func (r *binaryReader) readBigEndian(size uint64) (n uint64) {
-	for _, b := range []byte(r.take(size)) {
-		n = n<<8 | uint64(b)
+func (r *binaryReader) readBigEndian(size uint64) (number uint64) {
+	for _, octet := range []byte(r.take(size)) {
+		number = number<<8 | uint64(octet)
 	}
-	return n
+	return number
 }
 
-func (r *binaryReader) readLittleEndian(size uint64) (n uint64) {
-	for i, b := range []byte(r.take(size)) {
-		n |= uint64(b) << (8 * i)
+func (r *binaryReader) readLittleEndian(size uint64) (number uint64) {
+	for i, octet := range []byte(r.take(size)) {
+		number |= uint64(octet) << (8 * i)
 	}
-	return n
+	return number
 }
 
 // readString reads a string. It skips bytes that are not UTF-8, in which a short word would match by chance.
@@ -76,14 +76,14 @@ func (r *binaryReader) markSkipped() *node {
 // opaque stands for a value that has no searchable text.
 func opaque() *node { return &node{} }
 
-func boolNode(b bool) *node { return &node{text: strconv.FormatBool(b)} }
+func boolNode(value bool) *node { return &node{text: strconv.FormatBool(value)} }
 
-func unsignedNode(n uint64) *node { return &node{text: strconv.FormatUint(n, 10)} }
+func unsignedNode(number uint64) *node { return &node{text: strconv.FormatUint(number, 10)} }
 
-// signedNode interprets n as a two's complement number of up to 8 bytes.
-func signedNode(n, size uint64) *node {
+// signedNode interprets bits as a two's complement number of up to 8 bytes.
+func signedNode(bits, size uint64) *node {
 	unused := 64 - 8*size
-	return &node{text: strconv.FormatInt(int64(n<<unused)>>unused, 10)}
+	return &node{text: strconv.FormatInt(int64(bits<<unused)>>unused, 10)}
 }
 
 // addEntry adds a key and its value to a dictionary. A key that is a container becomes a value of its own.

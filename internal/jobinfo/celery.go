@@ -77,7 +77,7 @@ func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 var celeryParts = []struct{ name, headerName string }{{"args", "argsrepr"}, {"kwargs", "kwargsrepr"}}
 
 // isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
-func isMasked(options *node, repr string) bool { return options.get(repr).is(kindString) }
+func isMasked(options *node, headerName string) bool { return options.get(headerName).is(kindString) }
 
 // undisplayedCeleryArguments returns the arguments in a Celery body that listings do not display, but a search covers.
 // The body is [args, kwargs, tasks to run later]. It sets c.hasUnreadValues if any are malformed or masked.
@@ -109,22 +109,22 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	if task.get("args") == nil {
 		return nil
 	}
-	c := &parsedJob{
+	job := &parsedJob{
 		framework: "Celery",
 		class:     task.get("task").strIfComplete(),
 		id:        task.get("id").strIfComplete(),
 		truncated: task.truncated,
 	}
-	c.hasUnreadValues = task.truncated
+	job.hasUnreadValues = task.truncated
 
 	// The body has args and kwargs unmasked. Keep them out of the job log if the producer has masked them, or may have:
 	// a retry loses its masks.
-	c.omitArgumentsFromLog = isRetry(task)
+	job.omitArgumentsFromLog = isRetry(task)
 	for _, part := range celeryParts {
-		c.arguments = append(c.arguments, task.get(part.name).members()...)
-		c.omitArgumentsFromLog = c.omitArgumentsFromLog || isMasked(payload.get("properties"), part.headerName)
+		job.arguments = append(job.arguments, task.get(part.name).members()...)
+		job.omitArgumentsFromLog = job.omitArgumentsFromLog || isMasked(payload.get("properties"), part.headerName)
 	}
-	return c
+	return job
 }
 
 // isRetry reports whether a task is a retry, which has lost any mask of its producer.

@@ -46,12 +46,12 @@ func celeryBytes(payload *node) string {
 		return decodeBase64(encoded)
 	}
 
-	r, err := zlib.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(encoded)))
+	decompressor, err := zlib.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(encoded)))
 	if err != nil {
 		return ""
 	}
-	size := int64(base64.StdEncoding.DecodedLen(len(encoded)))
-	plain, _ := io.ReadAll(io.LimitReader(r, min(maxCompressionRatio*size, maxDecompressed)))
+	compressedSize := int64(base64.StdEncoding.DecodedLen(len(encoded)))
+	plain, _ := io.ReadAll(io.LimitReader(decompressor, min(maxCompressionRatio*compressedSize, maxDecompressed)))
 	return string(plain)
 }
 
@@ -62,24 +62,24 @@ type celeryChain struct {
 	incomplete bool // some arguments are masked, malformed or beyond maxValues
 }
 
-// add collects the arguments of every signature (a serialized task call) in n, which may be nil.
-func (c *celeryChain) add(n *node) {
-	if n == nil {
+// add collects the arguments of every signature (a serialized task call) in value, which may be nil.
+func (c *celeryChain) add(value *node) {
+	if value == nil {
 		return
 	}
-	c.incomplete = c.incomplete || n.truncated
+	c.incomplete = c.incomplete || value.truncated
 
-	isSingleTask := n.get("task") != nil && !n.get("subtask_type").is(kindString) // not a chain, group or chord
+	isSingleTask := value.get("task") != nil && !value.get("subtask_type").is(kindString) // not a chain, group or chord
 	if isSingleTask {
-		c.addTask(n)
+		c.addTask(value)
 		return
 	}
-	for f := range n.allFields {
+	for member := range value.allFields {
 		if c.valueCount > maxValues {
 			c.incomplete = true
 			return
 		}
-		c.add(f.value)
+		c.add(member.value)
 	}
 }
 
@@ -97,10 +97,10 @@ func (c *celeryChain) addTask(task *node) {
 }
 
 // countValues returns the number of nodes in a tree without cycles.
-func countValues(n *node) int {
+func countValues(root *node) int {
 	count := 1
-	for _, f := range n.fields {
-		count += countValues(f.value)
+	for _, child := range root.fields {
+		count += countValues(child.value)
 	}
 	return count
 }

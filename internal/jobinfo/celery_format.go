@@ -5,31 +5,31 @@ import (
 	"strings"
 )
 
-// markPythonSyntax has a lineWriter write n, which may be nil, in the syntax of Celery's headers. Text that is copied from the listing of a short
+// markPythonSyntax has a lineWriter write value, which may be nil, in the syntax of Celery's headers. Text that is copied from the listing of a short
 // task, such as 'id': 7, then also finds the tasks whose values come from their bodies.
-func markPythonSyntax(n *node) *node {
-	if n != nil {
-		n.fromPython = true
+func markPythonSyntax(value *node) *node {
+	if value != nil {
+		value.fromPython = true
 	}
-	return n
+	return value
 }
 
 var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
 
 // pythonValue converts a JSON value of a Celery task to the form in which Python prints it, such as None for null, or
-// Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns any other n unchanged.
-func pythonValue(n *node) *node {
-	if n.is(kindLiteral) && pythonLiterals[n.text] != "" {
-		return &node{kind: kindLiteral, text: pythonLiterals[n.text]}
+// Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns any other original unchanged.
+func pythonValue(original *node) *node {
+	if original.is(kindLiteral) && pythonLiterals[original.text] != "" {
+		return &node{kind: kindLiteral, text: pythonLiterals[original.text]}
 	}
 
 	// kombu, Celery's messaging library, encodes such types as {"__type__": …, "__value__": …}.
-	if !n.is(kindObject) || len(n.fields) != 2 || n.truncated {
-		return n
+	if !original.is(kindObject) || len(original.fields) != 2 || original.truncated {
+		return original
 	}
 
-	class := n.get("__type__").str()
-	value := n.get("__value__")
+	class := original.get("__type__").str()
+	value := original.get("__value__")
 	hex := value.get("hex").str()
 	switch {
 	case class == "decimal" && value != nil:
@@ -40,22 +40,22 @@ func pythonValue(n *node) *node {
 		undashed := &node{kind: kindLiteral, text: hex} // not displayed, but a search finds it too
 		return &node{kind: kindInstance, text: "UUID", fields: []field{{value: uuid}}, searchOnly: undashed}
 	}
-	return n
+	return original
 }
 
 // findInCeleryHeaders searches the shortened argsrepr and kwargsrepr headers, such as "(datetime.date(2026, 5, 1),
 // 12...", of a task that is listed with its body's values instead. Only headers have Python's syntax for tuples, dates
 // and numeric keys. A query without such syntax is skipped, or 5 would match every date in May.
-func (s Search) findInCeleryHeaders(c *parsedJob) occurrence {
-	if len(c.replacedHeaders) == 0 || !strings.ContainsAny(s.query, "():") {
+func (s Search) findInCeleryHeaders(job *parsedJob) occurrence {
+	if len(job.replacedHeaders) == 0 || !strings.ContainsAny(s.query, "():") {
 		return occurrence{}
 	}
 
-	headers := truncatedWordPattern.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
+	headers := truncatedWordPattern.ReplaceAllString(strings.Join(job.replacedHeaders, "\n"), "...")
 	if s.queryLooksEncoded { // the query may have escapes such as \n, so escape the headers too
-		l := lineWriter{limit: maxOutput}
-		l.writeUnquoted(headers)
-		return s.findInDisplayedText(l.String())
+		escaped := lineWriter{limit: maxOutput}
+		escaped.writeUnquoted(headers)
+		return s.findInDisplayedText(escaped.String())
 	}
 	return s.findInDecoded(headers)
 }
@@ -89,13 +89,13 @@ var neutralLiterals = func() *strings.Replacer {
 
 // inNeutralSyntax rewrites the job log's {'to': 'ann', 'cc': None} as {to: "ann", cc: null}.
 func inNeutralSyntax(arguments string) string {
-	var b strings.Builder
+	var out strings.Builder
 	rest := arguments
 	for {
 		before, after, found := strings.Cut(rest, "'")
-		b.WriteString(neutralLiterals.Replace(before))
+		out.WriteString(neutralLiterals.Replace(before))
 		if !found {
-			return b.String()
+			return out.String()
 		}
 
 		end := closingQuote(after, '\'')
@@ -103,9 +103,9 @@ func inNeutralSyntax(arguments string) string {
 		rest = strings.TrimPrefix(after[end:], "'")
 		isKey := strings.HasPrefix(rest, ":")
 		if isKey {
-			b.WriteString(quoted)
+			out.WriteString(quoted)
 		} else {
-			b.WriteString(`"` + quoted + `"`)
+			out.WriteString(`"` + quoted + `"`)
 		}
 	}
 }

@@ -16,19 +16,19 @@ const (
 // difference may mean that a Celery hook has redacted repr, which leaves no other trace in the message.
 func isAbbreviationOf(repr string, value *node) bool {
 	// Compare only the first maxReprLength characters.
-	m := reprMatcher{repr: repr}
+	matcher := reprMatcher{repr: repr}
 	runeCount := 0
 	for i := range repr {
 		if runeCount == maxReprLength {
-			m = reprMatcher{repr: repr[:i], long: true}
+			matcher = reprMatcher{repr: repr[:i], long: true}
 			break
 		}
 		runeCount++
 	}
 
-	matched := m.matchValue(value, 0)
-	matchedUpToCut := m.atLimit() // the match may have failed, but only for lack of further text
-	return (matched && m.shortened) || matchedUpToCut
+	matched := matcher.matchValue(value, 0)
+	matchedUpToCut := matcher.atLimit() // the match may have failed, but only for lack of further text
+	return (matched && matcher.shortened) || matchedUpToCut
 }
 
 // hidesValues reports whether the Celery header repr differs from the arguments, which may be nil, although it is not
@@ -38,8 +38,8 @@ func hidesValues(repr string, arguments *node) bool {
 		return false
 	}
 
-	m := reprMatcher{repr: repr}
-	return !m.matchValue(arguments, 0)
+	matcher := reprMatcher{repr: repr}
+	return !matcher.matchValue(arguments, 0)
 }
 
 // reprMatcher consumes a Python representation. Its methods return false at the first difference from a JSON value.
@@ -63,42 +63,42 @@ func (m *reprMatcher) consume(text string) bool {
 	return true
 }
 
-// matchValue reports whether the Python text in m continues with the JSON value n, and consumes it. level is n's
+// matchValue reports whether the Python text in m continues with the JSON value value, and consumes it. level is value's
 // nesting depth. For a container, the text decides which brackets to expect, since JSON has no tuples.
-func (m *reprMatcher) matchValue(n *node, level int) bool {
+func (m *reprMatcher) matchValue(value *node, depth int) bool {
 	switch {
-	case n.kind == kindLiteral:
-		return m.consume(cmp.Or(pythonLiterals[n.text], n.text))
-	case n.kind == kindString:
-		return m.matchString(n.text)
-	case n.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
+	case value.kind == kindLiteral:
+		return m.consume(cmp.Or(pythonLiterals[value.text], value.text))
+	case value.kind == kindString:
+		return m.matchString(value.text)
+	case value.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
 		return m.matchConstructor()
 	case m.consume("{"): // a dict
-		return m.matchElements(n, level) && m.consume("}")
+		return m.matchElements(value, depth) && m.consume("}")
 	case m.consume("["): // a list
-		return m.matchElements(n, level) && m.consume("]")
+		return m.matchElements(value, depth) && m.consume("]")
 	}
 
 	// Otherwise it must be a tuple, such as (1, 2) or (1,).
-	return m.consume("(") && m.matchElements(n, level) && (m.consume(")") || m.consume(",)"))
+	return m.consume("(") && m.matchElements(value, depth) && (m.consume(")") || m.consume(",)"))
 }
 
-// matchElements reports whether the Python text in m continues with the elements of the list or object n, such as
-// `1, 2` or `'a': 1`, and consumes them. level is n's nesting depth. At maxReprDepth, Celery writes "..." instead.
-func (m *reprMatcher) matchElements(n *node, level int) bool {
-	if level == maxReprDepth {
+// matchElements reports whether the Python text in m continues with the elements of the list or object container, such as
+// `1, 2` or `'a': 1`, and consumes them. level is container's nesting depth. At maxReprDepth, Celery writes "..." instead.
+func (m *reprMatcher) matchElements(container *node, depth int) bool {
+	if depth == maxReprDepth {
 		m.shortened = true
 		return m.consume("...")
 	}
 	separator := ""
-	for f := range n.allFields {
+	for element := range container.allFields {
 		if !m.consume(separator) {
 			return false
 		}
-		if n.kind == kindObject && !m.matchKey(f.name) {
+		if container.kind == kindObject && !m.matchKey(element.name) {
 			return false
 		}
-		if !m.matchValue(f.value, level+1) {
+		if !m.matchValue(element.value, depth+1) {
 			return false
 		}
 		separator = ", "

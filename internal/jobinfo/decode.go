@@ -68,17 +68,17 @@ func (d *decoder) decodeText(text string, escaped bool) {
 			return
 		}
 
-		switch c := text[0]; {
-		case c == '"' && syntax.stringsHaveEscapes(): // inside JSON, or in an escaped text
+		switch char := text[0]; {
+		case char == '"' && syntax.stringsHaveEscapes(): // inside JSON, or in an escaped text
 			text = d.decodeQuoted(text[1:])
-		case c == '\\' && syntax.backslashMayEscape && !alreadyUnescaped: // after a quote, or in an escaped text
+		case char == '\\' && syntax.backslashMayEscape && !alreadyUnescaped: // after a quote, or in an escaped text
 			// Outside of JSON, a backslash may be literal, as in 'C:\new', or an escape, as in 'Hello\nAnn'.
 			text = d.decodeAmbiguousBackslash(text[1:])
-		case isPHPContainerTag(c) && startsPHP(text):
+		case isPHPContainerTag(char) && startsPHP(text):
 			text = d.decodePHP(text)
 		default:
 			syntax.noteQuoteOrBracket(text)
-			d.out.WriteByte(c)
+			d.out.WriteByte(char)
 			text = text[1:]
 		}
 	}
@@ -130,14 +130,14 @@ func (s *textSyntax) noteQuoteOrBracket(text string) {
 
 // startsJSON reports whether the bracket with which text starts is followed by what JSON allows there.
 func startsJSON(text string) bool {
-	first := strings.TrimLeft(text[1:], " \t\r\n")
+	content := strings.TrimLeft(text[1:], " \t\r\n")
 	if text[0] == '{' {
-		return strings.HasPrefix(first, `"`)
+		return strings.HasPrefix(content, `"`)
 	}
-	if size := literalBytes.prefixLen(first); size > 0 {
-		return isJSONLiteral(first[:size])
+	if size := literalBytes.prefixLen(content); size > 0 {
+		return isJSONLiteral(content[:size])
 	}
-	return first != "" && strings.IndexByte(`"[{`, first[0]) >= 0
+	return content != "" && strings.IndexByte(`"[{`, content[0]) >= 0
 }
 
 // decodeQuoted decodes a string, writes it to d.out in quotes, and returns the text after it. text starts just past the
@@ -159,29 +159,29 @@ func decodeEscapes(text string) string {
 		return text
 	}
 
-	var b strings.Builder
-	b.Grow(len(text))
+	var out strings.Builder
+	out.Grow(len(text))
 	for {
 		before, after, found := strings.Cut(text, `\`)
-		b.WriteString(before)
+		out.WriteString(before)
 		if !found {
-			return b.String()
+			return out.String()
 		}
-		text = writeEscape(&b, after)
+		text = writeEscape(&out, after)
 	}
 }
 
-// writeEscape decodes one backslash escape, writes its character to b, and returns the text after it. text starts after
+// writeEscape decodes one backslash escape, writes its character to out, and returns the text after it. text starts after
 // the backslash, as in `n…` or `u00e9…`. It knows the escapes of JSON and of job listings. One such as `x00`, which
 // stands for an invisible character, becomes a placeholder.
-func writeEscape(b *strings.Builder, text string) (rest string) {
-	if r, size := unicodeEscape(text); size > 0 {
-		b.WriteRune(r)
+func writeEscape(out *strings.Builder, text string) (rest string) {
+	if char, size := unicodeEscape(text); size > 0 {
+		out.WriteRune(char)
 		return text[size:]
 	}
 
 	if text == "" {
-		b.WriteByte('\\')
+		out.WriteByte('\\')
 		return ""
 	}
 
@@ -189,7 +189,7 @@ func writeEscape(b *strings.Builder, text string) (rest string) {
 	const letters = `"\/'nrtbfav`
 	const characters = "\"\\/'\n\r\t\b\f\a\v"
 	if i := strings.IndexByte(letters, text[0]); i >= 0 {
-		b.WriteByte(characters[i])
+		out.WriteByte(characters[i])
 		return text[1:]
 	}
 
@@ -197,12 +197,12 @@ func writeEscape(b *strings.Builder, text string) (rest string) {
 	for _, shape := range []string{"xXX", "uXXXX", "UXXXXXXXX"} {
 		digitCount := len(shape) - 1
 		if text[0] == shape[0] && hexDigits.prefixLen(text[1:]) >= digitCount {
-			b.WriteRune(unprintable)
+			out.WriteRune(unprintable)
 			return text[len(shape):]
 		}
 	}
 
 	// The backslash starts no escape.
-	b.WriteByte('\\')
+	out.WriteByte('\\')
 	return text
 }
