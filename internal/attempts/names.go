@@ -42,8 +42,10 @@ func (ns *names) add(text []byte) *name {
 	if ns.usedBytes >= maxUsedNameBytes {
 		return &ns.unknown
 	}
-	if ns.bytes-ns.usedBytes > maxIdleNameBytes {
-		maps.DeleteFunc(ns.byText, func(_ string, class *name) bool { return class.uses == 0 })
+
+	idleBytes := ns.bytes - ns.usedBytes
+	if idleBytes > maxIdleNameBytes {
+		maps.DeleteFunc(ns.byText, func(_ string, cached *name) bool { return cached.uses == 0 })
 		ns.bytes = ns.usedBytes
 	}
 	class := &name{text: string(text)}

@@ -31,10 +31,11 @@ type Note struct {
 
 // NewNote returns the Note for a new delivery. wait is how long its message has waited.
 func NewNote(wait time.Duration) Note {
-	if wait.Milliseconds() > math.MaxUint32 {
+	waitMS := max(0, wait.Milliseconds())
+	if waitMS > math.MaxUint32 { // about 50 days, so store seconds instead
 		return Note{waited: uint32(wait / time.Second), longWait: true}
 	}
-	return Note{waited: uint32(max(0, wait.Milliseconds()))}
+	return Note{waited: uint32(waitMS)}
 }
 
 func (n *Note) wait() time.Duration {
@@ -73,18 +74,26 @@ func (r *Recorder) SetRunTime(delivery *Note, runTime time.Duration) {
 // Keep retains up to jobinfo.MaxInput bytes of a delivery's body for the job log. It does nothing if the log is off or
 // the memory limit would be exceeded. The caller must not modify body afterwards.
 func (r *Recorder) Keep(delivery *Note, body []byte) {
+	if r.Log == nil || body == nil {
+		return
+	}
+	alreadyKept := delivery.bodySlot != 0
+	if delivery.ended || alreadyKept {
+		return
+	}
+
 	capacity := maxBodyBytes
 	if cap(body) > largeBody {
 		capacity /= 2 // a few long jobs with large bodies must not cost all others their arguments
 	}
-	needed := r.Log != nil && !delivery.ended && delivery.bodySlot == 0 && body != nil
 	cost := bodyCost + min(cap(body), jobinfo.MaxInput)
-	if !needed || r.bodyBytes+cost > capacity {
+	if r.bodyBytes+cost > capacity {
 		return
 	}
 
 	if cap(body) > jobinfo.MaxInput {
-		body = bytes.Clone(body[:min(len(body), jobinfo.MaxInput)])
+		size := min(len(body), jobinfo.MaxInput)
+		body = bytes.Clone(body[:size]) // a subslice would keep the whole buffer alive
 	}
 
 	delivery.bodySlot = r.allocateBodySlot()
@@ -124,7 +133,8 @@ func (r *Recorder) End(delivery *Note, result *Ended, failed bool) {
 
 // Discard ends a Note without a record: no client received the message, or the delivery continues on another server.
 func (r *Recorder) Discard(delivery *Note) {
-	r.Classes.end(delivery, &Ended{}, false)
+	const failed = false
+	r.Classes.end(delivery, &Ended{}, failed) // a result without an outcome is not counted
 	r.dropBody(delivery)
 }
 
@@ -148,12 +158,16 @@ func (r *Recorder) log(delivery *Note, result *Ended) {
 }
 
 func (r *Recorder) dropBody(delivery *Note) {
-	if delivery.bodySlot != 0 {
-		r.bodyBytes -= bodyCost + cap(r.bodies[delivery.bodySlot-1])
-		r.bodies[delivery.bodySlot-1] = nil
-		r.freeSlots = append(r.freeSlots, delivery.bodySlot)
-		delivery.bodySlot = 0
+	if delivery.bodySlot == 0 {
+		return
 	}
+
+	index := delivery.bodySlot - 1 // slots count from 1
+	r.bodyBytes -= bodyCost + cap(r.bodies[index])
+	r.bodies[index] = nil
+
+	r.freeSlots = append(r.freeSlots, delivery.bodySlot)
+	delivery.bodySlot = 0
 }
 
 // Unproven is a delivery that a plain ack, which does not identify its message, may or may not have referred to.
@@ -164,7 +178,8 @@ type Unproven struct {
 }
 
 func (u *Unproven) bytes() int64 {
-	return int64(unsafe.Sizeof(*u)) + int64(len(u.entry.Worker)+len(u.entry.Trace))
+	stringBytes := len(u.entry.Worker) + len(u.entry.Trace)
+	return int64(unsafe.Sizeof(*u)) + int64(stringBytes)
 }
 
 // EndUnproven ends a delivery whose ack is in doubt: a plain ack names no message, so it may have meant another one.
@@ -186,7 +201,8 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	result.Wait = note.wait()
 	r.log(&note, result)
 	unproven := &Unproven{note: note, entry: *result, failed: failed}
-	unproven.entry.Error, unproven.entry.Body = nil, nil
+	unproven.entry.Error = nil // do not retain the caller's buffers
+	unproven.entry.Body = nil
 	r.unprovenBytes += unproven.bytes()
 	return unproven
 }
@@ -208,10 +224,12 @@ func (r *Recorder) Prove(unproven *Unproven, now int64) {
 
 // Forget releases unproven without counting it. It does nothing if unproven is nil or has already ended.
 func (r *Recorder) Forget(unproven *Unproven) {
-	if unproven != nil && !unproven.note.ended {
-		r.unprovenBytes -= unproven.bytes()
-		r.Discard(&unproven.note)
+	if unproven == nil || unproven.note.ended {
+		return
 	}
+
+	r.unprovenBytes -= unproven.bytes()
+	r.Discard(&unproven.note)
 }
 
 // Bytes returns the memory of the kept bodies, which have their own limit, and that of the unproven deliveries.

@@ -145,6 +145,10 @@ func (s *streak) add(now int64, failed bool) {
 func (s *streak) failing(now int64) bool {
 	many := s.failures >= manyFailures && now-s.first >= failingAfter
 	spreadOut := s.failures >= fewFailures && s.last-s.first >= rareSpan
-	recent := now-s.last < min(max(2*s.longestPause, minQuiet), maxQuiet)
+
+	// Allow for the usual pause between runs, so that a daily job counts as failing until its next run.
+	quietPeriod := max(2*s.longestPause, minQuiet)
+	quietPeriod = min(quietPeriod, maxQuiet)
+	recent := now-s.last < quietPeriod
 	return (many || spreadOut) && recent
 }

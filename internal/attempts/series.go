@@ -35,7 +35,8 @@ func (s *series) add(attempt *Ended, failed, firstSinceDeploy bool, deployedAt i
 		at = max(at, s.newest().at)
 	}
 
-	if isEmpty || firstSinceDeploy || !inSameInterval(at, s.newest().at) {
+	needsNewPoint := isEmpty || firstSinceDeploy || !inSameInterval(at, s.newest().at)
+	if needsNewPoint {
 		if len(*s) == maxPoints {
 			*s = s.shrink(at, deployedAt) // drops an expired point, or merges two
 		}
@@ -64,7 +65,9 @@ func (s series) shrink(now, deployedAt int64) series {
 	if now-s[0].at > seriesSpan {
 		return slices.Delete(s, 0, 1)
 	}
-	best, lowestCost := 0, math.Inf(1)
+
+	best := 0 // the index of the older of the two points to merge
+	lowestCost := math.Inf(1)
 	for i := 1; i+1 < len(s); i++ {
 		// A point's time is the end of its interval, so points i and i+1 together begin at the time of i-1.
 		mergedSpan := s[i+1].at - s[i-1].at
@@ -72,19 +75,32 @@ func (s series) shrink(now, deployedAt int64) series {
 		cost := float64(mergedSpan) / float64(age)
 		spansDeploy := s[i].at <= deployedAt && deployedAt < s[i+1].at
 		if cost < lowestCost && !spansDeploy {
-			best, lowestCost = i, cost
+			best = i
+			lowestCost = cost
 		}
 	}
-	a, b := s[best], s[best+1]
-	merged := point{at: b.at, succeeded: a.succeeded + b.succeeded, failed: a.failed + b.failed, runMS: a.runMS + b.runMS}
+
+	older := s[best]
+	newer := s[best+1]
+	merged := point{
+		at:        newer.at,
+		succeeded: older.succeeded + newer.succeeded,
+		failed:    older.failed + newer.failed,
+		runMS:     older.runMS + newer.runMS,
+	}
 	return slices.Replace(s, best, best+2, merged)
 }
 
 func (s series) summary() []apitypes.ClassPoint {
 	points := make([]apitypes.ClassPoint, len(s))
 	for i, point := range s {
-		succeeded, failed := int64(point.succeeded), int64(point.failed)
-		points[i] = apitypes.ClassPoint{AtMS: point.at, Succeeded: succeeded, Failed: failed, RunMeanMS: mean(point.runMS, succeeded)}
+		succeeded := int64(point.succeeded)
+		points[i] = apitypes.ClassPoint{
+			AtMS:      point.at,
+			Succeeded: succeeded,
+			Failed:    int64(point.failed),
+			RunMeanMS: mean(point.runMS, succeeded),
+		}
 	}
 	return points
 }

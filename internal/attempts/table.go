@@ -55,17 +55,18 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 	}
 	q.lastAttempt = now
 
-	key := rowKey{q, class}
-	if r := t.rows[key]; r != nil {
-		return r
+	key := rowKey{queue: q, class: class}
+	if existing := t.rows[key]; existing != nil {
+		return existing
 	}
-	if r := t.admit(key, now); r != nil {
-		return r
+	if added := t.admit(key, now); added != nil {
+		return added
 	}
 
 	// The class is unknown, or the table has no room for it. All such classes of a queue share one row.
 	if q.other == nil {
-		q.other = &row{rowKey: rowKey{q, &t.names.unknown}}
+		otherKey := rowKey{queue: q, class: &t.names.unknown}
+		q.other = &row{rowKey: otherKey}
 	}
 	return q.other
 }
@@ -178,11 +179,15 @@ func evictionOrder(a, b *row, now int64) int {
 
 	if rank == rankObsolete || rank == rankIdleQueue {
 		// Prefer the least recently used queue, and then its least recently used row.
-		return cmp.Or(cmp.Compare(a.queue.lastAttempt, b.queue.lastAttempt), cmp.Compare(a.lastAttempt, b.lastAttempt))
+		byQueueUse := cmp.Compare(a.queue.lastAttempt, b.queue.lastAttempt)
+		byRowUse := cmp.Compare(a.lastAttempt, b.lastAttempt)
+		return cmp.Or(byQueueUse, byRowUse)
 	}
 
 	// Prefer the queue with the most rows (hence b before a), and then the row with the lowest weight.
-	return cmp.Or(cmp.Compare(b.queue.rows, a.queue.rows), cmp.Compare(a.weight(now), b.weight(now)))
+	byQueueSize := cmp.Compare(b.queue.rows, a.queue.rows)
+	byWeight := cmp.Compare(a.weight(now), b.weight(now))
+	return cmp.Or(byQueueSize, byWeight)
 }
 
 // attemptsToReplace returns how many attempts a new job class of q needs to evict victim from the full table. The

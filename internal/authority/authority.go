@@ -73,7 +73,13 @@ func Generate() (certPEM, keyPEM []byte, err error) {
 // Parse loads the CA whose key is in keyPEM. certsPEM may also contain other CAs, as it does while one is replaced.
 func Parse(certsPEM, keyPEM []byte) (*CA, error) {
 	lastErr := errors.New("found no PEM certificate")
-	for block, rest := pem.Decode(certsPEM); block != nil; block, rest = pem.Decode(rest) {
+	rest := certsPEM
+	for {
+		var block *pem.Block
+		block, rest = pem.Decode(rest)
+		if block == nil {
+			return nil, lastErr
+		}
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
@@ -88,7 +94,6 @@ func Parse(certsPEM, keyPEM []byte) (*CA, error) {
 		}
 		return &CA{Certificate: pair.Leaf, key: pair.PrivateKey}, nil
 	}
-	return nil, lastErr
 }
 
 // issue creates a server's key, and its certificate for these host names and IP addresses.

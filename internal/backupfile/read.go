@@ -54,7 +54,8 @@ func HasMagic(head []byte) bool { return bytes.HasPrefix([]byte(magic), head) }
 
 // NewReader checks that from starts like a backup in a supported format, and reads its header.
 func NewReader(from io.Reader) (*Reader, error) {
-	r := &Reader{r: bufio.NewReaderSize(from, 64<<10)}
+	const bufferSize = 64 << 10
+	r := &Reader{r: bufio.NewReaderSize(from, bufferSize)}
 	if err := r.checkMagic(); err != nil {
 		return nil, err
 	}
@@ -69,11 +70,15 @@ func NewReader(from io.Reader) (*Reader, error) {
 
 // readPreamble reads the magic and the 4-byte format version, and keeps their raw bytes in r.rawHeader for Copy.
 func (r *Reader) readPreamble() error {
-	if err := r.readChecksummed(len(magic) + 4); err != nil {
+	const versionLen = 4
+	if err := r.readChecksummed(len(magic) + versionLen); err != nil {
 		return err
 	}
-	if v := le.Uint32(r.rawFrame[len(magic):]); v > version {
-		return fmt.Errorf("%w (backup format %d; this version reads up to %d)", folder.ErrNewerFormat, v, version)
+
+	fileVersion := le.Uint32(r.rawFrame[len(magic):])
+	if fileVersion > version {
+		return fmt.Errorf("%w (backup format %d; this version reads up to %d)",
+			folder.ErrNewerFormat, fileVersion, version)
 	}
 	r.rawHeader = slices.Clone(r.rawFrame)
 	return nil
@@ -97,13 +102,15 @@ func (r *Reader) readHeader() error {
 
 // checkMagic returns an error unless the input starts like a backup. It consumes nothing.
 func (r *Reader) checkMagic() error {
+	const gzipMagic = "\x1f\x8b"
+
 	start, err := r.r.Peek(len(magic))
 	switch {
 	case err != nil && err != io.EOF:
 		return err
 	case len(start) == 0:
 		return fmt.Errorf("%w: it is empty", ErrNoBackup)
-	case bytes.HasPrefix(start, []byte("\x1f\x8b")):
+	case bytes.HasPrefix(start, []byte(gzipMagic)):
 		return fmt.Errorf("%w: it is compressed with gzip; run gunzip first", ErrNoBackup)
 	case !HasMagic(start):
 		return ErrNoBackup
@@ -127,13 +134,17 @@ func (r *Reader) readError(err error) error {
 
 // readChecksummed reads size bytes and their checksum into r.rawFrame, and verifies the checksum.
 func (r *Reader) readChecksummed(size int) error {
-	r.rawFrame = slices.Grow(r.rawFrame[:0], size+4)[:size+4]
+	frameLen := size + crc32.Size
+	r.rawFrame = slices.Grow(r.rawFrame[:0], frameLen)[:frameLen]
 	if _, err := io.ReadFull(r.r, r.rawFrame); err != nil {
 		return r.readError(err)
 	}
 	r.offset += int64(len(r.rawFrame))
+
+	// The checksum continues from that of the previous frame.
 	r.sum = crc32.Update(r.sum, castagnoli, r.rawFrame[:size])
-	if r.sum != le.Uint32(r.rawFrame[size:]) {
+	storedSum := le.Uint32(r.rawFrame[size:])
+	if r.sum != storedSum {
 		return r.corrupt("checksum mismatch")
 	}
 	return nil
@@ -154,7 +165,10 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	if err := r.readChecksummed(headLen + int(payloadLen)); err != nil {
 		return 0, nil, err
 	}
-	return r.rawFrame[0], r.rawFrame[headLen:][:payloadLen], nil
+
+	kind = r.rawFrame[0]
+	payload = r.rawFrame[headLen:][:payloadLen]
+	return kind, payload, nil
 }
 
 // forEachFrame reads and validates the rest of the backup, and calls use for each frame. The end frame reaches use only
@@ -237,13 +251,14 @@ func reportServerProgress(payload []byte, progress Progress) {
 // expectEOF returns an error unless the input ends here.
 func (r *Reader) expectEOF() error {
 	_, err := r.r.ReadByte()
-	if err == nil {
+	switch err {
+	case io.EOF:
+		return nil
+	case nil:
 		return invalid(fmt.Sprintf("the backup is followed by other data at offset %d", r.offset))
-	}
-	if err != io.EOF {
+	default:
 		return r.readError(err)
 	}
-	return nil
 }
 
 // Copy writes the whole backup to w. After an error, what it has written lacks the end frame.

@@ -21,8 +21,8 @@ type Writer struct {
 }
 
 // NewWriter writes the preamble and the header.
-func NewWriter(w io.Writer, h Header) (*Writer, error) {
-	header, err := json.Marshal(h)
+func NewWriter(w io.Writer, header Header) (*Writer, error) {
+	headerJSON, err := json.Marshal(header)
 	if err != nil {
 		return nil, err
 	}
@@ -31,19 +31,26 @@ func NewWriter(w io.Writer, h Header) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := backup.writeChecksummed(le.AppendUint32([]byte(magic), version)); err != nil {
+
+	preamble := le.AppendUint32([]byte(magic), version)
+	if err := backup.writeChecksummed(preamble); err != nil {
 		return nil, err
 	}
-	return backup, backup.writeFrame(kindHeader, header)
+	return backup, backup.writeFrame(kindHeader, headerJSON)
 }
 
 // Progress reports how many bytes of the tree are verified.
 func (w *Writer) Progress(done, total int64) error {
-	return w.writeFrame(kindProgress, le.AppendUint64(le.AppendUint64(nil, uint64(done)), uint64(total)))
+	payload := le.AppendUint64(nil, uint64(done))
+	payload = le.AppendUint64(payload, uint64(total))
+	return w.writeFrame(kindProgress, payload)
 }
 
 // Checkpointing reports how many records the server's checkpoint has yet to write before the snapshot.
-func (w *Writer) Checkpointing(records uint64) error { return w.Progress(int64(records), 0) }
+func (w *Writer) Checkpointing(records uint64) error {
+	const noTotal = 0 // tells the reader that the count is of records
+	return w.Progress(int64(records), noTotal)
+}
 
 // BeginTree writes the frame that describes the tree. Call it before Write.
 func (w *Writer) BeginTree(tree Tree) error {
@@ -58,7 +65,9 @@ func (w *Writer) BeginTree(tree Tree) error {
 func (w *Writer) Write(data []byte) (written int, err error) {
 	for len(data) > 0 {
 		freeInChunk := chunkSize - w.filled
-		consumed, err := w.encoder.Write(data[:min(len(data), freeInChunk)])
+		part := data[:min(len(data), freeInChunk)]
+
+		consumed, err := w.encoder.Write(part)
 		data = data[consumed:]
 		written += consumed
 		w.filled += consumed
@@ -100,12 +109,15 @@ func (w *Writer) Finish() error {
 
 // Failure returns the frame that tells the reader why the backup ends here. It must follow the last write that succeeded.
 func (w *Writer) Failure(cause error) []byte {
-	frame, _ := w.appendChecksum(appendFrame(nil, kindFailure, []byte(cause.Error())))
+	frame := appendFrame(nil, kindFailure, []byte(cause.Error()))
+	frame, _ = w.appendChecksum(frame)
 	return frame
 }
 
 func appendFrame(dst []byte, kind byte, payload []byte) []byte {
-	return append(le.AppendUint32(append(dst, kind), uint32(len(payload))), payload...)
+	dst = append(dst, kind)
+	dst = le.AppendUint32(dst, uint32(len(payload)))
+	return append(dst, payload...)
 }
 
 func (w *Writer) writeFrame(kind byte, payload []byte) error {

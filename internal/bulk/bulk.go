@@ -31,7 +31,8 @@ func yield() {
 func Copy(dst, src []byte) {
 	for len(src) > Chunk && len(dst) > Chunk {
 		copy(dst, src[:Chunk])
-		dst, src = dst[Chunk:], src[Chunk:]
+		dst = dst[Chunk:]
+		src = src[Chunk:]
 		yield()
 	}
 	copy(dst, src)
@@ -39,8 +40,9 @@ func Copy(dst, src []byte) {
 
 // UpdateCRC is crc32.Update for large data, and for memory-mapped data whose pages may have to be read from disk. It yields between chunks.
 func UpdateCRC(sum uint32, table *crc32.Table, data []byte) uint32 {
-	for ; len(data) > Chunk; data = data[Chunk:] {
+	for len(data) > Chunk {
 		sum = crc32.Update(sum, table, data[:Chunk])
+		data = data[Chunk:]
 		yield()
 	}
 	return crc32.Update(sum, table, data)
@@ -53,7 +55,8 @@ func Append(dst, src []byte) []byte {
 	}
 	size := len(dst) + len(src)
 	if size > cap(dst) {
-		grown := Make(max(size, 2*len(dst)))[:len(dst)]
+		capacity := max(size, 2*len(dst))
+		grown := Make(capacity)[:len(dst)]
 		Copy(grown, dst)
 		dst = grown
 	}

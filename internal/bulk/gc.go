@@ -53,8 +53,13 @@ func PostponeGC(size int64) (resume func()) {
 		return resumeGC
 	}
 
+	const (
+		queryOnly = -1
+		noLimit   = math.MaxInt64
+		gcOff     = -1
+	)
+
 	// Turn the collector off, so that only the memory limit triggers it. Save both settings for resumeGC.
-	const queryOnly, noLimit, gcOff = -1, math.MaxInt64, -1
 	state.temporaryLimit = memoryInUse() + slack + size
 	state.savedLimit = debug.SetMemoryLimit(queryOnly)
 	if state.savedLimit != noLimit {
@@ -75,7 +80,10 @@ func resumeGC() {
 		return
 	}
 	debug.SetGCPercent(state.savedGCPercent)
-	if debug.SetMemoryLimit(-1) == state.temporaryLimit { // otherwise the program has set a new limit
+
+	const queryOnly = -1
+	currentLimit := debug.SetMemoryLimit(queryOnly)
+	if currentLimit == state.temporaryLimit { // otherwise the program has set a new limit
 		debug.SetMemoryLimit(state.savedLimit)
 	}
 }
@@ -112,5 +120,8 @@ func SetMemoryLimit(limit int64) (previous int64) {
 func memoryInUse() int64 {
 	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(samples)
-	return int64(samples[0].Value.Uint64() - samples[1].Value.Uint64())
+
+	total := samples[0].Value.Uint64()
+	released := samples[1].Value.Uint64()
+	return int64(total - released)
 }

@@ -37,5 +37,7 @@ func uncleared(size int) []byte {
 	var builder strings.Builder
 	builder.Grow(size)
 	builder.WriteByte(0) // an empty string has no address
-	return unsafe.Slice(unsafe.StringData(builder.String()), size)
+
+	firstByte := unsafe.StringData(builder.String())
+	return unsafe.Slice(firstByte, size)
 }

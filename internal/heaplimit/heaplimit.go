@@ -62,9 +62,11 @@ type peak struct {
 
 // add records a value, and returns the recent maximum.
 func (p *peak) add(value int64, now time.Time) int64 {
-	if age := now.Sub(p.since); age >= 2*holdTime {
+	age := now.Sub(p.since)
+	switch {
+	case age >= 2*holdTime: // both periods are outdated
 		*p = peak{since: now}
-	} else if age >= holdTime {
+	case age >= holdTime: // the current period becomes the previous one
 		*p = peak{previous: p.current, since: now}
 	}
 	p.current = max(p.current, value)
@@ -103,5 +105,13 @@ func readUsage() usage {
 	}
 	metrics.Read(samples)
 	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
-	return usage{live: value(0), scanned: value(1), overhead: value(2) - value(3) - value(4) - value(5)}
+
+	live := value(0)
+	scanned := value(1)
+	total := value(2)
+	released := value(3)
+	free := value(4)
+	objects := value(5)
+
+	return usage{live: live, scanned: scanned, overhead: total - released - free - objects}
 }

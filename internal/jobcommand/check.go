@@ -25,7 +25,9 @@ func Check(program string) error {
 		return nil // a binary need not be readable
 	}
 	defer file.Close()
-	head, err := io.ReadAll(io.LimitReader(file, 512))
+
+	const headLen = 512
+	head, err := io.ReadAll(io.LimitReader(file, headLen))
 	if err != nil {
 		return err
 	}
@@ -40,7 +42,9 @@ func Check(program string) error {
 	if hasByteOrderMark(head) {
 		return errors.New("it starts with a byte order mark: save it as UTF-8 without one")
 	}
-	if isText := !bytes.Contains(head, []byte{0}); isText {
+
+	isText := !bytes.Contains(head, []byte{0})
+	if isText {
 		return errNoInterpreter
 	}
 	return checkLoader(file)
@@ -100,7 +104,10 @@ func checkInterpreter(line string) error {
 		if strings.Contains(program, "\r") {
 			return errors.New("its lines end in CR or CRLF: convert them to LF")
 		}
-		if _, err := findExecutable(program); err != nil && !errors.Is(err, exec.ErrDot) {
+
+		// ErrDot means that the program exists, in a directory that PATH gives as a relative path.
+		_, err := findExecutable(program)
+		if err != nil && !errors.Is(err, exec.ErrDot) {
 			return fmt.Errorf("its interpreter %q: %w", program, err)
 		}
 	}

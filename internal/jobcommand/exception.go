@@ -60,12 +60,16 @@ var (
 //	^
 //	no address
 func nodeMessage(lines []string) string {
-	for i := len(lines) - 3; i >= 0; i-- {
-		if !nodeLocation.MatchString(lines[i]) || !nodeUnderline.MatchString(lines[i+2]) {
+	const excerptLines = 3 // the location, the source and the underline
+
+	for i := len(lines) - excerptLines; i >= 0; i-- {
+		startsExcerpt := nodeLocation.MatchString(lines[i]) && nodeUnderline.MatchString(lines[i+2])
+		if !startsExcerpt {
 			continue
 		}
 
-		thrown := strings.TrimSpace(strings.Join(lines[i+3:], "\n"))
+		afterExcerpt := strings.Join(lines[i+excerptLines:], "\n")
+		thrown := strings.TrimSpace(afterExcerpt)
 		message, _, _ := strings.Cut(thrown, "\n")
 		if message == "{" { // a plain object, with a line for each property
 			return strings.Join(strings.Fields(thrown), " ")

@@ -112,7 +112,8 @@ func RunGuard(worker io.Reader, stderr io.Writer) error {
 		signalGroup(group, syscall.SIGKILL)
 	}
 	if len(groups) > 0 {
-		fmt.Fprintf(stderr, "qserver: the worker died, so its running commands (%d) were killed; their jobs return when their leases expire\n", len(groups))
+		fmt.Fprintf(stderr, "qserver: the worker died, so its running commands (%d) were killed;"+
+			" their jobs return when their leases expire\n", len(groups))
 	}
 	return lines.Err()
 }

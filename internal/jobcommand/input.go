@@ -37,7 +37,8 @@ func openInput(body []byte) (*input, error) {
 	}
 
 	rest := fillPipe(writeEnd, body)
-	return &input{readEnd: readEnd, writeEnd: writeEnd, finishWriting: startFeeding(writeEnd, rest)}, nil
+	finishWriting := startFeeding(writeEnd, rest)
+	return &input{readEnd: readEnd, writeEnd: writeEnd, finishWriting: finishWriting}, nil
 }
 
 // discard frees the input of a command that did not start.
@@ -49,11 +50,17 @@ func (in *input) discard() {
 
 // fillPipe returns the part of body that did not fit. It relies on os.Pipe's ends being non-blocking.
 func fillPipe(pipe *os.File, body []byte) (rest []byte) {
-	written := 0
-	if raw, err := pipe.SyscallConn(); err == nil {
-		raw.Control(func(fd uintptr) { written, _ = syscall.Write(int(fd), body) })
+	raw, err := pipe.SyscallConn()
+	if err != nil {
+		return body
 	}
-	return body[max(written, 0):]
+
+	written := 0
+	raw.Control(func(fd uintptr) {
+		written, _ = syscall.Write(int(fd), body)
+	})
+	written = max(written, 0) // a failed write returns -1
+	return body[written:]
 }
 
 // startFeeding arranges for rest, the part of a job's body that did not fit into pipe, to be written to it. The

@@ -144,23 +144,34 @@ func isDisconnected(file *os.File) bool {
 	}
 	status := []unix.PollFd{{Events: unix.POLLIN | unix.POLLOUT}}
 	err = raw.Control(func(fd uintptr) {
+		const noWait = 0
 		status[0].Fd = int32(fd)
-		unix.Poll(status, 0)
+		unix.Poll(status, noWait)
 	})
-	return err != nil || status[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
+	if err != nil {
+		return true // this end is closed
+	}
+
+	const otherEndClosed = unix.POLLHUP | unix.POLLERR
+	return status[0].Revents&otherEndClosed != 0
 }
 
 // terminate sends SIGTERM to the process group, and SIGKILL if any of it is left after killDelay. A second call waits for the first.
 func (p *process) terminate() {
+	const (
+		probeSignal  = 0 // only tests whether the group still exists
+		pollInterval = 10 * time.Millisecond
+	)
+
 	p.termination.Do(func() {
 		signalGroup(p.group(), syscall.SIGTERM)
 		deadline := time.Now().Add(killDelay)
-		for signalGroup(p.group(), 0) {
+		for signalGroup(p.group(), probeSignal) {
 			if time.Now().After(deadline) {
 				signalGroup(p.group(), syscall.SIGKILL)
 				return
 			}
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(pollInterval)
 		}
 	})
 }

@@ -42,8 +42,9 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	}
 
 	if r.Timeout > 0 {
+		timeoutErr := fmt.Errorf("timeout after %v", r.Timeout)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("timeout after %v", r.Timeout))
+		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, timeoutErr)
 		defer cancel()
 	}
 	// Linux sends the parent-death signal when the thread that started the command exits, so keep that thread.
@@ -76,21 +77,23 @@ func (r *Runner) awaitResult(ctx context.Context, proc *process, job *qserver.Jo
 		r.Logger.Warn("standard error was blocked, so some of the command's output may be missing", "queue", job.Queue, "id", job.ID)
 	}
 
-	if commandErr == nil {
-		if !outputEnded {
-			r.Logger.Warn("the command succeeded, but its standard error is still open; the job does not wait for background processes",
-				"queue", job.Queue, "id", job.ID)
-		}
-		return nil
+	if commandErr != nil {
+		proc.terminate()
+		return jobError(commandErr, proc.stderrTail.summary())
 	}
-	proc.terminate()
-	return jobError(commandErr, proc.stderrTail.summary())
+
+	if !outputEnded {
+		r.Logger.Warn("the command succeeded, but its standard error is still open;"+
+			" the job does not wait for background processes", "queue", job.Queue, "id", job.ID)
+	}
+	return nil
 }
 
 func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 	cmd := exec.Command(r.Command[0], r.Command[1:]...)
 	cmd.Stdout = r.Stdout
-	cmd.Env = slices.Concat(r.Environ, []string{
+
+	jobVariables := []string{
 		"QSERVER_JOB_QUEUE=" + job.Queue,
 		fmt.Sprint("QSERVER_JOB_ID=", job.ID),
 		fmt.Sprint("QSERVER_JOB_ATTEMPT=", job.Attempt),
@@ -98,7 +101,8 @@ func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 		"QSERVER_JOB_TRACE=" + escapeNUL(job.Trace),
 		"QSERVER_JOB_GROUP=" + escapeNUL(job.Group),
 		"QSERVER_JOB_KEY=" + escapeNUL(job.Key),
-	})
+	}
+	cmd.Env = slices.Concat(r.Environ, jobVariables)
 	return cmd
 }
 
@@ -107,7 +111,8 @@ func escapeNUL(value string) string { return strings.ReplaceAll(value, "\x00", "
 
 // jobError combines the way in which a command ended with what it printed last.
 func jobError(failure error, stderr string) error {
-	if exit, ok := errors.AsType[*exec.ExitError](failure); ok && exit.ExitCode() == exitPermanent {
+	exitErr, ok := errors.AsType[*exec.ExitError](failure)
+	if ok && exitErr.ExitCode() == exitPermanent {
 		failure = fmt.Errorf("%w: %w", qserver.ErrPermanent, failure)
 	}
 	if stderr == "" {

@@ -14,11 +14,17 @@ var interpreterName = regexp.MustCompile(`^((a|ba|da|k|z)?sh|node(js)?|perl|php|
 // CheckScript returns an error for a command such as "sh job" if the script is empty, as it is while cp overwrites it.
 // The kernel refuses to start an empty program, but an interpreter would exit with status 0.
 func CheckScript(command []string) error {
-	if len(command) < 2 || !interpreterName.MatchString(filepath.Base(command[0])) {
+	if len(command) < 2 {
+		return nil
+	}
+
+	program := filepath.Base(command[0])
+	if !interpreterName.MatchString(program) {
 		return nil
 	}
 	script := command[1]
-	if strings.HasPrefix(script, "-") || !isEmptyFile(script) {
+	isOption := strings.HasPrefix(script, "-")
+	if isOption || !isEmptyFile(script) {
 		return nil
 	}
 	return fmt.Errorf("the script %q is empty; replace a script with mv, not cp", script)
@@ -28,9 +34,13 @@ func CheckScript(command []string) error {
 // child command gets a different /dev/stdin.
 func isEmptyFile(path string) bool {
 	info, err := os.Stat(path)
-	if err != nil || !info.Mode().IsRegular() || info.Size() > 0 {
+	if err != nil {
+		return false
+	}
+	if !info.Mode().IsRegular() || info.Size() > 0 {
 		return false
 	}
 	stdin, err := os.Stdin.Stat()
-	return err != nil || !os.SameFile(info, stdin)
+	isOwnStdin := err == nil && os.SameFile(info, stdin)
+	return !isOwnStdin
 }

@@ -42,13 +42,15 @@ func (t *tail) summary() string {
 
 	reason := exceptionMessage(strings.Split(longTail, "\n"))
 	if reason == "" {
-		reason = shortTail[strings.LastIndexAny(shortTail, "\r\n")+1:]
+		lastLineStart := strings.LastIndexAny(shortTail, "\r\n") + 1
+		reason = shortTail[lastLineStart:]
 	}
 	if reason == shortTail { // as when the last line is so long that it fills shortTail
 		return shortTail
 	}
 
-	reason = strings.ToValidUTF8(reason[:min(len(reason), tailBytes)], "")
+	reason = reason[:min(len(reason), tailBytes)]
+	reason = strings.ToValidUTF8(reason, "") // the cut may have split a character
 	return strings.TrimSpace(reason) + "\n\n" + shortTail
 }
 
@@ -57,6 +59,7 @@ func (t *tail) last(size int) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	end := t.data[max(0, len(t.data)-size):]
-	return strings.TrimSpace(strings.ToValidUTF8(string(end), "?"))
+	start := max(0, len(t.data)-size)
+	text := strings.ToValidUTF8(string(t.data[start:]), "?")
+	return strings.TrimSpace(text)
 }

@@ -39,7 +39,8 @@ func recognizeActiveJob(payload *node) *parsedJob {
 	// UserMailer#welcome, and the method's arguments are [7].
 	methodArguments := arguments
 	if class, mailArguments := mailerCall(job.class, arguments); class != "" {
-		job.class, methodArguments = class, mailArguments
+		job.class = class
+		methodArguments = mailArguments
 	} else if job.truncated && slices.Contains(mailJobs, job.class) {
 		return nil // the body is cut off before the names that make up the class
 	}
@@ -77,7 +78,7 @@ func (c *parsedJob) setRecurringTask(class string, triggerArguments *node) {
 
 	// Only the worker knows the class's arguments. The trigger holds the task's key instead.
 	for _, argument := range triggerArguments.members() {
-		c.arguments = append(c.arguments, field{"recurring_task", argument.value})
+		c.arguments = append(c.arguments, field{name: "recurring_task", value: argument.value})
 	}
 	c.truncated = triggerArguments.missingOrTruncated()
 }
@@ -116,11 +117,11 @@ func pairWithParameterNames(parameters *node, arguments []field) (named []field)
 		name := parameterName(names, i, argument.value)
 		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
 		if !isKeywordHash {
-			named = append(named, field{name, argument.value})
+			named = append(named, field{name: name, value: argument.value})
 			continue
 		}
 		for _, keyword := range argument.value.fields { // these are displayed without their hash
-			named = append(named, field{name + " " + keyword.name, keyword.value})
+			named = append(named, field{name: name + " " + keyword.name, value: keyword.value})
 		}
 	}
 	return named
@@ -133,7 +134,8 @@ func parameterName(names []string, i int, argument *node) string {
 		return strings.Join(names[i:], " ")
 	}
 	last := len(names) - 1
-	return shorten(names[min(i, last)], maxTextName)
+	name := names[min(i, last)] // the last name applies to all further arguments
+	return shorten(name, maxTextName)
 }
 
 // unwrapActiveJobValues rewrites value and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby
@@ -149,10 +151,12 @@ func unwrapActiveJobValues(value *node) {
 	// Read the markers, and then remove them.
 	globalID := value.get("_aj_globalid").str()
 	serializer := value.get("_aj_serialized").str()
-	value.fields = slices.DeleteFunc(value.fields, func(member field) bool { return strings.HasPrefix(member.name, "_aj_") })
+	isMarker := func(member field) bool { return strings.HasPrefix(member.name, "_aj_") }
+	value.fields = slices.DeleteFunc(value.fields, isMarker)
 
 	if globalID != "" {
-		value.kind, value.text = kindLiteral, globalID
+		value.kind = kindLiteral
+		value.text = globalID
 		return
 	}
 	applySerializer(value, serializer)
@@ -162,12 +166,15 @@ func unwrapActiveJobValues(value *node) {
 func applySerializer(object *node, serializer string) {
 	class := strings.TrimPrefix(serializer, "ActiveJob::Serializers::")
 	class = strings.TrimSuffix(class, "Serializer")
+
 	value := object.get("value")
-	valueSuffices := value != nil && (len(object.fields) == 1 || class == "Duration" || class == "TimeWithZone")
+	omitsOtherFields := class == "Duration" || class == "TimeWithZone"
+	valueSuffices := value != nil && (len(object.fields) == 1 || omitsOtherFields)
 
 	switch {
 	case class == "Symbol" && value != nil:
-		object.kind, object.text = kindLiteral, ":"+value.text
+		object.kind = kindLiteral
+		object.text = ":" + value.text
 	case class != "" && valueSuffices: // displayed as Class(value)
 		object.kind = kindInstance
 		object.text = class

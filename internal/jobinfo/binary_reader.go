@@ -18,7 +18,9 @@ type binaryReader struct {
 // countValue fails at maxValues.
 func (r *binaryReader) countValue() {
 	r.values++
-	r.failed = r.failed || r.values > maxValues
+	if r.values > maxValues {
+		r.failed = true
+	}
 }
 
 func (r *binaryReader) take(size uint64) string {
@@ -57,7 +59,11 @@ func (r *binaryReader) readString(size uint64) *node {
 // readFloat64 reads a float, and formats a finite one as Python does.
 func (r *binaryReader) readFloat64() *node {
 	value := math.Float64frombits(r.readBigEndian(8))
-	if size := math.Abs(value); size >= 1e16 || (size > 0 && size < 1e-4) {
+
+	magnitude := math.Abs(value)
+	isHuge := magnitude >= 1e16
+	isTiny := magnitude > 0 && magnitude < 1e-4
+	if isHuge || isTiny { // written with an exponent, as in 1e-05
 		return &node{text: strconv.FormatFloat(value, 'e', -1, 64)}
 	}
 	text := strconv.FormatFloat(value, 'f', -1, 64)
@@ -82,8 +88,9 @@ func unsignedNode(number uint64) *node { return &node{text: strconv.FormatUint(n
 
 // signedNode interprets bits as a two's complement number of up to 8 bytes.
 func signedNode(bits, size uint64) *node {
-	unused := 64 - 8*size
-	return &node{text: strconv.FormatInt(int64(bits<<unused)>>unused, 10)}
+	unusedBits := 64 - 8*size
+	number := int64(bits<<unusedBits) >> unusedBits // extends the sign
+	return &node{text: strconv.FormatInt(number, 10)}
 }
 
 // addEntry adds a key and its value to a dictionary. A key that is a container becomes a value of its own.
@@ -91,5 +98,5 @@ func (n *node) addEntry(key, value *node) {
 	if len(key.fields) > 0 {
 		n.fields = append(n.fields, field{value: key})
 	}
-	n.fields = append(n.fields, field{key.text, value})
+	n.fields = append(n.fields, field{name: key.text, value: value})
 }

@@ -19,7 +19,7 @@ func recognizeCelery(payload *node) *parsedJob {
 	// A shadow is a display name that overrides the task's. Keep the real name as an argument.
 	if shadow := headers.get("shadow").strIfComplete(); shadow != "" {
 		task.class = shadow
-		task.arguments = []field{{"(task)", headers.get("task")}}
+		task.arguments = []field{{name: "(task)", value: headers.get("task")}}
 	}
 
 	body := &celeryBody{payload: payload}
@@ -43,7 +43,7 @@ func (c *parsedJob) addCeleryArguments(headers *node, body *celeryBody) {
 		// may be a mask.
 		hasWholeValue := !bodyValue.missingOrTruncated() // false for nil
 		if hasWholeValue && isAbbreviationOf(repr.text, bodyValue) {
-			c.arguments = append(c.arguments, field{part.name, bodyValue})
+			c.arguments = append(c.arguments, field{name: part.name, value: bodyValue})
 			c.replacedHeaders = append(c.replacedHeaders, repr.text)
 		} else {
 			c.addCeleryHeader(part.name, repr, bodyValue) // bodyValue is then only searched
@@ -69,7 +69,7 @@ func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 	isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
 	if !isEmpty {
 		header := &node{text: repr.text, truncated: repr.truncated, searchOnly: bodyValue}
-		c.arguments = append(c.arguments, field{name, header})
+		c.arguments = append(c.arguments, field{name: name, value: header})
 	}
 }
 
@@ -83,15 +83,25 @@ func isMasked(options *node, headerName string) bool { return options.get(header
 // The body is [args, kwargs, tasks to run later]. It sets c.hasUnreadValues if any are malformed or masked.
 func (c *parsedJob) undisplayedCeleryArguments(body *celeryBody) (arguments []field) {
 	root := body.value()
-	c.hasUnreadValues = c.hasUnreadValues || !root.is(kindList) || root.truncated
+	if !root.is(kindList) || root.truncated {
+		c.hasUnreadValues = true
+	}
 
 	// The task's own args and kwargs are needed only from a pickle or msgpack body, which listings never decode.
 	for i, part := range celeryParts {
 		if isMasked(body.payload.get("properties"), part.headerName) {
 			c.hasUnreadValues = true
-		} else if body.binaryParser() != nil && root.at(i) != nil {
-			arguments = append(arguments, field{part.name, markPythonSyntax(root.at(i))})
-		} else if hidesValues(body.payload.get("headers", part.headerName).str(), root.at(i)) {
+			continue
+		}
+
+		values := root.at(i)
+		if body.binaryParser() != nil && values != nil {
+			arguments = append(arguments, field{name: part.name, value: markPythonSyntax(values)})
+			continue
+		}
+
+		repr := body.payload.get("headers", part.headerName).str()
+		if hidesValues(repr, values) {
 			c.hasUnreadValues = true
 		}
 	}
@@ -99,7 +109,9 @@ func (c *parsedJob) undisplayedCeleryArguments(body *celeryBody) (arguments []fi
 	var chain celeryChain
 	laterTasks := root.at(2)
 	chain.add(laterTasks)
-	c.hasUnreadValues = c.hasUnreadValues || chain.incomplete
+	if chain.incomplete {
+		c.hasUnreadValues = true
+	}
 	return append(arguments, chain.arguments...)
 }
 
@@ -122,7 +134,9 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	job.omitArgumentsFromLog = isRetry(task)
 	for _, part := range celeryParts {
 		job.arguments = append(job.arguments, task.get(part.name).members()...)
-		job.omitArgumentsFromLog = job.omitArgumentsFromLog || isMasked(payload.get("properties"), part.headerName)
+		if !job.omitArgumentsFromLog {
+			job.omitArgumentsFromLog = isMasked(payload.get("properties"), part.headerName)
+		}
 	}
 	return job
 }

@@ -18,7 +18,8 @@ type celeryBody struct {
 }
 
 func (b *celeryBody) binaryParser() func(string) *node {
-	return binaryParsers[b.payload.get("content-type").str()]
+	contentType := b.payload.get("content-type").str()
+	return binaryParsers[contentType]
 }
 
 // value returns nil if the body cannot be read.
@@ -46,12 +47,14 @@ func celeryBytes(payload *node) string {
 		return decodeBase64(encoded)
 	}
 
-	decompressor, err := zlib.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(encoded)))
+	compressed := base64.NewDecoder(base64.StdEncoding, strings.NewReader(encoded))
+	decompressor, err := zlib.NewReader(compressed)
 	if err != nil {
 		return ""
 	}
 	compressedSize := int64(base64.StdEncoding.DecodedLen(len(encoded)))
-	plain, _ := io.ReadAll(io.LimitReader(decompressor, min(maxCompressionRatio*compressedSize, maxDecompressed)))
+	limit := min(maxCompressionRatio*compressedSize, maxDecompressed)
+	plain, _ := io.ReadAll(io.LimitReader(decompressor, limit))
 	return string(plain)
 }
 
@@ -67,7 +70,9 @@ func (c *celeryChain) add(value *node) {
 	if value == nil {
 		return
 	}
-	c.incomplete = c.incomplete || value.truncated
+	if value.truncated {
+		c.incomplete = true
+	}
 
 	isSingleTask := value.get("task") != nil && !value.get("subtask_type").is(kindString) // not a chain, group or chord
 	if isSingleTask {

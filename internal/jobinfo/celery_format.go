@@ -24,7 +24,8 @@ func pythonValue(original *node) *node {
 	}
 
 	// kombu, Celery's messaging library, encodes such types as {"__type__": …, "__value__": …}.
-	if !original.is(kindObject) || len(original.fields) != 2 || original.truncated {
+	hasTwoFields := original.is(kindObject) && len(original.fields) == 2
+	if !hasTwoFields || original.truncated {
 		return original
 	}
 
@@ -51,8 +52,9 @@ func (s Search) findInCeleryHeaders(job *parsedJob) occurrence {
 		return occurrence{}
 	}
 
-	headers := truncatedWordPattern.ReplaceAllString(strings.Join(job.replacedHeaders, "\n"), "...")
-	if s.queryLooksEncoded { // the query may have escapes such as \n, so escape the headers too
+	headers := strings.Join(job.replacedHeaders, "\n")
+	headers = truncatedWordPattern.ReplaceAllString(headers, "...") // so that 12 does not match what is left of 1234
+	if s.queryLooksEncoded {                                        // the query may have escapes such as \n, so escape the headers too
 		escaped := lineWriter{limit: maxOutput}
 		escaped.writeUnquoted(headers)
 		return s.findInDisplayedText(escaped.String())
@@ -69,11 +71,15 @@ var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|fa
 
 // findInNeutralSyntax searches a Celery task, with the values of its body in neutralSyntax.
 func (s Search) findInNeutralSyntax(body []byte) occurrence {
-	found := s.findInDecoded(parse(body).fullText(len(body), &lineWriter{neverPython: true, decoded: true}))
-	if !found.ok() && s.queryLooksEncoded {
-		return s.findInDisplayedText(parse(body).fullText(len(body), &lineWriter{neverPython: true}))
+	decodedText := parse(body).fullText(len(body), &lineWriter{neverPython: true, decoded: true})
+	found := s.findInDecoded(decodedText)
+	if found.ok() || !s.queryLooksEncoded {
+		return found
 	}
-	return found
+
+	// The query may have escapes such as \n, so also try the text as a listing displays it.
+	displayedText := parse(body).fullText(len(body), &lineWriter{neverPython: true})
+	return s.findInDisplayedText(displayedText)
 }
 
 // neutralLiterals rewrites Python's constants where they end an element.

@@ -1,7 +1,6 @@
 package jobinfo
 
 import (
-	"cmp"
 	"strings"
 	"unicode/utf8"
 )
@@ -68,7 +67,10 @@ func (m *reprMatcher) consume(text string) bool {
 func (m *reprMatcher) matchValue(value *node, depth int) bool {
 	switch {
 	case value.kind == kindLiteral:
-		return m.consume(cmp.Or(pythonLiterals[value.text], value.text))
+		if constant, ok := pythonLiterals[value.text]; ok { // such as None for null
+			return m.consume(constant)
+		}
+		return m.consume(value.text)
 	case value.kind == kindString:
 		return m.matchString(value.text)
 	case value.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
@@ -80,7 +82,10 @@ func (m *reprMatcher) matchValue(value *node, depth int) bool {
 	}
 
 	// Otherwise it must be a tuple, such as (1, 2) or (1,).
-	return m.consume("(") && m.matchElements(value, depth) && (m.consume(")") || m.consume(",)"))
+	if !m.consume("(") || !m.matchElements(value, depth) {
+		return false
+	}
+	return m.consume(")") || m.consume(",)")
 }
 
 // matchElements reports whether the Python text in m continues with the elements of the list or object container, such as
@@ -108,7 +113,8 @@ func (m *reprMatcher) matchElements(container *node, depth int) bool {
 
 // matchKey consumes a dictionary key and its colon. The key may be an unquoted number, which JSON has turned into a string.
 func (m *reprMatcher) matchKey(name string) bool {
-	return (m.matchString(name) || m.consume(name)) && m.consume(": ")
+	keyMatches := m.matchString(name) || m.consume(name)
+	return keyMatches && m.consume(": ")
 }
 
 // matchString reports whether m continues with text in quotes, either whole or cut short as in 'Dear...', and consumes
@@ -118,7 +124,9 @@ func (m *reprMatcher) matchString(text string) bool {
 	if !m.consume("'") {
 		return false
 	}
-	escaped := strings.ReplaceAll(shorten(text, utf8.UTFMax*maxReprLength), "'", `\'`)
+
+	const maxReprBytes = utf8.UTFMax * maxReprLength
+	escaped := strings.ReplaceAll(shorten(text, maxReprBytes), "'", `\'`)
 	if m.consume(escaped) {
 		return m.consume("'")
 	}

@@ -18,7 +18,12 @@ type decoder struct {
 
 // mayBeEncoded reports whether a decoder could change the text.
 func mayBeEncoded(text string) bool {
-	return strings.Contains(text, `\`) || startsPHP(text) || (strings.Contains(text, "{") && strings.Contains(text, ":{"))
+	if strings.Contains(text, `\`) || startsPHP(text) {
+		return true
+	}
+
+	// Serialized PHP, such as a:1:{…}, may also start later. The search for a single byte rules out most texts faster.
+	return strings.Contains(text, "{") && strings.Contains(text, ":{")
 }
 
 // decodeValue writes text to d.out with any JSON or serialized PHP in it decoded. text is a body, or the contents of a
@@ -39,7 +44,13 @@ func (d *decoder) decodeValue(text string) {
 
 // isOneQuotedString reports whether the non-empty text is one double-quoted string, apart from trailing space.
 func isOneQuotedString(text string) bool {
-	return text[0] == '"' && closingQuote(text[1:], '"') == len(strings.TrimSpace(text))-len(`""`)
+	if text[0] != '"' {
+		return false
+	}
+
+	contentLen := closingQuote(text[1:], '"')
+	trimmedLen := len(strings.TrimSpace(text))
+	return contentLen == trimmedLen-len(`""`)
 }
 
 // decodeNested writes the contents of a string to d.out, decoding any JSON or serialized PHP in them.
@@ -68,7 +79,8 @@ func (d *decoder) decodeText(text string, escaped bool) {
 			return
 		}
 
-		switch char := text[0]; {
+		char := text[0]
+		switch {
 		case char == '"' && syntax.stringsHaveEscapes(): // inside JSON, or in an escaped text
 			text = d.decodeQuoted(text[1:])
 		case char == '\\' && syntax.backslashMayEscape && !alreadyUnescaped: // after a quote, or in an escaped text
@@ -144,8 +156,10 @@ func startsJSON(text string) bool {
 // opening quote. JSON or serialized PHP inside the string is decoded too.
 func (d *decoder) decodeQuoted(text string) (rest string) {
 	end := closingQuote(text, '"')
+	content := decodeEscapes(text[:end])
+
 	d.out.WriteByte('"')
-	d.decodeNested(decodeEscapes(text[:end]))
+	d.decodeNested(content)
 	if end == len(text) { // the closing quote is missing
 		return ""
 	}
