@@ -14,6 +14,7 @@ type name struct {
 	uses int
 }
 
+// bytes returns the memory that the name is charged for.
 func (n *name) bytes() int { return nameCost + len(n.text) }
 
 // names interns job class names, with reference counts. An unused name stays cached until such names exceed
@@ -24,12 +25,13 @@ type names struct {
 	unknown          name // the placeholder for names that exceed maxUsedNameBytes
 }
 
-// intern returns the name with this text. The caller must release it.
+// intern returns the shared copy of a job class name, and counts a reference to it. The caller must release it.
 func (ns *names) intern(text []byte) *name {
 	class := ns.byText[string(text)]
 	if class == nil {
 		class = ns.add(text)
 	}
+
 	class.uses++
 	if class.uses == 1 {
 		ns.usedBytes += class.bytes()
@@ -48,12 +50,14 @@ func (ns *names) add(text []byte) *name {
 		maps.DeleteFunc(ns.byText, func(_ string, cached *name) bool { return cached.uses == 0 })
 		ns.bytes = ns.usedBytes
 	}
+
 	class := &name{text: string(text)}
 	ns.byText[class.text] = class
 	ns.bytes += class.bytes()
 	return class
 }
 
+// release drops one reference to a name. After the last one, the name stays cached until add needs the room.
 func (ns *names) release(class *name) {
 	class.uses--
 	if class.uses == 0 {

@@ -38,6 +38,7 @@ func NewNote(wait time.Duration) Note {
 	return Note{waited: uint32(waitMS)}
 }
 
+// wait returns how long the message had waited when its delivery began.
 func (n *Note) wait() time.Duration {
 	if n.longWait {
 		return time.Duration(n.waited) * time.Second
@@ -64,8 +65,8 @@ type Recorder struct {
 	runTime      time.Duration
 }
 
-// SetRunTime notes how long a job ran according to its worker. End must follow before the store is unlocked, and counts the rest of the
-// delivery as waiting.
+// SetRunTime notes how long a job ran according to its worker. End must follow before the store is unlocked, and counts
+// the rest of the delivery as waiting.
 func (r *Recorder) SetRunTime(delivery *Note, runTime time.Duration) {
 	r.runTimeOwner = delivery
 	r.runTime = runTime
@@ -109,6 +110,7 @@ func (r *Recorder) allocateBodySlot() uint16 {
 		r.freeSlots = r.freeSlots[:last]
 		return slot
 	}
+
 	r.bodies = append(r.bodies, nil)
 	return uint16(len(r.bodies))
 }
@@ -126,6 +128,7 @@ func (r *Recorder) End(delivery *Note, result *Ended, failed bool) {
 		result.Wait += reservedFor - result.Run
 		r.runTimeOwner = nil
 	}
+
 	result.Class = r.Classes.end(delivery, result, failed)
 	r.log(delivery, result)
 	r.dropBody(delivery)
@@ -138,8 +141,8 @@ func (r *Recorder) Discard(delivery *Note) {
 	r.dropBody(delivery)
 }
 
-// log passes a copy of result to the job log, if there is one, with the body that was kept for delivery. Log.Add takes the job
-// log's own mutex, and does no I/O.
+// log passes a copy of result to the job log, if there is one, with the body that was kept for delivery. Log.Add takes
+// the job log's own mutex, and does no I/O.
 func (r *Recorder) log(delivery *Note, result *Ended) {
 	if r.Log == nil {
 		return
@@ -153,10 +156,12 @@ func (r *Recorder) log(delivery *Note, result *Ended) {
 		r.scratchEntry.Body = nil // the log's queue would keep the whole large buffer alive
 	}
 	r.scratchEntry.NoBody = r.scratchEntry.Body == nil
+
 	r.Log.Add(&r.scratchEntry)
 	r.scratchEntry = Ended{} // lets the body be garbage collected
 }
 
+// dropBody frees the body that Keep has retained for a delivery, if any, and makes its slot available again.
 func (r *Recorder) dropBody(delivery *Note) {
 	if delivery.bodySlot == 0 {
 		return
@@ -177,6 +182,7 @@ type Unproven struct {
 	failed bool // the ack reported a handled failure
 }
 
+// bytes returns the memory that u uses. A kept body is counted separately.
 func (u *Unproven) bytes() int64 {
 	stringBytes := len(u.entry.Worker) + len(u.entry.Trace)
 	return int64(unsafe.Sizeof(*u)) + int64(stringBytes)
@@ -193,6 +199,7 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	note := *delivery
 	*delivery = Note{ended: true}
 	r.Classes.mu.Unlock()
+
 	if note.class == nil && r.Log == nil {
 		return nil
 	}
@@ -200,6 +207,7 @@ func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unpr
 	result.Class = r.Classes.Of(&note)
 	result.Wait = note.wait()
 	r.log(&note, result)
+
 	unproven := &Unproven{note: note, entry: *result, failed: failed}
 	unproven.entry.Error = nil // do not retain the caller's buffers
 	unproven.entry.Body = nil
@@ -213,11 +221,13 @@ func (r *Recorder) Prove(unproven *Unproven, now int64) {
 	if unproven == nil || unproven.note.ended {
 		return
 	}
+
 	unproven.entry.Time = now
 	unproven.entry.Outcome = apitypes.OutcomeSucceeded
 	if unproven.failed {
 		unproven.entry.Outcome = apitypes.OutcomeHandled // the job failed, but its worker dealt with that and acked it
 	}
+
 	r.unprovenBytes -= unproven.bytes()
 	r.End(&unproven.note, &unproven.entry, unproven.failed)
 }

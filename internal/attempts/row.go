@@ -19,8 +19,10 @@ type row struct {
 	series                           series
 }
 
+// isOther reports whether r is the row shared by those of a queue's classes that have none of their own.
 func (r *row) isOther() bool { return r.class.text == "" }
 
+// isObsolete reports whether the class has not run for so long that its row is the first to be evicted.
 func (r *row) isObsolete(now int64) bool { return now-r.lastAttempt >= obsoleteAfter }
 
 // add counts a finished attempt in the row's totals, and in its figures since the last deploy. deployedAt is the time
@@ -39,6 +41,7 @@ func (r *row) add(attempt *Ended, failed bool, deployedAt int64) {
 		firstSinceDeploy := r.sinceDeploy.count() == 0
 		r.series.add(attempt, failed, firstSinceDeploy, deployedAt)
 	}
+
 	r.total.add(attempt, failed)
 	r.sinceDeploy.add(attempt, failed)
 	if failed {
@@ -58,6 +61,7 @@ func (r *row) weight(now int64) int64 {
 	return r.earlierAttempts + r.total.count() + r.total.skipped
 }
 
+// stats returns the row's totals. now, in Unix ms, decides whether the class still counts as failing.
 func (r *row) stats(now int64) Stats {
 	stats := Stats{
 		Queue:        r.queue.name,
@@ -70,6 +74,7 @@ func (r *row) stats(now int64) Stats {
 		RunSeconds:   r.total.run.Sum + r.failedRunMS/1000,
 		FailedInARow: r.streak.failures,
 	}
+
 	if r.streak.failing(now) {
 		stats.FailingSince = r.streak.first
 	}
@@ -84,8 +89,10 @@ type periodStats struct {
 	run               histogram.Counts[uint64] // of successes, because early failures would make a broken class look fast
 }
 
+// count returns the number of attempts that ran, which excludes skipped ones.
 func (f *periodStats) count() int64 { return f.succeeded + f.failed }
 
+// add counts a finished attempt and its wait. Its run time counts only if it succeeded.
 func (f *periodStats) add(attempt *Ended, failed bool) {
 	if failed {
 		f.failed++
@@ -96,6 +103,7 @@ func (f *periodStats) add(attempt *Ended, failed bool) {
 	f.waitMS += milliseconds(attempt.Wait)
 }
 
+// summary returns the period's counts and timings in the form that the API reports.
 func (f *periodStats) summary() apitypes.ClassFigures {
 	return apitypes.ClassFigures{
 		Succeeded:  f.succeeded,
@@ -107,6 +115,7 @@ func (f *periodStats) summary() apitypes.ClassFigures {
 	}
 }
 
+// mean returns the average of count values that add up to sum. It treats a count of 0 as 1, to avoid dividing by zero.
 func mean(sum float64, count int64) float64 { return sum / float64(max(1, count)) }
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
@@ -129,6 +138,7 @@ type streak struct {
 	longestPause int64
 }
 
+// add records an attempt that ended at now, in Unix ms. A failure extends the streak, and a success ends it.
 func (s *streak) add(now int64, failed bool) {
 	switch {
 	case !failed:
@@ -142,6 +152,7 @@ func (s *streak) add(now int64, failed bool) {
 	}
 }
 
+// failing reports whether the job class keeps failing: it has failed often or for long, and also recently.
 func (s *streak) failing(now int64) bool {
 	many := s.failures >= manyFailures && now-s.first >= failingAfter
 	spreadOut := s.failures >= fewFailures && s.last-s.first >= rareSpan
@@ -150,5 +161,6 @@ func (s *streak) failing(now int64) bool {
 	quietPeriod := max(2*s.longestPause, minQuiet)
 	quietPeriod = min(quietPeriod, maxQuiet)
 	recent := now-s.last < quietPeriod
+
 	return (many || spreadOut) && recent
 }

@@ -73,6 +73,7 @@ func (s series) shrink(now, deployedAt int64) series {
 		mergedSpan := s[i+1].at - s[i-1].at
 		age := now - s[i+1].at + pointIntervalMS
 		cost := float64(mergedSpan) / float64(age)
+
 		spansDeploy := s[i].at <= deployedAt && deployedAt < s[i+1].at
 		if cost < lowestCost && !spansDeploy {
 			best = i
@@ -91,6 +92,7 @@ func (s series) shrink(now, deployedAt int64) series {
 	return slices.Replace(s, best, best+2, merged)
 }
 
+// summary returns the points in the form that the API reports.
 func (s series) summary() []apitypes.ClassPoint {
 	points := make([]apitypes.ClassPoint, len(s))
 	for i, point := range s {

@@ -44,6 +44,7 @@ type queueRows struct {
 	attemptsNeeded                int64 // the attempts that a class would have needed in that search
 }
 
+// isIdle reports whether the queue has had no attempt for so long that others may evict it. now is in Unix ms.
 func (q *queueRows) isIdle(now int64) bool { return now-q.lastAttempt >= idleAfter }
 
 // rowFor returns the row of statistics in which to count an attempt of this queue and job class, and creates it if
@@ -76,6 +77,7 @@ func (t *table) findOrAddQueue(queue string, now int64) *queueRows {
 	if q := t.queues[queue]; q != nil {
 		return q
 	}
+
 	if len(t.queues) == maxQueues && !t.evictQueue(now) {
 		return nil
 	}
@@ -85,6 +87,8 @@ func (t *table) findOrAddQueue(queue string, now int64) *queueRows {
 	return q
 }
 
+// searchedRecently reports whether it is too early to repeat a search for something to evict. It returns false if the
+// clock has stepped back to before that search.
 func searchedRecently(searchedAt, now int64) bool {
 	return searchedAt <= now && now < searchedAt+searchEvery
 }
@@ -106,7 +110,12 @@ func (t *table) admit(key rowKey, now int64) *row {
 	delete(t.candidates, candidate)
 	key.class.uses++
 	key.queue.rows++
-	added := &row{rowKey: key, earlierAttempts: attempts - 1, series: make(series, 0, maxPoints)}
+
+	added := &row{
+		rowKey:          key,
+		earlierAttempts: attempts - 1, // the current attempt will be counted in the row itself
+		series:          make(series, 0, maxPoints),
+	}
 	t.rows[key] = added
 	return added
 }
@@ -141,6 +150,7 @@ func (t *table) chooseVictim(q *queueRows, attempts, now int64) (victim *row, mi
 		if attempts < needed {
 			continue
 		}
+
 		if victim == nil || evictionOrder(candidate, victim, now) < 0 {
 			victim = candidate
 		}
@@ -170,7 +180,7 @@ func (r *row) evictionRank(now int64) int {
 	return rankActive
 }
 
-// evictionOrder is negative if a should be evicted before b.
+// evictionOrder compares two rows for eviction. The result is negative if a should be evicted before b.
 func evictionOrder(a, b *row, now int64) int {
 	rank := a.evictionRank(now)
 	if order := cmp.Compare(rank, b.evictionRank(now)); order != 0 {
@@ -230,6 +240,7 @@ func (t *table) evictQueue(now int64) bool {
 			t.evict(row)
 		}
 	}
+
 	delete(t.queues, victim.name)
 	return true
 }
@@ -248,6 +259,7 @@ func (t *table) longestIdleQueue(now int64) *queueRows {
 		if failing[q] || !q.isIdle(now) {
 			continue
 		}
+
 		if longestIdle == nil || q.lastAttempt < longestIdle.lastAttempt {
 			longestIdle = q
 		}
@@ -255,6 +267,7 @@ func (t *table) longestIdleQueue(now int64) *queueRows {
 	return longestIdle
 }
 
+// evict removes a job class's row, and with it its statistics, from the table.
 func (t *table) evict(victim *row) {
 	delete(t.rows, victim.rowKey)
 	victim.queue.rows--

@@ -83,9 +83,10 @@ func Parse(certsPEM, keyPEM []byte) (*CA, error) {
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
+
 		pair, err := tls.X509KeyPair(pem.EncodeToMemory(block), keyPEM)
 		if err != nil {
-			lastErr = err
+			lastErr = err // the key may belong to a later certificate
 			continue
 		}
 
@@ -118,6 +119,7 @@ func (ca *CA) issue(names []string, now time.Time) (*tls.Certificate, error) {
 	if !isRoot {
 		chain = append(chain, ca.Certificate.Raw)
 	}
+
 	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, nil
 }
 

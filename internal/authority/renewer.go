@@ -40,7 +40,8 @@ func (r *Renewer) Certificate(now time.Time) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r.current = renewed
-	r.issued = now.Round(0)
+	r.issued = now.Round(0) // strips the monotonic reading, so that the age follows the wall clock
 	return renewed, nil
 }

@@ -49,13 +49,15 @@ type Reader struct {
 // MagicLen is how many bytes identify a backup.
 const MagicLen = int64(len(magic))
 
-// HasMagic reports whether a file is a backup, possibly truncated. head is its first MagicLen bytes, or all of a shorter file.
+// HasMagic reports whether a file is a backup, possibly truncated. head is its first MagicLen bytes, or all of a
+// shorter file.
 func HasMagic(head []byte) bool { return bytes.HasPrefix([]byte(magic), head) }
 
 // NewReader checks that from starts like a backup in a supported format, and reads its header.
 func NewReader(from io.Reader) (*Reader, error) {
 	const bufferSize = 64 << 10
 	r := &Reader{r: bufio.NewReaderSize(from, bufferSize)}
+
 	if err := r.checkMagic(); err != nil {
 		return nil, err
 	}
@@ -65,6 +67,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	if err := r.readHeader(); err != nil {
 		return nil, err
 	}
+
 	return r, nil
 }
 
@@ -80,6 +83,7 @@ func (r *Reader) readPreamble() error {
 		return fmt.Errorf("%w (backup format %d; this version reads up to %d)",
 			folder.ErrNewerFormat, fileVersion, version)
 	}
+
 	r.rawHeader = slices.Clone(r.rawFrame)
 	return nil
 }
@@ -90,12 +94,14 @@ func (r *Reader) readHeader() error {
 	if err != nil {
 		return err
 	}
+
 	if kind != kindHeader {
 		return r.corrupt("it has no header")
 	}
 	if err := json.Unmarshal(payload, &r.Header); err != nil {
 		return r.corrupt("it has no header")
 	}
+
 	r.rawHeader = append(r.rawHeader, r.rawFrame...)
 	return nil
 }
@@ -118,13 +124,15 @@ func (r *Reader) checkMagic() error {
 	return nil
 }
 
-// Size is how many bytes have been read.
+// Size returns how many bytes of the backup have been read so far.
 func (r *Reader) Size() int64 { return r.offset }
 
+// corrupt returns the error for invalid content, with the offset that the reader has reached.
 func (r *Reader) corrupt(reason string) error {
 	return invalid(fmt.Sprintf("the backup is corrupt before offset %d: %s", r.offset, reason))
 }
 
+// readError turns an early end of the input into ErrTruncated, and returns other errors unchanged.
 func (r *Reader) readError(err error) error {
 	if err == io.EOF || errors.Is(err, io.ErrUnexpectedEOF) {
 		return ErrTruncated
@@ -152,16 +160,18 @@ func (r *Reader) readChecksummed(size int) error {
 
 // readFrame reads and verifies one frame. The payload is valid until the next read.
 func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
-	const headLen = 5
+	const headLen = 5 // 1 byte for the kind, and 4 for the payload's length
 	head, err := r.r.Peek(headLen)
 	if err != nil {
 		return 0, nil, r.readError(err)
 	}
+
 	payloadLen := le.Uint32(head[1:])
 	if payloadLen > maxPayload {
 		r.offset += headLen
 		return 0, nil, r.corrupt("invalid frame length")
 	}
+
 	if err := r.readChecksummed(headLen + int(payloadLen)); err != nil {
 		return 0, nil, err
 	}
@@ -232,6 +242,7 @@ func (r *Reader) decodeTreeFrame(payload []byte) error {
 	if err := json.Unmarshal(payload, &r.Tree); err != nil {
 		return r.corrupt("unexpected frame")
 	}
+
 	// A header that was sent before the snapshot existed has only a lower bound of the LSN.
 	r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
 	return nil
@@ -241,6 +252,7 @@ func (r *Reader) decodeTreeFrame(payload []byte) error {
 func reportServerProgress(payload []byte, progress Progress) {
 	count := int64(le.Uint64(payload))
 	total := int64(le.Uint64(payload[8:]))
+
 	if total == 0 {
 		progress("records left for the server's checkpoint", count, 0)
 	} else {
@@ -266,6 +278,7 @@ func (r *Reader) Copy(w io.Writer, progress Progress) error {
 	if _, err := w.Write(r.rawHeader); err != nil {
 		return err
 	}
+
 	return r.forEachFrame("copying", progress, func([]byte, int) error {
 		// Copy the whole frame as it was read, with its checksum, rather than only its payload.
 		_, err := w.Write(r.rawFrame)
@@ -332,6 +345,7 @@ func (u *chunkUnpacker) start(packed []byte, size int) error {
 	buf.packed = append(buf.packed[:0], packed...)
 	offset := u.offset
 	u.offset += int64(size)
+
 	go func() {
 		defer func() { u.freeBuffers <- buf }()
 		buf.err = buf.unpackTo(u.w, u.decoder, offset, size)
@@ -362,6 +376,7 @@ func (b *chunkBuffer) unpackTo(w io.WriterAt, decoder *zstd.Decoder, offset int6
 	if err != nil || len(b.chunk) != size {
 		return invalid(fmt.Sprintf("the backup is corrupt: cannot decompress the data for offset %d", offset))
 	}
+
 	_, err = w.WriteAt(b.chunk, offset)
 	return err
 }

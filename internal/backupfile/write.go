@@ -20,14 +20,19 @@ type Writer struct {
 	frame   []byte
 }
 
-// NewWriter writes the preamble and the header.
+// NewWriter starts a backup in w by writing its preamble and header.
 func NewWriter(w io.Writer, header Header) (*Writer, error) {
 	headerJSON, err := json.Marshal(header)
 	if err != nil {
 		return nil, err
 	}
+
 	backup := &Writer{w: w}
-	backup.encoder, err = zstd.NewWriter(&backup.packed, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize))
+	backup.encoder, err = zstd.NewWriter(&backup.packed,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(1),
+		zstd.WithWindowSize(chunkSize),
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +44,7 @@ func NewWriter(w io.Writer, header Header) (*Writer, error) {
 	return backup, backup.writeFrame(kindHeader, headerJSON)
 }
 
-// Progress reports how many bytes of the tree are verified.
+// Progress writes a frame that tells the reader how many bytes of the tree the server has verified.
 func (w *Writer) Progress(done, total int64) error {
 	payload := le.AppendUint64(nil, uint64(done))
 	payload = le.AppendUint64(payload, uint64(total))
@@ -58,6 +63,7 @@ func (w *Writer) BeginTree(tree Tree) error {
 	if err != nil {
 		return err
 	}
+
 	return w.writeFrame(kindTree, payload)
 }
 
@@ -84,14 +90,16 @@ func (w *Writer) Write(data []byte) (written int, err error) {
 	return written, nil
 }
 
-// flush ends the current chunk.
+// flush writes the current chunk, unless it is empty, as a data frame, and starts the next.
 func (w *Writer) flush() error {
 	if w.filled == 0 {
 		return nil
 	}
+
 	if err := w.encoder.Close(); err != nil {
 		return err
 	}
+
 	err := w.writeFrame(kindData, w.packed.Bytes())
 	w.filled = 0
 	w.packed.Reset()
@@ -99,7 +107,7 @@ func (w *Writer) flush() error {
 	return err
 }
 
-// Finish completes the backup.
+// Finish completes the backup by writing its last chunk and the end frame.
 func (w *Writer) Finish() error {
 	if err := w.flush(); err != nil {
 		return err
@@ -107,19 +115,22 @@ func (w *Writer) Finish() error {
 	return w.writeFrame(kindEnd, nil)
 }
 
-// Failure returns the frame that tells the reader why the backup ends here. It must follow the last write that succeeded.
+// Failure returns the frame that tells the reader why the backup ends here. It must follow the last write that
+// succeeded.
 func (w *Writer) Failure(cause error) []byte {
 	frame := appendFrame(nil, kindFailure, []byte(cause.Error()))
 	frame, _ = w.appendChecksum(frame)
 	return frame
 }
 
+// appendFrame appends a frame without its checksum: the kind, the payload's length in 4 bytes, and the payload.
 func appendFrame(dst []byte, kind byte, payload []byte) []byte {
 	dst = append(dst, kind)
 	dst = le.AppendUint32(dst, uint32(len(payload)))
 	return append(dst, payload...)
 }
 
+// writeFrame writes one frame and its checksum.
 func (w *Writer) writeFrame(kind byte, payload []byte) error {
 	w.frame = appendFrame(w.frame[:0], kind, payload)
 	return w.writeChecksummed(w.frame)
@@ -131,6 +142,7 @@ func (w *Writer) writeChecksummed(data []byte) error {
 	if _, err := w.w.Write(data); err != nil {
 		return err
 	}
+
 	w.sum = sum
 	return nil
 }

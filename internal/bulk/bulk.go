@@ -17,9 +17,9 @@ const Chunk = 256 << 10
 
 // yield lets other goroutines run, and lets the garbage collector stop this one to scan its stack.
 //
-// runtime.Gosched alone does only the former: it discards a pending request to stop. On a busy machine the collector then misses the goroutine
-// chunk after chunk, while every goroutine that allocates waits for the collection to end. A function's prologue honors the request, so this
-// function must not be inlined.
+// runtime.Gosched alone does only the former: it discards a pending request to stop. On a busy machine the collector
+// then misses the goroutine chunk after chunk, while every goroutine that allocates waits for the collection to end. A
+// function's prologue honors the request, so this function must not be inlined.
 //
 //go:noinline
 func yield() {
@@ -38,7 +38,8 @@ func Copy(dst, src []byte) {
 	copy(dst, src)
 }
 
-// UpdateCRC is crc32.Update for large data, and for memory-mapped data whose pages may have to be read from disk. It yields between chunks.
+// UpdateCRC adds data to a checksum as crc32.Update does, but yields between chunks. Use it for large data, and for
+// memory-mapped data whose pages may have to be read from disk.
 func UpdateCRC(sum uint32, table *crc32.Table, data []byte) uint32 {
 	for len(data) > Chunk {
 		sum = crc32.Update(sum, table, data[:Chunk])
@@ -48,11 +49,12 @@ func UpdateCRC(sum uint32, table *crc32.Table, data []byte) uint32 {
 	return crc32.Update(sum, table, data)
 }
 
-// Append is append(dst, src...) for slices that do not overlap. It yields between chunks.
+// Append appends src to dst, and yields between chunks so that a large copy stalls nobody. The slices must not overlap.
 func Append(dst, src []byte) []byte {
 	if len(src) <= Chunk {
 		return append(dst, src...)
 	}
+
 	size := len(dst) + len(src)
 	if size > cap(dst) {
 		capacity := max(size, 2*len(dst))
@@ -60,6 +62,7 @@ func Append(dst, src []byte) []byte {
 		Copy(grown, dst)
 		dst = grown
 	}
+
 	Copy(dst[len(dst):size], src)
 	return dst[:size]
 }

@@ -26,8 +26,8 @@ var postponed struct {
 
 var enabled atomic.Bool
 
-// EnablePostponeGC sets whether PostponeGC has any effect, and returns the previous setting. It is off by default: the garbage collector's
-// settings belong to the program, so only package main may call this.
+// EnablePostponeGC sets whether PostponeGC has any effect, and returns the previous setting. It is off by default: the
+// garbage collector's settings belong to the program, so only package main may call this.
 func EnablePostponeGC(on bool) (was bool) { return enabled.Swap(on) }
 
 // PostponeGC keeps the garbage collector from running during a large copy that cannot be split into chunks, such as one
@@ -46,6 +46,7 @@ func PostponeGC(size int64) (resume func()) {
 	state := &postponed
 	state.Lock()
 	defer state.Unlock()
+
 	state.activeCopies++
 	if state.activeCopies > 1 { // already postponed, so only make room for this copy
 		state.temporaryLimit += size
@@ -63,8 +64,10 @@ func PostponeGC(size int64) (resume func()) {
 	state.temporaryLimit = memoryInUse() + slack + size
 	state.savedLimit = debug.SetMemoryLimit(queryOnly)
 	if state.savedLimit != noLimit {
-		state.temporaryLimit = max(state.temporaryLimit, state.savedLimit) // a lower limit would cause collections instead of postponing them
+		// A lower limit would cause collections instead of postponing them.
+		state.temporaryLimit = max(state.temporaryLimit, state.savedLimit)
 	}
+
 	debug.SetMemoryLimit(state.temporaryLimit)
 	state.savedGCPercent = debug.SetGCPercent(gcOff) // waits for a collection in progress
 	return resumeGC
@@ -75,10 +78,12 @@ func resumeGC() {
 	state := &postponed
 	state.Lock()
 	defer state.Unlock()
+
 	state.activeCopies--
 	if state.activeCopies > 0 {
 		return
 	}
+
 	debug.SetGCPercent(state.savedGCPercent)
 
 	const queryOnly = -1
@@ -95,6 +100,7 @@ func UnlessPostponed(stopWorld func()) {
 	state := &postponed
 	state.Lock()
 	defer state.Unlock()
+
 	if state.activeCopies == 0 {
 		stopWorld()
 	}
@@ -106,9 +112,11 @@ func SetMemoryLimit(limit int64) (previous int64) {
 	state := &postponed
 	state.Lock()
 	defer state.Unlock()
+
 	if state.activeCopies == 0 {
 		return debug.SetMemoryLimit(limit)
 	}
+
 	previous = state.savedLimit
 	state.savedLimit = limit // resumeGC applies it
 	state.temporaryLimit = max(state.temporaryLimit, limit)
@@ -118,7 +126,10 @@ func SetMemoryLimit(limit int64) (previous int64) {
 
 // memoryInUse returns the amount that the runtime compares with its memory limit.
 func memoryInUse() int64 {
-	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
+	samples := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"},
+	}
 	metrics.Read(samples)
 
 	total := samples[0].Value.Uint64()

@@ -18,6 +18,7 @@ func Make(size int) []byte {
 	if size <= maxPlainMake {
 		return make([]byte, size)
 	}
+
 	buffer := uncleared(size)
 	for chunk := range slices.Chunk(buffer, Chunk) {
 		mapPages(chunk)

@@ -33,8 +33,8 @@ const (
 	cheapScan   = 48 << 20 // up to here, memory matters more than the cost of collections
 )
 
-// limit returns the memory limit for memory. Its headroom for garbage is proportional to the cost of a collection, so that
-// the cost per allocated byte is bounded.
+// limit returns the memory limit that suits the given usage. Its headroom for garbage is proportional to the cost of a
+// collection, so that the cost per allocated byte is bounded.
 func (b Bounds) limit(memory usage) int64 {
 	needed := memory.live + memory.overhead
 
@@ -69,14 +69,17 @@ func (p *peak) add(value int64, now time.Time) int64 {
 	case age >= holdTime: // the current period becomes the previous one
 		*p = peak{previous: p.current, since: now}
 	}
+
 	p.current = max(p.current, value)
 	return max(p.current, p.previous)
 }
 
-// Run adjusts the limit until ctx ends, and then restores it. The limit belongs to the process, so only package main may call this.
+// Run adjusts the memory limit after each garbage collection until ctx ends, and then restores it. The limit belongs to
+// the process, so only package main may call this.
 func Run(ctx context.Context, bounds Bounds) {
 	original := bulk.SetMemoryLimit(bounds.Floor)
 	defer bulk.SetMemoryLimit(original)
+
 	var recent peak
 	for ctx.Err() == nil {
 		collected := make(chan struct{})
@@ -94,6 +97,7 @@ func Run(ctx context.Context, bounds Bounds) {
 	}
 }
 
+// readUsage returns the process's memory use, according to the runtime's metrics.
 func readUsage() usage {
 	samples := []metrics.Sample{
 		{Name: "/gc/heap/live:bytes"},

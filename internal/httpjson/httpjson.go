@@ -9,13 +9,14 @@ import (
 	"strings"
 )
 
-// Write responds with value and a newline. It panics if value cannot be marshaled.
+// Write responds with value as JSON, followed by a newline. It panics if value cannot be marshaled.
 func Write(w http.ResponseWriter, status int, value any) {
 	body, err := json.Marshal(value)
 	if err != nil {
 		panic(err)
 	}
 	body = append(body, '\n')
+
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
@@ -32,6 +33,7 @@ func AllowMethods(w http.ResponseWriter, r *http.Request, methods ...string) boo
 	if slices.Contains(methods, r.Method) {
 		return true
 	}
+
 	allowed := strings.Join(methods, ", ")
 	w.Header().Set("Allow", allowed)
 	WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: "+allowed)

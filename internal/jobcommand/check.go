@@ -12,8 +12,9 @@ import (
 	"strings"
 )
 
-// Check returns an error if a program cannot be started, without running it. It finds a file that is missing or not executable, and a
-// missing interpreter or dynamic loader. Anything else, such as a static binary for another processor, fails in [Runner.Handle].
+// Check returns an error if a program cannot be started, without running it. It finds a file that is missing or not
+// executable, and a missing interpreter or dynamic loader. Anything else, such as a static binary for another
+// processor, fails in [Runner.Handle].
 func Check(program string) error {
 	path, err := findExecutable(program)
 	if err != nil {
@@ -52,7 +53,8 @@ func Check(program string) error {
 
 var errNoInterpreter = errors.New("a script's first line must name its interpreter, as in #!/bin/sh")
 
-// findExecutable is exec.LookPath with an error that does not repeat the name.
+// findExecutable returns the path of a program, as exec.LookPath does. It returns only the innermost error, which does
+// not repeat the name.
 func findExecutable(name string) (string, error) {
 	path, err := exec.LookPath(name)
 	for errors.Unwrap(err) != nil {
@@ -65,6 +67,7 @@ func findExecutable(name string) (string, error) {
 func adviceFor(program string) string {
 	info, err := os.Stat(program)
 	isFile := err == nil && !info.IsDir()
+
 	switch {
 	case isFile && !strings.Contains(program, "/"):
 		return "; for the file in this directory, put ./ before its name"
@@ -76,6 +79,7 @@ func adviceFor(program string) string {
 	return ""
 }
 
+// hasByteOrderMark reports whether a file's first bytes are the byte order mark of UTF-8 or UTF-16.
 func hasByteOrderMark(head []byte) bool {
 	for _, mark := range []string{"\xef\xbb\xbf", "\xff\xfe", "\xfe\xff"} {
 		if bytes.HasPrefix(head, []byte(mark)) {
@@ -118,7 +122,7 @@ func checkInterpreter(line string) error {
 func checkLoader(file *os.File) error {
 	binary, err := elf.NewFile(file)
 	if err != nil {
-		return nil
+		return nil // not an ELF file
 	}
 
 	for _, segment := range binary.Progs {
@@ -130,6 +134,7 @@ func checkLoader(file *os.File) error {
 		if err != nil {
 			return err
 		}
+
 		loader, _, _ := strings.Cut(string(name), "\x00")
 		if _, err := findExecutable(loader); err != nil {
 			return fmt.Errorf("it was built for another system: its loader %q: %w", loader, err)

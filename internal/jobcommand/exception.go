@@ -42,7 +42,7 @@ func exceptionMessage(lines []string) string {
 func lastHeader(lines []string, header *regexp.Regexp) string {
 	for _, line := range slices.Backward(lines) {
 		if match := header.FindStringSubmatch(line); match != nil {
-			return strings.Join(match[1:], "")
+			return strings.Join(match[1:], "") // only one of the groups has matched
 		}
 	}
 	return ""
@@ -76,6 +76,7 @@ func nodeMessage(lines []string) string {
 		}
 		return message
 	}
+
 	return lastHeader(lines, stackHeader) // minified code is not underlined
 }
 
@@ -91,6 +92,7 @@ func nodeMessage(lines []string) string {
 func rubyMessage(lines []string) string {
 	message := ""
 	aboveHeader := false
+
 	for _, line := range slices.Backward(lines) {
 		match := rubyHeader.FindStringSubmatch(line)
 		if match != nil {
@@ -98,6 +100,7 @@ func rubyMessage(lines []string) string {
 		} else if aboveHeader && !rubyFooter.MatchString(line) {
 			break
 		}
+
 		aboveHeader = match != nil
 	}
 	return message

@@ -37,6 +37,7 @@ func StartGuard(stderr io.Writer) (*Guard, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -73,10 +74,14 @@ func (g *Guard) Close() {
 	g.pipe.Close()
 }
 
-func (g *Guard) add(group int)    { g.send("add", group) }
+// add tells the guard to kill a command's process group if the worker dies.
+func (g *Guard) add(group int) { g.send("add", group) }
+
+// remove tells the guard that a command has ended, so that it must leave that process group alone.
 func (g *Guard) remove(group int) { g.send("remove", group) }
 
-// send writes one line. If that fails, it kills the guard, whose list of groups would be wrong from then on.
+// send writes a line such as "add 4711" to the guard. If that fails, it kills the guard, whose list of groups would be
+// wrong from then on.
 func (g *Guard) send(verb string, group int) {
 	g.pipe.SetWriteDeadline(time.Now().Add(guardWriteTimeout))
 	if _, err := fmt.Fprintln(g.pipe, verb, group); err != nil {
@@ -100,6 +105,7 @@ func RunGuard(worker io.Reader, stderr io.Writer) error {
 		if err != nil || group <= 1 {
 			return fmt.Errorf("%s is for qserver work only: unexpected input %q", GuardArgument, lines.Text())
 		}
+
 		if verb == "add" {
 			groups[group] = true
 		} else {

@@ -14,7 +14,7 @@ func withLineEnd(body []byte) []byte {
 	if bytes.HasSuffix(body, []byte("\n")) {
 		return body
 	}
-	return append(slices.Clip(body), '\n')
+	return append(slices.Clip(body), '\n') // Clip forces a copy, which leaves the caller's buffer alone
 }
 
 // input is a command's standard input. It is a pipe for bodies of every size, because programs can tell the difference:
@@ -48,7 +48,8 @@ func (in *input) discard() {
 	in.writeEnd.Close()
 }
 
-// fillPipe returns the part of body that did not fit. It relies on os.Pipe's ends being non-blocking.
+// fillPipe writes as much of body as fits into pipe, and returns the rest. It relies on os.Pipe's ends being
+// non-blocking.
 func fillPipe(pipe *os.File, body []byte) (rest []byte) {
 	raw, err := pipe.SyscallConn()
 	if err != nil {
@@ -89,6 +90,7 @@ func startFeeding(pipe *os.File, rest []byte) func() error {
 	}
 }
 
+// startCat starts a cat process that writes data to pipe, and goes on doing so even if the worker dies.
 func startCat(pipe *os.File, data []byte) (*exec.Cmd, error) {
 	file, err := fileWith(data)
 	if err != nil {
@@ -120,6 +122,7 @@ func fileWith(body []byte) (*os.File, error) {
 	return file, nil
 }
 
+// createUnlinkedFile creates a temporary file and removes its name, so that it disappears once it is closed.
 func createUnlinkedFile() (*os.File, error) {
 	file, err := os.CreateTemp("", "qserver-job-")
 	if err != nil {

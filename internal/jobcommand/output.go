@@ -28,7 +28,7 @@ func (o *Output) busy() bool { return len(o.writing) > 0 }
 func (o *Output) write(jobCtx context.Context, text []byte) bool {
 	abandoned := make(chan struct{})
 	defer close(abandoned)
-	written := o.startWrite(bytes.Clone(text), abandoned)
+	written := o.startWrite(bytes.Clone(text), abandoned) // a copy, because the write may outlast this call
 
 	select {
 	case <-written:
@@ -45,8 +45,8 @@ func (o *Output) write(jobCtx context.Context, text []byte) bool {
 	}
 }
 
-// startWrite returns a channel that is closed once text has been written. Closing abandoned cancels a write that is
-// still waiting for an earlier one.
+// startWrite writes text in the background, and returns a channel that is closed once it has been written. Closing
+// abandoned cancels a write that is still waiting for an earlier one.
 func (o *Output) startWrite(text []byte, abandoned <-chan struct{}) <-chan struct{} {
 	written := make(chan struct{})
 	go func() {

@@ -45,17 +45,19 @@ func startProcess(cmd *exec.Cmd, body []byte) (*process, error) {
 
 	cmd.Stdin = stdin.readEnd
 	cmd.Stderr = stderrWriter
-	// A new session is also a new process group. It has no terminal, so Ctrl-C does not reach the command, and a password prompt
-	// fails instead of waiting forever.
+
+	// A new session is also a new process group. It has no terminal, so Ctrl-C does not reach the command, and a
+	// password prompt fails instead of waiting forever.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	killWithParent(cmd.SysProcAttr)
+
 	if err := cmd.Start(); err != nil {
 		stderrReader.Close()
 		stdin.discard()
 		return nil, err
 	}
 
-	stdin.readEnd.Close()
+	stdin.readEnd.Close() // the command has its own copy
 	return &process{cmd: cmd, stdin: stdin, stderrPipe: stderrReader, stderrEnded: make(chan struct{})}, nil
 }
 
@@ -71,6 +73,7 @@ var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
 func (p *process) copyStderr(jobCtx context.Context, output *Output) {
 	defer close(p.stderrEnded)
 	defer p.stderrPipe.Close()
+
 	buffer := copyBuffers.Get().(*[64 << 10]byte)
 	defer copyBuffers.Put(buffer)
 
@@ -86,6 +89,7 @@ func (p *process) copyStderr(jobCtx context.Context, output *Output) {
 		if blocked && output.busy() {
 			continue
 		}
+
 		written := output.write(jobCtx, buffer[:size])
 		blocked = !written
 		if blocked {
@@ -94,11 +98,13 @@ func (p *process) copyStderr(jobCtx context.Context, output *Output) {
 	}
 }
 
-// wait returns nil if the command exits with status 0. If ctx ends first, wait terminates the command and returns the context's cause
-// whatever the exit status, because the command may have stopped halfway. It does the same if the input fails.
+// wait waits for the command to exit, and returns nil if its status is 0. If ctx ends first, wait terminates the
+// command and returns the context's cause whatever the exit status, because the command may have stopped halfway. It
+// does the same if the input fails.
 func (p *process) wait(ctx context.Context) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
+
 	exited := make(chan struct{})
 	defer close(exited)
 
@@ -122,16 +128,19 @@ func (p *process) feedInput(abort context.CancelCauseFunc, exited <-chan struct{
 	}
 }
 
-// awaitOutput waits until all of standard error has been copied. It gives up and returns false if a background process keeps it open.
+// awaitOutput waits until all of standard error has been copied. It gives up and returns false if a background process
+// keeps it open.
 func (p *process) awaitOutput() bool {
 	select {
 	case <-p.stderrEnded:
 		return true
 	case <-time.After(outputWait):
 	}
+
 	if !isDisconnected(p.stderrPipe) {
 		return false
 	}
+
 	<-p.stderrEnded // the worker's own output is slow; Output.write limits this wait
 	return true
 }
@@ -142,6 +151,7 @@ func isDisconnected(file *os.File) bool {
 	if err != nil {
 		return true
 	}
+
 	status := []unix.PollFd{{Events: unix.POLLIN | unix.POLLOUT}}
 	err = raw.Control(func(fd uintptr) {
 		const noWait = 0
@@ -156,7 +166,8 @@ func isDisconnected(file *os.File) bool {
 	return status[0].Revents&otherEndClosed != 0
 }
 
-// terminate sends SIGTERM to the process group, and SIGKILL if any of it is left after killDelay. A second call waits for the first.
+// terminate sends SIGTERM to the process group, and SIGKILL if any of it is left after killDelay. A second call waits
+// for the first.
 func (p *process) terminate() {
 	const (
 		probeSignal  = 0 // only tests whether the group still exists
@@ -165,6 +176,7 @@ func (p *process) terminate() {
 
 	p.termination.Do(func() {
 		signalGroup(p.group(), syscall.SIGTERM)
+
 		deadline := time.Now().Add(killDelay)
 		for signalGroup(p.group(), probeSignal) {
 			if time.Now().After(deadline) {
@@ -176,7 +188,8 @@ func (p *process) terminate() {
 	})
 }
 
-// signalGroup reports whether any process received the signal. Signal 0 has no effect, and so tests whether the group exists.
+// signalGroup sends a signal to a process group, and reports whether any process received it. Signal 0 has no effect,
+// and so tests whether the group exists.
 func signalGroup(group int, signal syscall.Signal) bool {
-	return syscall.Kill(-group, signal) == nil
+	return syscall.Kill(-group, signal) == nil // a negative ID addresses a group
 }

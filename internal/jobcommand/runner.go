@@ -31,8 +31,9 @@ type Runner struct {
 	Guard   *Guard
 }
 
-// Handle is a [qserver.Handler]. It runs the command with the job's body as its standard input, and stops it if ctx ends or the timeout
-// passes. When the job fails, Handle also stops the command's children, so that they do not run beside the retry.
+// Handle runs the command with the job's body as its standard input, and stops it if ctx ends or the timeout passes.
+// When the job fails, Handle also stops the command's children, so that they do not run beside the retry. It can be
+// used as a [qserver.Handler].
 func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	if stdout, ok := r.Stdout.(*os.File); ok && isDisconnected(stdout) { // every command that prints would fail
 		return fmt.Errorf("%w: the reader of its standard output has exited", qserver.ErrCannotWork)
@@ -47,6 +48,7 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, timeoutErr)
 		defer cancel()
 	}
+
 	// Linux sends the parent-death signal when the thread that started the command exits, so keep that thread.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -55,6 +57,7 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	if r.Newline {
 		body = withLineEnd(body)
 	}
+
 	proc, err := startProcess(r.commandFor(job), body)
 	if err != nil {
 		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
@@ -74,7 +77,8 @@ func (r *Runner) awaitResult(ctx context.Context, proc *process, job *qserver.Jo
 	commandErr := proc.wait(ctx)
 	outputEnded := proc.awaitOutput()
 	if proc.stderrLost.Load() {
-		r.Logger.Warn("standard error was blocked, so some of the command's output may be missing", "queue", job.Queue, "id", job.ID)
+		r.Logger.Warn("standard error was blocked, so some of the command's output may be missing",
+			"queue", job.Queue, "id", job.ID)
 	}
 
 	if commandErr != nil {
@@ -89,6 +93,7 @@ func (r *Runner) awaitResult(ctx context.Context, proc *process, job *qserver.Jo
 	return nil
 }
 
+// commandFor prepares the command for a job, with the job's details in its environment.
 func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 	cmd := exec.Command(r.Command[0], r.Command[1:]...)
 	cmd.Stdout = r.Stdout
@@ -106,7 +111,8 @@ func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 	return cmd
 }
 
-// escapeNUL replaces the one byte that a variable cannot hold. A job with it would otherwise stop every worker.
+// escapeNUL escapes NUL, the one byte that an environment variable cannot hold. A job with it would otherwise stop
+// every worker.
 func escapeNUL(value string) string { return strings.ReplaceAll(value, "\x00", "%00") }
 
 // jobError combines the way in which a command ended with what it printed last.
@@ -115,6 +121,7 @@ func jobError(failure error, stderr string) error {
 	if ok && exitErr.ExitCode() == exitPermanent {
 		failure = fmt.Errorf("%w: %w", qserver.ErrPermanent, failure)
 	}
+
 	if stderr == "" {
 		return failure
 	}

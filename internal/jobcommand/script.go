@@ -22,6 +22,7 @@ func CheckScript(command []string) error {
 	if !interpreterName.MatchString(program) {
 		return nil
 	}
+
 	script := command[1]
 	isOption := strings.HasPrefix(script, "-")
 	if isOption || !isEmptyFile(script) {
@@ -40,6 +41,7 @@ func isEmptyFile(path string) bool {
 	if !info.Mode().IsRegular() || info.Size() > 0 {
 		return false
 	}
+
 	stdin, err := os.Stdin.Stat()
 	isOwnStdin := err == nil && os.SameFile(info, stdin)
 	return !isOwnStdin

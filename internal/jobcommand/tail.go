@@ -20,6 +20,7 @@ type tail struct {
 	data []byte
 }
 
+// add appends output, and discards old data as long as the last searchedBytes remain.
 func (t *tail) add(output []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -59,6 +59,7 @@ func mailerCall(jobClass string, arguments *node) (class string, positional *nod
 	mailer := arguments.at(0).strIfComplete()
 	action := arguments.at(1).strIfComplete()
 	delivery := arguments.at(2).strIfComplete()
+
 	isMail := slices.Contains(mailJobs, jobClass) || slices.Contains(deliveryMethods, delivery)
 	if !isMail || mailer == "" || action == "" {
 		return "", nil
@@ -90,6 +91,7 @@ func (c *parsedJob) addActiveJobArguments(arguments *node) {
 		// unwrapActiveJobValues drops it.
 		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
 		unwrapActiveJobValues(argument.value)
+
 		if isKeywordHash {
 			c.arguments = append(c.arguments, argument.value.fields...)
 		} else {
@@ -120,6 +122,7 @@ func pairWithParameterNames(parameters *node, arguments []field) (named []field)
 			named = append(named, field{name: name, value: argument.value})
 			continue
 		}
+
 		for _, keyword := range argument.value.fields { // these are displayed without their hash
 			named = append(named, field{name: name + " " + keyword.name, value: keyword.value})
 		}
@@ -133,17 +136,19 @@ func parameterName(names []string, i int, argument *node) string {
 	if argument.is(kindUnparsed) && i < len(names) {
 		return strings.Join(names[i:], " ")
 	}
+
 	last := len(names) - 1
 	name := names[min(i, last)] // the last name applies to all further arguments
 	return shorten(name, maxTextName)
 }
 
-// unwrapActiveJobValues rewrites value and its descendants for display, replacing ActiveJob's "_aj_" markers with the Ruby
-// values that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
+// unwrapActiveJobValues rewrites value and its descendants for display, replacing ActiveJob's "_aj_" markers with the
+// Ruby values that they stand for. For example, {"_aj_globalid":"gid://app/User/7"} becomes gid://app/User/7.
 func unwrapActiveJobValues(value *node) {
 	if len(value.fields) == 0 {
 		return
 	}
+
 	for _, member := range value.fields {
 		unwrapActiveJobValues(member.value)
 	}
@@ -162,7 +167,8 @@ func unwrapActiveJobValues(value *node) {
 	applySerializer(value, serializer)
 }
 
-// applySerializer rewrites object as the Ruby value that the named ActiveJob serializer, if any, has encoded in its fields.
+// applySerializer rewrites object as the Ruby value that the named ActiveJob serializer, if any, has encoded in its
+// fields.
 func applySerializer(object *node, serializer string) {
 	class := strings.TrimPrefix(serializer, "ActiveJob::Serializers::")
 	class = strings.TrimSuffix(class, "Serializer")

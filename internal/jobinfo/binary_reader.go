@@ -15,7 +15,7 @@ type binaryReader struct {
 	skipped bool // a value could not be turned into text
 }
 
-// countValue fails at maxValues.
+// countValue counts one parsed value, and marks the reader as failed once there are more than maxValues.
 func (r *binaryReader) countValue() {
 	r.values++
 	if r.values > maxValues {
@@ -23,16 +23,19 @@ func (r *binaryReader) countValue() {
 	}
 }
 
+// take consumes and returns the next size bytes. If fewer remain, it marks the reader as failed and returns "".
 func (r *binaryReader) take(size uint64) string {
 	if size > uint64(len(r.rest)) {
 		r.failed = true
 		return ""
 	}
+
 	taken := r.rest[:size]
 	r.rest = r.rest[size:]
 	return taken
 }
 
+// readBigEndian consumes an unsigned integer of size bytes, the most significant byte first.
 func (r *binaryReader) readBigEndian(size uint64) (number uint64) {
 	for _, octet := range []byte(r.take(size)) {
 		number = number<<8 | uint64(octet)
@@ -40,6 +43,7 @@ func (r *binaryReader) readBigEndian(size uint64) (number uint64) {
 	return number
 }
 
+// readLittleEndian consumes an unsigned integer of size bytes, the least significant byte first.
 func (r *binaryReader) readLittleEndian(size uint64) (number uint64) {
 	for i, octet := range []byte(r.take(size)) {
 		number |= uint64(octet) << (8 * i)
@@ -66,6 +70,7 @@ func (r *binaryReader) readFloat64() *node {
 	if isHuge || isTiny { // written with an exponent, as in 1e-05
 		return &node{text: strconv.FormatFloat(value, 'e', -1, 64)}
 	}
+
 	text := strconv.FormatFloat(value, 'f', -1, 64)
 	if !strings.Contains(text, ".") {
 		text += ".0"
@@ -73,20 +78,21 @@ func (r *binaryReader) readFloat64() *node {
 	return &node{text: text}
 }
 
-// markSkipped returns the stand-in for a value that cannot be turned into text.
+// markSkipped records that a value could not be turned into text, and returns a placeholder for it.
 func (r *binaryReader) markSkipped() *node {
 	r.skipped = true
 	return opaque()
 }
 
-// opaque stands for a value that has no searchable text.
+// opaque returns a placeholder for a value that has no searchable text.
 func opaque() *node { return &node{} }
 
 func boolNode(value bool) *node { return &node{text: strconv.FormatBool(value)} }
 
 func unsignedNode(number uint64) *node { return &node{text: strconv.FormatUint(number, 10)} }
 
-// signedNode interprets bits as a two's complement number of up to 8 bytes.
+// signedNode returns the node for a two's complement number of size bytes, at most 8. For example, the bits 0xff with a
+// size of 1 give -1.
 func signedNode(bits, size uint64) *node {
 	unusedBits := 64 - 8*size
 	number := int64(bits<<unusedBits) >> unusedBits // extends the sign

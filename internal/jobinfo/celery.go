@@ -10,7 +10,11 @@ import (
 // the body's values only where Celery itself has shortened a header.
 func recognizeCelery(payload *node) *parsedJob {
 	headers := payload.get("headers")
-	task := &parsedJob{framework: "Celery", class: headers.get("task").strIfComplete(), id: headers.get("id").strIfComplete()}
+	task := &parsedJob{
+		framework: "Celery",
+		class:     headers.get("task").strIfComplete(),
+		id:        headers.get("id").strIfComplete(),
+	}
 	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
@@ -66,6 +70,7 @@ func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 	if repr.missingOrTruncated() || hasCeleryEllipsis(repr) {
 		c.truncated = true
 	}
+
 	isEmpty := slices.Contains([]string{"", "()", "[]", "{}"}, repr.str())
 	if !isEmpty {
 		header := &node{text: repr.text, truncated: repr.truncated, searchOnly: bodyValue}
@@ -76,7 +81,8 @@ func (c *parsedJob) addCeleryHeader(name string, repr, bodyValue *node) {
 // celeryParts pairs the positional and keyword arguments with their headers, in the order in which the body has them.
 var celeryParts = []struct{ name, headerName string }{{"args", "argsrepr"}, {"kwargs", "kwargsrepr"}}
 
-// isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
+// isMasked reports whether the producer has passed its own text for the header argsrepr or kwargsrepr, which may hide
+// secrets. Celery copies such options to a message's properties.
 func isMasked(options *node, headerName string) bool { return options.get(headerName).is(kindString) }
 
 // undisplayedCeleryArguments returns the arguments in a Celery body that listings do not display, but a search covers.
@@ -121,6 +127,7 @@ func recognizeCeleryProtocol1(payload *node) *parsedJob {
 	if task.get("args") == nil {
 		return nil
 	}
+
 	job := &parsedJob{
 		framework: "Celery",
 		class:     task.get("task").strIfComplete(),

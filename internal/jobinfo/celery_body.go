@@ -17,12 +17,13 @@ type celeryBody struct {
 	parsed  bool
 }
 
+// binaryParser returns the parser for a pickle or msgpack body, or nil for any other content type.
 func (b *celeryBody) binaryParser() func(string) *node {
 	contentType := b.payload.get("content-type").str()
 	return binaryParsers[contentType]
 }
 
-// value returns nil if the body cannot be read.
+// value returns the parsed body, or nil if it cannot be read. Only the first call parses it.
 func (b *celeryBody) value() *node {
 	if b.parsed {
 		return b.root
@@ -32,16 +33,19 @@ func (b *celeryBody) value() *node {
 	if parse == nil {
 		parse = parseJSON
 	}
+
 	b.root = parse(celeryBytes(b.payload))
 	b.parsed = true
 	return b.root
 }
 
-// celeryBytes decodes and decompresses a message's body, up to the first error or limit. A parser notices the missing end.
+// celeryBytes decodes and decompresses a message's body, up to the first error or limit. A parser notices the missing
+// end.
 func celeryBytes(payload *node) string {
 	if payload.get("properties", "body_encoding").str() != "base64" {
 		return ""
 	}
+
 	encoded := payload.get("body").str()
 	if payload.get("headers", "compression").str() != "application/x-gzip" { // kombu's name for zlib
 		return decodeBase64(encoded)
@@ -52,6 +56,7 @@ func celeryBytes(payload *node) string {
 	if err != nil {
 		return ""
 	}
+
 	compressedSize := int64(base64.StdEncoding.DecodedLen(len(encoded)))
 	limit := min(maxCompressionRatio*compressedSize, maxDecompressed)
 	plain, _ := io.ReadAll(io.LimitReader(decompressor, limit))
@@ -79,6 +84,7 @@ func (c *celeryChain) add(value *node) {
 		c.addTask(value)
 		return
 	}
+
 	for member := range value.allFields {
 		if c.valueCount > maxValues {
 			c.incomplete = true
@@ -92,6 +98,7 @@ func (c *celeryChain) add(value *node) {
 // kwargsrepr, and then marks c incomplete.
 func (c *celeryChain) addTask(task *node) {
 	c.valueCount += countValues(task)
+
 	for _, part := range celeryParts {
 		if isMasked(task.get("options"), part.headerName) {
 			c.incomplete = true

@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// markPythonSyntax has a lineWriter write value, which may be nil, in the syntax of Celery's headers. Text that is copied from the listing of a short
-// task, such as 'id': 7, then also finds the tasks whose values come from their bodies.
+// markPythonSyntax marks value, which may be nil, to be displayed in the syntax of Celery's headers, and returns it.
+// Text that is copied from the listing of a short task, such as 'id': 7, then also finds the tasks whose values come
+// from their bodies.
 func markPythonSyntax(value *node) *node {
 	if value != nil {
 		value.fromPython = true
@@ -17,7 +18,7 @@ func markPythonSyntax(value *node) *node {
 var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
 
 // pythonValue converts a JSON value of a Celery task to the form in which Python prints it, such as None for null, or
-// Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns any other original unchanged.
+// Decimal('1.5') for an encoded decimal. It handles constants, decimals and UUIDs, and returns other values unchanged.
 func pythonValue(original *node) *node {
 	if original.is(kindLiteral) && pythonLiterals[original.text] != "" {
 		return &node{kind: kindLiteral, text: pythonLiterals[original.text]}
@@ -32,6 +33,7 @@ func pythonValue(original *node) *node {
 	class := original.get("__type__").str()
 	value := original.get("__value__")
 	hex := value.get("hex").str()
+
 	switch {
 	case class == "decimal" && value != nil:
 		return &node{kind: kindInstance, text: "Decimal", fields: []field{{value: value}}}
@@ -54,7 +56,8 @@ func (s Search) findInCeleryHeaders(job *parsedJob) occurrence {
 
 	headers := strings.Join(job.replacedHeaders, "\n")
 	headers = truncatedWordPattern.ReplaceAllString(headers, "...") // so that 12 does not match what is left of 1234
-	if s.queryLooksEncoded {                                        // the query may have escapes such as \n, so escape the headers too
+
+	if s.queryLooksEncoded { // the query may have escapes such as \n, so escape the headers too
 		escaped := lineWriter{limit: maxOutput}
 		escaped.writeUnquoted(headers)
 		return s.findInDisplayedText(escaped.String())
@@ -69,7 +72,8 @@ var truncatedWordPattern = regexp.MustCompile(`[^\s'(\[{]+\.\.\.`)
 // Celery body that way too, so scripts may search for id: 7 rather than 'id': 7.
 var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|false)\b`)
 
-// findInNeutralSyntax searches a Celery task, with the values of its body in neutralSyntax.
+// findInNeutralSyntax searches a Celery task with its values written as other frameworks' are, such as id: 7 instead of
+// Python's 'id': 7.
 func (s Search) findInNeutralSyntax(body []byte) occurrence {
 	decodedText := parse(body).fullText(len(body), &lineWriter{neverPython: true, decoded: true})
 	found := s.findInDecoded(decodedText)
@@ -107,6 +111,7 @@ func inNeutralSyntax(arguments string) string {
 		end := closingQuote(after, '\'')
 		quoted := after[:end]
 		rest = strings.TrimPrefix(after[end:], "'")
+
 		isKey := strings.HasPrefix(rest, ":")
 		if isKey {
 			out.WriteString(quoted)

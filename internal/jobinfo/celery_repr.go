@@ -49,9 +49,10 @@ type reprMatcher struct {
 	shortened bool // a long string or a deep container was left out
 }
 
+// atLimit reports whether the matcher has consumed all of a representation that was cut at maxReprLength.
 func (m *reprMatcher) atLimit() bool { return m.long && m.offset == len(m.repr) }
 
-// consume consumes as much of text as follows, and reports whether that is all of it.
+// consume advances past the longest prefix of text that comes next, and reports whether that was all of text.
 func (m *reprMatcher) consume(text string) bool {
 	for i := range len(text) {
 		if m.offset == len(m.repr) || m.repr[m.offset] != text[i] {
@@ -62,8 +63,8 @@ func (m *reprMatcher) consume(text string) bool {
 	return true
 }
 
-// matchValue reports whether the Python text in m continues with the JSON value value, and consumes it. level is value's
-// nesting depth. For a container, the text decides which brackets to expect, since JSON has no tuples.
+// matchValue reports whether the Python text in m continues with a JSON value, and consumes it. depth is how deeply the
+// value is nested. For a container, the text decides which brackets to expect, since JSON has no tuples.
 func (m *reprMatcher) matchValue(value *node, depth int) bool {
 	switch {
 	case value.kind == kindLiteral:
@@ -88,13 +89,15 @@ func (m *reprMatcher) matchValue(value *node, depth int) bool {
 	return m.consume(")") || m.consume(",)")
 }
 
-// matchElements reports whether the Python text in m continues with the elements of the list or object container, such as
-// `1, 2` or `'a': 1`, and consumes them. level is container's nesting depth. At maxReprDepth, Celery writes "..." instead.
+// matchElements reports whether the Python text in m continues with the elements of a list or object, such as `1, 2` or
+// `'a': 1`, and consumes them. depth is how deeply the container is nested. At maxReprDepth, Celery writes "..."
+// instead.
 func (m *reprMatcher) matchElements(container *node, depth int) bool {
 	if depth == maxReprDepth {
 		m.shortened = true
 		return m.consume("...")
 	}
+
 	separator := ""
 	for element := range container.allFields {
 		if !m.consume(separator) {
@@ -106,12 +109,14 @@ func (m *reprMatcher) matchElements(container *node, depth int) bool {
 		if !m.matchValue(element.value, depth+1) {
 			return false
 		}
+
 		separator = ", "
 	}
 	return true
 }
 
-// matchKey consumes a dictionary key and its colon. The key may be an unquoted number, which JSON has turned into a string.
+// matchKey consumes a dictionary key and its colon, and reports whether they matched. The key may be an unquoted
+// number, which JSON has turned into a string.
 func (m *reprMatcher) matchKey(name string) bool {
 	keyMatches := m.matchString(name) || m.consume(name)
 	return keyMatches && m.consume(": ")
@@ -136,12 +141,14 @@ func (m *reprMatcher) matchString(text string) bool {
 	return isLong && m.consume("...'")
 }
 
-// matchConstructor consumes a call such as datetime.date(2026, 5, 1).
+// matchConstructor consumes a call such as datetime.date(2026, 5, 1), and reports whether one came next. It accepts any
+// name and arguments.
 func (m *reprMatcher) matchConstructor() bool {
 	m.offset += nameBytes.prefixLen(m.repr[m.offset:])
 	if !m.consume("(") {
 		return false
 	}
+
 	m.offset += closingBracket(m.repr[m.offset:])
 	return m.consume(")")
 }

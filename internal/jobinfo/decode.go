@@ -103,6 +103,7 @@ func (d *decoder) decodeAmbiguousBackslash(text string) (rest string) {
 	if d.assumeEscapes {
 		return writeEscape(d.out, text)
 	}
+
 	d.out.WriteByte('\\')
 	return text
 }
@@ -144,8 +145,10 @@ func (s *textSyntax) noteQuoteOrBracket(text string) {
 func startsJSON(text string) bool {
 	content := strings.TrimLeft(text[1:], " \t\r\n")
 	if text[0] == '{' {
-		return strings.HasPrefix(content, `"`)
+		return strings.HasPrefix(content, `"`) // an object starts with a key
 	}
+
+	// A list starts with a literal such as 7 or null, a string, or another container.
 	if size := literalBytes.prefixLen(content); size > 0 {
 		return isJSONLiteral(content[:size])
 	}
@@ -163,11 +166,13 @@ func (d *decoder) decodeQuoted(text string) (rest string) {
 	if end == len(text) { // the closing quote is missing
 		return ""
 	}
+
 	d.out.WriteByte('"')
 	return text[end+1:]
 }
 
-// decodeEscapes decodes exactly one level of escapes, unlike unescape.
+// decodeEscapes replaces the backslash escapes in text with their characters. Unlike unescape, it decodes exactly one
+// level: `\\n` becomes `\n`, not a line break.
 func decodeEscapes(text string) string {
 	if !strings.Contains(text, `\`) {
 		return text
@@ -181,13 +186,14 @@ func decodeEscapes(text string) string {
 		if !found {
 			return out.String()
 		}
+
 		text = writeEscape(&out, after)
 	}
 }
 
-// writeEscape decodes one backslash escape, writes its character to out, and returns the text after it. text starts after
-// the backslash, as in `n…` or `u00e9…`. It knows the escapes of JSON and of job listings. One such as `x00`, which
-// stands for an invisible character, becomes a placeholder.
+// writeEscape decodes one backslash escape, writes its character to out, and returns the text after it. text starts
+// after the backslash, as in `n…` or `u00e9…`. It knows the escapes of JSON and of job listings. One such as `x00`,
+// which stands for an invisible character, becomes a placeholder.
 func writeEscape(out *strings.Builder, text string) (rest string) {
 	if char, size := unicodeEscape(text); size > 0 {
 		out.WriteRune(char)
