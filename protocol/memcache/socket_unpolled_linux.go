@@ -36,11 +36,11 @@ func (c *conn) leavePoller() {
 		return
 	}
 
-	u := &unpolledConn{local: c.nc.LocalAddr(), remote: c.nc.RemoteAddr(), fd: uintptr(dup)}
+	unpolled := &unpolledConn{local: c.nc.LocalAddr(), remote: c.nc.RemoteAddr(), fd: uintptr(dup)}
 	c.nc.Close()
-	c.nc = u
-	c.in.nc = u
-	c.sock.RawConn = unpolledSocket{u}
+	c.nc = unpolled
+	c.in.nc = unpolled
+	c.sock.RawConn = unpolledSocket{unpolled}
 }
 
 // canLeavePoller reports whether nc is in the Go runtime's network poller, and can be taken out. That is done by
@@ -65,13 +65,13 @@ func (s *socket) duplicate() (dup int, ok bool) {
 	return dup, err == nil && dupErr == nil
 }
 
-// direct calls f with the descriptor, unless the socket is in the poller. f runs with u.mu held, so it must not block
+// direct calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held, so it must not block
 // or call u's methods.
-func (u *unpolledConn) direct(f func(fd uintptr)) (called bool) {
+func (u *unpolledConn) direct(callback func(fd uintptr)) (called bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.file == nil {
-		f(u.fd)
+		callback(u.fd)
 	}
 	return u.file == nil
 }
@@ -113,26 +113,26 @@ func (u *unpolledConn) CloseWrite() (err error) {
 // unpolledSocket is the syscall.RawConn of an unpolledConn. Only Control keeps it out of the poller.
 type unpolledSocket struct{ u *unpolledConn }
 
-func (s unpolledSocket) Control(f func(fd uintptr)) error {
-	if s.u.direct(f) {
+func (s unpolledSocket) Control(callback func(fd uintptr)) error {
+	if s.u.direct(callback) {
 		return nil
 	}
-	return s.u.raw.Control(f)
+	return s.u.raw.Control(callback)
 }
 
-func (s unpolledSocket) Read(f func(fd uintptr) bool) error {
+func (s unpolledSocket) Read(callback func(fd uintptr) bool) error {
 	s.u.polled()
-	return s.u.raw.Read(f)
+	return s.u.raw.Read(callback)
 }
 
-func (s unpolledSocket) Write(f func(fd uintptr) bool) error {
+func (s unpolledSocket) Write(callback func(fd uintptr) bool) error {
 	s.u.polled()
-	return s.u.raw.Write(f)
+	return s.u.raw.Write(callback)
 }
 
-// tryUnpolled replaces Read or Write for an f that never waits. It reports false, without calling f, if the socket is
+// tryUnpolled replaces Read or Write for an callback that never waits. It reports false, without calling callback, if the socket is
 // in the poller.
-func (s *socket) tryUnpolled(f func(fd uintptr) bool) (called bool) {
+func (s *socket) tryUnpolled(callback func(fd uintptr) bool) (called bool) {
 	raw, ok := s.RawConn.(unpolledSocket)
-	return ok && raw.u.direct(func(fd uintptr) { f(fd) })
+	return ok && raw.u.direct(func(fd uintptr) { callback(fd) })
 }

@@ -58,10 +58,10 @@ func (c *conn) endBatch() {
 	if !c.batch.busy {
 		return
 	}
-	took := time.Since(c.srv.started) - c.batch.began
-	for k, n := range c.batch.ran {
-		if n > 0 {
-			c.srv.times[k].Add(took, uint64(n))
+	latency := time.Since(c.srv.started) - c.batch.began
+	for commandKind, count := range c.batch.ran {
+		if count > 0 {
+			c.srv.times[commandKind].Add(latency, uint64(count))
 		}
 	}
 	c.batch = batch{}
@@ -70,8 +70,8 @@ func (c *conn) endBatch() {
 // commandTimes returns the latency histograms, keyed by kindNames.
 func (s *Server) commandTimes() map[string]histogram.Counts[uint64] {
 	times := make(map[string]histogram.Counts[uint64], numKinds)
-	for k, name := range kindNames {
-		times[name] = s.times[k].Counts()
+	for commandKind, name := range kindNames {
+		times[name] = s.times[commandKind].Counts()
 	}
 	return times
 }

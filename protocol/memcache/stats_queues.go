@@ -9,18 +9,18 @@ import (
 	"qserver/storage"
 )
 
-// eachQueue calls fn for every queue whose statistics the user may see. It fetches the queues in pages, and sends long
+// eachQueue calls visit for every queue whose statistics the user may see. It fetches the queues in pages, and sends long
 // output between pages. It returns false if the connection is closing.
-func (c *conn) eachQueue(fn func(q *storage.QueueStats)) bool {
-	const part = 100
+func (c *conn) eachQueue(visit func(q *storage.QueueStats)) bool {
+	const pageSize = 100
 	for after := ""; ; {
-		queues := c.srv.Store.Queues(after, part)
+		queues := c.srv.Store.Queues(after, pageSize)
 		for i := range queues {
 			if c.maySeeStats(&queues[i]) {
-				fn(&queues[i])
+				visit(&queues[i])
 			}
 		}
-		if len(queues) < part {
+		if len(queues) < pageSize {
 			return true
 		}
 		after = queues[len(queues)-1].Name
@@ -44,7 +44,7 @@ func (c *conn) queueStats(kestrel bool) bool {
 
 func (c *conn) statQueue(q *storage.QueueStats, kestrel bool) {
 	prefix := "queue_" + q.Name + "_"
-	queueNumbers(q, kestrel, func(name string, n int64) { c.statInt(prefix+name, n) })
+	queueNumbers(q, kestrel, func(name string, value int64) { c.statInt(prefix+name, value) })
 }
 
 // statQueueName lists a queue as MemcacheQ 0.1 does. The value is empty, because Zend's adapter would take any other
@@ -94,23 +94,23 @@ func (c *conn) dumpStats() {
 	if !c.commit() {
 		return
 	}
-	whole := c.eachQueue(func(q *storage.QueueStats) {
+	completed := c.eachQueue(func(q *storage.QueueStats) {
 		b := append(c.out.begin(), "queue '"...)
 		b = append(append(b, q.Name...), "' {\r\n"...)
-		queueNumbers(q, kestrelStyle, func(name string, n int64) {
+		queueNumbers(q, kestrelStyle, func(name string, value int64) {
 			b = append(append(append(b, "  "...), name...), '=')
-			b = append(strconv.AppendInt(b, n, 10), '\r', '\n')
+			b = append(strconv.AppendInt(b, value, 10), '\r', '\n')
 		})
 		c.out.finish(append(b, "}\r\n"...))
 	})
-	if whole {
+	if completed {
 		c.out.text(wire.End)
 	}
 }
 
 // queueNumbers emits a queue's statistics, using the names of the queue server Kestrel where they exist. If kestrel is
 // true, age is in milliseconds, as Kestrel's clients and monitors expect. Otherwise it is in seconds, as in memcached.
-func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, n int64)) {
+func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, value int64)) {
 	emit("items", q.Items)
 	emit("ready", q.Ready)
 	emit("reserved", q.Reserved)

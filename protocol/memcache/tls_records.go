@@ -26,30 +26,30 @@ type records struct {
 // takeOverTLSReads returns a reader that can read the TLS connection nc without blocking, and redirects nc's encrypted
 // input through it. It returns nil, and changes nothing, if nc is not TLS or does not support this.
 func takeOverTLSReads(nc net.Conn) *records {
-	secure, ok := nc.(*tls.Conn)
+	tlsConn, ok := nc.(*tls.Conn)
 	if !ok || !directIO {
 		return nil
 	}
-	transport, ok := secure.NetConn().(redirectableTransport)
+	transport, ok := tlsConn.NetConn().(redirectableTransport)
 	sock, _ := socketOf(nc)
 	if !ok || sock == nil {
 		return nil
 	}
 
-	r := &records{conn: secure, raw: ciphertext{sock: sock}}
-	r.raw.readCallback = r.raw.attempt // bound once, so that reads do not allocate
-	transport.ReadThrough(&r.raw)      // crypto/tls now gets its input from r.raw
-	return r
+	reader := &records{conn: tlsConn, raw: ciphertext{sock: sock}}
+	reader.raw.readCallback = reader.raw.attempt // bound once, so that reads do not allocate
+	transport.ReadThrough(&reader.raw)           // crypto/tls now gets its input from reader.raw
+	return reader
 }
 
-// read fills p with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one, or
+// read fills buf with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one, or
 // returns errAgain if noWait is true. An error that follows some input is left for the next call.
-func (r *records) read(p []byte, noWait bool) (n int, err error) {
+func (r *records) read(buf []byte, noWait bool) (n int, err error) {
 	if r.err != nil {
 		return 0, r.err
 	}
 
-	n, err = r.readArrived(p, noWait)
+	n, err = r.readArrived(buf, noWait)
 	switch {
 	case errors.Is(err, syscall.EAGAIN):
 		err = errAgain
@@ -65,13 +65,13 @@ func (r *records) read(p []byte, noWait bool) (n int, err error) {
 	return 0, err
 }
 
-// readArrived reads records until p is full or a read fails, as it does with EAGAIN when no more have arrived.
-func (r *records) readArrived(p []byte, noWait bool) (n int, err error) {
+// readArrived reads records until buf is full or a read fails, as it does with EAGAIN when no more have arrived.
+func (r *records) readArrived(buf []byte, noWait bool) (n int, err error) {
 	r.raw.drained = false
-	for n < len(p) {
+	for n < len(buf) {
 		r.raw.noWait = noWait || n > 0 // wait for the first record at most
 		var count int
-		count, err = r.conn.Read(p[n:])
+		count, err = r.conn.Read(buf[n:])
 		n += count
 		if err != nil {
 			break
@@ -96,17 +96,17 @@ type ciphertext struct {
 }
 
 // Read reads encrypted bytes from the socket. With c.noWait, it returns EAGAIN instead of blocking.
-func (c *ciphertext) Read(p []byte) (int, error) {
+func (c *ciphertext) Read(buf []byte) (int, error) {
 	if c.noWait && c.drained {
 		return 0, syscall.EAGAIN
 	}
 
 	// The callback reads into c.into, and sets c.n and c.err. A closure would cost an allocation per read.
-	c.into = p
+	c.into = buf
 	if err := c.sock.Read(c.readCallback); err != nil {
 		return 0, err
 	}
-	c.drained = c.n < len(p)
+	c.drained = c.n < len(buf)
 	return c.n, c.err
 }
 

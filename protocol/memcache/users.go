@@ -22,19 +22,19 @@ type Accounts interface {
 }
 
 // assignUser assigns an authenticated user to c. It returns false if the login has been revoked in the meantime.
-func (s *Server) assignUser(c *conn, u access.User) bool {
+func (s *Server) assignUser(c *conn, user access.User) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.user = u
+	c.user = user
 	return s.renewLocked(c)
 }
 
 // renewLocked loads the current permissions of c's user. It returns false if the login is no longer valid. The caller
 // holds s.mu.
 func (s *Server) renewLocked(c *conn) bool {
-	u, ok := s.Accounts.Renew(c.user)
+	user, ok := s.Accounts.Renew(c.user)
 	if ok {
-		c.rights.Store(u.Rights)
+		c.rights.Store(user.Rights)
 	}
 	return ok
 }
@@ -77,9 +77,9 @@ type Connection struct {
 func (s *Server) Connections() []Connection {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	list := make([]Connection, 0, len(s.conns))
+	connections := make([]Connection, 0, len(s.conns))
 	for c := range s.conns {
-		list = append(list, Connection{c.peer, c.user.Name, time.UnixMilli(c.since)})
+		connections = append(connections, Connection{c.peer, c.user.Name, time.UnixMilli(c.since)})
 	}
-	return list
+	return connections
 }

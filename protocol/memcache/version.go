@@ -5,10 +5,10 @@ import (
 	"strconv"
 )
 
-// numericVersion returns the X.Y.Z prefix of v, or defaultVersion if there is no valid one. Each part must be at most
+// numericVersion returns the X.Y.Z prefix of version, or defaultVersion if there is no valid one. Each part must be at most
 // 255, and X at least 1, because clients fail on anything else.
-func numericVersion(v string) string {
-	match := regexp.MustCompile(`^(\d{1,4})\.(\d{1,4})\.(\d{1,4})`).FindStringSubmatch(v)
+func numericVersion(version string) string {
+	match := regexp.MustCompile(`^(\d{1,4})\.(\d{1,4})\.(\d{1,4})`).FindStringSubmatch(version)
 	if match == nil {
 		return defaultVersion
 	}

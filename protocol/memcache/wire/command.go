@@ -51,8 +51,8 @@ func CutWord(line []byte) (word, rest []byte) {
 	for len(line) > 0 && line[0] == ' ' {
 		line = line[1:]
 	}
-	for i, b := range line {
-		if b == ' ' {
+	for i, char := range line {
+		if char == ' ' {
 			return line[:i], line[i+1:]
 		}
 	}
@@ -70,8 +70,8 @@ func isHTTP(word, rest []byte) bool {
 	if string(word) == "POST" || (len(word) == 5 && word[4] == ':' && bytes.EqualFold(word, []byte("host:"))) {
 		return true
 	}
-	for _, b := range word {
-		if b < 'A' || b > 'Z' {
+	for _, char := range word {
+		if char < 'A' || char > 'Z' {
 			return false
 		}
 	}
@@ -91,16 +91,16 @@ func IsGet(line []byte) bool {
 // BodyLength returns the length of the body that follows the command, or -1 if the verb has no body. It does not
 // validate the other arguments. It returns ErrLength if the length is missing or invalid.
 func (c *Command) BodyLength() (int64, error) {
-	before := 3 // words before the length
+	wordsBeforeLength := 3 // words before the length
 	switch c.Verb {
 	case VerbSet, VerbAdd, VerbReplace, VerbAppend, VerbPrepend, VerbCas:
 	case VerbMetaSet:
-		before = 1
+		wordsBeforeLength = 1
 	default:
 		return -1, nil
 	}
 	word, rest := CutWord(c.Args)
-	for range before {
+	for range wordsBeforeLength {
 		word, rest = CutWord(rest)
 	}
 	if n, ok := parseLength(word); ok {
@@ -190,7 +190,7 @@ func (c *Command) parseNoReply(word, rest []byte) error {
 // ParseGat parses `<seconds> <key>+` and returns the part with the keys.
 func (c *Command) ParseGat() (keys []byte, err error) {
 	seconds, keys := CutWord(c.Args)
-	if first, _ := CutWord(keys); len(first) == 0 {
+	if firstKey, _ := CutWord(keys); len(firstKey) == 0 {
 		return nil, ErrUnknown
 	}
 	var ok bool
@@ -243,8 +243,8 @@ func (c *Command) ParseDelta(keyOptionsOff bool) error {
 }
 
 // DeltaOptions returns the key options that incr or decr accepts.
-func DeltaOptions(v Verb) OptionSet {
-	if v == VerbIncr {
+func DeltaOptions(verb Verb) OptionSet {
+	if verb == VerbIncr {
 		return OptKick | OptPurge
 	}
 	return noOptions

@@ -27,8 +27,8 @@ var (
 
 // BinaryError returns the binary protocol's status and text for a parser's error.
 func BinaryError(err error) (Status, string) {
-	if e, ok := errors.AsType[valueError](err); ok {
-		return StatusInvalid, string(e)
+	if reason, ok := errors.AsType[valueError](err); ok {
+		return StatusInvalid, string(reason)
 	}
 	switch {
 	case errors.Is(err, ErrUnknown):

@@ -109,23 +109,23 @@ var operations = [256]operation{
 	0x24: {verb: VerbGat, extras: 4, key: needsKey, quiet: true, keyed: true},
 }
 
-// Parse parses the header in h, which must have at least HeaderLength bytes. It returns false if the magic byte is not
+// Parse parses the header in header, which must have at least HeaderLength bytes. It returns false if the magic byte is not
 // that of a request.
-func (f *Frame) Parse(h []byte) bool {
-	h = h[:HeaderLength]
-	op := &operations[h[1]]
+func (f *Frame) Parse(header []byte) bool {
+	header = header[:HeaderLength]
+	op := &operations[header[1]]
 	*f = Frame{
 		Verb:         op.verb,
-		Opcode:       h[1],
+		Opcode:       header[1],
 		Quiet:        op.quiet,
 		Keyed:        op.keyed,
-		ExtrasLength: int(h[4]),
-		KeyLength:    int(binary.BigEndian.Uint16(h[2:])),
-		Opaque:       binary.BigEndian.Uint32(h[12:]),
-		CAS:          binary.BigEndian.Uint64(h[16:]),
+		ExtrasLength: int(header[4]),
+		KeyLength:    int(binary.BigEndian.Uint16(header[2:])),
+		Opaque:       binary.BigEndian.Uint32(header[12:]),
+		CAS:          binary.BigEndian.Uint64(header[16:]),
 	}
-	f.ValueLength = int64(binary.BigEndian.Uint32(h[8:])) - int64(f.ExtrasLength+f.KeyLength)
-	return h[0] == BinaryRequest
+	f.ValueLength = int64(binary.BigEndian.Uint32(header[8:])) - int64(f.ExtrasLength+f.KeyLength)
+	return header[0] == BinaryRequest
 }
 
 // BodyLength returns the total length of the extras, key and value.
@@ -149,43 +149,43 @@ func (f *Frame) Fits() bool {
 	return f.KeyLength == 0
 }
 
-// ParseExtras parses the extras b into f. The caller must have checked Fits.
-func (f *Frame) ParseExtras(b []byte) {
+// ParseExtras parses the extras extras into f. The caller must have checked Fits.
+func (f *Frame) ParseExtras(extras []byte) {
 	switch f.Verb {
 	case VerbSet, VerbAdd, VerbReplace:
-		f.Flags = binary.BigEndian.Uint32(b)
-		f.Exptime = frameExptime(b[4:])
+		f.Flags = binary.BigEndian.Uint32(extras)
+		f.Exptime = frameExptime(extras[4:])
 	case VerbIncr, VerbDecr:
-		f.Delta = binary.BigEndian.Uint64(b)
+		f.Delta = binary.BigEndian.Uint64(extras)
 	case VerbTouch, VerbGat, VerbFlushAll:
-		if len(b) == 4 {
-			f.Exptime = frameExptime(b)
+		if len(extras) == 4 {
+			f.Exptime = frameExptime(extras)
 		}
 	}
 }
 
 // frameExptime reads an expiration. Its 32 bits carry both negative durations and Unix times after January 2038, so
 // only the last ten years of their range, from 2096, are negative.
-func frameExptime(b []byte) int64 {
-	n := int64(binary.BigEndian.Uint32(b))
-	if n >= 1<<32-maxDelay {
-		n -= 1 << 32
+func frameExptime(field []byte) int64 {
+	exptime := int64(binary.BigEndian.Uint32(field))
+	if exptime >= 1<<32-maxDelay {
+		exptime -= 1 << 32
 	}
-	return n
+	return exptime
 }
 
 // AppendGet appends a get as a request that Parse and ParseExtras read back.
-func (f *Frame) AppendGet(b, key []byte) []byte {
-	b = append(b, BinaryRequest, f.Opcode)
-	b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
-	b = append(b, byte(f.ExtrasLength), 0, 0, 0)
-	b = binary.BigEndian.AppendUint32(b, uint32(f.ExtrasLength+len(key)))
-	b = binary.BigEndian.AppendUint32(b, f.Opaque)
-	b = binary.BigEndian.AppendUint64(b, f.CAS)
+func (f *Frame) AppendGet(buf, key []byte) []byte {
+	buf = append(buf, BinaryRequest, f.Opcode)
+	buf = binary.BigEndian.AppendUint16(buf, uint16(len(key)))
+	buf = append(buf, byte(f.ExtrasLength), 0, 0, 0)
+	buf = binary.BigEndian.AppendUint32(buf, uint32(f.ExtrasLength+len(key)))
+	buf = binary.BigEndian.AppendUint32(buf, f.Opaque)
+	buf = binary.BigEndian.AppendUint64(buf, f.CAS)
 	if f.ExtrasLength > 0 {
-		b = binary.BigEndian.AppendUint32(b, uint32(f.Exptime))
+		buf = binary.BigEndian.AppendUint32(buf, uint32(f.Exptime))
 	}
-	return append(b, key...)
+	return append(buf, key...)
 }
 
 // Response is a binary response without its value, which has Size bytes.
@@ -198,13 +198,13 @@ type Response struct {
 }
 
 // AppendResponse appends the header, extras and key of a response to the request f. The caller appends the value.
-func (f *Frame) AppendResponse(b []byte, r *Response) []byte {
-	b = append(b, binaryResponse, f.Opcode)
-	b = binary.BigEndian.AppendUint16(b, uint16(len(r.Key)))
-	b = append(b, byte(len(r.Extras)), 0)
-	b = binary.BigEndian.AppendUint16(b, uint16(r.Status))
-	b = binary.BigEndian.AppendUint32(b, uint32(len(r.Extras)+len(r.Key)+r.Size))
-	b = binary.BigEndian.AppendUint32(b, f.Opaque)
-	b = binary.BigEndian.AppendUint64(b, r.CAS)
-	return append(append(b, r.Extras...), r.Key...)
+func (f *Frame) AppendResponse(buf []byte, resp *Response) []byte {
+	buf = append(buf, binaryResponse, f.Opcode)
+	buf = binary.BigEndian.AppendUint16(buf, uint16(len(resp.Key)))
+	buf = append(buf, byte(len(resp.Extras)), 0)
+	buf = binary.BigEndian.AppendUint16(buf, uint16(resp.Status))
+	buf = binary.BigEndian.AppendUint32(buf, uint32(len(resp.Extras)+len(resp.Key)+resp.Size))
+	buf = binary.BigEndian.AppendUint32(buf, f.Opaque)
+	buf = binary.BigEndian.AppendUint64(buf, resp.CAS)
+	return append(append(buf, resp.Extras...), resp.Key...)
 }

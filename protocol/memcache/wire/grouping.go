@@ -46,20 +46,20 @@ func (k *Key) value(opt OptionSet, prefix string) []byte {
 	return value
 }
 
-// appendDecoded appends s with its percent escapes decoded. A % that starts no escape stays as it is.
-func appendDecoded(b, s []byte) []byte {
-	for i := 0; i < len(s); i++ {
-		if s[i] == '%' && i+2 < len(s) {
+// appendDecoded appends encoded with its percent escapes decoded. A % that starts no escape stays as it is.
+func appendDecoded(buf, encoded []byte) []byte {
+	for i := 0; i < len(encoded); i++ {
+		if encoded[i] == '%' && i+2 < len(encoded) {
 			var decoded [1]byte
-			if _, err := hex.Decode(decoded[:], s[i+1:i+3]); err == nil {
-				b = append(b, decoded[0])
+			if _, err := hex.Decode(decoded[:], encoded[i+1:i+3]); err == nil {
+				buf = append(buf, decoded[0])
 				i += 2
 				continue
 			}
 		}
-		b = append(b, s[i])
+		buf = append(buf, encoded[i])
 	}
-	return b
+	return buf
 }
 
 // parseName validates the value of group= or key=.

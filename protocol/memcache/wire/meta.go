@@ -30,20 +30,20 @@ type Meta struct {
 // letters is a set of ASCII letters.
 type letters uint64
 
-func lettersOf(s string) (set letters) {
-	for i := range len(s) {
-		set |= letter(s[i])
+func lettersOf(text string) (set letters) {
+	for i := range len(text) {
+		set |= letter(text[i])
 	}
 	return set
 }
 
-// letter returns the set that contains only b, or the empty set if b is not a letter.
-func letter(b byte) letters {
+// letter returns the set that contains only char, or the empty set if char is not a letter.
+func letter(char byte) letters {
 	switch {
-	case 'A' <= b && b <= 'Z':
-		return 1 << (b - 'A')
-	case 'a' <= b && b <= 'z':
-		return 1 << (b - 'a' + 26)
+	case 'A' <= char && char <= 'Z':
+		return 1 << (char - 'A')
+	case 'a' <= char && char <= 'z':
+		return 1 << (char - 'a' + 26)
 	}
 	return 0
 }
@@ -112,10 +112,10 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 	case 'T': // an expiry, lease or delay
 		m.Exptime, ok = parseExptime(value)
 	case 'F': // the client flags
-		var n uint64
-		n, ok = parseUint(value)
-		m.Flags = uint32(n)
-		ok = ok && n <= math.MaxUint32
+		var clientFlags uint64
+		clientFlags, ok = parseUint(value)
+		m.Flags = uint32(clientFlags)
+		ok = ok && clientFlags <= math.MaxUint32
 	case 'C': // the CAS value
 		m.Receipt, ok = parseUint(value)
 	case 'D': // the amount of an increment
@@ -150,9 +150,9 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 }
 
 // parseMode parses the value of M, which must be one character of modes, in either case. Otherwise it returns wrong.
-func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
+func (m *Meta) parseMode(value []byte, modes string, errInvalid error) error {
 	if len(value) != 1 {
-		return wrong
+		return errInvalid
 	}
 	m.Mode = value[0]
 	if 'a' <= m.Mode && m.Mode <= 'z' {
@@ -163,18 +163,18 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 			return nil
 		}
 	}
-	return wrong
+	return errInvalid
 }
 
-// ParseKey parses the command's key into k, together with the options that the flag L lists: `jobs Lt=500,open` means
+// ParseKey parses the command's key into dst, together with the options that the flag L lists: `jobs Lt=500,open` means
 // the same as `jobs/t=500/open`. An option that is not in allowed is an error. keyOptionsOff means that the server
-// takes the whole key as the queue's name, so that only L can give options. k is valid until the next call.
-func (m *Meta) ParseKey(k *Key, allowed OptionSet, keyOptionsOff bool) error {
+// takes the whole key as the queue's name, so that only L can give options. dst is valid until the next call.
+func (m *Meta) ParseKey(dst *Key, allowed OptionSet, keyOptionsOff bool) error {
 	allowed = m.allowedOptions(allowed)
 	if keyOptionsOff {
-		return m.parsePlainKey(k, allowed)
+		return m.parsePlainKey(dst, allowed)
 	}
-	return m.parseKeyWithOptions(k, allowed)
+	return m.parseKeyWithOptions(dst, allowed)
 }
 
 // allowedOptions adds impliedRelease to allowed if the flag I releases the message. With T-1 it buries instead.
@@ -186,14 +186,14 @@ func (m *Meta) allowedOptions(allowed OptionSet) OptionSet {
 	return allowed
 }
 
-// parseKeyWithOptions parses a meta command's key into k, with the options from both the key and the flag L. For
+// parseKeyWithOptions parses a meta command's key into dst, with the options from both the key and the flag L. For
 // example, `mg jobs/open Lt=500` is parsed as jobs/open/t=500.
-func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
+func (m *Meta) parseKeyWithOptions(dst *Key, allowed OptionSet) error {
 	const keyOptionsOff = false
 	hasOptionList := len(m.options) > 0
 	isBase64 := m.Has('b')
 	if !hasOptionList && !isBase64 { // usually the key can be parsed in place
-		return k.Parse(m.Key, allowed, keyOptionsOff)
+		return dst.Parse(m.Key, allowed, keyOptionsOff)
 	}
 
 	if err := m.decodeKeyIntoBuffer(); err != nil {
@@ -202,15 +202,15 @@ func (m *Meta) parseKeyWithOptions(k *Key, allowed OptionSet) error {
 	if hasOptionList {
 		m.keyBuffer = m.appendOptionList(m.keyBuffer)
 	}
-	return k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, keyOptionsOff)
+	return dst.parseAnyLength(slices.Clip(m.keyBuffer), allowed, keyOptionsOff)
 }
 
-// parsePlainKey parses a meta command's key into k, on a server that does not accept options inside keys. The whole key
+// parsePlainKey parses a meta command's key into dst, on a server that does not accept options inside keys. The whole key
 // is then the queue's name, even if it has a slash.
 //
 // Options can still come from the flag L, whose value is in m.options. For example, `mg jobs Lt=500,open` yields the
 // name jobs, with the options t=500 and open.
-func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
+func (m *Meta) parsePlainKey(dst *Key, allowed OptionSet) error {
 	if err := m.decodeKeyIntoBuffer(); err != nil {
 		return err
 	}
@@ -220,7 +220,7 @@ func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
 	// refused if L has options, so the parser below never splits a name.
 	hasOptionList := m.listsKnownOption()
 	if needsKeyOptions(name, m.options, hasOptionList) {
-		*k = Key{Raw: name, Name: name}
+		*dst = Key{Raw: name, Name: name}
 		return ErrOptionsOff
 	}
 
@@ -228,10 +228,10 @@ func (m *Meta) parsePlainKey(k *Key, allowed OptionSet) error {
 		m.keyBuffer = m.appendOptionList(name) // jobs/t=500/open, the form that the parser expects
 	}
 	nameOnly := !hasOptionList
-	err := k.parseAnyLength(slices.Clip(m.keyBuffer), allowed, nameOnly)
+	err := dst.parseAnyLength(slices.Clip(m.keyBuffer), allowed, nameOnly)
 
 	// The parser shortens a name such as {jobs} to jobs. Undo that, because this name must be taken literally.
-	k.Name = k.Raw[:len(name)]
+	dst.Name = dst.Raw[:len(name)]
 	return err
 }
 
@@ -254,26 +254,26 @@ func (m *Meta) decodeKeyIntoBuffer() error {
 	return nil
 }
 
-// appendDecodedKey appends the key to b. With the flag b, it decodes the key from base64.
-func (m *Meta) appendDecodedKey(b []byte) ([]byte, error) {
+// appendDecodedKey appends the key to buf. With the flag buf, it decodes the key from base64.
+func (m *Meta) appendDecodedKey(buf []byte) ([]byte, error) {
 	if !m.Has('b') {
-		return append(b, m.Key...), nil
+		return append(buf, m.Key...), nil
 	}
-	b, err := base64.StdEncoding.Strict().AppendDecode(b, m.Key)
+	buf, err := base64.StdEncoding.Strict().AppendDecode(buf, m.Key)
 	if err != nil || bytes.IndexByte(m.Key, '\r') >= 0 { // the decoder skips CR
 		return nil, ErrKeyEncoding
 	}
-	return b, nil
+	return buf, nil
 }
 
 // appendOptionList appends the flag L in the syntax of a key: `jobs Lt=500,open` becomes `jobs/t=500/open`.
 func (m *Meta) appendOptionList(key []byte) []byte {
 	key = append(key, '/')
-	for _, b := range m.options {
-		if b == ',' {
-			b = '/'
+	for _, char := range m.options {
+		if char == ',' {
+			char = '/'
 		}
-		key = append(key, b)
+		key = append(key, char)
 	}
 	return key
 }
@@ -311,30 +311,30 @@ type Item struct {
 
 // AppendReply appends a reply line: code, then the requested flags in the order of the request. If the item is nil,
 // only the opaque (O) and the key (k) are returned.
-func (m *Meta) AppendReply(b []byte, code string, it *Item) []byte {
-	return append(m.appendFlags(append(b, code...), it), '\r', '\n')
+func (m *Meta) AppendReply(buf []byte, code string, item *Item) []byte {
+	return append(m.appendFlags(append(buf, code...), item), '\r', '\n')
 }
 
 // AppendValue appends the VA line that precedes a message's body.
-func (m *Meta) AppendValue(b []byte, it *Item) []byte {
-	b = strconv.AppendInt(append(b, "VA "...), it.Size, 10)
-	return append(m.appendFlags(b, it), '\r', '\n')
+func (m *Meta) AppendValue(buf []byte, item *Item) []byte {
+	buf = strconv.AppendInt(append(buf, "VA "...), item.Size, 10)
+	return append(m.appendFlags(buf, item), '\r', '\n')
 }
 
 // appendFlags appends to a reply the flags that the request asks for, in its order. For `mg jobs k s`, that may be
 // " kjobs s5": the key and the message's size. If item is nil, the flags that describe a message are left out.
-func (m *Meta) appendFlags(b []byte, item *Item) []byte {
+func (m *Meta) appendFlags(buf []byte, item *Item) []byte {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag := word[0]
 		switch flag {
 		case 'O': // the opaque token is echoed
-			b = append(b, ' ')
-			b = append(b, word...)
+			buf = append(buf, ' ')
+			buf = append(buf, word...)
 		case 'k':
-			b = append(b, ' ', 'k')
-			b = append(b, m.Key...)
+			buf = append(buf, ' ', 'k')
+			buf = append(buf, m.Key...)
 			if isBase64 := m.Has('b'); isBase64 {
-				b = append(b, ' ', 'b')
+				buf = append(buf, ' ', 'b')
 			}
 		}
 
@@ -342,11 +342,11 @@ func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 			continue
 		}
 		if value, ok := item.flagValue(flag); ok {
-			b = append(b, ' ', flag)
-			b = strconv.AppendInt(b, value, 10)
+			buf = append(buf, ' ', flag)
+			buf = strconv.AppendInt(buf, value, 10)
 		}
 	}
-	return b
+	return buf
 }
 
 // flagValue returns the property that a meta flag requests. ok is false if the flag requests none.

@@ -18,8 +18,8 @@ func (k *Key) Refuse(set OptionSet, reason string) error {
 }
 
 // refuse records why for Explain. It returns ErrOption unwrapped, because callers may compare it with ==.
-func (k *Key) refuse(why string) error {
-	k.refusal = valueError(unknownOption + ": " + why)
+func (k *Key) refuse(reason string) error {
+	k.refusal = valueError(unknownOption + ": " + reason)
 	return ErrOption
 }
 

@@ -25,14 +25,14 @@ func badValue(name []byte, want string) error { return InvalidValue(string(name)
 
 // optionCount parses the value of a numeric option.
 func optionCount(name, text []byte, low, high uint64) (uint64, error) {
-	if n, ok := parseUint(text); ok && n >= low && n <= high { // the usual case, without an allocation
-		return n, nil
+	if count, ok := parseUint(text); ok && count >= low && count <= high { // the usual case, without an allocation
+		return count, nil
 	}
-	n, err := value.ParseCount(string(text), low, high)
+	count, err := value.ParseCount(string(text), low, high)
 	if err != nil {
 		return 0, badValue(name, err.Error())
 	}
-	return n, nil
+	return count, nil
 }
 
 // optionDuration parses an option's value: a number of units, such as "30", or a duration, such as "5m". The limit is
@@ -42,16 +42,16 @@ func optionDuration(name, text []byte, unit time.Duration, maxUnits uint64) (tim
 	// Do not try "5m" as a number, which would build an error only to discard it.
 	endsInLetter := len(text) > 0 && 'a' <= text[len(text)-1] && text[len(text)-1] <= 'z'
 	if !endsInLetter {
-		if n, err := optionCount(name, text, 0, maxUnits); err == nil {
-			return time.Duration(n) * unit, nil
+		if count, err := optionCount(name, text, 0, maxUnits); err == nil {
+			return time.Duration(count) * unit, nil
 		}
 	}
 
-	var d time.Duration
+	var duration time.Duration
 	limit := time.Duration(maxUnits) * unit
-	parser := value.Duration(&d, 0, limit) // stores its result in d
+	parser := value.Duration(&duration, 0, limit) // stores its result in duration
 	if err := parser.Set(string(text)); err == nil {
-		return (d + time.Millisecond - 1).Truncate(time.Millisecond), nil
+		return (duration + time.Millisecond - 1).Truncate(time.Millisecond), nil
 	}
 
 	units := "seconds"

@@ -21,19 +21,19 @@ const (
 )
 
 // AppendValue appends the VALUE line that precedes a message's body. A negative cas omits that column.
-func AppendValue(b, key []byte, flags uint32, size int, cas int64) []byte {
-	b = append(append(b, "VALUE "...), key...)
-	b = strconv.AppendUint(append(b, ' '), uint64(flags), 10)
-	b = strconv.AppendInt(append(b, ' '), int64(size), 10)
+func AppendValue(buf, key []byte, flags uint32, size int, cas int64) []byte {
+	buf = append(append(buf, "VALUE "...), key...)
+	buf = strconv.AppendUint(append(buf, ' '), uint64(flags), 10)
+	buf = strconv.AppendInt(append(buf, ' '), int64(size), 10)
 	if cas >= 0 {
-		b = strconv.AppendInt(append(b, ' '), cas, 10)
+		buf = strconv.AppendInt(append(buf, ' '), cas, 10)
 	}
-	return append(b, '\r', '\n')
+	return append(buf, '\r', '\n')
 }
 
 // AppendStat appends a line of statistics.
-func AppendStat(b []byte, name, value string) []byte {
-	b = append(append(b, "STAT "...), name...)
-	b = append(append(b, ' '), value...)
-	return append(b, '\r', '\n')
+func AppendStat(buf []byte, name, value string) []byte {
+	buf = append(append(buf, "STAT "...), name...)
+	buf = append(append(buf, ' '), value...)
+	return append(buf, '\r', '\n')
 }

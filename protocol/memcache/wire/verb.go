@@ -38,18 +38,18 @@ const (
 
 // verbOf returns the verb for word, ignoring case, or VerbUnknown.
 func verbOf(word []byte) Verb {
-	if v := lowerVerb(word); v != VerbUnknown {
-		return v
+	if verb := lowerVerb(word); verb != VerbUnknown {
+		return verb
 	}
 	var lower [16]byte
 	if len(word) > len(lower) {
 		return VerbUnknown
 	}
-	for i, b := range word {
-		if 'A' <= b && b <= 'Z' {
-			b += 'a' - 'A'
+	for i, char := range word {
+		if 'A' <= char && char <= 'Z' {
+			char += 'a' - 'A'
 		}
-		lower[i] = b
+		lower[i] = char
 	}
 	return lowerVerb(lower[:len(word)])
 }
