@@ -40,7 +40,7 @@ func (c *conn) leavePoller() {
 	c.nc.Close()
 	c.nc = unpolled
 	c.in.nc = unpolled
-	c.sock.RawConn = unpolledSocket{unpolled}
+	c.sock.RawConn = unpolledSocket{u: unpolled}
 }
 
 // canLeavePoller reports whether nc is in the Go runtime's network poller, and can be taken out. That is done by
@@ -70,10 +70,13 @@ func (s *socket) duplicate() (dup int, ok bool) {
 func (u *unpolledConn) direct(callback func(fd uintptr)) (called bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.file == nil {
-		callback(u.fd)
+
+	if u.file != nil { // the socket is in the poller
+		return false
 	}
-	return u.file == nil
+
+	callback(u.fd)
+	return true
 }
 
 // inPoller reports whether the socket has returned to the runtime's poller.
@@ -103,18 +106,22 @@ func (u *unpolledConn) SetWriteDeadline(t time.Time) error { return u.polled().S
 func (u *unpolledConn) LocalAddr() net.Addr                { return u.local }
 func (u *unpolledConn) RemoteAddr() net.Addr               { return u.remote }
 
-func (u *unpolledConn) CloseWrite() (err error) {
-	if closed := (unpolledSocket{u}).Control(func(fd uintptr) { err = unix.Shutdown(int(fd), unix.SHUT_WR) }); closed != nil {
-		return closed
+func (u *unpolledConn) CloseWrite() error {
+	var shutdownErr error
+	shutdown := func(fd uintptr) { shutdownErr = unix.Shutdown(int(fd), unix.SHUT_WR) }
+
+	sock := unpolledSocket{u: u}
+	if err := sock.Control(shutdown); err != nil {
+		return err // the socket is already closed
 	}
-	return err
+	return shutdownErr
 }
 
 // unpolledSocket is the syscall.RawConn of an unpolledConn. Only Control keeps it out of the poller.
 type unpolledSocket struct{ u *unpolledConn }
 
 func (s unpolledSocket) Control(callback func(fd uintptr)) error {
-	if s.u.direct(callback) {
+	if called := s.u.direct(callback); called {
 		return nil
 	}
 	return s.u.raw.Control(callback)
@@ -134,5 +141,9 @@ func (s unpolledSocket) Write(callback func(fd uintptr) bool) error {
 // in the poller.
 func (s *socket) tryUnpolled(callback func(fd uintptr) bool) (called bool) {
 	raw, ok := s.RawConn.(unpolledSocket)
-	return ok && raw.u.direct(func(fd uintptr) { callback(fd) })
+	if !ok {
+		return false
+	}
+
+	return raw.u.direct(func(fd uintptr) { callback(fd) })
 }

@@ -50,7 +50,9 @@ func (c *conn) beginBatch() {
 // wait ended the previous batch, so its timing starts only now.
 func (c *conn) countCommand() {
 	c.beginBatch()
-	c.batch.ran[kinds[c.cmd.Verb]]++
+
+	commandKind := kinds[c.cmd.Verb]
+	c.batch.ran[commandKind]++
 }
 
 // endBatch records the latency of the commands whose replies are about to be sent.

@@ -13,7 +13,8 @@ import (
 // output between pages. It returns false if the connection is closing.
 func (c *conn) eachQueue(visit func(q *storage.QueueStats)) bool {
 	const pageSize = 100
-	for after := ""; ; {
+	after := "" // the name of the last queue on the previous page
+	for {
 		queues := c.srv.Store.Queues(after, pageSize)
 		for i := range queues {
 			if c.maySeeStats(&queues[i]) {
@@ -95,13 +96,21 @@ func (c *conn) dumpStats() {
 		return
 	}
 	completed := c.eachQueue(func(q *storage.QueueStats) {
-		b := append(c.out.begin(), "queue '"...)
-		b = append(append(b, q.Name...), "' {\r\n"...)
+		buf := c.out.begin()
+		buf = append(buf, "queue '"...)
+		buf = append(buf, q.Name...)
+		buf = append(buf, "' {\r\n"...)
+
 		queueNumbers(q, kestrelStyle, func(name string, value int64) {
-			b = append(append(append(b, "  "...), name...), '=')
-			b = append(strconv.AppendInt(b, value, 10), '\r', '\n')
+			buf = append(buf, "  "...)
+			buf = append(buf, name...)
+			buf = append(buf, '=')
+			buf = strconv.AppendInt(buf, value, 10)
+			buf = append(buf, '\r', '\n')
 		})
-		c.out.finish(append(b, "}\r\n"...))
+
+		buf = append(buf, "}\r\n"...)
+		c.out.finish(buf)
 	})
 	if completed {
 		c.out.text(wire.End)

@@ -113,5 +113,7 @@ func (c *ciphertext) Read(buf []byte) (int, error) {
 // attempt is the callback for syscall.RawConn.Read, which calls it again after false, once the socket is readable.
 func (c *ciphertext) attempt(fd uintptr) (done bool) {
 	c.n, c.err = tryRead(fd, c.into)
-	return c.noWait || c.err != syscall.EAGAIN
+
+	mustWait := !c.noWait && c.err == syscall.EAGAIN
+	return !mustWait
 }

@@ -33,10 +33,12 @@ func (s *Server) assignUser(c *conn, user access.User) bool {
 // holds s.mu.
 func (s *Server) renewLocked(c *conn) bool {
 	user, ok := s.Accounts.Renew(c.user)
-	if ok {
-		c.rights.Store(user.Rights)
+	if !ok {
+		return false
 	}
-	return ok
+
+	c.rights.Store(user.Rights)
+	return true
 }
 
 // RenewUsers applies a change of Accounts to the open connections, which get their users' current permissions. It
@@ -79,7 +81,11 @@ func (s *Server) Connections() []Connection {
 	defer s.mu.Unlock()
 	connections := make([]Connection, 0, len(s.conns))
 	for c := range s.conns {
-		connections = append(connections, Connection{c.peer, c.user.Name, time.UnixMilli(c.since)})
+		connections = append(connections, Connection{
+			Address: c.peer,
+			User:    c.user.Name,
+			Since:   time.UnixMilli(c.since),
+		})
 	}
 	return connections
 }

@@ -8,7 +8,8 @@ import (
 // numericVersion returns the X.Y.Z prefix of version, or defaultVersion if there is no valid one. Each part must be at most
 // 255, and X at least 1, because clients fail on anything else.
 func numericVersion(version string) string {
-	match := regexp.MustCompile(`^(\d{1,4})\.(\d{1,4})\.(\d{1,4})`).FindStringSubmatch(version)
+	pattern := regexp.MustCompile(`^(\d{1,4})\.(\d{1,4})\.(\d{1,4})`)
+	match := pattern.FindStringSubmatch(version)
 	if match == nil {
 		return defaultVersion
 	}

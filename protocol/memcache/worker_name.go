@@ -14,11 +14,17 @@ func (c *conn) nameWorker(body []byte) bool {
 	if _, name, ok := bytes.Cut(c.cmd.Key.Raw, []byte("/setname=")); ok { // for libraries that serialize every body
 		body = name
 	}
+
 	err := c.session.SetName(string(body))
 	if errors.Is(err, storage.ErrWorkerName) {
-		c.rejectCommand(wire.InvalidValue("setname", err.Error()))
-	} else if err != nil {
-		c.replyStoreError(err)
+		invalidName := wire.InvalidValue("setname", err.Error())
+		c.rejectCommand(invalidName)
+		return false
 	}
-	return err == nil
+	if err != nil {
+		c.replyStoreError(err)
+		return false
+	}
+
+	return true
 }

@@ -39,10 +39,11 @@ func (c *Command) Parse(line []byte) {
 		c.Verb = verbOf(word)
 		c.Upper = c.Verb != VerbUnknown
 	}
-	if c.Verb == VerbUnknown || c.Verb == VerbGet || c.Verb == VerbDelete {
-		if isHTTP(word, rest) {
-			c.Verb = VerbHTTP
-		}
+
+	// GET and DELETE are also methods of HTTP.
+	mayBeHTTP := c.Verb == VerbUnknown || c.Verb == VerbGet || c.Verb == VerbDelete
+	if mayBeHTTP && isHTTP(word, rest) {
+		c.Verb = VerbHTTP
 	}
 }
 
@@ -61,15 +62,23 @@ func CutWord(line []byte) (word, rest []byte) {
 
 func lastWord(line []byte) []byte {
 	line = bytes.TrimRight(line, " ")
-	return line[bytes.LastIndexByte(line, ' ')+1:]
+	lastSpace := bytes.LastIndexByte(line, ' ') // -1 if there is none
+	return line[lastSpace+1:]
 }
 
 // isHTTP reports whether a line, split after its first word, is part of an HTTP request. The body of such a request
 // must not run as commands. A lower-case get never matches.
 func isHTTP(word, rest []byte) bool {
-	if string(word) == "POST" || (len(word) == 5 && word[4] == ':' && bytes.EqualFold(word, []byte("host:"))) {
+	if string(word) == "POST" {
 		return true
 	}
+
+	mayBeHostHeader := len(word) == len("host:") && word[len("host")] == ':' // a cheap test first
+	if mayBeHostHeader && bytes.EqualFold(word, []byte("host:")) {
+		return true
+	}
+
+	// A request line has a method in upper case and ends with a version, as in "GET / HTTP/1.1".
 	for _, char := range word {
 		if char < 'A' || char > 'Z' {
 			return false
@@ -91,11 +100,12 @@ func IsGet(line []byte) bool {
 // BodyLength returns the length of the body that follows the command, or -1 if the verb has no body. It does not
 // validate the other arguments. It returns ErrLength if the length is missing or invalid.
 func (c *Command) BodyLength() (int64, error) {
-	wordsBeforeLength := 3 // words before the length
+	var wordsBeforeLength int
 	switch c.Verb {
 	case VerbSet, VerbAdd, VerbReplace, VerbAppend, VerbPrepend, VerbCas:
+		wordsBeforeLength = 3 // <key> <flags> <exptime>
 	case VerbMetaSet:
-		wordsBeforeLength = 1
+		wordsBeforeLength = 1 // <key>
 	default:
 		return -1, nil
 	}
@@ -103,10 +113,12 @@ func (c *Command) BodyLength() (int64, error) {
 	for range wordsBeforeLength {
 		word, rest = CutWord(rest)
 	}
-	if n, ok := parseLength(word); ok {
-		return n, nil
+
+	length, ok := parseLength(word)
+	if !ok {
+		return 0, ErrLength
 	}
-	return 0, ErrLength
+	return length, nil
 }
 
 // ParseStore parses `<key> <flags> <exptime> <length> [<cas>] [noreply]`. It returns ErrTooLarge if the length exceeds
@@ -194,7 +206,8 @@ func (c *Command) ParseGat() (keys []byte, err error) {
 		return nil, ErrUnknown
 	}
 	var ok bool
-	if c.Exptime, ok = parseExptime(seconds); !ok {
+	c.Exptime, ok = parseExptime(seconds)
+	if !ok {
 		return nil, ErrExptime
 	}
 	return keys, nil
@@ -223,7 +236,8 @@ func (c *Command) ParseTouch(keyOptionsOff bool) error {
 		return err
 	}
 	var ok bool
-	if c.Exptime, ok = parseExptime(seconds); !ok || c.Exptime < 0 {
+	c.Exptime, ok = parseExptime(seconds)
+	if !ok || c.Exptime < 0 {
 		return ErrExptime
 	}
 	return nil
@@ -236,7 +250,8 @@ func (c *Command) ParseDelta(keyOptionsOff bool) error {
 		return err
 	}
 	var ok bool
-	if c.Delta, ok = parseUint(delta); !ok {
+	c.Delta, ok = parseUint(delta)
+	if !ok {
 		return ErrDelta
 	}
 	return nil
@@ -257,7 +272,9 @@ func (c *Command) parseKeyAndWord(allowed OptionSet, keyOptionsOff bool) (word [
 	if len(word) == 0 {
 		return nil, ErrUnknown
 	}
-	if !c.parseOptionalNoReply(CutWord(rest)) {
+
+	noReply, rest := CutWord(rest)
+	if !c.parseOptionalNoReply(noReply, rest) {
 		return nil, ErrFormat
 	}
 	return word, c.Key.Parse(key, allowed, keyOptionsOff)
@@ -293,7 +310,8 @@ func (c *Command) ParseFlushAll() error {
 	word, rest := CutWord(c.Args)
 	hasDelay := len(word) > 0 && string(word) != "noreply"
 	if hasDelay {
-		if delay, ok := parseExptime(word); !ok || delay != 0 {
+		delay, ok := parseExptime(word)
+		if !ok || delay != 0 {
 			return ErrExptime
 		}
 	}

@@ -113,10 +113,11 @@ var operations = [256]operation{
 // that of a request.
 func (f *Frame) Parse(header []byte) bool {
 	header = header[:HeaderLength]
-	op := &operations[header[1]]
+	opcode := header[1]
+	op := &operations[opcode]
 	*f = Frame{
 		Verb:         op.verb,
-		Opcode:       header[1],
+		Opcode:       opcode,
 		Quiet:        op.quiet,
 		Keyed:        op.keyed,
 		ExtrasLength: int(header[4]),
@@ -124,7 +125,10 @@ func (f *Frame) Parse(header []byte) bool {
 		Opaque:       binary.BigEndian.Uint32(header[12:]),
 		CAS:          binary.BigEndian.Uint64(header[16:]),
 	}
-	f.ValueLength = int64(binary.BigEndian.Uint32(header[8:])) - int64(f.ExtrasLength+f.KeyLength)
+
+	// The body consists of the extras, the key and the value.
+	bodyLength := int64(binary.BigEndian.Uint32(header[8:]))
+	f.ValueLength = bodyLength - int64(f.ExtrasLength+f.KeyLength)
 	return header[0] == BinaryRequest
 }
 
@@ -134,10 +138,14 @@ func (f *Frame) BodyLength() int64 { return int64(f.ExtrasLength+f.KeyLength) + 
 // Fits reports whether the extras, key and value have lengths that the opcode allows.
 func (f *Frame) Fits() bool {
 	op := &operations[f.Opcode]
-	switch {
-	case f.ValueLength < 0 || (f.ValueLength > 0 && !op.value):
+
+	hasForbiddenValue := f.ValueLength > 0 && !op.value
+	if f.ValueLength < 0 || hasForbiddenValue {
 		return false
-	case f.ExtrasLength != op.extras && !(f.Verb == VerbFlushAll && f.ExtrasLength == 4): // its delay may be left out
+	}
+
+	isFlushWithDelay := f.Verb == VerbFlushAll && f.ExtrasLength == 4 // its 32-bit delay may be left out
+	if f.ExtrasLength != op.extras && !isFlushWithDelay {
 		return false
 	}
 	switch op.key {
@@ -167,21 +175,29 @@ func (f *Frame) ParseExtras(extras []byte) {
 // frameExptime reads an expiration. Its 32 bits carry both negative durations and Unix times after January 2038, so
 // only the last ten years of their range, from 2096, are negative.
 func frameExptime(field []byte) int64 {
+	const wrapAround = 1 << 32
+	const firstNegative = wrapAround - maxDelay
+
 	exptime := int64(binary.BigEndian.Uint32(field))
-	if exptime >= 1<<32-maxDelay {
-		exptime -= 1 << 32
+	if exptime >= firstNegative {
+		exptime -= wrapAround // 0xffffffff becomes -1
 	}
 	return exptime
 }
 
 // AppendGet appends a get as a request that Parse and ParseExtras read back.
 func (f *Frame) AppendGet(buf, key []byte) []byte {
+	bodyLength := f.ExtrasLength + len(key)
+
+	// The header.
 	buf = append(buf, BinaryRequest, f.Opcode)
 	buf = binary.BigEndian.AppendUint16(buf, uint16(len(key)))
-	buf = append(buf, byte(f.ExtrasLength), 0, 0, 0)
-	buf = binary.BigEndian.AppendUint32(buf, uint32(f.ExtrasLength+len(key)))
+	buf = append(buf, byte(f.ExtrasLength), 0, 0, 0) // the zeros are the data type and the status
+	buf = binary.BigEndian.AppendUint32(buf, uint32(bodyLength))
 	buf = binary.BigEndian.AppendUint32(buf, f.Opaque)
 	buf = binary.BigEndian.AppendUint64(buf, f.CAS)
+
+	// The body. Only a get with a lease (GAT) has extras.
 	if f.ExtrasLength > 0 {
 		buf = binary.BigEndian.AppendUint32(buf, uint32(f.Exptime))
 	}
@@ -199,12 +215,18 @@ type Response struct {
 
 // AppendResponse appends the header, extras and key of a response to the request f. The caller appends the value.
 func (f *Frame) AppendResponse(buf []byte, resp *Response) []byte {
+	bodyLength := len(resp.Extras) + len(resp.Key) + resp.Size
+
+	// The header.
 	buf = append(buf, binaryResponse, f.Opcode)
 	buf = binary.BigEndian.AppendUint16(buf, uint16(len(resp.Key)))
 	buf = append(buf, byte(len(resp.Extras)), 0)
 	buf = binary.BigEndian.AppendUint16(buf, uint16(resp.Status))
-	buf = binary.BigEndian.AppendUint32(buf, uint32(len(resp.Extras)+len(resp.Key)+resp.Size))
+	buf = binary.BigEndian.AppendUint32(buf, uint32(bodyLength))
 	buf = binary.BigEndian.AppendUint32(buf, f.Opaque)
 	buf = binary.BigEndian.AppendUint64(buf, resp.CAS)
-	return append(append(buf, resp.Extras...), resp.Key...)
+
+	// The body, up to the value.
+	buf = append(buf, resp.Extras...)
+	return append(buf, resp.Key...)
 }

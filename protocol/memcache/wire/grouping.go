@@ -32,8 +32,11 @@ func (k *Key) GroupLimit() string { return string(k.value(OptGroupLimit, "/group
 
 // name returns the percent-decoded value of opt, which follows prefix in Raw, or "".
 func (k *Key) name(opt OptionSet, prefix string) string {
+	encoded := k.value(opt, prefix)
+
 	var buf [value.MaxName]byte
-	return string(appendDecoded(buf[:0], k.value(opt, prefix)))
+	decoded := appendDecoded(buf[:0], encoded)
+	return string(decoded)
 }
 
 // value finds an option's value in Raw. Fields for these values would enlarge every connection.
@@ -42,18 +45,20 @@ func (k *Key) value(opt OptionSet, prefix string) []byte {
 		return nil
 	}
 	_, rest, _ := bytes.Cut(k.Raw, []byte(prefix))
-	value, _ := cutOption(rest)
-	return value
+	text, _ := cutOption(rest)
+	return text
 }
 
 // appendDecoded appends encoded with its percent escapes decoded. A % that starts no escape stays as it is.
 func appendDecoded(buf, encoded []byte) []byte {
 	for i := 0; i < len(encoded); i++ {
-		if encoded[i] == '%' && i+2 < len(encoded) {
+		mayBeEscape := encoded[i] == '%' && i+2 < len(encoded)
+		if mayBeEscape {
+			hexDigits := encoded[i+1 : i+3]
 			var decoded [1]byte
-			if _, err := hex.Decode(decoded[:], encoded[i+1:i+3]); err == nil {
+			if _, err := hex.Decode(decoded[:], hexDigits); err == nil {
 				buf = append(buf, decoded[0])
-				i += 2
+				i += len(hexDigits)
 				continue
 			}
 		}
@@ -65,7 +70,9 @@ func appendDecoded(buf, encoded []byte) []byte {
 // parseName validates the value of group= or key=.
 func parseName(_ *Key, option, encoded []byte) error {
 	var buf [value.MaxName]byte
-	if err := value.CheckName(appendDecoded(buf[:0], encoded)); err != nil {
+	name := appendDecoded(buf[:0], encoded)
+
+	if err := value.CheckName(name); err != nil {
 		return badValue(option, err.Error()+" after percent-decoding")
 	}
 	return nil

@@ -8,13 +8,23 @@ var ErrNeedsReceipt error = valueError("queue option or= needs a receipt here: a
 
 // Queues yields the key's queues in order of preference: Name, then that of each or= option.
 func (k *Key) Queues(yield func(name []byte) bool) {
-	if !yield(k.Name) || k.Options&OptOr == 0 {
+	if !yield(k.Name) {
 		return
 	}
-	for _, rest := cutOption(k.Raw); len(rest) > 0; {
+	if k.Options&OptOr == 0 {
+		return
+	}
+
+	_, rest := cutOption(k.Raw) // "/or=low/t=500" for high/or=low/t=500
+	for len(rest) > 0 {
 		var word []byte
-		word, rest = cutOption(rest[1:])
-		if name, ok := bytes.CutPrefix(word, []byte("or=")); ok && !yield(unwrapName(name)) {
+		word, rest = cutOption(rest[1:]) // skips the leading slash
+		name, namesQueue := bytes.CutPrefix(word, []byte("or="))
+		if !namesQueue {
+			continue
+		}
+
+		if !yield(unwrapName(name)) {
 			return
 		}
 	}

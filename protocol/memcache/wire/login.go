@@ -9,10 +9,18 @@ const Plain = "PLAIN"
 // must be empty or equal to the user, and the user and password must not be empty.
 func ParsePlain(message string) (user, password string, ok bool) {
 	parts := strings.Split(message, "\x00")
-	if len(parts) != 3 || (parts[0] != "" && parts[0] != parts[1]) {
+	if len(parts) != 3 {
 		return "", "", false
 	}
-	return parts[1], parts[2], parts[1] != "" && parts[2] != ""
+
+	identity := parts[0]
+	user = parts[1]
+	password = parts[2]
+	if identity != "" && identity != user {
+		return "", "", false
+	}
+
+	return user, password, user != "" && password != ""
 }
 
 // ParseToken parses the body of the `set` with which text clients authenticate: the user, a space and the password,

@@ -88,7 +88,8 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 // parseFlags parses m.flagWords, and refuses a flag that is repeated or that verb does not take.
 func (m *Meta) parseFlags(verb Verb) error {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
-		flag, value := word[0], word[1:]
+		flag := word[0]
+		value := word[1:]
 		bit := letter(flag)
 		if allowed := metaFlags[verb]; allowed&bit == 0 {
 			return ErrFlag
@@ -260,7 +261,10 @@ func (m *Meta) appendDecodedKey(buf []byte) ([]byte, error) {
 		return append(buf, m.Key...), nil
 	}
 	buf, err := base64.StdEncoding.Strict().AppendDecode(buf, m.Key)
-	if err != nil || bytes.IndexByte(m.Key, '\r') >= 0 { // the decoder skips CR
+	if err != nil {
+		return nil, ErrKeyEncoding
+	}
+	if bytes.IndexByte(m.Key, '\r') >= 0 { // the decoder skips CR instead of refusing it
 		return nil, ErrKeyEncoding
 	}
 	return buf, nil
@@ -312,13 +316,17 @@ type Item struct {
 // AppendReply appends a reply line: code, then the requested flags in the order of the request. If the item is nil,
 // only the opaque (O) and the key (k) are returned.
 func (m *Meta) AppendReply(buf []byte, code string, item *Item) []byte {
-	return append(m.appendFlags(append(buf, code...), item), '\r', '\n')
+	buf = append(buf, code...)
+	buf = m.appendFlags(buf, item)
+	return append(buf, '\r', '\n')
 }
 
 // AppendValue appends the VA line that precedes a message's body.
 func (m *Meta) AppendValue(buf []byte, item *Item) []byte {
-	buf = strconv.AppendInt(append(buf, "VA "...), item.Size, 10)
-	return append(m.appendFlags(buf, item), '\r', '\n')
+	buf = append(buf, "VA "...)
+	buf = strconv.AppendInt(buf, item.Size, 10)
+	buf = m.appendFlags(buf, item)
+	return append(buf, '\r', '\n')
 }
 
 // appendFlags appends to a reply the flags that the request asks for, in its order. For `mg jobs k s`, that may be
@@ -370,7 +378,8 @@ func (it *Item) flagValue(flag byte) (value int64, ok bool) {
 			const noExpiry = -1
 			return noExpiry, true
 		}
-		return int64((it.Lease + time.Second - 1) / time.Second), true // rounded up
+		secondsRoundedUp := (it.Lease + time.Second - 1) / time.Second
+		return int64(secondsRoundedUp), true
 	}
 	return 0, false
 }

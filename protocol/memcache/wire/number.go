@@ -31,10 +31,16 @@ func parseUint(text []byte) (uint64, bool) {
 
 // parseLength reads the length of a body, at most MaxLength.
 func parseLength(text []byte) (int64, bool) {
-	if n, ok := parseUint(text); ok && len(text) <= 10 && n <= MaxLength {
-		return int64(n), true
+	const maxDigits = 10 // of MaxLength
+	if len(text) > maxDigits {
+		return 0, false
 	}
-	return 0, false
+
+	length, ok := parseUint(text)
+	if !ok || length > MaxLength {
+		return 0, false
+	}
+	return int64(length), true
 }
 
 // parseExptime reads an expiry time: digits, with a minus in front if it is negative.

@@ -14,7 +14,8 @@ const unknownOption = "unknown queue option (see -key-options)"
 // Refuse returns ErrOption, and records a detailed error for Explain: the name of the key's first option that is in
 // set, followed by reason.
 func (k *Key) Refuse(set OptionSet, reason string) error {
-	return k.refuse(k.optionName(optionBits(set)) + " " + reason)
+	option := k.optionName(optionBits(set))
+	return k.refuse(option + " " + reason)
 }
 
 // refuse records why for Explain. It returns ErrOption unwrapped, because callers may compare it with ==.
@@ -40,9 +41,12 @@ func (k *Key) optionName(set optionBits) string {
 // firstOption returns the name of the first option in list that is in set, or "". Options are separated by slashes or,
 // as in the flag L, by commas.
 func firstOption(list []byte, set optionBits) string {
-	for word := range bytes.FieldsFuncSeq(list, func(r rune) bool { return r == '/' || r == ',' }) {
+	isSeparator := func(char rune) bool { return char == '/' || char == ',' }
+
+	for word := range bytes.FieldsFuncSeq(list, isSeparator) {
 		name, _, hasValue := bytes.Cut(word, []byte{'='})
-		if o := findOption(name, hasValue); o != nil && o.bit&set != 0 {
+		spec := findOption(name, hasValue)
+		if spec != nil && spec.bit&set != 0 {
 			return string(name)
 		}
 	}
@@ -77,7 +81,7 @@ func (k *Key) checkAtMostOne(set OptionSet) error { return k.checkNotCombined(se
 func (k *Key) checkOnlyWith(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
 
 // checkUsedAlone returns an error if the key combines an option in set with any other option.
-func (k *Key) checkUsedAlone(set OptionSet) error { return k.checkOnlyWith(set, 0) }
+func (k *Key) checkUsedAlone(set OptionSet) error { return k.checkOnlyWith(set, noOptions) }
 
 // conflict returns an error that names both options if the key has one from opt and a different one from others.
 func (k *Key) conflict(opt OptionSet, others optionBits) error {

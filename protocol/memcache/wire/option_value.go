@@ -25,7 +25,10 @@ func badValue(name []byte, want string) error { return InvalidValue(string(name)
 
 // optionCount parses the value of a numeric option.
 func optionCount(name, text []byte, low, high uint64) (uint64, error) {
-	if count, ok := parseUint(text); ok && count >= low && count <= high { // the usual case, without an allocation
+	// Plain digits are the usual case, and need no allocation.
+	count, ok := parseUint(text)
+	inRange := low <= count && count <= high
+	if ok && inRange {
 		return count, nil
 	}
 	count, err := value.ParseCount(string(text), low, high)
@@ -40,7 +43,11 @@ func optionCount(name, text []byte, low, high uint64) (uint64, error) {
 // none.
 func optionDuration(name, text []byte, unit time.Duration, maxUnits uint64) (time.Duration, error) {
 	// Do not try "5m" as a number, which would build an error only to discard it.
-	endsInLetter := len(text) > 0 && 'a' <= text[len(text)-1] && text[len(text)-1] <= 'z'
+	endsInLetter := false
+	if len(text) > 0 {
+		last := text[len(text)-1]
+		endsInLetter = 'a' <= last && last <= 'z'
+	}
 	if !endsInLetter {
 		if count, err := optionCount(name, text, 0, maxUnits); err == nil {
 			return time.Duration(count) * unit, nil

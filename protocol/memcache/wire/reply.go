@@ -22,18 +22,25 @@ const (
 
 // AppendValue appends the VALUE line that precedes a message's body. A negative cas omits that column.
 func AppendValue(buf, key []byte, flags uint32, size int, cas int64) []byte {
-	buf = append(append(buf, "VALUE "...), key...)
-	buf = strconv.AppendUint(append(buf, ' '), uint64(flags), 10)
-	buf = strconv.AppendInt(append(buf, ' '), int64(size), 10)
+	buf = append(buf, "VALUE "...)
+	buf = append(buf, key...)
+	buf = append(buf, ' ')
+	buf = strconv.AppendUint(buf, uint64(flags), 10)
+	buf = append(buf, ' ')
+	buf = strconv.AppendInt(buf, int64(size), 10)
+
 	if cas >= 0 {
-		buf = strconv.AppendInt(append(buf, ' '), cas, 10)
+		buf = append(buf, ' ')
+		buf = strconv.AppendInt(buf, cas, 10)
 	}
 	return append(buf, '\r', '\n')
 }
 
 // AppendStat appends a line of statistics.
 func AppendStat(buf []byte, name, value string) []byte {
-	buf = append(append(buf, "STAT "...), name...)
-	buf = append(append(buf, ' '), value...)
+	buf = append(buf, "STAT "...)
+	buf = append(buf, name...)
+	buf = append(buf, ' ')
+	buf = append(buf, value...)
 	return append(buf, '\r', '\n')
 }
