@@ -31,6 +31,7 @@ func (c *conn) leavePoller() {
 	if !canLeavePoller(c.nc) {
 		return
 	}
+
 	dup, ok := c.sock.duplicate()
 	if !ok {
 		return
@@ -38,6 +39,7 @@ func (c *conn) leavePoller() {
 
 	unpolled := &unpolledConn{local: c.nc.LocalAddr(), remote: c.nc.RemoteAddr(), fd: uintptr(dup)}
 	c.nc.Close()
+
 	c.nc = unpolled
 	c.in.nc = unpolled
 	c.sock.RawConn = unpolledSocket{u: unpolled}
@@ -62,11 +64,12 @@ func (s *socket) duplicate() (dup int, ok bool) {
 	err := s.Control(func(fd uintptr) {
 		dup, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
 	})
+
 	return dup, err == nil && dupErr == nil
 }
 
-// direct calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held, so it must not block
-// or call u's methods.
+// direct calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held, so it
+// must not block or call u's methods.
 func (u *unpolledConn) direct(callback func(fd uintptr)) (called bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -90,6 +93,7 @@ func (u *unpolledConn) inPoller() bool {
 func (u *unpolledConn) polled() *os.File {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if u.file == nil {
 		u.file = os.NewFile(u.fd, "socket") // it polls a nonblocking descriptor
 		u.raw, _ = u.file.SyscallConn()     // fails only for a nil file
@@ -106,6 +110,7 @@ func (u *unpolledConn) SetWriteDeadline(t time.Time) error { return u.polled().S
 func (u *unpolledConn) LocalAddr() net.Addr                { return u.local }
 func (u *unpolledConn) RemoteAddr() net.Addr               { return u.remote }
 
+// CloseWrite shuts down the sending side of the socket, without adding it to the runtime's poller.
 func (u *unpolledConn) CloseWrite() error {
 	var shutdownErr error
 	shutdown := func(fd uintptr) { shutdownErr = unix.Shutdown(int(fd), unix.SHUT_WR) }
@@ -120,6 +125,7 @@ func (u *unpolledConn) CloseWrite() error {
 // unpolledSocket is the syscall.RawConn of an unpolledConn. Only Control keeps it out of the poller.
 type unpolledSocket struct{ u *unpolledConn }
 
+// Control calls callback with the socket's descriptor, without adding it to the runtime's poller.
 func (s unpolledSocket) Control(callback func(fd uintptr)) error {
 	if called := s.u.direct(callback); called {
 		return nil
@@ -127,18 +133,20 @@ func (s unpolledSocket) Control(callback func(fd uintptr)) error {
 	return s.u.raw.Control(callback)
 }
 
+// Read calls callback until it returns true, and waits in between for the socket to become readable.
 func (s unpolledSocket) Read(callback func(fd uintptr) bool) error {
-	s.u.polled()
+	s.u.polled() // waiting needs the runtime's poller; this also sets s.u.raw
 	return s.u.raw.Read(callback)
 }
 
+// Write calls callback until it returns true, and waits in between for the socket to become writable.
 func (s unpolledSocket) Write(callback func(fd uintptr) bool) error {
-	s.u.polled()
+	s.u.polled() // waiting needs the runtime's poller; this also sets s.u.raw
 	return s.u.raw.Write(callback)
 }
 
-// tryUnpolled replaces Read or Write for an callback that never waits. It reports false, without calling callback, if the socket is
-// in the poller.
+// tryUnpolled calls callback once with the descriptor, if the socket is outside the runtime's poller, and reports
+// whether it did. It suits I/O that never waits, because Read and Write would add the socket to the poller.
 func (s *socket) tryUnpolled(callback func(fd uintptr) bool) (called bool) {
 	raw, ok := s.RawConn.(unpolledSocket)
 	if !ok {

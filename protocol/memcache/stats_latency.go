@@ -60,12 +60,14 @@ func (c *conn) endBatch() {
 	if !c.batch.busy {
 		return
 	}
+
 	latency := time.Since(c.srv.started) - c.batch.began
 	for commandKind, count := range c.batch.ran {
 		if count > 0 {
 			c.srv.times[commandKind].Add(latency, uint64(count))
 		}
 	}
+
 	c.batch = batch{}
 }
 

@@ -9,8 +9,8 @@ import (
 	"qserver/storage"
 )
 
-// eachQueue calls visit for every queue whose statistics the user may see. It fetches the queues in pages, and sends long
-// output between pages. It returns false if the connection is closing.
+// eachQueue calls visit for every queue whose statistics the user may see. It fetches the queues in pages, and sends
+// long output between pages. It returns false if the connection is closing.
 func (c *conn) eachQueue(visit func(q *storage.QueueStats)) bool {
 	const pageSize = 100
 	after := "" // the name of the last queue on the previous page
@@ -21,9 +21,11 @@ func (c *conn) eachQueue(visit func(q *storage.QueueStats)) bool {
 				visit(&queues[i])
 			}
 		}
+
 		if len(queues) < pageSize {
 			return true
 		}
+
 		after = queues[len(queues)-1].Name
 		if !c.flushIfFull() {
 			return false
@@ -43,9 +45,12 @@ func (c *conn) queueStats(kestrel bool) bool {
 	return c.eachQueue(func(q *storage.QueueStats) { c.statQueue(q, kestrel) })
 }
 
+// statQueue appends one queue's statistics to the reply, as in `STAT queue_jobs_items 3`.
 func (c *conn) statQueue(q *storage.QueueStats, kestrel bool) {
 	prefix := "queue_" + q.Name + "_"
-	queueNumbers(q, kestrel, func(name string, value int64) { c.statInt(prefix+name, value) })
+	queueNumbers(q, kestrel, func(name string, value int64) {
+		c.statInt(prefix+name, value)
+	})
 }
 
 // statQueueName lists a queue as MemcacheQ 0.1 does. The value is empty, because Zend's adapter would take any other
@@ -72,6 +77,7 @@ func (c *conn) namedQueueStats(names []byte) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -85,16 +91,24 @@ func (c *conn) parseStatsQueues(names []byte) ([][]byte, error) {
 		if err := c.checkPermission(access.Count); err != nil {
 			return nil, err
 		}
+
 		queues = append(queues, c.cmd.Key.Name)
 	}
+
 	return queues, nil
 }
 
-// dumpStats handles Kestrel's DUMP_STATS, which prints one block per queue.
+// dumpStats handles Kestrel's DUMP_STATS, which prints one block per queue:
+//
+//	queue 'jobs' {
+//	  items=3
+//	  ...
+//	}
 func (c *conn) dumpStats() {
 	if !c.commit() {
 		return
 	}
+
 	completed := c.eachQueue(func(q *storage.QueueStats) {
 		buf := c.out.begin()
 		buf = append(buf, "queue '"...)
@@ -112,6 +126,7 @@ func (c *conn) dumpStats() {
 		buf = append(buf, "}\r\n"...)
 		c.out.finish(buf)
 	})
+
 	if completed {
 		c.out.text(wire.End)
 	}
@@ -126,17 +141,20 @@ func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, va
 	emit("delayed", q.Delayed)
 	emit("dead", q.Dead)
 	emit("bytes", q.Bytes)
+
 	if kestrel {
 		emit("age", int64(q.Age/time.Millisecond))
 		emit("discarded", 0) // a full queue refuses new messages and never discards old ones
 	} else {
 		emit("age", int64(q.Age/time.Second))
+
 		var paused int64
 		if q.Pause.Enqueue || q.Pause.Reserve {
 			paused = 1
 		}
 		emit("paused", paused)
 	}
+
 	emit("age_msec", int64(q.Age/time.Millisecond))
 	emit("waiters", q.Waiters)
 	emit("total_items", q.TotalItems)
@@ -146,6 +164,7 @@ func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, va
 	emit("canceled_transactions", q.Returned)
 	emit("open_transactions", q.Reserved)
 	emit("get_misses", q.GetMisses)
+
 	if !kestrel {
 		emit("total_failed_attempts", q.FailedAttempts)
 		emit("total_handled_failures", q.TotalHandled)

@@ -30,6 +30,7 @@ func takeOverTLSReads(nc net.Conn) *records {
 	if !ok || !directIO {
 		return nil
 	}
+
 	transport, ok := tlsConn.NetConn().(redirectableTransport)
 	sock, _ := socketOf(nc)
 	if !ok || sock == nil {
@@ -42,8 +43,8 @@ func takeOverTLSReads(nc net.Conn) *records {
 	return reader
 }
 
-// read fills buf with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one, or
-// returns errAgain if noWait is true. An error that follows some input is left for the next call.
+// read fills buf with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one,
+// or returns errAgain if noWait is true. An error that follows some input is left for the next call.
 func (r *records) read(buf []byte, noWait bool) (n int, err error) {
 	if r.err != nil {
 		return 0, r.err
@@ -70,6 +71,7 @@ func (r *records) readArrived(buf []byte, noWait bool) (n int, err error) {
 	r.raw.drained = false
 	for n < len(buf) {
 		r.raw.noWait = noWait || n > 0 // wait for the first record at most
+
 		var count int
 		count, err = r.conn.Read(buf[n:])
 		n += count
@@ -77,6 +79,7 @@ func (r *records) readArrived(buf []byte, noWait bool) (n int, err error) {
 			break
 		}
 	}
+
 	r.raw.noWait = false
 	return n, err
 }
@@ -106,11 +109,13 @@ func (c *ciphertext) Read(buf []byte) (int, error) {
 	if err := c.sock.Read(c.readCallback); err != nil {
 		return 0, err
 	}
+
 	c.drained = c.n < len(buf)
 	return c.n, c.err
 }
 
-// attempt is the callback for syscall.RawConn.Read, which calls it again after false, once the socket is readable.
+// attempt makes one nonblocking read into c.into, and stores the result in c.n and c.err. It is the callback for
+// syscall.RawConn.Read. If it returns false, it is called again once the socket is readable.
 func (c *ciphertext) attempt(fd uintptr) (done bool) {
 	c.n, c.err = tryRead(fd, c.into)
 

@@ -25,6 +25,7 @@ type Accounts interface {
 func (s *Server) assignUser(c *conn, user access.User) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	c.user = user
 	return s.renewLocked(c)
 }
@@ -46,10 +47,11 @@ func (s *Server) renewLocked(c *conn) bool {
 func (s *Server) RenewUsers() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	closed := 0
 	for c := range s.conns {
 		if c.user.Name == "" {
-			continue
+			continue // it has not logged in
 		}
 
 		oldRights := c.rights.Load()
@@ -65,6 +67,7 @@ func (s *Server) RenewUsers() int {
 			c.interruptRead() // it may be waiting on a queue that is now forbidden
 		}
 	}
+
 	return closed
 }
 
@@ -79,6 +82,7 @@ type Connection struct {
 func (s *Server) Connections() []Connection {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	connections := make([]Connection, 0, len(s.conns))
 	for c := range s.conns {
 		connections = append(connections, Connection{

@@ -5,8 +5,8 @@ import (
 	"strconv"
 )
 
-// numericVersion returns the X.Y.Z prefix of version, or defaultVersion if there is no valid one. Each part must be at most
-// 255, and X at least 1, because clients fail on anything else.
+// numericVersion returns the X.Y.Z prefix of version, or defaultVersion if there is no valid one. Each part must be at
+// most 255, and X at least 1, because clients fail on anything else.
 func numericVersion(version string) string {
 	pattern := regexp.MustCompile(`^(\d{1,4})\.(\d{1,4})\.(\d{1,4})`)
 	match := pattern.FindStringSubmatch(version)
@@ -20,5 +20,6 @@ func numericVersion(version string) string {
 	if major == 0 || max(major, minor, patch) > 255 {
 		return defaultVersion
 	}
-	return match[0]
+
+	return match[0] // "1.2.3" for "1.2.3-rc1"
 }

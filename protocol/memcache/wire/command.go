@@ -35,7 +35,7 @@ type Command struct {
 func (c *Command) Parse(line []byte) {
 	word, rest := CutWord(line)
 	*c = Command{Verb: lowerVerb(word), Args: rest}
-	if c.Verb == VerbUnknown {
+	if c.Verb == VerbUnknown { // try again, ignoring case
 		c.Verb = verbOf(word)
 		c.Upper = c.Verb != VerbUnknown
 	}
@@ -52,6 +52,7 @@ func CutWord(line []byte) (word, rest []byte) {
 	for len(line) > 0 && line[0] == ' ' {
 		line = line[1:]
 	}
+
 	for i, char := range line {
 		if char == ' ' {
 			return line[:i], line[i+1:]
@@ -60,6 +61,7 @@ func CutWord(line []byte) (word, rest []byte) {
 	return line, nil
 }
 
+// lastWord returns the last space-separated word of line. It is empty if line has no words.
 func lastWord(line []byte) []byte {
 	line = bytes.TrimRight(line, " ")
 	lastSpace := bytes.LastIndexByte(line, ' ') // -1 if there is none
@@ -109,6 +111,7 @@ func (c *Command) BodyLength() (int64, error) {
 	default:
 		return -1, nil
 	}
+
 	word, rest := CutWord(c.Args)
 	for range wordsBeforeLength {
 		word, rest = CutWord(rest)
@@ -128,6 +131,7 @@ func (c *Command) ParseStore(allowed OptionSet, keyOptionsOff bool, maxItem int6
 		c.detectNoReply() // parsing may have stopped early, but noreply applies even to a malformed line
 		return err
 	}
+
 	if c.Length > c.Key.MaxBody(maxItem) {
 		return ErrTooLarge
 	}
@@ -153,6 +157,7 @@ func (c *Command) parseStore(allowed OptionSet, keyOptionsOff bool) error {
 	if !ok {
 		return ErrLength
 	}
+
 	if err := c.parseNoReply(noReply, rest); err != nil {
 		return err
 	}
@@ -163,6 +168,7 @@ func (c *Command) parseStore(allowed OptionSet, keyOptionsOff bool) error {
 			return ErrFormat
 		}
 	}
+
 	if err := c.Key.Parse(key, allowed, keyOptionsOff); err != nil {
 		return err
 	}
@@ -192,6 +198,7 @@ func (c *Command) parseNoReply(word, rest []byte) error {
 	if extra, _ := CutWord(rest); len(extra) > 0 {
 		return ErrUnknown
 	}
+
 	c.NoReply = string(word) == "noreply"
 	if !c.NoReply {
 		return ErrFormat
@@ -205,6 +212,7 @@ func (c *Command) ParseGat() (keys []byte, err error) {
 	if firstKey, _ := CutWord(keys); len(firstKey) == 0 {
 		return nil, ErrUnknown
 	}
+
 	var ok bool
 	c.Exptime, ok = parseExptime(seconds)
 	if !ok {
@@ -219,6 +227,7 @@ func (c *Command) ParseDelete(keyOptionsOff bool) error {
 	if len(key) == 0 {
 		return ErrUnknown
 	}
+
 	word, rest := CutWord(rest)
 	if string(word) == "0" {
 		word, rest = CutWord(rest)
@@ -226,6 +235,7 @@ func (c *Command) ParseDelete(keyOptionsOff bool) error {
 	if !c.parseOptionalNoReply(word, rest) {
 		return ErrDeleteUsage
 	}
+
 	return c.Key.Parse(key, DeleteOptions|ReturnOptions|OptDead|OptKey, keyOptionsOff)
 }
 
@@ -235,6 +245,7 @@ func (c *Command) ParseTouch(keyOptionsOff bool) error {
 	if err != nil {
 		return err
 	}
+
 	var ok bool
 	c.Exptime, ok = parseExptime(seconds)
 	if !ok || c.Exptime < 0 {
@@ -249,6 +260,7 @@ func (c *Command) ParseDelta(keyOptionsOff bool) error {
 	if err != nil {
 		return err
 	}
+
 	var ok bool
 	c.Delta, ok = parseUint(delta)
 	if !ok {
@@ -277,6 +289,7 @@ func (c *Command) parseKeyAndWord(allowed OptionSet, keyOptionsOff bool) (word [
 	if !c.parseOptionalNoReply(noReply, rest) {
 		return nil, ErrFormat
 	}
+
 	return word, c.Key.Parse(key, allowed, keyOptionsOff)
 }
 
@@ -286,6 +299,7 @@ func (c *Command) parseOptionalNoReply(word, rest []byte) bool {
 	if len(word) == 0 {
 		return true
 	}
+
 	c.detectNoReply()
 	extra, _ := CutWord(rest)
 	return string(word) == "noreply" && len(extra) == 0
@@ -297,6 +311,7 @@ func (c *Command) detectNoReply() { c.NoReply = string(lastWord(c.Args)) == "nor
 // ParseVerbosity parses `<level> [noreply]`.
 func (c *Command) ParseVerbosity() error {
 	c.detectNoReply()
+
 	level, _ := CutWord(c.Args)
 	if _, ok := parseUint(level); !ok {
 		return ErrUnknown
@@ -307,6 +322,7 @@ func (c *Command) ParseVerbosity() error {
 // ParseFlushAll parses `[0] [noreply]`. A purge can't be delayed.
 func (c *Command) ParseFlushAll() error {
 	c.detectNoReply() // leaves the word in c.Args
+
 	word, rest := CutWord(c.Args)
 	hasDelay := len(word) > 0 && string(word) != "noreply"
 	if hasDelay {
@@ -315,6 +331,7 @@ func (c *Command) ParseFlushAll() error {
 			return ErrExptime
 		}
 	}
+
 	return checkOnlyZeroOrNoReply(rest)
 }
 
@@ -331,6 +348,7 @@ func checkOnlyZeroOrNoReply(args []byte) error {
 // ParseFlush parses Kestrel's `<key> [noreply]`.
 func (c *Command) ParseFlush(keyOptionsOff bool) error {
 	c.detectNoReply()
+
 	key, rest := CutWord(c.Args)
 	if len(key) == 0 {
 		return ErrUnknown
@@ -338,5 +356,6 @@ func (c *Command) ParseFlush(keyOptionsOff bool) error {
 	if err := checkOnlyZeroOrNoReply(rest); err != nil {
 		return err
 	}
+
 	return c.Key.Parse(key, noOptions, keyOptionsOff)
 }

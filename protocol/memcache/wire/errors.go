@@ -30,6 +30,7 @@ func BinaryError(err error) (Status, string) {
 	if reason, ok := errors.AsType[valueError](err); ok {
 		return StatusInvalid, string(reason)
 	}
+
 	switch {
 	case errors.Is(err, ErrUnknown):
 		return StatusUnknown, "Unknown command"

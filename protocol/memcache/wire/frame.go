@@ -109,12 +109,13 @@ var operations = [256]operation{
 	0x24: {verb: VerbGat, extras: 4, key: needsKey, quiet: true, keyed: true},
 }
 
-// Parse parses the header in header, which must have at least HeaderLength bytes. It returns false if the magic byte is not
-// that of a request.
+// Parse parses a request's header, which must have at least HeaderLength bytes, into f. It returns false if the magic
+// byte is not that of a request.
 func (f *Frame) Parse(header []byte) bool {
 	header = header[:HeaderLength]
 	opcode := header[1]
 	op := &operations[opcode]
+
 	*f = Frame{
 		Verb:         op.verb,
 		Opcode:       opcode,
@@ -129,6 +130,7 @@ func (f *Frame) Parse(header []byte) bool {
 	// The body consists of the extras, the key and the value.
 	bodyLength := int64(binary.BigEndian.Uint32(header[8:]))
 	f.ValueLength = bodyLength - int64(f.ExtrasLength+f.KeyLength)
+
 	return header[0] == BinaryRequest
 }
 
@@ -148,6 +150,7 @@ func (f *Frame) Fits() bool {
 	if f.ExtrasLength != op.extras && !isFlushWithDelay {
 		return false
 	}
+
 	switch op.key {
 	case needsKey:
 		return 0 < f.KeyLength && f.KeyLength <= maxKey
@@ -157,7 +160,7 @@ func (f *Frame) Fits() bool {
 	return f.KeyLength == 0
 }
 
-// ParseExtras parses the extras extras into f. The caller must have checked Fits.
+// ParseExtras parses a request's extras, its fixed-size arguments, into f. The caller must have checked Fits.
 func (f *Frame) ParseExtras(extras []byte) {
 	switch f.Verb {
 	case VerbSet, VerbAdd, VerbReplace:
@@ -166,7 +169,7 @@ func (f *Frame) ParseExtras(extras []byte) {
 	case VerbIncr, VerbDecr:
 		f.Delta = binary.BigEndian.Uint64(extras)
 	case VerbTouch, VerbGat, VerbFlushAll:
-		if len(extras) == 4 {
+		if len(extras) == 4 { // a flush may have none
 			f.Exptime = frameExptime(extras)
 		}
 	}
@@ -220,7 +223,7 @@ func (f *Frame) AppendResponse(buf []byte, resp *Response) []byte {
 	// The header.
 	buf = append(buf, binaryResponse, f.Opcode)
 	buf = binary.BigEndian.AppendUint16(buf, uint16(len(resp.Key)))
-	buf = append(buf, byte(len(resp.Extras)), 0)
+	buf = append(buf, byte(len(resp.Extras)), 0) // the zero is the data type
 	buf = binary.BigEndian.AppendUint16(buf, uint16(resp.Status))
 	buf = binary.BigEndian.AppendUint32(buf, uint32(bodyLength))
 	buf = binary.BigEndian.AppendUint32(buf, f.Opaque)

@@ -39,17 +39,20 @@ func (k *Key) name(opt OptionSet, prefix string) string {
 	return string(decoded)
 }
 
-// value finds an option's value in Raw. Fields for these values would enlarge every connection.
+// value returns the value of opt, which follows prefix in Raw, or nil if the key lacks that option. It searches each
+// time, because fields for these values would enlarge every connection.
 func (k *Key) value(opt OptionSet, prefix string) []byte {
 	if k.Options&opt == 0 {
 		return nil
 	}
+
 	_, rest, _ := bytes.Cut(k.Raw, []byte(prefix))
 	text, _ := cutOption(rest)
 	return text
 }
 
-// appendDecoded appends encoded with its percent escapes decoded. A % that starts no escape stays as it is.
+// appendDecoded appends encoded to buf with its percent escapes decoded, so that "a%2Fb" becomes "a/b". A % that starts
+// no escape stays as it is.
 func appendDecoded(buf, encoded []byte) []byte {
 	for i := 0; i < len(encoded); i++ {
 		mayBeEscape := encoded[i] == '%' && i+2 < len(encoded)
@@ -62,8 +65,10 @@ func appendDecoded(buf, encoded []byte) []byte {
 				continue
 			}
 		}
+
 		buf = append(buf, encoded[i])
 	}
+
 	return buf
 }
 
@@ -87,6 +92,7 @@ func (k *Key) misplacedOptionError(opt optionBits) error {
 	case set&(OptGroup|OptGroupLimit) != 0:
 		return errGroupUse
 	}
+
 	return k.refuse(k.optionName(opt) + " does not apply to this command")
 }
 

@@ -30,6 +30,7 @@ type Meta struct {
 // letters is a set of ASCII letters.
 type letters uint64
 
+// lettersOf returns the set of the ASCII letters in text.
 func lettersOf(text string) (set letters) {
 	for i := range len(text) {
 		set |= letter(text[i])
@@ -41,9 +42,9 @@ func lettersOf(text string) (set letters) {
 func letter(char byte) letters {
 	switch {
 	case 'A' <= char && char <= 'Z':
-		return 1 << (char - 'A')
+		return 1 << (char - 'A') // bits 0 to 25
 	case 'a' <= char && char <= 'z':
-		return 1 << (char - 'a' + 26)
+		return 1 << (char - 'a' + 26) // bits 26 to 51
 	}
 	return 0
 }
@@ -71,6 +72,7 @@ func (m *Meta) HasAny(flags string) bool { return m.givenFlags&lettersOf(flags) 
 func (m *Meta) Parse(verb Verb, args []byte) error {
 	*m = Meta{keyBuffer: m.keyBuffer, Delta: 1}
 	m.Key, m.flagWords = CutWord(args)
+
 	if verb == VerbMetaSet {
 		var length []byte
 		var ok bool
@@ -82,6 +84,7 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 	} else if len(m.Key) == 0 {
 		return ErrUnknown
 	}
+
 	return m.parseFlags(verb)
 }
 
@@ -90,6 +93,7 @@ func (m *Meta) parseFlags(verb Verb) error {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag := word[0]
 		value := word[1:]
+
 		bit := letter(flag)
 		if allowed := metaFlags[verb]; allowed&bit == 0 {
 			return ErrFlag
@@ -103,6 +107,7 @@ func (m *Meta) parseFlags(verb Verb) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -150,15 +155,18 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 	return nil
 }
 
-// parseMode parses the value of M, which must be one character of modes, in either case. Otherwise it returns wrong.
+// parseMode parses the value of the flag M into m.Mode. It returns errInvalid unless the value is one character of
+// modes, in upper or lower case.
 func (m *Meta) parseMode(value []byte, modes string, errInvalid error) error {
 	if len(value) != 1 {
 		return errInvalid
 	}
+
 	m.Mode = value[0]
 	if 'a' <= m.Mode && m.Mode <= 'z' {
-		m.Mode -= 'a' - 'A'
+		m.Mode -= 'a' - 'A' // to upper case
 	}
+
 	for i := range len(modes) {
 		if m.Mode == modes[i] {
 			return nil
@@ -203,11 +211,12 @@ func (m *Meta) parseKeyWithOptions(dst *Key, allowed OptionSet) error {
 	if hasOptionList {
 		m.keyBuffer = m.appendOptionList(m.keyBuffer)
 	}
+
 	return dst.parseAnyLength(slices.Clip(m.keyBuffer), allowed, keyOptionsOff)
 }
 
-// parsePlainKey parses a meta command's key into dst, on a server that does not accept options inside keys. The whole key
-// is then the queue's name, even if it has a slash.
+// parsePlainKey parses a meta command's key into dst, on a server that does not accept options inside keys. The whole
+// key is then the queue's name, even if it has a slash.
 //
 // Options can still come from the flag L, whose value is in m.options. For example, `mg jobs Lt=500,open` yields the
 // name jobs, with the options t=500 and open.
@@ -249,17 +258,19 @@ func (m *Meta) decodeKeyIntoBuffer() error {
 		return err
 	}
 	m.keyBuffer = key
+
 	if len(key) == 0 || len(key) > maxKey {
 		return ErrFormat
 	}
 	return nil
 }
 
-// appendDecodedKey appends the key to buf. With the flag buf, it decodes the key from base64.
+// appendDecodedKey appends the key to buf. With the flag b, it decodes the key from base64.
 func (m *Meta) appendDecodedKey(buf []byte) ([]byte, error) {
 	if !m.Has('b') {
 		return append(buf, m.Key...), nil
 	}
+
 	buf, err := base64.StdEncoding.Strict().AppendDecode(buf, m.Key)
 	if err != nil {
 		return nil, ErrKeyEncoding
@@ -267,6 +278,7 @@ func (m *Meta) appendDecodedKey(buf []byte) ([]byte, error) {
 	if bytes.IndexByte(m.Key, '\r') >= 0 { // the decoder skips CR instead of refusing it
 		return nil, ErrKeyEncoding
 	}
+
 	return buf, nil
 }
 
@@ -300,6 +312,7 @@ func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 			return true
 		}
 	}
+
 	return len(optionsInKey) > 0 // options in both places, as in `mg jobs/open Lt=500`
 }
 
@@ -321,7 +334,7 @@ func (m *Meta) AppendReply(buf []byte, code string, item *Item) []byte {
 	return append(buf, '\r', '\n')
 }
 
-// AppendValue appends the VA line that precedes a message's body.
+// AppendValue appends the line that precedes a message's body: VA, its size and the requested flags, as in "VA 5 c7".
 func (m *Meta) AppendValue(buf []byte, item *Item) []byte {
 	buf = append(buf, "VA "...)
 	buf = strconv.AppendInt(buf, item.Size, 10)
@@ -354,6 +367,7 @@ func (m *Meta) appendFlags(buf []byte, item *Item) []byte {
 			buf = strconv.AppendInt(buf, value, 10)
 		}
 	}
+
 	return buf
 }
 
@@ -381,5 +395,6 @@ func (it *Item) flagValue(flag byte) (value int64, ok bool) {
 		secondsRoundedUp := (it.Lease + time.Second - 1) / time.Second
 		return int64(secondsRoundedUp), true
 	}
+
 	return 0, false
 }

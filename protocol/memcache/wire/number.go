@@ -20,12 +20,14 @@ func parseUint(text []byte) (uint64, bool) {
 		if digit > 9 { // a byte below '0' wraps around
 			return 0, false
 		}
+
 		mayOverflow := i == maxDigits-1
 		if mayOverflow && number > (math.MaxUint64-uint64(digit))/10 {
 			return 0, false
 		}
 		number = number*10 + uint64(digit)
 	}
+
 	return number, true
 }
 
@@ -49,10 +51,12 @@ func parseExptime(text []byte) (int64, bool) {
 	if negative {
 		text = text[1:]
 	}
+
 	seconds, ok := parseUint(text)
 	if !ok || seconds > maxExptime {
 		return 0, false
 	}
+
 	if negative {
 		return -int64(seconds), true
 	}

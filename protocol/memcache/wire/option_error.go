@@ -18,7 +18,8 @@ func (k *Key) Refuse(set OptionSet, reason string) error {
 	return k.refuse(option + " " + reason)
 }
 
-// refuse records why for Explain. It returns ErrOption unwrapped, because callers may compare it with ==.
+// refuse records why the key is refused, so that Explain can tell the client. It returns ErrOption unwrapped, because
+// callers may compare it with ==.
 func (k *Key) refuse(reason string) error {
 	k.refusal = valueError(unknownOption + ": " + reason)
 	return ErrOption
@@ -66,6 +67,7 @@ func (k *Key) unknownOptionError(name []byte, hasValue bool) error {
 	default:
 		format = "%s needs a value"
 	}
+
 	return k.refuse(fmt.Sprintf(format, string(name)))
 }
 
@@ -94,5 +96,6 @@ func (k *Key) conflict(opt OptionSet, others optionBits) error {
 	if first == 0 || conflicting == 0 {
 		return nil
 	}
+
 	return k.Refuse(first, "cannot be combined with "+k.optionName(conflicting))
 }

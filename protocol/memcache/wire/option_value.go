@@ -21,9 +21,10 @@ func InvalidValue(option, want string) error {
 // OptionError returns the error for a command whose options are refused for the given reason. It matches ErrOption.
 func OptionError(reason string) error { return valueError(reason) }
 
+// badValue returns the error for an invalid value of the named option. want says what a valid one looks like.
 func badValue(name []byte, want string) error { return InvalidValue(string(name), want) }
 
-// optionCount parses the value of a numeric option.
+// optionCount parses text, the value of the named option, as a number from low to high.
 func optionCount(name, text []byte, low, high uint64) (uint64, error) {
 	// Plain digits are the usual case, and need no allocation.
 	count, ok := parseUint(text)
@@ -31,6 +32,7 @@ func optionCount(name, text []byte, low, high uint64) (uint64, error) {
 	if ok && inRange {
 		return count, nil
 	}
+
 	count, err := value.ParseCount(string(text), low, high)
 	if err != nil {
 		return 0, badValue(name, err.Error())
@@ -61,10 +63,12 @@ func optionDuration(name, text []byte, unit time.Duration, maxUnits uint64) (tim
 		return (duration + time.Millisecond - 1).Truncate(time.Millisecond), nil
 	}
 
+	// Neither form is valid, so describe both.
 	units := "seconds"
 	if unit == time.Millisecond {
 		units = "milliseconds"
 	}
+
 	maxDays := limit / (24 * time.Hour)
 	want := fmt.Sprintf("expected 0 to %d %s, or a duration such as 5m, up to %dd", maxUnits, units, maxDays)
 	return 0, badValue(name, want)

@@ -20,7 +20,8 @@ const (
 	TooMany     = "SERVER_ERROR too many open connections\r\n"
 )
 
-// AppendValue appends the VALUE line that precedes a message's body. A negative cas omits that column.
+// AppendValue appends the line that precedes a message's body: `VALUE <key> <flags> <size> [<cas>]`. A negative cas
+// omits that column.
 func AppendValue(buf, key []byte, flags uint32, size int, cas int64) []byte {
 	buf = append(buf, "VALUE "...)
 	buf = append(buf, key...)
@@ -33,10 +34,11 @@ func AppendValue(buf, key []byte, flags uint32, size int, cas int64) []byte {
 		buf = append(buf, ' ')
 		buf = strconv.AppendInt(buf, cas, 10)
 	}
+
 	return append(buf, '\r', '\n')
 }
 
-// AppendStat appends a line of statistics.
+// AppendStat appends a line of statistics, such as "STAT uptime 42".
 func AppendStat(buf []byte, name, value string) []byte {
 	buf = append(buf, "STAT "...)
 	buf = append(buf, name...)

@@ -41,6 +41,8 @@ func verbOf(word []byte) Verb {
 	if verb := lowerVerb(word); verb != VerbUnknown {
 		return verb
 	}
+
+	// Convert the word to lower case without allocating. Every verb fits this buffer.
 	var lower [16]byte
 	if len(word) > len(lower) {
 		return VerbUnknown
@@ -51,6 +53,7 @@ func verbOf(word []byte) Verb {
 		}
 		lower[i] = char
 	}
+
 	return lowerVerb(lower[:len(word)])
 }
 
