@@ -15,48 +15,48 @@ func (f Flag) Set(text string) error { return f(text) }
 // String implements flag.Value. It is empty because the help texts state the defaults.
 func (Flag) String() string { return "" }
 
-func into[T any](p *T, parse func(string) (T, error)) Flag {
+func into[T any](target *T, parse func(string) (T, error)) Flag {
 	return func(text string) error {
-		v, err := parse(text)
+		parsed, err := parse(text)
 		if err == nil {
-			*p = v
+			*target = parsed
 		}
 		return err
 	}
 }
 
 // Duration accepts durations from low to high. "none" is 0.
-func Duration(p *time.Duration, low, high time.Duration) Flag {
-	return into(p, func(text string) (d time.Duration, err error) {
+func Duration(target *time.Duration, low, high time.Duration) Flag {
+	return into(target, func(text string) (duration time.Duration, err error) {
 		if !IsNone(text) {
-			d, err = ParseDuration(text)
+			duration, err = ParseDuration(text)
 		}
-		if err == nil && (d < low || d > high) {
+		if err == nil && (duration < low || duration > high) {
 			err = fmt.Errorf("expected %v to %v", low, high)
 		}
-		return d, err
+		return duration, err
 	})
 }
 
 // Size accepts sizes from low to high bytes.
-func Size(p *int64, low, high int64) Flag {
-	return into(p, func(text string) (int64, error) {
-		n, err := ParseSize(text)
-		if err == nil && (n < low || n > high) {
+func Size(target *int64, low, high int64) Flag {
+	return into(target, func(text string) (int64, error) {
+		size, err := ParseSize(text)
+		if err == nil && (size < low || size > high) {
 			err = fmt.Errorf("expected %s to %s", FormatSize(low), FormatSize(high))
 		}
-		return n, err
+		return size, err
 	})
 }
 
 // Count accepts integers from low to high.
-func Count[T Integer](p *T, low, high T) Flag {
-	return into(p, func(text string) (T, error) { return ParseCount(text, low, high) })
+func Count[T Integer](target *T, low, high T) Flag {
+	return into(target, func(text string) (T, error) { return ParseCount(text, low, high) })
 }
 
 // Rate accepts rates. "none" is 0.
-func Rate(p *float64) Flag {
-	return into(p, func(text string) (float64, error) {
+func Rate(target *float64) Flag {
+	return into(target, func(text string) (float64, error) {
 		if IsNone(text) {
 			return 0, nil
 		}
@@ -65,7 +65,7 @@ func Rate(p *float64) Flag {
 }
 
 // Bool accepts booleans. Register it with FlagSet.BoolFunc for a flag that needs no argument.
-func Bool(p *bool) Flag { return into(p, ParseBool) }
+func Bool(target *bool) Flag { return into(target, ParseBool) }
 
 // Level accepts log levels.
-func Level(p *slog.Level) Flag { return into(p, ParseLevel) }
+func Level(target *slog.Level) Flag { return into(target, ParseLevel) }

@@ -24,21 +24,21 @@ var errTooLarge = errors.New("is too large")
 // ParseCount parses a decimal integer from low to high, such as 100_000. low must not be negative.
 func ParseCount[T Integer](text string, low, high T) (T, error) {
 	digits, negative := cutSign(clean(text))
-	n, err := strconv.ParseUint(digits, 10, 64)
-	outOfRange := (negative && n > 0) || n < uint64(low) || n > uint64(high)
+	count, err := strconv.ParseUint(digits, 10, 64)
+	outOfRange := (negative && count > 0) || count < uint64(low) || count > uint64(high)
 	if err != nil || outOfRange {
 		return 0, fmt.Errorf("expected a number from %d to %d", low, high)
 	}
-	return T(n), nil
+	return T(count), nil
 }
 
 // ParseRate parses 50, 50/s, 300/min or 1/10s, and returns events per second. The result is finite and not negative.
 func ParseRate(text string) (float64, error) {
-	number, per, hasPeriod := strings.Cut(text, "/")
+	number, periodText, hasPeriod := strings.Cut(text, "/")
 	rate, err := strconv.ParseFloat(clean(number), 64)
 	period := time.Second
 	if err == nil && hasPeriod {
-		period, err = ParsePeriod(per)
+		period, err = ParsePeriod(periodText)
 	}
 	rate /= period.Seconds()
 	inRange := rate >= 0 && rate <= math.MaxFloat64
@@ -54,14 +54,14 @@ func clean(text string) string {
 	if !strings.Contains(text, "_") {
 		return text
 	}
-	digit := func(i int) bool { return i >= 0 && i < len(text) && '0' <= text[i] && text[i] <= '9' }
-	var b strings.Builder
+	isDigitAt := func(i int) bool { return i >= 0 && i < len(text) && '0' <= text[i] && text[i] <= '9' }
+	var cleaned strings.Builder
 	for i := range len(text) {
-		if text[i] != '_' || !digit(i-1) || !digit(i+1) {
-			b.WriteByte(text[i])
+		if text[i] != '_' || !isDigitAt(i-1) || !isDigitAt(i+1) {
+			cleaned.WriteByte(text[i])
 		}
 	}
-	return b.String()
+	return cleaned.String()
 }
 
 func cutSign(text string) (rest string, negative bool) {
@@ -87,15 +87,15 @@ func scale(number string, unit int64, malformed error) (int64, error) {
 	if len(number) > maxNumber {
 		return 0, malformed
 	}
-	r, ok := new(big.Rat).SetString(number)
+	fraction, ok := new(big.Rat).SetString(number)
 	if !ok {
 		return 0, malformed
 	}
-	n := big.NewInt(unit)
-	n.Mul(n, r.Num())
-	n.Quo(n, r.Denom())
-	if !n.IsInt64() {
+	product := big.NewInt(unit)
+	product.Mul(product, fraction.Num())
+	product.Quo(product, fraction.Denom())
+	if !product.IsInt64() {
 		return 0, errTooLarge
 	}
-	return n.Int64(), nil
+	return product.Int64(), nil
 }

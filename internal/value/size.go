@@ -31,30 +31,30 @@ func ParseSize(text string) (int64, error) {
 	}
 
 	letter := strings.TrimSuffix(prefix, "i")
-	for _, u := range sizeUnits {
-		if strings.EqualFold(letter, u.name[:1]) {
-			return scale(number, u.size, errSize)
+	for _, candidate := range sizeUnits {
+		if strings.EqualFold(letter, candidate.name[:1]) {
+			return scale(number, candidate.size, errSize)
 		}
 	}
 	return 0, errSize
 }
 
-// FormatSize writes n bytes exactly: 64MiB.
-func FormatSize(n int64) string {
-	for _, u := range sizeUnits {
-		if n != 0 && n%u.size == 0 {
-			return strconv.FormatInt(n/u.size, 10) + u.name
+// FormatSize writes size bytes exactly: 64MiB.
+func FormatSize(size int64) string {
+	for _, unit := range sizeUnits {
+		if size != 0 && size%unit.size == 0 {
+			return strconv.FormatInt(size/unit.size, 10) + unit.name
 		}
 	}
-	return strconv.FormatInt(n, 10)
+	return strconv.FormatInt(size, 10)
 }
 
-// RoundSize writes n bytes rounded: 812 B, 3.4 MiB.
-func RoundSize(n int64) string {
-	for _, u := range sizeUnits {
-		if n >= u.size {
-			return fmt.Sprintf("%.1f %s", float64(n)/float64(u.size), u.name)
+// RoundSize writes size bytes rounded: 812 B, 3.4 MiB.
+func RoundSize(size int64) string {
+	for _, unit := range sizeUnits {
+		if size >= unit.size {
+			return fmt.Sprintf("%.1f %s", float64(size)/float64(unit.size), unit.name)
 		}
 	}
-	return strconv.FormatInt(n, 10) + " B"
+	return strconv.FormatInt(size, 10) + " B"
 }

@@ -79,11 +79,11 @@ func (c *Clock) System(at time.Time) time.Time {
 
 // Majority returns the time of the last SetMajority plus the time that has elapsed since.
 func (c *Clock) Majority(at time.Time) (now time.Time, known bool) {
-	a := c.majority.Load()
-	if a == nil {
+	majority := c.majority.Load()
+	if majority == nil {
 		return time.Time{}, false
 	}
-	return a.advancedTo(at), true
+	return majority.advancedTo(at), true
 }
 
 // SetMajority records the majority's time.
@@ -100,10 +100,10 @@ func (c *Clock) TrustSystem() {
 }
 
 // SetExpiryMargin records how far the time may be behind while it is doubted.
-func (c *Clock) SetExpiryMargin(d time.Duration) { c.margin.Store(int64(d)) }
+func (c *Clock) SetExpiryMargin(margin time.Duration) { c.margin.Store(int64(margin)) }
 
 // ExpiryMargin returns what to add to an expiry time that was computed from an untrusted time, so that a correction does not shorten it.
 func (c *Clock) ExpiryMargin() time.Duration { return time.Duration(c.margin.Load()) }
 
-// Shift simulates a system clock that is wrong by d, for tests.
-func (c *Clock) Shift(d time.Duration) { c.shift.Store(int64(d)) }
+// Shift simulates a system clock that is wrong by offset, for tests.
+func (c *Clock) Shift(offset time.Duration) { c.shift.Store(int64(offset)) }

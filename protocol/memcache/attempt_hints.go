@@ -36,7 +36,7 @@ func (c *conn) reportRunTime() {
 		return
 	}
 	const bits = 50 // so that it fits a Duration
-	if us, err := strconv.ParseUint(string(value), 10, bits); err == nil {
-		c.session.ReportRunTime(c.cmd.Key.Receipt, time.Duration(us)*time.Microsecond)
+	if micros, err := strconv.ParseUint(string(value), 10, bits); err == nil {
+		c.session.ReportRunTime(c.cmd.Key.Receipt, time.Duration(micros)*time.Microsecond)
 	}
 }

@@ -49,15 +49,15 @@ type bodyWaiter struct {
 	ready      chan struct{} // closed when the memory is granted or the server closes
 }
 
-// take charges n more bytes of the memory budget to the client c, and blocks until they are available. It returns false
-// if the server is closing. The caller must not hold dispatcher.mu, which c.prepareToBlock may take.
-func (m *bodyMemory) take(c bodyPeer, n int64) bool {
-	waiter, open := m.grantOrQueue(c, n)
+// take charges size more bytes of the memory budget to the client peer, and blocks until they are available. It returns false
+// if the server is closing. The caller must not hold dispatcher.mu, which peer.prepareToBlock may take.
+func (m *bodyMemory) take(peer bodyPeer, size int64) bool {
+	waiter, open := m.grantOrQueue(peer, size)
 	if waiter == nil {
 		return open
 	}
 
-	c.prepareToBlock()
+	peer.prepareToBlock()
 	<-waiter.ready
 
 	m.mu.Lock()
@@ -65,23 +65,23 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	return !m.closed
 }
 
-// grantOrQueue charges n bytes to c if it may have them now, and otherwise returns its queued request. open is false if
+// grantOrQueue charges size bytes to peer if it may have them now, and otherwise returns its queued request. open is false if
 // the server is closing.
-func (m *bodyMemory) grantOrQueue(c bodyPeer, n int64) (waiter *bodyWaiter, open bool) {
+func (m *bodyMemory) grantOrQueue(peer bodyPeer, size int64) (waiter *bodyWaiter, open bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
 	// One peer at a time may overdraw the budget, or incomplete bodies could wait for each other forever. After close,
 	// nobody may wait.
-	mayExceedBudget := m.closed || c == m.overdraftPeer
-	totalBytes := m.held[c] + n
-	fits := m.shortfallLocked(n, totalBytes) <= 0
+	mayExceedBudget := m.closed || peer == m.overdraftPeer
+	totalBytes := m.held[peer] + size
+	fits := m.shortfallLocked(size, totalBytes) <= 0
 	if fits || mayExceedBudget {
-		m.grantLocked(c, n)
+		m.grantLocked(peer, size)
 		return nil, !m.closed
 	}
 
-	waiter = m.addWaiterLocked(c, n)
+	waiter = m.addWaiterLocked(peer, size)
 	m.serveWaitersLocked()
 	if len(m.waiting) > 0 && !m.watching {
 		m.watching = true
@@ -90,50 +90,50 @@ func (m *bodyMemory) grantOrQueue(c bodyPeer, n int64) (waiter *bodyWaiter, open
 	return waiter, true
 }
 
-// addWaiterLocked queues c's request for n more bytes, in order of size.
-func (m *bodyMemory) addWaiterLocked(c bodyPeer, n int64) *bodyWaiter {
+// addWaiterLocked queues peer's request for extraBytes more bytes, in order of size.
+func (m *bodyMemory) addWaiterLocked(peer bodyPeer, extraBytes int64) *bodyWaiter {
 	waiter := &bodyWaiter{
-		peer:       c,
-		extraBytes: n,
-		totalBytes: m.held[c] + n,
+		peer:       peer,
+		extraBytes: extraBytes,
+		totalBytes: m.held[peer] + extraBytes,
 		since:      time.Now(),
 		ready:      make(chan struct{}),
 	}
-	c.transferDeadline().Store(noDeadline) // waiting for memory does not make the peer slow
+	peer.transferDeadline().Store(noDeadline) // waiting for memory does not make the peer slow
 
 	// Searching for size+1 puts waiter after the earlier ones of the same size.
-	at, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, func(o *bodyWaiter, size int64) int {
-		return cmp.Compare(o.totalBytes, size)
+	index, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, func(other *bodyWaiter, size int64) int {
+		return cmp.Compare(other.totalBytes, size)
 	})
-	m.waiting = slices.Insert(m.waiting, at, waiter)
+	m.waiting = slices.Insert(m.waiting, index, waiter)
 	return waiter
 }
 
-// shortfallLocked returns how many bytes must be released before a body may grow by n bytes to size. Zero or less means
+// shortfallLocked returns how many bytes must be released before a body may grow by extraBytes bytes to size. Zero or less means
 // that it fits now. Large bodies must leave half of the budget free, and medium ones a quarter.
-func (m *bodyMemory) shortfallLocked(n, size int64) int64 {
+func (m *bodyMemory) shortfallLocked(extraBytes, totalBytes int64) int64 {
 	limit := m.limit
 	switch {
-	case size > m.limit/64:
+	case totalBytes > m.limit/64:
 		limit -= m.limit / 2
-	case size > m.limit/1024:
+	case totalBytes > m.limit/1024:
 		limit -= m.limit / 4
 	}
-	return m.used + n - limit
+	return m.used + extraBytes - limit
 }
 
-// grantLocked charges n bytes to c without checking the limit, and restarts c's grace period.
-func (m *bodyMemory) grantLocked(c bodyPeer, n int64) {
+// grantLocked charges size bytes to peer without checking the limit, and restarts peer's grace period.
+func (m *bodyMemory) grantLocked(peer bodyPeer, size int64) {
 	if m.held == nil {
 		m.held = make(map[bodyPeer]int64)
 	}
-	m.held[c] += n
-	if c == m.overdraftPeer {
-		m.overdraftBytes += n
+	m.held[peer] += size
+	if peer == m.overdraftPeer {
+		m.overdraftBytes += size
 	} else {
-		m.used += n
+		m.used += size
 	}
-	c.transferDeadline().Store(int64(time.Since(m.started) + bodyGrace))
+	peer.transferDeadline().Store(int64(time.Since(m.started) + bodyGrace))
 }
 
 // serveWaitersLocked grants memory to waiters, smallest body first. If even that does not fit, the oldest waiter may
@@ -150,58 +150,58 @@ func (m *bodyMemory) serveWaitersLocked() {
 			m.overdraftPeer = m.waiting[next].peer
 		}
 
-		w := m.waiting[next]
-		m.grantLocked(w.peer, w.extraBytes)
+		waiter := m.waiting[next]
+		m.grantLocked(waiter.peer, waiter.extraBytes)
 		m.waiting = slices.Delete(m.waiting, next, next+1)
-		close(w.ready)
+		close(waiter.ready)
 	}
 }
 
 // oldestWaiterLocked returns the index in m.waiting of the request that has waited longest.
 func (m *bodyMemory) oldestWaiterLocked() (oldest int) {
-	for i, w := range m.waiting {
-		if w.since.Before(m.waiting[oldest].since) {
+	for i, waiter := range m.waiting {
+		if waiter.since.Before(m.waiting[oldest].since) {
 			oldest = i
 		}
 	}
 	return oldest
 }
 
-// release frees all memory charged to c, and wakes the waiters that now fit.
-func (m *bodyMemory) release(c bodyPeer) {
+// release frees all memory charged to peer, and wakes the waiters that now fit.
+func (m *bodyMemory) release(peer bodyPeer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	withinBudget := m.held[c]
-	if m.overdraftPeer == c {
+	withinBudget := m.held[peer]
+	if m.overdraftPeer == peer {
 		withinBudget -= m.overdraftBytes // bytes granted beyond the budget were never added to m.used
 		m.overdraftPeer, m.overdraftBytes = nil, 0
 	}
 	m.used -= withinBudget
-	delete(m.held, c)
+	delete(m.held, peer)
 
 	m.serveWaitersLocked()
 }
 
-// progress extends c's deadline by the time that n transferred bytes take at m.rate, to at most bodyGrace from now. It
+// progress extends peer's deadline by the time that count transferred bytes take at m.rate, to at most bodyGrace from now. It
 // needs no lock.
-func (m *bodyMemory) progress(c bodyPeer, n int) {
-	gained := int64(n) * int64(time.Second) / m.rate
+func (m *bodyMemory) progress(peer bodyPeer, count int) {
+	gained := int64(count) * int64(time.Second) / m.rate
 	latest := int64(time.Since(m.started) + bodyGrace)
-	c.transferDeadline().Store(min(c.transferDeadline().Load(), latest-gained) + gained)
+	peer.transferDeadline().Store(min(peer.transferDeadline().Load(), latest-gained) + gained)
 }
 
 // watch disconnects slow peers, and reschedules itself for as long as a body waits for memory.
 func (m *bodyMemory) watch() {
 	m.mu.Lock()
 	slow := m.slowPeersLocked()
-	again := len(m.waiting) > 0
-	m.watching = again
+	stillWaiting := len(m.waiting) > 0
+	m.watching = stillWaiting
 	m.mu.Unlock()
-	for _, c := range slow {
-		c.abortSlowTransfer()
+	for _, peer := range slow {
+		peer.abortSlowTransfer()
 	}
-	if again {
+	if stillWaiting {
 		time.AfterFunc(bodyCheck, m.watch)
 	}
 }
@@ -218,9 +218,9 @@ func (m *bodyMemory) slowPeersLocked() []bodyPeer {
 	// The waiter can proceed once enough memory is free, or once it can take over the right to exceed the budget.
 	first := m.waiting[0]
 	missing := m.shortfallLocked(first.extraBytes, first.totalBytes)
-	for i, c := range slow {
-		missing -= m.held[c]
-		if missing <= 0 || c == m.overdraftPeer {
+	for i, peer := range slow {
+		missing -= m.held[peer]
+		if missing <= 0 || peer == m.overdraftPeer {
 			return slow[:i+1]
 		}
 	}
@@ -230,9 +230,9 @@ func (m *bodyMemory) slowPeersLocked() []bodyPeer {
 // overduePeersLocked returns the peers that hold memory and have missed their transfer deadline, the most overdue first.
 func (m *bodyMemory) overduePeersLocked() (slow []bodyPeer) {
 	now := int64(time.Since(m.started))
-	for c := range m.held {
-		if c.transferDeadline().Load() < now {
-			slow = append(slow, c)
+	for peer := range m.held {
+		if peer.transferDeadline().Load() < now {
+			slow = append(slow, peer)
 		}
 	}
 	slices.SortFunc(slow, func(a, b bodyPeer) int {
@@ -253,8 +253,8 @@ func (m *bodyMemory) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.closed = true
-	for _, w := range m.waiting {
-		close(w.ready)
+	for _, waiter := range m.waiting {
+		close(waiter.ready)
 	}
 	m.waiting = nil
 }

@@ -46,9 +46,9 @@ func (s *Server) ShareBodyMemory(peer string, abort func()) *BodyShare {
 	return &BodyShare{srv: s, peer: peer, abort: abort}
 }
 
-// Take waits until n more bytes are available. It returns false if the server is closing.
-func (b *BodyShare) Take(n int64) bool {
-	return b.srv.bodyBudget.take(b, n)
+// Take waits until size more bytes are available. It returns false if the server is closing.
+func (b *BodyShare) Take(size int64) bool {
+	return b.srv.bodyBudget.take(b, size)
 }
 
 // Complete records that the whole body has arrived, so that it can no longer be aborted. Its memory stays charged.

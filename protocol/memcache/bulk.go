@@ -20,13 +20,13 @@ type refusedBulk struct {
 	err    error           // the latest refusal, or nil
 }
 
-// orderingKey returns a hash shared by the jobs that must stay in order: those of one group or, if p has no group,
+// orderingKey returns a hash shared by the jobs that must stay in order: those of one group or, if req has no group,
 // those with one job key.
-func orderingKey(queue []byte, p *storage.PutRequest) uint64 {
-	if p.Group != "" {
-		return maphash.Comparable(bulkSeed, [3]string{string(queue), p.Group, ""})
+func orderingKey(queue []byte, req *storage.PutRequest) uint64 {
+	if req.Group != "" {
+		return maphash.Comparable(bulkSeed, [3]string{string(queue), req.Group, ""})
 	}
-	return maphash.Comparable(bulkSeed, [3]string{string(queue), "", p.Key})
+	return maphash.Comparable(bulkSeed, [3]string{string(queue), "", req.Key})
 }
 
 // enqueueInOrder enqueues req and returns its ID. Clients mark the jobs of one bulk enqueue with the meta flag

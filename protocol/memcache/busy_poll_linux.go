@@ -58,22 +58,22 @@ func (d *dispatcher) countSingleConnRounds() {
 // While c is the polling connection, its socket's low-water mark (SO_RCVLOWAT) stays raised, so that small commands
 // wake no thread in epoll. The mark must be reset before c waits in any other way.
 func (c *conn) busyPollInput() bool {
-	d := c.dispatcher
-	if d.busyPoller.pollingConn.Load() != c {
+	loop := c.dispatcher
+	if loop.busyPoller.pollingConn.Load() != c {
 		c.resetLowWater()
 		return false
 	}
 
 	c.raiseLowWater()
-	if c.spinUntilInput(d.busyPoller) {
+	if c.spinUntilInput(loop.busyPoller) {
 		c.failedPolls = 0
 		return true
 	}
 
 	// Nothing arrived in time, so give up the role of the polling connection.
 	c.resetLowWater()
-	d.busyPoller.pollingConn.CompareAndSwap(c, nil)
-	d.recordFailedPoll(c)
+	loop.busyPoller.pollingConn.CompareAndSwap(c, nil)
+	loop.recordFailedPoll(c)
 	return false
 }
 

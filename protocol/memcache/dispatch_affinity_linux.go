@@ -35,17 +35,17 @@ var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
 // bestDispatcher chooses the event loop that should watch c while it is idle. By default that is its home, the one
 // assigned when it connected.
 func (c *conn) bestDispatcher() *dispatcher {
-	s := c.srv
-	mode := s.producerLoop.arrangement.Load()
+	srv := c.srv
+	mode := srv.producerLoop.arrangement.Load()
 	isProducer := c.loopAffinity.syncStreak == producerStreak // all its recent requests needed an fsync
 
 	switch {
-	case s.Cluster != nil:
+	case srv.Cluster != nil:
 		return c.loopAffinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
 	case isProducer && c.pendingGet == nil && mode == producersGathered:
-		return s.producerLoop.dispatcher
-	case mode == ordinaryLoad && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
-		return s.dispatchers[0] // a job then reaches its worker without waking another thread
+		return srv.producerLoop.dispatcher
+	case mode == ordinaryLoad && oneThreadSuffices() && !srv.dispatchers[0].saturated.Load():
+		return srv.dispatchers[0] // a job then reaches its worker without waking another thread
 	}
 	return c.loopAffinity.home
 }
@@ -53,23 +53,23 @@ func (c *conn) bestDispatcher() *dispatcher {
 // tryPark transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller
 // still owns c.
 func (c *conn) tryPark() bool {
-	if d := c.bestDispatcher(); d != c.dispatcher {
-		c.moveTo(d)
+	if best := c.bestDispatcher(); best != c.dispatcher {
+		c.moveTo(best)
 	}
 	return c.dispatcher.tryPark(c)
 }
 
-// moveTo removes c from its dispatcher's epoll set, and assigns it to d. d adds the socket to its own set when c is
+// moveTo removes c from its dispatcher's epoll set, and assigns it to target. d adds the socket to its own set when c is
 // next parked. No input is missed, because epoll then reports what has already arrived.
-func (c *conn) moveTo(d *dispatcher) {
+func (c *conn) moveTo(target *dispatcher) {
 	c.handoffMu.Lock()
 	defer c.handoffMu.Unlock()
 
 	c.sock.Control(func(fd uintptr) { unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil) })
 	c.dispatcher.forget(c)
 
-	c.dispatcher = d
-	if d.isProducerLoop() {
+	c.dispatcher = target
+	if target.isProducerLoop() {
 		c.leavePoller() // in the Go runtime's poller, each packet would wake a thread
 	}
 }

@@ -15,13 +15,13 @@ func (d *dispatcher) watch() {
 		period /= 2
 	}
 
-	w := loopWatchdog{lastServed: notSampledYet}
+	watchdog := loopWatchdog{lastServed: notSampledYet}
 	for {
 		now := time.Now()
 		wakeAt := now.Round(period).Add(period) // aligned, so that all watchdogs share one wake-up
 		time.Sleep(wakeAt.Sub(now))
 
-		if keepWatching := w.checkLoop(d); !keepWatching {
+		if keepWatching := watchdog.checkLoop(d); !keepWatching {
 			return
 		}
 	}
@@ -41,26 +41,26 @@ type loopWatchdog struct {
 }
 
 // checkLoop checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the
-// whole period, it starts a new goroutine for the loop. It also sets d.saturated if the loop never gets to sleep. It
+// whole period, it starts a new goroutine for the loop. It also sets loop.saturated if the loop never gets to sleep. It
 // returns false once the loop is closed, or has been idle for maxIdlePeriods.
-func (w *loopWatchdog) checkLoop(d *dispatcher) (keepWatching bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (w *loopWatchdog) checkLoop(loop *dispatcher) (keepWatching bool) {
+	loop.mu.Lock()
+	defer loop.mu.Unlock()
 
-	progressed := w.recordServed(d.served)
-	if !progressed && d.serving { // stuck on the same connection, so hand the loop to a new goroutine
-		d.recentlyStalled.Store(true)
-		d.handOffLoopLocked()
+	progressed := w.recordServed(loop.served)
+	if !progressed && loop.serving { // stuck on the same connection, so hand the loop to a new goroutine
+		loop.recentlyStalled.Store(true)
+		loop.handOffLoopLocked()
 	}
 
 	// Keep watching while this round has work left, because only the next round would start another watchdog.
-	workLeft := len(d.ready)+len(d.awaitingReply)+len(d.unsynced) > 0
-	d.watching = (w.idlePeriods < maxIdlePeriods || workLeft) && !d.closed
+	workLeft := len(loop.ready)+len(loop.awaitingReply)+len(loop.unsynced) > 0
+	loop.watching = (w.idlePeriods < maxIdlePeriods || workLeft) && !loop.closed
 
-	awake := !d.polling
+	awake := !loop.polling
 	saturated := w.load.sample(awake)
-	d.saturated.Store(saturated && d.watching)
-	return d.watching
+	loop.saturated.Store(saturated && loop.watching)
+	return loop.watching
 }
 
 // recordServed records the loop's count of served connections, and reports whether it has changed in this period.
