@@ -18,10 +18,12 @@ func (Flag) String() string { return "" }
 func into[T any](target *T, parse func(string) (T, error)) Flag {
 	return func(text string) error {
 		parsed, err := parse(text)
-		if err == nil {
-			*target = parsed
+		if err != nil {
+			return err
 		}
-		return err
+
+		*target = parsed
+		return nil
 	}
 }
 
@@ -30,11 +32,15 @@ func Duration(target *time.Duration, low, high time.Duration) Flag {
 	return into(target, func(text string) (duration time.Duration, err error) {
 		if !IsNone(text) {
 			duration, err = ParseDuration(text)
+			if err != nil {
+				return duration, err
+			}
 		}
-		if err == nil && (duration < low || duration > high) {
-			err = fmt.Errorf("expected %v to %v", low, high)
+
+		if duration < low || duration > high {
+			return duration, fmt.Errorf("expected %v to %v", low, high)
 		}
-		return duration, err
+		return duration, nil
 	})
 }
 
@@ -42,10 +48,14 @@ func Duration(target *time.Duration, low, high time.Duration) Flag {
 func Size(target *int64, low, high int64) Flag {
 	return into(target, func(text string) (int64, error) {
 		size, err := ParseSize(text)
-		if err == nil && (size < low || size > high) {
-			err = fmt.Errorf("expected %s to %s", FormatSize(low), FormatSize(high))
+		if err != nil {
+			return size, err
 		}
-		return size, err
+
+		if size < low || size > high {
+			return size, fmt.Errorf("expected %s to %s", FormatSize(low), FormatSize(high))
+		}
+		return size, nil
 	})
 }
 

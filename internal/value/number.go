@@ -25,8 +25,10 @@ var errTooLarge = errors.New("is too large")
 func ParseCount[T Integer](text string, low, high T) (T, error) {
 	digits, negative := cutSign(clean(text))
 	count, err := strconv.ParseUint(digits, 10, 64)
-	outOfRange := (negative && count > 0) || count < uint64(low) || count > uint64(high)
-	if err != nil || outOfRange {
+
+	belowZero := negative && count > 0 // "-0" is a valid way to write 0
+	inRange := !belowZero && uint64(low) <= count && count <= uint64(high)
+	if err != nil || !inRange {
 		return 0, fmt.Errorf("expected a number from %d to %d", low, high)
 	}
 	return T(count), nil
@@ -34,16 +36,26 @@ func ParseCount[T Integer](text string, low, high T) (T, error) {
 
 // ParseRate parses 50, 50/s, 300/min or 1/10s, and returns events per second. The result is finite and not negative.
 func ParseRate(text string) (float64, error) {
+	const expected = "expected a rate such as 50, 50/s or 300/min"
+
 	number, periodText, hasPeriod := strings.Cut(text, "/")
-	rate, err := strconv.ParseFloat(clean(number), 64)
-	period := time.Second
-	if err == nil && hasPeriod {
-		period, err = ParsePeriod(periodText)
+	events, err := strconv.ParseFloat(clean(number), 64)
+	if err != nil {
+		return 0, errors.New(expected)
 	}
-	rate /= period.Seconds()
-	inRange := rate >= 0 && rate <= math.MaxFloat64
-	if err != nil || period <= 0 || !inRange {
-		return 0, errors.New("expected a rate such as 50, 50/s or 300/min")
+
+	period := time.Second
+	if hasPeriod {
+		period, err = ParsePeriod(periodText)
+		if err != nil || period <= 0 {
+			return 0, errors.New(expected)
+		}
+	}
+
+	rate := events / period.Seconds()
+	inRange := rate >= 0 && rate <= math.MaxFloat64 // also false for NaN
+	if !inRange {
+		return 0, errors.New(expected)
 	}
 	return rate, nil
 }
@@ -54,10 +66,16 @@ func clean(text string) string {
 	if !strings.Contains(text, "_") {
 		return text
 	}
-	isDigitAt := func(i int) bool { return i >= 0 && i < len(text) && '0' <= text[i] && text[i] <= '9' }
+	isDigitAt := func(i int) bool {
+		if i < 0 || i >= len(text) {
+			return false
+		}
+		return '0' <= text[i] && text[i] <= '9'
+	}
 	var cleaned strings.Builder
 	for i := range len(text) {
-		if text[i] != '_' || !isDigitAt(i-1) || !isDigitAt(i+1) {
+		separatesDigits := text[i] == '_' && isDigitAt(i-1) && isDigitAt(i+1)
+		if !separatesDigits {
 			cleaned.WriteByte(text[i])
 		}
 	}
@@ -74,11 +92,14 @@ func cutSign(text string) (rest string, negative bool) {
 
 // cutQuantity splits "1.5 h 30 min" into "1.5", "h" and "30 min".
 func cutQuantity(text string) (number, unit, rest string) {
-	rest = strings.TrimLeft(text, "0123456789.")
-	number = text[:len(text)-len(rest)]
-	text = strings.TrimSpace(rest)
-	rest = strings.TrimLeftFunc(text, unicode.IsLetter)
-	return number, text[:len(text)-len(rest)], strings.TrimSpace(rest)
+	afterNumber := strings.TrimLeft(text, "0123456789.")
+	number = strings.TrimSuffix(text, afterNumber)
+
+	unitAndRest := strings.TrimSpace(afterNumber)
+	afterUnit := strings.TrimLeftFunc(unitAndRest, unicode.IsLetter)
+	unit = strings.TrimSuffix(unitAndRest, afterUnit)
+
+	return number, unit, strings.TrimSpace(afterUnit)
 }
 
 // scale multiplies a number from cutQuantity by unit exactly, and rounds down. It returns the error malformed if the

@@ -28,7 +28,10 @@ type Clock struct {
 // anchor ties a wall time to the monotonic clock, so that a step of the system clock does not move it.
 type anchor struct{ wall, at time.Time }
 
-func (a *anchor) advancedTo(at time.Time) time.Time { return a.wall.Add(at.Sub(a.at)) }
+func (a *anchor) advancedTo(at time.Time) time.Time {
+	elapsed := at.Sub(a.at)
+	return a.wall.Add(elapsed)
+}
 
 // Now returns the current time.
 func (c *Clock) Now() time.Time {
@@ -74,7 +77,9 @@ func (c *Clock) ExpiredUpTo() int64 {
 
 // System returns the uncorrected time of this machine.
 func (c *Clock) System(at time.Time) time.Time {
-	return at.Round(0).Add(processShift + time.Duration(c.shift.Load()))
+	wall := at.Round(0) // strips the monotonic clock reading
+	testShift := processShift + time.Duration(c.shift.Load())
+	return wall.Add(testShift)
 }
 
 // Majority returns the time of the last SetMajority plus the time that has elapsed since.
@@ -87,7 +92,10 @@ func (c *Clock) Majority(at time.Time) (now time.Time, known bool) {
 }
 
 // SetMajority records the majority's time.
-func (c *Clock) SetMajority(now, at time.Time) { c.majority.Store(&anchor{now.Round(0), at}) }
+func (c *Clock) SetMajority(now, at time.Time) {
+	wall := now.Round(0) // strips the monotonic clock reading
+	c.majority.Store(&anchor{wall: wall, at: at})
+}
 
 // SetDoubted sets whether to distrust the time of a cluster's node.
 func (c *Clock) SetDoubted(doubted bool) { c.doubted.Store(doubted) }

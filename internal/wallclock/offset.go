@@ -46,5 +46,6 @@ func (o Offset) Describe(server, reference string) string {
 	if o.Ahead < 0 {
 		direction = "behind"
 	}
-	return fmt.Sprintf("the clock of %s is %v %s %s", server, o.Ahead.Abs().Round(time.Second), direction, reference)
+	distance := o.Ahead.Abs().Round(time.Second)
+	return fmt.Sprintf("the clock of %s is %v %s %s", server, distance, direction, reference)
 }

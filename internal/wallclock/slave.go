@@ -33,8 +33,20 @@ func (c *Clock) NoteHeartbeat(sent time.Time) { c.noteMaster(sent, fromHeartbeat
 func (c *Clock) NoteRecord(written time.Time) { c.noteMaster(written, fromRecord) }
 
 func (c *Clock) noteMaster(now time.Time, from source) {
-	for old := c.master.Load(); old != nil && old.source <= from; old = c.master.Load() {
-		if c.master.CompareAndSwap(old, &masterTime{anchor{now.Round(0), time.Now()}, from}) {
+	for {
+		old := c.master.Load()
+		if old == nil {
+			return // not a slave
+		}
+		if old.source > from {
+			return
+		}
+
+		updated := &masterTime{
+			anchor: anchor{wall: now.Round(0), at: time.Now()},
+			source: from,
+		}
+		if c.master.CompareAndSwap(old, updated) {
 			return
 		}
 	}
@@ -47,7 +59,9 @@ func (m *masterTime) read(systemTime, monotonicNow time.Time) (now time.Time, tr
 	if m.source == unknown {
 		return systemTime, false
 	}
-	if master := m.advancedTo(monotonicNow); systemTime.Sub(master) >= Tolerance {
+
+	master := m.advancedTo(monotonicNow)
+	if systemTime.Sub(master) >= Tolerance {
 		return master, true
 	}
 	return systemTime, true

@@ -21,7 +21,8 @@ func (c *conn) attemptHint(name string) (value []byte, ok bool) {
 	}
 
 	for hint := range bytes.SplitSeq(list, []byte(",")) {
-		if key, value, _ := bytes.Cut(hint, []byte("=")); string(key) == name {
+		key, value, _ := bytes.Cut(hint, []byte("="))
+		if string(key) == name {
 			return value, true
 		}
 	}
@@ -36,7 +37,11 @@ func (c *conn) reportRunTime() {
 		return
 	}
 	const bits = 50 // so that it fits a Duration
-	if micros, err := strconv.ParseUint(string(value), 10, bits); err == nil {
-		c.session.ReportRunTime(c.cmd.Key.Receipt, time.Duration(micros)*time.Microsecond)
+	micros, err := strconv.ParseUint(string(value), 10, bits)
+	if err != nil {
+		return
 	}
+
+	runTime := time.Duration(micros) * time.Microsecond
+	c.session.ReportRunTime(c.cmd.Key.Receipt, runTime)
 }

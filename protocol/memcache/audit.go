@@ -11,8 +11,17 @@ type Change struct {
 
 // audit passes a change and its error, if any, to Server.Audit, which may block.
 func (c *conn) audit(action string, queue []byte, detail string, err error) {
-	if c.srv.Audit != nil {
-		c.prepareToBlock()
-		c.srv.Audit(Change{c.user.Name, c.peer, action, string(queue), detail, err})
+	if c.srv.Audit == nil {
+		return
 	}
+
+	c.prepareToBlock()
+	c.srv.Audit(Change{
+		User:    c.user.Name,
+		Address: c.peer,
+		Action:  action,
+		Queue:   string(queue),
+		Detail:  detail,
+		Err:     err,
+	})
 }

@@ -102,9 +102,8 @@ func (m *bodyMemory) addWaiterLocked(peer bodyPeer, extraBytes int64) *bodyWaite
 	peer.transferDeadline().Store(noDeadline) // waiting for memory does not make the peer slow
 
 	// Searching for size+1 puts waiter after the earlier ones of the same size.
-	index, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, func(other *bodyWaiter, size int64) int {
-		return cmp.Compare(other.totalBytes, size)
-	})
+	compareSize := func(other *bodyWaiter, size int64) int { return cmp.Compare(other.totalBytes, size) }
+	index, _ := slices.BinarySearchFunc(m.waiting, waiter.totalBytes+1, compareSize)
 	m.waiting = slices.Insert(m.waiting, index, waiter)
 	return waiter
 }
@@ -112,11 +111,15 @@ func (m *bodyMemory) addWaiterLocked(peer bodyPeer, extraBytes int64) *bodyWaite
 // shortfallLocked returns how many bytes must be released before a body may grow by extraBytes bytes to size. Zero or less means
 // that it fits now. Large bodies must leave half of the budget free, and medium ones a quarter.
 func (m *bodyMemory) shortfallLocked(extraBytes, totalBytes int64) int64 {
+	// With a budget of 64 MiB, a body is large above 1 MiB, and medium above 64 KiB.
+	largeAbove := m.limit / 64
+	mediumAbove := m.limit / 1024
+
 	limit := m.limit
 	switch {
-	case totalBytes > m.limit/64:
+	case totalBytes > largeAbove:
 		limit -= m.limit / 2
-	case totalBytes > m.limit/1024:
+	case totalBytes > mediumAbove:
 		limit -= m.limit / 4
 	}
 	return m.used + extraBytes - limit
@@ -133,7 +136,8 @@ func (m *bodyMemory) grantLocked(peer bodyPeer, size int64) {
 	} else {
 		m.used += size
 	}
-	peer.transferDeadline().Store(int64(time.Since(m.started) + bodyGrace))
+	graceEnd := time.Since(m.started) + bodyGrace
+	peer.transferDeadline().Store(int64(graceEnd))
 }
 
 // serveWaitersLocked grants memory to waiters, smallest body first. If even that does not fit, the oldest waiter may
@@ -175,7 +179,8 @@ func (m *bodyMemory) release(peer bodyPeer) {
 	withinBudget := m.held[peer]
 	if m.overdraftPeer == peer {
 		withinBudget -= m.overdraftBytes // bytes granted beyond the budget were never added to m.used
-		m.overdraftPeer, m.overdraftBytes = nil, 0
+		m.overdraftPeer = nil
+		m.overdraftBytes = 0
 	}
 	m.used -= withinBudget
 	delete(m.held, peer)
@@ -188,7 +193,11 @@ func (m *bodyMemory) release(peer bodyPeer) {
 func (m *bodyMemory) progress(peer bodyPeer, count int) {
 	gained := int64(count) * int64(time.Second) / m.rate
 	latest := int64(time.Since(m.started) + bodyGrace)
-	peer.transferDeadline().Store(min(peer.transferDeadline().Load(), latest-gained) + gained)
+
+	// Apply the limit before adding, because a deadline of noDeadline would overflow.
+	deadline := peer.transferDeadline()
+	base := min(deadline.Load(), latest-gained)
+	deadline.Store(base + gained)
 }
 
 // watch disconnects slow peers, and reschedules itself for as long as a body waits for memory.

@@ -70,7 +70,14 @@ func (r *refusedBulk) add(queue []byte, req *storage.PutRequest, err error) {
 
 // blocks reports whether req could overtake a job that was refused.
 func (r *refusedBulk) blocks(queue []byte, req *storage.PutRequest) bool {
-	return r.err != nil && (len(r.orders) == maxRefusedOrders || r.orders[orderingKey(queue, req)])
+	if r.err == nil {
+		return false // nothing has been refused
+	}
+	if len(r.orders) == maxRefusedOrders {
+		return true // too many to track, so all count as refused
+	}
+
+	return r.orders[orderingKey(queue, req)]
 }
 
 // isOutOfSpace reports whether an enqueue failed because the queue, the disk or the memory is full.

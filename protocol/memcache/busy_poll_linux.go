@@ -91,16 +91,20 @@ func (c *conn) raiseLowWater() {
 // busyPollTime, after a read error, or when another connection becomes busy.
 func (c *conn) spinUntilInput(poller *busyPoller) bool {
 	begin := time.Now()
-	for took := time.Duration(0); took < busyPollTime && poller.pollingConn.Load() == c; {
+	var took time.Duration
+	for took < busyPollTime && poller.pollingConn.Load() == c {
 		syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 		took = time.Since(begin)
 		if took > slowYieldTime {
-			poller.recordSlowYield(time.Since(c.srv.started), min(took, maxYieldTime))
+			now := time.Since(c.srv.started)
+			poller.recordSlowYield(now, min(took, maxYieldTime))
 		}
 
-		if err := c.in.fill(nonblocking); !errors.Is(err, errAgain) {
-			return err == nil
+		err := c.in.fill(nonblocking)
+		if errors.Is(err, errAgain) {
+			continue // no input yet
 		}
+		return err == nil
 	}
 	return false
 }

@@ -112,7 +112,8 @@ func (p *gatherPolicy) spreadWithoutTrial() {
 // discardMeasurement empties the current window. The trial in progress, if any, starts over after that window.
 func (p *gatherPolicy) discardMeasurement(now time.Duration) {
 	p.startWindow(now)
-	if p.step >= stepBefore {
+	inTrial := p.step >= stepBefore
+	if inTrial {
 		p.scheduleTrial(1)
 	}
 }

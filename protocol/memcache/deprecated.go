@@ -10,7 +10,8 @@ func (s *Server) CloseUsers(gone func(user string) bool) int {
 	defer s.mu.Unlock()
 	closed := 0
 	for c := range s.conns {
-		if c.user.Name != "" && gone(c.user.Name) {
+		loggedIn := c.user.Name != ""
+		if loggedIn && gone(c.user.Name) {
 			c.forceClose()
 			closed++
 		}

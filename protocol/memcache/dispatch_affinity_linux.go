@@ -23,8 +23,9 @@ const producerStreak = 8
 
 // updateSyncStreak extends the streak if the finished request needed an fsync, and resets it otherwise.
 func (s *affinity) updateSyncStreak() {
-	s.syncStreak = min(s.syncStreak+1, producerStreak)
-	if !s.requestAwaitsDisk {
+	if s.requestAwaitsDisk {
+		s.syncStreak = min(s.syncStreak+1, producerStreak)
+	} else {
 		s.syncStreak = 0
 	}
 	s.requestAwaitsDisk = false
@@ -37,16 +38,24 @@ var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
 func (c *conn) bestDispatcher() *dispatcher {
 	srv := c.srv
 	mode := srv.producerLoop.arrangement.Load()
-	isProducer := c.loopAffinity.syncStreak == producerStreak // all its recent requests needed an fsync
 
-	switch {
-	case srv.Cluster != nil:
-		return c.loopAffinity.home // a job reaches its worker only after the cluster's commit, on another thread in any case
-	case isProducer && c.pendingGet == nil && mode == producersGathered:
-		return srv.producerLoop.dispatcher
-	case mode == ordinaryLoad && oneThreadSuffices() && !srv.dispatchers[0].saturated.Load():
-		return srv.dispatchers[0] // a job then reaches its worker without waking another thread
+	// In a cluster, a job reaches its worker only after the cluster's commit, on another thread in any case.
+	if srv.Cluster != nil {
+		return c.loopAffinity.home
 	}
+
+	isProducer := c.loopAffinity.syncStreak == producerStreak // all its recent requests needed an fsync
+	onlyProduces := isProducer && c.pendingGet == nil
+	if onlyProduces && mode == producersGathered {
+		return srv.producerLoop.dispatcher
+	}
+
+	// If all connections share the first loop, a job reaches its worker without waking another thread.
+	lightLoad := mode == ordinaryLoad && oneThreadSuffices()
+	if lightLoad && !srv.dispatchers[0].saturated.Load() {
+		return srv.dispatchers[0]
+	}
+
 	return c.loopAffinity.home
 }
 

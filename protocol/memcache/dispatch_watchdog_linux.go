@@ -55,7 +55,8 @@ func (w *loopWatchdog) checkLoop(loop *dispatcher) (keepWatching bool) {
 
 	// Keep watching while this round has work left, because only the next round would start another watchdog.
 	workLeft := len(loop.ready)+len(loop.awaitingReply)+len(loop.unsynced) > 0
-	loop.watching = (w.idlePeriods < maxIdlePeriods || workLeft) && !loop.closed
+	recentlyActive := w.idlePeriods < maxIdlePeriods
+	loop.watching = (recentlyActive || workLeft) && !loop.closed
 
 	awake := !loop.polling
 	saturated := w.load.sample(awake)

@@ -51,12 +51,19 @@ const noFollower = ""
 
 // servedVia returns the connections that the leader serves for one follower, or its direct ones if via is empty.
 func (s *Server) servedVia(via string) []*conn {
-	return s.connsWhere(func(c *conn) bool { return !c.sessionClosed.Load() && c.via == via && c.viaFollower == (via != "") })
+	wantForwarded := via != noFollower
+	return s.connsWhere(func(c *conn) bool {
+		if c.sessionClosed.Load() {
+			return false
+		}
+		return c.via == via && c.viaFollower == wantForwarded
+	})
 }
 
 // dismiss makes the connection close after it has replied to its current command. Any goroutine may call it.
 func (c *conn) dismiss() {
-	if !c.dismissed.Swap(true) {
+	alreadyDismissed := c.dismissed.Swap(true)
+	if !alreadyDismissed {
 		c.interruptRead()
 	}
 }
@@ -135,7 +142,10 @@ func (s *Server) FollowerLost(via string) {
 }
 
 // FinishLeading is LeadEnded for a planned change of leader: it waits briefly until the last replies are sent.
-func (s *Server) FinishLeading() { closeGracefully(s.connsWhere((*conn).servedAsLeader)) }
+func (s *Server) FinishLeading() {
+	conns := s.connsWhere((*conn).servedAsLeader)
+	closeGracefully(conns)
+}
 
 // closeGracefully closes conns between two commands, and waits up to replyGrace for their sessions to end.
 func closeGracefully(conns []*conn) {
@@ -170,14 +180,16 @@ func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Contex
 	return pollUntil(ctx, func() bool {
 		s.drainPollsBegun.Add(1)
 		holds, err := holders(ctx)
-		if err == nil { // otherwise the next poll asks again
-			for _, c := range s.forwarded() {
-				if !holds[c.peer] {
-					c.dismiss()
-				}
+		if err != nil {
+			return !s.Forwards() // the next poll asks again
+		}
+
+		for _, c := range s.forwarded() {
+			if !holds[c.peer] {
+				c.dismiss()
 			}
 		}
-		return len(s.forwarded()) == 0
+		return !s.Forwards()
 	})
 }
 
@@ -185,17 +197,20 @@ func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Contex
 // poll, so that a worker that has just acked is disconnected before it takes another job.
 func (c *conn) mayForward() bool {
 	const notDraining = 0
-	if atStart := c.srv.drainPollsBegun.Load(); atStart != notDraining {
-		for {
-			begun := c.srv.drainPollsBegun.Load()
-			sawWholePoll := begun >= atStart+2 // the next poll is over once the one after it begins
-			if begun == notDraining || sawWholePoll {
-				break
-			}
-			time.Sleep(time.Millisecond)
-		}
+	atStart := c.srv.drainPollsBegun.Load()
+	if atStart == notDraining {
+		return !c.mustClose()
 	}
-	return !c.mustClose()
+
+	for {
+		begun := c.srv.drainPollsBegun.Load()
+		sawWholePoll := begun >= atStart+2 // the next poll is over once the one after it begins
+		if begun == notDraining || sawWholePoll {
+			return !c.mustClose()
+		}
+
+		time.Sleep(time.Millisecond)
+	}
 }
 
 // closeSession ends the session. Its deliveries count as attempts only if the client ended the connection. It may
@@ -211,7 +226,8 @@ func (c *conn) closeSession() {
 // followerGone reports whether a forwarded connection that holds messages has ended because its follower did. The
 // stream ends the same way when the worker dies, so the leader has to ask the follower.
 func (c *conn) followerGone() bool {
-	if c.via == "" || c.srv.FollowerAlive == nil || c.session.Held() == 0 {
+	canAskFollower := c.via != noFollower && c.srv.FollowerAlive != nil
+	if !canAskFollower || c.session.Held() == 0 {
 		return false
 	}
 	c.session.EndWaits()
