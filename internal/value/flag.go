@@ -15,6 +15,7 @@ func (f Flag) Set(text string) error { return f(text) }
 // String implements flag.Value. It is empty because the help texts state the defaults.
 func (Flag) String() string { return "" }
 
+// into returns a Flag that parses its text with parse and, if that succeeds, stores the result in target.
 func into[T any](target *T, parse func(string) (T, error)) Flag {
 	return func(text string) error {
 		parsed, err := parse(text)
@@ -27,7 +28,7 @@ func into[T any](target *T, parse func(string) (T, error)) Flag {
 	}
 }
 
-// Duration accepts durations from low to high. "none" is 0.
+// Duration returns a Flag that stores a duration from low to high in target. "none" means 0.
 func Duration(target *time.Duration, low, high time.Duration) Flag {
 	return into(target, func(text string) (duration time.Duration, err error) {
 		if !IsNone(text) {
@@ -44,7 +45,7 @@ func Duration(target *time.Duration, low, high time.Duration) Flag {
 	})
 }
 
-// Size accepts sizes from low to high bytes.
+// Size returns a Flag that stores a size from low to high bytes in target.
 func Size(target *int64, low, high int64) Flag {
 	return into(target, func(text string) (int64, error) {
 		size, err := ParseSize(text)
@@ -59,12 +60,12 @@ func Size(target *int64, low, high int64) Flag {
 	})
 }
 
-// Count accepts integers from low to high.
+// Count returns a Flag that stores an integer from low to high in target.
 func Count[T Integer](target *T, low, high T) Flag {
 	return into(target, func(text string) (T, error) { return ParseCount(text, low, high) })
 }
 
-// Rate accepts rates. "none" is 0.
+// Rate returns a Flag that stores a rate, such as 300/min, in target as events per second. "none" means 0.
 func Rate(target *float64) Flag {
 	return into(target, func(text string) (float64, error) {
 		if IsNone(text) {
@@ -74,8 +75,9 @@ func Rate(target *float64) Flag {
 	})
 }
 
-// Bool accepts booleans. Register it with FlagSet.BoolFunc for a flag that needs no argument.
+// Bool returns a Flag that stores a boolean in target. Register it with FlagSet.BoolFunc for a flag that needs no
+// argument.
 func Bool(target *bool) Flag { return into(target, ParseBool) }
 
-// Level accepts log levels.
+// Level returns a Flag that stores a log level in target.
 func Level(target *slog.Level) Flag { return into(target, ParseLevel) }

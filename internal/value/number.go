@@ -66,12 +66,14 @@ func clean(text string) string {
 	if !strings.Contains(text, "_") {
 		return text
 	}
+
 	isDigitAt := func(i int) bool {
 		if i < 0 || i >= len(text) {
 			return false
 		}
 		return '0' <= text[i] && text[i] <= '9'
 	}
+
 	var cleaned strings.Builder
 	for i := range len(text) {
 		separatesDigits := text[i] == '_' && isDigitAt(i-1) && isDigitAt(i+1)
@@ -82,6 +84,7 @@ func clean(text string) string {
 	return cleaned.String()
 }
 
+// cutSign removes a leading + or - from text, and reports whether it was a minus.
 func cutSign(text string) (rest string, negative bool) {
 	rest, negative = strings.CutPrefix(text, "-")
 	if negative {
@@ -108,10 +111,13 @@ func scale(number string, unit int64, malformed error) (int64, error) {
 	if len(number) > maxNumber {
 		return 0, malformed
 	}
+
 	fraction, ok := new(big.Rat).SetString(number)
 	if !ok {
 		return 0, malformed
 	}
+
+	// For example, "1.5" is the fraction 3/2, so a unit of 1024 gives 1024 * 3 / 2.
 	product := big.NewInt(unit)
 	product.Mul(product, fraction.Num())
 	product.Quo(product, fraction.Denom())

@@ -39,7 +39,7 @@ func ParseSize(text string) (int64, error) {
 	return 0, errSize
 }
 
-// FormatSize writes size bytes exactly: 64MiB.
+// FormatSize formats a number of bytes exactly, in the largest unit that divides it, such as "64MiB".
 func FormatSize(size int64) string {
 	for _, unit := range sizeUnits {
 		if size != 0 && size%unit.size == 0 {
@@ -49,7 +49,7 @@ func FormatSize(size int64) string {
 	return strconv.FormatInt(size, 10)
 }
 
-// RoundSize writes size bytes rounded: 812 B, 3.4 MiB.
+// RoundSize formats a number of bytes for display, with at most one decimal, such as "812 B" or "3.4 MiB".
 func RoundSize(size int64) string {
 	for _, unit := range sizeUnits {
 		if size >= unit.size {

@@ -28,6 +28,7 @@ type Clock struct {
 // anchor ties a wall time to the monotonic clock, so that a step of the system clock does not move it.
 type anchor struct{ wall, at time.Time }
 
+// advancedTo returns the anchor's wall time plus the time that has elapsed between the anchor's creation and at.
 func (a *anchor) advancedTo(at time.Time) time.Time {
 	elapsed := at.Sub(a.at)
 	return a.wall.Add(elapsed)
@@ -91,7 +92,7 @@ func (c *Clock) Majority(at time.Time) (now time.Time, known bool) {
 	return majority.advancedTo(at), true
 }
 
-// SetMajority records the majority's time.
+// SetMajority records that the majority of the cluster's clocks showed now at the local instant at.
 func (c *Clock) SetMajority(now, at time.Time) {
 	wall := now.Round(0) // strips the monotonic clock reading
 	c.majority.Store(&anchor{wall: wall, at: at})

@@ -24,11 +24,13 @@ type Offset struct {
 func (o Offset) Update(ahead time.Duration, at time.Time) Offset {
 	o.Ahead = ahead
 	o.measured = at
+
 	if ahead.Abs() < Tolerance {
 		o.wrongSince = time.Time{}
 	} else if o.wrongSince.IsZero() {
 		o.wrongSince = at
 	}
+
 	return o
 }
 
@@ -46,6 +48,7 @@ func (o Offset) Describe(server, reference string) string {
 	if o.Ahead < 0 {
 		direction = "behind"
 	}
+
 	distance := o.Ahead.Abs().Round(time.Second)
 	return fmt.Sprintf("the clock of %s is %v %s %s", server, distance, direction, reference)
 }

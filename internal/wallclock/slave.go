@@ -32,6 +32,7 @@ func (c *Clock) NoteHeartbeat(sent time.Time) { c.noteMaster(sent, fromHeartbeat
 // in until the first heartbeat, which a busy master may not send for long.
 func (c *Clock) NoteRecord(written time.Time) { c.noteMaster(written, fromRecord) }
 
+// noteMaster records that the master's clock shows now, unless c already knows that time from a better source.
 func (c *Clock) noteMaster(now time.Time, from source) {
 	for {
 		old := c.master.Load()

@@ -15,6 +15,7 @@ func (c *conn) attemptHint(name string) (value []byte, ok bool) {
 	if c.cmd.Protocol != wire.MetaText {
 		return nil, false
 	}
+
 	list := c.protoState.meta.Hint()
 	if len(list) == 0 || c.cmd.Key.Receipt == 0 {
 		return nil, false
@@ -29,13 +30,14 @@ func (c *conn) attemptHint(name string) (value []byte, ok bool) {
 	return nil, false
 }
 
-// reportRunTime passes the hint run_us to the session. It ignores an invalid value, because a refused ack would repeat
-// the job.
+// reportRunTime tells the session how long a job ran, if its worker has sent that in the hint run_us. It ignores an
+// invalid value, because a refused ack would repeat the job.
 func (c *conn) reportRunTime() {
 	value, ok := c.attemptHint("run_us")
 	if !ok {
 		return
 	}
+
 	const bits = 50 // so that it fits a Duration
 	micros, err := strconv.ParseUint(string(value), 10, bits)
 	if err != nil {

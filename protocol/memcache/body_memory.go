@@ -49,8 +49,8 @@ type bodyWaiter struct {
 	ready      chan struct{} // closed when the memory is granted or the server closes
 }
 
-// take charges size more bytes of the memory budget to the client peer, and blocks until they are available. It returns false
-// if the server is closing. The caller must not hold dispatcher.mu, which peer.prepareToBlock may take.
+// take charges size more bytes of the memory budget to peer, and blocks until they are available. It returns false if
+// the server is closing. The caller must not hold dispatcher.mu, which peer.prepareToBlock may take.
 func (m *bodyMemory) take(peer bodyPeer, size int64) bool {
 	waiter, open := m.grantOrQueue(peer, size)
 	if waiter == nil {
@@ -65,8 +65,8 @@ func (m *bodyMemory) take(peer bodyPeer, size int64) bool {
 	return !m.closed
 }
 
-// grantOrQueue charges size bytes to peer if it may have them now, and otherwise returns its queued request. open is false if
-// the server is closing.
+// grantOrQueue charges size bytes to peer if it may have them now, and otherwise returns its queued request. open is
+// false if the server is closing.
 func (m *bodyMemory) grantOrQueue(peer bodyPeer, size int64) (waiter *bodyWaiter, open bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -90,7 +90,7 @@ func (m *bodyMemory) grantOrQueue(peer bodyPeer, size int64) (waiter *bodyWaiter
 	return waiter, true
 }
 
-// addWaiterLocked queues peer's request for extraBytes more bytes, in order of size.
+// addWaiterLocked queues peer's request for extraBytes more memory. The queue is sorted by the bodies' total sizes.
 func (m *bodyMemory) addWaiterLocked(peer bodyPeer, extraBytes int64) *bodyWaiter {
 	waiter := &bodyWaiter{
 		peer:       peer,
@@ -108,8 +108,8 @@ func (m *bodyMemory) addWaiterLocked(peer bodyPeer, extraBytes int64) *bodyWaite
 	return waiter
 }
 
-// shortfallLocked returns how many bytes must be released before a body may grow by extraBytes bytes to size. Zero or less means
-// that it fits now. Large bodies must leave half of the budget free, and medium ones a quarter.
+// shortfallLocked returns how many bytes must be released before a body may grow by extraBytes to totalBytes. Zero or
+// less means that it fits now. Large bodies must leave half of the budget free, and medium ones a quarter.
 func (m *bodyMemory) shortfallLocked(extraBytes, totalBytes int64) int64 {
 	// With a budget of 64 MiB, a body is large above 1 MiB, and medium above 64 KiB.
 	largeAbove := m.limit / 64
@@ -122,6 +122,7 @@ func (m *bodyMemory) shortfallLocked(extraBytes, totalBytes int64) int64 {
 	case totalBytes > mediumAbove:
 		limit -= m.limit / 4
 	}
+
 	return m.used + extraBytes - limit
 }
 
@@ -130,12 +131,14 @@ func (m *bodyMemory) grantLocked(peer bodyPeer, size int64) {
 	if m.held == nil {
 		m.held = make(map[bodyPeer]int64)
 	}
+
 	m.held[peer] += size
 	if peer == m.overdraftPeer {
 		m.overdraftBytes += size
 	} else {
 		m.used += size
 	}
+
 	graceEnd := time.Since(m.started) + bodyGrace
 	peer.transferDeadline().Store(int64(graceEnd))
 }
@@ -188,8 +191,8 @@ func (m *bodyMemory) release(peer bodyPeer) {
 	m.serveWaitersLocked()
 }
 
-// progress extends peer's deadline by the time that count transferred bytes take at m.rate, to at most bodyGrace from now. It
-// needs no lock.
+// progress extends peer's deadline by the time that count transferred bytes take at m.rate, to at most bodyGrace from
+// now. It needs no lock.
 func (m *bodyMemory) progress(peer bodyPeer, count int) {
 	gained := int64(count) * int64(time.Second) / m.rate
 	latest := int64(time.Since(m.started) + bodyGrace)
@@ -207,9 +210,11 @@ func (m *bodyMemory) watch() {
 	stillWaiting := len(m.waiting) > 0
 	m.watching = stillWaiting
 	m.mu.Unlock()
+
 	for _, peer := range slow {
 		peer.abortSlowTransfer()
 	}
+
 	if stillWaiting {
 		time.AfterFunc(bodyCheck, m.watch)
 	}
@@ -244,6 +249,7 @@ func (m *bodyMemory) overduePeersLocked() (slow []bodyPeer) {
 			slow = append(slow, peer)
 		}
 	}
+
 	slices.SortFunc(slow, func(a, b bodyPeer) int {
 		return cmp.Compare(a.transferDeadline().Load(), b.transferDeadline().Load())
 	})
@@ -261,6 +267,7 @@ func (m *bodyMemory) bytesOverHalf() int64 {
 func (m *bodyMemory) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.closed = true
 	for _, waiter := range m.waiting {
 		close(waiter.ready)

@@ -18,11 +18,13 @@ type bodyPeer interface {
 
 func (c *conn) transferDeadline() *atomic.Int64 { return &c.bodyDeadline }
 
+// abortSlowTransfer disconnects a client that transfers a body too slowly while others wait for its memory.
 func (c *conn) abortSlowTransfer() {
 	c.srv.noteSlow(c.peer)
 	c.forceClose()
 }
 
+// noteSlow counts and logs that a slow client is being disconnected.
 func (s *Server) noteSlow(peer string) {
 	s.stalledClosed.Add(1)
 	s.log().Warn("slow connection closed to make room", "peer", peer)
@@ -54,6 +56,7 @@ func (b *BodyShare) Take(size int64) bool {
 // Complete records that the whole body has arrived, so that it can no longer be aborted. Its memory stays charged.
 func (b *BodyShare) Complete() {
 	b.deadline.Store(noDeadline)
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.abort = nil

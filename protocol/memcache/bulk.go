@@ -64,6 +64,7 @@ func (r *refusedBulk) add(queue []byte, req *storage.PutRequest, err error) {
 	if r.orders == nil {
 		r.orders = make(map[uint64]bool)
 	}
+
 	r.orders[orderingKey(queue, req)] = true
 	r.err = err
 }

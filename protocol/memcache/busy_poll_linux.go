@@ -44,6 +44,7 @@ func (d *dispatcher) countSingleConnRounds() {
 		d.singleConnRounds++
 		return
 	}
+
 	d.singleConnRounds = 0
 	if len(d.ready) > 0 {
 		d.busyPoller.lastReady.Store(d.ready[0])

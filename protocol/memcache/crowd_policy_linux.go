@@ -118,7 +118,7 @@ func (p *gatherPolicy) discardMeasurement(now time.Duration) {
 	}
 }
 
-// scheduleTrial makes the next trial start after this many windows.
+// scheduleTrial makes the next trial start after this many windows. A negative step counts down to it.
 func (p *gatherPolicy) scheduleTrial(windows int) { p.step = -windows }
 
 // arrangementAt returns where producers should run now: gathered on one dedicated event loop, or spread over all.
@@ -133,6 +133,7 @@ func (p *gatherPolicy) arrangementAt(now time.Duration) arrangement {
 	if tryingOpposite {
 		spread = !spread
 	}
+
 	if spread {
 		return producersSpread
 	}
@@ -147,6 +148,7 @@ func (p *gatherPolicy) advanceTrial(rate float64) {
 	if inTrial {
 		p.rates[p.step] = rate
 	}
+
 	p.step++
 	if p.step >= trialSteps {
 		p.endTrial()
@@ -158,6 +160,7 @@ func (p *gatherPolicy) advanceTrial(rate float64) {
 func (p *gatherPolicy) endTrial() {
 	usualRate := (p.rates[stepBefore] + p.rates[stepAfter]) / 2
 	otherWins := p.rates[stepOther] > minSpeedup*usualRate
+
 	switch {
 	case otherWins && p.wonLastTrial:
 		p.spread = !p.spread

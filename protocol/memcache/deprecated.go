@@ -8,6 +8,7 @@ package memcache
 func (s *Server) CloseUsers(gone func(user string) bool) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	closed := 0
 	for c := range s.conns {
 		loggedIn := c.user.Name != ""

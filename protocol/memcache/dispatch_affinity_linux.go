@@ -28,6 +28,7 @@ func (s *affinity) updateSyncStreak() {
 	} else {
 		s.syncStreak = 0
 	}
+
 	s.requestAwaitsDisk = false
 }
 
@@ -68,13 +69,15 @@ func (c *conn) tryPark() bool {
 	return c.dispatcher.tryPark(c)
 }
 
-// moveTo removes c from its dispatcher's epoll set, and assigns it to target. d adds the socket to its own set when c is
-// next parked. No input is missed, because epoll then reports what has already arrived.
+// moveTo removes c from its dispatcher's epoll set, and assigns it to target, which adds the socket to its own set when
+// c is next parked. No input is missed, because epoll then reports what has already arrived.
 func (c *conn) moveTo(target *dispatcher) {
 	c.handoffMu.Lock()
 	defer c.handoffMu.Unlock()
 
-	c.sock.Control(func(fd uintptr) { unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil) })
+	c.sock.Control(func(fd uintptr) {
+		unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil)
+	})
 	c.dispatcher.forget(c)
 
 	c.dispatcher = target

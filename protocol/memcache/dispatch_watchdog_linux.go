@@ -4,8 +4,8 @@ package memcache
 
 import "time"
 
-// watch is the event loop's watchdog goroutine. It checks periodically that no connection is holding up the loop, until
-// the loop is idle or closed.
+// watch checks periodically that no connection is holding up the event loop. It runs in its own goroutine, until the
+// loop is idle or closed.
 func (d *dispatcher) watch() {
 	period := maxTimePerConn
 
@@ -70,6 +70,7 @@ func (w *loopWatchdog) recordServed(served int) (progressed bool) {
 		w.idlePeriods++
 		return false
 	}
+
 	w.lastServed = served
 	w.idlePeriods = 0
 	return true

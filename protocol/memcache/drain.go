@@ -33,8 +33,10 @@ func pollUntil(ctx context.Context, done func() bool) bool {
 // connsWhere returns the connections that match. It takes s.mu, and calls match with it held.
 func (s *Server) connsWhere(match func(*conn) bool) (list []*conn) {
 	s.initOnce()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for c := range s.conns {
 		if match(c) {
 			list = append(list, c)
@@ -98,8 +100,9 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 	pollUntil(ctx, func() bool {
 		stopDeliveries(s.servedVia(noFollower), began)
 		if hasDeadline && time.Until(deadline) <= maxPause {
-			return true
+			return true // leave the remaining time to the pause below
 		}
+
 		for _, c := range s.connsWhere((*conn).servedAsLeader) {
 			if c.session.HoldsUnleased(began) {
 				return false
@@ -112,6 +115,7 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 	s.Store.DeliverOnlyLeased()
 	ctx, cancel := context.WithTimeout(ctx, maxPause)
 	defer cancel()
+
 	return pollUntil(ctx, func() bool {
 		stopDeliveries(s.servedVia(noFollower), began)
 		return s.Store.Held() == 0 || !s.Cluster.Leads()
@@ -123,7 +127,10 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 // returns false if ctx ended first.
 func (s *Server) DrainFollower(ctx context.Context, via string) bool {
 	began := time.Now()
-	drained := pollUntil(ctx, func() bool { return stopDeliveries(s.servedVia(via), began) })
+	drained := pollUntil(ctx, func() bool {
+		return stopDeliveries(s.servedVia(via), began)
+	})
+
 	closeGracefully(s.servedVia(via))
 	return drained
 }
@@ -135,13 +142,15 @@ func (s *Server) FollowerLost(via string) {
 	for _, c := range conns { // first, so that none receives what another releases
 		c.session.EndWaits()
 	}
+
 	for _, c := range conns {
 		c.dismiss()
 		c.forceClose() // it may be writing a reply that nobody reads
 	}
 }
 
-// FinishLeading is LeadEnded for a planned change of leader: it waits briefly until the last replies are sent.
+// FinishLeading closes the connections that this server has served as the leader, for a planned change of leader.
+// Unlike LeadEnded, it waits briefly until their last replies are sent.
 func (s *Server) FinishLeading() {
 	conns := s.connsWhere((*conn).servedAsLeader)
 	closeGracefully(conns)
@@ -152,9 +161,11 @@ func closeGracefully(conns []*conn) {
 	for _, c := range conns { // first, so that none receives what another releases
 		c.session.EndWaits()
 	}
+
 	for _, c := range conns {
 		c.dismiss()
 	}
+
 	deadline := time.Now().Add(replyGrace)
 	for _, c := range conns {
 		for !c.sessionClosed.Load() && time.Now().Before(deadline) {
@@ -177,6 +188,7 @@ func (s *Server) Forwards() bool { return len(s.forwarded()) > 0 }
 func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Context) (map[string]bool, error)) bool {
 	// conn.mayForward watches this counter, to hold back each client's input for one whole poll. 0 means no drain.
 	defer s.drainPollsBegun.Store(0)
+
 	return pollUntil(ctx, func() bool {
 		s.drainPollsBegun.Add(1)
 		holds, err := holders(ctx)
@@ -219,6 +231,7 @@ func (c *conn) closeSession() {
 	if c.mustClose() || c.followerGone() {
 		c.session.Interrupt()
 	}
+
 	c.session.Close()
 	c.sessionClosed.Store(true)
 }
@@ -230,6 +243,7 @@ func (c *conn) followerGone() bool {
 	if !canAskFollower || c.session.Held() == 0 {
 		return false
 	}
+
 	c.session.EndWaits()
 	c.prepareToBlock()
 	return !c.srv.FollowerAlive(c.srv.ctx, c.via)
