@@ -19,8 +19,8 @@ type Election struct {
 // Only the leader logs attempts, so a term whose log is gone is added as a gap. For example, if a node led from 1:00 to
 // 2:00, that hour is a gap if the node has left the cluster, or if its log now starts at 3:00.
 func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodStart, periodEnd time.Time) (coverage []apitypes.Coverage) {
-	for _, c := range wholeLogs {
-		coverage = append(coverage, clipCoverage(c, periodStart, periodEnd))
+	for _, wholeLog := range wholeLogs {
+		coverage = append(coverage, clipCoverage(wholeLog, periodStart, periodEnd))
 	}
 
 	oldest, ok := oldestClusterLogStart(wholeLogs)
@@ -87,15 +87,15 @@ func withLeaderGap(nodes []apitypes.Coverage, leader string, gap apitypes.Gap) [
 
 // indexOfNode returns the index of a node's coverage, or -1.
 func indexOfNode(list []apitypes.Coverage, node string) int {
-	return slices.IndexFunc(list, func(c apitypes.Coverage) bool { return c.Node == node })
+	return slices.IndexFunc(list, func(coverage apitypes.Coverage) bool { return coverage.Node == node })
 }
 
 // oldestClusterLogStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log
 // was searched.
 func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
-	for _, c := range logs {
-		if c.Node != "" && !c.From.IsZero() && (oldest.IsZero() || c.From.Before(oldest)) {
-			oldest = c.From
+	for _, nodeLog := range logs {
+		if nodeLog.Node != "" && !nodeLog.From.IsZero() && (oldest.IsZero() || nodeLog.From.Before(oldest)) {
+			oldest = nodeLog.From
 		}
 	}
 	return oldest, !oldest.IsZero()
@@ -103,20 +103,20 @@ func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool)
 
 // clipCoverage narrows a log's time range and gaps to the period between from and to. If the log lies outside it, the
 // result has no range, and its field Begins tells when the log starts.
-func clipCoverage(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
-	if c.From.IsZero() {
-		return c
+func clipCoverage(coverage apitypes.Coverage, from, to time.Time) apitypes.Coverage {
+	if coverage.From.IsZero() {
+		return coverage
 	}
-	logStart := c.From
-	c.From = later(c.From, from)
-	c.To = earlier(c.To, to)
+	logStart := coverage.From
+	coverage.From = later(coverage.From, from)
+	coverage.To = earlier(coverage.To, to)
 
 	// Entry times carry a sequence number below the millisecond, so From may exceed To by that much despite an overlap.
-	noOverlap := c.From.Sub(c.To) >= time.Millisecond
+	noOverlap := coverage.From.Sub(coverage.To) >= time.Millisecond
 	if noOverlap {
-		return apitypes.Coverage{Node: c.Node, Error: c.Error, Begins: logStart}
+		return apitypes.Coverage{Node: coverage.Node, Error: coverage.Error, Begins: logStart}
 	}
-	c.To = later(c.To, c.From)
-	c.Gaps = slices.DeleteFunc(slices.Clone(c.Gaps), func(g apitypes.Gap) bool { return g.To.Before(c.From) || g.From.After(c.To) })
-	return c
+	coverage.To = later(coverage.To, coverage.From)
+	coverage.Gaps = slices.DeleteFunc(slices.Clone(coverage.Gaps), func(gap apitypes.Gap) bool { return gap.To.Before(coverage.From) || gap.From.After(coverage.To) })
+	return coverage
 }

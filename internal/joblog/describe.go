@@ -82,7 +82,7 @@ var symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\+0id\\+";i:|"
 
 // symfonyJobID names a job after its first message, because Messenger has no job IDs. The transport in clients/php leaves that
 // message's stamp on each retry.
-func symfonyJobID(e *attempts.Ended) string {
+func symfonyJobID(ended *attempts.Ended) string {
 	const (
 		bodyField      = `"body":"`
 		base64Envelope = "TzozNjpc" // decodes to O:36:\, the start of a serialized PHP Envelope
@@ -90,7 +90,7 @@ func symfonyJobID(e *attempts.Ended) string {
 	)
 
 	// A signed message wraps the envelope in JSON.
-	body := e.Body
+	body := ended.Body
 	head := body[:min(len(body), searchedBytes)]
 	if i := bytes.Index(head, []byte(bodyField+base64Envelope)); i >= 0 {
 		body = body[i+len(bodyField):]
@@ -102,8 +102,8 @@ func symfonyJobID(e *attempts.Ended) string {
 		body, _ = base64.StdEncoding.AppendDecode(nil, body) // the part before an error is enough to find the stamp
 	}
 
-	if m := symfonyStamp.FindSubmatch(body); m != nil {
-		return "message-" + string(m[1])
+	if stamp := symfonyStamp.FindSubmatch(body); stamp != nil {
+		return "message-" + string(stamp[1])
 	}
-	return "message-" + strconv.FormatUint(e.ID, 10)
+	return "message-" + strconv.FormatUint(ended.ID, 10)
 }

@@ -30,8 +30,8 @@ func (r *fileReader) close() { r.decoder.Close() }
 
 // read calls use with each well-formed line of a log file. It returns an error unless it could read the whole file:
 // for example errCorrupt, after reading what it can, if the file has other lines, or is empty or shorter than expected.
-func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
-	in, err := r.open(f)
+func (r *fileReader) read(ctx context.Context, logFile file, use func(line)) error {
+	in, err := r.open(logFile)
 	if err != nil {
 		return err
 	}
@@ -39,10 +39,10 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 
 	var bytesRead int64
 	corrupt := false
-	err = eachLine(r.lines, func(l line) error {
-		bytesRead += int64(len(l))
-		if l.wellFormed() {
-			use(l)
+	err = eachLine(r.lines, func(logLine line) error {
+		bytesRead += int64(len(logLine))
+		if logLine.wellFormed() {
+			use(logLine)
 		} else {
 			corrupt = true
 		}
@@ -52,7 +52,7 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 		return err
 	}
 
-	truncated := !f.compressed && bytesRead < f.size
+	truncated := !logFile.compressed && bytesRead < logFile.size
 	if corrupt || truncated || bytesRead == 0 {
 		return errCorrupt
 	}
@@ -61,19 +61,19 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 
 // open points r.lines at a file's entries. If a plain file has been compressed in the meantime, it opens the compressed
 // one. The caller must close the result.
-func (r *fileReader) open(f file) (io.Closer, error) {
-	if f.compressed {
-		return r.openCompressed(f.compressedName(), maxFileBytes)
+func (r *fileReader) open(logFile file) (io.Closer, error) {
+	if logFile.compressed {
+		return r.openCompressed(logFile.compressedName(), maxFileBytes)
 	}
 
-	in, err := openFile(r.dir, f.plainName(), os.O_RDONLY)
+	in, err := openFile(r.dir, logFile.plainName(), os.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
-		return r.openCompressed(r.rotatedName(f), f.size)
+		return r.openCompressed(r.rotatedName(logFile), logFile.size)
 	}
 	if err != nil {
 		return nil, err
 	}
-	r.lines.Reset(&yieldingReader{Reader: io.LimitReader(in, f.size)})
+	r.lines.Reset(&yieldingReader{Reader: io.LimitReader(in, logFile.size)})
 	return in, nil
 }
 
@@ -111,11 +111,11 @@ type yieldingReader struct {
 	read int
 }
 
-func (y *yieldingReader) Read(p []byte) (int, error) {
-	y.read += len(p)
+func (y *yieldingReader) Read(buf []byte) (int, error) {
+	y.read += len(buf)
 	if y.read >= 512<<10 {
 		y.read = 0
 		runtime.Gosched()
 	}
-	return y.Reader.Read(p)
+	return y.Reader.Read(buf)
 }

@@ -56,16 +56,16 @@ func (f file) compressedName() string {
 }
 
 // parseName extracts the number and period from a file name. It does not validate: see isLogFileName.
-func parseName(name string) (f file) {
+func parseName(name string) (parsed file) {
 	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(name, compressedSuffix), plainSuffix), "-")
-	f.number, _ = strconv.ParseInt(parts[0], 10, 64)
+	parsed.number, _ = strconv.ParseInt(parts[0], 10, 64)
 	if len(parts) == 3 {
 		from, _ := time.Parse(nameLayout, parts[1])
 		to, _ := time.Parse(nameLayout, parts[2])
-		f.from, f.to = from.UnixNano(), to.UnixNano()
-		f.compressed = true
+		parsed.from, parsed.to = from.UnixNano(), to.UnixNano()
+		parsed.compressed = true
 	}
-	return f
+	return parsed
 }
 
 // isLogFileName reports whether name is that of a plain or compressed log file. Only such a name is unchanged by
@@ -100,11 +100,11 @@ func openFile(dir, name string, flag int) (*os.File, error) {
 }
 
 func syncFile(path string) error {
-	f, err := os.Open(path)
+	handle, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+	return errors.Join(handle.Sync(), handle.Close())
 }
 
 func (w *writer) path(name string) string { return filepath.Join(w.Dir, name) }
@@ -182,8 +182,8 @@ func (w *writer) loadFiles() error {
 	w.active = active
 	w.closed = files
 	w.closedBytes = 0
-	for _, f := range files {
-		w.closedBytes += f.size
+	for _, closed := range files {
+		w.closedBytes += closed.size
 	}
 	return nil
 }
@@ -195,73 +195,73 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 	if err != nil {
 		return nil, err
 	}
-	listing = slices.DeleteFunc(listing, func(e fs.DirEntry) bool { return !isLogFileName(e.Name()) })
+	listing = slices.DeleteFunc(listing, func(dirEntry fs.DirEntry) bool { return !isLogFileName(dirEntry.Name()) })
 
-	for i, e := range listing {
-		f, err := w.repairAndLoadFile(e)
+	for i, dirEntry := range listing {
+		logFile, err := w.repairAndLoadFile(dirEntry)
 		if err != nil {
 			return nil, err
 		}
 
 		// The file was compressed, but its plain original was left behind.
-		isDuplicate := len(files) > 0 && files[len(files)-1].number == f.number
+		isDuplicate := len(files) > 0 && files[len(files)-1].number == logFile.number
 
 		// Only the newest file may be empty. recordMissingFiles reports the hole that removing an older one leaves.
-		isLost := f.size == 0 && i < len(listing)-1
+		isLost := logFile.size == 0 && i < len(listing)-1
 
-		if !f.compressed && (isDuplicate || isLost) {
-			if err := w.remove(f.name()); err != nil {
+		if !logFile.compressed && (isDuplicate || isLost) {
+			if err := w.remove(logFile.name()); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		files = append(files, f)
+		files = append(files, logFile)
 	}
 	return files, nil
 }
 
 // repairAndLoadFile returns a log file with its size and period, after repairing it if it is plain.
-func (w *writer) repairAndLoadFile(e fs.DirEntry) (file, error) {
-	f := parseName(e.Name())
-	if !f.compressed {
-		return w.repair(f)
+func (w *writer) repairAndLoadFile(dirEntry fs.DirEntry) (file, error) {
+	logFile := parseName(dirEntry.Name())
+	if !logFile.compressed {
+		return w.repair(logFile)
 	}
 
-	info, err := e.Info()
+	info, err := dirEntry.Info()
 	if err != nil {
 		return file{}, err
 	}
-	f.size = info.Size()
-	return f, nil
+	logFile.size = info.Size()
+	return logFile, nil
 }
 
 // repair truncates an uncompressed log file after its last valid line, since a crash may have left half of one. It
 // returns the file with the resulting size, and the period that the entries span.
 func (w *writer) repair(plain file) (file, error) {
-	f, err := openFile(w.Dir, plain.name(), os.O_RDWR)
+	handle, err := openFile(w.Dir, plain.name(), os.O_RDWR)
 	if err != nil {
 		return file{}, err
 	}
-	defer f.Close()
+	defer handle.Close()
 
-	valid, err := measureValidLines(f, plain.number)
+	valid, err := measureValidLines(handle, plain.number)
 	if err != nil {
 		return file{}, err
 	}
-	return valid, f.Truncate(valid.size)
+	return valid, handle.Truncate(valid.size)
 }
 
-// measureValidLines reads the uncompressed log file with that number from r. It returns the time range of its entries,
+// measureValidLines reads the uncompressed log file with that number from reader. It returns the time range of its entries,
 // and its size up to the end of the last valid line.
-func measureValidLines(r io.Reader, number int64) (file, error) {
+func measureValidLines(reader io.Reader, number int64) (file, error) {
 	measured := file{number: number}
 	var offset int64
-	err := eachLine(bufio.NewReaderSize(r, maxLine), func(l line) error {
-		offset += int64(len(l))
-		if !l.wellFormed() {
+	err := eachLine(bufio.NewReaderSize(reader, maxLine), func(logLine line) error {
+		offset += int64(len(logLine))
+		if !logLine.wellFormed() {
 			return nil
 		}
-		if ns, ok := l.nanos(); ok {
+		if ns, ok := logLine.nanos(); ok {
 			ms := ns / 1e6
 			measured.extendPeriod(time.UnixMilli(ms), time.UnixMilli(ms+1))
 			measured.size = offset
@@ -296,8 +296,8 @@ func (w *writer) loadState() {
 	w.state.From = earlier(saved.From, startedAt)
 	w.state.To = current.To
 	w.state.Stopped = false
-	for _, g := range current.Gaps {
-		w.addGap(g)
+	for _, gap := range current.Gaps {
+		w.addGap(gap)
 	}
 	w.addGap(downtime)
 }
@@ -344,26 +344,26 @@ func (w *writer) recordNumberingHoles(now time.Time) time.Time {
 	files := append(slices.Clone(w.closed), w.active)
 	prevNumber := w.state.Removed // the number of the last file that the log itself has removed
 	prevEnd := w.state.From       // the time at which the log starts
-	for i, f := range files {
-		hasEntries := f.to != 0
+	for i, logFile := range files {
+		hasEntries := logFile.to != 0
 
-		if f.number > prevNumber+1 {
+		if logFile.number > prevNumber+1 {
 			holeEnd := now
 			if hasEntries {
-				holeEnd = fromNanos(f.from)
+				holeEnd = fromNanos(logFile.from)
 			}
 
 			if i == 0 { // the oldest files are missing, so the log merely starts later
 				w.state.From = holeEnd
-				w.state.Removed = f.number - 1
+				w.state.Removed = logFile.number - 1
 			} else {
 				w.addGap(unreadableGap(prevEnd, holeEnd))
 			}
 		}
 
-		prevNumber = f.number
+		prevNumber = logFile.number
 		if hasEntries {
-			prevEnd = fromNanos(f.to)
+			prevEnd = fromNanos(logFile.to)
 		}
 	}
 	return prevEnd
@@ -396,11 +396,11 @@ func (w *writer) syncNewestFiles() error {
 		recent = append(recent, w.closed[len(w.closed)-1])
 	}
 	recent = append(recent, w.active)
-	for _, f := range recent {
-		if f.compressed || f.size == 0 {
+	for _, logFile := range recent {
+		if logFile.compressed || logFile.size == 0 {
 			continue
 		}
-		if err := syncFile(w.path(f.name())); err != nil {
+		if err := syncFile(w.path(logFile.name())); err != nil {
 			return err
 		}
 	}

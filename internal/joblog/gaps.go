@@ -11,8 +11,8 @@ import (
 const maxGaps = 48
 
 // gapAt is the gap of one attempt that ended in the given Unix millisecond.
-func gapAt(ms int64, reason string) apitypes.Gap {
-	return apitypes.Gap{From: time.UnixMilli(ms).UTC(), To: time.UnixMilli(ms + 1).UTC(), Reason: reason, Entries: 1}
+func gapAt(unixMS int64, reason string) apitypes.Gap {
+	return apitypes.Gap{From: time.UnixMilli(unixMS).UTC(), To: time.UnixMilli(unixMS + 1).UTC(), Reason: reason, Entries: 1}
 }
 
 func unreadableGap(from, to time.Time) apitypes.Gap {
@@ -20,17 +20,17 @@ func unreadableGap(from, to time.Time) apitypes.Gap {
 }
 
 // mergeGaps returns a gap that spans both. a may be zero.
-func mergeGaps(a, b apitypes.Gap) apitypes.Gap {
-	if a.Reason == "" {
-		return b
+func mergeGaps(first, second apitypes.Gap) apitypes.Gap {
+	if first.Reason == "" {
+		return second
 	}
-	return apitypes.Gap{From: earlier(a.From, b.From), To: later(a.To, b.To), Reason: a.Reason, Entries: a.Entries + b.Entries}
+	return apitypes.Gap{From: earlier(first.From, second.From), To: later(first.To, second.To), Reason: first.Reason, Entries: first.Entries + second.Entries}
 }
 
-// withGap returns a sorted copy of gaps with g added. It merges the two closest gaps that have the same reason if they
+// withGap returns a sorted copy of gaps with newGap added. It merges the two closest gaps that have the same reason if they
 // are at most a second apart, or if the list exceeds maxGaps. A gap can thus be overstated, but is never forgotten.
-func withGap(gaps []apitypes.Gap, g apitypes.Gap) []apitypes.Gap {
-	gaps = append(slices.Clone(gaps), g)
+func withGap(gaps []apitypes.Gap, newGap apitypes.Gap) []apitypes.Gap {
+	gaps = append(slices.Clone(gaps), newGap)
 	slices.SortStableFunc(gaps, func(a, b apitypes.Gap) int { return a.From.Compare(b.From) })
 
 	// Find the closest pair with the same reason.
@@ -38,16 +38,16 @@ func withGap(gaps []apitypes.Gap, g apitypes.Gap) []apitypes.Gap {
 	var minDistance time.Duration
 	foundPair := false
 	lastIndexByReason := make(map[string]int)
-	for j, gap := range gaps {
-		if i, ok := lastIndexByReason[gap.Reason]; ok {
-			distance := gap.From.Sub(gaps[i].To)
+	for current, gap := range gaps {
+		if previous, ok := lastIndexByReason[gap.Reason]; ok {
+			distance := gap.From.Sub(gaps[previous].To)
 			if !foundPair || distance < minDistance {
-				first, second = i, j
+				first, second = previous, current
 				minDistance = distance
 				foundPair = true
 			}
 		}
-		lastIndexByReason[gap.Reason] = j
+		lastIndexByReason[gap.Reason] = current
 	}
 
 	shouldMerge := minDistance <= time.Second || len(gaps) > maxGaps
@@ -72,4 +72,4 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-func fromNanos(ns int64) time.Time { return time.Unix(0, ns).UTC() }
+func fromNanos(unixNanos int64) time.Time { return time.Unix(0, unixNanos).UTC() }

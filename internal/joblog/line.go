@@ -40,71 +40,71 @@ type line []byte
 
 // appendLine appends an attempt as one line of JSON. Searches match these bytes without decoding them, so each value
 // must have only one spelling.
-func appendLine(b []byte, a *apitypes.Attempt) line {
-	b = append(b, linePrefix...)
-	b = a.Time.UTC().AppendFormat(b, timeLayout)
-	b = append(b, '"')
+func appendLine(buf []byte, attempt *apitypes.Attempt) line {
+	buf = append(buf, linePrefix...)
+	buf = attempt.Time.UTC().AppendFormat(buf, timeLayout)
+	buf = append(buf, '"')
 
-	b = appendStringField(b, queueKey, a.Queue)
-	b = appendStringField(b, escapedKey, a.QueueEscaped)
-	b = append(b, idKey...)
-	b = strconv.AppendUint(b, a.ID, 10)
-	b = appendStringField(b, jobIDKey, a.JobID)
-	b = append(b, `,"attempt":`...)
-	b = strconv.AppendUint(b, uint64(a.Attempt), 10)
-	b = appendStringField(b, classKey, a.Class)
+	buf = appendStringField(buf, queueKey, attempt.Queue)
+	buf = appendStringField(buf, escapedKey, attempt.QueueEscaped)
+	buf = append(buf, idKey...)
+	buf = strconv.AppendUint(buf, attempt.ID, 10)
+	buf = appendStringField(buf, jobIDKey, attempt.JobID)
+	buf = append(buf, `,"attempt":`...)
+	buf = strconv.AppendUint(buf, uint64(attempt.Attempt), 10)
+	buf = appendStringField(buf, classKey, attempt.Class)
 
-	b = appendStringField(b, outcomeKey, a.Outcome)
-	b = appendStringField(b, errorKey, a.Error)
-	b = append(b, `,"wait_ms":`...)
-	b = strconv.AppendInt(b, a.WaitMS, 10)
-	b = append(b, `,"run_ms":`...)
-	b = strconv.AppendFloat(b, a.RunMS, 'f', -1, 64)
+	buf = appendStringField(buf, outcomeKey, attempt.Outcome)
+	buf = appendStringField(buf, errorKey, attempt.Error)
+	buf = append(buf, `,"wait_ms":`...)
+	buf = strconv.AppendInt(buf, attempt.WaitMS, 10)
+	buf = append(buf, `,"run_ms":`...)
+	buf = strconv.AppendFloat(buf, attempt.RunMS, 'f', -1, 64)
 
-	b = appendStringField(b, `,"worker":`, a.Worker)
-	b = appendStringField(b, traceKey, a.Trace)
-	b = appendStringField(b, argumentsKey, a.Arguments)
-	if a.Truncated {
-		b = append(b, truncatedField...)
+	buf = appendStringField(buf, `,"worker":`, attempt.Worker)
+	buf = appendStringField(buf, traceKey, attempt.Trace)
+	buf = appendStringField(buf, argumentsKey, attempt.Arguments)
+	if attempt.Truncated {
+		buf = append(buf, truncatedField...)
 	}
-	return append(b, "}\n"...)
+	return append(buf, "}\n"...)
 }
 
 // appendStringField appends key and the quoted value, unless the value is empty.
-func appendStringField(b []byte, key, value string) []byte {
+func appendStringField(buf []byte, key, value string) []byte {
 	if value == "" {
-		return b
+		return buf
 	}
-	b = append(b, key...)
-	b = append(b, '"')
-	b = appendEscaped(b, value)
-	return append(b, '"')
+	buf = append(buf, key...)
+	buf = append(buf, '"')
+	buf = appendEscaped(buf, value)
+	return append(buf, '"')
 }
 
 // appendEscaped appends text as the contents of a JSON string, using only escapes that JSON and Go share. It replaces
 // invalid UTF-8 with U+FFFD.
-func appendEscaped(b []byte, text string) []byte {
+func appendEscaped(buf []byte, text string) []byte {
 	for {
-		n := 0
-		for n < len(text) && needsNoEscape[text[n]] {
-			n++
+		plainLen := 0
+		for plainLen < len(text) && needsNoEscape[text[plainLen]] {
+			plainLen++
 		}
-		b = append(b, text[:n]...)
-		if n == len(text) {
-			return b
+		buf = append(buf, text[:plainLen]...)
+		if plainLen == len(text) {
+			return buf
 		}
 
-		r, size := utf8.DecodeRuneInString(text[n:])
-		text = text[n+size:]
+		char, size := utf8.DecodeRuneInString(text[plainLen:])
+		text = text[plainLen+size:]
 		switch {
-		case r == '"' || r == '\\':
-			b = append(b, '\\', byte(r))
-		case r == '\n':
-			b = append(b, `\n`...)
-		case unicode.IsControl(r):
-			b = fmt.Appendf(b, `\u%04x`, r)
+		case char == '"' || char == '\\':
+			buf = append(buf, '\\', byte(char))
+		case char == '\n':
+			buf = append(buf, `\n`...)
+		case unicode.IsControl(char):
+			buf = fmt.Appendf(buf, `\u%04x`, char)
 		default:
-			b = utf8.AppendRune(b, r)
+			buf = utf8.AppendRune(buf, char)
 		}
 	}
 }
@@ -126,12 +126,12 @@ func (l line) wellFormed() bool {
 // timestamp returns the time as text, which sorts chronologically.
 func (l line) timestamp() []byte { return l[len(linePrefix):timeEnd] }
 
-func timestampOf(ns int64) []byte { return fromNanos(ns).AppendFormat(nil, timeLayout) }
+func timestampOf(unixNanos int64) []byte { return fromNanos(unixNanos).AppendFormat(nil, timeLayout) }
 
 // nanos returns the entry's time in Unix ns, and whether it could be parsed.
 func (l line) nanos() (int64, bool) {
-	t, err := time.Parse(time.RFC3339, string(l.timestamp()))
-	return t.UnixNano(), err == nil
+	parsed, err := time.Parse(time.RFC3339, string(l.timestamp()))
+	return parsed.UnixNano(), err == nil
 }
 
 // ids returns the message ID and the job ID. The job ID is still JSON-escaped, and nil if there is none.
@@ -146,14 +146,14 @@ func (l line) ids() (id uint64, jobID []byte) {
 	return id, jobID
 }
 
-// leadingString returns what is between the quotes of the string with which b starts.
-func leadingString(b []byte) []byte {
-	for i := 1; i < len(b); i++ {
-		switch b[i] {
+// leadingString returns what is between the quotes of the string with which text starts.
+func leadingString(text []byte) []byte {
+	for i := 1; i < len(text); i++ {
+		switch text[i] {
 		case '\\':
 			i++
 		case '"':
-			return b[1:i]
+			return text[1:i]
 		}
 	}
 	return nil
@@ -178,12 +178,12 @@ func (l line) queue() string {
 	return name
 }
 
-// eachLine calls use with all of r, including torn lines and the pieces of overlong ones, until it returns an error.
-func eachLine(r *bufio.Reader, use func(line) error) error {
+// eachLine calls use with all of reader, including torn lines and the pieces of overlong ones, until it returns an error.
+func eachLine(reader *bufio.Reader, use func(line) error) error {
 	for {
-		l, err := r.ReadSlice('\n')
-		if len(l) > 0 {
-			if err := use(l); err != nil {
+		text, err := reader.ReadSlice('\n')
+		if len(text) > 0 {
+			if err := use(text); err != nil {
 				return err
 			}
 		}

@@ -74,10 +74,10 @@ type view struct {
 }
 
 // New returns a log that does not touch the disk before Start.
-func New(o Options) *Log {
-	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	l := &Log{
-		opts:     o,
+func New(opts Options) *Log {
+	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	jobLog := &Log{
+		opts:     opts,
 		wakeSoon: make(chan struct{}, 1),
 		wakeNow:  make(chan struct{}, 1),
 		flushes:  make(chan chan struct{}),
@@ -86,8 +86,8 @@ func New(o Options) *Log {
 		scanning: make(chan struct{}, 1),
 		queue:    make([]attempts.Ended, 0, maxQueued),
 	}
-	l.view.coverage.Error = "the job log is not open yet"
-	return l
+	jobLog.view.coverage.Error = "the job log is not open yet"
+	return jobLog
 }
 
 // Start begins writing in the background. Further calls do nothing.
@@ -163,13 +163,13 @@ func (l *Log) wakeWriterLocked() {
 }
 
 // retainedBytes returns the bytes of memory that a queued attempt keeps alive.
-func retainedBytes(e *attempts.Ended) int {
-	return cap(e.Body) + cap(e.Error) + len(e.Queue) + len(e.Class) + len(e.Worker) + len(e.Trace)
+func retainedBytes(attempt *attempts.Ended) int {
+	return cap(attempt.Body) + cap(attempt.Error) + len(attempt.Queue) + len(attempt.Class) + len(attempt.Worker) + len(attempt.Trace)
 }
 
-func signal(c chan struct{}) {
+func signal(wake chan struct{}) {
 	select {
-	case c <- struct{}{}:
+	case wake <- struct{}{}:
 	default:
 	}
 }

@@ -32,16 +32,16 @@ func hasCase(text string) bool {
 	return strings.ContainsFunc(text, func(r rune) bool { return unicode.IsLower(unicode.ToLower(r)) })
 }
 
-// passes reports whether l may match. It reuses p.lower, so it is not safe for concurrent use.
-func (p *prefilter) passes(l line) bool {
-	text := []byte(l[timeEnd:])
+// passes reports whether logLine may match. It reuses p.lower, so it is not safe for concurrent use.
+func (p *prefilter) passes(logLine line) bool {
+	text := []byte(logLine[timeEnd:])
 	if p.fold {
 		p.lower = appendLower(p.lower[:0], text)
 		text = p.lower
 	}
 	for _, word := range p.words {
 		if !bytes.Contains(text, word) {
-			return bytes.Contains(l, []byte(`\\u`)) // the arguments may spell the word with escapes
+			return bytes.Contains(logLine, []byte(`\\u`)) // the arguments may spell the word with escapes
 		}
 	}
 	return true
@@ -56,16 +56,16 @@ var lowerASCII = func() (table [utf8.RuneSelf]byte) {
 }()
 
 // appendLower is bytes.ToLower without the allocation. It stays fast if only a part of the text is not ASCII.
-func appendLower(b, text []byte) []byte {
+func appendLower(buf, text []byte) []byte {
 	for i := 0; i < len(text); {
-		if c := text[i]; c < utf8.RuneSelf {
-			b = append(b, lowerASCII[c])
+		if char := text[i]; char < utf8.RuneSelf {
+			buf = append(buf, lowerASCII[char])
 			i++
 			continue
 		}
 		r, size := utf8.DecodeRune(text[i:])
-		b = utf8.AppendRune(b, unicode.ToLower(r))
+		buf = utf8.AppendRune(buf, unicode.ToLower(r))
 		i += size
 	}
-	return b
+	return buf
 }

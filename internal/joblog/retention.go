@@ -54,12 +54,12 @@ func (w *writer) removeExpired() (err error) {
 
 	// Check every file, because the clock may have been set back. The loop keeps the original slice while removals
 	// replace w.closed, so each file's current index must be looked up.
-	for _, f := range w.closed {
+	for _, logFile := range w.closed {
 		switch {
-		case f.to <= cutoff.UnixNano():
-			err = errors.Join(err, w.removeClosed(slices.Index(w.closed, f)))
-		case f.from < cutoff.UnixNano():
-			err = errors.Join(err, w.rewrite(slices.Index(w.closed, f), cutoff.UnixNano()))
+		case logFile.to <= cutoff.UnixNano():
+			err = errors.Join(err, w.removeClosed(slices.Index(w.closed, logFile)))
+		case logFile.from < cutoff.UnixNano():
+			err = errors.Join(err, w.rewrite(slices.Index(w.closed, logFile), cutoff.UnixNano()))
 		}
 	}
 
@@ -71,14 +71,14 @@ func (w *writer) removeExpired() (err error) {
 
 // removeClosed deletes the file w.closed[i]. It does not modify the slice's elements, which searches share.
 func (w *writer) removeClosed(i int) error {
-	f := w.closed[i]
-	if err := errors.Join(w.remove(f.plainName()), w.remove(f.compressedName())); err != nil { // a failed rewrite can leave both
+	logFile := w.closed[i]
+	if err := errors.Join(w.remove(logFile.plainName()), w.remove(logFile.compressedName())); err != nil { // a failed rewrite can leave both
 		return err
 	}
-	w.closedBytes -= f.size
+	w.closedBytes -= logFile.size
 	if i == 0 {
 		w.closed = w.closed[1:]
-		w.state.Removed = f.number
+		w.state.Removed = logFile.number
 	} else {
 		w.closed = slices.Concat(w.closed[:i], w.closed[i+1:])
 	}
@@ -88,5 +88,5 @@ func (w *writer) removeClosed(i int) error {
 // setCoverageStart sets the start of the log's period, and forgets the earlier gaps.
 func (w *writer) setCoverageStart(from time.Time) {
 	w.state.From = from
-	w.state.Gaps = slices.DeleteFunc(slices.Clone(w.state.Gaps), func(g apitypes.Gap) bool { return g.To.Before(from) })
+	w.state.Gaps = slices.DeleteFunc(slices.Clone(w.state.Gaps), func(gap apitypes.Gap) bool { return gap.To.Before(from) })
 }

@@ -43,29 +43,29 @@ type Result struct {
 	Revision int               `json:"revision"` // the node's queryRevision
 }
 
-// Scan searches this node's job log for the attempts that match r.Query or, if r.Related is set, that have one of its
+// Scan searches this node's job log for the attempts that match request.Query or, if request.Related is set, that have one of its
 // IDs. Scans run one at a time. It returns when ctx ends, even if the disk hangs. A nil Log reports that it is off.
-func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
+func (l *Log) Scan(ctx context.Context, request Request) (Result, error) {
 	if l == nil {
 		return Result{Coverage: apitypes.Coverage{Off: true}}, nil
 	}
-	m, err := newMatcher(r.Query, l.opts.Masker)
+	filter, err := newMatcher(request.Query, l.opts.Masker)
 	if err != nil {
 		return Result{}, err
 	}
 
 	// Have the queued attempts written first, so that the scan sees them.
-	s := &scan{log: l, deadline: time.Now().Add(r.Budget)}
-	flushCtx, cancel := context.WithTimeout(ctx, r.Budget)
+	logScan := &scan{log: l, deadline: time.Now().Add(request.Budget)}
+	flushCtx, cancel := context.WithTimeout(ctx, request.Budget)
 	defer cancel()
-	s.view = l.flush(flushCtx) // returns the list of files as of the flush
+	logScan.view = l.flush(flushCtx) // returns the list of files as of the flush
 
-	return s.runExclusively(ctx, m, r.Related)
+	return logScan.runExclusively(ctx, filter, request.Related)
 }
 
 // runExclusively waits for the log's other scans, runs s in a goroutine, and waits for its result, all only until ctx
 // ends.
-func (s *scan) runExclusively(ctx context.Context, m *matcher, related *Related) (Result, error) {
+func (s *scan) runExclusively(ctx context.Context, filter *matcher, related *Related) (Result, error) {
 	// The goroutine holds the semaphore until it ends, even if the caller has given up.
 	select {
 	case s.log.scanning <- struct{}{}:
@@ -76,7 +76,7 @@ func (s *scan) runExclusively(ctx context.Context, m *matcher, related *Related)
 	go func() {
 		defer close(done)
 		defer func() { <-s.log.scanning }()
-		turns.Aside(func() { s.run(ctx, m, related) }) // on a thread of low priority
+		turns.Aside(func() { s.run(ctx, filter, related) }) // on a thread of low priority
 	}()
 
 	select {
@@ -101,51 +101,51 @@ type scan struct {
 }
 
 // run searches the log files in the query's time range, and fills in s.Result. It collects the attempts with the IDs in
-// related or, if that is nil, the newest ones that match m.
-func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
+// related or, if that is nil, the newest ones that match filter.
+func (s *scan) run(ctx context.Context, filter *matcher, related *Related) {
 	s.Result.Revision = queryRevision // tells the requesting node which selectors this release understands
 	s.Result.Coverage = s.view.coverage
 
 	s.reader = newFileReader(s.log.opts.Dir)
 	defer s.reader.close()
 
-	outsideTimeRange := func(f file) bool { return !m.overlaps(f.from, f.to) }
+	outsideTimeRange := func(logFile file) bool { return !filter.overlaps(logFile.from, logFile.to) }
 	files := slices.Concat(s.closed, []file{s.active})
 	files = slices.DeleteFunc(files, outsideTimeRange)
 	if related != nil {
-		s.findRelated(ctx, files, m, related)
+		s.findRelated(ctx, files, filter, related)
 	} else {
-		s.findNewest(ctx, files, m)
+		s.findNewest(ctx, files, filter)
 	}
 }
 
 func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
 
-// findNewest collects in s.Lines the newest entries that match m, for one page of results. It works backward in time.
+// findNewest collects in s.Lines the newest entries that match filter, for one page of results. It works backward in time.
 // If the page fills up or the deadline passes, it sets s.Floor to the time that it has reached. Older matches are left
 // for the next page.
-func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
-	// Each file covers the times from f.from to f.to. Drop those that are too new for this page, and sort the others
+func (s *scan) findNewest(ctx context.Context, files []file, filter *matcher) {
+	// Each file covers the times from logFile.from to logFile.to. Drop those that are too new for this page, and sort the others
 	// newest first.
-	newestTime := m.pageEnd()
-	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= newestTime })
+	newestTime := filter.pageEnd()
+	files = slices.DeleteFunc(files, func(logFile file) bool { return logFile.from >= newestTime })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
 
-	for i, f := range files {
-		tooOldForPage := f.to <= s.Floor
+	for i, logFile := range files {
+		tooOldForPage := logFile.to <= s.Floor
 		if tooOldForPage || ctx.Err() != nil {
 			break
 		}
 
 		// Stop at the deadline only if the next page would resume at an older time. Otherwise paging would never end.
-		resumeAt := f.to
+		resumeAt := logFile.to
 		mayStop := i > 0 && resumeAt < newestTime
 		if mayStop && s.pastDeadline() {
 			s.Floor = resumeAt
 			break
 		}
 
-		s.searchFile(ctx, f, m) // raises s.Floor when the page is full
+		s.searchFile(ctx, logFile, filter) // raises s.Floor when the page is full
 	}
 
 	// Entries with masked or missing arguments might have matched, so the result lists them as gaps.
@@ -162,82 +162,82 @@ func (s *scan) reportUnsearchableEntries() {
 	}
 }
 
-// searchFile adds to s.Lines the matches in f that belong on the page.
-func (s *scan) searchFile(ctx context.Context, f file, m *matcher) {
+// searchFile adds to s.Lines the matches in logFile that belong on the page.
+func (s *scan) searchFile(ctx context.Context, logFile file, filter *matcher) {
 	// Timestamps sort as text, so the lines need not be parsed.
-	low := timestampOf(max(s.Floor, m.Since))
-	high := timestampOf(m.pageEnd())
-	s.read(ctx, f, func(l line) {
-		onPage := bytes.Compare(l.timestamp(), low) >= 0 && bytes.Compare(l.timestamp(), high) < 0
+	pageStart := timestampOf(max(s.Floor, filter.Since))
+	pageEnd := timestampOf(filter.pageEnd())
+	s.read(ctx, logFile, func(logLine line) {
+		onPage := bytes.Compare(logLine.timestamp(), pageStart) >= 0 && bytes.Compare(logLine.timestamp(), pageEnd) < 0
 		if onPage {
-			s.searchLine(l, m)
+			s.searchLine(logLine, filter)
 		}
 	})
-	s.prune(m.Limit)
+	s.prune(filter.Limit)
 }
 
 // searchLine adds a log entry to the result if it matches. If truncation or masking has removed text that could have
 // matched, it adds the time of the entry to a gap, a period that the result reports as not fully searched.
-func (s *scan) searchLine(l line, m *matcher) {
+func (s *scan) searchLine(logLine line, filter *matcher) {
 	switch {
-	case m.matches(l):
-		s.keep(l)
+	case filter.matches(logLine):
+		s.keep(logLine)
 
 		// Bound the memory within a file too. Pruning sorts, so let twice the result's size gather first.
 		if s.bytes > 2*maxResultBytes {
-			s.prune(m.Limit)
+			s.prune(filter.Limit)
 		}
-	case m.mightMatchUntruncated(l): // the job's arguments were not logged in full
-		ns, _ := l.nanos()
-		s.noArgumentsGap = mergeGaps(s.noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
-	case m.mightMatchUnmasked(l):
-		ns, _ := l.nanos()
-		s.maskedGap = mergeGaps(s.maskedGap, gapAt(ns/1e6, apitypes.GapMasked))
+	case filter.mightMatchUntruncated(logLine): // the job's arguments were not logged in full
+		unixNanos, _ := logLine.nanos()
+		s.noArgumentsGap = mergeGaps(s.noArgumentsGap, gapAt(unixNanos/1e6, apitypes.GapNoArguments))
+	case filter.mightMatchUnmasked(logLine):
+		unixNanos, _ := logLine.nanos()
+		s.maskedGap = mergeGaps(s.maskedGap, gapAt(unixNanos/1e6, apitypes.GapMasked))
 	}
 }
 
-func (s *scan) keep(l line) {
-	s.Lines = append(s.Lines, bytes.Clone(l))
-	s.bytes += len(l)
+func (s *scan) keep(logLine line) {
+	s.Lines = append(s.Lines, bytes.Clone(logLine))
+	s.bytes += len(logLine)
 }
 
 // prune sorts s.Lines newest first, drops those beyond limit or maxResultBytes, and raises s.Floor above the dropped
 // ones. Lines with the same time stay together, because pages are delimited by time. A limit below 1 counts as 1.
 func (s *scan) prune(limit int) {
-	timestamp := func(l line) []byte { return l.timestamp() }
+	timestamp := func(logLine line) []byte { return logLine.timestamp() }
 	slices.SortFunc(s.Lines, func(a, b []byte) int { return bytes.Compare(timestamp(b), timestamp(a)) })
 
 	s.bytes = 0
-	for i, l := range s.Lines {
-		full := i >= max(1, limit) || s.bytes+len(l) > maxResultBytes
-		sameTimeAsPrevious := i > 0 && bytes.Equal(timestamp(l), timestamp(s.Lines[i-1]))
+	for i, logLine := range s.Lines {
+		full := i >= max(1, limit) || s.bytes+len(logLine) > maxResultBytes
+		sameTimeAsPrevious := i > 0 && bytes.Equal(timestamp(logLine), timestamp(s.Lines[i-1]))
 		if full && !sameTimeAsPrevious {
-			ns, _ := line(l).nanos()
+			unixNanos, _ := line(logLine).nanos()
 			s.Lines = slices.Delete(s.Lines, i, len(s.Lines))
-			s.Floor = max(s.Floor, ns+1)
+			s.Floor = max(s.Floor, unixNanos+1)
 			return
 		}
-		s.bytes += len(l)
+		s.bytes += len(logLine)
 	}
 }
 
 // findRelated completes the history of the jobs that a search has found: it collects in s.Lines the attempts that have
-// one of r's message IDs or job IDs. It sets s.Floor to floorIncomplete if any may be missing because of a limit, the
+// one of related's message IDs or job IDs. It sets s.Floor to floorIncomplete if any may be missing because of a limit, the
 // deadline or an unreadable file.
-func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
-	counters := newRelatedCounters(r)
+func (s *scan) findRelated(ctx context.Context, files []file, filter *matcher, related *Related) {
+	counters := newRelatedCounters(related)
 
-	// Read the files nearest to r.Around first, in case time runs out.
-	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
+	// Read the files nearest to related.Around first, in case time runs out.
+	distance := func(logFile file) int64 { return max(logFile.from-related.Around, related.Around-logFile.to) }
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
-	for i, f := range files {
+	for i, logFile := range files {
 		outOfTime := i > 0 && s.pastDeadline()
 		if ctx.Err() != nil || outOfTime {
 			s.Floor = floorIncomplete
 			break
 		}
 
-		fullyRead := s.read(ctx, f, func(l line) { s.keepIfRelated(l, m, counters) })
+		fullyRead := s.read(ctx, logFile, func(logLine line) { s.keepIfRelated(logLine, filter, counters) })
 		if !fullyRead {
 			s.Floor = floorIncomplete
 		}
@@ -245,17 +245,17 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 }
 
 // keepIfRelated keeps and counts an entry with a wanted ID, or marks the result incomplete if that would exceed a limit.
-func (s *scan) keepIfRelated(l line, m *matcher, counters relatedCounters) {
-	count := counters.find(l)
-	if count == nil || !m.permits(l) || !m.inRange(l) {
+func (s *scan) keepIfRelated(logLine line, filter *matcher, counters relatedCounters) {
+	count := counters.find(logLine)
+	if count == nil || !filter.permits(logLine) || !filter.inRange(logLine) {
 		return
 	}
-	if *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes {
+	if *count == maxRelated || s.bytes+len(logLine) > 2*maxResultBytes {
 		s.Floor = floorIncomplete
 		return
 	}
 	*count++
-	s.keep(l)
+	s.keep(logLine)
 }
 
 // relatedCounters counts the attempts found for each wanted ID.
@@ -264,22 +264,22 @@ type relatedCounters struct {
 	byJob     map[string]*int // by the escaped form that lines have
 }
 
-// newRelatedCounters returns a counter at zero for each of r's IDs.
-func newRelatedCounters(r *Related) relatedCounters {
-	c := relatedCounters{byMessage: make(map[uint64]*int), byJob: make(map[string]*int)}
-	for _, id := range r.Messages {
-		c.byMessage[id] = new(int)
+// newRelatedCounters returns a counter at zero for each of related's IDs.
+func newRelatedCounters(related *Related) relatedCounters {
+	counters := relatedCounters{byMessage: make(map[uint64]*int), byJob: make(map[string]*int)}
+	for _, id := range related.Messages {
+		counters.byMessage[id] = new(int)
 	}
-	for _, id := range r.Jobs {
+	for _, id := range related.Jobs {
 		escaped := appendEscaped(nil, id)
-		c.byJob[string(escaped)] = new(int)
+		counters.byJob[string(escaped)] = new(int)
 	}
-	return c
+	return counters
 }
 
 // find returns the counter of an entry's job, or else that of its message, or nil if neither is wanted.
-func (c relatedCounters) find(l line) *int {
-	messageID, jobID := l.ids()
+func (c relatedCounters) find(logLine line) *int {
+	messageID, jobID := logLine.ids()
 	if count, ok := c.byJob[string(jobID)]; ok {
 		return count
 	}
@@ -288,41 +288,41 @@ func (c relatedCounters) find(l line) *int {
 
 // read calls use with the entries of a file. If some are unreadable, it records the file's period as a gap and returns
 // false. Entries that retention has removed in the meantime only move the start of the coverage.
-func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
-	if err := s.reader.read(ctx, f, use); err == nil {
+func (s *scan) read(ctx context.Context, logFile file, use func(line)) (whole bool) {
+	if err := s.reader.read(ctx, logFile, use); err == nil {
 		return true
 	}
 
-	// Retention may have deleted f since the scan began. A flush returns the latest list of files, which tells.
+	// Retention may have deleted logFile since the scan began. A flush returns the latest list of files, which tells.
 	flushCtx, cancel := context.WithDeadline(ctx, s.deadline)
 	defer cancel()
-	if latestFiles := s.log.flush(flushCtx); latestFiles.hasExpired(f) {
+	if latestFiles := s.log.flush(flushCtx); latestFiles.hasExpired(logFile) {
 		s.Coverage.From = later(s.Coverage.From, latestFiles.coverage.From)
 		return true
 	}
-	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadableGap(fromNanos(f.from), fromNanos(f.to)))
+	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadableGap(fromNanos(logFile.from), fromNanos(logFile.to)))
 	return false
 }
 
 // hasExpired reports whether retention has removed a file of an earlier view, or its oldest entries, and has not found it corrupt.
-func (v view) hasExpired(f file) bool {
-	isReplaced := f.number != v.active.number && !slices.Contains(v.closed, f)
-	isCorrupt := slices.ContainsFunc(v.coverage.Gaps, func(g apitypes.Gap) bool {
-		return g.Reason == apitypes.GapUnreadable && g.From.UnixNano() < f.to && g.To.UnixNano() > f.from
+func (v view) hasExpired(logFile file) bool {
+	isReplaced := logFile.number != v.active.number && !slices.Contains(v.closed, logFile)
+	isCorrupt := slices.ContainsFunc(v.coverage.Gaps, func(gap apitypes.Gap) bool {
+		return gap.Reason == apitypes.GapUnreadable && gap.From.UnixNano() < logFile.to && gap.To.UnixNano() > logFile.from
 	})
-	return isReplaced && !isCorrupt && v.coverage.From.After(fromNanos(f.from))
+	return isReplaced && !isCorrupt && v.coverage.From.After(fromNanos(logFile.from))
 }
 
-// decode consumes r.Lines, and returns the entries in m's time range that the user may see. A malformed line marks the
+// decode consumes r.Lines, and returns the entries in filter's time range that the user may see. A malformed line marks the
 // whole coverage as unreadable.
-func (r *Result) decode(node string, m *matcher) (found []entry) {
-	for _, l := range r.Lines {
-		var a apitypes.Attempt
-		if !line(l).wellFormed() || json.Unmarshal(l, &a) != nil {
+func (r *Result) decode(node string, filter *matcher) (found []entry) {
+	for _, logLine := range r.Lines {
+		var attempt apitypes.Attempt
+		if !line(logLine).wellFormed() || json.Unmarshal(logLine, &attempt) != nil {
 			r.Coverage.Gaps = withGap(r.Coverage.Gaps, unreadableGap(r.Coverage.From, r.Coverage.To))
-		} else if m.permits(l) && m.inRange(l) {
-			a.Node = node
-			found = append(found, entry{&a, m.matches(l)})
+		} else if filter.permits(logLine) && filter.inRange(logLine) {
+			attempt.Node = node
+			found = append(found, entry{&attempt, filter.matches(logLine)})
 		}
 	}
 	r.Lines = nil

@@ -40,32 +40,32 @@ type search struct {
 	partial  bool
 }
 
-// Search searches the job logs of all nodes, and returns one page of the jobs that match q, newest first. A page covers
+// Search searches the job logs of all nodes, and returns one page of the jobs that match query, newest first. A page covers
 // the same period on every node. A node that fails is reported in the result's Coverage.
-func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
-	m, err := newMatcher(q, nil) // nil: the default masker
+func Search(ctx context.Context, nodes []Node, query Query) (apitypes.JobHistory, error) {
+	filter, err := newMatcher(query, nil) // nil: the default masker
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}
 
 	// The search goes backward in time. searchedBackTo is how far all nodes got, in Unix ns, or 0 if they finished.
-	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
-	matches, searchedBackTo := s.findPage(ctx, q)
+	s := &search{matcher: filter, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
+	matches, searchedBackTo := s.findPage(ctx, query)
 
 	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
 	allAttempts := s.withRelated(ctx, matches)
 	history := apitypes.JobHistory{Jobs: s.listJobs(matches, allAttempts)}
 
 	// With a time range, any job may have further attempts outside it.
-	hasRange := q.Since != 0 || q.Until != 0
+	hasRange := query.Since != 0 || query.Until != 0
 	history.Partial = s.partial || (hasRange && len(history.Jobs) > 0)
 
-	// Report which times were searched. q.Elections lists which node led, and thus logged the jobs, at which time.
-	from := fromNanos(max(searchedBackTo, q.Since))
-	to := fromNanos(q.pageEnd())
-	history.Coverage = pageCoverage(s.coverage, q.Elections, from, to)
+	// Report which times were searched. query.Elections lists which node led, and thus logged the jobs, at which time.
+	from := fromNanos(max(searchedBackTo, query.Since))
+	to := fromNanos(query.pageEnd())
+	history.Coverage = pageCoverage(s.coverage, query.Elections, from, to)
 
-	hasMore := searchedBackTo > q.Since
+	hasMore := searchedBackTo > query.Since
 	if hasMore {
 		history.Next = s.nextCursor(matches, searchedBackTo).String()
 	}
@@ -74,17 +74,17 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 
 // findPage returns one page of matching attempts from all nodes, newest first. Matches before the Unix time oldestNanos
 // were omitted. It is 0 if none were.
-func (s *search) findPage(ctx context.Context, q Query) (page []entry, oldestNanos int64) {
-	request := Request{Query: q, Budget: matchBudget}
+func (s *search) findPage(ctx context.Context, query Query) (page []entry, oldestNanos int64) {
+	request := Request{Query: query, Budget: matchBudget}
 
-	// Nodes of version 1.4 ignore q.Until, so put the end of the time range into the cursor too.
+	// Nodes of version 1.4 ignore query.Until, so put the end of the time range into the cursor too.
 	cursor := &request.After
-	cursor.Before = q.pageEnd()
+	cursor.Before = query.pageEnd()
 	page, oldestNanos = s.scanNodes(ctx, request)
 
 	// Each node has applied the limit only to its own matches.
 	page = newestFirst(page)
-	return limitPage(page, oldestNanos, q.Limit)
+	return limitPage(page, oldestNanos, query.Limit)
 }
 
 // limitPage cuts page, which is sorted newest first, to about limit entries, none before the Unix time oldestNanos. It
@@ -97,14 +97,14 @@ func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 			break
 		}
 	}
-	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < oldestNanos })
+	page = slices.DeleteFunc(page, func(attempt entry) bool { return attempt.Time.UnixNano() < oldestNanos })
 	return page, oldestNanos
 }
 
 // nextCursor returns the cursor for the next, older page, given that this one reaches back to oldestNanos. A cursor
 // holds the time range [Before, Newest] that all pages so far have listed.
 func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
-	nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
+	nodeFailed := slices.ContainsFunc(s.coverage, func(node apitypes.Coverage) bool { return node.Error != "" })
 	newest := oldestNanos - 1 // an empty range, unless the page has entries
 	if len(page) > 0 {
 		newest = page[0].Time.UnixNano()
@@ -122,12 +122,12 @@ func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 // truncate its result by leaving out the older entries. completeSince is the latest such cutoff, in Unix ns, or 0.
 //
 // A search's first pass asks for matches, and stores in s.coverage which times each node's log covers. Later passes ask
-// for the other attempts of the jobs found (r.Related), and set s.partial if any may be missing.
-func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, completeSince int64) {
-	ctx, cancel := context.WithTimeout(ctx, r.Budget+replyTime)
+// for the other attempts of the jobs found (request.Related), and set s.partial if any may be missing.
+func (s *search) scanNodes(ctx context.Context, request Request) (found []entry, completeSince int64) {
+	ctx, cancel := context.WithTimeout(ctx, request.Budget+replyTime)
 	defer cancel()
 
-	isFirstPass := r.Related == nil
+	isFirstPass := request.Related == nil
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for i, node := range s.nodes {
@@ -137,7 +137,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, compl
 		}
 
 		wg.Go(func() {
-			result := scanNode(ctx, node, r)
+			result := scanNode(ctx, node, request)
 
 			mu.Lock()
 			defer mu.Unlock()
@@ -160,15 +160,15 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, compl
 }
 
 // scanNode sends a request to one node. It reports a failure in the result's coverage.
-func scanNode(ctx context.Context, node Node, r Request) Result {
-	result, err := node.Scan(ctx, r)
+func scanNode(ctx context.Context, node Node, request Request) Result {
+	result, err := node.Scan(ctx, request)
 	if err != nil && ctx.Err() != nil {
 		err = errors.New("it did not respond in time")
 	}
 	if err != nil {
 		result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
 	}
-	return adaptOlderResult(result, r.Query)
+	return adaptOlderResult(result, request.Query)
 }
 
 // withRelated returns the entries of page plus those, from any node, that share a message ID or job ID with them. page
@@ -200,14 +200,14 @@ type requestedIDs struct {
 
 // addNew adds the entries' IDs to the set, and returns those that it lacked.
 func (r requestedIDs) addNew(entries []entry) (added Related) {
-	for _, e := range entries {
-		if !r.messages[e.ID] {
-			r.messages[e.ID] = true
-			added.Messages = append(added.Messages, e.ID)
+	for _, attempt := range entries {
+		if !r.messages[attempt.ID] {
+			r.messages[attempt.ID] = true
+			added.Messages = append(added.Messages, attempt.ID)
 		}
-		if e.JobID != "" && !r.jobs[e.JobID] {
-			r.jobs[e.JobID] = true
-			added.Jobs = append(added.Jobs, e.JobID)
+		if attempt.JobID != "" && !r.jobs[attempt.JobID] {
+			r.jobs[attempt.JobID] = true
+			added.Jobs = append(added.Jobs, attempt.JobID)
 		}
 	}
 	return added
@@ -236,9 +236,9 @@ func (s *search) listJobs(matchedAttempts, allAttempts []entry) []apitypes.Logge
 	wanted := s.jobsToList(matchedAttempts, allAttempts, keyOf)
 
 	var listed []entry
-	for _, e := range allAttempts {
-		if wanted[keyOf(e)] {
-			listed = append(listed, e)
+	for _, attempt := range allAttempts {
+		if wanted[keyOf(attempt)] {
+			listed = append(listed, attempt)
 		}
 	}
 	return groupByJob(listed, keyOf)
@@ -248,14 +248,14 @@ func (s *search) listJobs(matchedAttempts, allAttempts []entry) []apitypes.Logge
 func groupByJob(entries []entry, keyOf func(entry) jobKey) []apitypes.LoggedJob {
 	jobs := []apitypes.LoggedJob{}
 	jobIndex := make(map[jobKey]int)
-	for _, e := range entries {
-		key := keyOf(e)
+	for _, attempt := range entries {
+		key := keyOf(attempt)
 		if _, ok := jobIndex[key]; !ok {
 			jobIndex[key] = len(jobs)
 			jobs = append(jobs, apitypes.LoggedJob{})
 		}
 		job := &jobs[jobIndex[key]]
-		job.Attempts = append(job.Attempts, *e.Attempt)
+		job.Attempts = append(job.Attempts, *attempt.Attempt)
 	}
 	return jobs
 }
@@ -263,8 +263,8 @@ func groupByJob(entries []entry, keyOf func(entry) jobKey) []apitypes.LoggedJob 
 // jobsToList returns the set of the jobs of matchedAttempts, without those that an earlier page has listed in full.
 func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(entry) jobKey) map[jobKey]bool {
 	wanted := make(map[jobKey]bool)
-	for _, e := range matchedAttempts {
-		wanted[keyOf(e)] = true
+	for _, attempt := range matchedAttempts {
+		wanted[keyOf(attempt)] = true
 	}
 
 	cursor := s.After
@@ -273,9 +273,9 @@ func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(ent
 	}
 
 	// A job with a match in the period of the earlier pages was listed there.
-	for _, e := range allAttempts {
-		if e.matches && cursor.alreadyListed(e.Time.UnixNano()) {
-			delete(wanted, keyOf(e))
+	for _, attempt := range allAttempts {
+		if attempt.matches && cursor.alreadyListed(attempt.Time.UnixNano()) {
+			delete(wanted, keyOf(attempt))
 		}
 	}
 	return wanted
@@ -285,16 +285,16 @@ func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(ent
 // another attempt of the same message, if any has one.
 func jobKeyFunc(entries []entry) func(entry) jobKey {
 	keyByMessage := make(map[uint64]jobKey)
-	for _, e := range entries {
-		if e.JobID != "" {
-			keyByMessage[e.ID] = jobKey{class: e.Class, jobID: e.JobID}
+	for _, attempt := range entries {
+		if attempt.JobID != "" {
+			keyByMessage[attempt.ID] = jobKey{class: attempt.Class, jobID: attempt.JobID}
 		}
 	}
 
-	return func(e entry) jobKey {
-		if e.JobID != "" {
-			return jobKey{class: e.Class, jobID: e.JobID}
+	return func(attempt entry) jobKey {
+		if attempt.JobID != "" {
+			return jobKey{class: attempt.Class, jobID: attempt.JobID}
 		}
-		return cmp.Or(keyByMessage[e.ID], jobKey{message: e.ID})
+		return cmp.Or(keyByMessage[attempt.ID], jobKey{message: attempt.ID})
 	}
 }

@@ -45,9 +45,9 @@ type writer struct {
 	warnAt, expiryWarnAt time.Time
 }
 
-func newWriter(o Options) *writer {
+func newWriter(opts Options) *writer {
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	return &writer{Options: o, state: state{From: now, To: now}}
+	return &writer{Options: opts, state: state{From: now, To: now}}
 }
 
 func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.size }
@@ -55,7 +55,7 @@ func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.siz
 // rotationSize returns the size at which the active file is rotated.
 func (w *writer) rotationSize() int64 { return min(w.Size/8, maxFileBytes) }
 
-func (w *writer) hasFreeSpace(n int64) bool { return w.Room == nil || w.Room() >= n }
+func (w *writer) hasFreeSpace(size int64) bool { return w.Room == nil || w.Room() >= size }
 
 func (w *writer) view() view {
 	if !w.stateLoaded {
@@ -64,10 +64,10 @@ func (w *writer) view() view {
 	return view{w.closed, w.active, apitypes.Coverage{From: w.state.From, To: w.state.To, Gaps: w.state.Gaps}}
 }
 
-// addGap records g in the state, unless it is the zero value.
-func (w *writer) addGap(g apitypes.Gap) {
-	if g.Reason != "" {
-		w.state.Gaps = withGap(w.state.Gaps, g)
+// addGap records gap in the state, unless it is the zero value.
+func (w *writer) addGap(gap apitypes.Gap) {
+	if gap.Reason != "" {
+		w.state.Gaps = withGap(w.state.Gaps, gap)
 	}
 }
 
@@ -86,9 +86,9 @@ func (w *writer) handleResult(err error) bool {
 }
 
 // warn logs an error unless it is too early for the next warning of its kind.
-func (w *writer) warn(next *time.Time, message string, err error) {
-	if now := time.Now(); now.After(*next) {
-		*next = now.Add(10 * time.Minute)
+func (w *writer) warn(nextAllowed *time.Time, message string, err error) {
+	if now := time.Now(); now.After(*nextAllowed) {
+		*nextAllowed = now.Add(10 * time.Minute)
 		w.Log.Warn(message, "error", err)
 	}
 }
@@ -181,19 +181,19 @@ func (w *writer) appendBuffer() error {
 		}
 	}
 
-	f, err := openFile(w.Dir, w.active.plainName(), os.O_WRONLY|os.O_CREATE)
+	out, err := openFile(w.Dir, w.active.plainName(), os.O_WRONLY|os.O_CREATE)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer out.Close()
 
-	size, err := f.Seek(0, io.SeekEnd)
+	size, err := out.Seek(0, io.SeekEnd)
 	if err != nil || size != w.active.size {
-		return errors.Join(err, fmt.Errorf("another program has changed %s", f.Name()))
+		return errors.Join(err, fmt.Errorf("another program has changed %s", out.Name()))
 	}
 
-	if _, err := f.Write(w.buffer); err != nil {
-		undoErr := f.Truncate(w.active.size)
+	if _, err := out.Write(w.buffer); err != nil {
+		undoErr := out.Truncate(w.active.size)
 		return errors.Join(err, undoErr)
 	}
 	w.active.size += newBytes

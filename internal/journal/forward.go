@@ -21,17 +21,17 @@ type forwarded struct {
 }
 
 // forward sends an entry to the leader. It stays pending until replication brings it back.
-func forward(ctx context.Context, leader http.Handler, name string, e Entry) error {
+func forward(ctx context.Context, leader http.Handler, name string, entry Entry) error {
 	if leader == nil {
 		return storage.ErrReadOnly
 	}
-	body, _ := json.Marshal(forwarded{name, e}) // strings and bytes cannot fail
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, Path, bytes.NewReader(body))
+	body, _ := json.Marshal(forwarded{name, entry}) // strings and bytes cannot fail
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, Path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
 	var status statusOnly
-	leader.ServeHTTP(&status, r)
+	leader.ServeHTTP(&status, request)
 	if status != http.StatusNoContent {
 		return fmt.Errorf("the leader responded with status %d", status)
 	}
@@ -40,12 +40,12 @@ func forward(ctx context.Context, leader http.Handler, name string, e Entry) err
 
 // ServeHTTP accepts a forwarded entry. The caller must have authenticated the sender as a cluster node.
 func (g *Group) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var f forwarded
-	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 64<<10)).Decode(&f)
-	i := slices.IndexFunc(g.all(), func(j *Journal) bool { return j.name == f.Journal })
+	var received forwarded
+	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 64<<10)).Decode(&received)
+	i := slices.IndexFunc(g.all(), func(journal *Journal) bool { return journal.name == received.Journal })
 	if err != nil || i < 0 {
 		httpjson.WriteError(w, http.StatusBadRequest, "invalid journal entry")
-	} else if err := g.all()[i].publish(f.Entry); err != nil {
+	} else if err := g.all()[i].publish(received.Entry); err != nil {
 		httpjson.WriteError(w, http.StatusServiceUnavailable, err.Error())
 	} else {
 		w.WriteHeader(http.StatusNoContent)

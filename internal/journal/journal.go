@@ -48,9 +48,9 @@ type Group struct {
 const MaxLogouts = 1000
 
 // NewGroup returns the journals of a store.
-func NewGroup(st Store) *Group {
+func NewGroup(store Store) *Group {
 	open := func(name string, limit int) *Journal {
-		return &Journal{Limit: limit, name: name, store: st, pending: make(map[string][]byte)}
+		return &Journal{Limit: limit, name: name, store: store, pending: make(map[string][]byte)}
 	}
 	return &Group{
 		Audit:   open("audit", 1000),
@@ -71,11 +71,11 @@ func (g *Group) all() []*Journal { return []*Journal{g.Audit, g.Marks, g.Events,
 func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	for _, j := range g.all() {
-		for _, e := range j.unpublished() {
-			err := j.publish(e)
+	for _, journal := range g.all() {
+		for _, entry := range journal.unpublished() {
+			err := journal.publish(entry)
 			if errors.Is(err, storage.ErrReadOnly) { // this server is not the leader
-				err = forward(ctx, leader(), j.name, e)
+				err = forward(ctx, leader(), journal.name, entry)
 			}
 			if err != nil && !errors.Is(err, storage.ErrTooLarge) {
 				return
@@ -101,17 +101,17 @@ type Journal struct {
 // Version changes whenever entries may have arrived from other servers.
 func (j *Journal) Version() uint64 { return j.store.JournalVersion() }
 
-func (j *Journal) publish(e Entry) error { return j.store.AddToJournal(j.name, j.Limit, e) }
+func (j *Journal) publish(entry Entry) error { return j.store.AddToJournal(j.name, j.Limit, entry) }
 
 // Add writes an entry to the replicated store, and reports whether that succeeded. If not, the entry waits in j.pending
 // for Group.Publish to retry it.
-func (j *Journal) Add(e Entry) (published bool) {
-	if err := j.publish(e); err == nil {
+func (j *Journal) Add(entry Entry) (published bool) {
+	if err := j.publish(entry); err == nil {
 		return true
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.pending[e.Key] = e.Value
+	j.pending[entry.Key] = entry.Value
 
 	// Bound the memory. Trimming sorts all entries, so let twice the limit gather first.
 	if len(j.pending) > 2*j.Limit {
@@ -134,8 +134,8 @@ func (j *Journal) Entries() []Entry {
 // pending entries that were replicated or are too old. The caller holds j.mu.
 func (j *Journal) mergeAndTrimLocked() []Entry {
 	all := j.store.Journal(j.name)
-	for _, e := range all {
-		delete(j.pending, e.Key)
+	for _, entry := range all {
+		delete(j.pending, entry.Key)
 	}
 	for key, value := range j.pending {
 		all = append(all, Entry{Key: key, Value: value})
@@ -153,5 +153,5 @@ func (j *Journal) unpublished() []Entry {
 	if len(j.pending) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(j.mergeAndTrimLocked(), func(e Entry) bool { return j.pending[e.Key] == nil })
+	return slices.DeleteFunc(j.mergeAndTrimLocked(), func(entry Entry) bool { return j.pending[entry.Key] == nil })
 }

@@ -26,15 +26,15 @@ type item struct {
 type Sorter struct{ items, spare []item }
 
 // Order yields the indexes 0 to n-1 in the order of their keys. The result is valid until the next call.
-func (s *Sorter) Order(n int, key func(i int) []byte) iter.Seq[int] {
-	s.items, s.spare = slices.Grow(s.items[:0], n)[:n], slices.Grow(s.spare[:0], n)[:n]
+func (s *Sorter) Order(count int, key func(i int) []byte) iter.Seq[int] {
+	s.items, s.spare = slices.Grow(s.items[:0], count)[:count], slices.Grow(s.spare[:0], count)[:count]
 	for i := range s.items {
 		s.items[i].index = uint32(i)
 	}
 	s.sort(s.items, key)
 	return func(yield func(int) bool) {
-		for _, it := range s.items {
-			if !yield(int(it.index)) {
+		for _, sorted := range s.items {
+			if !yield(int(sorted.index)) {
 				return
 			}
 		}
@@ -65,15 +65,15 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 // sortByOffsets copies the key bytes at the offsets into the items' digits, and sorts the items by them.
 func (s *Sorter) sortByOffsets(items []item, key func(int) []byte, offsets []int) {
 	for i := range items {
-		k := key(int(items[i].index))
-		for d, offset := range offsets {
-			items[i].digits[d] = k[offset]
+		itemKey := key(int(items[i].index))
+		for position, offset := range offsets {
+			items[i].digits[position] = itemKey[offset]
 		}
 	}
 
 	// Each pass is stable, so sorting from the last digit to the first orders the items by all of them.
-	for d := range slices.Backward(offsets) {
-		s.sortByDigit(items, d)
+	for position := range slices.Backward(offsets) {
+		s.sortByDigit(items, position)
 	}
 }
 
@@ -101,13 +101,13 @@ func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 
 	// For each offset, collect the bits in which any key differs from the first. XOR does so without a branch.
 	var differingBits [maxKeyLen]byte
-	for _, it := range items {
-		k := key(int(it.index))
-		if len(k) != len(first) {
+	for _, other := range items {
+		otherKey := key(int(other.index))
+		if len(otherKey) != len(first) {
 			return nil
 		}
-		for i, c := range k {
-			differingBits[i] |= c ^ first[i]
+		for i, keyByte := range otherKey {
+			differingBits[i] |= keyByte ^ first[i]
 		}
 	}
 
@@ -120,20 +120,20 @@ func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 }
 
 // sortByDigit is a stable counting sort.
-func (s *Sorter) sortByDigit(items []item, d int) {
+func (s *Sorter) sortByDigit(items []item, position int) {
 	var next [256]uint32
 	for i := range items {
-		next[items[i].digits[d]]++
+		next[items[i].digits[position]]++
 	}
-	var sum uint32
-	for digit, n := range next {
-		next[digit] = sum
-		sum += n
+	var start uint32
+	for digit, count := range next {
+		next[digit] = start
+		start += count
 	}
 	for i := range items {
-		at := &next[items[i].digits[d]]
-		s.spare[*at] = items[i]
-		*at++
+		slot := &next[items[i].digits[position]]
+		s.spare[*slot] = items[i]
+		*slot++
 	}
 	copy(items, s.spare)
 }

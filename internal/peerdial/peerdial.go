@@ -58,27 +58,27 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 		return d.connect(ctx, address)
 	}
 
-	h, l := d.startLookup(name)
-	if err := d.awaitAddresses(ctx, name, h, l); err != nil {
+	peer, dnsLookup := d.startLookup(name)
+	if err := d.awaitAddresses(ctx, name, peer, dnsLookup); err != nil {
 		return nil, err
 	}
 
-	return d.connectAny(ctx, h, port, l.done)
+	return d.connectAny(ctx, peer, port, dnsLookup.done)
 }
 
 // awaitAddresses waits for the lookup, but only briefly if an earlier one has left addresses to try.
-func (d *Dialer) awaitAddresses(ctx context.Context, name string, h *host, l *lookup) error {
-	hasAddresses := func() bool { return len(d.untriedAddresses(h, nil)) > 0 }
+func (d *Dialer) awaitAddresses(ctx context.Context, name string, peer *host, dnsLookup *lookup) error {
+	hasAddresses := func() bool { return len(d.untriedAddresses(peer, nil)) > 0 }
 
 	var graceOver <-chan time.Time
 	if hasAddresses() {
-		graceOver = time.After(lookupGrace - time.Since(l.began))
+		graceOver = time.After(lookupGrace - time.Since(dnsLookup.began))
 	}
 	select {
 	case <-graceOver:
-	case <-l.done:
+	case <-dnsLookup.done:
 		if !hasAddresses() {
-			return l.err
+			return dnsLookup.err
 		}
 	case <-ctx.Done():
 		return &net.DNSError{Name: name, Err: "DNS did not respond in time", IsTimeout: true}
@@ -107,30 +107,30 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 	if d.hosts == nil {
 		d.hosts = make(map[string]*host)
 	}
-	h := d.hosts[name]
-	if h == nil {
-		h = new(host)
-		d.hosts[name] = h
+	peer := d.hosts[name]
+	if peer == nil {
+		peer = new(host)
+		d.hosts[name] = peer
 	}
-	if h.pending == nil {
-		h.pending = &lookup{began: time.Now(), done: make(chan struct{})}
-		go d.runLookup(name, h, h.pending)
+	if peer.pending == nil {
+		peer.pending = &lookup{began: time.Now(), done: make(chan struct{})}
+		go d.runLookup(name, peer, peer.pending)
 	}
-	return h, h.pending
+	return peer, peer.pending
 }
 
-// runLookup resolves name, stores the addresses in h, and closes l.done. After a failure, h keeps its previous
+// runLookup resolves name, stores the addresses in peer, and closes dnsLookup.done. After a failure, peer keeps its previous
 // addresses, or is forgotten if it has none.
-func (d *Dialer) runLookup(name string, h *host, l *lookup) {
+func (d *Dialer) runLookup(name string, peer *host, dnsLookup *lookup) {
 	resolved, err := d.resolve(name)
 
 	d.mu.Lock()
-	shouldWarn, recovered := d.updateHostLocked(name, h, resolved, err)
-	ips := h.ips
-	h.pending = nil
-	l.err = err
+	shouldWarn, recovered := d.updateHostLocked(name, peer, resolved, err)
+	ips := peer.ips
+	peer.pending = nil
+	dnsLookup.err = err
 	d.mu.Unlock()
-	close(l.done)
+	close(dnsLookup.done)
 
 	if d.Log == nil {
 		return
@@ -143,19 +143,19 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	}
 }
 
-// updateHostLocked applies the result of a lookup to h, and reports whether to log a failure or a recovery.
-func (d *Dialer) updateHostLocked(name string, h *host, resolved []string, err error) (shouldWarn, recovered bool) {
+// updateHostLocked applies the result of a lookup to peer, and reports whether to log a failure or a recovery.
+func (d *Dialer) updateHostLocked(name string, peer *host, resolved []string, err error) (shouldWarn, recovered bool) {
 	switch {
 	case err == nil:
-		recovered = h.warned
-		h.ips = resolved
-		h.warned = false
-	case len(h.ips) == 0: // the caller reports the error
+		recovered = peer.warned
+		peer.ips = resolved
+		peer.warned = false
+	case len(peer.ips) == 0: // the caller reports the error
 		delete(d.hosts, name)
-	case time.Since(h.warnedAt) >= warnInterval:
+	case time.Since(peer.warnedAt) >= warnInterval:
 		shouldWarn = true
-		h.warnedAt = time.Now()
-		h.warned = true
+		peer.warnedAt = time.Now()
+		peer.warned = true
 	}
 	return shouldWarn, recovered
 }
@@ -176,13 +176,13 @@ func (d *Dialer) resolve(name string) ([]string, error) {
 }
 
 // untriedAddresses returns the host's addresses that are not in tried, beginning with the one that last worked.
-func (d *Dialer) untriedAddresses(h *host, tried []string) (ips []string) {
+func (d *Dialer) untriedAddresses(peer *host, tried []string) (ips []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, ip := range h.ips {
+	for _, ip := range peer.ips {
 		switch {
 		case slices.Contains(tried, ip):
-		case ip == h.working:
+		case ip == peer.working:
 			ips = slices.Insert(ips, 0, ip)
 		default:
 			ips = append(ips, ip)
@@ -194,7 +194,7 @@ func (d *Dialer) untriedAddresses(h *host, tried []string) (ips []string) {
 // connectAny dials the host's IP addresses, and returns the first connection that succeeds, or the first error if all
 // fail. Attempts overlap, because an address that is out of use may never respond. resolved is closed when the current
 // DNS lookup ends, which may bring further addresses.
-func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved <-chan struct{}) (net.Conn, error) {
+func (d *Dialer) connectAny(ctx context.Context, peer *host, port string, resolved <-chan struct{}) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	race := dialRace{dialer: d, port: port, results: make(chan dialResult), over: make(chan struct{})}
@@ -204,7 +204,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 	var firstErr error
 	failures := 0
 	for {
-		untried := d.untriedAddresses(h, tried)
+		untried := d.untriedAddresses(peer, tried)
 		running := len(tried) - failures
 		if len(untried) == 0 && running == 0 {
 			return nil, firstErr
@@ -226,13 +226,13 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 		case <-nextDialDue:
 		case <-lookupDone:
 			resolved = nil // a closed channel would be ready in every round
-		case r := <-race.results:
-			if r.err == nil {
-				d.preferAddress(h, r.ip)
-				return r.conn, nil
+		case result := <-race.results:
+			if result.err == nil {
+				d.preferAddress(peer, result.ip)
+				return result.conn, nil
 			}
 			failures++
-			firstErr = cmp.Or(firstErr, r.err)
+			firstErr = cmp.Or(firstErr, result.err)
 		}
 	}
 }
@@ -264,11 +264,11 @@ func (r dialRace) dial(ctx context.Context, ip string) {
 	}
 }
 
-// preferAddress makes later dials of h begin with ip.
-func (d *Dialer) preferAddress(h *host, ip string) {
+// preferAddress makes later dials of peer begin with ip.
+func (d *Dialer) preferAddress(peer *host, ip string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	h.working = ip
+	peer.working = ip
 }
 
 func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) {

@@ -36,22 +36,22 @@ func (p *Prober) With(ctx context.Context, follower string) context.Context {
 
 // From returns the follower that forwarded the request, if there is one.
 func From(ctx context.Context) (Follower, bool) {
-	f, ok := ctx.Value(contextKey{}).(Follower)
-	return f, ok
+	follower, ok := ctx.Value(contextKey{}).(Follower)
+	return follower, ok
 }
 
 // IfSurvives calls confirm on another goroutine if f is still alive shortly afterward. Call it once the response is written.
 func (f Follower) IfSurvives(confirm func()) {
-	p := f.prober
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.pending == nil {
-		p.pending = make(map[string][]func())
+	prober := f.prober
+	prober.mu.Lock()
+	defer prober.mu.Unlock()
+	if prober.pending == nil {
+		prober.pending = make(map[string][]func())
 	}
-	if len(p.pending[f.name]) == 0 {
-		time.AfterFunc(interval, func() { p.closeBatch(f.name) })
+	if len(prober.pending[f.name]) == 0 {
+		time.AfterFunc(interval, func() { prober.closeBatch(f.name) })
 	}
-	p.pending[f.name] = append(p.pending[f.name], confirm)
+	prober.pending[f.name] = append(prober.pending[f.name], confirm)
 }
 
 // closeBatch takes the follower's pending callbacks, and runs them one interval later if the follower is alive then.

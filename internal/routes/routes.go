@@ -95,15 +95,15 @@ type Match struct {
 // Find returns the row of Table that serves an HTTP request, with the variables of its path. It does not clean the
 // path, because ".." and "a//b" are valid queue names. If no route fits, the result describes how to refuse the
 // request.
-func Find(method string, u *url.URL) Match {
-	path, byQuery := canonical(u) // byQuery: /queue?name=Q was rewritten to /queues/Q
+func Find(method string, requestURL *url.URL) Match {
+	path, byQuery := canonical(requestURL) // byQuery: /queue?name=Q was rewritten to /queues/Q
 
 	// The routes that fit the path but not the method determine the Allow header, and who may see the refusal.
 	var allowedMethods []string
 	var authFlags Flags
 
 	for _, route := range Table {
-		m, ok := route.match(path)
+		match, ok := route.match(path)
 		if !ok {
 			continue
 		}
@@ -117,8 +117,8 @@ func Find(method string, u *url.URL) Match {
 		}
 
 		if slices.Contains(route.Methods, method) {
-			m.path = u.EscapedPath()
-			return m
+			match.path = requestURL.EscapedPath()
+			return match
 		}
 		if !isCatchAll {
 			allowedMethods = append(allowedMethods, route.Methods...)
@@ -129,7 +129,7 @@ func Find(method string, u *url.URL) Match {
 	}
 
 	refusal := Route{Flags: refusalFlags(method, path) | authFlags}
-	return Match{Route: refusal, path: u.EscapedPath(), allowed: allowedMethods}
+	return Match{Route: refusal, path: requestURL.EscapedPath(), allowed: allowedMethods}
 }
 
 // refusalFlags returns the flags to assume for a request that has no row.
@@ -140,17 +140,17 @@ func refusalFlags(method, path string) Flags {
 	return MethodFlags(method)
 }
 
-// canonical returns the path of u in the form that the route table uses.
+// canonical returns the path of requestURL in the form that the route table uses.
 //
 // A queue may be named "." or "..", which many clients remove from a path. The API therefore also accepts
-// /queue/settings?name=Q for /queues/Q/settings. byQuery reports that u has this form.
-func canonical(u *url.URL) (path string, byQuery bool) {
-	path = u.EscapedPath()
+// /queue/settings?name=Q for /queues/Q/settings. byQuery reports that requestURL has this form.
+func canonical(requestURL *url.URL) (path string, byQuery bool) {
+	path = requestURL.EscapedPath()
 	if rest, ok := strings.CutPrefix(path, APIPrefix+"/queue"); ok && (rest == "" || rest[0] == '/') {
-		return APIPrefix + "/queues/" + url.PathEscape(u.Query().Get("name")) + rest, true
+		return APIPrefix + "/queues/" + url.PathEscape(requestURL.Query().Get("name")) + rest, true
 	}
 	if strings.HasPrefix(path, RPCPrefix) {
-		return u.Path, false // procedure names are matched after percent-decoding
+		return requestURL.Path, false // procedure names are matched after percent-decoding
 	}
 	return path, false
 }
@@ -159,8 +159,8 @@ func canonical(u *url.URL) (path string, byQuery bool) {
 func (r Route) Fallback() bool { return strings.HasSuffix(r.Path, "...}") }
 
 // match reports whether an escaped path fits r.Path, and extracts its variables. It does not check the method.
-func (r Route) match(path string) (m Match, ok bool) {
-	m.Route = r
+func (r Route) match(path string) (result Match, ok bool) {
+	result.Route = r
 
 	// Each round consumes the pattern's literal text up to the next variable, and then that variable's value.
 	pattern := r.Path
@@ -168,17 +168,17 @@ func (r Route) match(path string) (m Match, ok bool) {
 		literal, rest, hasVariable := strings.Cut(pattern, "{")
 		path, ok = strings.CutPrefix(path, literal)
 		if !ok {
-			return m, false
+			return result, false
 		}
 		if !hasVariable {
-			return m, path == ""
+			return result, path == ""
 		}
 
 		var placeholder string
 		placeholder, pattern, _ = strings.Cut(rest, "}")
-		path, ok = m.consumeVariable(placeholder, path)
+		path, ok = result.consumeVariable(placeholder, path)
 		if !ok {
-			return m, false
+			return result, false
 		}
 	}
 }
@@ -213,13 +213,13 @@ func (m *Match) setVariable(variable, value string) bool {
 	return true
 }
 
-// Refusal returns the status and the error text for a request that nothing serves. For a wrong method it sets Allow in h.
-func (m Match) Refusal(h http.Header) (status int, text string) {
+// Refusal returns the status and the error text for a request that nothing serves. For a wrong method it sets Allow in header.
+func (m Match) Refusal(header http.Header) (status int, text string) {
 	const noEndpoint = "no such endpoint: " + APIPrefix + "/openapi.yaml lists the endpoints"
 	switch {
 	case m.allowed != nil:
 		list := strings.Join(slices.Compact(slices.Sorted(slices.Values(m.allowed))), ", ")
-		h.Set("Allow", list)
+		header.Set("Allow", list)
 		return http.StatusMethodNotAllowed, "method not allowed; allowed: " + list
 	case strings.HasPrefix(m.path, RPCPrefix):
 		name, _ := url.PathUnescape(m.path[len(RPCPrefix):]) // EscapedPath is always valid
