@@ -94,7 +94,13 @@ func indexOfNode(list []apitypes.Coverage, node string) int {
 // was searched.
 func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
 	for _, nodeLog := range logs {
-		if nodeLog.Node != "" && !nodeLog.From.IsZero() && (oldest.IsZero() || nodeLog.From.Before(oldest)) {
+		inCluster := nodeLog.Node != ""
+		wasSearched := !nodeLog.From.IsZero()
+		if !inCluster || !wasSearched {
+			continue
+		}
+
+		if oldest.IsZero() || nodeLog.From.Before(oldest) {
 			oldest = nodeLog.From
 		}
 	}
@@ -117,6 +123,7 @@ func clipCoverage(coverage apitypes.Coverage, from, to time.Time) apitypes.Cover
 		return apitypes.Coverage{Node: coverage.Node, Error: coverage.Error, Begins: logStart}
 	}
 	coverage.To = later(coverage.To, coverage.From)
-	coverage.Gaps = slices.DeleteFunc(slices.Clone(coverage.Gaps), func(gap apitypes.Gap) bool { return gap.To.Before(coverage.From) || gap.From.After(coverage.To) })
+	outsideRange := func(gap apitypes.Gap) bool { return gap.To.Before(coverage.From) || gap.From.After(coverage.To) }
+	coverage.Gaps = slices.DeleteFunc(slices.Clone(coverage.Gaps), outsideRange)
 	return coverage
 }

@@ -75,7 +75,9 @@ func escapeQueue(name string) string {
 	if name == "." || name == ".." {
 		return strings.Repeat("%2E", len(name))
 	}
-	return strings.ReplaceAll(url.QueryEscape(name), "+", "%20")
+
+	escaped := url.QueryEscape(name)
+	return strings.ReplaceAll(escaped, "+", "%20") // in a path, + does not stand for a space
 }
 
 var symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\+0id\\+";i:|":"\[\{\\"id\\":)(\d{1,20})`) // of either serializer
@@ -103,7 +105,8 @@ func symfonyJobID(ended *attempts.Ended) string {
 	}
 
 	if stamp := symfonyStamp.FindSubmatch(body); stamp != nil {
-		return "message-" + string(stamp[1])
+		firstMessageID := stamp[1]
+		return "message-" + string(firstMessageID)
 	}
 	return "message-" + strconv.FormatUint(ended.ID, 10)
 }

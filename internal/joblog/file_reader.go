@@ -93,15 +93,24 @@ func (r *fileReader) openCompressed(name string, limit int64) (io.Closer, error)
 // rotatedName returns the compressed name of a file that was plain when the scan began. It searches by number, because
 // the period in the name may have grown since then.
 func (r *fileReader) rotatedName(plain file) string {
-	if dir, err := os.Open(r.dir); err == nil {
-		defer dir.Close()
-		for names, _ := dir.Readdirnames(1); len(names) > 0; names, _ = dir.Readdirnames(1) {
-			if f := parseName(names[0]); f.number == plain.number && f.compressedName() == names[0] {
-				return names[0]
-			}
+	dir, err := os.Open(r.dir)
+	if err != nil {
+		return plain.compressedName()
+	}
+	defer dir.Close()
+
+	for {
+		names, _ := dir.Readdirnames(1)
+		if len(names) == 0 { // the end of the directory, or an error
+			return plain.compressedName()
+		}
+
+		name := names[0]
+		candidate := parseName(name)
+		if candidate.number == plain.number && candidate.compressedName() == name {
+			return name
 		}
 	}
-	return plain.compressedName()
 }
 
 // yieldingReader lets other goroutines run after about a millisecond of work. Yielding more often costs as much as the
@@ -112,8 +121,10 @@ type yieldingReader struct {
 }
 
 func (y *yieldingReader) Read(buf []byte) (int, error) {
+	const bytesBetweenYields = 512 << 10
+
 	y.read += len(buf)
-	if y.read >= 512<<10 {
+	if y.read >= bytesBetweenYields {
 		y.read = 0
 		runtime.Gosched()
 	}

@@ -52,17 +52,22 @@ func (f file) name() string {
 func (f file) plainName() string { return fmt.Sprintf("%010d%s", f.number, plainSuffix) }
 
 func (f file) compressedName() string {
-	return fmt.Sprintf("%010d-%s-%s%s", f.number, fromNanos(f.from).Format(nameLayout), fromNanos(f.to).Format(nameLayout), compressedSuffix)
+	from := fromNanos(f.from).Format(nameLayout)
+	to := fromNanos(f.to).Format(nameLayout)
+	return fmt.Sprintf("%010d-%s-%s%s", f.number, from, to, compressedSuffix)
 }
 
 // parseName extracts the number and period from a file name. It does not validate: see isLogFileName.
 func parseName(name string) (parsed file) {
-	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(name, compressedSuffix), plainSuffix), "-")
+	stem := strings.TrimSuffix(name, compressedSuffix)
+	stem = strings.TrimSuffix(stem, plainSuffix)
+	parts := strings.Split(stem, "-") // NUMBER, or NUMBER-FROM-TO for a compressed file
 	parsed.number, _ = strconv.ParseInt(parts[0], 10, 64)
 	if len(parts) == 3 {
 		from, _ := time.Parse(nameLayout, parts[1])
 		to, _ := time.Parse(nameLayout, parts[2])
-		parsed.from, parsed.to = from.UnixNano(), to.UnixNano()
+		parsed.from = from.UnixNano()
+		parsed.to = to.UnixNano()
 		parsed.compressed = true
 	}
 	return parsed
@@ -104,16 +109,20 @@ func syncFile(path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(handle.Sync(), handle.Close())
+
+	syncErr := handle.Sync()
+	closeErr := handle.Close()
+	return errors.Join(syncErr, closeErr)
 }
 
 func (w *writer) path(name string) string { return filepath.Join(w.Dir, name) }
 
 func (w *writer) remove(name string) error {
-	if err := os.Remove(w.path(name)); !errors.Is(err, fs.ErrNotExist) {
-		return err
+	err := os.Remove(w.path(name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // open locks and reads the job log's directory, which it creates if necessary, and repairs what a crash or a failed
@@ -148,7 +157,8 @@ func (w *writer) lockDir() (err error) {
 		return err
 	}
 
-	if w.stateFile, err = openFile(w.Dir, stateName, os.O_RDWR|os.O_CREATE); err != nil {
+	w.stateFile, err = openFile(w.Dir, stateName, os.O_RDWR|os.O_CREATE)
+	if err != nil {
 		return err
 	}
 	// The job log needs its own lock: the previous process releases the data directory before it has closed the log.
@@ -256,16 +266,22 @@ func (w *writer) repair(plain file) (file, error) {
 func measureValidLines(reader io.Reader, number int64) (file, error) {
 	measured := file{number: number}
 	var offset int64
-	err := eachLine(bufio.NewReaderSize(reader, maxLine), func(logLine line) error {
+	lines := bufio.NewReaderSize(reader, maxLine)
+	err := eachLine(lines, func(logLine line) error {
 		offset += int64(len(logLine))
 		if !logLine.wellFormed() {
 			return nil
 		}
-		if ns, ok := logLine.nanos(); ok {
-			ms := ns / 1e6
-			measured.extendPeriod(time.UnixMilli(ms), time.UnixMilli(ms+1))
-			measured.size = offset
+
+		unixNanos, ok := logLine.nanos()
+		if !ok {
+			return nil
 		}
+
+		// A file's period is in whole milliseconds, and its end is exclusive.
+		unixMS := unixNanos / int64(time.Millisecond)
+		measured.extendPeriod(time.UnixMilli(unixMS), time.UnixMilli(unixMS+1))
+		measured.size = offset
 		return nil
 	})
 	return measured, err
@@ -278,7 +294,8 @@ func (w *writer) loadState() {
 	w.stateLoaded = true
 	current := w.state // what this process has recorded before it could open the directory
 	var saved state
-	err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved)
+	decoder := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes))
+	err := decoder.Decode(&saved)
 	if err != nil || saved.From.IsZero() {
 		w.recordExistingFilesAsGap(current.From)
 		return
@@ -329,7 +346,8 @@ func (w *writer) recordMissingFiles() {
 	entriesEnd := w.recordNumberingHoles(now)
 	if activeMissing || activeTruncated {
 		// entriesEnd is exclusive, and lost entries may share the millisecond of the last one that remains.
-		w.addGap(unreadableGap(entriesEnd.Add(-time.Millisecond), now))
+		lostFrom := entriesEnd.Add(-time.Millisecond)
+		w.addGap(unreadableGap(lostFrom, now))
 	}
 
 	// Make the state match the files that exist now.
@@ -400,7 +418,9 @@ func (w *writer) syncNewestFiles() error {
 		if logFile.compressed || logFile.size == 0 {
 			continue
 		}
-		if err := syncFile(w.path(logFile.name())); err != nil {
+
+		path := w.path(logFile.name())
+		if err := syncFile(path); err != nil {
 			return err
 		}
 	}
@@ -413,7 +433,8 @@ func (w *writer) overwriteStateFile() error {
 	if err != nil {
 		return err
 	}
-	padding := bytes.Repeat([]byte(" "), max(0, stateBytes-len(text)))
+	paddingLen := max(0, stateBytes-len(text))
+	padding := bytes.Repeat([]byte(" "), paddingLen)
 	text = append(text, padding...)
 	_, writeErr := w.stateFile.WriteAt(text, 0)
 	syncErr := w.stateFile.Sync()
@@ -422,9 +443,11 @@ func (w *writer) overwriteStateFile() error {
 
 // unlockDir unlocks the directory. Closing is not enough, because a child process may have the file open for a moment.
 func (w *writer) unlockDir() {
-	if w.stateFile != nil {
-		_ = syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_UN)
-		w.stateFile.Close()
-		w.stateFile = nil
+	if w.stateFile == nil {
+		return // the directory is not open
 	}
+
+	_ = syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_UN)
+	w.stateFile.Close()
+	w.stateFile = nil
 }

@@ -42,7 +42,8 @@ func withGap(gaps []apitypes.Gap, newGap apitypes.Gap) []apitypes.Gap {
 		if previous, ok := lastIndexByReason[gap.Reason]; ok {
 			distance := gap.From.Sub(gaps[previous].To)
 			if !foundPair || distance < minDistance {
-				first, second = previous, current
+				first = previous
+				second = current
 				minDistance = distance
 				foundPair = true
 			}

@@ -120,7 +120,12 @@ var needsNoEscape = func() (set [256]bool) {
 // wellFormed reports whether l starts and ends like an entry, and has no NUL byte. The other methods assume that it
 // does.
 func (l line) wellFormed() bool {
-	return len(l) > timeEnd && bytes.HasPrefix(l, []byte(linePrefix)) && bytes.HasSuffix(l, []byte("}\n")) && bytes.IndexByte(l, 0) < 0
+	if len(l) <= timeEnd { // too short to hold a timestamp
+		return false
+	}
+
+	looksLikeEntry := bytes.HasPrefix(l, []byte(linePrefix)) && bytes.HasSuffix(l, []byte("}\n"))
+	return looksLikeEntry && bytes.IndexByte(l, 0) < 0
 }
 
 // timestamp returns the time as text, which sorts chronologically.
@@ -137,11 +142,17 @@ func (l line) nanos() (int64, bool) {
 // ids returns the message ID and the job ID. The job ID is still JSON-escaped, and nil if there is none.
 func (l line) ids() (id uint64, jobID []byte) {
 	_, rest, _ := bytes.Cut(l[timeEnd:], []byte(idKey))
-	for ; len(rest) > 0 && rest[0] != ','; rest = rest[1:] {
-		id = id*10 + uint64(rest[0]-'0')
+
+	// Parse the decimal digits up to the next field.
+	for len(rest) > 0 && rest[0] != ',' {
+		digit := uint64(rest[0] - '0')
+		id = id*10 + digit
+		rest = rest[1:]
 	}
-	if rest, ok := bytes.CutPrefix(rest, []byte(jobIDKey)); ok {
-		jobID = leadingString(rest)
+
+	// The job ID, if any, is that next field.
+	if afterKey, ok := bytes.CutPrefix(rest, []byte(jobIDKey)); ok {
+		jobID = leadingString(afterKey)
 	}
 	return id, jobID
 }
@@ -187,9 +198,11 @@ func eachLine(reader *bufio.Reader, use func(line) error) error {
 				return err
 			}
 		}
+
 		if err == io.EOF {
 			return nil
-		} else if err != nil && err != bufio.ErrBufferFull {
+		}
+		if err != nil && err != bufio.ErrBufferFull {
 			return err
 		}
 	}

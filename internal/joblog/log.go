@@ -9,7 +9,6 @@ package joblog
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -75,7 +74,9 @@ type view struct {
 
 // New returns a log that does not touch the disk before Start.
 func New(opts Options) *Log {
-	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	if opts.Log == nil {
+		opts.Log = slog.New(slog.DiscardHandler)
+	}
 	jobLog := &Log{
 		opts:     opts,
 		wakeSoon: make(chan struct{}, 1),
@@ -122,7 +123,8 @@ func (l *Log) Add(ended *attempts.Ended) {
 	defer l.mu.Unlock()
 
 	// Bodies may fill only three quarters of the memory, which leaves room to record further attempts without theirs.
-	if len(attempt.Body) > 0 && l.queuedBytes+retainedBytes(&attempt) > maxQueuedBytes*3/4 {
+	const maxBytesWithBodies = maxQueuedBytes * 3 / 4
+	if len(attempt.Body) > 0 && l.queuedBytes+retainedBytes(&attempt) > maxBytesWithBodies {
 		attempt.Body = nil
 		attempt.NoBody = true
 	}
@@ -155,7 +157,8 @@ func detachBuffers(attempt *attempts.Ended) {
 func (l *Log) wakeWriterLocked() {
 	// The first attempt starts the writer's delay, so that a batch can gather. At an eighth of either limit, wake the
 	// writer at once, long before anything must be dropped.
-	if len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8 {
+	isFillingUp := len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8
+	if isFillingUp {
 		signal(l.wakeNow)
 	} else if len(l.queue) == 1 {
 		signal(l.wakeSoon)
@@ -164,7 +167,9 @@ func (l *Log) wakeWriterLocked() {
 
 // retainedBytes returns the bytes of memory that a queued attempt keeps alive.
 func retainedBytes(attempt *attempts.Ended) int {
-	return cap(attempt.Body) + cap(attempt.Error) + len(attempt.Queue) + len(attempt.Class) + len(attempt.Worker) + len(attempt.Trace)
+	bufferBytes := cap(attempt.Body) + cap(attempt.Error)
+	stringBytes := len(attempt.Queue) + len(attempt.Class) + len(attempt.Worker) + len(attempt.Trace)
+	return bufferBytes + stringBytes
 }
 
 func signal(wake chan struct{}) {
@@ -244,8 +249,12 @@ func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 func (l *Log) swapQueue(spare []attempts.Ended) (batch []attempts.Ended, size int, overflow apitypes.Gap) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	batch, l.queue = l.queue, spare
-	overflow, l.overflow = l.overflow, apitypes.Gap{}
+	batch = l.queue
+	l.queue = spare
+
+	overflow = l.overflow
+	l.overflow = apitypes.Gap{}
+
 	return batch, l.queuedBytes, overflow
 }
 

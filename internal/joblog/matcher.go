@@ -55,20 +55,43 @@ func (m *matcher) matches(logLine line) bool {
 	if !bytes.Contains(logLine, m.class) || !m.prefilter.passes(logLine) {
 		return false
 	}
-	return (m.Class == "" || logLine.text(classKey) == m.Class) && m.inScope(logLine) && (m.Search == "" || m.hasText(logLine))
+
+	classMatches := m.Class == "" || logLine.text(classKey) == m.Class
+	if !classMatches || !m.inScope(logLine) {
+		return false
+	}
+
+	return m.Search == "" || m.hasText(logLine)
 }
 
 func (m *matcher) hasText(logLine line) bool {
-	return m.search.Matches(logLine.text(classKey), logLine.text(jobIDKey), logLine.text(argumentsKey)) || m.search.In(logLine.text(traceKey))
+	class := logLine.text(classKey)
+	jobID := logLine.text(jobIDKey)
+	arguments := logLine.text(argumentsKey)
+	if m.search.Matches(class, jobID, arguments) {
+		return true
+	}
+
+	return m.search.In(logLine.text(traceKey))
 }
 
 // mightMatchUntruncated reports whether an entry that does not match could have done so with the parts that were not
 // recorded.
 func (m *matcher) mightMatchUntruncated(logLine line) bool {
-	if (m.Search == "" && m.Class == "") || !logLine.truncated() {
+	selectsByBody := m.Search != "" || m.Class != ""
+	if !selectsByBody || !logLine.truncated() {
 		return false
 	}
-	return (m.Class == "" || logLine.text(classKey) == m.Class || logLine.text(classKey)+logLine.text(argumentsKey) == "") && m.inScope(logLine)
+
+	if m.Class != "" && logLine.text(classKey) != m.Class {
+		// The job can have the wanted class only if nothing of its body was recorded.
+		bodyWasRecorded := logLine.text(classKey) != "" || logLine.text(argumentsKey) != ""
+		if bodyWasRecorded {
+			return false
+		}
+	}
+
+	return m.inScope(logLine)
 }
 
 // mightMatchUnmasked reports whether an entry that does not match could have done so before its secrets were masked.
@@ -77,18 +100,26 @@ func (m *matcher) mightMatchUnmasked(logLine line) bool {
 	if !searchesText || !bytes.Contains(logLine, []byte(jobinfo.Mask)) {
 		return false
 	}
-	if (m.Class != "" && logLine.text(classKey) != m.Class) || !m.selectsAttempt(logLine) {
+
+	classMatches := m.Class == "" || logLine.text(classKey) == m.Class
+	if !classMatches || !m.selectsAttempt(logLine) {
 		return false
 	}
 
-	mayHaveText := m.Search == "" || logLine.truncated() || strings.Contains(logLine.text(argumentsKey), jobinfo.Mask) || m.hasText(logLine)
-	mayHaveError := m.Error == "" || strings.Contains(logLine.text(errorKey), jobinfo.Mask) || m.hasError(logLine)
+	// Each text that the query asks for must be present, or possibly hidden.
+	isMasked := func(key string) bool { return strings.Contains(logLine.text(key), jobinfo.Mask) }
+	mayHaveText := m.Search == "" || logLine.truncated() || isMasked(argumentsKey) || m.hasText(logLine)
+	mayHaveError := m.Error == "" || isMasked(errorKey) || m.hasError(logLine)
 	return mayHaveText && mayHaveError
 }
 
 // inScope applies the selectors that do not depend on the job's body.
 func (m *matcher) inScope(logLine line) bool {
-	return m.selectsAttempt(logLine) && (m.Error == "" || m.hasError(logLine))
+	if !m.selectsAttempt(logLine) {
+		return false
+	}
+
+	return m.Error == "" || m.hasError(logLine)
 }
 
 // selectsAttempt applies the permissions, and the selectors for the message ID, outcome and queue.
@@ -101,7 +132,11 @@ func (m *matcher) selectsAttempt(logLine line) bool {
 	if len(m.Outcomes) > 0 && !slices.Contains(m.Outcomes, logLine.text(outcomeKey)) {
 		return false
 	}
-	return (len(m.Queue) == 0 || logLine.queue() == string(m.Queue)) && m.permits(logLine)
+	if len(m.Queue) > 0 && logLine.queue() != string(m.Queue) {
+		return false
+	}
+
+	return m.permits(logLine)
 }
 
 // hasError reports whether an entry's error contains the text that the query asks for: m.Error, compiled as

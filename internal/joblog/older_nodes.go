@@ -7,12 +7,21 @@ const queryRevision = 1
 
 // adaptOlderResult reports the selectors that a node of 1.4 has ignored. The time range is not among them, because Search applies it.
 func adaptOlderResult(result Result, query Query) Result {
-	switch {
-	case result.Revision >= queryRevision || result.Coverage.Off || result.Coverage.Error != "":
-	case len(query.Outcomes) > 0 || query.Error != "":
-		return Result{Coverage: apitypes.Coverage{Error: "it runs qserver 1.4, which cannot select by outcome or error; upgrade it"}}
-	case query.IgnoreCase && hasCase(query.Search):
-		result.Coverage.Error = "it runs qserver 1.4, which cannot ignore case, so only its exact matches are listed; upgrade it"
+	isUpToDate := result.Revision >= queryRevision
+	notSearched := result.Coverage.Off || result.Coverage.Error != ""
+	if isUpToDate || notSearched {
+		return result
+	}
+
+	if len(query.Outcomes) > 0 || query.Error != "" {
+		// Discard the node's entries, which need not match.
+		const reason = "it runs qserver 1.4, which cannot select by outcome or error; upgrade it"
+		return Result{Coverage: apitypes.Coverage{Error: reason}}
+	}
+
+	if query.IgnoreCase && hasCase(query.Search) {
+		const reason = "it runs qserver 1.4, which cannot ignore case, so only its exact matches are listed; upgrade it"
+		result.Coverage.Error = reason
 	}
 	return result
 }

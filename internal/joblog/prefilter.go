@@ -29,7 +29,8 @@ func isConstant(word []byte) bool {
 
 // hasCase reports whether ignoring case can change what a text matches.
 func hasCase(text string) bool {
-	return strings.ContainsFunc(text, func(r rune) bool { return unicode.IsLower(unicode.ToLower(r)) })
+	isCasedLetter := func(r rune) bool { return unicode.IsLower(unicode.ToLower(r)) }
+	return strings.ContainsFunc(text, isCasedLetter)
 }
 
 // passes reports whether logLine may match. It reuses p.lower, so it is not safe for concurrent use.

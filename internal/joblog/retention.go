@@ -14,7 +14,12 @@ func (w *writer) enforceSizeLimit() error {
 	reservedBytes := stateBytes + 2*w.rotationSize() // the state file, a full active file and one compressed copy
 	maxClosedBytes := w.Size - reservedBytes
 
-	for len(w.closed) > 0 && (len(w.closed) > maxFiles || w.closedBytes > maxClosedBytes) {
+	for len(w.closed) > 0 {
+		withinLimits := len(w.closed) <= maxFiles && w.closedBytes <= maxClosedBytes
+		if withinLimits {
+			break
+		}
+
 		end := fromNanos(w.closed[0].to)
 		if err := w.removeClosed(0); err != nil {
 			return err
@@ -26,7 +31,10 @@ func (w *writer) enforceSizeLimit() error {
 
 // expiryInterval is how long an entry can outlast Age. Each expiry may rewrite a file, so it should be rare.
 func (w *writer) expiryInterval() time.Duration {
-	return min(max(w.Age/100, time.Second), 10*time.Minute)
+	const shortest, longest = time.Second, 10 * time.Minute
+
+	interval := max(w.Age/100, shortest)
+	return min(interval, longest)
 }
 
 // expire removes the entries that are older than Age. After a failure the log stays open, and the next expiry tries again.
@@ -37,7 +45,9 @@ func (w *writer) expire() {
 	if err := w.removeExpired(); err != nil {
 		w.warn(&w.expiryWarnAt, "the job log cannot remove some entries that are older than -job-log-age", err)
 	}
-	w.handleResult(w.syncAndSaveState())
+
+	err := w.syncAndSaveState()
+	w.handleResult(err)
 }
 
 // removeExpired deletes the files that have expired entirely, and rewrites those that have expired in part. It
@@ -48,7 +58,8 @@ func (w *writer) removeExpired() (err error) {
 
 	// External log shippers tail the active file, so it is never rewritten. Rotating it at half the maximum age leaves
 	// them time to finish.
-	if w.active.size > 0 && w.active.from < now.Add(-w.Age/2).UnixNano() {
+	halfAgeAgo := now.Add(-w.Age / 2)
+	if w.active.size > 0 && w.active.from < halfAgeAgo.UnixNano() {
 		err = w.rotate()
 	}
 
@@ -57,9 +68,11 @@ func (w *writer) removeExpired() (err error) {
 	for _, logFile := range w.closed {
 		switch {
 		case logFile.to <= cutoff.UnixNano():
-			err = errors.Join(err, w.removeClosed(slices.Index(w.closed, logFile)))
+			i := slices.Index(w.closed, logFile)
+			err = errors.Join(err, w.removeClosed(i))
 		case logFile.from < cutoff.UnixNano():
-			err = errors.Join(err, w.rewrite(slices.Index(w.closed, logFile), cutoff.UnixNano()))
+			i := slices.Index(w.closed, logFile)
+			err = errors.Join(err, w.rewrite(i, cutoff.UnixNano()))
 		}
 	}
 
@@ -72,7 +85,11 @@ func (w *writer) removeExpired() (err error) {
 // removeClosed deletes the file w.closed[i]. It does not modify the slice's elements, which searches share.
 func (w *writer) removeClosed(i int) error {
 	logFile := w.closed[i]
-	if err := errors.Join(w.remove(logFile.plainName()), w.remove(logFile.compressedName())); err != nil { // a failed rewrite can leave both
+
+	// A failed rewrite can leave both forms of the file.
+	plainErr := w.remove(logFile.plainName())
+	compressedErr := w.remove(logFile.compressedName())
+	if err := errors.Join(plainErr, compressedErr); err != nil {
 		return err
 	}
 	w.closedBytes -= logFile.size
@@ -88,5 +105,8 @@ func (w *writer) removeClosed(i int) error {
 // setCoverageStart sets the start of the log's period, and forgets the earlier gaps.
 func (w *writer) setCoverageStart(from time.Time) {
 	w.state.From = from
-	w.state.Gaps = slices.DeleteFunc(slices.Clone(w.state.Gaps), func(gap apitypes.Gap) bool { return gap.To.Before(from) })
+
+	endsBeforeStart := func(gap apitypes.Gap) bool { return gap.To.Before(from) }
+	gaps := slices.Clone(w.state.Gaps) // searches share the original
+	w.state.Gaps = slices.DeleteFunc(gaps, endsBeforeStart)
 }

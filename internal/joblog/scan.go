@@ -168,7 +168,8 @@ func (s *scan) searchFile(ctx context.Context, logFile file, filter *matcher) {
 	pageStart := timestampOf(max(s.Floor, filter.Since))
 	pageEnd := timestampOf(filter.pageEnd())
 	s.read(ctx, logFile, func(logLine line) {
-		onPage := bytes.Compare(logLine.timestamp(), pageStart) >= 0 && bytes.Compare(logLine.timestamp(), pageEnd) < 0
+		timestamp := logLine.timestamp()
+		onPage := bytes.Compare(timestamp, pageStart) >= 0 && bytes.Compare(timestamp, pageEnd) < 0
 		if onPage {
 			s.searchLine(logLine, filter)
 		}
@@ -189,10 +190,12 @@ func (s *scan) searchLine(logLine line, filter *matcher) {
 		}
 	case filter.mightMatchUntruncated(logLine): // the job's arguments were not logged in full
 		unixNanos, _ := logLine.nanos()
-		s.noArgumentsGap = mergeGaps(s.noArgumentsGap, gapAt(unixNanos/1e6, apitypes.GapNoArguments))
+		gap := gapAt(unixNanos/int64(time.Millisecond), apitypes.GapNoArguments)
+		s.noArgumentsGap = mergeGaps(s.noArgumentsGap, gap)
 	case filter.mightMatchUnmasked(logLine):
 		unixNanos, _ := logLine.nanos()
-		s.maskedGap = mergeGaps(s.maskedGap, gapAt(unixNanos/1e6, apitypes.GapMasked))
+		gap := gapAt(unixNanos/int64(time.Millisecond), apitypes.GapMasked)
+		s.maskedGap = mergeGaps(s.maskedGap, gap)
 	}
 }
 
@@ -247,10 +250,14 @@ func (s *scan) findRelated(ctx context.Context, files []file, filter *matcher, r
 // keepIfRelated keeps and counts an entry with a wanted ID, or marks the result incomplete if that would exceed a limit.
 func (s *scan) keepIfRelated(logLine line, filter *matcher, counters relatedCounters) {
 	count := counters.find(logLine)
-	if count == nil || !filter.permits(logLine) || !filter.inRange(logLine) {
+	if count == nil {
+		return // neither of its IDs is wanted
+	}
+	if !filter.permits(logLine) || !filter.inRange(logLine) {
 		return
 	}
-	if *count == maxRelated || s.bytes+len(logLine) > 2*maxResultBytes {
+	exceedsLimit := *count == maxRelated || s.bytes+len(logLine) > 2*maxResultBytes
+	if exceedsLimit {
 		s.Floor = floorIncomplete
 		return
 	}
@@ -296,11 +303,13 @@ func (s *scan) read(ctx context.Context, logFile file, use func(line)) (whole bo
 	// Retention may have deleted logFile since the scan began. A flush returns the latest list of files, which tells.
 	flushCtx, cancel := context.WithDeadline(ctx, s.deadline)
 	defer cancel()
-	if latestFiles := s.log.flush(flushCtx); latestFiles.hasExpired(logFile) {
+	latestFiles := s.log.flush(flushCtx)
+	if latestFiles.hasExpired(logFile) {
 		s.Coverage.From = later(s.Coverage.From, latestFiles.coverage.From)
 		return true
 	}
-	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadableGap(fromNanos(logFile.from), fromNanos(logFile.to)))
+	gap := unreadableGap(fromNanos(logFile.from), fromNanos(logFile.to))
+	s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)
 	return false
 }
 
@@ -308,9 +317,12 @@ func (s *scan) read(ctx context.Context, logFile file, use func(line)) (whole bo
 func (v view) hasExpired(logFile file) bool {
 	isReplaced := logFile.number != v.active.number && !slices.Contains(v.closed, logFile)
 	isCorrupt := slices.ContainsFunc(v.coverage.Gaps, func(gap apitypes.Gap) bool {
-		return gap.Reason == apitypes.GapUnreadable && gap.From.UnixNano() < logFile.to && gap.To.UnixNano() > logFile.from
+		overlapsFile := gap.From.UnixNano() < logFile.to && gap.To.UnixNano() > logFile.from
+		return gap.Reason == apitypes.GapUnreadable && overlapsFile
 	})
-	return isReplaced && !isCorrupt && v.coverage.From.After(fromNanos(logFile.from))
+	logStartsLater := v.coverage.From.After(fromNanos(logFile.from))
+
+	return isReplaced && !isCorrupt && logStartsLater
 }
 
 // decode consumes r.Lines, and returns the entries in filter's time range that the user may see. A malformed line marks the
@@ -319,10 +331,14 @@ func (r *Result) decode(node string, filter *matcher) (found []entry) {
 	for _, logLine := range r.Lines {
 		var attempt apitypes.Attempt
 		if !line(logLine).wellFormed() || json.Unmarshal(logLine, &attempt) != nil {
-			r.Coverage.Gaps = withGap(r.Coverage.Gaps, unreadableGap(r.Coverage.From, r.Coverage.To))
-		} else if filter.permits(logLine) && filter.inRange(logLine) {
+			gap := unreadableGap(r.Coverage.From, r.Coverage.To)
+			r.Coverage.Gaps = withGap(r.Coverage.Gaps, gap)
+			continue
+		}
+
+		if filter.permits(logLine) && filter.inRange(logLine) {
 			attempt.Node = node
-			found = append(found, entry{&attempt, filter.matches(logLine)})
+			found = append(found, entry{Attempt: &attempt, matches: filter.matches(logLine)})
 		}
 	}
 	r.Lines = nil

@@ -97,7 +97,8 @@ func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 			break
 		}
 	}
-	page = slices.DeleteFunc(page, func(attempt entry) bool { return attempt.Time.UnixNano() < oldestNanos })
+	tooOld := func(attempt entry) bool { return attempt.Time.UnixNano() < oldestNanos }
+	page = slices.DeleteFunc(page, tooOld)
 	return page, oldestNanos
 }
 
@@ -105,15 +106,21 @@ func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 // holds the time range [Before, Newest] that all pages so far have listed.
 func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 	nodeFailed := slices.ContainsFunc(s.coverage, func(node apitypes.Coverage) bool { return node.Error != "" })
-	newest := oldestNanos - 1 // an empty range, unless the page has entries
-	if len(page) > 0 {
+	previous := s.After
+
+	var newest int64
+	switch {
+	case previous.Newest != 0: // the first page has set it
+		newest = previous.Newest
+	case len(page) > 0:
 		newest = page[0].Time.UnixNano()
+	default:
+		newest = oldestNanos - 1 // an empty range
 	}
 
-	previous := s.After
 	return Cursor{
 		Before:  oldestNanos,
-		Newest:  cmp.Or(previous.Newest, newest), // the first page sets it
+		Newest:  newest,
 		Partial: previous.Partial || s.partial || nodeFailed,
 	}
 }
@@ -162,10 +169,10 @@ func (s *search) scanNodes(ctx context.Context, request Request) (found []entry,
 // scanNode sends a request to one node. It reports a failure in the result's coverage.
 func scanNode(ctx context.Context, node Node, request Request) Result {
 	result, err := node.Scan(ctx, request)
-	if err != nil && ctx.Err() != nil {
-		err = errors.New("it did not respond in time")
-	}
 	if err != nil {
+		if ctx.Err() != nil {
+			err = errors.New("it did not respond in time")
+		}
 		result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
 	}
 	return adaptOlderResult(result, request.Query)
@@ -181,7 +188,8 @@ func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 	requested := requestedIDs{messages: make(map[uint64]bool), jobs: make(map[string]bool)}
 	for range 2 {
 		related := requested.addNew(entries)
-		if s.partial || len(related.Messages)+len(related.Jobs) == 0 {
+		hasNewIDs := len(related.Messages) > 0 || len(related.Jobs) > 0
+		if s.partial || !hasNewIDs {
 			break
 		}
 
@@ -295,6 +303,9 @@ func jobKeyFunc(entries []entry) func(entry) jobKey {
 		if attempt.JobID != "" {
 			return jobKey{class: attempt.Class, jobID: attempt.JobID}
 		}
-		return cmp.Or(keyByMessage[attempt.ID], jobKey{message: attempt.ID})
+		if key, ok := keyByMessage[attempt.ID]; ok {
+			return key
+		}
+		return jobKey{message: attempt.ID}
 	}
 }

@@ -61,7 +61,12 @@ func (w *writer) view() view {
 	if !w.stateLoaded {
 		return view{coverage: apitypes.Coverage{Error: "cannot open the job log: " + w.err.Error()}}
 	}
-	return view{w.closed, w.active, apitypes.Coverage{From: w.state.From, To: w.state.To, Gaps: w.state.Gaps}}
+
+	return view{
+		closed:   w.closed,
+		active:   w.active,
+		coverage: apitypes.Coverage{From: w.state.From, To: w.state.To, Gaps: w.state.Gaps},
+	}
 }
 
 // addGap records gap in the state, unless it is the zero value.
@@ -87,10 +92,13 @@ func (w *writer) handleResult(err error) bool {
 
 // warn logs an error unless it is too early for the next warning of its kind.
 func (w *writer) warn(nextAllowed *time.Time, message string, err error) {
-	if now := time.Now(); now.After(*nextAllowed) {
-		*nextAllowed = now.Add(10 * time.Minute)
-		w.Log.Warn(message, "error", err)
+	now := time.Now()
+	if !now.After(*nextAllowed) {
+		return
 	}
+
+	*nextAllowed = now.Add(10 * time.Minute)
+	w.Log.Warn(message, "error", err)
 }
 
 // write appends a batch to the log, opening the directory if necessary, and returns how many attempts it has written.
@@ -140,18 +148,24 @@ func (w *writer) tryAppendBuffer() bool {
 // whose line is too long is recorded as a gap at once.
 func (w *writer) fillBuffer(batch []attempts.Ended) (gapIfWriteFails apitypes.Gap, rest []attempts.Ended) {
 	w.buffer = w.buffer[:0]
-	for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
+	for len(batch) > 0 && len(w.buffer) < writeBytes {
 		ended := &batch[0]
-		lineStart := len(w.buffer)
+		batch = batch[1:]
+
 		attempt := describe(ended, w.Masker)
 		attempt.Time = w.distinctTime(ended.Time)
+		lineStart := len(w.buffer)
 		w.buffer = appendLine(w.buffer, &attempt)
-		if len(w.buffer)-lineStart > maxLine {
+
+		gapIfDropped := gapAt(ended.Time, apitypes.GapDropped)
+		lineLen := len(w.buffer) - lineStart
+		if lineLen > maxLine {
 			w.buffer = w.buffer[:lineStart]
-			w.addGap(gapAt(ended.Time, apitypes.GapDropped))
+			w.addGap(gapIfDropped)
 			continue
 		}
-		gapIfWriteFails = mergeGaps(gapIfWriteFails, gapAt(ended.Time, apitypes.GapDropped))
+
+		gapIfWriteFails = mergeGaps(gapIfWriteFails, gapIfDropped)
 	}
 	return gapIfWriteFails, batch
 }
@@ -161,9 +175,13 @@ func (w *writer) fillBuffer(batch []attempts.Ended) (gapIfWriteFails apitypes.Ga
 func (w *writer) distinctTime(ms int64) time.Time {
 	w.sequence++
 	if ms > w.lastMS {
-		w.lastMS, w.sequence = ms, 0
+		w.lastMS = ms
+		w.sequence = 0
 	}
-	return fromNanos(ms*1e6 + w.sequence%1e6)
+
+	const nanosPerMS = int64(time.Millisecond)
+	extraNanos := w.sequence % nanosPerMS // stays within the millisecond
+	return fromNanos(ms*nanosPerMS + extraNanos)
 }
 
 // appendBuffer appends w.buffer to the active file, after rotating if it would not fit. It opens the file each time,
@@ -189,7 +207,8 @@ func (w *writer) appendBuffer() error {
 
 	size, err := out.Seek(0, io.SeekEnd)
 	if err != nil || size != w.active.size {
-		return errors.Join(err, fmt.Errorf("another program has changed %s", out.Name()))
+		changedErr := fmt.Errorf("another program has changed %s", out.Name())
+		return errors.Join(err, changedErr)
 	}
 
 	if _, err := out.Write(w.buffer); err != nil {
@@ -197,7 +216,8 @@ func (w *writer) appendBuffer() error {
 		return errors.Join(err, undoErr)
 	}
 	w.active.size += newBytes
-	w.state.Active, w.state.ActiveSize = w.active.number, w.active.size
+	w.state.Active = w.active.number
+	w.state.ActiveSize = w.active.size
 	return nil
 }
 
@@ -219,13 +239,24 @@ func (w *writer) rotate() error {
 	w.closed = append(w.closed, w.active)
 	w.closedBytes += w.active.size
 	w.active = next
-	return errors.Join(w.compressBefore(firstUncompressed), w.enforceSizeLimit())
+
+	compressErr := w.compressBefore(firstUncompressed)
+	limitErr := w.enforceSizeLimit()
+	return errors.Join(compressErr, limitErr)
 }
 
 // stop records a clean stop. It leaves only one plain file, because release 1.4 would ignore a second.
 func (w *writer) stop() {
 	w.state.Stopped = true
-	if w.stateFile != nil && w.handleResult(w.syncAndSaveState()) {
-		w.handleResult(w.compressBefore(w.active.number))
+	if w.stateFile == nil {
+		return // the directory is not open
 	}
+
+	saveErr := w.syncAndSaveState()
+	if saved := w.handleResult(saveErr); !saved {
+		return
+	}
+
+	compressErr := w.compressBefore(w.active.number)
+	w.handleResult(compressErr)
 }

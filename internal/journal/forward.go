@@ -25,7 +25,8 @@ func forward(ctx context.Context, leader http.Handler, name string, entry Entry)
 	if leader == nil {
 		return storage.ErrReadOnly
 	}
-	body, _ := json.Marshal(forwarded{name, entry}) // strings and bytes cannot fail
+
+	body, _ := json.Marshal(forwarded{Journal: name, Entry: entry}) // strings and bytes cannot fail
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, Path, bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -40,16 +41,28 @@ func forward(ctx context.Context, leader http.Handler, name string, entry Entry)
 
 // ServeHTTP accepts a forwarded entry. The caller must have authenticated the sender as a cluster node.
 func (g *Group) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	const maxBodyBytes = 64 << 10
+	body := http.MaxBytesReader(w, r.Body, maxBodyBytes)
+
 	var received forwarded
-	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 64<<10)).Decode(&received)
-	i := slices.IndexFunc(g.all(), func(journal *Journal) bool { return journal.name == received.Journal })
-	if err != nil || i < 0 {
+	if err := json.NewDecoder(body).Decode(&received); err != nil {
 		httpjson.WriteError(w, http.StatusBadRequest, "invalid journal entry")
-	} else if err := g.all()[i].publish(received.Entry); err != nil {
-		httpjson.WriteError(w, http.StatusServiceUnavailable, err.Error())
-	} else {
-		w.WriteHeader(http.StatusNoContent)
+		return
 	}
+
+	journals := g.all()
+	i := slices.IndexFunc(journals, func(journal *Journal) bool { return journal.name == received.Journal })
+	if i < 0 {
+		httpjson.WriteError(w, http.StatusBadRequest, "invalid journal entry")
+		return
+	}
+
+	if err := journals[i].publish(received.Entry); err != nil {
+		httpjson.WriteError(w, http.StatusServiceUnavailable, err.Error())
+		return
+	}
+
+	w.WriteHeader(http.StatusNoContent)
 }
 
 // statusOnly is an http.ResponseWriter that keeps only the status code.

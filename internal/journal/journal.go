@@ -36,7 +36,8 @@ type Entry = storage.JournalEntry
 
 // Key returns a key that sorts by time. identity distinguishes the entries of one millisecond.
 func Key(unixMS int64, identity []byte) string {
-	return fmt.Sprintf("%013d-%.8x", unixMS, sha256.Sum256(identity))
+	hash := sha256.Sum256(identity)
+	return fmt.Sprintf("%013d-%.8x", unixMS, hash) // the zero-padded time, and the hash's first 8 bytes in hex
 }
 
 // Group is the journals of one server. Each has its own limit, so none can evict the entries of another.
@@ -141,8 +142,12 @@ func (j *Journal) mergeAndTrimLocked() []Entry {
 		all = append(all, Entry{Key: key, Value: value})
 	}
 	slices.SortFunc(all, func(a, b Entry) int { return strings.Compare(a.Key, b.Key) })
-	all = all[max(0, len(all)-j.Limit):]
-	maps.DeleteFunc(j.pending, func(key string, _ []byte) bool { return key < all[0].Key })
+
+	excess := max(0, len(all)-j.Limit)
+	all = all[excess:]
+
+	tooOld := func(key string, _ []byte) bool { return key < all[0].Key } // keys sort by time
+	maps.DeleteFunc(j.pending, tooOld)
 	return all
 }
 
@@ -153,5 +158,8 @@ func (j *Journal) unpublished() []Entry {
 	if len(j.pending) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(j.mergeAndTrimLocked(), func(entry Entry) bool { return j.pending[entry.Key] == nil })
+
+	entries := j.mergeAndTrimLocked()
+	isPublished := func(entry Entry) bool { return j.pending[entry.Key] == nil }
+	return slices.DeleteFunc(entries, isPublished)
 }

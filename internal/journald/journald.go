@@ -42,12 +42,17 @@ func Connected(w io.Writer) bool {
 		return false
 	}
 	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
+	if !ok {
+		return false
+	}
+
+	deviceAndInode := fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
+	return os.Getenv("JOURNAL_STREAM") == deviceAndInode
 }
 
 // Mark returns a writer that marks the lines of slog's TextHandler by their level, and other lines as plain, unless
 // they have a mark already. Each Write must consist of whole lines. It is safe for concurrent use if w is.
-func Mark(w io.Writer, plain Priority) io.Writer { return marker{w, plain} }
+func Mark(w io.Writer, plain Priority) io.Writer { return marker{w: w, defaultPriority: plain} }
 
 type marker struct {
 	w               io.Writer
@@ -57,7 +62,9 @@ type marker struct {
 func (m marker) Write(text []byte) (written int, err error) {
 	for line := range bytes.Lines(text) {
 		prefix := m.prefix(line)
-		n, err := m.w.Write(append([]byte(prefix), line...))
+		marked := append([]byte(prefix), line...)
+
+		n, err := m.w.Write(marked)
 		written += max(n-len(prefix), 0)
 		if err != nil {
 			return written, err
@@ -82,7 +89,8 @@ func (m marker) prefix(line []byte) string {
 
 	priority := m.defaultPriority
 	if match := slogLevel.FindSubmatch(line); match != nil {
-		priority = priorities[string(match[1])]
+		level := match[1]
+		priority = priorities[string(level)]
 	}
 	return "\n" + string(priority)
 }

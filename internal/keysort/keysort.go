@@ -27,7 +27,9 @@ type Sorter struct{ items, spare []item }
 
 // Order yields the indexes 0 to n-1 in the order of their keys. The result is valid until the next call.
 func (s *Sorter) Order(count int, key func(i int) []byte) iter.Seq[int] {
-	s.items, s.spare = slices.Grow(s.items[:0], count)[:count], slices.Grow(s.spare[:0], count)[:count]
+	// Resize both buffers to count items, reusing their memory.
+	s.items = slices.Grow(s.items[:0], count)[:count]
+	s.spare = slices.Grow(s.spare[:0], count)[:count]
 	for i := range s.items {
 		s.items[i].index = uint32(i)
 	}
@@ -44,7 +46,11 @@ func (s *Sorter) Order(count int, key func(i int) []byte) iter.Seq[int] {
 // sort radix-sorts items by the first four key bytes that vary, and then recursively sorts each run of ties. key
 // returns the key for an item's index.
 func (s *Sorter) sort(items []item, key func(int) []byte) {
-	compare := func(a, b item) int { return bytes.Compare(key(int(a.index)), key(int(b.index))) }
+	compare := func(a, b item) int {
+		keyA := key(int(a.index))
+		keyB := key(int(b.index))
+		return bytes.Compare(keyA, keyB)
+	}
 	if slices.IsSortedFunc(items, compare) {
 		return
 	}
@@ -123,7 +129,8 @@ func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 func (s *Sorter) sortByDigit(items []item, position int) {
 	var next [256]uint32
 	for i := range items {
-		next[items[i].digits[position]]++
+		digit := items[i].digits[position]
+		next[digit]++
 	}
 	var start uint32
 	for digit, count := range next {
@@ -131,7 +138,8 @@ func (s *Sorter) sortByDigit(items []item, position int) {
 		start += count
 	}
 	for i := range items {
-		slot := &next[items[i].digits[position]]
+		digit := items[i].digits[position]
+		slot := &next[digit]
 		s.spare[*slot] = items[i]
 		*slot++
 	}

@@ -7,7 +7,6 @@
 package peerdial
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -96,8 +95,13 @@ func (d *Dialer) Prefetch(address string) {
 // splitName splits HOST:PORT. ok is false if there is no host name to look up, as with an IP address.
 func splitName(address string) (name, port string, ok bool) {
 	name, port, err := net.SplitHostPort(address)
-	_, notIP := netip.ParseAddr(name)
-	return name, port, err == nil && name != "" && notIP != nil
+	if err != nil || name == "" {
+		return name, port, false
+	}
+
+	_, parseErr := netip.ParseAddr(name)
+	isIP := parseErr == nil
+	return name, port, !isIP
 }
 
 // startLookup returns the running lookup of a name, and starts one if there is none.
@@ -169,10 +173,14 @@ func (d *Dialer) resolve(name string) ([]string, error) {
 		lookupHost = net.DefaultResolver.LookupHost
 	}
 	ips, err := lookupHost(ctx, name)
-	if err == nil && len(ips) == 0 {
-		err = &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
+	if err != nil {
+		return ips, err
 	}
-	return ips, err
+	if len(ips) == 0 {
+		return ips, &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
+	}
+
+	return ips, nil
 }
 
 // untriedAddresses returns the host's addresses that are not in tried, beginning with the one that last worked.
@@ -180,11 +188,13 @@ func (d *Dialer) untriedAddresses(peer *host, tried []string) (ips []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, ip := range peer.ips {
-		switch {
-		case slices.Contains(tried, ip):
-		case ip == peer.working:
+		if slices.Contains(tried, ip) {
+			continue
+		}
+
+		if ip == peer.working {
 			ips = slices.Insert(ips, 0, ip)
-		default:
+		} else {
 			ips = append(ips, ip)
 		}
 	}
@@ -232,7 +242,9 @@ func (d *Dialer) connectAny(ctx context.Context, peer *host, port string, resolv
 				return result.conn, nil
 			}
 			failures++
-			firstErr = cmp.Or(firstErr, result.err)
+			if firstErr == nil {
+				firstErr = result.err
+			}
 		}
 	}
 }
@@ -256,7 +268,7 @@ type dialResult struct {
 func (r dialRace) dial(ctx context.Context, ip string) {
 	conn, err := r.dialer.connect(ctx, net.JoinHostPort(ip, r.port))
 	select {
-	case r.results <- dialResult{ip, conn, err}:
+	case r.results <- dialResult{ip: ip, conn: conn, err: err}:
 	case <-r.over:
 		if err == nil {
 			conn.Close()
@@ -275,5 +287,7 @@ func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) 
 	if d.Connect != nil {
 		return d.Connect(ctx, address)
 	}
-	return new(net.Dialer).DialContext(ctx, "tcp", address)
+
+	var dialer net.Dialer
+	return dialer.DialContext(ctx, "tcp", address)
 }

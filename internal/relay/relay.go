@@ -31,7 +31,7 @@ type contextKey struct{}
 
 // With returns the context for a request that the named follower has forwarded.
 func (p *Prober) With(ctx context.Context, follower string) context.Context {
-	return context.WithValue(ctx, contextKey{}, Follower{p, follower})
+	return context.WithValue(ctx, contextKey{}, Follower{prober: p, name: follower})
 }
 
 // From returns the follower that forwarded the request, if there is one.
@@ -61,10 +61,12 @@ func (p *Prober) closeBatch(follower string) {
 	batch := p.pending[follower]
 	delete(p.pending, follower)
 	time.AfterFunc(interval, func() {
-		if p.Alive(follower) {
-			for _, confirm := range batch {
-				confirm()
-			}
+		if !p.Alive(follower) {
+			return
+		}
+
+		for _, confirm := range batch {
+			confirm()
 		}
 	})
 }

@@ -72,7 +72,11 @@ var inputs = map[string]string{
 	"POST /cluster/leader":    "address",
 }
 
-func (r Route) input() string { return inputs[r.Methods[0]+" "+strings.TrimPrefix(r.Path, APIPrefix)] }
+func (r Route) input() string {
+	path := strings.TrimPrefix(r.Path, APIPrefix)
+	endpoint := r.Methods[0] + " " + path // such as "GET /queues"
+	return inputs[endpoint]
+}
 
 // TakesBody reports whether an endpoint of the API reads the request's body.
 func (r Route) TakesBody() bool { return r.input() == jsonBody }
@@ -98,7 +102,8 @@ func (m Match) checkParameter(name, value string, query url.Values, inBody func(
 	case namesOtherQueue:
 		return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
 	case m.takesParameter(name):
-		if first := query.Get(name); value != "" && value != first {
+		conflictsWithFirst := value != "" && value != query.Get(name)
+		if conflictsWithFirst {
 			return fmt.Errorf("query parameter %s has several values: give one", name)
 		}
 	case m.isUnsafeToIgnore(name, value):
@@ -133,7 +138,13 @@ func (r Route) UnusedParameters(query url.Values) []string {
 
 // takesParameter reports whether the endpoint reads this query parameter.
 func (r Route) takesParameter(name string) bool {
-	return slices.Contains(strings.Fields(r.input()), name) || (name == "name" && strings.Contains(r.Path, "{name"))
+	parameters := strings.Fields(r.input())
+	if slices.Contains(parameters, name) {
+		return true
+	}
+
+	// The queue in the path can also be given as a parameter, as in /queue/settings?name=Q.
+	return name == "name" && strings.Contains(r.Path, "{name")
 }
 
 func (r Route) listsJobs() bool { return r.takesParameter("class") || r.takesParameter("state") }
@@ -142,7 +153,10 @@ func (r Route) listsJobs() bool { return r.takesParameter("class") || r.takesPar
 func (r Route) enqueues() bool { return r.Has(Mutates) && strings.HasSuffix(r.Path, "/messages") }
 
 // changesQueue reports whether the request changes a queue, or messages that are already in it.
-func (m Match) changesQueue() bool { return m.Scoped && m.Has(Mutates) && !m.enqueues() }
+func (m Match) changesQueue() bool {
+	writesToQueue := m.Scoped && m.Has(Mutates)
+	return writesToQueue && !m.enqueues()
+}
 
 // baseName reduces spellings such as ID, id[] and filter.text to the names id and filter.
 func baseName(name string) string {
@@ -157,7 +171,10 @@ func (r Route) AsksForDryRun(name, text string) bool {
 	if !r.Has(Mutates) {
 		return false
 	}
-	if on, err := value.ParseBool(text); err == nil && !on {
+
+	enabled, err := value.ParseBool(text)
+	explicitlyOff := err == nil && !enabled // as in dry_run=false
+	if explicitlyOff {
 		return false
 	}
 
@@ -185,7 +202,8 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 
 	if value == "" {
 		// This is harmless, except when starting a bulk action: ?id=$UNSET must not select every message.
-		return m.isBulkActionPath() && m.Has(Mutates) && IsSelector(name)
+		startsBulkAction := m.isBulkActionPath() && m.Has(Mutates)
+		return startsBulkAction && IsSelector(name)
 	}
 	if m.repeatsPath(name, value) { // as in /queues/mail?queue=mail
 		return false
@@ -238,13 +256,24 @@ func (m Match) couldAlterWrite(name string) bool {
 // couldNarrowList reports whether the endpoint is a list, whose rows a parameter of this name may be meant to select.
 // A list that does not take a state implies it.
 func (m Match) couldNarrowList(name string) bool {
+	if name == "state" {
+		return false // a list that does not take a state implies it
+	}
+
 	isList := m.takesParameter("filter") || m.listsJobs()
-	return isList && name != "state" && slices.Contains(selectors, name)
+	return isList && slices.Contains(selectors, name)
 }
 
 // repeatsPath reports whether a parameter only repeats the message ID or the queue in the request's path.
 func (m Match) repeatsPath(name, value string) bool {
-	return (name == "id" && value == m.ID) || (name == "queue" && m.Scoped && value == m.Scope.String())
+	switch name {
+	case "id":
+		return value == m.ID
+	case "queue":
+		return m.Scoped && value == m.Scope.String()
+	default:
+		return false
+	}
 }
 
 // IsSelector reports whether a parameter of this name may be meant to restrict a deletion to some queues or messages.

@@ -146,8 +146,12 @@ func refusalFlags(method, path string) Flags {
 // /queue/settings?name=Q for /queues/Q/settings. byQuery reports that requestURL has this form.
 func canonical(requestURL *url.URL) (path string, byQuery bool) {
 	path = requestURL.EscapedPath()
-	if rest, ok := strings.CutPrefix(path, APIPrefix+"/queue"); ok && (rest == "" || rest[0] == '/') {
-		return APIPrefix + "/queues/" + url.PathEscape(requestURL.Query().Get("name")) + rest, true
+
+	rest, ok := strings.CutPrefix(path, APIPrefix+"/queue")
+	isWholeSegment := rest == "" || rest[0] == '/' // rules out /queues
+	if ok && isWholeSegment {
+		queueName := requestURL.Query().Get("name")
+		return APIPrefix + "/queues/" + url.PathEscape(queueName) + rest, true
 	}
 	if strings.HasPrefix(path, RPCPrefix) {
 		return requestURL.Path, false // procedure names are matched after percent-decoding
@@ -203,10 +207,12 @@ func (m *Match) consumeVariable(placeholder, path string) (rest string, ok bool)
 func (m *Match) setVariable(variable, value string) bool {
 	switch variable {
 	case "name":
-		m.Scope, m.Scoped = settings.Scope{Name: value}, true
+		m.Scope = settings.Scope{Name: value}
+		m.Scoped = true
 	case "pattern":
-		m.Scope, m.Scoped = settings.ParseScope(value), true
-		return m.Scope.Prefix
+		m.Scope = settings.ParseScope(value)
+		m.Scoped = true
+		return m.Scope.Prefix // a plain queue name is not a pattern
 	default:
 		m.ID = value
 	}
@@ -218,7 +224,9 @@ func (m Match) Refusal(header http.Header) (status int, text string) {
 	const noEndpoint = "no such endpoint: " + APIPrefix + "/openapi.yaml lists the endpoints"
 	switch {
 	case m.allowed != nil:
-		list := strings.Join(slices.Compact(slices.Sorted(slices.Values(m.allowed))), ", ")
+		methods := slices.Sorted(slices.Values(m.allowed))
+		methods = slices.Compact(methods)
+		list := strings.Join(methods, ", ")
 		header.Set("Allow", list)
 		return http.StatusMethodNotAllowed, "method not allowed; allowed: " + list
 	case strings.HasPrefix(m.path, RPCPrefix):

@@ -18,7 +18,8 @@ import (
 // Tabs and line feeds stay literal, because the shell would drop them from the output of printf.
 func Quote(text string) string {
 	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.:/@"
-	if text != "" && strings.Trim(text, plain) == "" {
+	needsNoQuotes := text != "" && strings.Trim(text, plain) == ""
+	if needsNoQuotes {
 		return text
 	}
 	word := []byte("'")
@@ -41,5 +42,8 @@ func isLiteral(r rune) bool {
 	if r == '\t' || r == '\n' {
 		return true
 	}
-	return strconv.IsPrint(r) && r != utf8.RuneError && !strings.ContainsRune(`'"\`, r)
+
+	isPrintable := strconv.IsPrint(r) && r != utf8.RuneError // RuneError may stand for an invalid byte
+	isQuoteOrBackslash := strings.ContainsRune(`'"\`, r)
+	return isPrintable && !isQuoteOrBackslash
 }
