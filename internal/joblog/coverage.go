@@ -18,7 +18,9 @@ type Election struct {
 //
 // Only the leader logs attempts, so a term whose log is gone is added as a gap. For example, if a node led from 1:00 to
 // 2:00, that hour is a gap if the node has left the cluster, or if its log now starts at 3:00.
-func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodStart, periodEnd time.Time) (coverage []apitypes.Coverage) {
+func pageCoverage(
+	wholeLogs []apitypes.Coverage, elections []Election, periodStart, periodEnd time.Time,
+) (coverage []apitypes.Coverage) {
 	for _, wholeLog := range wholeLogs {
 		coverage = append(coverage, clipCoverage(wholeLog, periodStart, periodEnd))
 	}
@@ -34,6 +36,7 @@ func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodSta
 	for _, election := range elections {
 		term := leaderTerm{leader: election.Node, start: election.At, end: termEnd}
 		termEnd = election.At
+
 		overlapsPeriod := term.end.After(reportedStart) && term.start.Before(periodEnd)
 		if !overlapsPeriod {
 			continue
@@ -43,6 +46,7 @@ func pageCoverage(wholeLogs []apitypes.Coverage, elections []Election, periodSta
 			coverage = withLeaderGap(coverage, term.leader, gap)
 		}
 	}
+
 	return coverage
 }
 
@@ -69,6 +73,7 @@ func (t leaderTerm) unloggedPart(logs []apitypes.Coverage, searchedUntil time.Ti
 	if logStartsInTime {
 		return apitypes.Gap{}, false
 	}
+
 	gap.To = earlier(t.end, logStart)
 	return gap, true
 }
@@ -79,8 +84,12 @@ func withLeaderGap(nodes []apitypes.Coverage, leader string, gap apitypes.Gap) [
 	i := indexOfNode(nodes, leader)
 	if i < 0 {
 		i = len(nodes)
-		nodes = append(nodes, apitypes.Coverage{Node: leader, Error: "it was the leader, but no member has this address now"})
+		nodes = append(nodes, apitypes.Coverage{
+			Node:  leader,
+			Error: "it was the leader, but no member has this address now",
+		})
 	}
+
 	nodes[i].Gaps = withGap(nodes[i].Gaps, gap)
 	return nodes
 }
@@ -104,15 +113,17 @@ func oldestClusterLogStart(logs []apitypes.Coverage) (oldest time.Time, ok bool)
 			oldest = nodeLog.From
 		}
 	}
+
 	return oldest, !oldest.IsZero()
 }
 
 // clipCoverage narrows a log's time range and gaps to the period between from and to. If the log lies outside it, the
 // result has no range, and its field Begins tells when the log starts.
 func clipCoverage(coverage apitypes.Coverage, from, to time.Time) apitypes.Coverage {
-	if coverage.From.IsZero() {
+	if coverage.From.IsZero() { // the log was not searched
 		return coverage
 	}
+
 	logStart := coverage.From
 	coverage.From = later(coverage.From, from)
 	coverage.To = earlier(coverage.To, to)
@@ -122,6 +133,7 @@ func clipCoverage(coverage apitypes.Coverage, from, to time.Time) apitypes.Cover
 	if noOverlap {
 		return apitypes.Coverage{Node: coverage.Node, Error: coverage.Error, Begins: logStart}
 	}
+
 	coverage.To = later(coverage.To, coverage.From)
 	outsideRange := func(gap apitypes.Gap) bool { return gap.To.Before(coverage.From) || gap.From.After(coverage.To) }
 	coverage.Gaps = slices.DeleteFunc(slices.Clone(coverage.Gaps), outsideRange)

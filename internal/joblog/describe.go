@@ -50,6 +50,7 @@ func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 		attempt.Arguments = masker.SummarizePlain(ended.Body, maxText)
 		attempt.Truncated = len(ended.Body) > maxText
 	}
+
 	return attempt
 }
 
@@ -70,9 +71,9 @@ func mayRevealMaskedArguments(ended *attempts.Ended) bool {
 	return ended.Class != "" || jobinfo.MayBeFramework(ended.Body)
 }
 
-// escapeQueue spells a name as the API's queue_escaped does.
+// escapeQueue percent-encodes a queue name for use in a URL's path, as in the API's field queue_escaped.
 func escapeQueue(name string) string {
-	if name == "." || name == ".." {
+	if name == "." || name == ".." { // many clients would remove these from a path
 		return strings.Repeat("%2E", len(name))
 	}
 
@@ -108,5 +109,6 @@ func symfonyJobID(ended *attempts.Ended) string {
 		firstMessageID := stamp[1]
 		return "message-" + string(firstMessageID)
 	}
+
 	return "message-" + strconv.FormatUint(ended.ID, 10)
 }

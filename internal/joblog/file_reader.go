@@ -21,9 +21,16 @@ type fileReader struct {
 	decoder *zstd.Decoder
 }
 
+// newFileReader returns a reader for the log files in dir. The caller must close it.
 func newFileReader(dir string) *fileReader {
-	decoder, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytes)) // the options are valid
-	return &fileReader{dir: dir, lines: bufio.NewReaderSize(nil, maxLine), decoder: decoder}
+	// The options are valid, so this cannot fail.
+	decoder, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytes))
+
+	return &fileReader{
+		dir:     dir,
+		lines:   bufio.NewReaderSize(nil, maxLine), // open sets the source
+		decoder: decoder,
+	}
 }
 
 func (r *fileReader) close() { r.decoder.Close() }
@@ -73,6 +80,7 @@ func (r *fileReader) open(logFile file) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r.lines.Reset(&yieldingReader{Reader: io.LimitReader(in, logFile.size)})
 	return in, nil
 }
@@ -83,9 +91,11 @@ func (r *fileReader) openCompressed(name string, limit int64) (io.Closer, error)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := r.decoder.Reset(in); err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
+
 	r.lines.Reset(&yieldingReader{Reader: io.LimitReader(r.decoder, limit)})
 	return in, nil
 }
@@ -120,6 +130,7 @@ type yieldingReader struct {
 	read int
 }
 
+// Read reads from the underlying reader, and now and then lets other goroutines run first.
 func (y *yieldingReader) Read(buf []byte) (int, error) {
 	const bytesBetweenYields = 512 << 10
 
@@ -128,5 +139,6 @@ func (y *yieldingReader) Read(buf []byte) (int, error) {
 		y.read = 0
 		runtime.Gosched()
 	}
+
 	return y.Reader.Read(buf)
 }

@@ -49,8 +49,10 @@ func (f file) name() string {
 	return f.plainName()
 }
 
+// plainName returns the file's name while it is uncompressed, such as 0000000007.ndjson.
 func (f file) plainName() string { return fmt.Sprintf("%010d%s", f.number, plainSuffix) }
 
+// compressedName returns the file's name once it is compressed, which has the form NUMBER-FROM-TO.ndjson.zst.
 func (f file) compressedName() string {
 	from := fromNanos(f.from).Format(nameLayout)
 	to := fromNanos(f.to).Format(nameLayout)
@@ -62,6 +64,7 @@ func parseName(name string) (parsed file) {
 	stem := strings.TrimSuffix(name, compressedSuffix)
 	stem = strings.TrimSuffix(stem, plainSuffix)
 	parts := strings.Split(stem, "-") // NUMBER, or NUMBER-FROM-TO for a compressed file
+
 	parsed.number, _ = strconv.ParseInt(parts[0], 10, 64)
 	if len(parts) == 3 {
 		from, _ := time.Parse(nameLayout, parts[1])
@@ -70,6 +73,7 @@ func parseName(name string) (parsed file) {
 		parsed.to = to.UnixNano()
 		parsed.compressed = true
 	}
+
 	return parsed
 }
 
@@ -82,6 +86,7 @@ func (f *file) extendPeriod(from, to time.Time) {
 	if f.to == 0 { // no entries yet
 		f.from = from.UnixNano()
 	}
+
 	f.from = min(f.from, from.UnixNano())
 	f.to = max(f.to, to.UnixNano())
 }
@@ -100,10 +105,12 @@ type state struct {
 	ActiveSize int64 `json:"active_size"`
 }
 
+// openFile opens a file in dir, unless it is a symbolic link. A file that it creates is private to its owner.
 func openFile(dir, name string, flag int) (*os.File, error) {
 	return os.OpenFile(filepath.Join(dir, name), flag|syscall.O_NOFOLLOW, 0o600)
 }
 
+// syncFile fsyncs the file or directory at path.
 func syncFile(path string) error {
 	handle, err := os.Open(path)
 	if err != nil {
@@ -117,6 +124,7 @@ func syncFile(path string) error {
 
 func (w *writer) path(name string) string { return filepath.Join(w.Dir, name) }
 
+// remove deletes a file from the log's directory. It is not an error if the file does not exist.
 func (w *writer) remove(name string) error {
 	err := os.Remove(w.path(name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -153,6 +161,7 @@ func (w *writer) lockDir() (err error) {
 	if mustCreateState && !w.hasFreeSpace(stateBytes) {
 		return errNoFreeSpace
 	}
+
 	if err := os.Mkdir(w.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -161,10 +170,12 @@ func (w *writer) lockDir() (err error) {
 	if err != nil {
 		return err
 	}
+
 	// The job log needs its own lock: the previous process releases the data directory before it has closed the log.
 	if err := syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return fmt.Errorf("lock %s: %w", w.stateFile.Name(), err)
 	}
+
 	return nil
 }
 
@@ -195,6 +206,7 @@ func (w *writer) loadFiles() error {
 	for _, closed := range files {
 		w.closedBytes += closed.size
 	}
+
 	return nil
 }
 
@@ -225,8 +237,10 @@ func (w *writer) repairAndPruneFiles() (files []file, err error) {
 			}
 			continue
 		}
+
 		files = append(files, logFile)
 	}
+
 	return files, nil
 }
 
@@ -241,6 +255,7 @@ func (w *writer) repairAndLoadFile(dirEntry fs.DirEntry) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	logFile.size = info.Size()
 	return logFile, nil
 }
@@ -258,14 +273,16 @@ func (w *writer) repair(plain file) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	return valid, handle.Truncate(valid.size)
 }
 
-// measureValidLines reads the uncompressed log file with that number from reader. It returns the time range of its entries,
-// and its size up to the end of the last valid line.
+// measureValidLines reads the uncompressed log file with that number from reader. It returns the time range of its
+// entries, and its size up to the end of the last valid line.
 func measureValidLines(reader io.Reader, number int64) (file, error) {
 	measured := file{number: number}
 	var offset int64
+
 	lines := bufio.NewReaderSize(reader, maxLine)
 	err := eachLine(lines, func(logLine line) error {
 		offset += int64(len(logLine))
@@ -284,6 +301,7 @@ func measureValidLines(reader io.Reader, number int64) (file, error) {
 		measured.size = offset
 		return nil
 	})
+
 	return measured, err
 }
 
@@ -293,6 +311,7 @@ func measureValidLines(reader io.Reader, number int64) (file, error) {
 func (w *writer) loadState() {
 	w.stateLoaded = true
 	current := w.state // what this process has recorded before it could open the directory
+
 	var saved state
 	decoder := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes))
 	err := decoder.Decode(&saved)
@@ -327,6 +346,7 @@ func (w *writer) recordExistingFilesAsGap(end time.Time) {
 	if len(w.closed) > 0 {
 		oldest = w.closed[0]
 	}
+
 	if oldest.size > 0 {
 		w.state.From = fromNanos(oldest.from)
 		w.addGap(unreadableGap(w.state.From, end))
@@ -362,6 +382,7 @@ func (w *writer) recordNumberingHoles(now time.Time) time.Time {
 	files := append(slices.Clone(w.closed), w.active)
 	prevNumber := w.state.Removed // the number of the last file that the log itself has removed
 	prevEnd := w.state.From       // the time at which the log starts
+
 	for i, logFile := range files {
 		hasEntries := logFile.to != 0
 
@@ -384,6 +405,7 @@ func (w *writer) recordNumberingHoles(now time.Time) time.Time {
 			prevEnd = fromNanos(logFile.to)
 		}
 	}
+
 	return prevEnd
 }
 
@@ -414,6 +436,7 @@ func (w *writer) syncNewestFiles() error {
 		recent = append(recent, w.closed[len(w.closed)-1])
 	}
 	recent = append(recent, w.active)
+
 	for _, logFile := range recent {
 		if logFile.compressed || logFile.size == 0 {
 			continue
@@ -424,6 +447,7 @@ func (w *writer) syncNewestFiles() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -433,9 +457,11 @@ func (w *writer) overwriteStateFile() error {
 	if err != nil {
 		return err
 	}
+
 	paddingLen := max(0, stateBytes-len(text))
 	padding := bytes.Repeat([]byte(" "), paddingLen)
 	text = append(text, padding...)
+
 	_, writeErr := w.stateFile.WriteAt(text, 0)
 	syncErr := w.stateFile.Sync()
 	return errors.Join(writeErr, syncErr)

@@ -67,6 +67,7 @@ func appendLine(buf []byte, attempt *apitypes.Attempt) line {
 	if attempt.Truncated {
 		buf = append(buf, truncatedField...)
 	}
+
 	return append(buf, "}\n"...)
 }
 
@@ -75,6 +76,7 @@ func appendStringField(buf []byte, key, value string) []byte {
 	if value == "" {
 		return buf
 	}
+
 	buf = append(buf, key...)
 	buf = append(buf, '"')
 	buf = appendEscaped(buf, value)
@@ -85,6 +87,7 @@ func appendStringField(buf []byte, key, value string) []byte {
 // invalid UTF-8 with U+FFFD.
 func appendEscaped(buf []byte, text string) []byte {
 	for {
+		// Copy the bytes that need no escape in one piece.
 		plainLen := 0
 		for plainLen < len(text) && needsNoEscape[text[plainLen]] {
 			plainLen++
@@ -131,6 +134,7 @@ func (l line) wellFormed() bool {
 // timestamp returns the time as text, which sorts chronologically.
 func (l line) timestamp() []byte { return l[len(linePrefix):timeEnd] }
 
+// timestampOf formats a time as the log's lines do, so that it can be compared with them without parsing.
 func timestampOf(unixNanos int64) []byte { return fromNanos(unixNanos).AppendFormat(nil, timeLayout) }
 
 // nanos returns the entry's time in Unix ns, and whether it could be parsed.
@@ -154,19 +158,22 @@ func (l line) ids() (id uint64, jobID []byte) {
 	if afterKey, ok := bytes.CutPrefix(rest, []byte(jobIDKey)); ok {
 		jobID = leadingString(afterKey)
 	}
+
 	return id, jobID
 }
 
-// leadingString returns what is between the quotes of the string with which text starts.
+// leadingString returns the contents of the JSON string with which text starts, without decoding its escapes. It
+// returns nil if there is no closing quote.
 func leadingString(text []byte) []byte {
 	for i := 1; i < len(text); i++ {
 		switch text[i] {
 		case '\\':
-			i++
+			i++ // skip the escaped character, which may be a quote
 		case '"':
 			return text[1:i]
 		}
 	}
+
 	return nil
 }
 
@@ -177,19 +184,21 @@ func (l line) text(key string) string {
 	if strings.Contains(text, `\`) {
 		text, _ = strconv.Unquote(`"` + text + `"`)
 	}
+
 	return text
 }
 
 // queue returns the exact queue name, even if it is not valid UTF-8.
 func (l line) queue() string {
 	name := l.text(queueKey)
-	if strings.ContainsRune(name, utf8.RuneError) {
+	if strings.ContainsRune(name, utf8.RuneError) { // invalid bytes survive only in the percent-encoded field
 		name, _ = url.PathUnescape(l.text(escapedKey))
 	}
 	return name
 }
 
-// eachLine calls use with all of reader, including torn lines and the pieces of overlong ones, until it returns an error.
+// eachLine calls use with each line from reader, until use returns an error. It also passes an unfinished last line,
+// and the pieces of a line that exceeds the reader's buffer.
 func eachLine(reader *bufio.Reader, use func(line) error) error {
 	for {
 		text, err := reader.ReadSlice('\n')
@@ -210,4 +219,5 @@ func eachLine(reader *bufio.Reader, use func(line) error) error {
 
 const truncatedField = `,"truncated":true`
 
+// truncated reports whether the entry's arguments were shortened or left out. That flag is always the last field.
 func (l line) truncated() bool { return bytes.HasSuffix(l, []byte(truncatedField+"}\n")) }

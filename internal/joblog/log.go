@@ -77,6 +77,7 @@ func New(opts Options) *Log {
 	if opts.Log == nil {
 		opts.Log = slog.New(slog.DiscardHandler)
 	}
+
 	jobLog := &Log{
 		opts:     opts,
 		wakeSoon: make(chan struct{}, 1),
@@ -88,17 +89,23 @@ func New(opts Options) *Log {
 		queue:    make([]attempts.Ended, 0, maxQueued),
 	}
 	jobLog.view.coverage.Error = "the job log is not open yet"
+
 	return jobLog
 }
 
 // Start begins writing in the background. Further calls do nothing.
-func (l *Log) Start() { l.started.Do(func() { go l.run(newWriter(l.opts)) }) }
+func (l *Log) Start() {
+	l.started.Do(func() {
+		go l.run(newWriter(l.opts))
+	})
+}
 
 // Close writes what is queued, but waits for that only until ctx ends. Call it once.
 func (l *Log) Close(ctx context.Context) {
 	// If Start was never called, no writer will close l.done. Do that here, which also disables a later Start.
 	l.started.Do(func() { close(l.done) })
 	close(l.stop)
+
 	select {
 	case <-l.done:
 	case <-ctx.Done():
@@ -172,6 +179,7 @@ func retainedBytes(attempt *attempts.Ended) int {
 	return bufferBytes + stringBytes
 }
 
+// signal sends a wake-up without blocking. It does nothing if one is already pending.
 func signal(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:
@@ -179,15 +187,16 @@ func signal(wake chan struct{}) {
 	}
 }
 
-// run is the writer goroutine, the only one that uses w. It writes the attempts that Add has queued, and periodically
-// syncs the log and removes expired entries. It returns after Close.
+// run writes the attempts that Add has queued, and periodically syncs the log and removes expired entries. It runs as
+// the writer goroutine, the only one that uses w, and returns after Close.
 func (l *Log) run(w *writer) {
 	defer close(l.done)
 	defer w.unlockDir()
 
 	syncTicker := time.NewTicker(syncInterval)
 	defer syncTicker.Stop()
-	var expiry <-chan time.Time
+
+	var expiry <-chan time.Time // stays nil, and never fires, if entries do not expire
 	if w.Age > 0 {
 		expiry = time.Tick(w.expiryInterval())
 	}
@@ -236,11 +245,13 @@ func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.queuedBytes -= size
 	l.stats.Entries += written
 	l.stats.Dropped += int64(len(batch)) - written
 	l.stats.Bytes = w.size()
 	l.view = w.view()
+
 	return batch[:0]
 }
 
@@ -249,6 +260,7 @@ func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 func (l *Log) swapQueue(spare []attempts.Ended) (batch []attempts.Ended, size int, overflow apitypes.Gap) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	batch = l.queue
 	l.queue = spare
 
@@ -260,16 +272,17 @@ func (l *Log) swapQueue(spare []attempts.Ended) (batch []attempts.Ended, size in
 
 // flush waits until the attempts added so far can be searched, or ctx ends. Either way, it returns the latest view.
 func (l *Log) flush(ctx context.Context) view {
-	flushed := make(chan struct{})
+	flushed := make(chan struct{}) // the writer goroutine closes it once it has written the queue
 	select {
 	case l.flushes <- flushed:
 		select {
 		case <-flushed:
 		case <-ctx.Done():
 		}
-	case <-l.done:
+	case <-l.done: // the writer goroutine has ended
 	case <-ctx.Done():
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.view

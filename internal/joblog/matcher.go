@@ -20,8 +20,8 @@ type matcher struct {
 	class         []byte // as a line spells it
 }
 
-// newMatcher prepares query for matching raw lines of the log. These are JSON, so it escapes the job class as they do. It
-// fails if the query's permissions are malformed.
+// newMatcher prepares query for matching raw lines of the log. These are JSON, so it escapes the job class as they do.
+// It fails if the query's permissions are malformed.
 func newMatcher(query Query, masker *jobinfo.Masker) (m *matcher, err error) {
 	newSearch := func(text string) jobinfo.Search {
 		if query.IgnoreCase {
@@ -29,7 +29,12 @@ func newMatcher(query Query, masker *jobinfo.Masker) (m *matcher, err error) {
 		}
 		return jobinfo.NewSearch(text)
 	}
-	m = &matcher{Query: query, search: newSearch(query.Search), class: appendEscaped(nil, query.Class)}
+
+	m = &matcher{
+		Query:  query,
+		search: newSearch(query.Search),
+		class:  appendEscaped(nil, query.Class),
+	}
 
 	// Logged errors have their secrets masked, so also search for the masked form.
 	m.errorSearches = []jobinfo.Search{newSearch(query.Error)}
@@ -42,8 +47,10 @@ func newMatcher(query Query, masker *jobinfo.Masker) (m *matcher, err error) {
 	return m, err
 }
 
+// permits reports whether the user may see the queue of an entry.
 func (m *matcher) permits(logLine line) bool { return m.permissions.May(access.See, logLine.queue()) }
 
+// inRange reports whether an entry's time lies in the query's time range.
 func (m *matcher) inRange(logLine line) bool {
 	unixNanos, _ := logLine.nanos()
 	return m.overlaps(unixNanos, unixNanos+1)
@@ -52,6 +59,7 @@ func (m *matcher) inRange(logLine line) bool {
 // matches reports whether the user may see an entry and it satisfies the selectors. It does not check the time range,
 // which the caller can do more cheaply.
 func (m *matcher) matches(logLine line) bool {
+	// Rule out most lines cheaply, without decoding any field.
 	if !bytes.Contains(logLine, m.class) || !m.prefilter.passes(logLine) {
 		return false
 	}
@@ -64,6 +72,7 @@ func (m *matcher) matches(logLine line) bool {
 	return m.Search == "" || m.hasText(logLine)
 }
 
+// hasText reports whether the search text is an entry's job ID, or occurs in its class, arguments or trace.
 func (m *matcher) hasText(logLine line) bool {
 	class := logLine.text(classKey)
 	jobID := logLine.text(jobIDKey)
@@ -113,7 +122,8 @@ func (m *matcher) mightMatchUnmasked(logLine line) bool {
 	return mayHaveText && mayHaveError
 }
 
-// inScope applies the selectors that do not depend on the job's body.
+// inScope reports whether the user may see an entry, and it satisfies the selectors that do not depend on the job's
+// body.
 func (m *matcher) inScope(logLine line) bool {
 	if !m.selectsAttempt(logLine) {
 		return false
@@ -122,7 +132,8 @@ func (m *matcher) inScope(logLine line) bool {
 	return m.Error == "" || m.hasError(logLine)
 }
 
-// selectsAttempt applies the permissions, and the selectors for the message ID, outcome and queue.
+// selectsAttempt reports whether the user may see an entry, and it has the query's message ID, outcome and queue. A
+// selector that is not set matches every entry.
 func (m *matcher) selectsAttempt(logLine line) bool {
 	if m.ID != 0 {
 		if id, _ := logLine.ids(); id != m.ID {
@@ -150,6 +161,7 @@ func (m *matcher) hasError(logLine line) bool {
 	if len(logged) >= maxText && strings.HasPrefix(m.Error, logged) { // the log has only its start
 		return true
 	}
+
 	prefix := ""
 	if strings.HasPrefix(m.Error, "[") {
 		prefix = "[" + logLine.text(classKey) + "] "
@@ -159,6 +171,7 @@ func (m *matcher) hasError(logLine line) bool {
 	// recognized, so put a dummy in its place.
 	withDummyPassword := strings.ReplaceAll(logged, jobinfo.Mask+"@", "x@")
 	normalized, _ := queue.GroupOf([]byte(withDummyPassword))
+
 	return slices.ContainsFunc(m.errorSearches, func(errorSearch jobinfo.Search) bool {
 		return errorSearch.In(prefix+logged) || errorSearch.In(prefix+string(normalized))
 	})

@@ -5,7 +5,8 @@ import "qserver/internal/apitypes"
 // queryRevision tells other nodes which fields of a Query this one applies. Release 1.4 sends none.
 const queryRevision = 1
 
-// adaptOlderResult reports the selectors that a node of 1.4 has ignored. The time range is not among them, because Search applies it.
+// adaptOlderResult adds an error to the result of a node of release 1.4, if the query has selectors that such a node
+// ignores. The time range is not among them, because Search applies it.
 func adaptOlderResult(result Result, query Query) Result {
 	isUpToDate := result.Revision >= queryRevision
 	notSearched := result.Coverage.Off || result.Coverage.Error != ""

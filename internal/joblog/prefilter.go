@@ -19,10 +19,15 @@ type prefilter struct {
 func newPrefilter(text string, ignoreCase bool) prefilter {
 	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 	words := bytes.FieldsFunc([]byte(text), separates)
-	return prefilter{words: slices.DeleteFunc(words, isConstant), fold: ignoreCase && hasCase(text)}
+
+	return prefilter{
+		words: slices.DeleteFunc(words, isConstant),
+		fold:  ignoreCase && hasCase(text),
+	}
 }
 
-// isConstant reports whether a word also matches None, True or False in a Celery task.
+// isConstant reports whether word is null, true or false. A matching line need not contain these, because a Celery task
+// spells them None, True and False.
 func isConstant(word []byte) bool {
 	return slices.Contains([]string{"null", "true", "false"}, string(word))
 }
@@ -40,11 +45,13 @@ func (p *prefilter) passes(logLine line) bool {
 		p.lower = appendLower(p.lower[:0], text)
 		text = p.lower
 	}
+
 	for _, word := range p.words {
 		if !bytes.Contains(text, word) {
 			return bytes.Contains(logLine, []byte(`\\u`)) // the arguments may spell the word with escapes
 		}
 	}
+
 	return true
 }
 
@@ -56,7 +63,8 @@ var lowerASCII = func() (table [utf8.RuneSelf]byte) {
 	return table
 }()
 
-// appendLower is bytes.ToLower without the allocation. It stays fast if only a part of the text is not ASCII.
+// appendLower appends text to buf in lower case. Unlike bytes.ToLower, it can reuse a buffer, and stays fast if only a
+// part of the text is not ASCII.
 func appendLower(buf, text []byte) []byte {
 	for i := 0; i < len(text); {
 		if char := text[i]; char < utf8.RuneSelf {
@@ -64,9 +72,11 @@ func appendLower(buf, text []byte) []byte {
 			i++
 			continue
 		}
+
 		r, size := utf8.DecodeRune(text[i:])
 		buf = utf8.AppendRune(buf, unicode.ToLower(r))
 		i += size
 	}
+
 	return buf
 }

@@ -26,10 +26,12 @@ func (w *writer) enforceSizeLimit() error {
 		}
 		w.setCoverageStart(end)
 	}
+
 	return nil
 }
 
-// expiryInterval is how long an entry can outlast Age. Each expiry may rewrite a file, so it should be rare.
+// expiryInterval returns how often to remove expired entries, and thus how long an entry can outlast Age. Each expiry
+// may rewrite a file, so it should be rare.
 func (w *writer) expiryInterval() time.Duration {
 	const shortest, longest = time.Second, 10 * time.Minute
 
@@ -39,9 +41,10 @@ func (w *writer) expiryInterval() time.Duration {
 
 // expire removes the entries that are older than Age. After a failure the log stays open, and the next expiry tries again.
 func (w *writer) expire() {
-	if w.Age == 0 || w.stateFile == nil {
+	if w.Age == 0 || w.stateFile == nil { // entries never expire, or the directory is not open
 		return
 	}
+
 	if err := w.removeExpired(); err != nil {
 		w.warn(&w.expiryWarnAt, "the job log cannot remove some entries that are older than -job-log-age", err)
 	}
@@ -92,6 +95,7 @@ func (w *writer) removeClosed(i int) error {
 	if err := errors.Join(plainErr, compressedErr); err != nil {
 		return err
 	}
+
 	w.closedBytes -= logFile.size
 	if i == 0 {
 		w.closed = w.closed[1:]
@@ -99,6 +103,7 @@ func (w *writer) removeClosed(i int) error {
 	} else {
 		w.closed = slices.Concat(w.closed[:i], w.closed[i+1:])
 	}
+
 	return nil
 }
 

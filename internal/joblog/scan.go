@@ -43,12 +43,14 @@ type Result struct {
 	Revision int               `json:"revision"` // the node's queryRevision
 }
 
-// Scan searches this node's job log for the attempts that match request.Query or, if request.Related is set, that have one of its
-// IDs. Scans run one at a time. It returns when ctx ends, even if the disk hangs. A nil Log reports that it is off.
+// Scan searches this node's job log for the attempts that match request.Query or, if request.Related is set, that have
+// one of its IDs. Scans run one at a time. It returns when ctx ends, even if the disk hangs. A nil Log reports that it
+// is off.
 func (l *Log) Scan(ctx context.Context, request Request) (Result, error) {
 	if l == nil {
 		return Result{Coverage: apitypes.Coverage{Off: true}}, nil
 	}
+
 	filter, err := newMatcher(request.Query, l.opts.Masker)
 	if err != nil {
 		return Result{}, err
@@ -72,6 +74,7 @@ func (s *scan) runExclusively(ctx context.Context, filter *matcher, related *Rel
 	case <-ctx.Done():
 		return Result{}, ctx.Err()
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -112,6 +115,7 @@ func (s *scan) run(ctx context.Context, filter *matcher, related *Related) {
 	outsideTimeRange := func(logFile file) bool { return !filter.overlaps(logFile.from, logFile.to) }
 	files := slices.Concat(s.closed, []file{s.active})
 	files = slices.DeleteFunc(files, outsideTimeRange)
+
 	if related != nil {
 		s.findRelated(ctx, files, filter, related)
 	} else {
@@ -121,12 +125,11 @@ func (s *scan) run(ctx context.Context, filter *matcher, related *Related) {
 
 func (s *scan) pastDeadline() bool { return !time.Now().Before(s.deadline) }
 
-// findNewest collects in s.Lines the newest entries that match filter, for one page of results. It works backward in time.
-// If the page fills up or the deadline passes, it sets s.Floor to the time that it has reached. Older matches are left
-// for the next page.
+// findNewest collects in s.Lines the newest entries that match filter, for one page of results. It works backward in
+// time. If the page fills up or the deadline passes, it sets s.Floor to the time that it has reached. Older matches are
+// left for the next page.
 func (s *scan) findNewest(ctx context.Context, files []file, filter *matcher) {
-	// Each file covers the times from logFile.from to logFile.to. Drop those that are too new for this page, and sort the others
-	// newest first.
+	// Drop the files whose entries are all too new for this page, and sort the others newest first.
 	newestTime := filter.pageEnd()
 	files = slices.DeleteFunc(files, func(logFile file) bool { return logFile.from >= newestTime })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
@@ -167,6 +170,7 @@ func (s *scan) searchFile(ctx context.Context, logFile file, filter *matcher) {
 	// Timestamps sort as text, so the lines need not be parsed.
 	pageStart := timestampOf(max(s.Floor, filter.Since))
 	pageEnd := timestampOf(filter.pageEnd())
+
 	s.read(ctx, logFile, func(logLine line) {
 		timestamp := logLine.timestamp()
 		onPage := bytes.Compare(timestamp, pageStart) >= 0 && bytes.Compare(timestamp, pageEnd) < 0
@@ -174,6 +178,7 @@ func (s *scan) searchFile(ctx context.Context, logFile file, filter *matcher) {
 			s.searchLine(logLine, filter)
 		}
 	})
+
 	s.prune(filter.Limit)
 }
 
@@ -199,6 +204,7 @@ func (s *scan) searchLine(logLine line, filter *matcher) {
 	}
 }
 
+// keep adds a line to the result. It makes a copy, because the file reader reuses its buffer.
 func (s *scan) keep(logLine line) {
 	s.Lines = append(s.Lines, bytes.Clone(logLine))
 	s.bytes += len(logLine)
@@ -220,19 +226,21 @@ func (s *scan) prune(limit int) {
 			s.Floor = max(s.Floor, unixNanos+1)
 			return
 		}
+
 		s.bytes += len(logLine)
 	}
 }
 
 // findRelated completes the history of the jobs that a search has found: it collects in s.Lines the attempts that have
-// one of related's message IDs or job IDs. It sets s.Floor to floorIncomplete if any may be missing because of a limit, the
-// deadline or an unreadable file.
+// one of related's message IDs or job IDs. It sets s.Floor to floorIncomplete if any may be missing because of a limit,
+// the deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, filter *matcher, related *Related) {
 	counters := newRelatedCounters(related)
 
 	// Read the files nearest to related.Around first, in case time runs out.
 	distance := func(logFile file) int64 { return max(logFile.from-related.Around, related.Around-logFile.to) }
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
+
 	for i, logFile := range files {
 		outOfTime := i > 0 && s.pastDeadline()
 		if ctx.Err() != nil || outOfTime {
@@ -256,11 +264,13 @@ func (s *scan) keepIfRelated(logLine line, filter *matcher, counters relatedCoun
 	if !filter.permits(logLine) || !filter.inRange(logLine) {
 		return
 	}
+
 	exceedsLimit := *count == maxRelated || s.bytes+len(logLine) > 2*maxResultBytes
 	if exceedsLimit {
 		s.Floor = floorIncomplete
 		return
 	}
+
 	*count++
 	s.keep(logLine)
 }
@@ -274,6 +284,7 @@ type relatedCounters struct {
 // newRelatedCounters returns a counter at zero for each of related's IDs.
 func newRelatedCounters(related *Related) relatedCounters {
 	counters := relatedCounters{byMessage: make(map[uint64]*int), byJob: make(map[string]*int)}
+
 	for _, id := range related.Messages {
 		counters.byMessage[id] = new(int)
 	}
@@ -281,6 +292,7 @@ func newRelatedCounters(related *Related) relatedCounters {
 		escaped := appendEscaped(nil, id)
 		counters.byJob[string(escaped)] = new(int)
 	}
+
 	return counters
 }
 
@@ -308,6 +320,7 @@ func (s *scan) read(ctx context.Context, logFile file, use func(line)) (whole bo
 		s.Coverage.From = later(s.Coverage.From, latestFiles.coverage.From)
 		return true
 	}
+
 	gap := unreadableGap(fromNanos(logFile.from), fromNanos(logFile.to))
 	s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)
 	return false
@@ -325,8 +338,8 @@ func (v view) hasExpired(logFile file) bool {
 	return isReplaced && !isCorrupt && logStartsLater
 }
 
-// decode consumes r.Lines, and returns the entries in filter's time range that the user may see. A malformed line marks the
-// whole coverage as unreadable.
+// decode consumes r.Lines, and returns the entries in filter's time range that the user may see. A malformed line marks
+// the whole coverage as unreadable.
 func (r *Result) decode(node string, filter *matcher) (found []entry) {
 	for _, logLine := range r.Lines {
 		var attempt apitypes.Attempt
@@ -341,6 +354,7 @@ func (r *Result) decode(node string, filter *matcher) (found []entry) {
 			found = append(found, entry{Attempt: &attempt, matches: filter.matches(logLine)})
 		}
 	}
+
 	r.Lines = nil
 	return found
 }

@@ -40,8 +40,8 @@ type search struct {
 	partial  bool
 }
 
-// Search searches the job logs of all nodes, and returns one page of the jobs that match query, newest first. A page covers
-// the same period on every node. A node that fails is reported in the result's Coverage.
+// Search searches the job logs of all nodes, and returns one page of the jobs that match query, newest first. A page
+// covers the same period on every node. A node that fails is reported in the result's Coverage.
 func Search(ctx context.Context, nodes []Node, query Query) (apitypes.JobHistory, error) {
 	filter, err := newMatcher(query, nil) // nil: the default masker
 	if err != nil {
@@ -69,6 +69,7 @@ func Search(ctx context.Context, nodes []Node, query Query) (apitypes.JobHistory
 	if hasMore {
 		history.Next = s.nextCursor(matches, searchedBackTo).String()
 	}
+
 	return history, ctx.Err()
 }
 
@@ -97,6 +98,7 @@ func limitPage(page []entry, oldestNanos int64, limit int) ([]entry, int64) {
 			break
 		}
 	}
+
 	tooOld := func(attempt entry) bool { return attempt.Time.UnixNano() < oldestNanos }
 	page = slices.DeleteFunc(page, tooOld)
 	return page, oldestNanos
@@ -148,6 +150,7 @@ func (s *search) scanNodes(ctx context.Context, request Request) (found []entry,
 
 			mu.Lock()
 			defer mu.Unlock()
+
 			found = append(found, result.decode(node.Name, s.matcher)...)
 			completeSince = max(completeSince, result.Floor) // the node left out entries older than Floor
 
@@ -175,6 +178,7 @@ func scanNode(ctx context.Context, node Node, request Request) Result {
 		}
 		result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
 	}
+
 	return adaptOlderResult(result, request.Query)
 }
 
@@ -197,6 +201,7 @@ func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 		found, _ := s.scanNodes(ctx, Request{Query: s.Query, Related: &related, Budget: relatedBudget})
 		entries = newestFirst(append(entries, found...))
 	}
+
 	return entries
 }
 
@@ -213,20 +218,29 @@ func (r requestedIDs) addNew(entries []entry) (added Related) {
 			r.messages[attempt.ID] = true
 			added.Messages = append(added.Messages, attempt.ID)
 		}
+
 		if attempt.JobID != "" && !r.jobs[attempt.JobID] {
 			r.jobs[attempt.JobID] = true
 			added.Jobs = append(added.Jobs, attempt.JobID)
 		}
 	}
+
 	return added
 }
 
 // newestFirst sorts entries and removes duplicates, both in place, and returns the shortened slice.
 func newestFirst(entries []entry) []entry {
 	compare := func(a, b entry) int {
-		return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(b.ID, a.ID), cmp.Compare(b.Attempt.Attempt, a.Attempt.Attempt),
-			cmp.Compare(a.Node, b.Node), cmp.Compare(a.Outcome, b.Outcome))
+		// The first field that differs decides.
+		return cmp.Or(
+			b.Time.Compare(a.Time),
+			cmp.Compare(b.ID, a.ID),
+			cmp.Compare(b.Attempt.Attempt, a.Attempt.Attempt), // the attempt's number
+			cmp.Compare(a.Node, b.Node),
+			cmp.Compare(a.Outcome, b.Outcome),
+		)
 	}
+
 	slices.SortFunc(entries, compare)
 	return slices.CompactFunc(entries, func(a, b entry) bool { return compare(a, b) == 0 })
 }
@@ -249,6 +263,7 @@ func (s *search) listJobs(matchedAttempts, allAttempts []entry) []apitypes.Logge
 			listed = append(listed, attempt)
 		}
 	}
+
 	return groupByJob(listed, keyOf)
 }
 
@@ -256,15 +271,18 @@ func (s *search) listJobs(matchedAttempts, allAttempts []entry) []apitypes.Logge
 func groupByJob(entries []entry, keyOf func(entry) jobKey) []apitypes.LoggedJob {
 	jobs := []apitypes.LoggedJob{}
 	jobIndex := make(map[jobKey]int)
+
 	for _, attempt := range entries {
 		key := keyOf(attempt)
 		if _, ok := jobIndex[key]; !ok {
 			jobIndex[key] = len(jobs)
 			jobs = append(jobs, apitypes.LoggedJob{})
 		}
+
 		job := &jobs[jobIndex[key]]
 		job.Attempts = append(job.Attempts, *attempt.Attempt)
 	}
+
 	return jobs
 }
 
@@ -286,6 +304,7 @@ func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(ent
 			delete(wanted, keyOf(attempt))
 		}
 	}
+
 	return wanted
 }
 

@@ -50,13 +50,17 @@ func newWriter(opts Options) *writer {
 	return &writer{Options: opts, state: state{From: now, To: now}}
 }
 
+// size returns how many bytes the log's files take on disk.
 func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.size }
 
 // rotationSize returns the size at which the active file is rotated.
 func (w *writer) rotationSize() int64 { return min(w.Size/8, maxFileBytes) }
 
+// hasFreeSpace reports whether the disk can spare size more bytes. Without a Room function, there is no limit.
 func (w *writer) hasFreeSpace(size int64) bool { return w.Room == nil || w.Room() >= size }
 
+// view returns a snapshot of the log's files and of the period that they cover, for searches. If the log has never
+// been opened, the snapshot holds only the error.
 func (w *writer) view() view {
 	if !w.stateLoaded {
 		return view{coverage: apitypes.Coverage{Error: "cannot open the job log: " + w.err.Error()}}
@@ -82,15 +86,17 @@ func (w *writer) handleResult(err error) bool {
 	if err == nil {
 		return true
 	}
+
 	w.err = err
 	if !errors.Is(err, errNoFreeSpace) {
 		w.unlockDir()
 	}
+
 	w.warn(&w.warnAt, "the job log cannot be written, and drops entries; jobs are not affected", err)
 	return false
 }
 
-// warn logs an error unless it is too early for the next warning of its kind.
+// warn logs an error, at most once in ten minutes. Each kind of warning keeps its own time in nextAllowed.
 func (w *writer) warn(nextAllowed *time.Time, message string, err error) {
 	now := time.Now()
 	if !now.After(*nextAllowed) {
@@ -116,8 +122,10 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		} else {
 			w.addGap(buffered)
 		}
+
 		runtime.Gosched() // a large batch must not keep the core from clients
 	}
+
 	return written
 }
 
@@ -139,6 +147,7 @@ func (w *writer) tryAppendBuffer() bool {
 	if w.stateFile == nil {
 		return false
 	}
+
 	err := w.appendBuffer()
 	return w.handleResult(err)
 }
@@ -167,6 +176,7 @@ func (w *writer) fillBuffer(batch []attempts.Ended) (gapIfWriteFails apitypes.Ga
 
 		gapIfWriteFails = mergeGaps(gapIfWriteFails, gapIfDropped)
 	}
+
 	return gapIfWriteFails, batch
 }
 
@@ -193,6 +203,7 @@ func (w *writer) appendBuffer() error {
 	if !w.hasFreeSpace(newBytes + w.active.size) {
 		return errNoFreeSpace
 	}
+
 	if w.active.size+newBytes > w.rotationSize() {
 		if err := w.rotate(); err != nil {
 			return err
@@ -215,6 +226,7 @@ func (w *writer) appendBuffer() error {
 		undoErr := out.Truncate(w.active.size)
 		return errors.Join(err, undoErr)
 	}
+
 	w.active.size += newBytes
 	w.state.Active = w.active.number
 	w.state.ActiveSize = w.active.size
@@ -232,10 +244,12 @@ func (w *writer) rotate() error {
 		return err
 	}
 	defer created.Close()
+
 	firstUncompressed := w.active.number
 	if w.active.size > w.rotationSize() { // the size limit was lowered, so compress this oversized file now
 		firstUncompressed = next.number
 	}
+
 	w.closed = append(w.closed, w.active)
 	w.closedBytes += w.active.size
 	w.active = next

@@ -31,11 +31,13 @@ func forward(ctx context.Context, leader http.Handler, name string, entry Entry)
 	if err != nil {
 		return err
 	}
+
 	var status statusOnly
 	leader.ServeHTTP(&status, request)
 	if status != http.StatusNoContent {
 		return fmt.Errorf("the leader responded with status %d", status)
 	}
+
 	return nil
 }
 

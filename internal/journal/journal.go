@@ -53,6 +53,7 @@ func NewGroup(store Store) *Group {
 	open := func(name string, limit int) *Journal {
 		return &Journal{Limit: limit, name: name, store: store, pending: make(map[string][]byte)}
 	}
+
 	return &Group{
 		Audit:   open("audit", 1000),
 		Marks:   open("marks", 200),
@@ -72,6 +73,7 @@ func (g *Group) all() []*Journal { return []*Journal{g.Audit, g.Marks, g.Events,
 func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	for _, journal := range g.all() {
 		for _, entry := range journal.unpublished() {
 			err := journal.publish(entry)
@@ -102,6 +104,7 @@ type Journal struct {
 // Version changes whenever entries may have arrived from other servers.
 func (j *Journal) Version() uint64 { return j.store.JournalVersion() }
 
+// publish adds an entry to the replicated journal in this server's store.
 func (j *Journal) publish(entry Entry) error { return j.store.AddToJournal(j.name, j.Limit, entry) }
 
 // Add writes an entry to the replicated store, and reports whether that succeeded. If not, the entry waits in j.pending
@@ -110,14 +113,17 @@ func (j *Journal) Add(entry Entry) (published bool) {
 	if err := j.publish(entry); err == nil {
 		return true
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	j.pending[entry.Key] = entry.Value
 
 	// Bound the memory. Trimming sorts all entries, so let twice the limit gather first.
 	if len(j.pending) > 2*j.Limit {
 		j.mergeAndTrimLocked()
 	}
+
 	return false
 }
 
@@ -138,6 +144,7 @@ func (j *Journal) mergeAndTrimLocked() []Entry {
 	for _, entry := range all {
 		delete(j.pending, entry.Key)
 	}
+
 	for key, value := range j.pending {
 		all = append(all, Entry{Key: key, Value: value})
 	}
@@ -155,6 +162,7 @@ func (j *Journal) mergeAndTrimLocked() []Entry {
 func (j *Journal) unpublished() []Entry {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	if len(j.pending) == 0 {
 		return nil
 	}

@@ -22,7 +22,8 @@ const (
 	Debug   Priority = "<7>"
 )
 
-// Wrap returns Mark(w, plain) if w is connected to the journal, and otherwise w itself.
+// Wrap returns a writer that marks each line with its priority if w is connected to systemd's journal, and otherwise w
+// itself. Lines without a log level get the priority plain.
 func Wrap(w io.Writer, plain Priority) io.Writer {
 	if !Connected(w) {
 		return w
@@ -37,10 +38,12 @@ func Connected(w io.Writer) bool {
 	if !ok {
 		return false
 	}
+
 	info, err := file.Stat()
 	if err != nil {
 		return false
 	}
+
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
 		return false
@@ -59,6 +62,7 @@ type marker struct {
 	defaultPriority Priority
 }
 
+// Write writes each line of text with its priority in front. The count that it returns excludes those prefixes.
 func (m marker) Write(text []byte) (written int, err error) {
 	for line := range bytes.Lines(text) {
 		prefix := m.prefix(line)
@@ -70,6 +74,7 @@ func (m marker) Write(text []byte) (written int, err error) {
 			return written, err
 		}
 	}
+
 	return written, nil
 }
 

@@ -25,15 +25,17 @@ type item struct {
 // Sorter holds reusable memory. The zero value is ready to use.
 type Sorter struct{ items, spare []item }
 
-// Order yields the indexes 0 to n-1 in the order of their keys. The result is valid until the next call.
+// Order yields the indexes 0 to count-1 in the order of their keys. The result is valid until the next call.
 func (s *Sorter) Order(count int, key func(i int) []byte) iter.Seq[int] {
 	// Resize both buffers to count items, reusing their memory.
 	s.items = slices.Grow(s.items[:0], count)[:count]
 	s.spare = slices.Grow(s.spare[:0], count)[:count]
+
 	for i := range s.items {
 		s.items[i].index = uint32(i)
 	}
 	s.sort(s.items, key)
+
 	return func(yield func(int) bool) {
 		for _, sorted := range s.items {
 			if !yield(int(sorted.index)) {
@@ -54,6 +56,7 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 	if slices.IsSortedFunc(items, compare) {
 		return
 	}
+
 	offsets := varyingOffsets(items, key)
 	if len(offsets) == 0 { // the keys do not suit a radix sort
 		slices.SortFunc(items, compare)
@@ -90,6 +93,7 @@ func (s *Sorter) sortTies(items []item, key func(int) []byte) {
 		for tied < len(items) && items[tied].digits == items[0].digits {
 			tied++
 		}
+
 		if tied > 1 {
 			s.sort(items[:tied], key)
 		}
@@ -112,6 +116,7 @@ func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 		if len(otherKey) != len(first) {
 			return nil
 		}
+
 		for i, keyByte := range otherKey {
 			differingBits[i] |= keyByte ^ first[i]
 		}
@@ -122,26 +127,33 @@ func varyingOffsets(items []item, key func(int) []byte) (offsets []int) {
 			offsets = append(offsets, i)
 		}
 	}
+
 	return offsets
 }
 
-// sortByDigit is a stable counting sort.
+// sortByDigit sorts items by their digit at one position. It uses a counting sort, which keeps ties in their order.
 func (s *Sorter) sortByDigit(items []item, position int) {
+	// Count the items that have each digit.
 	var next [256]uint32
 	for i := range items {
 		digit := items[i].digits[position]
 		next[digit]++
 	}
+
+	// Turn each count into the index at which that digit's items start: the counts 2, 1, 3 become 0, 2, 3.
 	var start uint32
 	for digit, count := range next {
 		next[digit] = start
 		start += count
 	}
+
+	// Move each item to the next free slot for its digit.
 	for i := range items {
 		digit := items[i].digits[position]
 		slot := &next[digit]
 		s.spare[*slot] = items[i]
 		*slot++
 	}
+
 	copy(items, s.spare)
 }

@@ -69,10 +69,11 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 func (d *Dialer) awaitAddresses(ctx context.Context, name string, peer *host, dnsLookup *lookup) error {
 	hasAddresses := func() bool { return len(d.untriedAddresses(peer, nil)) > 0 }
 
-	var graceOver <-chan time.Time
+	var graceOver <-chan time.Time // stays nil, and never fires, if there are no addresses to fall back on
 	if hasAddresses() {
 		graceOver = time.After(lookupGrace - time.Since(dnsLookup.began))
 	}
+
 	select {
 	case <-graceOver:
 	case <-dnsLookup.done:
@@ -82,6 +83,7 @@ func (d *Dialer) awaitAddresses(ctx context.Context, name string, peer *host, dn
 	case <-ctx.Done():
 		return &net.DNSError{Name: name, Err: "DNS did not respond in time", IsTimeout: true}
 	}
+
 	return nil
 }
 
@@ -104,10 +106,12 @@ func splitName(address string) (name, port string, ok bool) {
 	return name, port, !isIP
 }
 
-// startLookup returns the running lookup of a name, and starts one if there is none.
+// startLookup starts a DNS lookup of name in the background, unless one is running. It returns what is known about the
+// host, and the running lookup.
 func (d *Dialer) startLookup(name string) (*host, *lookup) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.hosts == nil {
 		d.hosts = make(map[string]*host)
 	}
@@ -116,15 +120,17 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 		peer = new(host)
 		d.hosts[name] = peer
 	}
+
 	if peer.pending == nil {
 		peer.pending = &lookup{began: time.Now(), done: make(chan struct{})}
 		go d.runLookup(name, peer, peer.pending)
 	}
+
 	return peer, peer.pending
 }
 
-// runLookup resolves name, stores the addresses in peer, and closes dnsLookup.done. After a failure, peer keeps its previous
-// addresses, or is forgotten if it has none.
+// runLookup resolves name, stores the addresses in peer, and closes dnsLookup.done. After a failure, peer keeps its
+// previous addresses, or is forgotten if it has none.
 func (d *Dialer) runLookup(name string, peer *host, dnsLookup *lookup) {
 	resolved, err := d.resolve(name)
 
@@ -139,9 +145,11 @@ func (d *Dialer) runLookup(name string, peer *host, dnsLookup *lookup) {
 	if d.Log == nil {
 		return
 	}
+
 	switch {
 	case shouldWarn:
-		d.Log.Warn("cannot resolve a peer's host name: using its last known address", "host", name, "addresses", ips, "error", err)
+		d.Log.Warn("cannot resolve a peer's host name: using its last known address",
+			"host", name, "addresses", ips, "error", err)
 	case recovered:
 		d.Log.Info("a peer's host name resolves again", "host", name, "addresses", ips)
 	}
@@ -161,17 +169,20 @@ func (d *Dialer) updateHostLocked(name string, peer *host, resolved []string, er
 		peer.warnedAt = time.Now()
 		peer.warned = true
 	}
+
 	return shouldWarn, recovered
 }
 
-// resolve returns at least one address, or an error.
+// resolve looks up the IP addresses of a host name. It returns at least one address, or an error.
 func (d *Dialer) resolve(name string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
+
 	lookupHost := d.Lookup
 	if lookupHost == nil {
 		lookupHost = net.DefaultResolver.LookupHost
 	}
+
 	ips, err := lookupHost(ctx, name)
 	if err != nil {
 		return ips, err
@@ -187,6 +198,7 @@ func (d *Dialer) resolve(name string) ([]string, error) {
 func (d *Dialer) untriedAddresses(peer *host, tried []string) (ips []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	for _, ip := range peer.ips {
 		if slices.Contains(tried, ip) {
 			continue
@@ -198,6 +210,7 @@ func (d *Dialer) untriedAddresses(peer *host, tried []string) (ips []string) {
 			ips = append(ips, ip)
 		}
 	}
+
 	return ips
 }
 
@@ -207,6 +220,7 @@ func (d *Dialer) untriedAddresses(peer *host, tried []string) (ips []string) {
 func (d *Dialer) connectAny(ctx context.Context, peer *host, port string, resolved <-chan struct{}) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	race := dialRace{dialer: d, port: port, results: make(chan dialResult), over: make(chan struct{})}
 	defer close(race.over)
 
@@ -241,6 +255,7 @@ func (d *Dialer) connectAny(ctx context.Context, peer *host, port string, resolv
 				d.preferAddress(peer, result.ip)
 				return result.conn, nil
 			}
+
 			failures++
 			if firstErr == nil {
 				firstErr = result.err
@@ -267,6 +282,7 @@ type dialResult struct {
 // dial connects to ip and sends the result, or closes the connection if the race is over.
 func (r dialRace) dial(ctx context.Context, ip string) {
 	conn, err := r.dialer.connect(ctx, net.JoinHostPort(ip, r.port))
+
 	select {
 	case r.results <- dialResult{ip: ip, conn: conn, err: err}:
 	case <-r.over:
@@ -283,6 +299,7 @@ func (d *Dialer) preferAddress(peer *host, ip string) {
 	peer.working = ip
 }
 
+// connect opens one connection with d.Connect, or over TCP if that is nil.
 func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) {
 	if d.Connect != nil {
 		return d.Connect(ctx, address)

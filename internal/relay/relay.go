@@ -45,9 +45,12 @@ func (f Follower) IfSurvives(confirm func()) {
 	prober := f.prober
 	prober.mu.Lock()
 	defer prober.mu.Unlock()
+
 	if prober.pending == nil {
 		prober.pending = make(map[string][]func())
 	}
+
+	// The first callback opens a batch. Those that follow within the interval share its probe.
 	if len(prober.pending[f.name]) == 0 {
 		time.AfterFunc(interval, func() { prober.closeBatch(f.name) })
 	}
@@ -58,8 +61,10 @@ func (f Follower) IfSurvives(confirm func()) {
 func (p *Prober) closeBatch(follower string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	batch := p.pending[follower]
 	delete(p.pending, follower)
+
 	time.AfterFunc(interval, func() {
 		if !p.Alive(follower) {
 			return

@@ -72,6 +72,7 @@ var inputs = map[string]string{
 	"POST /cluster/leader":    "address",
 }
 
+// input returns what the endpoint accepts: its query parameters separated by spaces, jsonBody, or "" for nothing.
 func (r Route) input() string {
 	path := strings.TrimPrefix(r.Path, APIPrefix)
 	endpoint := r.Methods[0] + " " + path // such as "GET /queues"
@@ -92,12 +93,15 @@ func (m Match) CheckQuery(query url.Values, inBody func(name string) string) err
 			}
 		}
 	}
+
 	return nil
 }
 
-// checkParameter is CheckQuery for one value of one parameter.
+// checkParameter returns an error if the endpoint would ignore this value of a query parameter, although it changes
+// the meaning of the request. inBody returns a field of the request's body, which the parameter may repeat.
 func (m Match) checkParameter(name, value string, query url.Values, inBody func(name string) string) error {
 	namesOtherQueue := name == "name" && m.changesQueue() && value != m.Scope.String()
+
 	switch {
 	case namesOtherQueue:
 		return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
@@ -112,6 +116,7 @@ func (m Match) checkParameter(name, value string, query url.Values, inBody func(
 			return m.ignoredPartError("query parameter " + name)
 		}
 	}
+
 	return nil
 }
 
@@ -126,6 +131,7 @@ func (m Match) CheckUnusedBody(fields, query url.Values) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -147,6 +153,7 @@ func (r Route) takesParameter(name string) bool {
 	return name == "name" && strings.Contains(r.Path, "{name")
 }
 
+// listsJobs reports whether the endpoint lists or counts jobs, which shows in its taking a class or a state.
 func (r Route) listsJobs() bool { return r.takesParameter("class") || r.takesParameter("state") }
 
 // enqueues reports whether the endpoint adds messages. A webhook's sender may give it any parameters of its own.
@@ -184,6 +191,7 @@ func (r Route) AsksForDryRun(name, text string) bool {
 	case "look", "preview":
 		return !r.enqueues()
 	}
+
 	return false
 }
 
@@ -208,6 +216,7 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 	if m.repeatsPath(name, value) { // as in /queues/mail?queue=mail
 		return false
 	}
+
 	return m.couldAffectResult(name, value)
 }
 
@@ -250,11 +259,11 @@ func (m Match) couldAlterWrite(name string) bool {
 	case pausesJob:
 		return name == "until"
 	}
+
 	return IsInstruction(name)
 }
 
 // couldNarrowList reports whether the endpoint is a list, whose rows a parameter of this name may be meant to select.
-// A list that does not take a state implies it.
 func (m Match) couldNarrowList(name string) bool {
 	if name == "state" {
 		return false // a list that does not take a state implies it
@@ -293,5 +302,6 @@ func (r Route) ignoredPartError(part string) error {
 	} else if r.input() != "" {
 		takes = "only these query parameters: " + strings.ReplaceAll(r.input(), " ", ", ")
 	}
+
 	return fmt.Errorf("%s would be ignored; this endpoint takes %s", part, takes)
 }

@@ -76,7 +76,7 @@ func (f Flags) Sensitive() bool { return f.Has(Mutates | ShowsMessages) }
 // MethodFlags returns the flags to assume when only the method of a request is known.
 func MethodFlags(method string) Flags {
 	if slices.Contains(get, method) {
-		return 0
+		return 0 // the request only reads
 	}
 	return Mutates
 }
@@ -120,6 +120,7 @@ func Find(method string, requestURL *url.URL) Match {
 			match.path = requestURL.EscapedPath()
 			return match
 		}
+
 		if !isCatchAll {
 			allowedMethods = append(allowedMethods, route.Methods...)
 
@@ -153,13 +154,16 @@ func canonical(requestURL *url.URL) (path string, byQuery bool) {
 		queueName := requestURL.Query().Get("name")
 		return APIPrefix + "/queues/" + url.PathEscape(queueName) + rest, true
 	}
+
 	if strings.HasPrefix(path, RPCPrefix) {
 		return requestURL.Path, false // procedure names are matched after percent-decoding
 	}
+
 	return path, false
 }
 
-// Fallback reports whether the row applies only to paths that no earlier row has.
+// Fallback reports whether the route ends in a catch-all such as {x...}. It then applies only to paths that no earlier
+// row of Table has.
 func (r Route) Fallback() bool { return strings.HasSuffix(r.Path, "...}") }
 
 // match reports whether an escaped path fits r.Path, and extracts its variables. It does not check the method.
@@ -200,6 +204,7 @@ func (m *Match) consumeVariable(placeholder, path string) (rest string, ok bool)
 	if err != nil {
 		return "", false
 	}
+
 	return path[end:], m.setVariable(variable, value)
 }
 
@@ -216,12 +221,15 @@ func (m *Match) setVariable(variable, value string) bool {
 	default:
 		m.ID = value
 	}
+
 	return true
 }
 
-// Refusal returns the status and the error text for a request that nothing serves. For a wrong method it sets Allow in header.
+// Refusal returns the status and the error text for a request that nothing serves. For a wrong method it sets Allow in
+// header.
 func (m Match) Refusal(header http.Header) (status int, text string) {
 	const noEndpoint = "no such endpoint: " + APIPrefix + "/openapi.yaml lists the endpoints"
+
 	switch {
 	case m.allowed != nil:
 		methods := slices.Sorted(slices.Values(m.allowed))
@@ -237,5 +245,7 @@ func (m Match) Refusal(header http.Header) (status int, text string) {
 	case strings.HasPrefix(m.path, APIPrefix+"/"):
 		return http.StatusNotFound, noEndpoint
 	}
-	return http.StatusNotFound, "no such endpoint: try /healthz, /readyz or /metrics, or see /api/v1/openapi.yaml for the others"
+
+	return http.StatusNotFound,
+		"no such endpoint: try /healthz, /readyz or /metrics, or see /api/v1/openapi.yaml for the others"
 }

@@ -22,6 +22,7 @@ func Quote(text string) string {
 	if needsNoQuotes {
 		return text
 	}
+
 	word := []byte("'")
 	for text != "" {
 		r, size := utf8.DecodeRuneInString(text)
@@ -35,9 +36,11 @@ func Quote(text string) string {
 		}
 		text = text[size:]
 	}
+
 	return string(word) + "'"
 }
 
+// isLiteral reports whether Quote can put r between single quotes as it is.
 func isLiteral(r rune) bool {
 	if r == '\t' || r == '\n' {
 		return true
