@@ -46,37 +46,37 @@ type load struct {
 	cpuPerOperation microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
-// openLoad returns a load: n connections to the server, ready for use, whose messages are tracked so that their
+// openLoad returns a load: sessionCount connections to the server, ready for use, whose messages are tracked so that their
 // delivery can be verified. The caller must close it.
-func (s *server) openLoad(ctx context.Context, n int, o loadOptions) (*load, error) {
+func (s *server) openLoad(ctx context.Context, sessionCount int, options loadOptions) (*load, error) {
 	// A cache has no queues, so each message needs its own key.
 	if s.cache {
-		o.layout = keyEach
+		options.layout = keyEach
 	}
-	if o.senders == 0 {
-		o.senders = n
+	if options.senders == 0 {
+		options.senders = sessionCount
 	}
 
-	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), prefillPerSession: s.initialPrefill()}
+	workload := &load{server: s, loadOptions: options, seen: newLedger(options.senders), prefillPerSession: s.initialPrefill()}
 
 	// A session may find a shared queue empty, and some servers report that only if the get has a timeout.
-	l.minGetTimeout = s.shortestGetTimeout(l.sharesQueues())
+	workload.minGetTimeout = s.shortestGetTimeout(workload.sharesQueues())
 
-	for i := range n {
-		if err := l.addSession(ctx, i, n); err != nil {
-			l.close()
+	for i := range sessionCount {
+		if err := workload.addSession(ctx, i, sessionCount); err != nil {
+			workload.close()
 			return nil, err
 		}
 	}
 
 	// Later checks of the message count leave out what the server already has.
-	initialCount, err := l.count(ctx)
+	initialCount, err := workload.count(ctx)
 	if err != nil {
-		l.close()
+		workload.close()
 		return nil, err
 	}
-	l.initialCount = initialCount
-	return l, nil
+	workload.initialCount = initialCount
+	return workload, nil
 }
 
 // initialPrefill returns how many messages per session are stored before the first attempt to measure gets. It is well
@@ -86,13 +86,13 @@ func (t target) initialPrefill() int64 { return max(8, 4*t.prefetch()) }
 // sharesQueues reports whether a session can take messages that another one has stored.
 func (l *load) sharesQueues() bool { return !l.ordered() }
 
-// addSession connects session i of n, and makes it ready for use. After an error, the caller must close l.
-func (l *load) addSession(ctx context.Context, i, n int) error {
-	c, err := l.dial(ctx)
+// addSession connects session i of sessionCount, and makes it ready for use. After an error, the caller must close l.
+func (l *load) addSession(ctx context.Context, i, sessionCount int) error {
+	conn, err := l.dial(ctx)
 	if err != nil {
 		return fmt.Errorf("connection %d: %w", i+1, err)
 	}
-	session := l.newSession(c, i, n)
+	session := l.newSession(conn, i, sessionCount)
 	l.sessions = append(l.sessions, session)
 
 	// greet keeps qserver from closing the unused connection. prepare creates the queues on servers that need it.
@@ -102,19 +102,19 @@ func (l *load) addSession(ctx context.Context, i, n int) error {
 	return session.prepare()
 }
 
-// newSession returns session i of n, with the queue name that the layout gives it.
-func (l *load) newSession(c client.Conn, i, n int) *session {
+// newSession returns session i of sessionCount, with the queue name that the layout gives it.
+func (l *load) newSession(conn client.Conn, i, sessionCount int) *session {
 	name := l.queue
 	switch l.layout {
 	case ownQueue:
-		if n > 1 {
+		if sessionCount > 1 {
 			name = fmt.Sprintf("%s-%d", name, i)
 		}
 	case manyQueues, keyEach:
 		name += "-0000000000"
 	}
 
-	session := &session{Conn: c, load: l, index: i, msg: l.msg.clone(), currentKey: []byte(name)}
+	session := &session{Conn: conn, load: l, index: i, msg: l.msg.clone(), currentKey: []byte(name)}
 	if !slices.Contains([]string{"queue", "memcached"}, l.protocol) {
 		session.msg.flags = 0 // Other protocols do not store client flags.
 	}
@@ -123,7 +123,7 @@ func (l *load) newSession(c client.Conn, i, n int) *session {
 
 // prepare creates the session's queues on servers that require it before their first use.
 func (s *session) prepare() error {
-	p, ok := s.Protocol.(interface {
+	preparer, ok := s.Protocol.(interface {
 		Prepare(key []byte, replicas int) error
 	})
 	if !ok || (s.load.layout == oneQueue && s.index > 0) { // the first session has made it
@@ -131,10 +131,10 @@ func (s *session) prepare() error {
 	}
 	replicas := 1 + len(s.load.otherNodes)
 	if s.load.layout != manyQueues {
-		return p.Prepare(s.key(0), replicas)
+		return preparer.Prepare(s.key(0), replicas)
 	}
 	for queue := s.index; queue < s.load.queues; queue += len(s.load.sessions) {
-		if err := p.Prepare(s.numberedKey(int64(queue)), replicas); err != nil {
+		if err := preparer.Prepare(s.numberedKey(int64(queue)), replicas); err != nil {
 			return err
 		}
 	}
@@ -159,29 +159,29 @@ func (t target) shortestGetTimeout(mayBeEmpty bool) time.Duration {
 
 // reconnect gives all sessions new connections, after the server was started again.
 func (l *load) reconnect(ctx context.Context) error {
-	for _, s := range l.sessions {
-		s.Close()
-		c, err := l.dial(ctx)
+	for _, sess := range l.sessions {
+		sess.Close()
+		conn, err := l.dial(ctx)
 		if err != nil {
 			return err
 		}
-		s.Conn = c
-		if err := s.greet(); err != nil {
+		sess.Conn = conn
+		if err := sess.greet(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// shareOf is the session's part of n messages, so that all senders together store the numbers 0 to n-1.
-func (s *session) shareOf(n int64) int64 {
+// shareOf is the session's part of total messages, so that all senders together store the numbers 0 to n-1.
+func (s *session) shareOf(total int64) int64 {
 	senders := int64(s.load.senders)
-	return (n - int64(s.index) + senders - 1) / senders
+	return (total - int64(s.index) + senders - 1) / senders
 }
 
 func (l *load) close() {
-	for _, s := range l.sessions {
-		s.Close()
+	for _, sess := range l.sessions {
+		sess.Close()
 	}
 }
 
@@ -192,11 +192,11 @@ func (l *load) ordered() bool { return l.layout == ownQueue || l.layout == keyEa
 func (l *load) eachSession(do func(s *session) error) error { return inParallel(l.sessions, do) }
 
 // inParallel calls do concurrently for every element, waits for all calls, and joins their errors.
-func inParallel[T any](all []T, do func(T) error) error {
-	errs := make([]error, len(all))
+func inParallel[T any](elements []T, do func(T) error) error {
+	errs := make([]error, len(elements))
 	var wg sync.WaitGroup
-	for i, one := range all {
-		wg.Go(func() { errs[i] = do(one) })
+	for i, element := range elements {
+		wg.Go(func() { errs[i] = do(element) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)
@@ -219,8 +219,8 @@ func (l *load) drainAndCheck(ctx context.Context) error {
 
 	// If each session has kept overwriting one key of a cache, drain has left that key behind.
 	if l.overwritesOneKey {
-		for _, s := range l.sessions {
-			if _, err := s.Delete(s.key(s.sent)); err != nil {
+		for _, sess := range l.sessions {
+			if _, err := sess.Delete(sess.key(sess.sent)); err != nil {
 				return err
 			}
 		}
@@ -230,20 +230,20 @@ func (l *load) drainAndCheck(ctx context.Context) error {
 }
 
 // totalSent returns how many messages the sessions have stored.
-func (l *load) totalSent() (n int64) {
-	for _, s := range l.sessions {
-		n += s.sent
+func (l *load) totalSent() (total int64) {
+	for _, sess := range l.sessions {
+		total += sess.sent
 	}
-	return n
+	return total
 }
 
 // checkAllReceived returns nil if every message that was stored was received once.
 func (l *load) checkAllReceived() error {
-	sent := make([]int64, l.senders)
-	for i := range sent {
-		sent[i] = l.sessions[i].sent
+	sentBySender := make([]int64, l.senders)
+	for i := range sentBySender {
+		sentBySender[i] = l.sessions[i].sent
 	}
-	return l.seen.complete(sent)
+	return l.seen.complete(sentBySender)
 }
 
 // count asks the server how many messages it has. RabbitMQ must be asked for each queue.
@@ -254,12 +254,12 @@ func (l *load) count(ctx context.Context) (sum int64, err error) {
 	if l.protocol != "rabbitmq" || l.layout == oneQueue {
 		return l.sessions[0].Count()
 	}
-	for _, s := range l.sessions {
-		n, err := s.Count()
+	for _, sess := range l.sessions {
+		queued, err := sess.Count()
 		if err != nil {
 			return 0, err
 		}
-		sum += n
+		sum += queued
 	}
 	return sum, nil
 }
@@ -268,12 +268,12 @@ func (l *load) count(ctx context.Context) (sum int64, err error) {
 func (s *server) countAtLeader(ctx context.Context) (int64, error) {
 	leader := *s
 	leader.viaFollower = false
-	c, err := leader.dial(ctx)
+	conn, err := leader.dial(ctx)
 	if err != nil {
 		return 0, err
 	}
-	defer c.Close()
-	return c.Count()
+	defer conn.Close()
+	return conn.Count()
 }
 
 // checkCount returns an error unless the server counts want messages of this load in its protocol's statistics. If the
@@ -295,7 +295,7 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 }
 
 func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
-	limit := time.Now().Add(5 * time.Second)
+	deadline := time.Now().Add(5 * time.Second)
 	for {
 		got, err := l.count(ctx)
 		if err != nil {
@@ -304,7 +304,7 @@ func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
 		if got == l.initialCount+want {
 			return nil
 		}
-		if l.protocol != "jetstream" || time.Now().After(limit) { // JetStream removes a message shortly after confirming its ack.
+		if l.protocol != "jetstream" || time.Now().After(deadline) { // JetStream removes a message shortly after confirming its ack.
 			return fmt.Errorf("the server counts %d messages, %d are there", got-l.initialCount, want)
 		}
 		if err := sleep(ctx, 20*time.Millisecond); err != nil {
@@ -340,19 +340,19 @@ func (s *server) dial(ctx context.Context) (client.Conn, error) {
 		return client.Dial(ctx, "queue", s.addr)
 	}
 	if s.protocol == "rabbitmq" {
-		c, err := client.DialRabbitMQ(ctx, s.addr)
-		return client.Conn{Protocol: c}, err
+		conn, err := client.DialRabbitMQ(ctx, s.addr)
+		return client.Conn{Protocol: conn}, err
 	}
 	if s.secure {
 		return s.dialSecure(ctx)
 	}
 
-	c, err := client.Dial(ctx, s.protocol, s.clientAddr())
+	conn, err := client.Dial(ctx, s.protocol, s.clientAddr())
 	if err != nil {
-		return c, err
+		return conn, err
 	}
 	if s.clustered && s.isRedis() {
-		c = client.WithReplicas(c, clusterSize/2) // a majority, with the primary
+		conn = client.WithReplicas(conn, clusterSize/2) // a majority, with the primary
 	}
-	return c, nil
+	return conn, nil
 }

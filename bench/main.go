@@ -90,32 +90,32 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return runReport(ctx, args, stdout, stderr)
 	}
 
-	at := slices.IndexFunc(scenarios, func(s scenario) bool { return s.name == name })
-	if at < 0 {
+	index := slices.IndexFunc(scenarios, func(candidate scenario) bool { return candidate.name == name })
+	if index < 0 {
 		return fmt.Errorf("no scenario %q; -list names them", name)
 	}
-	return runScenario(ctx, scenarios[at], args, stdout, stderr)
+	return runScenario(ctx, scenarios[index], args, stdout, stderr)
 }
 
 func list(w io.Writer) {
 	fmt.Fprint(w, "usage: go run ./bench SCENARIO [flags]; SCENARIO -help has its flags\n\n")
-	for _, s := range scenarios {
-		fmt.Fprintf(w, "%s: %s\n", s.name, s.title)
-		for line := range strings.Lines(strings.TrimSpace(s.about)) {
+	for _, entry := range scenarios {
+		fmt.Fprintf(w, "%s: %s\n", entry.name, entry.title)
+		for line := range strings.Lines(strings.TrimSpace(entry.about)) {
 			fmt.Fprint(w, "    ", line)
 		}
-		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", s.servers, s.seconds, s.rounds)
+		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", entry.servers, entry.seconds, entry.rounds)
 	}
 	fmt.Fprint(w, "Every message must be received once with its bytes, and in order from a queue of the connection's own.\n\n")
 	fmt.Fprintln(w, "report: runs the sections of a Markdown file again (-markdown bench/RESULTS.md -only scale,commit), with the flags given to all")
 }
 
 // runScenario runs a scenario and prints its report. If the scenario fails, it still prints the partial results.
-func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr io.Writer) error {
-	fs := flag.NewFlagSet("bench "+s.name, flag.ContinueOnError)
+func runScenario(ctx context.Context, chosen scenario, args []string, stdout, stderr io.Writer) error {
+	fs := flag.NewFlagSet("bench "+chosen.name, flag.ContinueOnError)
 	fs.SetOutput(stderr)
-	e := newEnv(fs, s, stderr)
-	work := s.prepare(fs)
+	e := newEnv(fs, chosen, stderr)
+	work := chosen.prepare(fs)
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 		return fmt.Errorf("unexpected argument %q", fs.Arg(0))
 	}
 
-	if err := e.open(fs, s); err != nil {
+	if err := e.open(fs, chosen); err != nil {
 		return err
 	}
 	defer os.RemoveAll(e.dir)
@@ -178,17 +178,17 @@ func measureSections(ctx context.Context, sections []section, extraArgs []string
 	builder := env{dir: dir}
 
 	var errs []error
-	for _, s := range sections {
+	for _, section := range sections {
 		began := time.Now()
-		args, err := builder.sectionArgs(ctx, s, extraArgs) // builds qserver the first time it is needed
+		args, err := builder.sectionArgs(ctx, section, extraArgs) // builds qserver the first time it is needed
 		if err != nil {
 			return err
 		}
 
 		if err := run(ctx, args, stdout, stderr); err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", s.name, err))
+			errs = append(errs, fmt.Errorf("%s: %w", section.name, err))
 		}
-		fmt.Fprintf(stderr, "section %s took %s\n", s.name, time.Since(began).Round(time.Second))
+		fmt.Fprintf(stderr, "section %s took %s\n", section.name, time.Since(began).Round(time.Second))
 		if ctx.Err() != nil {
 			break
 		}
@@ -198,9 +198,9 @@ func measureSections(ctx context.Context, sections []section, extraArgs []string
 
 var serverFlag = regexp.MustCompile(`^--?server(=|$)`)
 
-// sectionArgs returns the command line that replaces section s. Unless that names a qserver, it gets the one that e builds.
-func (e *env) sectionArgs(ctx context.Context, s section, extraArgs []string) ([]string, error) {
-	args := slices.Concat(s.args, extraArgs, []string{"-markdown", s.file, "-section", s.name})
+// sectionArgs returns the command line that replaces section sect. Unless that names a qserver, it gets the one that e builds.
+func (e *env) sectionArgs(ctx context.Context, sect section, extraArgs []string) ([]string, error) {
+	args := slices.Concat(sect.args, extraArgs, []string{"-markdown", sect.file, "-section", sect.name})
 	if !slices.ContainsFunc(args, serverFlag.MatchString) {
 		binary, err := e.qserver(ctx)
 		if err != nil {
@@ -225,12 +225,12 @@ func selectSections(files, wantedNames string) ([]section, error) {
 
 	wanted := strings.FieldsFunc(wantedNames, func(r rune) bool { return r == ',' })
 	for _, name := range wanted {
-		if !slices.ContainsFunc(sections, func(s section) bool { return s.name == name }) {
+		if !slices.ContainsFunc(sections, func(sect section) bool { return sect.name == name }) {
 			return nil, fmt.Errorf("-only: no section %q in %s", name, files)
 		}
 	}
 	if len(wanted) == 0 {
 		return sections, nil
 	}
-	return slices.DeleteFunc(sections, func(s section) bool { return !slices.Contains(wanted, s.name) }), nil
+	return slices.DeleteFunc(sections, func(sect section) bool { return !slices.Contains(wanted, sect.name) }), nil
 }

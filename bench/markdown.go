@@ -12,32 +12,32 @@ import (
 // list of notes. introduction is the text at the top of that file. The section does not repeat the machine if it is
 // named there.
 func (r *report) markdown(introduction string) string {
-	var b strings.Builder
+	var out strings.Builder
 	for _, t := range r.publishedTables() {
-		t.writeMarkdown(&b)
+		t.writeMarkdown(&out)
 	}
 
-	fmt.Fprintf(&b, "\n`%s` at %s", r.Command, cmp.Or(r.Commit, "an unknown commit"))
+	fmt.Fprintf(&out, "\n`%s` at %s", r.Command, cmp.Or(r.Commit, "an unknown commit"))
 	if !strings.Contains(introduction, r.Machine) {
-		b.WriteString(" on " + r.Machine)
+		out.WriteString(" on " + r.Machine)
 	}
-	b.WriteString("\n\n")
+	out.WriteString("\n\n")
 
 	for _, note := range r.Notes {
 		if r.publishesNote(note, introduction) {
-			fmt.Fprintf(&b, "- %s\n", note)
+			fmt.Fprintf(&out, "- %s\n", note)
 		}
 	}
-	return b.String()
+	return out.String()
 }
 
-// writeMarkdown writes the table's name, headings and rows to b.
-func (t *table) writeMarkdown(b *strings.Builder) {
-	fmt.Fprintf(b, "\n%s:\n\n", t.Name)
-	fmt.Fprintf(b, "| %s |\n", strings.Join(t.Columns, " | "))
-	fmt.Fprintf(b, "|%s\n", strings.Repeat(" --- |", len(t.Columns)))
+// writeMarkdown writes the table's name, headings and rows to out.
+func (t *table) writeMarkdown(out *strings.Builder) {
+	fmt.Fprintf(out, "\n%s:\n\n", t.Name)
+	fmt.Fprintf(out, "| %s |\n", strings.Join(t.Columns, " | "))
+	fmt.Fprintf(out, "|%s\n", strings.Repeat(" --- |", len(t.Columns)))
 	for _, row := range t.Rows {
-		fmt.Fprintf(b, "| %s |\n", strings.Join(cells(row), " | "))
+		fmt.Fprintf(out, "| %s |\n", strings.Join(cells(row), " | "))
 	}
 }
 
@@ -60,11 +60,11 @@ func commitOf(binary string) string {
 		return ""
 	}
 	var commit, changes string
-	for _, s := range info.Settings {
+	for _, setting := range info.Settings {
 		switch {
-		case s.Key == "vcs.revision":
-			commit = fmt.Sprintf("%.8s", s.Value)
-		case s.Key == "vcs.modified" && s.Value == "true":
+		case setting.Key == "vcs.revision":
+			commit = fmt.Sprintf("%.8s", setting.Value)
+		case setting.Key == "vcs.modified" && setting.Value == "true":
 			changes = " with uncommitted changes"
 		}
 	}
@@ -86,7 +86,7 @@ var (
 )
 
 // publishedTables returns the tables that the -tables flag selects, rearranged to be compact in Markdown.
-func (r *report) publishedTables() (all []*table) {
+func (r *report) publishedTables() (tables []*table) {
 	for i, t := range r.Tables {
 		isSelected := r.published == nil || slices.Contains(r.published, i+1) // The flag counts from 1.
 		if !isSelected {
@@ -94,21 +94,21 @@ func (r *report) publishedTables() (all []*table) {
 		}
 
 		// Put consecutive tables about the same cases side by side.
-		if last := len(all) - 1; last >= 0 && all[last].canJoin(t) {
-			all[last] = all[last].joined(t)
+		if last := len(tables) - 1; last >= 0 && tables[last].canJoin(t) {
+			tables[last] = tables[last].joined(t)
 		} else {
-			all = append(all, t)
+			tables = append(tables, t)
 		}
 	}
 
 	// Give tables of rates and CPU times one row per server, and drop the columns that are not for publication.
-	for i, t := range all {
+	for i, t := range tables {
 		if slices.Equal(t.Columns, rateColumns) || slices.Equal(t.Columns, cpuColumns) {
 			t = t.pivotByServer()
 		}
-		all[i] = t.withPublishedColumns()
+		tables[i] = t.withPublishedColumns()
 	}
-	return all
+	return tables
 }
 
 // withPublishedColumns returns a copy of t for publication in Markdown. It drops the columns that are listed in
@@ -116,13 +116,13 @@ func (r *report) publishedTables() (all []*table) {
 func (t *table) withPublishedColumns() *table {
 	var constants []string
 	narrow := &table{Name: t.Name, Rows: make([][]any, len(t.Rows))}
-	for at, column := range t.Columns {
+	for columnIndex, column := range t.Columns {
 		if slices.Contains(unpublished, column) {
 			continue
 		}
 
 		// A parameter that is the same in all rows moves to the table's name, as in "Pauses (messages: 1,000)".
-		values := t.distinct(at)
+		values := t.distinct(columnIndex)
 		isConstant := len(t.Rows) > 1 && len(values) == 1
 		if isConstant && slices.Contains(parameters, column) {
 			constants = append(constants, column+": "+values[0])
@@ -134,8 +134,8 @@ func (t *table) withPublishedColumns() *table {
 		}
 		narrow.Columns = append(narrow.Columns, column)
 		for i, row := range t.Rows {
-			if at < len(row) {
-				narrow.Rows[i] = append(narrow.Rows[i], row[at])
+			if columnIndex < len(row) {
+				narrow.Rows[i] = append(narrow.Rows[i], row[columnIndex])
 			}
 		}
 	}

@@ -22,8 +22,8 @@ const (
 // startCluster starts a cluster and returns its leader. For JetStream, where each stream has its own leader, it
 // returns the first node.
 func (t target) startCluster(ctx context.Context, e *env, flags ...string) (leader *server, err error) {
-	secret := filepath.Join(e.dir, "cluster-secret")
-	if err := os.WriteFile(secret, []byte("the servers of bench share it\n"), 0o600); err != nil {
+	secretFile := filepath.Join(e.dir, "cluster-secret")
+	if err := os.WriteFile(secretFile, []byte("the servers of bench share it\n"), 0o600); err != nil {
 		return nil, err
 	}
 	if t.isQserver && t.binary == "" {
@@ -38,19 +38,19 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		return nil, err
 	}
 
-	all, err := t.startMembers(ctx, e, addresses, secret, flags)
+	nodes, err := t.startMembers(ctx, e, addresses, secretFile, flags)
 	if err != nil {
-		all.killStarted()
+		nodes.killStarted()
 		return nil, err
 	}
 
-	leader, err = all.awaitLeader(ctx)
+	leader, err = nodes.awaitLeader(ctx)
 	if err != nil {
-		all.killStarted()
+		nodes.killStarted()
 		return nil, err
 	}
 
-	leader.otherNodes = all.without(leader)
+	leader.otherNodes = nodes.without(leader)
 	return leader, nil
 }
 
@@ -66,48 +66,48 @@ func freeClusterAddresses() (addresses []string, err error) {
 }
 
 // startMembers starts a node at each address, concurrently. Even with an error, it returns those that have started.
-func (t target) startMembers(ctx context.Context, e *env, addresses []string, secret string, flags []string) (members, error) {
-	all := make(members, len(addresses))
+func (t target) startMembers(ctx context.Context, e *env, addresses []string, secretFile string, flags []string) (members, error) {
+	nodes := make(members, len(addresses))
 	err := inParallel(addresses, func(address string) (err error) {
 		i := slices.Index(addresses, address)
 
 		// Start the node as a single server, or start would create another cluster.
-		one := t
-		one.clustered = false
-		one.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secret))
-		if all[i], err = one.start(ctx, e, flags...); err != nil {
+		single := t
+		single.clustered = false
+		single.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secretFile))
+		if nodes[i], err = single.start(ctx, e, flags...); err != nil {
 			return err
 		}
-		all[i].clustered = true
-		all[i].clusterAddr = addresses[i]
+		nodes[i].clustered = true
+		nodes[i].clusterAddr = addresses[i]
 		return nil
 	})
-	return all, err
+	return nodes, err
 }
 
-// after returns the member that follows s, or the first if s is the last.
-func (m members) after(s *server) *server {
-	return m[(slices.Index(m, s)+1)%len(m)]
+// after returns the member that follows node, or the first if node is the last.
+func (m members) after(node *server) *server {
+	return m[(slices.Index(m, node)+1)%len(m)]
 }
 
-// without returns a copy of m that lacks s.
-func (m members) without(s *server) members {
-	return slices.DeleteFunc(slices.Clone(m), func(member *server) bool { return member == s })
+// without returns a copy of m that lacks node.
+func (m members) without(node *server) members {
+	return slices.DeleteFunc(slices.Clone(m), func(member *server) bool { return member == node })
 }
 
 // killStarted kills the nodes that a failed start has left running.
 func (m members) killStarted() {
-	for _, s := range m {
-		if s != nil && s.proc != nil {
-			s.proc.kill()
+	for _, node := range m {
+		if node != nil && node.proc != nil {
+			node.proc.kill()
 		}
 	}
 }
 
 // memberFlags returns the flags that make a server the cluster member at addresses[i].
-func (t target) memberFlags(addresses []string, i int, secret string) []string {
+func (t target) memberFlags(addresses []string, i int, secretFile string) []string {
 	if t.isQserver {
-		return []string{"-cluster", strings.Join(addresses, ","), "-cluster-listen", addresses[i], "-cluster-secret-file", secret}
+		return []string{"-cluster", strings.Join(addresses, ","), "-cluster-listen", addresses[i], "-cluster-secret-file", secretFile}
 	}
 	routes := "nats://" + strings.Join(addresses, ",nats://")
 	return []string{"--server_name", fmt.Sprint("n", i+1), "--cluster_name", "bench", "--cluster", "nats://" + addresses[i], "--routes", routes}
@@ -117,12 +117,12 @@ func (t target) memberFlags(addresses []string, i int, secret string) []string {
 // usual ephemeral range, so no outgoing connection takes it and a killed server can restart on it.
 func nonEphemeralPort(taken []string) (string, error) {
 	for range 1000 {
-		at := fmt.Sprintf("127.0.0.1:%d", 12_000+rand.IntN(20_000))
-		if slices.Contains(taken, at) {
+		address := fmt.Sprintf("127.0.0.1:%d", 12_000+rand.IntN(20_000))
+		if slices.Contains(taken, address) {
 			continue
 		}
-		if ln, err := net.Listen("tcp", at); err == nil {
-			return at, ln.Close()
+		if listener, err := net.Listen("tcp", address); err == nil {
+			return address, listener.Close()
 		}
 	}
 	return "", errors.New("no free port from 12000 to 31999")
@@ -143,15 +143,15 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 
 	err = eventually(ctx, "a server leads that all others know", func() bool {
 		leader = nil
-		known := make(map[string]int)
-		for _, s := range m {
-			c, _, err := getJSON[clusterStatus](ctx, s, "/api/v1/cluster")
-			if err == nil && c.Role == "leader" {
-				leader = s
+		nodesByLeader := make(map[string]int)
+		for _, node := range m {
+			status, _, err := getJSON[clusterStatus](ctx, node, "/api/v1/cluster")
+			if err == nil && status.Role == "leader" {
+				leader = node
 			}
-			known[c.Leader]++
+			nodesByLeader[status.Leader]++
 		}
-		return leader != nil && known[leader.clusterAddr] == len(m)
+		return leader != nil && nodesByLeader[leader.clusterAddr] == len(m)
 	})
 	return leader, err
 }
@@ -175,21 +175,21 @@ func (s *server) awaitStreams(ctx context.Context) error {
 // awaitRequest waits until an idempotent request to JetStream succeeds.
 func (s *server) awaitRequest(ctx context.Context, what string, request func(streamAdmin) error) error {
 	return eventually(ctx, what, func() bool {
-		asking, cancel := context.WithTimeout(ctx, time.Second) // JetStream may not respond until it is ready.
+		attemptCtx, cancel := context.WithTimeout(ctx, time.Second) // JetStream may not respond until it is ready.
 		defer cancel()
-		c, err := s.dial(asking)
+		conn, err := s.dial(attemptCtx)
 		if err != nil {
 			return false
 		}
-		defer c.Close()
-		return request(c.Protocol.(streamAdmin)) == nil
+		defer conn.Close()
+		return request(conn.Protocol.(streamAdmin)) == nil
 	})
 }
 
 // eventually polls a condition for up to a minute. what describes the condition in the timeout error.
 func eventually(ctx context.Context, what string, condition func() bool) error {
-	for limit := time.Now().Add(time.Minute); !condition(); {
-		if time.Now().After(limit) {
+	for deadline := time.Now().Add(time.Minute); !condition(); {
+		if time.Now().After(deadline) {
 			return fmt.Errorf("timed out after a minute, waiting until %s", what)
 		}
 		if err := sleep(ctx, 5*time.Millisecond); err != nil {

@@ -23,18 +23,18 @@ type message struct {
 const minBody = 16
 
 // bodySize reads the size of a body from the command line.
-func bodySize(s string) (int, error) {
-	n, err := positive(s)
-	if err == nil && n < minBody {
+func bodySize(text string) (int, error) {
+	length, err := positive(text)
+	if err == nil && length < minBody {
 		err = fmt.Errorf("a body needs at least %d bytes", minBody)
 	}
-	return n, err
+	return length, err
 }
 
-// newMessage returns a message of n printable bytes, at least minBody, which are the same for the same n.
-func newMessage(n int) *message {
-	body := make([]byte, n)
-	random := rand.New(rand.NewPCG(1, uint64(n)))
+// newMessage returns a message of length printable bytes, at least minBody, which are the same for the same length.
+func newMessage(length int) *message {
+	body := make([]byte, length)
+	random := rand.New(rand.NewPCG(1, uint64(length)))
 	for i := range body {
 		body[i] = byte('a' + random.IntN(26))
 	}
@@ -53,25 +53,25 @@ func blogMessage() *message {
 }
 
 func (m *message) clone() *message {
-	c := *m
-	c.body = bytes.Clone(m.body)
-	return &c
+	copied := *m
+	copied.body = bytes.Clone(m.body)
+	return &copied
 }
 
-// bodyOf returns the body of message n, which is valid until the next call.
-func (m *message) bodyOf(n int64) []byte {
-	putDigits(m.body[m.numberOffset:m.numberOffset+m.numberWidth], n)
+// bodyOf returns the body of message id, which is valid until the next call.
+func (m *message) bodyOf(id int64) []byte {
+	putDigits(m.body[m.numberOffset:m.numberOffset+m.numberWidth], id)
 	if m.length == nil {
 		return m.body
 	}
-	return m.body[:m.length(n)]
+	return m.body[:m.length(id)]
 }
 
-// putDigits writes n in decimal with leading zeros over all of b.
-func putDigits(b []byte, n int64) {
-	for i := len(b) - 1; i >= 0; i-- {
-		b[i] = byte('0' + n%10)
-		n /= 10
+// putDigits writes number in decimal with leading zeros over all of buf.
+func putDigits(buf []byte, number int64) {
+	for i := len(buf) - 1; i >= 0; i-- {
+		buf[i] = byte('0' + number%10)
+		number /= 10
 	}
 }
 
@@ -79,34 +79,34 @@ var errBody = errors.New("a message was delivered with a different body or flags
 
 // verify checks a received body against the template m, and returns the message number that is embedded in it as
 // fixed-width digits. It returns errBody if any other byte, the length or the flags differ from what was stored.
-func (m *message) verify(body []byte, flags uint32) (n int64, err error) {
-	end := m.numberOffset + m.numberWidth
-	if len(body) < end || flags != m.flags {
+func (m *message) verify(body []byte, flags uint32) (id int64, err error) {
+	numberEnd := m.numberOffset + m.numberWidth
+	if len(body) < numberEnd || flags != m.flags {
 		return 0, errBody
 	}
 
-	for _, c := range body[m.numberOffset:end] {
-		if c < '0' || c > '9' {
+	for _, digit := range body[m.numberOffset:numberEnd] {
+		if digit < '0' || digit > '9' {
 			return 0, errBody
 		}
-		n = n*10 + int64(c-'0')
+		id = id*10 + int64(digit-'0')
 	}
 
 	// If the sizes vary, the message number determines how much of the template was sent.
 	want := m.body
 	if m.length != nil {
-		want = want[:m.length(n)]
+		want = want[:m.length(id)]
 	}
 	if len(body) != len(want) {
 		return 0, errBody
 	}
 
 	samePrefix := bytes.Equal(body[:m.numberOffset], want[:m.numberOffset])
-	sameSuffix := bytes.Equal(body[end:], want[end:])
+	sameSuffix := bytes.Equal(body[numberEnd:], want[numberEnd:])
 	if !samePrefix || !sameSuffix {
 		return 0, errBody
 	}
-	return n, nil
+	return id, nil
 }
 
 // A ledger records which messages have been received, in a bitmap that grows on demand. It is safe for concurrent use.
@@ -137,13 +137,13 @@ func (l *ledger) mark(id int64) error {
 
 	// Allocate this part of the bitmap on first use. If goroutines race, all use the winner's chunk.
 	pointer := &l.chunks[id/chunkBits]
-	c := pointer.Load()
-	if c == nil {
+	bitmap := pointer.Load()
+	if bitmap == nil {
 		pointer.CompareAndSwap(nil, new(chunk))
-		c = pointer.Load()
+		bitmap = pointer.Load()
 	}
 
-	word := &c[(id%chunkBits)/64]
+	word := &bitmap[(id%chunkBits)/64]
 	bit := uint64(1) << (id % 64)
 	oldWord := word.Or(bit)
 	if oldWord&bit != 0 {
@@ -153,25 +153,25 @@ func (l *ledger) mark(id int64) error {
 }
 
 // received returns the number of marked messages.
-func (l *ledger) received() (n int64) {
+func (l *ledger) received() (total int64) {
 	for i := range l.chunks {
-		if c := l.chunks[i].Load(); c != nil {
-			for j := range c {
-				n += int64(bits.OnesCount64(c[j].Load()))
+		if bitmap := l.chunks[i].Load(); bitmap != nil {
+			for j := range bitmap {
+				total += int64(bits.OnesCount64(bitmap[j].Load()))
 			}
 		}
 	}
-	return n
+	return total
 }
 
 // complete returns an error unless exactly the messages that were sent have been received. sent[s] is the number of
-// messages that sender s has stored.
+// messages that sender sender has stored.
 func (l *ledger) complete(sent []int64) error {
 	var total, missing, firstMissing int64
-	for s, n := range sent {
-		total += n
-		for sequence := range n {
-			id := l.id(s, sequence)
+	for sender, sentCount := range sent {
+		total += sentCount
+		for sequence := range sentCount {
+			id := l.id(sender, sequence)
 			if l.has(id) {
 				continue
 			}
@@ -192,6 +192,6 @@ func (l *ledger) complete(sent []int64) error {
 }
 
 func (l *ledger) has(id int64) bool {
-	c := l.chunks[id/chunkBits].Load()
-	return c != nil && c[id%chunkBits/64].Load()&(1<<(id%64)) != 0
+	bitmap := l.chunks[id/chunkBits].Load()
+	return bitmap != nil && bitmap[id%chunkBits/64].Load()&(1<<(id%64)) != 0
 }

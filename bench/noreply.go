@@ -23,9 +23,9 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 	},
 }
 
-// runNoreply compares how fast the servers accept n sets with noreply on one connection, and how fast they then deliver
+// runNoreply compares how fast the servers accept perRound sets with noreply on one connection, and how fast they then deliver
 // those messages. bytes is the size of each body.
-func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
+func runNoreply(ctx context.Context, e *env, perRound int64, bytes int) error {
 	servers, err := e.targets(func(t target) bool { return t.can("noreply") })
 	if err != nil {
 		return err
@@ -34,8 +34,8 @@ func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
 	// The rates are indexed by server, and then by round.
 	enqueueRates := make([][]rate, len(servers))
 	dequeueRates := make([][]rate, len(servers))
-	measureRound := func(serverIndex int, l *load) error {
-		enqueueRate, dequeueRate, err := l.noreplyRound(ctx, n)
+	measureRound := func(serverIndex int, workload *load) error {
+		enqueueRate, dequeueRate, err := workload.noreplyRound(ctx, perRound)
 		if err != nil {
 			return err
 		}
@@ -54,7 +54,7 @@ func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
 		return err
 	}
 
-	title := fmt.Sprintf("%s messages on one connection", count(n)) // A count prints as "10,000".
+	title := fmt.Sprintf("%s messages on one connection", count(perRound)) // A count prints as "10,000".
 	table := e.newComparison(servers, title)
 	table.add("noreply set", bytes, connections, enqueueRates)
 	table.add("get+delete, pipelined", bytes, connections, dequeueRates)
@@ -62,29 +62,29 @@ func runNoreply(ctx context.Context, e *env, n int64, bytes int) error {
 	return nil
 }
 
-// noreplyRound stores n messages with noreply, and then drains them. It returns the messages per second of each phase.
-func (l *load) noreplyRound(ctx context.Context, n int64) (setRate, takeRate rate, err error) {
-	s := l.sessions[0]
+// noreplyRound stores perRound messages with noreply, and then drains them. It returns the messages per second of each phase.
+func (l *load) noreplyRound(ctx context.Context, perRound int64) (setRate, takeRate rate, err error) {
+	sess := l.sessions[0]
 	setStart := time.Now()
-	if err := s.setNoreply(n); err != nil {
+	if err := sess.setNoreply(perRound); err != nil {
 		return 0, 0, err
 	}
-	setRate = rateSince(setStart, n)
+	setRate = rateSince(setStart, perRound)
 
-	// The server may be a real memcached, where repeated sets of a key keep only one value. The drain needs n separate
+	// The server may be a real memcached, where repeated sets of a key keep only one value. The drain needs perRound separate
 	// messages, so store them now, untimed.
 	if l.overwritesOneKey {
-		if err := s.fill(n); err != nil {
+		if err := sess.fill(perRound); err != nil {
 			return 0, 0, err
 		}
 	}
-	if err := l.checkCount(ctx, n); err != nil {
+	if err := l.checkCount(ctx, perRound); err != nil {
 		return 0, 0, err
 	}
 
 	drainStart := time.Now()
-	if err := s.drain(); err != nil {
+	if err := sess.drain(); err != nil {
 		return 0, 0, err
 	}
-	return setRate, rateSince(drainStart, n), nil
+	return setRate, rateSince(drainStart, perRound), nil
 }

@@ -48,10 +48,10 @@ type takeOptions struct {
 }
 
 // newOpenLoop returns a loop with the warm-up and window of e. Its first message is due in 20 ms, so run it at once.
-func (l *load) newOpenLoop(e *env, how takeOptions, perSecond float64) *openLoop {
+func (l *load) newOpenLoop(e *env, options takeOptions, perSecond float64) *openLoop {
 	return &openLoop{
 		load:         l,
-		takeOptions:  how,
+		takeOptions:  options,
 		perSecond:    perSecond,
 		warmUpTime:   e.warmUpTime,
 		window:       e.window,
@@ -72,8 +72,10 @@ func (o *openLoop) due(id int64) time.Time {
 // isMeasured reports whether a message is due after the warm-up, and is therefore measured.
 func (o *openLoop) isMeasured(id int64) bool { return id >= o.messagesIn(o.warmUpTime) }
 
-// messagesIn returns the number of messages that come due in a period of d.
-func (o *openLoop) messagesIn(d time.Duration) int64 { return int64(d.Seconds() * o.perSecond) }
+// messagesIn returns the number of messages that come due in a period of period.
+func (o *openLoop) messagesIn(period time.Duration) int64 {
+	return int64(period.Seconds() * o.perSecond)
+}
 
 // endWindow ends the window early. Unlike with stopProducers, overdue messages are still stored, so a stall at the end is measured.
 func (o *openLoop) endWindow() { o.cutoff.Store(o.messagesIn(time.Since(o.startTime)) + 1) }
@@ -90,29 +92,29 @@ func (o *openLoop) run(ctx context.Context) error {
 // they have all messages, or o.drainTimeout after the last enqueue. It returns the first error of any session.
 func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 	var once sync.Once
-	var first error
+	var firstErr error
 	fail := func(err error) {
 		o.stopProducers.Store(true)
 		once.Do(func() {
-			first = err
+			firstErr = err
 			o.close() // This interrupts all other sessions.
 		})
 	}
 
 	var others sync.WaitGroup
 	others.Go(watch)
-	for i, s := range o.sessions[o.senders:] {
+	for i, sess := range o.sessions[o.senders:] {
 		others.Go(func() {
-			if err := o.consume(s, i); err != nil {
+			if err := o.consume(sess, i); err != nil {
 				fail(err)
 			}
 		})
 	}
 
 	var producers sync.WaitGroup
-	for _, s := range o.sessions[:o.senders] {
+	for _, sess := range o.sessions[:o.senders] {
 		producers.Go(func() {
-			if err := o.produce(ctx, s); err != nil {
+			if err := o.produce(ctx, sess); err != nil {
 				fail(err)
 			}
 		})
@@ -123,14 +125,14 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 
 	o.stopConsumers.Store(true)
 	others.Wait()
-	return first
+	return firstErr
 }
 
 // awaitConsumers waits up to o.drainTimeout until all stored messages have been received.
 func (o *openLoop) awaitConsumers(ctx context.Context) {
 	stored := o.totalSent()
-	limit := time.Now().Add(o.drainTimeout)
-	for !o.stopProducers.Load() && o.seen.received() < stored && time.Now().Before(limit) {
+	deadline := time.Now().Add(o.drainTimeout)
+	for !o.stopProducers.Load() && o.seen.received() < stored && time.Now().Before(deadline) {
 		if sleep(ctx, 5*time.Millisecond) != nil {
 			break
 		}
@@ -138,21 +140,21 @@ func (o *openLoop) awaitConsumers(ctx context.Context) {
 }
 
 // produce stores a sender's messages, each at its intended time, or at once if it is late.
-func (o *openLoop) produce(ctx context.Context, s *session) error {
+func (o *openLoop) produce(ctx context.Context, sess *session) error {
 	// The senders take turns, so each sends at its share of the total rate.
 	secondsBetweenSends := float64(o.senders) / o.perSecond
 	interval := time.Duration(secondsBetweenSends * float64(time.Second))
-	firstDue := o.due(s.id(0))
+	firstDue := o.due(sess.id(0))
 
 	return paced(ctx, firstDue, interval, func() (more bool, err error) {
-		id := s.id(s.sent)
+		id := sess.id(sess.sent)
 		plannedEndID := o.messagesIn(o.warmUpTime + o.window)
 		endID := cmp.Or(o.cutoff.Load(), plannedEndID) // The cutoff is 0 unless the run was ended early.
 		if id >= endID || o.stopProducers.Load() {
 			return false, nil
 		}
 
-		_, err = enqueueOne(s)
+		_, err = enqueueOne(sess)
 		if o.isMeasured(id) {
 			o.setLatency.add(time.Since(o.due(id)))
 		}
@@ -170,11 +172,11 @@ func paced(ctx context.Context, first time.Time, period time.Duration, do func()
 	}
 	defer ticks.close()
 	for {
-		due, err := ticks.wait()
+		callsDue, err := ticks.wait()
 		if err != nil {
 			return err
 		}
-		for range due {
+		for range callsDue {
 			if more, err := do(); err != nil || !more {
 				return errors.Join(err, context.Cause(ctx))
 			}
@@ -229,28 +231,28 @@ func (o *openLoop) watch(ctx context.Context) {
 }
 
 // getOne takes a message. It returns its number, -1 if there was none.
-func (t takeOptions) getOne(s *session, key []byte) (id int64, err error) {
+func (t takeOptions) getOne(sess *session, key []byte) (id int64, err error) {
 	switch t.mode {
 	case "close/open":
-		return s.ackAndGet(key, t.wait)
+		return sess.ackAndGet(key, t.wait)
 	case "plain", "poll":
-		return s.get(key, noWait)
+		return sess.get(key, noWait)
 	}
-	return s.get(key, t.wait)
+	return sess.get(key, t.wait)
 }
 
-// consume is the loop of consumer i: it gets a message, runs the job and acks it, until stopConsumers is set. With manyQueues, it
-// reads only queue i modulo the number of queues.
-func (o *openLoop) consume(s *session, i int) error {
-	key := s.currentKey
+// consume is the loop of consumer worker: it gets a message, runs the job and acks it, until stopConsumers is set. With manyQueues, it
+// reads only queue worker modulo the number of queues.
+func (o *openLoop) consume(sess *session, worker int) error {
+	key := sess.currentKey
 	if o.layout == manyQueues {
-		key = s.numberedKey(int64(i % o.queues))
+		key = sess.numberedKey(int64(worker % o.queues))
 	}
 
 	var ids []int64
 	for !o.stopConsumers.Load() {
 		var err error
-		ids, err = o.takeNext(s, key, ids[:0])
+		ids, err = o.takeNext(sess, key, ids[:0])
 		if err != nil {
 			return err
 		}
@@ -259,23 +261,23 @@ func (o *openLoop) consume(s *session, i int) error {
 		}
 
 		for _, id := range ids {
-			if err := o.runJob(s, i, key, id); err != nil {
+			if err := o.runJob(sess, worker, key, id); err != nil {
 				return err
 			}
 		}
 	}
 
 	// If o.mode is "close/open", runJob leaves each ack to the next get, so the last message still needs its ack.
-	if s.hasUnacked {
-		s.hasUnacked = false
-		return s.ack(key)
+	if sess.hasUnacked {
+		sess.hasUnacked = false
+		return sess.ack(key)
 	}
 	return nil
 }
 
 // takeNext gets a message and, in batch mode, those that are ready behind it. It appends their numbers to ids.
-func (o *openLoop) takeNext(s *session, key []byte, ids []int64) ([]int64, error) {
-	id, err := o.getOne(s, key)
+func (o *openLoop) takeNext(sess *session, key []byte, ids []int64) ([]int64, error) {
+	id, err := o.getOne(sess, key)
 	o.gets.Add(1)
 	if err != nil {
 		return nil, err
@@ -289,7 +291,7 @@ func (o *openLoop) takeNext(s *session, key []byte, ids []int64) ([]int64, error
 		return ids, nil
 	}
 
-	more, err := s.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
+	more, err := sess.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
 	if err != nil {
 		return nil, err
 	}
@@ -298,12 +300,12 @@ func (o *openLoop) takeNext(s *session, key []byte, ids []int64) ([]int64, error
 }
 
 // runJob runs and times the job of message id, and acks it unless the next get will.
-func (o *openLoop) runJob(s *session, worker int, key []byte, id int64) error {
+func (o *openLoop) runJob(sess *session, worker int, key []byte, id int64) error {
 	began := time.Now()
 	err := o.doJob(worker)
 	o.recordJob(id, began, time.Now())
 	if err != nil || o.mode == "close/open" {
 		return err
 	}
-	return s.ack(key)
+	return sess.ack(key)
 }

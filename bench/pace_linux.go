@@ -25,13 +25,13 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 		return nil, os.NewSyscallError("timerfd_create", err)
 	}
 
-	at, err := timerfdTime(first)
+	firstNanos, err := timerfdTime(first)
 	if err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
 
-	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(at), Interval: unix.NsecToTimespec(int64(period))}
+	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(firstNanos), Interval: unix.NsecToTimespec(int64(period))}
 	if err := unix.TimerfdSettime(fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		unix.Close(fd)
 		return nil, os.NewSyscallError("timerfd_settime", err)
@@ -42,15 +42,15 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 // timerfdTime converts t to nanoseconds of the kernel's monotonic clock: at least 1, because 0 would disarm a timer.
 func timerfdTime(t time.Time) (int64, error) {
 	// A preemption between the two clock readings would make every tick early, so take the latest of several results.
-	at := int64(1)
+	latest := int64(1)
 	for range 5 {
 		var now unix.Timespec
 		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
 			return 0, os.NewSyscallError("clock_gettime", err)
 		}
-		at = max(at, now.Nano()+int64(time.Until(t)))
+		latest = max(latest, now.Nano()+int64(time.Until(t)))
 	}
-	return at, nil
+	return latest, nil
 }
 
 // wait returns how many ticks have passed since the last call, at least 1.

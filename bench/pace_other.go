@@ -19,9 +19,9 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 // wait returns how many ticks have passed since the last call, at least 1.
 func (p *pacer) wait() (int64, error) {
 	time.Sleep(time.Until(p.next))
-	n := int64(time.Since(p.next)/p.period) + 1
-	p.next = p.next.Add(time.Duration(n) * p.period)
-	return n, nil
+	ticks := int64(time.Since(p.next)/p.period) + 1
+	p.next = p.next.Add(time.Duration(ticks) * p.period)
+	return ticks, nil
 }
 
 func (p *pacer) close() {}

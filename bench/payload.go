@@ -50,26 +50,26 @@ func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) e
 		return err
 	}
 
-	p := &payloadRun{env: e, targets: targets, idleTime: idleTime}
+	experiment := &payloadRun{env: e, targets: targets, idleTime: idleTime}
 
 	// The first table has the costs without a server: the encoding, and a bare transfer over a local socket. For
 	// comparison, its last column has the encoding times from a blog post about Ruby's delayed_job.
-	p.encodingTable = e.table(
+	experiment.encodingTable = e.table(
 		fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
 		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
 
 	// The second has each command's fastest round. "in the server" is the time of the set minus the bare transfer.
-	p.serverTable = e.table("stored, got and deleted, one at a time (best of the turns)",
+	experiment.serverTable = e.table("stored, got and deleted, one at a time (best of the turns)",
 		"server", "encoding", "bytes", "set", "in the server", "get", "delete",
 		"RSS before", "peak", fmt.Sprintf("after %s", idleTime))
 
 	for _, encoding := range encodings {
-		body, networkTime, err := p.measureEncoding(ctx, encoding)
+		body, networkTime, err := experiment.measureEncoding(ctx, encoding)
 		if err != nil {
 			return err
 		}
 
-		if err := p.measureServers(ctx, encoding.name, body, networkTime); err != nil {
+		if err := experiment.measureServers(ctx, encoding.name, body, networkTime); err != nil {
 			return err
 		}
 	}
@@ -90,7 +90,7 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 	for i := range triples {
 		triples[i] = [3]any{i + 1, fmt.Sprintf("user%07d", i), i % 997}
 	}
-	text, err := json.Marshal(triples)
+	asJSON, err := json.Marshal(triples)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 		},
 		{
 			name:   "JSON in a YAML string",
-			encode: func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(text)}) },
+			encode: func() ([]byte, error) { return yaml.Marshal(map[string]string{"rows": string(asJSON)}) },
 		},
 		{
 			name:   "path of a file",
@@ -133,7 +133,7 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 	if err != nil {
 		return nil, 0, err
 	}
-	encoded := time.Since(began)
+	encodeTime := time.Since(began)
 
 	// Collect the encoder's garbage before the transfer is timed.
 	debug.FreeOSMemory()
@@ -141,7 +141,7 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 	if err != nil {
 		return nil, 0, fmt.Errorf("%s on the wire: %w", encoding.name, err)
 	}
-	p.encodingTable.row(encoding.name, size(len(body)), duration(encoded), duration(networkTime), encoding.published)
+	p.encodingTable.row(encoding.name, size(len(body)), duration(encodeTime), duration(networkTime), encoding.published)
 	return body, networkTime, nil
 }
 
@@ -156,15 +156,15 @@ func (p *payloadRun) measureServers(ctx context.Context, encoding string, body [
 	// Each message carries its number for verification, in place of the digits of "user0000000" in the body.
 	msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
 	return p.env.withServers(ctx, p.targets, func(servers []*server) error {
-		for _, s := range servers {
-			r, err := s.measurePayload(ctx, msg, p.env.rounds, p.idleTime)
+		for _, srv := range servers {
+			result, err := srv.measurePayload(ctx, msg, p.env.rounds, p.idleTime)
 			if err != nil {
-				return fmt.Errorf("%v, %s: %w", s, encoding, err)
+				return fmt.Errorf("%v, %s: %w", srv, encoding, err)
 			}
-			timeInServer := max(r.set-networkTime, 0)
-			p.serverTable.row(s.name, encoding, size(len(body)),
-				duration(r.set), duration(timeInServer), duration(r.get), duration(r.delete),
-				r.rssBefore, r.rssPeak, r.rssAfter)
+			timeInServer := max(result.set-networkTime, 0)
+			p.serverTable.row(srv.name, encoding, size(len(body)),
+				duration(result.set), duration(timeInServer), duration(result.get), duration(result.delete),
+				result.rssBefore, result.rssPeak, result.rssAfter)
 		}
 		return nil
 	}, flags...)
@@ -179,47 +179,47 @@ type payloadResult struct {
 // measurePayload stores, gets and deletes msg in each round, and returns the fastest time of each command. If bench
 // has started the server (s.proc is set), the result also has its memory: before, at the peak, and after it has been
 // idle for idleTime.
-func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, idleTime time.Duration) (r payloadResult, err error) {
+func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, idleTime time.Duration) (result payloadResult, err error) {
 	if s.proc != nil {
 		before, err := s.proc.memory()
 		if err != nil {
-			return r, err
+			return result, err
 		}
-		r.rssBefore = before.RSS
+		result.rssBefore = before.RSS
 		s.proc.resetPeak()
 	}
 
-	l, err := s.openLoad(ctx, 1, loadOptions{queue: "payload", msg: msg})
+	workload, err := s.openLoad(ctx, 1, loadOptions{queue: "payload", msg: msg})
 	if err != nil {
-		return r, err
+		return result, err
 	}
-	defer l.close()
+	defer workload.close()
 
 	// Even a cache must store each message under a new key, so that it can be verified.
-	l.overwritesOneKey = false
-	best, err := l.sessions[0].fastestCommands(rounds)
+	workload.overwritesOneKey = false
+	best, err := workload.sessions[0].fastestCommands(rounds)
 	if err != nil {
-		return r, err
+		return result, err
 	}
-	r.set, r.get, r.delete = best.set, best.get, best.ack
+	result.set, result.get, result.delete = best.set, best.get, best.ack
 
-	if err := l.drainAndCheck(ctx); err != nil {
-		return r, err
+	if err := workload.drainAndCheck(ctx); err != nil {
+		return result, err
 	}
 	if s.proc == nil {
-		return r, nil
+		return result, nil
 	}
 
 	if err := sleep(ctx, idleTime); err != nil {
-		return r, err
+		return result, err
 	}
 	after, err := s.proc.memory()
 	if err != nil {
-		return r, err
+		return result, err
 	}
-	r.rssPeak = after.Peak // The peak may come after the last response.
-	r.rssAfter = after.RSS
-	return r, nil
+	result.rssPeak = after.Peak // The peak may come after the last response.
+	result.rssAfter = after.RSS
+	return result, nil
 }
 
 // commandTimes holds the duration of each command in a message's life.
@@ -258,32 +258,32 @@ func (s *session) fastestCommands(rounds int) (best commandTimes, err error) {
 
 // transferTime measures the transfer cost of body: the fastest of several sets to a local listener that discards them.
 func transferTime(ctx context.Context, body []byte, rounds int) (time.Duration, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return 0, err
 	}
-	defer ln.Close()
+	defer listener.Close()
 
-	go discardSets(ln, len(body), rounds)
+	go discardSets(listener, len(body), rounds)
 
-	c, err := client.Dial(ctx, "queue", ln.Addr().String())
+	conn, err := client.Dial(ctx, "queue", listener.Addr().String())
 	if err != nil {
 		return 0, err
 	}
-	defer c.Close()
-	return fastestOf(rounds, func() error { return c.Set([]byte("payload"), 0, body) })
+	defer conn.Close()
+	return fastestOf(rounds, func() error { return conn.Set([]byte("payload"), 0, body) })
 }
 
-// discardSets accepts one connection, and acknowledges n sets without parsing them.
-func discardSets(ln net.Listener, bodyBytes, n int) {
-	conn, err := ln.Accept()
+// discardSets accepts one connection, and acknowledges setCount sets without parsing them.
+func discardSets(listener net.Listener, bodyBytes, setCount int) {
+	conn, err := listener.Accept()
 	if err != nil {
 		return
 	}
 	defer conn.Close()
-	request := int64(len(fmt.Sprintf("set payload 0 0 %d\r\n\r\n", bodyBytes)) + bodyBytes)
-	for range n {
-		if _, err := io.CopyN(io.Discard, conn, request); err != nil {
+	requestBytes := int64(len(fmt.Sprintf("set payload 0 0 %d\r\n\r\n", bodyBytes)) + bodyBytes)
+	for range setCount {
+		if _, err := io.CopyN(io.Discard, conn, requestBytes); err != nil {
 			return
 		}
 		io.WriteString(conn, "STORED\r\n")

@@ -39,8 +39,8 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 
 	// Collect the rates of both phases, by server and round.
 	fillRates, drainRates := make([][]rate, len(servers)), make([][]rate, len(servers))
-	measureServer := func(serverIndex int, l *load) error {
-		fillRate, drainRate, err := p.measureRound(ctx, l)
+	measureServer := func(serverIndex int, workload *load) error {
+		fillRate, drainRate, err := p.measureRound(ctx, workload)
 		if err != nil {
 			return err
 		}
@@ -66,35 +66,35 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 }
 
 // measureRound fills and drains the queue once, and returns the messages per second of each phase.
-func (p *pipelineRun) measureRound(ctx context.Context, l *load) (fillRate, drainRate rate, err error) {
+func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRate, drainRate rate, err error) {
 	fillStart := time.Now()
-	if err := l.eachSession(p.fill); err != nil {
+	if err := workload.eachSession(p.fill); err != nil {
 		return 0, 0, err
 	}
 	fillRate = rateSince(fillStart, int64(p.n))
-	if err := l.checkCount(ctx, int64(p.n)); err != nil {
+	if err := workload.checkCount(ctx, int64(p.n)); err != nil {
 		return 0, 0, err
 	}
 
 	drainStart := time.Now()
-	if err := l.eachSession(p.drain); err != nil {
+	if err := workload.eachSession(p.drain); err != nil {
 		return 0, 0, err
 	}
 	drainRate = rateSince(drainStart, int64(p.n))
-	return fillRate, drainRate, l.checkCount(ctx, 0)
+	return fillRate, drainRate, workload.checkCount(ctx, 0)
 }
 
 // fill stores the session's share of the messages.
-func (p *pipelineRun) fill(s *session) error {
-	batch := int64(p.batch)
-	for left := s.shareOf(int64(p.n)); left > 0; left -= batch {
-		if err := s.setMany(min(left, batch)); err != nil {
+func (p *pipelineRun) fill(sess *session) error {
+	batchSize := int64(p.batch)
+	for left := sess.shareOf(int64(p.n)); left > 0; left -= batchSize {
+		if err := sess.setMany(min(left, batchSize)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (p *pipelineRun) drain(s *session) error {
-	return s.drainFrom(s.key, int64(p.batch))
+func (p *pipelineRun) drain(sess *session) error {
+	return sess.drainFrom(sess.key, int64(p.batch))
 }

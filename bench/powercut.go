@@ -144,11 +144,11 @@ var natsWithoutSyncInterval = regexp.MustCompile(`v2\.\d\.`)
 // the servers are doing at the cut, such as "checkpoint". A case is one server with one workload, and up to parallel
 // cases are cut at once. It fails if a qserver breaks its guarantees, or if its cuts prove nothing.
 func runPowercut(ctx context.Context, e *env, workloads []string, parallel int, seed uint64) error {
-	all, err := e.targets(e.canCutPower)
+	targets, err := e.targets(e.canCutPower)
 	if err != nil {
 		return err
 	}
-	cases, err := cutCases(all, workloads)
+	cases, err := cutCases(targets, workloads)
 	if err != nil {
 		return err
 	}
@@ -164,8 +164,8 @@ func runPowercut(ctx context.Context, e *env, workloads []string, parallel int, 
 	}
 
 	var verdicts []error
-	for _, c := range cases {
-		verdicts = append(verdicts, c.verdict())
+	for _, testCase := range cases {
+		verdicts = append(verdicts, testCase.verdict())
 	}
 	return errors.Join(verdicts...)
 }
@@ -179,16 +179,16 @@ func runCutCases(ctx context.Context, e *env, cases []*cutCase, parallel int, se
 	cutsWanted := e.rounds
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
-	inParallel(cases, func(c *cutCase) error {
-		random := c.newRandom(seed)
-		for ctx.Err() == nil && c.needsCut(cutsWanted) {
+	inParallel(cases, func(testCase *cutCase) error {
+		random := testCase.newRandom(seed)
+		for ctx.Err() == nil && testCase.needsCut(cutsWanted) {
 			slots <- struct{}{}
-			err := c.cut(ctx, e, random)
+			err := testCase.cut(ctx, e, random)
 			<-slots
 			if err != nil {
-				cancel(fmt.Errorf("%v, cut %d: %w", c, c.cuts+1, err))
-			} else if c.cuts%5 == 0 || c.cuts == cutsWanted {
-				progress.Printf("%v: %d of %d cuts, %d messages lost", c, c.cuts, cutsWanted, c.Lost)
+				cancel(fmt.Errorf("%v, cut %d: %w", testCase, testCase.cuts+1, err))
+			} else if testCase.cuts%5 == 0 || testCase.cuts == cutsWanted {
+				progress.Printf("%v: %d of %d cuts, %d messages lost", testCase, testCase.cuts, cutsWanted, testCase.Lost)
 			}
 		}
 		return nil
@@ -240,37 +240,37 @@ func reportCuts(e *env, cases []*cutCase) {
 		"acknowledged", "lost",
 		"cuts with a loss", "oldest loss",
 		"corrupt", "failed recoveries")
-	for _, c := range cases {
+	for _, testCase := range cases {
 		var cutsDuringActivity, oldestLoss any // A nil cell stays empty.
 
-		if c.hasActivity() { // such as a checkpoint, which the cuts should interrupt
-			cutsDuringActivity = count(c.cutsDuringActivity)
+		if testCase.hasActivity() { // such as a checkpoint, which the cuts should interrupt
+			cutsDuringActivity = count(testCase.cutsDuringActivity)
 		}
-		if c.Lost > 0 {
-			oldestLoss = duration(c.OldestLoss)
+		if testCase.Lost > 0 {
+			oldestLoss = duration(testCase.OldestLoss)
 		}
 		table.row(
-			c.name, c.workload,
-			count(c.cuts), cutsDuringActivity,
-			count(c.Acknowledged), count(c.Lost),
-			count(c.cutsWithLoss), oldestLoss,
-			count(c.Corrupt), count(len(c.failures)))
+			testCase.name, testCase.workload,
+			count(testCase.cuts), cutsDuringActivity,
+			count(testCase.Acknowledged), count(testCase.Lost),
+			count(testCase.cutsWithLoss), oldestLoss,
+			count(testCase.Corrupt), count(len(testCase.failures)))
 
 		// A failed recovery of qserver fails the whole run. That of another server only gets a note.
-		if len(c.failures) > 0 && !c.isQserver {
-			oneLine := strings.Join(strings.Fields(c.failures[0].Error()), " ")
-			e.note("%s: first failed recovery, whose messages are not counted: %s", c.name, oneLine)
+		if len(testCase.failures) > 0 && !testCase.isQserver {
+			oneLine := strings.Join(strings.Fields(testCase.failures[0].Error()), " ")
+			e.note("%s: first failed recovery, whose messages are not counted: %s", testCase.name, oneLine)
 		}
 	}
 
 	// A job key is wrong if its job was lost, or has a version that it cannot have after the acknowledged changes.
 	groupTable := e.table("Ordered groups and job keys after the same cuts", "server", "part",
 		"ordered deliveries", "out of order", "key changes", "wrong keys")
-	for _, c := range cases {
-		if c.hasGroups() {
-			g := c.groupCounts
-			groupTable.row(c.name, c.workload,
-				count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
+	for _, testCase := range cases {
+		if testCase.hasGroups() {
+			groups := testCase.groupCounts
+			groupTable.row(testCase.name, testCase.workload,
+				count(groups.ordered), count(groups.misordered), count(groups.keyChanges), count(groups.wrongKeys))
 		}
 	}
 }

@@ -35,11 +35,11 @@ func (c *groupCounts) add(other groupCounts) {
 }
 
 // tenantKey puts every second message into a group without a limit, if the load has groups.
-func (r *powerCutRun) tenantKey(_, n int) []byte {
-	if !r.hasGroups || n%2 == 0 {
+func (r *powerCutRun) tenantKey(_, messageID int) []byte {
+	if !r.hasGroups || messageID%2 == 0 {
 		return []byte(cutQueue)
 	}
-	return fmt.Appendf(nil, "%s/group=tenant%d", cutQueue, n/2%cutTenants)
+	return fmt.Appendf(nil, "%s/group=tenant%d", cutQueue, messageID/2%cutTenants)
 }
 
 // orderedProducer returns a function that enqueues two messages into random ordered groups. Only one goroutine may call
@@ -55,7 +55,7 @@ func (r *powerCutRun) orderedProducer() func(client.Conn) error {
 	}
 }
 
-func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, k) }
+func jobKey(keyNumber int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, keyNumber) }
 
 // keyProducer returns a function that sets or cancels a random job key. Only one goroutine may call that function,
 // because r.expectedKeys and r.groupCounts have no lock.
@@ -66,24 +66,24 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 	)
 	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
 	version := 0 // The first set has version 1, because 0 is tally.Canceled.
-	return func(c client.Conn) error {
-		k := random.IntN(numJobKeys)
+	return func(conn client.Conn) error {
+		keyNumber := random.IntN(numJobKeys)
 
 		// A change is possible once it is sent, and certain once it is acknowledged. If the power fails in between,
 		// the final check accepts both outcomes.
-		expected := &r.expectedKeys[k]
+		expected := &r.expectedKeys[keyNumber]
 		markPossible, markCertain := expected.Send, expected.Confirm
 		if random.IntN(cancelOneIn) == 0 {
 			markPossible(tally.Canceled)
-			if _, err := c.Delete(jobKey(k)); err != nil {
+			if _, err := conn.Delete(jobKey(keyNumber)); err != nil {
 				return err
 			}
 		} else {
 			version++
 			markPossible(version)
-			key := fmt.Appendf(jobKey(k), "/group=%d", random.IntN(groupCount))
-			body := fmt.Appendf(nil, keyedBodyFormat, k, version)
-			if err := c.Set(key, noFlags, body); err != nil {
+			key := fmt.Appendf(jobKey(keyNumber), "/group=%d", random.IntN(groupCount))
+			body := fmt.Appendf(nil, keyedBodyFormat, keyNumber, version)
+			if err := conn.Set(key, noFlags, body); err != nil {
 				return err
 			}
 		}
@@ -98,13 +98,13 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 // number in the body. It looks up each key, drains keyedQueue to read the versions, and counts the keys that are wrong
 // in r.groupCounts.wrongKeys. The load must have stopped.
 func (r *powerCutRun) checkKeys(ctx context.Context) error {
-	c, err := r.connect(ctx)
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	existsByLookup, err := lookUpJobKeys(c)
+	existsByLookup, err := lookUpJobKeys(conn)
 	if err != nil {
 		return err
 	}
@@ -114,11 +114,11 @@ func (r *powerCutRun) checkKeys(ctx context.Context) error {
 		return err
 	}
 
-	for k, versions := range drainedVersions {
+	for keyNumber, versions := range drainedVersions {
 		// A version must be the last acknowledged one, or come from a request that got no response.
-		versionsAllowed := r.expectedKeys[k].Allows(versions)
+		versionsAllowed := r.expectedKeys[keyNumber].Allows(versions)
 		existsByDrain := len(versions) > 0
-		if !versionsAllowed || existsByLookup[k] != existsByDrain {
+		if !versionsAllowed || existsByLookup[keyNumber] != existsByDrain {
 			r.groupCounts.wrongKeys++
 		}
 	}
@@ -126,26 +126,26 @@ func (r *powerCutRun) checkKeys(ctx context.Context) error {
 }
 
 // lookUpJobKeys asks the server which keys have a job.
-func lookUpJobKeys(c client.Conn) (found [numJobKeys]bool, err error) {
-	for k := range found {
-		info, _, err := c.Get(append(jobKey(k), "/info"...), noWait)
+func lookUpJobKeys(conn client.Conn) (found [numJobKeys]bool, err error) {
+	for keyNumber := range found {
+		info, _, err := conn.Get(append(jobKey(keyNumber), "/info"...), noWait)
 		if err != nil {
 			return found, err
 		}
-		found[k] = info != nil
+		found[keyNumber] = info != nil
 	}
 	return found, nil
 }
 
 // drainKeyVersions returns the versions that the server delivers for each key. It counts a malformed body as a wrong key.
-func (r *powerCutRun) drainKeyVersions(ctx context.Context) (waiting [numJobKeys][]int, err error) {
+func (r *powerCutRun) drainKeyVersions(ctx context.Context) (versionsByKey [numJobKeys][]int, err error) {
 	err = r.drain(ctx, keyedQueue, func(body []byte) {
-		var k, version int
-		if _, err := fmt.Sscanf(string(body), keyedBodyFormat, &k, &version); err != nil || k < 0 || k >= numJobKeys {
+		var keyNumber, version int
+		if _, err := fmt.Sscanf(string(body), keyedBodyFormat, &keyNumber, &version); err != nil || keyNumber < 0 || keyNumber >= numJobKeys {
 			r.groupCounts.wrongKeys++
 			return
 		}
-		waiting[k] = append(waiting[k], version)
+		versionsByKey[keyNumber] = append(versionsByKey[keyNumber], version)
 	})
-	return waiting, err
+	return versionsByKey, err
 }

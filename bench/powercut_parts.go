@@ -44,9 +44,9 @@ var cutWorkloads = map[string]cutWorkload{
 // cutBacklog is the number of messages that an activity works on.
 const cutBacklog = 10_000
 
-// sleepUpTo waits for a random part of d.
-func (r *powerCutRun) sleepUpTo(ctx context.Context, d time.Duration) error {
-	return sleep(ctx, time.Duration(r.random.Float64()*float64(d)))
+// sleepUpTo waits for a random part of limit.
+func (r *powerCutRun) sleepUpTo(ctx context.Context, limit time.Duration) error {
+	return sleep(ctx, time.Duration(r.random.Float64()*float64(limit)))
 }
 
 // poll returns within about a millisecond after a condition becomes true.
@@ -62,14 +62,14 @@ func poll(ctx context.Context, what string, condition func() bool) error {
 // A queueKeyFunc returns the key under which to enqueue a message. messageID identifies it within the whole run.
 type queueKeyFunc func(indexInBatch, messageID int) []byte
 
-// fill enqueues a backlog of n messages on a new connection. key chooses each message's queue and options.
-func (r *powerCutRun) fill(ctx context.Context, n int, key queueKeyFunc) error {
-	c, err := r.connect(ctx)
+// fill enqueues a backlog of backlogSize messages on a new connection. key chooses each message's queue and options.
+func (r *powerCutRun) fill(ctx context.Context, backlogSize int, key queueKeyFunc) error {
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	return r.enqueue(c, n, key)
+	defer conn.Close()
+	return r.enqueue(conn, backlogSize, key)
 }
 
 // runLoadUntilCut starts the load, waits for the first acknowledgments, and returns after a random part of the window.
@@ -106,14 +106,14 @@ func (r *powerCutRun) runCrowdUntilCut(ctx context.Context) error {
 
 // startCrowdProducer starts a client that enqueues without a pause until the cut.
 func (r *powerCutRun) startCrowdProducer(ctx context.Context) error {
-	c, err := r.connect(ctx)
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	r.clients.Go(func() {
-		defer c.Close()
+		defer conn.Close()
 		for {
-			if err := r.enqueue(c, 1, r.tenantKey); err != nil {
+			if err := r.enqueue(conn, 1, r.tenantKey); err != nil {
 				return // The cut has closed the connection.
 			}
 		}
@@ -124,13 +124,13 @@ func (r *powerCutRun) startCrowdProducer(ctx context.Context) error {
 // isServingCrowd reports whether the server is serving a crowd, that is, running the enqueues and fsyncs of many busy
 // producers on one dedicated goroutine. It watches crowd_commits, the count of that goroutine's commits, for 10 ms.
 func (r *powerCutRun) isServingCrowd(ctx context.Context) (bool, error) {
-	c, err := r.connect(ctx)
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return false, err
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	memcache := c.Protocol.(*client.Memcache)
+	memcache := conn.Protocol.(*client.Memcache)
 	before, err := memcache.Stats("")
 	if err != nil {
 		return false, err
@@ -179,70 +179,70 @@ func (r *powerCutRun) duringActivity(ctx context.Context, begin func() (ended fu
 
 // treeWatcher returns a function that reports whether the server has written to its tree since this call.
 func (s *server) treeWatcher() func() bool {
-	modified := func() time.Time {
+	modifiedAt := func() time.Time {
 		info, err := os.Stat(filepath.Join(s.data, "tree"))
 		if err != nil {
 			return time.Time{}
 		}
 		return info.ModTime()
 	}
-	before := modified()
-	return func() bool { return !modified().Equal(before) }
+	before := modifiedAt()
+	return func() bool { return !modifiedAt().Equal(before) }
 }
 
 // checkpointUntilCut requests two checkpoints under load, and returns when the power should be cut: a random time after
 // the second has begun to write the tree (see duringActivity). The cut is inside if that request gets no response, which the
 // HTTP client reports as a *url.Error.
 func (r *powerCutRun) checkpointUntilCut(ctx context.Context) error {
-	s := r.members[0]
+	srv := r.members[0]
 	return r.duringActivity(ctx, func() (func() bool, error) {
-		var err error
-		written := s.treeWatcher()
+		var requestErr error
+		treeWritten := srv.treeWatcher()
 		done := make(chan struct{})
 		r.clients.Go(func() {
-			_, err = s.http(ctx, http.MethodPost, checkpointNow)
+			_, requestErr = srv.http(ctx, http.MethodPost, checkpointNow)
 			close(done)
 		})
 		r.wasInterrupted = func() bool {
-			_, unanswered := errors.AsType[*url.Error](err)
+			_, unanswered := errors.AsType[*url.Error](requestErr)
 			return unanswered
 		}
 		ended := func() bool { return isClosed(done) }
-		return ended, poll(ctx, "the checkpoint writes", func() bool { return written() || ended() })
+		return ended, poll(ctx, "the checkpoint writes", func() bool { return treeWritten() || ended() })
 	})
 }
 
 // migrateUntilCut starts the upgrade from data format 2 to 3 under load, and blocks until the caller should cut the
 // power. The upgrade migrates the server's dedup IDs, so some are stored first.
 func (r *powerCutRun) migrateUntilCut(ctx context.Context) error {
-	s := r.members[0]
+	srv := r.members[0]
 	if err := r.storeDedupIDs(ctx); err != nil {
 		return err
 	}
-	if err := s.proc.stop(); err != nil {
+	if err := srv.proc.stop(); err != nil {
 		return err
 	}
 
 	// Allow the upgrade at the next start, and follow its progress in the server's log.
-	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
-	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
+	srv.flags = slices.Concat(srv.flags, []string{"-max-format", "3"})
+	logPath := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
 
 	// The cut has interrupted the upgrade if the log shows its start but not its end.
 	r.wasInterrupted = func() bool {
-		return logContains(log, formatUpgradedText) && !logContains(log, migrationDoneText)
+		return logContains(logPath, formatUpgradedText) && !logContains(logPath, migrationDoneText)
 	}
 
 	// After the restart, the server must still recognize every dedup ID.
 	r.checkRecovery = r.resendDedupIDs
 
-	proc, err := r.env.startServer(ctx, log, s.binary, s.commandLine()...)
+	proc, err := r.env.startServer(ctx, logPath, srv.binary, srv.commandLine()...)
 	if err != nil {
 		return err
 	}
-	s.proc = proc
+	srv.proc = proc
 	r.startLoad(ctx)
 
-	return r.awaitMigrationCut(ctx, s, log)
+	return r.awaitMigrationCut(ctx, srv, logPath)
 }
 
 const (
@@ -265,26 +265,26 @@ func (r *powerCutRun) storeDedupIDs(ctx context.Context) error {
 // resendDedupIDs sends every dedup ID again. If the server has forgotten one, it stores the body "duplicate", which the
 // final drain counts as corrupt.
 func (r *powerCutRun) resendDedupIDs(ctx context.Context) error {
-	c, err := r.connect(ctx)
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	sendDuplicate := func(i int) { c.AppendSet(cutDedupKey(i), noFlags, []byte("duplicate")) }
-	readReply := func(int) error { return c.ReadStored() }
-	return pipelined(c, cutDedupIDs, sendDuplicate, readReply)
+	sendDuplicate := func(i int) { conn.AppendSet(cutDedupKey(i), noFlags, []byte("duplicate")) }
+	readReply := func(int) error { return conn.ReadStored() }
+	return pipelined(conn, cutDedupIDs, sendDuplicate, readReply)
 }
 
 // cutDedupKey returns the key that enqueues with dedup ID i.
 func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
 
-// awaitMigrationCut follows a data format upgrade in the log of s, and returns when the power should be cut. The server
+// awaitMigrationCut follows a data format upgrade in the log of srv, and returns when the power should be cut. The server
 // first switches to the new format, and later migrates its dedup IDs in batches. The cut comes shortly after the switch
 // in a third of the calls, and otherwise shortly after the first batch.
-func (r *powerCutRun) awaitMigrationCut(ctx context.Context, s *server, log string) error {
-	hasSwitched := func() bool { return logContains(log, formatUpgradedText) }
-	if err := s.proc.pollWhileRunning(ctx, "the format switches", hasSwitched); err != nil {
+func (r *powerCutRun) awaitMigrationCut(ctx context.Context, srv *server, logPath string) error {
+	hasSwitched := func() bool { return logContains(logPath, formatUpgradedText) }
+	if err := srv.proc.pollWhileRunning(ctx, "the format switches", hasSwitched); err != nil {
 		return err
 	}
 
@@ -294,17 +294,17 @@ func (r *powerCutRun) awaitMigrationCut(ctx context.Context, s *server, log stri
 	}
 
 	isReady := func() bool {
-		_, err := s.http(ctx, http.MethodGet, "/readyz")
+		_, err := srv.http(ctx, http.MethodGet, "/readyz")
 		return err == nil
 	}
-	if err := s.proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
+	if err := srv.proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
 		return err
 	}
 
 	// The migration begins with the first checkpoint, so request one in the background.
-	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) })
-	firstBatchDone := func() bool { return logContains(log, migrationProgressText) }
-	if err := s.proc.pollWhileRunning(ctx, "dedup IDs are migrated", firstBatchDone); err != nil {
+	r.clients.Go(func() { srv.http(ctx, http.MethodPost, checkpointNow) })
+	firstBatchDone := func() bool { return logContains(logPath, migrationProgressText) }
+	if err := srv.proc.pollWhileRunning(ctx, "dedup IDs are migrated", firstBatchDone); err != nil {
 		return err
 	}
 	return r.sleepUpTo(ctx, 20*time.Millisecond)
@@ -312,8 +312,8 @@ func (r *powerCutRun) awaitMigrationCut(ctx context.Context, s *server, log stri
 
 // logContains reports whether the log file at path has text so far.
 func logContains(path, text string) bool {
-	b, _ := os.ReadFile(path)
-	return bytes.Contains(b, []byte(text))
+	content, _ := os.ReadFile(path)
+	return bytes.Contains(content, []byte(text))
 }
 
 // pollWhileRunning is like poll, but fails if the server exits.
@@ -329,9 +329,9 @@ func (p *process) pollWhileRunning(ctx context.Context, what string, condition f
 // should be cut. After the recovery, every backup that had succeeded must exist, and every one that exists must pass
 // "qserver check".
 func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
-	s := r.members[0]
+	srv := r.members[0]
 	var files []string
-	r.checkRecovery = func(ctx context.Context) error { return r.checkBackups(ctx, s.binary, files) }
+	r.checkRecovery = func(ctx context.Context) error { return r.checkBackups(ctx, srv.binary, files) }
 
 	// duringActivity calls this twice: first to time a backup, and then for the one that the cut should interrupt.
 	startBackup := func() (hasEnded func() bool, err error) {
@@ -341,15 +341,15 @@ func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
 		}
 		file := filepath.Join(dir, "queues.backup")
 		files = append(files, file)
-		return r.beginBackup(ctx, s, file)
+		return r.beginBackup(ctx, srv, file)
 	}
 	return r.duringActivity(ctx, startBackup)
 }
 
-// beginBackup starts a backup of s to file, whose directory must be empty, and waits for its first write.
-func (r *powerCutRun) beginBackup(ctx context.Context, s *server, file string) (ended func() bool, err error) {
-	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
-	backup, err := startProcess(ctx, log, s.binary, "backup", file, "-admin", s.admin)
+// beginBackup starts a backup of srv to file, whose directory must be empty, and waits for its first write.
+func (r *powerCutRun) beginBackup(ctx context.Context, srv *server, file string) (ended func() bool, err error) {
+	logPath := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
+	backup, err := startProcess(ctx, logPath, srv.binary, "backup", file, "-admin", srv.admin)
 	if err != nil {
 		return nil, err
 	}

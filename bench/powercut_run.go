@@ -61,7 +61,7 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 	workload := cutWorkloads[c.workload] // what the servers are doing when the power fails
 
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
-	r := &powerCutRun{
+	trial := &powerCutRun{
 		env:       e,
 		random:    rand.New(rand.NewPCG(random.Uint64(), 0)),
 		stopLoad:  func() {},
@@ -71,37 +71,37 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 	maxLoadDuration := e.window
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute+maxLoadDuration)
 	defer func() {
-		r.kill()
+		trial.kill()
 		cancel()
-		closeErr := inParallel(r.disks, (*loopfs.Disk).Close)
+		closeErr := inParallel(trial.disks, (*loopfs.Disk).Close)
 		err = errors.Join(err, closeErr)
 	}()
 
-	if err := r.start(ctx, c.target, workload.flags); err != nil {
+	if err := trial.start(ctx, c.target, workload.flags); err != nil {
 		return err
 	}
-	if err := workload.runUntilCut(r, ctx); err != nil {
+	if err := workload.runUntilCut(trial, ctx); err != nil {
 		return err
 	}
 
-	cutTime, err := r.cutPower(ctx, workload)
+	cutTime, err := trial.cutPower(ctx, workload)
 	if err != nil {
 		return err
 	}
 
-	return c.recoverAndRecord(ctx, r, cutTime)
+	return c.recoverAndRecord(ctx, trial, cutTime)
 }
 
-// recoverAndRecord restarts the servers of r after a simulated power cut, and adds the outcome to the totals in c. A
+// recoverAndRecord restarts the servers of trial after a simulated power cut, and adds the outcome to the totals in c. A
 // failed recovery is recorded as an outcome, not returned.
-func (c *cutCase) recoverAndRecord(ctx context.Context, r *powerCutRun, cutTime time.Time) error {
+func (c *cutCase) recoverAndRecord(ctx context.Context, trial *powerCutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
-	interruptedActivity := c.hasActivity() && r.wasInterrupted()
-	if err := inParallel(r.disks, (*loopfs.Disk).Remount); err != nil {
+	interruptedActivity := c.hasActivity() && trial.wasInterrupted()
+	if err := inParallel(trial.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
 
-	failure := r.recover(ctx)
+	failure := trial.recover(ctx)
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return context.Cause(ctx)
 	}
@@ -115,7 +115,7 @@ func (c *cutCase) recoverAndRecord(ctx context.Context, r *powerCutRun, cutTime 
 		return nil
 	}
 
-	c.addCounts(r, cutTime)
+	c.addCounts(trial, cutTime)
 	return nil
 }
 
@@ -127,7 +127,7 @@ func (r *powerCutRun) cutPower(ctx context.Context, workload cutWorkload) (time.
 			return time.Time{}, err
 		}
 	}
-	at := time.Now()
+	cutTime := time.Now()
 	if err := inParallel(r.disks, (*loopfs.Disk).Cut); err != nil {
 		return time.Time{}, err
 	}
@@ -136,15 +136,15 @@ func (r *powerCutRun) cutPower(ctx context.Context, workload cutWorkload) (time.
 	}
 
 	r.kill()
-	return at, nil
+	return cutTime, nil
 }
 
 // addCounts adds the outcome of a run that has recovered from its cut.
-func (c *cutCase) addCounts(r *powerCutRun, cutAt time.Time) {
-	counts := r.tally.Counts(cutAt)
+func (c *cutCase) addCounts(trial *powerCutRun, cutAt time.Time) {
+	counts := trial.tally.Counts(cutAt)
 	c.Add(counts)
-	r.groupCounts.ordered, r.groupCounts.misordered = r.order.Check(&r.tally)
-	c.groupCounts.add(r.groupCounts)
+	trial.groupCounts.ordered, trial.groupCounts.misordered = trial.order.Check(&trial.tally)
+	c.groupCounts.add(trial.groupCounts)
 	c.cutsWithLoss += min(counts.Lost, 1)
 }
 
@@ -154,20 +154,20 @@ func (r *powerCutRun) start(ctx context.Context, t target, flags []string) error
 	t.newData = r.newDataOnOwnDisk
 
 	// Record the servers even after an error, so that the caller kills them.
-	s, err := t.start(ctx, r.env, flags...)
-	if s != nil {
-		r.members = append(members{s}, s.otherNodes...)
+	srv, err := t.start(ctx, r.env, flags...)
+	if srv != nil {
+		r.members = append(members{srv}, srv.otherNodes...)
 	}
 	if err != nil {
 		return err
 	}
 
 	// connect waits until the server is ready. On some servers it also creates the queue, which the sync must include.
-	c, err := r.connect(ctx)
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
-	c.Close()
+	conn.Close()
 	return inParallel(r.disks, (*loopfs.Disk).Sync)
 }
 
@@ -180,44 +180,44 @@ func (r *powerCutRun) newDataOnOwnDisk() (string, error) {
 		return "", err
 	}
 	r.disks = append(r.disks, disk)
-	data := filepath.Join(disk.Path(), "data")
-	return data, os.Mkdir(data, 0o700)
+	dataDir := filepath.Join(disk.Path(), "data")
+	return dataDir, os.Mkdir(dataDir, 0o700)
 }
 
 // connect returns a connection to the first server, once that has loaded its data. It retries for up to a minute. An
 // error includes that of the last attempt, and the end of the server's log.
-func (r *powerCutRun) connect(ctx context.Context) (c client.Conn, err error) {
+func (r *powerCutRun) connect(ctx context.Context) (conn client.Conn, err error) {
 	waitErr := eventually(ctx, "the server answers", func() bool {
-		if c, err = r.members[0].dial(ctx); err != nil {
+		if conn, err = r.members[0].dial(ctx); err != nil {
 			return r.members[0].proc.exited() // Stop waiting for a server that has died.
 		}
 
 		// A server may accept connections while it is still loading, so send a request.
-		if err = probeCutServer(c); err != nil {
-			c.Close()
+		if err = probeCutServer(conn); err != nil {
+			conn.Close()
 		}
 		return err == nil
 	})
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, r.members[0].proc.logTail())
 	}
-	return c, errors.Join(waitErr, err)
+	return conn, errors.Join(waitErr, err)
 }
 
 // probeCutServer creates the queue if the server needs that, and otherwise asks for its message count.
-func probeCutServer(c client.Conn) error {
-	if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
-		return p.Prepare([]byte(cutQueue), 1)
+func probeCutServer(conn client.Conn) error {
+	if preparer, ok := conn.Protocol.(interface{ Prepare([]byte, int) error }); ok {
+		return preparer.Prepare([]byte(cutQueue), 1)
 	}
-	_, err := c.Count()
+	_, err := conn.Count()
 	return err
 }
 
 func (r *powerCutRun) processes() []*process {
 	all := slices.Clone(r.otherProcesses)
-	for _, s := range r.members {
-		if s.proc != nil {
-			all = append(all, s.proc)
+	for _, node := range r.members {
+		if node.proc != nil {
+			all = append(all, node.proc)
 		}
 	}
 	return all
@@ -225,8 +225,8 @@ func (r *powerCutRun) processes() []*process {
 
 // kill ends all processes, and then the clients, so that these still read every acknowledgment that was sent.
 func (r *powerCutRun) kill() {
-	for _, p := range r.processes() {
-		p.kill()
+	for _, proc := range r.processes() {
+		proc.kill()
 	}
 	r.stopLoad()
 	r.clients.Wait()
@@ -237,8 +237,8 @@ func (r *powerCutRun) kill() {
 func (r *powerCutRun) startLoad(ctx context.Context) {
 	var loopCtx context.Context
 	loopCtx, r.stopLoad = context.WithCancel(ctx)
-	repeat := func(s *server, request func(client.Conn) error) {
-		r.clients.Go(func() { s.repeatRequest(ctx, loopCtx, request) })
+	repeat := func(node *server, request func(client.Conn) error) {
+		r.clients.Go(func() { node.repeatRequest(ctx, loopCtx, request) })
 	}
 
 	for i := range cutProducers {
@@ -261,11 +261,11 @@ func (r *powerCutRun) startLoad(ctx context.Context) {
 // steadyProducer returns a function that enqueues one message for each requestInterval since its previous call, and at
 // least one, so that it catches up after a slow reply. The caller sleeps between the calls.
 func (r *powerCutRun) steadyProducer() func(client.Conn) error {
-	last := time.Now()
-	return func(c client.Conn) error {
-		due := max(1, int(time.Since(last)/requestInterval))
-		last = time.Now()
-		return r.enqueue(c, min(due, maxCatchUpEnqueues), r.tenantKey)
+	previousCall := time.Now()
+	return func(conn client.Conn) error {
+		due := max(1, int(time.Since(previousCall)/requestInterval))
+		previousCall = time.Now()
+		return r.enqueue(conn, min(due, maxCatchUpEnqueues), r.tenantKey)
 	}
 }
 
@@ -276,20 +276,20 @@ func (s *server) repeatRequest(connCtx, loopCtx context.Context, request func(cl
 		if err := sleep(loopCtx, requestInterval); err != nil {
 			return
 		}
-		c, err := s.dial(connCtx)
+		conn, err := s.dial(connCtx)
 		if err != nil {
 			continue
 		}
 
 		for {
-			if err := request(c); err != nil {
+			if err := request(conn); err != nil {
 				break
 			}
 			if err := sleep(loopCtx, requestInterval); err != nil {
 				break
 			}
 		}
-		c.Close()
+		conn.Close()
 	}
 }
 
@@ -297,12 +297,12 @@ func (s *server) repeatRequest(connCtx, loopCtx context.Context, request func(cl
 // sometimes fails it so that it is retried. Only one goroutine may call that function.
 func (r *powerCutRun) newWorker() func(client.Conn) error {
 	taken := 0
-	return func(c client.Conn) error {
+	return func(conn client.Conn) error {
 		// Leave half of the messages in the queue, so that the power cut has something to lose.
 		if 2*taken >= r.tally.Acknowledged() {
 			return nil
 		}
-		body, _, err := c.Get([]byte(cutQueue), noWait)
+		body, _, err := conn.Get([]byte(cutQueue), noWait)
 		if body == nil {
 			return err
 		}
@@ -310,10 +310,10 @@ func (r *powerCutRun) newWorker() func(client.Conn) error {
 		taken++
 		if r.hasGroups && taken%cutRetryEvery == 0 {
 			r.recordDelivery(body)
-			return c.Set([]byte(cutQueue+"/fail/delay=300ms"), noFlags, []byte("failed"))
+			return conn.Set([]byte(cutQueue+"/fail/delay=300ms"), noFlags, []byte("failed"))
 		}
 		r.recordFinished(body)
-		_, err = c.Delete([]byte(cutQueue))
+		_, err = conn.Delete([]byte(cutQueue))
 		return err
 	}
 }
@@ -321,9 +321,9 @@ func (r *powerCutRun) newWorker() func(client.Conn) error {
 // recordDelivery records a delivery, and reports whether its body is intact. Only the single worker may call it while the load
 // runs.
 func (r *powerCutRun) recordDelivery(body []byte) bool {
-	n, intact := r.tally.Identify(body)
+	messageID, intact := r.tally.Identify(body)
 	if intact {
-		r.order.Deliver(n)
+		r.order.Deliver(messageID)
 	}
 	return intact
 }
@@ -335,22 +335,22 @@ func (r *powerCutRun) recordFinished(body []byte) {
 	}
 }
 
-// enqueue stores n new messages with pipelined sets, and records in r.tally which of them the server acknowledges.
-func (r *powerCutRun) enqueue(c client.Conn, n int, key queueKeyFunc) error {
-	messageIDs := make([]int, n)
+// enqueue stores messageCount new messages with pipelined sets, and records in r.tally which of them the server acknowledges.
+func (r *powerCutRun) enqueue(conn client.Conn, messageCount int, key queueKeyFunc) error {
+	messageIDs := make([]int, messageCount)
 	send := func(i int) {
 		id, body := r.tally.Next()
 		messageIDs[i] = id
-		c.AppendSet(key(i, id), noFlags, body)
+		conn.AppendSet(key(i, id), noFlags, body)
 	}
 	readReply := func(i int) error {
-		if err := c.ReadStored(); err != nil {
+		if err := conn.ReadStored(); err != nil {
 			return err
 		}
 		r.tally.Acknowledge(messageIDs[i])
 		return nil
 	}
-	return pipelined(c, n, send, readReply)
+	return pipelined(conn, messageCount, send, readReply)
 }
 
 // recover restarts the servers after a power cut, and drains the queue to record which messages have survived. An error
@@ -379,7 +379,7 @@ func (r *powerCutRun) recover(ctx context.Context) error {
 
 // restartMembers starts the servers again and, in a cluster, waits until all have caught up with the leader.
 func (r *powerCutRun) restartMembers(ctx context.Context) error {
-	if err := inParallel(r.members, func(s *server) error { return s.launch(ctx, r.env) }); err != nil {
+	if err := inParallel(r.members, func(node *server) error { return node.launch(ctx, r.env) }); err != nil {
 		return err
 	}
 	if len(r.members) <= 1 {
@@ -390,17 +390,17 @@ func (r *powerCutRun) restartMembers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return inParallel(r.members, func(s *server) error { return s.awaitCatchUp(ctx, leader) })
+	return inParallel(r.members, func(node *server) error { return node.awaitCatchUp(ctx, leader) })
 }
 
 // drain takes all messages of a queue, and passes each body to finish. It acks them only on qserver, because no other
 // server limits how many unacked messages a connection may hold.
 func (r *powerCutRun) drain(ctx context.Context, queue string, finish func(body []byte)) error {
-	c, err := r.connect(ctx)
+	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
 
 	// An empty batch does not prove that the queue is empty. The drain ends only if a single get that waits for
 	// confirmWait finds nothing either.
@@ -413,13 +413,13 @@ func (r *powerCutRun) drain(ctx context.Context, queue string, finish func(body 
 		if confirming {
 			batchSize, wait = 1, confirmWait
 		}
-		received, err := getBatch(c, key, batchSize, wait, finish)
+		received, err := getBatch(conn, key, batchSize, wait, finish)
 		if err != nil {
 			return err
 		}
 
 		if r.members[0].isQserver {
-			if err := ackBatch(c, key, received); err != nil {
+			if err := ackBatch(conn, key, received); err != nil {
 				return err
 			}
 		}
@@ -441,51 +441,51 @@ func (r *powerCutRun) waitToConfirmEmpty(queue string) time.Duration {
 	return r.members[0].shortestGetTimeout(mayBeEmpty)
 }
 
-// ackBatch pipelines the acks of n messages that c has taken from the queue key.
-func ackBatch(c client.Conn, key []byte, n int) error {
-	sendAck := func(int) { c.AppendDelete(key) }
+// ackBatch pipelines the acks of ackCount messages that conn has taken from the queue key.
+func ackBatch(conn client.Conn, key []byte, ackCount int) error {
+	sendAck := func(int) { conn.AppendDelete(key) }
 	readAck := func(int) error {
-		_, err := c.ReadDeleted()
+		_, err := conn.ReadDeleted()
 		return err
 	}
-	return pipelined(c, n, sendAck, readAck)
+	return pipelined(conn, ackCount, sendAck, readAck)
 }
 
 // getBatch pipelines gets, passes each body to receive, and returns the number of bodies.
-func getBatch(c client.Conn, key []byte, gets int, wait time.Duration, receive func(body []byte)) (int, error) {
+func getBatch(conn client.Conn, key []byte, gets int, wait time.Duration, receive func(body []byte)) (int, error) {
 	for range gets {
-		c.AppendGet(key, wait)
+		conn.AppendGet(key, wait)
 	}
-	if err := c.Flush(); err != nil {
+	if err := conn.Flush(); err != nil {
 		return 0, err
 	}
 
-	got := 0
+	received := 0
 	for range gets {
-		body, _, err := c.ReadValue()
+		body, _, err := conn.ReadValue()
 		if err != nil {
 			return 0, err
 		}
 		if body != nil {
 			receive(body)
-			got++
+			received++
 		}
 	}
-	return got, nil
+	return received, nil
 }
 
-// pipelined sends n requests in batches, and reads their replies.
-func pipelined(c client.Conn, n int, request func(i int), reply func(i int) error) error {
-	for from := 0; from < n; from += requestsPerBatch {
-		to := min(from+requestsPerBatch, n)
-		for i := from; i < to; i++ {
-			request(i)
+// pipelined sends requestCount requests in batches, and reads their replies.
+func pipelined(conn client.Conn, requestCount int, appendRequest func(i int), readReply func(i int) error) error {
+	for start := 0; start < requestCount; start += requestsPerBatch {
+		end := min(start+requestsPerBatch, requestCount)
+		for i := start; i < end; i++ {
+			appendRequest(i)
 		}
-		if err := c.Flush(); err != nil {
+		if err := conn.Flush(); err != nil {
 			return err
 		}
-		for i := from; i < to; i++ {
-			if err := reply(i); err != nil {
+		for i := start; i < end; i++ {
+			if err := readReply(i); err != nil {
 				return err
 			}
 		}

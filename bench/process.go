@@ -32,22 +32,22 @@ type process struct {
 }
 
 // startProcess starts a program and appends its output to the file log. The program is killed when ctx is canceled.
-func startProcess(ctx context.Context, log, path string, args ...string) (*process, error) {
-	f, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+func startProcess(ctx context.Context, logPath, path string, args ...string) (*process, error) {
+	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	p := &process{cmd: exec.CommandContext(ctx, path, args...), log: log, done: make(chan struct{})}
-	p.cmd.Stdout, p.cmd.Stderr = f, f
-	if err := p.cmd.Start(); err != nil {
+	defer logFile.Close()
+	proc := &process{cmd: exec.CommandContext(ctx, path, args...), log: logPath, done: make(chan struct{})}
+	proc.cmd.Stdout, proc.cmd.Stderr = logFile, logFile
+	if err := proc.cmd.Start(); err != nil {
 		return nil, err
 	}
 	go func() {
-		p.err = p.cmd.Wait()
-		close(p.done)
+		proc.err = proc.cmd.Wait()
+		close(proc.done)
 	}()
-	return p, nil
+	return proc, nil
 }
 
 // await polls ready every 2 ms. If the process exits first, or is killed after startTimeout, the error includes the
@@ -55,7 +55,7 @@ func startProcess(ctx context.Context, log, path string, args ...string) (*proce
 func (p *process) await(ctx context.Context, ready func() bool) error {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	limit := time.After(startTimeout)
+	timeout := time.After(startTimeout)
 	for !ready() {
 		select {
 		case <-tick.C:
@@ -64,7 +64,7 @@ func (p *process) await(ctx context.Context, ready func() bool) error {
 			return fmt.Errorf("it exited at once (%v): %s", p.err, p.logTail())
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-limit:
+		case <-timeout:
 			p.kill()
 			return fmt.Errorf("not ready after %s: %s", startTimeout, p.logTail())
 		}
@@ -95,12 +95,12 @@ func (p *process) kill() {
 }
 
 // freeze stops processes with SIGSTOP, and waits until they run no more code. Without /proc it does not wait.
-func freeze(ctx context.Context, all []*process) error {
-	for _, p := range all {
-		p.cmd.Process.Signal(syscall.SIGSTOP)
+func freeze(ctx context.Context, processes []*process) error {
+	for _, proc := range processes {
+		proc.cmd.Process.Signal(syscall.SIGSTOP)
 	}
-	return inParallel(all, func(p *process) error {
-		return eventually(ctx, p.cmd.Path+" stops", p.isStopped)
+	return inParallel(processes, func(proc *process) error {
+		return eventually(ctx, proc.cmd.Path+" stops", proc.isStopped)
 	})
 }
 
@@ -146,48 +146,48 @@ func isClosed(done <-chan struct{}) bool {
 
 // logTail returns the last 1,000 bytes of what the process printed.
 func (p *process) logTail() string {
-	b, err := os.ReadFile(p.log)
+	output, err := os.ReadFile(p.log)
 	if err != nil {
 		return err.Error()
 	}
-	return string(bytes.TrimSpace(b[max(0, len(b)-1000):]))
+	return string(bytes.TrimSpace(output[max(0, len(output)-1000):]))
 }
 
 // memory is what a process occupies: resident, anonymous, and the highest resident since the last resetPeak.
 type memory struct{ RSS, Anon, Peak size }
 
 // memory reads the process's memory usage from /proc. It fails on systems other than Linux.
-func (p *process) memory() (m memory, err error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
+func (p *process) memory() (used memory, err error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
 	if err != nil {
-		return m, fmt.Errorf("memory: %w", err)
+		return used, fmt.Errorf("memory: %w", err)
 	}
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(string(status)) {
 		name, value, _ := strings.Cut(line, ":")
 		switch name {
 		case "VmRSS":
-			m.RSS = parseKilobytes(value)
+			used.RSS = parseKilobytes(value)
 		case "RssAnon":
-			m.Anon = parseKilobytes(value)
+			used.Anon = parseKilobytes(value)
 		case "VmHWM":
-			m.Peak = parseKilobytes(value)
+			used.Peak = parseKilobytes(value)
 		}
 	}
-	return m, nil
+	return used, nil
 }
 
 // parseKilobytes converts a value such as " 1024 kB" to bytes.
 func parseKilobytes(value string) size {
 	digits := strings.TrimSuffix(strings.TrimSpace(value), " kB")
-	n, _ := strconv.ParseInt(digits, 10, 64)
-	return size(n) << 10
+	kilobytes, _ := strconv.ParseInt(digits, 10, 64)
+	return size(kilobytes) << 10
 }
 
 // sampleAnon updates and returns the peak of anonymous memory, which the kernel does not track. p.peakAnon has no lock,
 // so calls must not overlap with each other or with await.
 func (p *process) sampleAnon() size {
-	if m, err := p.memory(); err == nil {
-		p.peakAnon = max(p.peakAnon, m.Anon)
+	if used, err := p.memory(); err == nil {
+		p.peakAnon = max(p.peakAnon, used.Anon)
 	}
 	return p.peakAnon
 }
@@ -204,26 +204,26 @@ func (u usage) total() size { return u.Log + u.Rest }
 
 // diskUsage returns the disk space that is allocated to the server's data directory, split into qserver's update log
 // and the rest. It skips files that are deleted during the scan.
-func (s *server) diskUsage() (u usage, err error) {
-	err = filepath.WalkDir(s.data, func(path string, d fs.DirEntry, err error) error {
+func (s *server) diskUsage() (used usage, err error) {
+	err = filepath.WalkDir(s.data, func(path string, entry fs.DirEntry, err error) error {
 		if os.IsNotExist(err) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if d.IsDir() {
+		if entry.IsDir() {
 			return nil
 		}
 
 		if filepath.Base(filepath.Dir(path)) == "ulog" {
-			u.Log += allocatedSize(d)
+			used.Log += allocatedSize(entry)
 		} else {
-			u.Rest += allocatedSize(d)
+			used.Rest += allocatedSize(entry)
 		}
 		return nil
 	})
-	return u, err
+	return used, err
 }
 
 // allocatedSize returns the disk space of a file's blocks, or 0 if the file was deleted after it was listed.
@@ -252,18 +252,18 @@ func (s *server) command(ctx context.Context, args ...string) error {
 	return nil
 }
 
-// limitDeliveries sets max_deliveries to n for all queues.
-func (s *server) limitDeliveries(ctx context.Context, n int) error {
-	return httpDo(ctx, http.MethodPatch, s.adminURL("/api/v1/patterns/*/settings"), fmt.Sprintf(`{"max_deliveries": %d}`, n), io.Discard)
+// limitDeliveries sets max_deliveries to limit for all queues.
+func (s *server) limitDeliveries(ctx context.Context, limit int) error {
+	return httpDo(ctx, http.MethodPatch, s.adminURL("/api/v1/patterns/*/settings"), fmt.Sprintf(`{"max_deliveries": %d}`, limit), io.Discard)
 }
 
 // httpDo copies the response body to w. Any status but 200 is an error.
-func httpDo(ctx context.Context, method, url, json string, w io.Writer) error {
-	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(json))
+func httpDo(ctx context.Context, method, url, jsonBody string, w io.Writer) error {
+	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(jsonBody))
 	if err != nil {
 		return err
 	}
-	if json != "" {
+	if jsonBody != "" {
 		req.Header.Set("Content-Type", "application/json")
 	}
 
@@ -293,12 +293,12 @@ type pageQueue struct {
 }
 
 // getJSON decodes a response of the HTTP port, and also returns its size.
-func getJSON[T any](ctx context.Context, s *server, path string) (v T, bytes int, err error) {
-	body, err := s.http(ctx, http.MethodGet, path)
+func getJSON[T any](ctx context.Context, srv *server, path string) (value T, bodyBytes int, err error) {
+	body, err := srv.http(ctx, http.MethodGet, path)
 	if err == nil {
-		err = json.Unmarshal(body, &v)
+		err = json.Unmarshal(body, &value)
 	}
-	return v, len(body), err
+	return value, len(body), err
 }
 
 // A phaseRecorder adds a table row for each phase of a scenario, with its duration and the server's memory and disk usage.
@@ -310,28 +310,28 @@ type phaseRecorder struct {
 	peak  memory // highest of each figure
 }
 
-func (e *env) newPhaseRecorder(s *server) *phaseRecorder {
-	return &phaseRecorder{server: s, e: e, t: e.table(s.name+": memory and disk by phase", "phase", "messages", "took", "a second",
+func (e *env) newPhaseRecorder(srv *server) *phaseRecorder {
+	return &phaseRecorder{server: srv, e: e, t: e.table(srv.name+": memory and disk by phase", "phase", "messages", "took", "a second",
 		"RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")}
 }
 
 // noMessages is the count of a phase that has no rate to report.
 const noMessages = 0
 
-// phase runs do, which handles n messages, and adds a row.
-func (w *phaseRecorder) phase(name string, n int64, do func() error) error {
+// phase runs do, which handles messageCount messages, and adds a row.
+func (w *phaseRecorder) phase(name string, messageCount int64, do func() error) error {
 	w.proc.resetPeak()
 	began := time.Now()
 	if err := do(); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return w.row(name, n, time.Since(began))
+	return w.row(name, messageCount, time.Since(began))
 }
 
-// row adds a table row for a finished phase that handled n messages, with the server's current memory and disk usage.
-// If n is 0, the cells for the count and the rate stay empty.
-func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
-	m, err := w.proc.memory()
+// row adds a table row for a finished phase that handled messageCount messages, with the server's current memory and disk usage.
+// If messageCount is 0, the cells for the count and the rate stay empty.
+func (w *phaseRecorder) row(name string, messageCount int64, took time.Duration) error {
+	mem, err := w.proc.memory()
 	if err != nil {
 		return err
 	}
@@ -342,15 +342,15 @@ func (w *phaseRecorder) row(name string, n int64, took time.Duration) error {
 
 	// Keep the memory of the first phase, in which the server is empty, and the peak of all phases.
 	if len(w.t.Rows) == 0 {
-		w.empty = m
+		w.empty = mem
 	}
-	w.peak = memory{RSS: max(w.peak.RSS, m.Peak), Anon: max(w.peak.Anon, m.Anon)}
+	w.peak = memory{RSS: max(w.peak.RSS, mem.Peak), Anon: max(w.peak.Anon, mem.Anon)}
 
 	var messages, perSecond any
-	if n > 0 {
-		messages, perSecond = count(n), rate(float64(n)/took.Seconds())
+	if messageCount > 0 {
+		messages, perSecond = count(messageCount), rate(float64(messageCount)/took.Seconds())
 	}
-	w.t.row(name, messages, duration(took), perSecond, m.RSS, m.Anon, m.Peak, disk.Log, disk.Rest)
+	w.t.row(name, messages, duration(took), perSecond, mem.RSS, mem.Anon, mem.Peak, disk.Log, disk.Rest)
 	return nil
 }
 
@@ -361,8 +361,8 @@ const (
 )
 
 // restart stops the server, with SIGKILL if kill is set and otherwise with SIGTERM, and starts it on the same data. It
-// adds a row with the startup time and reconnects l.
-func (w *phaseRecorder) restart(ctx context.Context, l *load, kill bool) error {
+// adds a row with the startup time and reconnects workload.
+func (w *phaseRecorder) restart(ctx context.Context, workload *load, kill bool) error {
 	name := map[bool]string{true: "start after kill -9", false: "start after SIGTERM"}[kill]
 	if err := w.server.restart(ctx, w.e, kill); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -370,36 +370,36 @@ func (w *phaseRecorder) restart(ctx context.Context, l *load, kill bool) error {
 	if err := w.row(name, noMessages, w.startupTime); err != nil {
 		return err
 	}
-	return l.reconnect(ctx)
+	return workload.reconnect(ctx)
 }
 
 // awaitStableDisk waits until the data directory has kept its size for two seconds and, unless want is 0, has at most want
 // bytes. If limit passes first, it returns the latest usage without an error.
-func (w *phaseRecorder) awaitStableDisk(ctx context.Context, want size, limit time.Duration) (u usage, err error) {
+func (w *phaseRecorder) awaitStableDisk(ctx context.Context, want size, limit time.Duration) (latest usage, err error) {
 	const stableAfter = 2 * time.Second
 	began := time.Now()
 	changedAt := began
 	for time.Since(began) < limit {
 		stable := time.Since(changedAt) >= stableAfter
-		tooLarge := want > 0 && u.total() > want
+		tooLarge := want > 0 && latest.total() > want
 		if stable && !tooLarge {
 			break
 		}
 
 		current, err := w.diskUsage()
 		if err != nil {
-			return u, err
+			return latest, err
 		}
-		if current != u {
-			u = current
+		if current != latest {
+			latest = current
 			changedAt = time.Now()
 		}
 
 		if err := sleep(ctx, 50*time.Millisecond); err != nil {
-			return u, err
+			return latest, err
 		}
 	}
-	return u, nil
+	return latest, nil
 }
 
 // checkpointNow is the endpoint that responds once the server has checkpointed all its records.

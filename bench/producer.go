@@ -32,17 +32,17 @@ type producerPool struct {
 	all []*producer
 }
 
-// openProducers opens a load with n producers. They enqueue only within enqueueDuring.
-func (s *server) openProducers(ctx context.Context, n int, o loadOptions) (*producerPool, error) {
-	l, err := s.openLoad(ctx, n, o)
+// openProducers opens a load with producerCount producers. They enqueue only within enqueueDuring.
+func (s *server) openProducers(ctx context.Context, producerCount int, options loadOptions) (*producerPool, error) {
+	workload, err := s.openLoad(ctx, producerCount, options)
 	if err != nil {
 		return nil, err
 	}
-	c := &producerPool{load: l}
-	for _, session := range l.sessions {
-		c.all = append(c.all, &producer{session: session})
+	pool := &producerPool{load: workload}
+	for _, session := range workload.sessions {
+		pool.all = append(pool.all, &producer{session: session})
 	}
-	return c, nil
+	return pool, nil
 }
 
 // enqueueDuring makes producer i enqueue at servers[i] while do runs. It calls do only after every producer has had an
@@ -51,10 +51,10 @@ func (c *producerPool) enqueueDuring(ctx context.Context, servers members, do fu
 	// Canceling loopCtx ends the loops. Their connections use ctx, so that requests in flight can still finish.
 	loopCtx, stop := context.WithCancel(ctx)
 	var loops sync.WaitGroup
-	for i, p := range c.all {
-		p.destination = servers[i]
-		p.answers = nil
-		loops.Go(func() { p.enqueueLoop(ctx, loopCtx) })
+	for i, sender := range c.all {
+		sender.destination = servers[i]
+		sender.answers = nil
+		loops.Go(func() { sender.enqueueLoop(ctx, loopCtx) })
 	}
 
 	_, err := c.awaitAnswers(ctx, time.Now())
@@ -100,30 +100,30 @@ func (c *producer) enqueueLoop(ctx, loopCtx context.Context) {
 }
 
 // recordAttempt records an acknowledged enqueue, or the error of a failed attempt. It takes c.mu.
-func (c *producer) recordAttempt(a answer, err error) {
+func (c *producer) recordAttempt(reply answer, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = err
 	if err == nil {
-		c.answers = append(c.answers, a)
+		c.answers = append(c.answers, reply)
 	}
 }
 
 // awaitAnswers returns each producer's first acknowledged enqueue that was sent at or after since. It waits up to a
 // minute for each.
-func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (first []answer, err error) {
-	for _, p := range c.all {
-		var a answer
+func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (firstAnswers []answer, err error) {
+	for _, sender := range c.all {
+		var reply answer
 		err := eventually(ctx, "every client gets an answer", func() (ok bool) {
-			a, ok = p.firstAnswerSince(since)
+			reply, ok = sender.firstAnswerSince(since)
 			return ok
 		})
 		if err != nil {
-			return nil, errors.Join(err, p.lastError())
+			return nil, errors.Join(err, sender.lastError())
 		}
-		first = append(first, a)
+		firstAnswers = append(firstAnswers, reply)
 	}
-	return first, nil
+	return firstAnswers, nil
 }
 
 // lastError returns the error of the latest attempt, or nil.
@@ -137,9 +137,9 @@ func (c *producer) lastError() error {
 func (c *producer) firstAnswerSince(since time.Time) (answer, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, a := range c.answers {
-		if !a.sent.Before(since) {
-			return a, true
+	for _, reply := range c.answers {
+		if !reply.sent.Before(since) {
+			return reply, true
 		}
 	}
 	return answer{}, false
@@ -159,15 +159,15 @@ func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 
 // collectLatencies adds to the histogram `to` the latency of every acknowledged enqueue that was sent at or after the time
 // `since`. It takes each producer's mu in turn.
-func (c *producerPool) collectLatencies(to *latencies, since time.Time) {
-	for _, p := range c.all {
-		p.mu.Lock()
-		for _, a := range p.answers {
-			if !a.sent.Before(since) {
-				to.add(a.got.Sub(a.sent))
+func (c *producerPool) collectLatencies(histogram *latencies, since time.Time) {
+	for _, sender := range c.all {
+		sender.mu.Lock()
+		for _, reply := range sender.answers {
+			if !reply.sent.Before(since) {
+				histogram.add(reply.got.Sub(reply.sent))
 			}
 		}
-		p.mu.Unlock()
+		sender.mu.Unlock()
 	}
 }
 
@@ -180,8 +180,8 @@ func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {
 	}
 
 	// An enqueue that was never acknowledged may be lost. Mark it as seen, so that it does not count as missing.
-	for _, p := range c.all {
-		for _, id := range p.unconfirmed {
+	for _, sender := range c.all {
+		for _, id := range sender.unconfirmed {
 			if !c.seen.has(id) {
 				c.seen.mark(id)
 			}
