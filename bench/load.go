@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -115,8 +114,9 @@ func (l *load) newSession(conn client.Conn, i, sessionCount int) *session {
 	}
 
 	session := &session{Conn: conn, load: l, index: i, msg: l.msg.clone(), currentKey: []byte(name)}
-	if !slices.Contains([]string{"queue", "memcached"}, l.protocol) {
-		session.msg.flags = 0 // Other protocols do not store client flags.
+	storesClientFlags := l.protocol == "queue" || l.protocol == "memcached"
+	if !storesClientFlags {
+		session.msg.flags = 0
 	}
 	return session
 }
@@ -126,8 +126,11 @@ func (s *session) prepare() error {
 	preparer, ok := s.Protocol.(interface {
 		Prepare(key []byte, replicas int) error
 	})
-	if !ok || (s.load.layout == oneQueue && s.index > 0) { // the first session has made it
+	if !ok {
 		return nil
+	}
+	if s.load.layout == oneQueue && s.index > 0 {
+		return nil // The first session has created the shared queue.
 	}
 	replicas := 1 + len(s.load.otherNodes)
 	if s.load.layout != manyQueues {
@@ -144,12 +147,14 @@ func (s *session) prepare() error {
 // shortestGetTimeout returns the timeout for a get that is not meant to block. It is 0, except for servers that need a
 // timeout even then. mayBeEmpty tells whether the get can legitimately find no message.
 func (t target) shortestGetTimeout(mayBeEmpty bool) time.Duration {
+	pushesMessages := t.prefetch() > 0
+
 	switch {
 	case t.protocol == "jetstream": // It may report an empty queue just after an enqueue.
 		return time.Second
-	case t.prefetch() > 0 && mayBeEmpty: // only silence shows that the queue is empty
+	case pushesMessages && mayBeEmpty: // Only silence shows that the queue is empty.
 		return 2 * time.Second
-	case t.prefetch() > 0:
+	case pushesMessages: // The message exists, but may still be on its way.
 		return time.Minute
 	case t.blocksByDefault && mayBeEmpty: // Without a timeout, it would wait for 10 s.
 		return time.Millisecond
@@ -176,7 +181,8 @@ func (l *load) reconnect(ctx context.Context) error {
 // shareOf is the session's part of total messages, so that all senders together store the numbers 0 to n-1.
 func (s *session) shareOf(total int64) int64 {
 	senders := int64(s.load.senders)
-	return (total - int64(s.index) + senders - 1) / senders
+	fromOwnFirst := total - int64(s.index)        // The session's first message has the number s.index.
+	return (fromOwnFirst + senders - 1) / senders // rounded up
 }
 
 func (l *load) close() {
@@ -226,7 +232,10 @@ func (l *load) drainAndCheck(ctx context.Context) error {
 		}
 	}
 
-	return errors.Join(l.checkAllReceived(), l.checkCount(ctx, 0))
+	const wantRemaining = 0
+	deliveryErr := l.checkAllReceived()
+	countErr := l.checkCount(ctx, wantRemaining)
+	return errors.Join(deliveryErr, countErr)
 }
 
 // totalSent returns how many messages the sessions have stored.
@@ -283,15 +292,20 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 		return err
 	}
 
-	if l.admin == "" || (l.layout != oneQueue && len(l.sessions) > 1) {
+	usesSeveralQueues := l.layout != oneQueue && len(l.sessions) > 1
+	if l.admin == "" || usesSeveralQueues {
 		return nil
 	}
 
-	got, err := l.queueItems(ctx, string(l.sessions[0].currentKey))
-	if err == nil && got != want {
-		err = fmt.Errorf("/api/v1/queues counts %d messages, %d are there", got, want)
+	queue := string(l.sessions[0].currentKey)
+	got, err := l.queueItems(ctx, queue)
+	if err != nil {
+		return err
 	}
-	return err
+	if got != want {
+		return fmt.Errorf("/api/v1/queues counts %d messages, %d are there", got, want)
+	}
+	return nil
 }
 
 func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
@@ -304,7 +318,8 @@ func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
 		if got == l.initialCount+want {
 			return nil
 		}
-		if l.protocol != "jetstream" || time.Now().After(deadline) { // JetStream removes a message shortly after confirming its ack.
+		countMayLag := l.protocol == "jetstream" // It removes a message shortly after confirming its ack.
+		if !countMayLag || time.Now().After(deadline) {
 			return fmt.Errorf("the server counts %d messages, %d are there", got-l.initialCount, want)
 		}
 		if err := sleep(ctx, 20*time.Millisecond); err != nil {
@@ -315,9 +330,15 @@ func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
 
 // queueItems asks the HTTP port how many messages a queue has; 0 if there is no such queue.
 func (s *server) queueItems(ctx context.Context, queue string) (int64, error) {
-	page, _, err := getJSON[queuesPage](ctx, s, "/api/v1/queues?limit=1&prefix="+url.QueryEscape(queue))
-	if err != nil || len(page.Queues) == 0 || page.Queues[0].Name != queue {
+	path := "/api/v1/queues?limit=1&prefix=" + url.QueryEscape(queue)
+	page, _, err := getJSON[queuesPage](ctx, s, path)
+	if err != nil {
 		return 0, err
+	}
+
+	// The search is by prefix, so it may have found another queue.
+	if len(page.Queues) == 0 || page.Queues[0].Name != queue {
+		return 0, nil
 	}
 	return page.Queues[0].Items, nil
 }

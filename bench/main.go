@@ -76,7 +76,8 @@ var scenarios = []scenario{
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	name := "list"
 	if len(args) > 0 {
-		name, args = strings.TrimLeft(args[0], "-"), args[1:]
+		name = strings.TrimLeft(args[0], "-") // "-list" means "list".
+		args = args[1:]
 	}
 
 	switch name {
@@ -106,8 +107,10 @@ func list(w io.Writer) {
 		}
 		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", entry.servers, entry.seconds, entry.rounds)
 	}
-	fmt.Fprint(w, "Every message must be received once with its bytes, and in order from a queue of the connection's own.\n\n")
-	fmt.Fprintln(w, "report: runs the sections of a Markdown file again (-markdown bench/RESULTS.md -only scale,commit), with the flags given to all")
+	fmt.Fprint(w, "Every message must be received once with its bytes, "+
+		"and in order from a queue of the connection's own.\n\n")
+	fmt.Fprintln(w, "report: runs the sections of a Markdown file again "+
+		"(-markdown bench/RESULTS.md -only scale,commit), with the flags given to all")
 }
 
 // runScenario runs a scenario and prints its report. If the scenario fails, it still prints the partial results.
@@ -201,14 +204,15 @@ var serverFlag = regexp.MustCompile(`^--?server(=|$)`)
 // sectionArgs returns the command line that replaces section sect. Unless that names a qserver, it gets the one that e builds.
 func (e *env) sectionArgs(ctx context.Context, sect section, extraArgs []string) ([]string, error) {
 	args := slices.Concat(sect.args, extraArgs, []string{"-markdown", sect.file, "-section", sect.name})
-	if !slices.ContainsFunc(args, serverFlag.MatchString) {
-		binary, err := e.qserver(ctx)
-		if err != nil {
-			return nil, err
-		}
-		args = append(args, "-server", binary)
+	if slices.ContainsFunc(args, serverFlag.MatchString) {
+		return args, nil
 	}
-	return args, nil
+
+	binary, err := e.qserver(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return append(args, "-server", binary), nil
 }
 
 // selectSections reads Markdown files and returns the sections that are listed in wantedNames, or all sections if that
@@ -225,12 +229,14 @@ func selectSections(files, wantedNames string) ([]section, error) {
 
 	wanted := strings.FieldsFunc(wantedNames, func(r rune) bool { return r == ',' })
 	for _, name := range wanted {
-		if !slices.ContainsFunc(sections, func(sect section) bool { return sect.name == name }) {
+		exists := slices.ContainsFunc(sections, func(sect section) bool { return sect.name == name })
+		if !exists {
 			return nil, fmt.Errorf("-only: no section %q in %s", name, files)
 		}
 	}
 	if len(wanted) == 0 {
 		return sections, nil
 	}
-	return slices.DeleteFunc(sections, func(sect section) bool { return !slices.Contains(wanted, sect.name) }), nil
+	isUnwanted := func(sect section) bool { return !slices.Contains(wanted, sect.name) }
+	return slices.DeleteFunc(sections, isUnwanted), nil
 }

@@ -17,7 +17,8 @@ func (r *report) markdown(introduction string) string {
 		t.writeMarkdown(&out)
 	}
 
-	fmt.Fprintf(&out, "\n`%s` at %s", r.Command, cmp.Or(r.Commit, "an unknown commit"))
+	revision := cmp.Or(r.Commit, "an unknown commit")
+	fmt.Fprintf(&out, "\n`%s` at %s", r.Command, revision)
 	if !strings.Contains(introduction, r.Machine) {
 		out.WriteString(" on " + r.Machine)
 	}
@@ -37,7 +38,8 @@ func (t *table) writeMarkdown(out *strings.Builder) {
 	fmt.Fprintf(out, "| %s |\n", strings.Join(t.Columns, " | "))
 	fmt.Fprintf(out, "|%s\n", strings.Repeat(" --- |", len(t.Columns)))
 	for _, row := range t.Rows {
-		fmt.Fprintf(out, "| %s |\n", strings.Join(cells(row), " | "))
+		line := strings.Join(cells(row), " | ")
+		fmt.Fprintf(out, "| %s |\n", line)
 	}
 }
 
@@ -47,7 +49,9 @@ func (r *report) publishesNote(note, introduction string) bool {
 	if slices.Contains(r.peers, note) {
 		return true
 	}
-	return !strings.Contains(introduction, note) && !strings.Contains(note, targetsAre)
+	repeatsIntroduction := strings.Contains(introduction, note)
+	statesTargets := strings.Contains(note, targetsAre)
+	return !repeatsIntroduction && !statesTargets
 }
 
 // targetsAre marks a note that states targets.
@@ -149,8 +153,13 @@ func (t *table) withPublishedColumns() *table {
 // distinct returns the different texts of a column, in the order of the rows.
 func (t *table) distinct(column int) (texts []string) {
 	for _, row := range t.Rows {
-		if column < len(row) && !slices.Contains(texts, cells(row)[column]) {
-			texts = append(texts, cells(row)[column])
+		if column >= len(row) {
+			continue
+		}
+
+		text := cells(row)[column]
+		if !slices.Contains(texts, text) {
+			texts = append(texts, text)
 		}
 	}
 	return texts
@@ -200,29 +209,42 @@ func (t *table) workloadHeading(row []string) string {
 
 // ensureColumn returns the index of a column, which it adds with empty cells if t lacks it.
 func (t *table) ensureColumn(heading string) int {
-	if !slices.Contains(t.Columns, heading) {
-		t.Columns = append(t.Columns, heading)
-		for i := range t.Rows {
-			t.Rows[i] = append(t.Rows[i], nil)
-		}
+	if index := slices.Index(t.Columns, heading); index >= 0 {
+		return index
 	}
-	return slices.Index(t.Columns, heading)
+
+	t.Columns = append(t.Columns, heading)
+	for i := range t.Rows {
+		t.Rows[i] = append(t.Rows[i], nil)
+	}
+	return len(t.Columns) - 1
 }
 
 func (t *table) isShapeTable() bool {
-	return len(t.Columns) > len(shapeColumns) && slices.Equal(t.Columns[:len(shapeColumns)], shapeColumns)
+	if len(t.Columns) <= len(shapeColumns) {
+		return false
+	}
+
+	leadingColumns := t.Columns[:len(shapeColumns)]
+	return slices.Equal(leadingColumns, shapeColumns)
 }
 
 // canJoin reports whether both tables come from the shapes scenario and have equally many rows.
 func (t *table) canJoin(other *table) bool {
-	return t.isShapeTable() && other.isShapeTable() && len(t.Rows) == len(other.Rows)
+	bothFromShapes := t.isShapeTable() && other.isShapeTable()
+	return bothFromShapes && len(t.Rows) == len(other.Rows)
 }
 
 // joined puts two tables of the same shapes side by side.
 func (t *table) joined(other *table) *table {
-	both := &table{Name: t.Name + "; " + strings.ToLower(other.Name), Columns: slices.Concat(t.Columns, other.Columns[len(shapeColumns):])}
+	firstResult := len(shapeColumns) // The columns before it name the case, and are needed only once.
+	both := &table{
+		Name:    t.Name + "; " + strings.ToLower(other.Name),
+		Columns: slices.Concat(t.Columns, other.Columns[firstResult:]),
+	}
 	for i, row := range t.Rows {
-		both.row(slices.Concat(row, other.Rows[i][len(shapeColumns):])...)
+		otherResults := other.Rows[i][firstResult:]
+		both.row(slices.Concat(row, otherResults)...)
 	}
 	return both
 }

@@ -87,7 +87,8 @@ func (t target) startMembers(ctx context.Context, e *env, addresses []string, se
 
 // after returns the member that follows node, or the first if node is the last.
 func (m members) after(node *server) *server {
-	return m[(slices.Index(m, node)+1)%len(m)]
+	next := slices.Index(m, node) + 1
+	return m[next%len(m)]
 }
 
 // without returns a copy of m that lacks node.
@@ -116,14 +117,22 @@ func (t target) memberFlags(addresses []string, i int, secretFile string) []stri
 // nonEphemeralPort returns a loopback address that was free a moment ago and is not in taken. The port is below the
 // usual ephemeral range, so no outgoing connection takes it and a killed server can restart on it.
 func nonEphemeralPort(taken []string) (string, error) {
-	for range 1000 {
-		address := fmt.Sprintf("127.0.0.1:%d", 12_000+rand.IntN(20_000))
+	const (
+		firstPort   = 12_000
+		portCount   = 20_000
+		maxAttempts = 1000
+	)
+
+	for range maxAttempts {
+		address := fmt.Sprintf("127.0.0.1:%d", firstPort+rand.IntN(portCount))
 		if slices.Contains(taken, address) {
 			continue
 		}
-		if listener, err := net.Listen("tcp", address); err == nil {
-			return address, listener.Close()
+		listener, err := net.Listen("tcp", address)
+		if err != nil {
+			continue // probably in use
 		}
+		return address, listener.Close()
 	}
 	return "", errors.New("no free port from 12000 to 31999")
 }
@@ -166,10 +175,14 @@ type streamAdmin interface {
 // statistics, which arrive later. Creating a stream shows that it has them.
 func (s *server) awaitStreams(ctx context.Context) error {
 	probe := []byte("readiness-probe")
-	if err := s.awaitRequest(ctx, "JetStream places a stream", func(c streamAdmin) error { return c.CreateStream(probe, clusterSize) }); err != nil {
+
+	create := func(admin streamAdmin) error { return admin.CreateStream(probe, clusterSize) }
+	if err := s.awaitRequest(ctx, "JetStream places a stream", create); err != nil {
 		return err
 	}
-	return s.awaitRequest(ctx, "JetStream deletes a stream", func(c streamAdmin) error { return c.DeleteStream(probe) })
+
+	remove := func(admin streamAdmin) error { return admin.DeleteStream(probe) }
+	return s.awaitRequest(ctx, "JetStream deletes a stream", remove)
 }
 
 // awaitRequest waits until an idempotent request to JetStream succeeds.
@@ -188,7 +201,8 @@ func (s *server) awaitRequest(ctx context.Context, what string, request func(str
 
 // eventually polls a condition for up to a minute. what describes the condition in the timeout error.
 func eventually(ctx context.Context, what string, condition func() bool) error {
-	for deadline := time.Now().Add(time.Minute); !condition(); {
+	deadline := time.Now().Add(time.Minute)
+	for !condition() {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("timed out after a minute, waiting until %s", what)
 		}

@@ -25,10 +25,13 @@ const minBody = 16
 // bodySize reads the size of a body from the command line.
 func bodySize(text string) (int, error) {
 	length, err := positive(text)
-	if err == nil && length < minBody {
-		err = fmt.Errorf("a body needs at least %d bytes", minBody)
+	if err != nil {
+		return length, err
 	}
-	return length, err
+	if length < minBody {
+		return length, fmt.Errorf("a body needs at least %d bytes", minBody)
+	}
+	return length, nil
 }
 
 // newMessage returns a message of length printable bytes, at least minBody, which are the same for the same length.
@@ -49,7 +52,13 @@ const blogBody = `a:2:{s:4:"name";s:8:"testname";s:8:"testdata";a:13:{` +
 // blogMessage returns the blog's payload, with the message number as the userid. PHP's Memcached stores serialized
 // values with client flags 4.
 func blogMessage() *message {
-	return &message{body: []byte(blogBody), flags: 4, numberOffset: strings.Index(blogBody, "testuserid"), numberWidth: 10}
+	const userID = "testuserid"
+	return &message{
+		body:         []byte(blogBody),
+		flags:        4,
+		numberOffset: strings.Index(blogBody, userID),
+		numberWidth:  len(userID),
+	}
 }
 
 func (m *message) clone() *message {
@@ -60,7 +69,8 @@ func (m *message) clone() *message {
 
 // bodyOf returns the body of message id, which is valid until the next call.
 func (m *message) bodyOf(id int64) []byte {
-	putDigits(m.body[m.numberOffset:m.numberOffset+m.numberWidth], id)
+	digits := m.body[m.numberOffset : m.numberOffset+m.numberWidth]
+	putDigits(digits, id)
 	if m.length == nil {
 		return m.body
 	}
@@ -155,10 +165,14 @@ func (l *ledger) mark(id int64) error {
 // received returns the number of marked messages.
 func (l *ledger) received() (total int64) {
 	for i := range l.chunks {
-		if bitmap := l.chunks[i].Load(); bitmap != nil {
-			for j := range bitmap {
-				total += int64(bits.OnesCount64(bitmap[j].Load()))
-			}
+		bitmap := l.chunks[i].Load()
+		if bitmap == nil {
+			continue
+		}
+
+		for j := range bitmap {
+			word := bitmap[j].Load()
+			total += int64(bits.OnesCount64(word))
 		}
 	}
 	return total
@@ -193,5 +207,11 @@ func (l *ledger) complete(sent []int64) error {
 
 func (l *ledger) has(id int64) bool {
 	bitmap := l.chunks[id/chunkBits].Load()
-	return bitmap != nil && bitmap[id%chunkBits/64].Load()&(1<<(id%64)) != 0
+	if bitmap == nil {
+		return false
+	}
+
+	word := bitmap[(id%chunkBits)/64].Load()
+	bit := uint64(1) << (id % 64)
+	return word&bit != 0
 }

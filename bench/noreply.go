@@ -16,10 +16,10 @@ var noreply = scenario{
 	about: `One connection sends -n noreply sets, then a version command; the time runs until that is answered. Then all messages
 are taken, pipelined, which is timed, too. memcached overwrites one key; memcached/each has a key for each message.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
-		var n, bytes int
-		positiveVar(fs, &n, "n", 500_000, "messages")
+		var messages, bytes int
+		positiveVar(fs, &messages, "n", 500_000, "messages")
 		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
-		return func(ctx context.Context, e *env) error { return runNoreply(ctx, e, int64(n), bytes) }
+		return func(ctx context.Context, e *env) error { return runNoreply(ctx, e, int64(messages), bytes) }
 	},
 }
 

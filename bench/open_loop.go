@@ -66,7 +66,9 @@ func (l *load) newOpenLoop(e *env, options takeOptions, perSecond float64) *open
 
 // due is the intended time of a message.
 func (o *openLoop) due(id int64) time.Time {
-	return o.startTime.Add(time.Duration(float64(id) / o.perSecond * float64(time.Second)))
+	seconds := float64(id) / o.perSecond
+	offset := time.Duration(seconds * float64(time.Second))
+	return o.startTime.Add(offset)
 }
 
 // isMeasured reports whether a message is due after the warm-up, and is therefore measured.
@@ -78,7 +80,10 @@ func (o *openLoop) messagesIn(period time.Duration) int64 {
 }
 
 // endWindow ends the window early. Unlike with stopProducers, overdue messages are still stored, so a stall at the end is measured.
-func (o *openLoop) endWindow() { o.cutoff.Store(o.messagesIn(time.Since(o.startTime)) + 1) }
+func (o *openLoop) endWindow() {
+	lastDueID := o.messagesIn(time.Since(o.startTime))
+	o.cutoff.Store(lastDueID + 1)
+}
 
 // run delivers all messages and checks them.
 func (o *openLoop) run(ctx context.Context) error {
@@ -132,9 +137,14 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 func (o *openLoop) awaitConsumers(ctx context.Context) {
 	stored := o.totalSent()
 	deadline := time.Now().Add(o.drainTimeout)
-	for !o.stopProducers.Load() && o.seen.received() < stored && time.Now().Before(deadline) {
-		if sleep(ctx, 5*time.Millisecond) != nil {
-			break
+	for !o.stopProducers.Load() { // It is set when the run is aborted.
+		allReceived := o.seen.received() >= stored
+		if allReceived || !time.Now().Before(deadline) {
+			return
+		}
+
+		if err := sleep(ctx, 5*time.Millisecond); err != nil {
+			return
 		}
 	}
 }
@@ -156,7 +166,8 @@ func (o *openLoop) produce(ctx context.Context, sess *session) error {
 
 		_, err = enqueueOne(sess)
 		if o.isMeasured(id) {
-			o.setLatency.add(time.Since(o.due(id)))
+			latency := time.Since(o.due(id))
+			o.setLatency.add(latency)
 		}
 		return true, err
 	})
@@ -212,9 +223,14 @@ func (o *openLoop) recordJob(id int64, began, ended time.Time) {
 
 // watch measures the servers' CPU time and the number of gets during the window. It blocks until the window ends.
 func (o *openLoop) watch(ctx context.Context) {
+	canMeasureCPU := o.proc != nil // An external server has no process to inspect.
 	waitAndSample := func(offset time.Duration) (cpu time.Duration, gets int64, err error) {
-		err = sleep(ctx, time.Until(o.startTime.Add(offset)))
-		if err == nil && o.proc != nil {
+		sampleAt := o.startTime.Add(offset)
+		if err := sleep(ctx, time.Until(sampleAt)); err != nil {
+			return 0, o.gets.Load(), err
+		}
+
+		if canMeasureCPU {
 			cpu, err = o.totalCPU()
 		}
 		return cpu, o.gets.Load(), err
@@ -224,7 +240,8 @@ func (o *openLoop) watch(ctx context.Context) {
 	cpuAfter, getsAfter, afterErr := waitAndSample(o.warmUpTime + o.window)
 
 	o.getsInWindow.Store(getsAfter - getsBefore)
-	if errors.Join(beforeErr, afterErr) == nil && o.proc != nil {
+	hasBothSamples := beforeErr == nil && afterErr == nil
+	if hasBothSamples && canMeasureCPU {
 		o.cpuTime = cpuAfter - cpuBefore
 		o.cpu = share(o.cpuTime.Seconds() / o.window.Seconds())
 	}
@@ -291,11 +308,12 @@ func (o *openLoop) takeNext(sess *session, key []byte, ids []int64) ([]int64, er
 		return ids, nil
 	}
 
-	more, err := sess.getMany(int64(o.batchSize-1), func(int64) []byte { return key })
+	extraGets := int64(o.batchSize - 1)
+	more, err := sess.getMany(extraGets, func(int64) []byte { return key })
 	if err != nil {
 		return nil, err
 	}
-	o.gets.Add(int64(o.batchSize - 1))
+	o.gets.Add(extraGets)
 	return append(ids, more...), nil
 }
 
@@ -304,8 +322,12 @@ func (o *openLoop) runJob(sess *session, worker int, key []byte, id int64) error
 	began := time.Now()
 	err := o.doJob(worker)
 	o.recordJob(id, began, time.Now())
-	if err != nil || o.mode == "close/open" {
+	if err != nil {
 		return err
+	}
+
+	if o.mode == "close/open" {
+		return nil // The next get acks the message.
 	}
 	return sess.ack(key)
 }

@@ -42,13 +42,15 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 // timerfdTime converts t to nanoseconds of the kernel's monotonic clock: at least 1, because 0 would disarm a timer.
 func timerfdTime(t time.Time) (int64, error) {
 	// A preemption between the two clock readings would make every tick early, so take the latest of several results.
+	const attempts = 5
 	latest := int64(1)
-	for range 5 {
+	for range attempts {
 		var now unix.Timespec
 		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
 			return 0, os.NewSyscallError("clock_gettime", err)
 		}
-		latest = max(latest, now.Nano()+int64(time.Until(t)))
+		estimate := now.Nano() + int64(time.Until(t))
+		latest = max(latest, estimate)
 	}
 	return latest, nil
 }
@@ -58,7 +60,8 @@ func (p *pacer) wait() (int64, error) {
 	if _, err := p.file.Read(p.buf[:]); err != nil {
 		return 0, err
 	}
-	return int64(binary.NativeEndian.Uint64(p.buf[:])), nil
+	ticks := binary.NativeEndian.Uint64(p.buf[:]) // A timerfd reads as its number of expirations.
+	return int64(ticks), nil
 }
 
 func (p *pacer) close() { p.file.Close() }

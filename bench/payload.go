@@ -54,8 +54,8 @@ func runPayload(ctx context.Context, e *env, rows int, idleTime time.Duration) e
 
 	// The first table has the costs without a server: the encoding, and a bare transfer over a local socket. For
 	// comparison, its last column has the encoding times from a blog post about Ruby's delayed_job.
-	experiment.encodingTable = e.table(
-		fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
+	caption := fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows))
+	experiment.encodingTable = e.table(caption,
 		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
 
 	// The second has each command's fastest round. "in the server" is the time of the set minus the bare transfer.
@@ -147,14 +147,18 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 
 // measureServers times a set, a get and a delete of body on each server, and adds a row for each server to
 // p.serverTable. networkTime is how long it takes just to transfer body.
-func (p *payloadRun) measureServers(ctx context.Context, encoding string, body []byte, networkTime time.Duration) error {
+func (p *payloadRun) measureServers(
+	ctx context.Context, encoding string, body []byte, networkTime time.Duration,
+) error {
+	const mib = 1 << 20
 	var flags []string
-	if len(body) > 60<<20 { // Raise qserver's default size limits.
-		flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
+	if len(body) > 60*mib { // Raise qserver's default size limits.
+		flags = []string{"-max-item-size", strconv.Itoa(len(body) + mib), "-body-memory", strconv.Itoa(4 * len(body))}
 	}
 
 	// Each message carries its number for verification, in place of the digits of "user0000000" in the body.
-	msg := &message{body: body, numberOffset: bytes.Index(body, []byte("user0000000")) + len("user"), numberWidth: 7}
+	digitsOffset := bytes.Index(body, []byte("user0000000")) + len("user")
+	msg := &message{body: body, numberOffset: digitsOffset, numberWidth: len("0000000")}
 	return p.env.withServers(ctx, p.targets, func(servers []*server) error {
 		for _, srv := range servers {
 			result, err := srv.measurePayload(ctx, msg, p.env.rounds, p.idleTime)
@@ -201,7 +205,9 @@ func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, i
 	if err != nil {
 		return result, err
 	}
-	result.set, result.get, result.delete = best.set, best.get, best.ack
+	result.set = best.set
+	result.get = best.get
+	result.delete = best.ack
 
 	if err := workload.drainAndCheck(ctx); err != nil {
 		return result, err
@@ -281,7 +287,8 @@ func discardSets(listener net.Listener, bodyBytes, setCount int) {
 		return
 	}
 	defer conn.Close()
-	requestBytes := int64(len(fmt.Sprintf("set payload 0 0 %d\r\n\r\n", bodyBytes)) + bodyBytes)
+	framing := fmt.Sprintf("set payload 0 0 %d\r\n\r\n", bodyBytes) // a whole request, except for its body
+	requestBytes := int64(len(framing) + bodyBytes)
 	for range setCount {
 		if _, err := io.CopyN(io.Discard, conn, requestBytes); err != nil {
 			return

@@ -38,7 +38,8 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 	}
 
 	// Collect the rates of both phases, by server and round.
-	fillRates, drainRates := make([][]rate, len(servers)), make([][]rate, len(servers))
+	fillRates := make([][]rate, len(servers))
+	drainRates := make([][]rate, len(servers))
 	measureServer := func(serverIndex int, workload *load) error {
 		fillRate, drainRate, err := p.measureRound(ctx, workload)
 		if err != nil {
@@ -58,7 +59,8 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 		return err
 	}
 
-	table := e.newComparison(servers, fmt.Sprintf("%s messages in batches of %d", count(p.n), p.batch))
+	title := fmt.Sprintf("%s messages in batches of %d", count(p.n), p.batch)
+	table := e.newComparison(servers, title)
 	table.add("fill", p.bytes, p.connections, fillRates)
 	table.add("drain", p.bytes, p.connections, drainRates)
 	table.summary(e)
@@ -87,7 +89,9 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 // fill stores the session's share of the messages.
 func (p *pipelineRun) fill(sess *session) error {
 	batchSize := int64(p.batch)
-	for left := sess.shareOf(int64(p.n)); left > 0; left -= batchSize {
+	ownMessages := sess.shareOf(int64(p.n))
+
+	for left := ownMessages; left > 0; left -= batchSize {
 		if err := sess.setMany(min(left, batchSize)); err != nil {
 			return err
 		}

@@ -31,8 +31,10 @@ order of a group or the last version of a key, or if the control, qserver/never,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
 		var parallel int
-		parsedVar(fs, &parts, "parts", strings.Join(cutWorkloadNames, ","), "when to cut; crowd is no default, because it needs a fast disk and idle cores",
-			listOf(oneOf(append(slices.Clone(cutWorkloadNames), "crowd")...)))
+		validParts := append(slices.Clone(cutWorkloadNames), "crowd")
+		parsedVar(fs, &parts, "parts", strings.Join(cutWorkloadNames, ","),
+			"when to cut; crowd is no default, because it needs a fast disk and idle cores",
+			listOf(oneOf(validParts...)))
 		positiveVar(fs, &parallel, "parallel", 8, "cuts that run at the same time")
 		seed := fs.Uint64("seed", 0, "determines the moments of the cuts; random if 0")
 		return func(ctx context.Context, e *env) error {
@@ -75,7 +77,8 @@ func (c *cutCase) hasGroups() bool { return c.isQserver && !cutWorkloads[c.workl
 
 // fsyncs reports whether t is a qserver that guarantees to keep every acknowledged enqueue.
 func fsyncs(t target) bool {
-	return t.isQserver && (strings.HasSuffix(t.name, "/enqueue") || strings.HasSuffix(t.name, "/always"))
+	hasDurableMode := strings.HasSuffix(t.name, "/enqueue") || strings.HasSuffix(t.name, "/always")
+	return t.isQserver && hasDurableMode
 }
 
 // inconclusive returns why the power cuts so far prove nothing about the server, or nil if they are a valid test.
@@ -100,11 +103,20 @@ func (c *cutCase) verdict() error {
 		return nil
 	}
 	err := errors.Join(c.inconclusive(), errors.Join(c.failures...))
-	if c.Corrupt > 0 || (c.Lost > 0 && fsyncs(c.target)) {
-		err = errors.Join(err, fmt.Errorf("%d acknowledged messages are lost, and %d delivered ones are corrupt", c.Lost, c.Corrupt))
+
+	// A server that does not fsync may lose changes, but must never corrupt a message.
+	durable := fsyncs(c.target)
+	lostDespiteFsync := c.Lost > 0 && durable
+	if c.Corrupt > 0 || lostDespiteFsync {
+		lossErr := fmt.Errorf("%d acknowledged messages are lost, and %d delivered ones are corrupt", c.Lost, c.Corrupt)
+		err = errors.Join(err, lossErr)
 	}
-	if g := c.groupCounts; g.misordered+g.wrongKeys > 0 && fsyncs(c.target) {
-		err = errors.Join(err, fmt.Errorf("%d deliveries are out of order, and %d job keys are wrong", g.misordered, g.wrongKeys))
+
+	groups := c.groupCounts
+	if durable && groups.misordered+groups.wrongKeys > 0 {
+		groupErr := fmt.Errorf("%d deliveries are out of order, and %d job keys are wrong",
+			groups.misordered, groups.wrongKeys)
+		err = errors.Join(err, groupErr)
 	}
 	if err != nil {
 		return fmt.Errorf("%v: %w", c, err)
@@ -131,7 +143,8 @@ func cutCases(servers []target, workloads []string) (cases []*cutCase, err error
 	}
 
 	// Always include the control, a server that never fsyncs. Its losses prove that the cuts discard unsynced writes.
-	if !slices.ContainsFunc(cases, func(c *cutCase) bool { return c.name == cutControl }) {
+	hasControl := slices.ContainsFunc(cases, func(testCase *cutCase) bool { return testCase.name == cutControl })
+	if !hasControl {
 		control, _ := parseServer(cutControl)
 		cases = append(cases, &cutCase{target: control, workload: basicWorkload})
 	}
@@ -187,8 +200,13 @@ func runCutCases(ctx context.Context, e *env, cases []*cutCase, parallel int, se
 			<-slots
 			if err != nil {
 				cancel(fmt.Errorf("%v, cut %d: %w", testCase, testCase.cuts+1, err))
-			} else if testCase.cuts%5 == 0 || testCase.cuts == cutsWanted {
-				progress.Printf("%v: %d of %d cuts, %d messages lost", testCase, testCase.cuts, cutsWanted, testCase.Lost)
+				break
+			}
+
+			const cutsPerProgressLine = 5
+			if testCase.cuts%cutsPerProgressLine == 0 || testCase.cuts == cutsWanted {
+				progress.Printf("%v: %d of %d cuts, %d messages lost",
+					testCase, testCase.cuts, cutsWanted, testCase.Lost)
 			}
 		}
 		return nil
@@ -198,8 +216,9 @@ func runCutCases(ctx context.Context, e *env, cases []*cutCase, parallel int, se
 
 // newRandom returns the case's own generator, so that its random choices do not depend on the other cases.
 func (c *cutCase) newRandom(seed uint64) *rand.Rand {
-	rowSeed := crc64.Checksum([]byte(c.String()), crc64.MakeTable(crc64.ISO))
-	return rand.New(rand.NewPCG(seed, rowSeed))
+	crcTable := crc64.MakeTable(crc64.ISO)
+	nameHash := crc64.Checksum([]byte(c.String()), crcTable)
+	return rand.New(rand.NewPCG(seed, nameHash))
 }
 
 // canCutPower reports whether a server can be tested with power cuts. It adds a note if a competitor's program is
@@ -216,19 +235,27 @@ func (e *env) canCutPower(t target) bool {
 	}
 
 	version := peerVersion(t.protocol)
-	if t.protocol == "jetstream" && t.name != "jetstream/default" && natsWithoutSyncInterval.MatchString(version) {
+	needsSyncInterval := t.protocol == "jetstream" && t.name != "jetstream/default"
+	if needsSyncInterval && natsWithoutSyncInterval.MatchString(version) {
 		e.note("sync_interval needs nats-server 2.10 or later")
 		return false
 	}
 	if version == "" {
 		e.note("%s is not installed", programs[t.protocol].path)
+		return false
 	}
-	return version != "" && !t.clustered
+
+	return !t.clustered
 }
 
 // needsCut reports whether the case lacks some of the wanted cuts, or is inconclusive and has extra cuts left.
 func (c *cutCase) needsCut(wanted int) bool {
-	return c.cuts < wanted || (c.inconclusive() != nil && c.cuts < wanted+extraCuts)
+	if c.cuts < wanted {
+		return true
+	}
+
+	hasExtraCutsLeft := c.cuts < wanted+extraCuts
+	return c.inconclusive() != nil && hasExtraCutsLeft
 }
 
 // reportCuts adds two tables with the outcome of the power cuts: one of lost and corrupt messages, and one of ordered
@@ -258,7 +285,8 @@ func reportCuts(e *env, cases []*cutCase) {
 
 		// A failed recovery of qserver fails the whole run. That of another server only gets a note.
 		if len(testCase.failures) > 0 && !testCase.isQserver {
-			oneLine := strings.Join(strings.Fields(testCase.failures[0].Error()), " ")
+			words := strings.Fields(testCase.failures[0].Error())
+			oneLine := strings.Join(words, " ")
 			e.note("%s: first failed recovery, whose messages are not counted: %s", testCase.name, oneLine)
 		}
 	}

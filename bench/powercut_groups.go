@@ -39,19 +39,25 @@ func (r *powerCutRun) tenantKey(_, messageID int) []byte {
 	if !r.hasGroups || messageID%2 == 0 {
 		return []byte(cutQueue)
 	}
-	return fmt.Appendf(nil, "%s/group=tenant%d", cutQueue, messageID/2%cutTenants)
+	tenant := (messageID / 2) % cutTenants
+	return fmt.Appendf(nil, "%s/group=tenant%d", cutQueue, tenant)
 }
 
 // orderedProducer returns a function that enqueues two messages into random ordered groups. Only one goroutine may call
 // that function, because r.order has no lock.
 func (r *powerCutRun) orderedProducer() func(client.Conn) error {
-	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
-	return func(c client.Conn) error {
-		return r.enqueue(c, 2, func(_, n int) []byte {
-			group := random.IntN(cutOrderedGroups)
-			r.order.Assign(n, group)
-			return fmt.Appendf(nil, "%s/group=order%d/group_limit=ordered", cutQueue, group)
-		})
+	seed := r.random.Uint64()
+	random := rand.New(rand.NewPCG(seed, 0))
+
+	keyInRandomGroup := func(_, messageID int) []byte {
+		group := random.IntN(cutOrderedGroups)
+		r.order.Assign(messageID, group)
+		return fmt.Appendf(nil, "%s/group=order%d/group_limit=ordered", cutQueue, group)
+	}
+
+	const messagesPerCall = 2
+	return func(conn client.Conn) error {
+		return r.enqueue(conn, messagesPerCall, keyInRandomGroup)
 	}
 }
 
@@ -64,7 +70,8 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 		cancelOneIn = 8
 		groupCount  = 2 // A set updates the job in place if it names the same group, and otherwise replaces it.
 	)
-	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
+	seed := r.random.Uint64()
+	random := rand.New(rand.NewPCG(seed, 0))
 	version := 0 // The first set has version 1, because 0 is tally.Canceled.
 	return func(conn client.Conn) error {
 		keyNumber := random.IntN(numJobKeys)
@@ -72,7 +79,8 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 		// A change is possible once it is sent, and certain once it is acknowledged. If the power fails in between,
 		// the final check accepts both outcomes.
 		expected := &r.expectedKeys[keyNumber]
-		markPossible, markCertain := expected.Send, expected.Confirm
+		markPossible := expected.Send
+		markCertain := expected.Confirm
 		if random.IntN(cancelOneIn) == 0 {
 			markPossible(tally.Canceled)
 			if _, err := conn.Delete(jobKey(keyNumber)); err != nil {
@@ -128,7 +136,8 @@ func (r *powerCutRun) checkKeys(ctx context.Context) error {
 // lookUpJobKeys asks the server which keys have a job.
 func lookUpJobKeys(conn client.Conn) (found [numJobKeys]bool, err error) {
 	for keyNumber := range found {
-		info, _, err := conn.Get(append(jobKey(keyNumber), "/info"...), noWait)
+		infoKey := append(jobKey(keyNumber), "/info"...)
+		info, _, err := conn.Get(infoKey, noWait)
 		if err != nil {
 			return found, err
 		}
@@ -141,7 +150,9 @@ func lookUpJobKeys(conn client.Conn) (found [numJobKeys]bool, err error) {
 func (r *powerCutRun) drainKeyVersions(ctx context.Context) (versionsByKey [numJobKeys][]int, err error) {
 	err = r.drain(ctx, keyedQueue, func(body []byte) {
 		var keyNumber, version int
-		if _, err := fmt.Sscanf(string(body), keyedBodyFormat, &keyNumber, &version); err != nil || keyNumber < 0 || keyNumber >= numJobKeys {
+		_, err := fmt.Sscanf(string(body), keyedBodyFormat, &keyNumber, &version)
+		isKnownKey := keyNumber >= 0 && keyNumber < numJobKeys
+		if err != nil || !isKnownKey {
 			r.groupCounts.wrongKeys++
 			return
 		}

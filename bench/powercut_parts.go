@@ -46,7 +46,9 @@ const cutBacklog = 10_000
 
 // sleepUpTo waits for a random part of limit.
 func (r *powerCutRun) sleepUpTo(ctx context.Context, limit time.Duration) error {
-	return sleep(ctx, time.Duration(r.random.Float64()*float64(limit)))
+	fraction := r.random.Float64()
+	pause := time.Duration(fraction * float64(limit))
+	return sleep(ctx, pause)
 }
 
 // poll returns within about a millisecond after a condition becomes true.
@@ -75,7 +77,8 @@ func (r *powerCutRun) fill(ctx context.Context, backlogSize int, key queueKeyFun
 // runLoadUntilCut starts the load, waits for the first acknowledgments, and returns after a random part of the window.
 func (r *powerCutRun) runLoadUntilCut(ctx context.Context) error {
 	r.startLoad(ctx)
-	if err := eventually(ctx, "the server acknowledges enqueues", func() bool { return r.tally.Acknowledged() >= 2*cutProducers }); err != nil {
+	loadIsRunning := func() bool { return r.tally.Acknowledged() >= 2*cutProducers }
+	if err := eventually(ctx, "the server acknowledges enqueues", loadIsRunning); err != nil {
 		return err
 	}
 	return r.sleepUpTo(ctx, r.env.window)
@@ -84,7 +87,8 @@ func (r *powerCutRun) runLoadUntilCut(ctx context.Context) error {
 // runCrowdUntilCut starts a heavy load, and returns when the power should be cut. The cut is meant to hit the server
 // while it serves a crowd: so many busy producers that it dedicates one goroutine to their commands and fsyncs.
 func (r *powerCutRun) runCrowdUntilCut(ctx context.Context) error {
-	for range 64 {
+	const crowdProducers = 64
+	for range crowdProducers {
 		if err := r.startCrowdProducer(ctx); err != nil {
 			return err
 		}
@@ -208,7 +212,8 @@ func (r *powerCutRun) checkpointUntilCut(ctx context.Context) error {
 			return unanswered
 		}
 		ended := func() bool { return isClosed(done) }
-		return ended, poll(ctx, "the checkpoint writes", func() bool { return treeWritten() || ended() })
+		writesOrEnded := func() bool { return treeWritten() || ended() }
+		return ended, poll(ctx, "the checkpoint writes", writesOrEnded)
 	})
 }
 
@@ -225,7 +230,8 @@ func (r *powerCutRun) migrateUntilCut(ctx context.Context) error {
 
 	// Allow the upgrade at the next start, and follow its progress in the server's log.
 	srv.flags = slices.Concat(srv.flags, []string{"-max-format", "3"})
-	logPath := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
+	outsideDisk := filepath.Dir(r.disks[0].Path()) // so that the log survives the cut
+	logPath := filepath.Join(outsideDisk, "migration.log")
 
 	// The cut has interrupted the upgrade if the log shows its start but not its end.
 	r.wasInterrupted = func() bool {
@@ -319,10 +325,14 @@ func logContains(path, text string) bool {
 // pollWhileRunning is like poll, but fails if the server exits.
 func (p *process) pollWhileRunning(ctx context.Context, what string, condition func() bool) error {
 	err := poll(ctx, what, func() bool { return condition() || p.exited() })
-	if err == nil && p.exited() {
-		err = fmt.Errorf("the server exited: %s", p.logTail())
+	if err != nil {
+		return err
 	}
-	return err
+
+	if p.exited() {
+		return fmt.Errorf("the server exited: %s", p.logTail())
+	}
+	return nil
 }
 
 // backUpUntilCut sets up a power cut while "qserver backup" writes to the server's disk, and returns when the power
@@ -348,7 +358,8 @@ func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
 
 // beginBackup starts a backup of srv to file, whose directory must be empty, and waits for its first write.
 func (r *powerCutRun) beginBackup(ctx context.Context, srv *server, file string) (ended func() bool, err error) {
-	logPath := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
+	outsideDisk := filepath.Dir(r.disks[0].Path()) // so that the log survives the cut
+	logPath := filepath.Join(outsideDisk, "backup.log")
 	backup, err := startProcess(ctx, logPath, srv.binary, "backup", file, "-admin", srv.admin)
 	if err != nil {
 		return nil, err
@@ -360,7 +371,8 @@ func (r *powerCutRun) beginBackup(ctx context.Context, srv *server, file string)
 
 	dir := filepath.Dir(file)
 	err = poll(ctx, "the backup writes", func() bool {
-		written, _ := (&server{data: dir}).diskUsage()
+		outputDir := &server{data: dir} // only to measure the directory
+		written, _ := outputDir.diskUsage()
 		return written.total() > 0 || backup.exited()
 	})
 	return backup.exited, err
@@ -373,10 +385,13 @@ func (r *powerCutRun) checkBackups(ctx context.Context, binary string, files []s
 		if backup.cmd.ProcessState.ExitCode() > 0 {
 			return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.logTail())
 		}
-		if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) && backup.err != nil {
+		_, statErr := os.Stat(file)
+		interrupted := backup.err != nil
+		if interrupted && errors.Is(statErr, os.ErrNotExist) {
 			continue
 		}
-		if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
+		check := exec.CommandContext(ctx, binary, "check", file)
+		if out, err := check.CombinedOutput(); err != nil {
 			return fmt.Errorf("backup %d: qserver check: %w: %s", i+1, err, out)
 		}
 	}

@@ -61,9 +61,10 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 	workload := cutWorkloads[c.workload] // what the servers are doing when the power fails
 
 	// A separate generator keeps later cuts independent of how many random numbers this one draws.
+	seed := random.Uint64()
 	trial := &powerCutRun{
 		env:       e,
-		random:    rand.New(rand.NewPCG(random.Uint64(), 0)),
+		random:    rand.New(rand.NewPCG(seed, 0)),
 		stopLoad:  func() {},
 		hasGroups: c.hasGroups(),
 	}
@@ -145,7 +146,9 @@ func (c *cutCase) addCounts(trial *powerCutRun, cutAt time.Time) {
 	c.Add(counts)
 	trial.groupCounts.ordered, trial.groupCounts.misordered = trial.order.Check(&trial.tally)
 	c.groupCounts.add(trial.groupCounts)
-	c.cutsWithLoss += min(counts.Lost, 1)
+	if counts.Lost > 0 {
+		c.cutsWithLoss++
+	}
 }
 
 // start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.
@@ -207,7 +210,8 @@ func (r *powerCutRun) connect(ctx context.Context) (conn client.Conn, err error)
 // probeCutServer creates the queue if the server needs that, and otherwise asks for its message count.
 func probeCutServer(conn client.Conn) error {
 	if preparer, ok := conn.Protocol.(interface{ Prepare([]byte, int) error }); ok {
-		return preparer.Prepare([]byte(cutQueue), 1)
+		const replicas = 1
+		return preparer.Prepare([]byte(cutQueue), replicas)
 	}
 	_, err := conn.Count()
 	return err
@@ -263,8 +267,10 @@ func (r *powerCutRun) startLoad(ctx context.Context) {
 func (r *powerCutRun) steadyProducer() func(client.Conn) error {
 	previousCall := time.Now()
 	return func(conn client.Conn) error {
-		due := max(1, int(time.Since(previousCall)/requestInterval))
+		elapsedIntervals := int(time.Since(previousCall) / requestInterval)
 		previousCall = time.Now()
+
+		due := max(1, elapsedIntervals)
 		return r.enqueue(conn, min(due, maxCatchUpEnqueues), r.tenantKey)
 	}
 }
@@ -379,7 +385,8 @@ func (r *powerCutRun) recover(ctx context.Context) error {
 
 // restartMembers starts the servers again and, in a cluster, waits until all have caught up with the leader.
 func (r *powerCutRun) restartMembers(ctx context.Context) error {
-	if err := inParallel(r.members, func(node *server) error { return node.launch(ctx, r.env) }); err != nil {
+	launch := func(node *server) error { return node.launch(ctx, r.env) }
+	if err := inParallel(r.members, launch); err != nil {
 		return err
 	}
 	if len(r.members) <= 1 {
@@ -409,9 +416,11 @@ func (r *powerCutRun) drain(ctx context.Context, queue string, finish func(body 
 
 	confirming := false
 	for {
-		batchSize, wait := requestsPerBatch, noWait
+		batchSize := requestsPerBatch
+		wait := noWait
 		if confirming {
-			batchSize, wait = 1, confirmWait
+			batchSize = 1
+			wait = confirmWait
 		}
 		received, err := getBatch(conn, key, batchSize, wait, finish)
 		if err != nil {

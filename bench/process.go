@@ -39,7 +39,8 @@ func startProcess(ctx context.Context, logPath, path string, args ...string) (*p
 	}
 	defer logFile.Close()
 	proc := &process{cmd: exec.CommandContext(ctx, path, args...), log: logPath, done: make(chan struct{})}
-	proc.cmd.Stdout, proc.cmd.Stderr = logFile, logFile
+	proc.cmd.Stdout = logFile
+	proc.cmd.Stderr = logFile
 	if err := proc.cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -82,7 +83,9 @@ func (p *process) stop() error {
 		p.kill()
 		return fmt.Errorf("%s did not exit within a minute of SIGTERM", p.cmd.Path)
 	}
-	if code := p.cmd.ProcessState.ExitCode(); code > 0 && filepath.Base(p.cmd.Path) != "nats-server" { // It exits with 1 on SIGTERM.
+	hasErrorCode := p.cmd.ProcessState.ExitCode() > 0
+	isNATS := filepath.Base(p.cmd.Path) == "nats-server" // It exits with 1 on SIGTERM.
+	if hasErrorCode && !isNATS {
 		return fmt.Errorf("%s: %w: %s", p.cmd.Path, p.err, p.logTail())
 	}
 	return nil
@@ -150,7 +153,9 @@ func (p *process) logTail() string {
 	if err != nil {
 		return err.Error()
 	}
-	return string(bytes.TrimSpace(output[max(0, len(output)-1000):]))
+	const tailBytes = 1000
+	start := max(0, len(output)-tailBytes)
+	return string(bytes.TrimSpace(output[start:]))
 }
 
 // memory is what a process occupies: resident, anonymous, and the highest resident since the last resetPeak.
@@ -180,7 +185,7 @@ func (p *process) memory() (used memory, err error) {
 func parseKilobytes(value string) size {
 	digits := strings.TrimSuffix(strings.TrimSpace(value), " kB")
 	kilobytes, _ := strconv.ParseInt(digits, 10, 64)
-	return size(kilobytes) << 10
+	return size(kilobytes) * 1024
 }
 
 // sampleAnon updates and returns the peak of anonymous memory, which the kernel does not track. p.peakAnon has no lock,
@@ -194,7 +199,9 @@ func (p *process) sampleAnon() size {
 
 // resetPeak restarts the measurement of memory.Peak. If that is not permitted, the peak covers the process's lifetime.
 func (p *process) resetPeak() {
-	os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.cmd.Process.Pid), []byte("5"), 0)
+	const resetPeakRSS = "5" // see clear_refs in proc(5)
+	path := fmt.Sprintf("/proc/%d/clear_refs", p.cmd.Process.Pid)
+	os.WriteFile(path, []byte(resetPeakRSS), 0)
 }
 
 // usage is the disk space of a data directory in bytes, counted from allocated blocks as du does.
@@ -216,7 +223,8 @@ func (s *server) diskUsage() (used usage, err error) {
 			return nil
 		}
 
-		if filepath.Base(filepath.Dir(path)) == "ulog" {
+		inUpdateLog := filepath.Base(filepath.Dir(path)) == "ulog"
+		if inUpdateLog {
 			used.Log += allocatedSize(entry)
 		} else {
 			used.Rest += allocatedSize(entry)
@@ -232,8 +240,9 @@ func allocatedSize(file fs.DirEntry) size {
 	if err != nil {
 		return 0
 	}
-	const blockSize = 512
-	return size(info.Sys().(*syscall.Stat_t).Blocks) * blockSize
+	const blockSize = 512 // the unit of stat.Blocks, whatever the file system
+	stat := info.Sys().(*syscall.Stat_t)
+	return size(stat.Blocks) * blockSize
 }
 
 // http sends a request to the server's HTTP port and returns the response body. Any status but 200 is an error.
@@ -245,8 +254,10 @@ func (s *server) http(ctx context.Context, method, path string) ([]byte, error) 
 
 // command runs a qserver subcommand against the server, for operations that need more permissions than plain HTTP has.
 func (s *server) command(ctx context.Context, args ...string) error {
-	args = slices.Insert(args, 1, "-admin", s.admin)
-	if out, err := exec.CommandContext(ctx, s.binary, args...).CombinedOutput(); err != nil {
+	args = slices.Insert(args, 1, "-admin", s.admin) // after the subcommand's name
+
+	out, err := exec.CommandContext(ctx, s.binary, args...).CombinedOutput()
+	if err != nil {
 		return fmt.Errorf("qserver %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
 	}
 	return nil
@@ -254,7 +265,9 @@ func (s *server) command(ctx context.Context, args ...string) error {
 
 // limitDeliveries sets max_deliveries to limit for all queues.
 func (s *server) limitDeliveries(ctx context.Context, limit int) error {
-	return httpDo(ctx, http.MethodPatch, s.adminURL("/api/v1/patterns/*/settings"), fmt.Sprintf(`{"max_deliveries": %d}`, limit), io.Discard)
+	url := s.adminURL("/api/v1/patterns/*/settings")
+	settings := fmt.Sprintf(`{"max_deliveries": %d}`, limit)
+	return httpDo(ctx, http.MethodPatch, url, settings, io.Discard)
 }
 
 // httpDo copies the response body to w. Any status but 200 is an error.
@@ -295,9 +308,11 @@ type pageQueue struct {
 // getJSON decodes a response of the HTTP port, and also returns its size.
 func getJSON[T any](ctx context.Context, srv *server, path string) (value T, bodyBytes int, err error) {
 	body, err := srv.http(ctx, http.MethodGet, path)
-	if err == nil {
-		err = json.Unmarshal(body, &value)
+	if err != nil {
+		return value, len(body), err
 	}
+
+	err = json.Unmarshal(body, &value)
 	return value, len(body), err
 }
 
@@ -311,8 +326,9 @@ type phaseRecorder struct {
 }
 
 func (e *env) newPhaseRecorder(srv *server) *phaseRecorder {
-	return &phaseRecorder{server: srv, e: e, t: e.table(srv.name+": memory and disk by phase", "phase", "messages", "took", "a second",
-		"RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")}
+	results := e.table(srv.name+": memory and disk by phase",
+		"phase", "messages", "took", "a second", "RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")
+	return &phaseRecorder{server: srv, e: e, t: results}
 }
 
 // noMessages is the count of a phase that has no rate to report.
@@ -348,7 +364,8 @@ func (w *phaseRecorder) row(name string, messageCount int64, took time.Duration)
 
 	var messages, perSecond any
 	if messageCount > 0 {
-		messages, perSecond = count(messageCount), rate(float64(messageCount)/took.Seconds())
+		messages = count(messageCount)
+		perSecond = rate(float64(messageCount) / took.Seconds())
 	}
 	w.t.row(name, messages, duration(took), perSecond, mem.RSS, mem.Anon, mem.Peak, disk.Log, disk.Rest)
 	return nil
@@ -363,7 +380,10 @@ const (
 // restart stops the server, with SIGKILL if kill is set and otherwise with SIGTERM, and starts it on the same data. It
 // adds a row with the startup time and reconnects workload.
 func (w *phaseRecorder) restart(ctx context.Context, workload *load, kill bool) error {
-	name := map[bool]string{true: "start after kill -9", false: "start after SIGTERM"}[kill]
+	name := "start after SIGTERM"
+	if kill {
+		name = "start after kill -9"
+	}
 	if err := w.server.restart(ctx, w.e, kill); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
@@ -410,5 +430,6 @@ func (w *phaseRecorder) checkpoint(ctx context.Context, limit time.Duration) (us
 	if _, err := w.http(ctx, http.MethodPost, checkpointNow); err != nil {
 		return usage{}, err
 	}
-	return w.awaitStableDisk(ctx, 0, limit)
+	const anySize = 0
+	return w.awaitStableDisk(ctx, anySize, limit)
 }

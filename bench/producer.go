@@ -150,8 +150,10 @@ func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := 1; i < len(c.answers); i++ {
-		if got := c.answers[i].got; !got.Before(since) {
-			longest = max(longest, got.Sub(c.answers[i-1].got))
+		previous := c.answers[i-1].got
+		current := c.answers[i].got
+		if !current.Before(since) {
+			longest = max(longest, current.Sub(previous))
 		}
 	}
 	return longest
@@ -175,7 +177,9 @@ func (c *producerPool) collectLatencies(histogram *latencies, since time.Time) {
 // The producers must have stopped.
 func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {
 	c.load.server = from
-	if err := errors.Join(c.reconnect(ctx), c.eachSession((*session).drain)); err != nil {
+	reconnectErr := c.reconnect(ctx)
+	drainErr := c.eachSession((*session).drain)
+	if err := errors.Join(reconnectErr, drainErr); err != nil {
 		return err
 	}
 
