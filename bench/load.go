@@ -45,8 +45,8 @@ type load struct {
 	cpuPerOperation microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
-// openLoad returns a load: sessionCount connections to the server, ready for use, whose messages are tracked so that their
-// delivery can be verified. The caller must close it.
+// openLoad returns a load: sessionCount connections to the server, ready for use, whose messages are tracked so that
+// their delivery can be verified. The caller must close it.
 func (s *server) openLoad(ctx context.Context, sessionCount int, options loadOptions) (*load, error) {
 	// A cache has no queues, so each message needs its own key.
 	if s.cache {
@@ -56,7 +56,12 @@ func (s *server) openLoad(ctx context.Context, sessionCount int, options loadOpt
 		options.senders = sessionCount
 	}
 
-	workload := &load{server: s, loadOptions: options, seen: newLedger(options.senders), prefillPerSession: s.initialPrefill()}
+	workload := &load{
+		server:            s,
+		loadOptions:       options,
+		seen:              newLedger(options.senders),
+		prefillPerSession: s.initialPrefill(),
+	}
 
 	// A session may find a shared queue empty, and some servers report that only if the get has a timeout.
 	workload.minGetTimeout = s.shortestGetTimeout(workload.sharesQueues())
@@ -91,6 +96,7 @@ func (l *load) addSession(ctx context.Context, i, sessionCount int) error {
 	if err != nil {
 		return fmt.Errorf("connection %d: %w", i+1, err)
 	}
+
 	session := l.newSession(conn, i, sessionCount)
 	l.sessions = append(l.sessions, session)
 
@@ -110,7 +116,7 @@ func (l *load) newSession(conn client.Conn, i, sessionCount int) *session {
 			name = fmt.Sprintf("%s-%d", name, i)
 		}
 	case manyQueues, keyEach:
-		name += "-0000000000"
+		name += "-0000000000" // room for the number of a queue or message
 	}
 
 	session := &session{Conn: conn, load: l, index: i, msg: l.msg.clone(), currentKey: []byte(name)}
@@ -132,10 +138,12 @@ func (s *session) prepare() error {
 	if s.load.layout == oneQueue && s.index > 0 {
 		return nil // The first session has created the shared queue.
 	}
+
 	replicas := 1 + len(s.load.otherNodes)
 	if s.load.layout != manyQueues {
 		return preparer.Prepare(s.key(0), replicas)
 	}
+
 	for queue := s.index; queue < s.load.queues; queue += len(s.load.sessions) {
 		if err := preparer.Prepare(s.numberedKey(int64(queue)), replicas); err != nil {
 			return err
@@ -170,6 +178,7 @@ func (l *load) reconnect(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		sess.Conn = conn
 		if err := sess.greet(); err != nil {
 			return err
@@ -178,13 +187,15 @@ func (l *load) reconnect(ctx context.Context) error {
 	return nil
 }
 
-// shareOf is the session's part of total messages, so that all senders together store the numbers 0 to n-1.
+// shareOf returns how many of total messages this session must store, so that all senders together store the numbers 0
+// to total-1. For example, three senders divide 10 messages into 4, 3 and 3.
 func (s *session) shareOf(total int64) int64 {
 	senders := int64(s.load.senders)
 	fromOwnFirst := total - int64(s.index)        // The session's first message has the number s.index.
 	return (fromOwnFirst + senders - 1) / senders // rounded up
 }
 
+// close closes the connections of all sessions, which also interrupts their requests.
 func (l *load) close() {
 	for _, sess := range l.sessions {
 		sess.Close()
@@ -205,6 +216,7 @@ func inParallel[T any](elements []T, do func(T) error) error {
 		wg.Go(func() { errs[i] = do(element) })
 	}
 	wg.Wait()
+
 	return errors.Join(errs...)
 }
 
@@ -263,6 +275,7 @@ func (l *load) count(ctx context.Context) (sum int64, err error) {
 	if l.protocol != "rabbitmq" || l.layout == oneQueue {
 		return l.sessions[0].Count()
 	}
+
 	for _, sess := range l.sessions {
 		queued, err := sess.Count()
 		if err != nil {
@@ -273,15 +286,17 @@ func (l *load) count(ctx context.Context) (sum int64, err error) {
 	return sum, nil
 }
 
-// countAtLeader counts on a new connection to the leader, because a follower's statistics lag.
+// countAtLeader asks the leader for its message count on a new connection, because a follower's statistics lag.
 func (s *server) countAtLeader(ctx context.Context) (int64, error) {
 	leader := *s
 	leader.viaFollower = false
+
 	conn, err := leader.dial(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer conn.Close()
+
 	return conn.Count()
 }
 
@@ -308,6 +323,8 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 	return nil
 }
 
+// checkProtocolCount returns an error unless the server's statistics count want messages more than when the load was
+// opened. JetStream gets up to five seconds to reach that count.
 func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
 	deadline := time.Now().Add(5 * time.Second)
 	for {
@@ -318,6 +335,7 @@ func (l *load) checkProtocolCount(ctx context.Context, want int64) error {
 		if got == l.initialCount+want {
 			return nil
 		}
+
 		countMayLag := l.protocol == "jetstream" // It removes a message shortly after confirming its ack.
 		if !countMayLag || time.Now().After(deadline) {
 			return fmt.Errorf("the server counts %d messages, %d are there", got-l.initialCount, want)
@@ -372,6 +390,7 @@ func (s *server) dial(ctx context.Context) (client.Conn, error) {
 	if err != nil {
 		return conn, err
 	}
+
 	if s.clustered && s.isRedis() {
 		conn = client.WithReplicas(conn, clusterSize/2) // a majority, with the primary
 	}

@@ -44,6 +44,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	if err := run(ctx, os.Args[1:], os.Stdout, os.Stderr); err != nil {
 		if !errors.Is(err, flag.ErrHelp) {
 			fmt.Fprintln(os.Stderr, "bench:", err)
@@ -98,15 +99,19 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return runScenario(ctx, scenarios[index], args, stdout, stderr)
 }
 
+// list prints the usage text, with the description and the default flags of every scenario.
 func list(w io.Writer) {
 	fmt.Fprint(w, "usage: go run ./bench SCENARIO [flags]; SCENARIO -help has its flags\n\n")
+
 	for _, entry := range scenarios {
 		fmt.Fprintf(w, "%s: %s\n", entry.name, entry.title)
 		for line := range strings.Lines(strings.TrimSpace(entry.about)) {
 			fmt.Fprint(w, "    ", line)
 		}
-		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", entry.servers, entry.seconds, entry.rounds)
+		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n",
+			entry.servers, entry.seconds, entry.rounds)
 	}
+
 	fmt.Fprint(w, "Every message must be received once with its bytes, "+
 		"and in order from a queue of the connection's own.\n\n")
 	fmt.Fprintln(w, "report: runs the sections of a Markdown file again "+
@@ -119,6 +124,7 @@ func runScenario(ctx context.Context, chosen scenario, args []string, stdout, st
 	fs.SetOutput(stderr)
 	e := newEnv(fs, chosen, stderr)
 	work := chosen.prepare(fs)
+
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
@@ -191,6 +197,7 @@ func measureSections(ctx context.Context, sections []section, extraArgs []string
 		if err := run(ctx, args, stdout, stderr); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", section.name, err))
 		}
+
 		fmt.Fprintf(stderr, "section %s took %s\n", section.name, time.Since(began).Round(time.Second))
 		if ctx.Err() != nil {
 			break
@@ -201,7 +208,8 @@ func measureSections(ctx context.Context, sections []section, extraArgs []string
 
 var serverFlag = regexp.MustCompile(`^--?server(=|$)`)
 
-// sectionArgs returns the command line that replaces section sect. Unless that names a qserver, it gets the one that e builds.
+// sectionArgs returns the command line that measures a section of a Markdown file again. Unless the arguments name a
+// qserver binary, it adds the one that e builds.
 func (e *env) sectionArgs(ctx context.Context, sect section, extraArgs []string) ([]string, error) {
 	args := slices.Concat(sect.args, extraArgs, []string{"-markdown", sect.file, "-section", sect.name})
 	if slices.ContainsFunc(args, serverFlag.MatchString) {
@@ -234,6 +242,7 @@ func selectSections(files, wantedNames string) ([]section, error) {
 			return nil, fmt.Errorf("-only: no section %q in %s", name, files)
 		}
 	}
+
 	if len(wanted) == 0 {
 		return sections, nil
 	}

@@ -37,6 +37,7 @@ func (t *table) writeMarkdown(out *strings.Builder) {
 	fmt.Fprintf(out, "\n%s:\n\n", t.Name)
 	fmt.Fprintf(out, "| %s |\n", strings.Join(t.Columns, " | "))
 	fmt.Fprintf(out, "|%s\n", strings.Repeat(" --- |", len(t.Columns)))
+
 	for _, row := range t.Rows {
 		line := strings.Join(cells(row), " | ")
 		fmt.Fprintf(out, "| %s |\n", line)
@@ -49,6 +50,7 @@ func (r *report) publishesNote(note, introduction string) bool {
 	if slices.Contains(r.peers, note) {
 		return true
 	}
+
 	repeatsIntroduction := strings.Contains(introduction, note)
 	statesTargets := strings.Contains(note, targetsAre)
 	return !repeatsIntroduction && !statesTargets
@@ -63,6 +65,7 @@ func commitOf(binary string) string {
 	if err != nil {
 		return ""
 	}
+
 	var commit, changes string
 	for _, setting := range info.Settings {
 		switch {
@@ -192,15 +195,18 @@ const (
 	measurementColumn
 )
 
-// workloadHeading names the workload of a row, with the connections and the body size only if they vary in t.
+// workloadHeading names the workload of a row, as in "set, 8 connections, 200 bytes". It includes the connections and
+// the body size only if they vary in t.
 func (t *table) workloadHeading(row []string) string {
 	heading := row[operationColumn]
+
 	if len(t.distinct(connectionsColumn)) > 1 {
 		heading += ", " + row[connectionsColumn] + " connection"
 		if row[connectionsColumn] != "1" {
 			heading += "s"
 		}
 	}
+
 	if len(t.distinct(bytesColumn)) > 1 {
 		heading += ", " + row[bytesColumn] + " bytes"
 	}
@@ -220,6 +226,7 @@ func (t *table) ensureColumn(heading string) int {
 	return len(t.Columns) - 1
 }
 
+// isShapeTable reports whether t comes from the shapes scenario, whose tables have shapeColumns before their results.
 func (t *table) isShapeTable() bool {
 	if len(t.Columns) <= len(shapeColumns) {
 		return false
@@ -235,13 +242,14 @@ func (t *table) canJoin(other *table) bool {
 	return bothFromShapes && len(t.Rows) == len(other.Rows)
 }
 
-// joined puts two tables of the same shapes side by side.
+// joined returns a new table with the results of t and other side by side. The tables must satisfy canJoin.
 func (t *table) joined(other *table) *table {
 	firstResult := len(shapeColumns) // The columns before it name the case, and are needed only once.
 	both := &table{
 		Name:    t.Name + "; " + strings.ToLower(other.Name),
 		Columns: slices.Concat(t.Columns, other.Columns[firstResult:]),
 	}
+
 	for i, row := range t.Rows {
 		otherResults := other.Rows[i][firstResult:]
 		both.row(slices.Concat(row, otherResults)...)

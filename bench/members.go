@@ -26,6 +26,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 	if err := os.WriteFile(secretFile, []byte("the servers of bench share it\n"), 0o600); err != nil {
 		return nil, err
 	}
+
 	if t.isQserver && t.binary == "" {
 		if t.binary, err = e.qserver(ctx); err != nil { // Build it before the nodes start concurrently.
 			return nil, err
@@ -66,7 +67,9 @@ func freeClusterAddresses() (addresses []string, err error) {
 }
 
 // startMembers starts a node at each address, concurrently. Even with an error, it returns those that have started.
-func (t target) startMembers(ctx context.Context, e *env, addresses []string, secretFile string, flags []string) (members, error) {
+func (t target) startMembers(
+	ctx context.Context, e *env, addresses []string, secretFile string, flags []string,
+) (members, error) {
 	nodes := make(members, len(addresses))
 	err := inParallel(addresses, func(address string) (err error) {
 		i := slices.Index(addresses, address)
@@ -78,6 +81,7 @@ func (t target) startMembers(ctx context.Context, e *env, addresses []string, se
 		if nodes[i], err = single.start(ctx, e, flags...); err != nil {
 			return err
 		}
+
 		nodes[i].clustered = true
 		nodes[i].clusterAddr = addresses[i]
 		return nil
@@ -108,10 +112,21 @@ func (m members) killStarted() {
 // memberFlags returns the flags that make a server the cluster member at addresses[i].
 func (t target) memberFlags(addresses []string, i int, secretFile string) []string {
 	if t.isQserver {
-		return []string{"-cluster", strings.Join(addresses, ","), "-cluster-listen", addresses[i], "-cluster-secret-file", secretFile}
+		return []string{
+			"-cluster", strings.Join(addresses, ","),
+			"-cluster-listen", addresses[i],
+			"-cluster-secret-file", secretFile,
+		}
 	}
+
+	// The server is NATS JetStream.
 	routes := "nats://" + strings.Join(addresses, ",nats://")
-	return []string{"--server_name", fmt.Sprint("n", i+1), "--cluster_name", "bench", "--cluster", "nats://" + addresses[i], "--routes", routes}
+	return []string{
+		"--server_name", fmt.Sprint("n", i+1),
+		"--cluster_name", "bench",
+		"--cluster", "nats://" + addresses[i],
+		"--routes", routes,
+	}
 }
 
 // nonEphemeralPort returns a loopback address that was free a moment ago and is not in taken. The port is below the
@@ -128,6 +143,7 @@ func nonEphemeralPort(taken []string) (string, error) {
 		if slices.Contains(taken, address) {
 			continue
 		}
+
 		listener, err := net.Listen("tcp", address)
 		if err != nil {
 			continue // probably in use
@@ -152,7 +168,7 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 
 	err = eventually(ctx, "a server leads that all others know", func() bool {
 		leader = nil
-		nodesByLeader := make(map[string]int)
+		nodesByLeader := make(map[string]int) // how many nodes name each address as their leader
 		for _, node := range m {
 			status, _, err := getJSON[clusterStatus](ctx, node, "/api/v1/cluster")
 			if err == nil && status.Role == "leader" {
@@ -160,6 +176,7 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 			}
 			nodesByLeader[status.Leader]++
 		}
+
 		return leader != nil && nodesByLeader[leader.clusterAddr] == len(m)
 	})
 	return leader, err
@@ -190,11 +207,13 @@ func (s *server) awaitRequest(ctx context.Context, what string, request func(str
 	return eventually(ctx, what, func() bool {
 		attemptCtx, cancel := context.WithTimeout(ctx, time.Second) // JetStream may not respond until it is ready.
 		defer cancel()
+
 		conn, err := s.dial(attemptCtx)
 		if err != nil {
 			return false
 		}
 		defer conn.Close()
+
 		return request(conn.Protocol.(streamAdmin)) == nil
 	})
 }

@@ -34,7 +34,8 @@ func bodySize(text string) (int, error) {
 	return length, nil
 }
 
-// newMessage returns a message of length printable bytes, at least minBody, which are the same for the same length.
+// newMessage returns a template for bodies of the given length, which must be at least minBody. It is filled with
+// random lowercase letters, which are the same for the same length.
 func newMessage(length int) *message {
 	body := make([]byte, length)
 	random := rand.New(rand.NewPCG(1, uint64(length)))
@@ -61,6 +62,7 @@ func blogMessage() *message {
 	}
 }
 
+// clone returns a copy of m with a body of its own, for use by another goroutine.
 func (m *message) clone() *message {
 	copied := *m
 	copied.body = bytes.Clone(m.body)
@@ -71,13 +73,14 @@ func (m *message) clone() *message {
 func (m *message) bodyOf(id int64) []byte {
 	digits := m.body[m.numberOffset : m.numberOffset+m.numberWidth]
 	putDigits(digits, id)
+
 	if m.length == nil {
 		return m.body
 	}
 	return m.body[:m.length(id)]
 }
 
-// putDigits writes number in decimal with leading zeros over all of buf.
+// putDigits fills buf with number in decimal, padded with leading zeros. In five bytes, 42 becomes "00042".
 func putDigits(buf []byte, number int64) {
 	for i := len(buf) - 1; i >= 0; i-- {
 		buf[i] = byte('0' + number%10)
@@ -136,7 +139,7 @@ type chunk [chunkBits / 64]atomic.Uint64
 
 func newLedger(senders int) *ledger { return &ledger{senders: int64(senders)} }
 
-// id is the number of a sender's message.
+// id returns the number of a sender's message, unique among all senders. Of three, sender 1 uses 1, 4, 7 and so on.
 func (l *ledger) id(sender int, sequence int64) int64 { return sequence*l.senders + int64(sender) }
 
 // mark records that a message was received. It returns an error for a duplicate or a number that is out of range.
@@ -178,8 +181,8 @@ func (l *ledger) received() (total int64) {
 	return total
 }
 
-// complete returns an error unless exactly the messages that were sent have been received. sent[s] is the number of
-// messages that sender sender has stored.
+// complete returns an error unless exactly the messages that were sent have been received. sent holds the number of
+// messages that each sender has stored.
 func (l *ledger) complete(sent []int64) error {
 	var total, missing, firstMissing int64
 	for sender, sentCount := range sent {
@@ -189,6 +192,7 @@ func (l *ledger) complete(sent []int64) error {
 			if l.has(id) {
 				continue
 			}
+
 			if missing == 0 {
 				firstMissing = id
 			}
@@ -197,7 +201,8 @@ func (l *ledger) complete(sent []int64) error {
 	}
 
 	if missing > 0 {
-		return fmt.Errorf("%d of %d messages were not received, the first of them number %d", missing, total, firstMissing)
+		return fmt.Errorf("%d of %d messages were not received, the first of them number %d",
+			missing, total, firstMissing)
 	}
 	if got := l.received(); got != total {
 		return fmt.Errorf("%d messages were received and %d stored", got, total)
@@ -205,6 +210,7 @@ func (l *ledger) complete(sent []int64) error {
 	return nil
 }
 
+// has reports whether message id has been marked as received.
 func (l *ledger) has(id int64) bool {
 	bitmap := l.chunks[id/chunkBits].Load()
 	if bitmap == nil {

@@ -23,8 +23,8 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 	},
 }
 
-// runNoreply compares how fast the servers accept perRound sets with noreply on one connection, and how fast they then deliver
-// those messages. bytes is the size of each body.
+// runNoreply compares how fast the servers accept perRound sets with noreply on one connection, and how fast they then
+// deliver those messages. bytes is the size of each body.
 func runNoreply(ctx context.Context, e *env, perRound int64, bytes int) error {
 	servers, err := e.targets(func(t target) bool { return t.can("noreply") })
 	if err != nil {
@@ -39,6 +39,7 @@ func runNoreply(ctx context.Context, e *env, perRound int64, bytes int) error {
 		if err != nil {
 			return err
 		}
+
 		enqueueRates[serverIndex] = append(enqueueRates[serverIndex], enqueueRate)
 		dequeueRates[serverIndex] = append(dequeueRates[serverIndex], dequeueRate)
 		return nil
@@ -62,7 +63,8 @@ func runNoreply(ctx context.Context, e *env, perRound int64, bytes int) error {
 	return nil
 }
 
-// noreplyRound stores perRound messages with noreply, and then drains them. It returns the messages per second of each phase.
+// noreplyRound stores perRound messages with noreply, and then drains them. It returns the messages per second of each
+// phase.
 func (l *load) noreplyRound(ctx context.Context, perRound int64) (setRate, takeRate rate, err error) {
 	sess := l.sessions[0]
 	setStart := time.Now()
@@ -71,8 +73,8 @@ func (l *load) noreplyRound(ctx context.Context, perRound int64) (setRate, takeR
 	}
 	setRate = rateSince(setStart, perRound)
 
-	// The server may be a real memcached, where repeated sets of a key keep only one value. The drain needs perRound separate
-	// messages, so store them now, untimed.
+	// The server may be a real memcached, where repeated sets of a key keep only one value. The drain needs perRound
+	// separate messages, so store them now, untimed.
 	if l.overwritesOneKey {
 		if err := sess.fill(perRound); err != nil {
 			return 0, 0, err

@@ -64,7 +64,7 @@ func (l *load) newOpenLoop(e *env, options takeOptions, perSecond float64) *open
 	}
 }
 
-// due is the intended time of a message.
+// due returns when message id should be enqueued. At 100 per second, message 250 is due 2.5 s after the start.
 func (o *openLoop) due(id int64) time.Time {
 	seconds := float64(id) / o.perSecond
 	offset := time.Duration(seconds * float64(time.Second))
@@ -74,7 +74,7 @@ func (o *openLoop) due(id int64) time.Time {
 // isMeasured reports whether a message is due after the warm-up, and is therefore measured.
 func (o *openLoop) isMeasured(id int64) bool { return id >= o.messagesIn(o.warmUpTime) }
 
-// messagesIn returns the number of messages that come due in a period of period.
+// messagesIn returns the number of messages that come due in the given period.
 func (o *openLoop) messagesIn(period time.Duration) int64 {
 	return int64(period.Seconds() * o.perSecond)
 }
@@ -137,6 +137,7 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 func (o *openLoop) awaitConsumers(ctx context.Context) {
 	stored := o.totalSent()
 	deadline := time.Now().Add(o.drainTimeout)
+
 	for !o.stopProducers.Load() { // It is set when the run is aborted.
 		allReceived := o.seen.received() >= stored
 		if allReceived || !time.Now().Before(deadline) {
@@ -182,11 +183,13 @@ func paced(ctx context.Context, first time.Time, period time.Duration, do func()
 		return err
 	}
 	defer ticks.close()
+
 	for {
 		callsDue, err := ticks.wait()
 		if err != nil {
 			return err
 		}
+
 		for range callsDue {
 			if more, err := do(); err != nil || !more {
 				return errors.Join(err, context.Cause(ctx))
@@ -240,6 +243,7 @@ func (o *openLoop) watch(ctx context.Context) {
 	cpuAfter, getsAfter, afterErr := waitAndSample(o.warmUpTime + o.window)
 
 	o.getsInWindow.Store(getsAfter - getsBefore)
+
 	hasBothSamples := beforeErr == nil && afterErr == nil
 	if hasBothSamples && canMeasureCPU {
 		o.cpuTime = cpuAfter - cpuBefore
@@ -247,7 +251,7 @@ func (o *openLoop) watch(ctx context.Context) {
 	}
 }
 
-// getOne takes a message. It returns its number, -1 if there was none.
+// getOne gets a message in the way that t.mode selects. It returns the message's number, or -1 if there was none.
 func (t takeOptions) getOne(sess *session, key []byte) (id int64, err error) {
 	switch t.mode {
 	case "close/open":
@@ -258,8 +262,8 @@ func (t takeOptions) getOne(sess *session, key []byte) (id int64, err error) {
 	return sess.get(key, t.wait)
 }
 
-// consume is the loop of consumer worker: it gets a message, runs the job and acks it, until stopConsumers is set. With manyQueues, it
-// reads only queue worker modulo the number of queues.
+// consume makes one worker repeatedly get a message, run the job and ack it, until stopConsumers is set. With
+// manyQueues, the worker reads only one queue: its own number modulo the number of queues.
 func (o *openLoop) consume(sess *session, worker int) error {
 	key := sess.currentKey
 	if o.layout == manyQueues {

@@ -36,6 +36,7 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 		unix.Close(fd)
 		return nil, os.NewSyscallError("timerfd_settime", err)
 	}
+
 	return &pacer{file: os.NewFile(uintptr(fd), "timerfd")}, nil
 }
 
@@ -49,17 +50,19 @@ func timerfdTime(t time.Time) (int64, error) {
 		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
 			return 0, os.NewSyscallError("clock_gettime", err)
 		}
+
 		estimate := now.Nano() + int64(time.Until(t))
 		latest = max(latest, estimate)
 	}
 	return latest, nil
 }
 
-// wait returns how many ticks have passed since the last call, at least 1.
+// wait blocks until a tick is due. It returns how many ticks have passed since the last call, at least 1.
 func (p *pacer) wait() (int64, error) {
 	if _, err := p.file.Read(p.buf[:]); err != nil {
 		return 0, err
 	}
+
 	ticks := binary.NativeEndian.Uint64(p.buf[:]) // A timerfd reads as its number of expirations.
 	return int64(ticks), nil
 }

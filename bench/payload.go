@@ -90,6 +90,7 @@ func payloadEncodings(rows int) ([]payloadEncoding, error) {
 	for i := range triples {
 		triples[i] = [3]any{i + 1, fmt.Sprintf("user%07d", i), i % 997}
 	}
+
 	asJSON, err := json.Marshal(triples)
 	if err != nil {
 		return nil, err
@@ -141,6 +142,7 @@ func (p *payloadRun) measureEncoding(ctx context.Context, encoding payloadEncodi
 	if err != nil {
 		return nil, 0, fmt.Errorf("%s on the wire: %w", encoding.name, err)
 	}
+
 	p.encodingTable.row(encoding.name, size(len(body)), duration(encodeTime), duration(networkTime), encoding.published)
 	return body, networkTime, nil
 }
@@ -159,12 +161,14 @@ func (p *payloadRun) measureServers(
 	// Each message carries its number for verification, in place of the digits of "user0000000" in the body.
 	digitsOffset := bytes.Index(body, []byte("user0000000")) + len("user")
 	msg := &message{body: body, numberOffset: digitsOffset, numberWidth: len("0000000")}
+
 	return p.env.withServers(ctx, p.targets, func(servers []*server) error {
 		for _, srv := range servers {
 			result, err := srv.measurePayload(ctx, msg, p.env.rounds, p.idleTime)
 			if err != nil {
 				return fmt.Errorf("%v, %s: %w", srv, encoding, err)
 			}
+
 			timeInServer := max(result.set-networkTime, 0)
 			p.serverTable.row(srv.name, encoding, size(len(body)),
 				duration(result.set), duration(timeInServer), duration(result.get), duration(result.delete),
@@ -183,7 +187,9 @@ type payloadResult struct {
 // measurePayload stores, gets and deletes msg in each round, and returns the fastest time of each command. If bench
 // has started the server (s.proc is set), the result also has its memory: before, at the peak, and after it has been
 // idle for idleTime.
-func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, idleTime time.Duration) (result payloadResult, err error) {
+func (s *server) measurePayload(
+	ctx context.Context, msg *message, rounds int, idleTime time.Duration,
+) (result payloadResult, err error) {
 	if s.proc != nil {
 		before, err := s.proc.memory()
 		if err != nil {
@@ -223,6 +229,7 @@ func (s *server) measurePayload(ctx context.Context, msg *message, rounds int, i
 	if err != nil {
 		return result, err
 	}
+
 	result.rssPeak = after.Peak // The peak may come after the last response.
 	result.rssAfter = after.RSS
 	return result, nil
@@ -277,6 +284,7 @@ func transferTime(ctx context.Context, body []byte, rounds int) (time.Duration, 
 		return 0, err
 	}
 	defer conn.Close()
+
 	return fastestOf(rounds, func() error { return conn.Set([]byte("payload"), 0, body) })
 }
 
@@ -287,6 +295,7 @@ func discardSets(listener net.Listener, bodyBytes, setCount int) {
 		return
 	}
 	defer conn.Close()
+
 	framing := fmt.Sprintf("set payload 0 0 %d\r\n\r\n", bodyBytes) // a whole request, except for its body
 	requestBytes := int64(len(framing) + bodyBytes)
 	for range setCount {

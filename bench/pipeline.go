@@ -45,6 +45,7 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 		if err != nil {
 			return err
 		}
+
 		fillRates[serverIndex] = append(fillRates[serverIndex], fillRate)
 		drainRates[serverIndex] = append(drainRates[serverIndex], drainRate)
 		return nil
@@ -74,6 +75,7 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 		return 0, 0, err
 	}
 	fillRate = rateSince(fillStart, int64(p.n))
+
 	if err := workload.checkCount(ctx, int64(p.n)); err != nil {
 		return 0, 0, err
 	}
@@ -83,6 +85,7 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 		return 0, 0, err
 	}
 	drainRate = rateSince(drainStart, int64(p.n))
+
 	return fillRate, drainRate, workload.checkCount(ctx, 0)
 }
 
@@ -99,6 +102,7 @@ func (p *pipelineRun) fill(sess *session) error {
 	return nil
 }
 
+// drain makes the session get and ack messages in pipelined batches, until the queue is empty.
 func (p *pipelineRun) drain(sess *session) error {
 	return sess.drainFrom(sess.key, int64(p.batch))
 }

@@ -37,10 +37,12 @@ order of a group or the last version of a key, or if the control, qserver/never,
 			listOf(oneOf(validParts...)))
 		positiveVar(fs, &parallel, "parallel", 8, "cuts that run at the same time")
 		seed := fs.Uint64("seed", 0, "determines the moments of the cuts; random if 0")
+
 		return func(ctx context.Context, e *env) error {
 			if err := loopfs.Available(); err != nil {
 				return err
 			}
+
 			if *seed == 0 {
 				*seed = 1 + rand.Uint64N(1e9)
 				e.Command += " -seed=" + strconv.FormatUint(*seed, 10)
@@ -71,8 +73,10 @@ type cutCase struct {
 
 func (c *cutCase) String() string { return c.name + ", " + c.workload }
 
+// hasActivity reports whether the power cuts are meant to interrupt specific work, such as a checkpoint.
 func (c *cutCase) hasActivity() bool { return cutWorkloads[c.workload].hasActivity }
 
+// hasGroups reports whether the case's load includes message groups and job keys.
 func (c *cutCase) hasGroups() bool { return c.isQserver && !cutWorkloads[c.workload].oldFormat }
 
 // fsyncs reports whether t is a qserver that guarantees to keep every acknowledged enqueue.
@@ -102,6 +106,7 @@ func (c *cutCase) verdict() error {
 	if !c.isQserver {
 		return nil
 	}
+
 	err := errors.Join(c.inconclusive(), errors.Join(c.failures...))
 
 	// A server that does not fsync may lose changes, but must never corrupt a message.
@@ -118,6 +123,7 @@ func (c *cutCase) verdict() error {
 			groups.misordered, groups.wrongKeys)
 		err = errors.Join(err, groupErr)
 	}
+
 	if err != nil {
 		return fmt.Errorf("%v: %w", c, err)
 	}
@@ -165,6 +171,7 @@ func runPowercut(ctx context.Context, e *env, workloads []string, parallel int, 
 	if err != nil {
 		return err
 	}
+
 	if _, err := e.qserver(ctx); err != nil { // Build it before the cases run concurrently.
 		return err
 	}
@@ -192,6 +199,7 @@ func runCutCases(ctx context.Context, e *env, cases []*cutCase, parallel int, se
 	cutsWanted := e.rounds
 	progress := log.New(e.stderr, "powercut: ", 0)
 	slots := make(chan struct{}, parallel)
+
 	inParallel(cases, func(testCase *cutCase) error {
 		random := testCase.newRandom(seed)
 		for ctx.Err() == nil && testCase.needsCut(cutsWanted) {
@@ -276,6 +284,7 @@ func reportCuts(e *env, cases []*cutCase) {
 		if testCase.Lost > 0 {
 			oldestLoss = duration(testCase.OldestLoss)
 		}
+
 		table.row(
 			testCase.name, testCase.workload,
 			count(testCase.cuts), cutsDuringActivity,

@@ -34,11 +34,13 @@ func (c *groupCounts) add(other groupCounts) {
 	c.wrongKeys += other.wrongKeys
 }
 
-// tenantKey puts every second message into a group without a limit, if the load has groups.
+// tenantKey returns the key under which to enqueue a message. If the load has groups, every second message goes into a
+// tenant's group without a limit, as in "jobs/group=tenant2".
 func (r *powerCutRun) tenantKey(_, messageID int) []byte {
 	if !r.hasGroups || messageID%2 == 0 {
 		return []byte(cutQueue)
 	}
+
 	tenant := (messageID / 2) % cutTenants
 	return fmt.Appendf(nil, "%s/group=tenant%d", cutQueue, tenant)
 }
@@ -61,6 +63,7 @@ func (r *powerCutRun) orderedProducer() func(client.Conn) error {
 	}
 }
 
+// jobKey returns the memcached key that addresses the job with the given job key, such as "keyed/key=7".
 func jobKey(keyNumber int) []byte { return fmt.Appendf(nil, "%s/key=%d", keyedQueue, keyNumber) }
 
 // keyProducer returns a function that sets or cancels a random job key. Only one goroutine may call that function,
@@ -70,9 +73,11 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 		cancelOneIn = 8
 		groupCount  = 2 // A set updates the job in place if it names the same group, and otherwise replaces it.
 	)
+
 	seed := r.random.Uint64()
 	random := rand.New(rand.NewPCG(seed, 0))
 	version := 0 // The first set has version 1, because 0 is tally.Canceled.
+
 	return func(conn client.Conn) error {
 		keyNumber := random.IntN(numJobKeys)
 
@@ -81,6 +86,7 @@ func (r *powerCutRun) keyProducer() func(client.Conn) error {
 		expected := &r.expectedKeys[keyNumber]
 		markPossible := expected.Send
 		markCertain := expected.Confirm
+
 		if random.IntN(cancelOneIn) == 0 {
 			markPossible(tally.Canceled)
 			if _, err := conn.Delete(jobKey(keyNumber)); err != nil {
@@ -156,6 +162,7 @@ func (r *powerCutRun) drainKeyVersions(ctx context.Context) (versionsByKey [numJ
 			r.groupCounts.wrongKeys++
 			return
 		}
+
 		versionsByKey[keyNumber] = append(versionsByKey[keyNumber], version)
 	})
 	return versionsByKey, err

@@ -44,14 +44,15 @@ var cutWorkloads = map[string]cutWorkload{
 // cutBacklog is the number of messages that an activity works on.
 const cutBacklog = 10_000
 
-// sleepUpTo waits for a random part of limit.
+// sleepUpTo sleeps for a random time between 0 and limit.
 func (r *powerCutRun) sleepUpTo(ctx context.Context, limit time.Duration) error {
 	fraction := r.random.Float64()
 	pause := time.Duration(fraction * float64(limit))
 	return sleep(ctx, pause)
 }
 
-// poll returns within about a millisecond after a condition becomes true.
+// poll waits until condition is true, and notices that within about a millisecond. If ctx ends first, the error
+// describes the condition with what.
 func poll(ctx context.Context, what string, condition func() bool) error {
 	for !condition() {
 		if err := sleep(ctx, 200*time.Microsecond); err != nil {
@@ -64,23 +65,26 @@ func poll(ctx context.Context, what string, condition func() bool) error {
 // A queueKeyFunc returns the key under which to enqueue a message. messageID identifies it within the whole run.
 type queueKeyFunc func(indexInBatch, messageID int) []byte
 
-// fill enqueues a backlog of backlogSize messages on a new connection. key chooses each message's queue and options.
+// fill enqueues backlogSize messages on a new connection. key chooses each message's queue and options.
 func (r *powerCutRun) fill(ctx context.Context, backlogSize int, key queueKeyFunc) error {
 	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	return r.enqueue(conn, backlogSize, key)
 }
 
 // runLoadUntilCut starts the load, waits for the first acknowledgments, and returns after a random part of the window.
 func (r *powerCutRun) runLoadUntilCut(ctx context.Context) error {
 	r.startLoad(ctx)
+
 	loadIsRunning := func() bool { return r.tally.Acknowledged() >= 2*cutProducers }
 	if err := eventually(ctx, "the server acknowledges enqueues", loadIsRunning); err != nil {
 		return err
 	}
+
 	return r.sleepUpTo(ctx, r.env.window)
 }
 
@@ -114,6 +118,7 @@ func (r *powerCutRun) startCrowdProducer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	r.clients.Go(func() {
 		defer conn.Close()
 		for {
@@ -139,9 +144,11 @@ func (r *powerCutRun) isServingCrowd(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	if err := sleep(ctx, 10*time.Millisecond); err != nil {
 		return false, err
 	}
+
 	after, err := memcache.Stats("")
 	if err != nil {
 		return false, err
@@ -165,6 +172,7 @@ func (r *powerCutRun) duringActivity(ctx context.Context, begin func() (ended fu
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	if err := poll(ctx, "the first run ends", ended); err != nil {
 		return err
@@ -190,6 +198,7 @@ func (s *server) treeWatcher() func() bool {
 		}
 		return info.ModTime()
 	}
+
 	before := modifiedAt()
 	return func() bool { return !modifiedAt().Equal(before) }
 }
@@ -207,10 +216,12 @@ func (r *powerCutRun) checkpointUntilCut(ctx context.Context) error {
 			_, requestErr = srv.http(ctx, http.MethodPost, checkpointNow)
 			close(done)
 		})
+
 		r.wasInterrupted = func() bool {
 			_, unanswered := errors.AsType[*url.Error](requestErr)
 			return unanswered
 		}
+
 		ended := func() bool { return isClosed(done) }
 		writesOrEnded := func() bool { return treeWritten() || ended() }
 		return ended, poll(ctx, "the checkpoint writes", writesOrEnded)
@@ -285,9 +296,9 @@ func (r *powerCutRun) resendDedupIDs(ctx context.Context) error {
 // cutDedupKey returns the key that enqueues with dedup ID i.
 func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
 
-// awaitMigrationCut follows a data format upgrade in the log of srv, and returns when the power should be cut. The server
-// first switches to the new format, and later migrates its dedup IDs in batches. The cut comes shortly after the switch
-// in a third of the calls, and otherwise shortly after the first batch.
+// awaitMigrationCut follows a data format upgrade in the log of srv, and returns when the power should be cut. The
+// server first switches to the new format, and later migrates its dedup IDs in batches. The cut comes shortly after the
+// switch in a third of the calls, and otherwise shortly after the first batch.
 func (r *powerCutRun) awaitMigrationCut(ctx context.Context, srv *server, logPath string) error {
 	hasSwitched := func() bool { return logContains(logPath, formatUpgradedText) }
 	if err := srv.proc.pollWhileRunning(ctx, "the format switches", hasSwitched); err != nil {
@@ -322,7 +333,8 @@ func logContains(path, text string) bool {
 	return bytes.Contains(content, []byte(text))
 }
 
-// pollWhileRunning is like poll, but fails if the server exits.
+// pollWhileRunning waits until condition is true, and fails if the process exits. what describes the condition, for the
+// error when ctx ends.
 func (p *process) pollWhileRunning(ctx context.Context, what string, condition func() bool) error {
 	err := poll(ctx, what, func() bool { return condition() || p.exited() })
 	if err != nil {
@@ -349,6 +361,7 @@ func (r *powerCutRun) backUpUntilCut(ctx context.Context) error {
 		if err != nil {
 			return nil, err
 		}
+
 		file := filepath.Join(dir, "queues.backup")
 		files = append(files, file)
 		return r.beginBackup(ctx, srv, file)
@@ -385,11 +398,13 @@ func (r *powerCutRun) checkBackups(ctx context.Context, binary string, files []s
 		if backup.cmd.ProcessState.ExitCode() > 0 {
 			return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.logTail())
 		}
+
 		_, statErr := os.Stat(file)
 		interrupted := backup.err != nil
 		if interrupted && errors.Is(statErr, os.ErrNotExist) {
 			continue
 		}
+
 		check := exec.CommandContext(ctx, binary, "check", file)
 		if out, err := check.CombinedOutput(); err != nil {
 			return fmt.Errorf("backup %d: qserver check: %w: %s", i+1, err, out)

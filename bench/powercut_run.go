@@ -93,8 +93,8 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 	return c.recoverAndRecord(ctx, trial, cutTime)
 }
 
-// recoverAndRecord restarts the servers of trial after a simulated power cut, and adds the outcome to the totals in c. A
-// failed recovery is recorded as an outcome, not returned.
+// recoverAndRecord restarts the servers of trial after a simulated power cut, and adds the outcome to the totals in c.
+// A failed recovery is recorded as an outcome, not returned.
 func (c *cutCase) recoverAndRecord(ctx context.Context, trial *powerCutRun, cutTime time.Time) error {
 	// Note whether the cut has interrupted the intended activity, such as a checkpoint.
 	interruptedActivity := c.hasActivity() && trial.wasInterrupted()
@@ -128,6 +128,7 @@ func (r *powerCutRun) cutPower(ctx context.Context, workload cutWorkload) (time.
 			return time.Time{}, err
 		}
 	}
+
 	cutTime := time.Now()
 	if err := inParallel(r.disks, (*loopfs.Disk).Cut); err != nil {
 		return time.Time{}, err
@@ -144,8 +145,10 @@ func (r *powerCutRun) cutPower(ctx context.Context, workload cutWorkload) (time.
 func (c *cutCase) addCounts(trial *powerCutRun, cutAt time.Time) {
 	counts := trial.tally.Counts(cutAt)
 	c.Add(counts)
+
 	trial.groupCounts.ordered, trial.groupCounts.misordered = trial.order.Check(&trial.tally)
 	c.groupCounts.add(trial.groupCounts)
+
 	if counts.Lost > 0 {
 		c.cutsWithLoss++
 	}
@@ -171,6 +174,7 @@ func (r *powerCutRun) start(ctx context.Context, t target, flags []string) error
 		return err
 	}
 	conn.Close()
+
 	return inParallel(r.disks, (*loopfs.Disk).Sync)
 }
 
@@ -178,11 +182,13 @@ func (r *powerCutRun) start(ctx context.Context, t target, flags []string) error
 func (r *powerCutRun) newDataOnOwnDisk() (string, error) {
 	r.disksMu.Lock()
 	defer r.disksMu.Unlock()
+
 	disk, err := loopfs.New(r.env.dir, cutDiskSize)
 	if err != nil {
 		return "", err
 	}
 	r.disks = append(r.disks, disk)
+
 	dataDir := filepath.Join(disk.Path(), "data")
 	return dataDir, os.Mkdir(dataDir, 0o700)
 }
@@ -213,10 +219,12 @@ func probeCutServer(conn client.Conn) error {
 		const replicas = 1
 		return preparer.Prepare([]byte(cutQueue), replicas)
 	}
+
 	_, err := conn.Count()
 	return err
 }
 
+// processes returns all processes that lose power in the cut: the servers, and others such as a backup.
 func (r *powerCutRun) processes() []*process {
 	all := slices.Clone(r.otherProcesses)
 	for _, node := range r.members {
@@ -232,6 +240,7 @@ func (r *powerCutRun) kill() {
 	for _, proc := range r.processes() {
 		proc.kill()
 	}
+
 	r.stopLoad()
 	r.clients.Wait()
 }
@@ -254,6 +263,7 @@ func (r *powerCutRun) startLoad(ctx context.Context) {
 	if !r.members[0].isQserver {
 		return
 	}
+
 	if r.hasGroups {
 		repeat(r.members[1%len(r.members)], r.orderedProducer())
 		repeat(r.members[2%len(r.members)], r.keyProducer())
@@ -282,6 +292,7 @@ func (s *server) repeatRequest(connCtx, loopCtx context.Context, request func(cl
 		if err := sleep(loopCtx, requestInterval); err != nil {
 			return
 		}
+
 		conn, err := s.dial(connCtx)
 		if err != nil {
 			continue
@@ -308,9 +319,10 @@ func (r *powerCutRun) newWorker() func(client.Conn) error {
 		if 2*taken >= r.tally.Acknowledged() {
 			return nil
 		}
+
 		body, _, err := conn.Get([]byte(cutQueue), noWait)
 		if body == nil {
-			return err
+			return err // nil if no message was ready
 		}
 
 		taken++
@@ -318,6 +330,7 @@ func (r *powerCutRun) newWorker() func(client.Conn) error {
 			r.recordDelivery(body)
 			return conn.Set([]byte(cutQueue+"/fail/delay=300ms"), noFlags, []byte("failed"))
 		}
+
 		r.recordFinished(body)
 		_, err = conn.Delete([]byte(cutQueue))
 		return err
@@ -341,7 +354,8 @@ func (r *powerCutRun) recordFinished(body []byte) {
 	}
 }
 
-// enqueue stores messageCount new messages with pipelined sets, and records in r.tally which of them the server acknowledges.
+// enqueue stores messageCount new messages with pipelined sets, and records in r.tally which of them the server
+// acknowledges.
 func (r *powerCutRun) enqueue(conn client.Conn, messageCount int, key queueKeyFunc) error {
 	messageIDs := make([]int, messageCount)
 	send := func(i int) {
@@ -349,6 +363,7 @@ func (r *powerCutRun) enqueue(conn client.Conn, messageCount int, key queueKeyFu
 		messageIDs[i] = id
 		conn.AppendSet(key(i, id), noFlags, body)
 	}
+
 	readReply := func(i int) error {
 		if err := conn.ReadStored(); err != nil {
 			return err
@@ -356,6 +371,7 @@ func (r *powerCutRun) enqueue(conn client.Conn, messageCount int, key queueKeyFu
 		r.tally.Acknowledge(messageIDs[i])
 		return nil
 	}
+
 	return pipelined(conn, messageCount, send, readReply)
 }
 
@@ -422,6 +438,7 @@ func (r *powerCutRun) drain(ctx context.Context, queue string, finish func(body 
 			batchSize = 1
 			wait = confirmWait
 		}
+
 		received, err := getBatch(conn, key, batchSize, wait, finish)
 		if err != nil {
 			return err
@@ -446,6 +463,7 @@ func (r *powerCutRun) waitToConfirmEmpty(queue string) time.Duration {
 	if r.hasGroups && queue == cutQueue {
 		return time.Second // outlasts the delay of a retry
 	}
+
 	const mayBeEmpty = true
 	return r.members[0].shortestGetTimeout(mayBeEmpty)
 }
@@ -493,6 +511,7 @@ func pipelined(conn client.Conn, requestCount int, appendRequest func(i int), re
 		if err := conn.Flush(); err != nil {
 			return err
 		}
+
 		for i := start; i < end; i++ {
 			if err := readReply(i); err != nil {
 				return err

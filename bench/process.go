@@ -31,19 +31,22 @@ type process struct {
 	peakAnon size // the highest sample, startup included
 }
 
-// startProcess starts a program and appends its output to the file log. The program is killed when ctx is canceled.
+// startProcess starts the program at path and appends its output to logPath. The program is killed when ctx is
+// canceled.
 func startProcess(ctx context.Context, logPath, path string, args ...string) (*process, error) {
 	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	defer logFile.Close()
+
 	proc := &process{cmd: exec.CommandContext(ctx, path, args...), log: logPath, done: make(chan struct{})}
 	proc.cmd.Stdout = logFile
 	proc.cmd.Stderr = logFile
 	if err := proc.cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	go func() {
 		proc.err = proc.cmd.Wait()
 		close(proc.done)
@@ -56,6 +59,7 @@ func startProcess(ctx context.Context, logPath, path string, args ...string) (*p
 func (p *process) await(ctx context.Context, ready func() bool) error {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
+
 	timeout := time.After(startTimeout)
 	for !ready() {
 		select {
@@ -83,6 +87,7 @@ func (p *process) stop() error {
 		p.kill()
 		return fmt.Errorf("%s did not exit within a minute of SIGTERM", p.cmd.Path)
 	}
+
 	hasErrorCode := p.cmd.ProcessState.ExitCode() > 0
 	isNATS := filepath.Base(p.cmd.Path) == "nats-server" // It exits with 1 on SIGTERM.
 	if hasErrorCode && !isNATS {
@@ -102,6 +107,7 @@ func freeze(ctx context.Context, processes []*process) error {
 	for _, proc := range processes {
 		proc.cmd.Process.Signal(syscall.SIGSTOP)
 	}
+
 	return inParallel(processes, func(proc *process) error {
 		return eventually(ctx, proc.cmd.Path+" stops", proc.isStopped)
 	})
@@ -138,6 +144,7 @@ func (p *process) hasActiveThread() bool {
 
 func (p *process) exited() bool { return isClosed(p.done) }
 
+// isClosed reports whether done is closed, without blocking. Nothing may be sent on done.
 func isClosed(done <-chan struct{}) bool {
 	select {
 	case <-done:
@@ -153,6 +160,7 @@ func (p *process) logTail() string {
 	if err != nil {
 		return err.Error()
 	}
+
 	const tailBytes = 1000
 	start := max(0, len(output)-tailBytes)
 	return string(bytes.TrimSpace(output[start:]))
@@ -167,6 +175,7 @@ func (p *process) memory() (used memory, err error) {
 	if err != nil {
 		return used, fmt.Errorf("memory: %w", err)
 	}
+
 	for line := range strings.Lines(string(status)) {
 		name, value, _ := strings.Cut(line, ":")
 		switch name {
@@ -174,7 +183,7 @@ func (p *process) memory() (used memory, err error) {
 			used.RSS = parseKilobytes(value)
 		case "RssAnon":
 			used.Anon = parseKilobytes(value)
-		case "VmHWM":
+		case "VmHWM": // the high-water mark of VmRSS
 			used.Peak = parseKilobytes(value)
 		}
 	}
@@ -240,6 +249,7 @@ func allocatedSize(file fs.DirEntry) size {
 	if err != nil {
 		return 0
 	}
+
 	const blockSize = 512 // the unit of stat.Blocks, whatever the file system
 	stat := info.Sys().(*syscall.Stat_t)
 	return size(stat.Blocks) * blockSize
@@ -270,7 +280,8 @@ func (s *server) limitDeliveries(ctx context.Context, limit int) error {
 	return httpDo(ctx, http.MethodPatch, url, settings, io.Discard)
 }
 
-// httpDo copies the response body to w. Any status but 200 is an error.
+// httpDo sends an HTTP request with an optional JSON body, and copies the response body to w. Any status but 200 is an
+// error.
 func httpDo(ctx context.Context, method, url, jsonBody string, w io.Writer) error {
 	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(jsonBody))
 	if err != nil {
@@ -290,6 +301,7 @@ func httpDo(ctx context.Context, method, url, jsonBody string, w io.Writer) erro
 		body, _ := io.ReadAll(resp.Body)
 		return fmt.Errorf("%s %s: %s: %.200s", method, url, resp.Status, body)
 	}
+
 	_, err = io.Copy(w, resp.Body)
 	return err
 }
@@ -305,7 +317,7 @@ type pageQueue struct {
 	Items int64  `json:"items"`
 }
 
-// getJSON decodes a response of the HTTP port, and also returns its size.
+// getJSON gets path from the server's HTTP port, and decodes the JSON response. It also returns the response's size.
 func getJSON[T any](ctx context.Context, srv *server, path string) (value T, bodyBytes int, err error) {
 	body, err := srv.http(ctx, http.MethodGet, path)
 	if err != nil {
@@ -325,6 +337,8 @@ type phaseRecorder struct {
 	peak  memory // highest of each figure
 }
 
+// newPhaseRecorder adds an empty table of the server's memory and disk usage to the report, and returns the recorder
+// that fills it.
 func (e *env) newPhaseRecorder(srv *server) *phaseRecorder {
 	results := e.table(srv.name+": memory and disk by phase",
 		"phase", "messages", "took", "a second", "RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")
@@ -334,18 +348,20 @@ func (e *env) newPhaseRecorder(srv *server) *phaseRecorder {
 // noMessages is the count of a phase that has no rate to report.
 const noMessages = 0
 
-// phase runs do, which handles messageCount messages, and adds a row.
+// phase times the callback do, which handles messageCount messages. It then adds a row with the duration and the
+// server's memory and disk usage.
 func (w *phaseRecorder) phase(name string, messageCount int64, do func() error) error {
 	w.proc.resetPeak()
 	began := time.Now()
 	if err := do(); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
+
 	return w.row(name, messageCount, time.Since(began))
 }
 
-// row adds a table row for a finished phase that handled messageCount messages, with the server's current memory and disk usage.
-// If messageCount is 0, the cells for the count and the rate stay empty.
+// row adds a table row for a finished phase that handled messageCount messages, with the server's current memory and
+// disk usage. If messageCount is 0, the cells for the count and the rate stay empty.
 func (w *phaseRecorder) row(name string, messageCount int64, took time.Duration) error {
 	mem, err := w.proc.memory()
 	if err != nil {
@@ -384,9 +400,11 @@ func (w *phaseRecorder) restart(ctx context.Context, workload *load, kill bool) 
 	if kill {
 		name = "start after kill -9"
 	}
+
 	if err := w.server.restart(ctx, w.e, kill); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
+
 	if err := w.row(name, noMessages, w.startupTime); err != nil {
 		return err
 	}
@@ -395,10 +413,13 @@ func (w *phaseRecorder) restart(ctx context.Context, workload *load, kill bool) 
 
 // awaitStableDisk waits until the data directory has kept its size for two seconds and, unless want is 0, has at most want
 // bytes. If limit passes first, it returns the latest usage without an error.
-func (w *phaseRecorder) awaitStableDisk(ctx context.Context, want size, limit time.Duration) (latest usage, err error) {
+func (w *phaseRecorder) awaitStableDisk(
+	ctx context.Context, want size, limit time.Duration,
+) (latest usage, err error) {
 	const stableAfter = 2 * time.Second
 	began := time.Now()
 	changedAt := began
+
 	for time.Since(began) < limit {
 		stable := time.Since(changedAt) >= stableAfter
 		tooLarge := want > 0 && latest.total() > want
@@ -430,6 +451,7 @@ func (w *phaseRecorder) checkpoint(ctx context.Context, limit time.Duration) (us
 	if _, err := w.http(ctx, http.MethodPost, checkpointNow); err != nil {
 		return usage{}, err
 	}
+
 	const anySize = 0
 	return w.awaitStableDisk(ctx, anySize, limit)
 }

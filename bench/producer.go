@@ -38,6 +38,7 @@ func (s *server) openProducers(ctx context.Context, producerCount int, options l
 	if err != nil {
 		return nil, err
 	}
+
 	pool := &producerPool{load: workload}
 	for _, session := range workload.sessions {
 		pool.all = append(pool.all, &producer{session: session})
@@ -103,6 +104,7 @@ func (c *producer) enqueueLoop(ctx, loopCtx context.Context) {
 func (c *producer) recordAttempt(reply answer, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.last = err
 	if err == nil {
 		c.answers = append(c.answers, reply)
@@ -121,6 +123,7 @@ func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (first
 		if err != nil {
 			return nil, errors.Join(err, sender.lastError())
 		}
+
 		firstAnswers = append(firstAnswers, reply)
 	}
 	return firstAnswers, nil
@@ -137,6 +140,7 @@ func (c *producer) lastError() error {
 func (c *producer) firstAnswerSince(since time.Time) (answer, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, reply := range c.answers {
 		if !reply.sent.Before(since) {
 			return reply, true
@@ -149,6 +153,7 @@ func (c *producer) firstAnswerSince(since time.Time) (answer, bool) {
 func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for i := 1; i < len(c.answers); i++ {
 		previous := c.answers[i-1].got
 		current := c.answers[i].got
@@ -159,7 +164,7 @@ func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 	return longest
 }
 
-// collectLatencies adds to the histogram `to` the latency of every acknowledged enqueue that was sent at or after the time
+// collectLatencies adds to histogram the latency of every acknowledged enqueue that was sent at or after the time
 // `since`. It takes each producer's mu in turn.
 func (c *producerPool) collectLatencies(histogram *latencies, since time.Time) {
 	for _, sender := range c.all {
