@@ -50,11 +50,11 @@ type workerRound struct {
 }
 
 func (w *workersRun) run(ctx context.Context, e *env) error {
-	all, err := e.targets(func(t target) bool { return t.protocol == "queue" || t.isRedis() })
+	targets, err := e.targets(func(t target) bool { return t.protocol == "queue" || t.isRedis() })
 	if err != nil {
 		return err
 	}
-	return e.withServers(ctx, all, func(servers []*server) error {
+	return e.withServers(ctx, targets, func(servers []*server) error {
 		for _, language := range w.languages {
 			if err := w.compare(ctx, e, language, servers); err != nil {
 				return fmt.Errorf("%s: %w", language, err)
@@ -70,21 +70,21 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	// Each library reaches its server through a proxy that adds w.latency. Canceling ctx stops the proxies.
 	ctx, closeLinks := context.WithCancel(ctx)
 	defer closeLinks()
-	all, err := w.contenders(ctx, e, language, servers)
+	contenders, err := w.contenders(ctx, e, language, servers)
 	if err != nil {
 		return err
 	}
 
-	t := e.table(fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds),
+	results := e.table(fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds),
 		"concurrency", "worker", "server", "jobs per second", "worker CPU time per job, µs", "first row's rate to this")
 	for _, concurrency := range w.concurrencies {
-		if err := measureWorkers(ctx, e, t, all, concurrency); err != nil {
+		if err := measureWorkers(ctx, e, results, contenders, concurrency); err != nil {
 			return fmt.Errorf("concurrency %d: %w", concurrency, err)
 		}
 	}
 
-	for _, c := range all {
-		e.note("%s, %s: the proxy's median delay was %v", language, c, duration(c.link.delays.percentile(50)))
+	for _, entrant := range contenders {
+		e.note("%s, %s: the proxy's median delay was %v", language, entrant, duration(entrant.link.delays.percentile(50)))
 	}
 	return nil
 }
@@ -96,23 +96,23 @@ func (w *workersRun) contenders(ctx context.Context, e *env, language string, se
 	if err != nil {
 		return nil, err
 	}
-	var control *driver
+	var before *driver
 	if w.beforeCheckout != "" {
-		if control, err = buildDriver(ctx, e, language, w.beforeCheckout); err != nil {
+		if before, err = buildDriver(ctx, e, language, w.beforeCheckout); err != nil {
 			return nil, err
 		}
 	}
 
-	for _, s := range servers {
-		all = append(all, contender{name: s.name, driver: current, server: s})
-		if control != nil && !s.isRedis() {
-			all = append(all, contender{name: s.name + ", package before", driver: control, server: s})
+	for _, srv := range servers {
+		all = append(all, contender{name: srv.name, driver: current, server: srv})
+		if before != nil && !srv.isRedis() {
+			all = append(all, contender{name: srv.name + ", package before", driver: before, server: srv})
 		}
 	}
 
 	// Give each its own proxy, which simulates network latency until ctx ends.
-	for i, c := range all {
-		if all[i].link, err = startSlowLink(ctx, c.server.addr, w.latency); err != nil {
+	for i, entrant := range all {
+		if all[i].link, err = startSlowLink(ctx, entrant.server.addr, w.latency); err != nil {
 			return nil, err
 		}
 	}
@@ -125,26 +125,26 @@ func measureWorkers(ctx context.Context, e *env, t *table, contenders []contende
 	results := make([]workerResults, len(contenders))
 
 	// A short calibration round estimates each library's rate, which determines the size of its first backlog.
-	err := inRounds(1, contenders, func(i int, c contender) error {
-		return results[i].calibrate(ctx, c, concurrency)
+	err := inRounds(1, contenders, func(i int, entrant contender) error {
+		return results[i].calibrate(ctx, entrant, concurrency)
 	})
 	if err != nil {
 		return err
 	}
 
-	err = inRounds(e.rounds, contenders, func(i int, c contender) error {
-		return results[i].addRound(ctx, e, c, concurrency)
+	err = inRounds(e.rounds, contenders, func(i int, entrant contender) error {
+		return results[i].addRound(ctx, e, entrant, concurrency)
 	})
 	if err != nil {
 		return err
 	}
 
-	for i, r := range results {
+	for i, result := range results {
 		var speedupOfFirst any // the first library's rate divided by this one's; empty in the first row
 		if i > 0 {
-			speedupOfFirst = ratios(results[0].rates, r.rates)
+			speedupOfFirst = ratios(results[0].rates, result.rates)
 		}
-		t.row(count(concurrency), r.last.library, contenders[i].name, spreadOf(r.rates), spreadOf(r.cpu), speedupOfFirst)
+		t.row(count(concurrency), result.last.library, contenders[i].name, spreadOf(result.rates), spreadOf(result.cpu), speedupOfFirst)
 	}
 	return nil
 }
@@ -157,16 +157,16 @@ type workerResults struct {
 }
 
 // calibrate sets r.last from a small round that does not count.
-func (r *workerResults) calibrate(ctx context.Context, c contender, concurrency int) (err error) {
+func (r *workerResults) calibrate(ctx context.Context, entrant contender, concurrency int) (err error) {
 	untimed, timed := 2*concurrency, 100+10*concurrency
-	r.last, err = c.drain(ctx, concurrency, untimed, timed)
+	r.last, err = entrant.drain(ctx, concurrency, untimed, timed)
 	return err
 }
 
 // addRound measures a backlog that lasts for e.warmUpTime and e.window at the previous round's rate.
-func (r *workerResults) addRound(ctx context.Context, e *env, c contender, concurrency int) (err error) {
-	jobsIn := func(d time.Duration) int { return max(2*concurrency, int(float64(r.last.rate)*d.Seconds())) }
-	r.last, err = c.drain(ctx, concurrency, jobsIn(e.warmUpTime), jobsIn(e.window))
+func (r *workerResults) addRound(ctx context.Context, e *env, entrant contender, concurrency int) (err error) {
+	jobsIn := func(period time.Duration) int { return max(2*concurrency, int(float64(r.last.rate)*period.Seconds())) }
+	r.last, err = entrant.drain(ctx, concurrency, jobsIn(e.warmUpTime), jobsIn(e.window))
 	if err != nil {
 		return err
 	}
@@ -190,17 +190,17 @@ func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (
 		return workerRound{}, err
 	}
 
-	r, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.link.addr, Jobs: len(bodies), Untimed: untimed, Concurrency: concurrency})
+	result, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.link.addr, Jobs: len(bodies), Untimed: untimed, Concurrency: concurrency})
 	if err != nil {
 		return workerRound{}, err
 	}
-	if err := r.verify(bodies); err != nil {
+	if err := result.verify(bodies); err != nil {
 		return workerRound{}, err
 	}
 
 	return workerRound{
-		library: r.Library,
-		rate:    rate(float64(timed) / (r.End.Seconds - r.Start.Seconds)),
-		cpu:     microseconds((r.End.CPUMicros - r.Start.CPUMicros) / float64(timed)),
+		library: result.Library,
+		rate:    rate(float64(timed) / (result.End.Seconds - result.Start.Seconds)),
+		cpu:     microseconds((result.End.CPUMicros - result.Start.CPUMicros) / float64(timed)),
 	}, nil
 }

@@ -50,8 +50,8 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 	if err := os.CopyFS(dir, os.DirFS(filepath.Join(driverSources, language))); err != nil {
 		return nil, fmt.Errorf("copy %s (run bench in the repository's root): %w", driverSources, err)
 	}
-	ours := filepath.Join(dir, "qserver")
-	if err := os.CopyFS(ours, os.DirFS(filepath.Join(checkout, "clients", language))); err != nil {
+	packageDir := filepath.Join(dir, "qserver")
+	if err := os.CopyFS(packageDir, os.DirFS(filepath.Join(checkout, "clients", language))); err != nil {
 		return nil, fmt.Errorf("copy clients/%s of %s: %w", language, checkout, err)
 	}
 
@@ -61,7 +61,7 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 	}
 
 	// The Go package is part of the repository's module, so its copy needs a go.mod of its own.
-	if err := os.WriteFile(filepath.Join(ours, "go.mod"), []byte("module qserver/clients/go\ngo 1.26\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(packageDir, "go.mod"), []byte("module qserver/clients/go\ngo 1.26\n"), 0o600); err != nil {
 		return nil, err
 	}
 	_, err = runIn(ctx, dir, nil, "go", "build")

@@ -20,12 +20,12 @@ func main() {
 		log.Fatal(err)
 	}
 
-	for file, read := range pictures {
-		c, err := read(string(results))
+	for file, buildChart := range pictures {
+		barChart, err := buildChart(string(results))
 		if err != nil {
 			log.Fatalf("%s: %v", file, err)
 		}
-		svg, err := c.draw(charts.ChartOutputSVG)
+		svg, err := barChart.draw(charts.ChartOutputSVG)
 		if err != nil {
 			log.Fatalf("%s: %v", file, err)
 		}
@@ -60,46 +60,46 @@ var throughputSeries = []struct {
 // throughput builds the chart of operations per second from the section "scale" of results, the text of RESULTS.md.
 // Each workload, a column of that table, becomes a group with one bar per server.
 func throughput(results string) (*chart, error) {
-	t, err := firstTable(results, "scale")
+	rates, err := firstTable(results, "scale")
 	if err != nil {
 		return nil, err
 	}
 
-	c := &chart{title: "Thousand operations per second (higher is better)", format: "%.1f", categories: t.columns[1:]}
-	for _, s := range throughputSeries {
+	barChart := &chart{title: "Thousand operations per second (higher is better)", format: "%.1f", categories: rates.columns[1:]}
+	for _, series := range throughputSeries {
 		var cells []string
-		for _, column := range c.categories {
-			cells = append(cells, t.cells(s.server, column)...)
+		for _, column := range barChart.categories {
+			cells = append(cells, rates.cells(series.server, column)...)
 		}
-		if s.optional && len(cells) == 0 {
+		if series.optional && len(cells) == 0 {
 			continue
 		}
 
-		c.series = append(c.series, s.label)
-		if err := c.add(s.server, cells, 1000); err != nil {
+		barChart.series = append(barChart.series, series.label)
+		if err := barChart.add(series.server, cells, 1000); err != nil {
 			return nil, err
 		}
 	}
-	return c, nil
+	return barChart, nil
 }
 
 func memory(results string) (*chart, error) {
-	t, err := firstTable(results, "memory")
+	usage, err := firstTable(results, "memory")
 	if err != nil {
 		return nil, err
 	}
-	c := &chart{
+	barChart := &chart{
 		title:      "Peak memory in MiB, by waiting messages (lower is better)",
 		format:     "%.0f",
-		categories: t.cells("qserver/enqueue", "messages"),
+		categories: usage.cells("qserver/enqueue", "messages"),
 		series:     []string{"qserver", "Redis"},
 	}
 	for _, server := range []string{"qserver/enqueue", "redis/always, list"} {
-		if err := c.add(server, t.cells(server, "memory"), 1<<20); err != nil {
+		if err := barChart.add(server, usage.cells(server, "memory"), 1<<20); err != nil {
 			return nil, err
 		}
 	}
-	return c, nil
+	return barChart, nil
 }
 
 // add appends the values of the next series, in multiples of unit.
@@ -122,17 +122,17 @@ func (c *chart) add(server string, cells []string, unit float64) error {
 func (c *chart) label(value float64) string { return fmt.Sprintf(c.format, value) }
 
 func (c *chart) draw(format string) ([]byte, error) {
-	o := charts.NewBarChartOptionWithData(c.values)
-	o.Title.Text = c.title
-	o.Legend = charts.LegendOption{SeriesNames: c.series, Offset: charts.OffsetStr{Left: charts.PositionLeft, Top: "32"}}
-	o.CategoryAxis = charts.CategoryAxisOption{Labels: c.categories, LabelCount: len(c.categories)} // or wide labels are dropped
-	o.ValueAxis = []charts.ValueAxisOption{{Show: new(false), Min: new(0.0), Max: new(1.1 * slices.Max(slices.Concat(c.values...)))}}
-	for i := range o.SeriesList {
-		o.SeriesList[i].Label = charts.SeriesLabel{Show: new(true), ValueFormatter: c.label}
+	options := charts.NewBarChartOptionWithData(c.values)
+	options.Title.Text = c.title
+	options.Legend = charts.LegendOption{SeriesNames: c.series, Offset: charts.OffsetStr{Left: charts.PositionLeft, Top: "32"}}
+	options.CategoryAxis = charts.CategoryAxisOption{Labels: c.categories, LabelCount: len(c.categories)} // or wide labels are dropped
+	options.ValueAxis = []charts.ValueAxisOption{{Show: new(false), Min: new(0.0), Max: new(1.1 * slices.Max(slices.Concat(c.values...)))}}
+	for i := range options.SeriesList {
+		options.SeriesList[i].Label = charts.SeriesLabel{Show: new(true), ValueFormatter: c.label}
 	}
-	p := charts.NewPainter(charts.PainterOptions{OutputFormat: format, Width: 1000, Height: 360})
-	if err := p.BarChart(o); err != nil {
+	painter := charts.NewPainter(charts.PainterOptions{OutputFormat: format, Width: 1000, Height: 360})
+	if err := painter.BarChart(options); err != nil {
 		return nil, err
 	}
-	return p.Bytes()
+	return painter.Bytes()
 }

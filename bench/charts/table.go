@@ -39,10 +39,10 @@ func firstTable(results, section string) (table, error) {
 
 // cells returns a column's cells in the rows of one server.
 func (t table) cells(server, column string) (cells []string) {
-	at := slices.Index(t.columns, column)
+	columnIndex := slices.Index(t.columns, column)
 	for _, row := range t.rows {
-		if at >= 0 && at < len(row) && slices.Contains(row, server) {
-			cells = append(cells, row[at])
+		if columnIndex >= 0 && columnIndex < len(row) && slices.Contains(row, server) {
+			cells = append(cells, row[columnIndex])
 		}
 	}
 	return cells

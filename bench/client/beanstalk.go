@@ -136,6 +136,6 @@ func (c *beanstalk) statsText() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, _ := parseNumber(rest)
-	return c.readBody("stats", n, "\r\n")
+	length, _ := parseNumber(rest)
+	return c.readBody("stats", length, "\r\n")
 }

@@ -104,18 +104,18 @@ type dialer interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-func dial(ctx context.Context, d dialer, protocol, address string) (Conn, error) {
-	speak := protocols[protocol]
-	if speak == nil {
+func dial(ctx context.Context, netDialer dialer, protocol, address string) (Conn, error) {
+	newClient := protocols[protocol]
+	if newClient == nil {
 		return Conn{}, fmt.Errorf("no protocol %q", protocol)
 	}
-	conn, err := d.DialContext(ctx, "tcp", address)
+	conn, err := netDialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return Conn{}, err
 	}
-	s := newStream(conn)
-	s.stop = context.AfterFunc(ctx, func() { conn.Close() })
-	return Conn{speak(s)}, nil
+	buffered := newStream(conn)
+	buffered.stop = context.AfterFunc(ctx, func() { conn.Close() })
+	return Conn{newClient(buffered)}, nil
 }
 
 // appender measures the minimum cost of durable storage: it appends bodies to a file and fsyncs it, without a server.
@@ -128,8 +128,8 @@ type appender struct {
 // OpenAppend creates a file in dir and returns a Conn that appends to it. It can store and count messages, but its
 // gets find none.
 func OpenAppend(dir string) (Conn, error) {
-	f, err := os.Create(filepath.Join(dir, "appended"))
-	return Conn{&appender{stream: newStream(f), file: f}}, err
+	file, err := os.Create(filepath.Join(dir, "appended"))
+	return Conn{&appender{stream: newStream(file), file: file}}, err
 }
 
 func (c *appender) AppendSet(_ []byte, _ uint32, body []byte) { c.data(body); c.n++ }

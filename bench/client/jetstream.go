@@ -17,11 +17,11 @@ type jetStream struct {
 	held  fifo[string] // ack subjects of the unacked messages
 }
 
-func newJetStream(s stream) Protocol {
-	c := &jetStream{stream: s, inbox: "_INBOX." + rand.Text()}
-	c.text(`CONNECT {"verbose":false,"headers":true,"no_responders":true}`)
-	c.text("\r\nSUB ").text(c.inbox).text(" 1\r\n")
-	return c
+func newJetStream(buffered stream) Protocol {
+	conn := &jetStream{stream: buffered, inbox: "_INBOX." + rand.Text()}
+	conn.text(`CONNECT {"verbose":false,"headers":true,"no_responders":true}`)
+	conn.text("\r\nSUB ").text(conn.inbox).text(" 1\r\n")
+	return conn
 }
 
 // publish buffers a PUB to the subject prefix+key+suffix, with the inbox as its reply subject.
@@ -63,8 +63,8 @@ func (c *jetStream) DeleteStream(key []byte) error {
 	return err
 }
 
-// roundTrip sends the buffered request, and decodes the JSON reply into v unless that is nil.
-func (c *jetStream) roundTrip(v any) error {
+// roundTrip sends the buffered request, and decodes the JSON reply into result unless that is nil.
+func (c *jetStream) roundTrip(result any) error {
 	if err := c.Flush(); err != nil {
 		return err
 	}
@@ -76,10 +76,10 @@ func (c *jetStream) roundTrip(v any) error {
 		return replyError("request", []byte(status))
 	case bytes.Contains(body, []byte(`"error":`)):
 		return replyError("request", body)
-	case v == nil:
+	case result == nil:
 		return nil
 	}
-	return json.Unmarshal(body, v)
+	return json.Unmarshal(body, result)
 }
 
 func (c *jetStream) AppendSet(key []byte, _ uint32, body []byte) { c.publish("", key, "", body) }
@@ -93,11 +93,11 @@ func (c *jetStream) AppendGet(key []byte, wait time.Duration) {
 }
 
 func (c *jetStream) AppendDelete([]byte) {
-	ack, ok := c.held.pop()
+	ackSubject, ok := c.held.pop()
 	if !ok {
-		ack = "nothing" // This subject has no responder, so ReadDeleted returns false.
+		ackSubject = "nothing" // This subject has no responder, so ReadDeleted returns false.
 	}
-	c.publish(ack, nil, "", []byte("+ACK"))
+	c.publish(ackSubject, nil, "", []byte("+ACK"))
 }
 
 // reply reads the next message from the inbox, and responds to any PING before it. status is empty for an ordinary
@@ -163,12 +163,12 @@ func (c *jetStream) ReadStored() error {
 }
 
 func (c *jetStream) ReadValue() (body []byte, flags uint32, err error) {
-	status, ack, body, err := c.reply()
+	status, ackSubject, body, err := c.reply()
 	switch {
 	case err != nil:
 		return nil, 0, err
 	case status == "":
-		c.held.items = append(c.held.items, ack)
+		c.held.items = append(c.held.items, ackSubject)
 		return body, 0, nil
 	case len(status) > 4 && (status[1:4] == "404" || status[1:4] == "408"): // empty queue, or timeout
 		return nil, 0, nil
@@ -197,8 +197,8 @@ func (c *jetStream) Count() (sum int64, err error) {
 		if err := c.roundTrip(&page); err != nil {
 			return 0, err
 		}
-		for _, s := range page.Streams {
-			sum += s.State.Messages
+		for _, info := range page.Streams {
+			sum += info.State.Messages
 		}
 		offset += len(page.Streams)
 		if offset >= page.Total || len(page.Streams) == 0 {

@@ -14,30 +14,30 @@ type Leased struct {
 //
 //	request: gets jobs/t=1000/lease=20
 //	reply:   VALUE <key> <flags> <length> <receipt>, the body and END, each on its own line; or only END
-func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err error) {
+func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (msg Leased, err error) {
 	c.text("gets ").data(key)
 	c.text("/t=").number(wait.Milliseconds())
 	c.text("/lease=").number(int64(lease / time.Second))
 	c.text("\r\n")
 	if err := c.Flush(); err != nil {
-		return m, err
+		return msg, err
 	}
 
 	line, err := c.readLine()
 	if err != nil {
-		return m, err
+		return msg, err
 	}
 	if string(line) == "END" {
-		return m, nil
+		return msg, nil
 	}
 
 	flags, length, rest, ok := cutValueHeader(line)
 	if !ok {
-		return m, replyError("gets", line)
+		return msg, replyError("gets", line)
 	}
 	receipt, rest := parseNumber(rest) // -1 if there is no number
 	if receipt < 0 || len(rest) != 0 {
-		return m, replyError("gets", line)
+		return msg, replyError("gets", line)
 	}
 
 	body, err := c.readBody("gets", length, "\r\nEND\r\n")

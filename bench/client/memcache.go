@@ -30,8 +30,8 @@ func (c *Memcache) AppendSetNoreply(key []byte, flags uint32, body []byte) {
 	c.set(key, flags, 0, body, " noreply\r\n")
 }
 
-func (c *Memcache) set(key []byte, flags uint32, exptime int64, body []byte, end string) {
-	c.text("set ").data(key).text(" ").number(int64(flags)).text(" ").number(exptime).text(" ").number(int64(len(body))).text(end)
+func (c *Memcache) set(key []byte, flags uint32, exptime int64, body []byte, lineEnd string) {
+	c.text("set ").data(key).text(" ").number(int64(flags)).text(" ").number(exptime).text(" ").number(int64(len(body))).text(lineEnd)
 	c.data(body).text("\r\n")
 }
 
@@ -47,12 +47,12 @@ func (c *Memcache) AppendGet(key []byte, wait time.Duration) {
 // AppendNext buffers a get that acks what this connection holds and takes the next message.
 func (c *Memcache) AppendNext(key []byte, wait time.Duration) { c.get(key, wait, "/close/open\r\n") }
 
-func (c *Memcache) get(key []byte, wait time.Duration, end string) {
+func (c *Memcache) get(key []byte, wait time.Duration, lineEnd string) {
 	c.text("get ").data(key)
 	if wait > 0 && !c.plain {
 		c.text("/t=").number(wait.Milliseconds())
 	}
-	c.text(end)
+	c.text(lineEnd)
 }
 
 // AppendDelete buffers a delete.
@@ -69,9 +69,9 @@ func (c *Memcache) AppendDelete(key []byte) {
 // Deprecated: Use AppendDelete with a key that ends in "/bury".
 func (c *Memcache) AppendBury(key []byte) { c.text("delete ").data(key).text("/bury\r\n") }
 
-// Kick makes up to n dead letters of a queue ready or, if it has none, delayed messages. It returns how many.
-func (c *Memcache) Kick(key []byte, n int64) (kicked int64, err error) {
-	c.text("incr ").data(key).text("/kick ").number(n).text("\r\n")
+// Kick makes up to limit dead letters of a queue ready or, if it has none, delayed messages. It returns how many.
+func (c *Memcache) Kick(key []byte, limit int64) (kicked int64, err error) {
+	c.text("incr ").data(key).text("/kick ").number(limit).text("\r\n")
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
@@ -128,9 +128,9 @@ func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 // readMetaValue reads the value that follows header, which is "VA LENGTH fFLAGS".
 func (c *Memcache) readMetaValue(header []byte) ([]byte, uint32, error) {
 	length, rest := parseNumber(header[len("VA "):])
-	rest, ok := bytes.CutPrefix(rest, []byte(" f"))
+	rest, hasFlags := bytes.CutPrefix(rest, []byte(" f"))
 	flags, rest := parseNumber(rest)
-	if !ok || length < 0 || flags < 0 || len(rest) != 0 {
+	if !hasFlags || length < 0 || flags < 0 || len(rest) != 0 {
 		return nil, 0, replyError("get", header)
 	}
 
@@ -219,11 +219,11 @@ func (c *Memcache) Count() (int64, error) {
 	var sum int64
 	for name, value := range stats {
 		if strings.HasPrefix(name, "queue_") && strings.HasSuffix(name, "_items") {
-			n, err := strconv.ParseInt(value, 10, 64)
+			count, err := strconv.ParseInt(value, 10, 64)
 			if err != nil {
 				return 0, fmt.Errorf("stats: %s: %w", name, err)
 			}
-			sum += n
+			sum += count
 		}
 	}
 	return sum, nil

@@ -31,18 +31,18 @@ type RabbitMQ struct {
 
 // DialRabbitMQ connects as the default user. The connection is closed when ctx ends.
 func DialRabbitMQ(ctx context.Context, address string) (*RabbitMQ, error) {
-	var d net.Dialer
-	socket, err := d.DialContext(ctx, "tcp", address)
+	var netDialer net.Dialer
+	socket, err := netDialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	c := &RabbitMQ{stop: context.AfterFunc(ctx, func() { socket.Close() })}
-	if err := c.open(socket); err != nil {
-		c.stop()
+	conn := &RabbitMQ{stop: context.AfterFunc(ctx, func() { socket.Close() })}
+	if err := conn.open(socket); err != nil {
+		conn.stop()
 		socket.Close()
 		return nil, err
 	}
-	return c, nil
+	return conn, nil
 }
 
 func (c *RabbitMQ) open(socket net.Conn) (err error) {

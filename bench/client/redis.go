@@ -14,7 +14,9 @@ type redis struct {
 	unackedBodies fifo[[]byte] // bodies that were taken and not deleted
 }
 
-func (c *redis) bulk(b []byte) { c.text("$").number(int64(len(b))).text("\r\n").data(b).text("\r\n") }
+func (c *redis) bulk(value []byte) {
+	c.text("$").number(int64(len(value))).text("\r\n").data(value).text("\r\n")
+}
 
 // bulkHeld buffers the name of the list with this connection's unacked messages: key, ":held" and the local TCP port.
 func (c *redis) bulkHeld(key []byte) {
@@ -77,18 +79,18 @@ func (c *redis) ReadStored() error {
 }
 
 func (c *redis) ReadDeleted() (bool, error) {
-	n, err := c.reply("LREM", ':')
-	return n == 1, err
+	removed, err := c.reply("LREM", ':')
+	return removed == 1, err
 }
 
 // ReadValue reads the response to a get. The body is nil if the queue was empty. It keeps a copy of the body, because
 // the ack, an LREM, identifies the message by its content.
 func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
-	n, err := c.reply("LMOVE", '$')
-	if err != nil || n < 0 {
+	length, err := c.reply("LMOVE", '$')
+	if err != nil || length < 0 {
 		return nil, 0, err
 	}
-	if body, err = c.readBody("LMOVE", n, "\r\n"); err != nil {
+	if body, err = c.readBody("LMOVE", length, "\r\n"); err != nil {
 		return nil, 0, err
 	}
 	c.rememberUnacked(body)
@@ -154,11 +156,11 @@ func (c *redis) readBulk(command string) ([]byte, error) {
 // sumLengths reads the reply to an LLEN for each of the lists, and adds them up.
 func (c *redis) sumLengths(lists int64) (sum int64, err error) {
 	for range lists {
-		n, err := c.reply("LLEN", ':')
+		length, err := c.reply("LLEN", ':')
 		if err != nil {
 			return 0, err
 		}
-		sum += n
+		sum += length
 	}
 	return sum, nil
 }

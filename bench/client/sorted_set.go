@@ -16,11 +16,11 @@ func (c SortedSet) AppendAdd(key []byte, score int64, body []byte) {
 	c.bulk(body)
 }
 
-// Pop removes up to n members with the lowest scores, and passes each to receive. It returns their number.
-func (c SortedSet) Pop(key []byte, n int64, receive func(body []byte) error) (int64, error) {
+// Pop removes up to limit members with the lowest scores, and passes each to receive. It returns their number.
+func (c SortedSet) Pop(key []byte, limit int64, receive func(body []byte) error) (int64, error) {
 	c.text("*3\r\n$7\r\nZPOPMIN\r\n")
 	c.bulk(key)
-	c.bulkNumber(n)
+	c.bulkNumber(limit)
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
@@ -45,7 +45,7 @@ func (c SortedSet) Pop(key []byte, n int64, receive func(body []byte) error) (in
 	return items / 2, nil
 }
 
-func (c SortedSet) bulkNumber(n int64) {
+func (c SortedSet) bulkNumber(number int64) {
 	var digits [20]byte
-	c.bulk(strconv.AppendInt(digits[:0], n, 10))
+	c.bulk(strconv.AppendInt(digits[:0], number, 10))
 }

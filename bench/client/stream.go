@@ -82,33 +82,33 @@ func (c *stream) readLine() ([]byte, error) {
 }
 
 // expect reads a line that must have the prefix begin, and returns the rest. command names the request in errors.
-func (c *stream) expect(command, begin string) ([]byte, error) {
+func (c *stream) expect(command, prefix string) ([]byte, error) {
 	line, err := c.readLine()
 	if err != nil {
 		return nil, err
 	}
-	rest, ok := bytes.CutPrefix(line, []byte(begin))
+	rest, ok := bytes.CutPrefix(line, []byte(prefix))
 	if !ok {
 		return nil, replyError(command, line)
 	}
 	return rest, nil
 }
 
-// readBody reads n bytes and the terminator end, and returns the n bytes. They are valid until the next read.
-func (c *stream) readBody(command string, n int64, end string) ([]byte, error) {
-	if n < 0 || n > maxBody {
+// readBody reads length bytes and the terminator end, and returns the length bytes. They are valid until the next read.
+func (c *stream) readBody(command string, length int64, terminator string) ([]byte, error) {
+	if length < 0 || length > maxBody {
 		return nil, replyError(command, []byte("a length out of range"))
 	}
-	size := int(n)
-	for c.writePos-c.readPos < size+len(end) {
+	size := int(length)
+	for c.writePos-c.readPos < size+len(terminator) {
 		if err := c.fill(); err != nil {
 			return nil, err
 		}
 	}
 	body := c.in[c.readPos : c.readPos+size : c.readPos+size]
-	tail := c.in[c.readPos+size : c.readPos+size+len(end)]
-	c.readPos += size + len(end)
-	if string(tail) != end {
+	tail := c.in[c.readPos+size : c.readPos+size+len(terminator)]
+	c.readPos += size + len(terminator)
+	if string(tail) != terminator {
 		return nil, replyError(command, tail)
 	}
 	return body, nil
@@ -123,9 +123,9 @@ func (c *stream) fill() error {
 		c.makeRoom()
 	}
 
-	n, err := c.conn.Read(c.in[c.writePos:])
-	c.writePos += n
-	if n > 0 {
+	received, err := c.conn.Read(c.in[c.writePos:])
+	c.writePos += received
+	if received > 0 {
 		return nil
 	}
 	if err == io.EOF {
@@ -137,28 +137,28 @@ func (c *stream) fill() error {
 // makeRoom moves the unread input to the front of the buffer. It also doubles the buffer if that is still small, or if
 // moving would free nothing.
 func (c *stream) makeRoom() {
-	in := c.in
-	if c.readPos == 0 || len(in) < maxBuffer {
-		in = make([]byte, 2*len(in))
+	buf := c.in
+	if c.readPos == 0 || len(buf) < maxBuffer {
+		buf = make([]byte, 2*len(buf))
 	}
-	c.writePos = copy(in, c.in[c.readPos:c.writePos])
+	c.writePos = copy(buf, c.in[c.readPos:c.writePos])
 	c.readPos = 0
-	c.in = in
+	c.in = buf
 }
 
-// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. n is -1 if there is
+// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. number is -1 if there is
 // none.
-func parseNumber(b []byte) (n int64, rest []byte) {
+func parseNumber(text []byte) (number int64, rest []byte) {
 	i := 0
-	if len(b) > 0 && b[0] == ' ' {
+	if len(text) > 0 && text[0] == ' ' {
 		i = 1
 	}
 	from := i
-	for ; i < len(b) && i < from+18 && b[i] >= '0' && b[i] <= '9'; i++ {
-		n = n*10 + int64(b[i]-'0')
+	for ; i < len(text) && i < from+18 && text[i] >= '0' && text[i] <= '9'; i++ {
+		number = number*10 + int64(text[i]-'0')
 	}
 	if i == from {
-		return -1, b
+		return -1, text
 	}
-	return n, b[i:]
+	return number, text[i:]
 }

@@ -8,21 +8,21 @@ import (
 
 // DialTLS is [Dial] over TLS, followed by a login. It supports qserver, Redis and Valkey.
 func DialTLS(ctx context.Context, protocol, address string, config *tls.Config, user, password string) (Conn, error) {
-	c, err := dial(ctx, &tls.Dialer{Config: config}, protocol, address)
+	conn, err := dial(ctx, &tls.Dialer{Config: config}, protocol, address)
 	if err != nil {
 		return Conn{}, err
 	}
 
-	if r, ok := c.Protocol.(*redis); ok {
-		err = r.auth(user, password)
+	if redisConn, ok := conn.Protocol.(*redis); ok {
+		err = redisConn.auth(user, password)
 	} else {
-		err = c.Set([]byte("login"), 0, []byte(user+" "+password))
+		err = conn.Set([]byte("login"), 0, []byte(user+" "+password))
 	}
 	if err != nil {
-		c.Close()
+		conn.Close()
 		return Conn{}, fmt.Errorf("log in: %w", err)
 	}
-	return c, nil
+	return conn, nil
 }
 
 func (c *redis) auth(user, password string) error {

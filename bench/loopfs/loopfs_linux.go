@@ -51,11 +51,11 @@ func New(parent string, size int64) (*Disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Disk{dir: dir}
-	if err := d.create(size); err != nil {
-		return nil, errors.Join(err, d.Close())
+	disk := &Disk{dir: dir}
+	if err := disk.create(size); err != nil {
+		return nil, errors.Join(err, disk.Close())
 	}
-	return d, nil
+	return disk, nil
 }
 
 // Path returns the mount point.
@@ -101,11 +101,11 @@ func attach(image *os.File) (device *os.File, err error) {
 
 // configureFreeDevice opens the next free loop device and applies config to it. EBUSY means that a retry may succeed.
 func configureFreeDevice(control *os.File, config *unix.LoopConfig) (*os.File, error) {
-	n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+	deviceNumber, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 	if err != nil {
 		return nil, err
 	}
-	device, err := os.OpenFile(fmt.Sprint("/dev/loop", n), os.O_RDWR, 0)
+	device, err := os.OpenFile(fmt.Sprint("/dev/loop", deviceNumber), os.O_RDWR, 0)
 	if errors.Is(err, unix.ENXIO) { // it is still being detached
 		return nil, unix.EBUSY
 	} else if err != nil {

@@ -25,35 +25,35 @@ func (w *Workload) keepBacklog(ctx, producing context.Context) {
 		minRefill   = 10
 		maxRefill   = 100
 	)
-	c := &client.Roaming{Addresses: w.Addresses}
-	defer c.Disconnect()
+	conn := &client.Roaming{Addresses: w.Addresses}
+	defer conn.Disconnect()
 
 	missing := backlogJobs
 	w.everyNJobs(producing, jobsPerStep, func(int) {
 		if missing >= minRefill {
 			missing -= w.refill(ctx, min(missing, maxRefill))
-		} else if w.consume(ctx, c, backlog, w.finishBacklogJob) {
+		} else if w.consume(ctx, conn, backlog, w.finishBacklogJob) {
 			missing++
 		}
 	})
-	w.drain(ctx, c, backlog, w.finishBacklogJob)
+	w.drain(ctx, conn, backlog, w.finishBacklogJob)
 }
 
 // refill enqueues count jobs in one HTTP request. It returns count if they were acknowledged, and otherwise 0.
 func (w *Workload) refill(ctx context.Context, count int) int {
 	var lines []byte
-	var numbers []int
+	var jobIDs []int
 	for i := range count {
-		n, body := w.tally.Next()
+		jobID, body := w.tally.Next()
 
 		// Every job has a key, and every second one also a group, which it shares with nearby jobs.
 		const numbersPerGroup = 10
 		groupField := ""
 		if i%2 == 1 {
-			groupField = fmt.Sprintf(`, "group": "%d"`, n/numbersPerGroup)
+			groupField = fmt.Sprintf(`, "group": "%d"`, jobID/numbersPerGroup)
 		}
-		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", bytes.Repeat(body, bodyCopies), n, groupField)
-		numbers = append(numbers, n)
+		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", bytes.Repeat(body, bodyCopies), jobID, groupField)
+		jobIDs = append(jobIDs, jobID)
 	}
 
 	err := w.http(ctx, "POST", "/api/v1/queues/"+backlog+"/messages", string(lines), nil)
@@ -61,8 +61,8 @@ func (w *Workload) refill(ctx context.Context, count int) int {
 	if err != nil {
 		return 0
 	}
-	for _, n := range numbers {
-		w.tally.Acknowledge(n)
+	for _, jobID := range jobIDs {
+		w.tally.Acknowledge(jobID)
 	}
 	return count
 }

@@ -44,63 +44,63 @@ var chores = []struct {
 // runChores periodically runs the next chore, which is a short use of one feature such as TTLs or redrives, until
 // producing is canceled.
 func (w *Workload) runChores(ctx, producing context.Context) {
-	c := &client.Roaming{Addresses: w.Addresses}
-	defer c.Disconnect()
+	conn := &client.Roaming{Addresses: w.Addresses}
+	defer conn.Disconnect()
 
 	w.everyNJobs(producing, jobsPerChore, func(i int) {
-		w.try(ctx, c, LargeMessages, func() error { return w.passLargeMessage(c, i) })
+		w.try(ctx, conn, LargeMessages, func() error { return w.passLargeMessage(conn, i) })
 
 		chore := chores[i%len(chores)]
-		c.Try(ctx, func() error {
-			n, err := chore.run(w, ctx, c, i/len(chores))
-			w.record(ctx, chore.feature, n, err)
+		conn.Try(ctx, func() error {
+			uses, err := chore.run(w, ctx, conn, i/len(chores))
+			w.record(ctx, chore.feature, uses, err)
 			return err
 		})
 	})
 }
 
 // passLargeMessage enqueues the large message that accompanies chore i, and takes it again.
-func (w *Workload) passLargeMessage(c *client.Roaming, i int) error {
+func (w *Workload) passLargeMessage(conn *client.Roaming, i int) error {
 	queue := fmt.Append(nil, "large-", i%20) // empty, and so removed, between its uses
-	if err := c.Set(queue, 0, large); err != nil {
+	if err := conn.Set(queue, 0, large); err != nil {
 		return err
 	}
-	_, err := w.takeAll(c, queue, large)
+	_, err := w.takeAll(conn, queue, large)
 	return err
 }
 
 // takeAll empties a queue whose messages all have the same body.
-func (w *Workload) takeAll(c *client.Roaming, queue, want []byte) (n int, err error) {
-	for ; ; n++ {
-		body, _, err := c.Get(queue, 0)
+func (w *Workload) takeAll(conn *client.Roaming, queue, want []byte) (count int, err error) {
+	for ; ; count++ {
+		body, _, err := conn.Get(queue, 0)
 		if body == nil {
-			return n, err
+			return count, err
 		}
 		if !bytes.Equal(body, want) {
 			w.tally.Identify(body) // counts it as corrupt
 		}
-		if _, err := c.Delete(queue); err != nil {
-			return n, err
+		if _, err := conn.Delete(queue); err != nil {
+			return count, err
 		}
 	}
 }
 
-func (w *Workload) takeTicks(_ context.Context, c *client.Roaming, _ int) (int, error) {
-	return w.takeAll(c, []byte("ticks"), []byte("tick"))
+func (w *Workload) takeTicks(_ context.Context, conn *client.Roaming, _ int) (int, error) {
+	return w.takeAll(conn, []byte("ticks"), []byte("tick"))
 }
 
-func (w *Workload) expire(_ context.Context, c *client.Roaming, _ int) (int, error) {
-	c.Memcache().AppendSetTTL([]byte(ttlQueue), 2*time.Second, []byte("nobody takes this"))
-	if err := c.Flush(); err != nil {
+func (w *Workload) expire(_ context.Context, conn *client.Roaming, _ int) (int, error) {
+	conn.Memcache().AppendSetTTL([]byte(ttlQueue), 2*time.Second, []byte("nobody takes this"))
+	if err := conn.Flush(); err != nil {
 		return 0, err
 	}
-	return 1, c.ReadStored()
+	return 1, conn.ReadStored()
 }
 
 // disconnect reserves a job and closes the connection without acking it.
-func (w *Workload) disconnect(_ context.Context, c *client.Roaming, _ int) (int, error) {
-	defer c.Disconnect()
-	body, _, err := c.Get([]byte(jobsQueue), time.Second)
+func (w *Workload) disconnect(_ context.Context, conn *client.Roaming, _ int) (int, error) {
+	defer conn.Disconnect()
+	body, _, err := conn.Get([]byte(jobsQueue), time.Second)
 	return min(1, len(body)), err
 }
 
@@ -112,34 +112,34 @@ type taken struct {
 }
 
 func (w *Workload) abandonLease(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
-	var got taken
-	err := w.http(ctx, "POST", jobsAPI+"/take", `{"lease": "1s", "wait": "1s"}`, &got)
-	return len(got.Messages), err
+	var response taken
+	err := w.http(ctx, "POST", jobsAPI+"/take", `{"lease": "1s", "wait": "1s"}`, &response)
+	return len(response.Messages), err
 }
 
 func (w *Workload) httpJob(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
-	n, body := w.tally.Next()
+	jobID, body := w.tally.Next()
 	if err := w.http(ctx, "POST", jobsAPI+"/messages", fmt.Sprintf(`{"body": %q}`, body), nil); err != nil {
 		return 0, err
 	}
-	w.tally.Acknowledge(n)
-	var got taken
-	err := w.http(ctx, "POST", jobsAPI+"/take", fmt.Sprintf(`{"lease": %q, "wait": "1s"}`, lease), &got)
-	for _, m := range got.Messages {
-		w.tally.Finish([]byte(m.Body))
-		err = errors.Join(err, w.http(ctx, "POST", jobsAPI+"/ack", fmt.Sprintf(`{"receipts": [%d]}`, m.Receipt), nil))
+	w.tally.Acknowledge(jobID)
+	var response taken
+	err := w.http(ctx, "POST", jobsAPI+"/take", fmt.Sprintf(`{"lease": %q, "wait": "1s"}`, lease), &response)
+	for _, msg := range response.Messages {
+		w.tally.Finish([]byte(msg.Body))
+		err = errors.Join(err, w.http(ctx, "POST", jobsAPI+"/ack", fmt.Sprintf(`{"receipts": [%d]}`, msg.Receipt), nil))
 	}
-	return len(got.Messages), err
+	return len(response.Messages), err
 }
 
-func (w *Workload) configure(ctx context.Context, _ *client.Roaming, i int) (int, error) {
+func (w *Workload) configure(ctx context.Context, _ *client.Roaming, rotation int) (int, error) {
 	return 3, errors.Join(
-		w.http(ctx, "PATCH", jobsAPI+"/settings", fmt.Sprintf(`{"max_reserved": %d}`, 100+i%2), nil),
+		w.http(ctx, "PATCH", jobsAPI+"/settings", fmt.Sprintf(`{"max_reserved": %d}`, 100+rotation%2), nil),
 		w.http(ctx, "POST", jobsAPI+"/pause", `{"until": "2s"}`, nil), // ends even if the resume fails
 		w.http(ctx, "POST", jobsAPI+"/resume", "", nil))
 }
 
-func (w *Workload) read(ctx context.Context, _ *client.Roaming, _ int) (n int, err error) {
+func (w *Workload) read(ctx context.Context, _ *client.Roaming, _ int) (uses int, err error) {
 	paths := []string{"/metrics", "/api/v1/summary", "/api/v1/queues", "/api/v1/workers", "/api/v1/errors", "/api/v1/history",
 		"/api/v1/audit", jobsAPI + "/messages?state=delayed"}
 	for _, path := range paths {
@@ -159,9 +159,9 @@ func (w *Workload) redriveJobsQueue(ctx context.Context) (int, error) {
 	return action.Done + action.Left, err
 }
 
-// http sends a request to the server's HTTP API, and decodes the JSON response into v unless that is nil. A body that
+// http sends a request to the server's HTTP API, and decodes the JSON response into result unless that is nil. A body that
 // ends in a newline is sent as NDJSON. Any status outside 2xx is an error.
-func (w *Workload) http(ctx context.Context, method, path, body string, v any) error {
+func (w *Workload) http(ctx context.Context, method, path, body string, result any) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+w.Admin+path, strings.NewReader(body))
 	if err != nil {
 		return err
@@ -184,8 +184,8 @@ func (w *Workload) http(ctx context.Context, method, path, body string, v any) e
 	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, answer)
 	}
-	if v == nil {
+	if result == nil {
 		return nil
 	}
-	return json.Unmarshal(answer, v)
+	return json.Unmarshal(answer, result)
 }

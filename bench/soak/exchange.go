@@ -25,15 +25,15 @@ func (w *Workload) Disturb(restart func() error) error {
 }
 
 func (w *Workload) runScripts(ctx, producing context.Context) {
-	c := &client.Roaming{Addresses: w.Addresses}
+	conn := &client.Roaming{Addresses: w.Addresses}
 	abandoned := make(map[string]int) // an interrupted script leaves its queue in an unknown state
-	w.everyNJobs(producing, jobsPerChore, func(i int) {
-		defer c.Disconnect()
-		s := scripts[i%len(scripts)]
-		queue := fmt.Sprint("script-", s.queue, abandoned[s.queue])
-		send := func(request string) (string, error) { return w.send(ctx, c, request) }
-		if !w.try(ctx, c, s.feature, func() error { return w.checkScript(send, s.steps, queue, i) }) {
-			abandoned[s.queue]++
+	w.everyNJobs(producing, jobsPerChore, func(round int) {
+		defer conn.Disconnect()
+		script := scripts[round%len(scripts)]
+		queue := fmt.Sprint("script-", script.queue, abandoned[script.queue])
+		send := func(request string) (string, error) { return w.send(ctx, conn, request) }
+		if !w.try(ctx, conn, script.feature, func() error { return w.checkScript(send, script.steps, queue, round) }) {
+			abandoned[script.queue]++
 		}
 	})
 }
@@ -65,15 +65,15 @@ func (w *Workload) checkScript(send func(string) (string, error), steps []step, 
 }
 
 // play runs a script: it sends each step's request, and matches the response against the step's regular expression. In
-// both, $Q stands for queue, $N for n, and $R for the text that an earlier step captured last, such as a receipt. An
+// both, $Q stands for queue, $N for round, and $R for the text that an earlier step captured last, such as a receipt. An
 // unexpected response yields an error that wraps errWrong and lists the exchange so far.
-func play(send func(string) (string, error), steps []step, queue string, n int) error {
+func play(send func(string) (string, error), steps []step, queue string, round int) error {
 	var submatch string
 	var history trace
-	for _, s := range steps {
-		expand := strings.NewReplacer("$Q", queue, "$N", fmt.Sprintf("%09d", n), "$R", submatch).Replace
-		request := expand(s.request)
-		want := regexp.MustCompile("^" + expand(s.want) + "$")
+	for _, current := range steps {
+		expand := strings.NewReplacer("$Q", queue, "$N", fmt.Sprintf("%09d", round), "$R", submatch).Replace
+		request := expand(current.request)
+		want := regexp.MustCompile("^" + expand(current.want) + "$")
 
 		got, err := sendOrPoll(send, request, want)
 		if err != nil {
@@ -112,7 +112,7 @@ func sendOrPoll(send func(string) (string, error), request string, want *regexp.
 //	GET queues/jobs        HTTP API; a POST has its JSON body as the third word
 //	BINARY set jobs hello  memcached's binary protocol; only a set has a body
 //	set jobs 0 0 5|hello   memcached's text protocol, with "|" for a line break
-func (w *Workload) send(ctx context.Context, c *client.Roaming, request string) (string, error) {
+func (w *Workload) send(ctx context.Context, conn *client.Roaming, request string) (string, error) {
 	words := append(strings.Fields(request), "") // The extra word is the body of a request that has none.
 	switch words[0] {
 	case "GET", "POST":
@@ -122,10 +122,10 @@ func (w *Workload) send(ctx context.Context, c *client.Roaming, request string) 
 		return string(response), err
 	case "BINARY":
 		command, key, body := words[1], words[2], words[3]
-		currentAddress := c.Addresses[c.Next%len(c.Addresses)]
+		currentAddress := conn.Addresses[conn.Next%len(conn.Addresses)]
 		return sendBinary(currentAddress, command, key, body)
 	}
-	return c.Memcache().Exchange(strings.ReplaceAll(request, "|", "\r\n"))
+	return conn.Memcache().Exchange(strings.ReplaceAll(request, "|", "\r\n"))
 }
 
 // sendBinary sends a get, set or delete in memcached's binary protocol, on a new connection. It returns the response as
@@ -169,7 +169,7 @@ func readBinaryResponse(r io.Reader) (string, error) {
 	if _, err := io.ReadFull(r, header); err != nil {
 		return "", err
 	}
-	extras, status := header[4], header[7]
+	extrasSize, status := header[4], header[7]
 	payloadSize := binary.BigEndian.Uint32(header[8:])
 	cas := binary.BigEndian.Uint64(header[16:])
 
@@ -180,5 +180,5 @@ func readBinaryResponse(r io.Reader) (string, error) {
 	if status >= firstServerError {
 		err = fmt.Errorf("server error %#x: %s", status, payload)
 	}
-	return fmt.Sprintf("status %d cas %d %q", status, cas, payload[extras:]), err
+	return fmt.Sprintf("status %d cas %d %q", status, cas, payload[extrasSize:]), err
 }

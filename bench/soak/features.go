@@ -32,9 +32,9 @@ const (
 var Features = append([]Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
 	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, bulkJobs}, scriptFeatures()...)
 
-func scriptFeatures() (all []Feature) {
-	for _, s := range scripts {
-		all = append(all, s.feature)
+func scriptFeatures() (features []Feature) {
+	for _, script := range scripts {
+		features = append(features, script.feature)
 	}
-	return all
+	return features
 }

@@ -36,8 +36,8 @@ type groupRound struct {
 	lastConnection int       // the connectionNumber at the last lease
 }
 
-// connectionNumber identifies c's current connection. It grows with each reconnect.
-func connectionNumber(c *client.Roaming) int { return c.Next }
+// connectionNumber identifies conn's current connection. It grows with each reconnect.
+func connectionNumber(conn *client.Roaming) int { return conn.Next }
 
 type heldJob struct {
 	id      int
@@ -48,97 +48,97 @@ type heldJob struct {
 // runGroups enqueues a few jobs into new message groups, and runs them until all are finished. Some fail once. It
 // records a wrong result if a group exceeds its limit of running jobs, or if an ordered group's jobs arrive out of
 // order.
-func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) {
-	r := &groupRound{kindByJob: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
-	w.enqueueGroups(ctx, c, r, round)
+func (w *Workload) runGroups(ctx context.Context, conn *client.Roaming, round int) {
+	state := &groupRound{kindByJob: make(map[int]int), pending: make(map[int]bool), failing: make(map[int]bool)}
+	w.enqueueGroups(ctx, conn, state, round)
 
-	r.lastDelivery = time.Now()
-	r.lastConnection = connectionNumber(c) // so that leaseAllGrouped notices a reconnect
-	for len(r.pending) > 0 && ctx.Err() == nil {
+	state.lastDelivery = time.Now()
+	state.lastConnection = connectionNumber(conn) // so that leaseAllGrouped notices a reconnect
+	for len(state.pending) > 0 && ctx.Err() == nil {
 		// Lease all available jobs before settling any, so that a group over its limit would show. checkLimits skips
 		// its check if that took so long that a lease may have expired.
 		began := time.Now()
-		held := w.leaseAllGrouped(ctx, c, r)
-		limitErr := r.checkLimits(held, time.Since(began))
+		held := w.leaseAllGrouped(ctx, conn, state)
+		limitErr := state.checkLimits(held, time.Since(began))
 		w.record(ctx, groupsFeature, len(held), limitErr)
 
-		// Give up if deliveries have stalled. leaseAllGrouped advances r.lastDelivery with each job.
-		if began.Sub(r.lastDelivery) > progressTimeout {
-			w.recordError(ctx, groupsFeature, r.wrongResult("jobs are not delivered: %v", r.pending))
+		// Give up if deliveries have stalled. leaseAllGrouped advances state.lastDelivery with each job.
+		if began.Sub(state.lastDelivery) > progressTimeout {
+			w.recordError(ctx, groupsFeature, state.wrongResult("jobs are not delivered: %v", state.pending))
 			break
 		}
 
 		w.pace()
-		w.failOrAck(ctx, c, r, held, began)
+		w.failOrAck(ctx, conn, state, held, began)
 
 		// Some jobs fail by being buried. Make them ready again once nothing else is delivered.
 		if len(held) == 0 {
-			w.sendTraced(ctx, c, r, retryBuriedRequest)
+			w.sendTraced(ctx, conn, state, retryBuriedRequest)
 		}
 	}
 
-	w.checkOrder(ctx, r)
+	w.checkOrder(ctx, state)
 }
 
-// leaseAllGrouped leases jobs until it gets no more, records their deliveries in r, and returns the intact ones.
-func (w *Workload) leaseAllGrouped(ctx context.Context, c *client.Roaming, r *groupRound) []heldJob {
+// leaseAllGrouped leases jobs until it gets no more, records their deliveries in state, and returns the intact ones.
+func (w *Workload) leaseAllGrouped(ctx context.Context, conn *client.Roaming, state *groupRound) []heldJob {
 	var held []heldJob
 	for {
-		job := w.lease(ctx, c, groupedQueue)
+		job := w.lease(ctx, conn, groupedQueue)
 		if job.Body == nil {
 			return held
 		}
 
 		// In a cluster, a reconnect may mean a failover, which can undo acks.
-		reconnected := connectionNumber(c) != r.lastConnection
+		reconnected := connectionNumber(conn) != state.lastConnection
 		isCluster := len(w.Addresses) > 1
 		if reconnected && isCluster {
-			r.order.Restart()
+			state.order.Restart()
 		}
-		r.lastConnection = connectionNumber(c)
+		state.lastConnection = connectionNumber(conn)
 
-		if n, intact := w.tally.Identify(job.Body); intact {
-			r.recordDelivery(n, job.Receipt)
-			held = append(held, heldJob{n, job.Receipt, string(job.Body)})
+		if jobID, intact := w.tally.Identify(job.Body); intact {
+			state.recordDelivery(jobID, job.Receipt)
+			held = append(held, heldJob{jobID, job.Receipt, string(job.Body)})
 		}
 	}
 }
 
-// recordDelivery notes a delivery of job n for the trace, and for the checks of order and progress.
-func (r *groupRound) recordDelivery(n int, receipt int64) {
-	r.tracef("connection %d leased job %d with receipt %d", r.lastConnection, n, receipt)
-	r.order.Deliver(n)
+// recordDelivery notes a delivery of job jobID for the trace, and for the checks of order and progress.
+func (r *groupRound) recordDelivery(jobID int, receipt int64) {
+	r.tracef("connection %d leased job %d with receipt %d", r.lastConnection, jobID, receipt)
+	r.order.Deliver(jobID)
 	r.lastDelivery = time.Now()
 }
 
 // sendTraced sends a request, adds it to the round's trace, and reports whether a response arrived.
-func (w *Workload) sendTraced(ctx context.Context, c *client.Roaming, r *groupRound, request string) bool {
-	got, err := w.sendAndRecordError(ctx, c, groupsFeature, request)
-	r.tracef("%.90s: %s, error %v", request, got, err)
+func (w *Workload) sendTraced(ctx context.Context, conn *client.Roaming, state *groupRound, request string) bool {
+	got, err := w.sendAndRecordError(ctx, conn, groupsFeature, request)
+	state.tracef("%.90s: %s, error %v", request, got, err)
 	if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
-		w.recordError(ctx, groupsFeature, r.wrongResult("the last response is not STORED"))
+		w.recordError(ctx, groupsFeature, state.wrongResult("the last response is not STORED"))
 	}
 	return err == nil
 }
 
 // enqueueGroups enqueues the jobs of a round, and chooses those that will fail.
-func (w *Workload) enqueueGroups(ctx context.Context, c *client.Roaming, r *groupRound, round int) {
+func (w *Workload) enqueueGroups(ctx context.Context, conn *client.Roaming, state *groupRound, round int) {
 	for i := range jobsPerRound {
 		jobID, body := w.tally.Next()
 
 		// Of every four jobs, the first two kinds of group get one each, and the last kind gets two.
 		kind := min(i%4, len(groupKinds)-1)
 		limitOption := groupKinds[kind].option
-		r.kindByJob[jobID] = kind
-		r.failing[jobID] = i%3 == 0
+		state.kindByJob[jobID] = kind
+		state.failing[jobID] = i%3 == 0
 		if limitOption == "ordered" {
-			r.order.Assign(jobID, kind)
+			state.order.Assign(jobID, kind)
 		}
 
 		key := fmt.Sprintf("%s/group=%d-%d/group_limit=%s/key=%d", groupedQueue, round, kind, limitOption, jobID)
-		if w.sendTraced(ctx, c, r, setRequest(key, string(body))) {
+		if w.sendTraced(ctx, conn, state, setRequest(key, string(body))) {
 			w.tally.Acknowledge(jobID)
-			r.pending[jobID] = true
+			state.pending[jobID] = true
 		}
 	}
 }
@@ -148,18 +148,18 @@ func setRequest(key, body string) string {
 	return fmt.Sprintf("set %s 0 0 %d|%s", key, len(body), body)
 }
 
-// failOrAck reports a failure for each held job that is marked in r.failing, and acks the others.
-func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRound, held []heldJob, leasedAt time.Time) {
+// failOrAck reports a failure for each held job that is marked in state.failing, and acks the others.
+func (w *Workload) failOrAck(ctx context.Context, conn *client.Roaming, state *groupRound, held []heldJob, leasedAt time.Time) {
 	for _, job := range held {
-		if r.failing[job.id] {
+		if state.failing[job.id] {
 			const errorText = "e"
-			kind := groupKinds[r.kindByJob[job.id]]
+			kind := groupKinds[state.kindByJob[job.id]]
 			failKey := fmt.Sprintf("%s/fail/id=%d/%s", groupedQueue, job.receipt, kind.failure)
 
 			// Retry until a server responds or the lease expires.
 			for ctx.Err() == nil && time.Since(leasedAt) < lease {
-				if w.sendTraced(ctx, c, r, setRequest(failKey, errorText)) {
-					r.failing[job.id] = false // A job fails only once.
+				if w.sendTraced(ctx, conn, state, setRequest(failKey, errorText)) {
+					state.failing[job.id] = false // A job fails only once.
 					break
 				}
 			}
@@ -167,9 +167,9 @@ func (w *Workload) failOrAck(ctx context.Context, c *client.Roaming, r *groupRou
 		}
 
 		w.tally.Finish([]byte(job.body))
-		delete(r.pending, job.id)
-		c.Ack(ctx, []byte(groupedQueue), job.receipt)
-		r.tracef("connection %d acked job %d", connectionNumber(c), job.id)
+		delete(state.pending, job.id)
+		conn.Ack(ctx, []byte(groupedQueue), job.receipt)
+		state.tracef("connection %d acked job %d", connectionNumber(conn), job.id)
 	}
 }
 
@@ -188,11 +188,11 @@ func (r *groupRound) checkLimits(held []heldJob, within time.Duration) error {
 	return nil
 }
 
-func (w *Workload) checkOrder(ctx context.Context, r *groupRound) {
-	checked, wrong := r.order.Check(&w.tally)
+func (w *Workload) checkOrder(ctx context.Context, state *groupRound) {
+	checked, wrong := state.order.Check(&w.tally)
 	w.record(ctx, orderedJobs, checked, nil)
 	w.misordered += wrong
 	if wrong > 0 {
-		w.recordError(ctx, orderedJobs, r.wrongResult("%d deliveries are out of order", wrong))
+		w.recordError(ctx, orderedJobs, state.wrongResult("%d deliveries are out of order", wrong))
 	}
 }

@@ -17,11 +17,11 @@ const (
 
 // runKey changes a new job key at random, and then checks which versions are delivered. Rounds must be numbered
 // consecutively from 0, because the number is an index into w.pastKeys.
-func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
-	model := w.changeKeyAtRandom(ctx, c, round)
+func (w *Workload) runKey(ctx context.Context, conn *client.Roaming, round int) {
+	model := w.changeKeyAtRandom(ctx, conn, round)
 
 	var versions []int
-	w.drain(ctx, c, keyedQueue, func(body []byte) {
+	w.drain(ctx, conn, keyedQueue, func(body []byte) {
 		var sentInRound, version int
 		if _, err := fmt.Sscanf(string(body), keyBody, &sentInRound, &version); err != nil {
 			w.tally.Identify(nil) // The tally counts a body that it cannot identify as corrupt.
@@ -46,11 +46,11 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 
 // changeKeyAtRandom sends up to eight random commands for one job key, which is the number of the round, and checks
 // each response. Each body has a new version number. The result tells which versions may now be waiting in the queue.
-func (w *Workload) changeKeyAtRandom(ctx context.Context, c *client.Roaming, round int) keyModel {
+func (w *Workload) changeKeyAtRandom(ctx context.Context, conn *client.Roaming, round int) keyModel {
 	var model keyModel
 	for version := 1; version <= 8; version++ {
 		command, request := randomKeyRequest(round, version)
-		got, err := w.sendAndRecordError(ctx, c, keyChanges, request)
+		got, err := w.sendAndRecordError(ctx, conn, keyChanges, request)
 		model.tracef("%s: %s, error %v", request, got, err)
 
 		// Count the command as one use of the feature if the model predicted its response, or else record the error.

@@ -26,10 +26,10 @@ func (w *Workload) beginRun(job int, restartEpoch int64) (*run, error) {
 	return next, nil
 }
 
-func (w *Workload) confirmAck(r *run) {
+func (w *Workload) confirmAck(jobRun *run) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r.acked = true
+	jobRun.acked = true
 }
 
 // disturbedSince reports whether Disturb has been active since w.restartEpoch had the value `before`. That counter is

@@ -18,10 +18,10 @@ const (
 
 // attempt connects if necessary and calls request. It records any error under the given feature, and returns it. To
 // also count a success as a use of the feature, call [Workload.try] instead.
-func (w *Workload) attempt(ctx context.Context, c *client.Roaming, feature Feature, request func() error) error {
+func (w *Workload) attempt(ctx context.Context, conn *client.Roaming, feature Feature, request func() error) error {
 	// Try skips the callback if it cannot connect, which leaves this error in place.
 	err := errors.New("cannot connect")
-	c.Try(ctx, func() error {
+	conn.Try(ctx, func() error {
 		err = request()
 		return err
 	})
@@ -30,48 +30,48 @@ func (w *Workload) attempt(ctx context.Context, c *client.Roaming, feature Featu
 }
 
 // try sends requests that use a feature once, and reports whether they succeeded.
-func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, request func() error) bool {
-	if w.attempt(ctx, c, feature, request) != nil {
+func (w *Workload) try(ctx context.Context, conn *client.Roaming, feature Feature, request func() error) bool {
+	if w.attempt(ctx, conn, feature, request) != nil {
 		return false
 	}
 	w.countUse(ctx, feature)
 	return true
 }
 
-func (w *Workload) sendAndRecordError(ctx context.Context, c *client.Roaming, feature Feature, request string) (got string, err error) {
-	err = w.attempt(ctx, c, feature, func() error {
-		got, err = w.send(ctx, c, request)
+func (w *Workload) sendAndRecordError(ctx context.Context, conn *client.Roaming, feature Feature, request string) (got string, err error) {
+	err = w.attempt(ctx, conn, feature, func() error {
+		got, err = w.send(ctx, conn, request)
 		return err
 	})
 	return got, err
 }
 
 // lease leases a job without waiting. The job's Body is nil if none was ready or the request failed.
-func (w *Workload) lease(ctx context.Context, c *client.Roaming, queue string) (job client.Leased) {
-	w.attempt(ctx, c, Leases, func() (err error) {
-		job, err = c.Memcache().Lease([]byte(queue), 0, lease)
+func (w *Workload) lease(ctx context.Context, conn *client.Roaming, queue string) (job client.Leased) {
+	w.attempt(ctx, conn, Leases, func() (err error) {
+		job, err = conn.Memcache().Lease([]byte(queue), 0, lease)
 		return err
 	})
 	return job
 }
 
 // consume runs and acks a job, if it gets one.
-func (w *Workload) consume(ctx context.Context, c *client.Roaming, queue string, run func(body []byte)) bool {
-	job := w.lease(ctx, c, queue)
+func (w *Workload) consume(ctx context.Context, conn *client.Roaming, queue string, run func(body []byte)) bool {
+	job := w.lease(ctx, conn, queue)
 	if job.Body != nil {
 		run(job.Body)
-		c.Ack(ctx, []byte(queue), job.Receipt)
+		conn.Ack(ctx, []byte(queue), job.Receipt)
 	}
 	return job.Body != nil
 }
 
 // drain consumes jobs until the leader counts none.
-func (w *Workload) drain(ctx context.Context, c *client.Roaming, queue string, run func(body []byte)) {
+func (w *Workload) drain(ctx context.Context, conn *client.Roaming, queue string, run func(body []byte)) {
 	for progress := time.Now(); ctx.Err() == nil; time.Sleep(pollEvery) {
-		for w.consume(ctx, c, queue, run) {
+		for w.consume(ctx, conn, queue, run) {
 			progress = time.Now()
 		}
-		got, err := w.sendAndRecordError(ctx, c, Leases, "me "+queue)
+		got, err := w.sendAndRecordError(ctx, conn, Leases, "me "+queue)
 		if err == nil && (got == "EN" || strings.Contains(got, noMessages)) {
 			return
 		}

@@ -13,20 +13,20 @@ type Trend struct {
 
 // TrendOf needs at least three samples, in the order in which they were taken. The limit is a tenth above the median of the second
 // third, plus slack for noise. For a cyclic resource, whose median can jump between levels, that third's peak replaces its median.
-func TrendOf(samples []int64, slack int64, cyclic bool) (t Trend) {
-	third := func(i int) []int64 {
+func TrendOf(samples []int64, slack int64, cyclic bool) (trend Trend) {
+	sortedThird := func(i int) []int64 {
 		return slices.Sorted(slices.Values(samples[i*len(samples)/3 : (i+1)*len(samples)/3]))
 	}
-	for i := range t.Medians {
-		sorted := third(i)
-		t.Medians[i] = sorted[len(sorted)/2]
+	for i := range trend.Medians {
+		sorted := sortedThird(i)
+		trend.Medians[i] = sorted[len(sorted)/2]
 	}
-	base := t.Medians[1]
+	base := trend.Medians[1]
 	if cyclic {
-		base = slices.Max(third(1))
+		base = slices.Max(sortedThird(1))
 	}
-	t.Limit = base + base/10 + slack
-	return t
+	trend.Limit = base + base/10 + slack
+	return trend
 }
 
 // Flat reports whether the resource has stopped growing after the warm-up.

@@ -71,9 +71,9 @@ type outage struct {
 
 // Start configures the queues, and starts the producers and workers in the background. The caller must end them with
 // [Workload.Finish] or [Workload.Stop].
-func Start(ctx context.Context, o Options) (*Workload, error) {
+func Start(ctx context.Context, options Options) (*Workload, error) {
 	w := &Workload{
-		Options:     o,
+		Options:     options,
 		featureUses: make(map[Feature]int),
 		failures:    make(map[int]int),
 		runs:        make(map[int]*run),
@@ -113,9 +113,9 @@ func (w *Workload) startProducers(ctx context.Context) {
 
 // repeatRounds periodically calls round, with a connection of its own, until producing is canceled.
 func (w *Workload) repeatRounds(ctx, producing context.Context, round func(context.Context, *client.Roaming, int)) {
-	c := &client.Roaming{Addresses: w.Addresses}
-	defer c.Disconnect()
-	w.everyNJobs(producing, jobsPerChore, func(i int) { round(ctx, c, i) })
+	conn := &client.Roaming{Addresses: w.Addresses}
+	defer conn.Disconnect()
+	w.everyNJobs(producing, jobsPerChore, func(i int) { round(ctx, conn, i) })
 }
 
 // configureQueues creates the settings and the recurring job that the workload relies on.
@@ -132,27 +132,27 @@ func (w *Workload) configureQueues(ctx context.Context) error {
 
 // everyNJobs calls do at once, and then each time that n more jobs are due, until ctx ends.
 func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
-	tick := time.NewTicker(time.Duration(n) * time.Second / time.Duration(w.Rate))
-	defer tick.Stop()
+	ticker := time.NewTicker(time.Duration(n) * time.Second / time.Duration(w.Rate))
+	defer ticker.Stop()
 	for i := 0; ctx.Err() == nil; i++ {
 		do(i)
 		select {
-		case <-tick.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// record counts n uses of a feature if err is nil. Otherwise it decides whether err fails the run, and if so keeps it
+// record counts uses uses of a feature if err is nil. Otherwise it decides whether err fails the run, and if so keeps it
 // for Finish. It takes w.mu.
-func (w *Workload) record(ctx context.Context, feature Feature, n int, err error) {
+func (w *Workload) record(ctx context.Context, feature Feature, uses int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	switch {
 	case err == nil:
-		w.featureUses[feature] += n
-		if n > 0 {
+		w.featureUses[feature] += uses
+		if uses > 0 {
 			delete(w.outages, feature) // The feature works again.
 		}
 	case errors.Is(err, errWrong):
@@ -179,16 +179,16 @@ func (w *Workload) countUse(ctx context.Context, feature Feature) { w.record(ctx
 // extendOutageLocked counts a failed request, and returns an error once the feature has failed for longer than a
 // restart explains. The caller must hold w.mu.
 func (w *Workload) extendOutageLocked(feature Feature, err error) error {
-	o, ok := w.outages[feature]
-	if !ok {
-		o.since = time.Now()
+	current, ongoing := w.outages[feature]
+	if !ongoing {
+		current.since = time.Now()
 	}
-	o.requests++
-	w.outages[feature] = o
-	if o.requests < outageErrors || time.Since(o.since) < progressTimeout {
+	current.requests++
+	w.outages[feature] = current
+	if current.requests < outageErrors || time.Since(current.since) < progressTimeout {
 		return nil
 	}
-	return fmt.Errorf("%s: failing since %s: %w", feature, o.since.Format(time.TimeOnly), err)
+	return fmt.Errorf("%s: failing since %s: %w", feature, current.since.Format(time.TimeOnly), err)
 }
 
 // pace separates the steps of a round, so that restarts fall between them.
@@ -196,23 +196,23 @@ func (w *Workload) pace() { time.Sleep(jobsPerChore * time.Second / time.Duratio
 
 // produce enqueues w.Rate jobs per second until producing is canceled. Its requests use ctx.
 func (w *Workload) produce(ctx, producing context.Context) {
-	c := &client.Roaming{Addresses: w.Addresses}
-	defer c.Disconnect()
+	conn := &client.Roaming{Addresses: w.Addresses}
+	defer conn.Disconnect()
 
 	const jobsPerTick = 1
-	w.everyNJobs(producing, jobsPerTick, func(tick int) { w.enqueueJob(ctx, c, tick) })
+	w.everyNJobs(producing, jobsPerTick, func(tick int) { w.enqueueJob(ctx, conn, tick) })
 }
 
 // enqueueJob enqueues one job, and records in w.tally if the server acknowledges it, so that a loss is noticed. tick
 // counts the calls, and selects the server feature that the job exercises: a delay, a dedup ID or a priority.
-func (w *Workload) enqueueJob(ctx context.Context, c *client.Roaming, tick int) {
+func (w *Workload) enqueueJob(ctx context.Context, conn *client.Roaming, tick int) {
 	const noFlags = 0
 
 	jobID, body := w.tally.Next()
 	feature, keySuffix := enqueueOption(tick, jobID)
 	key := []byte(jobsQueue + keySuffix) // such as "jobs/pri=3"
-	w.try(ctx, c, feature, func() error {
-		if err := c.Set(key, noFlags, body); err != nil {
+	w.try(ctx, conn, feature, func() error {
+		if err := conn.Set(key, noFlags, body); err != nil {
 			return err
 		}
 		w.tally.Acknowledge(jobID)
@@ -221,38 +221,38 @@ func (w *Workload) enqueueJob(ctx context.Context, c *client.Roaming, tick int) 
 		}
 
 		// Repeat the dedup ID. The server must discard this message.
-		return c.Set(key, noFlags, []byte("counts as corrupt if it is delivered"))
+		return conn.Set(key, noFlags, []byte("counts as corrupt if it is delivered"))
 	})
 }
 
-// enqueueOption returns the feature that the producer's ith enqueue uses, and the option that selects it for job n.
-func enqueueOption(i, n int) (feature Feature, option string) {
-	switch i % 4 {
+// enqueueOption returns the feature that the producer's ith enqueue uses, and the option that selects it for job jobID.
+func enqueueOption(tick, jobID int) (feature Feature, option string) {
+	switch tick % 4 {
 	case 1:
-		return Delays, fmt.Sprintf("/delay=%dms", 100+i%3000)
+		return Delays, fmt.Sprintf("/delay=%dms", 100+tick%3000)
 	case 2:
-		return Duplicates, fmt.Sprint("/dedup=", n)
+		return Duplicates, fmt.Sprint("/dedup=", jobID)
 	default:
-		return Priorities, fmt.Sprint("/pri=", i%7)
+		return Priorities, fmt.Sprint("/pri=", tick%7)
 	}
 }
 
 // work is the loop of one worker. Until ctx ends, it leases jobs, fails some on purpose and acks the others. It also
 // reconnects regularly, so that a leak per connection would show.
 func (w *Workload) work(ctx context.Context, worker int) {
-	c := &client.Roaming{Addresses: w.Addresses, Next: worker}
-	defer c.Disconnect()
+	conn := &client.Roaming{Addresses: w.Addresses, Next: worker}
+	defer conn.Disconnect()
 
 	for i := 1; ctx.Err() == nil; i++ {
 		if i%jobsPerConn == 0 {
-			c.Disconnect()
+			conn.Disconnect()
 			w.countUse(ctx, Reconnects)
 		}
 
 		// A finished job may be delivered again only after a server restart. The epoch changes with each restart, so
 		// its value from before the lease lets finish check that.
 		epochBeforeLease := w.restartEpoch.Load()
-		job, ok := w.awaitJob(ctx, c)
+		job, ok := w.awaitJob(ctx, conn)
 		if !ok {
 			continue
 		}
@@ -261,20 +261,20 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		jobID, intact := w.tally.Identify(job.Body)
 		switch {
 		case !intact:
-			c.Ack(ctx, []byte(jobsQueue), job.Receipt)
+			conn.Ack(ctx, []byte(jobsQueue), job.Receipt)
 		case w.shouldFail(jobID):
-			w.failJob(ctx, c, job, jobID)
+			w.failJob(ctx, conn, job, jobID)
 		default:
-			w.finish(ctx, c, job, jobID, epochBeforeLease)
+			w.finish(ctx, conn, job, jobID, epochBeforeLease)
 		}
 	}
 }
 
 // awaitJob waits up to a second to lease a job, and reports whether it got one.
-func (w *Workload) awaitJob(ctx context.Context, c *client.Roaming) (client.Leased, bool) {
+func (w *Workload) awaitJob(ctx context.Context, conn *client.Roaming) (client.Leased, bool) {
 	var job client.Leased
-	ok := c.Try(ctx, func() (err error) {
-		job, err = c.Memcache().Lease([]byte(jobsQueue), time.Second, lease)
+	ok := conn.Try(ctx, func() (err error) {
+		job, err = conn.Memcache().Lease([]byte(jobsQueue), time.Second, lease)
 		leased := 0
 		if len(job.Body) > 0 {
 			leased = 1
@@ -285,32 +285,32 @@ func (w *Workload) awaitJob(ctx context.Context, c *client.Roaming) (client.Leas
 	return job, ok && job.Body != nil
 }
 
-// failJob tells the server that this attempt at job n has failed.
-func (w *Workload) failJob(ctx context.Context, c *client.Roaming, job client.Leased, n int) {
-	w.try(ctx, c, Failures, func() error {
+// failJob tells the server that this attempt at job jobID has failed.
+func (w *Workload) failJob(ctx context.Context, conn *client.Roaming, job client.Leased, jobID int) {
+	w.try(ctx, conn, Failures, func() error {
 		key := fmt.Appendf(nil, "%s/fail/id=%d", jobsQueue, job.Receipt)
-		reason := fmt.Append(nil, "no user ", n)
-		return c.Set(key, 0, reason)
+		reason := fmt.Append(nil, "no user ", jobID)
+		return conn.Set(key, 0, reason)
 	})
 }
 
 // finish records that a job has run, and acks it. epochBeforeLease is the value of the restart counter, w.restartEpoch,
 // when the job was requested. It serves to tell whether a server restart explains a repeated run.
-func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, jobID int, epochBeforeLease int64) {
+func (w *Workload) finish(ctx context.Context, conn *client.Roaming, job client.Leased, jobID int, epochBeforeLease int64) {
 	w.tally.Finish(job.Body)
 
 	// An unexplained repeat is reported as a failure of the lease feature.
 	jobRun, err := w.beginRun(jobID, epochBeforeLease)
 	w.recordError(ctx, Leases, err)
 
-	// Send the first ack directly, because c.Ack, which retries, reports a deletion only by one of its retries.
+	// Send the first ack directly, because conn.Ack, which retries, reports a deletion only by one of its retries.
 	var deleted bool
-	responded := c.Try(ctx, func() (err error) {
-		deleted, err = c.Memcache().Ack([]byte(jobsQueue), job.Receipt)
+	responded := conn.Try(ctx, func() (err error) {
+		deleted, err = conn.Memcache().Ack([]byte(jobsQueue), job.Receipt)
 		return err
 	})
 	if !responded {
-		deleted = c.Ack(ctx, []byte(jobsQueue), job.Receipt)
+		deleted = conn.Ack(ctx, []byte(jobsQueue), job.Receipt)
 	}
 	if deleted {
 		w.confirmAck(jobRun)
@@ -318,11 +318,11 @@ func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Lea
 }
 
 // shouldFail decides the outcome of an attempt: a tenth of the jobs fail once, and a fiftieth until they are dead letters.
-func (w *Workload) shouldFail(job int) bool {
+func (w *Workload) shouldFail(jobID int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if failed := w.failures[job]; (job%10 == 1 && failed < 1) || (job%50 == 2 && failed < maxDeliveries) {
-		w.failures[job]++
+	if failed := w.failures[jobID]; (jobID%10 == 1 && failed < 1) || (jobID%50 == 2 && failed < maxDeliveries) {
+		w.failures[jobID]++
 		return true
 	}
 	return false
@@ -365,10 +365,10 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 // awaitEmpty waits until the workers have finished all jobs and the messages with a TTL have expired. Meanwhile, it
 // returns dead jobs to their queue. If ctx ends or the time is up first, the error says what remains.
 func (w *Workload) awaitEmpty(ctx context.Context) error {
-	limit := time.Now().Add(lease + time.Minute)
+	deadline := time.Now().Add(lease + time.Minute)
 	for {
 		err := w.redriveAndCheckEmpty(ctx)
-		if err == nil || ctx.Err() != nil || time.Now().After(limit) {
+		if err == nil || ctx.Err() != nil || time.Now().After(deadline) {
 			return err
 		}
 		time.Sleep(200 * time.Millisecond)

@@ -10,16 +10,16 @@ type Order struct {
 
 type delivery struct{ n, restarts int }
 
-// Assign puts the Tally's message n into a group.
-func (o *Order) Assign(n, group int) {
+// Assign puts the Tally's message id into a group.
+func (o *Order) Assign(id, group int) {
 	if o.groups == nil {
 		o.groups = make(map[int]int)
 	}
-	o.groups[n] = group
+	o.groups[id] = group
 }
 
 // Deliver records a delivery of any message.
-func (o *Order) Deliver(n int) { o.deliveries = append(o.deliveries, delivery{n, o.restarts}) }
+func (o *Order) Deliver(id int) { o.deliveries = append(o.deliveries, delivery{id, o.restarts}) }
 
 // Restart records a crash. It may undo the last acks, so each group may resume at an earlier message.
 func (o *Order) Restart() { o.restarts++ }
@@ -36,21 +36,21 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 	// Compare each delivery with the previous one of its group.
 	type progress struct{ position, restarts int }
 	reached := make(map[int]progress)
-	for _, d := range o.deliveries {
-		position, tracked := positions[d.n]
+	for _, delivered := range o.deliveries {
+		position, tracked := positions[delivered.n]
 		if !tracked {
 			continue
 		}
-		group := o.groups[d.n]
+		group := o.groups[delivered.n]
 		last := reached[group]
 
 		checked++
 		skipped := position > last.position+1
-		wentBack := position < last.position && d.restarts == last.restarts
+		wentBack := position < last.position && delivered.restarts == last.restarts
 		if skipped || wentBack {
 			wrong++
 		}
-		reached[group] = progress{position, d.restarts}
+		reached[group] = progress{position, delivered.restarts}
 	}
 	return checked, wrong
 }
@@ -58,11 +58,11 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 // positionsLocked returns each message's position in its group, from 1. It leaves out those whose enqueue was not
 // acknowledged, which may not exist. The caller must hold t.mu.
 func (o *Order) positionsLocked(t *Tally) map[int]int {
-	positions, sizes := make(map[int]int), make(map[int]int)
-	for n, m := range t.messages {
-		if group, ok := o.groups[n]; ok && !m.acknowledged.IsZero() {
-			sizes[group]++
-			positions[n] = sizes[group]
+	positions, groupSizes := make(map[int]int), make(map[int]int)
+	for id, msg := range t.messages {
+		if group, ok := o.groups[id]; ok && !msg.acknowledged.IsZero() {
+			groupSizes[group]++
+			positions[id] = groupSizes[group]
 		}
 	}
 	return positions

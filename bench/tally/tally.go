@@ -34,10 +34,10 @@ type message struct {
 }
 
 // body returns a message's number followed by text that depends on it, so that a mix of two messages is detected.
-func body(n int) []byte {
+func body(id int) []byte {
 	var seed [32]byte
 	var noise [(bodySize - digits) / 2]byte
-	number := fmt.Appendf(make([]byte, 0, bodySize), "%0*d", digits, n)
+	number := fmt.Appendf(make([]byte, 0, bodySize), "%0*d", digits, id)
 	copy(seed[:], number)
 	rand.NewChaCha8(seed).Read(noise[:])
 	return hex.AppendEncode(number, noise[:])
@@ -46,17 +46,17 @@ func body(n int) []byte {
 // Next returns the number and the body of a new message.
 func (t *Tally) Next() (int, []byte) {
 	t.mu.Lock()
-	n := len(t.messages)
+	id := len(t.messages)
 	t.messages = append(t.messages, message{})
 	t.mu.Unlock()
-	return n, body(n)
+	return id, body(id)
 }
 
-// Acknowledge records that the server has confirmed the enqueue of message n.
-func (t *Tally) Acknowledge(n int) {
+// Acknowledge records that the server has confirmed the enqueue of message id.
+func (t *Tally) Acknowledge(id int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.messages[n].acknowledged = time.Now()
+	t.messages[id].acknowledged = time.Now()
 	t.acknowledged++
 }
 
@@ -68,24 +68,24 @@ func (t *Tally) Acknowledged() int {
 }
 
 // Identify returns the number of a delivered message. A body that Next has not returned counts as corrupt.
-func (t *Tally) Identify(delivered []byte) (n int, ok bool) {
-	n, err := strconv.Atoi(string(delivered[:min(digits, len(delivered))]))
-	intact := err == nil && n >= 0 && bytes.Equal(delivered, body(n))
+func (t *Tally) Identify(delivered []byte) (id int, ok bool) {
+	id, err := strconv.Atoi(string(delivered[:min(digits, len(delivered))]))
+	intact := err == nil && id >= 0 && bytes.Equal(delivered, body(id))
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !intact || n >= len(t.messages) {
+	if !intact || id >= len(t.messages) {
 		t.corrupt++
 		return 0, false
 	}
-	return n, true
+	return id, true
 }
 
 // Finish records that a worker has processed a delivered message.
 func (t *Tally) Finish(delivered []byte) {
-	if n, ok := t.Identify(delivered); ok {
+	if id, ok := t.Identify(delivered); ok {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.messages[n].finished++
+		t.messages[id].finished++
 	}
 }
 
@@ -102,15 +102,15 @@ type Counts struct {
 func (t *Tally) Counts(end time.Time) Counts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c := Counts{Acknowledged: t.acknowledged, Corrupt: t.corrupt}
-	for _, m := range t.messages {
-		c.Repeated += max(0, m.finished-1)
-		if m.finished == 0 && !m.acknowledged.IsZero() {
-			c.Lost++
-			c.OldestLoss = max(c.OldestLoss, end.Sub(m.acknowledged))
+	counts := Counts{Acknowledged: t.acknowledged, Corrupt: t.corrupt}
+	for _, msg := range t.messages {
+		counts.Repeated += max(0, msg.finished-1)
+		if msg.finished == 0 && !msg.acknowledged.IsZero() {
+			counts.Lost++
+			counts.OldestLoss = max(counts.OldestLoss, end.Sub(msg.acknowledged))
 		}
 	}
-	return c
+	return counts
 }
 
 // Add adds the outcome of another run.
