@@ -75,7 +75,8 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 		return err
 	}
 
-	results := e.table(fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds),
+	title := fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds)
+	results := e.table(title,
 		"concurrency", "worker", "server", "jobs per second", "worker CPU time per job, µs", "first row's rate to this")
 	for _, concurrency := range w.concurrencies {
 		if err := measureWorkers(ctx, e, results, contenders, concurrency); err != nil {
@@ -84,7 +85,8 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	}
 
 	for _, entrant := range contenders {
-		e.note("%s, %s: the proxy's median delay was %v", language, entrant, duration(entrant.link.delays.percentile(50)))
+		medianDelay := duration(entrant.link.delays.percentile(50))
+		e.note("%s, %s: the proxy's median delay was %v", language, entrant, medianDelay)
 	}
 	return nil
 }
@@ -158,14 +160,18 @@ type workerResults struct {
 
 // calibrate sets r.last from a small round that does not count.
 func (r *workerResults) calibrate(ctx context.Context, entrant contender, concurrency int) (err error) {
-	untimed, timed := 2*concurrency, 100+10*concurrency
+	untimed := 2 * concurrency
+	timed := 100 + 10*concurrency
 	r.last, err = entrant.drain(ctx, concurrency, untimed, timed)
 	return err
 }
 
 // addRound measures a backlog that lasts for e.warmUpTime and e.window at the previous round's rate.
 func (r *workerResults) addRound(ctx context.Context, e *env, entrant contender, concurrency int) (err error) {
-	jobsIn := func(period time.Duration) int { return max(2*concurrency, int(float64(r.last.rate)*period.Seconds())) }
+	jobsIn := func(period time.Duration) int {
+		expectedJobs := int(float64(r.last.rate) * period.Seconds())
+		return max(2*concurrency, expectedJobs)
+	}
 	r.last, err = entrant.drain(ctx, concurrency, jobsIn(e.warmUpTime), jobsIn(e.window))
 	if err != nil {
 		return err
@@ -186,11 +192,19 @@ func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (
 	// On Redis, the driver program uses the rival library, BullMQ or asynq. It enqueues directly at the server, but
 	// runs the jobs through the proxy that adds latency.
 	rival := c.server.isRedis()
-	if _, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.server.addr, Fill: bodies}); err != nil {
+	fillTask := driverTask{Rival: rival, Address: c.server.addr, Fill: bodies}
+	if _, err := c.driver.run(ctx, fillTask); err != nil {
 		return workerRound{}, err
 	}
 
-	result, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.link.addr, Jobs: len(bodies), Untimed: untimed, Concurrency: concurrency})
+	workTask := driverTask{
+		Rival:       rival,
+		Address:     c.link.addr,
+		Jobs:        len(bodies),
+		Untimed:     untimed,
+		Concurrency: concurrency,
+	}
+	result, err := c.driver.run(ctx, workTask)
 	if err != nil {
 		return workerRound{}, err
 	}
@@ -198,9 +212,11 @@ func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (
 		return workerRound{}, err
 	}
 
+	seconds := result.End.Seconds - result.Start.Seconds
+	cpuMicros := result.End.CPUMicros - result.Start.CPUMicros
 	return workerRound{
 		library: result.Library,
-		rate:    rate(float64(timed) / (result.End.Seconds - result.Start.Seconds)),
-		cpu:     microseconds((result.End.CPUMicros - result.Start.CPUMicros) / float64(timed)),
+		rate:    rate(float64(timed) / seconds),
+		cpu:     microseconds(cpuMicros / float64(timed)),
 	}, nil
 }

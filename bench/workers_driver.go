@@ -47,25 +47,28 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 	if err != nil {
 		return nil, err
 	}
-	if err := os.CopyFS(dir, os.DirFS(filepath.Join(driverSources, language))); err != nil {
+	driverFiles := os.DirFS(filepath.Join(driverSources, language))
+	if err := os.CopyFS(dir, driverFiles); err != nil {
 		return nil, fmt.Errorf("copy %s (run bench in the repository's root): %w", driverSources, err)
 	}
 	packageDir := filepath.Join(dir, "qserver")
-	if err := os.CopyFS(packageDir, os.DirFS(filepath.Join(checkout, "clients", language))); err != nil {
+	packageFiles := os.DirFS(filepath.Join(checkout, "clients", language))
+	if err := os.CopyFS(packageDir, packageFiles); err != nil {
 		return nil, fmt.Errorf("copy clients/%s of %s: %w", language, checkout, err)
 	}
 
 	if language == "node" {
 		_, err := runIn(ctx, dir, nil, "npm", "install", "--prefer-offline", "--ignore-scripts", "--no-audit")
-		return &driver{dir, []string{"node", "driver.cjs"}}, err
+		return &driver{dir: dir, command: []string{"node", "driver.cjs"}}, err
 	}
 
 	// The Go package is part of the repository's module, so its copy needs a go.mod of its own.
-	if err := os.WriteFile(filepath.Join(packageDir, "go.mod"), []byte("module qserver/clients/go\ngo 1.26\n"), 0o600); err != nil {
+	goMod := []byte("module qserver/clients/go\ngo 1.26\n")
+	if err := os.WriteFile(filepath.Join(packageDir, "go.mod"), goMod, 0o600); err != nil {
 		return nil, err
 	}
 	_, err = runIn(ctx, dir, nil, "go", "build")
-	return &driver{dir, []string{"./driver"}}, err
+	return &driver{dir: dir, command: []string{"./driver"}}, err
 }
 
 func (d *driver) run(ctx context.Context, task driverTask) (result driverResult, err error) {
@@ -77,9 +80,11 @@ func (d *driver) run(ctx context.Context, task driverTask) (result driverResult,
 	ctx, cancel := context.WithTimeout(ctx, driverTimeout)
 	defer cancel()
 	output, err := runIn(ctx, d.dir, input, d.command...)
-	if err == nil {
-		err = json.Unmarshal(output, &result)
+	if err != nil {
+		return result, err
 	}
+
+	err = json.Unmarshal(output, &result)
 	return result, err
 }
 
@@ -87,7 +92,9 @@ func (d *driver) run(ctx context.Context, task driverTask) (result driverResult,
 func runIn(ctx context.Context, dir string, input []byte, command ...string) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-	cmd.Dir, cmd.Stdin, cmd.Stderr = dir, bytes.NewReader(input), &stderr
+	cmd.Dir = dir
+	cmd.Stdin = bytes.NewReader(input)
+	cmd.Stderr = &stderr
 	output, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%v: %w\n%s", cmd, err, &stderr)
@@ -97,7 +104,8 @@ func runIn(ctx context.Context, dir string, input []byte, command ...string) ([]
 
 // verify returns an error unless each of the sorted bodies ran once and was acked.
 func (r driverResult) verify(bodies []string) error {
-	if !slices.Equal(slices.Sorted(slices.Values(r.Bodies)), bodies) {
+	received := slices.Sorted(slices.Values(r.Bodies))
+	if !slices.Equal(received, bodies) {
 		return fmt.Errorf("the %d jobs that ran differ from the %d that were enqueued", len(r.Bodies), len(bodies))
 	}
 	if r.Left != 0 {

@@ -50,11 +50,11 @@ var throughputSeries = []struct {
 	server, label string
 	optional      bool // drawn only if the table has it
 }{
-	{"qserver/enqueue", "qserver, default", false},
-	{"redis/always", "Redis with fsync", false},
-	{"valkey/always", "Valkey with fsync", true},
-	{"rabbitmq/quorum", "RabbitMQ quorum", true},
-	{"qserver/always", "qserver -sync always", false},
+	{server: "qserver/enqueue", label: "qserver, default"},
+	{server: "redis/always", label: "Redis with fsync"},
+	{server: "valkey/always", label: "Valkey with fsync", optional: true},
+	{server: "rabbitmq/quorum", label: "RabbitMQ quorum", optional: true},
+	{server: "qserver/always", label: "qserver -sync always"},
 }
 
 // throughput builds the chart of operations per second from the section "scale" of results, the text of RESULTS.md.
@@ -94,8 +94,10 @@ func memory(results string) (*chart, error) {
 		categories: usage.cells("qserver/enqueue", "messages"),
 		series:     []string{"qserver", "Redis"},
 	}
+
+	const mib = 1 << 20
 	for _, server := range []string{"qserver/enqueue", "redis/always, list"} {
-		if err := barChart.add(server, usage.cells(server, "memory"), 1<<20); err != nil {
+		if err := barChart.add(server, usage.cells(server, "memory"), mib); err != nil {
 			return nil, err
 		}
 	}
@@ -124,9 +126,18 @@ func (c *chart) label(value float64) string { return fmt.Sprintf(c.format, value
 func (c *chart) draw(format string) ([]byte, error) {
 	options := charts.NewBarChartOptionWithData(c.values)
 	options.Title.Text = c.title
-	options.Legend = charts.LegendOption{SeriesNames: c.series, Offset: charts.OffsetStr{Left: charts.PositionLeft, Top: "32"}}
-	options.CategoryAxis = charts.CategoryAxisOption{Labels: c.categories, LabelCount: len(c.categories)} // or wide labels are dropped
-	options.ValueAxis = []charts.ValueAxisOption{{Show: new(false), Min: new(0.0), Max: new(1.1 * slices.Max(slices.Concat(c.values...)))}}
+	options.Legend = charts.LegendOption{
+		SeriesNames: c.series,
+		Offset:      charts.OffsetStr{Left: charts.PositionLeft, Top: "32"},
+	}
+	options.CategoryAxis = charts.CategoryAxisOption{
+		Labels:     c.categories,
+		LabelCount: len(c.categories), // or wide labels are dropped
+	}
+
+	// Hide the value axis and label each bar instead, with some room above the tallest.
+	tallest := slices.Max(slices.Concat(c.values...))
+	options.ValueAxis = []charts.ValueAxisOption{{Show: new(false), Min: new(0.0), Max: new(1.1 * tallest)}}
 	for i := range options.SeriesList {
 		options.SeriesList[i].Label = charts.SeriesLabel{Show: new(true), ValueFormatter: c.label}
 	}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -40,8 +39,12 @@ func firstTable(results, section string) (table, error) {
 // cells returns a column's cells in the rows of one server.
 func (t table) cells(server, column string) (cells []string) {
 	columnIndex := slices.Index(t.columns, column)
+	if columnIndex < 0 {
+		return nil
+	}
+
 	for _, row := range t.rows {
-		if columnIndex >= 0 && columnIndex < len(row) && slices.Contains(row, server) {
+		if columnIndex < len(row) && slices.Contains(row, server) {
 			cells = append(cells, row[columnIndex])
 		}
 	}
@@ -52,7 +55,14 @@ var units = map[string]float64{"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
 // number reads the median of "1,200 (900..1,500)", or the bytes of "1.5 GiB".
 func number(cell string) (float64, error) {
-	digits, unit, _ := strings.Cut(strings.ReplaceAll(cell, ",", ""), " ")
+	withoutCommas := strings.ReplaceAll(cell, ",", "")
+	digits, unit, _ := strings.Cut(withoutCommas, " ")
+
+	multiplier, isSize := units[unit]
+	if !isSize {
+		multiplier = 1
+	}
+
 	value, err := strconv.ParseFloat(digits, 64)
-	return value * cmp.Or(units[unit], 1), err
+	return value * multiplier, err
 }

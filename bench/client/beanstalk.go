@@ -24,8 +24,9 @@ func (f *fifo[T]) pop() (first T, ok bool) {
 	}
 	first = f.items[f.from]
 	f.from++
-	if f.from == len(f.items) {
-		f.items, f.from = f.items[:0], 0
+	if f.from == len(f.items) { // It is empty now, so reuse the slice from its start.
+		f.items = f.items[:0]
+		f.from = 0
 	}
 	return first, true
 }
@@ -36,7 +37,8 @@ func (c *beanstalk) AppendSet(key []byte, _ uint32, body []byte) {
 		c.text("use ").data(key).text("\r\n")
 		c.using = append(c.using[:0], key...)
 	}
-	c.text("put 0 0 3600 ").number(int64(len(body))).text("\r\n").data(body).text("\r\n")
+	c.text("put 0 0 3600 ").number(int64(len(body))).text("\r\n")
+	c.data(body).text("\r\n")
 }
 
 // AppendGet buffers a reserve, which waits in whole seconds.
@@ -50,7 +52,9 @@ func (c *beanstalk) AppendGet(key []byte, wait time.Duration) {
 		}
 		c.watching = append(c.watching[:0], key...)
 	}
-	c.text("reserve-with-timeout ").number(int64((wait + time.Second - 1) / time.Second)).text("\r\n")
+
+	waitSeconds := int64((wait + time.Second - 1) / time.Second) // rounded up
+	c.text("reserve-with-timeout ").number(waitSeconds).text("\r\n")
 }
 
 // AppendDelete buffers a delete. Job 0 never exists.
@@ -63,18 +67,27 @@ func (c *beanstalk) AppendDelete([]byte) {
 func (c *beanstalk) reply() ([]byte, error) {
 	for {
 		line, err := c.readLine()
-		if err != nil || (!bytes.HasPrefix(line, []byte("USING ")) && !bytes.HasPrefix(line, []byte("WATCHING "))) {
+		if err != nil {
 			return line, err
+		}
+
+		isTubeChange := bytes.HasPrefix(line, []byte("USING ")) || bytes.HasPrefix(line, []byte("WATCHING "))
+		if !isTubeChange {
+			return line, nil
 		}
 	}
 }
 
 func (c *beanstalk) ReadStored() error {
 	line, err := c.reply()
-	if err == nil && !bytes.HasPrefix(line, []byte("INSERTED ")) {
-		err = replyError("put", line)
+	if err != nil {
+		return err
 	}
-	return err
+
+	if !bytes.HasPrefix(line, []byte("INSERTED ")) {
+		return replyError("put", line)
+	}
+	return nil
 }
 
 // ReadValue reads the response to a reserve: "RESERVED <id> <bytes>", followed by the body. It keeps the job's ID for
@@ -91,7 +104,8 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 	}
 	id, rest := parseNumber(rest)
 	size, rest := parseNumber(rest)
-	if id < 0 || size < 0 || len(rest) != 0 {
+	hasBothNumbers := id >= 0 && size >= 0
+	if !hasBothNumbers || len(rest) != 0 {
 		return nil, 0, replyError("reserve", line)
 	}
 
@@ -102,10 +116,17 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 
 func (c *beanstalk) ReadDeleted() (bool, error) {
 	line, err := c.reply()
-	if err == nil && string(line) != "DELETED" && string(line) != "NOT_FOUND" {
-		err = replyError("delete", line)
+	if err != nil {
+		return false, err
 	}
-	return err == nil && string(line) == "DELETED", err
+
+	switch string(line) {
+	case "DELETED":
+		return true, nil
+	case "NOT_FOUND":
+		return false, nil
+	}
+	return false, replyError("delete", line)
 }
 
 // Count returns the sum of the jobs in all states.
@@ -117,8 +138,12 @@ func (c *beanstalk) Count() (sum int64, err error) {
 
 	for _, state := range []string{"ready", "reserved", "delayed", "buried"} {
 		_, rest, ok := bytes.Cut(text, []byte("\ncurrent-jobs-"+state+":"))
-		if n, _ := parseNumber(rest); ok && n > 0 {
-			sum += n
+		if !ok {
+			continue
+		}
+
+		if jobs, _ := parseNumber(rest); jobs > 0 {
+			sum += jobs
 		}
 	}
 	return sum, nil

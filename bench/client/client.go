@@ -92,7 +92,8 @@ func Protocols() []string { return slices.Sorted(maps.Keys(protocols)) }
 
 // New returns a client on an open connection. It panics unless protocol is one of [Protocols].
 func New(protocol string, conn io.ReadWriteCloser) Conn {
-	return Conn{protocols[protocol](newStream(conn))}
+	newClient := protocols[protocol]
+	return Conn{Protocol: newClient(newStream(conn))}
 }
 
 // Dial connects to a TCP address. When ctx ends the connection is closed, and every call on it fails.
@@ -115,7 +116,7 @@ func dial(ctx context.Context, netDialer dialer, protocol, address string) (Conn
 	}
 	buffered := newStream(conn)
 	buffered.stop = context.AfterFunc(ctx, func() { conn.Close() })
-	return Conn{newClient(buffered)}, nil
+	return Conn{Protocol: newClient(buffered)}, nil
 }
 
 // appender measures the minimum cost of durable storage: it appends bodies to a file and fsyncs it, without a server.
@@ -129,7 +130,7 @@ type appender struct {
 // gets find none.
 func OpenAppend(dir string) (Conn, error) {
 	file, err := os.Create(filepath.Join(dir, "appended"))
-	return Conn{&appender{stream: newStream(file), file: file}}, err
+	return Conn{Protocol: &appender{stream: newStream(file), file: file}}, err
 }
 
 func (c *appender) AppendSet(_ []byte, _ uint32, body []byte) { c.data(body); c.n++ }

@@ -35,8 +35,12 @@ func (c *jetStream) Prepare(key []byte, replicas int) error {
 	if err := c.CreateStream(key, replicas); err != nil {
 		return fmt.Errorf("stream %s: %w", key, err)
 	}
-	c.publish("$JS.API.CONSUMER.DURABLE.CREATE.", key, ".bench", fmt.Appendf(nil,
-		`{"stream_name":%q,"config":{"durable_name":"bench","ack_policy":"explicit","ack_wait":%d,"max_ack_pending":-1,"max_waiting":65536}}`, key, time.Hour))
+
+	const consumerConfig = `{"stream_name":%q,"config":{"durable_name":"bench","ack_policy":"explicit",` +
+		`"ack_wait":%d,"max_ack_pending":-1,"max_waiting":65536}}`
+	request := fmt.Appendf(nil, consumerConfig, key, time.Hour)
+
+	c.publish("$JS.API.CONSUMER.DURABLE.CREATE.", key, ".bench", request)
 	if err := c.roundTrip(nil); err != nil {
 		return fmt.Errorf("consumer of %s: %w", key, err)
 	}
@@ -45,22 +49,30 @@ func (c *jetStream) Prepare(key []byte, replicas int) error {
 
 // CreateStream creates the stream of a key, unless it exists.
 func (c *jetStream) CreateStream(key []byte, replicas int) error {
-	c.publish("$JS.API.STREAM.CREATE.", key, "", fmt.Appendf(nil, `{"name":%q,"subjects":[%[1]q],"retention":"workqueue","storage":"file","num_replicas":%d}`, key, replicas))
+	const streamConfig = `{"name":%q,"subjects":[%[1]q],"retention":"workqueue","storage":"file","num_replicas":%d}`
+	request := fmt.Appendf(nil, streamConfig, key, replicas)
+
+	c.publish("$JS.API.STREAM.CREATE.", key, "", request)
 	return c.roundTrip(nil)
 }
 
 // DeleteStream deletes the stream of a key, if it exists.
 func (c *jetStream) DeleteStream(key []byte) error {
-	const notFound = `"err_code":10059`
 	c.publish("$JS.API.STREAM.DELETE.", key, "", nil)
 	if err := c.Flush(); err != nil {
 		return err
 	}
 	_, _, body, err := c.reply()
-	if err == nil && !bytes.Contains(body, []byte(`"success":true`)) && !bytes.Contains(body, []byte(notFound)) {
-		err = replyError("delete", body)
+	if err != nil {
+		return err
 	}
-	return err
+
+	deleted := bytes.Contains(body, []byte(`"success":true`))
+	notFound := bytes.Contains(body, []byte(`"err_code":10059`))
+	if !deleted && !notFound {
+		return replyError("delete", body)
+	}
+	return nil
 }
 
 // roundTrip sends the buffered request, and decodes the JSON reply into result unless that is nil.
@@ -147,7 +159,8 @@ func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte
 		return "", "", nil, err
 	}
 	headerSize = min(headerSize, len(content))
-	header, body := content[:headerSize], content[headerSize:]
+	header := content[:headerSize]
+	body = content[headerSize:]
 
 	statusLine, _, _ := bytes.Cut(header, []byte("\r\n"))
 	status = string(bytes.TrimPrefix(statusLine, []byte("NATS/1.0")))
@@ -156,22 +169,35 @@ func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte
 
 func (c *jetStream) ReadStored() error {
 	status, _, body, err := c.reply()
-	if err == nil && (status != "" || !bytes.Contains(body, []byte(`"seq":`))) {
-		err = replyError("publish", append([]byte(status), body...))
+	if err != nil {
+		return err
 	}
-	return err
+
+	stored := status == "" && bytes.Contains(body, []byte(`"seq":`))
+	if !stored {
+		reply := append([]byte(status), body...)
+		return replyError("publish", reply)
+	}
+	return nil
 }
 
 func (c *jetStream) ReadValue() (body []byte, flags uint32, err error) {
 	status, ackSubject, body, err := c.reply()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, 0, err
-	case status == "":
+	}
+
+	if status == "" { // A message has arrived.
 		c.held.items = append(c.held.items, ackSubject)
 		return body, 0, nil
-	case len(status) > 4 && (status[1:4] == "404" || status[1:4] == "408"): // empty queue, or timeout
-		return nil, 0, nil
+	}
+
+	// A status looks like " 404 No Messages".
+	if len(status) > 4 {
+		code := status[1:4]
+		if code == "404" || code == "408" { // empty queue, or timeout
+			return nil, 0, nil
+		}
 	}
 	return nil, 0, replyError("fetch", []byte(status))
 }
@@ -188,12 +214,14 @@ func (c *jetStream) ReadDeleted() (bool, error) {
 
 // Count returns the sum of the streams' messages.
 func (c *jetStream) Count() (sum int64, err error) {
-	for offset := 0; ; {
+	offset := 0
+	for {
 		var page struct {
 			Total   int
 			Streams []struct{ State struct{ Messages int64 } }
 		}
-		c.publish("$JS.API.STREAM.LIST", nil, "", fmt.Appendf(nil, `{"offset":%d}`, offset))
+		request := fmt.Appendf(nil, `{"offset":%d}`, offset)
+		c.publish("$JS.API.STREAM.LIST", nil, "", request)
 		if err := c.roundTrip(&page); err != nil {
 			return 0, err
 		}

@@ -31,7 +31,11 @@ func (c *Memcache) AppendSetNoreply(key []byte, flags uint32, body []byte) {
 }
 
 func (c *Memcache) set(key []byte, flags uint32, exptime int64, body []byte, lineEnd string) {
-	c.text("set ").data(key).text(" ").number(int64(flags)).text(" ").number(exptime).text(" ").number(int64(len(body))).text(lineEnd)
+	c.text("set ").data(key)
+	c.text(" ").number(int64(flags))
+	c.text(" ").number(exptime)
+	c.text(" ").number(int64(len(body)))
+	c.text(lineEnd)
 	c.data(body).text("\r\n")
 }
 
@@ -130,7 +134,9 @@ func (c *Memcache) readMetaValue(header []byte) ([]byte, uint32, error) {
 	length, rest := parseNumber(header[len("VA "):])
 	rest, hasFlags := bytes.CutPrefix(rest, []byte(" f"))
 	flags, rest := parseNumber(rest)
-	if !hasFlags || length < 0 || flags < 0 || len(rest) != 0 {
+
+	hasBothNumbers := length >= 0 && flags >= 0
+	if !hasFlags || !hasBothNumbers || len(rest) != 0 {
 		return nil, 0, replyError("get", header)
 	}
 
@@ -152,15 +158,20 @@ func (c *Memcache) readTextValue(header []byte) ([]byte, uint32, error) {
 // cutValueHeader parses "VALUE KEY FLAGS LENGTH" at the start of line, and also returns what follows it.
 func cutValueHeader(line []byte) (flags uint32, length int64, rest []byte, ok bool) {
 	rest, isValue := bytes.CutPrefix(line, []byte("VALUE "))
-	afterKey := rest[bytes.IndexByte(rest, ' ')+1:]
+	keyEnd := bytes.IndexByte(rest, ' ')
+	afterKey := rest[keyEnd+1:]
+
 	rawFlags, rest := parseNumber(afterKey)
 	length, rest = parseNumber(rest)
-	return uint32(rawFlags), length, rest, isValue && rawFlags >= 0 && length >= 0
+	hasBothNumbers := rawFlags >= 0 && length >= 0
+
+	return uint32(rawFlags), length, rest, isValue && hasBothNumbers
 }
 
 // AppendMetaSet buffers a meta set that gets a reply only if it fails.
 func (c *Memcache) AppendMetaSet(key []byte, flags uint32, body []byte) {
-	c.text("ms ").data(key).text(" ").number(int64(len(body))).text(" q F").number(int64(flags)).text("\r\n")
+	c.text("ms ").data(key).text(" ").number(int64(len(body)))
+	c.text(" q F").number(int64(flags)).text("\r\n") // q is for quiet, and F sets the flags
 	c.data(body).text("\r\n")
 }
 
@@ -187,7 +198,8 @@ func (c *Memcache) Version() (string, error) {
 
 // Stats returns the lines of `stats` or, with a section, of `stats SECTION`, by name.
 func (c *Memcache) Stats(section string) (map[string]string, error) {
-	c.text(strings.TrimSpace("stats " + section)).text("\r\n")
+	command := strings.TrimSpace("stats " + section)
+	c.text(command).text("\r\n")
 	if err := c.Flush(); err != nil {
 		return nil, err
 	}
@@ -218,13 +230,16 @@ func (c *Memcache) Count() (int64, error) {
 
 	var sum int64
 	for name, value := range stats {
-		if strings.HasPrefix(name, "queue_") && strings.HasSuffix(name, "_items") {
-			count, err := strconv.ParseInt(value, 10, 64)
-			if err != nil {
-				return 0, fmt.Errorf("stats: %s: %w", name, err)
-			}
-			sum += count
+		isQueueLength := strings.HasPrefix(name, "queue_") && strings.HasSuffix(name, "_items")
+		if !isQueueLength {
+			continue
 		}
+
+		count, err := strconv.ParseInt(value, 10, 64)
+		if err != nil {
+			return 0, fmt.Errorf("stats: %s: %w", name, err)
+		}
+		sum += count
 	}
 	return sum, nil
 }

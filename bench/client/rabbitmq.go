@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,13 +46,17 @@ func DialRabbitMQ(ctx context.Context, address string) (*RabbitMQ, error) {
 
 func (c *RabbitMQ) open(socket net.Conn) (err error) {
 	guest := &amqp.PlainAuth{Username: "guest", Password: "guest"}
-	if c.conn, err = amqp.Open(socket, amqp.Config{SASL: []amqp.Authentication{guest}, Vhost: "/", Locale: "en_US"}); err != nil {
+	config := amqp.Config{SASL: []amqp.Authentication{guest}, Vhost: "/", Locale: "en_US"}
+	if c.conn, err = amqp.Open(socket, config); err != nil {
 		return err
 	}
 	if c.channel, err = c.conn.Channel(); err != nil {
 		return err
 	}
-	return errors.Join(c.channel.Confirm(false), c.channel.Qos(Prefetch, 0, false))
+
+	confirmErr := c.channel.Confirm(false)
+	prefetchErr := c.channel.Qos(Prefetch, 0, false)
+	return errors.Join(confirmErr, prefetchErr)
 }
 
 // Product returns the versions of the server and of its runtime.
@@ -64,12 +67,28 @@ func (c *RabbitMQ) Product() string {
 // Prepare declares the queue, with its leader on the node of this connection.
 func (c *RabbitMQ) Prepare(key []byte, replicas int) error {
 	c.use(key)
-	args := amqp.Table{"x-queue-type": "quorum", "x-quorum-initial-group-size": replicas, "x-queue-leader-locator": "client-local"}
-	_, err := c.channel.QueueDeclare(c.queue, true, false, false, false, args)
-	return cmp.Or(c.err, err)
+
+	const durable = true
+	const autoDelete, exclusive, noWait = false, false, false
+	args := amqp.Table{
+		"x-queue-type":                "quorum",
+		"x-quorum-initial-group-size": replicas,
+		"x-queue-leader-locator":      "client-local",
+	}
+
+	_, err := c.channel.QueueDeclare(c.queue, durable, autoDelete, exclusive, noWait, args)
+	if c.err != nil {
+		return c.err // An earlier failure takes precedence.
+	}
+	return err
 }
 
-func (c *RabbitMQ) keepFirstError(err error) { c.err = cmp.Or(c.err, err) }
+// keepFirstError saves err for Flush to return, unless an earlier request has already failed.
+func (c *RabbitMQ) keepFirstError(err error) {
+	if c.err == nil {
+		c.err = err
+	}
+}
 
 // use binds the connection to its only queue.
 func (c *RabbitMQ) use(key []byte) {
@@ -84,7 +103,11 @@ func (c *RabbitMQ) use(key []byte) {
 // AppendSet publishes a persistent message.
 func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 	c.use(key)
-	confirm, err := c.channel.PublishWithDeferredConfirm("", c.queue, false, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: body})
+
+	const defaultExchange = ""
+	const mandatory, immediate = false, false
+	msg := amqp.Publishing{DeliveryMode: amqp.Persistent, Body: body}
+	confirm, err := c.channel.PublishWithDeferredConfirm(defaultExchange, c.queue, mandatory, immediate, msg)
 	c.keepFirstError(err)
 	c.confirms.items = append(c.confirms.items, confirm)
 }
@@ -110,7 +133,10 @@ func (c *RabbitMQ) AppendDelete([]byte) {
 		c.keepFirstError(errors.New("basic.ack: the connection holds no message"))
 		return
 	}
-	c.keepFirstError(c.channel.Ack(tag, false))
+
+	const multiple = false
+	err := c.channel.Ack(tag, multiple)
+	c.keepFirstError(err)
 }
 
 // Pending returns 0, because nothing is buffered.
@@ -121,7 +147,9 @@ func (c *RabbitMQ) Flush() error { return c.err }
 
 // ReadStored waits for the oldest outstanding confirm.
 func (c *RabbitMQ) ReadStored() error {
-	if confirm, _ := c.confirms.pop(); confirm == nil || !confirm.Wait() {
+	confirm, _ := c.confirms.pop()
+	accepted := confirm != nil && confirm.Wait()
+	if !accepted {
 		return errors.New("basic.publish: the server rejected the message, or the channel was closed")
 	}
 	return nil
@@ -146,7 +174,11 @@ func (c *RabbitMQ) ReadDeleted() (bool, error) { return c.err == nil, c.err }
 
 // Count returns the ready messages of this connection's queue. AMQP can neither list queues nor count unacked messages.
 func (c *RabbitMQ) Count() (int64, error) {
-	queue, err := c.channel.QueueDeclarePassive(c.queue, true, false, false, false, nil)
+	const durable = true
+	const autoDelete, exclusive, noWait = false, false, false
+
+	// A passive declaration only looks the queue up.
+	queue, err := c.channel.QueueDeclarePassive(c.queue, durable, autoDelete, exclusive, noWait, nil)
 	return int64(queue.Messages), err
 }
 

@@ -14,13 +14,16 @@ type redis struct {
 	unackedBodies fifo[[]byte] // bodies that were taken and not deleted
 }
 
+// bulk buffers one argument of a command as a Redis bulk string, such as "$5\r\nhello\r\n".
 func (c *redis) bulk(value []byte) {
-	c.text("$").number(int64(len(value))).text("\r\n").data(value).text("\r\n")
+	c.text("$").number(int64(len(value))).text("\r\n")
+	c.data(value).text("\r\n")
 }
 
 // bulkHeld buffers the name of the list with this connection's unacked messages: key, ":held" and the local TCP port.
 func (c *redis) bulkHeld(key []byte) {
-	c.name = append(append(c.name[:0], key...), ":held"...)
+	c.name = append(c.name[:0], key...)
+	c.name = append(c.name, ":held"...)
 	if conn, ok := c.conn.(net.Conn); ok {
 		if local, ok := conn.LocalAddr().(*net.TCPAddr); ok {
 			c.name = strconv.AppendInt(c.name, int64(local.Port), 10)
@@ -45,7 +48,8 @@ func (c *redis) AppendGet(key []byte, wait time.Duration) {
 	c.bulkHeld(key)
 	c.text("$5\r\nRIGHT\r\n$4\r\nLEFT\r\n")
 	if wait > 0 {
-		c.bulk(strconv.AppendFloat(nil, wait.Seconds(), 'f', 3, 64))
+		timeoutSeconds := strconv.AppendFloat(nil, wait.Seconds(), 'f', 3, 64)
+		c.bulk(timeoutSeconds)
 	}
 }
 
@@ -62,15 +66,23 @@ func (c *redis) AppendDelete(key []byte) {
 // The sign '*' precedes the length of an array, '$' that of a string, and ':' an integer.
 func (c *redis) reply(command string, sign byte) (int64, error) {
 	line, err := c.readLine()
-	if err != nil || string(line) == "$-1" || string(line) == "*-1" {
+	if err != nil {
 		return -1, err
 	}
-	if len(line) > 1 && line[0] == sign {
-		if n, rest := parseNumber(line[1:]); n >= 0 && len(rest) == 0 {
-			return n, nil
-		}
+
+	isNull := string(line) == "$-1" || string(line) == "*-1"
+	if isNull {
+		return -1, nil
 	}
-	return 0, replyError(command, line)
+	if len(line) <= 1 || line[0] != sign {
+		return 0, replyError(command, line)
+	}
+
+	number, rest := parseNumber(line[1:])
+	if number < 0 || len(rest) != 0 {
+		return 0, replyError(command, line)
+	}
+	return number, nil
 }
 
 func (c *redis) ReadStored() error {

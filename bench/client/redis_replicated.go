@@ -15,7 +15,8 @@ type replicatedRedis struct {
 // WithReplicas makes the enqueues of a connection to Redis or Valkey wait until 1 to 9 replicas have fsynced them too.
 // A batch with enqueues must contain nothing else.
 func WithReplicas(conn Conn, replicas int) Conn {
-	return Conn{&replicatedRedis{redis: conn.Protocol.(*redis), replicas: int64(replicas)}}
+	primary := conn.Protocol.(*redis)
+	return Conn{Protocol: &replicatedRedis{redis: primary, replicas: int64(replicas)}}
 }
 
 func (c *replicatedRedis) AppendSet(key []byte, flags uint32, body []byte) {

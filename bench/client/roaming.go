@@ -19,9 +19,12 @@ func (c *Roaming) Try(ctx context.Context, request func() error) bool {
 	var err error
 	if !c.isConnected() {
 		c.Next++
-		c.Conn, err = Dial(ctx, "queue", c.Addresses[c.Next%len(c.Addresses)])
+		address := c.Addresses[c.Next%len(c.Addresses)]
+		c.Conn, err = Dial(ctx, "queue", address)
 	}
-	if err == nil && request() == nil {
+
+	connected := err == nil
+	if connected && request() == nil {
 		return true
 	}
 	c.Disconnect()

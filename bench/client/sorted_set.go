@@ -6,7 +6,7 @@ import "strconv"
 type SortedSet struct{ *redis }
 
 // SortedSet requires a connection to Redis.
-func (c Conn) SortedSet() SortedSet { return SortedSet{c.Protocol.(*redis)} }
+func (c Conn) SortedSet() SortedSet { return SortedSet{redis: c.Protocol.(*redis)} }
 
 // AppendAdd buffers a ZADD. ReadStored reads its reply.
 func (c SortedSet) AppendAdd(key []byte, score int64, body []byte) {

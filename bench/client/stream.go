@@ -23,7 +23,8 @@ type stream struct {
 }
 
 func newStream(conn io.ReadWriteCloser) stream {
-	return stream{conn: conn, in: make([]byte, 2<<10)}
+	const initialBufferSize = 2 << 10
+	return stream{conn: conn, in: make([]byte, initialBufferSize)}
 }
 
 // Close closes the connection.
@@ -60,7 +61,9 @@ func (e *ReplyError) Error() string {
 }
 
 func replyError(command string, line []byte) error {
-	return &ReplyError{command, string(bytes.TrimSpace(line[:min(len(line), 120)]))}
+	const maxQuotedBytes = 120
+	excerpt := line[:min(len(line), maxQuotedBytes)]
+	return &ReplyError{Command: command, Reply: string(bytes.TrimSpace(excerpt))}
 }
 
 // readLine returns the next line without its end. It is valid until the next read.
@@ -99,15 +102,18 @@ func (c *stream) readBody(command string, length int64, terminator string) ([]by
 	if length < 0 || length > maxBody {
 		return nil, replyError(command, []byte("a length out of range"))
 	}
-	size := int(length)
-	for c.writePos-c.readPos < size+len(terminator) {
+
+	needed := int(length) + len(terminator)
+	for c.writePos-c.readPos < needed {
 		if err := c.fill(); err != nil {
 			return nil, err
 		}
 	}
-	body := c.in[c.readPos : c.readPos+size : c.readPos+size]
-	tail := c.in[c.readPos+size : c.readPos+size+len(terminator)]
-	c.readPos += size + len(terminator)
+
+	bodyEnd := c.readPos + int(length)
+	body := c.in[c.readPos:bodyEnd:bodyEnd] // capped, so that an append cannot overwrite unread input
+	tail := c.in[bodyEnd : bodyEnd+len(terminator)]
+	c.readPos += needed
 	if string(tail) != terminator {
 		return nil, replyError(command, tail)
 	}
@@ -116,8 +122,9 @@ func (c *stream) readBody(command string, length int64, terminator string) ([]by
 
 // fill reads from the connection once, and adds the bytes to the unread input, c.in[c.readPos:c.writePos].
 func (c *stream) fill() error {
-	if c.readPos == c.writePos {
-		c.readPos, c.writePos = 0, 0
+	if c.readPos == c.writePos { // All input has been read, so reuse the buffer from its start.
+		c.readPos = 0
+		c.writePos = 0
 	}
 	if c.writePos == len(c.in) {
 		c.makeRoom()
@@ -149,16 +156,25 @@ func (c *stream) makeRoom() {
 // parseNumber parses a decimal number after an optional space, and returns the remaining bytes. number is -1 if there is
 // none.
 func parseNumber(text []byte) (number int64, rest []byte) {
-	i := 0
+	start := 0
 	if len(text) > 0 && text[0] == ' ' {
-		i = 1
+		start = 1
 	}
-	from := i
-	for ; i < len(text) && i < from+18 && text[i] >= '0' && text[i] <= '9'; i++ {
-		number = number*10 + int64(text[i]-'0')
+
+	const maxDigits = 18 // more could overflow an int64
+	end := start
+	for end < len(text) && end < start+maxDigits {
+		digit := text[end]
+		if digit < '0' || digit > '9' {
+			break
+		}
+
+		number = number*10 + int64(digit-'0')
+		end++
 	}
-	if i == from {
+
+	if end == start {
 		return -1, text
 	}
-	return number, text[i:]
+	return number, text[end:]
 }

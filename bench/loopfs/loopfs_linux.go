@@ -23,9 +23,14 @@ func Available() error {
 	if os.Geteuid() != 0 {
 		return errors.New("power cuts need root, to mount loop devices")
 	}
-	for _, tool := range [][2]string{{"mkfs.ext4", "e2fsprogs"}, {"xfs_io", "xfsprogs"}} {
-		if _, err := exec.LookPath(tool[0]); err != nil {
-			return fmt.Errorf("power cuts need the package %s: %w", tool[1], err)
+
+	tools := []struct{ program, packageName string }{
+		{program: "mkfs.ext4", packageName: "e2fsprogs"},
+		{program: "xfs_io", packageName: "xfsprogs"},
+	}
+	for _, tool := range tools {
+		if _, err := exec.LookPath(tool.program); err != nil {
+			return fmt.Errorf("power cuts need the package %s: %w", tool.packageName, err)
 		}
 	}
 	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
@@ -69,11 +74,14 @@ func (d *Disk) create(size int64) error {
 		return err
 	}
 	defer image.Close()
-	if err := errors.Join(image.Truncate(size), os.Mkdir(d.Path(), 0o700)); err != nil {
+	truncateErr := image.Truncate(size)
+	mkdirErr := os.Mkdir(d.Path(), 0o700)
+	if err := errors.Join(truncateErr, mkdirErr); err != nil {
 		return err
 	}
 	// A new image reads as zeros, so its journal needs no clearing.
-	if err := run(exec.Command("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_journal_init=1", d.image())); err != nil {
+	mkfs := exec.Command("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_journal_init=1", d.image())
+	if err := run(mkfs); err != nil {
 		return err
 	}
 	if d.device, err = attach(image); err != nil {
@@ -108,7 +116,8 @@ func configureFreeDevice(control *os.File, config *unix.LoopConfig) (*os.File, e
 	device, err := os.OpenFile(fmt.Sprint("/dev/loop", deviceNumber), os.O_RDWR, 0)
 	if errors.Is(err, unix.ENXIO) { // it is still being detached
 		return nil, unix.EBUSY
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 
@@ -128,7 +137,8 @@ func (d *Disk) mount() error {
 }
 
 func (d *Disk) unmount() error {
-	if err := whileBusy(func() error { return unix.Unmount(d.Path(), unix.UMOUNT_NOFOLLOW) }); err != nil {
+	tryUnmount := func() error { return unix.Unmount(d.Path(), unix.UMOUNT_NOFOLLOW) }
+	if err := whileBusy(tryUnmount); err != nil {
 		return fmt.Errorf("unmount %s: %w", d.Path(), err)
 	}
 	d.mounted = false
@@ -184,12 +194,13 @@ func (d *Disk) verifyRoot(root *os.File) error {
 		return err
 	}
 
-	return identity{
-		path:    fileID{uint64(path.Dev), path.Ino},
-		image:   fileID{uint64(image.Dev), image.Ino},
+	id := identity{
+		path:    fileID{device: uint64(path.Dev), inode: path.Ino},
+		image:   fileID{device: uint64(image.Dev), inode: image.Ino},
 		device:  uint64(device.Rdev),
-		backing: fileID{loop.Device, loop.Inode},
-	}.verify()
+		backing: fileID{device: loop.Device, inode: loop.Inode},
+	}
+	return id.verify()
 }
 
 // Sync makes all writes so far durable.
@@ -215,7 +226,9 @@ func (d *Disk) Cut() error {
 		return err
 	}
 	// xfs_io can exit with 0 after a command has failed.
-	if err := os.Mkdir(filepath.Join(d.Path(), "after-the-cut"), 0o700); !errors.Is(err, unix.EIO) && !errors.Is(err, unix.EROFS) {
+	err = os.Mkdir(filepath.Join(d.Path(), "after-the-cut"), 0o700)
+	isShutDown := errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS)
+	if !isShutDown {
 		return fmt.Errorf("xfs_io did not shut down %s: a write returned %v", d.Path(), err)
 	}
 	return nil
@@ -269,10 +282,14 @@ func (d *Disk) Close() error {
 
 // whileBusy retries on EBUSY for up to a minute.
 func whileBusy(do func() error) error {
-	for limit := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
-		if err := do(); !errors.Is(err, unix.EBUSY) || time.Now().After(limit) {
+	deadline := time.Now().Add(time.Minute)
+	for {
+		err := do()
+		if !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
 			return err
 		}
+
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

@@ -52,7 +52,9 @@ func (w *Workload) refill(ctx context.Context, count int) int {
 		if i%2 == 1 {
 			groupField = fmt.Sprintf(`, "group": "%d"`, jobID/numbersPerGroup)
 		}
-		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", bytes.Repeat(body, bodyCopies), jobID, groupField)
+
+		largeBody := bytes.Repeat(body, bodyCopies)
+		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", largeBody, jobID, groupField)
 		jobIDs = append(jobIDs, jobID)
 	}
 

@@ -51,8 +51,9 @@ func (w *Workload) runChores(ctx, producing context.Context) {
 		w.try(ctx, conn, LargeMessages, func() error { return w.passLargeMessage(conn, i) })
 
 		chore := chores[i%len(chores)]
+		rotation := i / len(chores)
 		conn.Try(ctx, func() error {
-			uses, err := chore.run(w, ctx, conn, i/len(chores))
+			uses, err := chore.run(w, ctx, conn, rotation)
 			w.record(ctx, chore.feature, uses, err)
 			return err
 		})
@@ -71,7 +72,7 @@ func (w *Workload) passLargeMessage(conn *client.Roaming, i int) error {
 
 // takeAll empties a queue whose messages all have the same body.
 func (w *Workload) takeAll(conn *client.Roaming, queue, want []byte) (count int, err error) {
-	for ; ; count++ {
+	for {
 		body, _, err := conn.Get(queue, 0)
 		if body == nil {
 			return count, err
@@ -79,9 +80,11 @@ func (w *Workload) takeAll(conn *client.Roaming, queue, want []byte) (count int,
 		if !bytes.Equal(body, want) {
 			w.tally.Identify(body) // counts it as corrupt
 		}
+
 		if _, err := conn.Delete(queue); err != nil {
 			return count, err
 		}
+		count++
 	}
 }
 
@@ -101,7 +104,8 @@ func (w *Workload) expire(_ context.Context, conn *client.Roaming, _ int) (int, 
 func (w *Workload) disconnect(_ context.Context, conn *client.Roaming, _ int) (int, error) {
 	defer conn.Disconnect()
 	body, _, err := conn.Get([]byte(jobsQueue), time.Second)
-	return min(1, len(body)), err
+	reserved := min(1, len(body)) // 1 if a job arrived, and otherwise 0
+	return reserved, err
 }
 
 type taken struct {
@@ -119,24 +123,34 @@ func (w *Workload) abandonLease(ctx context.Context, _ *client.Roaming, _ int) (
 
 func (w *Workload) httpJob(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
 	jobID, body := w.tally.Next()
-	if err := w.http(ctx, "POST", jobsAPI+"/messages", fmt.Sprintf(`{"body": %q}`, body), nil); err != nil {
+	enqueueRequest := fmt.Sprintf(`{"body": %q}`, body)
+	if err := w.http(ctx, "POST", jobsAPI+"/messages", enqueueRequest, nil); err != nil {
 		return 0, err
 	}
 	w.tally.Acknowledge(jobID)
 	var response taken
-	err := w.http(ctx, "POST", jobsAPI+"/take", fmt.Sprintf(`{"lease": %q, "wait": "1s"}`, lease), &response)
+	takeRequest := fmt.Sprintf(`{"lease": %q, "wait": "1s"}`, lease)
+	err := w.http(ctx, "POST", jobsAPI+"/take", takeRequest, &response)
 	for _, msg := range response.Messages {
 		w.tally.Finish([]byte(msg.Body))
-		err = errors.Join(err, w.http(ctx, "POST", jobsAPI+"/ack", fmt.Sprintf(`{"receipts": [%d]}`, msg.Receipt), nil))
+
+		ackRequest := fmt.Sprintf(`{"receipts": [%d]}`, msg.Receipt)
+		ackErr := w.http(ctx, "POST", jobsAPI+"/ack", ackRequest, nil)
+		err = errors.Join(err, ackErr)
 	}
 	return len(response.Messages), err
 }
 
 func (w *Workload) configure(ctx context.Context, _ *client.Roaming, rotation int) (int, error) {
-	return 3, errors.Join(
-		w.http(ctx, "PATCH", jobsAPI+"/settings", fmt.Sprintf(`{"max_reserved": %d}`, 100+rotation%2), nil),
-		w.http(ctx, "POST", jobsAPI+"/pause", `{"until": "2s"}`, nil), // ends even if the resume fails
-		w.http(ctx, "POST", jobsAPI+"/resume", "", nil))
+	maxReserved := 100 + rotation%2 // alternates, so that each call is a change
+	settings := fmt.Sprintf(`{"max_reserved": %d}`, maxReserved)
+
+	settingsErr := w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil)
+	pauseErr := w.http(ctx, "POST", jobsAPI+"/pause", `{"until": "2s"}`, nil) // ends even if the resume fails
+	resumeErr := w.http(ctx, "POST", jobsAPI+"/resume", "", nil)
+
+	const requests = 3
+	return requests, errors.Join(settingsErr, pauseErr, resumeErr)
 }
 
 func (w *Workload) read(ctx context.Context, _ *client.Roaming, _ int) (uses int, err error) {

@@ -32,7 +32,8 @@ func (w *Workload) runScripts(ctx, producing context.Context) {
 		script := scripts[round%len(scripts)]
 		queue := fmt.Sprint("script-", script.queue, abandoned[script.queue])
 		send := func(request string) (string, error) { return w.send(ctx, conn, request) }
-		if !w.try(ctx, conn, script.feature, func() error { return w.checkScript(send, script.steps, queue, round) }) {
+		check := func() error { return w.checkScript(send, script.steps, queue, round) }
+		if !w.try(ctx, conn, script.feature, check) {
 			abandoned[script.queue]++
 		}
 	})
@@ -100,11 +101,16 @@ func sendOrPoll(send func(string) (string, error), request string, want *regexp.
 	}
 
 	deadline := time.Now().Add(progressTimeout)
-	for err == nil && !want.MatchString(got) && time.Now().Before(deadline) {
+	for {
+		if err != nil {
+			return got, err
+		}
+		if want.MatchString(got) || !time.Now().Before(deadline) {
+			return got, nil
+		}
 		time.Sleep(pollEvery)
 		got, err = send(request)
 	}
-	return got, err
 }
 
 // send sends a request of a script, and returns the response as text. The first word selects the protocol:
@@ -116,12 +122,16 @@ func (w *Workload) send(ctx context.Context, conn *client.Roaming, request strin
 	words := append(strings.Fields(request), "") // The extra word is the body of a request that has none.
 	switch words[0] {
 	case "GET", "POST":
-		method, path, body := words[0], words[1], words[2]
+		method := words[0]
+		path := words[1]
+		body := words[2]
 		var response json.RawMessage
 		err := w.http(ctx, method, "/api/v1/"+path, body, &response)
 		return string(response), err
 	case "BINARY":
-		command, key, body := words[1], words[2], words[3]
+		command := words[1]
+		key := words[2]
+		body := words[3]
 		currentAddress := conn.Addresses[conn.Next%len(conn.Addresses)]
 		return sendBinary(currentAddress, command, key, body)
 	}
@@ -150,7 +160,11 @@ const binaryHeaderSize = 24
 // binaryRequest encodes a get, set or delete. It fills in only the lowest byte of each length.
 func binaryRequest(command, key, body string) []byte {
 	// Only a set has extras: its flags and expiry, which are zero here.
-	ops := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}
+	ops := map[string]struct{ code, extras byte }{
+		"get":    {code: 0},
+		"set":    {code: 1, extras: 8},
+		"delete": {code: 4},
+	}
 	op := ops[command]
 	payload := append(make([]byte, op.extras), key+body...)
 
@@ -169,7 +183,8 @@ func readBinaryResponse(r io.Reader) (string, error) {
 	if _, err := io.ReadFull(r, header); err != nil {
 		return "", err
 	}
-	extrasSize, status := header[4], header[7]
+	extrasSize := header[4]
+	status := header[7]
 	payloadSize := binary.BigEndian.Uint32(header[8:])
 	cas := binary.BigEndian.Uint64(header[16:])
 

@@ -99,7 +99,7 @@ func (w *Workload) leaseAllGrouped(ctx context.Context, conn *client.Roaming, st
 
 		if jobID, intact := w.tally.Identify(job.Body); intact {
 			state.recordDelivery(jobID, job.Receipt)
-			held = append(held, heldJob{jobID, job.Receipt, string(job.Body)})
+			held = append(held, heldJob{id: jobID, receipt: job.Receipt, body: string(job.Body)})
 		}
 	}
 }
@@ -115,10 +115,15 @@ func (r *groupRound) recordDelivery(jobID int, receipt int64) {
 func (w *Workload) sendTraced(ctx context.Context, conn *client.Roaming, state *groupRound, request string) bool {
 	got, err := w.sendAndRecordError(ctx, conn, groupsFeature, request)
 	state.tracef("%.90s: %s, error %v", request, got, err)
-	if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
+	if err != nil {
+		return false
+	}
+
+	mustBeStored := !w.Restarts && strings.HasPrefix(request, "set") // a restart may end a lease
+	if mustBeStored && got != "STORED" {
 		w.recordError(ctx, groupsFeature, state.wrongResult("the last response is not STORED"))
 	}
-	return err == nil
+	return true
 }
 
 // enqueueGroups enqueues the jobs of a round, and chooses those that will fail.
@@ -176,13 +181,20 @@ func (w *Workload) failOrAck(ctx context.Context, conn *client.Roaming, state *g
 // checkLimits returns an error if held has more jobs of a group than its limit. within is the time that leasing them
 // took. If a lease could have expired in that time, nothing is checked.
 func (r *groupRound) checkLimits(held []heldJob, within time.Duration) error {
+	if within >= lease {
+		return nil
+	}
+
 	running := make(map[int]int)
 	for _, job := range held {
-		if g, ok := r.kindByJob[job.id]; ok && within < lease {
-			running[g]++
-			if running[g] > groupKinds[g].limit {
-				return r.wrongResult("job %d exceeds the limit of its group", job.id)
-			}
+		kind, ok := r.kindByJob[job.id]
+		if !ok {
+			continue // The job is from an earlier round.
+		}
+
+		running[kind]++
+		if running[kind] > groupKinds[kind].limit {
+			return r.wrongResult("job %d exceeds the limit of its group", job.id)
 		}
 	}
 	return nil

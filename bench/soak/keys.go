@@ -67,12 +67,16 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, conn *client.Roaming, 
 // randomKeyRequest picks a command for the round's job key, and formats its request. An example is
 // "set keyed/key=3/group=3-0 0 0 17|round 3 version 1", where | stands for a line break.
 func randomKeyRequest(round, version int) (command, request string) {
-	command = []string{"set", "add", "replace", "delete"}[rand.N(4)]
+	commands := []string{"set", "add", "replace", "delete"}
+	command = commands[rand.N(len(commands))]
 	request = fmt.Sprintf("%s %s/key=%d", command, keyedQueue, round)
-	body := fmt.Sprintf(keyBody, round, version)
-	if command != "delete" {
-		request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
+	if command == "delete" {
+		return command, request
 	}
+
+	group := rand.N(2) // the same group replaces in place
+	body := fmt.Sprintf(keyBody, round, version)
+	request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, group, len(body), body)
 	return command, request
 }
 

@@ -13,7 +13,8 @@ type run struct {
 func (w *Workload) beginRun(job int, restartEpoch int64) (*run, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	previous, next := w.runs[job], &run{restartEpoch: restartEpoch}
+	previous := w.runs[job]
+	next := &run{restartEpoch: restartEpoch}
 	w.runs[job] = next
 	switch {
 	case previous == nil:
@@ -35,5 +36,6 @@ func (w *Workload) confirmAck(jobRun *run) {
 // disturbedSince reports whether Disturb has been active since w.restartEpoch had the value `before`. That counter is
 // atomic, so no lock is needed, and it is odd during Disturb.
 func (w *Workload) disturbedSince(before int64) bool {
-	return before%2 == 1 || before != w.restartEpoch.Load()
+	wasRestarting := before%2 == 1
+	return wasRestarting || before != w.restartEpoch.Load()
 }

@@ -31,7 +31,7 @@ func (w *Workload) attempt(ctx context.Context, conn *client.Roaming, feature Fe
 
 // try sends requests that use a feature once, and reports whether they succeeded.
 func (w *Workload) try(ctx context.Context, conn *client.Roaming, feature Feature, request func() error) bool {
-	if w.attempt(ctx, conn, feature, request) != nil {
+	if err := w.attempt(ctx, conn, feature, request); err != nil {
 		return false
 	}
 	w.countUse(ctx, feature)
@@ -58,26 +58,36 @@ func (w *Workload) lease(ctx context.Context, conn *client.Roaming, queue string
 // consume runs and acks a job, if it gets one.
 func (w *Workload) consume(ctx context.Context, conn *client.Roaming, queue string, run func(body []byte)) bool {
 	job := w.lease(ctx, conn, queue)
-	if job.Body != nil {
-		run(job.Body)
-		conn.Ack(ctx, []byte(queue), job.Receipt)
+	if job.Body == nil {
+		return false
 	}
-	return job.Body != nil
+
+	run(job.Body)
+	conn.Ack(ctx, []byte(queue), job.Receipt)
+	return true
 }
 
 // drain consumes jobs until the leader counts none.
 func (w *Workload) drain(ctx context.Context, conn *client.Roaming, queue string, run func(body []byte)) {
-	for progress := time.Now(); ctx.Err() == nil; time.Sleep(pollEvery) {
+	lastProgress := time.Now()
+	for ctx.Err() == nil {
 		for w.consume(ctx, conn, queue, run) {
-			progress = time.Now()
+			lastProgress = time.Now()
 		}
+
+		// The command "me" returns the queue's message counts, or "EN" if there is no such queue.
 		got, err := w.sendAndRecordError(ctx, conn, Leases, "me "+queue)
-		if err == nil && (got == "EN" || strings.Contains(got, noMessages)) {
+		isEmpty := got == "EN" || strings.Contains(got, noMessages)
+		if err == nil && isEmpty {
 			return
 		}
-		if time.Since(progress) > progressTimeout {
-			w.recordError(ctx, Leases, fmt.Errorf("%w: the queue %s does not drain: %s, error %v", errWrong, queue, got, err))
+
+		if time.Since(lastProgress) > progressTimeout {
+			stalledErr := fmt.Errorf("%w: the queue %s does not drain: %s, error %v", errWrong, queue, got, err)
+			w.recordError(ctx, Leases, stalledErr)
 			return
 		}
+
+		time.Sleep(pollEvery)
 	}
 }

@@ -14,9 +14,13 @@ var errWrong = errors.New("wrong result")
 type trace []string
 
 func (t *trace) tracef(format string, args ...any) {
-	*t = append(*t, time.Now().Format("\n\t15:04:05.000 ")+fmt.Sprintf(format, args...))
+	prefix := time.Now().Format("\n\t15:04:05.000 ")
+	event := fmt.Sprintf(format, args...)
+	*t = append(*t, prefix+event)
 }
 
 func (t *trace) wrongResult(format string, args ...any) error {
-	return fmt.Errorf("%w: %s%s", errWrong, fmt.Sprintf(format, args...), strings.Join(*t, ""))
+	problem := fmt.Sprintf(format, args...)
+	events := strings.Join(*t, "")
+	return fmt.Errorf("%w: %s%s", errWrong, problem, events)
 }

@@ -15,7 +15,9 @@ type Trend struct {
 // third, plus slack for noise. For a cyclic resource, whose median can jump between levels, that third's peak replaces its median.
 func TrendOf(samples []int64, slack int64, cyclic bool) (trend Trend) {
 	sortedThird := func(i int) []int64 {
-		return slices.Sorted(slices.Values(samples[i*len(samples)/3 : (i+1)*len(samples)/3]))
+		start := i * len(samples) / 3
+		end := (i + 1) * len(samples) / 3
+		return slices.Sorted(slices.Values(samples[start:end]))
 	}
 	for i := range trend.Medians {
 		sorted := sortedThird(i)

@@ -132,7 +132,8 @@ func (w *Workload) configureQueues(ctx context.Context) error {
 
 // everyNJobs calls do at once, and then each time that n more jobs are due, until ctx ends.
 func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
-	ticker := time.NewTicker(time.Duration(n) * time.Second / time.Duration(w.Rate))
+	interval := time.Duration(n) * time.Second / time.Duration(w.Rate)
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for i := 0; ctx.Err() == nil; i++ {
 		do(i)
@@ -321,11 +322,21 @@ func (w *Workload) finish(ctx context.Context, conn *client.Roaming, job client.
 func (w *Workload) shouldFail(jobID int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if failed := w.failures[jobID]; (jobID%10 == 1 && failed < 1) || (jobID%50 == 2 && failed < maxDeliveries) {
-		w.failures[jobID]++
-		return true
+
+	plannedFailures := 0
+	switch {
+	case jobID%10 == 1:
+		plannedFailures = 1
+	case jobID%50 == 2:
+		plannedFailures = maxDeliveries
 	}
-	return false
+
+	if w.failures[jobID] >= plannedFailures {
+		return false
+	}
+
+	w.failures[jobID]++
+	return true
 }
 
 // Stop ends the work at once.
@@ -368,7 +379,10 @@ func (w *Workload) awaitEmpty(ctx context.Context) error {
 	deadline := time.Now().Add(lease + time.Minute)
 	for {
 		err := w.redriveAndCheckEmpty(ctx)
-		if err == nil || ctx.Err() != nil || time.Now().After(deadline) {
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil || time.Now().After(deadline) {
 			return err
 		}
 		time.Sleep(200 * time.Millisecond)
@@ -396,7 +410,8 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 			w.record(ctx, Redrives, redriven, err)
 		}
 		mustDrain := q.Name == jobsQueue || q.Name == ttlQueue
-		if remaining := q.Items + q.Dead; mustDrain && remaining > 0 {
+		remaining := q.Items + q.Dead
+		if mustDrain && remaining > 0 {
 			errs = append(errs, fmt.Errorf("%d messages remain in the queue %s", remaining, q.Name))
 		}
 	}

@@ -18,7 +18,8 @@ func (k *Key) Send(version int) { k.unconfirmed = append(k.unconfirmed, version)
 // Confirm records the success of the last request. Call it at most once after each Send.
 func (k *Key) Confirm() {
 	last := len(k.unconfirmed) - 1
-	k.confirmed, k.unconfirmed = k.unconfirmed[last], k.unconfirmed[:last]
+	k.confirmed = k.unconfirmed[last]
+	k.unconfirmed = k.unconfirmed[:last]
 }
 
 // Allows reports whether the queue may hold exactly these versions of the key's job. There can be several, because an

@@ -19,7 +19,9 @@ func (o *Order) Assign(id, group int) {
 }
 
 // Deliver records a delivery of any message.
-func (o *Order) Deliver(id int) { o.deliveries = append(o.deliveries, delivery{id, o.restarts}) }
+func (o *Order) Deliver(id int) {
+	o.deliveries = append(o.deliveries, delivery{n: id, restarts: o.restarts})
+}
 
 // Restart records a crash. It may undo the last acks, so each group may resume at an earlier message.
 func (o *Order) Restart() { o.restarts++ }
@@ -50,7 +52,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		if skipped || wentBack {
 			wrong++
 		}
-		reached[group] = progress{position, delivered.restarts}
+		reached[group] = progress{position: position, restarts: delivered.restarts}
 	}
 	return checked, wrong
 }
@@ -58,12 +60,17 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 // positionsLocked returns each message's position in its group, from 1. It leaves out those whose enqueue was not
 // acknowledged, which may not exist. The caller must hold t.mu.
 func (o *Order) positionsLocked(t *Tally) map[int]int {
-	positions, groupSizes := make(map[int]int), make(map[int]int)
+	positions := make(map[int]int)
+	groupSizes := make(map[int]int)
+
 	for id, msg := range t.messages {
-		if group, ok := o.groups[id]; ok && !msg.acknowledged.IsZero() {
-			groupSizes[group]++
-			positions[id] = groupSizes[group]
+		group, inGroup := o.groups[id]
+		if !inGroup || msg.acknowledged.IsZero() {
+			continue
 		}
+
+		groupSizes[group]++
+		positions[id] = groupSizes[group]
 	}
 	return positions
 }

@@ -35,10 +35,14 @@ type message struct {
 
 // body returns a message's number followed by text that depends on it, so that a mix of two messages is detected.
 func body(id int) []byte {
+	buf := make([]byte, 0, bodySize)
+	number := fmt.Appendf(buf, "%0*d", digits, id) // such as "0000000000000042"
+
+	// Seed the generator with the number, so that a message always gets the same text.
 	var seed [32]byte
-	var noise [(bodySize - digits) / 2]byte
-	number := fmt.Appendf(make([]byte, 0, bodySize), "%0*d", digits, id)
 	copy(seed[:], number)
+
+	var noise [(bodySize - digits) / 2]byte // Each byte becomes two hex digits.
 	rand.NewChaCha8(seed).Read(noise[:])
 	return hex.AppendEncode(number, noise[:])
 }
@@ -69,8 +73,10 @@ func (t *Tally) Acknowledged() int {
 
 // Identify returns the number of a delivered message. A body that Next has not returned counts as corrupt.
 func (t *Tally) Identify(delivered []byte) (id int, ok bool) {
-	id, err := strconv.Atoi(string(delivered[:min(digits, len(delivered))]))
-	intact := err == nil && id >= 0 && bytes.Equal(delivered, body(id))
+	prefix := delivered[:min(digits, len(delivered))]
+	id, err := strconv.Atoi(string(prefix))
+	hasNumber := err == nil && id >= 0
+	intact := hasNumber && bytes.Equal(delivered, body(id))
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !intact || id >= len(t.messages) {
@@ -82,11 +88,14 @@ func (t *Tally) Identify(delivered []byte) (id int, ok bool) {
 
 // Finish records that a worker has processed a delivered message.
 func (t *Tally) Finish(delivered []byte) {
-	if id, ok := t.Identify(delivered); ok {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.messages[id].finished++
+	id, ok := t.Identify(delivered)
+	if !ok {
+		return // Identify has counted it as corrupt.
 	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.messages[id].finished++
 }
 
 // Counts are the outcome of a run.
@@ -105,7 +114,9 @@ func (t *Tally) Counts(end time.Time) Counts {
 	counts := Counts{Acknowledged: t.acknowledged, Corrupt: t.corrupt}
 	for _, msg := range t.messages {
 		counts.Repeated += max(0, msg.finished-1)
-		if msg.finished == 0 && !msg.acknowledged.IsZero() {
+
+		lost := msg.finished == 0 && !msg.acknowledged.IsZero()
+		if lost {
 			counts.Lost++
 			counts.OldestLoss = max(counts.OldestLoss, end.Sub(msg.acknowledged))
 		}
