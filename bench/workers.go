@@ -18,9 +18,11 @@ qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and g
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		w := &workersRun{}
 		parsedVar(fs, &w.languages, "languages", "node,go", "packages to measure", listOf(oneOf("node", "go")))
-		parsedVar(fs, &w.concurrencies, "concurrency", "1,10,100", "numbers of jobs that a worker runs at once", listOf(positive))
+		parsedVar(fs, &w.concurrencies, "concurrency", "1,10,100",
+			"numbers of jobs that a worker runs at once", listOf(positive))
 		fs.DurationVar(&w.latency, "latency", time.Millisecond, "`time` added to each round trip")
-		fs.StringVar(&w.beforeCheckout, "before-packages", "", "`directory` of another checkout, whose packages are measured beside these")
+		fs.StringVar(&w.beforeCheckout, "before-packages", "",
+			"`directory` of another checkout, whose packages are measured beside these")
 		return w.run
 	},
 }
@@ -49,11 +51,13 @@ type workerRound struct {
 	cpu     microseconds // of the worker, per job
 }
 
+// run starts the servers, and compares the worker libraries of each language on them.
 func (w *workersRun) run(ctx context.Context, e *env) error {
 	targets, err := e.targets(func(t target) bool { return t.protocol == "queue" || t.isRedis() })
 	if err != nil {
 		return err
 	}
+
 	return e.withServers(ctx, targets, func(servers []*server) error {
 		for _, language := range w.languages {
 			if err := w.compare(ctx, e, language, servers); err != nil {
@@ -70,6 +74,7 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	// Each library reaches its server through a proxy that adds w.latency. Canceling ctx stops the proxies.
 	ctx, closeLinks := context.WithCancel(ctx)
 	defer closeLinks()
+
 	contenders, err := w.contenders(ctx, e, language, servers)
 	if err != nil {
 		return err
@@ -78,6 +83,7 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	title := fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds)
 	results := e.table(title,
 		"concurrency", "worker", "server", "jobs per second", "worker CPU time per job, µs", "first row's rate to this")
+
 	for _, concurrency := range w.concurrencies {
 		if err := measureWorkers(ctx, e, results, contenders, concurrency); err != nil {
 			return fmt.Errorf("concurrency %d: %w", concurrency, err)
@@ -93,11 +99,14 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 
 // contenders returns the combinations of worker program and server to measure for one language. Each server gets the
 // program that is built from this checkout. With -before-packages, each qserver also gets that of the other checkout.
-func (w *workersRun) contenders(ctx context.Context, e *env, language string, servers []*server) (all []contender, err error) {
+func (w *workersRun) contenders(
+	ctx context.Context, e *env, language string, servers []*server,
+) (all []contender, err error) {
 	current, err := buildDriver(ctx, e, language, ".")
 	if err != nil {
 		return nil, err
 	}
+
 	var before *driver
 	if w.beforeCheckout != "" {
 		if before, err = buildDriver(ctx, e, language, w.beforeCheckout); err != nil {
@@ -146,7 +155,9 @@ func measureWorkers(ctx context.Context, e *env, t *table, contenders []contende
 		if i > 0 {
 			speedupOfFirst = ratios(results[0].rates, result.rates)
 		}
-		t.row(count(concurrency), result.last.library, contenders[i].name, spreadOf(result.rates), spreadOf(result.cpu), speedupOfFirst)
+
+		t.row(count(concurrency), result.last.library, contenders[i].name,
+			spreadOf(result.rates), spreadOf(result.cpu), speedupOfFirst)
 	}
 	return nil
 }
@@ -158,10 +169,11 @@ type workerResults struct {
 	cpu   []microseconds
 }
 
-// calibrate sets r.last from a small round that does not count.
+// calibrate runs a small round that is not reported, and saves it in r.last. Its rate sizes the first real backlog.
 func (r *workerResults) calibrate(ctx context.Context, entrant contender, concurrency int) (err error) {
 	untimed := 2 * concurrency
 	timed := 100 + 10*concurrency
+
 	r.last, err = entrant.drain(ctx, concurrency, untimed, timed)
 	return err
 }
@@ -172,10 +184,12 @@ func (r *workerResults) addRound(ctx context.Context, e *env, entrant contender,
 		expectedJobs := int(float64(r.last.rate) * period.Seconds())
 		return max(2*concurrency, expectedJobs)
 	}
+
 	r.last, err = entrant.drain(ctx, concurrency, jobsIn(e.warmUpTime), jobsIn(e.window))
 	if err != nil {
 		return err
 	}
+
 	r.rates = append(r.rates, r.last.rate)
 	r.cpu = append(r.cpu, r.last.cpu)
 	return nil

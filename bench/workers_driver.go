@@ -47,10 +47,12 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 	if err != nil {
 		return nil, err
 	}
+
 	driverFiles := os.DirFS(filepath.Join(driverSources, language))
 	if err := os.CopyFS(dir, driverFiles); err != nil {
 		return nil, fmt.Errorf("copy %s (run bench in the repository's root): %w", driverSources, err)
 	}
+
 	packageDir := filepath.Join(dir, "qserver")
 	packageFiles := os.DirFS(filepath.Join(checkout, "clients", language))
 	if err := os.CopyFS(packageDir, packageFiles); err != nil {
@@ -67,10 +69,12 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 	if err := os.WriteFile(filepath.Join(packageDir, "go.mod"), goMod, 0o600); err != nil {
 		return nil, err
 	}
+
 	_, err = runIn(ctx, dir, nil, "go", "build")
 	return &driver{dir: dir, command: []string{"./driver"}}, err
 }
 
+// run starts the driver program with task as its JSON input, and decodes the result that it prints.
 func (d *driver) run(ctx context.Context, task driverTask) (result driverResult, err error) {
 	input, err := json.Marshal(task)
 	if err != nil {
@@ -79,6 +83,7 @@ func (d *driver) run(ctx context.Context, task driverTask) (result driverResult,
 
 	ctx, cancel := context.WithTimeout(ctx, driverTimeout)
 	defer cancel()
+
 	output, err := runIn(ctx, d.dir, input, d.command...)
 	if err != nil {
 		return result, err
@@ -95,6 +100,7 @@ func runIn(ctx context.Context, dir string, input []byte, command ...string) ([]
 	cmd.Dir = dir
 	cmd.Stdin = bytes.NewReader(input)
 	cmd.Stderr = &stderr
+
 	output, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%v: %w\n%s", cmd, err, &stderr)
@@ -108,6 +114,7 @@ func (r driverResult) verify(bodies []string) error {
 	if !slices.Equal(received, bodies) {
 		return fmt.Errorf("the %d jobs that ran differ from the %d that were enqueued", len(r.Bodies), len(bodies))
 	}
+
 	if r.Left != 0 {
 		return fmt.Errorf("%d jobs are left in the queue", r.Left)
 	}

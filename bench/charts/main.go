@@ -25,10 +25,12 @@ func main() {
 		if err != nil {
 			log.Fatalf("%s: %v", file, err)
 		}
+
 		svg, err := barChart.draw(charts.ChartOutputSVG)
 		if err != nil {
 			log.Fatalf("%s: %v", file, err)
 		}
+
 		if err := os.WriteFile(filepath.Join("bench/charts", file), svg, 0o644); err != nil {
 			log.Fatal(err)
 		}
@@ -65,7 +67,12 @@ func throughput(results string) (*chart, error) {
 		return nil, err
 	}
 
-	barChart := &chart{title: "Thousand operations per second (higher is better)", format: "%.1f", categories: rates.columns[1:]}
+	barChart := &chart{
+		title:      "Thousand operations per second (higher is better)",
+		format:     "%.1f",
+		categories: rates.columns[1:],
+	}
+
 	for _, series := range throughputSeries {
 		var cells []string
 		for _, column := range barChart.categories {
@@ -83,11 +90,14 @@ func throughput(results string) (*chart, error) {
 	return barChart, nil
 }
 
+// memory builds the chart of qserver's and Redis's peak memory from the section "memory" of results, the text of
+// RESULTS.md.
 func memory(results string) (*chart, error) {
 	usage, err := firstTable(results, "memory")
 	if err != nil {
 		return nil, err
 	}
+
 	barChart := &chart{
 		title:      "Peak memory in MiB, by waiting messages (lower is better)",
 		format:     "%.0f",
@@ -104,11 +114,12 @@ func memory(results string) (*chart, error) {
 	return barChart, nil
 }
 
-// add appends the values of the next series, in multiples of unit.
+// add parses a server's table cells, one per category, and appends them as the next series, each divided by unit.
 func (c *chart) add(server string, cells []string, unit float64) error {
 	if len(cells) == 0 || len(cells) != len(c.categories) {
 		return fmt.Errorf("%s has %d results for %d categories", server, len(cells), len(c.categories))
 	}
+
 	var values []float64
 	for _, cell := range cells {
 		value, err := number(cell)
@@ -117,12 +128,15 @@ func (c *chart) add(server string, cells []string, unit float64) error {
 		}
 		values = append(values, value/unit)
 	}
+
 	c.values = append(c.values, values)
 	return nil
 }
 
+// label formats the number that is printed on a bar.
 func (c *chart) label(value float64) string { return fmt.Sprintf(c.format, value) }
 
+// draw renders the bar chart as an image in the given format, such as SVG.
 func (c *chart) draw(format string) ([]byte, error) {
 	options := charts.NewBarChartOptionWithData(c.values)
 	options.Title.Text = c.title
@@ -141,6 +155,7 @@ func (c *chart) draw(format string) ([]byte, error) {
 	for i := range options.SeriesList {
 		options.SeriesList[i].Label = charts.SeriesLabel{Show: new(true), ValueFormatter: c.label}
 	}
+
 	painter := charts.NewPainter(charts.PainterOptions{OutputFormat: format, Width: 1000, Height: 360})
 	if err := painter.BarChart(options); err != nil {
 		return nil, err

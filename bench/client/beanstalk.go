@@ -18,12 +18,15 @@ type fifo[T any] struct {
 	from  int
 }
 
+// pop removes and returns the oldest item. ok is false if there is none.
 func (f *fifo[T]) pop() (first T, ok bool) {
 	if f.from == len(f.items) {
 		return first, false
 	}
+
 	first = f.items[f.from]
 	f.from++
+
 	if f.from == len(f.items) { // It is empty now, so reuse the slice from its start.
 		f.items = f.items[:0]
 		f.from = 0
@@ -31,18 +34,20 @@ func (f *fifo[T]) pop() (first T, ok bool) {
 	return first, true
 }
 
-// AppendSet buffers a put: priority 0, no delay, an hour to run.
+// AppendSet buffers a put into the tube (queue) named key, with priority 0, no delay and an hour to run.
 func (c *beanstalk) AppendSet(key []byte, _ uint32, body []byte) {
 	if !bytes.Equal(key, c.using) {
 		c.text("use ").data(key).text("\r\n")
 		c.using = append(c.using[:0], key...)
 	}
+
 	c.text("put 0 0 3600 ").number(int64(len(body))).text("\r\n")
 	c.data(body).text("\r\n")
 }
 
-// AppendGet buffers a reserve, which waits in whole seconds.
+// AppendGet buffers a reserve from the tube (queue) named key.
 func (c *beanstalk) AppendGet(key []byte, wait time.Duration) {
+	// Watch only this tube. A new connection starts out watching "default".
 	if !bytes.Equal(key, c.watching) {
 		c.text("watch ").data(key).text("\r\nignore ")
 		if c.watching == nil {
@@ -57,7 +62,7 @@ func (c *beanstalk) AppendGet(key []byte, wait time.Duration) {
 	c.text("reserve-with-timeout ").number(waitSeconds).text("\r\n")
 }
 
-// AppendDelete buffers a delete. Job 0 never exists.
+// AppendDelete buffers a delete of the oldest reserved job. If there is none, it names job 0, which never exists.
 func (c *beanstalk) AppendDelete([]byte) {
 	id, _ := c.reservedIDs.pop()
 	c.text("delete ").number(id).text("\r\n")
@@ -78,6 +83,7 @@ func (c *beanstalk) reply() ([]byte, error) {
 	}
 }
 
+// ReadStored reads the response to a put, and returns an error unless the job was inserted.
 func (c *beanstalk) ReadStored() error {
 	line, err := c.reply()
 	if err != nil {
@@ -102,6 +108,7 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 	if !isReserved {
 		return nil, 0, replyError("reserve", line)
 	}
+
 	id, rest := parseNumber(rest)
 	size, rest := parseNumber(rest)
 	hasBothNumbers := id >= 0 && size >= 0
@@ -114,6 +121,7 @@ func (c *beanstalk) ReadValue() (body []byte, flags uint32, err error) {
 	return body, 0, err
 }
 
+// ReadDeleted reads the response to a delete, and reports whether the job was found.
 func (c *beanstalk) ReadDeleted() (bool, error) {
 	line, err := c.reply()
 	if err != nil {
@@ -161,6 +169,7 @@ func (c *beanstalk) statsText() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	length, _ := parseNumber(rest)
 	return c.readBody("stats", length, "\r\n")
 }

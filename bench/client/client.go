@@ -57,7 +57,7 @@ func (c Conn) Set(key []byte, flags uint32, body []byte) error {
 	return c.ReadStored()
 }
 
-// Get takes the first message, nil if there is none.
+// Get requests the next message of key and waits for the reply. body is nil if there is none.
 func (c Conn) Get(key []byte, wait time.Duration) (body []byte, flags uint32, err error) {
 	c.AppendGet(key, wait)
 	if err := c.Flush(); err != nil {
@@ -105,15 +105,18 @@ type dialer interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
+// dial connects to address and returns a client for the named protocol. The connection is closed when ctx ends.
 func dial(ctx context.Context, netDialer dialer, protocol, address string) (Conn, error) {
 	newClient := protocols[protocol]
 	if newClient == nil {
 		return Conn{}, fmt.Errorf("no protocol %q", protocol)
 	}
+
 	conn, err := netDialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return Conn{}, err
 	}
+
 	buffered := newStream(conn)
 	buffered.stop = context.AfterFunc(ctx, func() { conn.Close() })
 	return Conn{Protocol: newClient(buffered)}, nil
@@ -133,10 +136,14 @@ func OpenAppend(dir string) (Conn, error) {
 	return Conn{Protocol: &appender{stream: newStream(file), file: file}}, err
 }
 
-func (c *appender) AppendSet(_ []byte, _ uint32, body []byte) { c.data(body); c.n++ }
-func (c *appender) AppendGet([]byte, time.Duration)           {}
-func (c *appender) AppendDelete([]byte)                       {}
-func (c *appender) ReadStored() error                         { return c.file.Sync() }
-func (c *appender) ReadValue() ([]byte, uint32, error)        { return nil, 0, nil }
-func (c *appender) ReadDeleted() (bool, error)                { return false, nil }
-func (c *appender) Count() (int64, error)                     { return c.n, nil }
+// AppendSet buffers body for the next write to the file, and counts it.
+func (c *appender) AppendSet(_ []byte, _ uint32, body []byte) {
+	c.data(body)
+	c.n++
+}
+func (c *appender) AppendGet([]byte, time.Duration)    {}
+func (c *appender) AppendDelete([]byte)                {}
+func (c *appender) ReadStored() error                  { return c.file.Sync() }
+func (c *appender) ReadValue() ([]byte, uint32, error) { return nil, 0, nil }
+func (c *appender) ReadDeleted() (bool, error)         { return false, nil }
+func (c *appender) Count() (int64, error)              { return c.n, nil }

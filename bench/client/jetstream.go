@@ -17,6 +17,7 @@ type jetStream struct {
 	held  fifo[string] // ack subjects of the unacked messages
 }
 
+// newJetStream returns a client that has buffered the NATS handshake and a subscription to a new inbox for replies.
 func newJetStream(buffered stream) Protocol {
 	conn := &jetStream{stream: buffered, inbox: "_INBOX." + rand.Text()}
 	conn.text(`CONNECT {"verbose":false,"headers":true,"no_responders":true}`)
@@ -62,6 +63,7 @@ func (c *jetStream) DeleteStream(key []byte) error {
 	if err := c.Flush(); err != nil {
 		return err
 	}
+
 	_, _, body, err := c.reply()
 	if err != nil {
 		return err
@@ -80,6 +82,7 @@ func (c *jetStream) roundTrip(result any) error {
 	if err := c.Flush(); err != nil {
 		return err
 	}
+
 	status, _, body, err := c.reply()
 	switch {
 	case err != nil:
@@ -94,21 +97,26 @@ func (c *jetStream) roundTrip(result any) error {
 	return json.Unmarshal(body, result)
 }
 
+// AppendSet buffers a publish of body to the stream named key.
 func (c *jetStream) AppendSet(key []byte, _ uint32, body []byte) { c.publish("", key, "", body) }
 
+// AppendGet buffers a fetch of one message from the key's consumer. A wait of 0 makes the server reply at once.
 func (c *jetStream) AppendGet(key []byte, wait time.Duration) {
 	request := []byte(`{"batch":1,"no_wait":true}`)
 	if wait > 0 {
 		request = fmt.Appendf(nil, `{"batch":1,"expires":%d}`, wait)
 	}
+
 	c.publish("$JS.API.CONSUMER.MSG.NEXT.", key, ".bench", request)
 }
 
+// AppendDelete buffers an ack of the oldest unacked message.
 func (c *jetStream) AppendDelete([]byte) {
 	ackSubject, ok := c.held.pop()
 	if !ok {
 		ackSubject = "nothing" // This subject has no responder, so ReadDeleted returns false.
 	}
+
 	c.publish(ackSubject, nil, "", []byte("+ACK"))
 }
 
@@ -150,6 +158,7 @@ func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte
 		headerSize, _ = strconv.Atoi(string(words[len(words)-2]))
 		wordsWithAck = 6
 	}
+
 	if len(words) == wordsWithAck {
 		ack = string(words[3])
 	}
@@ -158,6 +167,7 @@ func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte
 	if err != nil {
 		return "", "", nil, err
 	}
+
 	headerSize = min(headerSize, len(content))
 	header := content[:headerSize]
 	body = content[headerSize:]
@@ -167,6 +177,7 @@ func (c *jetStream) readMessage(words [][]byte) (status, ack string, body []byte
 	return status, ack, body, nil
 }
 
+// ReadStored reads the reply to a publish. It returns an error unless the stream gave the message a sequence number.
 func (c *jetStream) ReadStored() error {
 	status, _, body, err := c.reply()
 	if err != nil {
@@ -181,6 +192,7 @@ func (c *jetStream) ReadStored() error {
 	return nil
 }
 
+// ReadValue reads the reply to a fetch, and keeps the subject that will ack the message. body is nil if there was none.
 func (c *jetStream) ReadValue() (body []byte, flags uint32, err error) {
 	status, ackSubject, body, err := c.reply()
 	if err != nil {
@@ -225,9 +237,11 @@ func (c *jetStream) Count() (sum int64, err error) {
 		if err := c.roundTrip(&page); err != nil {
 			return 0, err
 		}
+
 		for _, info := range page.Streams {
 			sum += info.State.Messages
 		}
+
 		offset += len(page.Streams)
 		if offset >= page.Total || len(page.Streams) == 0 {
 			return sum, nil

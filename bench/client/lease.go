@@ -35,6 +35,7 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (msg Leased, err
 	if !ok {
 		return msg, replyError("gets", line)
 	}
+
 	receipt, rest := parseNumber(rest) // -1 if there is no number
 	if receipt < 0 || len(rest) != 0 {
 		return msg, replyError("gets", line)

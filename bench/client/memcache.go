@@ -30,16 +30,18 @@ func (c *Memcache) AppendSetNoreply(key []byte, flags uint32, body []byte) {
 	c.set(key, flags, 0, body, " noreply\r\n")
 }
 
+// set buffers "set KEY FLAGS EXPTIME LENGTH" and the body. lineEnd finishes the first line, as in " noreply\r\n".
 func (c *Memcache) set(key []byte, flags uint32, exptime int64, body []byte, lineEnd string) {
 	c.text("set ").data(key)
 	c.text(" ").number(int64(flags))
 	c.text(" ").number(exptime)
 	c.text(" ").number(int64(len(body)))
 	c.text(lineEnd)
+
 	c.data(body).text("\r\n")
 }
 
-// AppendGet buffers a get.
+// AppendGet buffers a get that reserves the next message. Kestrel needs the option "/open" for that.
 func (c *Memcache) AppendGet(key []byte, wait time.Duration) {
 	if c.kestrel {
 		c.get(key, wait, "/open\r\n")
@@ -51,6 +53,7 @@ func (c *Memcache) AppendGet(key []byte, wait time.Duration) {
 // AppendNext buffers a get that acks what this connection holds and takes the next message.
 func (c *Memcache) AppendNext(key []byte, wait time.Duration) { c.get(key, wait, "/close/open\r\n") }
 
+// get buffers a request such as "get jobs/t=500". lineEnd holds any further key options and the line break.
 func (c *Memcache) get(key []byte, wait time.Duration, lineEnd string) {
 	c.text("get ").data(key)
 	if wait > 0 && !c.plain {
@@ -59,7 +62,7 @@ func (c *Memcache) get(key []byte, wait time.Duration, lineEnd string) {
 	c.text(lineEnd)
 }
 
-// AppendDelete buffers a delete.
+// AppendDelete buffers an ack of the reserved message: a delete, or for Kestrel a get with the option "/close".
 func (c *Memcache) AppendDelete(key []byte) {
 	if c.kestrel {
 		c.get(key, 0, "/close\r\n")
@@ -79,10 +82,12 @@ func (c *Memcache) Kick(key []byte, limit int64) (kicked int64, err error) {
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
+
 	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
+
 	kicked, rest := parseNumber(line)
 	if kicked < 0 || len(rest) != 0 {
 		return 0, replyError("incr", line)
@@ -103,6 +108,7 @@ func (c *Memcache) ReadDeleted() (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	switch {
 	case string(line) == "DELETED", c.kestrel && string(line) == "END":
 		return true, nil
@@ -182,7 +188,7 @@ func (c *Memcache) AppendMetaTake(key []byte) {
 
 // FlushMeta sends a batch of meta commands. ReadValue returns its values, and nil at its end.
 func (c *Memcache) FlushMeta() error {
-	c.text("mn\r\n")
+	c.text("mn\r\n") // a no-op, whose reply "MN" marks the end of the batch
 	return c.Flush()
 }
 
@@ -192,6 +198,7 @@ func (c *Memcache) Version() (string, error) {
 	if err := c.Flush(); err != nil {
 		return "", err
 	}
+
 	version, err := c.expect("version", "VERSION ")
 	return string(version), err
 }
@@ -203,27 +210,31 @@ func (c *Memcache) Stats(section string) (map[string]string, error) {
 	if err := c.Flush(); err != nil {
 		return nil, err
 	}
+
 	stats := make(map[string]string)
 	for {
 		line, err := c.readLine()
 		if err != nil || string(line) == "END" {
 			return stats, err
 		}
+
 		rest, ok := strings.CutPrefix(string(line), "STAT ")
 		if !ok {
 			return nil, replyError("stats", line)
 		}
+
 		name, value, _ := strings.Cut(rest, " ")
 		stats[name] = value
 	}
 }
 
-// Count returns curr_items of stats or, where there is none, the sum of the queues' items.
+// Count returns the number of messages on the server: the statistic curr_items, or else the sum of queue_NAME_items.
 func (c *Memcache) Count() (int64, error) {
 	stats, err := c.Stats("")
 	if err != nil {
 		return 0, err
 	}
+
 	if items, ok := stats["curr_items"]; ok {
 		return strconv.ParseInt(items, 10, 64)
 	}
@@ -250,15 +261,17 @@ func (c *Memcache) Exchange(request string) (string, error) {
 	if err := c.FlushMeta(); err != nil {
 		return "", err
 	}
+
 	var lines []string
 	for {
 		line, err := c.readLine()
 		if bytes.HasPrefix(line, []byte("SERVER_ERROR")) {
 			err = replyError(request, line)
 		}
-		if err != nil || string(line) == "MN" {
+		if err != nil || string(line) == "MN" { // FlushMeta makes the server end its responses with MN.
 			return strings.Join(lines, " "), err
 		}
+
 		lines = append(lines, string(line))
 	}
 }

@@ -35,6 +35,7 @@ func DialRabbitMQ(ctx context.Context, address string) (*RabbitMQ, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conn := &RabbitMQ{stop: context.AfterFunc(ctx, func() { socket.Close() })}
 	if err := conn.open(socket); err != nil {
 		conn.stop()
@@ -44,12 +45,14 @@ func DialRabbitMQ(ctx context.Context, address string) (*RabbitMQ, error) {
 	return conn, nil
 }
 
+// open logs in as guest over socket, and opens a channel with publisher confirms and a prefetch limit.
 func (c *RabbitMQ) open(socket net.Conn) (err error) {
 	guest := &amqp.PlainAuth{Username: "guest", Password: "guest"}
 	config := amqp.Config{SASL: []amqp.Authentication{guest}, Vhost: "/", Locale: "en_US"}
 	if c.conn, err = amqp.Open(socket, config); err != nil {
 		return err
 	}
+
 	if c.channel, err = c.conn.Channel(); err != nil {
 		return err
 	}
@@ -90,11 +93,12 @@ func (c *RabbitMQ) keepFirstError(err error) {
 	}
 }
 
-// use binds the connection to its only queue.
+// use binds the connection to the queue named key on its first call. A later call with another key records an error.
 func (c *RabbitMQ) use(key []byte) {
 	if c.queue == "" {
 		c.queue = string(key)
 	}
+
 	if c.queue != string(key) {
 		c.keepFirstError(fmt.Errorf("the connection for queue %s cannot also use %s", c.queue, key))
 	}
@@ -109,6 +113,7 @@ func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 	msg := amqp.Publishing{DeliveryMode: amqp.Persistent, Body: body}
 	confirm, err := c.channel.PublishWithDeferredConfirm(defaultExchange, c.queue, mandatory, immediate, msg)
 	c.keepFirstError(err)
+
 	c.confirms.items = append(c.confirms.items, confirm)
 }
 
@@ -116,6 +121,7 @@ func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 // never reports an empty queue, so wait must be long enough for a message to arrive.
 func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
 	c.use(key)
+
 	if c.deliveries == nil {
 		const consumerTag = "" // The library generates one.
 		const autoAck, exclusive, noLocal, noWait = false, false, false, false
@@ -123,6 +129,7 @@ func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
 		c.deliveries, err = c.channel.Consume(c.queue, consumerTag, autoAck, exclusive, noLocal, noWait, nil)
 		c.keepFirstError(err)
 	}
+
 	c.deadline = time.Now().Add(wait)
 }
 
@@ -162,6 +169,7 @@ func (c *RabbitMQ) ReadValue() (body []byte, flags uint32, err error) {
 		if !ok {
 			return nil, 0, errors.New("basic.consume: the subscription has ended")
 		}
+
 		c.held.items = append(c.held.items, delivery.DeliveryTag)
 		return delivery.Body, 0, nil
 	case <-time.After(time.Until(c.deadline)):

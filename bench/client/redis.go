@@ -24,29 +24,36 @@ func (c *redis) bulk(value []byte) {
 func (c *redis) bulkHeld(key []byte) {
 	c.name = append(c.name[:0], key...)
 	c.name = append(c.name, ":held"...)
+
 	if conn, ok := c.conn.(net.Conn); ok {
 		if local, ok := conn.LocalAddr().(*net.TCPAddr); ok {
 			c.name = strconv.AppendInt(c.name, int64(local.Port), 10)
 		}
 	}
+
 	c.bulk(c.name)
 }
 
+// AppendSet buffers "LPUSH key body".
 func (c *redis) AppendSet(key []byte, _ uint32, body []byte) {
 	c.text("*3\r\n$5\r\nLPUSH\r\n")
 	c.bulk(key)
 	c.bulk(body)
 }
 
+// AppendGet buffers "LMOVE key held RIGHT LEFT", which moves the oldest message to this connection's list of unacked
+// ones. If wait is positive, it uses the blocking BLMOVE.
 func (c *redis) AppendGet(key []byte, wait time.Duration) {
 	if wait > 0 {
 		c.text("*6\r\n$6\r\nBLMOVE\r\n")
 	} else {
 		c.text("*5\r\n$5\r\nLMOVE\r\n")
 	}
+
 	c.bulk(key)
 	c.bulkHeld(key)
 	c.text("$5\r\nRIGHT\r\n$4\r\nLEFT\r\n")
+
 	if wait > 0 {
 		timeoutSeconds := strconv.AppendFloat(nil, wait.Seconds(), 'f', 3, 64)
 		c.bulk(timeoutSeconds)
@@ -58,6 +65,7 @@ func (c *redis) AppendDelete(key []byte) {
 	c.text("*4\r\n$4\r\nLREM\r\n")
 	c.bulkHeld(key)
 	c.text("$2\r\n-1\r\n")
+
 	body, _ := c.unackedBodies.pop()
 	c.bulk(body)
 }
@@ -85,11 +93,13 @@ func (c *redis) reply(command string, sign byte) (int64, error) {
 	return number, nil
 }
 
+// ReadStored reads the integer reply to an enqueue, and discards its value.
 func (c *redis) ReadStored() error {
 	_, err := c.reply("LPUSH", ':')
 	return err
 }
 
+// ReadDeleted reads the reply to an ack, and reports whether it removed a message.
 func (c *redis) ReadDeleted() (bool, error) {
 	removed, err := c.reply("LREM", ':')
 	return removed == 1, err
@@ -102,9 +112,11 @@ func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
 	if err != nil || length < 0 {
 		return nil, 0, err
 	}
+
 	if body, err = c.readBody("LMOVE", length, "\r\n"); err != nil {
 		return nil, 0, err
 	}
+
 	c.rememberUnacked(body)
 	return body, 0, nil
 }
@@ -118,6 +130,7 @@ func (c *redis) rememberUnacked(body []byte) {
 	if spare := bodies[len(bodies):cap(bodies)]; len(spare) > 0 {
 		buffer = spare[0][:0]
 	}
+
 	buffer = append(buffer, body...)
 	c.unackedBodies.items = append(bodies, buffer)
 }
@@ -138,12 +151,14 @@ func (c *redis) Count() (sum int64, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		c.text("*2\r\n$4\r\nLLEN\r\n")
 		c.bulk(name)
 	}
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
+
 	return c.sumLengths(lists)
 }
 

@@ -19,13 +19,16 @@ func WithReplicas(conn Conn, replicas int) Conn {
 	return Conn{Protocol: &replicatedRedis{redis: primary, replicas: int64(replicas)}}
 }
 
+// AppendSet buffers an enqueue and counts it, so that Flush knows that the batch must wait for the replicas.
 func (c *replicatedRedis) AppendSet(key []byte, flags uint32, body []byte) {
 	c.redis.AppendSet(key, flags, body)
 	c.unread++
 }
 
+// Flush sends the buffered requests. After enqueues, it adds commands that wait for the replicas and for the fsyncs.
 func (c *replicatedRedis) Flush() error {
 	if c.unread > 0 {
+		// These are "WAIT replicas 60000" and "WAITAOF 1 replicas 60000". The timeouts are in milliseconds.
 		c.text("*3\r\n$4\r\nWAIT\r\n$1\r\n").number(c.replicas).text("\r\n$5\r\n60000\r\n")
 		c.text("*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n").number(c.replicas).text("\r\n$5\r\n60000\r\n")
 	}
@@ -55,6 +58,7 @@ func (c *replicatedRedis) readFsyncCounts() error {
 	if _, err := c.reply("WAITAOF", '*'); err != nil {
 		return err
 	}
+
 	for _, want := range []int64{1, c.replicas} {
 		got, err := c.reply("WAITAOF", ':')
 		if err != nil {

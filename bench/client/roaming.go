@@ -27,6 +27,7 @@ func (c *Roaming) Try(ctx context.Context, request func() error) bool {
 	if connected && request() == nil {
 		return true
 	}
+
 	c.Disconnect()
 	time.Sleep(20 * time.Millisecond)
 	return false

@@ -5,7 +5,7 @@ import "strconv"
 // SortedSet uses a Redis sorted set as a priority queue. A message is removed when it is taken, without an ack.
 type SortedSet struct{ *redis }
 
-// SortedSet requires a connection to Redis.
+// SortedSet returns a view of the connection that uses sorted sets. It panics unless the server is Redis or Valkey.
 func (c Conn) SortedSet() SortedSet { return SortedSet{redis: c.Protocol.(*redis)} }
 
 // AppendAdd buffers a ZADD. ReadStored reads its reply.
@@ -35,6 +35,7 @@ func (c SortedSet) Pop(key []byte, limit int64, receive func(body []byte) error)
 		if err != nil {
 			return 0, err
 		}
+
 		if isScore := i%2 == 1; isScore {
 			continue
 		}
@@ -42,10 +43,12 @@ func (c SortedSet) Pop(key []byte, limit int64, receive func(body []byte) error)
 			return 0, err
 		}
 	}
+
 	return items / 2, nil
 }
 
+// bulkNumber buffers a decimal number as one argument of a command.
 func (c SortedSet) bulkNumber(number int64) {
-	var digits [20]byte
+	var digits [20]byte // fits any int64
 	c.bulk(strconv.AppendInt(digits[:0], number, 10))
 }

@@ -35,9 +35,19 @@ func (c *stream) Close() error {
 	return c.conn.Close()
 }
 
-// text, data and number add to a request.
-func (c *stream) text(s string) *stream { c.out = append(c.out, s...); return c }
-func (c *stream) data(b []byte) *stream { c.out = append(c.out, b...); return c }
+// text appends a string to the buffered requests, and returns c for chaining.
+func (c *stream) text(s string) *stream {
+	c.out = append(c.out, s...)
+	return c
+}
+
+// data appends bytes to the buffered requests, and returns c for chaining.
+func (c *stream) data(b []byte) *stream {
+	c.out = append(c.out, b...)
+	return c
+}
+
+// number appends n in decimal to the buffered requests, and returns c for chaining.
 func (c *stream) number(n int64) *stream {
 	c.out = strconv.AppendInt(c.out, n, 10)
 	return c
@@ -60,6 +70,7 @@ func (e *ReplyError) Error() string {
 	return fmt.Sprintf("%s: unexpected reply %q", e.Command, e.Reply)
 }
 
+// replyError returns the error for an unexpected reply to command. It quotes only the start of a long reply.
 func replyError(command string, line []byte) error {
 	const maxQuotedBytes = 120
 	excerpt := line[:min(len(line), maxQuotedBytes)]
@@ -84,12 +95,13 @@ func (c *stream) readLine() ([]byte, error) {
 	}
 }
 
-// expect reads a line that must have the prefix begin, and returns the rest. command names the request in errors.
+// expect reads a line that must start with prefix, and returns the rest. command names the request in errors.
 func (c *stream) expect(command, prefix string) ([]byte, error) {
 	line, err := c.readLine()
 	if err != nil {
 		return nil, err
 	}
+
 	rest, ok := bytes.CutPrefix(line, []byte(prefix))
 	if !ok {
 		return nil, replyError(command, line)
@@ -97,7 +109,8 @@ func (c *stream) expect(command, prefix string) ([]byte, error) {
 	return rest, nil
 }
 
-// readBody reads length bytes and the terminator end, and returns the length bytes. They are valid until the next read.
+// readBody reads a body of the given length and the terminator that must follow it. It returns the body, which is valid
+// until the next read.
 func (c *stream) readBody(command string, length int64, terminator string) ([]byte, error) {
 	if length < 0 || length > maxBody {
 		return nil, replyError(command, []byte("a length out of range"))
@@ -114,6 +127,7 @@ func (c *stream) readBody(command string, length int64, terminator string) ([]by
 	body := c.in[c.readPos:bodyEnd:bodyEnd] // capped, so that an append cannot overwrite unread input
 	tail := c.in[bodyEnd : bodyEnd+len(terminator)]
 	c.readPos += needed
+
 	if string(tail) != terminator {
 		return nil, replyError(command, tail)
 	}
@@ -135,6 +149,7 @@ func (c *stream) fill() error {
 	if received > 0 {
 		return nil
 	}
+
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
 	}
@@ -148,13 +163,14 @@ func (c *stream) makeRoom() {
 	if c.readPos == 0 || len(buf) < maxBuffer {
 		buf = make([]byte, 2*len(buf))
 	}
+
 	c.writePos = copy(buf, c.in[c.readPos:c.writePos])
 	c.readPos = 0
 	c.in = buf
 }
 
-// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. number is -1 if there is
-// none.
+// parseNumber parses a decimal number after an optional space, and returns the remaining bytes. number is -1 if there
+// is none.
 func parseNumber(text []byte) (number int64, rest []byte) {
 	start := 0
 	if len(text) > 0 && text[0] == ' ' {

@@ -33,6 +33,7 @@ func Available() error {
 			return fmt.Errorf("power cuts need the package %s: %w", tool.packageName, err)
 		}
 	}
+
 	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("power cuts need loop devices (in a container: --privileged): %w", err)
@@ -52,10 +53,12 @@ func New(parent string, size int64) (*Disk, error) {
 	if err := Available(); err != nil {
 		return nil, err
 	}
+
 	dir, err := os.MkdirTemp(parent, "disk-")
 	if err != nil {
 		return nil, err
 	}
+
 	disk := &Disk{dir: dir}
 	if err := disk.create(size); err != nil {
 		return nil, errors.Join(err, disk.Close())
@@ -66,24 +69,29 @@ func New(parent string, size int64) (*Disk, error) {
 // Path returns the mount point.
 func (d *Disk) Path() string { return filepath.Join(d.dir, "mnt") }
 
+// image returns the path of the file that holds the disk's contents.
 func (d *Disk) image() string { return filepath.Join(d.dir, "image") }
 
+// create makes a sparse image file of size bytes, formats it as ext4, and mounts it through a loop device.
 func (d *Disk) create(size int64) error {
 	image, err := os.OpenFile(d.image(), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	defer image.Close()
+
 	truncateErr := image.Truncate(size)
 	mkdirErr := os.Mkdir(d.Path(), 0o700)
 	if err := errors.Join(truncateErr, mkdirErr); err != nil {
 		return err
 	}
+
 	// A new image reads as zeros, so its journal needs no clearing.
 	mkfs := exec.Command("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_journal_init=1", d.image())
 	if err := run(mkfs); err != nil {
 		return err
 	}
+
 	if d.device, err = attach(image); err != nil {
 		return fmt.Errorf("attach a loop device: %w", err)
 	}
@@ -113,6 +121,7 @@ func configureFreeDevice(control *os.File, config *unix.LoopConfig) (*os.File, e
 	if err != nil {
 		return nil, err
 	}
+
 	device, err := os.OpenFile(fmt.Sprint("/dev/loop", deviceNumber), os.O_RDWR, 0)
 	if errors.Is(err, unix.ENXIO) { // it is still being detached
 		return nil, unix.EBUSY
@@ -132,15 +141,18 @@ func (d *Disk) mount() error {
 	if err := unix.Mount(d.device.Name(), d.Path(), "ext4", 0, ""); err != nil {
 		return fmt.Errorf("mount %s on %s: %w", d.device.Name(), d.Path(), err)
 	}
+
 	d.mounted = true
 	return nil
 }
 
+// unmount unmounts the disk, and retries while it is busy.
 func (d *Disk) unmount() error {
 	tryUnmount := func() error { return unix.Unmount(d.Path(), unix.UMOUNT_NOFOLLOW) }
 	if err := whileBusy(tryUnmount); err != nil {
 		return fmt.Errorf("unmount %s: %w", d.Path(), err)
 	}
+
 	d.mounted = false
 	return nil
 }
@@ -210,22 +222,25 @@ func (d *Disk) Sync() error {
 		return err
 	}
 	defer root.Close()
+
 	return unix.Syncfs(int(root.Fd()))
 }
 
-// Cut discards every write that has not reached the device. All I/O fails until Remount.
+// Cut simulates a power cut: it discards every write that has not reached the device. All I/O fails until Remount.
 func (d *Disk) Cut() error {
 	root, err := d.openRoot()
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	cmd := exec.Command("xfs_io", "-x", "-c", "shutdown", "/proc/self/fd/3")
-	cmd.ExtraFiles = []*os.File{root}
+	cmd.ExtraFiles = []*os.File{root} // becomes descriptor 3
 	if err := run(cmd); err != nil {
 		return err
 	}
-	// xfs_io can exit with 0 after a command has failed.
+
+	// xfs_io can exit with 0 after a command has failed, so check that a write really fails now.
 	err = os.Mkdir(filepath.Join(d.Path(), "after-the-cut"), 0o700)
 	isShutDown := errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS)
 	if !isShutDown {
@@ -274,13 +289,14 @@ func (d *Disk) Close() error {
 			return err
 		}
 	}
+
 	if d.device != nil {
 		d.device.Close()
 	}
 	return os.RemoveAll(d.dir)
 }
 
-// whileBusy retries on EBUSY for up to a minute.
+// whileBusy calls do, and repeats it for up to a minute while it fails with EBUSY. It returns the last result.
 func whileBusy(do func() error) error {
 	deadline := time.Now().Add(time.Minute)
 	for {
@@ -293,6 +309,7 @@ func whileBusy(do func() error) error {
 	}
 }
 
+// run runs cmd. If it fails, the error includes the command line and its output.
 func run(cmd *exec.Cmd) error {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w: %s", cmd, err, bytes.TrimSpace(out))

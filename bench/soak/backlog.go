@@ -25,6 +25,7 @@ func (w *Workload) keepBacklog(ctx, producing context.Context) {
 		minRefill   = 10
 		maxRefill   = 100
 	)
+
 	conn := &client.Roaming{Addresses: w.Addresses}
 	defer conn.Disconnect()
 
@@ -36,6 +37,7 @@ func (w *Workload) keepBacklog(ctx, producing context.Context) {
 			missing++
 		}
 	})
+
 	w.drain(ctx, conn, backlog, w.finishBacklogJob)
 }
 
@@ -63,6 +65,7 @@ func (w *Workload) refill(ctx context.Context, count int) int {
 	if err != nil {
 		return 0
 	}
+
 	for _, jobID := range jobIDs {
 		w.tally.Acknowledge(jobID)
 	}

@@ -66,17 +66,19 @@ func (w *Workload) passLargeMessage(conn *client.Roaming, i int) error {
 	if err := conn.Set(queue, 0, large); err != nil {
 		return err
 	}
+
 	_, err := w.takeAll(conn, queue, large)
 	return err
 }
 
-// takeAll empties a queue whose messages all have the same body.
+// takeAll gets and acks all messages of a queue, and returns their number. Each should have the body want.
 func (w *Workload) takeAll(conn *client.Roaming, queue, want []byte) (count int, err error) {
 	for {
 		body, _, err := conn.Get(queue, 0)
-		if body == nil {
+		if body == nil { // The queue is empty, or the get has failed.
 			return count, err
 		}
+
 		if !bytes.Equal(body, want) {
 			w.tally.Identify(body) // counts it as corrupt
 		}
@@ -88,10 +90,12 @@ func (w *Workload) takeAll(conn *client.Roaming, queue, want []byte) (count int,
 	}
 }
 
+// takeTicks consumes the messages that the recurring job "tick" has enqueued, and returns their number.
 func (w *Workload) takeTicks(_ context.Context, conn *client.Roaming, _ int) (int, error) {
 	return w.takeAll(conn, []byte("ticks"), []byte("tick"))
 }
 
+// expire enqueues a message with a short TTL, which is left to expire. That counts as one use of TTLs.
 func (w *Workload) expire(_ context.Context, conn *client.Roaming, _ int) (int, error) {
 	conn.Memcache().AppendSetTTL([]byte(ttlQueue), 2*time.Second, []byte("nobody takes this"))
 	if err := conn.Flush(); err != nil {
@@ -103,6 +107,7 @@ func (w *Workload) expire(_ context.Context, conn *client.Roaming, _ int) (int, 
 // disconnect reserves a job and closes the connection without acking it.
 func (w *Workload) disconnect(_ context.Context, conn *client.Roaming, _ int) (int, error) {
 	defer conn.Disconnect()
+
 	body, _, err := conn.Get([]byte(jobsQueue), time.Second)
 	reserved := min(1, len(body)) // 1 if a job arrived, and otherwise 0
 	return reserved, err
@@ -115,12 +120,14 @@ type taken struct {
 	}
 }
 
+// abandonLease leases a job over HTTP and never acks it, so that the lease expires. It returns how many jobs it got.
 func (w *Workload) abandonLease(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
 	var response taken
 	err := w.http(ctx, "POST", jobsAPI+"/take", `{"lease": "1s", "wait": "1s"}`, &response)
 	return len(response.Messages), err
 }
 
+// httpJob enqueues a job, and then takes and acks the next ready one, all over HTTP. It returns how many jobs it took.
 func (w *Workload) httpJob(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
 	jobID, body := w.tally.Next()
 	enqueueRequest := fmt.Sprintf(`{"body": %q}`, body)
@@ -128,9 +135,11 @@ func (w *Workload) httpJob(ctx context.Context, _ *client.Roaming, _ int) (int, 
 		return 0, err
 	}
 	w.tally.Acknowledge(jobID)
+
 	var response taken
 	takeRequest := fmt.Sprintf(`{"lease": %q, "wait": "1s"}`, lease)
 	err := w.http(ctx, "POST", jobsAPI+"/take", takeRequest, &response)
+
 	for _, msg := range response.Messages {
 		w.tally.Finish([]byte(msg.Body))
 
@@ -141,6 +150,7 @@ func (w *Workload) httpJob(ctx context.Context, _ *client.Roaming, _ int) (int, 
 	return len(response.Messages), err
 }
 
+// configure changes a setting of the jobs queue, and then pauses and resumes it. It returns the number of requests.
 func (w *Workload) configure(ctx context.Context, _ *client.Roaming, rotation int) (int, error) {
 	maxReserved := 100 + rotation%2 // alternates, so that each call is a change
 	settings := fmt.Sprintf(`{"max_reserved": %d}`, maxReserved)
@@ -153,15 +163,26 @@ func (w *Workload) configure(ctx context.Context, _ *client.Roaming, rotation in
 	return requests, errors.Join(settingsErr, pauseErr, resumeErr)
 }
 
+// read fetches the metrics and several read-only pages of the HTTP API. It returns the number of requests.
 func (w *Workload) read(ctx context.Context, _ *client.Roaming, _ int) (uses int, err error) {
-	paths := []string{"/metrics", "/api/v1/summary", "/api/v1/queues", "/api/v1/workers", "/api/v1/errors", "/api/v1/history",
-		"/api/v1/audit", jobsAPI + "/messages?state=delayed"}
+	paths := []string{
+		"/metrics",
+		"/api/v1/summary",
+		"/api/v1/queues",
+		"/api/v1/workers",
+		"/api/v1/errors",
+		"/api/v1/history",
+		"/api/v1/audit",
+		jobsAPI + "/messages?state=delayed",
+	}
+
 	for _, path := range paths {
 		err = errors.Join(err, w.http(ctx, "GET", path, "", nil))
 	}
 	return len(paths), err
 }
 
+// redrive makes the dead letters of the jobs queue ready again. Its unused parameters let it be listed in chores.
 func (w *Workload) redrive(ctx context.Context, _ *client.Roaming, _ int) (int, error) {
 	return w.redriveJobsQueue(ctx)
 }
@@ -173,13 +194,14 @@ func (w *Workload) redriveJobsQueue(ctx context.Context) (int, error) {
 	return action.Done + action.Left, err
 }
 
-// http sends a request to the server's HTTP API, and decodes the JSON response into result unless that is nil. A body that
-// ends in a newline is sent as NDJSON. Any status outside 2xx is an error.
+// http sends a request to the server's HTTP API, and decodes the JSON response into result unless that is nil. A body
+// that ends in a newline is sent as NDJSON. Any status outside 2xx is an error.
 func (w *Workload) http(ctx context.Context, method, path, body string, result any) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+w.Admin+path, strings.NewReader(body))
 	if err != nil {
 		return err
 	}
+
 	req.Header.Set("Content-Type", "application/json")
 	if strings.HasSuffix(body, "\n") {
 		req.Header.Set("Content-Type", "application/x-ndjson")
@@ -198,6 +220,7 @@ func (w *Workload) http(ctx context.Context, method, path, body string, result a
 	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, answer)
 	}
+
 	if result == nil {
 		return nil
 	}

@@ -24,13 +24,20 @@ func (w *Workload) Disturb(restart func() error) error {
 	return restart()
 }
 
+// runScripts periodically plays the next script, a fixed series of requests and expected responses, until producing is
+// canceled.
 func (w *Workload) runScripts(ctx, producing context.Context) {
 	conn := &client.Roaming{Addresses: w.Addresses}
-	abandoned := make(map[string]int) // an interrupted script leaves its queue in an unknown state
+
+	// An interrupted script leaves its queue in an unknown state. This count gives its next run a new queue name.
+	abandoned := make(map[string]int)
+
 	w.everyNJobs(producing, jobsPerChore, func(round int) {
 		defer conn.Disconnect()
+
 		script := scripts[round%len(scripts)]
 		queue := fmt.Sprint("script-", script.queue, abandoned[script.queue])
+
 		send := func(request string) (string, error) { return w.send(ctx, conn, request) }
 		check := func() error { return w.checkScript(send, script.steps, queue, round) }
 		if !w.try(ctx, conn, script.feature, check) {
@@ -66,8 +73,8 @@ func (w *Workload) checkScript(send func(string) (string, error), steps []step, 
 }
 
 // play runs a script: it sends each step's request, and matches the response against the step's regular expression. In
-// both, $Q stands for queue, $N for round, and $R for the text that an earlier step captured last, such as a receipt. An
-// unexpected response yields an error that wraps errWrong and lists the exchange so far.
+// both, $Q stands for queue, $N for round, and $R for the text that an earlier step captured last, such as a receipt.
+// An unexpected response yields an error that wraps errWrong and lists the exchange so far.
 func play(send func(string) (string, error), steps []step, queue string, round int) error {
 	var submatch string
 	var history trace
@@ -86,6 +93,7 @@ func play(send func(string) (string, error), steps []step, queue string, round i
 		if match == nil {
 			return history.wrongResult("the last response does not match %s", want)
 		}
+
 		if len(match) > 1 {
 			submatch = match[1]
 		}
@@ -120,11 +128,13 @@ func sendOrPoll(send func(string) (string, error), request string, want *regexp.
 //	set jobs 0 0 5|hello   memcached's text protocol, with "|" for a line break
 func (w *Workload) send(ctx context.Context, conn *client.Roaming, request string) (string, error) {
 	words := append(strings.Fields(request), "") // The extra word is the body of a request that has none.
+
 	switch words[0] {
 	case "GET", "POST":
 		method := words[0]
 		path := words[1]
 		body := words[2]
+
 		var response json.RawMessage
 		err := w.http(ctx, method, "/api/v1/"+path, body, &response)
 		return string(response), err
@@ -132,9 +142,11 @@ func (w *Workload) send(ctx context.Context, conn *client.Roaming, request strin
 		command := words[1]
 		key := words[2]
 		body := words[3]
+
 		currentAddress := conn.Addresses[conn.Next%len(conn.Addresses)]
 		return sendBinary(currentAddress, command, key, body)
 	}
+
 	return conn.Memcache().Exchange(strings.ReplaceAll(request, "|", "\r\n"))
 }
 
@@ -183,6 +195,7 @@ func readBinaryResponse(r io.Reader) (string, error) {
 	if _, err := io.ReadFull(r, header); err != nil {
 		return "", err
 	}
+
 	extrasSize := header[4]
 	status := header[7]
 	payloadSize := binary.BigEndian.Uint32(header[8:])

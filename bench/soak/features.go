@@ -32,6 +32,7 @@ const (
 var Features = append([]Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
 	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, bulkJobs}, scriptFeatures()...)
 
+// scriptFeatures returns the feature that each script exercises.
 func scriptFeatures() (features []Feature) {
 	for _, script := range scripts {
 		features = append(features, script.feature)

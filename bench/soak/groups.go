@@ -36,7 +36,7 @@ type groupRound struct {
 	lastConnection int       // the connectionNumber at the last lease
 }
 
-// connectionNumber identifies conn's current connection. It grows with each reconnect.
+// connectionNumber returns a number that identifies the current connection. It grows with each reconnect.
 func connectionNumber(conn *client.Roaming) int { return conn.Next }
 
 type heldJob struct {
@@ -54,6 +54,7 @@ func (w *Workload) runGroups(ctx context.Context, conn *client.Roaming, round in
 
 	state.lastDelivery = time.Now()
 	state.lastConnection = connectionNumber(conn) // so that leaseAllGrouped notices a reconnect
+
 	for len(state.pending) > 0 && ctx.Err() == nil {
 		// Lease all available jobs before settling any, so that a group over its limit would show. checkLimits skips
 		// its check if that took so long that a lease may have expired.
@@ -104,7 +105,7 @@ func (w *Workload) leaseAllGrouped(ctx context.Context, conn *client.Roaming, st
 	}
 }
 
-// recordDelivery notes a delivery of job jobID for the trace, and for the checks of order and progress.
+// recordDelivery notes a delivery of a job for the trace, and for the checks of order and progress.
 func (r *groupRound) recordDelivery(jobID int, receipt int64) {
 	r.tracef("connection %d leased job %d with receipt %d", r.lastConnection, jobID, receipt)
 	r.order.Deliver(jobID)
@@ -154,7 +155,9 @@ func setRequest(key, body string) string {
 }
 
 // failOrAck reports a failure for each held job that is marked in state.failing, and acks the others.
-func (w *Workload) failOrAck(ctx context.Context, conn *client.Roaming, state *groupRound, held []heldJob, leasedAt time.Time) {
+func (w *Workload) failOrAck(
+	ctx context.Context, conn *client.Roaming, state *groupRound, held []heldJob, leasedAt time.Time,
+) {
 	for _, job := range held {
 		if state.failing[job.id] {
 			const errorText = "e"
@@ -200,9 +203,11 @@ func (r *groupRound) checkLimits(held []heldJob, within time.Duration) error {
 	return nil
 }
 
+// checkOrder counts a round's deliveries in ordered groups, and records a wrong result if any were out of order.
 func (w *Workload) checkOrder(ctx context.Context, state *groupRound) {
 	checked, wrong := state.order.Check(&w.tally)
 	w.record(ctx, orderedJobs, checked, nil)
+
 	w.misordered += wrong
 	if wrong > 0 {
 		w.recordError(ctx, orderedJobs, state.wrongResult("%d deliveries are out of order", wrong))

@@ -59,6 +59,7 @@ func (w *Workload) changeKeyAtRandom(ctx context.Context, conn *client.Roaming, 
 		if err != nil {
 			break // the key may have two jobs now, of which a set would replace only one
 		}
+
 		w.pace()
 	}
 	return model
@@ -135,6 +136,7 @@ func (k *keyModel) predict(command string) (response string, mutates bool) {
 	return "STORED", true
 }
 
+// check returns an error unless the commands sent so far can explain the delivered versions of the job.
 func (k *keyModel) check(delivered []int) error {
 	if !k.versions.Allows(delivered) {
 		return k.wrongResult("the versions %v were delivered", delivered)

@@ -13,9 +13,11 @@ type run struct {
 func (w *Workload) beginRun(job int, restartEpoch int64) (*run, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	previous := w.runs[job]
 	next := &run{restartEpoch: restartEpoch}
 	w.runs[job] = next
+
 	switch {
 	case previous == nil:
 		return next, nil
@@ -27,6 +29,7 @@ func (w *Workload) beginRun(job int, restartEpoch int64) (*run, error) {
 	return next, nil
 }
 
+// confirmAck records that the server has confirmed a run's ack, so that beginRun can judge a repeat of the job.
 func (w *Workload) confirmAck(jobRun *run) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -25,6 +25,7 @@ func (w *Workload) attempt(ctx context.Context, conn *client.Roaming, feature Fe
 		err = request()
 		return err
 	})
+
 	w.recordError(ctx, feature, err)
 	return err
 }
@@ -34,11 +35,16 @@ func (w *Workload) try(ctx context.Context, conn *client.Roaming, feature Featur
 	if err := w.attempt(ctx, conn, feature, request); err != nil {
 		return false
 	}
+
 	w.countUse(ctx, feature)
 	return true
 }
 
-func (w *Workload) sendAndRecordError(ctx context.Context, conn *client.Roaming, feature Feature, request string) (got string, err error) {
+// sendAndRecordError connects if necessary, sends a request and returns its response. It records any error under the
+// given feature.
+func (w *Workload) sendAndRecordError(
+	ctx context.Context, conn *client.Roaming, feature Feature, request string,
+) (got string, err error) {
 	err = w.attempt(ctx, conn, feature, func() error {
 		got, err = w.send(ctx, conn, request)
 		return err
@@ -55,7 +61,7 @@ func (w *Workload) lease(ctx context.Context, conn *client.Roaming, queue string
 	return job
 }
 
-// consume runs and acks a job, if it gets one.
+// consume leases a job, passes its body to run and acks it. It reports whether there was a job.
 func (w *Workload) consume(ctx context.Context, conn *client.Roaming, queue string, run func(body []byte)) bool {
 	job := w.lease(ctx, conn, queue)
 	if job.Body == nil {
@@ -67,7 +73,8 @@ func (w *Workload) consume(ctx context.Context, conn *client.Roaming, queue stri
 	return true
 }
 
-// drain consumes jobs until the leader counts none.
+// drain consumes jobs until the server reports an empty queue. It records a wrong result and gives up if no job arrives
+// for progressTimeout.
 func (w *Workload) drain(ctx context.Context, conn *client.Roaming, queue string, run func(body []byte)) {
 	lastProgress := time.Now()
 	for ctx.Err() == nil {

@@ -97,4 +97,5 @@ var scripts = []struct {
 
 const take = "get $Q/t=60000|delete $Q"
 
+// acked returns a regular expression for the responses to a get that finds the 1-byte body, and to its delete.
 func acked(body string) string { return `VALUE \S+ 0 1 ` + body + " END DELETED" }

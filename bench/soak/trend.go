@@ -11,22 +11,28 @@ type Trend struct {
 	Limit   int64    // of the last median
 }
 
-// TrendOf needs at least three samples, in the order in which they were taken. The limit is a tenth above the median of the second
-// third, plus slack for noise. For a cyclic resource, whose median can jump between levels, that third's peak replaces its median.
+// TrendOf computes the median of each third of the samples, and the limit above which the last median indicates a leak.
+// It needs at least three samples, in the order in which they were taken.
+//
+// The limit is a tenth above the median of the second third, plus slack for noise. For a cyclic resource, whose median
+// can jump between levels, that third's peak replaces its median.
 func TrendOf(samples []int64, slack int64, cyclic bool) (trend Trend) {
 	sortedThird := func(i int) []int64 {
 		start := i * len(samples) / 3
 		end := (i + 1) * len(samples) / 3
 		return slices.Sorted(slices.Values(samples[start:end]))
 	}
+
 	for i := range trend.Medians {
 		sorted := sortedThird(i)
 		trend.Medians[i] = sorted[len(sorted)/2]
 	}
+
 	base := trend.Medians[1]
 	if cyclic {
 		base = slices.Max(sortedThird(1))
 	}
+
 	trend.Limit = base + base/10 + slack
 	return trend
 }

@@ -97,12 +97,14 @@ func Start(ctx context.Context, options Options) (*Workload, error) {
 func (w *Workload) startProducers(ctx context.Context) {
 	var producing context.Context
 	producing, w.stopProducing = context.WithCancel(ctx)
+
 	w.producers.Go(func() { w.produce(ctx, producing) })
 	w.producers.Go(func() { w.runChores(ctx, producing) })
 	w.producers.Go(func() { w.runScripts(ctx, producing) })
 	w.producers.Go(func() { w.keepBacklog(ctx, producing) })
 	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runGroups) })
 	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runKey) })
+
 	w.producers.Go(func() {
 		w.everyNJobs(producing, jobsPerBackup, func(int) {
 			err := w.Backup(ctx)
@@ -115,6 +117,7 @@ func (w *Workload) startProducers(ctx context.Context) {
 func (w *Workload) repeatRounds(ctx, producing context.Context, round func(context.Context, *client.Roaming, int)) {
 	conn := &client.Roaming{Addresses: w.Addresses}
 	defer conn.Disconnect()
+
 	w.everyNJobs(producing, jobsPerChore, func(i int) { round(ctx, conn, i) })
 }
 
@@ -135,8 +138,10 @@ func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
 	interval := time.Duration(n) * time.Second / time.Duration(w.Rate)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
+
 	for i := 0; ctx.Err() == nil; i++ {
 		do(i)
+
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -144,8 +149,8 @@ func (w *Workload) everyNJobs(ctx context.Context, n int, do func(i int)) {
 	}
 }
 
-// record counts uses uses of a feature if err is nil. Otherwise it decides whether err fails the run, and if so keeps it
-// for Finish. It takes w.mu.
+// record adds to the number of uses of a feature if err is nil. Otherwise it decides whether err fails the run, and if
+// so keeps it for Finish. It takes w.mu.
 func (w *Workload) record(ctx context.Context, feature Feature, uses int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -186,13 +191,15 @@ func (w *Workload) extendOutageLocked(feature Feature, err error) error {
 	}
 	current.requests++
 	w.outages[feature] = current
+
 	if current.requests < outageErrors || time.Since(current.since) < progressTimeout {
 		return nil
 	}
 	return fmt.Errorf("%s: failing since %s: %w", feature, current.since.Format(time.TimeOnly), err)
 }
 
-// pace separates the steps of a round, so that restarts fall between them.
+// pace sleeps for as long as the producer takes to enqueue jobsPerChore jobs. It separates the steps of a round, so
+// that restarts fall between them.
 func (w *Workload) pace() { time.Sleep(jobsPerChore * time.Second / time.Duration(w.Rate)) }
 
 // produce enqueues w.Rate jobs per second until producing is canceled. Its requests use ctx.
@@ -212,11 +219,13 @@ func (w *Workload) enqueueJob(ctx context.Context, conn *client.Roaming, tick in
 	jobID, body := w.tally.Next()
 	feature, keySuffix := enqueueOption(tick, jobID)
 	key := []byte(jobsQueue + keySuffix) // such as "jobs/pri=3"
+
 	w.try(ctx, conn, feature, func() error {
 		if err := conn.Set(key, noFlags, body); err != nil {
 			return err
 		}
 		w.tally.Acknowledge(jobID)
+
 		if feature != Duplicates {
 			return nil
 		}
@@ -226,7 +235,7 @@ func (w *Workload) enqueueJob(ctx context.Context, conn *client.Roaming, tick in
 	})
 }
 
-// enqueueOption returns the feature that the producer's ith enqueue uses, and the option that selects it for job jobID.
+// enqueueOption returns the feature that the producer's enqueue uses at the given tick, and the key option for it.
 func enqueueOption(tick, jobID int) (feature Feature, option string) {
 	switch tick % 4 {
 	case 1:
@@ -238,8 +247,8 @@ func enqueueOption(tick, jobID int) (feature Feature, option string) {
 	}
 }
 
-// work is the loop of one worker. Until ctx ends, it leases jobs, fails some on purpose and acks the others. It also
-// reconnects regularly, so that a leak per connection would show.
+// work runs one worker. Until ctx ends, it leases jobs, fails some on purpose and acks the others. It also reconnects
+// regularly, so that a leak per connection would show.
 func (w *Workload) work(ctx context.Context, worker int) {
 	conn := &client.Roaming{Addresses: w.Addresses, Next: worker}
 	defer conn.Disconnect()
@@ -276,6 +285,7 @@ func (w *Workload) awaitJob(ctx context.Context, conn *client.Roaming) (client.L
 	var job client.Leased
 	ok := conn.Try(ctx, func() (err error) {
 		job, err = conn.Memcache().Lease([]byte(jobsQueue), time.Second, lease)
+
 		leased := 0
 		if len(job.Body) > 0 {
 			leased = 1
@@ -286,7 +296,7 @@ func (w *Workload) awaitJob(ctx context.Context, conn *client.Roaming) (client.L
 	return job, ok && job.Body != nil
 }
 
-// failJob tells the server that this attempt at job jobID has failed.
+// failJob tells the server that this attempt at a job has failed.
 func (w *Workload) failJob(ctx context.Context, conn *client.Roaming, job client.Leased, jobID int) {
 	w.try(ctx, conn, Failures, func() error {
 		key := fmt.Appendf(nil, "%s/fail/id=%d", jobsQueue, job.Receipt)
@@ -297,7 +307,9 @@ func (w *Workload) failJob(ctx context.Context, conn *client.Roaming, job client
 
 // finish records that a job has run, and acks it. epochBeforeLease is the value of the restart counter, w.restartEpoch,
 // when the job was requested. It serves to tell whether a server restart explains a repeated run.
-func (w *Workload) finish(ctx context.Context, conn *client.Roaming, job client.Leased, jobID int, epochBeforeLease int64) {
+func (w *Workload) finish(
+	ctx context.Context, conn *client.Roaming, job client.Leased, jobID int, epochBeforeLease int64,
+) {
 	w.tally.Finish(job.Body)
 
 	// An unexplained repeat is reported as a failure of the lease feature.
@@ -313,12 +325,14 @@ func (w *Workload) finish(ctx context.Context, conn *client.Roaming, job client.
 	if !responded {
 		deleted = conn.Ack(ctx, []byte(jobsQueue), job.Receipt)
 	}
+
 	if deleted {
 		w.confirmAck(jobRun)
 	}
 }
 
-// shouldFail decides the outcome of an attempt: a tenth of the jobs fail once, and a fiftieth until they are dead letters.
+// shouldFail reports whether this attempt at a job should fail, and if so counts the failure. A tenth of the jobs fail
+// once, and a fiftieth until they are dead letters.
 func (w *Workload) shouldFail(jobID int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -368,6 +382,7 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 		Misordered: w.misordered,
 		Wrong:      len(w.wrongResults),
 	}
+
 	shown := min(len(w.wrongResults), maxWrongResultsShown)
 	wrongResultsErr := errors.Join(w.wrongResults[:shown]...)
 	return outcome, errors.Join(drainErr, w.err, wrongResultsErr, outcome.verdict(w.Restarts))
@@ -385,6 +400,7 @@ func (w *Workload) awaitEmpty(ctx context.Context) error {
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			return err
 		}
+
 		time.Sleep(200 * time.Millisecond)
 	}
 }
@@ -409,6 +425,7 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 			redriven, err := w.redriveJobsQueue(ctx)
 			w.record(ctx, Redrives, redriven, err)
 		}
+
 		mustDrain := q.Name == jobsQueue || q.Name == ttlQueue
 		remaining := q.Items + q.Dead
 		if mustDrain && remaining > 0 {
@@ -418,6 +435,7 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// verdict returns an error if jobs were lost or corrupt, if any ran twice without restarts, or if a feature was unused.
 func (o Outcome) verdict(restarts bool) (err error) {
 	if o.Lost+o.Corrupt > 0 {
 		err = fmt.Errorf("%d jobs are lost and %d corrupt", o.Lost, o.Corrupt)
@@ -425,6 +443,7 @@ func (o Outcome) verdict(restarts bool) (err error) {
 	if o.Repeated > 0 && !restarts {
 		err = errors.Join(err, fmt.Errorf("%d jobs ran twice without a restart", o.Repeated))
 	}
+
 	for _, feature := range Features {
 		if o.Used[feature] == 0 {
 			err = errors.Join(err, fmt.Errorf("the run used no %s", feature))

@@ -10,7 +10,7 @@ type Order struct {
 
 type delivery struct{ n, restarts int }
 
-// Assign puts the Tally's message id into a group.
+// Assign puts a message into a group. id is its number from [Tally.Next].
 func (o *Order) Assign(id, group int) {
 	if o.groups == nil {
 		o.groups = make(map[int]int)
@@ -18,7 +18,7 @@ func (o *Order) Assign(id, group int) {
 	o.groups[id] = group
 }
 
-// Deliver records a delivery of any message.
+// Deliver records a delivery for Check, which ignores it if the message is in no group.
 func (o *Order) Deliver(id int) {
 	o.deliveries = append(o.deliveries, delivery{n: id, restarts: o.restarts})
 }
@@ -43,6 +43,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		if !tracked {
 			continue
 		}
+
 		group := o.groups[delivered.n]
 		last := reached[group]
 
@@ -52,6 +53,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		if skipped || wentBack {
 			wrong++
 		}
+
 		reached[group] = progress{position: position, restarts: delivered.restarts}
 	}
 	return checked, wrong

@@ -53,6 +53,7 @@ func (t *Tally) Next() (int, []byte) {
 	id := len(t.messages)
 	t.messages = append(t.messages, message{})
 	t.mu.Unlock()
+
 	return id, body(id)
 }
 
@@ -60,6 +61,7 @@ func (t *Tally) Next() (int, []byte) {
 func (t *Tally) Acknowledge(id int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.messages[id].acknowledged = time.Now()
 	t.acknowledged++
 }
@@ -77,8 +79,10 @@ func (t *Tally) Identify(delivered []byte) (id int, ok bool) {
 	id, err := strconv.Atoi(string(prefix))
 	hasNumber := err == nil && id >= 0
 	intact := hasNumber && bytes.Equal(delivered, body(id))
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !intact || id >= len(t.messages) {
 		t.corrupt++
 		return 0, false
@@ -111,6 +115,7 @@ type Counts struct {
 func (t *Tally) Counts(end time.Time) Counts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	counts := Counts{Acknowledged: t.acknowledged, Corrupt: t.corrupt}
 	for _, msg := range t.messages {
 		counts.Repeated += max(0, msg.finished-1)
