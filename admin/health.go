@@ -56,10 +56,10 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 // notReadyForClients returns why the server should get no new work or would refuse a new memcached client, or "" if it
 // is ready.
 func (s *Server) notReadyForClients() string {
-	if reason := s.notReady(); reason != "" {
+	if reason := s.notReadyReason(); reason != "" {
 		return reason
 	}
-	if err := s.acceptsClients(); err != nil {
+	if err := s.checkAcceptsClients(); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -83,8 +83,8 @@ func (s *Server) warnOfPlainCheck(from, reason string) {
 	}
 }
 
-// notReady returns the reason why the server should get no new work, or "" if it is ready.
-func (s *Server) notReady() string {
+// notReadyReason returns the reason why the server should get no new work, or "" if it is ready.
+func (s *Server) notReadyReason() string {
 	tolerateNothing := func(error) bool { return false }
 	return s.notReadyExcept(tolerateNothing)
 }
@@ -123,9 +123,9 @@ type limitReporter interface {
 	LeaderAccepts() error // why the leader would refuse a forwarded client, or its enqueues
 }
 
-// acceptsClients returns why this server or its leader would refuse a new memcached client, or why the leader would
+// checkAcceptsClients returns why this server or its leader would refuse a new memcached client, or why the leader would
 // refuse its enqueues.
-func (s *Server) acceptsClients() error {
+func (s *Server) checkAcceptsClients() error {
 	if s.Accepts != nil {
 		if err := s.Accepts(); err != nil {
 			return err

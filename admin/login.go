@@ -117,13 +117,13 @@ func (s *Server) recordWrongLogin(from netip.Addr) {
 	count := s.wrongLogins.Add(1)
 
 	now := time.Now().UnixNano()
-	lastLogged := s.wrongLogged.Load()
+	lastLogged := s.lastWrongLoginWarning.Load()
 	if time.Duration(now-lastLogged) < time.Minute {
 		return
 	}
 
 	// Of several concurrent logins, only the one that updates the time logs.
-	if s.wrongLogged.CompareAndSwap(lastLogged, now) {
+	if s.lastWrongLoginWarning.CompareAndSwap(lastLogged, now) {
 		s.log.Warn("wrong password on the HTTP port", "last_from", from, "since_start", count)
 	}
 }

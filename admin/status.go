@@ -13,7 +13,7 @@ import (
 // serveStatus responds with the server's version, readiness and connections. Once recovery has finished, it adds the
 // store's statistics.
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
-	reason := s.notReady()
+	reason := s.notReadyReason()
 	traffic := s.traffic()
 	status := apitypes.Status{
 		Version:   s.Version,

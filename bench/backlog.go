@@ -50,7 +50,7 @@ memory and disk when it is filled, after restarts by kill -9 and SIGTERM, after 
 		var n, connections, bytes int
 		positiveVar(fs, &n, "n", 1_000_000, "messages")
 		positiveVar(fs, &connections, "connections", 16, "connections")
-		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &bytes, "size", "200", "bytes of a body", parseBodySize)
 
 		return func(ctx context.Context, e *env) error {
 			return e.withEachServer(ctx, isSingleQserver, func(srv *server) error {

@@ -126,7 +126,7 @@ func addBlogTables(e *env, targets []target, perRound int, setRates, dequeueRate
 	compared := e.newComparison(targets, "one connection")
 	compared.add("set", len(blogBody), connections, setRates)
 	compared.add("get+delete", len(blogBody), connections, dequeueRates)
-	compared.summary(e)
+	compared.noteBuildSummary(e)
 }
 
 // sequentialRound stores the given number of messages one by one, and then gets and deletes them. It returns each

@@ -212,7 +212,7 @@ func (c *producerPool) timeRecovery(ctx context.Context, killedAt time.Time, tim
 	}
 
 	for _, reply := range answers {
-		times.add(reply.got.Sub(killedAt))
+		times.add(reply.acknowledgedAt.Sub(killedAt))
 	}
 	return nil
 }

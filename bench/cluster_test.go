@@ -68,8 +68,8 @@ func TestAnswers(t *testing.T) {
 		if gap := c.longestGap(at(tt.since)); gap != at(tt.gap).Sub(begin) {
 			t.Errorf("since %d ms: the longest gap is %v, want %d ms", tt.since, gap, tt.gap)
 		}
-		if a, ok := c.firstAnswerSince(at(tt.since)); ok != (tt.first > 0) || ok && a.got != at(tt.first) {
-			t.Errorf("since %d ms: the first answer came at %v, want %d ms", tt.since, a.got.Sub(begin), tt.first)
+		if a, ok := c.firstAnswerSince(at(tt.since)); ok != (tt.first > 0) || ok && a.acknowledgedAt != at(tt.first) {
+			t.Errorf("since %d ms: the first answer came at %v, want %d ms", tt.since, a.acknowledgedAt.Sub(begin), tt.first)
 		}
 	}
 }

@@ -212,8 +212,8 @@ func (c *comparison) addCPU(operation string, bytes, connections int, timesBySer
 	}
 }
 
-// summary notes how this build compares with the -before build over all workloads.
-func (c *comparison) summary(e *env) {
+// noteBuildSummary notes how this build compares with the -before build over all workloads.
+func (c *comparison) noteBuildSummary(e *env) {
 	if len(c.ratiosToBefore) == 0 {
 		return
 	}

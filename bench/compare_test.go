@@ -52,7 +52,7 @@ func TestBefore(t *testing.T) {
 	c.add("set", 200, 1, [][]rate{{10, 10, 50}, {10, 10, 10}})
 	c.add("set", 200, 8, [][]rate{{8, 5, 9}, {10, 10, 10}})
 	c.add("set", 200, 64, [][]rate{{12}, {10}})
-	c.summary(e)
+	c.noteBuildSummary(e)
 	want := []string{"this build against the one before, 3 cells: median 1.00, lowest 0.80, highest 1.20",
 		"under 0.9: 0.80 qserver/never, set, 8 connections, 200 bytes"}
 	if !slices.Equal(e.Notes, want) {

@@ -25,7 +25,7 @@ Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the hig
 		f := &flowRun{}
 		positiveVar(fs, &f.producers, "producers", 16, "connections that store")
 		positiveVar(fs, &f.consumers, "consumers", 16, "connections that wait for messages")
-		parsedVar(fs, &f.size, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &f.size, "size", "200", "bytes of a body", parseBodySize)
 		positiveVar(fs, &f.outstanding, "outstanding", 1000, "how many messages may be in flight at the highest rate")
 
 		checkRateSpec := func(spec string) (string, error) {
@@ -206,7 +206,7 @@ func (f *flowRun) report(e *env, targets []target, highest [][]rate, runsByServe
 	if f.withHighest {
 		table := e.newComparison(targets, caption+": highest rate")
 		table.add("jobs", f.size, f.producers+f.consumers, highest)
-		table.summary(e)
+		table.noteBuildSummary(e)
 	}
 
 	f.addLatencyTable(e, caption, targets, runsByServer, f.rateSpecs)

@@ -46,7 +46,7 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 				targetBySize: map[int]string{100_000: "get+delete 0.7"},
 			},
 			{name: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: noSetUp},
-			{name: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: hold},
+			{name: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: holdOldMessage},
 		}
 		defaults := []string{"10,10000,100000", "1,1000,10000", "1,64,1000", "1000,50000"}
 		for i := range axes {
@@ -58,7 +58,7 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 		parsedVar(fs, &selectedAxes, "axes", "backlog,queues,connections,held", "dimensions to vary",
 			listOf(oneOf("backlog", "queues", "connections", "held")))
 		positiveVar(fs, &workers, "workers", 8, "goroutines that store and take")
-		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &bytes, "size", "200", "bytes of a body", parseBodySize)
 		positiveVar(fs, &drain, "drain", 1_000_000, "largest backlog that is drained and checked in the end")
 
 		return func(ctx context.Context, e *env) error {
@@ -89,9 +89,9 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 	},
 }
 
-// hold leaves one old message reserved by holder, and then enqueues and acks ackCount newer ones. This sets up the
+// holdOldMessage leaves one old message reserved by holder, and then enqueues and acks ackCount newer ones. This sets up the
 // measurement of whether an unacked message slows the server down.
-func hold(workload *load, holder *session, ackCount int64) error {
+func holdOldMessage(workload *load, holder *session, ackCount int64) error {
 	first := workload.sessions[0]
 	if _, err := enqueueOne(first); err != nil {
 		return err
@@ -123,9 +123,9 @@ const (
 // growPoint is the load and the results of one server at size n of an axis.
 type growPoint struct {
 	*load
-	n     int
-	times [3]*latencies // of set, get, get+delete
-	rates [3][]rate     // of the same operations, by round
+	sizeOnAxis int
+	times      [3]*latencies // of set, get, get+delete
+	rates      [3][]rate     // of the same operations, by round
 }
 
 // measure shows how the subject server slows down as one dimension grows, such as its backlog. It starts an instance
@@ -166,7 +166,7 @@ func (axis growAxis) measure(
 		// Report each size relative to the first.
 		for _, point := range points {
 			if err := point.reportAndVerify(ctx, results, axis, points[0], drainLimit); err != nil {
-				return fmt.Errorf("%d: %w", point.n, err)
+				return fmt.Errorf("%d: %w", point.sizeOnAxis, err)
 			}
 		}
 		return nil
@@ -188,9 +188,9 @@ func (a growAxis) openLoad(ctx context.Context, srv *server, axisSize, workers i
 // measure.
 func (a growAxis) growTo(workload *load, axisSize int) (*growPoint, error) {
 	point := &growPoint{
-		load:  workload,
-		n:     axisSize,
-		times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()},
+		load:       workload,
+		sizeOnAxis: axisSize,
+		times:      [3]*latencies{newLatencies(), newLatencies(), newLatencies()},
 	}
 
 	// The spare session is not measured, so setUp can use it to hold a message.
@@ -303,7 +303,7 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 func (g *growPoint) reportAndVerify(ctx context.Context, results *table, axis growAxis, baseline *growPoint,
 	drainLimit int64) error {
 	var targetRatio, rss, onDisk any // A nil cell stays empty.
-	if text := axis.targetBySize[g.n]; text != "" && g.isQserver {
+	if text := axis.targetBySize[g.sizeOnAxis]; text != "" && g.isQserver {
 		targetRatio = text
 	}
 
@@ -321,7 +321,7 @@ func (g *growPoint) reportAndVerify(ctx context.Context, results *table, axis gr
 	p99 := func(op int) any { return duration(g.times[op].percentile(99)) }
 	vsBaseline := func(op int) any { return ratios(g.rates[op], baseline.rates[op]) }
 	results.row(
-		g.name, count(g.n),
+		g.name, count(g.sizeOnAxis),
 		perSecond(growSet), p99(growSet),
 		perSecond(growGet), p99(growGet),
 		perSecond(growGetDelete),

@@ -46,9 +46,9 @@ func parseCPUTimes(stat string) (times cpuTimes) {
 	return times
 }
 
-// since returns two shares of the CPU time that has passed since the reading before, each from 0 to 1: how much was not
+// sharesSince returns two shares of the CPU time that has passed since the reading before, each from 0 to 1: how much was not
 // idle, and how much the virtual machine's host gave to others.
-func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
+func (t cpuTimes) sharesSince(before cpuTimes) (busy, stolen float64) {
 	total := float64(t.total - before.total)
 	if total == 0 {
 		return 0, 0
@@ -63,7 +63,7 @@ func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
 func measureCPUUse(period time.Duration) float64 {
 	before := readCPUTimes()
 	time.Sleep(period)
-	busyShare, _ := readCPUTimes().since(before)
+	busyShare, _ := readCPUTimes().sharesSince(before)
 	return busyShare
 }
 
@@ -82,7 +82,7 @@ func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 	return func() {
 		worst := <-result // This receive also makes sampleSteal return.
 		if worst >= 0.25 {
-			_, mean := read().since(first)
+			_, mean := read().sharesSince(first)
 			e.note("steal time was %.0f%% of the run, and %.0f%% of its worst second", 100*mean, 100*worst)
 		}
 	}
@@ -98,7 +98,7 @@ func sampleSteal(read func() cpuTimes, last cpuTimes, result chan<- float64) {
 			return
 		case <-time.After(time.Second):
 			now := read()
-			_, stolen := now.since(last)
+			_, stolen := now.sharesSince(last)
 			last = now
 			worst = max(worst, stolen)
 		}

@@ -264,7 +264,7 @@ func (l *load) checkAllReceived() error {
 	for i := range sentBySender {
 		sentBySender[i] = l.sessions[i].sent
 	}
-	return l.seen.complete(sentBySender)
+	return l.seen.checkComplete(sentBySender)
 }
 
 // count asks the server how many messages it has. RabbitMQ must be asked for each queue.

@@ -83,7 +83,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 
 	switch name {
 	case "list", "help", "h":
-		list(stdout)
+		listScenarios(stdout)
 		return nil
 	case baselineCommand:
 		// bench starts a copy of itself with this command, as one of the servers to measure.
@@ -99,8 +99,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return runScenario(ctx, scenarios[index], args, stdout, stderr)
 }
 
-// list prints the usage text, with the description and the default flags of every scenario.
-func list(w io.Writer) {
+// listScenarios prints the usage text, with the description and the default flags of every scenario.
+func listScenarios(w io.Writer) {
 	fmt.Fprint(w, "usage: go run ./bench SCENARIO [flags]; SCENARIO -help has its flags\n\n")
 
 	for _, entry := range scenarios {

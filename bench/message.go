@@ -22,8 +22,8 @@ type message struct {
 // minBody is the smallest body: it holds nothing but the number.
 const minBody = 16
 
-// bodySize reads the size of a body from the command line.
-func bodySize(text string) (int, error) {
+// parseBodySize reads the size of a body from the command line.
+func parseBodySize(text string) (int, error) {
 	length, err := positive(text)
 	if err != nil {
 		return length, err
@@ -181,9 +181,9 @@ func (l *ledger) received() (total int64) {
 	return total
 }
 
-// complete returns an error unless exactly the messages that were sent have been received. sent holds the number of
+// checkComplete returns an error unless exactly the messages that were sent have been received. sent holds the number of
 // messages that each sender has stored.
-func (l *ledger) complete(sent []int64) error {
+func (l *ledger) checkComplete(sent []int64) error {
 	var total, missing, firstMissing int64
 	for sender, sentCount := range sent {
 		total += sentCount

@@ -18,7 +18,7 @@ are taken, pipelined, which is timed, too. memcached overwrites one key; memcach
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var messages, bytes int
 		positiveVar(fs, &messages, "n", 500_000, "messages")
-		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &bytes, "size", "200", "bytes of a body", parseBodySize)
 		return func(ctx context.Context, e *env) error { return runNoreply(ctx, e, int64(messages), bytes) }
 	},
 }
@@ -59,7 +59,7 @@ func runNoreply(ctx context.Context, e *env, perRound int64, bytes int) error {
 	table := e.newComparison(servers, title)
 	table.add("noreply set", bytes, connections, enqueueRates)
 	table.add("get+delete, pipelined", bytes, connections, dequeueRates)
-	table.summary(e)
+	table.noteBuildSummary(e)
 	return nil
 }
 

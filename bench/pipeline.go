@@ -17,16 +17,16 @@ var pipeline = scenario{
 drain the queue the same way: a batch of gets, then a batch of deletes.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		p := &pipelineRun{}
-		positiveVar(fs, &p.n, "n", 1_000_000, "messages")
+		positiveVar(fs, &p.totalMessages, "n", 1_000_000, "messages")
 		positiveVar(fs, &p.connections, "connections", 4, "clients")
 		positiveVar(fs, &p.batch, "batch", 100, "commands per round trip")
-		parsedVar(fs, &p.bytes, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &p.bytes, "size", "200", "bytes of a body", parseBodySize)
 		return p.run
 	},
 }
 
 // pipelineRun holds the scenario's flags.
-type pipelineRun struct{ n, connections, batch, bytes int }
+type pipelineRun struct{ totalMessages, connections, batch, bytes int }
 
 // run compares how fast the servers fill and drain one queue of p.n messages, when the clients pipeline p.batch
 // commands per round trip.
@@ -60,11 +60,11 @@ func (p *pipelineRun) run(ctx context.Context, e *env) error {
 		return err
 	}
 
-	title := fmt.Sprintf("%s messages in batches of %d", count(p.n), p.batch)
+	title := fmt.Sprintf("%s messages in batches of %d", count(p.totalMessages), p.batch)
 	table := e.newComparison(servers, title)
 	table.add("fill", p.bytes, p.connections, fillRates)
 	table.add("drain", p.bytes, p.connections, drainRates)
-	table.summary(e)
+	table.noteBuildSummary(e)
 	return nil
 }
 
@@ -74,9 +74,9 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 	if err := workload.eachSession(p.fill); err != nil {
 		return 0, 0, err
 	}
-	fillRate = rateSince(fillStart, int64(p.n))
+	fillRate = rateSince(fillStart, int64(p.totalMessages))
 
-	if err := workload.checkCount(ctx, int64(p.n)); err != nil {
+	if err := workload.checkCount(ctx, int64(p.totalMessages)); err != nil {
 		return 0, 0, err
 	}
 
@@ -84,7 +84,7 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 	if err := workload.eachSession(p.drain); err != nil {
 		return 0, 0, err
 	}
-	drainRate = rateSince(drainStart, int64(p.n))
+	drainRate = rateSince(drainStart, int64(p.totalMessages))
 
 	return fillRate, drainRate, workload.checkCount(ctx, 0)
 }
@@ -92,7 +92,7 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 // fill stores the session's share of the messages.
 func (p *pipelineRun) fill(sess *session) error {
 	batchSize := int64(p.batch)
-	ownMessages := sess.shareOf(int64(p.n))
+	ownMessages := sess.shareOf(int64(p.totalMessages))
 
 	for left := ownMessages; left > 0; left -= batchSize {
 		if err := sess.setMany(min(left, batchSize)); err != nil {

@@ -331,10 +331,10 @@ func getJSON[T any](ctx context.Context, srv *server, path string) (value T, bod
 // A phaseRecorder adds a table row for each phase of a scenario, with its duration and the server's memory and disk usage.
 type phaseRecorder struct {
 	*server
-	e     *env
-	t     *table
-	empty memory // of the first phase
-	peak  memory // highest of each figure
+	e          *env
+	phaseTable *table
+	empty      memory // of the first phase
+	peak       memory // highest of each figure
 }
 
 // newPhaseRecorder adds an empty table of the server's memory and disk usage to the report, and returns the recorder
@@ -342,7 +342,7 @@ type phaseRecorder struct {
 func (e *env) newPhaseRecorder(srv *server) *phaseRecorder {
 	results := e.table(srv.name+": memory and disk by phase",
 		"phase", "messages", "took", "a second", "RSS", "anonymous", "peak RSS", "log on disk", "rest on disk")
-	return &phaseRecorder{server: srv, e: e, t: results}
+	return &phaseRecorder{server: srv, e: e, phaseTable: results}
 }
 
 // noMessages is the count of a phase that has no rate to report.
@@ -373,7 +373,7 @@ func (w *phaseRecorder) row(name string, messageCount int64, took time.Duration)
 	}
 
 	// Keep the memory of the first phase, in which the server is empty, and the peak of all phases.
-	if len(w.t.Rows) == 0 {
+	if len(w.phaseTable.Rows) == 0 {
 		w.empty = mem
 	}
 	w.peak = memory{RSS: max(w.peak.RSS, mem.Peak), Anon: max(w.peak.Anon, mem.Anon)}
@@ -383,7 +383,7 @@ func (w *phaseRecorder) row(name string, messageCount int64, took time.Duration)
 		messages = count(messageCount)
 		perSecond = rate(float64(messageCount) / took.Seconds())
 	}
-	w.t.row(name, messages, duration(took), perSecond, mem.RSS, mem.Anon, mem.Peak, disk.Log, disk.Rest)
+	w.phaseTable.row(name, messages, duration(took), perSecond, mem.RSS, mem.Anon, mem.Peak, disk.Log, disk.Rest)
 	return nil
 }
 

@@ -20,11 +20,11 @@ type producer struct {
 	mu          sync.Mutex // guards answers and last while enqueueLoop runs
 	answers     []answer
 	unconfirmed []int64 // messages that may or may not be stored; read only after enqueueLoop has returned
-	last        error   // the error of the latest attempt, or nil
+	latestErr   error   // the error of the latest attempt, or nil
 }
 
 // answer records when an enqueue was sent and when it was acknowledged.
-type answer struct{ sent, got time.Time }
+type answer struct{ sent, acknowledgedAt time.Time }
 
 // producerPool is a load whose sessions each act as a producer on a shared queue.
 type producerPool struct {
@@ -96,7 +96,7 @@ func (c *producer) enqueueLoop(ctx, loopCtx context.Context) {
 			c.unconfirmed = append(c.unconfirmed, messageID)
 			connected = false
 		}
-		c.recordAttempt(answer{sent: sentAt, got: time.Now()}, err)
+		c.recordAttempt(answer{sent: sentAt, acknowledgedAt: time.Now()}, err)
 	}
 }
 
@@ -105,7 +105,7 @@ func (c *producer) recordAttempt(reply answer, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.last = err
+	c.latestErr = err
 	if err == nil {
 		c.answers = append(c.answers, reply)
 	}
@@ -133,7 +133,7 @@ func (c *producerPool) awaitAnswers(ctx context.Context, since time.Time) (first
 func (c *producer) lastError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.last
+	return c.latestErr
 }
 
 // firstAnswerSince returns the first acknowledged enqueue that was sent at or after since, or false if there is none yet.
@@ -155,8 +155,8 @@ func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 	defer c.mu.Unlock()
 
 	for i := 1; i < len(c.answers); i++ {
-		previous := c.answers[i-1].got
-		current := c.answers[i].got
+		previous := c.answers[i-1].acknowledgedAt
+		current := c.answers[i].acknowledgedAt
 		if !current.Before(since) {
 			longest = max(longest, current.Sub(previous))
 		}
@@ -171,7 +171,7 @@ func (c *producerPool) collectLatencies(histogram *latencies, since time.Time) {
 		sender.mu.Lock()
 		for _, reply := range sender.answers {
 			if !reply.sent.Before(since) {
-				histogram.add(reply.got.Sub(reply.sent))
+				histogram.add(reply.acknowledgedAt.Sub(reply.sent))
 			}
 		}
 		sender.mu.Unlock()

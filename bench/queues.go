@@ -27,7 +27,7 @@ start after kill -9 and after SIGTERM.`,
 		var queueCount, connections, bytes int
 		positiveVar(fs, &queueCount, "n", 100_000, "queues")
 		positiveVar(fs, &connections, "connections", 16, "connections")
-		parsedVar(fs, &bytes, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &bytes, "size", "200", "bytes of a body", parseBodySize)
 
 		return func(ctx context.Context, e *env) error {
 			all, err := e.targets(isSingleQserver)
@@ -82,8 +82,8 @@ func (l *load) repeatAcrossSessions(total int64, do operation) error {
 
 // anonGrowthAt returns how much more anonymous memory a row of the table shows than the empty server had.
 func (w *phaseRecorder) anonGrowthAt(row int) size {
-	column := slices.Index(w.t.Columns, "anonymous")
-	anonymous := w.t.Rows[row][column].(size)
+	column := slices.Index(w.phaseTable.Columns, "anonymous")
+	anonymous := w.phaseTable.Rows[row][column].(size)
 	return anonymous - w.empty.Anon
 }
 

@@ -25,7 +25,7 @@ snapshot under load, is promoted, and must deliver all messages. Targets: lag un
 		r := &replicateRun{}
 		var n int
 		positiveVar(fs, &r.workers, "workers", 8, "connections")
-		parsedVar(fs, &r.size, "size", "200", "bytes of a body", bodySize)
+		parsedVar(fs, &r.size, "size", "200", "bytes of a body", parseBodySize)
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the slave misses, and that its snapshot contains")
 
 		return func(ctx context.Context, e *env) error {

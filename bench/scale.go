@@ -22,7 +22,7 @@ var scaleOperations = []scaleOperation{
 	{kind: "take", name: "get+delete", consumesMessages: true, do: getDelete},
 	{kind: "lease", name: "leased get+delete", consumesMessages: true, do: leaseAck},
 	{kind: "chain", name: "close/open", consumesMessages: true, do: ackAndGetOne},
-	{kind: "noreply", name: "noreply set", do: streamed},
+	{kind: "noreply", name: "noreply set", do: enqueueNoreplyBatch},
 	{kind: "meta", name: "set, pipelined meta", do: metaSet},
 	{kind: "meta", name: "get+delete, pipelined meta", consumesMessages: true, do: metaTake},
 }
@@ -42,7 +42,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 		var connections, sizes []int
 		var ops []string
 		parsedVar(fs, &connections, "connections", "1,8,64", "numbers of connections", listOf(positive))
-		parsedVar(fs, &sizes, "sizes", "200", "bytes of a body, comma separated", listOf(bodySize))
+		parsedVar(fs, &sizes, "sizes", "200", "bytes of a body, comma separated", listOf(parseBodySize))
 		parsedVar(fs, &ops, "ops", "set,take,chain",
 			"what to measure: set, take (get+delete), lease (the same with a lease and a receipt), "+
 				"chain (close/open), noreply, meta; or all",
@@ -73,7 +73,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 						if err := applyDeliveryLimit(ctx, loads, *limit); err != nil {
 							return err
 						}
-						return scaleCell(ctx, e, table, loads, ops)
+						return measureScaleOperations(ctx, e, table, loads, ops)
 					})
 					if err != nil {
 						return fmt.Errorf("%d connections, %d bytes: %w", n, bytes, err)
@@ -81,7 +81,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 				}
 			}
 
-			table.summary(e)
+			table.noteBuildSummary(e)
 			return nil
 		}
 	},
@@ -105,9 +105,9 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 	return nil
 }
 
-// scaleCell measures the operations that ops selects, and adds each server's rates and CPU times to table. loads has
+// measureScaleOperations measures the operations that ops selects, and adds each server's rates and CPU times to table. loads has
 // one element per server, all with the same number of connections and size of bodies.
-func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
+func measureScaleOperations(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
 	connections := len(loads[0].sessions)
 	bodyBytes := len(loads[0].msg.body)
 

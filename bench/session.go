@@ -244,8 +244,8 @@ const sendBytes = 32 << 10
 // setOverheadBytes is the approximate size of a set without its body.
 const setOverheadBytes = 40
 
-// streamed sends a batch of noreply sets, and returns their number once the server has read them.
-func streamed(s *session) (int64, error) {
+// enqueueNoreplyBatch sends a batch of noreply sets, and returns their number once the server has read them.
+func enqueueNoreplyBatch(s *session) (int64, error) {
 	const (
 		maxSessionBytes = 256 << 10
 		maxTotalBytes   = 2 << 20 // of all sessions together
@@ -276,8 +276,8 @@ func (s *session) setNoreply(count int64) error {
 	return err
 }
 
-// metaBatch returns the number of messages in one batch of meta commands.
-func (s *session) metaBatch() int64 {
+// metaBatchSize returns the number of messages in one batch of meta commands.
+func (s *session) metaBatchSize() int64 {
 	const (
 		maxMessages = 64
 		maxBytes    = 512 << 10
@@ -289,7 +289,7 @@ func (s *session) metaBatch() int64 {
 
 // metaSet enqueues a batch of messages with memcached's meta set command, "ms", and returns their number.
 func metaSet(s *session) (int64, error) {
-	batchSize := s.metaBatch()
+	batchSize := s.metaBatchSize()
 	for range batchSize {
 		key := s.key(s.sent)
 		body := s.msg.bodyOf(s.id(s.sent))
@@ -311,7 +311,7 @@ func metaSet(s *session) (int64, error) {
 // metaTake gets, verifies and deletes a batch of messages in one round trip, with memcached's meta commands. It returns
 // how many it took, which is 0 if none is left.
 func metaTake(s *session) (int64, error) {
-	requested := s.nextBatchSize(s.metaBatch())
+	requested := s.nextBatchSize(s.metaBatchSize())
 	if requested == 0 {
 		return 0, nil
 	}

@@ -29,7 +29,7 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 		var bytes, maxBytes int
 		parsedVar(fs, &selected, "shapes", strings.Join(names, ","), "shapes to measure", listOf(oneOf(names...)))
 		parsedVar(fs, &sizes, "n", "1000000", "numbers of messages, comma separated", listOf(positive))
-		parsedVar(fs, &bytes, "size", "100", "bytes of a body", bodySize)
+		parsedVar(fs, &bytes, "size", "100", "bytes of a body", parseBodySize)
 		fs.IntVar(&maxBytes, "max-size", 0, "if above -size, bodies have random sizes up to this many bytes")
 		settle := fs.Duration("settle", 0, "time to wait after the drain, so that the bytes written include the last checkpoint")
 
@@ -156,7 +156,7 @@ func (r *shapeRound) fill(ctx context.Context, e *env) (err error) {
 		return err
 	}
 
-	r.writes.payloadBytes = backlog.msg.payloadBytes(backlog.n)
+	r.writes.payloadBytes = backlog.msg.payloadBytes(backlog.backlogSize)
 	r.writes.afterFill, err = backlog.proc.fileIO()
 	return err
 }

@@ -64,7 +64,7 @@ var allShapes = []shape{
 		enqueueOption: delayOption("/delay=", func(*batchWorker) time.Duration { return 24 * time.Hour })},
 	{name: "descending", about: "each delay shorter than the last", redis: redisSortedSet, needsKick: true,
 		enqueueOption: delayOption("/delay=", func(w *batchWorker) time.Duration {
-			return 24*time.Hour + time.Duration(w.backlog.n-w.id(w.sent))*time.Second
+			return 24*time.Hour + time.Duration(w.backlog.backlogSize-w.id(w.sent))*time.Second
 		})},
 	{name: "delays", about: "random delays over 12 days", redis: redisSortedSet, needsKick: true,
 		enqueueOption: delayOption("/delay=", (*batchWorker).longDelay)},
@@ -96,7 +96,7 @@ func describeShapes() (text string) {
 type backlogLoad struct {
 	*load
 	shape            shape
-	n                int64
+	backlogSize      int64
 	isRedisSortedSet bool // the backlog is a Redis sorted set
 	began            time.Time
 	workers          []*batchWorker
@@ -134,7 +134,7 @@ func openBacklog(
 	backlog := &backlogLoad{
 		load:             opened,
 		shape:            shape,
-		n:                messageCount,
+		backlogSize:      messageCount,
 		isRedisSortedSet: !srv.isQserver && shape.redis == redisSortedSet,
 		began:            time.Now(),
 	}
@@ -213,7 +213,7 @@ func (w *batchWorker) shortDelay() time.Duration {
 	now := time.Now()
 	const timePerByte = 8 * time.Nanosecond
 	bytesPerMessage := max(1000, len(w.msg.body))
-	fillAndRestartTime := time.Duration(w.backlog.n) * time.Duration(bytesPerMessage) * timePerByte
+	fillAndRestartTime := time.Duration(w.backlog.backlogSize) * time.Duration(bytesPerMessage) * timePerByte
 
 	// The delays end within a window that opens when the restart should be over.
 	elapsed := now.Sub(w.backlog.began)
@@ -269,7 +269,7 @@ func (w *batchWorker) exchange(count int, read func() error) error {
 // enqueue stores the worker's next batch. It returns false if the worker had already stored its share.
 func (w *batchWorker) enqueue() (more bool, err error) {
 	shape := &w.backlog.shape
-	remaining := w.shareOf(w.backlog.n) - w.sent
+	remaining := w.shareOf(w.backlog.backlogSize) - w.sent
 	batchSize := min(workerBatchSize, remaining)
 
 	for range batchSize {
@@ -375,7 +375,7 @@ func (w *batchWorker) replenish() (more bool, err error) {
 		return kicked > 0, err
 	}
 
-	allConsumed := w.backlog.progress.Load() >= w.backlog.n
+	allConsumed := w.backlog.progress.Load() >= w.backlog.backlogSize
 	longOverdue := time.Since(w.lastDue) > startTimeout
 	if allConsumed || longOverdue {
 		return false, nil

@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// slowDisk returns the command that runs a program with a delay added to each of its fsyncs; nil for no delay.
+// fsyncDelayWrapper returns the command that runs a program with a delay added to each of its fsyncs; nil for no delay.
 //
 // With -D, strace traces from a grandchild and replaces itself with the program. The process that was started is therefore the server
 // itself, and signals, exit codes and /proc refer to it.
 //
 // Despite --seccomp-bpf, strace stops a new thread at every system call until that thread makes a traced one, which would slow only the
 // servers that use threads. So it also traces a call with which every thread starts: sigaltstack in Go, set_robust_list in glibc.
-func slowDisk(delay time.Duration) []string {
+func fsyncDelayWrapper(delay time.Duration) []string {
 	if delay == 0 {
 		return nil
 	}
@@ -32,7 +32,7 @@ func slowDisk(delay time.Duration) []string {
 
 // startServer starts a server's process. If -fsync-delay is set, it runs under strace, which slows down its fsyncs.
 func (e *env) startServer(ctx context.Context, logFile, path string, args ...string) (*process, error) {
-	wrapper := slowDisk(e.fsyncDelay)
+	wrapper := fsyncDelayWrapper(e.fsyncDelay)
 	commandLine := slices.Concat(wrapper, []string{path}, args)
 	proc, err := startProcess(ctx, logFile, commandLine[0], commandLine[1:]...)
 	if err != nil {
@@ -57,7 +57,7 @@ func parseFsyncDelay(value string) (time.Duration, error) {
 
 // checkFsyncDelay returns an error unless the delay can be added to the fsyncs of every server.
 func (e *env) checkFsyncDelay() error {
-	wrapper := slowDisk(e.fsyncDelay)
+	wrapper := fsyncDelayWrapper(e.fsyncDelay)
 	if wrapper == nil {
 		return nil
 	}

@@ -45,7 +45,7 @@ func countStops() error {
 
 // Otherwise the delay would slow a server with threads more than Redis.
 func testOtherCallsAreNotStopped(t *testing.T) {
-	line := slices.Concat(slowDisk(time.Millisecond), []string{os.Args[0], countStopsCommand})
+	line := slices.Concat(fsyncDelayWrapper(time.Millisecond), []string{os.Args[0], countStopsCommand})
 	out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)

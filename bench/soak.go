@@ -265,7 +265,7 @@ func (d *soakDeployment) restart(ctx context.Context, e *env, restartIndex int) 
 	node := d.serversToRestart[(restartIndex/2)%len(d.serversToRestart)]
 	useSIGKILL := restartIndex%2 == 1
 
-	if err := d.lead(ctx, node); err != nil {
+	if err := d.transferLeadershipTo(ctx, node); err != nil {
 		return err
 	}
 
@@ -276,11 +276,11 @@ func (d *soakDeployment) restart(ctx context.Context, e *env, restartIndex int) 
 		return err
 	}
 
-	return d.lead(ctx, d.members[0])
+	return d.transferLeadershipTo(ctx, d.members[0])
 }
 
-// lead transfers leadership to node and waits until it leads. It does nothing for a single server.
-func (d *soakDeployment) lead(ctx context.Context, node *server) (err error) {
+// transferLeadershipTo transfers leadership to node and waits until it leads. It does nothing for a single server.
+func (d *soakDeployment) transferLeadershipTo(ctx context.Context, node *server) (err error) {
 	if len(d.members) == 1 {
 		return nil
 	}

@@ -104,13 +104,13 @@ func TestLedger(t *testing.T) {
 			}
 		}
 	}
-	if err := l.complete(sent); err != nil {
+	if err := l.checkComplete(sent); err != nil {
 		t.Error(err)
 	}
-	if err := l.complete([]int64{40_000, 30_000, 1}); err == nil || !strings.Contains(err.Error(), "1 of 70001") {
+	if err := l.checkComplete([]int64{40_000, 30_000, 1}); err == nil || !strings.Contains(err.Error(), "1 of 70001") {
 		t.Errorf("one that is missing: %v", err)
 	}
-	if l.complete([]int64{40_000, 29_999, 0}) == nil {
+	if l.checkComplete([]int64{40_000, 29_999, 0}) == nil {
 		t.Error("one too many passes")
 	}
 	for _, id := range []int64{0, -1, chunkBits * maxChunks} {

@@ -296,8 +296,8 @@ func refusalError(payload []byte) error {
 	return refusal
 }
 
-// loopback reports whether addr is a TCP loopback address.
-func loopback(addr net.Addr) bool {
+// isLoopback reports whether addr is a TCP loopback address.
+func isLoopback(addr net.Addr) bool {
 	tcp, ok := addr.(*net.TCPAddr)
 	return ok && tcp.IP.IsLoopback()
 }

@@ -236,7 +236,7 @@ func (s *Store) resumeActionsLocked() {
 
 	for _, progress := range s.allProgressLocked() {
 		if !progress.Ended {
-			s.resumeLocked(progress)
+			s.resumeActionLocked(progress)
 		}
 	}
 }
@@ -255,9 +255,9 @@ type actionRun struct {
 	encodedRequest, encodedIDs []byte // as stored
 }
 
-// resumeLocked restarts an unfinished bulk action in the background, from its saved progress. It is called after a
+// resumeActionLocked restarts an unfinished bulk action in the background, from its saved progress. It is called after a
 // restart, or a promotion to master.
-func (s *Store) resumeLocked(progress actionProgress) {
+func (s *Store) resumeActionLocked(progress actionProgress) {
 	run := &actionRun{actionProgress: progress, store: s, resumed: true}
 	run.encodedRequest, run.encodedIDs = s.storedRequestAndIDsLocked(progress.id)
 

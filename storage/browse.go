@@ -298,27 +298,27 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		Flags:      row.Flags,
 		Priority:   row.Pri,
 		Deliveries: row.Deliveries,
-		Enqueued:   timeOf(row.Enqueued),
-		Expires:    timeOf(row.Expire),
+		Enqueued:   timeFromUnixMilli(row.Enqueued),
+		Expires:    timeFromUnixMilli(row.Expire),
 		Size:       int(row.Size),
 		Body:       row.Body,
 	}
 
 	if state == Delayed {
-		msg.Due = timeOf(row.Due)
+		msg.Due = timeFromUnixMilli(row.Due)
 	}
 
 	if optional := row.More; optional != nil {
 		// The times of the first and last delivery are stored in seconds, and all others in milliseconds.
 		const msPerSecond = 1000
-		msg.First = timeOf(int64(optional.First) * msPerSecond)
-		msg.Last = timeOf(int64(optional.Last) * msPerSecond)
+		msg.First = timeFromUnixMilli(int64(optional.First) * msPerSecond)
+		msg.Last = timeFromUnixMilli(int64(optional.Last) * msPerSecond)
 		msg.Trace = optional.Trace
 		msg.Key = optional.Key
 
 		// These describe a failure. Group is the number that dead letters with similar errors share.
 		msg.Error = optional.Error
-		msg.Died = timeOf(optional.Died)
+		msg.Died = timeFromUnixMilli(optional.Died)
 		msg.Group = optional.Group
 		msg.LastWorker = string(optional.Worker)
 

@@ -78,7 +78,7 @@ func (s *Store) describeKeyedLocked(msg queue.Keyed, now int64) KeyInfo {
 		info.Deliveries = reservation.Earlier() // the number of deliveries before the current one
 	case msg.State() != queue.Ready && msg.Due > now:
 		info.State = Delayed
-		info.Due = timeOf(msg.Due)
+		info.Due = timeFromUnixMilli(msg.Due)
 	}
 	return info
 }

@@ -52,7 +52,7 @@ func (b *backlog) putCold(groups, each int) {
 	b.put(groups*each, func(i int) PutRequest { return PutRequest{Group: fmt.Sprint(i % groups)} })
 	b.must(b.Checkpoint(b.t.Context()))
 	for messages := range b.ix.Surplus(0, 1) {
-		b.ix.Evict(messages, b.checkpointer.limitsLocked())
+		b.ix.Evict(messages, b.checkpointer.evictionLimitsLocked())
 	}
 }
 

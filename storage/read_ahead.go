@@ -18,9 +18,9 @@ const groupedRowMemory = rowMemory + 300
 // the memory, 5,000 queues would take it several times over.
 const expectedGrowth = 16
 
-// rows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of
+// allotRows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of
 // memory. The caller must hold the index lock.
-func (r *readAhead) rows(queueNum uint32, bodyBytes, memory int64) int64 {
+func (r *readAhead) allotRows(queueNum uint32, bodyBytes, memory int64) int64 {
 	// Count the active queues in periods, so that idle ones drop out.
 	const (
 		refillsPerQueue     = 4

@@ -7,7 +7,7 @@ func TestReadAheadSharesMemory(t *testing.T) {
 	var r readAhead
 	for _, queues := range []uint32{1, 1000, 2} {
 		for i := range uint32(20_000) {
-			got, want := r.rows(i%queues, body, memory), memory/(rowMemory+body)/int64(queues)
+			got, want := r.allotRows(i%queues, body, memory), memory/(rowMemory+body)/int64(queues)
 			if i > 5000 && got != want {
 				t.Fatalf("refill %d among %d queues: got %d rows, want %d", i, queues, got, want)
 			}
@@ -21,7 +21,7 @@ func TestFirstRefillsFitInMemory(t *testing.T) {
 	var r readAhead
 	var taken int64
 	for queue := range uint32(5000) {
-		rows := min(r.rows(queue, body, memory), window)
+		rows := min(r.allotRows(queue, body, memory), window)
 		if taken += rows * (rowMemory + body); queue == 0 && rows != window {
 			t.Errorf("the first queue reads %d rows, want a full window", rows)
 		}

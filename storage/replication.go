@@ -107,7 +107,7 @@ const (
 // The caller must hold roleMu and checkpointer.rotateMu, and have waited for capacity with admitChunk.
 func (s *Store) applyChunk(batch *replica.Batch, from, to int) error {
 	// A cluster's follower first loads the affected messages from disk, so that it is ready to lead after an election.
-	if s.checkpointer.preloads() {
+	if s.checkpointer.shouldPreload() {
 		release := s.checkpointer.preload(batch.Ops[from:to])
 		defer release()
 	}

@@ -90,28 +90,28 @@ func describeSchedule(stored *queue.Schedule) Schedule {
 		TTL:        time.Duration(stored.TTL) * time.Millisecond,
 		SkipMissed: stored.SkipMissed,
 		Paused:     stored.Paused,
-		Next:       timeOf(stored.Next),
-		Last:       timeOf(stored.Last),
+		Next:       timeFromUnixMilli(stored.Next),
+		Last:       timeFromUnixMilli(stored.Last),
 		LastID:     stored.LastID,
 	}
 
 	described.Line, described.LegacyDays = cron.Describe(stored.Line)
 	for _, run := range stored.Runs {
-		described.Runs = append(described.Runs, ScheduleRun{At: timeOf(run.At), ID: run.ID})
+		described.Runs = append(described.Runs, ScheduleRun{At: timeFromUnixMilli(run.At), ID: run.ID})
 	}
 	return described
 }
 
-// timeOf converts Unix ms to a time, and 0 to the zero time.
-func timeOf(ms int64) time.Time {
+// timeFromUnixMilli converts Unix ms to a time, and 0 to the zero time.
+func timeFromUnixMilli(ms int64) time.Time {
 	if ms == 0 {
 		return time.Time{}
 	}
 	return time.UnixMilli(ms)
 }
 
-// msOf converts a time to Unix ms, and the zero time to 0.
-func msOf(t time.Time) int64 {
+// unixMilliOrZero converts a time to Unix ms, and the zero time to 0.
+func unixMilliOrZero(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}
@@ -139,7 +139,7 @@ func (s *Store) SetSchedule(schedule Schedule) error {
 			updated.Next = old.Next
 		default:
 			nextRun := spec.Next(s.Now())
-			updated.Next = msOf(nextRun)
+			updated.Next = unixMilliOrZero(nextRun)
 		}
 		return updated, nil
 	})
@@ -199,7 +199,7 @@ func (v *Schedule) parseAndValidate(now time.Time) (cron.Spec, error) {
 func (s *Store) PauseSchedule(name string, paused bool) error {
 	return s.changeSchedule(name, func(old *queue.Schedule) (*queue.Schedule, error) {
 		if old == nil {
-			return nil, noSchedule(name)
+			return nil, scheduleNotFoundError(name)
 		}
 		if old.Paused == paused {
 			return old, nil
@@ -217,7 +217,7 @@ func (s *Store) PauseSchedule(name string, paused bool) error {
 			return nil, err
 		}
 		nextRun := spec.Next(s.Now())
-		updated.Next = msOf(nextRun)
+		updated.Next = unixMilliOrZero(nextRun)
 		return &updated, nil
 	})
 }
@@ -226,7 +226,7 @@ func (s *Store) PauseSchedule(name string, paused bool) error {
 func (s *Store) RemoveSchedule(name string) error {
 	return s.changeSchedule(name, func(old *queue.Schedule) (*queue.Schedule, error) {
 		if old == nil {
-			return nil, noSchedule(name)
+			return nil, scheduleNotFoundError(name)
 		}
 		return nil, nil // a nil schedule removes it
 	})
@@ -343,7 +343,7 @@ func (s *Store) RunSchedule(name string) (id uint64, err error) {
 	for {
 		schedule := s.schedule(name)
 		if schedule == nil {
-			return 0, noSchedule(name)
+			return 0, scheduleNotFoundError(name)
 		}
 
 		id, err = sess.enqueueRun(schedule, schedule.Next)
@@ -361,8 +361,8 @@ func (s *Store) RunSchedule(name string) (id uint64, err error) {
 	}
 }
 
-// noSchedule returns the error for a recurring job that does not exist.
-func noSchedule(name string) error {
+// scheduleNotFoundError returns the error for a recurring job that does not exist.
+func scheduleNotFoundError(name string) error {
 	return fmt.Errorf("%w: there is no recurring job %q", ErrNotFound, name)
 }
 
@@ -502,9 +502,9 @@ func planRun(schedule *queue.Schedule, now time.Time) (enqueue bool, next int64,
 	onTime := !due.Before(missedBefore)
 	switch {
 	case onTime:
-		return true, msOf(spec.Next(due)), nil
+		return true, unixMilliOrZero(spec.Next(due)), nil
 	case !schedule.SkipMissed:
-		return true, msOf(spec.Next(now)), nil
+		return true, unixMilliOrZero(spec.Next(now)), nil
 	}
 
 	// Find the latest run between missedBefore and now, or else the first after now.
@@ -512,5 +512,5 @@ func planRun(schedule *queue.Schedule, now time.Time) (enqueue bool, next int64,
 	for run := last; !run.IsZero() && !run.After(now); run = spec.Next(run) {
 		last = run
 	}
-	return false, msOf(last), nil
+	return false, unixMilliOrZero(last), nil
 }

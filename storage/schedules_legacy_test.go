@@ -30,8 +30,8 @@ func TestStoredScheduleKeepsItsDayRule(t *testing.T) {
 			must(err)
 			_, planned, err := planRun(s.schedule("job"), v.Next)
 			must(err)
-			got := v.Next.UTC().Format("Jan 2, ") + timeOf(planned).UTC().Format("Jan 2")
-			if v.Line != line || v.LegacyDays != legacy || got != want || msOf(spec.Next(v.Next)) != planned {
+			got := v.Next.UTC().Format("Jan 2, ") + timeFromUnixMilli(planned).UTC().Format("Jan 2")
+			if v.Line != line || v.LegacyDays != legacy || got != want || unixMilliOrZero(spec.Next(v.Next)) != planned {
 				t.Errorf("%+v runs on %s; want %s, legacy %v", v, got, want, legacy)
 			}
 		}

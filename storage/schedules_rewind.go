@@ -56,7 +56,7 @@ func (sess *Session) rewindSchedules(now time.Time) error {
 			continue
 		}
 
-		planned := timeOf(schedule.Next)
+		planned := timeFromUnixMilli(schedule.Next)
 		if !plannedBeforeClockSetBack(spec, planned, now) {
 			continue
 		}
@@ -74,7 +74,7 @@ func (sess *Session) rewindSchedules(now time.Time) error {
 	// Warn last: after an error above, the caller tries again, which would repeat the warnings.
 	for _, schedule := range leftLate {
 		sess.store.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
-			"schedule", schedule.Name, "next", timeOf(schedule.Next))
+			"schedule", schedule.Name, "next", timeFromUnixMilli(schedule.Next))
 	}
 	return nil
 }
@@ -88,9 +88,9 @@ func plannedBeforeClockSetBack(spec cron.Spec, planned, now time.Time) bool {
 
 // rewindScheduleTo moves the next run of a recurring job back to next, and warns about it.
 func (sess *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) error {
-	planned := timeOf(schedule.Next)
+	planned := timeFromUnixMilli(schedule.Next)
 	rewound := *schedule
-	rewound.Next = msOf(next)
+	rewound.Next = unixMilliOrZero(next)
 
 	stored, err := sess.replaceSchedule(schedule.Name, schedule, &rewound)
 	if err != nil {
@@ -101,6 +101,6 @@ func (sess *Session) rewindScheduleTo(schedule *queue.Schedule, next time.Time) 
 	}
 
 	sess.store.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
-		"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))
+		"schedule", schedule.Name, "planned", planned, "next", timeFromUnixMilli(rewound.Next))
 	return nil
 }

@@ -162,7 +162,7 @@ func (a *actionRequest) toStoreRequest(
 	if a.Expect != nil {
 		request.Expect = *a.Expect
 	}
-	if request.GroupLimit, err = optionalLimit(a.GroupLimit); err != nil {
+	if request.GroupLimit, err = parseOptionalGroupLimit(a.GroupLimit); err != nil {
 		return request, err
 	}
 
@@ -278,7 +278,7 @@ func (a *actionRequest) String() string {
 	if a.To != "" {
 		fmt.Fprintf(&text, " to %s", validUTF8(a.To))
 	}
-	if limit, _ := optionalLimit(a.GroupLimit); limit != 0 {
+	if limit, _ := parseOptionalGroupLimit(a.GroupLimit); limit != 0 {
 		fmt.Fprintf(&text, " (group_limit=%s)", limit)
 	}
 
@@ -286,7 +286,7 @@ func (a *actionRequest) String() string {
 		fmt.Fprintf(&text, " of group %q", *a.Filter.Group)
 	}
 	if a.Filter.Class != nil {
-		fmt.Fprintf(&text, " of class %s", pasteable(*a.Filter.Class))
+		fmt.Fprintf(&text, " of class %s", quoteKeepingBackslashes(*a.Filter.Class))
 	}
 	if a.Filter.Search != nil {
 		text.WriteString(" matching a search")
@@ -309,8 +309,8 @@ func (a *actionRequest) String() string {
 	return text.String()
 }
 
-// pasteable quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
-func pasteable(text string) string {
+// quoteKeepingBackslashes quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
+func quoteKeepingBackslashes(text string) string {
 	quoted := strconv.Quote(text)
 	return strings.ReplaceAll(quoted, `\\`, `\`)
 }

@@ -32,7 +32,7 @@ type jobClassLookup struct {
 	state                   storage.MessageState // Dead, or Delayed for retries
 	wantedClass, wantedText string
 	scans                   map[string]classScan // by queue
-	spent                   time.Duration
+	scanTimeSpent           time.Duration
 }
 
 // newJobClassLookup returns a lookup of job classes for a listing of all visible queues, or of the one in the path. If
@@ -92,7 +92,7 @@ func (r *request) queuesWithErrors(state storage.MessageState) (queues []string,
 // skipped or failed are still listed, as partial; the store reports any corruption.
 func (c *jobClassLookup) load(queue string) {
 	_, loaded := c.scans[queue]
-	if loaded || c.spent > classScanBudget {
+	if loaded || c.scanTimeSpent > classScanBudget {
 		return
 	}
 
@@ -111,7 +111,7 @@ func (c *jobClassLookup) load(queue string) {
 	}
 
 	c.scans[queue] = found
-	c.spent += time.Since(began)
+	c.scanTimeSpent += time.Since(began)
 }
 
 // breakdown returns the number of messages per job class in an error group. The result is marked as partial if the
@@ -195,7 +195,7 @@ func (c *jobClassLookup) sample(id errorGroupID, groupSize, selected int64, grou
 		return groupSample
 	}
 
-	if selected == 0 || c.spent > classScanBudget {
+	if selected == 0 || c.scanTimeSpent > classScanBudget {
 		return 0
 	}
 
@@ -223,7 +223,7 @@ func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 		return err
 	})
 
-	c.spent += time.Since(began)
+	c.scanTimeSpent += time.Since(began)
 	return found.sample
 }
 

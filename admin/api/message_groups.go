@@ -97,8 +97,8 @@ func requiredName(field, name string) (string, error) {
 	return name, nil
 }
 
-// queriedName validates and returns the message group or job key in a query parameter, or "" if it is absent.
-func queriedName(query url.Values, field string) (string, error) {
+// nameFromQuery validates and returns the message group or job key in a query parameter, or "" if it is absent.
+func nameFromQuery(query url.Values, field string) (string, error) {
 	return optionalName(field, optionalParameter(query, field))
 }
 
@@ -118,12 +118,12 @@ func (m *newMessage) copyGroupAndKey(put *storage.PutRequest) (err error) {
 		put.Mode = storage.PutAdd
 	}
 
-	put.GroupLimit, err = optionalLimit(m.GroupLimit)
+	put.GroupLimit, err = parseOptionalGroupLimit(m.GroupLimit)
 	return err
 }
 
-// optionalLimit returns the group_limit that a request gives, or 0.
-func optionalLimit(given json.RawMessage) (settings.GroupLimit, error) {
+// parseOptionalGroupLimit returns the group_limit that a request gives, or 0.
+func parseOptionalGroupLimit(given json.RawMessage) (settings.GroupLimit, error) {
 	if given == nil || string(given) == "null" {
 		return 0, nil
 	}
@@ -136,8 +136,8 @@ func optionalLimit(given json.RawMessage) (settings.GroupLimit, error) {
 	return limit, nil
 }
 
-// limitText formats a group limit, or returns "" if none was set.
-func limitText(limit settings.GroupLimit) string {
+// groupLimitText formats a group limit, or returns "" if none was set.
+func groupLimitText(limit settings.GroupLimit) string {
 	if limit == 0 {
 		return ""
 	}

@@ -35,7 +35,7 @@ func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
 		Error:      validUTF8(string(msg.Error)),
 		LastWorker: validUTF8(msg.LastWorker),
 		Group:      validUTF8(msg.GroupName),
-		GroupLimit: limitText(msg.GroupLimit),
+		GroupLimit: groupLimitText(msg.GroupLimit),
 		Key:        validUTF8(msg.Key),
 		Size:       msg.Size,
 		Job:        jobinfo.Describe(msg.Body),
@@ -203,7 +203,7 @@ func (r *request) parseMessageSelection(
 	if filter.IDs, err = parseIDs(query.Get("id")); err != nil {
 		return state, filter, badRequest{err}
 	}
-	if filter.GroupName, err = queriedName(query, "group"); err != nil {
+	if filter.GroupName, err = nameFromQuery(query, "group"); err != nil {
 		return state, filter, err
 	}
 	if filter.Until, err = parseFailedUntil(query, state); err != nil {
@@ -263,7 +263,7 @@ func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
 	if err != nil {
 		return nil, badRequest{errors.New("the message ID must be a number")}
 	}
-	group, err := queriedName(r.URL.Query(), "group")
+	group, err := nameFromQuery(r.URL.Query(), "group")
 	if err != nil {
 		return nil, err
 	}

@@ -35,9 +35,9 @@ type loggedProblem struct {
 
 // kindLimit is the rate limit of one kind, so that a flood of one hides no other.
 type kindLimit struct {
-	period  time.Time // when it began
-	begins  int       // in this period
-	tracked int
+	periodStart time.Time // when it began
+	begins      int       // in this period
+	tracked     int
 
 	suppressed         int // queues that were only counted, as last logged
 	suppressedLoggedAt time.Time
@@ -90,8 +90,8 @@ func (l *problemLog) quotaFor(kind string) *kindLimit {
 		l.limits[kind] = quota
 	}
 
-	if l.now.Sub(quota.period) >= logPeriod {
-		quota.period = l.now
+	if l.now.Sub(quota.periodStart) >= logPeriod {
+		quota.periodStart = l.now
 		quota.begins = 0
 	}
 	return quota

@@ -37,7 +37,7 @@ type request struct {
 	names
 	permission access.Right // the permission that the endpoint requires
 	auditEntry Change       // what the handler has changed, for the audit log
-	tokens     []semaphore  // the semaphores that the request has acquired
+	heldSlots  []semaphore  // the semaphores that the request has acquired
 }
 
 // readJSON decodes a JSON body of at most limit bytes into dest. Unknown or repeated fields and trailing data are

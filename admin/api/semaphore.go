@@ -29,7 +29,7 @@ func (r *request) acquire(slots semaphore) error {
 
 	select {
 	case slots <- struct{}{}:
-		r.tokens = append(r.tokens, slots)
+		r.heldSlots = append(r.heldSlots, slots)
 		return nil
 	case <-r.Context().Done():
 		return errDisconnected
@@ -37,22 +37,22 @@ func (r *request) acquire(slots semaphore) error {
 }
 
 // holds reports whether the request has a token of slots.
-func (r *request) holds(slots semaphore) bool { return slices.Contains(r.tokens, slots) }
+func (r *request) holds(slots semaphore) bool { return slices.Contains(r.heldSlots, slots) }
 
 // release gives back the request's token of slots, if it has one, which lets a waiting request in.
 func (r *request) release(slots semaphore) {
-	if i := slices.Index(r.tokens, slots); i >= 0 {
-		r.tokens = slices.Delete(r.tokens, i, i+1)
+	if i := slices.Index(r.heldSlots, slots); i >= 0 {
+		r.heldSlots = slices.Delete(r.heldSlots, i, i+1)
 		<-slots
 	}
 }
 
 // releaseSlots gives back every semaphore token that the request holds.
 func (r *request) releaseSlots() {
-	for _, slots := range r.tokens {
+	for _, slots := range r.heldSlots {
 		<-slots
 	}
-	r.tokens = nil
+	r.heldSlots = nil
 }
 
 // runThrottled waits until throttle, which runs one call at a time, admits the request, and then calls read. The

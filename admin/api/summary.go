@@ -364,7 +364,7 @@ type summaries struct {
 }
 
 type cachedSummary struct {
-	making  sync.Mutex // guards the fields below; held while a summary is built
+	buildMu sync.Mutex // guards the fields below; held while a summary is built
 	summary *summaryJSON
 	until   time.Time
 	took    time.Duration // to make summary
@@ -373,12 +373,12 @@ type cachedSummary struct {
 // summary returns the cached summary for these permissions, and rebuilds it after about a second. With very many queues
 // it is reused for longer, so that rebuilding takes at most 2% of a core. The caller must not modify it.
 //
-// The caller must hold neither summaries.mu nor cachedSummary.making. Where both are held, making is taken first.
+// The caller must hold neither summaries.mu nor cachedSummary.buildMu. Where both are held, buildMu is taken first.
 func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 	cached := h.summaries.entryFor(rights)
 
-	cached.making.Lock()
-	defer cached.making.Unlock()
+	cached.buildMu.Lock()
+	defer cached.buildMu.Unlock()
 
 	if time.Now().Before(cached.until) {
 		return cached.summary

@@ -281,7 +281,7 @@ func (r *request) awaitLargeResponseSlot() {
 	}
 
 	slots <- struct{}{}
-	r.tokens = append(r.tokens, slots) // released when the request ends
+	r.heldSlots = append(r.heldSlots, slots) // released when the request ends
 }
 
 // identifyWorker gives session the client's address, user and name, for the list of workers.
@@ -388,7 +388,7 @@ func deliveryToJSON(delivery *storage.Delivery, info storage.Info) apitypes.Take
 		Flags:      delivery.Flags,
 		Deliveries: delivery.Deliveries,
 		Group:      validUTF8(info.Group),
-		GroupLimit: limitText(info.GroupLimit),
+		GroupLimit: groupLimitText(info.GroupLimit),
 		Key:        validUTF8(info.Key),
 		AgeMS:      delivery.Age.Milliseconds(),
 		LeaseMS:    delivery.Lease.Milliseconds(),

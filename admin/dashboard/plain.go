@@ -43,21 +43,21 @@ type plainPage struct {
 	columns          []column
 }
 
-// field returns a table column that shows the named JSON field as text.
-func field(label, name string) column {
+// textColumn returns a table column that shows the named JSON field as text.
+func textColumn(label, name string) column {
 	show := func(record row) (text, link string) { return record.text(name), "" }
 	return column{label: label, show: show}
 }
 
-// number returns a table column that shows the named JSON field as a number. sort is the API's sort parameter for it,
+// numberColumn returns a table column that shows the named JSON field as a number. sort is the API's sort parameter for it,
 // or "" if it is not sortable.
-func number(label, name, sort string) column {
+func numberColumn(label, name, sort string) column {
 	show := func(record row) (text, link string) { return record.text(name), "" }
 	return column{label: label, sort: sort, number: true, show: show}
 }
 
-// percent returns a sortable table column that shows the named JSON field as a percentage: 0.125 becomes "12.5%".
-func percent(label, name string) column {
+// percentColumn returns a sortable table column that shows the named JSON field as a percentage: 0.125 becomes "12.5%".
+func percentColumn(label, name string) column {
 	show := func(record row) (text, link string) {
 		share, _ := record[name].(float64)
 		return fmt.Sprintf("%.1f%%", 100*share), ""
@@ -66,8 +66,8 @@ func percent(label, name string) column {
 	return column{label: label, sort: name, number: true, show: show}
 }
 
-// age returns a table column that shows the named JSON field, in milliseconds, as a duration: 90200 becomes "1m30s".
-func age(label, name, sort string) column {
+// durationColumn returns a table column that shows the named JSON field, in milliseconds, as a duration: 90200 becomes "1m30s".
+func durationColumn(label, name, sort string) column {
 	show := func(record row) (text, link string) {
 		ms, _ := record[name].(float64)
 		duration := time.Duration(ms) * time.Millisecond
@@ -77,8 +77,8 @@ func age(label, name, sort string) column {
 	return column{label: label, sort: sort, number: true, show: show}
 }
 
-// moment returns a column that shows a time in UTC. The field may be in RFC 3339 or Unix milliseconds.
-func moment(label, name string) column {
+// timeColumn returns a column that shows a time in UTC. The field may be in RFC 3339 or Unix milliseconds.
+func timeColumn(label, name string) column {
 	show := func(record row) (text, link string) {
 		at, _ := time.Parse(time.RFC3339, record.text(name))
 		if ms, ok := record[name].(float64); ok {
@@ -191,15 +191,15 @@ func ignoresCase(query url.Values) bool {
 
 var queueColumns = []column{
 	queueLinkColumn("name", "name_escaped", "name"),
-	number("q.ready", "ready", "ready"),
-	age("q.oldest", "oldest_ms", "age"),
-	number("q.in", "in_per_s", "in"),
-	number("q.out", "out_per_s", "out"),
-	percent("m.failures", "failure_rate"),
-	number("q.workers", "consumers_working", "workers"),
-	number("q.delayed", "delayed", "delayed"),
-	number("nav.retries", "retrying", "retrying"),
-	number("q.dead", "dead", "dead"),
+	numberColumn("q.ready", "ready", "ready"),
+	durationColumn("q.oldest", "oldest_ms", "age"),
+	numberColumn("q.in", "in_per_s", "in"),
+	numberColumn("q.out", "out_per_s", "out"),
+	percentColumn("m.failures", "failure_rate"),
+	numberColumn("q.workers", "consumers_working", "workers"),
+	numberColumn("q.delayed", "delayed", "delayed"),
+	numberColumn("nav.retries", "retrying", "retrying"),
+	numberColumn("q.dead", "dead", "dead"),
 }
 
 var plainPages = map[string]plainPage{
@@ -231,12 +231,12 @@ var plainPages = map[string]plainPage{
 			return "/queue/messages?limit=50&state=" + state + "&" + selectors
 		},
 		columns: []column{
-			field("msg.id", "id"),
+			textColumn("msg.id", "id"),
 			{label: "msg.body", show: jobOrPreview},
-			moment("msg.since", "enqueued"),
-			field("d.error", "error"),
-			number("msg.size", "size", ""),
-			field("g.group", "group"),
+			timeColumn("msg.since", "enqueued"),
+			textColumn("d.error", "error"),
+			numberColumn("msg.size", "size", ""),
+			textColumn("g.group", "group"),
 		},
 	},
 	"/retries": {
@@ -246,14 +246,14 @@ var plainPages = map[string]plainPage{
 			return "/retries?" + encodeParameters(query, "filter", "class", "after")
 		},
 		columns: []column{
-			number("nav.retries", "count", ""),
-			field("d.error", "error"),
+			numberColumn("nav.retries", "count", ""),
+			textColumn("d.error", "error"),
 			{label: "job.class", show: classCounts},
 			{label: "q.name", show: func(record row) (text, link string) {
 				return record.text("queue"), "queue?show=retrying&name=" + record.text("queue_escaped")
 			}},
-			number("msg.try", "attempt", ""),
-			moment("msg.due", "next_due"),
+			numberColumn("msg.try", "attempt", ""),
+			timeColumn("msg.due", "next_due"),
 		},
 	},
 	"/failures": {
@@ -263,11 +263,11 @@ var plainPages = map[string]plainPage{
 			return "/failures?" + encodeParameters(query, "filter", "class", "after")
 		},
 		columns: []column{
-			number("nav.failures", "count", ""),
-			field("d.error", "error"),
-			field("job.class", "class"),
+			numberColumn("nav.failures", "count", ""),
+			textColumn("d.error", "error"),
+			textColumn("job.class", "class"),
 			queueLinkColumn("queue", "queue_escaped", ""),
-			moment("msg.failed", "last"),
+			timeColumn("msg.failed", "last"),
 		},
 	},
 	"/dead": {
@@ -277,13 +277,13 @@ var plainPages = map[string]plainPage{
 			return "/errors?" + encodeParameters(query, "filter", "class", "after")
 		},
 		columns: []column{
-			number("q.dead", "count", ""),
-			field("d.error", "error"),
+			numberColumn("q.dead", "count", ""),
+			textColumn("d.error", "error"),
 			{label: "job.class", show: classCounts},
 			{label: "q.name", show: func(record row) (text, link string) {
 				return record.text("queue"), "queue?show=dead&name=" + record.text("queue_escaped")
 			}},
-			moment("msg.failed", "last"),
+			timeColumn("msg.failed", "last"),
 		},
 	},
 	"/recurring": {
@@ -291,11 +291,11 @@ var plainPages = map[string]plainPage{
 		rowsField: "schedules",
 		apiPath:   func(query url.Values) string { return "/cron?" + encodeParameters(query, "after") },
 		columns: []column{
-			field("r.job", "name"),
+			textColumn("r.job", "name"),
 			queueLinkColumn("queue", "", ""),
-			field("nav.recurring", "line"),
-			moment("r.last", "last"),
-			moment("r.next", "next"),
+			textColumn("nav.recurring", "line"),
+			timeColumn("r.last", "last"),
+			timeColumn("r.next", "next"),
 		},
 	},
 	"/workers": {
@@ -309,10 +309,10 @@ var plainPages = map[string]plainPage{
 				}
 				return record.text("address"), ""
 			}},
-			field("q.name", "queues"),
-			number("w.job", "held_count", ""),
-			number("w.taken", "taken_total", ""),
-			moment("w.since", "since_ms"),
+			textColumn("q.name", "queues"),
+			numberColumn("w.job", "held_count", ""),
+			numberColumn("w.taken", "taken_total", ""),
+			timeColumn("w.since", "since_ms"),
 		},
 	},
 	"/log": {
@@ -320,12 +320,12 @@ var plainPages = map[string]plainPage{
 		rowsField: "audit",
 		apiPath:   func(query url.Values) string { return "/audit?" + encodeParameters(query, "filter", "after") },
 		columns: []column{
-			moment("l.at", "at_ms"),
-			field("l.who", "who"),
-			field("l.what", "do"),
+			timeColumn("l.at", "at_ms"),
+			textColumn("l.who", "who"),
+			textColumn("l.what", "do"),
 			queueLinkColumn("queue", "", ""),
-			field("l.what", "text"),
-			field("l.from", "from"),
+			textColumn("l.what", "text"),
+			textColumn("l.from", "from"),
 		},
 	},
 }

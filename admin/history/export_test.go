@@ -12,6 +12,8 @@ const QueuesMost = maxQueues
 var Places = []int64{namesAt, marksAt, slotsAt}
 
 // Frame returns the frame with this payload.
-func Frame(payload []byte) []byte { return finishFrame(append(make([]byte, frameHead), payload...)) }
+func Frame(payload []byte) []byte {
+	return finishFrame(append(make([]byte, frameHeaderSize), payload...))
+}
 
 const FailuresAt = failuresAt

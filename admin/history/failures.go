@@ -15,7 +15,7 @@ import (
 // 256, and accurate to 0.4% above that.
 const (
 	checksumSize = 4
-	failuresSize = frameHead + checksumSize + (firstQueue+maxQueues)*2
+	failuresSize = frameHeaderSize + checksumSize + (firstQueue+maxQueues)*2
 	slotCount    = 120 + 144 + 168
 	failuresAt   = slotsAt + slotCount*slotSize
 )
@@ -29,7 +29,7 @@ func failuresOffset(timeRange Range, slotIndex uint64) int64 {
 // encodeFailures appends a frame with the slot's failure counts to buf, which must be empty. It includes the checksum
 // of slotFrame, the encoded slot, so that a reader can tell whether the two belong together.
 func (s *slot) encodeFailures(buf, slotFrame []byte) []byte {
-	buf = append(buf, make([]byte, frameHead)...) // finishFrame fills this in
+	buf = append(buf, make([]byte, frameHeaderSize)...) // finishFrame fills this in
 	buf = append(buf, slotFrame[:checksumSize]...)
 
 	for i := range s.rows {

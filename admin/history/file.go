@@ -35,14 +35,14 @@ const (
 	maxQueues = 1000
 	magic     = "qserver history 1\n"
 
-	frameHead = 8
-	slotHead  = 12
-	rowSize   = 4 + 4*slotColumns
+	frameHeaderSize = 8
+	slotHeaderSize  = 12
+	rowSize         = 4 + 4*slotColumns
 
 	magicSize = 64
-	nameSize  = frameHead + 250
+	nameSize  = frameHeaderSize + 250
 	markSize  = 2560 // JSON makes at most 6 bytes of a character
-	slotSize  = frameHead + slotHead + (firstQueue+maxQueues)*rowSize
+	slotSize  = frameHeaderSize + slotHeaderSize + (firstQueue+maxQueues)*rowSize
 
 	namesAt = magicSize
 	marksAt = namesAt + maxQueues*nameSize
@@ -129,7 +129,7 @@ func checkMagic(f io.ReaderAt) error {
 // readFrame reads the frame at offset into buf, and returns its payload, or nil if no frame was written there. A frame
 // is a 4-byte checksum, a 4-byte length and the payload. One that does not fit into buf counts as corrupt.
 func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
-	n, err := f.ReadAt(buf[:frameHead], offset)
+	n, err := f.ReadAt(buf[:frameHeaderSize], offset)
 	if err == io.EOF && n == 0 { // past the end of the file
 		return nil, nil
 	}
@@ -143,13 +143,13 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	if neverWritten {
 		return nil, nil
 	}
-	if int64(length) > int64(len(buf)-frameHead) {
+	if int64(length) > int64(len(buf)-frameHeaderSize) {
 		return nil, errCorrupt
 	}
 
-	frame := buf[:frameHead+length]
-	payload := frame[frameHead:]
-	if n, err := f.ReadAt(payload, offset+frameHead); n < len(payload) {
+	frame := buf[:frameHeaderSize+length]
+	payload := frame[frameHeaderSize:]
+	if n, err := f.ReadAt(payload, offset+frameHeaderSize); n < len(payload) {
 		return nil, err
 	}
 
@@ -159,9 +159,9 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// finishFrame fills in the length and checksum of frame, and returns it. The payload must start at frame[frameHead].
+// finishFrame fills in the length and checksum of frame, and returns it. The payload must start at frame[frameHeaderSize].
 func finishFrame(frame []byte) []byte {
-	length := uint32(len(frame) - frameHead)
+	length := uint32(len(frame) - frameHeaderSize)
 	binary.LittleEndian.PutUint32(frame[checksumSize:], length)
 
 	checksum := crc32.Checksum(frame[checksumSize:], castagnoli) // covers the length and the payload
@@ -171,7 +171,7 @@ func finishFrame(frame []byte) []byte {
 
 // encode appends the slot to buf as a checksummed frame for the history file. buf must be empty.
 func (s *slot) encode(buf []byte) []byte {
-	buf = append(buf, make([]byte, frameHead)...) // finishFrame fills this in
+	buf = append(buf, make([]byte, frameHeaderSize)...) // finishFrame fills this in
 	buf = binary.LittleEndian.AppendUint64(buf, s.step)
 	buf = binary.LittleEndian.AppendUint32(buf, math.Float32bits(s.seconds))
 
@@ -187,7 +187,7 @@ func (s *slot) encode(buf []byte) []byte {
 
 // decodeSlot parses the payload of a slot's frame: the step (8 bytes), the recorded seconds (4 bytes), and the rows.
 func decodeSlot(payload []byte) (slot, error) {
-	rowBytes := len(payload) - slotHead
+	rowBytes := len(payload) - slotHeaderSize
 	if rowBytes < 0 || rowBytes%rowSize != 0 {
 		return slot{}, errCorrupt
 	}
@@ -201,7 +201,7 @@ func decodeSlot(payload []byte) (slot, error) {
 	// A row is an id, followed by a float32 for each column.
 	const idSize = 4
 	const valueSize = 4
-	rest := payload[slotHead:]
+	rest := payload[slotHeaderSize:]
 	for i := range decoded.rows {
 		decoded.rows[i].id = binary.LittleEndian.Uint32(rest)
 		for column := range slotColumns {
@@ -216,7 +216,7 @@ func decodeSlot(payload []byte) (slot, error) {
 // encode returns the mark as a checksummed frame of JSON for the history file.
 func (m *mark) encode() []byte {
 	text, _ := json.Marshal(m) // a number, a current time and strings cannot fail
-	frame := append(make([]byte, frameHead), text...)
+	frame := append(make([]byte, frameHeaderSize), text...)
 	return finishFrame(frame)
 }
 
@@ -241,7 +241,7 @@ func (r *Recorder) load() {
 	}
 
 	// A new file has no header yet, and rewriting an existing one is harmless.
-	header := append(make([]byte, frameHead), magic...)
+	header := append(make([]byte, frameHeaderSize), magic...)
 	r.scheduleWrite(0, finishFrame(header))
 }
 

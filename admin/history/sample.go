@@ -407,7 +407,7 @@ func (r *Recorder) startTracking(candidates []candidate) {
 		r.assignTracker(index, queue)
 
 		// Save which queue now has this index, because the rows in the file carry no names.
-		nameFrame := append(make([]byte, frameHead), queue.name...)
+		nameFrame := append(make([]byte, frameHeaderSize), queue.name...)
 		r.scheduleWrite(nameOffset(index), finishFrame(nameFrame))
 	}
 }

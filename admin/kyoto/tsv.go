@@ -189,7 +189,7 @@ func (e *codecEstimate) add(text string) {
 		if isControl(char) {
 			e.needsEncoding = true
 		}
-		if isPlainURL(char) || strings.IndexByte(unreservedMarks, char) >= 0 {
+		if isUnreservedInURL(char) || strings.IndexByte(unreservedMarks, char) >= 0 {
 			e.urlSize++
 		} else {
 			e.urlSize += len("%XX")
@@ -197,8 +197,8 @@ func (e *codecEstimate) add(text string) {
 	}
 }
 
-// isPlainURL reports whether URL encoding leaves char unescaped.
-func isPlainURL(char byte) bool {
+// isUnreservedInURL reports whether URL encoding leaves char unescaped.
+func isUnreservedInURL(char byte) bool {
 	isLetter := ('A' <= char && char <= 'Z') || ('a' <= char && char <= 'z')
 	isDigit := '0' <= char && char <= '9'
 	return isLetter || isDigit || strings.IndexByte("_-.~", char) >= 0
@@ -237,7 +237,7 @@ func appendEscaped(dst []byte, text string) []byte {
 
 	for i := range len(text) {
 		char := text[i]
-		if isPlainURL(char) {
+		if isUnreservedInURL(char) {
 			dst = append(dst, char)
 		} else {
 			dst = append(dst, '%', hexDigits[char>>4], hexDigits[char&15])

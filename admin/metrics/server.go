@@ -33,7 +33,7 @@ type Replica struct {
 // leaderFamilies are exported only by a standalone server, master or leader. Replicas would count each message again,
 // and know of no reservations.
 var leaderFamilies = []family[storage.Stats]{
-	{"qserver_messages", "Messages in all queues, by state.", gauge, "state", ofAll(messagesByState)},
+	{"qserver_messages", "Messages in all queues, by state.", gauge, "state", totalsOfAllQueues(messagesByState)},
 	{"qserver_message_bytes", "Total body size of live messages.", gauge, "",
 		one(func(s *storage.Stats) float64 { return float64(s.Bytes) })},
 	{"qserver_queues", "Number of queues.", gauge, "", one(func(s *storage.Stats) float64 { return float64(s.Queues) })},
@@ -84,8 +84,8 @@ var leaderFamilies = []family[storage.Stats]{
 		one(func(s *storage.Stats) float64 { return float64(s.HeldLimit) })},
 }
 
-// ofAll adapts per-queue series to read the totals of all queues.
-func ofAll(perQueue []series[storage.QueueStats]) (all []series[storage.Stats]) {
+// totalsOfAllQueues adapts per-queue series to read the totals of all queues.
+func totalsOfAllQueues(perQueue []series[storage.QueueStats]) (all []series[storage.Stats]) {
 	for _, queueSeries := range perQueue {
 		readTotal := func(stats *storage.Stats) float64 { return queueSeries.read(&stats.QueueStats) }
 		all = append(all, series[storage.Stats]{value: queueSeries.value, read: readTotal})

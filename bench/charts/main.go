@@ -122,7 +122,7 @@ func (c *chart) add(server string, cells []string, unit float64) error {
 
 	var values []float64
 	for _, cell := range cells {
-		value, err := number(cell)
+		value, err := parseCell(cell)
 		if err != nil {
 			return fmt.Errorf("%s: %w", server, err)
 		}

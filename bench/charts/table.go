@@ -53,8 +53,8 @@ func (t table) cells(server, column string) (cells []string) {
 
 var units = map[string]float64{"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
-// number parses the number at the start of a table cell: 1200 for "1,200 (900..1,500)", or 1536 bytes for "1.5 KiB".
-func number(cell string) (float64, error) {
+// parseCell parses the number at the start of a table cell: 1200 for "1,200 (900..1,500)", or 1536 bytes for "1.5 KiB".
+func parseCell(cell string) (float64, error) {
 	withoutCommas := strings.ReplaceAll(cell, ",", "")
 	digits, unit, _ := strings.Cut(withoutCommas, " ")
 

@@ -69,7 +69,7 @@ func (c *RabbitMQ) Product() string {
 
 // Prepare declares the queue, with its leader on the node of this connection.
 func (c *RabbitMQ) Prepare(key []byte, replicas int) error {
-	c.use(key)
+	c.bindQueue(key)
 
 	const durable = true
 	const autoDelete, exclusive, noWait = false, false, false
@@ -93,8 +93,8 @@ func (c *RabbitMQ) keepFirstError(err error) {
 	}
 }
 
-// use binds the connection to the queue named key on its first call. A later call with another key records an error.
-func (c *RabbitMQ) use(key []byte) {
+// bindQueue binds the connection to the queue named key on its first call. A later call with another key records an error.
+func (c *RabbitMQ) bindQueue(key []byte) {
 	if c.queue == "" {
 		c.queue = string(key)
 	}
@@ -106,7 +106,7 @@ func (c *RabbitMQ) use(key []byte) {
 
 // AppendSet publishes a persistent message.
 func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
-	c.use(key)
+	c.bindQueue(key)
 
 	const defaultExchange = ""
 	const mandatory, immediate = false, false
@@ -120,7 +120,7 @@ func (c *RabbitMQ) AppendSet(key []byte, _ uint32, body []byte) {
 // AppendGet subscribes to the queue on its first call, and sets how long ReadValue waits for a delivery. The server
 // never reports an empty queue, so wait must be long enough for a message to arrive.
 func (c *RabbitMQ) AppendGet(key []byte, wait time.Duration) {
-	c.use(key)
+	c.bindQueue(key)
 
 	if c.deliveries == nil {
 		const consumerTag = "" // The library generates one.

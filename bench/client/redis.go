@@ -10,18 +10,18 @@ import (
 // connection holds, and LREM removes from there.
 type redis struct {
 	stream
-	name          []byte       // scratch buffer of bulkHeld
+	name          []byte       // scratch buffer of appendHeldListName
 	unackedBodies fifo[[]byte] // bodies that were taken and not deleted
 }
 
-// bulk buffers one argument of a command as a Redis bulk string, such as "$5\r\nhello\r\n".
-func (c *redis) bulk(value []byte) {
+// appendArgument buffers one argument of a command as a Redis bulk string, such as "$5\r\nhello\r\n".
+func (c *redis) appendArgument(value []byte) {
 	c.text("$").number(int64(len(value))).text("\r\n")
 	c.data(value).text("\r\n")
 }
 
-// bulkHeld buffers the name of the list with this connection's unacked messages: key, ":held" and the local TCP port.
-func (c *redis) bulkHeld(key []byte) {
+// appendHeldListName buffers the name of the list with this connection's unacked messages: key, ":held" and the local TCP port.
+func (c *redis) appendHeldListName(key []byte) {
 	c.name = append(c.name[:0], key...)
 	c.name = append(c.name, ":held"...)
 
@@ -31,14 +31,14 @@ func (c *redis) bulkHeld(key []byte) {
 		}
 	}
 
-	c.bulk(c.name)
+	c.appendArgument(c.name)
 }
 
 // AppendSet buffers "LPUSH key body".
 func (c *redis) AppendSet(key []byte, _ uint32, body []byte) {
 	c.text("*3\r\n$5\r\nLPUSH\r\n")
-	c.bulk(key)
-	c.bulk(body)
+	c.appendArgument(key)
+	c.appendArgument(body)
 }
 
 // AppendGet buffers "LMOVE key held RIGHT LEFT", which moves the oldest message to this connection's list of unacked
@@ -50,29 +50,29 @@ func (c *redis) AppendGet(key []byte, wait time.Duration) {
 		c.text("*5\r\n$5\r\nLMOVE\r\n")
 	}
 
-	c.bulk(key)
-	c.bulkHeld(key)
+	c.appendArgument(key)
+	c.appendHeldListName(key)
 	c.text("$5\r\nRIGHT\r\n$4\r\nLEFT\r\n")
 
 	if wait > 0 {
 		timeoutSeconds := strconv.AppendFloat(nil, wait.Seconds(), 'f', 3, 64)
-		c.bulk(timeoutSeconds)
+		c.appendArgument(timeoutSeconds)
 	}
 }
 
 // AppendDelete buffers an LREM of the oldest unacked body. It searches from the tail of the list, where that body is.
 func (c *redis) AppendDelete(key []byte) {
 	c.text("*4\r\n$4\r\nLREM\r\n")
-	c.bulkHeld(key)
+	c.appendHeldListName(key)
 	c.text("$2\r\n-1\r\n")
 
 	body, _ := c.unackedBodies.pop()
-	c.bulk(body)
+	c.appendArgument(body)
 }
 
-// reply reads a line with the RESP type byte sign and a number, such as ":1". It returns -1 for a null reply.
+// readNumberReply reads a line with the RESP type byte sign and a number, such as ":1". It returns -1 for a null reply.
 // The sign '*' precedes the length of an array, '$' that of a string, and ':' an integer.
-func (c *redis) reply(command string, sign byte) (int64, error) {
+func (c *redis) readNumberReply(command string, sign byte) (int64, error) {
 	line, err := c.readLine()
 	if err != nil {
 		return -1, err
@@ -95,20 +95,20 @@ func (c *redis) reply(command string, sign byte) (int64, error) {
 
 // ReadStored reads the integer reply to an enqueue, and discards its value.
 func (c *redis) ReadStored() error {
-	_, err := c.reply("LPUSH", ':')
+	_, err := c.readNumberReply("LPUSH", ':')
 	return err
 }
 
 // ReadDeleted reads the reply to an ack, and reports whether it removed a message.
 func (c *redis) ReadDeleted() (bool, error) {
-	removed, err := c.reply("LREM", ':')
+	removed, err := c.readNumberReply("LREM", ':')
 	return removed == 1, err
 }
 
 // ReadValue reads the response to a get. The body is nil if the queue was empty. It keeps a copy of the body, because
 // the ack, an LREM, identifies the message by its content.
 func (c *redis) ReadValue() (body []byte, flags uint32, err error) {
-	length, err := c.reply("LMOVE", '$')
+	length, err := c.readNumberReply("LMOVE", '$')
 	if err != nil || length < 0 {
 		return nil, 0, err
 	}
@@ -153,7 +153,7 @@ func (c *redis) Count() (sum int64, err error) {
 		}
 
 		c.text("*2\r\n$4\r\nLLEN\r\n")
-		c.bulk(name)
+		c.appendArgument(name)
 	}
 	if err := c.Flush(); err != nil {
 		return 0, err
@@ -168,12 +168,12 @@ func (c *redis) requestKeys() (int64, error) {
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
-	return c.reply("KEYS", '*')
+	return c.readNumberReply("KEYS", '*')
 }
 
 // readBulk reads one string of the reply to command. It is valid until the next read.
 func (c *redis) readBulk(command string) ([]byte, error) {
-	length, err := c.reply(command, '$')
+	length, err := c.readNumberReply(command, '$')
 	if err != nil {
 		return nil, err
 	}
@@ -183,7 +183,7 @@ func (c *redis) readBulk(command string) ([]byte, error) {
 // sumLengths reads the reply to an LLEN for each of the lists, and adds them up.
 func (c *redis) sumLengths(lists int64) (sum int64, err error) {
 	for range lists {
-		length, err := c.reply("LLEN", ':')
+		length, err := c.readNumberReply("LLEN", ':')
 		if err != nil {
 			return 0, err
 		}

@@ -47,7 +47,7 @@ func (c *replicatedRedis) ReadStored() error {
 		return nil // WAIT and WAITAOF follow only the last enqueue of a pipeline.
 	}
 
-	if _, err := c.reply("WAIT", ':'); err != nil {
+	if _, err := c.readNumberReply("WAIT", ':'); err != nil {
 		return err
 	}
 	return c.readFsyncCounts()
@@ -55,12 +55,12 @@ func (c *replicatedRedis) ReadStored() error {
 
 // readFsyncCounts reads and checks the reply to WAITAOF: the number of fsyncs on the primary, and then on replicas.
 func (c *replicatedRedis) readFsyncCounts() error {
-	if _, err := c.reply("WAITAOF", '*'); err != nil {
+	if _, err := c.readNumberReply("WAITAOF", '*'); err != nil {
 		return err
 	}
 
 	for _, want := range []int64{1, c.replicas} {
-		got, err := c.reply("WAITAOF", ':')
+		got, err := c.readNumberReply("WAITAOF", ':')
 		if err != nil {
 			return err
 		}

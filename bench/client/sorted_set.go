@@ -11,21 +11,21 @@ func (c Conn) SortedSet() SortedSet { return SortedSet{redis: c.Protocol.(*redis
 // AppendAdd buffers a ZADD. ReadStored reads its reply.
 func (c SortedSet) AppendAdd(key []byte, score int64, body []byte) {
 	c.text("*4\r\n$4\r\nZADD\r\n")
-	c.bulk(key)
+	c.appendArgument(key)
 	c.bulkNumber(score)
-	c.bulk(body)
+	c.appendArgument(body)
 }
 
 // Pop removes up to limit members with the lowest scores, and passes each to receive. It returns their number.
 func (c SortedSet) Pop(key []byte, limit int64, receive func(body []byte) error) (int64, error) {
 	c.text("*3\r\n$7\r\nZPOPMIN\r\n")
-	c.bulk(key)
+	c.appendArgument(key)
 	c.bulkNumber(limit)
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
 
-	items, err := c.reply("ZPOPMIN", '*')
+	items, err := c.readNumberReply("ZPOPMIN", '*')
 	if err != nil {
 		return 0, err
 	}
@@ -50,5 +50,5 @@ func (c SortedSet) Pop(key []byte, limit int64, receive func(body []byte) error)
 // bulkNumber buffers a decimal number as one argument of a command.
 func (c SortedSet) bulkNumber(number int64) {
 	var digits [20]byte // fits any int64
-	c.bulk(strconv.AppendInt(digits[:0], number, 10))
+	c.appendArgument(strconv.AppendInt(digits[:0], number, 10))
 }

@@ -31,8 +31,8 @@ func DialTLS(ctx context.Context, protocol, address string, config *tls.Config, 
 // auth logs in with "AUTH user password", and waits for the reply.
 func (c *redis) auth(user, password string) error {
 	c.text("*3\r\n$4\r\nAUTH\r\n")
-	c.bulk([]byte(user))
-	c.bulk([]byte(password))
+	c.appendArgument([]byte(user))
+	c.appendArgument([]byte(password))
 	if err := c.Flush(); err != nil {
 		return err
 	}

@@ -108,7 +108,7 @@ func attach(image *os.File) (device *os.File, err error) {
 	defer control.Close()
 
 	config := unix.LoopConfig{Fd: uint32(image.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
-	err = whileBusy(func() (err error) { // another process can take the free device first
+	err = retryWhileBusy(func() (err error) { // another process can take the free device first
 		device, err = configureFreeDevice(control, &config)
 		return err
 	})
@@ -149,7 +149,7 @@ func (d *Disk) mount() error {
 // unmount unmounts the disk, and retries while it is busy.
 func (d *Disk) unmount() error {
 	tryUnmount := func() error { return unix.Unmount(d.Path(), unix.UMOUNT_NOFOLLOW) }
-	if err := whileBusy(tryUnmount); err != nil {
+	if err := retryWhileBusy(tryUnmount); err != nil {
 		return fmt.Errorf("unmount %s: %w", d.Path(), err)
 	}
 
@@ -259,11 +259,11 @@ func (d *Disk) Remount() error {
 	if err := d.detachMountCopies(); err != nil {
 		return err
 	}
-	if err := whileBusy(d.checkUnmounted); err != nil {
+	if err := retryWhileBusy(d.checkUnmounted); err != nil {
 		return fmt.Errorf("the disk is still mounted elsewhere: %w", err)
 	}
 
-	return whileBusy(d.mount)
+	return retryWhileBusy(d.mount)
 }
 
 // detachMountCopies recreates the mount point, which detaches the mounts on it in other namespaces.
@@ -296,8 +296,8 @@ func (d *Disk) Close() error {
 	return os.RemoveAll(d.dir)
 }
 
-// whileBusy calls do, and repeats it for up to a minute while it fails with EBUSY. It returns the last result.
-func whileBusy(do func() error) error {
+// retryWhileBusy calls do, and repeats it for up to a minute while it fails with EBUSY. It returns the last result.
+func retryWhileBusy(do func() error) error {
 	deadline := time.Now().Add(time.Minute)
 	for {
 		err := do()

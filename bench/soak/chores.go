@@ -31,7 +31,7 @@ var chores = []struct {
 	feature Feature
 	run     func(w *Workload, ctx context.Context, c *client.Roaming, i int) (int, error)
 }{
-	{TTLs, (*Workload).expire},
+	{TTLs, (*Workload).enqueueExpiring},
 	{ExpiredLeases, (*Workload).abandonLease},
 	{Disconnects, (*Workload).disconnect},
 	{HTTPJobs, (*Workload).httpJob},
@@ -95,8 +95,8 @@ func (w *Workload) takeTicks(_ context.Context, conn *client.Roaming, _ int) (in
 	return w.takeAll(conn, []byte("ticks"), []byte("tick"))
 }
 
-// expire enqueues a message with a short TTL, which is left to expire. That counts as one use of TTLs.
-func (w *Workload) expire(_ context.Context, conn *client.Roaming, _ int) (int, error) {
+// enqueueExpiring enqueues a message with a short TTL, which is left to expire. That counts as one use of TTLs.
+func (w *Workload) enqueueExpiring(_ context.Context, conn *client.Roaming, _ int) (int, error) {
 	conn.Memcache().AppendSetTTL([]byte(ttlQueue), 2*time.Second, []byte("nobody takes this"))
 	if err := conn.Flush(); err != nil {
 		return 0, err

@@ -8,7 +8,7 @@ type Order struct {
 	restarts   int
 }
 
-type delivery struct{ n, restarts int }
+type delivery struct{ messageID, restarts int }
 
 // Assign puts a message into a group. id is its number from [Tally.Next].
 func (o *Order) Assign(id, group int) {
@@ -20,7 +20,7 @@ func (o *Order) Assign(id, group int) {
 
 // Deliver records a delivery for Check, which ignores it if the message is in no group.
 func (o *Order) Deliver(id int) {
-	o.deliveries = append(o.deliveries, delivery{n: id, restarts: o.restarts})
+	o.deliveries = append(o.deliveries, delivery{messageID: id, restarts: o.restarts})
 }
 
 // Restart records a crash. It may undo the last acks, so each group may resume at an earlier message.
@@ -39,12 +39,12 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 	type progress struct{ position, restarts int }
 	reached := make(map[int]progress)
 	for _, delivered := range o.deliveries {
-		position, tracked := positions[delivered.n]
+		position, tracked := positions[delivered.messageID]
 		if !tracked {
 			continue
 		}
 
-		group := o.groups[delivered.n]
+		group := o.groups[delivered.messageID]
 		last := reached[group]
 
 		checked++

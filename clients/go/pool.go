@@ -18,12 +18,12 @@ const (
 type pool struct {
 	turns chan struct{} // a semaphore, with an element for each running call of a producer
 
-	mu       sync.Mutex // guards the rest
-	idle     []*conn
-	host     int        // index of the host to try first: the last that worked, or the next after a failure
-	failed   []endpoint // endpoints that have failed, with the most recent last
-	answered time.Time  // when a producer's call last got its response
-	closed   bool
+	mu             sync.Mutex // guards the rest
+	idle           []*conn
+	host           int        // index of the host to try first: the last that worked, or the next after a failure
+	failed         []endpoint // endpoints that have failed, with the most recent last
+	lastResponseAt time.Time  // when a producer's call last got its response
+	closed         bool
 }
 
 // take removes and returns an idle connection, or nil if there is none. After close, it returns ErrClosed.
@@ -167,12 +167,12 @@ func (p *pool) endTurn(answered bool) {
 func (p *pool) noteResponse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.answered = time.Now()
+	p.lastResponseAt = time.Now()
 }
 
 // stalledSince returns the time since start or since a producer's last response, whichever is shorter.
 func (p *pool) stalledSince(start time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return min(time.Since(start), time.Since(p.answered))
+	return min(time.Since(start), time.Since(p.lastResponseAt))
 }

@@ -19,8 +19,8 @@ const timeoutMargin = time.Minute
 type serviceManager struct {
 	send func(state string)
 
-	mu          sync.Mutex // guards the rest, and orders the notifications
-	up, stopped bool       // whether READY=1 and STOPPING=1, respectively, have been sent
+	mu                       sync.Mutex // guards the rest, and orders the notifications
+	reportedStarted, stopped bool       // whether READY=1 and STOPPING=1, respectively, have been sent
 }
 
 func newServiceManager() *serviceManager {
@@ -97,7 +97,7 @@ func (m *serviceManager) reportStartup(
 			m.notifyStarted(status)
 		} else {
 			status = cmp.Or(status, "starting")
-			m.notify(func() []string { return []string{extendTimeout(timeoutMargin), statusLine(status)} })
+			m.notify(func() []string { return []string{extendTimeoutLine(timeoutMargin), statusLine(status)} })
 		}
 
 		select {
@@ -114,7 +114,7 @@ func (m *serviceManager) reportStartup(
 // notifyStarted tells systemd that the service has started, with a text for systemctl status.
 func (m *serviceManager) notifyStarted(status string) {
 	m.notify(func() []string {
-		m.up = true
+		m.reportedStarted = true
 		return []string{daemon.SdNotifyReady, statusLine(status)}
 	})
 }
@@ -138,14 +138,14 @@ func (m *serviceManager) notifyReloaded(err error) {
 func (m *serviceManager) notifyStopping(drain time.Duration) {
 	m.notify(func() []string {
 		m.stopped = true
-		return []string{daemon.SdNotifyStopping, extendTimeout(drain + timeoutMargin), statusLine("draining")}
+		return []string{daemon.SdNotifyStopping, extendTimeoutLine(drain + timeoutMargin), statusLine("draining")}
 	})
 }
 
 // notifyIfUp sends lines to systemd, but only once the service has been reported as started.
 func (m *serviceManager) notifyIfUp(lines ...string) {
 	m.notify(func() []string {
-		if !m.up {
+		if !m.reportedStarted {
 			return nil
 		}
 		return lines
@@ -171,8 +171,8 @@ func (m *serviceManager) notify(change func() []string) {
 	m.send(strings.TrimSpace(state))
 }
 
-// extendTimeout formats the notification that asks systemd to wait at least this much longer for a start or stop.
-func extendTimeout(duration time.Duration) string {
+// extendTimeoutLine formats the notification that asks systemd to wait at least this much longer for a start or stop.
+func extendTimeoutLine(duration time.Duration) string {
 	return fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", duration.Microseconds())
 }
 

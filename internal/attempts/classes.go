@@ -110,9 +110,9 @@ type Stats struct {
 // Count returns the number of attempts.
 func (s Stats) Count() int64 { return s.Succeeded + s.Failed }
 
-// sorted returns the rows for which keep is true, ordered by queue and class. It calls keep with c.mu held. The rows
+// sortedRows returns the rows for which keep is true, ordered by queue and class. It calls keep with c.mu held. The rows
 // keep changing afterwards, so access their statistics through snapshot.
-func (c *Classes) sorted(keep func(*row) bool) []*row {
+func (c *Classes) sortedRows(keep func(*row) bool) []*row {
 	c.mu.Lock()
 	rows := slices.DeleteFunc(c.allLocked(), func(r *row) bool { return !keep(r) })
 	c.mu.Unlock()
@@ -139,7 +139,7 @@ func (c *Classes) allLocked() []*row {
 	return rows
 }
 
-// anyRow is the filter with which Classes.sorted keeps all rows.
+// anyRow is the filter with which Classes.sortedRows keeps all rows.
 func anyRow(*row) bool { return true }
 
 // snapshot copies row under c.mu. The copy's series shares memory with row, and must not be used.
@@ -152,7 +152,7 @@ func (c *Classes) snapshot(row *row) row {
 // Each calls use for every row, ordered by queue and class. It holds no lock during the calls.
 func (c *Classes) Each(use func(Stats)) {
 	now := c.now().UnixMilli()
-	for _, liveRow := range c.sorted(anyRow) {
+	for _, liveRow := range c.sortedRows(anyRow) {
 		snapshot := c.snapshot(liveRow)
 		use(snapshot.stats(now))
 	}
@@ -161,7 +161,7 @@ func (c *Classes) Each(use func(Stats)) {
 // Failing returns the job classes that keep failing, by queue and class.
 func (c *Classes) Failing() (failing []Stats) {
 	now := c.now().UnixMilli()
-	failingRows := c.sorted(func(r *row) bool { return r.streak.failing(now) })
+	failingRows := c.sortedRows(func(r *row) bool { return r.streak.failing(now) })
 
 	for _, liveRow := range failingRows {
 		// Check again, because the class may have recovered since it was listed.
@@ -189,7 +189,7 @@ func (c *Classes) ClearFailing() {
 func (c *Classes) List() []apitypes.Class {
 	now := c.now().UnixMilli()
 	hasDeploy := c.LastMark() != nil
-	rows := c.sorted(anyRow)
+	rows := c.sortedRows(anyRow)
 
 	list := make([]apitypes.Class, len(rows))
 	for i, liveRow := range rows {

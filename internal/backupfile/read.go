@@ -39,7 +39,7 @@ type Reader struct {
 	Header Header
 	Tree   Tree // set by Copy and Unpack
 
-	r         *bufio.Reader
+	input     *bufio.Reader
 	sum       uint32
 	offset    int64  // of the next byte
 	rawHeader []byte // the preamble and the header frame
@@ -56,7 +56,7 @@ func HasMagic(head []byte) bool { return bytes.HasPrefix([]byte(magic), head) }
 // NewReader checks that from starts like a backup in a supported format, and reads its header.
 func NewReader(from io.Reader) (*Reader, error) {
 	const bufferSize = 64 << 10
-	r := &Reader{r: bufio.NewReaderSize(from, bufferSize)}
+	r := &Reader{input: bufio.NewReaderSize(from, bufferSize)}
 
 	if err := r.checkMagic(); err != nil {
 		return nil, err
@@ -96,10 +96,10 @@ func (r *Reader) readHeader() error {
 	}
 
 	if kind != kindHeader {
-		return r.corrupt("it has no header")
+		return r.corruptionError("it has no header")
 	}
 	if err := json.Unmarshal(payload, &r.Header); err != nil {
-		return r.corrupt("it has no header")
+		return r.corruptionError("it has no header")
 	}
 
 	r.rawHeader = append(r.rawHeader, r.rawFrame...)
@@ -110,7 +110,7 @@ func (r *Reader) readHeader() error {
 func (r *Reader) checkMagic() error {
 	const gzipMagic = "\x1f\x8b"
 
-	start, err := r.r.Peek(len(magic))
+	start, err := r.input.Peek(len(magic))
 	switch {
 	case err != nil && err != io.EOF:
 		return err
@@ -127,8 +127,8 @@ func (r *Reader) checkMagic() error {
 // Size returns how many bytes of the backup have been read so far.
 func (r *Reader) Size() int64 { return r.offset }
 
-// corrupt returns the error for invalid content, with the offset that the reader has reached.
-func (r *Reader) corrupt(reason string) error {
+// corruptionError returns the error for invalid content, with the offset that the reader has reached.
+func (r *Reader) corruptionError(reason string) error {
 	return invalid(fmt.Sprintf("the backup is corrupt before offset %d: %s", r.offset, reason))
 }
 
@@ -144,7 +144,7 @@ func (r *Reader) readError(err error) error {
 func (r *Reader) readChecksummed(size int) error {
 	frameLen := size + crc32.Size
 	r.rawFrame = slices.Grow(r.rawFrame[:0], frameLen)[:frameLen]
-	if _, err := io.ReadFull(r.r, r.rawFrame); err != nil {
+	if _, err := io.ReadFull(r.input, r.rawFrame); err != nil {
 		return r.readError(err)
 	}
 	r.offset += int64(len(r.rawFrame))
@@ -153,7 +153,7 @@ func (r *Reader) readChecksummed(size int) error {
 	r.sum = crc32.Update(r.sum, castagnoli, r.rawFrame[:size])
 	storedSum := le.Uint32(r.rawFrame[size:])
 	if r.sum != storedSum {
-		return r.corrupt("checksum mismatch")
+		return r.corruptionError("checksum mismatch")
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ func (r *Reader) readChecksummed(size int) error {
 // readFrame reads and verifies one frame. The payload is valid until the next read.
 func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	const headLen = 5 // 1 byte for the kind, and 4 for the payload's length
-	head, err := r.r.Peek(headLen)
+	head, err := r.input.Peek(headLen)
 	if err != nil {
 		return 0, nil, r.readError(err)
 	}
@@ -169,7 +169,7 @@ func (r *Reader) readFrame() (kind byte, payload []byte, err error) {
 	payloadLen := le.Uint32(head[1:])
 	if payloadLen > maxPayload {
 		r.offset += headLen
-		return 0, nil, r.corrupt("invalid frame length")
+		return 0, nil, r.corruptionError("invalid frame length")
 	}
 
 	if err := r.readChecksummed(headLen + int(payloadLen)); err != nil {
@@ -234,13 +234,13 @@ func (r *Reader) acceptFrame(kind byte, payload []byte, treeOffset int64) error 
 	case kind == kindEnd && treeComplete:
 		return r.expectEOF()
 	}
-	return r.corrupt("unexpected frame")
+	return r.corruptionError("unexpected frame")
 }
 
 // decodeTreeFrame sets r.Tree, and raises the header's LSN to the tree's.
 func (r *Reader) decodeTreeFrame(payload []byte) error {
 	if err := json.Unmarshal(payload, &r.Tree); err != nil {
-		return r.corrupt("unexpected frame")
+		return r.corruptionError("unexpected frame")
 	}
 
 	// A header that was sent before the snapshot existed has only a lower bound of the LSN.
@@ -262,7 +262,7 @@ func reportServerProgress(payload []byte, progress Progress) {
 
 // expectEOF returns an error unless the input ends here.
 func (r *Reader) expectEOF() error {
-	_, err := r.r.ReadByte()
+	_, err := r.input.ReadByte()
 	switch err {
 	case io.EOF:
 		return nil

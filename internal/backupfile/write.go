@@ -12,7 +12,7 @@ import (
 // Writer writes a backup. It does all its work in the calling goroutine, and compresses block by block rather than a chunk at once, so
 // that the caller can pace it in short steps.
 type Writer struct {
-	w       io.Writer
+	output  io.Writer
 	encoder *zstd.Encoder
 	sum     uint32
 	filled  int          // bytes of the current chunk
@@ -27,7 +27,7 @@ func NewWriter(w io.Writer, header Header) (*Writer, error) {
 		return nil, err
 	}
 
-	backup := &Writer{w: w}
+	backup := &Writer{output: w}
 	backup.encoder, err = zstd.NewWriter(&backup.packed,
 		zstd.WithEncoderLevel(zstd.SpeedFastest),
 		zstd.WithEncoderConcurrency(1),
@@ -139,7 +139,7 @@ func (w *Writer) writeFrame(kind byte, payload []byte) error {
 // writeChecksummed writes data and its checksum in one call.
 func (w *Writer) writeChecksummed(data []byte) error {
 	data, sum := w.appendChecksum(data)
-	if _, err := w.w.Write(data); err != nil {
+	if _, err := w.output.Write(data); err != nil {
 		return err
 	}
 

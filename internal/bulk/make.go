@@ -19,7 +19,7 @@ func Make(size int) []byte {
 		return make([]byte, size)
 	}
 
-	buffer := uncleared(size)
+	buffer := makeUncleared(size)
 	for chunk := range slices.Chunk(buffer, Chunk) {
 		mapPages(chunk)
 		clear(chunk)
@@ -28,13 +28,13 @@ func Make(size int) []byte {
 	return buffer
 }
 
-// uncleared allocates size bytes with arbitrary contents. The standard library offers that only through
+// makeUncleared allocates size bytes with arbitrary contents. The standard library offers that only through
 // strings.Builder.
 //
 // This relies on how strings.Builder is implemented, since the contract of unsafe.StringData forbids writing to the
 // bytes that it returns. Builder.String returns the builder's own buffer without copying it, and Grow has made that
 // buffer at least size bytes long. The string is discarded, so nothing observes it changing.
-func uncleared(size int) []byte {
+func makeUncleared(size int) []byte {
 	var builder strings.Builder
 	builder.Grow(size)
 	builder.WriteByte(0) // an empty string has no address

@@ -92,7 +92,7 @@ func startFeeding(pipe *os.File, rest []byte) func() error {
 
 // startCat starts a cat process that writes data to pipe, and goes on doing so even if the worker dies.
 func startCat(pipe *os.File, data []byte) (*exec.Cmd, error) {
-	file, err := fileWith(data)
+	file, err := createAnonymousFile(data)
 	if err != nil {
 		return nil, err
 	}
@@ -105,8 +105,8 @@ func startCat(pipe *os.File, data []byte) (*exec.Cmd, error) {
 	return cat, cat.Start()
 }
 
-// fileWith returns a file that holds body, and that disappears when its last reader closes it.
-func fileWith(body []byte) (*os.File, error) {
+// createAnonymousFile returns a file that holds body, and that disappears when its last reader closes it.
+func createAnonymousFile(body []byte) (*os.File, error) {
 	file, err := createMemoryFile()
 	if err != nil {
 		file, err = createUnlinkedFile()

@@ -81,11 +81,11 @@ func (r *binaryReader) readFloat64() *node {
 // markSkipped records that a value could not be turned into text, and returns a placeholder for it.
 func (r *binaryReader) markSkipped() *node {
 	r.skipped = true
-	return opaque()
+	return opaqueNode()
 }
 
-// opaque returns a placeholder for a value that has no searchable text.
-func opaque() *node { return &node{} }
+// opaqueNode returns a placeholder for a value that has no searchable text.
+func opaqueNode() *node { return &node{} }
 
 func boolNode(value bool) *node { return &node{text: strconv.FormatBool(value)} }
 

@@ -123,7 +123,7 @@ func (c *parsedJob) undisplayedCeleryArguments(body *celeryBody) (arguments []fi
 
 // recognizeCeleryProtocol1 reads a task that was sent with task_protocol = 1, which has no headers.
 func recognizeCeleryProtocol1(payload *node) *parsedJob {
-	task := parseJSON(celeryBytes(payload))
+	task := parseJSON(decodeCeleryBody(payload))
 	if task.get("args") == nil {
 		return nil
 	}

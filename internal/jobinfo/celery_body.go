@@ -34,14 +34,14 @@ func (b *celeryBody) value() *node {
 		parse = parseJSON
 	}
 
-	b.root = parse(celeryBytes(b.payload))
+	b.root = parse(decodeCeleryBody(b.payload))
 	b.parsed = true
 	return b.root
 }
 
-// celeryBytes decodes and decompresses a message's body, up to the first error or limit. A parser notices the missing
+// decodeCeleryBody decodes and decompresses a message's body, up to the first error or limit. A parser notices the missing
 // end.
-func celeryBytes(payload *node) string {
+func decodeCeleryBody(payload *node) string {
 	if payload.get("properties", "body_encoding").str() != "base64" {
 		return ""
 	}

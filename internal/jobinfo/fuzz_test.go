@@ -88,7 +88,7 @@ func FuzzSerializedPHP(f *testing.F) {
 // FuzzCeleryData reaches the parsers that base64 and compression hide from FuzzBody.
 func FuzzCeleryData(f *testing.F) {
 	for _, body := range seedBodies(f) {
-		if data := celeryBytes(parseJSON(body)); data != "" {
+		if data := decodeCeleryBody(parseJSON(body)); data != "" {
 			addSeed(f, data)
 			addSeed(f, data[:len(data)/2])
 		}

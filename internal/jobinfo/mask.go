@@ -172,7 +172,7 @@ func (m *Masker) replacement(secret field) *node {
 	}
 
 	hiddenByApp := secret.value.secret
-	hiddenByAppOrOperator := hiddenByApp || m.isExtra(secret.name)
+	hiddenByAppOrOperator := hiddenByApp || m.isOperatorSecret(secret.name)
 	if !hiddenByAppOrOperator {
 		searchedCount := min(len(secret.value.fields), maxRecordFields)
 		for _, member := range secret.value.fields[:searchedCount] {

@@ -15,8 +15,8 @@ var (
 	addressInText = regexp.MustCompile(`^(?:s:\d+:")?` + addressPattern + `(?:";|[)}])?$`)
 )
 
-// isExtra reports whether name contains one of the names that the operator has added. Those hide addresses too.
-func (m *Masker) isExtra(name string) bool { return m.extra != nil && m.extra.isSecret(name) }
+// isOperatorSecret reports whether name contains one of the names that the operator has added. Those hide addresses too.
+func (m *Masker) isOperatorSecret(name string) bool { return m.extra != nil && m.extra.isSecret(name) }
 
 // isAddressFieldName reports whether a mail address may stay visible under this name, such as password_reset_email.
 func (m *Masker) isAddressFieldName(name string) bool {
@@ -24,7 +24,7 @@ func (m *Masker) isAddressFieldName(name string) bool {
 		return false
 	}
 
-	return addressName.MatchString(name) && !m.isExtra(name)
+	return addressName.MatchString(name) && !m.isOperatorSecret(name)
 }
 
 // keepsAddress reports whether member is an address that stays visible, or a list of them.
@@ -44,9 +44,9 @@ func (m *Masker) keepsAddress(member field) bool {
 	return true
 }
 
-// isPlainAddress reports whether a value in unparsed text is a mail address that stays visible. before is the text
+// keepsAddressInText reports whether a value in unparsed text is a mail address that stays visible. before is the text
 // that ends with the value's name.
-func (m *Masker) isPlainAddress(before, value string) bool {
+func (m *Masker) keepsAddressInText(before, value string) bool {
 	_, name, _ := cutName(before)
 	return m.isAddressFieldName(name) && addressInText.MatchString(value)
 }

@@ -101,7 +101,7 @@ func (m *Masker) secretAtSeparator(text string, i, previousEnd int) (start, end 
 
 	// An email address stays visible under a name such as password_reset_email.
 	value := text[start:min(end, len(text))]
-	if m.isPlainAddress(text[nameFrom:i], value) {
+	if m.keepsAddressInText(text[nameFrom:i], value) {
 		return 0, 0
 	}
 	return start, end

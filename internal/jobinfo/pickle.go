@@ -84,7 +84,7 @@ func (p *pickleParser) step(opcode byte) {
 		if len(moduleAndName) > 0 && moduleAndName[0].text == "datetime" { // its classes pack their values into bytes
 			p.skipped = true
 		}
-		p.push(opaque())
+		p.push(opaqueNode())
 	case '}': // EMPTY_DICT
 		p.push(&node{kind: kindObject})
 	case ']', ')', 0x8f: // EMPTY_LIST, EMPTY_TUPLE, EMPTY_SET
@@ -123,7 +123,7 @@ func (p *pickleParser) readInteger(size uint64) *node {
 // placeholder, which keeps the result free of cycles.
 func (p *pickleParser) memoized(index uint64) *node {
 	if index >= uint64(len(p.memo)) || !p.memo[index].is(kindString) {
-		return opaque()
+		return opaqueNode()
 	}
 
 	// A search may skip a node that it has already visited, and would then miss the string under a second key. A short
@@ -144,7 +144,7 @@ func (p *pickleParser) push(value *node) {
 func (p *pickleParser) top() *node {
 	if len(p.stack) == 0 {
 		p.failed = true
-		return opaque()
+		return opaqueNode()
 	}
 	return p.stack[len(p.stack)-1]
 }

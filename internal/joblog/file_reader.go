@@ -127,16 +127,16 @@ func (r *fileReader) rotatedName(plain file) string {
 // work.
 type yieldingReader struct {
 	io.Reader
-	read int
+	bytesSinceYield int
 }
 
 // Read reads from the underlying reader, and now and then lets other goroutines run first.
 func (y *yieldingReader) Read(buf []byte) (int, error) {
 	const bytesBetweenYields = 512 << 10
 
-	y.read += len(buf)
-	if y.read >= bytesBetweenYields {
-		y.read = 0
+	y.bytesSinceYield += len(buf)
+	if y.bytesSinceYield >= bytesBetweenYields {
+		y.bytesSinceYield = 0
 		runtime.Gosched()
 	}
 

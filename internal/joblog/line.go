@@ -177,8 +177,8 @@ func leadingString(text []byte) []byte {
 	return nil
 }
 
-// text returns the decoded value of the string field that starts with key, such as classKey, or "" if it is absent.
-func (l line) text(key string) string {
+// stringField returns the decoded value of the string field that starts with key, such as classKey, or "" if it is absent.
+func (l line) stringField(key string) string {
 	_, rest, _ := bytes.Cut(l[timeEnd:], []byte(key))
 	text := string(leadingString(rest))
 	if strings.Contains(text, `\`) {
@@ -190,9 +190,9 @@ func (l line) text(key string) string {
 
 // queue returns the exact queue name, even if it is not valid UTF-8.
 func (l line) queue() string {
-	name := l.text(queueKey)
+	name := l.stringField(queueKey)
 	if strings.ContainsRune(name, utf8.RuneError) { // invalid bytes survive only in the percent-encoded field
-		name, _ = url.PathUnescape(l.text(escapedKey))
+		name, _ = url.PathUnescape(l.stringField(escapedKey))
 	}
 	return name
 }

@@ -101,8 +101,8 @@ func TestLineIsJSON(t *testing.T) {
 	if id, _ := l.ids(); !l.wellFormed() || id != a.ID {
 		t.Errorf("%s: wellFormed is %v and the ID is %d, want true and %d", l, l.wellFormed(), id, a.ID)
 	}
-	if l.text(argumentsKey) != odd || l.queue() != odd {
-		t.Errorf("%s has arguments %q and queue %q, want %q for both", l, l.text(argumentsKey), l.queue(), odd)
+	if l.stringField(argumentsKey) != odd || l.queue() != odd {
+		t.Errorf("%s has arguments %q and queue %q, want %q for both", l, l.stringField(argumentsKey), l.queue(), odd)
 	}
 }
 

@@ -64,7 +64,7 @@ func (m *matcher) matches(logLine line) bool {
 		return false
 	}
 
-	classMatches := m.Class == "" || logLine.text(classKey) == m.Class
+	classMatches := m.Class == "" || logLine.stringField(classKey) == m.Class
 	if !classMatches || !m.inScope(logLine) {
 		return false
 	}
@@ -74,14 +74,14 @@ func (m *matcher) matches(logLine line) bool {
 
 // hasText reports whether the search text is an entry's job ID, or occurs in its class, arguments or trace.
 func (m *matcher) hasText(logLine line) bool {
-	class := logLine.text(classKey)
-	jobID := logLine.text(jobIDKey)
-	arguments := logLine.text(argumentsKey)
+	class := logLine.stringField(classKey)
+	jobID := logLine.stringField(jobIDKey)
+	arguments := logLine.stringField(argumentsKey)
 	if m.search.Matches(class, jobID, arguments) {
 		return true
 	}
 
-	return m.search.In(logLine.text(traceKey))
+	return m.search.In(logLine.stringField(traceKey))
 }
 
 // mightMatchUntruncated reports whether an entry that does not match could have done so with the parts that were not
@@ -92,9 +92,9 @@ func (m *matcher) mightMatchUntruncated(logLine line) bool {
 		return false
 	}
 
-	if m.Class != "" && logLine.text(classKey) != m.Class {
+	if m.Class != "" && logLine.stringField(classKey) != m.Class {
 		// The job can have the wanted class only if nothing of its body was recorded.
-		bodyWasRecorded := logLine.text(classKey) != "" || logLine.text(argumentsKey) != ""
+		bodyWasRecorded := logLine.stringField(classKey) != "" || logLine.stringField(argumentsKey) != ""
 		if bodyWasRecorded {
 			return false
 		}
@@ -110,13 +110,13 @@ func (m *matcher) mightMatchUnmasked(logLine line) bool {
 		return false
 	}
 
-	classMatches := m.Class == "" || logLine.text(classKey) == m.Class
+	classMatches := m.Class == "" || logLine.stringField(classKey) == m.Class
 	if !classMatches || !m.selectsAttempt(logLine) {
 		return false
 	}
 
 	// Each text that the query asks for must be present, or possibly hidden.
-	isMasked := func(key string) bool { return strings.Contains(logLine.text(key), jobinfo.Mask) }
+	isMasked := func(key string) bool { return strings.Contains(logLine.stringField(key), jobinfo.Mask) }
 	mayHaveText := m.Search == "" || logLine.truncated() || isMasked(argumentsKey) || m.hasText(logLine)
 	mayHaveError := m.Error == "" || isMasked(errorKey) || m.hasError(logLine)
 	return mayHaveText && mayHaveError
@@ -140,7 +140,7 @@ func (m *matcher) selectsAttempt(logLine line) bool {
 			return false
 		}
 	}
-	if len(m.Outcomes) > 0 && !slices.Contains(m.Outcomes, logLine.text(outcomeKey)) {
+	if len(m.Outcomes) > 0 && !slices.Contains(m.Outcomes, logLine.stringField(outcomeKey)) {
 		return false
 	}
 	if len(m.Queue) > 0 && logLine.queue() != string(m.Queue) {
@@ -154,7 +154,7 @@ func (m *matcher) selectsAttempt(logLine line) bool {
 // m.errorSearches. It also tries the normalized form by which listings group errors. A query copied from a listing may
 // start with the job class, as in "[MailJob] timeout".
 func (m *matcher) hasError(logLine line) bool {
-	logged := logLine.text(errorKey)
+	logged := logLine.stringField(errorKey)
 	if logged == "" {
 		return false
 	}
@@ -164,7 +164,7 @@ func (m *matcher) hasError(logLine line) bool {
 
 	prefix := ""
 	if strings.HasPrefix(m.Error, "[") {
-		prefix = "[" + logLine.text(classKey) + "] "
+		prefix = "[" + logLine.stringField(classKey) + "] "
 	}
 
 	// Normalizing replaces the password@host of a URL as if it were a mail address. A masked password would not be

@@ -10,9 +10,9 @@ import (
 
 // prefilter rejects most lines that do not match a search, without decoding them. It never rejects a match.
 type prefilter struct {
-	words [][]byte // the text's runs of letters and digits; the characters between them have several spellings
-	fold  bool
-	lower []byte // a buffer
+	words    [][]byte // the text's runs of letters and digits; the characters between them have several spellings
+	foldCase bool
+	lower    []byte // a buffer
 }
 
 // newPrefilter returns the prefilter for text, which must come from jobinfo.Search.Text.
@@ -21,8 +21,8 @@ func newPrefilter(text string, ignoreCase bool) prefilter {
 	words := bytes.FieldsFunc([]byte(text), separates)
 
 	return prefilter{
-		words: slices.DeleteFunc(words, isConstant),
-		fold:  ignoreCase && hasCase(text),
+		words:    slices.DeleteFunc(words, isConstant),
+		foldCase: ignoreCase && hasCase(text),
 	}
 }
 
@@ -41,7 +41,7 @@ func hasCase(text string) bool {
 // passes reports whether logLine may match. It reuses p.lower, so it is not safe for concurrent use.
 func (p *prefilter) passes(logLine line) bool {
 	text := []byte(logLine[timeEnd:])
-	if p.fold {
+	if p.foldCase {
 		p.lower = appendLower(p.lower[:0], text)
 		text = p.lower
 	}

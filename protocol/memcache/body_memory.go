@@ -191,9 +191,9 @@ func (m *bodyMemory) release(peer bodyPeer) {
 	m.serveWaitersLocked()
 }
 
-// progress extends peer's deadline by the time that count transferred bytes take at m.rate, to at most bodyGrace from
+// extendTransferDeadline extends peer's deadline by the time that count transferred bytes take at m.rate, to at most bodyGrace from
 // now. It needs no lock.
-func (m *bodyMemory) progress(peer bodyPeer, count int) {
+func (m *bodyMemory) extendTransferDeadline(peer bodyPeer, count int) {
 	gained := int64(count) * int64(time.Second) / m.rate
 	latest := int64(time.Since(m.started) + bodyGrace)
 

@@ -20,12 +20,12 @@ func (c *conn) transferDeadline() *atomic.Int64 { return &c.bodyDeadline }
 
 // abortSlowTransfer disconnects a client that transfers a body too slowly while others wait for its memory.
 func (c *conn) abortSlowTransfer() {
-	c.srv.noteSlow(c.peer)
+	c.srv.recordSlowDisconnect(c.peer)
 	c.forceClose()
 }
 
-// noteSlow counts and logs that a slow client is being disconnected.
-func (s *Server) noteSlow(peer string) {
+// recordSlowDisconnect counts and logs that a slow client is being disconnected.
+func (s *Server) recordSlowDisconnect(peer string) {
 	s.stalledClosed.Add(1)
 	s.log().Warn("slow connection closed to make room", "peer", peer)
 }
@@ -79,7 +79,7 @@ func (b *BodyShare) abortSlowTransfer() {
 	defer b.mu.Unlock()
 
 	if stillUploading := b.abort != nil; stillUploading {
-		b.srv.noteSlow(b.peer)
+		b.srv.recordSlowDisconnect(b.peer)
 		b.abort()
 	}
 }

@@ -22,13 +22,13 @@ const noSubject = ""
 // warnRateLimited logs a warning, unless it was logged within the last minute with the same subject.
 func (s *Server) warnRateLimited(subject, msg string, args ...any) {
 	key := msg + "\x00" + subject
-	if s.warnings.due(key) {
+	if s.warnings.allowNow(key) {
 		s.log().Warn(msg, args...)
 	}
 }
 
-// due reports whether the warning identified by key may be logged now. If so, it records the time.
-func (n *warningLimiter) due(key string) bool {
+// allowNow reports whether the warning identified by key may be logged now. If so, it records the time.
+func (n *warningLimiter) allowNow(key string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 

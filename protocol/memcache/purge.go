@@ -89,9 +89,9 @@ func (c *conn) flushQueue() {
 	}
 }
 
-// purgeCounted handles `incr QUEUE/purge 1`. It empties the queue and returns the number of messages removed. If ok is
+// purgeByIncr handles `incr QUEUE/purge 1`. It empties the queue and returns the number of messages removed. If ok is
 // false, it has replied with the error.
-func (c *conn) purgeCounted() (count int, ok bool) {
+func (c *conn) purgeByIncr() (count int, ok bool) {
 	if err := c.checkPermission(access.Manage); err != nil {
 		c.rejectCommand(err)
 		return 0, false

@@ -16,7 +16,7 @@ import (
 func (c *conn) withSelectedReservation(do func(queue []byte, selector storage.Pick) error) error {
 	key := &c.cmd.Key
 	if singleQueue := key.Options&wire.OptOr == 0; singleQueue {
-		return do(key.Name, pick(key))
+		return do(key.Name, selectorOf(key))
 	}
 	if key.Receipt == 0 {
 		return wire.ErrNeedsReceipt
@@ -24,7 +24,7 @@ func (c *conn) withSelectedReservation(do func(queue []byte, selector storage.Pi
 
 	missErr := storage.ErrNotFound
 	for name := range key.Queues {
-		err := do(name, pick(key))
+		err := do(name, selectorOf(key))
 		switch {
 		case errors.Is(err, storage.ErrReceiptOver):
 			missErr = err // more precise than "not found", but a later queue may still have the reservation
@@ -40,7 +40,7 @@ func (c *conn) withSelectedReservation(do func(queue []byte, selector storage.Pi
 // latestInfo describes the latest of the reservations that key selects in its queues. queue is nil if there is none.
 func (c *conn) latestInfo(key *wire.Key) (queue []byte, latest storage.Info, err error) {
 	for name := range key.Queues {
-		info, err := c.session.Info(name, pick(key))
+		info, err := c.session.Info(name, selectorOf(key))
 		if errors.Is(err, storage.ErrNotFound) {
 			continue
 		}

@@ -68,9 +68,9 @@ func (s *socket) duplicate() (dup int, ok bool) {
 	return dup, err == nil && dupErr == nil
 }
 
-// direct calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held, so it
+// callIfUnpolled calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held, so it
 // must not block or call u's methods.
-func (u *unpolledConn) direct(callback func(fd uintptr)) (called bool) {
+func (u *unpolledConn) callIfUnpolled(callback func(fd uintptr)) (called bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
@@ -89,8 +89,8 @@ func (u *unpolledConn) inPoller() bool {
 	return u.file != nil
 }
 
-// polled returns the socket as a file. The first call adds it to the runtime's poller.
-func (u *unpolledConn) polled() *os.File {
+// ensurePolled returns the socket as a file. The first call adds it to the runtime's poller.
+func (u *unpolledConn) ensurePolled() *os.File {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
@@ -101,14 +101,16 @@ func (u *unpolledConn) polled() *os.File {
 	return u.file
 }
 
-func (u *unpolledConn) Read(p []byte) (int, error)         { return u.polled().Read(p) }
-func (u *unpolledConn) Write(p []byte) (int, error)        { return u.polled().Write(p) }
-func (u *unpolledConn) Close() error                       { return u.polled().Close() }
-func (u *unpolledConn) SetDeadline(t time.Time) error      { return u.polled().SetDeadline(t) }
-func (u *unpolledConn) SetReadDeadline(t time.Time) error  { return u.polled().SetReadDeadline(t) }
-func (u *unpolledConn) SetWriteDeadline(t time.Time) error { return u.polled().SetWriteDeadline(t) }
-func (u *unpolledConn) LocalAddr() net.Addr                { return u.local }
-func (u *unpolledConn) RemoteAddr() net.Addr               { return u.remote }
+func (u *unpolledConn) Read(p []byte) (int, error)        { return u.ensurePolled().Read(p) }
+func (u *unpolledConn) Write(p []byte) (int, error)       { return u.ensurePolled().Write(p) }
+func (u *unpolledConn) Close() error                      { return u.ensurePolled().Close() }
+func (u *unpolledConn) SetDeadline(t time.Time) error     { return u.ensurePolled().SetDeadline(t) }
+func (u *unpolledConn) SetReadDeadline(t time.Time) error { return u.ensurePolled().SetReadDeadline(t) }
+func (u *unpolledConn) SetWriteDeadline(t time.Time) error {
+	return u.ensurePolled().SetWriteDeadline(t)
+}
+func (u *unpolledConn) LocalAddr() net.Addr  { return u.local }
+func (u *unpolledConn) RemoteAddr() net.Addr { return u.remote }
 
 // CloseWrite shuts down the sending side of the socket, without adding it to the runtime's poller.
 func (u *unpolledConn) CloseWrite() error {
@@ -127,7 +129,7 @@ type unpolledSocket struct{ u *unpolledConn }
 
 // Control calls callback with the socket's descriptor, without adding it to the runtime's poller.
 func (s unpolledSocket) Control(callback func(fd uintptr)) error {
-	if called := s.u.direct(callback); called {
+	if called := s.u.callIfUnpolled(callback); called {
 		return nil
 	}
 	return s.u.raw.Control(callback)
@@ -135,13 +137,13 @@ func (s unpolledSocket) Control(callback func(fd uintptr)) error {
 
 // Read calls callback until it returns true, and waits in between for the socket to become readable.
 func (s unpolledSocket) Read(callback func(fd uintptr) bool) error {
-	s.u.polled() // waiting needs the runtime's poller; this also sets s.u.raw
+	s.u.ensurePolled() // waiting needs the runtime's poller; this also sets s.u.raw
 	return s.u.raw.Read(callback)
 }
 
 // Write calls callback until it returns true, and waits in between for the socket to become writable.
 func (s unpolledSocket) Write(callback func(fd uintptr) bool) error {
-	s.u.polled() // waiting needs the runtime's poller; this also sets s.u.raw
+	s.u.ensurePolled() // waiting needs the runtime's poller; this also sets s.u.raw
 	return s.u.raw.Write(callback)
 }
 
@@ -153,5 +155,5 @@ func (s *socket) tryUnpolled(callback func(fd uintptr) bool) (called bool) {
 		return false
 	}
 
-	return raw.u.direct(func(fd uintptr) { callback(fd) })
+	return raw.u.callIfUnpolled(func(fd uintptr) { callback(fd) })
 }

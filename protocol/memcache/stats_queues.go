@@ -33,7 +33,7 @@ func (c *conn) eachQueue(visit func(q *storage.QueueStats)) bool {
 	}
 }
 
-// The variants of a queue's statistics; see queueNumbers.
+// The variants of a queue's statistics; see emitQueueStats.
 const (
 	kestrelStyle   = true
 	memcachedStyle = false
@@ -48,7 +48,7 @@ func (c *conn) queueStats(kestrel bool) bool {
 // statQueue appends one queue's statistics to the reply, as in `STAT queue_jobs_items 3`.
 func (c *conn) statQueue(q *storage.QueueStats, kestrel bool) {
 	prefix := "queue_" + q.Name + "_"
-	queueNumbers(q, kestrel, func(name string, value int64) {
+	emitQueueStats(q, kestrel, func(name string, value int64) {
 		c.statInt(prefix+name, value)
 	})
 }
@@ -115,7 +115,7 @@ func (c *conn) dumpStats() {
 		buf = append(buf, q.Name...)
 		buf = append(buf, "' {\r\n"...)
 
-		queueNumbers(q, kestrelStyle, func(name string, value int64) {
+		emitQueueStats(q, kestrelStyle, func(name string, value int64) {
 			buf = append(buf, "  "...)
 			buf = append(buf, name...)
 			buf = append(buf, '=')
@@ -132,9 +132,9 @@ func (c *conn) dumpStats() {
 	}
 }
 
-// queueNumbers emits a queue's statistics, using the names of the queue server Kestrel where they exist. If kestrel is
+// emitQueueStats emits a queue's statistics, using the names of the queue server Kestrel where they exist. If kestrel is
 // true, age is in milliseconds, as Kestrel's clients and monitors expect. Otherwise it is in seconds, as in memcached.
-func queueNumbers(q *storage.QueueStats, kestrel bool, emit func(name string, value int64)) {
+func emitQueueStats(q *storage.QueueStats, kestrel bool, emit func(name string, value int64)) {
 	emit("items", q.Items)
 	emit("ready", q.Ready)
 	emit("reserved", q.Reserved)

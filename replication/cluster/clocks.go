@@ -48,8 +48,8 @@ func (r *clockReport) noteRoundTrip(sent time.Time) {
 	}
 }
 
-// farOff reports whether the node knows that its clock disagrees with the majority.
-func (r *clockReport) farOff() bool {
+// disagreesWithMajority reports whether the node knows that its clock disagrees with the majority.
+func (r *clockReport) disagreesWithMajority() bool {
 	if !r.hasAgreedTime() {
 		return false
 	}
@@ -383,13 +383,13 @@ func (n *Node) refreshClockIfUnsure() {
 // wrongClockLoop transfers leadership while this node's clock is far from the majority's.
 func (n *Node) wrongClockLoop() {
 	for n.awaitTick() {
-		if !n.Leads() || !n.reportClock().farOff() {
+		if !n.Leads() || !n.reportClock().disagreesWithMajority() {
 			continue
 		}
 
 		// The query also compares the clocks again, which may show that the others were set to the same time.
 		peers, _, _ := n.queryVoters()
-		if !n.reportClock().farOff() {
+		if !n.reportClock().disagreesWithMajority() {
 			continue
 		}
 
@@ -413,7 +413,7 @@ func (n *Node) wrongClockLoop() {
 func (n *Node) canLeadWithCorrectClock(peer Peer) bool {
 	clock := peer.Info.Clock
 	healthy := peer.Err == nil && peer.Info.Problem == ""
-	clockCorrect := clock != nil && clock.hasAgreedTime() && !clock.farOff()
+	clockCorrect := clock != nil && clock.hasAgreedTime() && !clock.disagreesWithMajority()
 	if !healthy || !clockCorrect {
 		return false
 	}

@@ -113,9 +113,9 @@ func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 	return bytes, count
 }
 
-// excess returns how many of the oldest entries must be dropped to leave at most keepBytes bytes and maxEntries
+// countToDrop returns how many of the oldest entries must be dropped to leave at most keepBytes bytes and maxEntries
 // entries. It never counts the last entry, or one after the index `to`.
-func (t *entries) excess(to uint64, keepBytes int64) (count int) {
+func (t *entries) countToDrop(to uint64, keepBytes int64) (count int) {
 	remainingBytes := t.diskBytes
 	for count < len(t.list)-1 {
 		index := t.first + uint64(count)

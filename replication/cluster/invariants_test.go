@@ -156,11 +156,11 @@ func (w *watchedNode) checkLog(r *raft.Raft) {
 	commit := max(w.facts.committed, min(r.CommitIndex(), l.syncedIndex())) // Raft counts a leader's entries before they are synced
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	if last := max(l.lastLocked(), l.base.index); last < w.facts.committed {
+	if last := max(l.lastIndexLocked(), l.base.index); last < w.facts.committed {
 		w.violated("its log ends at entry %d, but had the committed entry %d", last, w.facts.committed)
 	}
 	// The last entry is compared again, because replacing any earlier one replaces it too.
-	for i := max(w.compared, l.entries.first, 1); i <= min(commit, l.lastLocked()); i++ {
+	for i := max(w.compared, l.entries.first, 1); i <= min(commit, l.lastIndexLocked()); i++ {
 		e := l.entries.list[i-l.entries.first]
 		got := entryDigest{e.term, e.sum}
 		if want, ok := committed[i]; ok && got != want {

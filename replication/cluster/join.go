@@ -19,7 +19,7 @@ import (
 //   - One of them belongs to a cluster. If that cluster has a member at this node's address, this node replaces it. A
 //     node with a new address waits until an operator adds it (Node.Add).
 //   - All have responded, none belongs to a cluster, and at most one has messages. That one, or else the one that
-//     emptyFounder chooses, creates a cluster with all of them as members.
+//     chooseFounderAmongEmpty chooses, creates a cluster with all of them as members.
 //
 // A cluster is therefore never created while a node is unreachable that might have messages, or know of a cluster.
 
@@ -138,7 +138,7 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 		case peer.Info.Address != peer.Address:
 			return "", fmt.Sprintf("the server at %s identifies itself as %s: "+
 				"its -cluster-listen must match its address in -cluster", peer.Address, peer.Info.Address)
-		case !sameList(peer.Info.Peers, n.Peers):
+		case !sameElements(peer.Info.Peers, n.Peers):
 			theirList := strings.Join(peer.Info.Peers, ",")
 			ourList := strings.Join(n.Peers, ",")
 			return "", fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; "+
@@ -156,7 +156,7 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 	// The cluster starts with its founder's data, so at most one server may have messages.
 	switch len(withMessages) {
 	case 0:
-		return emptyFounder(peers), ""
+		return chooseFounderAmongEmpty(peers), ""
 	case 1:
 		return withMessages[0], ""
 	default:
@@ -166,10 +166,10 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 	}
 }
 
-// emptyFounder returns the address of the node that creates the cluster if none has messages. It prefers the one with
+// chooseFounderAmongEmpty returns the address of the node that creates the cluster if none has messages. It prefers the one with
 // the most records, which may have dedup IDs, as after a restore. On a tie it takes the lowest address. peers must not
 // be empty.
-func emptyFounder(peers []Peer) string {
+func chooseFounderAmongEmpty(peers []Peer) string {
 	// All nodes must agree, and older releases go by the address alone. They report no readable record format.
 	anyOlderRelease := slices.ContainsFunc(peers, func(peer Peer) bool { return peer.Info.Reads == 0 })
 
@@ -186,8 +186,8 @@ func emptyFounder(peers []Peer) string {
 	return best.Address
 }
 
-// sameList reports whether a and b have the same elements, in any order.
-func sameList(a, b []string) bool {
+// sameElements reports whether a and b have the same elements, in any order.
+func sameElements(a, b []string) bool {
 	sortedA := slices.Sorted(slices.Values(a))
 	sortedB := slices.Sorted(slices.Values(b))
 	return slices.Equal(sortedA, sortedB)

@@ -47,7 +47,7 @@ func (l *entryLog) dropExcessEntries(keepBytes int64) (firstKept uint64, ok bool
 		return 0, false
 	}
 
-	if count := entries.excess(l.releasable, keepBytes); count > 0 {
+	if count := entries.countToDrop(l.releasable, keepBytes); count > 0 {
 		entries.drop(count)
 	}
 	return entries.list[0].at.Segment, true

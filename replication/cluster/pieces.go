@@ -25,9 +25,9 @@ type sendProgress struct {
 	needsLongTimeout bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
 }
 
-// next returns how many of the entries fit into the next request to the follower, and their size. The first entry
+// nextPieceSize returns how many of the entries fit into the next request to the follower, and their size. The first entry
 // always fits.
-func (p *sendProgress) next(entries []*raft.Log) (count, bytes int) {
+func (p *sendProgress) nextPieceSize(entries []*raft.Log) (count, bytes int) {
 	const minLimit = maxPartBytes // the size of the records in one full entry
 	limit := max(p.maxBytes, minLimit)
 
@@ -119,7 +119,7 @@ func (t *transport) saveProgress(id raft.ServerID, term uint64, progress *sendPr
 // timeout of that piece, and is then adapted to how long it took.
 func (t *transport) sendNextPiece(id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse, limits *sendProgress) (int, error) {
-	count, bytes := limits.next(request.Entries)
+	count, bytes := limits.nextPieceSize(request.Entries)
 	request.Entries = request.Entries[:count]
 
 	begin := time.Now()

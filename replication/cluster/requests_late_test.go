@@ -33,7 +33,7 @@ func (n *Node) DelaySnapshot() (deliver func(address string, missing int) (accep
 	if err != nil {
 		return nil, err
 	}
-	c, err := n.snapshotStore(func() {})
+	c, err := n.openOutgoingSnapshot(func() {})
 	if err != nil {
 		return nil, err
 	}

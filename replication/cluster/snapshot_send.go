@@ -33,7 +33,7 @@ func (t *transport) InstallSnapshot(
 
 	// From the first note of progress to the end, lag reports show the follower as receiving a snapshot.
 	defer node.noteSnapshotEnd(id, args.Term)
-	snapshot, err := node.snapshotStore(func() { node.noteSnapshotProgress(id, args.Term) })
+	snapshot, err := node.openOutgoingSnapshot(func() { node.noteSnapshotProgress(id, args.Term) })
 	if err != nil {
 		return err
 	}

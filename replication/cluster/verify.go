@@ -63,8 +63,8 @@ type inventory struct {
 	log      *entryLog // just replayed
 }
 
-// mismatch returns a corruption error for a file that contradicts the node's other files.
-func mismatch(path, format string, args ...any) error {
+// fileMismatchError returns a corruption error for a file that contradicts the node's other files.
+func fileMismatchError(path, format string, args ...any) error {
 	return fmt.Errorf("%w: %s: %s", folder.ErrDamaged, path, fmt.Sprintf(format, args...))
 }
 
@@ -72,10 +72,10 @@ func mismatch(path, format string, args ...any) error {
 // lacks committed records and truncates the log (see errForked). The files do not show which.
 var errStoreAhead = errors.New("the store may have the only copy of some messages")
 
-// storeAhead returns the corruption error for a Raft log that lacks records which the store has. It wraps
+// storeAheadError returns the corruption error for a Raft log that lacks records which the store has. It wraps
 // errStoreAhead, because the store may have their only copy.
-func storeAhead(logDir, format string, args ...any) error {
-	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(logDir, format, args...), errStoreAhead)
+func storeAheadError(logDir, format string, args ...any) error {
+	return fmt.Errorf("%w, or a leader has truncated it; %w", fileMismatchError(logDir, format, args...), errStoreAhead)
 }
 
 // verify checks that the node's files agree with each other, and returns the first contradiction. That reveals a
@@ -87,7 +87,7 @@ func (v *inventory) verify(storeExtent *folder.Extent) error {
 
 	if !v.member {
 		if len(v.log.entries.list) > 0 {
-			return mismatch(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
+			return fileMismatchError(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
 		}
 		return nil
 	}
@@ -114,7 +114,7 @@ func (v *inventory) verifyTerm() error {
 	}
 
 	if v.term < logTerm {
-		return mismatch(filepath.Join(v.dir, votesFile),
+		return fileMismatchError(filepath.Join(v.dir, votesFile),
 			"it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
 	}
 	return nil
@@ -131,7 +131,7 @@ func (v *inventory) verifyLogFollowsSnapshot() error {
 
 	logDir := filepath.Join(v.dir, logDirName)
 	snapshotPath := filepath.Join(v.dir, snapshotMetaFile)
-	return mismatch(logDir, "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
+	return fileMismatchError(logDir, "entries %d to %d are missing: its first segments are lost, or %s is lost or outdated",
 		firstNeeded, entries.first-1, snapshotPath)
 }
 
@@ -153,7 +153,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	justInstalled := !stored.Written // it has received no record since it was created or installed from a snapshot
 
 	if stored.Absent && snapshotIndex > 0 {
-		return mismatch(folder.TreePath(dataDir), "the tree and the update log are missing")
+		return fileMismatchError(folder.TreePath(dataDir), "the tree and the update log are missing")
 	}
 
 	// The Raft log should continue where the snapshot ends. A gap is normal only after the cluster's first snapshot, or
@@ -165,7 +165,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 		return nil // there is nothing to compare
 	}
 	if hasGap {
-		return storeAhead(raftLogDir,
+		return storeAheadError(raftLogDir,
 			"it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 	}
 
@@ -173,7 +173,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	minStoreLSN, raftLogEndLSN := v.lsnBounds()
 	if stored.LSN < minStoreLSN {
 		updateLogDir := folder.LogPath(dataDir)
-		return mismatch(updateLogDir,
+		return fileMismatchError(updateLogDir,
 			"it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated",
 			stored.LSN, minStoreLSN)
 	}
@@ -181,7 +181,7 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	// Nor may the store be ahead of the Raft log.
 	raftLogHasRecords := raftLogEndLSN > 0
 	if !justInstalled && raftLogHasRecords && stored.LSN > raftLogEndLSN {
-		return storeAhead(raftLogDir,
+		return storeAheadError(raftLogDir,
 			"it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated",
 			raftLogEndLSN, stored.LSN)
 	}

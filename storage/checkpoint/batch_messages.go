@@ -265,7 +265,7 @@ func (b *batch) encode(row *queue.Row) []byte {
 
 // messageKey encodes row's key in the table Messages into the batch's shared buffer (slab).
 func (b *batch) messageKey(row *queue.Row) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendMessageKey(slab, row)
 	return b.takeAppended(slab)
 }
@@ -273,41 +273,41 @@ func (b *batch) messageKey(row *queue.Row) []byte {
 // readyKey encodes the key of a ready message into the batch's shared buffer (slab). order combines its group and
 // priority. position is 0 unless it was sent to the back of its queue.
 func (b *batch) readyKey(queueNum uint32, order, position, id uint64) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendReadyKey(slab, queueNum, order, position, id)
 	return b.takeAppended(slab)
 }
 
 // timeKey encodes the key of a due or expiry time in the table Times into the batch's shared buffer (slab).
 func (b *batch) timeKey(key queue.TimeKey) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendTimeKey(slab, key)
 	return b.takeAppended(slab)
 }
 
 // idKey encodes a message's key in the tables IDs and Holds into the batch's shared buffer (slab).
 func (b *batch) idKey(row *queue.Row) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendIDKey(slab, row.Queue, row.ID)
 	return b.takeAppended(slab)
 }
 
 // idValue returns the value by which the table IDs refers to messageKey.
 func (b *batch) idValue(messageKey []byte) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendID(slab, messageKey)
 	return b.takeAppended(slab)
 }
 
 // timeValue returns the value of the message's rows in the table Times.
 func (b *batch) timeValue(row *queue.Row) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendTime(slab, row)
 	return b.takeAppended(slab)
 }
 
-// reserveSmall returns a slab with capacity for any key of a message, or for its value in Times or IDs.
-func (b *batch) reserveSmall() []byte { return b.reserveSlab(schema.MaxMessageOverhead) }
+// reserveSmallSlab returns a slab with capacity for any key of a message, or for its value in Times or IDs.
+func (b *batch) reserveSmallSlab() []byte { return b.reserveSlab(schema.MaxMessageOverhead) }
 
 // putMessage adds the writes for a message's row and the index rows that refer to it. value is the encoded row, or
 // nil to encode it here. isNew asserts that the tree has no row under the message's key.

@@ -46,7 +46,7 @@ func (b *batch) needsBodyRow(body []byte) bool {
 
 // bodyKey encodes a message's key in the table Bodies into the batch's shared buffer (slab).
 func (b *batch) bodyKey(id uint64) []byte {
-	slab := b.reserveSmall()
+	slab := b.reserveSmallSlab()
 	slab = schema.AppendBodyKey(slab, id)
 	return b.takeAppended(slab)
 }

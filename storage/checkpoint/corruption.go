@@ -14,14 +14,14 @@ import (
 type DamageLog struct {
 	Log *slog.Logger
 
-	logged sync.Map // the error messages already logged
-	n      atomic.Int32
+	logged      sync.Map // the error messages already logged
+	loggedCount atomic.Int32
 }
 
 // Note logs a corruption error, unless it was logged before or too many others were.
 func (d *DamageLog) Note(err error) {
 	const maxLogged = 100
-	if d.n.Load() >= maxLogged {
+	if d.loggedCount.Load() >= maxLogged {
 		return
 	}
 
@@ -30,12 +30,12 @@ func (d *DamageLog) Note(err error) {
 		return
 	}
 
-	d.n.Add(1)
+	d.loggedCount.Add(1)
 	d.Log.Error("stored data is corrupt: stop the server and run qserver check", "err", err)
 }
 
 // Any reports whether any corruption has been logged.
-func (d *DamageLog) Any() bool { return d.n.Load() > 0 }
+func (d *DamageLog) Any() bool { return d.loggedCount.Load() > 0 }
 
 // Damaged reports whether a read has skipped corrupt rows.
 func (f *File) Damaged() bool { return f.damage.Any() }

@@ -14,7 +14,7 @@ func (b *batch) putHold(key []byte, row *queue.Row) {
 	}
 
 	holdKey := b.idKey(row)
-	slab := schema.AppendHold(b.reserveSmall(), row)
+	slab := schema.AppendHold(b.reserveSmallSlab(), row)
 	b.put(schema.Holds, holdKey, b.takeAppended(slab))
 }
 

@@ -14,15 +14,15 @@ func (b *batch) putJobKey(row *queue.Row) {
 		return
 	}
 
-	indexKey := b.keyRow(row)
-	slab := schema.AppendKeyValue(b.reserveSmall(), row)
+	indexKey := b.jobKeyIndexKey(row)
+	slab := schema.AppendKeyValue(b.reserveSmallSlab(), row)
 	b.put(schema.Keys, indexKey, b.takeAppended(slab))
 }
 
 // deleteJobKey removes a message from the table Keys, the index by job key, if it has an entry there.
 func (b *batch) deleteJobKey(row *queue.Row) {
 	if schema.HasKeyRow(row) {
-		b.del(schema.Keys, b.keyRow(row))
+		b.del(schema.Keys, b.jobKeyIndexKey(row))
 	}
 }
 
@@ -35,9 +35,9 @@ func (b *batch) deleteStaleJobKey(row *changedRow) {
 	}
 }
 
-// keyRow encodes the key of a message's entry in the table Keys. The message must have a job key.
-func (b *batch) keyRow(row *queue.Row) []byte {
-	slab := schema.AppendKeyRow(b.reserveSmall(), row.Queue, row.More.Key, row.ID)
+// jobKeyIndexKey encodes the key of a message's entry in the table Keys. The message must have a job key.
+func (b *batch) jobKeyIndexKey(row *queue.Row) []byte {
+	slab := schema.AppendKeyRow(b.reserveSmallSlab(), row.Queue, row.More.Key, row.ID)
 	return b.takeAppended(slab)
 }
 

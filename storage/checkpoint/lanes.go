@@ -16,7 +16,7 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 				return f.corruptError("queue row", err)
 			}
 
-			err = f.readLanes(view, &q)
+			err = f.fillDerivedQueueFields(view, &q)
 			if q.Totals.Live > 0 {
 				rows[q.Num] = q.QueueRow
 			}
@@ -26,9 +26,9 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 	return rows, err
 }
 
-// readLanes fills in the fields of q that are derived from its stored messages: how many are delayed, how long the
+// fillDerivedQueueFields fills in the fields of q that are derived from its stored messages: how many are delayed, how long the
 // oldest has been ready, whether any has a message group, and when the first delayed one is due.
-func (f *File) readLanes(view *tree.View, q *schema.Queue) (err error) {
+func (f *File) fillDerivedQueueFields(view *tree.View, q *schema.Queue) (err error) {
 	if q.Totals.Live == 0 {
 		return nil
 	}

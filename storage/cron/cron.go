@@ -198,7 +198,7 @@ func (s Spec) Next(after time.Time) time.Time {
 		return s.at
 	case isOneOff:
 		return time.Time{}
-	case s.everyHour(): // also runs in the hour that repeats when daylight saving time ends
+	case s.runsEveryHour(): // also runs in the hour that repeats when daylight saving time ends
 		return s.nextByElapsedTime(after.In(s.zone))
 	default: // runs once at each time of day, even if the clock skips or repeats it
 		return s.nextByClock(after.In(s.zone))
@@ -214,7 +214,7 @@ func (s Spec) Next(after time.Time) time.Time {
 func (s Spec) TooFar(planned, now time.Time) bool {
 	const shortStep = 15 * time.Minute
 
-	if !s.frequent() {
+	if !s.runsMoreThanHourly() {
 		return false
 	}
 
@@ -232,8 +232,8 @@ func (s Spec) TooFar(planned, now time.Time) bool {
 	return planned.After(runAfterShortStep)
 }
 
-// frequent reports whether consecutive runs are always less than an hour apart.
-func (s Spec) frequent() bool {
+// runsMoreThanHourly reports whether consecutive runs are always less than an hour apart.
+func (s Spec) runsMoreThanHourly() bool {
 	// Each crontab field is a bit set, in which bit n selects the value n.
 	const (
 		allMinutes  = 1<<60 - 1 // 0 to 59
@@ -250,7 +250,7 @@ func (s Spec) frequent() bool {
 	everyDate := fields.Dom&allDays == allDays && fields.Month&allMonths == allMonths
 	everyDay := everyDate && fields.Dow&allWeekdays == allWeekdays
 	runsPerHour := bits.OnesCount64(fields.Minute & allMinutes)
-	return everyDay && s.everyHour() && runsPerHour > 1
+	return everyDay && s.runsEveryHour() && runsPerHour > 1
 }
 
 // Zone returns the schedule's time zone, or UTC if it has none.
@@ -261,8 +261,8 @@ func (s Spec) Zone() *time.Location {
 	return s.zone
 }
 
-// everyHour reports whether the hour field selects all 24 hours. s must be a crontab line.
-func (s Spec) everyHour() bool {
+// runsEveryHour reports whether the hour field selects all 24 hours. s must be a crontab line.
+func (s Spec) runsEveryHour() bool {
 	const allHours = 1<<24 - 1 // one bit for each hour from 0 to 23
 	return s.fields.Hour&allHours == allHours
 }

@@ -8,9 +8,9 @@ import "slices"
 // instead, which is about the order in which they come and go, and only the first of each bucket is sorted. A small set
 // has no buckets.
 type delayedSet struct {
-	items   sortedSet[delayedItem]   // messages read from the tree, and the first of each bucket
-	buckets map[uint64][]delayedItem // by id/idsPerBucket; the first item is the least
-	n       int
+	items        sortedSet[delayedItem]   // messages read from the tree, and the first of each bucket
+	buckets      map[uint64][]delayedItem // by id/idsPerBucket; the first item is the least
+	messageCount int
 }
 
 const (
@@ -44,17 +44,17 @@ func (s *delayedSet) bytes() int64 {
 	return setCost + int64(len(s.buckets))*bucketCost
 }
 
-func (s *delayedSet) Len() int { return s.n }
+func (s *delayedSet) Len() int { return s.messageCount }
 
 // Set adds msg, which must not be in the set. To save sorting, a large set collects new messages in unsorted buckets of
 // neighboring IDs, and keeps only the earliest of each bucket in the sorted s.items.
 func (s *delayedSet) Set(msg *Message) {
-	s.n++
+	s.messageCount++
 	item := delayedItem{due: msg.Due, id: msg.ID, msg: msg}
 	loadedFromDisk := !msg.isDirty()
 
 	// Sorting is cheap in a small set, and for messages from disk, which are read in due order.
-	if loadedFromDisk || s.n <= smallSetLen {
+	if loadedFromDisk || s.messageCount <= smallSetLen {
 		s.items.Load(item) // inserts like Set, but is faster for items that arrive in order
 		return
 	}
@@ -98,7 +98,7 @@ func (s *delayedSet) Delete(msg *Message) {
 			return
 		}
 	}
-	s.n--
+	s.messageCount--
 
 	if inBucket {
 		bucket = s.deleteFromBucket(bucket, i)

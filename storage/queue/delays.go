@@ -16,8 +16,8 @@ type delays struct {
 	diskOnly int64       // delayed messages that only the tree has
 	from     TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
 
-	at  int64  // Unix ms; the queue has nothing to do before then
-	seq uint64 // orders queues with the same at; 0: it is not in dueQueues
+	nextCheckAt int64  // Unix ms; the queue has nothing to do before then
+	seq         uint64 // orders queues with the same at; 0: it is not in dueQueues
 }
 
 // dueQueues are the queues with delayed messages, in the order of their turns.
@@ -39,8 +39,8 @@ const (
 
 func newDueQueues() dueQueues {
 	less := func(a, b *delays) bool {
-		if a.at != b.at {
-			return a.at < b.at
+		if a.nextCheckAt != b.nextCheckAt {
+			return a.nextCheckAt < b.nextCheckAt
 		}
 		return a.seq < b.seq
 	}
@@ -107,7 +107,7 @@ func (dq *dueQueues) schedule(delayed *delays, at int64) {
 	}
 
 	dq.lastSeq++
-	delayed.at = at
+	delayed.nextCheckAt = at
 	delayed.seq = dq.lastSeq
 	dq.order.Set(delayed)
 }
@@ -116,7 +116,7 @@ func (d *delays) isScheduled() bool { return d.seq != 0 }
 
 // scheduleBy ensures that the delayed messages of one queue are checked no later than at, in Unix ms.
 func (dq *dueQueues) scheduleBy(delayed *delays, at int64) {
-	if !delayed.isScheduled() || at < delayed.at {
+	if !delayed.isScheduled() || at < delayed.nextCheckAt {
 		dq.schedule(delayed, at)
 	}
 }
@@ -223,7 +223,7 @@ type DueTurn struct {
 // caller must call MakeReady for each.
 func (ix *Index) DueTurns(limit int) (turns []DueTurn) {
 	scan(ix.delayed.order, func(delayed *delays) bool {
-		if delayed.at > ix.now || len(turns) == limit {
+		if delayed.nextCheckAt > ix.now || len(turns) == limit {
 			return false
 		}
 

@@ -37,4 +37,4 @@ func (h *Holder) HoldsUnleased(at time.Duration) bool {
 }
 
 // EndCurrentWaits ends every wait without a result. Later waits are not affected.
-func (ix *Index) EndCurrentWaits() { ix.endWaits() }
+func (ix *Index) EndCurrentWaits() { ix.endCurrentWaits() }

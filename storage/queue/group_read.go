@@ -237,7 +237,7 @@ func (ix *Index) continueGroupSearch(q *Queue) {
 		ix.chargeSkipBudget(q, groupReadCost)
 	}
 
-	ix.refills.findNextGroup(q)
+	ix.refills.requestGroupSearch(q)
 }
 
 // extendKnownRange adds the hashes that read has scanned on disk to the range of hashes whose groups are all in memory.

@@ -44,7 +44,7 @@ type groupScheduler struct {
 	bareGroups      int // groups with neither slots nor messages in memory
 	groupsOnDisk    int // groups that may have cold messages
 	blockingRetries int64
-	mostEntries     int // of groups and slots together, since they were made
+	peakEntries     int // of groups and slots together, since they were made
 	all             *allGroups
 }
 
@@ -142,12 +142,14 @@ func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable
 // memory.
 func (gs *groupScheduler) allGroupsKnown() bool { return gs.knownBehind+gs.knownAhead >= hashSpace }
 
-// distance returns how far hash lies ahead of the cursor. Hashes form a ring, so the one just behind it is farthest.
-func (gs *groupScheduler) distance(hash uint64) uint64 { return (hash - gs.cursor) % hashSpace }
+// distanceFromCursor returns how far hash lies ahead of the cursor. Hashes form a ring, so the one just behind it is farthest.
+func (gs *groupScheduler) distanceFromCursor(hash uint64) uint64 {
+	return (hash - gs.cursor) % hashSpace
+}
 
 // inKnownRange reports whether hash lies in the range around the cursor whose groups are all in memory.
 func (gs *groupScheduler) inKnownRange(hash uint64) bool {
-	ahead := gs.distance(hash)
+	ahead := gs.distanceFromCursor(hash)
 	behind := hashSpace - ahead
 	return ahead < gs.knownAhead || behind <= gs.knownBehind
 }
@@ -241,10 +243,10 @@ func (gs *groupScheduler) setBusy(grp *group, busy bool) {
 // after deleting a group or a slot.
 func (gs *groupScheduler) compactIfSparse() {
 	entries := len(gs.byHash) + len(gs.slots)
-	gs.mostEntries = max(gs.mostEntries, entries)
+	gs.peakEntries = max(gs.peakEntries, entries)
 
 	const slack = 16 // entries; small maps are not worth copying
-	isSparse := entries < gs.mostEntries/4-slack
+	isSparse := entries < gs.peakEntries/4-slack
 	if !isSparse {
 		return
 	}
@@ -254,7 +256,7 @@ func (gs *groupScheduler) compactIfSparse() {
 	gs.busy = append(busyGroups(nil), gs.busy...)
 	gs.blockedAges = append(groupAges(nil), gs.blockedAges...)
 	gs.runningAges = append(groupAges(nil), gs.runningAges...)
-	gs.mostEntries = entries
+	gs.peakEntries = entries
 }
 
 // forget drops the message group grp from memory, so that it has to be found on disk again if it has messages there.
@@ -268,7 +270,7 @@ func (gs *groupScheduler) forget(grp *group) {
 
 	// Hashes form a ring, on which all groups from knownBehind before the cursor to knownAhead after it must be in
 	// memory. Shorten that range to exclude grp.
-	ahead := gs.distance(grp.hash)
+	ahead := gs.distanceFromCursor(grp.hash)
 	behind := hashSpace - ahead
 	switch {
 	case gs.allGroupsKnown():
@@ -365,7 +367,7 @@ func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 	})
 
 	// Beyond knownAhead, a group that is only on disk may precede it.
-	foundInKnownRange := grp != nil && gs.distance(grp.hash) < gs.knownAhead
+	foundInKnownRange := grp != nil && gs.distanceFromCursor(grp.hash) < gs.knownAhead
 	if !gs.allGroupsKnown() && !foundInKnownRange {
 		return nil, true
 	}
@@ -409,7 +411,7 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 
 	// The range of hashes whose groups are in memory is measured from the cursor, so adjust both of its ends.
 	if !gs.allGroupsKnown() {
-		step := gs.distance(hash) + 1
+		step := gs.distanceFromCursor(hash) + 1
 		if step > gs.knownAhead { // the cursor would skip groups that are only on disk
 			return
 		}

@@ -288,7 +288,7 @@ func (ix *Index) RestoreHold(hold Hold) {
 
 	gs := ix.allGroups.ensureScheduler(q, ix.rules)
 	gs.takeSlot(hold.ID, hold.GroupHash, hold.Due, &Fields{GroupLimit: hold.Limit})
-	ix.refills.findNextGroup(q)
+	ix.refills.requestGroupSearch(q)
 }
 
 // maxSamples is how many queues and slots one call of FreeLostHolds looks at. The order of a map makes them a random

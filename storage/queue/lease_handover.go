@@ -12,7 +12,7 @@ import (
 // BeginHandover prepares a leadership transfer. It ends all waits, so that nothing more is reserved while the caller
 // holds the lock. It returns the leases that no client has received, which the next master must not inherit.
 func (ix *Index) BeginHandover() (unsent []*Reservation) {
-	ix.endWaits()
+	ix.endCurrentWaits()
 
 	// Walk the list of all deliveries in progress, from which abandon may unlink reservation.
 	for next := ix.working.first; next != nil; {

@@ -157,7 +157,7 @@ func TestProvisionalLetterDiesOnce(t *testing.T) {
 		owned int64
 	}{
 		{"applied", func() { all.noteBuried(m.ID, new(memory)) }, Activity{Provisional: 1}, 1},
-		{"revealed", func() { all.revealList(l) }, Activity{Died: 1}, 1},
+		{"revealed", func() { all.countListAsOrdinary(l) }, Activity{Died: 1}, 1},
 		{"final", func() { all.finalizeList(l) }, Activity{Died: 1}, 0},
 	} {
 		if step.do(); all.stats.Activity != step.want || m.queue.consumers.Activity != step.want || all.memoryUnits != step.owned {

@@ -170,12 +170,12 @@ func (all *provisionalDeadLetters) scheduleRemoval(list *deliveryList) {
 	list.skippedLetters = nil
 }
 
-// revealList counts list's provisional dead letters as ordinary ones in the statistics. An ack may still remove them.
-func (all *provisionalDeadLetters) revealList(list *deliveryList) {
+// countListAsOrdinary counts list's provisional dead letters as ordinary ones in the statistics. An ack may still remove them.
+func (all *provisionalDeadLetters) countListAsOrdinary(list *deliveryList) {
 	for _, letter := range list.skippedLetters {
 		stillProvisional := all.byID[letter.id] == letter
 		if stillProvisional {
-			all.reveal(letter)
+			all.countAsOrdinary(letter)
 		}
 	}
 }
@@ -259,12 +259,12 @@ func (all *provisionalDeadLetters) forget(id uint64) {
 
 	all.recorder.Forget(letter.unproven)
 	letter.unproven = nil
-	all.reveal(letter)
+	all.countAsOrdinary(letter)
 }
 
-// reveal takes letter out of the count of provisional dead letters, which raise no alert. Unless an ack is removing it,
+// countAsOrdinary takes letter out of the count of provisional dead letters, which raise no alert. Unless an ack is removing it,
 // it is counted as an ordinary dead letter instead.
-func (all *provisionalDeadLetters) reveal(letter *provisionalDeadLetter) {
+func (all *provisionalDeadLetters) countAsOrdinary(letter *provisionalDeadLetter) {
 	if letter.revealed {
 		return
 	}

@@ -137,7 +137,7 @@ func (s *unsafeAckReports) swapWarning(list *deliveryList, latest *UnsafeAck) (p
 	if latest.Sign != signIdle {
 		s.provisionalDead.finalizeList(list)
 	} else if previous == nil {
-		s.provisionalDead.revealList(list)
+		s.provisionalDead.countListAsOrdinary(list)
 	}
 
 	return previous

@@ -218,6 +218,6 @@ func (ix *Index) checkStrayAck(holder *Holder, q *Queue) {
 	if usedQueueBefore || !recentDisconnect {
 		ix.unsafeAcks.reportIfAny(holder, q, signStray, ix.now)
 	} else {
-		holder.lateAck = true // judged again when the connection closes
+		holder.sentStrayAck = true // judged again when the connection closes
 	}
 }

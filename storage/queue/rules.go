@@ -249,11 +249,11 @@ func (t *ruleTable) forQueue(q *Queue) *Rules {
 	if t == nil {
 		return nil
 	}
-	return t.cached(q)
+	return t.cachedRules(q)
 }
 
-// cached returns the rules that q has cached, and first recomputes them if any setting has changed since.
-func (t *ruleTable) cached(q *Queue) *Rules {
+// cachedRules returns the rules that q has cached, and first recomputes them if any setting has changed since.
+func (t *ruleTable) cachedRules(q *Queue) *Rules {
 	if q.rulesVersion != t.version {
 		q.rules = t.resolve(q.Name)
 		q.rulesVersion = t.version

@@ -23,7 +23,7 @@ func (op *Op) CountIn(totalsOf func(queue uint32) *Totals) {
 	case KindRemove:
 		totals.Live--
 		totals.Bytes -= size
-		totals.removed(op.Reason)
+		totals.countRemoval(op.Reason)
 	case KindReplace:
 		totals.Bytes += size - int64(op.OldSize)
 	case KindPurge:
@@ -52,12 +52,12 @@ func (op *Op) CountIn(totalsOf func(queue uint32) *Totals) {
 		totals.Bytes += size
 	case KindDiscard:
 		totals.Dead--
-		totals.removed(op.Reason)
+		totals.countRemoval(op.Reason)
 	}
 }
 
-// removed counts the removal of one message.
-func (t *Totals) removed(reason Reason) {
+// countRemoval counts the removal of one message.
+func (t *Totals) countRemoval(reason Reason) {
 	switch reason {
 	case Acked:
 		t.Acked++

@@ -80,7 +80,7 @@ func firstEntry(block []byte) entry {
 // appendEntry appends the encoding of a row or tombstone to dst, including its two checksums.
 func appendEntry(dst []byte, kind byte, key, value []byte) []byte {
 	start := len(dst)
-	dst = appendUnsummed(dst, kind, key, value)
+	dst = appendEntryWithoutChecksums(dst, kind, key, value)
 
 	added := entry(dst[start:])
 	binary.LittleEndian.PutUint32(added, added.keySum())
@@ -88,8 +88,8 @@ func appendEntry(dst []byte, kind byte, key, value []byte) []byte {
 	return dst
 }
 
-// appendUnsummed appends the encoding of a row or tombstone to dst, with zeros in place of its checksums.
-func appendUnsummed(dst []byte, kind byte, key, value []byte) []byte {
+// appendEntryWithoutChecksums appends the encoding of a row or tombstone to dst, with zeros in place of its checksums.
+func appendEntryWithoutChecksums(dst []byte, kind byte, key, value []byte) []byte {
 	dst = append(dst,
 		0, 0, 0, 0, // key checksum
 		0, 0, 0, 0, // value checksum

@@ -6,10 +6,10 @@ const slabBytes = 256 << 10
 
 // buffers is the memory that write transactions reuse. It is guarded by Tree.writer.
 type buffers struct {
-	edits []editBuffer // per table
-	slabs [][]byte
-	used  int    // slabs in use
-	rest  []byte // unused part of the last slab in use
+	edits      []editBuffer // per table
+	slabs      [][]byte
+	slabsInUse int    // slabs in use
+	rest       []byte // unused part of the last slab in use
 }
 
 // alloc returns size bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that
@@ -22,11 +22,11 @@ func (b *buffers) alloc(size int) []byte {
 
 	// Move on to the next slab if the current one has too little left.
 	if size > len(b.rest) {
-		if b.used == len(b.slabs) {
+		if b.slabsInUse == len(b.slabs) {
 			b.slabs = append(b.slabs, make([]byte, slabBytes))
 		}
-		b.rest = b.slabs[b.used]
-		b.used++
+		b.rest = b.slabs[b.slabsInUse]
+		b.slabsInUse++
 	}
 
 	taken := b.rest[:size:size]
@@ -36,7 +36,7 @@ func (b *buffers) alloc(size int) []byte {
 
 // reset makes all the memory available to the next transaction, without freeing it.
 func (b *buffers) reset() {
-	b.used = 0
+	b.slabsInUse = 0
 	b.rest = nil
 	for i := range b.edits {
 		b.edits[i].reset()

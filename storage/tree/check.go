@@ -37,7 +37,7 @@ func Check(
 		return Report{}, errors.Join(err, file.Close())
 	}
 
-	c := &checker{path: path, fn: visit, progress: progress}
+	c := &checker{path: path, visitRow: visit, progress: progress}
 	c.tally.tables = opts.Tables
 	c.packed.checker = c
 	c.report.Rows = make([]int64, len(opts.Tables))
@@ -52,19 +52,19 @@ func Check(
 
 // checker holds the state of one pass over a file, by Check or Open. It is used by a single goroutine.
 type checker struct {
-	path             string
-	image            *image
-	view             *View
-	tally            tally
-	packed           packedRows
-	pageUses         []byte // by page: pageUnclaimed, pageClaimed or pageUnreadLeaf
-	report           Report
-	fn               func(table int, key, value []byte) error
-	callbackFailed   bool // fn has failed, so the error being returned is not a problem of the file
-	progress         func(done, total int64)
-	pagesRead        int64 // read so far
-	touched          int   // bytes read since the mapping was last dropped
-	skippedLeafLevel int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
+	path              string
+	image             *image
+	view              *View
+	tally             tally
+	packed            packedRows
+	pageUses          []byte // by page: pageUnclaimed, pageClaimed or pageUnreadLeaf
+	report            Report
+	visitRow          func(table int, key, value []byte) error
+	callbackFailed    bool // fn has failed, so the error being returned is not a problem of the file
+	progress          func(done, total int64)
+	pagesRead         int64 // read so far
+	bytesSinceRelease int   // bytes read since the mapping was last dropped
+	skippedLeafLevel  int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
 }
 
 // addProblem adds a problem to the report, unless that already lists maxProblems.
@@ -318,9 +318,9 @@ func (c *checker) notePageRead(size int) {
 func (c *checker) noteBytesRead(size int) {
 	const releaseAfterBytes = 16 << 20
 
-	c.touched += size
-	if c.touched >= releaseAfterBytes {
-		c.touched = 0
+	c.bytesSinceRelease += size
+	if c.bytesSinceRelease >= releaseAfterBytes {
+		c.bytesSinceRelease = 0
 		dropPages(c.image.data)
 	}
 }
@@ -359,7 +359,7 @@ func (c *checker) deliverPlainRow(storedKey, value []byte) error {
 	key := withoutTablePrefix(storedKey)
 
 	// The callback does not see the tree's own metadata and padding rows.
-	if !c.tally.isTable(prefix) || isSpacer(c.tally.tables, storedKey) {
+	if !c.tally.isTableByte(prefix) || isSpacer(c.tally.tables, storedKey) {
 		return nil
 	}
 
@@ -386,11 +386,11 @@ func withoutTablePrefix(storedKey []byte) []byte { return storedKey[1:] }
 
 // deliver passes an intact row to Check's callback, if there is one.
 func (c *checker) deliver(table int, key, value []byte) (err error) {
-	if c.fn == nil {
+	if c.visitRow == nil {
 		return nil
 	}
 
-	err = c.fn(table, key, value)
+	err = c.visitRow(table, key, value)
 	c.callbackFailed = err != nil // keeps the error from being reported as corruption of the file
 	return err
 }

@@ -154,7 +154,7 @@ func (t *tally) addManifest(key, value []byte) bool {
 	}
 
 	tableByte := key[1]
-	if !t.isTable(tableByte) {
+	if !t.isTableByte(tableByte) {
 		return false
 	}
 
@@ -175,7 +175,7 @@ func (t *tally) expectRuns(table int, expected *manifest) {
 // addBlock counts a block (many rows in one value) and its corrupt rows, and reports whether it is well-formed. Its key
 // consists of prefixBlock, the table's byte and a run's ID, runPrefixLen bytes in all, and then its last row's key.
 func (t *tally) addBlock(key, value []byte, checksum uint32) bool {
-	if len(key) < runPrefixLen || !t.isTable(key[1]) {
+	if len(key) < runPrefixLen || !t.isTableByte(key[1]) {
 		return false
 	}
 

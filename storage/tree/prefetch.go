@@ -24,7 +24,7 @@ func (s *source) beginLoad(id uint64) time.Time {
 	began := time.Now()
 	if s.fetchesLeft > 0 {
 		s.fetchesLeft--
-		fetch(s.region(id, 1))
+		fetch(s.mappedPages(id, 1))
 	}
 	return began
 }
@@ -137,11 +137,11 @@ func (s *source) prefetchChildren(branch *page, from, to int) {
 }
 
 // prefetchPages asks the kernel to prefetch count pages starting at id.
-func (s *source) prefetchPages(id, count uint64) { willNeed(s.region(id, count)) }
+func (s *source) prefetchPages(id, count uint64) { willNeed(s.mappedPages(id, count)) }
 
-// region returns the mapped memory of count pages from id on, aligned for madvise. It is empty if a corrupt reference
+// mappedPages returns the mapped memory of count pages from id on, aligned for madvise. It is empty if a corrupt reference
 // points outside the file, which load reports.
-func (s *source) region(id, count uint64) []byte {
+func (s *source) mappedPages(id, count uint64) []byte {
 	if id >= s.pages || count > s.pages-id {
 		return nil
 	}

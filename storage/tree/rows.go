@@ -239,7 +239,7 @@ func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
 	// Rows that are stored singly and rows that are packed together are counted as separate groups.
 	for _, group := range groups {
 		recordKey := append([]byte{prefixGroup}, group...)
-		stored, err := x.readGroup(recordKey)
+		stored, err := x.readGroupTotals(recordKey)
 		if err != nil {
 			return 0, err
 		}

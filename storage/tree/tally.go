@@ -57,7 +57,7 @@ func (t *tally) addGroupRecord(key, value []byte) bool {
 	}
 
 	groupPrefix := key[1:] // without the prefixGroup byte
-	if !t.isGroup(groupPrefix) {
+	if !t.isGroupPrefix(groupPrefix) {
 		return false
 	}
 
@@ -68,7 +68,7 @@ func (t *tally) addGroupRecord(key, value []byte) bool {
 // addPlainRow counts a table's row, and reports whether its key is well-formed.
 func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
 	prefix := key[0]
-	if !t.isTable(prefix) {
+	if !t.isTableByte(prefix) {
 		return false
 	}
 
@@ -84,23 +84,23 @@ func (t *tally) addPlainRow(key, value []byte, sum uint32) bool {
 	return true
 }
 
-// isTable reports whether tableByte, taken from a stored key, identifies a known table. Table n has prefixTable+n.
-func (t *tally) isTable(tableByte byte) bool {
+// isTableByte reports whether tableByte, taken from a stored key, identifies a known table. Table n has prefixTable+n.
+func (t *tally) isTableByte(tableByte byte) bool {
 	return tableByte >= prefixTable && int(tableByte-prefixTable) < len(t.tables)
 }
 
-// isGroup reports whether prefix names a set of rows for which the file can record totals. There are three forms:
+// isGroupPrefix reports whether prefix names a set of rows for which the file can record totals. There are three forms:
 //
 //	plain rows:               table byte, GroupLen bytes of key
 //	packed rows: prefixCount, table byte, GroupLen bytes of key
 //	sorted run:  prefixBlock, table byte, run ID
-func (t *tally) isGroup(prefix []byte) bool {
+func (t *tally) isGroupPrefix(prefix []byte) bool {
 	if len(prefix) == runPrefixLen && prefix[0] == prefixBlock {
-		return t.isTable(prefix[1])
+		return t.isTableByte(prefix[1])
 	}
 
 	prefix = bytes.TrimPrefix(prefix, []byte{prefixCount})
-	if len(prefix) == 0 || !t.isTable(prefix[0]) {
+	if len(prefix) == 0 || !t.isTableByte(prefix[0]) {
 		return false
 	}
 
@@ -172,7 +172,7 @@ func (t *tally) describeGroup(prefix string) string {
 	}
 
 	tableAndID := prefix
-	if !t.isTable(prefix[0]) {
+	if !t.isTableByte(prefix[0]) {
 		tableAndID = prefix[1:]
 	}
 

@@ -35,7 +35,7 @@ func (s *segment) readLink() error {
 // start frame of next must already be durable.
 func (s *segment) writeLink(next *segment) error {
 	syncedLSN := next.startPos.LSN
-	link := appendControl(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, syncedLSN)
+	link := appendControlFrame(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, syncedLSN)
 
 	if _, err := s.file.WriteAt(link, linkOffset); err != nil {
 		return fmt.Errorf("link segment %s: %w", s.path, err)

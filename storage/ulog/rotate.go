@@ -6,7 +6,7 @@ import (
 )
 
 // SmallBytes is the size of a log's files until its third segment is begun: two segments and the spare.
-const SmallBytes = (1 + 4 + 16) * firstBytes
+const SmallBytes = (1 + 4 + 16) * firstSegmentBytes
 
 // Size returns the bytes of all the log's files, and of those that Release cannot remove: the current segment and the
 // spare.

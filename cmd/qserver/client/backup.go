@@ -85,7 +85,7 @@ func saveBackup(
 	var file *backupfile.Reader
 	err := writeOutput(ctx, name, stdout, func(ctx context.Context, w io.Writer) (err error) {
 		progress := cli.NewProgress(progressOutput)
-		file, err = download(ctx, server, w, progress.Report)
+		file, err = downloadBackup(ctx, server, w, progress.Report)
 		if err != nil {
 			return err
 		}
@@ -108,9 +108,9 @@ func confirmBackup(ctx context.Context, server *remote.Server) error {
 	return err
 }
 
-// download copies a backup from the server to w and verifies it on the way. It gives up if the server sends nothing for
+// downloadBackup copies a backup from the server to w and verifies it on the way. It gives up if the server sends nothing for
 // backupIdleTimeout. The returned reader has been read to its end, and serves to describe the backup.
-func download(
+func downloadBackup(
 	ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress,
 ) (*backupfile.Reader, error) {
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -72,7 +72,7 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 		return cli.WithCode(cli.ExitCreate, directoryError(dir, err))
 	}
 
-	err = write(ctx, &syncingFile{f: temp})
+	err = write(ctx, &syncingFile{file: temp})
 	if errors.Is(err, errSalvaged) {
 		return keepSalvaged(temp, path+".salvaged", err)
 	}
@@ -137,20 +137,20 @@ func syncRename(path string) error {
 // syncingFile fsyncs after every storage.SyncEvery bytes. One large fsync at the end would delay a server that shares
 // the disk.
 type syncingFile struct {
-	f        *os.File
+	file     *os.File
 	unsynced int
 }
 
 // Write writes data to the file, and fsyncs it once storage.SyncEvery bytes have accumulated.
 func (s *syncingFile) Write(data []byte) (int, error) {
-	written, err := s.f.Write(data)
+	written, err := s.file.Write(data)
 	s.unsynced += written
 	if err != nil {
 		return written, err
 	}
 
 	if s.unsynced >= storage.SyncEvery {
-		err = s.f.Sync()
+		err = s.file.Sync()
 		s.unsynced = 0
 	}
 	return written, err

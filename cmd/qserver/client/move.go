@@ -49,7 +49,7 @@ func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	request.To = operands[1]
 
 	setsLimitInPlace := request.GroupLimit != nil && request.To == bulk.queue
-	if setsLimitInPlace && !isSet(flags, "state") {
+	if setsLimitInPlace && !isFlagSet(flags, "state") {
 		request.State = apitypes.Live // ready, delayed and reserved
 	}
 	return bulk.run(ctx, &request)

@@ -67,7 +67,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 	command.queue = operands[0]
-	command.stateGiven = isSet(flags, "state")
+	command.stateGiven = isFlagSet(flags, "state")
 
 	hasKey := key != nil
 	hasID := len(operands) == 2

@@ -88,27 +88,27 @@ func (report *queueReport) fetch(ctx context.Context, server *remote.Server, nam
 		return err
 	}
 
-	report.Errors, err = firstPage(ctx, server, queuePath(name, "errors"), url.Values{}, "errors")
+	report.Errors, err = fetchFirstPage(ctx, server, queuePath(name, "errors"), url.Values{}, "errors")
 	if err != nil {
 		return err
 	}
 
 	onlyReserved := url.Values{"state": {"reserved"}}
-	report.Reserved, err = firstPage(ctx, server, queuePath(name, "messages"), onlyReserved, "messages")
+	report.Reserved, err = fetchFirstPage(ctx, server, queuePath(name, "messages"), onlyReserved, "messages")
 	if err != nil {
 		return err
 	}
 
-	report.Groups, err = firstPage(ctx, server, queuePath(name, "groups"), url.Values{}, "groups")
+	report.Groups, err = fetchFirstPage(ctx, server, queuePath(name, "groups"), url.Values{}, "groups")
 	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
 		return err
 	}
 	return nil
 }
 
-// firstPage requests the first shownRows rows of a list, which are in the named field of the response. It modifies
+// fetchFirstPage requests the first shownRows rows of a list, which are in the named field of the response. It modifies
 // query.
-func firstPage(
+func fetchFirstPage(
 	ctx context.Context, server *remote.Server, uri string, query url.Values, field string,
 ) ([]json.RawMessage, error) {
 	query.Set("limit", strconv.Itoa(shownRows))

@@ -29,8 +29,8 @@ func commonFlags(command string, environ []string) (flags *flag.FlagSet, server 
 	return flags, server, asJSON
 }
 
-// isSet reports whether the command line has the named flag.
-func isSet(flags *flag.FlagSet, name string) (found bool) {
+// isFlagSet reports whether the command line has the named flag.
+func isFlagSet(flags *flag.FlagSet, name string) (found bool) {
 	flags.Visit(func(given *flag.Flag) {
 		if given.Name == name {
 			found = true

@@ -148,7 +148,7 @@ func runTopEventLoop(
 
 	for {
 		screen := cli.NewScreen(stdout, environ) // its size may have changed
-		if err := draw(screen, server.Admin, &refresher.displayed); err != nil {
+		if err := drawTop(screen, server.Admin, &refresher.displayed); err != nil {
 			return err
 		}
 
@@ -234,8 +234,8 @@ func readKeys(ctx context.Context, in io.Reader, keys chan<- byte) {
 	}
 }
 
-// draw repaints the terminal in place with a single write. It omits the lines that do not fit.
-func draw(screen cli.Screen, address string, report *topReport) error {
+// drawTop repaints the terminal in place with a single write. It omits the lines that do not fit.
+func drawTop(screen cli.Screen, address string, report *topReport) error {
 	var text bytes.Buffer
 	page := screen
 	page.Writer = &text

@@ -35,9 +35,9 @@ type queue struct {
 	reason          string  // template of a failed job's error
 	initialFailures int     // jobs that are failed during setup
 
-	retryRate float64 // fraction of attempts that fail and are retried after the queue's backoff
-	handled   bool    // its framework stores failed jobs itself, so they do not become dead letters
-	sellers   bool    // each job is in the message group of one of the marketplace's sellers
+	retryRate         float64 // fraction of attempts that fail and are retried after the queue's backoff
+	storesOwnFailures bool    // its framework stores failed jobs itself, so they do not become dead letters
+	sellers           bool    // each job is in the message group of one of the marketplace's sellers
 
 	classes []jobClass // if set, they replace body
 }
@@ -60,7 +60,7 @@ func (q *queue) enqueueKey() string {
 
 // permanentFailureKey returns the key that fails a job permanently.
 func (q *queue) permanentFailureKey() string {
-	if q.handled {
+	if q.storesOwnFailures {
 		return q.name + "/fail/ack"
 	}
 	return q.name + "/fail/bury"
@@ -78,13 +78,13 @@ func railsJob(class, arguments string) string {
 // shopQueues lists the queues, sorted by name.
 var shopQueues = []queue{
 	{
-		name:        "default",
-		perSecond:   9,
-		meanRunTime: 120 * time.Millisecond,
-		workers:     8,
-		handled:     true,
-		classes:     defaultClasses,
-		reason:      "KeyError: key not found: :tier\napp/jobs/award_points_job.rb:12:in `perform'",
+		name:              "default",
+		perSecond:         9,
+		meanRunTime:       120 * time.Millisecond,
+		workers:           8,
+		storesOwnFailures: true,
+		classes:           defaultClasses,
+		reason:            "KeyError: key not found: :tier\napp/jobs/award_points_job.rb:12:in `perform'",
 	},
 	{
 		name:            "image.resize",
@@ -97,15 +97,15 @@ var shopQueues = []queue{
 		reason:          "Timeout: PUT https://media.shop.example/p/N.webp gave no answer in 30 s",
 	},
 	{
-		name:            "invoice.pdf",
-		perSecond:       0.6,
-		meanRunTime:     1900 * time.Millisecond,
-		workers:         3,
-		body:            railsJob("RenderPdfJob", order),
-		failureRate:     0.08,
-		initialFailures: 12,
-		handled:         true,
-		reason:          "Prawn::Errors::CannotFit: the address of order ID does not fit\napp/pdfs/invoice.rb:41:in `address_box'\napp/jobs/render_pdf_job.rb:9:in `perform'",
+		name:              "invoice.pdf",
+		perSecond:         0.6,
+		meanRunTime:       1900 * time.Millisecond,
+		workers:           3,
+		body:              railsJob("RenderPdfJob", order),
+		failureRate:       0.08,
+		initialFailures:   12,
+		storesOwnFailures: true,
+		reason:            "Prawn::Errors::CannotFit: the address of order ID does not fit\napp/pdfs/invoice.rb:41:in `address_box'\napp/jobs/render_pdf_job.rb:9:in `perform'",
 	},
 	{
 		name:            "mail",
@@ -172,7 +172,7 @@ const (
 func Run(ctx context.Context, memcachedAddr, httpAddr string) error {
 	// Order IDs are too large for a JavaScript number, so any rounding in the dashboard would show.
 	const orderIDBase = 1<<53 + 1
-	shop := &simulation{memcached: memcachedAddr, http: httpAddr, lastOrderID: orderIDBase}
+	shop := &simulation{memcached: memcachedAddr, httpAddress: httpAddr, lastOrderID: orderIDBase}
 	if err := shop.setUp(ctx); err != nil {
 		return err
 	}
@@ -200,9 +200,9 @@ func Run(ctx context.Context, memcachedAddr, httpAddr string) error {
 
 // simulation is the state that the demo's goroutines share.
 type simulation struct {
-	memcached, http string
-	deployed        atomic.Bool
-	clients         sync.WaitGroup // the producers and workers
+	memcached, httpAddress string
+	deployed               atomic.Bool
+	clients                sync.WaitGroup // the producers and workers
 
 	mu          sync.Mutex // guards lastOrderID
 	lastOrderID int64      // the last order ID, which is too large for a JavaScript number to hold exactly
@@ -316,7 +316,7 @@ func (r *simulation) callAPI(ctx context.Context, request string, body any) erro
 		}
 	}
 
-	url := "http://" + r.http + "/api/v1/" + path
+	url := "http://" + r.httpAddress + "/api/v1/" + path
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(encoded))
 	if err != nil {
 		return err

@@ -15,9 +15,9 @@ import (
 // Authorities holds the CA certificates of -admin-ca, which verify the HTTP port of a master or slave. Its methods are
 // safe for concurrent use.
 type Authorities struct {
-	File  string
-	pool  atomic.Pointer[x509.CertPool]
-	first atomic.Pointer[x509.Certificate]
+	File          string
+	pool          atomic.Pointer[x509.CertPool]
+	firstExpiring atomic.Pointer[x509.Certificate]
 }
 
 // OpenAuthorities loads the CA certificates in file. It returns nil and no error if file is "".
@@ -42,7 +42,7 @@ func (p *Authorities) Reload() error {
 	}
 
 	p.pool.Store(pool)
-	p.first.Store(firstToExpire)
+	p.firstExpiring.Store(firstToExpire)
 	return nil
 }
 
@@ -56,7 +56,7 @@ func (p *Authorities) Config() *tls.Config {
 }
 
 // FirstToExpire returns the loaded CA that expires first, or nil if the file is a system bundle: see ReadCertificates.
-func (p *Authorities) FirstToExpire() *x509.Certificate { return p.first.Load() }
+func (p *Authorities) FirstToExpire() *x509.Certificate { return p.firstExpiring.Load() }
 
 // ReadAuthorities reads a PEM file of CA certificates.
 func ReadAuthorities(file string) (*x509.CertPool, error) {

@@ -14,13 +14,13 @@ func (s *Server) hasData() bool {
 }
 
 // markRestart marks a restart of this server on the dashboard's charts.
-func (s *instance) markRestart() { s.web.MarkEvent(history.Restart, s.eventName()) }
+func (s *instance) markRestart() { s.web.MarkEvent(history.Restart, s.nameOnCharts()) }
 
 // markElection marks on the dashboard's charts that this server has become the leader or master.
-func (s *instance) markElection() { s.web.MarkEvent(history.Election, s.eventName()) }
+func (s *instance) markElection() { s.web.MarkEvent(history.Election, s.nameOnCharts()) }
 
-// eventName returns the name that identifies this server on the dashboard's charts.
-func (s *instance) eventName() string {
+// nameOnCharts returns the name that identifies this server on the dashboard's charts.
+func (s *instance) nameOnCharts() string {
 	if s.cluster != nil {
 		return s.config.ClusterListen
 	}

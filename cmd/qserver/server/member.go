@@ -219,7 +219,7 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 		return errors.Join(dataErr, err)
 	}
 
-	s.setAside.Store(true) // the statistics report this as damage
+	s.dataSetAside.Store(true) // the statistics report this as damage
 	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept",
 		"error", dataErr, "kept_in", oldDataDir)
 

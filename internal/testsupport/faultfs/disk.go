@@ -310,7 +310,7 @@ func (r *Replay) Crash(policy Policy, seed uint64) *FS {
 		after.put(name, contents[node])
 	}
 
-	return from(after)
+	return newFromDisk(after)
 }
 
 // Crash returns a file system as it could be after a power cut now. The same seed gives the same one.

@@ -65,10 +65,10 @@ type FS struct {
 var _ ulog.FS = (*FS)(nil)
 
 // New returns an empty file system.
-func New() *FS { return from(newDisk()) }
+func New() *FS { return newFromDisk(newDisk()) }
 
-// from returns a file system without a space limit that starts from the given disk, which must be fully durable.
-func from(initial *disk) *FS { return &FS{disk: initial, start: initial.clone(), space: -1} }
+// newFromDisk returns a file system without a space limit that starts from the given disk, which must be fully durable.
+func newFromDisk(initial *disk) *FS { return &FS{disk: initial, start: initial.clone(), space: -1} }
 
 // Inject arranges for fn to be called before each later operation. If fn returns an error, the operation fails with
 // it. A failed write stores nothing, unless [Short] wraps the error. fn runs with the FS locked, so it must not call
@@ -162,7 +162,7 @@ func (f *FS) Clone() *FS {
 	for name, node := range f.disk.names {
 		cloned.put(name, node.content())
 	}
-	return from(cloned)
+	return newFromDisk(cloned)
 }
 
 func pathError(op, name string, err error) error { return &os.PathError{Op: op, Path: name, Err: err} }

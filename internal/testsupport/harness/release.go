@@ -49,7 +49,7 @@ func ReleaseBinary(t testing.TB, release string) string {
 			args = append(args, "-gcflags=qserver/...=-N -l -dwarf=false", "-ldflags=-w")
 		}
 		args = append(args, "./cmd/qserver")
-		if _, err := output(source, "env", args...); err != nil {
+		if _, err := commandOutput(source, "env", args...); err != nil {
 			return err
 		}
 
@@ -65,26 +65,26 @@ func ReleaseBinary(t testing.TB, release string) string {
 func keepBinary(from, to string) error {
 	// $0 is from and $1 is to. The shell's process ID, $$, makes the temporary name unique.
 	const copyAndRename = `mkdir -p "${1%/*}"; cp "$0" "$1.$$"; mv "$1.$$" "$1"`
-	_, err := output(".", "sh", "-ec", copyAndRename, from, to)
+	_, err := commandOutput(".", "sh", "-ec", copyAndRename, from, to)
 	return err
 }
 
 // ReleaseSource returns a directory with the sources of a release. It skips the test if the git history lacks them.
 func ReleaseSource(t testing.TB, release string) string {
 	t.Helper()
-	if _, err := output(".", "git", "cat-file", "-e", release+"^{commit}"); err != nil {
+	if _, err := commandOutput(".", "git", "cat-file", "-e", release+"^{commit}"); err != nil {
 		t.Skipf("release %s can't be built: this checkout has no git history with that commit (%v)", release, err)
 	}
 
 	return releaseFile(t, release, func(dir string) error {
-		root, err := output(".", "git", "rev-parse", "--show-toplevel")
+		root, err := commandOutput(".", "git", "rev-parse", "--show-toplevel")
 		if err != nil {
 			return err
 		}
 
 		// git archive would omit the PHP package's tests, which are marked export-ignore. The index is a temporary one.
 		const checkout = `export GIT_INDEX_FILE="$1.index" && git read-tree "$0" && git checkout-index --all --prefix="$1/"`
-		_, err = output(strings.TrimSpace(string(root)), "sh", "-c", checkout, release, dir)
+		_, err = commandOutput(strings.TrimSpace(string(root)), "sh", "-c", checkout, release, dir)
 		return err
 	})
 }
@@ -114,8 +114,8 @@ func releaseFile(t testing.TB, name string, create func(path string) error) stri
 	return path
 }
 
-// output runs a program in dir and returns its standard output. An error includes its standard error.
-func output(dir, program string, args ...string) ([]byte, error) {
+// commandOutput runs a program in dir and returns its standard output. An error includes its standard error.
+func commandOutput(dir, program string, args ...string) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd := exec.Command(program, args...)
 	cmd.Dir = dir

@@ -59,8 +59,8 @@ func Read(t *testing.T, text []byte) *Description {
 
 var pointer = strings.NewReplacer("~", "~0", "/", "~1")
 
-// at returns the object at a path of keys in the spec and its JSON pointer, or nil if there is none. It follows $ref.
-func (d *Description) at(path ...string) (found map[string]any, where string) {
+// lookUp returns the object at a path of keys in the spec and its JSON pointer, or nil if there is none. It follows $ref.
+func (d *Description) lookUp(path ...string) (found map[string]any, where string) {
 	found = d.doc
 	for i, name := range path {
 		next, ok := found[name].(map[string]any)
@@ -71,7 +71,7 @@ func (d *Description) at(path ...string) (found map[string]any, where string) {
 		if ref, ok := next["$ref"].(string); ok {
 			target := strings.Split(strings.TrimPrefix(ref, "#/"), "/")
 			target = append(target, path[i+1:]...)
-			return d.at(target...)
+			return d.lookUp(target...)
 		}
 
 		found = next
@@ -88,7 +88,7 @@ func (d *Description) Path(target string) string {
 	}
 
 	parts := strings.Split(target, "/")
-	paths, _ := d.at("paths")
+	paths, _ := d.lookUp("paths")
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		wanted := strings.Split(path, "/")
 		if slices.EqualFunc(wanted, parts, partMatches) {
@@ -105,7 +105,7 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	target, _, _ = strings.Cut(target, "?")
 	path := d.Path(target)
 	methodKey := strings.ToLower(method)
-	operation, _ := d.at("paths", path, methodKey)
+	operation, _ := d.lookUp("paths", path, methodKey)
 	if operation == nil {
 		d.t.Errorf("%s %s is not in the description", method, target)
 		return
@@ -117,9 +117,9 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	}
 
 	// If the spec has no JSON schema for the response, only its media type can be checked.
-	schema, where := d.at("paths", path, methodKey, "responses", code, "content", "application/json", "schema")
+	schema, where := d.lookUp("paths", path, methodKey, "responses", code, "content", "application/json", "schema")
 	if schema == nil {
-		content, _ := d.at("paths", path, methodKey, "responses", code, "content")
+		content, _ := d.lookUp("paths", path, methodKey, "responses", code, "content")
 		mediaType := strings.Split(contentType, ";")[0]
 		if content[mediaType] == nil {
 			d.t.Errorf("%s %s: %d of type %s is not in the description", method, target, status, contentType)
@@ -164,7 +164,7 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	// Follow a reference. Of several alternatives, only the first is tracked.
 	if ref, ok := schema["$ref"].(string); ok {
 		target := strings.Split(strings.TrimPrefix(ref, "#/"), "/")
-		schema, where = d.at(target...)
+		schema, where = d.lookUp(target...)
 	}
 	if alternatives, ok := schema["anyOf"].([]any); ok && value != nil {
 		d.markSeen(alternatives[0].(map[string]any), where+"/anyOf/0", value)
@@ -203,7 +203,7 @@ func (d *Description) markPropertiesSeen(schema map[string]any, where string, ob
 // Unseen lists the properties in components/schemas that occurred in no checked response, in the form
 // "schemas/NAME/PROPERTY". It does not list those that are nested in an unseen property.
 func (d *Description) Unseen() (list []string) {
-	schemas, _ := d.at("components", "schemas")
+	schemas, _ := d.lookUp("components", "schemas")
 	for name, schema := range schemas {
 		list = d.appendUnseen(list, schema.(map[string]any), "/components/schemas/"+name)
 	}
@@ -237,7 +237,7 @@ func (d *Description) appendUnseen(list []string, schema map[string]any, where s
 // Unanswered lists the operations, such as "GET /api/v1/queues", for which Check has seen no successful response.
 // A 503 from /readyz counts as successful.
 func (d *Description) Unanswered() (list []string) {
-	paths, _ := d.at("paths")
+	paths, _ := d.lookUp("paths")
 	for path, methods := range paths {
 		for method := range methods.(map[string]any) {
 			if method == "parameters" {

@@ -34,7 +34,7 @@ type Command struct {
 // ParseStore.
 func (c *Command) Parse(line []byte) {
 	word, rest := CutWord(line)
-	*c = Command{Verb: lowerVerb(word), Args: rest}
+	*c = Command{Verb: verbOfLowerCase(word), Args: rest}
 	if c.Verb == VerbUnknown { // try again, ignoring case
 		c.Verb = verbOf(word)
 		c.Upper = c.Verb != VerbUnknown

@@ -22,26 +22,26 @@ var (
 )
 
 // Group returns the decoded value of group=, or "".
-func (k *Key) Group() string { return k.name(OptGroup, "/group=") }
+func (k *Key) Group() string { return k.decodedOptionValue(OptGroup, "/group=") }
 
 // JobKey returns the decoded value of key=, or "".
-func (k *Key) JobKey() string { return k.name(OptKey, "/key=") }
+func (k *Key) JobKey() string { return k.decodedOptionValue(OptKey, "/key=") }
 
 // GroupLimit returns the value of group_limit=, or "". Parse does not validate it.
-func (k *Key) GroupLimit() string { return string(k.value(OptGroupLimit, "/group_limit=")) }
+func (k *Key) GroupLimit() string { return string(k.rawOptionValue(OptGroupLimit, "/group_limit=")) }
 
-// name returns the percent-decoded value of opt, which follows prefix in Raw, or "".
-func (k *Key) name(opt OptionSet, prefix string) string {
-	encoded := k.value(opt, prefix)
+// decodedOptionValue returns the percent-decoded value of opt, which follows prefix in Raw, or "".
+func (k *Key) decodedOptionValue(opt OptionSet, prefix string) string {
+	encoded := k.rawOptionValue(opt, prefix)
 
 	var buf [value.MaxName]byte
 	decoded := appendDecoded(buf[:0], encoded)
 	return string(decoded)
 }
 
-// value returns the value of opt, which follows prefix in Raw, or nil if the key lacks that option. It searches each
+// rawOptionValue returns the value of opt, which follows prefix in Raw, or nil if the key lacks that option. It searches each
 // time, because fields for these values would enlarge every connection.
-func (k *Key) value(opt OptionSet, prefix string) []byte {
+func (k *Key) rawOptionValue(opt OptionSet, prefix string) []byte {
 	if k.Options&opt == 0 {
 		return nil
 	}

@@ -38,7 +38,7 @@ const (
 
 // verbOf returns the verb for word, ignoring case, or VerbUnknown.
 func verbOf(word []byte) Verb {
-	if verb := lowerVerb(word); verb != VerbUnknown {
+	if verb := verbOfLowerCase(word); verb != VerbUnknown {
 		return verb
 	}
 
@@ -54,11 +54,11 @@ func verbOf(word []byte) Verb {
 		lower[i] = char
 	}
 
-	return lowerVerb(lower[:len(word)])
+	return verbOfLowerCase(lower[:len(word)])
 }
 
-// lowerVerb returns the verb for a command's lower-case name, or VerbUnknown if there is no such command.
-func lowerVerb(word []byte) Verb {
+// verbOfLowerCase returns the verb for a command's lower-case name, or VerbUnknown if there is no such command.
+func verbOfLowerCase(word []byte) Verb {
 	switch string(word) {
 	case "":
 		return VerbNone
