@@ -20,7 +20,7 @@ type unpolledConn struct {
 	fd            uintptr
 
 	mu   sync.Mutex      // keeps fd open during a direct call
-	file *os.File        // owns fd; nil until polled is called
+	file *os.File        // owns fd; nil until ensurePolled is called
 	raw  syscall.RawConn // of file
 }
 
@@ -68,8 +68,8 @@ func (s *socket) duplicate() (dup int, ok bool) {
 	return dup, err == nil && dupErr == nil
 }
 
-// callIfUnpolled calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held, so it
-// must not block or call u's methods.
+// callIfUnpolled calls callback with the descriptor, unless the socket is in the poller. callback runs with u.mu held,
+// so it must not block or call u's methods.
 func (u *unpolledConn) callIfUnpolled(callback func(fd uintptr)) (called bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -132,8 +132,9 @@ func (c *conn) dumpStats() {
 	}
 }
 
-// emitQueueStats emits a queue's statistics, using the names of the queue server Kestrel where they exist. If kestrel is
-// true, age is in milliseconds, as Kestrel's clients and monitors expect. Otherwise it is in seconds, as in memcached.
+// emitQueueStats emits a queue's statistics, using the names of the queue server Kestrel where they exist. If kestrel
+// is true, age is in milliseconds, as Kestrel's clients and monitors expect. Otherwise it is in seconds, as in
+// memcached.
 func emitQueueStats(q *storage.QueueStats, kestrel bool, emit func(name string, value int64)) {
 	emit("items", q.Items)
 	emit("ready", q.Ready)

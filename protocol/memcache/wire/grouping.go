@@ -39,8 +39,8 @@ func (k *Key) decodedOptionValue(opt OptionSet, prefix string) string {
 	return string(decoded)
 }
 
-// rawOptionValue returns the value of opt, which follows prefix in Raw, or nil if the key lacks that option. It searches each
-// time, because fields for these values would enlarge every connection.
+// rawOptionValue returns the value of opt, which follows prefix in Raw, or nil if the key lacks that option. It
+// searches each time, because fields for these values would enlarge every connection.
 func (k *Key) rawOptionValue(opt OptionSet, prefix string) []byte {
 	if k.Options&opt == 0 {
 		return nil
