@@ -306,7 +306,7 @@ func (n *Node) setClock(round *clockRound) time.Time {
 }
 
 // followMajorityTime sets the node's clock to now, a time on which a majority has agreed. If that agreement is from an
-// earlier round and round contradicts it, the clock is marked as doubted. The caller holds n.offsets.mu.
+// earlier round and this one contradicts it, the clock is marked as doubted. The caller holds n.offsets.mu.
 func (n *Node) followMajorityTime(round *clockRound, now time.Time, fromThisRound bool) {
 	if round.quorumReportedTime() { // otherwise the previous verdict stands
 		valid := fromThisRound || round.stillValid(now)

@@ -166,9 +166,9 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 	}
 }
 
-// chooseFounderAmongEmpty returns the address of the node that creates the cluster if none has messages. It prefers the one with
-// the most records, which may have dedup IDs, as after a restore. On a tie it takes the lowest address. peers must not
-// be empty.
+// chooseFounderAmongEmpty returns the address of the node that creates the cluster if none has messages. It prefers the
+// one with the most records, which may have dedup IDs, as after a restore. On a tie it takes the lowest address. peers
+// must not be empty.
 func chooseFounderAmongEmpty(peers []Peer) string {
 	// All nodes must agree, and older releases go by the address alone. They report no readable record format.
 	anyOlderRelease := slices.ContainsFunc(peers, func(peer Peer) bool { return peer.Info.Reads == 0 })

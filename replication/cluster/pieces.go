@@ -25,8 +25,8 @@ type sendProgress struct {
 	needsLongTimeout bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
 }
 
-// nextPieceSize returns how many of the entries fit into the next request to the follower, and their size. The first entry
-// always fits.
+// nextPieceSize returns how many of the entries fit into the next request to the follower, and their size. The first
+// entry always fits.
 func (p *sendProgress) nextPieceSize(entries []*raft.Log) (count, bytes int) {
 	const minLimit = maxPartBytes // the size of the records in one full entry
 	limit := max(p.maxBytes, minLimit)

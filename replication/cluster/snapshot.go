@@ -280,8 +280,8 @@ type snapshotReader struct {
 	allRead      atomic.Bool
 }
 
-// openOutgoingSnapshot writes a temporary copy of the store for a follower, and returns a reader for it. The copy covers at
-// least the last Raft snapshot. onProgress is called whenever writing or reading it makes progress.
+// openOutgoingSnapshot writes a temporary copy of the store for a follower, and returns a reader for it. The copy
+// covers at least the last Raft snapshot. onProgress is called whenever writing or reading it makes progress.
 //
 // The caller must close the result. Until then n.snapshotSendMu stays locked. The follower will need the entries after
 // the snapshot, so the Raft log is compacted meanwhile only if the store is out of disk space.

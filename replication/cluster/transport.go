@@ -48,9 +48,9 @@ func (w *network) startTransport() *transport {
 	return t
 }
 
-// retryOnDeadConns repeats an idempotent request that fails promptly on an established connection. After a peer restarts,
-// its pooled connections are dead, and each failure discards one. A leader's heartbeats clear its pool, but a candidate
-// asks only once per election.
+// retryOnDeadConns repeats an idempotent request that fails promptly on an established connection. After a peer
+// restarts, its pooled connections are dead, and each failure discards one. A leader's heartbeats clear its pool, but
+// a candidate asks only once per election.
 func (t *transport) retryOnDeadConns(request func() error) (err error) {
 	begin := time.Now()
 	for range maxIdleConns + 1 {
