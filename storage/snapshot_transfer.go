@@ -176,7 +176,7 @@ func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool
 	return false, err
 }
 
-// pacedFile writes a snapshot to f. After each write, it reports progress and pauses as its Pacer decides.
+// pacedFile writes a snapshot to file. After each write, it reports progress and pauses as its Pacer decides.
 type pacedFile struct {
 	file        *os.File
 	pace        *Pacer

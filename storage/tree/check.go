@@ -60,7 +60,7 @@ type checker struct {
 	pageUses          []byte // by page: pageUnclaimed, pageClaimed or pageUnreadLeaf
 	report            Report
 	visitRow          func(table int, key, value []byte) error
-	callbackFailed    bool // fn has failed, so the error being returned is not a problem of the file
+	callbackFailed    bool // visitRow has failed, so the error being returned is not a problem of the file
 	progress          func(done, total int64)
 	pagesRead         int64 // read so far
 	bytesSinceRelease int   // bytes read since the mapping was last dropped
