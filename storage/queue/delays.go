@@ -17,7 +17,7 @@ type delays struct {
 	from     TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
 
 	nextCheckAt int64  // Unix ms; the queue has nothing to do before then
-	seq         uint64 // orders queues with the same at; 0: it is not in dueQueues
+	seq         uint64 // orders queues with the same nextCheckAt; 0: it is not in dueQueues
 }
 
 // dueQueues are the queues with delayed messages, in the order of their turns.

@@ -62,7 +62,7 @@ func (ix *Index) CountFailure(reservation *Reservation, message []byte) {
 	ix.failures.countFailure(reservation.Msg.queue, message, ix.now)
 }
 
-// Requeue ends reservation without counting an attempt. Its message is ready again at due, Unix ms, or at once if due
+// Requeue ends a reservation without counting an attempt. Its message is ready again at due, Unix ms, or at once if due
 // is 0. If ok is true, op must be staged.
 //
 // Deprecated: use End.
@@ -75,7 +75,7 @@ func (ix *Index) Requeue(reservation *Reservation, due int64) (op Op, ok bool) {
 	return ix.End(reservation, report)
 }
 
-// ProposeRelease ends reservation, counts an attempt whatever the limit, and returns the Op that makes its message
+// ProposeRelease ends a reservation, counts an attempt whatever the limit, and returns the Op that makes its message
 // ready again at due, Unix ms.
 //
 // Deprecated: use End.

@@ -142,7 +142,8 @@ func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable
 // memory.
 func (gs *groupScheduler) allGroupsKnown() bool { return gs.knownBehind+gs.knownAhead >= hashSpace }
 
-// distanceFromCursor returns how far hash lies ahead of the cursor. Hashes form a ring, so the one just behind it is farthest.
+// distanceFromCursor returns how far hash lies ahead of the cursor. Hashes form a ring, so the one just behind it
+// is farthest.
 func (gs *groupScheduler) distanceFromCursor(hash uint64) uint64 {
 	return (hash - gs.cursor) % hashSpace
 }
