@@ -5,9 +5,9 @@ import "qserver/storage/queue"
 // preloadRecords bounds the memory of one preload.
 const preloadRecords = 1024
 
-// shouldPreload reports whether this replica reads cold messages before it applies their records. A cluster's follower does,
-// so that prepareToLead has nothing to do after an election. It stops while checkpoints fail, because only they free
-// that memory.
+// shouldPreload reports whether this replica reads cold messages before it applies their records. A cluster's follower
+// does, so that prepareToLead has nothing to do after an election. It stops while checkpoints fail, because only they
+// free that memory.
 func (cp *checkpointer) shouldPreload() bool {
 	return cp.opts.Consensus != nil && !cp.admission.checkpointFailed.Load()
 }

@@ -271,8 +271,9 @@ func (s *Store) SaveLeases() error {
 	return s.Sync()
 }
 
-// prepareLeaseTransfer writes the current leases to the log before another server takes over. suspendLeasesLocked logs
-// the rest later, but holds the index lock and so cannot extend the log if they need more space.
+// prepareLeaseTransfer writes the current leases to the log before the store closes or another server takes over.
+// suspendLeasesLocked logs the rest later, but holds the index lock and so cannot extend the log if they need more
+// space.
 func (cm *committer) prepareLeaseTransfer() {
 	if err := cm.logLeases(anyLeaseAge, leaseClockEvery); err != nil {
 		cm.log.Warn("cannot save all leases: some reserved messages may be redelivered", "err", err)

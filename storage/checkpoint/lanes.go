@@ -26,8 +26,8 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 	return rows, err
 }
 
-// fillDerivedQueueFields fills in the fields of q that are derived from its stored messages: how many are delayed, how long the
-// oldest has been ready, whether any has a message group, and when the first delayed one is due.
+// fillDerivedQueueFields fills in the fields of q that are derived from its stored messages: how many are delayed,
+// about when the oldest became ready, whether any may have a message group, and when the first delayed one is due.
 func (f *File) fillDerivedQueueFields(view *tree.View, q *schema.Queue) (err error) {
 	if q.Totals.Live == 0 {
 		return nil
