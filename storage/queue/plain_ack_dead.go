@@ -170,7 +170,8 @@ func (all *provisionalDeadLetters) scheduleRemoval(list *deliveryList) {
 	list.skippedLetters = nil
 }
 
-// countListAsOrdinary counts list's provisional dead letters as ordinary ones in the statistics. An ack may still remove them.
+// countListAsOrdinary counts list's provisional dead letters as ordinary ones in the statistics. An ack may still
+// remove them.
 func (all *provisionalDeadLetters) countListAsOrdinary(list *deliveryList) {
 	for _, letter := range list.skippedLetters {
 		stillProvisional := all.byID[letter.id] == letter
@@ -262,8 +263,8 @@ func (all *provisionalDeadLetters) forget(id uint64) {
 	all.countAsOrdinary(letter)
 }
 
-// countAsOrdinary takes letter out of the count of provisional dead letters, which raise no alert. Unless an ack is removing it,
-// it is counted as an ordinary dead letter instead.
+// countAsOrdinary takes letter out of the count of provisional dead letters, which raise no alert. Unless an ack is
+// removing it, it is counted as an ordinary dead letter instead.
 func (all *provisionalDeadLetters) countAsOrdinary(letter *provisionalDeadLetter) {
 	if letter.revealed {
 		return
