@@ -139,8 +139,8 @@ func (s *source) prefetchChildren(branch *page, from, to int) {
 // prefetchPages asks the kernel to prefetch count pages starting at id.
 func (s *source) prefetchPages(id, count uint64) { willNeed(s.mappedPages(id, count)) }
 
-// mappedPages returns the mapped memory of count pages from id on, aligned for madvise. It is empty if a corrupt reference
-// points outside the file, which load reports.
+// mappedPages returns the mapped memory of count pages from id on, aligned for madvise. It is empty if a corrupt
+// reference points outside the file, which load reports.
 func (s *source) mappedPages(id, count uint64) []byte {
 	if id >= s.pages || count > s.pages-id {
 		return nil

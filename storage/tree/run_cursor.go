@@ -332,8 +332,8 @@ func (m *merger) reorderFirst() {
 	cursors[i] = moved
 }
 
-// advancePast calls advance for each cursor that is at key, and keeps the cursors in order. key must be their lowest
-// current key, and advance must move the cursor forward.
+// advancePast calls advance for each cursor that is at key, and keeps the cursors in order. No cursor may be before
+// key, and advance must move the cursor forward.
 func (m *merger) advancePast(key []byte, advance func(*runCursor) error) error {
 	for len(*m) > 0 {
 		first := (*m)[0]
