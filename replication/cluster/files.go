@@ -119,7 +119,14 @@ func (f files) checkMayBeMissing(name string) error {
 		return nil
 	}
 
-	names, _ := f.fs.ReadDir(f.dir) // a new node has no directory
+	names, err := f.fs.ReadDir(f.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // a new node has no directory
+	}
+	if err != nil {
+		return err
+	}
+
 	if slices.Contains(names, votesFile) || slices.Contains(names, snapshotMetaFile) {
 		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), folder.ErrDamaged, Advice)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"qserver/internal/fspath"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
@@ -151,22 +152,26 @@ func (s *sink) Cancel() error {
 	return errors.Join(closeErr, removeErr)
 }
 
-// Close commits the snapshot. If that fails although the received tree is ready to install, it has the store reopened
-// anyway.
+// Close commits the snapshot. If that fails although the received tree may be ready to install, it has the store
+// reopened anyway.
 func (s *sink) Close() error {
 	err := s.commit()
 	if err == nil {
 		return nil
 	}
 
-	readyToInstall := s.treeFile != nil && folder.CopyReady(s.node.Dir)
-	if !readyToInstall {
+	if s.treeFile == nil {
+		return err // a local snapshot has nothing to install
+	}
+
+	readyToInstall, lookupErr := fspath.Exists(folder.IncomingTree(s.node.Dir))
+	if lookupErr == nil && !readyToInstall {
 		return err
 	}
 
 	// Install the tree now, as after a crash. Later it would replace newer records.
 	restoreErr := s.node.asFSM().Restore(nil)
-	return errors.Join(err, restoreErr)
+	return errors.Join(err, lookupErr, restoreErr)
 }
 
 // commit makes this the node's latest Raft snapshot, by saving its metadata. The caller must hold neither n.mu, which

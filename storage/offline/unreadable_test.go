@@ -20,8 +20,9 @@ func TestKeepCorruptReportsFailedLookup(t *testing.T) {
 	}
 }
 
-// TestRepairNeedsToKnowTheRole checks that Repair does not take a cluster node for a standalone server after an error.
-func TestRepairNeedsToKnowTheRole(t *testing.T) {
+// storeWithUnreadable returns an intact data directory in which the lookup of name fails with ELOOP.
+func storeWithUnreadable(t *testing.T, name string) string {
+	t.Helper()
 	dir := t.TempDir()
 	store, err := storage.Open(dir, storage.Options{})
 	if err != nil {
@@ -30,10 +31,23 @@ func TestRepairNeedsToKnowTheRole(t *testing.T) {
 	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink(folder.ClusterName, filepath.Join(dir, folder.ClusterName)); err != nil {
+	if err := os.Symlink(name, filepath.Join(dir, name)); err != nil {
 		t.Fatal(err)
 	}
+	return dir
+}
 
+// TestCheckNeedsToKnowOfASnapshot checks that Check gives no verdict on a tree that a snapshot may be about to replace.
+func TestCheckNeedsToKnowOfASnapshot(t *testing.T) {
+	dir := storeWithUnreadable(t, "incoming")
+	if _, err := Check(dir, func(string, int64, int64) {}); !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("Check with an unreadable snapshot: got %v, want %v", err, syscall.ELOOP)
+	}
+}
+
+// TestRepairNeedsToKnowTheRole checks that Repair does not take a cluster node for a standalone server after an error.
+func TestRepairNeedsToKnowTheRole(t *testing.T) {
+	dir := storeWithUnreadable(t, folder.ClusterName)
 	if _, err := Repair(dir, false, func(string, int64, int64) {}); !errors.Is(err, syscall.ELOOP) {
 		t.Errorf("Repair with an unreadable cluster directory: got %v, want %v", err, syscall.ELOOP)
 	}

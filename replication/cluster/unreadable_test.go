@@ -1,0 +1,50 @@
+package cluster
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"qserver/internal/testsupport/faultfs"
+)
+
+// TestUnlistableDirIsNoNewNode checks that a node without an identity counts as new only if it is known to have no votes.
+func TestUnlistableDirIsNoNewNode(t *testing.T) {
+	disk := faultfs.New()
+	disk.Inject(func(op faultfs.Op) error {
+		if op.Kind == faultfs.ReadDir {
+			return syscall.EIO
+		}
+		return nil
+	})
+
+	_, err := files{fs: disk, dir: "cluster"}.read(identityFile, new(identity))
+	if !errors.Is(err, syscall.EIO) {
+		t.Errorf("reading a missing identity: got %v, want %v", err, syscall.EIO)
+	}
+}
+
+// TestFailedSnapshotReopensIfUnsure checks that a node does not go on beside a snapshot that its next start may install.
+func TestFailedSnapshotReopensIfUnsure(t *testing.T) {
+	node := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
+	if err := os.Symlink("incoming", filepath.Join(node.Dir, "incoming")); err != nil {
+		t.Fatal(err)
+	}
+	treeFile, err := os.CreateTemp(node.Dir, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	treeFile.Close() // makes the commit fail
+
+	received := sink{node: node, treeFile: treeFile}
+	if err := received.Close(); !errors.Is(err, os.ErrClosed) {
+		t.Errorf("Close returned %v, want %v", err, os.ErrClosed)
+	}
+
+	close(node.events)
+	if event := <-node.events; event != ErrReopen {
+		t.Errorf("got the event %v, want %v", event, ErrReopen)
+	}
+}
