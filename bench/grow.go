@@ -89,8 +89,8 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 	},
 }
 
-// holdOldMessage leaves one old message reserved by holder, and then enqueues and acks ackCount newer ones. This sets up the
-// measurement of whether an unacked message slows the server down.
+// holdOldMessage leaves one old message reserved by holder, and then enqueues and acks ackCount newer ones. This sets
+// up the measurement of whether an unacked message slows the server down.
 func holdOldMessage(workload *load, holder *session, ackCount int64) error {
 	first := workload.sessions[0]
 	if _, err := enqueueOne(first); err != nil {
@@ -120,7 +120,7 @@ const (
 	growGetDelete
 )
 
-// growPoint is the load and the results of one server at size n of an axis.
+// growPoint is the load and the results of one server at one size of an axis.
 type growPoint struct {
 	*load
 	sizeOnAxis int
@@ -297,7 +297,7 @@ func (g *growPoint) addRound(round growRound, workers int) error {
 	return nil
 }
 
-// reportAndVerify adds a row with the results at size g.n, such as a backlog of that many messages. It then drains
+// reportAndVerify adds a row with the results at g.sizeOnAxis, such as a backlog of that many messages. It then drains
 // and verifies the remaining messages, or only checks their count if there are more than drainLimit. baseline holds the
 // results at the first size, for comparison.
 func (g *growPoint) reportAndVerify(ctx context.Context, results *table, axis growAxis, baseline *growPoint,

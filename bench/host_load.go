@@ -46,8 +46,8 @@ func parseCPUTimes(stat string) (times cpuTimes) {
 	return times
 }
 
-// sharesSince returns two shares of the CPU time that has passed since the reading before, each from 0 to 1: how much was not
-// idle, and how much the virtual machine's host gave to others.
+// sharesSince returns two shares of the CPU time that has passed since the reading before, each from 0 to 1: how much
+// was not idle, and how much the virtual machine's host gave to others.
 func (t cpuTimes) sharesSince(before cpuTimes) (busy, stolen float64) {
 	total := float64(t.total - before.total)
 	if total == 0 {

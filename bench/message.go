@@ -181,8 +181,8 @@ func (l *ledger) received() (total int64) {
 	return total
 }
 
-// checkComplete returns an error unless exactly the messages that were sent have been received. sent holds the number of
-// messages that each sender has stored.
+// checkComplete returns an error unless exactly the messages that were sent have been received. sent holds the number
+// of messages that each sender has stored.
 func (l *ledger) checkComplete(sent []int64) error {
 	var total, missing, firstMissing int64
 	for sender, sentCount := range sent {

@@ -28,8 +28,8 @@ drain the queue the same way: a batch of gets, then a batch of deletes.`,
 // pipelineRun holds the scenario's flags.
 type pipelineRun struct{ totalMessages, connections, batch, bytes int }
 
-// run compares how fast the servers fill and drain one queue of p.n messages, when the clients pipeline p.batch
-// commands per round trip.
+// run compares how fast the servers fill and drain one queue of p.totalMessages messages, when the clients pipeline
+// p.batch commands per round trip.
 func (p *pipelineRun) run(ctx context.Context, e *env) error {
 	supportsDequeue := func(t target) bool { return t.protocol != "memcached" && t.can("take") }
 	servers, err := e.targets(supportsDequeue)

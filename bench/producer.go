@@ -17,7 +17,7 @@ type producer struct {
 	*session
 	destination *server
 
-	mu          sync.Mutex // guards answers and last while enqueueLoop runs
+	mu          sync.Mutex // guards answers and latestErr while enqueueLoop runs
 	answers     []answer
 	unconfirmed []int64 // messages that may or may not be stored; read only after enqueueLoop has returned
 	latestErr   error   // the error of the latest attempt, or nil

@@ -105,8 +105,8 @@ func applyDeliveryLimit(ctx context.Context, loads []*load, limit int) error {
 	return nil
 }
 
-// measureScaleOperations measures the operations that ops selects, and adds each server's rates and CPU times to table. loads has
-// one element per server, all with the same number of connections and size of bodies.
+// measureScaleOperations measures the operations that ops selects, and adds each server's rates and CPU times to table.
+// loads has one element per server, all with the same number of connections and size of bodies.
 func measureScaleOperations(ctx context.Context, e *env, table *comparison, loads []*load, ops []string) error {
 	connections := len(loads[0].sessions)
 	bodyBytes := len(loads[0].msg.body)
