@@ -97,7 +97,7 @@ func (s partialStore) PausedPatterns() []storage.PausedPattern {
 	return nil
 }
 
-// PausedQueue returns the stats of a queue that does not exist but is paused by a pattern. It returns false if the
+// PausedQueue returns the name and pause of a queue, which need not exist. It returns false if it is not paused, or the
 // wrapped store cannot tell.
 func (s partialStore) PausedQueue(name []byte) (storage.QueueStats, bool) {
 	if st, ok := s.Store.(interface {
@@ -127,7 +127,8 @@ func (s partialStore) RetryGroups(name []byte) ([]storage.RetryGroup, bool) {
 	return nil, false
 }
 
-// FailureGroups returns the recent failures, grouped by error, or none if the wrapped store cannot list them.
+// FailureGroups returns the recent failures of jobs that were acked, grouped by queue, job class and error, or none if
+// the wrapped store cannot list them.
 func (s partialStore) FailureGroups() []storage.FailureGroup {
 	if st, ok := s.Store.(interface{ FailureGroups() []storage.FailureGroup }); ok {
 		return st.FailureGroups()

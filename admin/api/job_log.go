@@ -111,8 +111,7 @@ func parseLoggedJobID(text string) (uint64, error) {
 	return id, nil
 }
 
-// readAttemptSelectors parses the parameters error, ignore_case and outcome into search. They select jobs by how their
-// attempts ended.
+// readAttemptSelectors parses the parameters error, ignore_case and outcome into search.
 func readAttemptSelectors(params url.Values, search *joblog.Query) (err error) {
 	search.Error = params.Get("error")
 	if search.Error != "" && jobinfo.NewSearch(search.Error).Text() == "" {

@@ -35,7 +35,7 @@ type loggedProblem struct {
 
 // kindLimit is the rate limit of one kind, so that a flood of one hides no other.
 type kindLimit struct {
-	periodStart time.Time // when it began
+	periodStart time.Time // when the current period began
 	begins      int       // in this period
 	tracked     int
 

@@ -417,7 +417,7 @@ func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
 }
 
 // lifetime records how long the summary took to build, and returns how long to reuse it. The faster of the last two
-// builds counts, so that one stall does not freeze the dashboard. The caller must hold k.making.
+// builds counts, so that one stall does not freeze the dashboard. The caller must hold k.buildMu.
 func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
 	const minLifetime = 900 * time.Millisecond
 	const costFactor = 50 // limits building to 2% of a core
