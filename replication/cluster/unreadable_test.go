@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/faultfs"
+	"qserver/storage/ulog"
 )
 
 // TestUnlistableDirIsNoNewNode checks that a node without an identity counts as new only if it is known to have no votes.
@@ -23,6 +24,30 @@ func TestUnlistableDirIsNoNewNode(t *testing.T) {
 	_, err := files{fs: disk, dir: "cluster"}.read(identityFile, new(identity))
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("reading a missing identity: got %v, want %v", err, syscall.EIO)
+	}
+}
+
+// TestFailedMoveCanBeResumed checks that a start that cannot finish moving the node's data away lets the next one do so.
+func TestFailedMoveCanBeResumed(t *testing.T) {
+	dir := t.TempDir()
+	node := &Node{Options: Options{Dir: dir}, files: files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}}
+	if err := os.MkdirAll(filepath.Join(unusableDirs.stagingDir(dir), clusterDirName), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	loop := divergedDirs.stagingDir(dir)
+	if err := os.Symlink(loop, loop); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := node.prepareDirectory(); !errors.Is(err, syscall.ELOOP) {
+		t.Fatalf("first start: got %v, want %v", err, syscall.ELOOP)
+	}
+
+	if err := os.Remove(loop); err != nil {
+		t.Fatal(err)
+	}
+	if err := node.prepareDirectory(); err != nil {
+		t.Errorf("second start: got %v, want no error", err)
 	}
 }
 
