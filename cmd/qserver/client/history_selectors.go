@@ -135,7 +135,7 @@ func (s *attemptSelectors) advice(found bool) string {
 	onlyFailed := len(s.outcomes) == 1 && s.outcomes[0] == apitypes.OutcomeFailed
 	if onlyFailed {
 		hints.WriteString("for all failures, including dead letters and those that a framework handled, " +
-			"pass -outcome failed,handled,dead\n")
+			"pass -outcome failed,handled,dead,abandoned\n")
 	}
 
 	if !found {
