@@ -203,7 +203,7 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) erro
 	divergentCount := f.state.Position.LSN - commonLSN
 	path, err := exportPath(f.dir, commonLSN+1, f.state.Position.LSN)
 	if err != nil {
-		return err
+		return dataDirError("rejoin", f.dir, err)
 	}
 
 	err = offline.ExportDiverged(f.dir, path, f.state.History, commonLSN, f.state.Position, f.state.Names)
