@@ -84,7 +84,7 @@ func (b *bulkRequest) checkDestination(sourceQueue string) error {
 	return nil
 }
 
-// checkOptions returns a usage error if -id is combined with a filter, or -rate is out of range.
+// checkOptions returns a usage error if -id is combined with -error or -filter, or if -rate is out of range.
 func (b *bulkRequest) checkOptions() error {
 	hasFilter := b.Filter.Error != nil || b.Filter.Text != ""
 	if b.IDs != nil && hasFilter {

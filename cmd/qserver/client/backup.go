@@ -108,8 +108,8 @@ func confirmBackup(ctx context.Context, server *remote.Server) error {
 	return err
 }
 
-// downloadBackup copies a backup from the server to w and verifies it on the way. It gives up if the server sends nothing for
-// backupIdleTimeout. The returned reader has been read to its end, and serves to describe the backup.
+// downloadBackup copies a backup from the server to w and verifies it on the way. It gives up if the server sends
+// nothing for backupIdleTimeout. The returned reader has been read to its end, and serves to describe the backup.
 func downloadBackup(
 	ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress,
 ) (*backupfile.Reader, error) {
@@ -138,7 +138,8 @@ func downloadBackup(
 	return file, nil
 }
 
-// explainDownloadError rewords the error of a failed backup download for the user, and gives it an exit code.
+// explainDownloadError rewords the known errors of a backup download for the user, and gives them exit codes. It
+// returns any other error as it is.
 func explainDownloadError(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
