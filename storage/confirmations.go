@@ -57,8 +57,8 @@ func (s *Store) SelectMessages(
 	return preview.Count, preview.Token, err
 }
 
-// issueToken stores the result of a count in confirm, and returns a new token by which an action can refer to it. It
-// also drops the oldest confirmations beyond the limits.
+// issueToken saves in confirm which messages a preview has found, and returns a new token for them. An operator passes
+// the token to a bulk action to limit it to those messages. The oldest confirmations are dropped if too many are kept.
 func (s *Store) issueToken(confirm *confirmation, sel *selection, preview *Preview) string {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -90,8 +90,9 @@ func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	})
 }
 
-// beginConfirmation limits sel to the messages that exist now, and starts to note their updates. releaseConfirmation
-// must follow.
+// beginConfirmation prepares to count the messages for a bulk action. It limits sel to the messages that exist now.
+// From here on, the result notes each of them that a producer overwrites with a new job, so that a delete can spare
+// that job. The caller must call releaseConfirmation.
 func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -217,10 +218,11 @@ func (change *bulkChange) deletesReadyOrDelayed() bool {
 	return change.kind == Delete && change.selectsWaiting()
 }
 
-// protectUpdatedJobs makes a delete of waiting messages spare the updates that confirm has noted, and all later ones.
-// It does nothing for other changes, and returns errSelectionExpired if confirm no longer knows its updates. It takes
-// the index lock to add change to actions.runningDeletes; call forgetDeleteLocked when the delete ends or fails to
-// start.
+// protectUpdatedJobs keeps a bulk delete of ready or delayed messages from removing jobs that the operator never
+// selected. Such a job appears when a producer overwrites a selected message by its job key. Other kinds of change are
+// left alone. It returns errSelectionExpired if confirm has lost track of the overwritten messages.
+//
+// It takes the index lock. Call forgetDeleteLocked when the delete ends or fails to start.
 func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) error {
 	if !change.deletesReadyOrDelayed() {
 		return nil
@@ -233,13 +235,15 @@ func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) er
 		return errSelectionExpired
 	}
 
+	// Spare the messages that were overwritten so far. For later updates, admitUpdateLocked consults runningDeletes.
 	change.spared = maps.Clone(confirm.updatedIDs)
 	s.actions.runningDeletes = append(s.actions.runningDeletes, change)
 	return nil
 }
 
-// mayDeleteAfterUpdate reports whether this delete could remove old after req has updated it in place. The caller must
-// hold the index lock.
+// mayDeleteAfterUpdate reports whether this running bulk delete could remove the new job in req, if that job overwrote
+// the ready message old. When in doubt it reports true, which is safe: the job is then enqueued as a new message. The
+// caller must hold the index lock.
 func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, req *PutRequest) bool {
 	sel := change.selection
 	row := old.Row()
@@ -250,10 +254,11 @@ func (change *bulkChange) mayDeleteAfterUpdate(old *queue.Message, req *PutReque
 		return false
 	}
 
-	// Assume that the filter matches if it cannot be evaluated now.
+	// Assume that the filter matches if testing it would hold the lock for too long. Do the same for a delete of
+	// delayed messages. It can reach the job only after a future failure, whose error the filter may ask about.
 	const maxSearchedBody = 64 << 10
 	tooSlowUnderLock := sel.filter.parsesBodies() || len(req.Body) > maxSearchedBody
-	errorUnknown := sel.state == Delayed // the job is delayed again only by a future failure
+	errorUnknown := sel.state == Delayed
 	if tooSlowUnderLock || errorUnknown {
 		sel.match = nil
 	}

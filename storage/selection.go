@@ -158,10 +158,11 @@ func (s *Store) limitToExistingLocked(sel *selection) {
 	sel.cutoff.arrival, sel.cutoff.receipt = s.ix.Latest()
 }
 
-// covers reports whether a waiting message in the selection's queue and state is selected.
+// covers reports whether the selection includes row, a ready or delayed message in the selection's queue and state.
 //
-// After a count, only the counted messages are. A message that is excluded only because the count did not list it is
-// added to sel.uncounted, if that is set.
+// A bulk action counts its messages before it starts, and must not touch others that begin to match later. If only the
+// list of counted IDs excludes row, covers adds it to sel.uncounted, unless that is nil. The action can then spare the
+// message even after a restart has lost the list.
 func (sel *selection) covers(row *queue.Row) bool {
 	if sel.exceptGroupLimit != 0 { // only grouped messages with another limit are wanted
 		hasGroup := row.More != nil && row.More.GroupName != ""

@@ -40,11 +40,13 @@ func (c *conn) bestDispatcher() *dispatcher {
 	srv := c.srv
 	mode := srv.producerLoop.arrangement.Load()
 
-	// In a cluster, a job reaches its worker only after the cluster's commit, on another thread in any case.
+	// In a cluster, sharing a loop gains nothing. A job reaches its worker only after the cluster has committed it,
+	// which happens on another thread anyway.
 	if srv.Cluster != nil {
 		return c.loopAffinity.home
 	}
 
+	// Producers that run on the same loop can share one fsync.
 	isProducer := c.loopAffinity.syncStreak == producerStreak // all its recent requests needed an fsync
 	onlyProduces := isProducer && c.pendingGet == nil
 	if onlyProduces && mode == producersGathered {

@@ -8,10 +8,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// awaitFuture waits until f completes or ctx ends. Raft never completes a future that is still queued when it shuts
-// down, so a goroutine that called f.Error would leak. The exported field ShutdownCh ends that call, but raft's future
-// types are unexported and it leaves the field nil.
+// awaitFuture waits until the Raft operation f completes or ctx ends.
+//
+// f.Error takes no context. Calling it in a goroutine could leak that goroutine, because Raft never completes a future
+// that is still queued when it shuts down.
 func awaitFuture(ctx context.Context, f raft.Future) error {
+	// f.Error also returns when the channel in the future's field ShutdownCh is closed. Raft leaves that field nil, so
+	// supply a channel. This takes reflection, because the future's type is unexported.
 	futureStruct := reflect.Indirect(reflect.ValueOf(f))
 	shutdownField := futureStruct.FieldByName("ShutdownCh")
 	if shutdownField.CanSet() { // a future that failed at once has none

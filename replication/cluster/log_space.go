@@ -41,11 +41,9 @@ func (l *entryLog) outOfSpace() bool {
 // controlBytes is the space that records leave in the log for elections and membership changes.
 const controlBytes = 4 << 10
 
-// ensureSpace allocates disk space for the entries. On a full disk it releases the entries that are retained for
-// followers, and returns errLogFull if that is not enough. It takes l.mu.
-//
-// It never refuses entries that change the membership, because Raft would use a membership that differs from its log's.
-// If their write fails, that is final: the node exits, and its next start reads the membership from the log.
+// ensureSpace allocates disk space before logs are written, so that a full disk refuses the entries instead of stopping
+// the node. If space is short, it drops the old entries that are kept for lagging followers. It returns errLogFull if
+// that is not enough. It takes l.mu.
 func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	size, reserve := spaceForEntries(logs)
 	if l.ulog.Fits(size, reserve) {
@@ -57,11 +55,14 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// Never refuse a change of the cluster's members. Raft adopts it even if it is not stored, and would then disagree
+	// with its own log. If the write fails, the node exits, and its next start reads the members from the log.
 	if err == nil || l.membershipChangedLocked(logs) {
 		return nil
 	}
 
-	// Raft's deletion of the log's end is deferred until the next write. That write is refused, so cancel the deletion.
+	// Raft may have deleted the last entries to replace them with logs. DeleteRange has only marked them, and they are
+	// still on disk. Nothing replaces them now, so remove the mark.
 	l.deletedFrom = 0
 	if errors.Is(err, syscall.ENOSPC) {
 		return fmt.Errorf("%w: %w", errLogFull, err)

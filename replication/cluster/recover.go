@@ -24,7 +24,8 @@ import (
 // IsMember reports whether a data directory belongs to a cluster node. It also returns true if an error keeps it
 // from finding out.
 func IsMember(dir string) bool {
-	// Only a cluster node moves its unusable or diverged data away. If that was interrupted, the identity may be gone.
+	// A node that crashed while setting aside unusable or diverged data may have no identity file. Only cluster nodes
+	// set data aside in this way, so the unfinished move is proof enough.
 	if kind, err := interruptedMove(dir); err != nil || kind != "" {
 		return true
 	}

@@ -316,10 +316,12 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 	return reader, nil
 }
 
-// open writes a temporary copy of the store's tree file, and sets c up to read the store's history ID followed by that
-// file. It aborts if the store is detached meanwhile.
+// open prepares the snapshot that c will send to a follower. It copies the store's data to a temporary file, which
+// Close deletes. It returns errNoStore if the node stops using this store during the copy.
 func (c *snapshotReader) open(node *Node, store *storage.Store) error {
-	const noSlave = "" // a follower does not need the update log to be retained
+	// Given a slave's name, WriteCopy retains the update log so that the slave can catch up afterwards. A follower
+	// catches up from the Raft log instead.
+	const noSlave = ""
 	path, err := store.WriteCopy(noSlave, func(int64, int64) error {
 		if node.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
@@ -340,6 +342,7 @@ func (c *snapshotReader) open(node *Node, store *storage.Store) error {
 		return errors.Join(err, c.file.Close())
 	}
 
+	// The file is preceded by the store's history ID, which the follower needs to install it.
 	history := store.History()
 	c.unreadHeader = history[:]
 	c.size = historyLen + info.Size()

@@ -18,7 +18,8 @@ type removal struct {
 	due, expire         int64
 }
 
-// removeLater notes the removal of a message that predates the batch, without reading its row.
+// removeLater notes that op removes a message which an earlier batch may have stored. It reads nothing from disk. At
+// the end of the batch, deleteRemoved looks up all such messages in key order, instead of in the order of their acks.
 func (b *batch) removeLater(op *queue.Op) {
 	if changed := b.changed[op.ID]; changed != nil {
 		changed.removed = true

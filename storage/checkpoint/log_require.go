@@ -8,9 +8,12 @@ import (
 	"qserver/storage/ulog"
 )
 
-// RequireLog records in a new or restored tree that it depends on its log, by setting Base.Place. Until its first
-// checkpoint, the tree would otherwise look like a backup, and the loss of the whole log would go unnoticed. If the
-// disk is full, RequireLog returns nil and leaves this to that checkpoint. Call it after Replay, before f is shared.
+// RequireLog marks a new or restored tree file as incomplete without its update log, so that the loss of the whole log
+// is noticed. The mark is Base.Place, which says where in the log to resume. A tree without it looks like a backup,
+// which needs no log.
+//
+// The first checkpoint sets the mark too, so a full disk is not an error. Call RequireLog after Replay, before f is
+// shared.
 func (f *File) RequireLog() error {
 	if f.base.Place != (ulog.Place{}) {
 		return nil // already recorded

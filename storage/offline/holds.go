@@ -89,8 +89,9 @@ func (g *groupCheck) updateHoldSums(queueNum uint32, update func(*holdSums)) {
 	g.holds[queueNum] = sums
 }
 
-// problems describes the mismatches, once all rows have been seen. queues only supplies names, and may be
-// incomplete or nil.
+// problems returns what the check has found, once all rows have been added. It lists the messages that are stored under
+// a wrong key, and the queues whose rows in the table Holds do not match their delayed retries. queues only supplies
+// names, and may be incomplete or nil.
 func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
 	found := slices.Clone(g.misplaced)
 	for _, queueNum := range slices.Sorted(maps.Keys(g.holds)) {

@@ -95,14 +95,15 @@ func (ix *Index) ProposeBury(dying Dying) Op {
 	return ix.proposeBury(dying)
 }
 
-// proposeBury returns the log record that makes a dying message a dead letter. It leaves the queue's count of deaths to
-// the caller.
+// proposeBury returns the log record that turns a message into a dead letter. The caller writes the record, and
+// applyBury then completes the change. Unlike ProposeBury, it does not count the death in the queue's statistics.
 func (ix *Index) proposeBury(dying Dying) Op {
 	msg := dying.msg
 	q := msg.queue
 	fields := ix.deadLetterFields(&dying)
 
-	// Free the message's job key and space now, and count the record as pending.
+	// Free the message's job key and its space in the queue now, so that enqueues can use them while the record is
+	// being written.
 	ix.memory.keys.remove(msg)
 	q.subtractFromStagedTotals(msg.Size)
 	q.unappliedOps++
@@ -381,12 +382,13 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.serveWaiters(q)
 }
 
-// replayRedrive builds the message that op, a record from replication or recovery, moves to q, and transfers its size
-// between the queues' staged totals. old is the message that it replaces, if that is live and in memory.
+// replayRedrive does the work of ProposeRedrive for a record that comes from replication or recovery. It builds msg,
+// the message that op moves to q, and counts it toward q's size instead of the source queue's. old is the message that
+// msg replaces. It is nil if that was a dead letter, or is only on disk.
 func (ix *Index) replayRedrive(q *Queue, op *Op) (msg, old *Message) {
 	msg = q.messageFromOp(op)
 	q.addToStagedTotals(msg.Size)
-	ix.nextID = max(ix.nextID, msg.stamp()+1) // the move has used up an ID as msg's stamp
+	ix.nextID = max(ix.nextID, msg.stamp()+1) // a move uses up an ID: see newRedrivenMessage
 
 	source := ix.catalog.byNumber[op.From]
 	wasDead := op.DiedAt != 0

@@ -8,8 +8,8 @@ const (
 	maxEarlyReports  = 100    // queues between two calls of TakeEarlyExpiries
 )
 
-// countExpiry records that msg has expired. If that happened before it was due, its queue may be listed for
-// TakeEarlyExpiries.
+// countExpiry records in the statistics that msg has expired at now (Unix ms). A message that expires before its delay
+// ends points to a configuration mistake, so its queue is also listed for a warning (see TakeEarlyExpiries).
 func (s *statistics) countExpiry(msg *Message, now int64) {
 	q := msg.queue
 	expiredBeforeDue := msg.Expire <= msg.Due

@@ -77,8 +77,9 @@ func (g *group) minRowsToRead() int {
 	return 1 << min(2*g.fruitlessReads, maxDoublings)
 }
 
-// readsStartingWith returns the next read of first. Up to maxGroups in all, it adds those of the groups that are served
-// next, if their first message may be on disk too.
+// readsStartingWith chooses the message groups to load in one disk read, and returns where to continue reading each.
+// The group first is always included. To save later reads, it adds the groups whose turn comes next and whose next
+// message may be only on disk, up to maxGroups in all.
 func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []GroupRows {
 	reads := []GroupRows{first.nextRead()}
 

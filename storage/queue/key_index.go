@@ -85,12 +85,13 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use fun
 	})
 }
 
-// newest returns the newest item with search.Key and an ID less than belowID, or the zero item. It ignores waiting
-// messages that have expired at now (Unix ms), and reserved ones if the search needs a waiting message.
+// newest returns the newest message in memory that has the job key search.Key and an ID less than belowID, or the zero
+// item. It ignores waiting messages that have expired at now (Unix ms).
 func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64) (found keyItem) {
 	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
 		matches := item.msg.Expire == 0 || item.msg.Expire > now
 		if item.msg.state == Reserved {
+			// A running job still occupies its key and can be shown, but it cannot be updated or removed by key.
 			matches = search.Use == KeyToAdd || search.Use == KeyToShow
 		}
 

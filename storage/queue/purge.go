@@ -6,8 +6,9 @@ type pendingPurges struct {
 	timers   int64 // an upper bound
 }
 
-// applyPurge drops the ready and delayed messages of q. The caller must then call endPurges, which drops their expiry
-// timers and the reserved messages.
+// applyPurge empties q, once the log has the purge record op. It drops only the ready and delayed messages. The caller
+// must then call endPurges to drop their expiry timers and the reserved messages. That step is separate because it may
+// scan those of all queues, so consecutive purges share it.
 func (ix *Index) applyPurge(q *Queue, op *Op) {
 	// Note the work for endPurges. Each message has at most one timer.
 	ix.purges.timers += q.totals.Live
@@ -26,8 +27,8 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 	ix.dropPurgedLanes(q)
 }
 
-// dropPurgedLanes drops the ready and delayed messages of q from memory. Those on disk are ignored from now on, because
-// q.purgedID covers them.
+// dropPurgedLanes drops the ready and delayed messages of a purged queue from memory. Those on disk need no work here,
+// because reads ignore every message up to q.purgedID.
 func (ix *Index) dropPurgedLanes(q *Queue) {
 	ix.delayed.dropAll(q, ix.memory.purge)
 	q.scanReady(func(msg *Message) (more bool) {
@@ -35,13 +36,13 @@ func (ix *Index) dropPurgedLanes(q *Queue) {
 		return true
 	})
 
-	// The purge also covers the delayed messages in the tree.
+	// The delayed messages on disk are purged too, so none is left to come due.
 	const (
 		delayedRows = 0
 		firstDue    = 0
 	)
 	ix.resetLanes(q, delayedRows, firstDue)
-	q.leaving = 0
+	q.leaving = 0 // the purge also covers the messages whose removal was pending
 }
 
 // endPurges drops the timers and reservations of the queues that were just purged. It may have to scan those of all
@@ -68,8 +69,8 @@ func (q *Queue) isPurged(stamp uint64) bool { return stamp <= q.stagedPurgeID }
 // purgeApplied reports whether the record of a purge that removes m has been applied.
 func (m *Message) purgeApplied() bool { return m.stamp() <= m.queue.purgedID }
 
-// purgeReserved ends the reservations of purged messages. They stay in their holders' lists as placeholders, so a later
-// ack gets NOT_FOUND.
+// purgeReserved ends the reservations of the messages that were purged from queues while workers held them. Each leaves
+// a placeholder in its worker's list of deliveries, so that the worker's ack gets NOT_FOUND.
 func (ix *Index) purgeReserved(queues []*Queue) {
 	someLeft := false
 	for _, q := range queues {
@@ -79,7 +80,8 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 		}
 	}
 
-	// Some reservations, such as those of corrupt messages, are not in their queue's chain.
+	// A queue lists only the reservations that are being worked on. Finding the others, such as those of corrupt
+	// messages, takes a scan of all reservations.
 	if someLeft {
 		for _, msg := range ix.reservedByID {
 			ix.dropReservedIfPurged(msg)

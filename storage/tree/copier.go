@@ -223,8 +223,9 @@ func isRebuiltMetadata(storedKey []byte) bool {
 	return storedKey[0] == prefixManifest || bytes.HasPrefix(storedKey, []byte{prefixGroup, prefixCount})
 }
 
-// countCorruptRow counts a row that fails its checksum, or passes it but is malformed. The row goes into
-// c.unaccountedCorruptRows, unless it is a block (many small rows in one value) that copyRuns can salvage.
+// countCorruptRow notes a row that fails its checksum or is malformed, so that the copy can later explain why a row is
+// missing (see adjustedGroupRecord). A block, which packs many small rows into one value, does not count as missing if
+// copyRuns can salvage rows from it.
 func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 	// Salvage applies only to a block that fails its checksum, not to one that was written malformed.
 	_, _, keyTrusted := openBlock(key, stored)
@@ -234,7 +235,8 @@ func (c *copier) countCorruptRow(key, stored []byte, checksumMatches bool) {
 		return
 	}
 
-	// Count the block as it was written, so that its run's totals still match.
+	// Count the block as found, with the checksum that it had before the corruption. Otherwise copyPlain would fail
+	// when it compares the rows found with the totals that the file records.
 	value, sum := splitChecksum(stored)
 	runTotals := c.tally.group(key[:runPrefixLen])
 	originalSum := originalChecksum(key, value, sum)
@@ -266,15 +268,16 @@ func (c *copier) valueToCopy(key, stored []byte) []byte {
 	return stored
 }
 
-// adjustedGroupRecord returns the encoded totals (count and digest) of a group of rows, less the corrupt and deleted
-// rows that the copy leaves out. It returns nil if no row is left. key is prefixGroup followed by the group's key
-// prefix.
+// adjustedGroupRecord returns the row count and digest to store in the copy for one group of rows. They must not
+// include the corrupt and deleted rows that the copy leaves out, or it would seem to be missing rows. The result is nil
+// if no row is left. key is prefixGroup followed by the prefix that the group's keys share.
 func (c *copier) adjustedGroupRecord(key []byte) []byte {
 	groupPrefix := key[1:]
 	tableByte := groupPrefix[0]
 	group := c.tally.group(groupPrefix)
 
-	// A corrupt row's key cannot be trusted, so attribute such rows to the groups that are short of rows.
+	// prefixGroup sorts last, so all the group's rows have been counted by now. A corrupt row's key cannot be trusted
+	// to name its group. If this group is two rows short, assume that two of the corrupt rows were its own.
 	missing := group.recorded.count - group.found.count
 	if missing > 0 && missing <= c.unaccountedCorruptRows {
 		c.unaccountedCorruptRows -= missing

@@ -260,7 +260,8 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 		marks.maxMarks = forcedMarks
 	}
 
-	scan.onDeleted = marks.visit         // marks that were removed are not collected, but count as work
+	// A mark that was removed leaves a tombstone. Count those too, so that the scan stays short if there are many.
+	scan.onDeleted = marks.visit
 	_ = scan.yieldBefore(nil, marks.add) // whatever ends the scan, the keys collected so far are usable
 	return marks.collectedKeys
 }

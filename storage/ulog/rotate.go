@@ -52,9 +52,11 @@ func (l *Log) PrepareSmall() error {
 	return nil
 }
 
-// Rotate ends the current segment early, so that it can be released, and begins one of the smallest size. Call it
-// instead of Take, with the staging lock held. The batch has no records, and must be passed to Write. Rotate returns
-// nil if records are unwritten, the segment is empty, or no next segment (spare) is preallocated.
+// Rotate ends the current segment early, so that Release can free its disk space. The log continues in a segment of the
+// smallest size. The result is a batch without records, which the caller must pass to Write to make the switch.
+//
+// It returns nil if records are unwritten, the segment is empty, or the next one is not preallocated (see
+// PrepareSmall). Call it instead of Take, with the staging lock held.
 func (l *Log) Rotate() *Batch {
 	l.mu.Lock()
 	allWritten := l.tail == l.writtenEnd
