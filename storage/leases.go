@@ -133,8 +133,9 @@ func (cm *committer) leaseBatchSizeLocked() int64 {
 	return min(leaseBatch, 1+leasesThatFit)
 }
 
-// stageOldLeasesLocked chooses up to limit leases that began by the monotonic time cutoff, and stages a batch of
-// lease records for waiter. It reports whether more remain, and whether the log was short of space.
+// stageOldLeasesLocked queues one batch of lease records for the log, and makes waiter wait for them. It considers up
+// to limit leases that began no later than cutoff, a monotonic time. It reports whether another batch is needed, and
+// whether the log was short of space.
 func (cm *committer) stageOldLeasesLocked(waiter *commitWaiter, cutoff time.Duration, limit int64) (more, logFull bool) {
 	// Log no new leases if they would take the log space that is reserved for acks.
 	if !cm.admission.logFitsBodyLocked(limit * leaseBytes) {
@@ -145,7 +146,7 @@ func (cm *committer) stageOldLeasesLocked(waiter *commitWaiter, cutoff time.Dura
 	minAge := cm.ix.Mono() - cutoff
 	moreToMark := cm.ix.AgeLeases(minAge, int(limit))
 
-	// Stage a batch of all lease changes. It includes those that were already pending, even if limit is 0.
+	// Do this even if limit is 0, because records may be pending from before, such as the end of a logged lease.
 	fits := cm.stageLeasesLocked(waiter, leaseBatch)
 	more = moreToMark || cm.ix.LeaseChanges() > 0
 	logFull = !fits || limit <= 0
@@ -154,8 +155,8 @@ func (cm *committer) stageOldLeasesLocked(waiter *commitWaiter, cutoff time.Dura
 
 // stageLeasesLocked stages up to limit pending lease records for waiter. It returns false if the log ran out of space.
 func (cm *committer) stageLeasesLocked(waiter *commitWaiter, limit int) (fits bool) {
-	// First stage the removals, dead letters and backoffs of ended deliveries. Otherwise a crash could keep the end of
-	// a lease, but lose the removal of its job, which a newer one with the same key has superseded.
+	// The outcome of a delivery must reach the log before the end of its lease. Suppose that a job is to be removed
+	// because a newer one has its key. If only the end of its lease survived a crash, the old job would run again.
 	if cm.isActiveMasterLocked() {
 		cm.stageOutcomesLocked(waiter)
 	}
@@ -211,8 +212,8 @@ func (sess *Session) unlockIndex() {
 // prepareSendLocked marks a reservation as sent to the client. For a lease in a cluster, it leaves that to Commit,
 // which must first confirm that this server is still the leader.
 func (sess *Session) prepareSendLocked(reservation *queue.Reservation) {
-	// If reservation replaces a logged lease, hold the reply until the staged records are written. A crash must not
-	// make the old receipt valid again.
+	// The log may still show the message as leased to its previous worker. A crash would then make that worker's
+	// receipt valid again, so delay the reply until the staged records are written.
 	if sess.store.ix.SupersedesLease(reservation) {
 		sess.pending.applyUpTo = sess.store.stagedLSN
 	}
@@ -358,8 +359,10 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 	s.unlockIndexWithoutStaging() // a new master's first record must be the one that starts its epoch
 }
 
-// markIfSuperseded marks a resumed reservation as superseded if a newer job has its key. Unlike lockAndFindKey, it
-// stages no record.
+// markIfSuperseded checks, after a restart or failover, whether a producer has replaced a running job by enqueuing a
+// newer one with the same key. If so, it marks the reservation, so that the old job is not retried.
+//
+// It cannot use lockAndFindKey, which may stage records: see unlockIndexWithoutStaging.
 func (s *Store) markIfSuperseded(leases *queue.LeaseResumer, reservation *queue.Reservation) (err error) {
 	// FindSuccessor does the marking. If it needs keys from disk first, it sets search.Key and search.From. Read that
 	// page of keys without the lock, and try again.

@@ -52,8 +52,8 @@ func (s *Store) MakeDurable() (uint64, error) {
 // Errors: ErrNotFollowing, replica.ErrStream if the batch starts elsewhere, ErrDiskFull, ErrFilesRemoved, ErrClosed,
 // and the log's failure.
 func (s *Store) ApplyMaster(batch *replica.Batch) error {
-	// Confirm no records once someone has moved or deleted the data files. In a cluster, the Raft log has already
-	// confirmed them.
+	// If someone has moved or deleted the data files, the master must not be told that its records are safe here.
+	// Refusing them would not help in a cluster, where they were already acknowledged from the Raft log.
 	if s.admission.filesRemoved.Load() && s.opts.Consensus == nil {
 		return ErrFilesRemoved
 	}
@@ -79,14 +79,15 @@ func (s *Store) ApplyMaster(batch *replica.Batch) error {
 	return nil
 }
 
-// nextChunk chooses the records batch.Records[from:to] to stage under one hold of the index lock, and returns their
-// size in the log. It always takes the first record, however large.
+// nextChunk splits a large batch, so that a replica does not hold the index lock for all of it at once. The chunk is
+// batch.Records[from:to], and takes logBytes in the log. It always includes the first record, however large.
 func (s *Store) nextChunk(batch *replica.Batch, from int) (to int, logBytes int64) {
 	maxBytes := min(chunkBytes, s.opts.SegmentBytes/8)
 	for to = from; to < len(batch.Records); to++ {
 		record := &batch.Records[to]
 		recordBytes := int64(len(record.Head) + len(record.Body) + recordCost)
 
+		// In a cluster, limit the number of records too, because applyChunk may load a message from disk for each one.
 		tooLarge := to > from && logBytes+recordBytes > maxBytes
 		preloadFull := to-from == preloadRecords && s.opts.Consensus != nil
 		if tooLarge || preloadFull {

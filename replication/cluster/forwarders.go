@@ -95,14 +95,17 @@ func (n *Node) forwarderLoop() {
 	}
 }
 
-// dropSilentForwardersLocked forgets the forwarders that have stopped responding, and aborts their HTTP requests. It
-// returns those that also have memcached connections, which the caller must close to release their jobs. It must be
-// called once per tick, with n.mu held.
+// dropSilentForwardersLocked gives up on the followers that forward clients to this node but have stopped responding.
+// It aborts their HTTP requests. It returns those that also have memcached connections, which the caller must close to
+// release their jobs.
+//
+// It measures silence by counting calls, so it must be called once per tick, with n.mu held.
 func (n *Node) dropSilentForwardersLocked(members []Member) (lost []string) {
 	for via, follower := range n.forwarders {
 		address, _, _ := strings.Cut(via, "/") // via is "ADDRESS/START-TIME"
 		follower.tick(n.lastContactLocked(members, address))
 		if !n.servingAsLeader.Load() {
+			// Forwarded connections close anyway when this node loses the leadership.
 			follower.hasClients = false
 		}
 		n.forwarders[via] = follower

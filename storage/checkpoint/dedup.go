@@ -193,12 +193,14 @@ func (f *File) sweepShard(sweep *dedupSweep, i int) error {
 		return err
 	}
 
+	// A Bloom filter cannot forget an ID, so build a new one.
 	shard := newShard(len(sweep.live), sweep.maxFilterWords, sweep.now)
 	for _, row := range sweep.live {
 		shard.add(row)
 	}
 	if !allExpiredFit {
-		shard.addsBeforeSweep = 0 // a full shard is due for a sweep
+		// Declare the filter full, so that needsSweep chooses this shard again for the remaining IDs.
+		shard.addsBeforeSweep = 0
 	}
 
 	f.dedup.replace(i, shard)

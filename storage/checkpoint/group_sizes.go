@@ -129,7 +129,9 @@ func (g *groupCounter) sampleGroups() (groupSample, error) {
 	return sample, err
 }
 
-// chooseGroups returns the hashes of the groups with the most hits and of the wanted ones, each once, smallest first.
+// chooseGroups returns the hashes of the groups to count: the g.Largest that appear largest, and those in g.Wanted.
+// hits says how often each group occurred in a sample of the messages. The result has no duplicates, and starts with
+// the group that has the fewest hits.
 func (g *groupCounter) chooseGroups(hits map[uint64]int) []uint64 {
 	byHits := func(a, b uint64) int {
 		if hits[a] != hits[b] {

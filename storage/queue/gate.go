@@ -143,9 +143,11 @@ func (ix *Index) OpenGates() (wake bool) {
 	return wake
 }
 
-// openGates serves the waiting gets of the queues that a pause, a rate limit or max_reserved (their gate) may no longer
-// block. wake reports that the earliest scheduled opening has changed since the last call, so the caller's timer needs
-// resetting.
+// openGates resumes deliveries to waiting gets in the queues that a pause, a rate limit or max_reserved may no longer
+// block.
+//
+// wake reports whether the caller must reset its timer, because the next time at which a queue opens has changed since
+// the last call.
 func (ix *Index) openGates() (wake bool) {
 	allGates := &ix.rules.gates
 

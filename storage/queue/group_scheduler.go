@@ -195,8 +195,9 @@ func (gs *groupScheduler) endUpdate(grp *group) {
 	}
 }
 
-// shouldForget reports whether to drop grp from memory. A bare group, which has neither slots nor messages in memory,
-// is dropped if it has no messages on disk (cold) either, or if there are too many such groups.
+// shouldForget reports whether to drop grp to save memory. Only a bare group can go: one that has no running job, no
+// blocking retry and no message in memory. If it may have messages on disk, it stays until there are too many bare
+// groups, because finding it again takes a read.
 func (gs *groupScheduler) shouldForget(grp *group) bool {
 	isBare := grp.slots == 0 && grp.ready.head == nil
 	if !isBare {
@@ -269,8 +270,9 @@ func (gs *groupScheduler) forget(grp *group) {
 		return
 	}
 
-	// Hashes form a ring, on which all groups from knownBehind before the cursor to knownAhead after it must be in
-	// memory. Shorten that range to exclude grp.
+	// The scheduler does not search the disk for groups in its known range of hashes (see groupScheduler). Shorten that
+	// range to exclude grp, or its messages would never be found. Hashes form a ring, so grp is both ahead of the
+	// cursor and behind it.
 	ahead := gs.distanceFromCursor(grp.hash)
 	behind := hashSpace - ahead
 	switch {
@@ -284,6 +286,7 @@ func (gs *groupScheduler) forget(grp *group) {
 		gs.knownBehind = behind - 1
 	}
 
+	// grp's messages must still count towards the age of the queue's oldest message.
 	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.diskOnlySince)
 }
 
@@ -353,7 +356,8 @@ func (gs *groupScheduler) eachIdle(use func(*group) bool) {
 // order. Busy ones, which have jobs in progress but are below their limit, follow. discoverGroups means that the caller
 // must first look for further groups on disk.
 func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
-	// If a get has skipped so many groups that it is about to give up, try a busy one.
+	// A turn can deliver nothing, for example if the group's messages have expired. A get gives up once such turns have
+	// cost maxSkipCost. Halfway there, try a busy group, which might otherwise never be reached.
 	if gs.skipCost >= maxSkipCost/2 {
 		notJustSkipped := func(busy *group) bool { return busy.hash != gs.lastSkippedHash }
 		if i := slices.IndexFunc(gs.busy, notJustSkipped); i >= 0 {
@@ -367,7 +371,8 @@ func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 		return false
 	})
 
-	// Beyond knownAhead, a group that is only on disk may precede it.
+	// Memory is sure to have all groups only for the next knownAhead hashes. If grp is further away, it may be the turn
+	// of a group that is only on disk.
 	foundInKnownRange := grp != nil && gs.distanceFromCursor(grp.hash) < gs.knownAhead
 	if !gs.allGroupsKnown() && !foundInKnownRange {
 		return nil, true
@@ -402,8 +407,8 @@ func (gs *groupScheduler) skipTurn(hash uint64, cost uint32) {
 	gs.endTurn(hash)
 }
 
-// endTurn ends the turn of a message group, or of the ungrouped messages if hash is 0. Idle groups take turns as a
-// cursor circles through their hashes, so the cursor moves past such a group.
+// endTurn lets the next message group have its turn after the one with this hash. A hash of 0 stands for the messages
+// without a group. Only an idle group moves the cursor, because busy ones are not served in hash order.
 func (gs *groupScheduler) endTurn(hash uint64) {
 	gs.ungroupedNext = hash != 0 // grouped and ungrouped messages alternate
 	if grp := gs.byHash[hash]; grp == nil || !grp.isIdle {

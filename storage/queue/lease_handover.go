@@ -9,9 +9,10 @@ import (
 	"qserver/internal/attempts"
 )
 
-// BeginHandover prepares a leadership transfer. It ends all waits, so that nothing more is reserved while the caller
-// holds the lock. It returns the leases that no client has received, which the next master must not inherit.
+// BeginHandover prepares a leadership transfer. It returns the leases that no client has received, which the next
+// master must not inherit.
 func (ix *Index) BeginHandover() (unsent []*Reservation) {
+	// End the waiting gets, or they would reserve the messages that are released while the caller holds the lock.
 	ix.endCurrentWaits()
 
 	// Walk the list of all deliveries in progress, from which abandon may unlink reservation.
@@ -24,7 +25,8 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 			continue
 		}
 
-		// If a newer message has taken over its job key, a reservation needs a lease to outlast the transfer.
+		// A job that a newer one with the same key has replaced must not run again. Without a lease, its delivery
+		// cannot outlast the transfer, so end it now, which removes the job.
 		supersededWithoutLease := reservation.superseded && reservation.deadline == 0
 		if supersededWithoutLease && reservation.isCurrent() {
 			ix.abandon(reservation, CauseServer)
@@ -77,12 +79,13 @@ type leaseOwner struct {
 // ResumeLeases restarts the logging of leases on a server that is about to become master. It returns a LeaseResumer,
 // with which the caller turns the leases in the log back into reservations.
 func (ix *Index) ResumeLeases() *LeaseResumer {
-	// If there are messages, workers may still ack deliveries of the previous master. This time excuses such acks.
+	// Workers may reconnect and ack jobs that they got from the previous master. Note the time, so that checkStrayAck
+	// does not mistake those acks for a client's bug.
 	if ix.catalog.totals.Live > 0 {
 		ix.leaderSince = ix.now
 	}
 
-	// The lease clock continues from its last logged value.
+	// The clock that times the leases continues from its last logged value, so that downtime does not use them up.
 	leaseLog := &ix.leases.log
 	loggedClock := time.Duration(leaseLog.clock) * time.Millisecond
 	leaseLog.offset = loggedClock - ix.leaseNow

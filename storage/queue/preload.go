@@ -27,8 +27,8 @@ func (ix *Index) BeginPreload(ops []Op) (preload Preload) {
 	return preload
 }
 
-// pinOrListCold pins op's message if it is in memory, and otherwise adds op to preload.Cold if the message must be
-// read.
+// pinOrListCold arranges for op's message to be in memory when a replica applies op. If the message is there already,
+// it is pinned against eviction. If it must be read from disk, op is added to preload.Cold.
 func (ix *Index) pinOrListCold(preload *Preload, op *Op) {
 	q := ix.catalog.byNumber[op.Source()]
 	isDeadLetter := op.DiedAt != 0
@@ -73,8 +73,8 @@ func (p *Preload) pin(msg *Message) {
 	}
 }
 
-// FillPreload loads and pins the messages that the ops in preload.Cold need from disk. rows has one entry for each op,
-// in the same order. The tree must not have changed since they were read.
+// FillPreload completes BeginPreload: it adds the messages that the caller has read from disk to memory, and pins them
+// there. rows[i] belongs to preload.Cold[i]. The tree must not have changed since the rows were read.
 func (ix *Index) FillPreload(preload *Preload, rows []LeasedRow) {
 	ix.noteLoaded(len(rows))
 
@@ -88,6 +88,7 @@ func (ix *Index) FillPreload(preload *Preload, rows []LeasedRow) {
 		case found.Lane == LaneDelayed:
 			ix.loadDelayed(q, found.Row)
 		default:
+			// The message is stored as ready. Despite its name, loadLeased needs no lease.
 			if msg := ix.loadLeased(q, found); msg != nil {
 				ix.addToReadyLane(msg)
 			}
