@@ -114,11 +114,12 @@ type salvageWatcher struct {
 	salvaged bool
 }
 
-// Snapshot passes a snapshot of the wrapped store to use, and then notes whether it omits corrupt messages.
+// Snapshot takes a snapshot of the wrapped store and passes it to the callback. It records in w.salvaged whether
+// corrupt messages had to be left out, so that such a backup is not counted as complete.
 func (w *salvageWatcher) Snapshot(ctx context.Context, use func(*storage.Snapshot) error) error {
 	return w.snapshotter.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
 		err := use(snapshot)
-		w.salvaged = snapshot.Salvaged // known only after Verify
+		w.salvaged = snapshot.Salvaged // known only now, because it is the callback that verifies the snapshot
 		return err
 	})
 }
@@ -281,9 +282,11 @@ func verifyWithProgress(snapshot *storage.Snapshot, file *backupfile.Writer) err
 	})
 }
 
-// writeTree writes the snapshot to file, and finishes the backup.
+// writeTree writes the snapshot to file, and finishes the backup. headerLSN is the LSN already sent in the file's
+// header.
 func writeTree(file *backupfile.Writer, snapshot *storage.Snapshot, headerLSN uint64) error {
-	// A header that was written during the checkpoint has only a lower bound of the LSN, which the tree corrects.
+	// The header may have been sent before the snapshot was taken, in order to report progress. If the snapshot has
+	// newer records than the header says, state its real LSN here.
 	tree := backupfile.Tree{Bytes: snapshot.Size, Salvaged: snapshot.Salvaged}
 	if snapshot.LSN != headerLSN {
 		tree.LSN = snapshot.LSN

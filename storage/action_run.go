@@ -126,14 +126,15 @@ func (s *Store) addAndLaunchActionLocked(run *actionRun, req *ActionRequest, cou
 	return progress, nil
 }
 
-// newActionRun returns the run of a new action, with its request and IDs encoded for storage.
+// newActionRun prepares a bulk action to run. It encodes the request and its message IDs for storage, so that the
+// action can resume after a restart.
 func (s *Store) newActionRun(req *ActionRequest, change *bulkChange, count actionCount) (*actionRun, error) {
 	encoded, err := encodeRequest(*req)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrBadAction, err)
 	}
 
-	// Store the IDs to leave alone with the request, so that they are also spared after a restart.
+	// A resumed action must not touch more than the operator confirmed, so also store the IDs that it must leave alone.
 	spared := map[uint64]bool{}
 	maps.Copy(spared, change.spared)
 	maps.Copy(spared, count.uncounted)
@@ -147,13 +148,15 @@ func (s *Store) newActionRun(req *ActionRequest, change *bulkChange, count actio
 	}, nil
 }
 
-// checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
+// checkActionStartLocked returns an error if a bulk action cannot start. It runs after the action's messages have been
+// counted, during which the server's state may have changed.
 func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, count actionCount) error {
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
 
-	// A delete is already registered by now. If it is missing, a change of master has cleared the list.
+	// By now a delete is listed in runningDeletes, which protects the jobs that producers update meanwhile. If it is
+	// missing, a change of master has cleared the list, and the delete is no longer safe.
 	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.runningDeletes, change) {
 		return errSelectionExpired
 	}
@@ -168,7 +171,7 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 
 // newActionProgress returns the initial progress of an action, with a number and an ID that follow the existing ones.
 func newActionProgress(change *bulkChange, count actionCount, existing []actionProgress) actionProgress {
-	// The action ignores messages after this arrival number, receipt or LSN of death, depending on their state.
+	// Save where the selection ends, so that even a resumed action ignores the messages that came later (see cutoff).
 	lastIncluded := *change.cutoff.forState(change.state)
 	progress := actionProgress{Number: 1, Until: lastIncluded, Total: count.matches}
 
@@ -374,14 +377,14 @@ func (r *actionRun) runPass() error {
 // updateTreeForPass brings the tree on disk up to date before an action scans it for the messages of one state. pass is
 // the kind of that scan: passReady, passDelayed or passCameDue.
 func (r *actionRun) updateTreeForPass(change *bulkChange, pass int) error {
-	// This pass looks for delayed messages that have come due, so wait until they are stored as ready. An action on all
-	// live (ready, delayed and reserved) messages does not wait for that.
+	// This pass catches messages whose delay has ended during the action, so wait until they are stored as ready. The
+	// filter Live needs no such wait, because it selects a message whether it is ready, delayed or reserved.
 	if pass == passCameDue && !change.filter.Live {
 		return r.store.awaitDue(r.ctx, change.selection)
 	}
 
 	if pass == passReady && !r.resumed {
-		return nil // the action's initial count has updated the tree
+		return nil // counting the action's messages has just updated the tree
 	}
 	if pass == passReady && change.state == Reserved {
 		// Reservations are not in the tree.
@@ -488,8 +491,9 @@ func (r *actionRun) beginStepLocked() {
 	r.store.saveProgressLocked(&r.actionProgress)
 }
 
-// endStepLocked saves the progress after a step, and makes the next Commit of sess wait for it. It must follow the
-// step's records before the lock is released. next is where the next step starts, or zero after the last one.
+// endStepLocked saves how far the action has got after a batch of messages (a step), so that it can resume there. next
+// is where the next step starts, or zero after the last one. Call it after staging the step's records, without
+// releasing the lock in between.
 //
 // It does nothing if r is nil, as for a change that belongs to no action.
 func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Place) {
@@ -497,7 +501,8 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 		return
 	}
 
-	if next == (checkpoint.Place{}) { // the last step: a successor must not start over
+	// A saved zero would make a resumed action start over, so save a position past every message instead.
+	if next == (checkpoint.Place{}) {
 		next.Order = math.MaxUint64
 	}
 
@@ -517,7 +522,7 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 		s.saveProgressLocked(&r.actionProgress)
 	}
 
-	sess.pending.applyUpTo = s.stagedLSN
+	sess.pending.applyUpTo = s.stagedLSN // makes the session's next Commit wait for the saved progress
 }
 
 // finish ends the action with the result err. It does nothing if the action was interrupted. If the result must be

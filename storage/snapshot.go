@@ -32,8 +32,9 @@ type Snapshot struct {
 	since time.Time // the end of the last pause
 }
 
-// Snapshot calls use with a state that includes everything acknowledged so far. The tree reuses no pages until use
-// returns, so use must not wait for the network.
+// Snapshot passes the callback a consistent view of the store, as a backup needs. The view includes everything
+// acknowledged so far. The callback must not wait for the network, because the tree cannot reuse freed pages until it
+// returns.
 func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
 	err := s.viewStandalone(ctx, func(view *tree.View, lsn uint64) error {
 		snapshot := &Snapshot{

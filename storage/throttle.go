@@ -88,8 +88,8 @@ func (sess *Session) throttleGet() {
 	}
 }
 
-// chargeBurst charges a session's records to the shared rate, and returns how long the session should wait. The wait
-// may end early when freed is closed. now is the time since the store's start.
+// chargeBurst returns how long a fast session should pause after writing this many records. The pause gives a
+// checkpoint time to free memory, and may end early when freed is closed. now is the time since the store's start.
 func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
 	limit := a.memoryLimit.Load()
 	free := max(1, limit-a.memoryUsed.Load())
@@ -110,12 +110,13 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 
 	a.wakeCheckpointer.notify()
 
-	// A record's delay is a constant divided by the free bytes, shifted to start at zero when a quarter is free.
+	// The less memory is free, the more each record costs. Subtract the cost at the threshold, so that the delay grows
+	// from zero instead of setting in with a jump.
 	delayAtThreshold := delayTimesFreeBytes / time.Duration(threshold)
 	unshiftedDelay := delayTimesFreeBytes / time.Duration(free)
 	delayPerRecord := min(unshiftedDelay-delayAtThreshold, maxThrottle)
 
-	// Queue this delay behind those of the other sessions.
+	// Start this pause where those of the other sessions end, so that more sessions do not get a higher total rate.
 	start := max(a.throttledUntil, now)
 	charge := time.Duration(min(records, messagesPerStep)) * delayPerRecord
 	a.throttledUntil = min(start+charge, now+maxThrottle)

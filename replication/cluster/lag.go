@@ -52,8 +52,10 @@ func (p *followerProgress) observe(now time.Duration, lsn uint64, raftContact co
 	p.index = raftContact.matchIndex
 }
 
-// retarget moves the target to the leader's position if the follower has reached it. It has kept up if that took no
-// longer than limit.
+// retarget gives a follower that has reached its target a new one: the leader's current position.
+//
+// Under load, even a healthy follower is always a little behind. It therefore counts as keeping up if it has every
+// record, or if it took no longer than limit to get to where the leader was.
 func (p *followerProgress) retarget(now, limit time.Duration, leaderLSN, leaderIndex uint64) {
 	if p.lsn < p.targetLSN {
 		return

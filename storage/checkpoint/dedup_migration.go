@@ -8,9 +8,11 @@ import (
 	"qserver/storage/tree"
 )
 
-// MigrateDedup moves some dedup IDs of formats 1 and 2 to the table DedupHashes, and returns how many are left.
-// Each call is one transaction, so a crash leaves every ID in one of the two tables. now is in Unix ms. The tree
-// must be in format 3, and the caller must hold the writer lock (see File).
+// MigrateDedup upgrades a batch of dedup IDs to data format 3, and returns how many are left. Formats 1 and 2 keep the
+// IDs in the table Dedup, and format 3 keeps their hashes in DedupHashes. The batch moves in one transaction, so a
+// crash leaves every ID in one of the two tables.
+//
+// now is in Unix ms. The tree must be in format 3, and the caller must hold the writer lock (see File).
 func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 	oldKeys, newRows, total, err := f.readOldDedup(now)
 	if err != nil {
@@ -24,6 +26,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		return 0, err
 	}
 
+	// Compact as a checkpoint would, so that the sorted runs from many batches do not pile up.
 	f.advanceMerges(len(newRows) * dedupRowBytes)
 
 	left = total - uint64(len(oldKeys))

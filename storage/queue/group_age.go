@@ -25,17 +25,17 @@ func (gs *groupScheduler) ageHeapOf(grp *group) *groupAges {
 	return &gs.runningAges
 }
 
-// updateAgeHeap updates the entry of the message group grp in the heaps that sort groups by their oldest ready message.
-// They let monitoring see the age of messages that wait behind their group's limit. A group is listed only while it has
-// ready messages and uses some of that limit (grp.slots > 0).
+// updateAgeHeap adds, moves or removes grp in the heaps that sort groups by their oldest ready message. Monitoring uses
+// them to find messages that have waited long behind another job of their group. A group is listed only while it has
+// both a ready message and a running job or blocking retry.
 func (gs *groupScheduler) updateAgeHeap(grp *group) {
 	oldestReady := grp.waitingBehindSlotsSince()
 
-	// Groups that a delayed retry blocks have a heap of their own. ageHeapPos counts from 1, and is 0 for a group in
-	// neither heap.
+	// There is one heap for groups that a retry blocks, and one for the rest. Take grp out of its heap if nothing waits
+	// any more, or if it now belongs in the other one.
 	nowBlocked := grp.blockingRetries > 0 && gs.atLimit(grp)
 	leavesHeap := oldestReady == 0 || nowBlocked != grp.isBlocked
-	if grp.ageHeapPos != 0 && leavesHeap {
+	if grp.ageHeapPos != 0 && leavesHeap { // positions count from 1, and 0 means in neither heap
 		heap.Remove(gs.ageHeapOf(grp), int(grp.ageHeapPos-1))
 	}
 
@@ -79,8 +79,10 @@ func (g *group) oldestDiskOnly() int64 {
 	return g.diskOnlySince
 }
 
-// oldest returns when the oldest ready message of g became deliverable, in Unix ms, or 0 if there is none. Set
-// includeOnDisk only if the queue has disk-only messages, because a group does not notice when its own are removed.
+// oldest returns since when g's oldest ready message has waited, in Unix ms, or 0 if there is none.
+//
+// For its messages that are only on disk, g just remembers a time, which stays even if they are removed. Pass false for
+// includeOnDisk if the queue has no such messages left, so that this outdated time is ignored.
 func (g *group) oldest(includeOnDisk bool) int64 {
 	if includeOnDisk {
 		return earlier(g.ready.oldest(), g.oldestDiskOnly())
@@ -88,11 +90,13 @@ func (g *group) oldest(includeOnDisk bool) int64 {
 	return g.ready.oldest()
 }
 
-// oldest returns when the oldest ready message of any group became deliverable, in Unix ms, or 0 if there is none. With
-// many idle groups, it is an estimate from those that are served next.
+// oldest returns since when the oldest ready message of any group has waited, in Unix ms, or 0 if there is none. With
+// many idle groups, the result is an estimate. See group.oldest for includeOnDisk.
 func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
+	// Groups with a running job or a blocking retry are already sorted by age.
 	since := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
 
+	// Idle groups are not, and may be too many to visit. Sample those that will be served next.
 	gs.eachInTurn(groupsSampled, func(grp *group) bool {
 		since = earlier(since, grp.oldest(includeOnDisk))
 		return true
@@ -104,9 +108,10 @@ func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
 	return since
 }
 
-// oldest returns when the oldest ready message of the groups near the top of the heap became deliverable, in Unix ms,
-// or 0. It checks several groups, because the messages that the first had on disk may be gone.
+// oldest estimates since when the oldest ready message of the heap's groups has waited, in Unix ms. It returns 0 if it
+// finds none. See group.oldest for includeOnDisk.
 func (h groupAges) oldest(includeOnDisk bool) (since int64) {
+	// The top group may owe its place to a message on disk that has since been removed, so look at several.
 	for i, age := range h[:min(len(h), maxSamples)] {
 		since = earlier(since, age.group.oldest(includeOnDisk))
 
@@ -181,8 +186,8 @@ func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	return reads, sampled
 }
 
-// FillAges takes the result of a disk read that PlanAgeRead planned, and updates each group's age of its oldest message
-// on disk. The data on disk must not have changed since the read. No messages are loaded.
+// FillAges corrects the ages that monitoring shows for q's groups, using the rows of a read that PlanAgeRead planned.
+// It loads no messages. The data on disk must not have changed since the read.
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	scheduler := q.groups
 	for _, found := range read.Groups {

@@ -117,9 +117,11 @@ func (all *allGroups) takeSlot(msg *Message, rules *ruleTable) {
 	gs.takeSlot(msg.ID, hash, 0 /* retryDue */, msg.fields)
 }
 
-// takeSlot makes message id use one slot of the concurrency limit of the group with this hash, replacing any slot that
-// it has. retryDue is 0 for a delivery, or else the time until which the message blocks the group as a retry. fields
-// has the message's group limit, and may have the group's name.
+// takeSlot counts message id against the concurrency limit of the group with this hash. A message counts only once, so
+// any slot that it already has is replaced.
+//
+// retryDue is 0 if the message is being delivered. Otherwise the message waits for a retry, and blocks the group until
+// that time. fields has the message's group limit, and may have the group's name.
 func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, fields *Fields) {
 	grp := gs.beginUpdate(hash)
 	oldSlot, hadSlot := gs.slots[id]
@@ -127,7 +129,8 @@ func (gs *groupScheduler) takeSlot(id, hash uint64, retryDue int64, fields *Fiel
 		gs.countSlot(oldSlot, -1)
 	}
 
-	// The group takes the limit of its latest message, and goes behind the groups that are equally busy.
+	// The group has now had its turn, so it goes behind the groups that are equally busy. It also adopts this message's
+	// limit. A retry that merely keeps the slot of its failed delivery is not a new turn.
 	isDelivery := retryDue == 0
 	if !hadSlot || isDelivery {
 		gs.turns++
@@ -345,7 +348,8 @@ func (ix *Index) sampleLostHolds(q *Queue, budget int) (lostIDs []uint64, sample
 	return lostIDs, sampled
 }
 
-// isLostHold reports whether groupSlot blocks its group for a retry, message id, that is due but cannot be found.
+// isLostHold reports whether a group waits for a retry that will never come. That is so if message id blocks the group
+// with groupSlot and is due, but cannot be found. See FreeLostHolds.
 func (ix *Index) isLostHold(q *Queue, id uint64, groupSlot slot) bool {
 	overdue := groupSlot.isBlockingRetry() && groupSlot.due <= ix.now
 	if !overdue {
@@ -358,7 +362,7 @@ func (ix *Index) isLostHold(q *Queue, id uint64, groupSlot slot) bool {
 		return false // it is in memory
 	}
 
-	// A row that a log record has outdated is skipped on purpose.
+	// It should have been loaded by now, unless its row on disk was skipped because the message has changed since.
 	return !ix.memory.isStaleOnDisk(id)
 }
 

@@ -145,9 +145,9 @@ func (l *deliveryList) plateauSuggestsSkipping() bool {
 	return noLongerSerial || tooManyLevels
 }
 
-// watchGet records a get before its result is known, and returns a reason to warn about the client: signIdle if it has
-// long waited for work despite unanswered jobs, signNoAcks if it holds very many jobs and has never replied, or else
-// noSign. The get counts as a miss until ackWatch.noteDelivery is called.
+// watchGet checks at each get whether the client seems to forget its acks. It returns the warning to show, or noSign.
+// The warning is signIdle if the client has long been asking for work while it has unanswered jobs. It is signNoAcks if
+// the client holds very many jobs and has never replied.
 func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 	watch := &l.watch
 	idleTooLong := l.idleWithUnanswered() && now-watch.lastActive > watch.idleLimit()
@@ -156,24 +156,27 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 
 	switch {
 	case idleTooLong:
-		watch.lastActive = now
+		watch.lastActive = now // so that the next get does not warn again
 		sign = signIdle
 	case hoardsJobs && startsRequest:
 		newest := l.items[len(l.items)-1]
-		hasLease := newest.deadline != 0
+		hasLease := newest.deadline != 0 // a job with a lease is not held forever
 		if !hasLease && now >= watch.warnAt {
 			watch.warnAt = now + idleFor // do not repeat the warning until then
 			sign = signNoAcks
 		}
 	}
 
+	// The get has not run yet. If it finds a message, noteDelivery clears this flag.
 	watch.lastGetMissed = true
 	return sign
 }
 
-// watchClose returns a reason to warn about the acks of a client that closes its connection now, or noSign.
-// ackedWithoutJob says that the connection has sent an ack while it held no job, as after a reconnect.
+// watchClose checks whether a client that disconnects seems to have acked the wrong jobs. It returns the warning to
+// show, or noSign. ackedWithoutJob says that the connection has sent an ack while it held no job.
 func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign string) {
+	// A client that has run out of work should have answered its jobs. If it has not, warn only with earlier evidence
+	// of skipping: it used to take one job at a time, or its number of unanswered jobs rose repeatedly (see watchAck).
 	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs()
 	keptFallingBehind := l.watch.plateaus >= strandedPlateaus
 	seemsToSkip := noLongerSerial || keptFallingBehind
@@ -181,7 +184,8 @@ func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign
 		return signClosed
 	}
 
-	// A connection pool acks on the wrong connection, and closes a surplus one right after a delivery.
+	// An ack without a job is normal after a reconnect. But a connection that also closes right after a delivery is
+	// probably a surplus one in a pool, and a pool sends acks on the wrong connections.
 	closedRightAfterDelivery := l.inProgress > 0 && now-l.watch.lastActive < droppedWithin
 	sentOnlyStrayAcks := ackedWithoutJob && !l.watch.usesPlainAcks
 	if sentOnlyStrayAcks && closedRightAfterDelivery {

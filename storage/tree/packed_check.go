@@ -59,18 +59,20 @@ func (r *packedRows) ensureScanStarted() (err error) {
 	return err
 }
 
-// deliverRow counts one entry of a table's sorted runs, and passes it to Check's callback if it is a row.
+// deliverRow adds a packed row to the totals of the running Check, and passes it to Check's callback.
 func (r *packedRows) deliverRow(key, value []byte) error {
 	counts := &r.checker.tally
 	spec := &counts.tables[r.table]
-	if spec.GroupLen > 0 { // the file records a count for each key prefix of this length
+
+	// The file stores how many rows share each key prefix of this length. Count them again, to verify that number.
+	if spec.GroupLen > 0 {
 		r.group = appendCountPrefix(r.group[:0], r.table, key[:spec.GroupLen])
 		counts.group(r.group).found.count++
 	}
 	r.checker.noteBytesRead(len(key) + len(value))
 
 	if spec.DeferDeletes {
-		return nil // such a table's runs hold only deletion marks
+		return nil // such a table packs only markers of deleted keys, which are not rows
 	}
 	counts.rows[tablePrefix(r.table)]++
 
@@ -118,7 +120,8 @@ func (c *cursor) seekRun(table int, minID uint64) (id uint64, found bool) {
 	return binary.BigEndian.Uint64(key[idOffset:]), true
 }
 
-// seekTrustedKey returns the first stored key that is not below from and not corrupt, or nil. It ignores errors.
+// seekTrustedKey returns the first intact key at or after from, or nil if there is none. It skips corrupt keys and
+// ignores errors, because the check of the pages reports them.
 func (c *cursor) seekTrustedKey(from []byte) []byte {
 	_ = c.seek(from)
 	for {

@@ -37,9 +37,11 @@ func (s *source) endLoad(began time.Time) {
 	}
 }
 
-// prefetchIfDiskWasSlow requests the leaves that a seek to key needs from all these runs at once, so that their disk
-// reads overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have
-// side effects.
+// prefetchIfDiskWasSlow speeds up a search for key in several sorted runs. Each run needs one leaf page, so it asks the
+// kernel for all of them at once, and the disk reads overlap. It reports whether prefetching was in effect.
+//
+// It does nothing while pages seem to be cached. Nor does it in a write transaction, where loading a page has side
+// effects, such as counting it among those that the commit may copy.
 func (s *source) prefetchIfDiskWasSlow(runs []*runCursor, key []byte) bool {
 	diskWasSlow := s.fetchesLeft != 0 // a slow load sets this countdown
 	if !diskWasSlow || s.writing {
@@ -92,10 +94,11 @@ type leafPrefetcher struct {
 	windowSize   int    // number of leaves in the last request
 }
 
-// prefetchNextLeaves reads ahead of a sequential walk that has just moved to the leaf at branch.index. The window of
-// requested leaves doubles with each request, up to maxAhead.
+// prefetchNextLeaves asks the kernel for the leaves that a scan will need next. Call it when the scan moves to the leaf
+// at branch.index. It requests 4 leaves at first, then 8, then 16, and so on up to maxAhead.
 func (p *leafPrefetcher) prefetchNextLeaves(src *source, branch *level) {
-	// A scan makes no call for a branch's first leaf, so it shows up in the next branch at index 1.
+	// A long scan keeps its window when it crosses into the next branch. It makes no call for a branch's first leaf, so
+	// its first call there has index 1.
 	wasPrefetching := p.windowSize > 0
 	enteredNextBranch := p.parent != branch.page.id && branch.index == 1
 	if wasPrefetching && enteredNextBranch {
@@ -103,6 +106,7 @@ func (p *leafPrefetcher) prefetchNextLeaves(src *source, branch *level) {
 		p.requestedEnd = branch.index
 	}
 
+	// Any other change of branch, or a jump past the requested leaves, begins a new scan.
 	isNewWalk := p.parent != branch.page.id || branch.index > p.requestedEnd+1
 	if isNewWalk {
 		*p = leafPrefetcher{parent: branch.page.id, requestedEnd: branch.index}

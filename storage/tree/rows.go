@@ -73,14 +73,16 @@ func (x *Tx) resolveKey(table int, key []byte) (storedKey []byte, tableRuns *pac
 	return x.key, tableRuns, err
 }
 
-// registerLazyTables extends the file's list of tables, the format row, to all tables whose Stage is at most stage.
-// Stage numbers the versions that have added tables. It never shortens the list.
+// registerLazyTables adds to the file's list of tables those that were introduced up to stage (see TableSpec.Stage). It
+// leaves out later ones, because an older release cannot open a file that lists a table unknown to it. It never
+// shortens the list.
 func (x *Tx) registerLazyTables(stage int) error {
 	tables := x.tree.tables
 	for tables[len(tables)-1].Stage > stage {
 		tables = tables[:len(tables)-1]
 	}
 
+	// Read the stored list only once per transaction.
 	listUnread := x.listedTables == 0
 	if listUnread {
 		value, found, err := x.view.getRaw(formatKey)
