@@ -344,11 +344,13 @@ type MessageID struct {
 	ID    uint64
 }
 
-// States returns the states of those given messages that still exist. It brings the tree up to date once for all of
-// them. They must have no message group, like those of recurring jobs: each missing one would otherwise cost a lookup
-// in every group.
+// States returns the current state of each given message, and omits those that no longer exist. It is cheaper than
+// separate lookups, because it brings the tree on disk up to date only once.
+//
+// It is only for messages without a message group, such as those of recurring jobs. Supporting groups would cost a
+// lookup in every group for each missing message.
 func (s *Store) States(ids []MessageID) (map[MessageID]MessageState, error) {
-	// The name is nil, because the checkpoint is for no particular queue. One for the ready lane covers all states.
+	// Asking for the ready messages brings the other states up to date too. nil stands for no particular queue.
 	if _, err := s.checkpointForSearch(nil, queue.LaneReady); err != nil {
 		return nil, err
 	}

@@ -212,7 +212,8 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Hol
 	t.candidateBytes[state] += msg.Size
 }
 
-// previewRowLocked adds a message to the preview of sel, if any. A search of the state `searched` has found it.
+// previewRowLocked counts a selected message in the preview of a bulk action, and may keep it as a sample. It does
+// nothing unless sel is being previewed. searched is the state in which the search has found the message.
 func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *queue.Row) {
 	if sel.previewTally == nil {
 		return

@@ -182,9 +182,10 @@ func (s *Server) forwarded() []*conn {
 // Forwards reports whether any connection is being forwarded to a leader.
 func (s *Server) Forwards() bool { return len(s.forwarded()) > 0 }
 
-// DrainForwarded drains a follower whose leader is too old for DrainFollower. holders asks the leader for the addresses
-// of the clients that hold unleased messages. Each forwarded connection is closed as soon as it holds none. It returns
-// false if ctx ended first.
+// DrainForwarded prepares a follower's shutdown if its leader runs a release too old for DrainFollower. It closes each
+// forwarded connection as soon as the client holds no message without a lease. It returns false if ctx ended first.
+//
+// Only the leader knows which clients hold such messages, so holders asks it for their addresses.
 func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Context) (map[string]bool, error)) bool {
 	// conn.mayForward watches this counter, to hold back each client's input for one whole poll. 0 means no drain.
 	defer s.drainPollsBegun.Store(0)

@@ -152,8 +152,8 @@ func (l *entryLog) markReleasable(index uint64) {
 	l.releasable = max(l.releasable, index)
 }
 
-// firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without
-// records, since they need no space.
+// firstNeededIndex returns the index of the first Raft entry that must be kept, because the store has not applied its
+// records yet. If there is none up to last, it returns last+1.
 func firstNeededIndex(raftLog *entryLog, store *storage.Store, last uint64) (uint64, error) {
 	// The store has applied nothing beyond an entry for which its disk was full.
 	searchFrom := last
@@ -166,6 +166,7 @@ func firstNeededIndex(raftLog *entryLog, store *storage.Store, last uint64) (uin
 		return index, err
 	}
 
+	// Skip the entries without records, because the store has nothing to write for them.
 	for ; index <= last; index++ {
 		_, hasRecords, readErr := readPart(raftLog, index)
 		if hasRecords || readErr != nil { // an unreadable entry counts as needed

@@ -48,9 +48,10 @@ func (w *network) startTransport() *transport {
 	return t
 }
 
-// retryOnDeadConns repeats an idempotent request that fails promptly on an established connection. After a peer
-// restarts, its pooled connections are dead, and each failure discards one. A leader's heartbeats clear its pool, but
-// a candidate asks only once per election.
+// retryOnDeadConns runs request, which must be idempotent, and repeats it if it fails promptly on an open connection.
+//
+// After a peer restarts, all pooled connections to it are dead, and each failure discards only one. A leader soon gets
+// rid of them through its heartbeats. But a candidate asks for a vote only once, so each could cost it an election.
 func (t *transport) retryOnDeadConns(request func() error) (err error) {
 	begin := time.Now()
 	for range maxIdleConns + 1 {
@@ -89,13 +90,15 @@ func (t *transport) AppendEntries(
 	return err
 }
 
-// sendEntries sends one request, and records the follower's progress if it is accepted. It lowers the request's commit
-// index to what this node has fsynced, and to the last entry that the request proves to match.
+// sendEntries sends one request to a follower, and records the follower's progress if it is accepted.
 func (t *transport) sendEntries(
 	via *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress,
 	request raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	matchIndex := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
+	// The follower applies its entries up to the commit index, so lower that to what is safe. Raft counts this node's
+	// entries as stored before they are fsynced. And beyond the end of this request, the follower may still have an old
+	// leader's entries.
+	matchIndex := request.PrevLogEntry + uint64(len(request.Entries))
 	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.node.raftLog.syncedIndex(), matchIndex)
 
 	sentAt := time.Since(t.node.startedAt)

@@ -64,8 +64,8 @@ func (c *leaseChanges) setClock(clock int64) {
 func (b *batch) endLease(op *queue.Op) {
 	delete(b.leases.rows, op.ID)
 
-	// Most messages have no stored lease, so look in the tree only if it can have one. A KindLeaseEnd record
-	// is written specifically to end a logged lease, so its ID is not checked.
+	// Most messages have no stored lease, so avoid the lookup where possible. A message that this batch has enqueued
+	// cannot have one in the tree yet. KindLeaseEnd exists only to end a logged lease, so its ID is not checked.
 	mayPredateBatch := op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd
 	if !b.leases.treeHasLeases || !mayPredateBatch {
 		return

@@ -192,11 +192,11 @@ func (s *laneSearch) limitReached() bool {
 	return s.found.Searched >= maxRowsExamined || s.found.Looked >= maxBytesExamined
 }
 
-// skipRow counts one unwanted row in a search by ID. After skipsBeforeSeek of them, it stops the scan and requests a
-// seek to where a wanted message may be.
+// skipRow passes over a row that a search by ID does not want. Stepping over a few rows is cheaper than a seek. After
+// skipsBeforeSeek of them, it stops the scan, and requests a seek to where a wanted message may be.
 func (s *laneSearch) skipRow(key []byte, order uint64) error {
-	// For a ready message, order is its group and priority. The search must visit each order anyway, so a seek pays
-	// off only after many rows of the same one.
+	// Ready messages are sorted by group and priority (order), and then by ID. A wanted ID may be under any order, so a
+	// seek can only skip rows within one. Restart the count at each new order.
 	if s.query.Lane == queue.LaneReady && order != s.cursor.Order {
 		s.skippedSinceSeek = 0
 		s.cursor.Order = order

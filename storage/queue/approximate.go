@@ -16,10 +16,11 @@ func (ix *Index) noteLoaded(rowCount int) {
 	}
 }
 
-// Unload drops all messages of a replica from memory, as after a restart, so that they are read from disk again.
+// Unload drops all messages of a replica from memory, so that they are read from disk again, as after a restart. A
+// replica's copies in memory can be outdated, and it must not deliver those if it becomes the master.
 //
-// The caller must first checkpoint every applied record, and pass the stored queues, by number, in rows. Afterwards it
-// must call RestoreHold for each stored retry that blocks a message group.
+// The caller must first checkpoint every applied record. rows has the queues as they are then stored, by number.
+// Afterwards the caller must call RestoreHold for each stored retry that blocks a message group.
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
 	for num, q := range ix.catalog.byNumber {
 		ix.delayed.dropAll(q, ix.memory.drop)
@@ -28,6 +29,7 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 			return true
 		})
 
+		// Reset the queue's counts and message groups to what is on disk.
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
 		ix.allGroups.restoreScheduler(q, &row, ix.rules)

@@ -369,9 +369,11 @@ func (s *streak) setError(index int, text string) {
 	s.starts = [2]uint16{uint16(secondStart), uint16(thirdStart)}
 }
 
-// countError counts text among the three most frequent errors of a queue's current period of failures. A new error
-// replaces the least frequent one and inherits its count, unless the texts of all queues would then take too much
-// memory.
+// countError counts one occurrence of the error text, so that a failing queue can report its most frequent error.
+//
+// To save memory, period tracks only three texts, and the counts are estimates. A new text replaces the rarest one. It
+// inherits that count, because it may have been seen and replaced before. It is ignored if the texts of all queues
+// would take too much memory.
 func (ft *failureTracker) countError(period *streak, text []byte) {
 	index := period.slotForError(text)
 	oldText := period.errors()[index]

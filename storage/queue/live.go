@@ -4,8 +4,11 @@ import "qserver/storage/settings"
 
 // This file handles an operator's changes to a live message, which may be ready, delayed or reserved.
 
-// LoadLive returns the message for row, which was read from the given lane on disk. If the message is not in memory, it
-// is loaded without its body. The result is nil if it has since been purged, moved or given another body, or is being
+// LoadLive returns the message in memory for a row that a bulk action has found on disk, so that the action can change
+// it. lane says whether the row was stored as ready or as delayed. If necessary, the message is loaded, without its
+// body.
+//
+// The result is nil if the row is outdated: the message has since been purged, moved or given another body, or is being
 // removed.
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	msg := ix.findInMemory(q, row.address(), row.Due, row.ID)

@@ -6,15 +6,17 @@ const skipColdCost = maxSkipCost / 16
 // PurgedID returns the highest Row.Stamp that a purge of q has removed.
 func (q *Queue) PurgedID() uint64 { return q.purgedID }
 
-// SkipCold advances q's disk cursor past last, after a read that began at (pri, id) and found only deleted and purged
-// rows. It returns false, and does nothing, if the cursor has moved since the read began.
+// SkipCold makes q's next read from disk start after the row last. Call it when a read has found only deleted and
+// purged rows, so that they are not read again. That read began at the priority pri and the ID id. If q's read position
+// has moved since then, SkipCold does nothing and returns false.
 func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 	readFrom := laneKey{pri: pri, id: id}
 	if q.diskOnlyFrom != readFrom {
 		return false
 	}
 
-	// Skip the rows, and charge that work to the budget that limits how much one read may skip.
+	// Count the wasted read, so that a get gives up after too many (see SkipBudget). The messages without a group also
+	// lose their turn, so that they do not hold up the queue's message groups.
 	q.diskOnlyFrom = last.key().next()
 	ix.catalog.bytes.ensureConsumers(q)
 	q.consumers.skipCost += skipColdCost

@@ -117,12 +117,13 @@ func parsePageHeader(id uint64, raw []byte) page {
 	return page{id: id, buf: raw, count: int(count), leaf: flags == flagLeaf}
 }
 
-// verifyAndRepair verifies node, and repairs corrupt keys of blocks from the copy in their values. In a write
-// transaction, it also stores the repair. firstKey, which may be nil, only tells whether the page's first row can be a
-// block.
+// verifyAndRepair checks the structure of the page node. firstKey is its first key according to its parent, or nil.
+//
+// One kind of corruption can be repaired. A block, a row that packs many small ones, repeats its key in its value, so a
+// corrupt key is restored from there. A reader does that only in memory, and a write transaction also in the file.
 func (s *source) verifyAndRepair(node *page, firstKey []byte) error {
 	id := node.id
-	raw := node.buf
+	raw := node.buf // after a repair, node.buf is a corrected copy
 	isRoot := id == s.root
 	if err := node.verify(s.pageSize, isRoot, firstKey); err != nil {
 		return s.corruptError(id, "%v", err)
@@ -397,11 +398,12 @@ func (s *source) inOrder(left, right *page) bool {
 // large plain row can be the neighbour of millions of packed ones.
 const maxVerifiedNeighborBytes = 64 << 10
 
-// verifyAdjacentRows checks that corruption does not hide key. A nil result does not say whether the key exists. The
-// cursor must already be where key belongs, and key must be a stored key, whose first byte identifies its table. A row
-// with a corrupted key would be next to the cursor, so it verifies the row at the cursor and the one before it, within
-// the leaf. It returns an error if one fails its checksum and may belong to the same table. Rows larger than
-// maxVerifiedNeighborBytes are not verified.
+// verifyAdjacentRows checks that a row does not merely look absent because its key is corrupt. Such a row would still
+// be in its old place, so it verifies the row at the cursor and the one before it in the leaf. It returns an error if
+// one fails its checksum and may belong to key's table. A nil result does not say whether key exists.
+//
+// The cursor must already be where key belongs. key must begin with the byte that identifies its table. Rows larger
+// than maxVerifiedNeighborBytes are not verified.
 func (c *cursor) verifyAdjacentRows(key []byte) error {
 	pos := c.position()
 	first := max(pos.index-1, 0)
