@@ -14,13 +14,14 @@ type actionCount struct {
 	uncounted map[uint64]bool
 }
 
-// countForAction counts the messages of a bulk action that is about to start, and limits change to them. It returns a
-// *ChangedError if req expects another number. The index must not be locked.
+// countForAction decides which messages a bulk action, such as a delete, applies to. It counts them, and narrows change
+// so that it leaves later matches alone. It returns a *ChangedError if req expects another number. The index must not
+// be locked.
 //
-// An operator may have previewed the action. In that case, confirm has the previewed messages, and only those count.
+// If an operator has previewed the action, confirm has the previewed messages, and only those count.
 //
-// A producer may update a counted job by its job key, and a delete must not remove the new version. confirm collects
-// such updates until protectUpdatedJobs excludes them from the delete.
+// Meanwhile, a producer may overwrite a counted job by enqueuing with the same job key. A delete must spare that new
+// version. confirm collects the IDs of such jobs, until protectUpdatedJobs passes them to the delete.
 func (s *Store) countForAction(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (count actionCount, err error) {
@@ -76,9 +77,9 @@ func mustListCountedIDs(req *ActionRequest, change *bulkChange) bool {
 	return growsByFailure || growsByNewBody
 }
 
-// protectThenCount registers a delete as running, and only then counts its messages. Registering protects the jobs that
-// producers update by job key: the delete leaves their new versions alone. It also fixes what is deleted, so the count
-// serves only to report progress.
+// protectThenCount counts the messages of a bulk delete that needs their number only to report progress. It first
+// registers the delete as running, which settles what it removes. If a producer enqueues a new version of a job during
+// the count, the delete therefore spares that version.
 func (s *Store) protectThenCount(
 	ctx context.Context, req *ActionRequest, change *bulkChange, confirm *confirmation,
 ) (actionCount, error) {
@@ -119,11 +120,12 @@ func (s *Store) countWithoutPreview(ctx context.Context, sel *selection, listsID
 	return count, err
 }
 
-// recountPreviewed counts the previewed messages that still match. If the preview found too many to list their IDs, it
-// cannot tell them from new matches, and returns a *ChangedError when the number has grown.
+// recountPreviewed counts how many of the messages in a preview still match, now that the operator has confirmed the
+// action. It returns a *ChangedError if the preview was too large to remember its IDs, and more messages match now. The
+// action could not tell the new ones from those that the operator has approved.
 func (s *Store) recountPreviewed(ctx context.Context, sel *selection, preview *confirmation) (actionCount, error) {
-	// If the request names no IDs, a restart loses track of what was previewed. Collect the IDs that the preview did
-	// not count, so that they can be stored as exclusions.
+	// The preview's IDs are only in memory. After a restart, a request that names no IDs selects by time instead, and
+	// could match more. Collect those extra IDs during the count, so that they can be stored as exclusions.
 	if sel.ids == nil {
 		sel.uncounted = map[uint64]bool{}
 		s.noteUncountedReservations(sel)

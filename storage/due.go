@@ -26,7 +26,7 @@ type dueQueuePlan struct {
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
 	plans, throttled := t.planDueLocked(now, logFull)
-	version := t.treeVersionLocked()
+	version := t.treeVersionLocked() // to detect a checkpoint that outdates the rows read below
 	t.unlockIndex()
 	if len(plans) == 0 {
 		return false, false
@@ -35,7 +35,8 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	readFailed := t.readDueRows(plans)
 	t.runBackgroundBatch(func() { t.makeDueReadyLocked(plans, version) })
 
-	// A postponed queue is limited to at most shortBatch rows. Only the others are a reason to continue at once.
+	// A queue that got its full share may have more due messages. A postponed one, which got at most shortBatch rows,
+	// is no reason to continue at once.
 	more = slices.ContainsFunc(plans, func(plan dueQueuePlan) bool { return plan.limits.Rows > shortBatch })
 	return more, throttled || readFailed
 }

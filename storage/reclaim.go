@@ -70,8 +70,8 @@ func (cp *checkpointer) compactIfAtLeast(minFileBytes int64) {
 	cp.file.Compact(minFileBytes)
 }
 
-// reclaimLog releases the segments that are kept only for Options.LogSegments, and ends a large current segment. That
-// one is released in a later pass, which gives tailers time to leave it. The caller must hold treeMu.
+// reclaimLog shrinks the log of an idle store. It releases the old segments that are kept only to satisfy
+// Options.LogSegments. The caller must hold treeMu.
 func (cp *checkpointer) reclaimLog() error {
 	totalBytes, activeSegmentBytes := cp.ulog.Size()
 	if totalBytes <= ulog.SmallBytes || !cp.mayReclaimLog() {
@@ -85,6 +85,8 @@ func (cp *checkpointer) reclaimLog() error {
 		return err
 	}
 
+	// The current segment cannot be released, so if it is large, continue in a small one. A later call releases the
+	// large one. That gives processes that follow the log's files (see ulog.Tailer) time to finish reading it.
 	if activeSegmentBytes <= ulog.SmallBytes {
 		return nil
 	}

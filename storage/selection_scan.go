@@ -93,8 +93,8 @@ func (s *Store) countRows(ctx context.Context, sel *selection, queueNum uint32) 
 	return s.countLane(ctx, sel, query, anyDueTime)
 }
 
-// countDelayedAndReady counts the selected messages of a queue in two scans of the disk: first those stored as delayed,
-// and then those stored as ready. A selection of several states has Ready as its sel.state.
+// countDelayedAndReady counts the messages of a selection that covers both states. It scans the delayed messages on
+// disk first, and then the ready ones. sel.state is Ready, as in every selection of several states.
 func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueNum uint32) (int64, error) {
 	now := s.Now()
 	delayedRange := sel.delayedLaneRange(queueNum, now)
@@ -105,8 +105,8 @@ func (s *Store) countDelayedAndReady(ctx context.Context, sel *selection, queueN
 		return delayed, err
 	}
 
-	// An overdue message is due, but still stored as delayed. The filter Live selects every state except dead, so
-	// the first scan has already counted those.
+	// Some messages are overdue: they are due, but still stored as delayed. With the filter Live, which selects every
+	// state except dead, the first scan has included them.
 	if sel.filter.Live {
 		ready, err := s.countLane(ctx, sel, readyRange, anyDueTime)
 		return delayed + ready, err
@@ -169,13 +169,14 @@ func (sel *selection) addToListing(id uint64) {
 	}
 }
 
-// countAndList counts the selected messages, and narrows sel so that a later action applies only to those.
+// countAndList counts the selected messages, and narrows sel so that a later action applies only to those. For example,
+// a delete of delayed messages must spare a job that was running during the count, and has since become a retry.
 //
-// Where necessary, it remembers their IDs. If there are too many, the action instead goes by the time of the count, and
-// excludes the messages that were reserved then.
+// If messages can begin to match like that, it remembers the counted IDs. If there are too many, the action instead
+// goes by the time of the count, and excludes the messages that were reserved then.
 func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
 	if sel.needsList() {
-		sel.listing = idSet{}                 // s.count adds each ID that it counts
+		sel.listing = idSet{}                 // s.count adds each counted ID, or sets it to nil if too many
 		sel.skipped = s.runningIDs(sel.queue) // the reserved IDs; s.count removes those that it counts
 	}
 	count, err := s.count(ctx, sel)

@@ -42,10 +42,11 @@ const (
 	firstProgressTimeout = time.Second      // how long it waits for a target that has not advanced lately, for example in a cluster that was idle
 )
 
-// awaitCatchUp waits while the voter at address, if there is one, advances toward the entries that are committed now.
-// The leader serves clients meanwhile, which it cannot do during the transfer itself. It fails after catchUpTimeout, or
-// when the node closes. For a voter that is silent or stalled it returns nil, so the caller must still check the
-// target.
+// awaitCatchUp lets the intended next leader, at address, receive the entries that are committed now. That keeps the
+// leadership transfer short: this node serves clients during this wait, but not during the transfer.
+//
+// It fails after catchUpTimeout, or when the node closes. It returns nil without further waiting if address is not a
+// voter, does not respond or makes no progress. The caller must therefore still check the target.
 func (n *Node) awaitCatchUp(address string) error {
 	voters := n.otherVotersByProgress()
 	i := slices.IndexFunc(voters, func(voter raft.Server) bool { return hostPort(voter.Address) == address })

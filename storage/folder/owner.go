@@ -9,8 +9,8 @@ import (
 // reservedNames are the entries that a server reads, replaces or deletes in its data directory.
 var reservedNames = append([]string{lockFile, discardMarker, restoringFile, ClusterName, TokenName, AuditName, HistoryName, JobLogName, BackupName, LastBackupName}, discardedNames...)
 
-// Owner returns the data directory whose server uses path, or "" if there is none. path is absolute, contains no symbolic link, and need
-// not exist.
+// Owner returns the data directory whose server uses path, or "" if there is none. path must be absolute and contain no
+// symbolic link. It need not exist.
 func Owner(path string) string {
 	// Walk up from path, because it may lie inside a reserved directory.
 	for {

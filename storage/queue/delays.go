@@ -298,8 +298,8 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	ix.delayed.addDiskOnlyCount(q, -decrease)
 }
 
-// MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It
-// returns how many messages it has handled.
+// MakeReady makes up to limit delayed messages of q ready, if they are due and in memory. It returns how many it has
+// handled. If more are due, q waits until the other queues with due messages have had their turn.
 func (ix *Index) MakeReady(q *Queue, limit int) (handled int) {
 	for handled < limit && q.delayedInMemory() > 0 {
 		msg, _ := q.delays.set.Min()
@@ -317,6 +317,8 @@ func (ix *Index) MakeReady(q *Queue, limit int) (handled int) {
 			delayed.from = TimesEnd // nothing is left to read from disk
 		}
 		nextDue := min(delayed.firstInMemory().At, delayed.from.At)
+
+		// A time in the past would put q ahead of the queues that are already waiting.
 		ix.delayed.schedule(delayed, max(ix.now, nextDue))
 	}
 	return handled

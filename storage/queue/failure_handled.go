@@ -141,6 +141,8 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
 
+	// Extend the queue's current period of failures (its streak), which decides whether it is reported as failing. A
+	// record from replication or recovery may be old, so it counts only if it is recent enough to affect that.
 	failedAt := op.More.Died
 	isRecent := ix.now-failedAt < finishedIdle
 	if op.proposedLocally() {

@@ -91,17 +91,20 @@ func (ix *Index) ProposeSkipped(reservation *Reservation, stage func(*Op)) {
 	}
 }
 
-// burySkipped makes a dead letter of a job that its client seems to have skipped. The dead letter is normally
-// provisional: it is removed again if the client proves that it finished the job. stage queues a record for the log.
+// burySkipped keeps a job as a dead letter, because its client went on to another job and may not have finished this
+// one. The dead letter is normally provisional: it is removed again if the client proves that it finished the job.
+// stage queues a record for the log.
 func (ix *Index) burySkipped(reservation *Reservation, stage func(*Op)) {
 	msg := reservation.Msg
 	q := msg.queue
 	list := reservation.holder.listFor(q)
 	op := ix.proposeBuryUnfinished(reservation, skippedError)
 
+	// The dead letter is final at once if this client has already been reported for unsafe acks, or if too many
+	// provisional ones are being tracked.
 	clientHasWarning := list.ackWarning != nil
 	memoryIsShort := !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
-	if clientHasWarning || memoryIsShort { // the dead letter is final at once
+	if clientHasWarning || memoryIsShort {
 		ix.stats.countDeath(q)
 		stage(&op)
 	} else {
@@ -144,10 +147,10 @@ func (all *provisionalDeadLetters) hasRoom(share, limit int64) bool {
 // add stages op, which makes msg a dead letter, and tracks that as provisional: a later ack may still remove it.
 func (all *provisionalDeadLetters) add(msg *Message, op *Op, stage func(*Op)) *provisionalDeadLetter {
 	q := msg.queue
-	deadLetters := q.totals.Dead + int64(q.consumers.stagedBurials)
+	deadLetters := q.totals.Dead + int64(q.consumers.stagedBurials) // including those on their way to the log
 	if deadLetters > MaxErrorGroups {
-		// The tree may run out of error classes and use the overflow class, 0. Choose that now, because the record
-		// that removes the dead letter must name the class in which it is stored.
+		// Each dead letter has an error class, which the record that removes it must name. With this many dead letters,
+		// the checkpoint may run out of classes and fall back to class 0. Choose 0 now, so that the class is known.
 		op.More.Group = 0
 		op.More.GroupText = nil
 	}
@@ -202,8 +205,11 @@ func (all *provisionalDeadLetters) finalize(letter *provisionalDeadLetter) {
 // HasProvenAcks reports whether ProposeProvenAck has work.
 func (ix *Index) HasProvenAcks() bool { return len(ix.provisionalDead.acked) > 0 }
 
-// ProposeProvenAck returns the Op that removes one provisional dead letter whose ack has proved correct. HasProvenAcks
-// must be true. ok is false if the dead letter has become final, or an operator has already redriven or deleted it.
+// ProposeProvenAck returns the Op that removes the dead letter of one job that was finished after all. For example,
+// "get A, get B, ack" makes A a dead letter, in case the ack meant B. A second ack proves that both jobs are done.
+//
+// HasProvenAcks must be true. ok is false if the dead letter has become final, or an operator has already redriven or
+// deleted it.
 func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	// Take the first letter off the list, leaving no pointer that would keep memory alive.
 	all := &ix.provisionalDead
@@ -215,6 +221,7 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	}
 	all.memoryUnits--
 
+	// Do not remove it twice. leavingLSN means that a record that removes or moves it is on its way to the log.
 	finalOrGone := all.byID[letter.id] != letter
 	beingRemoved := letter.burialApplied && ix.memory.stale[letter.id] == leavingLSN
 	if finalOrGone || beingRemoved {
@@ -222,7 +229,7 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	}
 
 	letter.ackStaged = true
-	ix.recorder.Prove(letter.unproven, ix.now)
+	ix.recorder.Prove(letter.unproven, ix.now) // records the delivery's outcome, which was unknown until now
 	return ix.proposeDiscardDead(letter.queue, letter.id, letter.lsn, letter.group, Acked), true
 }
 
@@ -235,12 +242,14 @@ func (all *provisionalDeadLetters) noteBuried(id uint64, mem *memory) {
 	}
 
 	letter.burialApplied = true
-	if !letter.revealed {
+	if !letter.revealed { // otherwise countAsOrdinary has already dealt with it
 		letter.queue.consumers.Provisional++
 		all.stats.Provisional++
 	}
 
-	if letter.ackStaged { // applyBury has overwritten the mark that prevents a second removal
+	// The ack may have come before the burial reached the log. It marked the message as being removed, which prevents a
+	// second removal. applyBury has just overwritten that mark, so set it again.
+	if letter.ackStaged {
 		mem.markLeaving(id)
 	}
 }
@@ -263,8 +272,8 @@ func (all *provisionalDeadLetters) forget(id uint64) {
 	all.countAsOrdinary(letter)
 }
 
-// countAsOrdinary takes letter out of the count of provisional dead letters, which raise no alert. Unless an ack is
-// removing it, it is counted as an ordinary dead letter instead.
+// countAsOrdinary counts a provisional dead letter as an ordinary one from now on, so that it can raise an alert. If an
+// ack is removing it, it counts as neither. Only the first call for a letter has an effect.
 func (all *provisionalDeadLetters) countAsOrdinary(letter *provisionalDeadLetter) {
 	if letter.revealed {
 		return
@@ -275,7 +284,7 @@ func (all *provisionalDeadLetters) countAsOrdinary(letter *provisionalDeadLetter
 		all.stats.countDeath(letter.queue)
 	}
 
-	if letter.burialApplied {
+	if letter.burialApplied { // noteBuried has counted it as provisional
 		letter.queue.consumers.Provisional--
 		all.stats.Provisional--
 	}

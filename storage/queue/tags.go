@@ -10,8 +10,9 @@ type tagKey struct {
 	tag   string
 }
 
-// find returns holder's own reservation with this tag, or else another holder's if it is the only one in q with that
-// tag. Otherwise it returns nil.
+// find returns the reservation in q that a client means by tag, or nil if there is none. Several workers may use the
+// same tag, so holder's own reservation comes first. Another holder's is returned only if no other reservation in q has
+// that tag.
 func (t tagTable) find(holder *Holder, q *Queue, tag []byte) *Reservation {
 	candidates := t[tagKey{queue: q, tag: string(tag)}]
 	if len(candidates) == 1 {

@@ -83,8 +83,9 @@ func (l *Log) syncForRelease(keepFrom Place) error {
 	return l.Sync()
 }
 
-// linkAll durably records in each segment but the last that it has a successor. A crash or an older release may have
-// left these links out. All start frames must be durable.
+// linkAll durably records in each segment but the last that it has a successor, so that recovery notices if the newest
+// files are lost. A crash or an older release may have left these links out. A link claims that the next segment was
+// begun, so the start frame of every segment must already be synced.
 func linkAll(segs []*segment) error {
 	for i, seg := range segs[:len(segs)-1] {
 		if seg.hasSuccessorLink {
@@ -107,7 +108,8 @@ func linkAll(segs []*segment) error {
 // checkTail returns a *CorruptError if the remaining files prove that the newest segment is missing.
 func (w *scan) checkTail(end logEnd) error {
 	if !end.hasSegment() {
-		// A spare is an empty file that is preallocated to follow the newest segment, so that one must have existed.
+		// No file has been begun. A spare is an empty file that is created ahead to follow the newest segment. If only
+		// spare 7 is left, for example, segment 6 must have existed.
 		first := w.segments[0]
 		isSpare := first.headerErr == nil && !first.hasStartFrame
 		if isSpare && first.sequence > 1 {
@@ -116,7 +118,8 @@ func (w *scan) checkTail(end logEnd) error {
 		return nil
 	}
 
-	// The link is written only after the next segment has been durably begun.
+	// A segment gets its link only once the next one is durably begun. If the last one found is complete and has a
+	// link, its successor has therefore been lost.
 	last := w.segments[end.lastSegment]
 	if end.hasEndFrame && last.hasSuccessorLink {
 		return w.missingSegmentError(last.sequence + 1)
@@ -126,8 +129,10 @@ func (w *scan) checkTail(end logEnd) error {
 
 var errEndsBeforeCheckpoint = errors.New("log ends before the position of the tree")
 
-// checkReaches returns a *CorruptError if seg lacks the record after which the scan started. This detects an outdated
-// copy of seg, which has only zeros at the scan's starting offset and would otherwise look like the end of the log.
+// checkReaches detects that seg has been replaced by an older copy of itself. The scan began at offset, just after the
+// last checkpointed record, and found no record there. That is normal at the end of the log, but an older copy has only
+// zeros there too. To tell them apart, checkReaches searches seg for the checkpointed record. It returns a
+// *CorruptError if that is missing or different.
 func (w *scan) checkReaches(seg *segment, offset int64) error {
 	w.frames.reset(seg.file, seg.size)
 	_, frame, err := w.frames.findFrame(segmentHeaderLen, seg.crcState, w.replayAfter.LSN)

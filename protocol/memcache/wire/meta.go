@@ -294,17 +294,19 @@ func (m *Meta) appendOptionList(key []byte) []byte {
 	return key
 }
 
-// needsKeyOptions reports whether a meta command would use the wrong queue on a server that takes keys literally.
+// needsKeyOptions reports whether a server that takes keys literally must refuse a meta command, because it would use
+// the wrong queue. For example, `mg jobs/lease=30` means the queue "jobs", but would read one named "jobs/lease=30".
 // optionList is the value of the flag L, and hasOptionList reports whether it names any option.
 func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 	_, optionsInKey := cutOption(key)
 	if !hasOptionList {
-		// A slash may be part of a name, but qserver's client packages send these options, as in `mg jobs/lease=30`.
+		// A slash may be part of a name, so refuse only the options that qserver's own client packages put in keys.
 		const sentByClientPackages = optionBits(OptDedup | OptLease | OptWorker)
 		return firstOption(optionsInKey, sentByClientPackages) != ""
 	}
 
-	// In `mg high Lor={low}`, the parser would strip the braces, although they are part of a literal name.
+	// The option or= names a further queue. In `mg high Lor={low}`, the parser would take the braces for a hint to a
+	// proxy, and read from "low" instead of "{low}".
 	for word := range bytes.SplitSeq(optionList, []byte{','}) {
 		name, namesQueue := bytes.CutPrefix(word, []byte("or="))
 		hasProxyMarkers := len(unwrapName(name)) != len(name)
