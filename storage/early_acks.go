@@ -50,8 +50,9 @@ func (a *ackTimer) stop() {
 	}
 }
 
-// ackLoop commits the acks that a cluster has confirmed to clients before replicating them, if no other commit has
-// included them within maxAckDelay. It runs until ctx ends or the log fails.
+// ackLoop makes sure that acks are replicated even though their clients have not waited for that (see acksEarly). Such
+// an ack usually joins the commit of another record. If none comes within maxAckDelay, ackLoop starts one. It runs
+// until ctx ends or the log fails.
 func (cm *committer) ackLoop(ctx context.Context) {
 	// No client waits for these commits, so they may be delayed until more records can share them.
 	waiter := commitWaiter{acceptsCommitDelay: true, wake: make(chan struct{}, 1)}

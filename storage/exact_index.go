@@ -12,9 +12,10 @@ func (cp *checkpointer) shouldPreload() bool {
 	return cp.opts.Consensus != nil && !cp.admission.checkpointFailed.Load()
 }
 
-// preload loads the messages that a replica's next records refer to, and keeps them in memory until release is called.
-// The index then need not guess their state when it applies ops. Messages that cannot be loaded are left out. The
-// caller must hold Store.roleMu.
+// preload prepares a replica to apply ops, its next log records. It loads the messages that they change, and keeps them
+// in memory until release is called. Otherwise the index would have to guess the state of those that are only on disk.
+//
+// It skips messages that cannot be loaded, and does nothing on a master. The caller must hold Store.roleMu.
 func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	cp.lockIndex()
 	defer cp.unlockIndex()

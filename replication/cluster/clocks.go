@@ -217,30 +217,32 @@ func (r *clockRound) medianRange(now time.Time) (least, most time.Duration) {
 	return least, most
 }
 
-// agreedMedian returns the median of the voters' clocks, and whether it is precise enough and a majority agrees with
-// it.
+// agreedMedian works out the cluster's time as the median of the voters' system clocks. now is this node's best
+// estimate so far. agreed reports whether the median is usable: it is known to within maxMedianRange, and a majority of
+// the clocks is close to it.
 func (r *clockRound) agreedMedian(now time.Time) (median time.Time, agreed bool) {
 	if !r.quorumReportedTime() {
 		return time.Time{}, false
 	}
 
-	// Missing readings leave a range of possible medians. Take the nearest to now, so that the time moves only if a
-	// majority is ahead of it, or a majority is behind.
+	// If two of three clocks are 1s and 4s ahead and the third is unknown, the median is 1s to 4s ahead. Take the
+	// smallest correction, 1s, so that the time moves only if a majority is ahead of it, or a majority is behind.
 	least, most := r.medianRange(now)
 	smallestCorrection := wallclock.Proven(least, most)
 	median = now.Add(smallestCorrection)
 
-	// Offsets omit what network delay could explain, which depends on the reference time. So measure again.
+	// Each offset was rounded toward now, to allow for network delay. So measure the range again from the median.
 	least, most = r.medianRange(median)
 	precise := most-least < maxMedianRange
 	return median, precise && r.countAgreeing(median) >= r.quorum
 }
 
-// stillValid reports whether agreedTime, which has been running since the voters last agreed on a time, can still be
-// trusted. It must match at least one system clock, and a majority of the voters must have no objection to it.
+// stillValid reports whether the voters' last agreement on the time can still be trusted, now that their system clocks
+// disagree. agreedTime is the time agreed then, plus the time elapsed since.
 //
-// Each voter keeps its own copy of the agreed time. Setting the system clock does not affect that copy, but suspending
-// the machine makes it fall behind, and two nodes cannot tell whose is wrong.
+// Each voter advances its own copy of that time. Setting the system clock does not affect the copy, but suspending the
+// machine makes it fall behind. Two nodes whose copies differ cannot tell which is wrong. So agreedTime must match at
+// least one system clock, and a majority of the voters must have no objection to it.
 func (r *clockRound) stillValid(agreedTime time.Time) bool {
 	matchesSystemClock := false
 	supporters := 0

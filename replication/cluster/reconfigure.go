@@ -161,15 +161,15 @@ func (n *Node) promoteMembers() {
 	}
 }
 
-// removeReplaced removes each member whose replacement responds at its address.
+// removeReplaced removes each member that a new node has replaced, once that node responds at the same address.
 //
-// Replacing a node takes three steps, between which the leader may be lost: add the new node without a vote, remove the
-// old one, and give the new one its vote. So a voter at another member's address is no replacement, but has moved
-// there.
+// Replacing a node takes three steps: add the new node without a vote, remove the old one, and give the new one its
+// vote. The leader may be lost between them, so this second step works from the member list alone.
 func (n *Node) removeReplaced() error {
 	members := n.members()
 	for _, old := range members {
 		for _, member := range members {
+			// A replacement has no vote yet. A voter at the same address has merely moved there.
 			replacesOld := !member.Voter && member.Address == old.Address && member.ID != old.ID
 			if !replacesOld || old.ID == n.self.ID {
 				continue

@@ -100,7 +100,8 @@ func newestBallot(content []byte) (newest ballot, ok bool) {
 	return newest, newest.Number > 0
 }
 
-// create creates the file atomically, with both halves written, and leaves it open.
+// create atomically creates the file that stores the node's term and vote, and leaves it open. It writes both of the
+// file's copies now, so that later votes need no free disk space.
 func (v *votes) create(clusterFiles files, path string) (err error) {
 	tempPath := path + ".tmp"
 	v.file, err = clusterFiles.fs.OpenFile(tempPath, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
@@ -112,7 +113,7 @@ func (v *votes) create(clusterFiles files, path string) (err error) {
 		return errors.Join(fmt.Errorf("write %s: %w", path, cause), v.file.Close())
 	}
 
-	for range 2 { // once for each half
+	for range 2 { // the calls alternate between the two copies
 		if err := v.writeOlderCopy(); err != nil {
 			return abort(err)
 		}

@@ -78,8 +78,9 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 	return err
 }
 
-// eraseExpiredFailure erases the error texts from a row of the admin state, if it is an expired group of handled
-// failures. It returns the new value, or nil to leave the row unchanged.
+// eraseExpiredFailure removes old error texts, which may contain personal data. It is called for each row of the admin
+// state. If the row is an expired summary of job failures (a queue.FailureGroup), it returns the value without the
+// texts. Otherwise it returns nil, which leaves the row unchanged.
 func eraseExpiredFailure(key string, value []byte) []byte {
 	if !schema.IsFailureGroup([]byte(key)) {
 		return nil

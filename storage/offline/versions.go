@@ -59,7 +59,8 @@ func (v *versions) add(key []byte) {
 	v.seen[word] |= bit
 }
 
-// chooseLatest remembers the latest row of each message that has several. It is a callback for tree.Check.
+// chooseLatest picks the row that a repair keeps when corruption has left several for one message. tree.Check calls it
+// for every row, after add has found the messages concerned. The latest row so far is noted in v.duplicates.
 func (v *versions) chooseLatest(table int, key, value []byte) error {
 	if table != schema.Messages {
 		return nil

@@ -60,7 +60,8 @@ func (ix *Index) proposeForgetQueue(q *Queue, cutoffMS int64) (op Op, ok bool) {
 		return ix.proposeDeleteSettings(scope), true
 	}
 
-	// Queue numbers are reused in a cycle. Do not free one that a new queue would get soon.
+	// Besides a configured or paused queue, keep one whose number would soon go to a new queue. Some nodes may still be
+	// deleting old rows under that number.
 	hasSettings := ownSettings.Has != 0
 	if hasSettings || ix.rules.isPaused(q, ix.now) || ix.catalog.reusesSoon(q.Num) {
 		return Op{}, false

@@ -145,8 +145,8 @@ func (ix *Index) ProposeLease() Op {
 		return Op{Kind: KindLeaseEnd, ID: id}
 	}
 
-	// Log a reservation only if it is old enough, and still has a lease or is superseded. Otherwise just end the
-	// lease that the log may have for the message.
+	// A reservation is logged once it is old enough (see AgeLeases), if it has a lease or a newer message replaces its
+	// job (see Supersede). For any other, cancel the earlier lease that the log may have for the message.
 	reservation := msg.reservation
 	reservation.logState.changed = false
 	reservation.logState.logged = reservation.logState.oldEnough && reservation.belongsInLog()
@@ -157,7 +157,8 @@ func (ix *Index) ProposeLease() Op {
 	return Op{Kind: KindLease, ID: id, Value: ix.encodeLeaseOf(msg)}
 }
 
-// encodeLeaseOf returns the current lease on the reserved message msg, as the value of a log record.
+// encodeLeaseOf encodes the current lease on the reserved message msg for the log. The result has what the next master
+// needs to find the message on disk and resume the lease. See Lease for the fields and their clock.
 func (ix *Index) encodeLeaseOf(msg *Message) []byte {
 	reservation := msg.reservation
 	lease := Lease{

@@ -57,14 +57,18 @@ func (s *unsafeAckReports) noteLagging(holder *Holder, list *deliveryList, now i
 	s.reportIfAny(holder, list.queue, signLapsed, now)
 }
 
-// PickToPark returns holder's newest reservation if an ack without a receipt, for which PickFor has just found nothing,
-// may have meant it. Otherwise it returns nil. The caller passes the result to ProposeSkipped, which sets the job aside
-// as a dead letter (parks it), so that it does not run again.
+// PickToPark guesses which job a late ack without a receipt meant, after PickFor has found none. Say a worker gets A,
+// lets its lease expire, gets B and acks. The ack is matched to A, which is over, but the worker may have meant B.
+//
+// It returns holder's newest reservation, B, or nil if no guess should be made. The caller passes it to ProposeSkipped,
+// which sets the job aside as a dead letter (parks it), so that it does not run again.
 func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
 	list := holder.listFor(q)
 	if list == nil || len(list.items) == 0 {
 		return nil
 	}
+
+	// Guess only for a client that keeps acking late, and whose jobs overlap although it is not known to prefetch.
 	if !list.lateAckMayMeanNewest || list.style != overlaps {
 		return nil
 	}
@@ -74,7 +78,7 @@ func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
 		return nil
 	}
 
-	// Use only half of the room for provisional dead letters, and leave the rest to other clients.
+	// Leave half of the capacity for such dead letters to other clients. The share is a divisor, hence the doubling.
 	if !ix.provisionalDead.hasRoom(2*provisionalShare, ix.reservationLimit.total) {
 		return nil
 	}
@@ -82,8 +86,11 @@ func (ix *Index) PickToPark(holder *Holder, q *Queue) *Reservation {
 	return newest
 }
 
-// park replaces reservation, the last delivery in list, by a placeholder without a body. Its message is becoming the
-// given dead letter, which is removed again if a late ack reaches the placeholder.
+// park lets a later ack remove letter, the dead letter that reservation's job is becoming (see PickToPark). reservation
+// must be the last delivery in list.
+//
+// Acks without a receipt are matched to the deliveries in list by their order. So a placeholder without a body keeps
+// the job's place there. An ack that is matched to it proves that the worker has finished the job.
 func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *provisionalDeadLetter) {
 	if list.parked == nil {
 		list.parked = make(map[*Reservation]*provisionalDeadLetter)
@@ -103,7 +110,7 @@ func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *prov
 
 	list.parked[placeholder] = letter
 	ix.provisionalDead.parkedByReceipt[reservation.Receipt] = placeholder
-	list.gotNotFound = false // the late ack succeeds after all
+	list.gotNotFound = false // the current ack matched no running job, but now succeeds after all
 
 	ix.removeFromHolder(reservation)
 	list = holder.listFor(q) // emptying a list can move it
@@ -111,8 +118,8 @@ func (ix *Index) park(list *deliveryList, reservation *Reservation, letter *prov
 	ix.provisionalDead.memoryUnits += placeholderMemoryUnits
 }
 
-// unpark returns the dead letter that a late ack of an ended reservation would remove, or nil, and deletes the link
-// between the two.
+// unpark stops waiting for an ack of reservation, a placeholder that park has left in list. It returns the job's dead
+// letter, which the caller must remove or make permanent. It returns nil for any other reservation.
 func (all *provisionalDeadLetters) unpark(list *deliveryList, reservation *Reservation) *provisionalDeadLetter {
 	letter := list.parked[reservation]
 	if letter == nil {
@@ -151,12 +158,15 @@ func (ix *Index) handleParkedReceipt(intent Intent, reservation *Reservation) {
 	}
 }
 
-// stopParking makes the dead letters that wait for late acks in list permanent. Call it when the client learns that a
-// delivery is over. It may then omit that reply, so its later acks can no longer be matched by their order.
+// stopParking gives up waiting for the acks that would remove the dead letters in list.parked, and makes those
+// permanent. Call it when the client learns that one of its deliveries is over.
+//
+// Say the client has received A and B, and learns that A is over. It may or may not still ack A, so its next ack no
+// longer proves which job it has finished.
 func (all *provisionalDeadLetters) stopParking(list *deliveryList) {
 	for reservation := range list.parked {
 		all.finalizeParked(list, reservation)
-		list.replyLag = replyLag{}
+		list.replyLag = replyLag{} // park no more jobs unless the client falls behind again
 	}
 }
 

@@ -6,9 +6,11 @@ package queue
 // The mark is not stored. A superseded reservation is logged as a lease, and the next master marks it again if its
 // successor is still live.
 
-// Supersede marks the running jobs of q that have this job key as replaced by a newer message, so that they are removed
-// instead of retried. It reports whether any was not marked before. The newer message must already be staged, so that
-// the log never has the removal without the replacement.
+// Supersede keeps the running jobs of q that have this job key from being retried, because a newer message replaces
+// them. It marks them to be removed instead, and reports whether any was not marked before.
+//
+// The caller must first queue the newer message for the log. Otherwise a crash could keep the removal and lose the
+// replacement.
 func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	if q.reserved == 0 {
 		return false
@@ -20,8 +22,10 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 			return true
 		}
 
+		// The mark exists only in memory. Log the reservation, however young it is, so that the next master knows that
+		// the job was running and can mark it again.
 		reservation.superseded = true
-		reservation.logState.oldEnough = true // log the lease now, whatever its age
+		reservation.logState.oldEnough = true
 		marked = true
 		if !reservation.logState.logged {
 			ix.leases.log.scheduleRecord(reservation)

@@ -176,8 +176,11 @@ func (t *Tree) unfinishedMerges() (merges []mergeCandidate, err error) {
 	return merges, err
 }
 
-// merge moves the first entries of runs[target+1:end] into runs[target]. The sources shrink from the front, so a merge
-// needs no saved position and little extra space.
+// merge does about maxBytes of the work of combining several sorted runs into one. It moves entries, lowest key first,
+// from the sources p.runs[target+1:end] into p.runs[target].
+//
+// Each moved entry is deleted from its source. So a merge needs little extra space, and the next call simply starts
+// with the lowest key that is left.
 func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 	guard := p.src.beginGuardedRead() // a bad page can cause a panic
 	defer guard.recoverAsCorruption(&err)
@@ -189,7 +192,7 @@ func (p *packedTx) merge(target, end, maxBytes int) (err error) {
 		return err
 	}
 
-	// rewriter.sources omits runs without entries, but every listed source should have some.
+	// The table lists no empty sources. If skipTo has found no entry in one of them, the file is corrupt.
 	listedSources := end - (target + 1)
 	if len(rewriter.sources) < listedSources {
 		tableName := p.tx.tree.tables[p.table].Name
@@ -247,8 +250,8 @@ func (r *rewrite) writerOf(cur *runCursor) *runWriter {
 // nextSourceEntry returns the newest version of the lowest key left in the source runs. There must be one.
 func (r *rewrite) nextSourceEntry() entry { return r.sources[0].entry }
 
-// mergeThrough moves the entries up to and including lastKey into the target, or all of them if lastKey is nil. If the
-// transaction reaches maxBytes first, it stops there, and done is false.
+// mergeThrough moves entries from the newer runs of a merge into the oldest, up to and including lastKey. A nil lastKey
+// means all of them. To bound the transaction's memory, it stops after about maxBytes, and done is then false.
 func (r *rewrite) mergeThrough(lastKey []byte, maxBytes int) (done bool, err error) {
 	for len(r.sources) > 0 {
 		next := r.nextSourceEntry()
@@ -309,10 +312,11 @@ func (r *rewrite) putAndAdvance(newEntry entry) error {
 	return target.putAtCursor(newEntry)
 }
 
-// putAtCursor replaces the current entry with newEntry if their keys are equal, and otherwise inserts newEntry before
-// it.
+// putAtCursor writes newEntry, a row or a deletion mark (tombstone), at the writer's position in its sorted run. It
+// replaces the current entry if their keys are equal, and otherwise goes before it.
 func (w *runWriter) putAtCursor(newEntry entry) error {
-	keep := newEntry.live() || w.runIndex > baseRun // in the table's oldest run, a tombstone has nothing to hide
+	// A tombstone only serves to hide its key in older runs, so the table's oldest run needs none.
+	keep := newEntry.live() || w.runIndex > baseRun
 
 	var err error
 	switch {

@@ -44,8 +44,8 @@ func (c *runCursor) seek(key []byte) error {
 	return nil
 }
 
-// needsSearch reports whether a seek to key must search the pages: it is the first, goes backward, or leaves the
-// current block.
+// needsSearch reports whether a seek to key must search the tree from its root, rather than step forward within the
+// current block. It must if this is the first seek, or if key lies behind the cursor or beyond the block.
 func (c *runCursor) needsSearch(key []byte) bool {
 	movesForward := false
 	if c.prevKey != nil { // the last key that the cursor has passed
@@ -137,8 +137,11 @@ func (c *cursor) leaveFinishedLeaf() error {
 	return nil
 }
 
-// checkPrecedingRow checks the row before the one at which a search ended in leaf. It could be the block with the entry
-// sought, if corruption has lowered its key.
+// checkPrecedingRow makes sure that a search has not missed its key because of corruption. leaf is where the search
+// ended.
+//
+// A block of entries is stored under its last key. If that key is corrupted from "m" to "c", a search for "k" passes
+// over the block and ends one row too far. So the row before the end is verified.
 func (c *runCursor) checkPrecedingRow(leaf *level) error {
 	previous := leaf.index - 1
 	if previous < 0 {

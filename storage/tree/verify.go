@@ -222,6 +222,7 @@ func (m *image) verify() error {
 		return err
 	}
 
+	// The leaves are one level below the last branches. Those list their page IDs, so most leaves need not be read.
 	pageChecker := checker{image: m, skippedLeafLevel: branchLevels + 1}
 	if err := pageChecker.checkAllPages(); err != nil {
 		return err
