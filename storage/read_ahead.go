@@ -18,10 +18,11 @@ const groupedRowMemory = rowMemory + 300
 // the memory, 5,000 queues would take it several times over.
 const expectedGrowth = 16
 
-// allotRows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of
-// memory. The caller must hold the index lock.
+// allotRows returns how many messages a queue may load from disk now, which is at least one. All queues that have
+// loaded messages recently get an equal share of the given memory. bodyBytes is the average size of a body in this
+// queue. The caller must hold the index lock.
 func (r *readAhead) allotRows(queueNum uint32, bodyBytes, memory int64) int64 {
-	// Count the active queues in periods, so that idle ones drop out.
+	// Start a new list of queues every so many calls, so that those that are no longer read lose their share.
 	const (
 		refillsPerQueue     = 4
 		minRefillsPerPeriod = 64
@@ -35,7 +36,8 @@ func (r *readAhead) allotRows(queueNum uint32, bodyBytes, memory int64) int64 {
 	countBefore := len(r.queues)
 	r.queues[queueNum] = struct{}{}
 
-	// Each queue gets an equal share. While their number grows, leave memory for those still to come.
+	// The new list takes a while to fill, so assume at least as many queues as the previous one had. If this queue
+	// raises their number, more are likely to follow, as after a restart. Leave memory for those.
 	shares := max(len(r.queues), r.previousCount)
 	isGrowing := shares > max(countBefore, r.previousCount)
 	if isGrowing {

@@ -189,9 +189,11 @@ func (v *inventory) verifyStore(stored folder.Extent) error {
 	return nil
 }
 
-// lsnBounds returns the LSN that the store must have reached, and the LSN at which the Raft log's last complete run
-// (batch of records) ends. The store must have all records from before the log's start, and all that the snapshot
-// covers.
+// lsnBounds returns the range in which the store's last LSN must lie to fit the Raft log. Both results are 0 if that
+// log has no records.
+//
+// The store must have reached minStoreLSN, because Raft cannot supply the records up to there again: they precede its
+// log, or the snapshot covers them. logEndLSN is the end of the last batch of records that the Raft log has in full.
 func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 	if len(v.log.runs) == 0 {
 		return 0, 0
@@ -199,6 +201,7 @@ func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 
 	minStoreLSN = v.log.runs[0].prevLSN
 	for _, run := range v.log.runs {
+		// A large batch is split over several entries, and counts only with its last one.
 		if !run.complete {
 			continue
 		}

@@ -53,27 +53,31 @@ func (s *salvage) copyRow(table int, key, value []byte) error {
 	return s.copyAndFlushIfFull(table, key, value)
 }
 
-// copyMessage copies a message and rebuilds the rows that depend on it, unless it is outdated or its body is lost.
+// copyMessage copies a message from the corrupt tree to the new one, and adds it to the new tree's indexes. It leaves
+// the row out if the message's body is lost, or if the same message has a newer row.
 func (s *salvage) copyMessage(key, value []byte) error {
 	row, err := schema.DecodeMessage(key, value)
 	if err != nil { // an undecodable row is copied as it is
 		return s.copyAndFlushIfFull(schema.Messages, key, value)
 	}
 
-	// Even the numbers of a dropped message must not be used again. IDs, redrive stamps and positions in the queue
-	// are all drawn from NextID.
+	// Keep the counters above every number in the row, even if it is left out, so that none is issued twice. NextID
+	// also supplies the numbers that a message gets when it is redriven (Stamp) or moved to the back (Position).
 	s.base.NextID = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1)
 	s.base.NextQueue = max(s.base.NextQueue, row.Queue+1)
 
+	// An old row of a message reappears if corruption has destroyed the marker that deleted it. Only the newest row may
+	// claim the body, which marks that body to be copied too.
 	if s.versions.outdated(key, &row) || !s.bodies.claimBody(&row) {
 		return nil
 	}
 
+	// Index the message by its due and expiry times, by its job key, and by the group that it blocks, if any.
 	s.rebuildTimeRows(key, &row)
 	s.rebuildJobKeyRow(&row)
-	s.rebuildHold(key, &row) // if it is a retry that blocks its ordered group
+	s.rebuildHold(key, &row)
 
-	// The key changes only for a ready message that was stored outside its group or priority.
+	// A ready message that was stored under the wrong group or priority gets a new key. All others keep theirs.
 	return s.copyAndFlushIfFull(schema.Messages, correctKey(key, &row), value)
 }
 

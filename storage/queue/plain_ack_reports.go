@@ -125,15 +125,18 @@ func (s *unsafeAckReports) report(holder *Holder, q *Queue, sign string, now int
 	s.replace(q, previous, latest) // only a client's latest sign is shown
 }
 
-// swapWarning makes latest the current warning about list's client, and returns the previous one, or nil. The evidence
-// needed to withdraw the warning can only rise.
+// swapWarning stores latest as the current warning that the acks of list's client may delete the wrong jobs. It returns
+// the warning that latest replaces, or nil.
 func (s *unsafeAckReports) swapWarning(list *deliveryList, latest *UnsafeAck) (previous *UnsafeAck) {
 	previous = list.ackWarning
 	list.ackWarning = latest
+	// A client can clear its warning by later replies (see evidenceToDisprove). Keep the stricter condition, so that a
+	// mild warning does not make an earlier, serious one easier to clear.
 	list.evidenceToWithdraw = max(list.evidenceToWithdraw, evidenceToDisprove(latest.Sign))
 
-	// The jobs that the client seemed to skip were kept as provisional dead letters, which raise no alert. Make
-	// them ordinary ones. If the client was only idle, just count them as ordinary: an ack may still remove them.
+	// The jobs that the client seemed to skip became provisional dead letters: they raise no alert, and a late ack
+	// removes them. The warning makes them permanent. If the client was only idle, its acks may still come, so the jobs
+	// stay removable and only the statistics count them as dead.
 	if latest.Sign != signIdle {
 		s.provisionalDead.finalizeList(list)
 	} else if previous == nil {

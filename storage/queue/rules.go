@@ -176,8 +176,9 @@ func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 	}
 }
 
-// rebuildPatterns recomputes the rules of a pattern and of all that extend it. In key order, each comes after the
-// shorter pattern that it builds on.
+// rebuildPatterns passes a change in the settings of a prefix on to the longer prefixes that inherit them. For example,
+// a change to "mail." recomputes the rules of "mail." and then those of "mail.eu.". One pass in key order is enough,
+// because a prefix sorts before all that inherit from it.
 func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 	entriesOf(t.byPrefix).Ascend(scope.Name, func(name string, pattern *prefixConfig) bool {
 		if !strings.HasPrefix(name, scope.Name) {
@@ -224,7 +225,8 @@ func (ix *Index) setRules(scope settings.Scope, values settings.Values) {
 	ix.recheckScope(scope)
 }
 
-// recheckScope schedules another try for the waiters of the queues in scope, whose settings have changed.
+// recheckScope gives the gets that wait on the queues in scope another try, after their settings have changed. For
+// example, a pause may have been lifted or a limit raised.
 func (ix *Index) recheckScope(scope settings.Scope) {
 	if scope.Prefix {
 		for q := range ix.rules.blocked {
@@ -236,7 +238,9 @@ func (ix *Index) recheckScope(scope settings.Scope) {
 	}
 
 	if q := ix.catalog.byName[scope.Name]; q != nil {
-		q.lastUsed = ix.now // one that has lost its settings is not forgotten at once
+		// An empty, idle queue is deleted unless it has settings. Count the change as a use, so that removing the
+		// settings does not delete the queue at once.
+		q.lastUsed = ix.now
 		ix.rules.scheduleRecheck(q)
 	}
 }

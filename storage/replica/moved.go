@@ -12,8 +12,9 @@ func (r *Retention) Connected() []string {
 	return slices.Sorted(maps.Keys(r.connections))
 }
 
-// ForgetMoved forgets the disconnected slaves that now follow another server. That server retains the log for them,
-// holds back the format, and reports them if they disappear.
+// ForgetMoved stops keeping the log for disconnected slaves that now follow another server. That server is now
+// responsible for them: it keeps their log, uses a record format that they can read, and reports them if they
+// disappear.
 //
 // elsewhere returns the names of the slaves that are connected to other servers. It may block, and is called only if a
 // slave is disconnected.

@@ -72,7 +72,9 @@ const MaxMessageOverhead = 21 + 6*10
 // hasFields is set in a row's flags if encoded fields precede the body. The lower 32 bits are the client's flags.
 const hasFields = 1 << 32
 
-// AppendMessageKey appends the key under which row belongs: in the delayed lane while it has a due time, past or not.
+// AppendMessageKey appends row's key in the table Messages to buf. The key sorts the row among its queue's ready,
+// delayed or dead messages; DecodeMessage shows the layout. A live row with a due time counts as delayed, even if that
+// time has passed.
 func AppendMessageKey(buf []byte, row *queue.Row) []byte {
 	var lane queue.TreeLane
 	var sortKey uint64

@@ -62,10 +62,10 @@ func (b *editBuffer) segment(i int) []edit {
 	return b.edits[start:end]
 }
 
-// mergeTop merges the two newest segments. Of two edits with one key, the later wins.
+// mergeTop merges the two newest sorted segments into one, in place. If both have an edit for a key, the newer wins.
 func (b *editBuffer) mergeTop() {
-	// The output overwrites both segments, so copy the older one aside. It never overtakes the unread part of the
-	// newer.
+	// The result is written from the start of the older segment, so copy that one aside first. The newer needs no copy,
+	// because each of its edits is read before the result grows far enough to overwrite it.
 	top := b.segmentCount() - 1
 	b.spare = append(b.spare[:0], b.segment(top-1)...)
 	older := b.spare

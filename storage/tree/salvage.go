@@ -66,12 +66,13 @@ type salvage struct {
 // hasLastEntry reports whether the block's last entry, the one that the block's key names, has been recovered.
 func (s *salvage) hasLastEntry() bool { return s.prevKey != nil && bytes.Equal(s.prevKey, s.maxKey) }
 
-// recoverByTrailer adds the entries at the offsets in a block's verified trailer, and sets s.lost if one is unusable.
-// For a corrupt tombstone, it tries the duplicate in the tombstone's second half.
+// recoverByTrailer recovers the entries of a corrupt block whose trailer is intact. The trailer lists where each entry
+// begins, so a corrupt entry does not hide those after it. It sets s.lost if it has to skip one.
 func (s *salvage) recoverByTrailer(entries []byte, blockTrailer trailer) {
 	for i := range blockTrailer.entryCount() {
 		start, end, isTombstone := blockTrailer.entryRange(i)
 		entry := entryIfHeaderIntact(entries[start:end])
+		// Losing a tombstone would bring a deleted row back, so each has a spare copy in its second half.
 		if entry == nil && isTombstone {
 			start = (start + end) / 2
 			entry = entryIfHeaderIntact(entries[start:end])
@@ -142,9 +143,11 @@ func entryIfHeaderIntact(buf []byte) entry {
 	return firstEntry(buf)
 }
 
-// restoreBlockKey repairs the key of row i, in a copy of the leaf, if the row is a block and its key is corrupt. A
-// block's value is a list of entries and a trailer. Its key is a prefix, which the trailer repeats, plus its last
-// entry's key.
+// restoreBlockKey repairs the key of row i if the row is a block of entries and its key is corrupt. A block's key
+// consists of a prefix and the key of its last entry. The block's value has both parts, the prefix in its trailer, so
+// the key can be put together again.
+//
+// The repair is made in a copy of the page, which replaces p.buf. The file does not change.
 func (p *page) restoreBlockKey(i int) {
 	key := p.key(i)
 	stored := p.value(i)
@@ -173,9 +176,12 @@ func (p *page) restoreBlockKey(i int) {
 	}
 }
 
-// patchPage writes restored block keys back to the file, so that bbolt can use their page. It is the only write to a
-// live leaf. It changes only corrupt bytes, so readers and crashes see the same rows however far it gets. The caller
-// must hold t.writer.
+// patchPage writes the keys that restoreBlockKey has repaired to the file, because bbolt would otherwise read the
+// corrupt ones. mapped is the page at offset as the file has it, and restored is the repaired copy. The caller must
+// hold t.writer.
+//
+// No other code overwrites a leaf that is in use. It is safe here because only corrupt bytes change. Anyone who reads a
+// half-patched page, now or after a crash, repairs the rest in memory and sees the same rows.
 func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 	for i := range restored {
 		if mapped[i] == restored[i] {

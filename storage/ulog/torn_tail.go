@@ -16,8 +16,9 @@ type tornTail struct {
 	isTorn bool
 }
 
-// handleBadHeader handles segment i, whose header is unusable. If it is the newest segment and never held data, the log
-// ends before it. Otherwise handleBadHeader returns a *CorruptError.
+// handleBadHeader decides whether the log can be used although segment i has no valid header. A crash while a segment
+// is being created leaves such a file, so the log may end before a newest segment that never held data. In any other
+// case records may be lost, and it returns a *CorruptError.
 func (w *scan) handleBadHeader(i int, end *logEnd) error {
 	seg := w.segments[i]
 	isNewest := i == len(w.segments)-1
@@ -34,6 +35,7 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 			if seg.size > 0 || i == 0 {
 				end.torn = tornTail{index: i, bytes: seg.size, isTorn: true}
 			}
+			// Even without this segment, the log must reach as far as it is known to have been written.
 			return w.checkComplete(*end)
 		}
 	}
@@ -110,9 +112,10 @@ func (w *scan) handleBadFrame(i int, offset int64, cause error, end *logEnd) err
 	return w.checkComplete(*end)
 }
 
-// tornOrCorrupt tells an interrupted write from corruption, when the frame at offset in segment i fails with cause. If
-// there is evidence that the missing data was synced, it returns a *CorruptError. Otherwise it returns what recovery
-// discards. See "Torn tail or damage" in doc.go.
+// tornOrCorrupt decides whether an invalid frame is a write that a crash has interrupted, or corruption. The frame is
+// at offset in segment i, and cause says what is wrong with it. For an interrupted write, it returns what recovery
+// discards. If the missing data is known to have been synced, a crash cannot explain its loss, and the result is a
+// *CorruptError. See "Torn tail or damage" in doc.go.
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error) {
 	seg := w.segments[i]
 	rest, err := w.scanRest(i, offset)
@@ -124,7 +127,8 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 		return tornTail{}, rest.addTo(damage)
 	}
 
-	// If the scan began in the middle of this segment and found no record, the file may be an outdated copy.
+	// A scan that begins in the middle of a segment and finds nothing has normally reached the log's end. But an old
+	// copy of the file would have only zeros here too, so check that it has the record before this offset.
 	stoppedWhereItBegan := i == 0 && w.pos == w.replayAfter && offset > firstRecordOffset
 	if stoppedWhereItBegan {
 		if err := w.checkReaches(seg, offset); err != nil {
