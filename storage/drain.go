@@ -39,8 +39,10 @@ func (sess *Session) Interrupt() {
 	sess.store.ix.Interrupt(&sess.holder)
 }
 
-// Excuse marks leased deliveries that may never reach their client. Until confirm is called, they count no attempt if
-// they expire without having been touched. confirm may be called after Close.
+// Excuse keeps leased jobs from using up an attempt when the response that carries them may get lost, for example in a
+// node that forwards it. If such a lease expires without having been touched, no attempt is counted.
+//
+// Call confirm once that risk has passed, to count attempts again. It may be called after Close.
 func (sess *Session) Excuse(deliveries []Delivery) (confirm func()) {
 	s := sess.store
 	receipts := make([]uint64, len(deliveries))
@@ -70,9 +72,11 @@ func (s *Store) DeliverOnlyLeased() {
 	s.ix.EndCurrentWaits()
 }
 
-// refusedByShutdownLocked reports whether a shutdown keeps the messages of q from this get. A draining session gets
-// none. After DeliverOnlyLeased, a get must either remove its message or lease it. q is nil if the queue does not exist
-// yet.
+// refusedByShutdownLocked reports whether a get must come back empty because the server is shutting down. After
+// EndWaits, that applies to all gets of the session. q is nil if the queue does not exist yet.
+//
+// After DeliverOnlyLeased, a get must either remove its message or lease it. Any other delivery would end with its
+// connection, so the shutdown would have to wait for its ack.
 func (sess *Session) refusedByShutdownLocked(q *queue.Queue, opts ReserveOptions) bool {
 	if sess.draining {
 		return true

@@ -94,8 +94,10 @@ func (s *Store) tallyUnreadableBodies(sel *selection, searchedState MessageState
 	details.unreadableRows = details.unreadableRows[:0]
 }
 
-// stateLocked returns the current state of a message that a search of the state `searched` has found. If the row is
-// outdated, it returns that state and false.
+// stateLocked returns the current state of a message that a search has found in the named queue. That may differ from
+// the state that was searched: for example, a message that is ready on disk may be reserved by now.
+//
+// If the message is gone or row is outdated, it returns searchedState and false.
 func (s *Store) stateLocked(name string, searched MessageState, row *queue.Row) (MessageState, bool) {
 	q := s.existingQueueLocked([]byte(name))
 	if q == nil {

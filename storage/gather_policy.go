@@ -125,21 +125,21 @@ func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Durat
 	return wait
 }
 
-// end notes that a round, which started at the time `began`, has committed the records up to the LSN `durable`. lagging
-// means that replies lag one round behind, because they wait for slaves: the next sessions to return are then those of
-// the round before.
+// end records a finished round of the group commit, and predicts how many sessions the next one should wait for. The
+// round started at began, and has committed the records up to the LSN durable. lagging is true if replies must also
+// wait for slaves.
 func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging bool) {
 	// Finish measuring whether a delay of this round was worthwhile.
 	if p.trial.open {
 		p.scoreTrial(p.trial.deadline)
 	}
 
-	// Predict how many sessions the next round should wait for: those that are pending, and those that will send
-	// another request once they have their reply.
+	// Expect the sessions that are pending, and those that will send another request once they have their reply.
 	servedSessions := p.dropDurable(durable)
 	returningSessions := servedSessions
 	if lagging {
-		returningSessions = max(p.lastRoundSessions-p.rejoined, 0) // less those that are already back
+		// Replies are one round behind, so expect the sessions of the previous round that are not back yet.
+		returningSessions = max(p.lastRoundSessions-p.rejoined, 0)
 	}
 	expectedSessions := len(p.pending) + returningSessions
 	p.targetSessions = expectedSessions - expectedSessions/8 // a few slow clients must not hold up the others
@@ -161,10 +161,12 @@ func (p *gatherPolicy) dropDurable(durable uint64) int {
 	return count
 }
 
-// scoreTrial ends the current trial, which measures whether delaying a group commit pays, and adjusts p.score. A delay
-// pays if all expected sessions arrive, and at over twice the rate at which an immediate commit would have served those
-// already pending. The margin rules out clients that send without waiting for replies, for which the two rates are
-// about equal.
+// scoreTrial judges whether it paid, or would have paid, to delay this group commit for more sessions. It adjusts
+// p.score, which decides whether later commits wait.
+//
+// A delay pays if all expected sessions arrive quickly. Suppose that 10 sessions are pending and a commit takes 5 ms.
+// Committing at once serves 2 sessions per ms, and the others must arrive at over twice that rate. The margin rules out
+// clients that send without waiting for replies, for which the two rates are about equal.
 func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	trial := &p.trial
 	trial.open = false
@@ -176,7 +178,7 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	if complete && joinedQuickly {
 		p.score = min(p.score+1, gatherScoreMax)
 		if p.score == gatherScoreMax {
-			p.probes = 0
+			p.probes = 0 // waiting clearly pays, so reset the backoff of noteSlowTrial
 		}
 		return
 	}
@@ -187,6 +189,9 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	}
 
 	p.score = max(p.score-gatherPenalty, 0)
+
+	// If the right clients came back, but too slowly, the running fsync may have slowed them. Only a real wait can
+	// tell, and noteSlowTrial occasionally forces one.
 	sameClientsReturned := trial.rejoined == trial.joined
 	if complete && sameClientsReturned && p.score < gatherScoreToWait {
 		p.noteSlowTrial()

@@ -41,8 +41,9 @@ func (cm *committer) publishMemoryUseLocked() int64 {
 	return usedBytes
 }
 
-// checkpointDueLocked reports whether a checkpoint is due: memory is short, the disk is full, the tree has more than
-// maxStaleRows outdated rows, or more than maxLogBytes of the log are not in the tree.
+// checkpointDueLocked reports whether it is time to write the log's changes to the tree, which frees memory and log
+// space. That is so if either is short, if the tree has more than maxStaleRows outdated rows, or if it lags too far
+// behind the log.
 func (cm *committer) checkpointDueLocked(memoryShort bool, maxStaleRows int, maxLogBytes int64) bool {
 	lagBytes := cm.ulog.Behind(cm.tree.logOffset)
 	diskShort := cm.admission.diskFull.Load() && lagBytes > 0
@@ -50,8 +51,8 @@ func (cm *committer) checkpointDueLocked(memoryShort bool, maxStaleRows int, max
 		return true
 	}
 
-	// Allow three times as much log while it is mostly live messages: a backlog that is drained soon need not reach
-	// the tree.
+	// The lag is normally limited to maxLogBytes. Allow three times as much if it is mostly messages that are still
+	// queued: if workers ack them soon, they never have to be written to the tree.
 	mostlyGarbage := cm.ix.FreshBytes() < lagBytes/2
 	if mostlyGarbage && lagBytes > maxLogBytes {
 		return true

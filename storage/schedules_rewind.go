@@ -15,8 +15,9 @@ type scheduleRewinder struct {
 	epoch   uint64    // at that check
 }
 
-// check rewinds the schedules after a start, a promotion, or a backward step of the clock. After an error, the next
-// call tries again.
+// check keeps recurring jobs from running late after the clock was set back: see rewindSchedules. It also acts after a
+// start or a promotion, because the runs may have been planned by a clock that was ahead. After an error, the next call
+// tries again.
 func (r *scheduleRewinder) check(sess *Session) {
 	isSlave := sess.store.Master() != ""
 	if isSlave || !sess.store.wall.Trusted() {

@@ -64,10 +64,11 @@ func (b *batch) putNewBody(row *newRow) {
 	}
 }
 
-// putChangedBody writes or deletes a changed message's row in the table Bodies, as needed. Only a large body has such a
-// row, which the flag Apart indicates.
+// putChangedBody updates the table Bodies after a message has changed or was removed. That table holds only large
+// bodies, whose messages have the flag Apart. A new body may therefore have to move into or out of it.
 func (b *batch) putChangedBody(change *changedRow) {
-	bodyRowIsCurrent := change.Apart // a record that replaces the body clears this flag
+	// A record that replaces the body clears Apart. If the flag is still set, the stored body is still right.
+	bodyRowIsCurrent := change.Apart
 	if bodyRowIsCurrent && !change.removed {
 		return
 	}

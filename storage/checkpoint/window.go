@@ -86,23 +86,24 @@ func (w *windowReader) isFull() bool {
 	return len(w.window.Rows) == w.limits.Rows || w.limits.Bytes <= 0
 }
 
-// skipRow charges a deleted or purged row to SkipBytes, so that a long run of them cannot stall the read.
+// skipRow counts a deleted or purged row against the limit SkipBytes, and stops the scan once that is used up. Without
+// the limit, a long stretch of such rows would stall the read.
 func (w *windowReader) skipRow(key []byte, size int) error {
 	w.limits.SkipBytes -= int64(rowScanOverhead + size)
 	if w.limits.SkipBytes > 0 {
 		return nil
 	}
 
-	// The budget for skipped rows is spent. If no message was found, report this row's place, so that the next read
-	// can continue behind it.
-	row, err := schema.DecodeMessage(key, schema.NoMessage) // decodes only the key
+	// Decode only the key, by pairing it with a placeholder value.
+	row, err := schema.DecodeMessage(key, schema.NoMessage)
 	if err != nil {
 		return w.file.corruptError("message row", err)
 	}
 
 	w.window.Complete = false
 	if len(w.window.Rows) == 0 {
-		// row has the ID and any position (in More), but not the priority, which DecodeMessage takes from the value.
+		// No message was found, so tell the next read to continue after this row. Its place consists of the priority,
+		// the ID and any position (in More). row lacks the priority, which DecodeMessage takes from the value.
 		priority, _, _ := schema.DecodeMessageKey(key)
 		w.window.Skipped = &queue.Row{Pri: uint32(priority), ID: row.ID, More: row.More}
 	}

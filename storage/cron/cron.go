@@ -205,15 +205,12 @@ func (s Spec) Next(after time.Time) time.Time {
 	}
 }
 
-// TooFar reports whether planned, the next run, is so far ahead of now that the clock must have been set back. The
-// caller should then plan the next run again, from now.
-//
-// Doing so repeats runs, and it may be the present time that is wrong. TooFar is therefore false unless the schedule
-// always runs more often than hourly. For a crontab line, it is also false if waiting for planned skips only one run,
-// or only the runs of the next 15 minutes.
+// TooFar reports whether planned, the next run, is too far ahead to wait for. If the clock is set back by a day, for
+// example, a job that runs every minute would pause for that day. The caller should then plan it again, from now.
 func (s Spec) TooFar(planned, now time.Time) bool {
 	const shortStep = 15 * time.Minute
 
+	// Planning again repeats runs, and it may be the present time that is wrong. Risk that only for frequent jobs.
 	if !s.runsMoreThanHourly() {
 		return false
 	}
@@ -223,6 +220,7 @@ func (s Spec) TooFar(planned, now time.Time) bool {
 		return planned.After(next.Add(time.Second))
 	}
 
+	// A crontab line keeps its plan if waiting skips only one run, or only the runs of the next 15 minutes.
 	skipsSeveralRuns := planned.After(s.Next(next))
 	if !skipsSeveralRuns {
 		return false

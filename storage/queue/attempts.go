@@ -52,15 +52,16 @@ func (ix *Index) markFailure(op *Op, reason string) {
 	op.More.GroupText = []byte(reason)
 }
 
-// releaseFailure returns the error of the attempt that the release record op ends. The result is empty if the attempt
-// did not fail.
+// releaseFailure returns the error with which a job failed, given the record that released it for a retry. The result
+// is empty if the job did not fail. Replicas use it to count the failures that the master has seen.
 func releaseFailure(op *Op) []byte {
 	fields := op.More
 	if fields == nil {
 		return nil
 	}
 
-	// In a release record, GroupText holds the server's reason for a failure that came without an error.
+	// If the worker gave no error, markFailure has put the server's own reason in GroupText. It borrows that field
+	// because older versions ignore it here.
 	if len(fields.GroupText) > 0 {
 		return fields.GroupText
 	}
@@ -77,9 +78,11 @@ func releaseFailure(op *Op) []byte {
 // HasAttempts reports whether any message is waiting for ProposeAttempt to save its attempt count.
 func (ix *Index) HasAttempts() bool { return len(ix.memory.unloggedAttempts) > 0 }
 
-// ProposeAttempt takes the next message with an unsaved attempt count or suspicion of a crash, and returns the record
-// that saves it. HasAttempts must be true. ok is false if no record is needed any more, or if the log has no room. In
-// the latter case, ProposeCounts saves the count later.
+// ProposeAttempt returns a log record that lets a message's attempt count survive a restart, along with any suspicion
+// that it has crashed a worker. It takes the next message that waits for one, so HasAttempts must be true.
+//
+// ok is false if the message no longer needs the record. It is also false if the log has no space, in which case
+// ProposeCounts saves the count later.
 func (ix *Index) ProposeAttempt(logHasRoom bool) (op Op, ok bool) {
 	msg := ix.memory.unloggedAttempts[0]
 	ix.memory.unloggedAttempts[0] = nil

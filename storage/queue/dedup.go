@@ -97,19 +97,20 @@ func (d *freshDedup) rememberAndCopy(q *Queue, dedup []byte, until int64) []byte
 	return bytes.Clone(dedup)
 }
 
-// applyDedup remembers the ID by which repeats of the enqueue op are detected, once the log has op.
+// applyDedup remembers the dedup ID of a logged enqueue, so that a repeat of that enqueue is detected.
 func (ix *Index) applyDedup(q *Queue, op *Op) {
 	fresh := &ix.freshDedup
 	hash := HashDedup(q.Name, op.Dedup)
 
-	// Older data formats keep their IDs in legacyDedup, so move it there. A proposal always puts the ID in freshDedup,
-	// because the format may be upgraded before its record is applied.
+	// Before format 3, the ID belongs in legacyDedup. The server that created op has still put it in freshDedup,
+	// because it could not know which format would apply by now.
 	if ix.Format() < Format3 {
 		fresh.remove(hash, op.DedupUntil)
 		ix.legacyDedup.add(q.Num, op.Dedup, op.DedupUntil)
 		return
 	}
 
+	// Keep the ID in memory until a checkpoint has written op to disk: see release.
 	fresh.add(hash, op.DedupUntil)
 	fresh.applied = append(fresh.applied, appliedDedup{hash: hash, until: op.DedupUntil, lsn: op.LSN})
 }

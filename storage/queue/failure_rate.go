@@ -15,12 +15,14 @@ type failureRate struct {
 	updatedAt        int64   // Unix ms, at most a second before the last attempt
 }
 
-// add counts an attempt that ends at now, Unix ms.
+// add counts an attempt that ends at now, in Unix ms. Earlier attempts lose weight over time, so that the rate reflects
+// the recent ones.
 func (r *failureRate) add(now int64, failed bool) {
 	const decayIntervalMS = 1000
 	clockWentBack := now < r.updatedAt
 	if now-r.updatedAt >= decayIntervalMS || clockWentBack {
-		// Let the earlier attempts fade, but not below a total weight of rateSample.
+		// Keep a total weight of at least rateSample. Otherwise, one failure after a quiet hour would make the rate
+		// nearly 100%.
 		minKeep := rateSample / r.attempts
 		keep := max(r.decayFactor(now), minKeep)
 		keep = min(1, keep) // a total that is already lower must not grow

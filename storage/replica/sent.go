@@ -4,12 +4,14 @@ package replica
 // from one whose master was restored from old data and has written different records since. A running master
 // therefore remembers the highest LSN that it may have sent to each slave.
 
-// Sent returns an upper bound of the LSNs that the named slave has received from this server. An unknown slave may have
-// received records through any other slave, or under another name.
+// Sent returns the highest LSN that the named slave can have received from this server. If the slave has a higher one,
+// this server may have been restored from an old copy.
 func (r *Retention) Sent(name string) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
+	// A slave with an unknown name may have been renamed, or may follow another slave. Assume that it has whatever any
+	// slave has received.
 	lsn, known := r.sent[name]
 	connected := r.connections[name] > 0
 	mayReceiveIndirectly := !known && len(r.connections) > 0

@@ -345,8 +345,11 @@ func (v *View) isSpacerOrDeleted(table int, deleteMarks *packedTable, storedKey 
 	return deleteMarks.isMarkedDeleted(withoutTablePrefix(storedKey))
 }
 
-// checkScanEnd checks that a corrupt key has not ended a scan early. The cursor must be at the row that stopped the
-// scan, whose key is at or after end. tableByte is the first byte of the scanned keys.
+// checkScanEnd returns an error if a corrupt key may have ended a scan early. For example, a scan up to "m" stops at a
+// key "c" that was corrupted to "x", and would silently miss the rows after it.
+//
+// The cursor must be at the row that stopped the scan, whose key is at or after end. tableByte is the first byte of the
+// scanned keys.
 func (c *cursor) checkScanEnd(tableByte byte, end []byte) error {
 	key, stored, _ := c.row()
 	mayBeInRange := false
@@ -355,7 +358,8 @@ func (c *cursor) checkScanEnd(tableByte byte, end []byte) error {
 			return c.checkWithinLeaf(key) // the key is right, but the row could be in the wrong page
 		}
 
-		// The row is corrupt. That fails a scan without a corruption handler, if the row may be from its table.
+		// The row is corrupt, so its true key is unknown. Fail if it may be from the scanned table, unless the caller
+		// has chosen to skip corrupt rows.
 		mayBeInRange = c.onCorrupt == nil && mayBelongTo(tableByte, key, stored)
 	}
 
@@ -393,9 +397,10 @@ func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 	return count, nil
 }
 
-// rowCountGroups returns the keys under which the file counts a table's rows with a prefix. There is one for plain
-// rows, which are stored singly, and in a Packable table another for rows that are packed together.
+// rowCountGroups returns the keys of the stored counters that add up to the number of a table's rows with prefix. One
+// counts the rows that are stored singly. A Packable table has a second one for rows that are packed together.
 func rowCountGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, error) {
+	// The two keys are the same, except that the one for packed rows begins with the extra byte prefixCount.
 	packedKey, err := appendKey([]byte{prefixCount}, tables, table, prefix)
 	if err != nil {
 		return nil, err
