@@ -97,19 +97,19 @@ func (ix *Index) ProposeSkipped(reservation *Reservation, stage func(*Op)) {
 func (ix *Index) burySkipped(reservation *Reservation, stage func(*Op)) {
 	msg := reservation.Msg
 	q := msg.queue
-	list := reservation.holder.listFor(q)
+	deliveries := reservation.holder.listFor(q)
 	op := ix.proposeBuryUnfinished(reservation, skippedError)
 
 	// The dead letter is final at once if this client has already been reported for unsafe acks, or if too many
 	// provisional ones are being tracked.
-	clientHasWarning := list.ackWarning != nil
+	clientHasWarning := deliveries.ackWarning != nil
 	memoryIsShort := !ix.provisionalDead.hasRoom(provisionalShare, ix.reservationLimit.total)
 	if clientHasWarning || memoryIsShort {
 		ix.stats.countDeath(q)
 		stage(&op)
 	} else {
 		letter := ix.provisionalDead.add(msg, &op, stage)
-		list.skippedLetters = append(list.skippedLetters, letter)
+		deliveries.skippedLetters = append(deliveries.skippedLetters, letter)
 	}
 
 	ix.removeFromHolder(reservation)
