@@ -19,9 +19,9 @@ const groupedRowMemory = rowMemory + 300
 const expectedGrowth = 16
 
 // allotRows returns how many messages a queue may load from disk now, which is at least one. All queues that have
-// loaded messages recently get an equal share of the given memory. bodyBytes is the average size of a body in this
+// loaded messages recently get an equal share of sharedBytes. bodyBytes is the average size of a body in this
 // queue. The caller must hold the index lock.
-func (r *readAhead) allotRows(queueNum uint32, bodyBytes, memory int64) int64 {
+func (r *readAhead) allotRows(queueNum uint32, bodyBytes, sharedBytes int64) int64 {
 	// Start a new list of queues every so many calls, so that those that are no longer read lose their share.
 	const (
 		refillsPerQueue     = 4
@@ -44,7 +44,7 @@ func (r *readAhead) allotRows(queueNum uint32, bodyBytes, memory int64) int64 {
 		shares *= expectedGrowth
 	}
 
-	bytesPerQueue := memory / int64(shares)
+	bytesPerQueue := sharedBytes / int64(shares)
 	bytesPerRow := rowMemory + bodyBytes
 	return max(1, bytesPerQueue/bytesPerRow)
 }

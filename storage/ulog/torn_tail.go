@@ -240,15 +240,15 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 }
 
 // measureTorn returns what recovery discards after an interrupted write: the invalid frame at offset in segment i, if
-// any of it was written, and the intact frames after it, which later sums up.
-func (w *scan) measureTorn(i int, offset int64, later laterFrames) (tornTail, error) {
+// any of it was written, and the intact frames after it, as counted in rest.
+func (w *scan) measureTorn(i int, offset int64, rest laterFrames) (tornTail, error) {
 	seg := w.segments[i]
 	tail := tornTail{
 		index:  i,
 		offset: offset,
-		frames: later.records,
-		bytes:  later.tailBytes,
-		isTorn: later.records > 0,
+		frames: rest.records,
+		bytes:  rest.tailBytes,
+		isTorn: rest.records > 0,
 	}
 
 	w.frames.reset(seg.file, seg.size)
