@@ -98,18 +98,18 @@ func (s *Store) tallyUnreadableBodies(sel *selection, searchedState MessageState
 // the state that was searched: for example, a message that is ready on disk may be reserved by now.
 //
 // If the message is gone or row is outdated, it returns searchedState and false.
-func (s *Store) stateLocked(name string, searched MessageState, row *queue.Row) (MessageState, bool) {
+func (s *Store) stateLocked(name string, searchedState MessageState, row *queue.Row) (MessageState, bool) {
 	q := s.existingQueueLocked([]byte(name))
 	if q == nil {
-		return searched, false
+		return searchedState, false
 	}
-	if searched == Reserved || s.ix.HeldMessage(q, row.ID) != nil {
+	if searchedState == Reserved || s.ix.HeldMessage(q, row.ID) != nil {
 		return Reserved, true
 	}
 
-	lane, ok := s.ix.LaneNow(q, lanes[searched], row)
+	lane, ok := s.ix.LaneNow(q, lanes[searchedState], row)
 	if !ok {
-		return searched, false
+		return searchedState, false
 	}
 	return stateOf(lane), true
 }

@@ -170,12 +170,12 @@ func (p *gatherPolicy) dropDurable(durable uint64) int {
 func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	trial := &p.trial
 	trial.open = false
-	complete := trial.pendingAtStart+trial.joined >= p.targetSessions
+	allArrived := trial.pendingAtStart+trial.joined >= p.targetSessions
 
 	// This is joined/elapsed > 2*pendingAtStart/roundTime, without the divisions.
 	elapsed := now - trial.begin
 	joinedQuickly := time.Duration(trial.joined)*p.roundTime() > 2*time.Duration(trial.pendingAtStart)*elapsed
-	if complete && joinedQuickly {
+	if allArrived && joinedQuickly {
 		p.score = min(p.score+1, gatherScoreMax)
 		if p.score == gatherScoreMax {
 			p.probes = 0 // waiting clearly pays, so reset the backoff of noteSlowTrial
@@ -184,7 +184,7 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	}
 
 	onlyStragglers := trial.joined < trial.pendingAtStart/2
-	if complete && onlyStragglers { // waiting for a few stragglers says nothing about waiting for a group
+	if allArrived && onlyStragglers { // waiting for a few stragglers says nothing about waiting for a group
 		return
 	}
 
@@ -193,7 +193,7 @@ func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	// If the right clients came back, but too slowly, the running fsync may have slowed them. Only a real wait can
 	// tell, and noteSlowTrial occasionally forces one.
 	sameClientsReturned := trial.rejoined == trial.joined
-	if complete && sameClientsReturned && p.score < gatherScoreToWait {
+	if allArrived && sameClientsReturned && p.score < gatherScoreToWait {
 		p.noteSlowTrial()
 	}
 }
