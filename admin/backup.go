@@ -23,7 +23,7 @@ const maxBackups = 4
 
 // snapshotter is a Store that can be backed up, such as *storage.Store.
 type snapshotter interface {
-	Snapshot(ctx context.Context, use func(*storage.Snapshot) error) error
+	Snapshot(ctx context.Context, callback func(*storage.Snapshot) error) error
 	Stats() storage.Stats
 }
 
@@ -116,9 +116,9 @@ type salvageWatcher struct {
 
 // Snapshot takes a snapshot of the wrapped store and passes it to the callback. It records in w.salvaged whether
 // corrupt messages had to be left out, so that such a backup is not counted as complete.
-func (w *salvageWatcher) Snapshot(ctx context.Context, use func(*storage.Snapshot) error) error {
+func (w *salvageWatcher) Snapshot(ctx context.Context, callback func(*storage.Snapshot) error) error {
 	return w.snapshotter.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
-		err := use(snapshot)
+		err := callback(snapshot)
 		w.salvaged = snapshot.Salvaged // known only now, because it is the callback that verifies the snapshot
 		return err
 	})

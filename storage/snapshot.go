@@ -35,7 +35,7 @@ type Snapshot struct {
 // Snapshot passes the callback a consistent view of the store, as a backup needs. The view includes everything
 // acknowledged so far. The callback must not wait for the network, because the tree cannot reuse freed pages until it
 // returns.
-func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
+func (s *Store) Snapshot(ctx context.Context, callback func(*Snapshot) error) error {
 	err := s.viewStandalone(ctx, func(view *tree.View, lsn uint64) error {
 		snapshot := &Snapshot{
 			LSN:   lsn,
@@ -52,13 +52,13 @@ func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
 			}
 		}()
 
-		return use(snapshot)
+		return callback(snapshot)
 	})
 	return folder.Classify(err)
 }
 
-// viewStandalone calls use with a tree that has every record so far and needs no log. Close waits for it.
-func (s *Store) viewStandalone(ctx context.Context, use func(view *tree.View, lsn uint64) error) error {
+// viewStandalone calls callback with a tree that has every record so far and needs no log. Close waits for it.
+func (s *Store) viewStandalone(ctx context.Context, callback func(view *tree.View, lsn uint64) error) error {
 	if err := s.delayClose(); err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (s *Store) viewStandalone(ctx context.Context, use func(view *tree.View, ls
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
-	return s.checkpointer.viewStandalone(use)
+	return s.checkpointer.viewStandalone(callback)
 }
 
 // delayClose makes Close wait until the caller calls s.wg.Done. It fails if the store has been closed or has failed.
@@ -90,9 +90,9 @@ func (s *Store) checkOpen() error {
 	return s.checkOpenLocked()
 }
 
-// viewStandalone runs a checkpoint, and calls use with a read-only view of the tree that can be restored without the
+// viewStandalone runs a checkpoint, and gives callback a read-only view of the tree that can be restored without the
 // log. It blocks other checkpoints until the view is open, so callers should checkpoint first to keep that short.
-func (cp *checkpointer) viewStandalone(use func(view *tree.View, lsn uint64) error) error {
+func (cp *checkpointer) viewStandalone(callback func(view *tree.View, lsn uint64) error) error {
 	cp.treeMu.Lock()
 	unlock := sync.OnceFunc(cp.treeMu.Unlock)
 	defer unlock()
@@ -104,7 +104,7 @@ func (cp *checkpointer) viewStandalone(use func(view *tree.View, lsn uint64) err
 	lsn := cp.file.Base().Position.LSN
 	return cp.file.View(func(view *tree.View) error {
 		unlock() // the open view no longer changes, so checkpoints may continue
-		return use(view, lsn)
+		return callback(view, lsn)
 	})
 }
 
@@ -137,7 +137,7 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	path := filepath.Join(dir, "tree-"+rand.Text())
 	defer os.Remove(path) // the open file stays readable
 
-	withView := func(use func(*tree.View) error) error { return use(p.view) }
+	withView := func(callback func(*tree.View) error) error { return callback(p.view) }
 	err := p.store.checkpointer.file.CopyFileAt(withView, path, progress)
 	if err != nil {
 		return err
