@@ -321,8 +321,8 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 func (c *snapshotReader) open(node *Node, store *storage.Store) error {
 	// Given a slave's name, WriteCopy retains the update log so that the slave can catch up afterwards. A follower
 	// catches up from the Raft log instead.
-	const noSlave = ""
-	path, err := store.WriteCopy(noSlave, func(int64, int64) error {
+	const noSlaveName = ""
+	path, err := store.WriteCopy(noSlaveName, func(int64, int64) error {
 		if node.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
 		}

@@ -76,9 +76,9 @@ func (m *Message) Row() Row {
 	}
 }
 
-// Reservations calls use for the current reservations of q, in the order in which they were made, from the given
-// receipt on, until use returns false.
-func (ix *Index) Reservations(q *Queue, fromReceipt uint64, use func(reservation *Reservation) bool) {
+// Reservations calls visit for the current reservations of q, in the order in which they were made, from the given
+// receipt on, until visit returns false.
+func (ix *Index) Reservations(q *Queue, fromReceipt uint64, visit func(reservation *Reservation) bool) {
 	if q.consumers == nil {
 		return
 	}
@@ -97,7 +97,7 @@ func (ix *Index) Reservations(q *Queue, fromReceipt uint64, use func(reservation
 		if reservation.Receipt < fromReceipt || !reservation.isCurrent() {
 			continue
 		}
-		if !use(reservation) {
+		if !visit(reservation) {
 			return
 		}
 	}

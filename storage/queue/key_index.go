@@ -61,9 +61,9 @@ func (k *keyIndex) remove(msg *Message) {
 	}
 }
 
-// eachNewestFirst calls use for the messages of q that have this job key and an ID less than belowID, until use returns
-// false.
-func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use func(keyItem) bool) {
+// eachNewestFirst calls visit for the messages of q that have this job key and an ID less than belowID, until visit
+// returns false.
+func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, visit func(keyItem) bool) {
 	if k.items == nil {
 		return
 	}
@@ -81,7 +81,7 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, use fun
 			return true
 		}
 
-		return use(item)
+		return visit(item)
 	})
 }
 
