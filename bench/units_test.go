@@ -219,12 +219,12 @@ func TestSections(t *testing.T) {
 		}
 		got, err := os.ReadFile(file)
 		if want := before + e.markdown("") + after; err != nil || string(got) != want || !strings.Contains(want, "| qserver | 1,000 |\n") {
-			t.Errorf("got %v\n%s", err, got)
+			t.Errorf("after replaceIn: got %v\n%s\nwant this, with a row for qserver:\n%s", err, got, want)
 		}
 	}
 	sections, err := readSections(file)
 	if err != nil || len(sections) != 1 || strings.Join(sections[0].args, " ") != "blog -n 5" {
-		t.Errorf("got %v, %v", sections, err)
+		t.Errorf("readSections: got %v, %v; want one section with the arguments blog -n 5", sections, err)
 	}
 	e.Section = "flow"
 	if e.replaceIn(file) == nil {
@@ -270,7 +270,7 @@ func TestDiskUsage(t *testing.T) {
 		}
 	}
 	if u, err := s.diskUsage(); err != nil || u.Log > 1<<18 || u.total() > 1<<20 {
-		t.Errorf("got %+v, %v", u, err)
+		t.Errorf("disk usage of a 100 kB log and a 300 kB tree: got %+v, %v; want at most 256 KiB of log, 1 MiB in all", u, err)
 	}
 }
 
