@@ -10,7 +10,7 @@ func (v *View) Size() int64 { return v.tx.Size() }
 func (v *View) WriteTo(w io.Writer) (int64, error) {
 	zeroer := &freePageZeroer{w: w, image: image{source: *v.src}}
 	written, err := v.tx.WriteTo(zeroer)
-	if zeroer.err != nil { // prefer the original error, because bbolt does not wrap it
+	if zeroer.err != nil { // prefer the original error: if writing a meta page fails, bbolt keeps only its text
 		err = zeroer.err
 	}
 	return written, err
@@ -40,7 +40,7 @@ func (b *freePageZeroer) Write(data []byte) (int, error) {
 	b.buf = append(b.buf[:0], data...)
 	b.zeroFreePages()
 
-	// Keep the error in b.err too, because bbolt, the caller, does not wrap it.
+	// Keep the error in b.err too, because bbolt, the caller, keeps only its text if data is a meta page.
 	var written int
 	written, b.err = b.w.Write(b.buf)
 	return written, b.err

@@ -95,7 +95,7 @@ type leafPrefetcher struct {
 }
 
 // prefetchNextLeaves asks the kernel for the leaves that a scan will need next. Call it when the scan moves to the leaf
-// at branch.index. It requests 4 leaves at first, then 8, then 16, and so on up to maxAhead.
+// at branch.index. A scan's first call requests nothing. The requests then double, from 4 leaves up to maxAhead.
 func (p *leafPrefetcher) prefetchNextLeaves(src *source, branch *level) {
 	// A long scan keeps its window when it crosses into the next branch. It makes no call for a branch's first leaf, so
 	// its first call there has index 1.
