@@ -155,8 +155,8 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 		return err
 	}
 
-	// By now a delete is listed in runningDeletes, which protects the jobs that producers update meanwhile. If it is
-	// missing, a change of master has cleared the list, and the delete is no longer safe.
+	// By now a delete of ready or delayed messages is in runningDeletes, which protects the jobs that producers update.
+	// If it is missing, a change of master has cleared the list, and the delete is no longer safe.
 	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.runningDeletes, change) {
 		return errSelectionExpired
 	}

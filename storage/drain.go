@@ -73,7 +73,7 @@ func (s *Store) DeliverOnlyLeased() {
 }
 
 // refusedByShutdownLocked reports whether a get must come back empty because the server is shutting down. After
-// EndWaits, that applies to all gets of the session. q is nil if the queue does not exist yet.
+// Session.EndWaits, that applies to all gets of the session. q is nil if the queue does not exist yet.
 //
 // After DeliverOnlyLeased, a get must either remove its message or lease it. Any other delivery would end with its
 // connection, so the shutdown would have to wait for its ack.

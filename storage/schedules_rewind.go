@@ -15,9 +15,9 @@ type scheduleRewinder struct {
 	epoch   uint64    // at that check
 }
 
-// check keeps recurring jobs from running late after the clock was set back: see rewindSchedules. It also acts after a
-// start or a promotion, because the runs may have been planned by a clock that was ahead. After an error, the next call
-// tries again.
+// check handles recurring jobs that would run late after the clock was set back: see rewindSchedules. It also acts
+// after a start or a promotion, because the runs may have been planned by a clock that was ahead. After an error, the
+// next call tries again.
 func (r *scheduleRewinder) check(sess *Session) {
 	isSlave := sess.store.Master() != ""
 	if isSlave || !sess.store.wall.Trusted() {
