@@ -237,8 +237,8 @@ func (r *clockRound) agreedMedian(now time.Time) (median time.Time, agreed bool)
 	return median, precise && r.countAgreeing(median) >= r.quorum
 }
 
-// stillValid reports whether the voters' last agreement on the time can still be trusted, now that their system clocks
-// disagree. agreedTime is the time agreed then, plus the time elapsed since.
+// stillValid reports whether the voters' last agreement on the time can still be trusted, when this round has reached
+// no new one. agreedTime is the time agreed then, plus the time elapsed since.
 //
 // Each voter advances its own copy of that time. Setting the system clock does not affect the copy, but suspending the
 // machine makes it fall behind. Two nodes whose copies differ cannot tell which is wrong. So agreedTime must match at

@@ -205,8 +205,8 @@ func (n *Node) createCluster(peers []Peer) error {
 		})
 	}
 
-	// Record the first membership in a Raft snapshot, which needs no data because the store has it. Its index,
-	// firstSnapshotIndex, is 2: Raft treats index 1 as the start of the log, and would send the others no snapshot.
+	// Record the first membership in a Raft snapshot, which needs no data because the store has it. The log then starts
+	// after firstSnapshotIndex. Raft finds no entry 1 to send to the others, so it sends them a snapshot.
 	const (
 		term            = 1
 		membershipIndex = 1

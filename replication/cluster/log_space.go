@@ -55,8 +55,8 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// Never refuse a change of the cluster's members. Raft adopts it even if it is not stored, and would then disagree
-	// with its own log. If the write fails, the node exits, and its next start reads the members from the log.
+	// Do not refuse logs if Raft changes its member list even when they are not stored: it would then disagree with its
+	// own log. If the write fails, the node exits, and its next start reads the members from the log.
 	if err == nil || l.membershipChangedLocked(logs) {
 		return nil
 	}
