@@ -53,7 +53,7 @@ func (ix *Index) markFailure(op *Op, reason string) {
 }
 
 // releaseFailure returns the error with which a job failed, given the record that released it for a retry. The result
-// is empty if the job did not fail. Replicas use it to count the failures that the master has seen.
+// is empty if the job did not fail. Replicas and recovery use it to count the failures that the master has seen.
 func releaseFailure(op *Op) []byte {
 	fields := op.More
 	if fields == nil {

@@ -206,7 +206,8 @@ func (all *provisionalDeadLetters) finalize(letter *provisionalDeadLetter) {
 func (ix *Index) HasProvenAcks() bool { return len(ix.provisionalDead.acked) > 0 }
 
 // ProposeProvenAck returns the Op that removes the dead letter of one job that was finished after all. For example,
-// "get A, get B, ack" makes A a dead letter, in case the ack meant B. A second ack proves that both jobs are done.
+// "get A, get B, ack" makes A a dead letter, in case the ack meant B. A second ack before the next get proves that
+// both jobs are done.
 //
 // HasProvenAcks must be true. ok is false if the dead letter has become final, or an operator has already redriven or
 // deleted it.
