@@ -239,9 +239,10 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, total int64) erro
 	return ctx.Err()
 }
 
-// ErrorClasses counts job classes for each ErrorGroup (state Dead) or RetryGroup (Delayed) of a queue. The map's key is
-// the group's number. It stops after reading limit messages or about 64 MiB. Every Breakdown is then partial, and
-// groups may be missing.
+// ErrorClasses groups a queue's failed jobs by their error, and counts the job classes in each group. Pass the state
+// Dead for dead letters, or Delayed for pending retries. The map's key is the number of the ErrorGroup or RetryGroup.
+//
+// It stops after reading limit messages or about 64 MiB. Every Breakdown is then partial, and groups may be missing.
 func (s *Store) ErrorClasses(
 	ctx context.Context, name []byte, state MessageState, limit int64,
 ) (map[uint64]apitypes.Breakdown, error) {

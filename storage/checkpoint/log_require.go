@@ -8,12 +8,10 @@ import (
 	"qserver/storage/ulog"
 )
 
-// RequireLog marks a new or restored tree file as incomplete without its update log, so that the loss of the whole log
-// is noticed. The mark is Base.Place, which says where in the log to resume. A tree without it looks like a backup,
-// which needs no log.
+// RequireLog records the update log's end position in a new or restored tree file. Without that position, the file
+// looks like a backup, which needs no log, so a missing log would go unnoticed.
 //
-// The first checkpoint sets the mark too, so a full disk is not an error. Call RequireLog after Replay, before f is
-// shared.
+// Call it after Replay, before f is shared.
 func (f *File) RequireLog() error {
 	if f.base.Place != (ulog.Place{}) {
 		return nil // already recorded
@@ -23,7 +21,7 @@ func (f *File) RequireLog() error {
 	base.Place = f.ulog.End()
 	err := f.Update(func(tx *tree.Tx) error { return putBase(tx, &base) })
 	if errors.Is(err, syscall.ENOSPC) {
-		return nil
+		return nil // start despite the full disk: the first checkpoint records the position too
 	}
 	if err != nil {
 		return err

@@ -111,7 +111,7 @@ func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
 // oldest estimates since when the oldest ready message of the heap's groups has waited, in Unix ms. It returns 0 if it
 // finds none. See group.oldest for includeOnDisk.
 func (h groupAges) oldest(includeOnDisk bool) (since int64) {
-	// The top group may owe its place to a message on disk that has since been removed, so look at several.
+	// The top group's recorded age is stale if its oldest message on disk has been removed, so look at several groups.
 	for i, age := range h[:min(len(h), maxSamples)] {
 		since = earlier(since, age.group.oldest(includeOnDisk))
 

@@ -45,6 +45,7 @@ func (t *Tree) View(fn func(*View) error) (err error) {
 		_ = tx.Rollback()
 	}()
 
+	// The view reads the memory-mapped file through src, so a disk error appears as a memory fault.
 	return catchFaults(t.path, view.src, func() error {
 		*view.src = sourceOf(t.path, tx)
 		return fn(view)
