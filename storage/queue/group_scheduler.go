@@ -352,13 +352,27 @@ func (gs *groupScheduler) eachIdle(use func(*group) bool) {
 	})
 }
 
+// idleGroupBudget is how much of maxSkipCost a get spends on idle groups before it tries a busy one.
+const idleGroupBudget = maxSkipCost / 2
+
+// blockedTurnCost returns the cost of skipping a blocked group. It shares idleGroupBudget among the idle groups, so
+// that a busy group gets its turn after about one skip of each.
+func (gs *groupScheduler) blockedTurnCost() uint32 {
+	if !gs.allGroupsKnown() {
+		return 1 // any number of idle groups may be on disk
+	}
+
+	shares := gs.idle.Len() + 1 // never 0
+	return uint32(max(1, idleGroupBudget/shares))
+}
+
 // nextGroup returns the message group whose turn it is, or nil if none can deliver. Idle groups go first, in hash
 // order. Busy ones, which have jobs in progress but are below their limit, follow. discoverGroups means that the caller
 // must first look for further groups on disk.
 func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 	// A turn can deliver nothing, for example if the group's messages have expired. A get gives up once such turns have
 	// cost maxSkipCost. Halfway there, try a busy group, which might otherwise never be reached.
-	if gs.skipCost >= maxSkipCost/2 {
+	if gs.skipCost >= idleGroupBudget {
 		notJustSkipped := func(busy *group) bool { return busy.hash != gs.lastSkippedHash }
 		if i := slices.IndexFunc(gs.busy, notJustSkipped); i >= 0 {
 			return gs.busy[i], false
@@ -443,9 +457,6 @@ func (g *group) needsRefill() bool {
 	nextIsInMemory := g.diskOnlyFrom.isAfter(g.ready.head)
 	return !nextIsInMemory
 }
-
-// groupsSampled is how many groups one estimate looks at.
-const groupsSampled = 64
 
 // eachInTurn calls use for the first maxGroups groups that can deliver, about in the order of their turns, until use
 // returns false.

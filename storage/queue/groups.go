@@ -294,9 +294,11 @@ func (ix *Index) RestoreHold(hold Hold) {
 	ix.refills.requestGroupSearch(q)
 }
 
-// maxSamples is how many queues and slots one call of FreeLostHolds looks at. The order of a map makes them a random
-// sample.
-const maxSamples = 2048
+// There may be millions of groups, so estimates and periodic checks look only at a sample.
+const (
+	groupsSampled = 64   // the groups that one estimate usually looks at
+	maxSamples    = 2048 // the most queues, groups or slots in one sample
+)
 
 // FreeLostHolds unblocks message groups that wait for a lost retry, and returns the number of such retries. Each call
 // examines only a random sample.

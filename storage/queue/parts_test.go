@@ -65,7 +65,7 @@ func TestAwaitedTimeIsReadAfterItsCheckpoint(t *testing.T) {
 		times, due, q := timeTable{loaded: TimesEnd}, newDueQueues(), new(Queue)
 		due.addDiskOnlyCount(q, 1)
 		times.expectRow(q, key, 5)
-		times.unloadAwaited(treeLSN, &due)
+		times.rewindToWritten(treeLSN, &due)
 		if times.loaded != want || q.delays.from != want {
 			t.Errorf("tree at %d: reads begin at %v and %v, want %v", treeLSN, times.loaded, q.delays.from, want)
 		}
