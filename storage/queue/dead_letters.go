@@ -192,7 +192,7 @@ func (q *Queue) noteBurialWritten(op *Op) {
 // message is withdrawn from its source at once, and becomes ready in its destination when the record is applied. The
 // two queues may be the same, unless the message is already ready.
 //
-// row is the message as read from disk, including its body, and lane says whether it was ready, delayed or dead there.
+// row is the message as read from disk, including its body, and lane shows whether it was ready, delayed or dead there.
 // ok is false if the message has changed or left that state since.
 func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op, ok bool) {
 	if lane == LaneDead {
@@ -258,7 +258,7 @@ func (ix *Index) stageRedriven(msg *Message) {
 	ix.memory.keys.add(msg)
 	ix.memory.markLeaving(msg.ID) // keeps the old row from being loaded or redriven again
 
-	// The caller has used nextID as msg's stamp, the number that tells whether msg arrived before or after a purge.
+	// The caller has used nextID as msg's stamp, the number that shows whether msg arrived before or after a purge.
 	ix.nextID++
 
 	to := msg.queue
@@ -318,7 +318,7 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // takeOutOfLane takes a message out of q's ready or delayed messages, and returns it. The caller must then log a record
 // that moves or removes it.
 //
-// row is the message as read from disk, and lane says whether it was ready or delayed there. The result is nil if the
+// row is the message as read from disk, and lane shows whether it was ready or delayed there. The result is nil if the
 // message is no longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	// Memory may be newer than row. ok is false if the message has since been changed, reserved or removed. Otherwise,

@@ -17,7 +17,7 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (currentLane TreeLan
 }
 
 // reconcileRow checks a message that was read from disk against memory, which may be newer, and updates row's delivery
-// history from there. lane says whether row was stored as ready, delayed or dead.
+// history from there. lane shows whether row was stored as ready, delayed or dead.
 //
 // msg is the message if it is in memory, and currentLane says which of the three it is now. ok is false if the row is
 // outdated, or if the message is purged, reserved, or about to be moved or removed.

@@ -5,7 +5,7 @@ import "qserver/storage/settings"
 // This file handles an operator's changes to a live message, which may be ready, delayed or reserved.
 
 // LoadLive returns the message in memory for a row that a bulk action has found on disk, so that the action can change
-// it. lane says whether the row was stored as ready or as delayed. If necessary, the message is loaded, without its
+// it. lane shows whether the row was stored as ready or as delayed. If necessary, the message is loaded, without its
 // body.
 //
 // The result is nil if the row is outdated: the message has since been purged, moved or given another body, or is being
