@@ -209,7 +209,7 @@ const noTimeout = time.Duration(-1)
 // syncCountdown limits how long written records wait for a client's fsync. The zero value is stopped.
 type syncCountdown struct{ deadline time.Time }
 
-// stop resets the countdown, so that it starts anew for the next unsynced records.
+// stop resets the countdown, so that it starts again for the next unsynced records.
 func (c *syncCountdown) stop() { c.deadline = time.Time{} }
 
 // startOrContinue returns how much longer the unsynced records of store may wait, or 0 if their fsync is due. It starts

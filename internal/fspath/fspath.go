@@ -1,4 +1,4 @@
-// Package fspath tells a missing file from one that cannot be looked up. Use it wherever the answer decides whether
+// Package fspath tells a missing file from one that cannot be looked up. Use it wherever the result decides whether
 // data is deleted or replaced, because an I/O error must count as neither yes nor no.
 package fspath
 
@@ -23,7 +23,7 @@ func Taken(path string) (bool, error) {
 	return found(err)
 }
 
-// found converts the error of a lookup into its answer.
+// found converts the error of a lookup into its result.
 func found(err error) (bool, error) {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return false, nil

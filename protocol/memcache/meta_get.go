@@ -281,7 +281,7 @@ func (metaProtocol) deliver(c *conn, msg storage.Delivery) {
 }
 
 // miss replies that no message has arrived, when the peer hangs up during a wait. Quiet gets report no misses, so only
-// the mn that ends their pipeline is answered.
+// the mn that ends their pipeline gets a response.
 func (metaProtocol) miss(c *conn) {
 	if c.protoState.meta.Has(flagQuiet) {
 		c.out.text(wire.Noop)

@@ -175,7 +175,7 @@ func (l *deliveryList) watchGet(now time.Duration) (sign string) {
 // watchClose checks whether a client that disconnects seems to have acked the wrong jobs. It returns the warning to
 // show, or noSign. ackedWithoutJob says that the connection has sent an ack while it held no job.
 func (l *deliveryList) watchClose(now time.Duration, ackedWithoutJob bool) (sign string) {
-	// A client that has run out of work should have answered its jobs. If it has not, warn only with earlier evidence
+	// A client that has run out of work should have replied to its jobs. If it has not, warn only with earlier evidence
 	// of skipping: it used to take one job at a time, or its number of unanswered jobs rose repeatedly (see watchAck).
 	noLongerSerial := l.watch.workedOneAtATime && l.maySkipJobs()
 	keptFallingBehind := l.watch.plateaus >= strandedPlateaus
