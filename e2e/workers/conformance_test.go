@@ -62,6 +62,10 @@ var scenarios = slices.Concat([]scenario{
 	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
 	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguage},
 
+	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport},
+	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, only: isLanguage},
+	{name: "leader: single address", run: (*trial).singleAddress, only: isLanguage},
+
 	{name: "repeated enqueue", run: (*trial).repeatedEnqueue},
 	{name: "unknown outcome", run: (*trial).unknownOutcome, only: isLanguage},
 	{name: "refused enqueue", run: (*trial).refusedEnqueue},
