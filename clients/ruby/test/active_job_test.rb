@@ -66,6 +66,15 @@ class ActiveJobTest < Minitest::Test
   def teardown = @config.each { |setting, value| CONFIG[setting] = value }
   def job(argument = nil, type: ProbeJob, **options) = type.new(argument).set(queue: queue, **options)
 
+  def test_adapters_for_the_same_hosts_share_the_search_for_the_leader
+    first, second, other = %w[a.test,b.test a.test,b.test?retry=1 c.test,d.test].map do |url|
+      client = ActiveJob::QueueAdapters::QserverAdapter.new(url).client
+      client.instance_variable_get(:@pool).instance_variable_get(:@leader_finder)
+    end
+    assert_same first, second
+    refute_same first, other
+  end
+
   def test_arguments_that_rails_does_not_log_are_private
     [SecretJob, ProbeJob].each { |type| job("token", type: type).enqueue }
     assert_equal %w[qserver_private provider_job_id], Array.new(2) { JSON.parse(client.reserve(queue, lease: 600).body).keys[2] }

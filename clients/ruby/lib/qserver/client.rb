@@ -40,6 +40,12 @@ module Qserver
       @admin_ca = admin_ca
       @url = URL.from(url).with(**options)
       @pool = Pool.new(@url, worker && command("ms", worker.first, ["setname"], body: worker.last))
+      @pool.leader_finder = Pool::LeaderFinder.new
+    end
+
+    # Replaces the client's own search for the leader with a shared one, or with none. It must precede the first call.
+    def leader_finder=(finder) # :nodoc:
+      @pool.leader_finder = finder
     end
 
     # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace,
@@ -105,16 +111,23 @@ module Qserver
       ack = skipped ? job_command("md", job, flags: "Pskipped") : job_command("md", job)
       commands = ack + get
       acked = nil
+      moving = false
 
-      @pool.with do |connection|
+      following = @pool.with do |connection|
         break unless acked.nil?
 
-        connection.write(commands)
+        # A connection that always held a job could never move to the leader, so this ack may have to go alone.
+        moving = @pool.delays_move?(connection, job)
+        connection.write(moving ? ack : commands)
         response = connection.read
-        requeue_unread_job(connection, queue) unless RECEIPT_CODES.include?(response.first[/\A\S+/])
+        requeue_unread_job(connection, queue) unless moving || RECEIPT_CODES.include?(response.first[/\A\S+/])
         acked = check(response, job.queue, *RECEIPT_CODES).first == "HD"
-        [acked, read_job(connection, queue, 0)]
-      end || [acked, nil]
+        read_job(connection, queue, 0) unless moving
+      end
+      @pool.note_settled(job)
+
+      following = get(queues, 0, lease) if moving
+      [acked, following]
     rescue Error
       acked.nil? ? raise : [acked, nil]
     end
@@ -146,7 +159,8 @@ module Qserver
 
     # Restarts the lease, rounded up to whole seconds.
     def extend_lease(job, lease)
-      by_receipt("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
+      touch = job_command("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
+      request(job.queue, touch, *RECEIPT_CODES).first == "HD"
     end
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
@@ -189,7 +203,7 @@ module Qserver
       JSON.parse(info).fetch("state").to_sym if info
     end
 
-    # Closes idle connections. The client remains usable.
+    # Closes idle connections, and ends a search for the leader. The client remains usable.
     def close = @pool.close
 
     def inspect = "#<#{self.class} #{url}>"
@@ -319,7 +333,9 @@ module Qserver
     def read_job(connection, queue, wait)
       line, body = check(connection.read(wait), queue, "VA", "EN")
       _, info = check(connection.read, queue, "VA", "EN")
-      build_job(queue.dup, line, body, JSON.parse(info)) if body && info
+      job = build_job(queue.dup, line, body, JSON.parse(info)) if body && info
+      connection.receipt = job.receipt if job
+      job
     end
 
     # The get behind a refused ack can succeed. Its job would wait for the lease to expire, and lose an attempt.
@@ -349,8 +365,11 @@ module Qserver
       command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
     end
 
+    # Ends the job's delivery, and returns whether its lease was still running.
     def by_receipt(verb, job, *options, **rest)
-      request(job.queue, job_command(verb, job, *options, **rest), *RECEIPT_CODES).first == "HD"
+      response = request(job.queue, job_command(verb, job, *options, **rest), *RECEIPT_CODES)
+      @pool.note_settled(job)
+      response.first == "HD"
     end
 
     def release(position, verb, job, *options, **rest)
@@ -362,7 +381,7 @@ module Qserver
 
     # Like by_receipt, but sends old_command to a server that lacks the options of command.
     def with_fallback(job, command, old_command)
-      @pool.with do |connection|
+      leased = @pool.with do |connection|
         connection.write(connection.old_server ? old_command : command)
         response = connection.read
         if Protocol.lacks_option?(response.first)
@@ -372,6 +391,8 @@ module Qserver
         end
         check(response, job.queue, *RECEIPT_CODES).first == "HD"
       end
+      @pool.note_settled(job)
+      leased
     end
 
     def request(queue, command, *codes)

@@ -15,6 +15,10 @@ module Qserver
     attr_writer :short_timeout
     # Whether the server has rejected an option that its release lacks.
     attr_accessor :old_server
+    # The receipt of the last job that it has delivered, until the client ends that delivery.
+    attr_accessor :receipt
+    # The leader that it last knew of, and the time at which it moves there, or nil if it stays.
+    attr_accessor :leader, :move_at
 
     def initialize(server, timeout)
       @server = server

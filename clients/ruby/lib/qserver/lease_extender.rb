@@ -25,6 +25,7 @@ module Qserver
       @interval = lease / 3.0
       # A host that hangs must leave time to try the next one.
       @client = Client.new(url, retry: 0, timeout: [url[:timeout], [@interval / 2, 1].max].min)
+      @client.leader_finder = nil # its few requests do not justify a second search beside the worker's
       @probe = Job.new(queue: queue, receipt: UNUSED_RECEIPT)
       @lease = lease
       @backoff = backoff

@@ -2,16 +2,22 @@
 
 require_relative "backoff"
 require_relative "connection"
+require_relative "leader_finder"
 require_relative "slots"
 
 module Qserver
-  # Lends authenticated connections to one server, and moves on to the next when that one fails.
+  # Lends authenticated connections to one server, and moves on to the next when that one fails. With a LeaderFinder,
+  # it also moves to a cluster's leader.
   class Pool
     SIZE = 64
+    ROLE_TIMEOUT = 2.0 # seconds for the login and the stats of a search
     CLOSED = [EOFError, Errno::ECONNRESET, Errno::EPIPE].freeze
     UNTRUSTED =
       /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
-    private_constant :SIZE, :CLOSED, :UNTRUSTED
+    private_constant :SIZE, :ROLE_TIMEOUT, :CLOSED, :UNTRUSTED
+
+    attr_reader :servers
+    attr_writer :leader_finder
 
     # greeting is a meta command to send on every new connection.
     def initialize(url, greeting = nil)
@@ -23,6 +29,7 @@ module Qserver
       @slots = Slots.new(SIZE)
       @mutex = Mutex.new # guards @idle
       @idle = []
+      @leader_finder = nil
     end
 
     # Yields a connection. After a transient error it yields another, until it has tried every server and the URL's
@@ -35,6 +42,7 @@ module Qserver
           sent = true
           result = yield connection
           finished = true
+          @leader_finder&.note_success(self, connection.server)
           return result
         ensure
           # An interrupted exchange can leave responses unread.
@@ -43,9 +51,38 @@ module Qserver
       end
     end
 
-    def close = @mutex.synchronize { @idle.each(&:close).clear }
+    # Without connections, the pool would miss a change of leader, so it forgets the leader too.
+    def close
+      @leader_finder&.reset
+      close_idle
+    end
+
+    # Reports whether only this job keeps a borrowed connection from moving to the leader.
+    def delays_move?(connection, job) = connection.receipt == job.receipt && move_due?(connection)
+
+    # Lets the connection that delivered the job move again. Another one may have ended the delivery.
+    def note_settled(job)
+      @mutex.synchronize { @idle.each { |connection| connection.receipt = nil if connection.receipt == job.receipt } }
+    end
+
+    # Returns a server's role in its cluster, or nil if it is in none. It needs a new connection, because a follower
+    # relays even stats once it has relayed a command.
+    def role_of(server)
+      timeout = [@url[:timeout], ROLE_TIMEOUT].min
+      connection = Connection.new(server, timeout)
+      line = connect(connection, [timeout, Servers::SHORT_TIMEOUT].min)
+
+      connection.short_timeout = timeout # otherwise the login would get an extra second
+      log_in(connection, line)
+      connection.stats["cluster_role"]
+    ensure
+      connection&.close
+    end
 
     private
+
+    def close_idle = @mutex.synchronize { @idle.each(&:close).clear }
+    def move_due?(connection) = !@leader_finder.nil? && @leader_finder.move_due?(connection)
 
     # Yields connections for as long as the block raises transient errors. Once every server has failed, it passes the
     # errors to give_up after each failure.
@@ -53,14 +90,16 @@ module Qserver
       errors = {}
       if (idle = take_idle)
         error = transient_error { yield idle }
-        close # the other idle connections would fail too
+        @leader_finder&.note_failure(idle.server)
+        close_idle # the other idle connections would fail too
         errors[idle.server] = error unless CLOSED.include?(error.class) # a restarted server works again
       end
 
       earlier = nil
       loop do
-        @servers.round(errors) do |server, short_timeout|
-          error = attempt(server, short_timeout, &block)
+        leader = @leader_finder&.leader
+        @servers.round(errors, leader&.server) do |server, short_timeout|
+          error = attempt(server, short_timeout, leader, &block)
           give_up.call(earlier.merge(errors, { server => error })) if earlier && !error.is_a?(Servers::Slow)
           error
         end
@@ -73,8 +112,9 @@ module Qserver
     end
 
     # Yields a new connection, and returns the transient error. A server that refuses a command has worked too.
-    def attempt(server, short_timeout)
+    def attempt(server, short_timeout, leader)
       connection = Connection.new(server, @url[:timeout])
+      connection.leader = leader
       connected = false
       error = transient_error do
         handshake(connection, short_timeout)
@@ -83,7 +123,11 @@ module Qserver
       end
     ensure
       connection&.close unless connected
-      @servers.current = server if connected && !error
+      if connected && !error
+        @servers.current = server
+      else
+        @leader_finder&.note_failure(server)
+      end
     end
 
     def transient_error
@@ -108,13 +152,32 @@ module Qserver
 
     def take_idle
       while (connection = @mutex.synchronize { @idle.pop })
-        return connection if [nil, connection.server].include?(@servers.current) && connection.reusable?
+        if !connection.reusable?
+          @leader_finder&.note_failure(connection.server)
+        elsif stays?(connection)
+          return connection
+        end
 
         connection.close
       end
     end
 
+    # A connection that holds a job does not move to the leader. The lease would survive, but the server would show the
+    # worker as gone.
+    def stays?(connection)
+      return [nil, connection.server].include?(@servers.current) unless @leader_finder&.leader_known?
+
+      !connection.receipt.nil? || !move_due?(connection)
+    end
+
     def handshake(connection, short_timeout)
+      line = connect(connection, short_timeout)
+      log_in(connection, line)
+      greet(connection) if @greeting
+    end
+
+    # Returns the server's response to the check that it is qserver.
+    def connect(connection, short_timeout)
       connection.short_timeout = short_timeout
       connection.connect
       connection.start_tls(@tls) if @tls && !connection.unix?
@@ -122,15 +185,16 @@ module Qserver
       connection.write("stats qserver\r\n") # qserver answers an unknown group with END, and memcached with ERROR
       line, = connection.read
       connection.short_timeout = nil
+      line
+    end
 
-      unless line == "END" # a server without users would enqueue the password
-        raise Protocol.error(line, "connecting") unless @url[:user] && line == "CLIENT_ERROR unauthenticated"
+    # Logs in if line, the result of connect, demands it.
+    def log_in(connection, line)
+      return if line == "END" # a server without users would enqueue the password
+      raise Protocol.error(line, "connecting") unless @url[:user] && line == "CLIENT_ERROR unauthenticated"
 
-        login = "#{@url[:user].b} #{@url[:password]&.b}"
-        expect(connection, "set login 0 0 #{login.bytesize}\r\n#{login}\r\n", "STORED", "login of #{@url[:user]}")
-      end
-
-      greet(connection) if @greeting
+      login = "#{@url[:user].b} #{@url[:password]&.b}"
+      expect(connection, "set login 0 0 #{login.bytesize}\r\n#{login}\r\n", "STORED", "login of #{@url[:user]}")
     end
 
     def greet(connection)

@@ -18,18 +18,20 @@ module Qserver
     def initialize(hosts, timeout)
       @hosts = hosts.uniq
       @short_timeout = SHORT_TIMEOUT if timeout > SHORT_TIMEOUT
+      @resolved = [] # the addresses of the host that a round has resolved last
     end
 
     # Yields each server that is not in errors yet, and records the error that the block returns. On success, the block
     # must exit. While another server remains, the block also gets a short timeout for connecting. After Slow, it gets
-    # that server again at the end.
-    def round(errors)
-      first = current
+    # that server again at the end. A preferred server replaces the current one as the first.
+    def round(errors, preferred = nil)
+      first = preferred || current
       hosts = @hosts.rotate(@hosts.index(first&.host) || 0)
       slow = []
 
       while (host = hosts.shift)
         servers = resolve(host, errors)
+        @resolved = servers if servers.any?
         servers = servers.rotate(servers.index(first) || 0) - errors.keys
         while (server = servers.shift)
           error = yield server, (@short_timeout unless [servers, hosts, slow].all?(&:empty?))
@@ -40,7 +42,25 @@ module Qserver
       slow.each { |late| errors[late] = yield late, nil }
     end
 
+    # Reports whether there may be another address than the one in use. It makes no DNS lookup.
+    def several?(in_use) = @hosts.size > 1 || one_family(@resolved, in_use).size > 1
+
+    # Returns the addresses at which to look for a leader, starting with the one in use. It records failed lookups in
+    # errors.
+    def candidates(in_use, errors)
+      servers = @hosts.flat_map { |host| one_family(resolve(host, errors), in_use) }
+      [in_use, *servers].uniq { |server| server.address || server.host }
+    end
+
     private
+
+    # A name's IPv4 and IPv6 addresses usually belong to the same machines, so only one family counts.
+    def one_family(servers, in_use)
+      families = servers.group_by { |server| ipv6?(server) }
+      families[ipv6?(in_use)] || servers
+    end
+
+    def ipv6?(server) = !server.address.nil? && server.address.first.include?(":")
 
     def resolve(host, errors)
       return [Server.new(host, nil)] if host.size == 1

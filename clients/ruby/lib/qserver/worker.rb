@@ -106,6 +106,7 @@ module Qserver
       identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
       process = TOKENS[Process.pid] if @concurrency > 1
       clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity, process: process) }
+      clients.each { |client| client.leader_finder = Pool::LeaderFinder.shared(@url) }
       @runners = clients.map { Runner.new(@handler, @timeout) }
 
       @heartbeat = Heartbeat.new(@url, queue, @lease, @backoff, @supervised&.lifeline) do |error, final|

@@ -47,10 +47,7 @@ module ActiveJob
       end
 
       # Created on first use, because Rails can create the adapter before an initializer sets the URL.
-      def client
-        @client ||= Qserver::Client.new(Qserver::URL.with_server_variables(@url || config.url),
-                                        **{ admin: config.admin, admin_ca: config.admin_ca }.merge(@options))
-      end
+      def client = @client ||= build_client
 
       # The adapter waits for the commit itself, because Rails would also postpone the job's serialization.
       def enqueue_after_transaction_commit? = false
@@ -104,6 +101,14 @@ module ActiveJob
       private
 
       def config = QserverAdapter.config
+
+      # Each job class can have an adapter of its own, but one search for the leader serves them all, and the worker.
+      def build_client
+        client = Qserver::Client.new(Qserver::URL.with_server_variables(@url || config.url),
+                                     **{ admin: config.admin, admin_ca: config.admin_ca }.merge(@options))
+        client.leader_finder = Qserver::Pool::LeaderFinder.shared(client.url)
+        client
+      end
 
       # A worker could otherwise start a job before its records are visible.
       def defer(jobs, timestamps, bulk:)
