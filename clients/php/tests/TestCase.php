@@ -35,9 +35,10 @@ abstract class TestCase extends \PHPUnit\Framework\TestCase
     }
 
     /** Starts code in its own process, where it can fork and exit. It has the variable $client. */
-    protected function php(string $code, ?string $url = null): Program
+    protected function php(string $code, ?string $url = null, string $sapi = 'cli'): Program
     {
         $code = 'require $argv[1]; $client = new Qserver\Client($argv[2]);' . $code;
+        $code = "define('Qserver\Internal\PHP_SAPI', '$sapi'); $code"; // it hides the global constant
         $arguments = [__DIR__ . '/../autoload.php', $url ?? $this->server->url];
         return new Program(PHP_BINARY, '-d', 'error_reporting=-1', '-r', $code, ...$arguments);
     }

@@ -11,6 +11,9 @@ namespace Qserver\Internal;
  */
 final class Address
 {
+    /** Matches an IP address or the path of a Unix socket, which need no DNS. */
+    private const NUMERIC = '~^([/[]|[\d.]+:)~';
+
     /** The next round ends with this server, instead of beginning with it. */
     public bool $failed = false;
 
@@ -19,24 +22,77 @@ final class Address
      * @param string $host "host:port" or the path of a Unix socket, as configured
      * @param string $target what to connect to, in the same form
      * @param bool $alone the host has no other address
+     * @param bool $aloneInFamily it has no other of the same IP version
      */
     public function __construct(
         public readonly int $index,
         public readonly string $host,
         public readonly string $target,
         public readonly bool $alone = true,
+        public readonly bool $aloneInFamily = true,
     ) {
     }
 
     /** @return list<self> empty if the name cannot be resolved */
     public static function resolve(int $index, string $host): array
     {
-        if (preg_match('~^([/[]|[\d.]+:)~', $host)) {
+        if (preg_match(self::NUMERIC, $host)) {
             return [new self($index, $host, $host)];
         }
         [$name, $port] = explode(':', $host);
         $ips = array_values(array_unique(self::lookUp($name)));
-        return array_map(static fn (string $ip): self => new self($index, $host, "$ip:$port", count($ips) === 1), $ips);
+        $ipv6 = count(preg_grep('/^\[/', $ips));
+
+        $addresses = [];
+        foreach ($ips as $ip) {
+            $inFamily = $ip[0] === '[' ? $ipv6 : count($ips) - $ipv6;
+            $addresses[] = new self($index, $host, "$ip:$port", count($ips) === 1, $inFamily === 1);
+        }
+        return $addresses;
+    }
+
+    /**
+     * Like resolve(), but returns only addresses to which PHP connects without another lookup.
+     *
+     * @return list<self>
+     */
+    public static function resolveNumeric(int $index, string $host): array
+    {
+        if (preg_match(self::NUMERIC, $host) || function_exists('socket_addrinfo_lookup')) {
+            $isNumeric = static fn (self $address): bool => $address->isNumeric();
+            return array_values(array_filter(self::resolve($index, $host), $isNumeric));
+        }
+
+        [$name, $port] = explode(':', $host);
+        $ips = function_exists('gethostbynamel') ? @gethostbynamel($name) : [];
+        return array_map(static fn (string $ip): self => new self($index, $host, "$ip:$port"), $ips ?: []);
+    }
+
+    /**
+     * Returns this address in numeric form, given a connection to it.
+     *
+     * @param resource $stream
+     */
+    public function connectedBy($stream): self
+    {
+        $peer = $this->isNumeric() ? false : stream_socket_get_name($stream, remote: true);
+        return $peer === false ? $this : new self($this->index, $this->host, $peer);
+    }
+
+    /** A target that is still a name may stand for any address of its host. */
+    public function mayBe(self $other): bool
+    {
+        return $this->isNumeric() ? $this->target === $other->target : $this->host === $other->host;
+    }
+
+    public function isIpv6(): bool
+    {
+        return $this->target[0] === '[';
+    }
+
+    private function isNumeric(): bool
+    {
+        return preg_match(self::NUMERIC, $this->target) === 1;
     }
 
     /** @return list<string> IP addresses, and the name itself for those that only PHP's own lookup can reach */

@@ -13,6 +13,12 @@ final class Clock
         return hrtime(true) / 1e9;
     }
 
+    /** Returns a random time of up to $seconds. Unlike with mt_rand(), forked processes get different ones. */
+    public static function jitter(float $seconds): float
+    {
+        return $seconds * random_int(0, 1_000_000) / 1e6;
+    }
+
     /** Sleeps with jitter for a time that doubles with each failure, up to a second or the limit. */
     public static function backOff(int $failures, float $limit = 1): void
     {

@@ -29,9 +29,9 @@ final class Command
      * @param list<string> $options
      */
     public function __construct(
-        string $verb,
+        public readonly string $verb,
         public readonly string $queue,
-        array $options = [],
+        private readonly array $options = [],
         string $flags = '',
         public readonly ?string $body = null,
     ) {
@@ -50,6 +50,17 @@ final class Command
                 "$queue: the options are too long; with a comma, they and the queue name must fit in 250 bytes",
             );
         }
+    }
+
+    /** Returns the value of an option such as "lease=30", or null if the command lacks it. */
+    public function option(string $name): ?string
+    {
+        foreach ($this->options as $option) {
+            if (str_starts_with($option, "$name=")) {
+                return substr($option, strlen("$name="));
+            }
+        }
+        return null;
     }
 
     /**

@@ -22,6 +22,8 @@ final class Connection
 
     /** The server has refused an option of a later release. */
     public bool $olderServer = false;
+    /** Null if the connection never moves to the leader. */
+    public ?Placement $placement = null;
     private readonly string $host;
     private readonly Reply $firstReply;
 
@@ -51,8 +53,13 @@ final class Connection
 
     public static function open(Url $url, Address $address, float $timeout, ?PersistentSlot $slot = null): self
     {
-        $tls = $url->tls ? ['cafile' => $url->ca, 'local_cert' => $url->cert, 'local_pk' => $url->key] : null;
+        $tls = Socket::tlsOptions($url);
         return new self($url, $address, Socket::open($address, $tls, $timeout, $slot), $timeout, $slot);
+    }
+
+    public function follow(Leader $leader): void
+    {
+        $this->placement = $leader->place($this->address, $this->stream);
     }
 
     public function logIn(): void
@@ -109,6 +116,7 @@ final class Connection
     public function close(): void
     {
         @fclose($this->stream);
+        $this->placement = null;
     }
 
     /** @param array<int, Command> $commands */

@@ -7,10 +7,12 @@ namespace Qserver\Internal;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\NotSentException;
 use Qserver\Exception\OutcomeUnknownException;
+use Qserver\Exception\RefusedException;
 use Qserver\Url;
 
 /**
- * Sends commands to the first host that serves them, reconnecting as needed.
+ * Sends commands to the first host that serves them, reconnecting as needed. In a long-lived program, it moves to a
+ * cluster's leader.
  *
  * @internal
  */
@@ -23,6 +25,9 @@ final class Session
      * @var array<int, Connection>
      */
     private array $idle = [];
+    /** @var array<int, Leader> by process ID, since a forked child must not touch its parent's search either */
+    private array $leaders = [];
+    private bool $followsLeader = PHP_SAPI === 'cli';
     private ?Address $last = null;
     private ?Command $greeting = null;
 
@@ -45,6 +50,12 @@ final class Session
             $this->persistent = false;
             unset($this->idle[(int) getmypid()]);
         }
+    }
+
+    /** Keeps later connections from searching for the leader, and from moving to it. */
+    public function ignoreLeader(): void
+    {
+        $this->followsLeader = false;
     }
 
     public function hasGreeting(): bool
@@ -90,6 +101,11 @@ final class Session
         unset($this->idle[$pid]);
         $slot = $this->persistent ? $connection?->slot ?? PersistentSlot::claim($this->url) : null;
 
+        if ($connection?->placement?->shouldMove()) {
+            $connection->close();
+            $connection = null;
+        }
+
         // An idle connection may have been closed long ago: its failure does not count, and it cannot be trusted
         // with a command that is sent only once, unless resume() has just checked it.
         $connection = ($repeatable ? $connection : null) ?? $this->resume($slot);
@@ -101,9 +117,8 @@ final class Session
             }
         }
 
-        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last);
-        $open = fn (Address $address, float $limit): Connection
-            => Connection::open($this->url, $address, $limit, $slot);
+        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->leader()?->address() ?? $this->last);
+        $open = fn (Address $address, float $limit): Connection => $this->open($address, $limit, $slot);
         foreach ($rounds->reach($open) as $address => $connection) {
             $error = $this->prepare($connection);
             $sent = $sent || $error === null;
@@ -122,7 +137,8 @@ final class Session
     }
 
     /**
-     * Sends the commands once, if a connection is open.
+     * Sends the commands once, if a connection is open. They settle one job and reserve the next, so that the
+     * connection would never be free to move. One that is due to move therefore sends nothing.
      *
      * @param list<Command> $commands
      * @return list<Reply> those that arrived, including errors
@@ -131,16 +147,19 @@ final class Session
     {
         $pid = (int) getmypid();
         $connection = $this->idle[$pid] ?? null;
-        if ($connection === null) {
+        if ($connection === null || $connection->placement?->shouldMove(settling: 1)) {
             return [];
         }
 
         unset($this->idle[$pid]);
         $replies = [];
         try {
+            $connection->placement?->beforeRequest();
             $connection->exchangeAll($commands, $replies);
+            $connection->placement?->afterSuccess($commands, $replies);
             $this->idle[$pid] = $connection;
         } catch (ConnectionException) {
+            $connection->placement?->afterFailure();
             $connection->close();
             $connection->address->failed = true;
         }
@@ -152,6 +171,28 @@ final class Session
         $connection = $this->idle[(int) getmypid()] ?? null;
         unset($this->idle[(int) getmypid()]);
         $connection?->close();
+        ($this->leaders[(int) getmypid()] ?? null)?->stopIfUnused();
+    }
+
+    private function leader(): ?Leader
+    {
+        return $this->followsLeader ? $this->leaders[(int) getmypid()] ??= Leader::of($this->url) : null;
+    }
+
+    private function open(Address $address, float $limit, ?PersistentSlot $slot): Connection
+    {
+        $leader = $this->leader();
+        try {
+            $connection = Connection::open($this->url, $address, $limit, $slot);
+        } catch (ConnectionException $error) {
+            $leader?->noteFailure($address);
+            throw $error;
+        }
+
+        if ($leader !== null) {
+            $connection->follow($leader);
+        }
+        return $connection;
     }
 
     /** Returns an earlier request's connection, if its server responds as quickly as it would have to on a new one. */
@@ -182,8 +223,12 @@ final class Session
             }
             return null;
         } catch (ConnectionException $error) {
+            $connection->placement?->afterFailure();
             $connection->close();
             return $error;
+        } catch (RefusedException $error) {
+            $connection->placement?->afterFailure(); // or every later call would start with a leader that refuses it
+            throw $error;
         }
     }
 
@@ -202,10 +247,13 @@ final class Session
     ): ?ConnectionException {
         $this->last = $connection->address;
         try {
+            $connection->placement?->beforeRequest();
             $connection->exchange($commands, $replies, $wait);
+            $connection->placement?->afterSuccess($commands, $replies);
             $this->idle[(int) getmypid()] = $connection;
             return null;
         } catch (ConnectionException $error) {
+            $connection->placement?->afterFailure();
             $connection->close();
             $connection->address->failed = true;
             return $repeatable || str_contains($error->getMessage(), 'SERVER_ERROR read-only')

@@ -6,6 +6,7 @@ namespace Qserver\Internal;
 
 use Closure;
 use Qserver\Exception\ConnectionException;
+use Qserver\Url;
 
 /** @internal */
 final class Socket
@@ -30,6 +31,30 @@ final class Socket
         $usesDefaults = $tls !== null && !isset($tls['cafile']) && !isset($tls['local_cert']);
         $stream = $usesDefaults ? self::connectWithoutBundle($address, $tls, $timeout, $slot) : null;
         return $stream ?? self::connect($address, $tls, $timeout, $slot);
+    }
+
+    /** @return ?array<string, ?string> PHP's SSL context options, or null for no TLS */
+    public static function tlsOptions(Url $url): ?array
+    {
+        return $url->tls ? ['cafile' => $url->ca, 'local_cert' => $url->cert, 'local_pk' => $url->key] : null;
+    }
+
+    /**
+     * Returns a non-blocking socket that may still be connecting. The TLS handshake is left to the caller.
+     *
+     * @param ?array<string, ?string> $tls
+     * @return resource
+     */
+    public static function startConnecting(Address $address, ?array $tls)
+    {
+        $uri = (str_starts_with($address->host, '/') ? 'unix' : 'tcp') . "://$address->target";
+        $flags = STREAM_CLIENT_CONNECT | STREAM_CLIENT_ASYNC_CONNECT;
+        $context = self::context($address->host, $tls);
+        $stream = @stream_socket_client($uri, timeout: self::SHORT_TIMEOUT, flags: $flags, context: $context)
+            ?: throw new ConnectionException("$address->host: cannot connect");
+
+        stream_set_blocking($stream, false);
+        return $stream;
     }
 
     /**
@@ -65,17 +90,26 @@ final class Socket
     {
         $host = $address->host;
         $scheme = str_starts_with($host, '/') ? 'unix' : ($tls === null ? 'tcp' : 'tls');
-        $name = trim(substr($host, 0, (int) strrpos($host, ':')), '[]');
-        $name = rtrim($name, '.'); // a trailing dot is only for DNS: SNI forbids it, and certificates omit it
-        $context = stream_context_create([
-            'socket' => ['tcp_nodelay' => true],
-            'ssl' => array_filter(['peer_name' => $name, ...$tls ?? []]),
-        ]);
+        $context = self::context($host, $tls);
         $persistent = $slot?->vacate($address);
         $uri = $persistent ?? "$scheme://$address->target";
         $flags = STREAM_CLIENT_CONNECT | ($persistent === null ? 0 : STREAM_CLIENT_PERSISTENT);
         $open = static fn () => stream_socket_client($uri, timeout: $timeout, flags: $flags, context: $context);
         return self::attempt($host, $open) ?: throw new ConnectionException("$host: cannot connect");
+    }
+
+    /**
+     * @param ?array<string, string|bool|null> $tls
+     * @return resource
+     */
+    private static function context(string $host, ?array $tls)
+    {
+        $name = trim(substr($host, 0, (int) strrpos($host, ':')), '[]');
+        $name = rtrim($name, '.'); // a trailing dot is only for DNS: SNI forbids it, and certificates omit it
+        return stream_context_create([
+            'socket' => ['tcp_nodelay' => true],
+            'ssl' => array_filter(['peer_name' => $name, ...$tls ?? []]),
+        ]);
     }
 
     /** Runs a stream function, and throws if it fails with a warning. */

@@ -1,0 +1,59 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Tests;
+
+/** Replaces the package's clock, random delays and DNS while a test has set $current. */
+final class Simulation
+{
+    public static ?self $current = null;
+
+    public float $now = 1000;
+    /** @var array<string, list<string>> each name's IP addresses. Any other name fails after 5 seconds */
+    public array $dns = [];
+    /** @var list<string> the names that were looked up */
+    public array $lookups = [];
+    /** @var list<string> */
+    public array $disabledFunctions = [];
+
+    /** @return list<string> */
+    public function lookUp(string $name): array
+    {
+        $this->lookups[] = $name;
+        $this->now += isset($this->dns[$name]) ? 0 : 5;
+        return $this->dns[$name] ?? [];
+    }
+}
+
+// PHP prefers a function in the caller's namespace to the global one.
+namespace Qserver\Internal;
+
+use Qserver\Tests\Simulation;
+
+function hrtime(bool $asNumber): int|float
+{
+    return Simulation::$current === null ? \hrtime($asNumber) : Simulation::$current->now * 1e9;
+}
+
+/** In a simulation, every random delay is the longest possible. */
+function random_int(int $min, int $max): int
+{
+    return Simulation::$current === null ? \random_int($min, $max) : $max;
+}
+
+function function_exists(string $name): bool
+{
+    return !in_array($name, Simulation::$current->disabledFunctions ?? [], true) && \function_exists($name);
+}
+
+function gethostbynamel(string $name): array|false
+{
+    return Simulation::$current?->lookUp($name) ?? \gethostbynamel($name);
+}
+
+function socket_addrinfo_lookup(string $name, ?string $service, array $hints): array|false
+{
+    $lookUp = static fn (string $host): array => \socket_addrinfo_lookup($host, $service, $hints) ?: [];
+    return array_merge(...array_map($lookUp, Simulation::$current?->lookUp($name) ?? [$name]));
+}
