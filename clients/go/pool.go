@@ -100,6 +100,14 @@ func (p *pool) deprioritize(server endpoint, hostCount int) {
 	}
 }
 
+// hasIdle reports whether the callback `matches` selects an idle connection. The callback runs with p.mu held, so it
+// must not call the pool.
+func (p *pool) hasIdle(matches func(*conn) bool) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.idle, matches)
+}
+
 // closeIdle removes and closes the idle connections that the callback `matches` selects. The callback runs with p.mu
 // held, so it must not call the pool.
 func (p *pool) closeIdle(matches func(*conn) bool) {
