@@ -165,11 +165,15 @@ def groups(queues: tuple[str, ...]) -> list[tuple[str, ...]]:
 
 
 @lru_cache
-def reserve(queues: tuple[str, ...], wait: float, lease: float, concurrent: bool) -> tuple[Versioned, Versioned]:
-    """Returns a get, and the request for the details of its message, which is repeated whenever the get is."""
+def reserve(queues: tuple[str, ...], wait: float, lease: float, process: str) -> tuple[Versioned, Versioned]:
+    """Returns a get, and the request for the details of its message, which is repeated whenever the get is.
+
+    process is the token of a worker that holds several jobs at once, and otherwise empty.
+    """
     options = "t=" + duration("wait", wait), f"lease={lease_seconds(lease)}"
     plain, details = _get(queues, *options), _get(queues, "info")
-    return Versioned(_get(queues, *options, "concurrent") if concurrent else plain, plain), Versioned(details, details)
+    concurrent = _get(queues, *options, "concurrent").replace(b"\r\n", f" Pprocess={process}\r\n".encode())
+    return Versioned(concurrent if process else plain, plain), Versioned(details, details)
 
 
 def info(queues: Sequence[str], receipt: int) -> bytes:

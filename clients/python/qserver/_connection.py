@@ -1,8 +1,10 @@
 """One authenticated connection, and the meaning of error replies."""
 
+import math
 import socket
 import ssl
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 
 from ._commands import Command, Versioned
@@ -11,6 +13,7 @@ from .errors import AuthenticationFailed, Error, PermissionDenied, Refused, TooL
 from .url import URL
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
+HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
 _CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
 _WRITE_SIZE = 1 << 18  # the timeout applies to each write, not to a whole large body
 
@@ -26,12 +29,20 @@ class NoAnswer(TimeoutError):
 
 
 class Connection:
-    def __init__(self, url: URL, server: Server, connect_timeout: float, probe_timeout: float) -> None:
+    def __init__(
+        self, url: URL, server: Server, connect_timeout: float, probe_timeout: float,
+        watch: Callable[[socket.socket], None] | None = None,
+    ) -> None:
+        """watch gets the socket as soon as it is connected."""
         self.server = server
+        # The pool decides from these when the connection moves to the leader. Times are on the monotonic clock.
+        self.leader: object = None  # the Leader for which move_at applies
+        self.move_at = math.inf
+        self.leased_until = -math.inf  # the end of the lease that its last get asked for
         self._old_server = False
         try:
             with ExitStack() as undo:
-                self._socket = undo.enter_context(_dial(url, server, connect_timeout))
+                self._socket = undo.enter_context(_dial(url, server, connect_timeout, watch))
                 self._reader = undo.enter_context(self._socket.makefile("rb"))
                 # Probe before the login, which a server without users would store as a message.
                 # qserver answers an unknown stats group with END, and memcached with ERROR.
@@ -40,13 +51,13 @@ class Connection:
         except TimeoutError as error:
             raise NoAnswer(str(error)) from error
 
-    def log_in(self, url: URL, greeting: bytes, timeout: float) -> None:
-        """Closes the connection if it fails."""
+    def log_in(self, url: URL, greeting: bytes, timeout: float, login_grace: float = 1) -> None:
+        """Closes the connection if it fails. The login may take login_grace seconds more than other commands."""
         try:
             reply = self._probed
             if isinstance(reply, AuthenticationFailed) and url.user:
                 login = f"{url.user} {url.password}".encode()
-                [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], timeout + 1)
+                [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], timeout + login_grace)
             checked(reply)
             if greeting:
                 checked(*self.exchange([greeting], timeout))
@@ -71,6 +82,25 @@ class Connection:
                     yield self._read() if isinstance(sent, Versioned) else first_reply
                 return
             yield reply
+
+    def cluster_role(self, timeout: float) -> bytes | None:
+        """Returns None if the server is not in a cluster. Raises OSError unless it sends its statistics in time."""
+        deadline = time.monotonic() + timeout
+        self._write([b"stats\r\n"], timeout)
+
+        role = None
+        while (left := deadline - time.monotonic()) > 0:
+            self._socket.settimeout(left)
+            match self._reader.readline(1 << 16).split():
+                case [b"END"]:
+                    return role
+                case [b"STAT", b"cluster_role", value]:
+                    role = value
+                case [b"STAT", *_]:
+                    pass
+                case _:
+                    raise ConnectionError("the server did not send its statistics")
+        raise TimeoutError("the server did not send its statistics in time")
 
     def _write(self, commands: Sequence[Command], timeout: float) -> None:
         if self._socket.gettimeout() != timeout:
@@ -128,7 +158,7 @@ def _error(line: str) -> Error:
     return Refused(text)
 
 
-def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
+def _dial(url: URL, server: Server, timeout: float, watch: Callable[[socket.socket], None] | None) -> socket.socket:
     host = url.hosts[server.host]
     context = _tls_context(url) if url.tls and not isinstance(host, str) else None
 
@@ -136,6 +166,8 @@ def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
     try:
         plain.settimeout(timeout)
         plain.connect(server.address)
+        if watch:
+            watch(plain)
         if not isinstance(host, str):
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # A trailing dot is only for DNS: SNI forbids it, and certificates omit it.

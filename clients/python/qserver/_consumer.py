@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from . import _commands as commands
 from ._connection import checked
 from ._keeper import Keeper, log
+from ._leader import LeaderFinder
 from ._pool import Pool, pauses
 from ._reserve import Queues, reserve_batch
 from .errors import Error, PermissionDenied, Refused
@@ -16,17 +17,24 @@ from .url import URL
 
 
 class Consumer:
+    """Its connection moves to the leader before a get, even while jobs run, because waiting for them would stall slots.
+
+    That costs no job. Each has a lease, which outlasts the connection, and the keeper extends and settles it by its
+    receipt on another one. The server isolates suspects by process token, so it still counts the earlier jobs.
+    """
+
     def __init__(
         self, url: URL, queue: str, lease: float, name: str | None, concurrent: bool, fail: Callable[[Exception], None],
+        finder: LeaderFinder | None = None,
     ) -> None:
         """queue is any queue from which the user may take. concurrent says that the worker holds several jobs at once.
 
         Another thread calls fail if the worker must exit, because it can no longer extend and ack jobs.
         """
-        self._concurrent = concurrent
+        self._process = os.urandom(8).hex() if concurrent else ""  # a token would declare the worker concurrent
         self._lease = commands.lease_seconds(lease)
         name = name or f"{socket.gethostname()}:{os.getpid()}"
-        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name))
+        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name), finder=finder)
         self._keeper = Keeper(url, queue, self._lease, fail)
         self.settle = self._keeper.settle
         self._started = False
@@ -44,7 +52,7 @@ class Consumer:
             if not self._keeper.ready(wait or self.pool.url.timeout):
                 return self._decline([])
             start = time.monotonic()
-            jobs = reserve_batch(self.pool, orders, wait, self._lease, self._concurrent, probe)
+            jobs = reserve_batch(self.pool, orders, wait, self._lease, self._process, probe)
         except Error as error:
             fatal = PermissionDenied if self._started else Refused
             if error is self._keeper.error or self.pool.locked_out or isinstance(error, fatal):

@@ -1,4 +1,4 @@
-"""Connection reuse, failover and retries."""
+"""Connection reuse, failover, retries, and moving to the leader."""
 
 import math
 import os
@@ -6,13 +6,14 @@ import random
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from enum import Enum, auto
 from typing import NamedTuple
 
 from ._commands import PING, Command
-from ._connection import Connection, NoAnswer, Reply, checked
+from ._connection import HURRIED, Connection, NoAnswer, Reply, checked
+from ._leader import Leader, LeaderFinder
 from ._servers import Server, Servers
 from ._slots import Slots
 from .errors import AuthenticationFailed, Error, OutcomeUnknown, Unavailable
@@ -23,7 +24,6 @@ _BAD_CERTIFICATE = "the server refused the TLS client certificate"
 _MAX_CONNECTIONS = 64
 NOT_SENT = "nothing was sent"  # starts the error of a call that got no connection
 _BUSY = f"{NOT_SENT}, because all {_MAX_CONNECTIONS} connections stayed busy"
-_HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
 _NOT_EXECUTED = "no leader", "read-only"  # other server errors leave the outcome open
 
 
@@ -93,8 +93,9 @@ def _unavailable(address: Address, cause: OSError) -> Unavailable:
 class _Call:
     """Commands and their latest replies."""
 
-    def __init__(self, commands: Sequence[Command], wait: float, resend: Resend, limits: Limits) -> None:
+    def __init__(self, commands: Sequence[Command], wait: float, resend: Resend, limits: Limits, lease: float) -> None:
         self.commands, self.wait, self.resend, self.limits = commands, wait, resend, limits
+        self.lease = lease  # of its gets, or 0 if it has none
         self.replies: dict[int, Reply | Error] = {}
         self.pending = list(range(len(commands)))
         self.connected = False  # it has had a connection, so a server may have received the commands
@@ -117,8 +118,13 @@ class Pool:
     It holds no lock, so it also works in signal handlers and after a fork.
     """
 
-    def __init__(self, url: URL, greeting: bytes = b"", limits: Limits | None = None) -> None:
+    def __init__(
+        self, url: URL, greeting: bytes = b"", limits: Limits | None = None, finder: LeaderFinder | None = None,
+    ) -> None:
+        """finder is that of another pool, whose search this one then shares, and does not end when it closes."""
         self.url = url
+        self.finder = finder or LeaderFinder(url)
+        self._owns_finder = finder is None
         self.limits = limits or Limits(url.retry, url.timeout, url.timeout)
         # Authentication has just failed on every host. Unlike an outage, waiting does not repair that.
         self.locked_out = False
@@ -129,21 +135,29 @@ class Pool:
         self._pid = os.getpid()
 
     def once(
-        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED,
+        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
     ) -> list[Reply | Error]:
-        """Returns a reply or an error for each command, after at most one round through the servers."""
-        return self._run(_Call(commands, wait, resend, self.limits._replace(pauses=())))
+        """Returns a reply or an error for each command, after at most one round through the servers.
+
+        If the commands reserve jobs, lease is the one that they ask for.
+        """
+        return self._run(_Call(commands, wait, resend, self.limits._replace(pauses=()), lease))
 
     def retrying(
-        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED,
+        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
     ) -> list[Reply | Error]:
         """Like once, but adds rounds until the retry time has passed."""
-        return self._run(_Call(commands, wait, resend, call_limits.get() or self.limits))
+        return self._run(_Call(commands, wait, resend, call_limits.get() or self.limits, lease))
 
     def call(self, command: Command) -> Reply:
         return checked(*self.retrying([command]))
 
     def close(self) -> None:
+        if self._owns_finder:
+            self.finder.reset()  # without a connection, a change of leader would go unnoticed
+        self._close_idle()
+
+    def _close_idle(self) -> None:
         while connection := self._take_idle():
             connection.close()
 
@@ -155,7 +169,8 @@ class Pool:
 
     def _run(self, call: _Call) -> list[Reply | Error]:
         if self._pid != os.getpid():
-            self.close()
+            self._close_idle()
+            self.finder.reset()
             self._slots, self._pid = Slots(_MAX_CONNECTIONS), os.getpid()
 
         slots, limits = self._slots, call.limits
@@ -167,14 +182,20 @@ class Pool:
                 if not slots.acquire(call, max(retry, limits.timeout)):
                     return [Unavailable(_BUSY)] * len(call.commands)
 
-            self._round(call, math.inf)
+            idle, leader = self._take_idle(), self.finder.leader
+            if idle and leader and _is_due_to_move(idle, leader, call):
+                began = time.monotonic()
+                idle = self._moved(idle, leader.server, limits)
+                deadline += time.monotonic() - began
+
+            self._round(call, idle, math.inf)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
             while call.pending and (left := deadline - time.monotonic()) > 0:
                 pause = next(delays, None)
                 if pause is None:
                     break
                 time.sleep(min(pause, left))
-                self._round(call, deadline)
+                self._round(call, self._take_idle(), deadline)
         finally:
             slots.release(call)
 
@@ -182,10 +203,23 @@ class Pool:
             call.fail(Unavailable(f"{NOT_SENT}: {call.replies[0]}"))
         return list(call.replies.values())
 
-    def _round(self, call: _Call, deadline: float) -> None:
+    def _moved(self, connection: Connection, leader: Server, limits: Limits) -> Connection:
+        """Replaces an idle connection with one to the leader, or returns it if the leader accepts none.
+
+        It closes only once the new one works, because its password or certificate may no longer be valid for another.
+        """
+        connection.move_at = math.inf
+        with suppress(OSError, Error):
+            listed = leader in self._servers.resolve(leader.host)
+            if listed and (replacement := self._connect(leader, limits, True)):
+                connection.close()
+                return replacement
+        return connection
+
+    def _round(self, call: _Call, idle: Connection | None, deadline: float) -> None:
         """Tries each server until no command is pending. After the deadline, the first failure ends the round."""
         tried = None
-        if idle := self._take_idle():
+        if idle:
             was_open = self._send(call, idle)
             tried = idle.server if was_open else None
         if not call.pending:
@@ -194,7 +228,8 @@ class Pool:
         reached = tried is not None
         slow: list[Server] = []
         refusals: dict[int, Error] = {}  # of the login or a certificate, by host
-        for host, server, hurried in self._servers.round(tried, slow):
+        leader = self.finder.leader
+        for host, server, hurried in self._servers.round(tried, slow, leader.server if leader else None):
             try:
                 if isinstance(server, OSError):
                     raise server
@@ -210,6 +245,7 @@ class Pool:
                     reached = reached or isinstance(cause, Error)
             else:
                 reached = True
+                connection.leader = leader  # it stays where it is, because the leader was tried first
                 self._send(call, connection)
 
             if not call.pending:
@@ -223,13 +259,14 @@ class Pool:
 
     def _connect(self, server: Server, limits: Limits, hurried: bool) -> Connection | None:
         """Returns None if a hurried server needs more time."""
-        longest = _HURRIED if hurried else math.inf
+        longest = HURRIED if hurried else math.inf
         try:
             connection = Connection(
                 self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest),
             )
             connection.log_in(self.url, self._greeting, limits.timeout)
         except (OSError, Error) as error:
+            self.finder.failed(server)
             if hurried and isinstance(error, NoAnswer):
                 return None
             self._servers.failed(server)
@@ -257,15 +294,34 @@ class Pool:
                 connection.close()
 
         if healthy:
+            if call.lease:
+                connection.leased_until = time.monotonic() + call.lease
             self._servers.worked(connection.server)
+            self.finder.worked(connection.server, self._servers)
             self._idle.append(connection)
         else:
             self._servers.failed(connection.server)
-            self.close()
+            self.finder.failed(connection.server)
+            self._close_idle()
 
         self.locked_out = bool(replies) and isinstance(replies[0], AuthenticationFailed)
         call.record(list(map(_unless_executed, replies)) if at_risk else replies)
         return not closed
+
+
+def _is_due_to_move(connection: Connection, leader: Leader, call: _Call) -> bool:
+    """Reports whether an idle connection should move before it serves call.
+
+    One that may hold a job waits for its next get, by which a worker with one job at a time has finished that job.
+    For a worker with several, see Consumer.
+    """
+    if connection.leader is not leader:
+        connection.leader = leader
+        connection.move_at = math.inf if connection.server.address == leader.server.address else leader.move_time()
+
+    now = time.monotonic()
+    may_close = call.lease > 0 or now >= connection.leased_until
+    return may_close and now >= connection.move_at
 
 
 def _unless_executed(reply: Reply | Error) -> Reply | Error:

@@ -20,12 +20,13 @@ class LastAttempt(Reserved):
 
 
 def reserve_batch(
-    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False, probe: bytes = b"",
+    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, process: str = "", probe: bytes = b"",
     retry: bool = False,
 ) -> list[Job]:
     """Reserves up to one job for each ordering of the same queues, and waits only for the first.
 
-    concurrent tells the server that the connection's jobs run in several slots, of which a suspect may occupy only one.
+    process is a token. It tells the server that the jobs reserved with it crash together, and run in several slots, of
+    which a suspect may occupy only one.
     probe is a command to run after the gets, in the same round trip.
     """
     if pool.url.prefix:
@@ -34,12 +35,12 @@ def reserve_batch(
 
     groups = commands.groups(orders[0])
     if len(groups) == 1:
-        return _pipeline(pool, orders, wait, lease, concurrent, probe, retry)
+        return _pipeline(pool, orders, wait, lease, process, probe, retry)
 
     deadline = time.monotonic() + wait
     while True:
         for group in groups:
-            if jobs := _pipeline(pool, [group] * len(orders), 0, lease, concurrent, probe, retry):
+            if jobs := _pipeline(pool, [group] * len(orders), 0, lease, process, probe, retry):
                 return jobs
         if (left := deadline - time.monotonic()) <= 0:
             return []
@@ -47,15 +48,15 @@ def reserve_batch(
 
 
 def _pipeline(
-    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes, retry: bool,
+    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, process: str, probe: bytes, retry: bool,
 ) -> list[Job]:
-    request = list(commands.reserve(orders[0], wait, lease, concurrent))
+    request = list(commands.reserve(orders[0], wait, lease, process))
     max_gets = _MAX_REQUEST // sum(len(command.new) for command in request)
     for queues in orders[1:max_gets]:
-        request += commands.reserve(queues, 0, lease, concurrent)
+        request += commands.reserve(queues, 0, lease, process)
 
     send = pool.retrying if retry else pool.once
-    replies = send([*request, probe] if probe else request, wait, Resend.ALL)
+    replies = send([*request, probe] if probe else request, wait, Resend.ALL, lease)
     probed = replies.pop() if probe else None
     checked(replies[0])
 

@@ -59,7 +59,8 @@ class Control(bootsteps.StartStopStep):
             return
 
         # The event loop sends replies and stops the listener, so it must not wait out an outage.
-        directory = Directory(Pool(url._replace(retry=min(url.retry, 1)), greeting), name)
+        finder = channel.connection.qserver._pool.finder
+        directory = Directory(Pool(url._replace(retry=min(url.retry, 1)), greeting, finder=finder), name)
         channel.revocations = Revocations(directory, state.REVOKE_EXPIRES)
         self._listener = _Listener(consumer, directory, channel.revocations, channel)
 
@@ -111,7 +112,7 @@ class _Listener:
         self._call_soon: Callable[[Callable[[], None]], None] = channel.connection.call_soon
         self._fail = channel.connection.fail
         # The thread's connection is usually in a get.
-        self._outbox = Directory(Pool(directory.pool.url), directory.name)
+        self._outbox = Directory(Pool(directory.pool.url, finder=directory.pool.finder), directory.name)
 
         self._node = Pidbox(consumer).node
         self._node.handlers = ChainMap({"add_consumer": _add_consumer}, Panel.data)
