@@ -1,7 +1,6 @@
 package memcache_test
 
 import (
-	"net"
 	"testing"
 	"testing/synctest"
 
@@ -237,7 +236,7 @@ func TestHalfCloseAfterACommand(t *testing.T) {
 	c.close()
 	c = s.dial()
 	c.send("get q/t=60000\r\n")
-	c.nc.(*net.TCPConn).CloseWrite()
+	c.nc.(tcpStream).CloseWrite()
 	c.want("END\r\n")
 	c.wantEnd()
 }

@@ -268,12 +268,13 @@ func TestBinaryLimits(t *testing.T) {
 // NOOP: every NOOP is answered, in order.
 func FuzzBinaryStream(f *testing.F) {
 	f.Add([]byte(binaryRequest(0x01, make([]byte, 8), "q", "hello", 1, 0)+binaryRequest(0x0d, nil, "q", "", 2, 0)), byte(3))
-	f.Add([]byte("\x00\x01q\x00\x09\x03q/n\x00\x1d\x04q/id\x04"), byte(30))
-	s := fuzzServer(f)
+	f.Add([]byte("\x00\x01q\x00\x09\x03q/n\x00\x1d\x04q/id\x04"), byte(28))
+	serverFor := fuzzServer(f)
 	f.Fuzz(func(t *testing.T, data []byte, piece byte) {
 		if len(data) > 1<<12 || strings.Contains(string(data), "/t=") {
 			return
 		}
+		s := serverFor(piece)
 		before := s.Stats().Panics
 		quit := binaryRequest(0x17, nil, "", "", 0, 0)
 		feedTo(t, s, []byte("\x80"+string(data)+quit), int(piece)+1)

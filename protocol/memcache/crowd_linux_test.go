@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -250,7 +249,7 @@ func TestMovingConnectionsMissNothing(t *testing.T) {
 	var stop atomic.Bool
 	var clients sync.WaitGroup
 	dial := func() func(request, response string) bool {
-		nc, err := net.Dial("tcp", s.ln.Addr().String())
+		nc, err := s.connect()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -112,7 +112,7 @@ func TestWaitsHoldUpNobody(t *testing.T) {
 			var waiting []net.Conn
 			for _, form := range tt.forms {
 				for range 4 {
-					nc, err := net.Dial("tcp", s.ln.Addr().String())
+					nc, err := s.connect()
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -221,7 +221,7 @@ func TestNoMessageForTheDead(t *testing.T) {
 	for i, ask := range []string{"get q/t=60000/lease=60\r\n", "gat 60 q/t=60000\r\n", "mg q v T60 Lt=60000\r\n", "mg q v q T60 Lt=60000\r\nmn\r\n"} {
 		for k := range 40 {
 			accepted := s.Stats().TotalConnections
-			nc, err := net.Dial("tcp", s.ln.Addr().String())
+			nc, err := s.connect()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -273,7 +273,7 @@ func testStreamsLetOthersHaveTheirTurn(t testing.TB) {
 	c.wantOpen()
 	stream := []byte(repeat("version\r\n", 100_000))
 	for range 20 {
-		nc, err := net.Dial("tcp", s.ln.Addr().String())
+		nc, err := s.connect()
 		if err != nil {
 			t.Fatal(err)
 		}

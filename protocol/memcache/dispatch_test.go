@@ -26,7 +26,7 @@ func testLoneClientHangsUp(t testing.TB) {
 	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
 	began := time.Now()
 	for range 100 {
-		nc, err := net.Dial("tcp", s.ln.Addr().String())
+		nc, err := s.connect()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -53,7 +53,7 @@ func testLoneClientBesideBusyCores(t testing.TB) {
 	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
 	var clients [2]net.Conn
 	for i := range clients {
-		nc, err := net.Dial("tcp", s.ln.Addr().String())
+		nc, err := s.connect()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -97,7 +97,7 @@ func TestFrameBehindLargeBody(t *testing.T) {
 	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
 	noop := binaryRequest(0x0a, nil, "", "", 0, 0)
 	for _, size := range []int{4096, 16384, 20_000, 100_000} {
-		nc, err := net.Dial("tcp", s.ln.Addr().String())
+		nc, err := s.connect()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,27 +15,40 @@ import (
 	"qserver/storage"
 )
 
-// fuzzServer is one for a whole fuzzing process.
-func fuzzServer(f *testing.F) *server {
+// fuzzServer is one for a whole fuzzing process. The result chooses its transport from a fuzzed byte: pipes, or TLS on TCP.
+func fuzzServer(f *testing.F) func(choice byte) *server {
 	store, err := storage.Open(f.TempDir(), storage.Options{Sync: storage.SyncNever})
 	if err != nil {
 		f.Fatal(err)
 	}
 	srv := &memcache.Server{Store: store, Version: "1.2.3", MaxItemSize: 1 << 16, AllowFlushAll: true}
 	ln := newPipeListener()
-	served := make(chan error, 1)
-	go func() { served <- srv.Serve(ln) }()
+	port, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		f.Fatal(err)
+	}
+	config := newTLSConfig(f)
+
+	var serving sync.WaitGroup
+	serving.Go(func() { srv.Serve(ln) })
+	serving.Go(func() { srv.ServeTLS(port, config) })
 	f.Cleanup(func() {
 		srv.Close()
-		<-served
+		serving.Wait()
 		store.Close()
 	})
-	return &server{Server: srv, store: store, kind: pipes, pipes: ln, ln: ln}
+
+	return func(choice byte) *server {
+		if choice%4 == 0 {
+			return &server{Server: srv, store: store, kind: tcp, ln: port, tls: config}
+		}
+		return &server{Server: srv, store: store, kind: pipes, pipes: ln, ln: ln}
+	}
 }
 
 // send dials, sends a stream in pieces of the given size and gathers what comes back. It fails if the server neither reads nor closes.
 func send(t *testing.T, s *server, stream []byte, piece int) (net.Conn, <-chan string) {
-	nc, err := s.pipes.Dial()
+	nc, err := s.connect()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,12 +96,14 @@ func FuzzStream(f *testing.F) {
 		"add q/group=%41%/group_limit=ordered/key=k 0 0 1\r\na\r\nms q 1 MR Lkey=k,delay=1\r\nb\r\nget q/key=k/info\r\ndelete q/key=k\r\n",
 	} {
 		f.Add([]byte(s), byte(3))
+		f.Add([]byte(s), byte(4))
 	}
-	s := fuzzServer(f)
+	serverFor := fuzzServer(f)
 	f.Fuzz(func(t *testing.T, data []byte, piece byte) {
 		if len(data) > 1<<12 {
 			return
 		}
+		s := serverFor(piece)
 		before := s.Stats().Panics
 		if wait := regexp.MustCompile(`(?i)/t=`); !wait.Match(data) {
 			feedTo(t, s, data, int(piece)+1)
@@ -169,12 +185,14 @@ func FuzzMetaStream(f *testing.F) {
 		"\x01\x04Zm9v\x07b k v O\x01\x00\x04Zm9v\x02hi\x05b k c",
 	} {
 		f.Add([]byte(s), byte(3))
+		f.Add([]byte(s), byte(4))
 	}
-	s := fuzzServer(f)
+	serverFor := fuzzServer(f)
 	f.Fuzz(func(t *testing.T, data []byte, piece byte) {
 		if len(data) > 1<<12 {
 			return
 		}
+		s := serverFor(piece)
 		before := s.Stats().Panics
 		stream, replies := metaScript(data)
 		got := exchange(t, s, append(stream, "\r\nquit\r\n"...), int(piece)+1)

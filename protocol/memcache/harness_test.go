@@ -2,6 +2,7 @@ package memcache_test
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -38,6 +39,7 @@ type server struct {
 	kind  transport
 	ln    net.Listener
 	pipes *pipeListener
+	tls   *tls.Config // for clients; nil unless the server speaks TLS on TCP
 
 	broken bool // the store has failed: closing it may fail
 }
@@ -68,7 +70,12 @@ func start(t testing.TB, kind transport, configure func(*memcache.Server, *stora
 		t.Fatal(err)
 	}
 	served := make(chan error, 1)
-	go func() { served <- srv.Serve(s.ln) }()
+	if kind == tcp && overTLS {
+		s.tls = newTLSConfig(t)
+		go func() { served <- srv.ServeTLS(s.ln, s.tls) }()
+	} else {
+		go func() { served <- srv.Serve(s.ln) }()
+	}
 	t.Cleanup(func() {
 		srv.Close()
 		if err := <-served; !errors.Is(err, memcache.ErrServerClosed) {
@@ -106,6 +113,12 @@ func (s *server) queue(name string) storage.QueueStats {
 	return q
 }
 
+// tcpStream is a connection on TCP, with or without TLS.
+type tcpStream interface {
+	CloseWrite() error
+	SetLinger(seconds int) error
+}
+
 // client is one connection; a goroutine keeps what it receives.
 type client struct {
 	t    testing.TB
@@ -119,15 +132,22 @@ type client struct {
 	done  chan struct{}
 }
 
+// connect opens a connection in the server's transport.
+func (s *server) connect() (net.Conn, error) {
+	if s.kind == pipes {
+		return s.pipes.Dial()
+	}
+
+	nc, err := net.Dial("tcp", s.ln.Addr().String())
+	if err != nil || s.tls == nil {
+		return nc, err
+	}
+	return newSecureConn(nc, s.tls), nil
+}
+
 func (s *server) dial() *client {
 	s.t.Helper()
-	var nc net.Conn
-	var err error
-	if s.kind == pipes {
-		nc, err = s.pipes.Dial()
-	} else {
-		nc, err = net.Dial("tcp", s.ln.Addr().String())
-	}
+	nc, err := s.connect()
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -291,7 +311,7 @@ func (c *client) wantOpen() {
 
 // close closes the client's side and returns when the server has noticed.
 func (c *client) close() {
-	if half, ok := c.nc.(*net.TCPConn); ok {
+	if half, ok := c.nc.(tcpStream); ok {
 		half.CloseWrite()
 		c.wantEnd()
 		return

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -20,6 +21,7 @@ import (
 // fakeCluster connects the servers of a test. They share a store, as if each record of the leader's reached the others at once.
 type fakeCluster struct {
 	kind   transport
+	tls    func() *tls.Config              // for forwarding the clients that use TLS
 	leader atomic.Pointer[memcache.Server] // nil: there is none
 }
 
@@ -44,6 +46,11 @@ func (m member) Connect(_ context.Context, client memcache.Client) (net.Conn, er
 	ours, theirs, err := connected(m.kind)
 	if err != nil {
 		return nil, err
+	}
+	if client.TLS {
+		if ours, theirs, err = secured(ours, theirs, m.tls()); err != nil {
+			return nil, err
+		}
 	}
 	client.Via = fakeVia
 	leader.ServeClient(theirs, client)
@@ -71,7 +78,7 @@ func connected(kind transport) (a, b net.Conn, err error) {
 // startCluster runs two servers with the same options, of which the first leads.
 func startCluster(t testing.TB, kind transport, configure func(*memcache.Server, *storage.Options)) (leader, follower *server) {
 	t.Helper()
-	c := &fakeCluster{kind: kind}
+	c := &fakeCluster{kind: kind, tls: sync.OnceValue(func() *tls.Config { return newTLSConfig(t) })}
 	join := func(srv *memcache.Server, o *storage.Options) {
 		srv.Cluster = member{c, srv}
 		if configure != nil {
@@ -118,7 +125,7 @@ func TestFollowerAnswersHalfClosed(t *testing.T) {
 	s := startFollower(t, tcp, nil)
 	c := s.dial()
 	c.send("version\r\nset q 0 0 1\r\nx\r\nversion\r\nget q\r\nget none/t=60000\r\nversion\r\n")
-	c.nc.(*net.TCPConn).CloseWrite()
+	c.nc.(tcpStream).CloseWrite()
 	c.want(version + "STORED\r\n" + version + "VALUE q 0 1\r\nx\r\nEND\r\nEND\r\n")
 	c.wantEnd()
 }

@@ -19,7 +19,10 @@ import (
 // corkedClose sends s and the end of the stream in one packet.
 func (c *client) corkedClose(s string) {
 	c.t.Helper()
-	tcp := c.nc.(*net.TCPConn)
+	tcp, _ := c.nc.(*net.TCPConn)
+	if secure, ok := c.nc.(secureConn); ok {
+		tcp = secure.tcp
+	}
 	raw, err := tcp.SyscallConn()
 	if err != nil {
 		c.t.Fatal(err)
@@ -29,7 +32,7 @@ func (c *client) corkedClose(s string) {
 		c.t.Fatal(err)
 	}
 	c.send(s)
-	if err := tcp.CloseWrite(); err != nil {
+	if err := c.nc.(tcpStream).CloseWrite(); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -69,7 +72,7 @@ func BenchmarkTargetSmallCommandsAreNotHeldBack(b *testing.B) {
 
 func testSmallCommandsAreNotHeldBack(t testing.TB) {
 	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
-	nc, err := net.Dial("tcp", s.ln.Addr().String())
+	nc, err := s.connect()
 	if err != nil {
 		t.Fatal(err)
 	}

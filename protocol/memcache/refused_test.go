@@ -3,7 +3,6 @@ package memcache_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"runtime/metrics"
 	"strings"
 	"testing"
@@ -167,7 +166,7 @@ func heapBytes() uint64 {
 func TestUnreadRepliesAreNotBuffered(t *testing.T) {
 	const size, gets, bound = 500_000, 1000, 100 << 20
 	s := start(t, tcp, nil)
-	deaf, err := net.Dial("tcp", s.ln.Addr().String())
+	deaf, err := s.connect()
 	if err != nil {
 		t.Fatal(err)
 	}

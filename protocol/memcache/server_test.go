@@ -25,7 +25,7 @@ func TestTooManyConnections(t *testing.T) {
 	b.wantOpen()
 	c := s.dial()
 	c.want("SERVER_ERROR too many open connections\r\n")
-	c.nc.(*net.TCPConn).CloseWrite()
+	c.nc.(tcpStream).CloseWrite()
 	c.wantEnd()
 	a.close()
 	s.dial().wantOpen()
@@ -135,6 +135,21 @@ func TestIdleTimeout(t *testing.T) {
 		b.send("set q 0 0 10\r\nabc")
 		sleep(6)
 		b.wantEnd()
+	})
+}
+
+// The wait of a get is not idle time, so the worker has the whole timeout for its job.
+func TestIdleTimeoutRestartsAfterAWait(t *testing.T) {
+	bubble(t, func(s *memcache.Server, _ *storage.Options) { s.IdleTimeout = 4 * time.Second }, func(t *testing.T, s *server) {
+		worker := s.dial()
+		worker.wantOpen()
+		worker.do("get q/t=20000\r\n", "")
+		sleep(3.2)
+		s.dial().do("set q 0 0 1\r\nx\r\n", "STORED\r\n")
+		worker.want("VALUE q/t=20000 0 1\r\nx\r\nEND\r\n")
+
+		sleep(3.9)
+		worker.do("delete q\r\n", "DELETED\r\n")
 	})
 }
 

@@ -38,7 +38,7 @@ func TestRandomClients(t *testing.T) {
 			var clients sync.WaitGroup
 			run := func(shutdown bool) {
 				for i := range mode.clients {
-					r := &randomClient{t: t, addr: s.ln.Addr().String(), rng: rand.New(rand.NewPCG(seed, uint64(i))), stop: &stop, shutdown: shutdown}
+					r := &randomClient{t: t, connect: s.connect, rng: rand.New(rand.NewPCG(seed, uint64(i))), stop: &stop, shutdown: shutdown}
 					clients.Go(func() { r.run(fmt.Sprintf("c%d.%t.", i, shutdown)) })
 				}
 			}
@@ -73,10 +73,10 @@ func TestRandomClients(t *testing.T) {
 
 // randomClient uses a queue of its own, so that it knows every answer.
 type randomClient struct {
-	t    *testing.T
-	addr string
-	rng  *rand.Rand
-	stop *atomic.Bool
+	t       *testing.T
+	connect func() (net.Conn, error)
+	rng     *rand.Rand
+	stop    *atomic.Bool
 
 	shutdown bool // the server ends meanwhile: a missing answer is no failure
 
@@ -95,7 +95,7 @@ func (r *randomClient) run(name string) {
 	steps := []func() bool{r.sets, r.sets, r.gets, r.gets, r.gets, r.gets, r.nothing, r.nothing, r.wait, r.hangUp, r.halfClose, r.binary, r.binary}
 	for n := 0; !r.stop.Load(); n++ {
 		if r.nc == nil {
-			r.nc, _ = net.Dial("tcp", r.addr)
+			r.nc, _ = r.connect()
 			if r.nc == nil {
 				return
 			}
@@ -227,7 +227,7 @@ func (r *randomClient) wait() bool {
 		r.send(fmt.Sprintf("get %s/t=%d\r\n", r.queue, 1+r.rng.IntN(5)))
 		return r.want("END\r\n")
 	}
-	producer, err := net.Dial("tcp", r.addr)
+	producer, err := r.connect()
 	if err != nil {
 		r.fail("%v", err)
 		return false
@@ -264,7 +264,7 @@ func (r *randomClient) hangUp() bool {
 	}
 	r.pause()
 	if r.rng.IntN(2) == 0 {
-		r.nc.(*net.TCPConn).SetLinger(0) // the server gets a reset
+		r.nc.(tcpStream).SetLinger(0) // the server gets a reset
 	}
 	r.nc.Close()
 	r.nc = nil
@@ -277,7 +277,7 @@ func (r *randomClient) halfClose() bool {
 	n := 1 + r.rng.IntN(20)
 	r.send(strings.Repeat("version\r\n", n))
 	r.pause()
-	r.nc.(*net.TCPConn).CloseWrite()
+	r.nc.(tcpStream).CloseWrite()
 	if !r.want(strings.Repeat("VERSION 1.2.3\r\n", n)) {
 		return false
 	}
@@ -294,7 +294,7 @@ func (r *randomClient) halfClose() bool {
 func (r *randomClient) binary() bool {
 	r.nc.Close()
 	var err error
-	if r.nc, err = net.Dial("tcp", r.addr); err != nil {
+	if r.nc, err = r.connect(); err != nil {
 		r.nc = nil
 		r.fail("%v", err)
 		return false

@@ -3,122 +3,157 @@ package memcache
 import (
 	"crypto/tls"
 	"errors"
-	"io"
 	"net"
-	"os"
+	"sync"
 	"syscall"
+
+	"qserver/internal/tlswire"
 )
 
-// A redirectableTransport lies beneath a tls.Conn. After ReadThrough, it takes its input from r instead of its socket.
-type redirectableTransport interface{ ReadThrough(r io.Reader) }
-
-// records reads all the TLS records that have arrived on a connection. A tls.Conn returns one at a time, of at most
-// 16 KiB, so each would otherwise get an fsync of its own.
+// A cipher encrypts and decrypts a connection's TLS records after the handshake. It only transforms bytes, so the
+// server waits for the socket beneath it, and times it out, as it does without TLS.
 //
-// A tls.Conn has no nonblocking read. But if its transport returns a temporary error, such as EAGAIN, it keeps any
-// partial record and continues with the next call, as it does after a read deadline.
-type records struct {
-	conn *tls.Conn
-	raw  ciphertext
-	err  error // what ended the input; crypto/tls reports some errors only once
+// A tls.Conn has no nonblocking calls. But if its transport returns a temporary error, such as EAGAIN, a read keeps any
+// partial record and continues with the next call. A write cannot be resumed, so the cipher collects outgoing records
+// in memory, and the connection sends them from there.
+type cipher struct {
+	conn      *tls.Conn
+	transport *tlswire.Transport
+	direct    bool  // input comes from fd, and not from blocking reads of the transport's connection
+	err       error // what ended the input; crypto/tls reports some errors only once
+
+	// The state of the current tryRead.
+	fd        uintptr
+	drained   bool // the last read has emptied the socket
+	decrypted int  // bytes so far
+
+	mu       sync.Mutex // guards outgoing, because a forwarded connection reads and writes concurrently
+	outgoing []byte     // records that have not been sent; pooled, and nil if there are none
 }
 
-// takeOverTLSReads returns a reader that can read the TLS connection nc without blocking, and redirects nc's encrypted
-// input through it. It returns nil, and changes nothing, if nc is not TLS or does not support this.
-func takeOverTLSReads(nc net.Conn) *records {
-	tlsConn, ok := nc.(*tls.Conn)
-	if !ok || !directIO {
-		return nil
-	}
+const (
+	encryptAtOnce = 60 << 10 // bytes of replies that are encrypted before they are sent; their records fit a largeBuffer
 
-	transport, ok := tlsConn.NetConn().(redirectableTransport)
-	sock, _ := socketOf(nc)
-	if !ok || sock == nil {
-		return nil
-	}
+	// maxOutgoing limits the records that a peer can provoke without reading them, such as responses to key updates.
+	maxOutgoing = 4 * encryptAtOnce
+)
 
-	reader := &records{conn: tlsConn, raw: ciphertext{sock: sock}}
-	reader.raw.readCallback = reader.raw.attempt // bound once, so that reads do not allocate
-	transport.ReadThrough(&reader.raw)           // crypto/tls now gets its input from reader.raw
-	return reader
+var errUnreadRecords = errors.New("the peer does not read its TLS records")
+
+// newCipher returns the cipher of conn, and the connection that carries its records. It returns nil and conn itself if
+// conn lacks a tlswire.Transport, as when a program passes a TLS listener of its own to Serve.
+func newCipher(conn *tls.Conn) (*cipher, net.Conn) {
+	transport, ok := conn.NetConn().(*tlswire.Transport)
+	if !ok {
+		return nil, conn
+	}
+	return &cipher{conn: conn, transport: transport}, transport.Conn
 }
 
-// read fills buf with the plaintext of the complete TLS records that have arrived. If there is none, it waits for one,
-// or returns errAgain if noWait is true. An error that follows some input is left for the next call.
-func (r *records) read(buf []byte, noWait bool) (n int, err error) {
-	if r.err != nil {
-		return 0, r.err
+// takeOver makes crypto/tls stop using the socket itself. The handshake must be complete. If direct is true, the caller
+// must read with tryRead, and otherwise from t.conn.
+func (t *cipher) takeOver(direct bool) {
+	t.direct = direct
+	t.transport.Via = t
+}
+
+// tryRead decrypts input from fd without blocking, and has the results of the function tryRead. It fills buf from all
+// the records that have arrived, so that they share a commit. An error that follows some input is left for the next
+// call.
+func (t *cipher) tryRead(fd uintptr, buf []byte) (int, error) {
+	t.fd = fd
+	t.drained = false
+	t.decrypted = 0
+
+	err := t.err
+	for err == nil && t.decrypted < len(buf) {
+		var count int
+		count, err = t.conn.Read(buf[t.decrypted:])
+		t.decrypted += count
 	}
 
-	n, err = r.readArrived(buf, noWait)
-	switch {
-	case errors.Is(err, syscall.EAGAIN):
-		err = errAgain
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		// A later read may succeed.
-	case err != nil:
-		r.err = err
+	if err != syscall.EAGAIN {
+		t.err = err
 	}
-
-	if n > 0 {
-		return n, nil
+	if t.decrypted > 0 {
+		return t.decrypted, nil
 	}
 	return 0, err
 }
 
-// readArrived reads records until buf is full or a read fails, as it does with EAGAIN when no more have arrived.
-func (r *records) readArrived(buf []byte, noWait bool) (n int, err error) {
-	r.raw.drained = false
-	for n < len(buf) {
-		r.raw.noWait = noWait || n > 0 // wait for the first record at most
+// inputEnded reports whether the next read fails. Epoll may never say so, because the peer's alert has already left the
+// socket. t may be nil.
+func (t *cipher) inputEnded() bool { return t != nil && t.err != nil }
 
-		var count int
-		count, err = r.conn.Read(buf[n:])
-		n += count
-		if err != nil {
-			break
-		}
+// Read gives encrypted input to crypto/tls.
+func (t *cipher) Read(buf []byte) (int, error) {
+	if !t.direct {
+		return t.transport.Conn.Read(buf)
 	}
 
-	r.raw.noWait = false
-	return n, err
-}
-
-// ciphertext reads the socket beneath a tls.Conn. It obeys the read deadline even if it does not block, so that a
-// client that never pauses can be interrupted.
-type ciphertext struct {
-	sock    *socket
-	noWait  bool // return EAGAIN instead of blocking
-	drained bool // the last read emptied the socket, so a nonblocking one can save its system call
-
-	// The callback for socket reads, with its argument and results. They are fields so that a read does not allocate.
-	readCallback func(fd uintptr) bool // attempt, bound once
-	into         []byte
-	n            int
-	err          error
-}
-
-// Read reads encrypted bytes from the socket. With c.noWait, it returns EAGAIN instead of blocking.
-func (c *ciphertext) Read(buf []byte) (int, error) {
-	if c.noWait && c.drained {
+	// Save a system call that would find nothing. If tryRead has no input to return, though, its caller may wait next,
+	// and only the kernel's EAGAIN rules out that the peer has already hung up.
+	if t.drained && t.decrypted > 0 {
 		return 0, syscall.EAGAIN
 	}
 
-	// The callback reads into c.into, and sets c.n and c.err. A closure would cost an allocation per read.
-	c.into = buf
-	if err := c.sock.Read(c.readCallback); err != nil {
-		return 0, err
-	}
-
-	c.drained = c.n < len(buf)
-	return c.n, c.err
+	n, err := tryRead(t.fd, buf)
+	t.drained = n < len(buf)
+	return n, err
 }
 
-// attempt makes one nonblocking read into c.into, and stores the result in c.n and c.err. It is the callback for
-// syscall.RawConn.Read. If it returns false, it is called again once the socket is readable.
-func (c *ciphertext) attempt(fd uintptr) (done bool) {
-	c.n, c.err = tryRead(fd, c.into)
+// Write collects a record from crypto/tls.
+func (t *cipher) Write(record []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
-	mustWait := !c.noWait && c.err == syscall.EAGAIN
-	return !mustWait
+	if len(t.outgoing) > maxOutgoing {
+		return 0, errUnreadRecords
+	}
+	if t.outgoing == nil {
+		t.outgoing = takeBuffer(largeBuffer)[:0]
+	}
+	t.outgoing = append(t.outgoing, record...)
+	return len(record), nil
+}
+
+// unsent returns the records that wait to be sent. They are valid until markSent. t may be nil.
+func (t *cipher) unsent() []byte {
+	if t == nil {
+		return nil
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.outgoing
+}
+
+// markSent drops the first n bytes of the unsent records.
+func (t *cipher) markSent(n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	remaining := copy(t.outgoing, t.outgoing[n:])
+	t.outgoing = t.outgoing[:remaining]
+	if remaining == 0 {
+		releaseBuffer(t.outgoing)
+		t.outgoing = nil
+	}
+}
+
+// tryWrite encrypts the start of data, and sends as much to fd as it can without blocking. It returns how many bytes
+// of data it has accepted, some of which may remain in unsent.
+func (t *cipher) tryWrite(fd uintptr, data []byte) (accepted int, err error) {
+	if len(t.unsent()) < encryptAtOnce {
+		accepted, err = t.conn.Write(data[:min(len(data), encryptAtOnce)])
+		if err != nil {
+			return 0, err
+		}
+	}
+
+	if records := t.unsent(); len(records) > 0 {
+		n, _ := tryWrite(fd, records) // conn.writeAll will get an error again
+		t.markSent(n)
+	}
+	return accepted, nil
 }

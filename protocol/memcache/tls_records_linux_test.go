@@ -3,10 +3,12 @@
 package memcache_test
 
 import (
+	"bytes"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -61,9 +63,11 @@ type ackSocket struct {
 	quickAcks *atomic.Int64
 }
 
-// Control counts every call. Unless a get waits, the server has no other use for it.
+// Control counts the calls that set TCP_QUICKACK. The option cannot be read back, because the kernel changes it too.
 func (s ackSocket) Control(f func(fd uintptr)) error {
-	s.quickAcks.Add(1)
+	if bytes.Contains(debug.Stack(), []byte("sendTCPAck")) {
+		s.quickAcks.Add(1)
+	}
 	return s.RawConn.Control(f)
 }
 
@@ -72,6 +76,7 @@ type recordClient struct {
 	*client
 	transport *heldConn
 	quickAcks *atomic.Int64
+	keyLog    *bytes.Buffer // the secrets of the session
 }
 
 // dialRecords gives s a TLS port, and returns a client that has completed a command there.
@@ -90,7 +95,8 @@ func dialRecords(t *testing.T, s *server, version uint16) *recordClient {
 		t.Fatal(err)
 	}
 	transport := &heldConn{Conn: nc}
-	secure := tls.Client(transport, &tls.Config{RootCAs: roots, ServerName: "queue", MaxVersion: version})
+	keyLog := new(bytes.Buffer)
+	secure := tls.Client(transport, &tls.Config{RootCAs: roots, ServerName: "queue", MaxVersion: version, KeyLogWriter: keyLog})
 	c := &client{t: t, nc: secure, kind: tcp, done: make(chan struct{})}
 	c.moved = sync.NewCond(&c.mu)
 	go c.receive()
@@ -100,7 +106,7 @@ func dialRecords(t *testing.T, s *server, version uint16) *recordClient {
 	})
 
 	c.wantOpen()
-	return &recordClient{c, transport, quickAcks}
+	return &recordClient{c, transport, quickAcks, keyLog}
 }
 
 // seal returns a record for each text, and sends nothing.
@@ -202,8 +208,7 @@ func TestTLSPartialRequestIsAcknowledgedAtOnce(t *testing.T) {
 
 // Without TLS, a client's own buffer can split a request in the same way.
 func TestPartialBodyIsAcknowledgedAtOnce(t *testing.T) {
-	// With an idle timeout, there is no dispatcher, whose calls ackSocket would also count.
-	s := start(t, tcp, func(s *memcache.Server, _ *storage.Options) { s.IdleTimeout = time.Hour })
+	s := start(t, tcp, nil)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

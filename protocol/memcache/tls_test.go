@@ -1,6 +1,7 @@
 package memcache_test
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -13,6 +14,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -319,4 +321,37 @@ func TestLimitsOverTLS(t *testing.T) {
 		a.wantEnd()
 		b.wantOpen()
 	})
+}
+
+// A program that embeds the server may pass a TLS listener of its own to Serve. Its clients must be forwarded encrypted.
+func TestOwnTLSListener(t *testing.T) {
+	var forwardedWithTLS atomic.Bool
+	follower := startFollower(t, tcp, func(srv *memcache.Server, _ *storage.Options) {
+		srv.Cluster = watchedCluster{srv.Cluster, func(client memcache.Client) { forwardedWithTLS.Store(client.TLS) }}
+	})
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := follower.with(t)
+	s.ln, s.tls = ln, newTLSConfig(t)
+	go s.Serve(tls.NewListener(ln, s.tls))
+
+	c := s.dial()
+	c.wantOpen()
+	c.do("set q 0 0 1\r\nx\r\nget q\r\n", "STORED\r\nVALUE q 0 1\r\nx\r\nEND\r\n")
+	if !forwardedWithTLS.Load() {
+		t.Error("the client was forwarded without TLS, want it encrypted")
+	}
+}
+
+// watchedCluster reports each client that is forwarded.
+type watchedCluster struct {
+	memcache.Cluster
+	onConnect func(memcache.Client)
+}
+
+func (w watchedCluster) Connect(ctx context.Context, client memcache.Client) (net.Conn, error) {
+	w.onConnect(client)
+	return w.Cluster.Connect(ctx, client)
 }

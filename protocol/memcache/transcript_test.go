@@ -64,7 +64,10 @@ func playAll(t *testing.T, name, way string, timed bool, play func(*player)) {
 		player := func(t *testing.T, kind transport) *player {
 			return &player{t: t, kind: kind, start: servers.start, clients: map[string]*client{}, unsent: map[string]string{}, names: map[string]string{}}
 		}
-		if timed || servers.name == "" { // with a follower one transport is enough
+		if overTLS && (timed || way != "random") { // the rest would only repeat the run without TLS
+			continue
+		}
+		if !overTLS && (timed || servers.name == "") { // with a follower one transport is enough
 			t.Run(name+"/"+servers.name+"pipe/"+way, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { play(player(t, pipes)) })
 			})

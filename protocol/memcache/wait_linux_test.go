@@ -36,12 +36,18 @@ func (s *server) awaitWaiters(n int64) {
 // A get begins its wait and receives its message without a goroutine of its own, as do the commands that are pipelined around it.
 func TestWaitingGetsStartNoGoroutines(t *testing.T) {
 	const jobs = 100
-	for _, tt := range []struct{ name, ask, before, behind string }{
-		{"alone", "get q/t=600000\r\n", "", ""},
-		{"pipelined", "version\r\nget q/t=600000\r\ndelete q\r\n", version, "DELETED\r\n"},
+	for _, tt := range []struct {
+		name, ask, before, behind string
+		idleTimeout               time.Duration
+	}{
+		{"alone", "get q/t=600000\r\n", "", "", 0},
+		{"pipelined", "version\r\nget q/t=600000\r\ndelete q\r\n", version, "DELETED\r\n", 0},
+		{"idle timeout", "get q/t=600000\r\n", "", "", time.Hour},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
+			s := start(t, tcp, func(m *memcache.Server, o *storage.Options) {
+				m.IdleTimeout, o.Sync = tt.idleTimeout, storage.SyncNever
+			})
 			p, consumers := s.parked(), []*client{s.parked(), s.parked()} // on the producer's dispatcher, and on another
 			before := goroutinesStarted()
 			for i := range jobs {
@@ -75,14 +81,31 @@ func TestMessageBeforeTheWaitBegins(t *testing.T) {
 	c.want("STORED\r\nVALUE q/t=600000 0 1\r\nx\r\nEND\r\n")
 }
 
+// The timeout starts over when a dispatcher delivers the message.
 func TestIdleTimeoutAppliesAfterAWait(t *testing.T) {
-	s := start(t, tcp, func(m *memcache.Server, _ *storage.Options) { m.IdleTimeout = 200 * time.Millisecond })
-	c := s.dial()
-	c.send("get q/t=600000\r\n")
+	const idle = 200 * time.Millisecond
+	s := start(t, tcp, func(m *memcache.Server, _ *storage.Options) { m.IdleTimeout = idle })
+	var c *client
+	eventually(t, "every connection timed out before its get", func() bool {
+		c = s.dial()
+		c.send("version\r\nget q/t=600000\r\n")
+		return c.line() != ""
+	})
 	s.awaitWaiters(1)
-	s.dial().do("set q 0 0 1\r\nx\r\n", "STORED\r\n")
-	c.want("VALUE q/t=600000 0 1\r\nx\r\nEND\r\n")
+	time.Sleep(idle / 2)
+
+	beforeDelivery := time.Now()
+	session := s.store.NewSession()
+	defer session.Close()
+	if _, err := session.Enqueue([]byte("q"), storage.PutRequest{}); errors.Join(err, session.Commit()) != nil {
+		t.Fatal("cannot enqueue")
+	}
+	c.want("VALUE q/t=600000 0 0\r\n\r\nEND\r\n")
 	c.wantEnd()
+
+	if took := time.Since(beforeDelivery); took < idle {
+		t.Errorf("the connection closed %v after its job arrived, want at least %v", took, idle)
+	}
 }
 
 func TestOnlyRunningCommandsCountAsBusy(t *testing.T) {
