@@ -18,10 +18,18 @@ type scenario struct {
 	needs feature            // skipped, with the subject's reason, if the subject lacks it
 	only  func(subject) bool // nil for all subjects
 	basic bool               // CI runs it with every version of a framework, and not only with the main one
+
+	// network marks a fault that the language's worker handles by itself, whatever runs the job.
+	network bool
 }
 
 func isFramework(s subject) bool { return s.framework }
 func isLanguage(s subject) bool  { return !s.framework }
+
+// isLanguageClient and runsProducer are isLanguage and runsTransport for scenarios that are about the client, and not the worker.
+// They leave out node-function, whose producer is the same program as that of node.
+func isLanguageClient(s subject) bool { return isLanguage(s) && runsProducer(s) }
+func runsProducer(s subject) bool     { return runsTransport(s) && s.name != "node-function" }
 
 var scenarios = slices.Concat([]scenario{
 	{name: "ack after the job", run: (*trial).ackAfterJob, basic: true},
@@ -51,40 +59,40 @@ var scenarios = slices.Concat([]scenario{
 	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
-	{name: "no leader", run: (*trial).noLeader, only: runsTransport},
-	{name: "silent node", run: (*trial).silentNode, only: runsTransport},
-	{name: "cluster", run: (*trial).rollingRestartAndCrash, only: runsTransport},
-	{name: "broken TLS", run: (*trial).brokenTLS, only: runsTransport},
+	{name: "no leader", run: (*trial).noLeader, only: runsTransport, network: true},
+	{name: "silent node", run: (*trial).silentNode, only: runsTransport, network: true},
+	{name: "cluster", run: (*trial).rollingRestartAndCrash, only: runsTransport, network: true},
+	{name: "broken TLS", run: (*trial).brokenTLS, only: runsTransport, network: true},
 	{name: "wrong credentials", run: (*trial).wrongCredentials, only: func(s subject) bool {
 		return !s.framework || strings.HasPrefix(s.name, "laravel") && runsTransport(s)
 	}},
-	{name: "wrong server", run: (*trial).wrongServer, only: isLanguage},
+	{name: "wrong server", run: (*trial).wrongServer, only: isLanguageClient},
 	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
-	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguage},
+	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguageClient},
 
 	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport},
-	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, only: isLanguage},
-	{name: "leader: single address", run: (*trial).singleAddress, only: isLanguage},
+	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, only: isLanguageClient},
+	{name: "leader: single address", run: (*trial).singleAddress, only: isLanguageClient},
 
 	{name: "repeated enqueue", run: (*trial).repeatedEnqueue},
-	{name: "unknown outcome", run: (*trial).unknownOutcome, only: isLanguage},
+	{name: "unknown outcome", run: (*trial).unknownOutcome, only: isLanguageClient},
 	{name: "refused enqueue", run: (*trial).refusedEnqueue},
 	{name: "bulk enqueue", run: (*trial).pipelinedBulk, needs: bulkEnqueue},
-	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguage},
+	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguageClient},
 	{name: "bodies and queue names", run: (*trial).anyBody, basic: true},
 	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
 
 	{name: "limited group", run: (*trial).limitedGroup, basic: true},
-	{name: "bulk order in an outage", run: (*trial).bulkOrderInOutage, only: isLanguage},
-	{name: "bulk order in a full queue", run: (*trial).bulkOrderInFullQueue, only: isLanguage},
+	{name: "bulk order in an outage", run: (*trial).bulkOrderInOutage, only: isLanguageClient},
+	{name: "bulk order in a full queue", run: (*trial).bulkOrderInFullQueue, only: isLanguageClient},
 	{name: "retry in an ordered queue", run: (*trial).retryInOrderedQueue, only: func(s subject) bool {
 		return s.framework && !strings.HasPrefix(s.name, "laravel")
 	}},
 	{name: "group names", run: (*trial).groupNames, only: isLanguage},
-	{name: "group options", run: (*trial).groupOptions, only: isLanguage},
-	{name: "groups on an old server", run: (*trial).groupsOnOldServer, only: runsTransport},
-	{name: "job keys", run: (*trial).jobKeys, only: isLanguage},
-	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguage},
+	{name: "group options", run: (*trial).groupOptions, only: isLanguageClient},
+	{name: "groups on an old server", run: (*trial).groupsOnOldServer, only: runsProducer},
+	{name: "job keys", run: (*trial).jobKeys, only: isLanguageClient},
+	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguageClient},
 
 	{name: "prefixed worker", run: (*trial).prefixedWorker, only: runsTransport},
 	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
@@ -94,7 +102,7 @@ func TestConformance(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {
-			if testmode.Matrix() && !s.repeats() {
+			if testmode.Matrix() && !s.repeats() && !s.sharesWorker {
 				t.Skip("not applicable: none of its scenarios is a repetition")
 			}
 			t.Parallel()
@@ -107,7 +115,7 @@ func TestConformance(t *testing.T) {
 					continue
 				}
 				t.Run(row.name, func(t *testing.T) {
-					testmode.Divide(t, s.repeats() && !row.basic)
+					testmode.Divide(t, row.isRepetition(s))
 					row.test(t, s, encoder)
 				})
 			}
@@ -118,6 +126,11 @@ func TestConformance(t *testing.T) {
 // runsTransport reports whether a subject runs the scenarios of outages and TLS. A framework leaves those to its language's
 // client, so one environment is enough.
 func runsTransport(s subject) bool { return !s.repeats() }
+
+// isRepetition reports whether CI runs the same code for this row with another subject.
+func (row scenario) isRepetition(s subject) bool {
+	return (s.repeats() && !row.basic) || (s.sharesWorker && row.network)
+}
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {
 	if reason, ok := s.lacks[row.needs]; ok {

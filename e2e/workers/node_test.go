@@ -25,7 +25,8 @@ func init() {
 		producer: producer,
 	})
 	register(subject{
-		name: "node-function",
+		name:         "node-function",
+		sharesWorker: true,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			options, err := json.Marshal(struct {
 				URL     string   `json:"url"`

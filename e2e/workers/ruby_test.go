@@ -24,9 +24,10 @@ func init() {
 	})
 	for _, env := range railsEnvironments {
 		register(subject{
-			name:      "rails-" + string(env),
-			framework: true,
-			env:       env,
+			name:         "rails-" + string(env),
+			framework:    true,
+			env:          env,
+			sharesWorker: true,
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 				args := append([]string{"exec", "qserver-worker"}, o.args("config/environment.rb")...)
 				return withLazyLoading(railsCommand(t, env, "", "bundle", args...))

@@ -32,30 +32,30 @@ func serverScenarios() (rows []scenario) {
 		name string
 		pair func(*trial) serverPair
 		only func(subject) bool
-	}{{"host list", (*trial).hostList, runsTransport}, {"one name", (*trial).oneName, isLanguage}} {
+	}{{"host list", (*trial).hostList, runsProducer}, {"one name", (*trial).oneName, isLanguageClient}} {
 		add := func(name string, only func(subject) bool, run func(*trial, serverPair)) {
 			rows = append(rows, scenario{name: name + ", " + naming.name, only: only, run: func(c *trial) {
 				c.serve()
 				run(c, naming.pair(c))
 			}})
 		}
-		add("first server refuses", isLanguage, func(c *trial, s serverPair) {
+		add("first server refuses", isLanguageClient, func(c *trial, s serverPair) {
 			c.newProducer(s, func(l *net.TCPListener) { l.Close() })
 		})
 		add("first server is off", naming.only, func(c *trial, s serverPair) {
 			c.newProducer(s, func(l *net.TCPListener) { powerOff(c, l) })
 		})
-		add("first server is frozen", isLanguage, func(c *trial, s serverPair) {
+		add("first server is frozen", isLanguageClient, func(c *trial, s serverPair) {
 			c.newProducer(s, func(*net.TCPListener) {}) // only the kernel accepts connections
 		})
-		add("first server has no leader yet", isLanguage, func(c *trial, s serverPair) {
+		add("first server has no leader yet", isLanguageClient, func(c *trial, s serverPair) {
 			node := c.leaderless()
 			c.newProducer(s, func(l *net.TCPListener) { c.proxyOn(l, nil).redirect(node) })
 		})
 		add("first server restarts and freezes", naming.only, (*trial).longLivedProducer)
-		add("slow servers", isLanguage, (*trial).slowServer)
+		add("slow servers", isLanguageClient, (*trial).slowServer)
 	}
-	return append(rows, scenario{name: "first server is the only one and restarts", run: (*trial).onlyServerRestarts, only: isLanguage})
+	return append(rows, scenario{name: "first server is the only one and restarts", run: (*trial).onlyServerRestarts, only: isLanguageClient})
 }
 
 func (c *trial) hostList() serverPair {

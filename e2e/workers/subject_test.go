@@ -16,6 +16,10 @@ type subject struct {
 	framework bool
 	env       harness.Environment // of a framework
 
+	// sharesWorker is set if the subject only gives its language's worker another way to run a job. Its scenarios of
+	// network faults are then repetitions.
+	sharesWorker bool
+
 	// These return a command that is not yet started, or skip the test if a tool is missing. They are called
 	// concurrently. The process must be the program itself: a wrapper has to exec it. A nil Env means harness.Environ.
 	worker   func(t *testing.T, o workerOptions) *exec.Cmd

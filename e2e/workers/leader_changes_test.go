@@ -1,0 +1,163 @@
+//go:build e2e
+
+package workers
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
+)
+
+// TestLeaderChanges runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
+// The scenario "leader: found and followed" covers the details; this adds real elections, TLS and a login.
+func TestLeaderChanges(t *testing.T) {
+	t.Parallel()
+	t.Run("one change for each language", func(t *testing.T) {
+		testmode.Divide(t, false)
+		runLeaderChanges(t, 1, isLanguageClient)
+	})
+	t.Run("ten changes for each worker", func(t *testing.T) {
+		testmode.Divide(t, true)
+		runLeaderChanges(t, 10, runsTransport, commandSubject)
+	})
+}
+
+func runLeaderChanges(t *testing.T, changes int, include func(subject) bool, others ...subject) {
+	prod := harness.StartProduction(t, "-drain", "0s")
+
+	// The clients start at the leader. The first change is to the last host, where none ends up without a search.
+	nodes := append([]*harness.Process{prod.Leader()}, prod.Followers()...)
+	var applications []*clusterApplication
+	for _, s := range slices.Concat(subjects, others) {
+		if include(s) {
+			applications = append(applications, startClusterApplication(newTrial(t, s), nodes))
+		}
+	}
+	for _, a := range applications {
+		a.awaitEvent("end", "job 0", 1)
+	}
+	for _, a := range applications {
+		a.flow()
+	}
+
+	for change := 1; change <= changes; change++ {
+		leader := prod.Leader()
+		if change%3 == 0 {
+			leader.Kill()
+			prod.Leader()
+			leader.Start()
+		} else {
+			previous := (slices.Index(nodes, leader) + len(nodes) - 1) % len(nodes)
+			transferLeadership(t, prod, nodes[previous])
+		}
+
+		// The applications go on meanwhile, so only the first of these waits is long.
+		for _, a := range applications {
+			a.awaitLeader(change)
+		}
+	}
+
+	for _, a := range applications {
+		a.stream.stop()
+	}
+	for _, a := range applications {
+		a.wantNoJobLost()
+	}
+}
+
+// transferLeadership makes a node the leader. On a loaded machine, a transfer can time out.
+func transferLeadership(t testing.TB, prod *harness.Production, to *harness.Process) {
+	t.Helper()
+	harness.Await(t, "a transfer of the leadership", func() error {
+		_, err := prod.Leader().Run(t, "cluster", "lead", prod.Peer(to))
+		return err
+	})
+}
+
+// clusterApplication is a subject's producer and worker on a shared cluster. A prefix gives them a queue of their own.
+type clusterApplication struct {
+	*trial
+	stream *jobStream
+
+	// writes counts what both programs send to each node. Under TLS, a proxy cannot see single commands.
+	writes map[*harness.Process]*atomic.Int64
+}
+
+func startClusterApplication(c *trial, nodes []*harness.Process) *clusterApplication {
+	a := &clusterApplication{trial: c, writes: map[*harness.Process]*atomic.Int64{}}
+	var addresses []string
+	for _, node := range nodes {
+		writes := new(atomic.Int64)
+		a.writes[node] = writes
+		c.server = node
+		proxy := c.proxy(func(response bool, _ []byte) bool {
+			if !response {
+				writes.Add(1)
+			}
+			return true
+		})
+		addresses = append(addresses, proxy.address)
+	}
+
+	// A change of leader can lose a delivery. The short lease returns that job soon.
+	url := appURL(c, c.server.Production, addresses...) + "&prefix=" + c.subject.name + "."
+	c.work(workerOptions{url: url, lease: 5, retry: true})
+	a.stream = &jobStream{c: c, producer: c.produce(url)}
+	a.stream.fill(1)
+	return a
+}
+
+func (a *clusterApplication) allWrites() (n int64) {
+	for _, writes := range a.writes {
+		n += writes.Load()
+	}
+	return n
+}
+
+// flow starts a steady stream of jobs. Each takes at least two writes, so the stream slows down if the programs do.
+func (a *clusterApplication) flow() {
+	var due int64
+	a.stream.keepBacklog(func() int64 {
+		due = min(due+1, a.allWrites()/2)
+		return due
+	})
+}
+
+// awaitLeader waits for a run of writes of which nine tenths go to the leader.
+func (a *clusterApplication) awaitLeader(change int) {
+	a.Helper()
+	const run = 20
+	leader := a.server.Production.Leader()
+	allBefore, leaderBefore := a.allWrites(), a.writes[leader].Load()
+	a.await(fmt.Sprintf("%s to find the leader after change %d", a.subject.name, change), func() bool {
+		all, atLeader := a.allWrites()-allBefore, a.writes[leader].Load()-leaderBefore
+		if all < run {
+			return false
+		}
+
+		leader = a.server.Production.Leader() // a loaded machine can cause another election
+		allBefore, leaderBefore = a.allWrites(), a.writes[leader].Load()
+		return 10*atLeader >= 9*all
+	})
+}
+
+// wantNoJobLost allows a job to run again, because an election can lose its lease or its ack.
+func (a *clusterApplication) wantNoJobLost() {
+	a.Helper()
+	a.stream.awaitResponses()
+	if dead := a.drain(a.subject.name + ".jobs").Dead; dead > 0 {
+		a.Errorf("%s has %d dead letters, want none", a.subject.name, dead)
+	}
+
+	ends := a.eventCounts("end")
+	for _, job := range a.stream.jobs {
+		if ends[jobHash(job)] == 0 {
+			a.Fatalf("%s never ran the job %q", a.subject.name, job)
+		}
+	}
+	a.Logf("%s ran %d jobs %d times", a.subject.name, len(a.stream.jobs), len(a.logged("end ")))
+}
