@@ -81,10 +81,7 @@ func (f *benchFramework) report(b *testing.B, results [benchBrokers]benchResult)
 		{"single enqueues", benchRedisAlways.String(), ours.single, results[benchRedisAlways].single, 1},
 		{"bulk enqueues", "its single enqueues", ours.bulk, ours.single, 5},
 	} {
-		var ratios []float64
-		for round := range c.of {
-			ratios = append(ratios, c.of[round]/c.by[round])
-		}
+		ratios := benchRatios(c.of, c.by)
 		fmt.Printf("| %s | %s | %s |\n", c.what, c.baseline, benchSpread(ratios, 2))
 		if got := benchMedian(ratios); got < c.target {
 			b.Errorf("%s: %s are %.2f times %s, want at least %v", f.name, c.what, got, c.baseline, c.target)

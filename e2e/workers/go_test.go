@@ -36,21 +36,22 @@ var goBuild struct {
 func goApp(t testing.TB) string {
 	file := harness.Package(t, "go")
 	dir := filepath.Join(filepath.Dir(file), "app")
-	goBuild.once.Do(func() { goBuild.err = goInstall(file, dir) })
+	goBuild.once.Do(func() { goBuild.err = goInstall(file, "testdata/go", dir) })
 	if goBuild.err != nil {
 		t.Fatal(goBuild.err)
 	}
 	return filepath.Join(dir, "app")
 }
 
-// goInstall follows the package's README. Without a proxy or module cache, any dependency is an error.
-func goInstall(file, dir string) error {
+// goInstall builds the program in source, following the package's README. Without a proxy or module cache, any dependency
+// is an error.
+func goInstall(file, source, dir string) error {
 	archive, err := zip.OpenReader(file)
 	if err != nil {
 		return err
 	}
 	defer archive.Close()
-	if err := errors.Join(os.CopyFS(dir, os.DirFS("testdata/go")), os.CopyFS(filepath.Join(dir, "third_party"), archive)); err != nil {
+	if err := errors.Join(os.CopyFS(dir, os.DirFS(source)), os.CopyFS(filepath.Join(dir, "third_party"), archive)); err != nil {
 		return err
 	}
 	cmd := exec.Command("sh", "-ec", `go mod init app
