@@ -24,7 +24,8 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 }
 
 // serveReady serves /readyz. By default it checks that the server accepts new clients and enqueues. ?for=workers checks
-// only what workers need, and ?for=restart whether a rolling restart may continue.
+// only what workers need, ?for=leader also that the server does not forward them, and ?for=restart whether a rolling
+// restart may continue.
 func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	var reason, advice string
 	switch purpose := r.URL.Query().Get("for"); purpose {
@@ -38,10 +39,12 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 		}
 	case "workers":
 		reason = s.notReadyForWorkers()
+	case "leader":
+		reason = s.notReadyAsLeader()
 	case "restart":
 		reason = s.notReadyForRestart(r.Context())
 	default:
-		writeError(w, r, http.StatusBadRequest, fmt.Sprintf("for=%.40q: expected workers or restart", purpose))
+		writeError(w, r, http.StatusBadRequest, fmt.Sprintf("for=%.40q: expected workers, leader or restart", purpose))
 		return
 	}
 
@@ -92,6 +95,15 @@ func (s *Server) notReadyReason() string {
 // notReadyForWorkers returns why workers cannot use the server, or "" if they can. It ignores conditions that only
 // block enqueues.
 func (s *Server) notReadyForWorkers() string { return s.notReadyExcept(BlocksOnlyEnqueues) }
+
+// notReadyAsLeader returns why workers cannot use the server without being forwarded, or "" if they can.
+func (s *Server) notReadyAsLeader() string {
+	// The role comes first, because load balancers ask often, and a follower's other checks connect to the leader.
+	if s.Cluster != nil && s.Cluster.Leader() != nil {
+		return "not the leader"
+	}
+	return s.notReadyForWorkers()
+}
 
 // BlocksOnlyEnqueues reports whether workers can still take and ack jobs despite this error of Store.Writable.
 func BlocksOnlyEnqueues(err error) bool {
