@@ -28,8 +28,8 @@ paths:
       parameters:
         - name: for
           in: query
-          schema: {enum: [workers, restart]}
-          description: "workers: also ready while only enqueues are refused; restart: the same, but a cluster follower must have caught up and have free space"
+          schema: {enum: [workers, restart, leader]}
+          description: "workers: also ready while only enqueues are refused; restart: the same, but a cluster follower must have caught up and have free space; leader: as workers, but a cluster node must be the leader"
       responses: {"200": {$ref: "#/components/responses/Health"}, "503": {$ref: "#/components/responses/Health"}, default: {$ref: "#/components/responses/Error"}}
   /metrics:
     get:
@@ -1286,6 +1286,7 @@ components:
               state: {enum: [ok, electing, catching_up, stalled, faulty, unreachable], description: "all but ok and electing come with an error"}
               error: {type: string}
               advice: {type: string}
+              forwarded_clients: {type: integer, description: "memcached connections that the node now forwards to the leader; omitted if the node is unreachable, or runs 1.6 or older"}
     Schedule:
       type: object
       additionalProperties: false

@@ -23,6 +23,12 @@ func checkUnknownValues(b *browser) {
 	b.shows("tr", "untimed", "– 3")
 
 	b.open("servers")
+	b.alter("/cluster", `const node = {voter: true, reachable: true, lsn: 5};
+		r.members = [{...node, id: 'a', address: 'new:1', forwarded_clients: 77}, {...node, id: 'b', address: 'old:1'}]`)
+	b.shows("tr", "new:1", "5 77")
+	b.shows("tr", "old:1", "5 –")
+
+	b.open("servers")
 	b.alter("/cluster", "delete r.members")
 	b.alter("/replication", `r.master = {address: 'a:1', state: 'connecting', lag_records: 0, lag_seconds: 0}`)
 	b.reads("The lag is unknown")

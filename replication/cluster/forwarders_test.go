@@ -49,6 +49,44 @@ func TestOnlySilentForwardersAreLost(t *testing.T) {
 	}
 }
 
+func TestStatusCountsForwardedClients(t *testing.T) {
+	settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
+		busy, idle := followers[0], followers[1]
+		const unknown = -1
+		wantCount := func(when string, m *member, want int) {
+			t.Helper()
+			members := leader.running().Status(t.Context()).Members
+			i := slices.IndexFunc(members, func(status cluster.MemberStatus) bool { return status.Address == m.at })
+
+			got := unknown
+			if count := members[i].ForwardedClients; count != nil {
+				got = *count
+			}
+			if got != want {
+				t.Errorf("%s: %s forwards %d clients, want %d", when, m.at, got, want)
+			}
+		}
+
+		plain, err := busy.running().Connect(t.Context(), cluster.Client{})
+		g.require(err)
+		secure, err := busy.running().Connect(t.Context(), cluster.Client{TLS: true})
+		g.require(err)
+		wantCount("with two clients", busy, 2)
+		wantCount("as the leader", leader, 0)
+
+		g.require(idle.serves()) // leaves a pooled HTTP connection open
+		wantCount("after an HTTP request", idle, 0)
+
+		plain.Close()
+		wantCount("after the plain client has left", busy, 1)
+		secure.Close()
+		wantCount("after the TLS client has left", busy, 0)
+
+		defer idle.freeze()()
+		wantCount("while it is frozen", idle, unknown)
+	})
+}
+
 // forwarded stands for a leader's server, with the clients that followers forward to it.
 type forwarded struct {
 	mu   sync.Mutex

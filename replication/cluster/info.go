@@ -46,6 +46,8 @@ type Info struct {
 	Slaves []string `json:"slaves,omitempty"` // the sids of its connected slaves; older releases send none
 
 	ReloadError string `json:"reload_error,omitempty"` // why its last reload failed; older releases send none
+
+	ForwardedClients *int `json:"forwarded_clients,omitempty"` // nil: its release does not report that
 }
 
 // info returns the state that this node reports to other nodes: its identity, role, progress and problems. It takes
@@ -78,6 +80,7 @@ func (n *Node) info() Info {
 
 	info.HasLeader = new(n.HasLeader())
 	info.Lags = n.lagsIfLeading()
+	info.ForwardedClients = new(n.forwardedClients())
 	if store != nil {
 		info.setStoreState(store)
 	}

@@ -50,6 +50,10 @@ type MemberStatus struct {
 	LagMS int64  `json:"lag_ms,omitempty"` // how long it has not kept up; only after some seconds
 
 	ReloadError string `json:"reload_error,omitempty"` // why its last reload of users and certificates failed
+
+	// ForwardedClients is the number of memcached connections that it forwards to the leader. It is nil if the member
+	// is unreachable, or its release does not report that.
+	ForwardedClients *int `json:"forwarded_clients,omitempty"`
 }
 
 // The states of a member. All but the first two come with an Error.
@@ -212,7 +216,9 @@ func (n *Node) memberStatus(member Member, peer *Peer, leader string) MemberStat
 		ReloadError: peer.Info.ReloadError,
 	}
 
-	if !status.Reachable {
+	if status.Reachable {
+		status.ForwardedClients = peer.Info.ForwardedClients
+	} else {
 		n.explainUnreachable(&status, peer, hasLeader)
 	}
 

@@ -258,14 +258,14 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 	}
 }
 
-// memberTable builds the table of each node's state, lag and version.
+// memberTable builds the table of each node's state, lag, version and forwarded clients.
 func memberTable(status *cluster.Status) *cli.Table {
 	// A lag is known only if both the node and the leader have reported their positions.
 	leaderResponded := slices.ContainsFunc(status.Members, func(member cluster.MemberStatus) bool {
 		return member.Address == status.Leader && member.Reachable
 	})
 
-	table := cli.NewTable("server", "state", ">records behind", "version")
+	table := cli.NewTable("server", "state", ">records behind", "version", ">forwarded clients")
 	for _, member := range status.Members {
 		storeNotOpen := member.State == cluster.StateCatchingUp && member.LSN == 0 && member.Lag == 0
 		positionKnown := member.Reachable && !storeNotOpen
@@ -275,9 +275,20 @@ func memberTable(status *cluster.Status) *cli.Table {
 		}
 
 		state := memberState(&member, status.Leader)
-		table.Row(member.Address, state, behind, member.Version)
+		table.Row(member.Address, state, behind, member.Version, forwardedClients(&member))
 	}
 	return table
+}
+
+// forwardedClients describes how many clients a node forwards, for the last column of qserver cluster.
+func forwardedClients(member *cluster.MemberStatus) string {
+	switch {
+	case member.ForwardedClients != nil:
+		return fmt.Sprint(*member.ForwardedClients)
+	case member.Version == "":
+		return "" // a script that splits the row at spaces would take a "?" for the version
+	}
+	return "?"
 }
 
 // clusterHealthError returns the cluster's problem with the exit code ExitNotDone, or nil if it is healthy.
