@@ -3,11 +3,14 @@
 package clients
 
 import (
+	"crypto/tls"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -20,50 +23,144 @@ func TestHAProxy(t *testing.T) {
 	t.Parallel()
 	program := testmode.NeedProgram(t, "haproxy")
 	production := harness.StartProduction(t)
-	address := harness.FreeAddress(t)
-	haproxy := harness.Spawn(t, exec.Command(program, "-db", "-f", writeHAProxyConfig(t, production, address)))
+	leader, followers := production.Leader(), production.Followers()
 
-	// HAProxy takes a server for healthy until its first check. If that times out, a single success does not bring it back.
-	for i := range production.Nodes {
-		passed := regexp.MustCompile(fmt.Sprintf("qserver/q%d succeeded.* UP", i+1))
-		harness.Await(t, passed.String(), func() error {
-			if out := haproxy.Output(); !passed.MatchString(out) {
-				return fmt.Errorf("HAProxy printed:\n%s", out)
-			}
-			return nil
-		})
-	}
+	// The second HAProxy can check the first leader's health, but cannot reach its memcached port.
+	direct := startHAProxy(t, program, production, nil)
+	partitioned := startHAProxy(t, program, production, leader)
+	direct.awaitRouting(leader)
+	partitioned.awaitRouting(followers...)
 
-	front := &harness.Process{T: t, Addr: address, Production: production}
-	for range production.Nodes {
-		front.Connect(t).Do("set mail 0 0 1\r\na\r\n", "STORED")
-	}
+	// A connection that has sent no command to the leader outlives its leadership, unless HAProxy closes it.
+	established := direct.front.Connect(t)
+	leader.MustRun(t, "cluster", "lead", production.Peer(followers[0]))
+	direct.awaitRouting(followers[0])
+	partitioned.awaitRouting(followers[0])
+	established.Do("set mail 0 0 1\r\na\r\n", "STORED")
+
+	// The last node of a cluster still listens, but is not ready.
+	followers[0].Kill()
+	leader.Kill()
+	harness.Await(t, "HAProxy to refuse clients", func() error {
+		if _, err := direct.enqueue(); !errors.Is(err, errNoNode) {
+			return fmt.Errorf("a connection has reached a node, with the result %v", err)
+		}
+		return nil
+	})
 }
 
-// writeHAProxyConfig writes the manual's configuration with the test's addresses, and returns its path.
-func writeHAProxyConfig(t *testing.T, production *harness.Production, address string) string {
-	config := "global\n    maxconn 100\ndefaults\n    option log-health-checks\n"
-	for _, block := range harness.CodeBlocks(t, "../../docs/haproxy.md") {
-		if block.Language == "haproxy" {
-			config += block.Text
-		}
+// haproxy is a running HAProxy with the manual's configuration.
+type haproxy struct {
+	t          *testing.T
+	production *harness.Production
+	front      *harness.Process // the address for clients
+}
+
+// startHAProxy starts HAProxy. If unreachable is not nil, HAProxy gets a closed port as that node's memcached port.
+func startHAProxy(t *testing.T, program string, production *harness.Production, unreachable *harness.Process) *haproxy {
+	h := &haproxy{
+		t:          t,
+		production: production,
+		front:      &harness.Process{T: t, Addr: harness.FreeAddress(t), Production: production},
 	}
+
+	process := harness.Spawn(t, exec.Command(program, "-db", "-f", h.writeConfig(unreachable)))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("the HAProxy at %s printed\n%s", h.front.Addr, process.Output())
+		}
+	})
+	return h
+}
+
+// writeConfig writes the manual's configuration with the test's addresses, and returns its path.
+func (h *haproxy) writeConfig(unreachable *harness.Process) string {
+	blocks := harness.CodeBlocks(h.t, "../../docs/haproxy.md")
+	recipe := slices.IndexFunc(blocks, func(block harness.CodeBlock) bool { return block.Language == "haproxy" })
+	config := "global\n    maxconn 100\n" + blocks[recipe].Text
 
 	replace := func(old, replacement string) {
 		if !strings.Contains(config, old) {
-			t.Fatalf("the configuration lacks %q:\n%s", old, config)
+			h.t.Fatalf("the configuration lacks %q:\n%s", old, config)
 		}
-		config = strings.Replace(config, old, replacement, 1)
+		config = strings.ReplaceAll(config, old, replacement)
 	}
-	replace("127.0.0.1:11211", address)
-	replace("/etc/qserver/ca.pem", production.CA)
-	for i, node := range production.Nodes {
-		replace(fmt.Sprintf("10.0.0.%d:11211 check port 1978", i+1), node.Addr+" check port "+node.HTTPPort())
-	}
+	replace("127.0.0.1:11211", h.front.Addr)
+	replace("/etc/qserver/ca.pem", h.production.CA)
 
-	path := filepath.Join(t.TempDir(), "haproxy.cfg")
-	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
-		t.Fatal(err)
+	// The nodes share a host here, so each has its own HTTP port, which HAProxy looks up by the server's name.
+	var httpPorts string
+	for i, node := range h.production.Nodes {
+		address := node.Addr
+		if node == unreachable {
+			address = harness.FreeAddress(h.t)
+		}
+		replace(fmt.Sprintf("10.0.0.%d:11211", i+1), address)
+		httpPorts += fmt.Sprintf("q%d %s\n", i+1, node.HTTPPort())
+	}
+	replace("port 1978", "port srv_name,map_beg_int("+h.writeFile("ports.map", httpPorts)+")")
+
+	return h.writeFile("haproxy.cfg", config)
+}
+
+func (h *haproxy) writeFile(name, text string) (path string) {
+	path = filepath.Join(h.t.TempDir(), name)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		h.t.Fatal(err)
 	}
 	return path
+}
+
+// awaitRouting waits until a series of new connections reaches all of these nodes, and no other. It must wait, because
+// HAProxy takes every server for healthy until its first check, and learns of each change late.
+func (h *haproxy) awaitRouting(want ...*harness.Process) {
+	h.t.Helper()
+
+	harness.Await(h.t, "HAProxy's choice of nodes", func() error {
+		reached := make(map[*harness.Process]bool)
+		for range 2 * len(h.production.Nodes) {
+			node, err := h.enqueue()
+			if err != nil {
+				return err
+			}
+			if !slices.Contains(want, node) {
+				return fmt.Errorf("a connection has reached the node at %s", node.Addr)
+			}
+			reached[node] = true
+		}
+
+		if len(reached) < len(want) {
+			return fmt.Errorf("the connections have reached %d nodes, want %d", len(reached), len(want))
+		}
+		return nil
+	})
+}
+
+var errNoNode = errors.New("HAProxy has passed the connection to no node")
+
+// enqueue stores a job over a new connection, and returns the node to which HAProxy has passed that connection.
+func (h *haproxy) enqueue() (*harness.Process, error) {
+	conn, err := harness.Dial(h.front.Addr)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+
+	secure := tls.Client(conn.Conn, h.production.TLS)
+	if err := secure.Handshake(); err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoNode, err)
+	}
+
+	// A follower answers stats itself until it has forwarded a command.
+	login := harness.Operator + " " + h.production.Password(harness.Operator)
+	fmt.Fprintf(secure, "set login 0 0 %d\r\n%s\r\nstats\r\nset mail 0 0 1\r\na\r\nquit\r\n", len(login), login)
+	replies, err := io.ReadAll(secure)
+
+	stored := strings.HasSuffix(string(replies), "END\r\nSTORED\r\n")
+	for _, node := range h.production.Nodes {
+		if stored && strings.Contains(string(replies), fmt.Sprintf("STAT pid %d\r\n", node.Pid)) {
+			return node, nil
+		}
+	}
+	return nil, fmt.Errorf("got the replies %q and the error %v, want a node's pid and STORED", replies, err)
 }
