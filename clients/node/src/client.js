@@ -1,6 +1,9 @@
 // @ts-check
 'use strict';
 const { UnavailableError, hadNoEffect } = require('./errors');
+const { LeaderFinder } = require('./leader');
+const { createSearch } = require('./leader-search');
+const { LeaseTracker } = require('./leases');
 const { refuseUnknown } = require('./options');
 const { Pool } = require('./pool');
 const protocol = require('./protocol');
@@ -46,6 +49,8 @@ class Client {
   #config;
   #session;
   #pool;
+  #finder;
+  #leases = new LeaseTracker();
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
 
@@ -57,8 +62,9 @@ class Client {
     refuseUnknown(options ?? {}, '; put it in the URL');
     this.#config = parseUrl(url);
     const hosts = this.#config.hosts.map((address) => new Host(address));
-    this.#session = new Session(this.#config, hosts);
-    this.#pool = new Pool(() => new Session(this.#config, hosts));
+    this.#finder = new LeaderFinder(createSearch(this.#config));
+    this.#session = new Session(this.#config, hosts, this.#finder);
+    this.#pool = new Pool(() => new Session(this.#config, hosts, this.#finder));
   }
 
   /** @type {api.Client['enqueue']} */
@@ -88,41 +94,54 @@ class Client {
     const left = () => Math.max(0, until - performance.now() / 1000);
     return this.#track(async () => {
       const session = await this.#pool.take(wait + Math.max(this.#config.timeout, this.#config.retry));
-      return session.retrying((round) => session.reserve(round, [queues].flat(), left(), lease), { wait: left() })
-        .finally(() => this.#pool.release(session));
+      try {
+        const moved = session.detachIfDue();
+        if (moved) this.#leases.retire(moved);
+
+        const names = [queues].flat();
+        const job = await session.retrying((round) => session.reserve(round, names, left(), lease), { wait: left() });
+        const connection = session.movableConnection;
+        if (job && connection) this.#leases.add(connection, job.receipt, lease);
+        return job;
+      } finally {
+        this.#pool.release(session);
+      }
     });
   }
 
   /** @type {api.Client['ack']} */
   async ack(job) {
-    return this.#update(protocol.ack(this.#storedJob(job)));
+    return this.#settle(job, protocol.ack(this.#storedJob(job)));
   }
 
   /** @type {api.Client['ackFailed']} */
   async ackFailed(job, reason) {
-    return this.#update(protocol.ackFailed(this.#storedJob(job), reason));
+    return this.#settle(job, protocol.ackFailed(this.#storedJob(job), reason));
   }
 
   /** @type {api.Client['fail']} */
   async fail(job, reason, { backoff, position, ...rest } = {}) {
     refuseUnknown(rest);
-    return this.#update(protocol.fail(this.#storedJob(job), reason, backoff, position));
+    return this.#settle(job, protocol.fail(this.#storedJob(job), reason, backoff, position));
   }
 
   /** @type {api.Client['bury']} */
   async bury(job, reason) {
-    return this.#update(protocol.bury(this.#storedJob(job), reason));
+    return this.#settle(job, protocol.bury(this.#storedJob(job), reason));
   }
 
   /** @type {api.Client['requeue']} */
   async requeue(job, { delay, ...rest } = {}) {
     refuseUnknown(rest);
-    return this.#update(protocol.requeue(this.#storedJob(job), delay));
+    return this.#settle(job, protocol.requeue(this.#storedJob(job), delay));
   }
 
   /** @type {api.Client['extend']} */
   async extend(job, lease) {
-    return this.#update(protocol.extend(this.#storedJob(job), lease));
+    const { status } = await this.#send(protocol.extend(this.#storedJob(job), lease));
+    if (status === 'HD') this.#leases.extend(job.receipt, lease);
+    else this.#leases.remove(job.receipt);
+    return status === 'HD';
   }
 
   /** @type {api.Client['counts']} */
@@ -147,6 +166,8 @@ class Client {
     await Promise.allSettled(this.#calls);
     this.#session.close();
     this.#pool.close();
+    this.#leases.close();
+    this.#finder.reset();
   }
 
   /**
@@ -190,7 +211,7 @@ class Client {
       let outage;
       await Promise.all([...chunk].map(async ([index, command]) => {
         try {
-          const response = await this.#session.send(round, command);
+          const response = await this.#session.moveAndSend(round, command);
           if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
         } catch (error) {
           if (error instanceof UnavailableError) {
@@ -216,14 +237,20 @@ class Client {
     return protocol.storedJob(this.#config.prefix, job);
   }
 
-  /** @param {protocol.Command} command */
-  async #update(command) {
-    return (await this.#send(command)).status === 'HD';
+  /**
+   * Sends a command that ends a job's reservation, and returns false if that had already ended.
+   * @param {api.Reservation} job
+   * @param {protocol.Command} command
+   */
+  async #settle(job, command) {
+    const { status } = await this.#send(command);
+    this.#leases.remove(job.receipt);
+    return status === 'HD';
   }
 
   /** @param {protocol.Command} command */
   #send(command) {
-    return this.#track(() => this.#session.retrying((round) => this.#session.send(round, command)));
+    return this.#track(() => this.#session.retrying((round) => this.#session.moveAndSend(round, command)));
   }
 
   /**
@@ -235,9 +262,9 @@ class Client {
     let sent = false;
     return this.#track(() => this.#session.retrying(async (round) => {
       sent = false;
-      await this.#session.send(round, probe);
+      await this.#session.moveAndSend(round, probe);
       sent = true;
-      return this.#session.send(round, command);
+      return this.#session.moveAndSend(round, command);
     }, { repeatable: (error) => !sent || hadNoEffect(error) }));
   }
 

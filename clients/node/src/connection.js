@@ -10,7 +10,7 @@ const { startTimeout } = require('./seconds');
  * @import { Command, Response } from './protocol'
  * @import { Address, Config } from './url'
  * @typedef {{resolve: (response: Response) => void, reject: (error: Error) => void, timeout: number,
- *   keepOpen?: boolean}} Request
+ *   keepOpen?: boolean, onStat?: Command['onStat']}} Request
  */
 
 const MAX_LINE = 16384;
@@ -38,6 +38,7 @@ class Connection {
   oldServer = false;
   #socket;
   #label;
+  #background;
   #handshaking = false;
   /** @type {Request[]} */
   #pending = [];
@@ -51,8 +52,10 @@ class Connection {
   /**
    * @param {import('./servers').Server} server
    * @param {Config} config
+   * @param {{background?: boolean}} [options] a background connection lets the process exit while a command is pending
    */
-  constructor({ host: { address }, ip }, config) {
+  constructor({ host: { address }, ip }, config, { background = false } = {}) {
+    this.#background = background;
     this.#label = 'path' in address ? address.path : `${address.host}:${address.port}`;
     this.#socket = dial(address, ip, config).setNoDelay().setKeepAlive(true, 30_000).unref();
     this.#socket.on('connect', () => {
@@ -81,10 +84,10 @@ class Connection {
    * @param {number} timeout seconds without input, counted from the response to the previous command
    * @returns {Promise<Response>}
    */
-  send({ line, body, keepOpen }, timeout) {
+  send({ line, body, keepOpen, onStat }, timeout) {
     return new Promise((resolve, reject) => {
       if (this.error) throw this.error;
-      if (this.#pending.push({ resolve, reject, timeout, keepOpen }) === 1) this.#restartTimer();
+      if (this.#pending.push({ resolve, reject, timeout, keepOpen, onStat }) === 1) this.#restartTimer();
       if (!this.#socket.writableCorked) {
         this.#socket.cork(); // commands that arrive together share one fsync
         process.nextTick(() => this.#socket.uncork());
@@ -110,7 +113,8 @@ class Connection {
     this.#cancelTimer?.();
     if (this.idle) return;
     const { timeout } = this.#pending[0];
-    this.#cancelTimer = startTimeout(timeout, () => this.close(`no response within ${Number(timeout.toFixed(3))} s`, 'timeout'));
+    const expire = () => this.close(`no response within ${Number(timeout.toFixed(3))} s`, 'timeout');
+    this.#cancelTimer = startTimeout(timeout, expire, this.#background);
   }
 
   /** @param {Buffer} chunk */
@@ -134,6 +138,10 @@ class Connection {
     if (end < 0 && input.length < MAX_LINE) return 0;
     const line = input.toString('utf8', 0, end);
     const [status, ...fields] = line.split(' ');
+    if (status === 'STAT' && this.#pending[0]?.onStat) {
+      this.#pending[0].onStat(fields);
+      return end + 2;
+    }
     const error = status.endsWith('ERROR') && responseError(line);
     const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|END|STORED)( |$)/.test(line));
     if (!expected || (error instanceof UnavailableError && !this.#pending[0].keepOpen)) {

@@ -30,16 +30,18 @@ class Consumer {
 
   /**
    * @param {Settings} settings
+   * @param {import('./leader').LeaderFinder} finder
    * @param {(message: string) => void} log
    * @param {BigInt64Array} expiry receives the process.hrtime by which the current job's lease has ended
    */
-  constructor(settings, log, expiry) {
+  constructor(settings, finder, log, expiry) {
     this.#expiry = expiry;
     this.#hosts = settings.config.hosts.map((address) => new Host(address));
     this.#round = new Round(this.#hosts);
     this.#settings = settings;
     const queue = protocol.storedName(settings.config.prefix, settings.queues[0]);
-    this.#session = new Session(settings.config, this.#hosts, protocol.command('ms', queue, ['setname'], [], Buffer.from(settings.name)));
+    const greeting = protocol.command('ms', queue, ['setname'], [], Buffer.from(settings.name));
+    this.#session = new Session(settings.config, this.#hosts, finder, greeting);
     this.#log = log;
   }
 
@@ -51,6 +53,9 @@ class Consumer {
   async run(execute) {
     const { queues, lease, processToken } = this.#settings;
     for (let started = false; this.#stoppedAt === Infinity;) {
+      // A consumer moves to the leader only here, where it holds no job.
+      this.#session.detachIfDue()?.close();
+
       let job;
       try {
         job = await this.#session.reserve(this.#openRound(), queues, WAIT, lease, processToken);
@@ -82,7 +87,7 @@ class Consumer {
     // An abandoned get may cost a job an attempt, so none goes with an ack that #send ends before the URL's timeout.
     const { lease, config } = this.#settings;
     const patient = lease / 3 >= config.timeout;
-    const wantsNext = this.#stoppedAt === Infinity && this.#failures === 0;
+    const wantsNext = this.#stoppedAt === Infinity && this.#failures === 0 && !this.#session.dueToMove;
     if (outcome === 'ack' && wantsNext && patient) return this.#ackAndReserve(job);
 
     if (outcome === 'abandon') this.stop();
@@ -204,6 +209,7 @@ class Consumer {
   }
 
   #succeeded() {
+    this.#session.noteSuccess();
     this.#failures = 0;
     this.#round = new Round(this.#hosts);
   }

@@ -8,9 +8,10 @@ const { seconds } = require('./seconds');
 
 /**
  * @import { Counts, EnqueueOptions, Job, Message, Position, Reservation } from '../index'
- * @typedef {{line: string, body?: Uint8Array, fallback?: Command, keepOpen?: boolean}} Command
+ * @typedef {{line: string, body?: Uint8Array, fallback?: Command, keepOpen?: boolean,
+ *   onStat?: (fields: string[]) => void}} Command
  *   fallback is for a server that lacks one of its options. With keepOpen, a response such as "no leader" does not
- *   close the connection, so that the responses behind it still arrive.
+ *   close the connection, so that the responses behind it still arrive. onStat receives each STAT line.
  * @typedef {{status: string, fields: string[], body: Buffer}} Response
  */
 

@@ -24,8 +24,9 @@ const SLICES = 4;
  * passes in slices, of which a block uses up only one.
  * @param {number} duration in seconds
  * @param {() => void} expire
+ * @param {boolean} [background] whether the process may exit meanwhile
  */
-function startTimeout(duration, expire) {
+function startTimeout(duration, expire, background = false) {
   let left = SLICES;
   /** @type {NodeJS.Immediate | undefined} */
   let last;
@@ -33,6 +34,7 @@ function startTimeout(duration, expire) {
     if (--left > 0) timer.refresh();
     else last = setImmediate(expire); // timers run before input is read
   }, timerDelay(duration / SLICES));
+  if (background) timer.unref();
   return () => {
     clearTimeout(timer);
     clearImmediate(last);

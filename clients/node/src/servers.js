@@ -22,6 +22,19 @@ class Server {
   constructor(host, ip) {
     this.host = host;
     this.ip = ip;
+
+    const { address } = host;
+    /** Identifies the server among the hosts of all sessions. */
+    this.endpoint = 'path' in address ? address.path : `${ip ?? address.host}:${address.port}`;
+    this.ipv6 = 'host' in address && isIP(ip ?? address.host) === 6;
+  }
+
+  /**
+   * Reports whether this is the same server as another, or stands for its whole host.
+   * @param {Server} other
+   */
+  mayBe(other) {
+    return this.endpoint === other.endpoint || (!this.ip && this.host.address === other.host.address);
   }
 
   worked() { this.rank = -++clock; }
@@ -33,9 +46,9 @@ class Server {
 /** An entry of the URL's list. */
 class Host {
   /** The only server, unless a lookup has found addresses. */
-  #unresolved = new Server(this);
+  #unresolved;
   /** @type {Server[]} */
-  servers = [this.#unresolved];
+  servers;
   /** @type {Promise<string[] | Error> | undefined} shared, because a lookup occupies one of Node's few threads until it ends */
   #lookup;
 
@@ -44,6 +57,18 @@ class Host {
     this.address = address;
     /** What to look up, if anything. */
     this.name = 'path' in address || isIP(address.host) ? '' : address.host;
+    this.#unresolved = new Server(this);
+    this.servers = [this.#unresolved];
+  }
+
+  /**
+   * Returns the servers that have the IP version of inUse, or all of them if none has. A machine with an IPv4 and an
+   * IPv6 address thus counts once.
+   * @param {Server} inUse
+   */
+  oneFamily(inUse) {
+    const same = this.servers.filter((server) => server.ipv6 === inUse.ipv6);
+    return same.length > 0 ? same : this.servers;
   }
 
   /** Returns the server that then stands for the whole host. */
@@ -91,11 +116,14 @@ class Round {
     this.#hosts = hosts;
   }
 
-  /** Returns the servers that have not failed, in the order in which to try them. */
-  remaining() {
+  /**
+   * Returns the servers that have not failed, in the order in which to try them.
+   * @param {Server} [leader]
+   */
+  remaining(leader) {
     const late = (/** @type {Server} */ server) => (this.slow.has(server) ? 2 : Number(this.slow.has(server.host)));
     return this.#hosts.flatMap((host) => host.servers).filter((server) => !this.#failures.has(server))
-      .sort((a, b) => late(a) - late(b) || a.rank - b.rank);
+      .sort((a, b) => late(a) - late(b) || this.#distance(a, leader) - this.#distance(b, leader) || a.rank - b.rank);
   }
 
   get over() {
@@ -124,6 +152,17 @@ class Round {
     if (stale && (this.#forgiven ??= error) === error) return; // pipelined commands share one error
     server.failed();
     this.#failures.set(server, error);
+  }
+
+  /**
+   * Sorts the leader first, and then the servers of its host, whose lookup may still find it.
+   * @param {Server} server
+   * @param {Server} [leader]
+   */
+  #distance(server, leader) {
+    if (server.endpoint === leader?.endpoint) return 0;
+    const awaitsLookup = server.host.address === leader?.host.address && !this.resolved.has(server.host);
+    return awaitsLookup ? 1 : 2;
   }
 
   /** @param {Host} [host] */

@@ -8,7 +8,17 @@ const { Round } = require('./servers');
 
 /**
  * @import { Host, Server } from './servers'
- * @typedef {{server?: Server, connection?: Connection, used?: boolean}} Link used says that the server has answered a command on it
+ * @import { LeaderFinder } from './leader'
+ */
+
+/**
+ * @typedef {object} Link
+ * @property {Server} [server]
+ * @property {Connection} [connection]
+ * @property {boolean} [used] whether the server has answered a command on it
+ * @property {number} pending the commands that are unanswered, including those not yet written
+ * @property {() => boolean} [isDueToMove] is missing if the URL has no other address
+ * @property {(() => void)[]} [postponed] sends the commands that wait for a move
  */
 
 /** Seconds for each step of a new connection, while there are other servers to try. */
@@ -23,25 +33,88 @@ function answered(link) {
   link.server?.worked();
 }
 
+/**
+ * Checks that a new connection leads to qserver, and logs in. It closes the connection if that fails.
+ * @param {Connection} connection
+ * @param {import('./url').Config} config
+ * @param {number} firstTimeout for each step up to the first response
+ * @param {number} timeout
+ * @param {protocol.Command} [greeting]
+ */
+async function handshake(connection, config, firstTimeout, timeout, greeting) {
+  const { user, password } = config;
+  let slow = false;
+  try {
+    // Log in only on demand: a server without users would enqueue the password.
+    // qserver answers an unknown stats group with END, and memcached with ERROR.
+    await connection.send({ line: 'stats qserver' }, firstTimeout).catch((error) => {
+      slow = connection.cause === 'timeout';
+      if (!(error instanceof AuthenticationError) || !user) throw error;
+      const body = Buffer.from(`${user} ${password}`);
+      return connection.send({ line: `set login 0 0 ${body.length}`, body }, timeout);
+    });
+    if (greeting) await connection.send(greeting, timeout);
+    return connection;
+  } catch (error) {
+    connection.close();
+    const { untrusted, reached } = connection;
+    if (!(error instanceof UnavailableError)) throw error;
+    throw Object.assign(new ConnectError(error.message), { untrusted, reached, slow });
+  }
+}
+
 /** An authenticated connection. After it breaks, the next command connects to the next server of its round. */
 class Session {
   #config;
   #hosts;
+  #finder;
   #greeting;
   /** @type {Link} */
-  #link = {};
+  #link = { pending: 0 };
   /** @type {Promise<Connection> | undefined} */
   #ready;
 
   /**
    * @param {import('./url').Config} config
    * @param {Host[]} hosts
+   * @param {LeaderFinder} finder
    * @param {protocol.Command} [greeting] sent first on every connection
    */
-  constructor(config, hosts, greeting) {
+  constructor(config, hosts, finder, greeting) {
     this.#config = config;
     this.#hosts = hosts;
+    this.#finder = finder;
     this.#greeting = greeting;
+  }
+
+  /** The open connection, unless the URL has no other address to which it could move. */
+  get movableConnection() {
+    const { connection, isDueToMove } = this.#link;
+    return isDueToMove && !connection?.error ? connection : undefined;
+  }
+
+  /** Whether the connection should now give way to one to the leader. */
+  get dueToMove() {
+    return Boolean(this.movableConnection && this.#link.isDueToMove?.());
+  }
+
+  /**
+   * If the connection is due to move and has no pending command, makes the next command open a new one, and returns the
+   * old one for the caller to close.
+   */
+  detachIfDue() {
+    if (this.#link.pending > 0 || !this.dueToMove) return undefined;
+
+    const { connection } = this.#link;
+    this.#link = { pending: 0 };
+    this.#ready = undefined;
+    return connection;
+  }
+
+  /** Counts a successful round trip toward a search for the leader. Pipelined commands of one call count once. */
+  noteSuccess() {
+    const { server } = this.#link;
+    if (server && this.movableConnection) this.#finder.noteSuccess(server);
   }
 
   /**
@@ -56,7 +129,9 @@ class Session {
     let round = new Round(this.#hosts);
     for (let rounds = 0, sent = false, message = ''; ;) {
       try {
-        return await operation(round);
+        const result = await operation(round);
+        this.noteSuccess();
+        return result;
       } catch (error) {
         if (!(error instanceof UnavailableError)) throw error;
         if (!repeatable(error)) throw new UnavailableError(`outcome unknown: ${error.message}`);
@@ -75,6 +150,47 @@ class Session {
   }
 
   /**
+   * Sends a command on a session that holds no jobs, after moving to the leader if that is due. A busy connection may
+   * never be idle, so the command then waits for those before it. That also keeps them in order.
+   * @param {Round} round
+   * @param {protocol.Command} command
+   * @returns {Promise<protocol.Response>}
+   */
+  moveAndSend(round, command) {
+    const { pending, postponed } = this.#link;
+    const mustWait = pending > 0 && (postponed || this.dueToMove);
+    if (mustWait) return this.#postpone(round, command);
+
+    this.detachIfDue()?.close();
+    return this.send(round, command);
+  }
+
+  /**
+   * Sends a command once the connection has no pending ones.
+   * @param {Round} round
+   * @param {protocol.Command} command
+   * @returns {Promise<protocol.Response>}
+   */
+  #postpone(round, command) {
+    return new Promise((resolve) => {
+      this.#link.postponed ??= [];
+      this.#link.postponed.push(() => resolve(this.moveAndSend(round, command)));
+    });
+  }
+
+  /** @param {Link} link has no pending command left */
+  #sendPostponed(link) {
+    const { postponed = [], connection } = link;
+    link.postponed = undefined;
+
+    // If the connection has broken, the retries of the earlier commands go first.
+    for (const send of postponed) {
+      if (connection?.error) setImmediate(send);
+      else send();
+    }
+  }
+
+  /**
    * @param {Round} round
    * @param {protocol.Command} command
    */
@@ -82,14 +198,21 @@ class Session {
     const ready = this.#connect(round, Math.min(timeout, this.#config.timeout));
     const link = this.#link;
     const reused = Boolean(link.used);
+    link.pending++;
     try {
       const response = await this.#exchange(await ready, command, timeout);
       answered(link);
       return response;
     } catch (error) {
       if (error instanceof RefusedError && link.connection) answered(link);
-      if (error instanceof UnavailableError && link.server) round.fail(link.server, error, reused && link.connection?.cause === 'hangup');
+      if (error instanceof UnavailableError && link.server) {
+        round.fail(link.server, error, reused && link.connection?.cause === 'hangup');
+        this.#finder.noteFailure(link.server);
+      }
       throw error;
+    } finally {
+      link.pending--;
+      if (link.pending === 0 && link.postponed) this.#sendPostponed(link);
     }
   }
 
@@ -142,12 +265,15 @@ class Session {
    */
   #connect(round, timeout) {
     const { server, connection, used } = this.#link;
+    if (server && connection?.error) this.#finder.noteFailure(server); // it may have broken while it was idle
+
     // Follows another session to a server that works. A server that only refuses new connections still serves this one.
     if (used && connection?.idle && server?.failing && round.remaining()[0]?.working) connection.close();
     if (!this.#ready || connection?.error) {
-      this.#link = {};
+      this.#link = { pending: 0 };
       this.#ready = this.#dial(this.#link, round, timeout).catch((error) => {
         this.#link.server?.failed(); // also after a refused login, so that the next call asks another server
+        if (this.#link.server) this.#finder.noteFailure(this.#link.server);
         this.#ready = undefined;
         throw error;
       });
@@ -164,7 +290,8 @@ class Session {
   async #dial(link, round, timeout) {
     const short = Math.min(FIRST_TRY, timeout);
     for (;;) {
-      const [server = this.#hosts[0].servers[0], ...others] = round.remaining(); // a lookup may have removed the last ones
+      const remaining = round.remaining(this.#finder.leader?.server);
+      const [server = this.#hosts[0].servers[0], ...others] = remaining; // a lookup may have removed the last ones
       const { host } = server;
       link.server = server;
       if (host.name && !(server.ip && round.resolved.has(host))) {
@@ -174,6 +301,7 @@ class Session {
           round.resolved.add(host);
         } else if (hurried && error.slow) {
           round.slow.add(host);
+          this.#finder.noteFailure(server);
         } else {
           link.server = host.forgetAddresses();
           throw error;
@@ -181,40 +309,19 @@ class Session {
         continue;
       }
       const hurried = !round.slow.has(server) && others.length > 0;
+      const isOnlyAddress = this.#hosts.length === 1 && host.oneFamily(server).length === 1;
+      link.isDueToMove = isOnlyAddress ? undefined : this.#finder.planMove(server);
       try {
-        return link.connection = await this.#handshake(new Connection(server, this.#config), hurried ? short : timeout, timeout);
+        const connection = new Connection(server, this.#config);
+        link.connection = await handshake(connection, this.#config, hurried ? short : timeout, timeout, this.#greeting);
+        return link.connection;
       } catch (error) {
         if (!(hurried && error instanceof ConnectError && error.slow)) throw error;
         round.slow.add(server);
+        this.#finder.noteFailure(server);
       }
-    }
-  }
-
-  /**
-   * @param {Connection} connection
-   * @param {number} firstTimeout for each step up to the first response
-   * @param {number} timeout
-   */
-  async #handshake(connection, firstTimeout, timeout) {
-    const { user, password } = this.#config;
-    let slow = false;
-    try {
-      // Log in only on demand: a server without users would enqueue the password.
-      // qserver answers an unknown stats group with END, and memcached with ERROR.
-      await connection.send({ line: 'stats qserver' }, firstTimeout).catch((error) => {
-        slow = connection.cause === 'timeout';
-        if (!(error instanceof AuthenticationError) || !user) throw error;
-        const body = Buffer.from(`${user} ${password}`);
-        return connection.send({ line: `set login 0 0 ${body.length}`, body }, timeout);
-      });
-      if (this.#greeting) await connection.send(this.#greeting, timeout);
-      return connection;
-    } catch (error) {
-      connection.close();
-      const { untrusted, reached } = connection;
-      throw error instanceof UnavailableError ? Object.assign(new ConnectError(error.message), { untrusted, reached, slow }) : error;
     }
   }
 }
 
-module.exports = { Session, backOff };
+module.exports = { FIRST_TRY, Session, backOff, handshake };

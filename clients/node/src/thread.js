@@ -4,6 +4,8 @@
 const { parentPort, workerData } = require('node:worker_threads');
 const { inheritAuthorities } = require('./certificates');
 const { Consumer } = require('./consumer');
+const { LeaderFinder } = require('./leader');
+const { createSearch } = require('./leader-search');
 
 /**
  * @import { Outcome, Settings } from './consumer'
@@ -16,7 +18,9 @@ const { settings, authorities, finished, expiries } = workerData;
 inheritAuthorities(authorities);
 /** @param {FromThread} message */
 const post = (message) => parentPort?.postMessage(message);
-const consumers = Array.from({ length: settings.concurrency }, (_, slot) => new Consumer(settings, (log) => post({ log }), expiries.subarray(slot)));
+const finder = new LeaderFinder(createSearch(settings.config));
+const consumers = Array.from({ length: settings.concurrency },
+  (_, slot) => new Consumer(settings, finder, (log) => post({ log }), expiries.subarray(slot)));
 /** @type {((outcome: Outcome) => void)[]} */
 const resolvers = [];
 
