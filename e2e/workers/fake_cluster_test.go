@@ -27,7 +27,8 @@ type fakeCluster struct {
 	nodes   []*fakeNode
 	outside *faultProxy  // what the nodes report as cluster_leader; it is in no URL
 	term    atomic.Int64 // a connection of an earlier term is closed at its next request
-	pace    *time.Ticker // each get waits for a tick
+	pace    *time.Ticker // each get waits for a tick, unless it is a part of a burst
+	burst   atomic.Int64 // how many more gets are
 
 	commands, acks, probes, refusals atomic.Int64
 
@@ -42,7 +43,7 @@ type fakeNode struct {
 }
 
 // jobInterval paces the workers, so that they mostly sleep.
-const jobInterval = time.Second / 60
+const jobInterval = time.Second / 25
 
 var (
 	probeLine   = regexp.MustCompile(`(?m)^stats ?\r$`)
@@ -67,7 +68,11 @@ func (f *fakeCluster) elect(roles ...nodeRole) {
 		f.nodes[i].role.Store(int32(role))
 	}
 	f.term.Add(1)
+	f.startBurst()
 }
+
+// startBurst lets the worker make the calls that start a search quickly. The delays that follow need no more jobs.
+func (f *fakeCluster) startBurst() { f.burst.Store(callsBeforeSearch + 10) }
 
 func (f *fakeCluster) addresses() (addresses []string) {
 	for _, node := range f.nodes {
@@ -138,7 +143,11 @@ func (f *fakeCluster) countAndPace(node *fakeNode, chunk []byte) {
 	f.acks.Add(int64(len(ackLine.FindAll(chunk, -1))))
 
 	for range getLine.FindAll(chunk, -1) {
-		<-f.pace.C
+		if f.burst.Add(-1) >= 0 {
+			time.Sleep(jobInterval / 8)
+		} else {
+			<-f.pace.C
+		}
 	}
 }
 

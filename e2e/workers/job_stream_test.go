@@ -48,7 +48,7 @@ func (s *jobStream) keepBacklog(acks func() int64) {
 		defer close(done)
 		for ctx.Err() == nil {
 			s.fill(int(acks()) + streamBacklog)
-			time.Sleep(2 * jobInterval)
+			time.Sleep(jobInterval)
 		}
 	}()
 }

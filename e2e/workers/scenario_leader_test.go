@@ -60,7 +60,7 @@ func (p busyPair) awaitEach(what string, newCondition func(*fakeCluster) func() 
 func (p busyPair) awaitLeader(what string, leader int) {
 	p.Helper()
 	p.awaitEach("nine tenths of the commands at "+what, func(f *fakeCluster) func() bool {
-		const run = 40
+		const run = 20
 		node, reached := f.nodes[leader], false
 		allBefore, nodeBefore := f.commands.Load(), node.commands.Load()
 		return func() bool {
@@ -77,6 +77,7 @@ func (p busyPair) awaitLeader(what string, leader int) {
 // awaitCalm waits until each program has opened no connection for longer than it takes to search and to move.
 func (p busyPair) awaitCalm(where string) {
 	p.Helper()
+	p.ofWorker.startBurst()
 	p.awaitEach("an end of new connections to "+where, func(f *fakeCluster) func() bool {
 		connections, commands, due := f.connections(), f.commands.Load(), time.Now()
 		return func() bool {
