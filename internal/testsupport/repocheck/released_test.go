@@ -10,43 +10,53 @@ import (
 var releasedLinks = map[string][]string{
 	"clients/php/README.md": nil,
 	"docs/README.md":        nil,
+	"docs/access.md":        {"permissions"},
 	"docs/alerts.md": {
 		"failing-queues", "qservercertificateexpiring", "qserverclassfailing", "qserverdamaged", "qserverdeadletters", "qserverdiskfull",
 		"qserverdown", "qserverenqueuesrefused", "qserverexpiring", "qserverfailing", "qservergroupsheld", "qservernotwritable", "qservernoworker",
 		"qserveroldmessages", "qserverpaused", "qserverreplicabehind", "qserverreplicadelayed", "qserverreplicagone", "qserverstuck",
-		"qserverunsafeacks", "qserverclockoffset",
+		"qserverunsafeacks", "qserverclockoffset", "qserverbackupsstopped", "qserverreloadfailed",
 	},
 	"docs/architecture.md":      nil,
 	"docs/backup.md":            nil,
 	"docs/celery.md":            nil,
+	"docs/clocks.md":            nil,
 	"docs/cluster.md":           nil,
+	"docs/connecting.md":        {"http-port", "url"},
+	"docs/delivery.md":          {"suspects"},
 	"docs/deploying-workers.md": {"with-puma"},
 	"docs/erasure.md":           nil,
 	"docs/flags.md":             nil,
 	"docs/http.md":              nil,
-	"docs/install.md":           nil,
-	"docs/job-classes.md":       nil,
-	"docs/job-log.md":           nil,
-	"docs/kyoto-tycoon.md":      nil,
-	"docs/laravel.md":           nil,
-	"docs/limits.md":            nil,
-	"docs/metrics.md":           nil,
-	"docs/monitoring.md":        nil,
-	"docs/operations.md":        nil,
-	"docs/problems.md":          nil,
-	"docs/protocol.md":          {"suspects"},
-	"docs/rails-migration.md":   {"recurring-tasks"},
-	"docs/rails.md":             {"keeping-a-jobs-id"},
-	"docs/retries.md":           nil,
-	"docs/security.md":          {"permissions"},
-	"docs/symfony.md":           nil,
-	"docs/testing.md":           nil,
-	"docs/troubleshooting.md":   nil,
-	"docs/upgrading-older.md":   {"package-names"},
-	"docs/upgrading.md":         {"package-names"},
+	"docs/init.md": {
+		"a-server-that-already-runs", "add-or-replace-a-node", "change-the-users", "on-a-node", "replace-the-ca", "start-over",
+	},
+	"docs/install.md":         {"client-packages"},
+	"docs/job-classes.md":     nil,
+	"docs/job-log.md":         nil,
+	"docs/kubernetes.md":      nil,
+	"docs/kyoto-tycoon.md":    nil,
+	"docs/laravel.md":         nil,
+	"docs/limits.md":          nil,
+	"docs/metrics.md":         nil,
+	"docs/monitoring.md":      nil,
+	"docs/operations.md":      nil,
+	"docs/problems.md":        nil,
+	"docs/production.md":      nil,
+	"docs/protocol.md":        {"suspects"},
+	"docs/queues.md":          nil,
+	"docs/rails-migration.md": {"recurring-tasks"},
+	"docs/rails.md":           {"keeping-a-jobs-id"},
+	"docs/retries.md":         nil,
+	"docs/security.md":        {"clusters", "permissions"},
+	"docs/symfony.md":         nil,
+	"docs/testing.md":         nil,
+	"docs/troubleshooting.md": nil,
+	"docs/upgrading-older.md": {"package-names"},
+	"docs/upgrading.md":       {"package-names"},
 	"docs/workers.md": {
 		"enqueueing", "groups-and-keys", "http-port", "sharing-a-server", "the-helper-process", "url", "when-a-part-of-a-worker-fails",
-		"worker-options", "writing-your-own-loop",
+		"worker-options", "writing-your-own-loop", "if-django-jobs-fail-after-a-database-restart",
 	},
 }
 
@@ -61,7 +71,8 @@ func TestReleasedLinksExist(t *testing.T) {
 			t.Errorf("a release names %s, which does not exist", page)
 		}
 		for _, anchor := range names {
-			if !exists(repo, page, anchor) {
+			isPointer := strings.Contains(read(t, page), `<a id="`+anchor+`">`)
+			if !isPointer && !exists(repo, page, anchor) {
 				t.Errorf("a release links to %s#%s, which does not exist", page, anchor)
 			}
 		}
