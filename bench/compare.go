@@ -20,7 +20,7 @@ var pairs = []pair{
 		"get+delete 1": "1.6", "get+delete 8": "0.95", "get+delete 64": "0.95", "noreply set": "none: memcached overwrites one key"}},
 	{"qserver/enqueue", "memcached", map[string]string{"set 64": "0.6", "get+delete 64": "0.9"}},
 	{"qserver/enqueue", "redis/always", map[string]string{"set 1": "1.1", "set 8": "1.3", "set 64": "1.3", "fill 4": "1.4", "drain 4": "2.5", "jobs 32": "1.6"}},
-	{"qserver/enqueue+tls", "redis/always+tls", nil},
+	{"qserver/enqueue+tls", "redis/always+tls", map[string]string{"set 64": "1"}},
 	{"qserver/enqueue+tls", "valkey/always+tls", nil},
 	{"qserver/enqueue", "valkey/always", nil},
 	{"qserver/enqueue", "rabbitmq/quorum", nil},

@@ -93,6 +93,7 @@ func TestParseServer(t *testing.T) {
 		"jetstream/never": "", "append/x": "", "mysql": "",
 		"3xqserver/enqueue": "queue", "3xjetstream/always": "jetstream", "3xredis/everysec": "", "3xtycoon/never": "", "3x": "",
 		"3xredis/always": "redis", "valkey/always": "valkey", "3xrabbitmq/quorum": "rabbitmq", "rabbitmq/classic": "",
+		"qserver/enqueue+idle+tls": "queue", "qserver/enqueue+tls+idle": "", "redis/always+idle": "",
 	} {
 		if one, err := parseServer(word); (err == nil) != (want != "") || one.protocol != want && want != "" {
 			t.Errorf("%q: got %q (%v), want %q", word, one.protocol, err, want)

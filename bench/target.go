@@ -161,12 +161,13 @@ func isSingleManaged(t target) bool {
 
 // Suffixes of a word of -servers, in this order.
 const (
+	idleSuffix     = "+idle"
 	tlsSuffix      = "+tls"
 	followerSuffix = "+follower"
 )
 
-// parseServer reads one word of -servers: [3x]KIND[/SETTING][+tls][+follower]. Examples are "memcached", "redis/always"
-// and "3xqserver/enqueue+tls".
+// parseServer reads one word of -servers: [3x]KIND[/SETTING][+idle][+tls][+follower]. Examples are "memcached",
+// "redis/always" and "3xqserver/enqueue+tls".
 func parseServer(word string) (t target, err error) {
 	rest, clustered := strings.CutPrefix(word, clusterPrefix)
 	rest, viaFollower := strings.CutSuffix(rest, followerSuffix)
@@ -189,11 +190,15 @@ func parseServer(word string) (t target, err error) {
 func parseServerKind(kind, setting string) (t target, known bool) {
 	// "tycoon" is a qserver too, started with Kyoto Tycoon's command line.
 	if kind == "qserver" || kind == "tycoon" {
+		setting, hasIdleTimeout := strings.CutSuffix(setting, idleSuffix)
 		t = target{
 			protocol:        "queue",
 			isQserver:       true,
 			blocksByDefault: kind == "tycoon",
 			flags:           []string{"-sync", setting},
+		}
+		if hasIdleTimeout {
+			t.flags = append(t.flags, "-idle-timeout", "1h")
 		}
 
 		// The caller has removed the valid modifiers, such as "+tls".
@@ -265,5 +270,6 @@ valkey/SETTING (as for redis); jetstream/always, /default, /INTERVAL; rabbitmq/q
 append (appends and syncs the same bytes, without a server); baseline (a server that only appends, syncs and replies);
 3xqserver/MODE, 3xjetstream/SETTING, 3xrabbitmq/quorum, 3xredis/always, 3xvalkey/always
 (a cluster of three, where each message is on two disks before it is answered);
+qserver/MODE+idle (with -idle-timeout);
 NAME+tls (TLS and a login: qserver, 3xqserver, redis, valkey); 3xqserver/MODE+follower, 3xqserver/MODE+tls+follower;
 peers: all that are installed, each beside a qserver with the same fsync guarantee`
