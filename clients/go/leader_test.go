@@ -66,7 +66,7 @@ func TestSearchBacksOffAndNeedsFurtherCalls(t *testing.T) {
 			t.Fatal("99 calls started a search, want none")
 		}
 
-		c.finder.noteFailure(nodeA)
+		c.finder.noteFailure()
 		if got := nextSearch(); got >= maxSearchDelay {
 			t.Errorf("the search after a failure waited for %v, want less than %v", got, maxSearchDelay)
 		}
@@ -119,20 +119,16 @@ func TestFailureForgetsTheLeaderAndARunningSearch(t *testing.T) {
 
 		succeed(c, callsBeforeSearch)
 		time.Sleep(maxSearchDelay)
-		c.finder.noteFailure(nodeA)
+		c.finder.noteFailure()
 		answer <- found
 		wantLeader("after a failure during the search", nil)
 
-		for _, failed := range []endpoint{nodeB, {host: nodeB.host}} {
-			succeed(c, callsBeforeSearch)
-			answer <- found
-			wantLeader("after a search", found)
+		succeed(c, callsBeforeSearch)
+		answer <- found
+		wantLeader("after a search", found)
 
-			c.finder.noteFailure(nodeA)
-			wantLeader("after a follower's failure", found)
-			c.finder.noteFailure(failed)
-			wantLeader("after the leader's failure", nil)
-		}
+		c.finder.noteFailure()
+		wantLeader("after a later failure", nil)
 	})
 }
 
@@ -189,6 +185,47 @@ func TestCallGoesOnIfTheLeaderIsGone(t *testing.T) {
 	}
 }
 
+// clientDueToMove returns a client that has reserved a job through a follower, and has then found the leader.
+func clientDueToMove(t *testing.T) (*Client, *Job) {
+	addr := servertest.Start(t).Addr()
+	c := connect(t, proxy(t, addr, func(string) bool { return true })+patient)
+	put(t, c, Message{Queue: "q"})
+	job := must(c.Reserve(t.Context(), []string{"q"}, 0, time.Hour))
+
+	// The leader replaces the only host, because a second one in the URL would let load change the order.
+	c.config.hosts = []string{addr}
+	declareLeader(c, 0)
+	return c, job
+}
+
+func TestJobReservedBeforeAMoveIsAckedAfterIt(t *testing.T) {
+	c, job := clientDueToMove(t)
+	old := c.pool.idle[0]
+
+	wantCounts(t, c, "q", Counts{Reserved: 1})
+	_, err := old.socket.Write([]byte("\r\n"))
+	wantError(t, err, net.ErrClosed)
+	if c.finder.leader.Load() == nil {
+		t.Error("the move forgot the leader, want it kept")
+	}
+
+	wantError(t, c.Ack(t.Context(), job), nil)
+	wantCounts(t, c, "q", Counts{})
+	if got := c.pool.idle[0].address; got != c.config.hosts[0] {
+		t.Errorf("the ack went to %s, want %s", got, c.config.hosts[0])
+	}
+}
+
+func TestConnectionThatBrokeBeforeItsMoveForgetsTheLeader(t *testing.T) {
+	c, job := clientDueToMove(t)
+	c.pool.idle[0].socket.Close()
+
+	wantError(t, c.Ack(t.Context(), job), nil)
+	if got := c.finder.leader.Load(); got != nil {
+		t.Errorf("the leader is %v, want none", got)
+	}
+}
+
 func TestSlotMovesAfterAnAckWithoutAGet(t *testing.T) {
 	addr := servertest.Start(t).Addr()
 	var viaFollower atomic.Int32
@@ -229,15 +266,13 @@ func TestSuccessfulCallAllocatesNothingForTheLeader(t *testing.T) {
 	c := connect(t, "a:1,b:1")
 	declareLeader(c, 0)
 	c.finder.calls.Store(callsBeforeSearch)
-	cn := &conn{endpoint: nodeA, holder: new(holder)}
+	cn := &conn{endpoint: nodeA}
 
 	allocations := testing.AllocsPerRun(1000, func() {
 		c.pool.keep(cn)
 		c.pool.hasIdle(c.finder.isDueToMove)
 		c.pool.closeIdle(c.finder.isDueToMove)
-		c.takeIdle()
-		c.leases.add(cn, 1, time.Minute)
-		c.leases.remove(1)
+		c.pool.take()
 		c.finder.noteSuccess(cn)
 	})
 	if allocations != 0 {

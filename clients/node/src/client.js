@@ -3,7 +3,6 @@
 const { UnavailableError, hadNoEffect } = require('./errors');
 const { LeaderFinder } = require('./leader');
 const { createSearch } = require('./leader-search');
-const { LeaseTracker } = require('./leases');
 const { refuseUnknown } = require('./options');
 const { Pool } = require('./pool');
 const protocol = require('./protocol');
@@ -50,7 +49,6 @@ class Client {
   #session;
   #pool;
   #finder;
-  #leases = new LeaseTracker();
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
 
@@ -94,54 +92,42 @@ class Client {
     const left = () => Math.max(0, until - performance.now() / 1000);
     return this.#track(async () => {
       const session = await this.#pool.take(wait + Math.max(this.#config.timeout, this.#config.retry));
-      try {
-        const moved = session.detachIfDue();
-        if (moved) this.#leases.retire(moved);
-
-        const names = [queues].flat();
-        const job = await session.retrying((round) => session.reserve(round, names, left(), lease), { wait: left() });
-        const connection = session.movableConnection;
-        if (job && connection) this.#leases.add(connection, job.receipt, lease);
-        return job;
-      } finally {
-        this.#pool.release(session);
-      }
+      session.closeIfDueToMove(); // its jobs keep their leases, and any connection can settle them
+      return session.retrying((round) => session.reserve(round, [queues].flat(), left(), lease), { wait: left() })
+        .finally(() => this.#pool.release(session));
     });
   }
 
   /** @type {api.Client['ack']} */
   async ack(job) {
-    return this.#settle(job, protocol.ack(this.#storedJob(job)));
+    return this.#update(protocol.ack(this.#storedJob(job)));
   }
 
   /** @type {api.Client['ackFailed']} */
   async ackFailed(job, reason) {
-    return this.#settle(job, protocol.ackFailed(this.#storedJob(job), reason));
+    return this.#update(protocol.ackFailed(this.#storedJob(job), reason));
   }
 
   /** @type {api.Client['fail']} */
   async fail(job, reason, { backoff, position, ...rest } = {}) {
     refuseUnknown(rest);
-    return this.#settle(job, protocol.fail(this.#storedJob(job), reason, backoff, position));
+    return this.#update(protocol.fail(this.#storedJob(job), reason, backoff, position));
   }
 
   /** @type {api.Client['bury']} */
   async bury(job, reason) {
-    return this.#settle(job, protocol.bury(this.#storedJob(job), reason));
+    return this.#update(protocol.bury(this.#storedJob(job), reason));
   }
 
   /** @type {api.Client['requeue']} */
   async requeue(job, { delay, ...rest } = {}) {
     refuseUnknown(rest);
-    return this.#settle(job, protocol.requeue(this.#storedJob(job), delay));
+    return this.#update(protocol.requeue(this.#storedJob(job), delay));
   }
 
   /** @type {api.Client['extend']} */
   async extend(job, lease) {
-    const { status } = await this.#send(protocol.extend(this.#storedJob(job), lease));
-    if (status === 'HD') this.#leases.extend(job.receipt, lease);
-    else this.#leases.remove(job.receipt);
-    return status === 'HD';
+    return this.#update(protocol.extend(this.#storedJob(job), lease));
   }
 
   /** @type {api.Client['counts']} */
@@ -166,7 +152,6 @@ class Client {
     await Promise.allSettled(this.#calls);
     this.#session.close();
     this.#pool.close();
-    this.#leases.close();
     this.#finder.reset();
   }
 
@@ -237,15 +222,9 @@ class Client {
     return protocol.storedJob(this.#config.prefix, job);
   }
 
-  /**
-   * Sends a command that ends a job's reservation, and returns false if that had already ended.
-   * @param {api.Reservation} job
-   * @param {protocol.Command} command
-   */
-  async #settle(job, command) {
-    const { status } = await this.#send(command);
-    this.#leases.remove(job.receipt);
-    return status === 'HD';
+  /** @param {protocol.Command} command */
+  async #update(command) {
+    return (await this.#send(command)).status === 'HD';
   }
 
   /** @param {protocol.Command} command */

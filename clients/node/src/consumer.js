@@ -54,7 +54,7 @@ class Consumer {
     const { queues, lease, processToken } = this.#settings;
     for (let started = false; this.#stoppedAt === Infinity;) {
       // A consumer moves to the leader only here, where it holds no job.
-      this.#session.detachIfDue()?.close();
+      this.#session.closeIfDueToMove();
 
       let job;
       try {

@@ -48,15 +48,9 @@ class LeaderFinder {
   }
 
   /**
-   * Starts over after a connection has failed, unless another server is known to lead. A change of leader closes all
-   * connections, so it always causes a failure.
-   * @param {Server} server
+   * Forgets the leader and the counts, and ends the search. Every failure of a call's connection must cause this,
+   * because a change of leader shows only in that it closes all connections, also those to followers.
    */
-  noteFailure(server) {
-    if (!this.leader || server.mayBe(this.leader.server)) this.reset();
-  }
-
-  /** Forgets the leader and the counts, and ends the search. */
   reset() {
     this.#cancel?.();
     this.#cancel = undefined;

@@ -29,14 +29,6 @@ class Server {
     this.ipv6 = 'host' in address && isIP(ip ?? address.host) === 6;
   }
 
-  /**
-   * Reports whether this is the same server as another, or stands for its whole host.
-   * @param {Server} other
-   */
-  mayBe(other) {
-    return this.endpoint === other.endpoint || (!this.ip && this.host.address === other.host.address);
-  }
-
   worked() { this.rank = -++clock; }
   failed() { this.rank = ++clock; }
   get working() { return this.rank < 0; }
@@ -69,6 +61,14 @@ class Host {
   oneFamily(inUse) {
     const same = this.servers.filter((server) => server.ipv6 === inUse.ipv6);
     return same.length > 0 ? same : this.servers;
+  }
+
+  /**
+   * Adds an address that a search has found, unless it is known.
+   * @param {Server} found
+   */
+  include({ ip }) {
+    if (ip && !this.servers.some((server) => server.ip === ip)) this.servers.push(new Server(this, ip));
   }
 
   /** Returns the server that then stands for the whole host. */
@@ -122,8 +122,9 @@ class Round {
    */
   remaining(leader) {
     const late = (/** @type {Server} */ server) => (this.slow.has(server) ? 2 : Number(this.slow.has(server.host)));
+    const follows = (/** @type {Server} */ server) => Number(server.endpoint !== leader?.endpoint);
     return this.#hosts.flatMap((host) => host.servers).filter((server) => !this.#failures.has(server))
-      .sort((a, b) => late(a) - late(b) || this.#distance(a, leader) - this.#distance(b, leader) || a.rank - b.rank);
+      .sort((a, b) => late(a) - late(b) || follows(a) - follows(b) || a.rank - b.rank);
   }
 
   get over() {
@@ -152,17 +153,6 @@ class Round {
     if (stale && (this.#forgiven ??= error) === error) return; // pipelined commands share one error
     server.failed();
     this.#failures.set(server, error);
-  }
-
-  /**
-   * Sorts the leader first, and then the servers of its host, whose lookup may still find it.
-   * @param {Server} server
-   * @param {Server} [leader]
-   */
-  #distance(server, leader) {
-    if (server.endpoint === leader?.endpoint) return 0;
-    const awaitsLookup = server.host.address === leader?.host.address && !this.resolved.has(server.host);
-    return awaitsLookup ? 1 : 2;
   }
 
   /** @param {Host} [host] */

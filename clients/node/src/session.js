@@ -87,34 +87,30 @@ class Session {
     this.#greeting = greeting;
   }
 
-  /** The open connection, unless the URL has no other address to which it could move. */
-  get movableConnection() {
+  /** Whether a connection is open, and the URL has another address to which it could move. */
+  get #movable() {
     const { connection, isDueToMove } = this.#link;
-    return isDueToMove && !connection?.error ? connection : undefined;
+    return Boolean(isDueToMove && connection && !connection.error);
   }
 
   /** Whether the connection should now give way to one to the leader. */
   get dueToMove() {
-    return Boolean(this.movableConnection && this.#link.isDueToMove?.());
+    return this.#movable && Boolean(this.#link.isDueToMove?.());
   }
 
-  /**
-   * If the connection is due to move and has no pending command, makes the next command open a new one, and returns the
-   * old one for the caller to close.
-   */
-  detachIfDue() {
-    if (this.#link.pending > 0 || !this.dueToMove) return undefined;
+  /** Closes the connection if it is due to move and has no pending command. The next command opens a new one. */
+  closeIfDueToMove() {
+    if (this.#link.pending > 0 || !this.dueToMove) return;
 
-    const { connection } = this.#link;
+    this.close();
     this.#link = { pending: 0 };
     this.#ready = undefined;
-    return connection;
   }
 
   /** Counts a successful round trip toward a search for the leader. Pipelined commands of one call count once. */
   noteSuccess() {
     const { server } = this.#link;
-    if (server && this.movableConnection) this.#finder.noteSuccess(server);
+    if (server && this.#movable) this.#finder.noteSuccess(server);
   }
 
   /**
@@ -161,7 +157,7 @@ class Session {
     const mustWait = pending > 0 && (postponed || this.dueToMove);
     if (mustWait) return this.#postpone(round, command);
 
-    this.detachIfDue()?.close();
+    this.closeIfDueToMove();
     return this.send(round, command);
   }
 
@@ -207,7 +203,7 @@ class Session {
       if (error instanceof RefusedError && link.connection) answered(link);
       if (error instanceof UnavailableError && link.server) {
         round.fail(link.server, error, reused && link.connection?.cause === 'hangup');
-        this.#finder.noteFailure(link.server);
+        this.#finder.reset();
       }
       throw error;
     } finally {
@@ -265,7 +261,7 @@ class Session {
    */
   #connect(round, timeout) {
     const { server, connection, used } = this.#link;
-    if (server && connection?.error) this.#finder.noteFailure(server); // it may have broken while it was idle
+    if (connection?.error) this.#finder.reset(); // it may have broken while it was idle
 
     // Follows another session to a server that works. A server that only refuses new connections still serves this one.
     if (used && connection?.idle && server?.failing && round.remaining()[0]?.working) connection.close();
@@ -273,7 +269,7 @@ class Session {
       this.#link = { pending: 0 };
       this.#ready = this.#dial(this.#link, round, timeout).catch((error) => {
         this.#link.server?.failed(); // also after a refused login, so that the next call asks another server
-        if (this.#link.server) this.#finder.noteFailure(this.#link.server);
+        this.#finder.reset();
         this.#ready = undefined;
         throw error;
       });
@@ -290,18 +286,22 @@ class Session {
   async #dial(link, round, timeout) {
     const short = Math.min(FIRST_TRY, timeout);
     for (;;) {
-      const remaining = round.remaining(this.#finder.leader?.server);
+      // The leader's address needs no lookup. A slow one would forget the leader again at each move.
+      const leader = this.#finder.leader?.server;
+      if (leader) this.#hosts.find(({ address }) => address === leader.host.address)?.include(leader);
+
+      const remaining = round.remaining(leader);
       const [server = this.#hosts[0].servers[0], ...others] = remaining; // a lookup may have removed the last ones
       const { host } = server;
       link.server = server;
-      if (host.name && !(server.ip && round.resolved.has(host))) {
+      if (host.name && !(server.ip && (round.resolved.has(host) || server.endpoint === leader?.endpoint))) {
         const hurried = !round.slow.has(host) && others.some((other) => other.host !== host);
         const error = await host.resolve(hurried ? short : timeout);
         if (!error) {
           round.resolved.add(host);
         } else if (hurried && error.slow) {
           round.slow.add(host);
-          this.#finder.noteFailure(server);
+          this.#finder.reset();
         } else {
           link.server = host.forgetAddresses();
           throw error;
@@ -309,7 +309,7 @@ class Session {
         continue;
       }
       const hurried = !round.slow.has(server) && others.length > 0;
-      const isOnlyAddress = this.#hosts.length === 1 && host.oneFamily(server).length === 1;
+      const isOnlyAddress = !leader && this.#hosts.length === 1 && host.oneFamily(server).length === 1;
       link.isDueToMove = isOnlyAddress ? undefined : this.#finder.planMove(server);
       try {
         const connection = new Connection(server, this.#config);
@@ -318,7 +318,7 @@ class Session {
       } catch (error) {
         if (!(hurried && error instanceof ConnectError && error.slow)) throw error;
         round.slow.add(server);
-        this.#finder.noteFailure(server);
+        this.#finder.reset();
       }
     }
   }

@@ -6,13 +6,14 @@ import { once } from 'node:events';
 import net from 'node:net';
 import { createInterface } from 'node:readline';
 import test from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { Client } from 'qserver';
 import { Connection } from '../src/connection.js';
 import { LeaderFinder } from '../src/leader.js';
 import { createSearch } from '../src/leader-search.js';
-import { LeaseTracker } from '../src/leases.js';
 import { Host, Server } from '../src/servers.js';
+import { Session } from '../src/session.js';
 import { parseUrl } from '../src/url.js';
 
 const patient = { timeout: 60_000 };
@@ -47,12 +48,12 @@ function removeTimeouts(t) {
   t.mock.method(Connection.prototype, 'send', function (command) { return send.call(this, command, 600); });
 }
 
-/** Returns a function that makes an address the leader of the client that has made the last call. */
+/** Returns a function that makes an address the leader of the client of the last call, and returns its finder. */
 function controlLeader(t) {
   const noteSuccess = t.mock.method(LeaderFinder.prototype, 'noteSuccess', () => {});
   return (address) => {
     const [server] = new Host(parseUrl(address).hosts[0]).servers;
-    noteSuccess.mock.calls.at(-1).this.leader = { server, foundAt: -Infinity };
+    return Object.assign(noteSuccess.mock.calls.at(-1).this, { leader: { server, foundAt: -Infinity } });
   };
 }
 
@@ -142,21 +143,46 @@ test('a connection that is never idle moves, and keeps its commands in order', p
   assert.deepEqual(arrivals, ['0', '1', '2', 'leader 3', 'leader 4']);
 });
 
-test('a connection that has reserved a job stays open until the ack', patient, async (t) => {
+test('a job that was reserved before a move is acked after it', patient, async (t) => {
   removeTimeouts(t);
   const elect = controlLeader(t);
   const [follower, leader] = [await fakeNode(t), await fakeNode(t)];
   const client = new Client(`${follower.address},${leader.address}?retry=0`);
-  const add = t.mock.method(LeaseTracker.prototype, 'add');
   const job = await client.reserve('q', { lease: 600 });
-  const [connection] = add.mock.calls[0].arguments;
 
   elect(leader.address);
-  add.mock.mockImplementation(() => {}); // the fakes give every job the same receipt
-  await client.reserve('q');
-  assert.equal(leader.sockets.length, 1);
-  assert.equal(connection.error, undefined);
+  await Promise.all([once(follower.sockets[0], 'close'), client.reserve('q')]);
+  assert.equal(await client.ack(job), true);
+  assert.deepEqual([follower.sockets.length, leader.sockets.length], [1, 2]);
+});
 
-  await client.ack(job);
-  assert.ok(connection.error);
+test('a connection that broke before its move forgets the leader', patient, async (t) => {
+  removeTimeouts(t);
+  const elect = controlLeader(t);
+  const [follower, former] = [await fakeNode(t), await fakeNode(t)];
+  const client = new Client(`${follower.address},${former.address}?retry=0`);
+  await client.enqueue('q', 'x');
+  const finder = elect(former.address);
+
+  const connection = Connection.prototype.send.mock.calls.at(-1).this;
+  follower.sockets[0].destroy();
+  while (!connection.error) await sleep(1);
+
+  await client.enqueue('q', 'x');
+  assert.equal(finder.leader, undefined);
+});
+
+test('a new connection goes to the leader without a lookup', patient, async (t) => {
+  removeTimeouts(t);
+  const node = await fakeNode(t);
+  const lookup = t.mock.method(dns, 'lookup', (name, options, callback) => callback(new Error('no such name')));
+  const config = parseUrl(`gone.test:1,${node.address.replace('127.0.0.1', 'leader.test')}?retry=0`);
+  const finder = new LeaderFinder(createSearch(config));
+  const leader = { server: new Server(new Host(config.hosts[1]), '127.0.0.1'), foundAt: 0 };
+  finder.leader = leader;
+
+  const session = new Session(config, config.hosts.map((address) => new Host(address)), finder);
+  await session.retrying((round) => session.send(round, { line: 'stats qserver' }));
+  assert.equal(lookup.mock.calls.length, 0);
+  assert.equal(finder.leader, leader);
 });

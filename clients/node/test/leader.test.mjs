@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { LeaderFinder } from '../src/leader.js';
-import { LeaseTracker } from '../src/leases.js';
 import { Host } from '../src/servers.js';
 
 const [follower, leader] = [1, 2].map((port) => new Host({ host: '127.0.0.1', port }).servers[0]);
@@ -53,7 +52,7 @@ test('a search without a result is repeated after a growing pause and 100 furthe
   }
 
   succeed(finder, 99);
-  finder.noteFailure(follower);
+  finder.reset();
   succeed(finder, 99);
   assert.equal(await searchesWithin(2000), 0, 'after a failure and 99 calls');
   succeed(finder, 1);
@@ -72,13 +71,12 @@ test('a failure forgets the leader, and the result of a running search', async (
     await advance(0);
   };
 
-  await search(() => finder.noteFailure(follower));
+  await search(() => finder.reset());
   assert.equal(finder.leader, undefined);
 
   await search();
-  finder.noteFailure(follower);
   assert.equal(finder.leader.server, leader);
-  finder.noteFailure(leader);
+  finder.reset();
   assert.equal(finder.leader, undefined);
 });
 
@@ -99,25 +97,4 @@ test('older connections to other servers move within a second, but not together'
   assert.equal(countDue(), 100);
   assert.equal(atLeader(), false);
   assert.equal(newer(), false);
-});
-
-test('a retired connection outlives its leases', async (t) => {
-  const advance = simulateTime(t);
-  const endings = { ack: (leases) => leases.remove('2'), expiry: () => advance(1), close: (leases) => leases.close() };
-  for (const [name, end] of Object.entries(endings)) {
-    const leases = new LeaseTracker();
-    const connection = { close: t.mock.fn() };
-    leases.add(connection, '1', 60);
-    leases.add(connection, '2', 60);
-
-    leases.retire(connection);
-    leases.remove('1');
-    leases.remove('1');
-    leases.extend('2', 3600);
-    await advance(3600_000 - 1);
-    assert.equal(connection.close.mock.calls.length, 0, `before the ${name}`);
-
-    await end(leases);
-    assert.equal(connection.close.mock.calls.length, 1, `after the ${name}`);
-  }
 });

@@ -6,8 +6,10 @@ namespace Qserver\Tests;
 
 use Closure;
 use LogicException;
+use Qserver\Client;
 use Qserver\Internal\{Address, Command, Leader, Placement, Reply, RoleProbe};
 use Qserver\Url;
+use ReflectionMethod;
 use ReflectionProperty;
 
 final class LeaderTest extends TestCase
@@ -83,15 +85,30 @@ final class LeaderTest extends TestCase
         self::assertTrue(self::poll(fn (): bool => $this->nodes[1]->serve() === 0), 'the probe is still open');
     }
 
-    public function testOnlyTheLeadersFailureForgetsIt(): void
+    public function testConnectionThatBrokeBeforeItsMoveForgetsTheLeader(): void
     {
-        $this->cluster('follower', 'leader');
-        $this->search();
+        [$follower, $former] = [new Server(), new Server()];
+        [$first, $second] = [Url::parse($follower->url)->hosts[0], Url::parse($former->url)->hosts[0]];
+        $client = new Client(rawurlencode($first) . ',' . rawurlencode($second) . '?timeout=60&retry=0');
+        $client->enqueue('q', '');
+        $leader = $this->elect($client, new Address(1, $second, $second));
 
-        $this->placement->afterFailure();
-        self::assertNotNull($this->leader->address());
-        $this->leader->noteFailure(new Address(1, $this->nodes[1]->host, $this->nodes[1]->host));
-        self::assertNull($this->leader->address());
+        unset($follower);
+        $client->enqueue('q', '');
+        self::assertNull($leader->address());
+    }
+
+    public function testMoveGoesToTheLeadersAddressWithoutALookup(): void
+    {
+        [$follower, $target] = [new Server(), new Server()];
+        $client = new Client('gone:1,leader:1,' . substr($follower->url, strlen('qserver://')));
+        $client->enqueue('q', '');
+        $socket = Url::parse($target->url)->hosts[0]; // stands for an address of the second host
+        $leader = $this->elect($client, new Address(1, $socket, $socket));
+
+        $this->world->lookups = [];
+        self::same([$client->reserve('q'), $this->world->lookups], [null, []]); // only the follower has a job
+        self::assertNotNull($leader->address());
     }
 
     /** @requires extension sockets */
@@ -117,7 +134,7 @@ final class LeaderTest extends TestCase
         for ($term = 0; $term < 3; $term++) {
             $this->search();
             self::same($this->leader->address()?->target, $other->host);
-            $this->leader->noteFailure($this->leader->address());
+            $this->leader->noteFailure();
         }
         self::same($this->world->lookups, ['gone']);
     }
@@ -130,9 +147,6 @@ final class LeaderTest extends TestCase
         $this->connect("a:$follower->port,b:$leader->port");
         $this->search();
         self::same([$this->leader->address()?->target, count($follower->received)], [$leader->host, 2]);
-
-        $this->leader->noteFailure(Address::resolve(1, "b:$leader->port")[0]); // calls connect by name
-        self::assertNull($this->leader->address());
     }
 
     public function testDisabledFunctionPreventsTheSearch(): void
@@ -252,6 +266,16 @@ final class LeaderTest extends TestCase
             ", $url, sapi: $sapi);
             self::assertSame($classes, $program->finish(), "$call under $sapi");
         }
+    }
+
+    /** Makes the address the result of a search, and the client's connection due to move. */
+    private function elect(Client $client, Address $address): Leader
+    {
+        $leader = Leader::of($client->url);
+        $this->world->now += 1;
+        (new ReflectionMethod(Leader::class, 'finish'))->invoke($leader, $address);
+        $this->world->now += 1;
+        return $leader;
     }
 
     private function cluster(?string ...$roles): void

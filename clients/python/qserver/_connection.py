@@ -83,6 +83,15 @@ class Connection:
                 return
             yield reply
 
+    def is_broken(self) -> bool:
+        """Checks an idle connection without waiting. It has nothing to read, unless the server has ended it."""
+        try:
+            self._socket.settimeout(0)
+            self._socket.recv(1)
+        except OSError as error:
+            return not isinstance(error, (BlockingIOError, TimeoutError, ssl.SSLWantReadError))
+        return True
+
     def cluster_role(self, timeout: float) -> bytes | None:
         """Returns None if the server is not in a cluster. Raises OSError unless it sends its statistics in time."""
         deadline = time.monotonic() + timeout

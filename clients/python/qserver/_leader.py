@@ -73,14 +73,8 @@ class LeaderFinder:
         if next(period.trips) == _TRIPS and servers.may_have_others(server):
             period.schedule(self._url, server)
 
-    def failed(self, server: Server) -> None:
-        """Notes a failed, broken or timed-out connection."""
-        leader = self.leader
-        if not leader or leader.server.address == server.address:
-            self.reset()
-
     def reset(self) -> None:
-        """Ends the search, forgets the leader, and counts from zero."""
+        """Ends the search, forgets the leader, and counts from zero. Each failure of a connection must cause this."""
         ended, self._period = self._period, _Period()
         if ended.search:
             ended.search.stop()

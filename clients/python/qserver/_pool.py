@@ -203,11 +203,17 @@ class Pool:
             call.fail(Unavailable(f"{NOT_SENT}: {call.replies[0]}"))
         return list(call.replies.values())
 
-    def _moved(self, connection: Connection, leader: Server, limits: Limits) -> Connection:
+    def _moved(self, connection: Connection, leader: Server, limits: Limits) -> Connection | None:
         """Replaces an idle connection with one to the leader, or returns it if the leader accepts none.
 
         It closes only once the new one works, because its password or certificate may no longer be valid for another.
+        The result is None if it had already broken, which is the only sign that the leader has changed meanwhile.
         """
+        if connection.is_broken():
+            connection.close()
+            self.finder.reset()
+            return None
+
         connection.move_at = math.inf
         with suppress(OSError, Error):
             listed = leader in self._servers.resolve(leader.host)
@@ -266,7 +272,7 @@ class Pool:
             )
             connection.log_in(self.url, self._greeting, limits.timeout)
         except (OSError, Error) as error:
-            self.finder.failed(server)
+            self.finder.reset()
             if hurried and isinstance(error, NoAnswer):
                 return None
             self._servers.failed(server)
@@ -301,7 +307,7 @@ class Pool:
             self._idle.append(connection)
         else:
             self._servers.failed(connection.server)
-            self.finder.failed(connection.server)
+            self.finder.reset()
             self._close_idle()
 
         self.locked_out = bool(replies) and isinstance(replies[0], AuthenticationFailed)

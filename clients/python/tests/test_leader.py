@@ -1,6 +1,7 @@
 """The search for the leader, and moving to it. The conformance scenarios cover whole programs."""
 import _thread
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -85,21 +86,13 @@ class Schedule(unittest.TestCase):
         self.searches_during(100)
         self.report(Miss.NO_CLUSTER)
         self.assertEqual(self.searches_during(300), 0)
-        self.finder.failed(A)
+        self.finder.reset()
         self.assertEqual(self.searches_during(100), 1)
 
     def test_failure_discards_the_result_of_a_running_search(self):
         self.searches_during(100)
-        self.finder.failed(A)
+        self.finder.reset()
         self.report(B)
-        self.assertIsNone(self.finder.leader)
-
-    def test_only_its_own_failure_forgets_the_leader(self):
-        self.searches_during(100)
-        self.report(B)
-        self.finder.failed(A)
-        self.assertEqual(self.finder.leader.server, B)
-        self.finder.failed(B)
         self.assertIsNone(self.finder.leader)
 
     def test_name_counts_in_one_family(self):
@@ -167,6 +160,15 @@ class Cluster(Case):
         leader.state = "down"
         self.assertIs(self.node_of(self.caller.ping), follower)
         self.assertEqual(follower.accepted, 2)  # the first call's, and the search's
+        self.assertIsNone(self.caller._pool.finder.leader)
+
+    def test_connection_that_broke_before_its_move_forgets_the_leader(self):
+        follower, _ = self.start("follower", "leader")
+        self.search()
+        hang_up(follower.sockets[0])
+        select.select([self.caller._pool._idle[0]._socket], [], [], 120)
+
+        self.caller.ping()
         self.assertIsNone(self.caller._pool.finder.leader)
 
     def test_connection_with_a_job_moves_before_its_next_get(self):

@@ -202,13 +202,26 @@ class LeaderFinderTest < Minitest::Test
     assert_nil @finder.leader
   end
 
-  def test_only_a_failure_of_the_known_leader_counts
-    call_and_search(connect(node("follower").address, node("leader").address))
-    leader = @finder.leader
-    @finder.note_failure(Qserver::Servers::Server.new(["other.test", 1], nil))
-    assert_same leader, @finder.leader
-    @finder.note_failure(leader.server.dup)
+  def test_connection_that_broke_before_its_move_forgets_the_leader
+    follower = node("follower")
+    client = connect(follower.address, node("leader").address)
+    call_and_search(client)
+    refute_nil @finder.leader
+
+    follower.sockets.each(&:close)
+    idle = client.instance_variable_get(:@pool).instance_variable_get(:@idle)
+    await("the end of the connection") { idle.none?(&:reusable?) }
+    call(client, 1)
     assert_nil @finder.leader
+  end
+
+  def test_move_skips_a_dead_first_host
+    dead = TCPServer.open("127.0.0.1", 0) { |listener| "127.0.0.1:#{listener.addr[1]}" }
+    leader = node("leader")
+    client = connect(dead, node("follower").address, leader.address)
+    3.times { call_and_search(client) }
+    assert_equal [200], leader.calls.map(&:size)
+    assert_equal 1, @delays.size
   end
 
   def test_fork_starts_afresh_and_leaves_the_parent_searching

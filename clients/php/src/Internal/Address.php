@@ -64,8 +64,9 @@ final class Address
         }
 
         [$name, $port] = explode(':', $host);
-        $ips = function_exists('gethostbynamel') ? @gethostbynamel($name) : [];
-        return array_map(static fn (string $ip): self => new self($index, $host, "$ip:$port"), $ips ?: []);
+        $ips = function_exists('gethostbynamel') ? (@gethostbynamel($name) ?: []) : [];
+        $alone = count($ips) === 1;
+        return array_map(static fn (string $ip): self => new self($index, $host, "$ip:$port", $alone), $ips);
     }
 
     /**
@@ -76,13 +77,7 @@ final class Address
     public function connectedBy($stream): self
     {
         $peer = $this->isNumeric() ? false : stream_socket_get_name($stream, remote: true);
-        return $peer === false ? $this : new self($this->index, $this->host, $peer);
-    }
-
-    /** A target that is still a name may stand for any address of its host. */
-    public function mayBe(self $other): bool
-    {
-        return $this->isNumeric() ? $this->target === $other->target : $this->host === $other->host;
+        return $peer === false ? $this : new self($this->index, $this->host, $peer, $this->alone);
     }
 
     public function isIpv6(): bool

@@ -62,6 +62,14 @@ final class Connection
         $this->placement = $leader->place($this->address, $this->stream);
     }
 
+    /** Counts it as a failure if the server has closed this idle connection. It does not wait. */
+    public function reportIfBroken(): void
+    {
+        if (@feof($this->stream)) {
+            $this->placement?->afterFailure();
+        }
+    }
+
     public function logIn(): void
     {
         $url = $this->url;

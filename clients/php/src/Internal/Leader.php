@@ -96,13 +96,9 @@ final class Leader
         }
     }
 
-    /** A change of leader closes every connection, so a failure means that the leader may have changed. */
-    public function noteFailure(Address $address): void
+    /** A change of leader closes every connection, so any failure means that the leader may have changed. */
+    public function noteFailure(): void
     {
-        if ($this->address !== null && !$address->mayBe($this->address)) {
-            return;
-        }
-
         $this->address = null;
         $this->running = null;
         $this->roundTrips = 0;
@@ -167,7 +163,9 @@ final class Leader
         $this->searchAt = INF;
         if ($result instanceof Address) {
             $this->foundAt = Clock::now();
-            $this->address = new Address($result->index, $result->host, $result->target); // one that has never failed
+
+            // Calls connect to this copy, which has never failed. Without aloneInFamily, each gets a Placement.
+            $this->address = new Address($result->index, $result->host, $result->target, $result->alone, false);
         }
     }
 }

@@ -55,7 +55,7 @@ final class Placement
 
     public function afterFailure(): void
     {
-        $this->leader->noteFailure($this->address);
+        $this->leader->noteFailure();
     }
 
     /** @param int $settling the number of its jobs that the caller is about to settle */

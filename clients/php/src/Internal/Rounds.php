@@ -26,12 +26,14 @@ final class Rounds
     /**
      * @param non-empty-list<string> $hosts
      * @param ?Address $last the server that was last used
+     * @param ?Address $leader starts the first round, before any lookup
      */
     public function __construct(
         private readonly Url $url,
         private readonly array $hosts,
         private readonly float $deadline,
         private readonly ?Address $last = null,
+        private readonly ?Address $leader = null,
     ) {
     }
 
@@ -46,7 +48,7 @@ final class Rounds
     {
         for ($round = 1;; $round++) {
             $this->errors = [];
-            yield from $this->round($open, $round === 1 ? INF : $this->deadline);
+            yield from $round === 1 ? $this->round($open, INF, $this->leader) : $this->round($open, $this->deadline);
             if (Clock::now() >= $this->deadline) {
                 return;
             }
@@ -73,21 +75,22 @@ final class Rounds
         return $this->certificatesRefused;
     }
 
-    private function round(Closure $open, float $deadline): Generator
+    private function round(Closure $open, float $deadline, ?Address $leader = null): Generator
     {
         $connectBy = Clock::now() + ($this->url->connectTimeout ?? INF);
         $first = $this->last === null ? 0 : $this->last->index + (int) $this->last->failed;
         $indexes = array_keys($this->hosts);
         $indexes = [...array_slice($indexes, $first), ...array_slice($indexes, 0, $first)];
 
-        $addresses = []; // those of the current host that are still untried
+        $isUntried = static fn (Address $address): bool => $address->target !== $leader?->target;
+        $addresses = $leader === null ? [] : [$leader]; // those of the current host that are still untried
         $slow = []; // those whose hurried attempt has timed out, with their errors
         while ($addresses || $indexes || $slow) {
             if ($this->errors !== [] && Clock::now() >= $deadline) {
                 return;
             }
             if (!$addresses && $indexes) {
-                $addresses = $this->resolve(array_shift($indexes));
+                $addresses = array_filter($this->resolve(array_shift($indexes)), $isUntried);
                 continue;
             }
 

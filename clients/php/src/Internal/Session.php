@@ -101,6 +101,9 @@ final class Session
         unset($this->idle[$pid]);
         $slot = $this->persistent ? $connection?->slot ?? PersistentSlot::claim($this->url) : null;
 
+        if ($connection?->placement !== null && (!$repeatable || $connection->placement->shouldMove())) {
+            $connection->reportIfBroken(); // it carries no further request, which would reveal a change of leader
+        }
         if ($connection?->placement?->shouldMove()) {
             $connection->close();
             $connection = null;
@@ -117,7 +120,7 @@ final class Session
             }
         }
 
-        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->leader()?->address() ?? $this->last);
+        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last, $this->leader()?->address());
         $open = fn (Address $address, float $limit): Connection => $this->open($address, $limit, $slot);
         foreach ($rounds->reach($open) as $address => $connection) {
             $error = $this->prepare($connection);
@@ -185,7 +188,7 @@ final class Session
         try {
             $connection = Connection::open($this->url, $address, $limit, $slot);
         } catch (ConnectionException $error) {
-            $leader?->noteFailure($address);
+            $leader?->noteFailure();
             throw $error;
         }
 

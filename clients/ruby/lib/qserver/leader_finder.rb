@@ -45,13 +45,8 @@ module Qserver
         end
       end
 
-      # Starts afresh, unless another server is known to lead. A change of leader closes all connections, which is how
-      # the client learns of it.
-      def note_failure(server)
-        @mutex.synchronize { reset_locked if @leader.nil? || @leader.server == server }
-      end
-
-      # Ends a running search, without waiting for its thread, and forgets the leader.
+      # Ends a running search, without waiting for its thread, and forgets the leader. Every failure of a call's
+      # connection must cause this, because a change of leader shows only in that it closes all connections.
       def reset = @mutex.synchronize { reset_locked }
 
       # Reports whether it is time for a connection, which the caller holds, to move to the leader. One that was opened

@@ -90,7 +90,7 @@ module Qserver
       errors = {}
       if (idle = take_idle)
         error = transient_error { yield idle }
-        @leader_finder&.note_failure(idle.server)
+        @leader_finder&.reset
         close_idle # the other idle connections would fail too
         errors[idle.server] = error unless CLOSED.include?(error.class) # a restarted server works again
       end
@@ -126,7 +126,7 @@ module Qserver
       if connected && !error
         @servers.current = server
       else
-        @leader_finder&.note_failure(server)
+        @leader_finder&.reset
       end
     end
 
@@ -153,7 +153,7 @@ module Qserver
     def take_idle
       while (connection = @mutex.synchronize { @idle.pop })
         if !connection.reusable?
-          @leader_finder&.note_failure(connection.server)
+          @leader_finder&.reset
         elsif stays?(connection)
           return connection
         end
