@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"strings"
@@ -150,6 +151,30 @@ func TestIdleTimeoutRestartsAfterAWait(t *testing.T) {
 
 		sleep(3.9)
 		worker.do("delete q\r\n", "DELETED\r\n")
+	})
+}
+
+// Nor is the time that the worker takes to receive its job.
+func TestIdleTimeoutRestartsAfterASlowDelivery(t *testing.T) {
+	bubble(t, func(s *memcache.Server, _ *storage.Options) { s.IdleTimeout = 4 * time.Second }, func(t *testing.T, s *server) {
+		worker, err := s.connect()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer worker.Close()
+		reply := make([]byte, 100)
+
+		io.WriteString(worker, "get q/t=20000\r\n")
+		sleep(1)
+		s.dial().do("set q 0 0 1\r\nx\r\n", "STORED\r\n")
+		sleep(3)
+		worker.Read(reply)
+
+		sleep(3)
+		io.WriteString(worker, "delete q\r\n")
+		if n, err := worker.Read(reply); string(reply[:n]) != "DELETED\r\n" {
+			t.Errorf("the ack got %q, %v; want DELETED", reply[:n], err)
+		}
 	})
 }
 

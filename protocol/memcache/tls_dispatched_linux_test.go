@@ -28,14 +28,14 @@ import (
 func TestDispatchersOverTLS(t *testing.T) {
 	runOverTLS(t,
 		TestWaitingGetsStartNoGoroutines, TestMessageBeforeTheWaitBegins, TestIdleTimeoutAppliesAfterAWait,
-		TestResumedGetNoticesHangUp, TestHalfCloseInTheLastPacket, TestStalledPeersHoldUpNobody,
+		TestResumedGetNoticesHangUp, TestHalfCloseInTheLastPacket, TestStalledPeersMissNoReply,
 		TestManyProducersGatherAndDisperse, TestCrowdMembersCanBlock, TestMovingConnectionsMissNothing,
 	)
 }
 
 // One peer stalls in its first bytes, which with TLS are those of the handshake. Another stops reading until its socket is
-// full, and must then get every reply.
-func TestStalledPeersHoldUpNobody(t *testing.T) {
+// full. Others are served meanwhile, and it then gets every reply.
+func TestStalledPeersMissNoReply(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // one dispatcher
 	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
 	other := s.parked()
@@ -57,8 +57,9 @@ func TestStalledPeersHoldUpNobody(t *testing.T) {
 	slow.SetDeadline(time.Now().Add(waitLimit))
 
 	const requests = 1000 // their replies exceed the kernel's buffers
-	for range requests {
-		io.WriteString(slow, "get q/peek\r\n")
+	const perWrite = 5    // few enough for the dispatcher to send their replies itself
+	for range requests / perWrite {
+		io.WriteString(slow, repeat("get q/peek\r\n", perWrite))
 		other.wantOpen()
 	}
 

@@ -21,6 +21,7 @@ type cipher struct {
 	transport *tlswire.Transport
 	direct    bool  // input comes from fd, and not from blocking reads of the transport's connection
 	err       error // what ended the input; crypto/tls reports some errors only once
+	cutOff    bool  // a write has failed, perhaps inside a record, so no alert can follow
 
 	// The state of the current tryRead.
 	fd        uintptr

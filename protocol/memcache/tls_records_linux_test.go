@@ -203,6 +203,9 @@ func TestTLSPartialRequestIsAcknowledgedAtOnce(t *testing.T) {
 		if n := c.quickAcks.Load() - before; n != 0 {
 			t.Errorf("complete requests set TCP_QUICKACK %d times, want 0", n)
 		}
+
+		io.WriteString(c.nc, "set q 0 0 1 noreply\r\nx\r\n")
+		eventually(t, "after a request without a reply, TCP_QUICKACK is not set", func() bool { return c.quickAcks.Load() > before })
 	})
 }
 
