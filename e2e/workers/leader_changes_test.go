@@ -149,7 +149,14 @@ func (a *clusterApplication) awaitLeader(change int) {
 func (a *clusterApplication) wantNoJobLost() {
 	a.Helper()
 	a.stream.awaitResponses()
-	if dead := a.drain(a.subject.name + ".jobs").Dead; dead > 0 {
+
+	// On a loaded machine, a worker can be far behind. Each step has its own time limit.
+	const step = 100
+	queue := a.subject.name + ".jobs"
+	for left := a.counts(queue).Items - step; left > 0; left -= step {
+		a.await("more acks in "+queue, func() bool { return a.counts(queue).Items <= left })
+	}
+	if dead := a.drain(queue).Dead; dead > 0 {
 		a.Errorf("%s has %d dead letters, want none", a.subject.name, dead)
 	}
 
