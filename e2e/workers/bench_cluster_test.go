@@ -34,6 +34,7 @@ type clusterBuild struct {
 	b       *testing.B
 	name    string
 	program string
+	hosts   int // how many nodes the program's URL names
 	prod    *harness.Production
 	rates   [len(clusterMeasures)][]float64 // per second, for each round
 
@@ -55,10 +56,13 @@ func BenchmarkTargetSecureCluster(b *testing.B) {
 	old := newClusterBuild(b, lastWithoutSearch, harness.ReleaseBinary(b, lastWithoutSearch),
 		clusterProgram(b, releasedGoPackage(b, lastWithoutSearch)))
 
+	// With all hosts, a slow handshake would send some of the old client's connections to the leader by chance.
+	old.hosts = 1
+
 	order := []*clusterBuild{old, current, control}
 	for round := range *clusterRounds {
 		fmt.Printf("round %d, at %.0f s\n", round+1, b.Elapsed().Seconds())
-		runClusterRound(order, old)
+		runClusterRound(order)
 		order = append(order[1:], order[0])
 	}
 
@@ -73,10 +77,9 @@ func BenchmarkTargetSecureCluster(b *testing.B) {
 	}
 }
 
-func runClusterRound(builds []*clusterBuild, old *clusterBuild) {
+func runClusterRound(builds []*clusterBuild) {
 	measureFrom := func(first int) {
-		warmUpClusters(builds...)
-		old.leaveOnFollower()
+		warmUpClusters(builds)
 		for _, build := range builds {
 			build.begin("measure", *clusterDuration)
 			enqueues, worked := build.result()
@@ -98,7 +101,7 @@ func runClusterRound(builds []*clusterBuild, old *clusterBuild) {
 }
 
 // warmUpClusters gives the programs time to move to their leaders. The load is light, so all can warm up at once.
-func warmUpClusters(builds ...*clusterBuild) {
+func warmUpClusters(builds []*clusterBuild) {
 	for _, build := range builds {
 		build.begin("warm", searchDelay+moveDelay+time.Second)
 	}
@@ -131,13 +134,17 @@ func newClusterBuild(b *testing.B, name, server, program string) *clusterBuild {
 		node.Program = []string{server}
 	}
 	prod.Start()
-	return &clusterBuild{b: b, name: name, program: program, prod: prod}
+	return &clusterBuild{b: b, name: name, program: program, hosts: len(prod.Nodes), prod: prod}
 }
 
-// startProgram puts the next leader last in the URL, where a client seldom ends up without a search.
+// startProgram orders the URL as a node that follows throughout the round, the leader, and the next leader.
 func (c *clusterBuild) startProgram() {
 	c.nodes = slices.Insert(c.prod.Followers(), 1, c.prod.Leader())
-	c.cmd = exec.Command(c.program, c.prod.URL("app", c.nodes[0].Addr, c.nodes[1].Addr, c.nodes[2].Addr))
+	var addresses []string
+	for _, node := range c.nodes[:c.hosts] {
+		addresses = append(addresses, node.Addr)
+	}
+	c.cmd = exec.Command(c.program, c.prod.URL("app", addresses...))
 	c.cmd.Stderr = os.Stderr
 
 	var inErr, outErr error
@@ -166,37 +173,6 @@ func (c *clusterBuild) result() (enqueues, worked float64) {
 		c.b.Fatalf("the program of %s gave no result: %v", c.name, err)
 	}
 	return enqueues, worked
-}
-
-// leaveOnFollower changes the leader until the program's connections are at followers. A client that does not search can
-// still end up at the leader by chance.
-func (c *clusterBuild) leaveOnFollower() {
-	const tries = 5
-	for range tries {
-		followers := c.prod.Followers()
-		relayed := c.connectionsOf(followers[0]) + c.connectionsOf(followers[1])
-		all := c.connectionsOf(c.prod.Leader()) // a follower opens one for each of its own
-		if 10*relayed >= 9*all {
-			return
-		}
-
-		fmt.Printf("%s has only %d of %d connections at followers; changing its leader again\n", c.name, relayed, all)
-		transferLeadership(c.b, c.prod, followers[0])
-		warmUpClusters(c)
-	}
-	c.b.Fatalf("%s did not stay on a follower in %d changes of leader", c.name, tries)
-}
-
-// connectionsOf returns how many connections a node has. A follower answers stats itself on a new connection.
-func (c *clusterBuild) connectionsOf(node *harness.Process) (n int) {
-	conn := node.Connect(c.b)
-	defer conn.Close()
-
-	fmt.Fprint(conn, "stats\r\n")
-	for line, err := conn.Line(); err == nil && line != "END"; line, err = conn.Line() {
-		fmt.Sscanf(line, "STAT curr_connections %d", &n)
-	}
-	return n
 }
 
 // benchRatios divides the samples of each round.
