@@ -33,7 +33,7 @@ func TestHAProxy(t *testing.T) {
 
 	// A connection that has sent no command to the leader outlives its leadership, unless HAProxy closes it.
 	established := direct.front.Connect(t)
-	leader.MustRun(t, "cluster", "lead", production.Peer(followers[0]))
+	production.TransferLeadership(t, followers[0])
 	direct.awaitRouting(followers[0])
 	partitioned.awaitRouting(followers[0])
 	established.Do("set mail 0 0 1\r\na\r\n", "STORED")

@@ -95,7 +95,7 @@ func runClusterRound(builds []*clusterBuild) {
 	measureFrom(0)
 
 	for _, build := range builds {
-		transferLeadership(build.b, build.prod, build.nodes[2])
+		build.prod.TransferLeadership(build.b, build.nodes[2])
 	}
 	measureFrom(2)
 }

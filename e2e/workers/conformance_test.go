@@ -70,7 +70,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
 	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguageClient},
 
-	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport},
+	{name: "leader: found and followed", run: (*trial).followLeader, only: runsTransport, network: true},
 	{name: "leader: nowhere to move", run: (*trial).nowhereToMove, only: isLanguageClient},
 	{name: "leader: single address", run: (*trial).singleAddress, only: isLanguageClient},
 

@@ -153,9 +153,13 @@ func (f *fakeCluster) countAndPace(node *fakeNode, chunk []byte) {
 
 // watchFlow records whether commands arrive while the program waits for the answer to a probe, which it does for 2 s.
 func (f *fakeCluster) watchFlow() {
+	underWay := int64(1) // commands that the program may have sent before the probe
+	if f.program == "worker" {
+		underWay = 4
+	}
+
 	before := f.commands.Load()
 	time.AfterFunc(1500*time.Millisecond, func() {
-		const underWay = 4 // commands that the program may have sent before the probe
 		if f.commands.Load()-before > underWay {
 			f.flowed.Add(1)
 		} else {

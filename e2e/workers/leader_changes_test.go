@@ -52,7 +52,7 @@ func runLeaderChanges(t *testing.T, changes int, include func(subject) bool, oth
 			leader.Start()
 		} else {
 			previous := (slices.Index(nodes, leader) + len(nodes) - 1) % len(nodes)
-			transferLeadership(t, prod, nodes[previous])
+			prod.TransferLeadership(t, nodes[previous])
 		}
 
 		// The applications go on meanwhile, so only the first of these waits is long.
@@ -67,15 +67,6 @@ func runLeaderChanges(t *testing.T, changes int, include func(subject) bool, oth
 	for _, a := range applications {
 		a.wantNoJobLost()
 	}
-}
-
-// transferLeadership makes a node the leader. On a loaded machine, a transfer can time out.
-func transferLeadership(t testing.TB, prod *harness.Production, to *harness.Process) {
-	t.Helper()
-	harness.Await(t, "a transfer of the leadership", func() error {
-		_, err := prod.Leader().Run(t, "cluster", "lead", prod.Peer(to))
-		return err
-	})
 }
 
 // clusterApplication is a subject's producer and worker on a shared cluster. A prefix gives them a queue of their own.

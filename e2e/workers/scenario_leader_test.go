@@ -140,7 +140,10 @@ func (c *trial) followLeader() {
 		if n := f.outside.accepted.Load(); n > 0 {
 			c.Errorf("the %s made %d connections to the address in cluster_leader, want none", f.program, n)
 		}
-		if f.stopped.Load() > 0 && f.flowed.Load() == 0 {
+
+		// The search belongs to the language's package. Other subjects' jobs can be too slow to show that calls go on.
+		hasQuickJobs := isLanguageClient(c.subject) && c.subject.name != commandSubject.name
+		if hasQuickJobs && f.stopped.Load() > 0 && f.flowed.Load() == 0 {
 			c.miss(stalls.Over(250*time.Millisecond), "the %s's calls waited for its probe of a silent host", f.program)
 		}
 	}

@@ -184,6 +184,15 @@ func (p *Production) Follower() *Process {
 	return p.Followers()[0]
 }
 
+// TransferLeadership makes a node the leader. On a loaded machine, a single transfer can time out.
+func (p *Production) TransferLeadership(t testing.TB, to *Process) {
+	t.Helper()
+	Await(t, "a transfer of the leadership", func() error {
+		_, err := p.Leader().Run(t, "cluster", "lead", p.Peer(to))
+		return err
+	})
+}
+
 // running returns a new slice of the nodes that have started and not exited.
 func (p *Production) running() []*Process {
 	isStopped := func(node *Process) bool { return !node.Running() }
