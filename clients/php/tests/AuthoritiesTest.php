@@ -38,6 +38,9 @@ final class AuthoritiesTest extends TestCase
         function openssl_get_cert_locations(): array {
             return ["default_cert_file" => "bundle", "default_cert_dir" => "certs"];
         }
+        function hrtime(): int {
+            return 0; // the probe never times out
+        }
         [, $autoload, $host] = $argv;
         require $autoload;
         echo @stream_socket_client("tls://$host") ? "trusted, " : "refused, ";
@@ -51,7 +54,24 @@ final class AuthoritiesTest extends TestCase
                 $results[] = $error->getCode() === Socket::BAD_CERTIFICATE ? "refused" : "$error";
             }
         }
-        echo implode(", but if persistent: ", array_unique($results));';
+        echo implode(", but if persistent: ", array_unique($results));
+
+        $query = ["ca" => $tls["cafile"], "cert" => $tls["local_cert"]];
+        $query["key"] = $query["cert"] ? $tls["local_pk"] : null;
+        $url = \Qserver\Url::parse(rtrim("qservers://$host?" . http_build_query($query), "?"));
+        $probed = \Closure::bind(static function () use ($url, $host): string {
+            $probe = new RoleProbe($url, new Address(0, $host, $host));
+            try {
+                foreach ($probe->connect() as $wait) {
+                    usleep(1000);
+                }
+                return isset(stream_context_get_options($probe->stream)["ssl"]["capath"]) ? "fast" : "trusted";
+            } catch (\Qserver\Exception\ConnectionException) {
+                return "refused";
+            }
+        }, null, RoleProbe::class);
+        $result = @$probed();
+        echo $result === $results[0] ? "" : ", but for a probe: $result";';
 
     private string $previousDir;
     private string $dir;
@@ -99,7 +119,7 @@ final class AuthoritiesTest extends TestCase
      * @dataProvider systems
      * @param list<string> $bundle
      * @param array<string> $directory a string key replaces the certificate's hash
-     * @param string $want the result of plain PHP, and that of the package, with and without persistence
+     * @param string $want the result of plain PHP, and that of the package, also if persistent and for a probe
      * @param list<string> $env
      * @param list<string> $flags
      */

@@ -7,7 +7,7 @@ namespace Qserver\Tests;
 use Closure;
 use LogicException;
 use Qserver\Client;
-use Qserver\Internal\{Address, Command, Leader, Placement, Reply, RoleProbe};
+use Qserver\Internal\{Address, Command, Leader, Placement, Reply, RoleProbe, Session};
 use Qserver\Url;
 use ReflectionMethod;
 use ReflectionProperty;
@@ -127,15 +127,51 @@ final class LeaderTest extends TestCase
         self::same([$node->accepted, @stream_socket_accept($ipv6, 0)], [1, false]);
     }
 
-    public function testUnresolvableNameStallsOnce(): void
+    public function testNumericAddressesComeBeforeAnyLookup(): void
     {
         [$follower, $other] = $this->nodes = [new FakeNode('follower'), new FakeNode('leader')];
-        $this->connect("$follower->host,gone:1,$other->host,unneeded:1");
-        for ($term = 0; $term < 3; $term++) {
-            $this->search();
-            self::same($this->leader->address()?->target, $other->host);
-            $this->leader->noteFailure();
+        $this->connect("$follower->host,gone:1,$other->host");
+        $this->search();
+        self::same([$this->leader->address()?->target, $this->world->lookups], [$other->host, []]);
+    }
+
+    public function testUnresolvableNameStallsOnceInTenMinutes(): void
+    {
+        [$follower] = $this->nodes = [new FakeNode('follower')];
+        $this->connect("$follower->host,gone:1");
+        foreach ([[2, 1], [590, 1], [10, 2]] as [$seconds, $lookups]) {
+            self::assertTrue($this->startsSearch(seconds: $seconds));
+            $this->finishSearch();
+            self::assertCount($lookups, $this->world->lookups, "after another $seconds s");
         }
+    }
+
+    public function testLookupWaitsForARequestThatConcernsNoJob(): void
+    {
+        $server = new Server();
+        $session = new Session($url = Url::parse(str_replace('?', ',gone:1?', $server->url)));
+        $session->call($get = new Command('mg', 'q', ['lease=30']));
+        $leader = Leader::of($url);
+        $this->nodes = [new FakeNode('follower')];
+        $this->connect("{$this->nodes[0]->host},gone:1");
+        $this->startsSearch();
+
+        // The session takes over this search, since its own server would end one by having no cluster.
+        foreach (['running', 'searchAt'] as $name) {
+            $property = new ReflectionProperty(Leader::class, $name);
+            $property->setValue($leader, $property->getValue($this->leader));
+        }
+        $ack = new Command('md', 'q', ['id=7']);
+        $declines = function () use ($session, $ack, $get): bool {
+            $this->nodes[0]->serve();
+            return $session->tryOnce([$ack, $get]) === [] || $this->world->lookups !== [];
+        };
+        self::assertTrue(self::poll($declines), 'a busy worker leaves no room for the lookup');
+
+        $session->call($ack);
+        $session->call(new Command('mg', 'q', ['id=7', 'lease=30']));
+        self::same($this->world->lookups, []);
+        $session->call($get);
         self::same($this->world->lookups, ['gone']);
     }
 
@@ -208,6 +244,20 @@ final class LeaderTest extends TestCase
         self::assertTrue(self::poll(fn (): bool => $this->nodes[0]->serve() === 0), 'the probe is still open');
     }
 
+    public function testLastConnectionForgetsTheLeader(): void
+    {
+        $this->cluster('follower', 'leader');
+        $this->search();
+        $this->leader->stopIfUnused();
+        self::assertNotNull($this->leader->address());
+
+        $this->placement = null;
+        $this->leader->stopIfUnused();
+        self::assertNull($this->leader->address());
+        $this->placement = $this->place();
+        self::assertTrue($this->startsSearch(seconds: 2));
+    }
+
     public function testOnlyAnOlderAndEmptyConnectionMoves(): void
     {
         $this->cluster('follower', 'leader');
@@ -268,6 +318,19 @@ final class LeaderTest extends TestCase
         }
     }
 
+    public function testOctaneNeverSearches(): void
+    {
+        $this->serve();
+        $url = str_replace('?', ',' . rawurlencode(__DIR__ . '/no-socket') . '?', $this->server->url);
+        foreach (['$_SERVER["LARAVEL_OCTANE"] = "1"', 'putenv("LARAVEL_OCTANE=1")'] as $setting) {
+            $program = $this->php($setting . ';
+                (new Qserver\Client($client->url))->enqueue("q", "");
+                echo class_exists(Qserver\Internal\Leader::class, autoload: false) ? "searches" : "stays";
+            ', $url);
+            self::assertSame('stays', $program->finish(), $setting);
+        }
+    }
+
     /** Makes the address the result of a search, and the client's connection due to move. */
     private function elect(Client $client, Address $address): Leader
     {
@@ -310,7 +373,7 @@ final class LeaderTest extends TestCase
             $this->placement->afterSuccess([], []);
         }
         $this->world->now += $seconds;
-        $this->placement->beforeRequest();
+        $this->placement->beforeRequest([]);
         return $this->isSearching();
     }
 
@@ -345,7 +408,7 @@ final class LeaderTest extends TestCase
             set_error_handler(static function (int $level, string $message) use (&$warnings): void {
                 $warnings[] = $message;
             });
-            $this->placement->beforeRequest();
+            $this->placement->beforeRequest([]);
             restore_error_handler();
 
             array_map(static fn (FakeNode $node): int => $node->serve(), $this->nodes);

@@ -33,6 +33,12 @@ final class Address
     ) {
     }
 
+    /** Reports whether resolving the host takes a DNS lookup. */
+    public static function isName(string $host): bool
+    {
+        return !preg_match(self::NUMERIC, $host);
+    }
+
     /** @return list<self> empty if the name cannot be resolved */
     public static function resolve(int $index, string $host): array
     {

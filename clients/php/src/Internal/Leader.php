@@ -106,7 +106,13 @@ final class Leader
         $this->pause = 0;
     }
 
-    /** Starts a search that is due, or continues the running one as far as it gets without waiting. */
+    /** Reports whether the next step of the search is a DNS lookup, which blocks. */
+    public function awaitsLookup(): bool
+    {
+        return !$this->inStep && $this->running?->current() === LeaderSearch::LOOKUP;
+    }
+
+    /** Starts a search that is due, or continues the running one as far as it gets without waiting for a server. */
     public function advance(Address $inUse): void
     {
         // A signal handler can make a call in the middle of a step.
@@ -124,11 +130,20 @@ final class Leader
         }
     }
 
-    /** Ends the running search, unless another client still has a connection. */
+    /**
+     * Ends the running search and forgets the leader, unless another client still has a connection. Without one, no
+     * failure would reveal a change of leader.
+     */
     public function stopIfUnused(): void
     {
-        if ($this->running !== null && count($this->placements) === 0) {
+        if (count($this->placements) > 0) {
+            return;
+        }
+
+        if ($this->running !== null) {
             $this->finish(null);
+        } elseif ($this->address !== null) {
+            $this->noteFailure();
         }
     }
 

@@ -10,15 +10,19 @@ use Qserver\Url;
 /**
  * Asks the addresses of a URL for their roles, one after another.
  *
- * PHP has only blocking DNS lookups. A name is therefore looked up only when a search gets to it, and the result, even
- * an empty one, is kept in proportion to its cost: for a second if it took a millisecond, and for 83 minutes after a
- * timeout of 5 seconds.
+ * PHP has only blocking DNS lookups. A name is therefore looked up only if no known address is the leader's. The
+ * result, even an empty one, is kept in proportion to its cost: for a second if it took a millisecond, and for ten
+ * minutes at most.
  *
  * @internal
  */
 final class LeaderSearch
 {
+    /** What run() yields before a lookup, so that the caller can choose the moment. */
+    public const LOOKUP = 'lookup';
+
     private const LOOKUP_REUSE_FACTOR = 1000;
+    private const MAX_LOOKUP_REUSE = 600;
 
     /** @var array<int, array{list<Address>, float}> each host's addresses, and when they expire */
     private array $lookups = [];
@@ -30,7 +34,7 @@ final class LeaderSearch
     /**
      * Yields instead of waiting. The caller must silence PHP's warnings.
      *
-     * @return Generator<int, null, mixed, Address|string|null> the leader, RoleProbe::NO_CLUSTER, or null for neither
+     * @return Generator<int, ?string, mixed, Address|string|null> the leader, RoleProbe::NO_CLUSTER, or null for neither
      */
     public function run(Address $inUse): Generator
     {
@@ -40,8 +44,13 @@ final class LeaderSearch
         }
 
         $asked = [$inUse->target => true];
-        foreach (array_keys($this->url->hosts) as $index) {
-            foreach (self::oneFamily($this->addressesOf($index), $inUse) as $address) {
+        $known = array_filter(array_map($this->known(...), array_keys($this->url->hosts)), is_array(...));
+        foreach (array_keys($known + $this->url->hosts) as $index) { // the known hosts come first
+            if (!isset($known[$index])) {
+                yield self::LOOKUP;
+            }
+
+            foreach (self::oneFamily($known[$index] ?? $this->lookUp($index), $inUse) as $address) {
                 if (isset($asked[$address->target])) {
                     continue;
                 }
@@ -56,17 +65,26 @@ final class LeaderSearch
         return null;
     }
 
-    /** @return list<Address> */
-    private function addressesOf(int $index): array
+    /** @return ?list<Address> null if the host needs a lookup */
+    private function known(int $index): ?array
     {
-        [$addresses, $expiry] = $this->lookups[$index] ?? [[], -INF];
-        $start = Clock::now();
-        if ($start < $expiry) {
-            return $addresses;
+        $host = $this->url->hosts[$index];
+        if (!Address::isName($host)) {
+            return Address::resolve($index, $host);
         }
 
+        [$addresses, $expiry] = $this->lookups[$index] ?? [[], -INF];
+        return Clock::now() < $expiry ? $addresses : null;
+    }
+
+    /** @return list<Address> */
+    private function lookUp(int $index): array
+    {
+        $start = Clock::now();
         $addresses = Address::resolveNumeric($index, $this->url->hosts[$index]);
-        $this->lookups[$index] = [$addresses, $start + (Clock::now() - $start) * self::LOOKUP_REUSE_FACTOR];
+
+        $reuse = min((Clock::now() - $start) * self::LOOKUP_REUSE_FACTOR, self::MAX_LOOKUP_REUSE);
+        $this->lookups[$index] = [$addresses, $start + $reuse];
         return $addresses;
     }
 

@@ -34,9 +34,20 @@ final class Placement
         $this->delay = Clock::jitter(self::MAX_DELAY);
     }
 
-    public function beforeRequest(): void
+    /** @param array<int, Command> $commands */
+    public function beforeRequest(array $commands): void
     {
-        $this->leader->advance($this->address);
+        // A job's lease could expire during a slow lookup, just before the request that settles or extends it.
+        $concernsJob = static fn (Command $command): bool => $command->option('id') !== null;
+        if (!$this->leader->awaitsLookup() || array_filter($commands, $concernsJob) === []) {
+            $this->leader->advance($this->address);
+        }
+    }
+
+    /** Reports whether a move or a lookup needs a moment between settling one job and reserving the next. */
+    public function needsGapBetweenJobs(): bool
+    {
+        return $this->shouldMove(settling: 1) || $this->leader->awaitsLookup();
     }
 
     /**

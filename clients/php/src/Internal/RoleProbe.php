@@ -66,23 +66,31 @@ final class RoleProbe
 
     private function connect(): Generator
     {
-        $tls = Socket::tlsOptions($this->url);
-        $this->stream = Socket::startConnecting($this->address, $tls);
+        $tls = str_starts_with($this->address->host, '/') ? null : Socket::tlsOptions($this->url);
+        $this->stream = yield from Socket::openWith($this->open(...), $tls);
+    }
+
+    /**
+     * @param ?array<string, string|bool|null> $tls
+     * @return Generator<int, null, mixed, resource>
+     */
+    private function open(?array $tls): Generator
+    {
+        $stream = Socket::startConnecting($this->address, $tls);
         $this->allow(Socket::SHORT_TIMEOUT);
-        while (stream_socket_get_name($this->stream, remote: true) === false) {
+        while (stream_socket_get_name($stream, remote: true) === false) {
             yield from $this->wait();
+        }
+        if ($tls === null) {
+            return $stream;
         }
 
-        if ($tls === null || str_starts_with($this->address->host, '/')) {
-            return;
-        }
+        $handshake = static fn () => stream_socket_enable_crypto($stream, true, STREAM_CRYPTO_METHOD_TLS_CLIENT);
         $this->allow(Socket::SHORT_TIMEOUT);
-        while (($secured = stream_socket_enable_crypto($this->stream, true, STREAM_CRYPTO_METHOD_TLS_CLIENT)) === 0) {
+        while (($secured = Socket::attempt($this->address->host, $handshake)) === 0) {
             yield from $this->wait();
         }
-        if (!$secured) {
-            throw new ConnectionException('the TLS handshake failed');
-        }
+        return $secured ? $stream : throw new ConnectionException('the TLS handshake failed');
     }
 
     /** Follows Connection, which explains why the check comes first. */

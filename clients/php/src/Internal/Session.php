@@ -27,12 +27,15 @@ final class Session
     private array $idle = [];
     /** @var array<int, Leader> by process ID, since a forked child must not touch its parent's search either */
     private array $leaders = [];
-    private bool $followsLeader = PHP_SAPI === 'cli';
+    private bool $followsLeader;
     private ?Address $last = null;
     private ?Command $greeting = null;
 
     public function __construct(private readonly Url $url, private bool $persistent = false)
     {
+        // A web request never searches, and Laravel Octane serves them from the command line.
+        $isOctane = (bool) ($_SERVER['LARAVEL_OCTANE'] ?? (function_exists('getenv') && getenv('LARAVEL_OCTANE')));
+        $this->followsLeader = PHP_SAPI === 'cli' && !$isOctane;
     }
 
     /** Sets a command that starts every connection, and whose reply is ignored. */
@@ -141,7 +144,7 @@ final class Session
 
     /**
      * Sends the commands once, if a connection is open. They settle one job and reserve the next, so that the
-     * connection would never be free to move. One that is due to move therefore sends nothing.
+     * connection would never be free for a move or a lookup. While one of those is due, it therefore sends nothing.
      *
      * @param list<Command> $commands
      * @return list<Reply> those that arrived, including errors
@@ -150,14 +153,14 @@ final class Session
     {
         $pid = (int) getmypid();
         $connection = $this->idle[$pid] ?? null;
-        if ($connection === null || $connection->placement?->shouldMove(settling: 1)) {
+        if ($connection === null || $connection->placement?->needsGapBetweenJobs()) {
             return [];
         }
 
         unset($this->idle[$pid]);
         $replies = [];
         try {
-            $connection->placement?->beforeRequest();
+            $connection->placement?->beforeRequest($commands);
             $connection->exchangeAll($commands, $replies);
             $connection->placement?->afterSuccess($commands, $replies);
             $this->idle[$pid] = $connection;
@@ -250,7 +253,7 @@ final class Session
     ): ?ConnectionException {
         $this->last = $connection->address;
         try {
-            $connection->placement?->beforeRequest();
+            $connection->placement?->beforeRequest($commands);
             $connection->exchange($commands, $replies, $wait);
             $connection->placement?->afterSuccess($commands, $replies);
             $this->idle[(int) getmypid()] = $connection;

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Closure;
+use Generator;
 use Qserver\Exception\ConnectionException;
 use Qserver\Url;
 
@@ -27,10 +28,26 @@ final class Socket
      */
     public static function open(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot = null)
     {
+        $connect = static function (?array $options) use ($address, $timeout, $slot): Generator {
+            yield from []; // it blocks instead of yielding, so getReturn() runs it to the end
+            return self::connect($address, $options, $timeout, $slot);
+        };
+        return self::openWith($connect, $tls)->getReturn();
+    }
+
+    /**
+     * Connects without parsing the system's bundle of CAs, where that cannot change the outcome.
+     *
+     * @param Closure(?array<string, string|bool|null>): Generator $connect returns a stream with these SSL options
+     * @param ?array<string, ?string> $tls
+     * @return Generator<int, null, mixed, resource> yields whenever $connect does
+     */
+    public static function openWith(Closure $connect, ?array $tls): Generator
+    {
         // The handshake would show a client certificate to a server that the bundle may yet refuse.
         $usesDefaults = $tls !== null && !isset($tls['cafile']) && !isset($tls['local_cert']);
-        $stream = $usesDefaults ? self::connectWithoutBundle($address, $tls, $timeout, $slot) : null;
-        return $stream ?? self::connect($address, $tls, $timeout, $slot);
+        $stream = $usesDefaults ? (yield from self::connectWithoutBundle($connect, $tls)) : null;
+        return $stream ?? (yield from $connect($tls));
     }
 
     /** @return ?array<string, ?string> PHP's SSL context options, or null for no TLS */
@@ -42,7 +59,7 @@ final class Socket
     /**
      * Returns a non-blocking socket that may still be connecting. The TLS handshake is left to the caller.
      *
-     * @param ?array<string, ?string> $tls
+     * @param ?array<string, string|bool|null> $tls
      * @return resource
      */
     public static function startConnecting(Address $address, ?array $tls)
@@ -59,9 +76,9 @@ final class Socket
 
     /**
      * @param array<string, ?string> $tls
-     * @return ?resource null if the system's bundle of CAs has to decide
+     * @return Generator<int, null, mixed, ?resource> null if the system's bundle of CAs has to decide
      */
-    private static function connectWithoutBundle(Address $address, array $tls, float $timeout, ?PersistentSlot $slot)
+    private static function connectWithoutBundle(Closure $connect, array $tls): Generator
     {
         $authorities = SystemAuthorities::find();
         if ($authorities === null) {
@@ -70,7 +87,7 @@ final class Socket
 
         $options = [...$tls, 'capath' => $authorities->directory, 'capture_peer_cert_chain' => true];
         try {
-            $stream = self::connect($address, $options, $timeout, $slot);
+            $stream = yield from $connect($options);
         } catch (ConnectionException $error) {
             return str_contains($error->getMessage(), 'certificate verify') ? null : throw $error;
         }
