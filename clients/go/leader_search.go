@@ -19,52 +19,40 @@ type leaderSearch struct {
 	askRole   func(ctx context.Context, server endpoint) (string, error)
 }
 
-// run asks one address after another, starting with inUse, and skips those that fail. If it finds no leader, retry
-// reports whether a later search might.
+// run asks one address after another, starting with inUse, and skips those that fail. It resolves a host only when it
+// reaches it, because the lookup of a dead node's name can be slow. If it finds no leader, retry reports whether a
+// later search might.
 func (s leaderSearch) run(ctx context.Context, inUse endpoint) (found *leader, retry bool) {
-	servers, complete := s.candidates(ctx, inUse)
-	if len(servers) == 1 {
-		return nil, !complete
+	switch role, err := s.askRole(ctx, inUse); {
+	case err == nil && role == "leader":
+		return &leader{endpoint: inUse, foundAt: time.Now()}, false
+	case err == nil && role == "": // there is no cluster
+		return nil, false
 	}
 
-	for _, server := range servers {
-		role, err := s.askRole(ctx, server)
-		switch {
-		case ctx.Err() != nil:
-			return nil, false
-		case err != nil:
-			continue
-		case role == "leader":
-			return &leader{endpoint: server, foundAt: time.Now()}, false
-		case role == "" && server == inUse: // there is no cluster
-			return nil, false
-		}
-	}
-	return nil, true
-}
-
-// candidates returns the distinct addresses to ask, with inUse first. complete is false if a lookup has failed.
-func (s leaderSearch) candidates(ctx context.Context, inUse endpoint) (servers []endpoint, complete bool) {
-	servers = []endpoint{inUse}
-	complete = true
-
-	for host := range s.hostCount {
+	asked := map[string]bool{inUse.address: true}
+	for host := 0; host < s.hostCount && ctx.Err() == nil; host++ {
 		lookupCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 		endpoints, err := s.resolve(lookupCtx, host)
 		cancel()
 		if err != nil {
-			complete = false
+			retry = true
 			continue
 		}
 
 		for _, server := range oneFamily(endpoints, inUse) {
-			hasSameAddress := func(other endpoint) bool { return other.address == server.address }
-			if !slices.ContainsFunc(servers, hasSameAddress) {
-				servers = append(servers, server)
+			if asked[server.address] || ctx.Err() != nil {
+				continue
 			}
+			asked[server.address] = true
+
+			if role, err := s.askRole(ctx, server); err == nil && role == "leader" {
+				return &leader{endpoint: server, foundAt: time.Now()}, false
+			}
+			retry = true
 		}
 	}
-	return servers, complete
+	return nil, retry
 }
 
 // oneFamily returns those of a host's endpoints that have the IP version of inUse, or all of them if none has. A

@@ -18,7 +18,7 @@ func TestSearchAsksEachDistinctAddress(t *testing.T) {
 		name  string
 		hosts string // commas separate the hosts, and spaces the addresses of one; an empty host has no address
 		inUse string
-		asked string
+		asked string // a question mark is the lookup of an empty host
 		found string
 		retry bool
 	}{
@@ -26,11 +26,13 @@ func TestSearchAsksEachDistinctAddress(t *testing.T) {
 		{"no cluster", "single:1,leader:1", "single:1", "single:1", "", false},
 		{"no leader", "follower:1,single:1,joining:1", "follower:1", "follower:1 single:1 joining:1", "", true},
 		{"in use fails", "dead:1,follower:1", "dead:1", "dead:1 follower:1", "", true},
-		{"dual stack", "[follower]:1 follower:1", "follower:1", "", "", false},
+		{"dual stack", "[follower]:1 follower:1", "follower:1", "follower:1", "", false},
 		{"IPv6", "[follower]:1,leader:1 [leader]:1", "[follower]:1", "[follower]:1 [leader]:1", "[leader]:1", false},
 		{"other family only", "follower:1,[leader]:1", "follower:1", "follower:1 [leader]:1", "[leader]:1", false},
-		{"two names", "follower:1,follower:1", "follower:1", "", "", false},
-		{"failed lookup", "follower:1,", "follower:1", "", "", true},
+		{"two names", "follower:1,follower:1", "follower:1", "follower:1", "", false},
+		{"failed lookup", "follower:1,", "follower:1", "follower:1 ?", "", true},
+		{"leader in use", ",leader:1", "leader:1", "leader:1", "leader:1", false},
+		{"host not reached", "follower:1,leader:1,", "follower:1", "follower:1 leader:1", "leader:1", false},
 	} {
 		hosts := strings.Split(test.hosts, ",")
 		var asked []string
@@ -41,6 +43,7 @@ func TestSearchAsksEachDistinctAddress(t *testing.T) {
 					endpoints = append(endpoints, endpoint{host: host, address: address})
 				}
 				if endpoints == nil {
+					asked = append(asked, "?")
 					return nil, errors.New("no such name")
 				}
 				return endpoints, nil

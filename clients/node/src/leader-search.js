@@ -54,36 +54,8 @@ async function askRole(config, server, signal) {
 }
 
 /**
- * Returns the distinct servers to ask, with inUse first, and whether every lookup has succeeded.
- * @param {Host[]} hosts
- * @param {Server} inUse
- * @param {number} timeout
- * @param {AbortSignal} signal
- */
-async function candidates(hosts, inUse, timeout, signal) {
-  const servers = [inUse];
-  let complete = true;
-
-  for (const host of hosts) {
-    if (host.name) {
-      await allowExit();
-      if (signal.aborted) break;
-
-      const error = await host.resolve(timeout).catch((thrown) => thrown);
-      if (error) {
-        complete = false;
-        continue;
-      }
-    }
-
-    const isNew = (/** @type {Server} */ server) => servers.every(({ endpoint }) => endpoint !== server.endpoint);
-    servers.push(...host.oneFamily(inUse).filter(isNew));
-  }
-  return { servers, complete };
-}
-
-/**
- * Returns a search that asks one address after another, starting with the one in use, and skips those that fail.
+ * Returns a search that asks one address after another, starting with the one in use, and skips those that fail. It
+ * resolves a host only when it reaches it, because the lookup of a dead node's name can be slow.
  * @param {Config} config
  * @returns {Search}
  */
@@ -92,18 +64,31 @@ function createSearch(config) {
   const hosts = config.hosts.map((address) => new Host(address));
 
   return async (inUse, signal) => {
-    const { servers, complete } = await candidates(hosts, inUse, Math.min(TIMEOUT, config.timeout), signal);
-    if (servers.length === 1) return complete ? 'nowhere' : 'retry';
+    const role = await askRole(config, inUse, signal);
+    if (role === 'leader') return inUse;
+    if (role === 'none') return 'nowhere';
 
-    for (const server of servers) {
+    const asked = new Set([inUse.endpoint]);
+    let unresolved = false;
+    for (const host of hosts) {
       await allowExit();
       if (signal.aborted) break;
 
-      const role = await askRole(config, server, signal);
-      if (role === 'leader') return server;
-      if (role === 'none' && server === inUse) return 'nowhere';
+      if (host.name && await host.resolve(Math.min(TIMEOUT, config.timeout)).catch((thrown) => thrown)) {
+        unresolved = true;
+        continue;
+      }
+
+      for (const server of host.oneFamily(inUse)) {
+        if (asked.has(server.endpoint)) continue;
+        asked.add(server.endpoint);
+
+        await allowExit();
+        if (signal.aborted) break;
+        if (await askRole(config, server, signal) === 'leader') return server;
+      }
     }
-    return 'retry';
+    return asked.size > 1 || unresolved ? 'retry' : 'nowhere';
   };
 }
 

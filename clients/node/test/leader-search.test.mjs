@@ -81,7 +81,7 @@ test('a search starts with the address in use, and skips those that fail', patie
 
 test('a name with an address of each family is a single address', patient, async (t) => {
   removeTimeouts(t);
-  const node = await fakeNode(t, () => 'STAT cluster_role leader\r\nEND');
+  const node = await fakeNode(t, () => 'STAT cluster_role follower\r\nEND');
   const addresses = [{ address: '127.0.0.1' }, { address: '::1' }];
   t.mock.method(dns, 'lookup', (name, options, callback) => callback(null, addresses));
   const noteSuccess = t.mock.method(LeaderFinder.prototype, 'noteSuccess');
@@ -93,6 +93,23 @@ test('a name with an address of each family is a single address', patient, async
   const config = parseUrl(`${name},${node.address}`);
   const inUse = new Server(new Host(config.hosts[0]), '127.0.0.1');
   assert.equal(await createSearch(config)(inUse, new AbortController().signal), 'nowhere');
+});
+
+test('a search resolves a host only when it reaches it', patient, async (t) => {
+  removeTimeouts(t);
+  const [follower, leader] = await Promise.all(['follower', 'leader'].map(async (role) => (
+    await fakeNode(t, () => `STAT cluster_role ${role}\r\nEND`)).address));
+  const lookup = t.mock.method(dns, 'lookup', (name, options, callback) => callback(new Error('no such name')));
+
+  for (const [url, want, lookups] of [
+    [`gone.test:1,${leader}`, leader, 0],
+    [`${leader},gone.test:1,${follower}`, leader, 0],
+    [`gone.test:1,${follower}`, 'retry', 1],
+  ]) {
+    const config = parseUrl(url);
+    const result = await createSearch(config)(new Host(config.hosts.at(-1)).servers[0], new AbortController().signal);
+    assert.deepEqual([result.endpoint ?? result, lookup.mock.calls.length], [want, lookups]);
+  }
 });
 
 test('closing the client ends a search', patient, async (t) => {

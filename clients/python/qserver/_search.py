@@ -3,6 +3,7 @@
 import _thread
 import atexit
 import os
+import signal
 import socket
 import time
 from collections.abc import Callable
@@ -23,7 +24,7 @@ class Miss(Enum):
     """Why a search has no leader to report."""
 
     NO_LEADER = auto()
-    NO_CLUSTER = auto()  # the server in use is a single server, a master or a slave
+    NO_CLUSTER = auto()  # the server in use is a single server, a master or a slave, or the only address
     NOT_BEGUN = auto()  # it was stopped before it was due
 
 
@@ -75,6 +76,10 @@ class Search:
         self._thread_id = _thread.get_native_id()
         result: Server | Miss = Miss.NO_LEADER
         try:
+            # A write after _hang_up raises SIGPIPE, which ends a program that has restored the default action.
+            if _threads_are_native() and hasattr(signal, "pthread_sigmask"):
+                signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGPIPE})
+
             self._wake.acquire(timeout=max(due - time.monotonic(), 0))
             result = Miss.NOT_BEGUN if self._stopped else self._find()
         finally:
@@ -86,33 +91,42 @@ class Search:
         self._done.release()
 
     def _find(self) -> Server | Miss:
-        servers = candidates(self._url.hosts, self._in_use)
-        if len(servers) == 1:  # the hosts share an address, or the others cannot be resolved now
-            return Miss.NO_LEADER
+        """Resolves a host only when it reaches it, because the lookup of a dead node's name can be slow."""
+        role = self._ask(self._in_use)
+        if role == b"leader":
+            return self._in_use
+        if role is None:
+            return Miss.NO_CLUSTER
 
-        for server in servers:
+        asked, unresolved = {self._in_use.address}, False
+        for host, address in enumerate(self._url.hosts):
             if self._stopped:
-                break
+                return Miss.NO_LEADER
 
             try:
-                role = self._ask(server)
-            except (OSError, ValueError, Error):  # ValueError stands for a malformed reply
+                servers = candidates(host, address, self._in_use)
+            except (OSError, UnicodeError):  # the latter is for a malformed name
+                unresolved = True
                 continue
-            finally:
-                self._hang_up()
 
-            if role == b"leader":
-                return server
-            if role is None and server == self._in_use:
-                return Miss.NO_CLUSTER
-        return Miss.NO_LEADER
+            for server in servers:
+                if server.address not in asked:
+                    asked.add(server.address)
+                    if not self._stopped and self._ask(server) == b"leader":
+                        return server
+        return Miss.NO_LEADER if len(asked) > 1 or unresolved else Miss.NO_CLUSTER
 
     def _ask(self, server: Server) -> bytes | None:
         """Needs a new connection, because a follower that has relayed a command also relays stats."""
         step, timeout = min(self._url.timeout, HURRIED), min(self._url.timeout, _REPLY_TIMEOUT)
-        with closing(Connection(self._url, server, step, step, self._watch)) as connection:
-            connection.log_in(self._url, b"", timeout, login_grace=0)
-            return connection.cluster_role(timeout)
+        try:
+            with closing(Connection(self._url, server, step, step, self._watch)) as connection:
+                connection.log_in(self._url, b"", timeout, login_grace=0)
+                return connection.cluster_role(timeout)
+        except (OSError, ValueError, Error):  # ValueError stands for a malformed reply
+            return b"unknown"
+        finally:
+            self._hang_up()
 
     def _watch(self, connected: socket.socket) -> None:
         """Lets stop interrupt a connection. That takes a duplicate, because TLS detaches the original."""
@@ -128,6 +142,11 @@ class Search:
 _running: set[Search] = set()
 
 
+def _threads_are_native() -> bool:
+    """Under gevent or eventlet, a search is a greenlet, which shares the application's thread."""
+    return isinstance(_thread.start_new_thread, BuiltinFunctionType)
+
+
 def _stop_all(timeout: float) -> None:
     """Ends the threads before a fork or an exit.
 
@@ -139,7 +158,7 @@ def _stop_all(timeout: float) -> None:
         search.stop()
 
     # A greenlet poses neither risk, and waiting for it would run other greenlets in the middle of the fork.
-    if isinstance(_thread.start_new_thread, BuiltinFunctionType):
+    if _threads_are_native():
         deadline = time.monotonic() + timeout
         for search in searches:
             search.join(deadline)

@@ -2,7 +2,6 @@
 
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .url import Address
@@ -63,14 +62,9 @@ class Servers:
         return servers
 
 
-def candidates(hosts: Sequence[Address], in_use: Server) -> list[Server]:
-    """Returns the servers that may be the leader, starting with in_use. It skips a host that cannot be resolved."""
-    by_address = {in_use.address: in_use}
-    for host, address in enumerate(hosts):
-        with suppress(OSError, UnicodeError):  # the latter is for a malformed name
-            for server in _one_family(_resolve(host, address), in_use.family):
-                by_address.setdefault(server.address, server)
-    return list(by_address.values())
+def candidates(host: int, address: Address, in_use: Server) -> list[Server]:
+    """Resolves a host, and returns those of its servers that a search asks."""
+    return _one_family(_resolve(host, address), in_use.family)
 
 
 def _one_family(servers: list[Server], preferred: int) -> list[Server]:

@@ -17,7 +17,7 @@ from qserver import _search
 from qserver._consumer import Consumer
 from qserver._leader import LeaderFinder
 from qserver._search import Miss
-from qserver._servers import Server, Servers, candidates
+from qserver._servers import Server, Servers, _resolve, candidates
 
 from .network import Proxy, hang_up
 from .support import SERVER, Case
@@ -104,7 +104,8 @@ class Schedule(unittest.TestCase):
         for hosts, others in {("dual",): [], ("nodes",): ["127.0.0.2"], ("dual", "six"): ["::2"]}.items():
             with self.subTest(hosts):
                 url = qserver.URL(tuple((host, 1) for host in hosts))
-                self.assertEqual([server.address[0] for server in candidates(url.hosts, A)], ["127.0.0.1", *others])
+                found = {server.address[0] for host in enumerate(url.hosts) for server in candidates(*host, A)}
+                self.assertEqual(found, {"127.0.0.1", *others})
 
                 self.finder, self.servers = LeaderFinder(url), Servers(url.hosts)
                 self.servers.resolve(0)
@@ -147,6 +148,39 @@ class Cluster(Case):
         self.assertEqual([node.probes for node in self.nodes], [1, 1, 1, 0])
         self.assertIs(self.node_of(self.caller.ping), leader)
         self.eventually(lambda: follower.closed, 2)
+
+    def test_host_is_resolved_only_when_the_search_reaches_it(self):
+        _, leader, _ = self.start("follower", "leader", "follower")
+        with mock.patch("qserver._servers._resolve", wraps=_resolve) as lookup:
+            self.search()
+        self.assertEqual(leader.probes, 1)
+        self.assertEqual({call.args[0] for call in lookup.call_args_list}, {0, 1})
+
+    def test_hosts_with_one_address_cost_one_probe(self):
+        follower, _ = self.start("follower", "leader")
+        with mock.patch("qserver._servers._resolve", return_value=_resolve(0, qserver.URL.parse(self.url).hosts[0])):
+            self.search()
+            self.search()
+        self.assertEqual(follower.probes, 1)
+
+    def test_stop_raises_no_sigpipe(self):
+        program = """
+import signal, socket, time, qserver
+from qserver import _search, _servers
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+_search.HURRIED = 600
+silent = socket.create_server(("127.0.0.1", 0))
+address = silent.getsockname()
+url = qserver.URL.parse("qservers://%s:%d,%s:%d?timeout=600" % (address * 2))
+search = _search.Search(url, _servers.Server(0, socket.AF_INET, address), lambda result: None)
+search.start(0)
+peer, _ = silent.accept()
+assert peer.recv(1)  # the TLS handshake has begun
+search.stop()
+search.join(time.monotonic() + 120)
+"""
+        result = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=300)
+        self.assertEqual((result.returncode, result.stderr), (0, b""))
 
     def test_new_connection_tries_the_leader_first(self):
         _, leader = self.start("follower", "leader")
@@ -202,9 +236,11 @@ class Cluster(Case):
         silent, unasked = self.start("silent", "leader")
         self.begin_search()
         self.eventually(lambda: silent.probes, 1)
+        lookup = self.enterContext(mock.patch("qserver._servers._resolve", wraps=_resolve))
         self.caller.close()
         self.eventually(lambda: _search._running, set())
         self.assertEqual(unasked.accepted, 0)
+        lookup.assert_not_called()
 
     def test_fork_ends_the_thread_and_the_child_starts_afresh(self):
         self.start("follower", "leader")

@@ -167,8 +167,34 @@ class LeaderFinderTest < Minitest::Test
     assert_equal ["127.0.0.1", leader.port], @finder.leader.server.address
 
     in_use = @finder.leader.server
-    candidates = Qserver::Servers.new([in_use.host], 1.0).candidates(in_use, {})
+    candidates = Qserver::Servers.new([in_use.host], 1.0).candidates(in_use, {}).to_a
     assert_equal [leader.address, follower.address], (candidates.map { |server| server.address.join(":") })
+  end
+
+  def test_host_is_resolved_only_when_the_search_reaches_it
+    leader = node("leader")
+    names = resolve_to(["127.0.0.1", leader.port])
+    call_and_search(connect("leader.test:1", "gone.test:1"))
+    assert_equal 1, leader.searches
+    assert_equal ["leader.test"], names
+  end
+
+  def test_hosts_with_one_address_cost_one_probe
+    follower = node("follower")
+    resolve_to(["127.0.0.1", follower.port])
+    client = connect("one.test:1", "two.test:1")
+    2.times { call_and_search(client) }
+    assert_equal 1, follower.searches
+  end
+
+  def test_finder_is_shared_only_with_the_same_login_and_tls_settings
+    url = Qserver::URL.new("qserver://user:secret@one.test,two.test")
+    assert_same Finder.shared(url), Finder.shared(url.with(timeout: 1, prefix: "other"))
+
+    urls = [url, Qserver::URL.new("qservers://user:secret@one.test,two.test")]
+    urls += %i[user password ca cert key].map { |name| url.with(name => "other") }
+    assert_equal urls.size, urls.map { |each| Finder.shared(each) }.uniq.size
+    refute_includes Finder.instance_variable_get(:@shared).inspect, "secret"
   end
 
   def test_leader_that_left_dns_causes_no_loop

@@ -18,8 +18,12 @@ module Qserver
       @shared = {}
       @shared_mutex = Mutex.new
 
-      # Returns the finder that this process's workers and adapters use for the URL's hosts.
-      def self.shared(url) = @shared_mutex.synchronize { @shared[url.hosts] ||= new }
+      # Returns the finder that this process's workers and adapters use for the URL's hosts, login and TLS settings. A
+      # client with wrong settings thus resets no other's finder. The key holds only a hash, to hide the password.
+      def self.shared(url)
+        settings = [url.tls?, *%i[user password ca cert key].map { |name| url[name] }]
+        @shared_mutex.synchronize { @shared[[url.hosts, settings.hash]] ||= new }
+      end
 
       def initialize
         @mutex = Mutex.new # guards all changes
@@ -91,17 +95,16 @@ module Qserver
       # Returns the leader's address, :pointless if there is no cluster or no choice, or :not_found.
       def search(pool, in_use)
         errors = {}
-        servers = pool.servers.candidates(in_use, errors)
-        return :pointless if servers.one? && errors.empty?
-
-        servers.each do |server|
+        asked = 0
+        pool.servers.candidates(in_use, errors).each do |server|
+          asked += 1
           role = pool.role_of(server)
           return server if role == "leader"
           return :pointless if role.nil? && server == in_use
         rescue StandardError
           next
         end
-        :not_found
+        asked == 1 && errors.empty? ? :pointless : :not_found
       rescue StandardError
         :not_found # a resolver that the application has replaced can raise anything
       end

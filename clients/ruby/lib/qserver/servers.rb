@@ -45,11 +45,11 @@ module Qserver
     # Reports whether there may be another address than the one in use. It makes no DNS lookup.
     def several?(in_use) = @hosts.size > 1 || one_family(@resolved, in_use).size > 1
 
-    # Returns the addresses at which to look for a leader, starting with the one in use. It records failed lookups in
-    # errors.
+    # Enumerates the addresses at which to look for a leader, starting with the one in use. It resolves a host only when
+    # it reaches it, because the lookup of a dead node's name can be slow. It records failed lookups in errors.
     def candidates(in_use, errors)
-      servers = @hosts.flat_map { |host| one_family(resolve(host, errors), in_use) }
-      [in_use, *servers].uniq { |server| server.address || server.host }
+      others = @hosts.lazy.flat_map { |host| one_family(resolve(host, errors), in_use) }
+      [in_use].chain(others).lazy.uniq { |server| server.address || server.host }
     end
 
     private
