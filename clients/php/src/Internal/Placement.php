@@ -7,8 +7,8 @@ namespace Qserver\Internal;
 /**
  * Reports one connection's requests to the Leader, and decides when the connection moves there.
  *
- * A connection stays while it holds a job. Closing it would redeliver a job without a lease. With a lease, the server
- * would take the worker for gone, and could give the new connection a suspect that must run alone.
+ * A connection stays while it holds a job. Closing it would redeliver a job without a lease. A leased job would go on,
+ * but the server could give the new connection a suspect that should run alone.
  *
  * @internal
  */

@@ -24,7 +24,8 @@ final class RoleProbe
     private const INPUT_SIZE = 1 << 16;
     /**
      * A whole job can run between two polls, and a TLS handshake advances only during one. So that the server is not
-     * blamed for that, no time limit ends before this many polls.
+     * blamed for that, no time limit ends before this many polls. The server itself allows 5 seconds for a login, so a
+     * client that pauses for seconds between requests finds no leader, from which it would gain nothing anyway.
      */
     private const MIN_POLLS = 3;
     /** Those that calls do not need, and that disable_functions may therefore name. */
