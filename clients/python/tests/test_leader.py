@@ -273,6 +273,7 @@ search.join(time.monotonic() + 120)
 import os, sys, qserver
 from qserver import _leader, _pool, _search
 _leader._MAX_DELAY, _pool.HURRIED, _search.HURRIED, _search._REPLY_TIMEOUT = 0, 600, 600, 600
+_search._FORK_WAIT = 120
 for after_probe in (lambda: os.wait() if os.fork() else sys.exit()), sys.exit:
     client = qserver.Client(sys.argv[1])
     for _ in range(100):
