@@ -89,16 +89,16 @@ func (h *haproxy) writeConfig(unreachable *harness.Process) string {
 	replace("/etc/qserver/ca.pem", h.production.CA)
 
 	// The nodes share a host here, so each has its own HTTP port, which HAProxy looks up by the server's name.
-	var httpPorts string
+	var httpPorts strings.Builder
 	for i, node := range h.production.Nodes {
 		address := node.Addr
 		if node == unreachable {
 			address = harness.FreeAddress(h.t)
 		}
 		replace(fmt.Sprintf("10.0.0.%d:11211", i+1), address)
-		httpPorts += fmt.Sprintf("q%d %s\n", i+1, node.HTTPPort())
+		fmt.Fprintf(&httpPorts, "q%d %s\n", i+1, node.HTTPPort())
 	}
-	replace("port 1978", "port srv_name,map_beg_int("+h.writeFile("ports.map", httpPorts)+")")
+	replace("port 1978", "port srv_name,map_beg_int("+h.writeFile("ports.map", httpPorts.String())+")")
 
 	return h.writeFile("haproxy.cfg", config)
 }
