@@ -138,7 +138,8 @@ func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
 		return err
 	}
 
-	err = catchPanic(c.tree.path, "copy", func() error { return c.dest.handle.db.Update(copyRows) })
+	update := func() error { return c.dest.handle.db.Update(copyRows) }
+	err = catchPanic(c.tree.path, "copy", func() error { return catchFaults(c.tree.path, c.view.src, update) })
 	return more, err
 }
 

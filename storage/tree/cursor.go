@@ -172,7 +172,7 @@ func (s *source) beginGuardedRead() readGuard {
 }
 
 // recoverAsCorruption, when deferred, ends the read. It turns a panic into a *CorruptError in *err, unless a caller's
-// callback raised it.
+// callback raised it. A memory fault is not corruption, and continues to catchFaults.
 func (g readGuard) recoverAsCorruption(err *error) {
 	// inCallback is cleared when a callback returns, so it is still set only if one did not return.
 	callbackPanicked := g.src.inCallback
@@ -181,7 +181,11 @@ func (g readGuard) recoverAsCorruption(err *error) {
 		return
 	}
 
-	if recovered := recover(); recovered != nil {
+	recovered := recover()
+	if _, isFault := recovered.(memoryFault); isFault {
+		panic(recovered)
+	}
+	if recovered != nil {
 		*err = panicToError(g.src.file, "read a page", recovered)
 	}
 }

@@ -20,7 +20,9 @@
 //     that is not found therefore does not exist, unless a whole page is stale.
 //   - Before bbolt modifies a page, that page and its neighbors are verified in the same way. Open checks that every
 //     page is either free or used exactly once. This keeps corruption from spreading.
-//   - A panic or a memory fault in bbolt becomes a [CorruptError].
+//   - A panic in bbolt becomes a [CorruptError].
+//   - A failed read of the mapping is a memory fault. It ends the whole transaction with an error that wraps
+//     syscall.EIO, and is corruption only if the file is too short. See fault.go.
 //
 // # Packed tables
 //

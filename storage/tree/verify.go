@@ -35,7 +35,11 @@ func openImage(file *os.File, name string) (*image, error) {
 		return nil, err
 	}
 
-	if err := img.findMeta(info.Size()); err != nil {
+	offset, err := runUntilFault(&img.source, func() error { return img.findMeta(info.Size()) })
+	if offset >= 0 {
+		err = &readError{file: name, offset: offset} // the mapping ends where the file does
+	}
+	if err != nil {
 		return nil, errors.Join(err, img.close())
 	}
 	return img, nil

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"runtime/debug"
-	"unsafe"
 
 	"go.etcd.io/bbolt"
 )
@@ -30,6 +28,9 @@ func newView(tables []TableSpec, src *source) *View {
 
 // View runs fn on the state after the last Update and returns its error. Readers don't wait for the writer, but pages
 // that a long View can see are not reused: the file grows meanwhile. fn must not call Update, Shrink or Close.
+//
+// A failed read of the file ends fn with a panic, which View returns as an error that wraps syscall.EIO. fn must
+// therefore release with defer whatever it acquires.
 func (t *Tree) View(fn func(*View) error) (err error) {
 	const writable = false
 	tx, err := t.begin(writable)
@@ -54,37 +55,6 @@ func (t *Tree) View(fn func(*View) error) (err error) {
 
 // isClosed reports whether the transaction has ended.
 func (v *View) isClosed() bool { return v.src.data == nil }
-
-// catchFaults runs fn and turns a memory fault in src's mapping into a *CorruptError. A truncated file or an unreadable
-// sector causes such a fault. All other panics propagate.
-func catchFaults(file string, src *source, fn func() error) (err error) {
-	previousSetting := debug.SetPanicOnFault(true)
-	defer debug.SetPanicOnFault(previousSetting)
-
-	defer func() {
-		recovered := recover()
-		if recovered == nil {
-			return
-		}
-
-		fault, isFault := recovered.(interface{ Addr() uintptr })
-		if !isFault {
-			panic(recovered)
-		}
-
-		mappingStart := uintptr(unsafe.Pointer(unsafe.SliceData(src.data)))
-		offset := fault.Addr() - mappingStart
-		inMapping := fault.Addr() >= mappingStart && offset < uintptr(len(src.data))
-		if !inMapping {
-			panic(recovered)
-		}
-
-		pageID := uint64(offset) / uint64(src.pageSize)
-		err = src.corruptError(pageID, "a page can't be read")
-	}()
-
-	return fn()
-}
 
 // Get returns the value of a row, which is valid during the transaction and must not be modified. Get verifies the
 // pages that it reads, so corruption produces a *CorruptError instead of a missing row.

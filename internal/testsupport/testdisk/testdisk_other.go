@@ -14,3 +14,9 @@ func Small(t testing.TB, _ int64) (dir string, resize func(bytes int64)) {
 	t.Skip("SKIP limits: small file systems are mounted on Linux only: run it there, as root")
 	return "", nil
 }
+
+// FailMappedReads skips the test: the mappings of a file are found on Linux only.
+func FailMappedReads(t testing.TB, _ string, _, _ int64) (heal func()) {
+	t.Skip("SKIP limits: mapped pages are made unreadable on Linux only: run it there")
+	return nil
+}
