@@ -52,6 +52,33 @@ func TestOnlyALightLoadAddsAProcessor(t *testing.T) {
 	}
 }
 
+func TestAStandInReplacesTheSpare(t *testing.T) {
+	n := defaultCores(t)
+	spare := min(n-1, 1)
+	steps := []struct {
+		yields int32
+		spare  int
+	}{{minYields - 1, spare}, {minYields, 0}, {0, spare}}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	i := -1
+	run(ctx, func() float64 {
+		if i >= 0 && (runtime.GOMAXPROCS(0) != n+steps[i].spare || !OneThreadSuffices()) {
+			t.Errorf("step %d on %d cores: GOMAXPROCS is %d, OneThreadSuffices %v", i, n, runtime.GOMAXPROCS(0), OneThreadSuffices())
+		}
+		if i++; i == len(steps) {
+			cancel()
+			return 0
+		}
+
+		for range steps[i].yields {
+			new(StandIn).BeforeBlocking() // a new one always yields
+		}
+		return 0.3
+	}, alwaysBusy)
+}
+
 // Under gVisor, the spare's own CPU time looks like a light load.
 func TestCPUTimeWithoutWorkAddsNoProcessor(t *testing.T) {
 	n := defaultCores(t)

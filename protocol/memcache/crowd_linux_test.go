@@ -30,13 +30,20 @@ type crowdServer struct {
 
 func startProducers(t testing.TB, n int) *crowdServer {
 	s := &crowdServer{light: memcache.AllowCrowds(t)}
-	s.server = start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.FS, o.Sync = &s.disk, storage.SyncEnqueue })
-	for range n {
+	s.start(t, n, 0)
+	return s
+}
+
+func (s *crowdServer) start(t testing.TB, producers, minSlaves int) {
+	s.server = start(t, tcp, func(_ *memcache.Server, o *storage.Options) {
+		o.FS, o.Sync = &s.disk, storage.SyncEnqueue
+		o.MinSlaves, o.MinSlavesTimeout = minSlaves, time.Millisecond
+	})
+	for range producers {
 		c := s.dial()
 		c.wantOpen()
 		s.producers = append(s.producers, c)
 	}
-	return s
 }
 
 // stall blocks fsyncs until resume is called, or the test ends.
@@ -216,31 +223,6 @@ func TestCrowdMembersCanBlock(t *testing.T) {
 	}
 	s.producers[2].wantEnd()
 	wantSockets(sockets - 5) // the server's four, and that of the client that hung up
-}
-
-func TestLightLoadUsesOneDispatcher(t *testing.T) {
-	s := startProducers(t, 4)
-	for _, want := range []int{4, 2} {
-		s.light.Store(want == 4)
-		s.enqueueUntil(fmt.Sprintf("the first dispatcher does not get %d connections", want), func() bool {
-			_, first := s.Seated()
-			return first == want
-		})
-	}
-}
-
-func TestLightLoadKeepsClusterOnOwnDispatchers(t *testing.T) {
-	memcache.AllowCrowds(t).Store(true)
-	leader, _ := startCluster(t, tcp, nil)
-	for range 4 {
-		c := leader.dial()
-		for range 20 { // a connection can move only when it is idle between requests
-			c.wantOpen()
-		}
-	}
-	if _, first := leader.Seated(); first != 2 {
-		t.Errorf("got %d of 4 connections on the first of two dispatchers, want 2", first)
-	}
 }
 
 // Producers and waiting workers keep changing their dispatchers. Each worker must get its producer's jobs once and in order.

@@ -12,24 +12,28 @@ import (
 // uses it.
 type affinity struct {
 	home              *dispatcher // the dispatcher assigned when it connected
-	syncStreak        uint8       // requests in a row that needed an fsync, up to producerStreak
+	syncStreak        uint8       // requests in a row that needed an fsync, up to fullStreak
+	noWaitStreak      uint8       // requests in a row that waited for neither an fsync nor a message, up to fullStreak
 	requestAwaitsDisk bool        // the current request needs an fsync
 	runsSharedSync    bool        // it runs the producers' next fsync
 }
 
-// producerStreak is the number of consecutive requests with an fsync that make a connection a producer. It keeps
-// workers that also enqueue from moving back and forth.
-const producerStreak = 8
+// fullStreak is the number of consecutive requests of one kind that classify a connection. It keeps a connection with
+// mixed requests, such as a worker that also enqueues, from moving back and forth.
+const fullStreak = 8
 
-// updateSyncStreak extends the streak if the finished request needed an fsync, and resets it otherwise.
-func (s *affinity) updateSyncStreak() {
-	if s.requestAwaitsDisk {
-		s.syncStreak = min(s.syncStreak+1, producerStreak)
-	} else {
-		s.syncStreak = 0
-	}
-
+// updateStreaks records what the finished request has waited for, or will.
+func (s *affinity) updateStreaks(awaitsMessage bool) {
+	s.syncStreak = nextStreak(s.syncStreak, s.requestAwaitsDisk)
+	s.noWaitStreak = nextStreak(s.noWaitStreak, !s.requestAwaitsDisk && !awaitsMessage)
 	s.requestAwaitsDisk = false
+}
+
+func nextStreak(streak uint8, continues bool) uint8 {
+	if !continues {
+		return 0
+	}
+	return min(streak+1, fullStreak)
 }
 
 var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
@@ -47,25 +51,48 @@ func (c *conn) bestDispatcher() *dispatcher {
 	}
 
 	// Producers that run on the same loop can share one fsync.
-	isProducer := c.loopAffinity.syncStreak == producerStreak // all its recent requests needed an fsync
+	isProducer := c.loopAffinity.syncStreak == fullStreak // all its recent requests needed an fsync
 	onlyProduces := isProducer && c.pendingGet == nil
 	if onlyProduces && mode == producersGathered {
 		return srv.producerLoop.dispatcher
 	}
 
-	// If all connections share the first loop, a job reaches its worker without waking another thread.
-	lightLoad := mode == ordinaryLoad && oneThreadSuffices()
-	if lightLoad && !srv.dispatchers[0].saturated.Load() {
-		return srv.dispatchers[0]
+	// If all connections share one loop, a job reaches its worker without waking another thread.
+	if lightLoad := mode == ordinaryLoad && oneThreadSuffices(); lightLoad {
+		if c.suitsProducerLoop() {
+			return srv.producerLoop.dispatcher
+		}
+		if !srv.dispatchers[0].saturated.Load() {
+			return srv.dispatchers[0]
+		}
 	}
 
 	return c.loopAffinity.home
 }
 
+// suitsProducerLoop reports whether c should use the producers' loop under a light load.
+func (c *conn) suitsProducerLoop() bool {
+	loop := c.srv.producerLoop.dispatcher
+	if loop == nil || loop.saturated.Load() {
+		return false
+	}
+
+	// The loop's fsyncs would lower the rate of a client that never waits, such as a worker with a backlog.
+	if c.loopAffinity.noWaitStreak == fullStreak && c.pendingGet == nil {
+		return false
+	}
+
+	// The loop keeps its processor while it waits. Commits that it cannot run itself would block a second one, which may
+	// be the last.
+	return c.srv.Store.SyncsWithin(maxInlineSyncTime)
+}
+
 // tryPark transfers ownership of the idle connection to its best dispatcher. If it returns false, the caller
 // still owns c.
 func (c *conn) tryPark() bool {
-	if best := c.bestDispatcher(); best != c.dispatcher {
+	best := c.bestDispatcher()
+	backInPoller := best.isProducerLoop() && canLeavePoller(c.nc) // a blocking call has put it there
+	if best != c.dispatcher || backInPoller {
 		c.moveTo(best)
 	}
 	return c.dispatcher.tryPark(c)

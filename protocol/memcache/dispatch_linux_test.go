@@ -112,6 +112,24 @@ func TestOnlyADispatcherThatNeverSleepsIsSaturated(t *testing.T) {
 	}
 }
 
+// Its connections leave it, so it becomes idle. They would otherwise return, and saturate it again, several times a second.
+func TestSaturatedProducersLoopStaysVacant(t *testing.T) {
+	loop := &dispatcher{producerLoop: new(producerLoop)}
+	var watchdog loopWatchdog
+	for range saturatedAfter {
+		loop.served++
+		watchdog.checkLoop(loop)
+	}
+
+	loop.polling = true
+	for i := 1; i <= saturatedFor; i++ {
+		watching := watchdog.checkLoop(loop)
+		if want := i < saturatedFor; watching != want || loop.saturated.Load() != want {
+			t.Fatalf("after %d idle samples: watching is %v, saturated is %v", i, watching, loop.saturated.Load())
+		}
+	}
+}
+
 // The serving thread may get no CPU time between two connections, and then block at the second.
 func TestWatchOutlastsQueuedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

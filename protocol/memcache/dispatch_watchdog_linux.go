@@ -53,13 +53,16 @@ func (w *loopWatchdog) checkLoop(loop *dispatcher) (keepWatching bool) {
 		loop.handOffLoopLocked()
 	}
 
+	// The connections leave the producers' loop once it is saturated. Its idleness must not bring them back at once.
+	awake := !loop.polling
+	saturated := w.load.sample(awake)
+	vacated := saturated && loop.isProducerLoop()
+
 	// Keep watching while this round has work left, because only the next round would start another watchdog.
 	workLeft := len(loop.ready)+len(loop.awaitingReply)+len(loop.unsynced) > 0
 	recentlyActive := w.idlePeriods < maxIdlePeriods
-	loop.watching = (recentlyActive || workLeft) && !loop.closed
+	loop.watching = (recentlyActive || workLeft || vacated) && !loop.closed
 
-	awake := !loop.polling
-	saturated := w.load.sample(awake)
 	loop.saturated.Store(saturated && loop.watching)
 	return loop.watching
 }

@@ -49,3 +49,28 @@ func (s *Server) Seated() (crowd, first int) {
 	}
 	return crowd, first
 }
+
+// TreatDisksAsSlow changes the servers that the test starts next. It must follow AllowCrowds, which undoes it.
+func TreatDisksAsSlow() { maxInlineSyncTime = -1 }
+
+// LoopHandOffs counts how often a new goroutine has taken over the producers' loop.
+func (s *Server) LoopHandOffs() int {
+	loop := s.producerLoop.dispatcher
+	loop.mu.Lock()
+	defer loop.mu.Unlock()
+	return loop.generation
+}
+
+// Unpolled counts the connections whose sockets are outside the runtime's poller.
+func (s *Server) Unpolled() (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		c.handoffMu.Lock()
+		if !canLeavePoller(c.nc) {
+			n++
+		}
+		c.handoffMu.Unlock()
+	}
+	return n
+}
