@@ -14,7 +14,7 @@ import (
 // uncertain, it sets t.failed, which blocks updates until the tree is reopened. The caller must hold t.writer.
 func (t *Tree) commit(tx *bbolt.Tx) error {
 	txID := tx.ID()
-	err := catchPanic(t.path, "commit", tx.Commit) // turns a panic into a *CorruptError
+	err := catchPanic(t.path, "commit", tx.Commit)
 	if err == nil {
 		return nil
 	}
@@ -22,9 +22,9 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 	if errors.Is(err, bolterrors.ErrMaxSizeReached) { // nothing was written
 		return fmt.Errorf("update %s: %w: %w", t.path, errTooLarge, syscall.ENOSPC)
 	}
-	if corruption, ok := errors.AsType[*CorruptError](err); ok {
-		// bbolt panicked, so its state in memory is unreliable. The file is safe, because no meta page was written.
-		t.failed = corruption
+	if isPanic(err) {
+		// bbolt's state in memory is unreliable now. The file is safe, because its meta page is written last.
+		t.failed = err
 		_ = catchPanic(t.path, "roll back", tx.Rollback)
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
@@ -54,16 +54,10 @@ func (t *Tree) rescueCommit(id int) bool {
 	return committed
 }
 
-// syncAfterFailedCommit makes the visible state durable after transaction id has failed to commit, and reports whether
-// that state includes it. bbolt's rollback does not undo a meta page that it has written. All other pages were synced
-// before that one. The caller must hold t.writer.
+// syncAfterFailedCommit reports whether transaction id is visible although it has failed to commit, and makes it
+// durable if so. bbolt's rollback does not undo a meta page that it has written. All other pages were synced before
+// that one. The caller must hold t.writer.
 func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
-	// After a failed sync, the kernel may consider the meta page clean, so write it again before syncing.
-	syncMeta := func() error { return rewriteAndSyncMeta(t.handle.file) }
-	if err := catchPanic(t.path, "settle", syncMeta); err != nil {
-		return false, err
-	}
-
 	// A read transaction has the ID of the last visible commit.
 	const writable = false
 	tx, err := t.begin(writable)
@@ -71,7 +65,19 @@ func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
 		return false, err
 	}
 	committed = tx.ID() == id
-	return committed, tx.Rollback()
+	if err := tx.Rollback(); err != nil {
+		return false, err
+	}
+
+	// Without its meta page, the transaction has touched only free pages. The previous one is still durable, so the
+	// disk, which may still be failing, need not be written.
+	if !committed {
+		return false, nil
+	}
+
+	// After a failed sync, the kernel may consider the meta page clean, so write it again before syncing.
+	syncMeta := func() error { return rewriteAndSyncMeta(t.handle.file) }
+	return true, catchPanic(t.path, "settle", syncMeta)
 }
 
 // awaitExposedReaders waits for all readers to finish if the previous transaction took effect although bbolt rolled it

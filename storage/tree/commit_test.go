@@ -1,10 +1,13 @@
 package tree_test
 
 import (
+	"errors"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"testing/synctest"
 
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage/tree"
 )
 
@@ -51,4 +54,55 @@ func TestFailedSyncKeepsThePagesOfReaders(t *testing.T) {
 		}
 		put(t, tr, 1, 0, 1, "after the reader")
 	})
+}
+
+// Only a meta page that is visible, but may not be durable, makes the state uncertain.
+func TestTwoFailedWritesInARow(t *testing.T) {
+	for _, written := range []bool{false, true} {
+		tr := open(t, filepath.Join(t.TempDir(), "tree"), tree.Options{})
+		put(t, tr, 1, 0, 1, "old")
+
+		tr.FailNextMeta(written)
+		tr.FailRescue(t)
+		if err := overwrite(tr, "new"); !errors.Is(err, syscall.EIO) {
+			t.Errorf("written=%v: Update returned %v, want EIO", written, err)
+		}
+
+		if err := tr.Err(); (err != nil) != written {
+			t.Errorf("written=%v: Err returned %v", written, err)
+		}
+		if err := overwrite(tr, "later"); (err != nil) != written {
+			t.Errorf("written=%v: the next Update returned %v", written, err)
+		}
+	}
+}
+
+// bbolt panics with its locks held. A transaction that is already open needs them to end, and so does Close.
+func TestUnreadableMetaPages(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "tree")
+	tr := open(t, path, tree.Options{})
+	put(t, tr, 1, 0, 1, "old")
+
+	err := tr.View(func(*tree.View) error {
+		heal := testdisk.FailMappedReads(t, path, 0, 1)
+		defer heal()
+
+		if _, err := content(tr); !errors.Is(err, syscall.EIO) || isDamage(err) {
+			t.Errorf("View returned %v, want EIO", err)
+		}
+		if err := overwrite(tr, "new"); !errors.Is(err, syscall.EIO) || isDamage(err) {
+			t.Errorf("Update returned %v, want EIO", err)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	put(t, tr, 1, 0, 1, "later")
+	rows, err := content(tr)
+	if err := errors.Join(err, tr.Close()); err != nil {
+		t.Fatal(err)
+	}
+	checkFile(t, path, rows)
 }
