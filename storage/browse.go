@@ -228,7 +228,7 @@ func (s *Store) search(
 
 	found, err = s.checkpointer.file.Search(query)
 	if err != nil {
-		return found, version, s.noteCorruption(err)
+		return found, version, s.noteFailedRead(err)
 	}
 	return found, version, nil
 }
@@ -285,7 +285,7 @@ func (s *Store) lockAndRefreshRows(
 
 		var err error
 		if rows, err = s.checkpointer.file.Reread(query, rows); err != nil {
-			return nil, s.noteCorruption(err)
+			return nil, s.noteFailedRead(err)
 		}
 	}
 }
@@ -441,7 +441,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (msg Message, stat
 	// Search the queue's ready, delayed and dead lists (its lanes). Of the ready one, only readyRange is searched.
 	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.readyRange)
 	if err != nil {
-		return msg, false, s.noteCorruption(err)
+		return msg, false, s.noteFailedRead(err)
 	}
 	if !found {
 		return msg, false, ErrNotFound

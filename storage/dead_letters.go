@@ -101,7 +101,7 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 		fn(errorGroupOf(cachedName, group))
 	})
 	if err != nil {
-		return s.noteCorruption(err)
+		return s.noteFailedRead(err)
 	}
 	return nil
 }

@@ -104,7 +104,7 @@ func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
 		return expiresAt, nil // 0, since the read has failed
 	}
 	if err != nil {
-		return expiresAt, s.noteCorruption(err) // any other failed read becomes ErrDamaged or ErrClosed
+		return expiresAt, s.noteFailedRead(err)
 	}
 	return expiresAt, nil
 }

@@ -26,12 +26,7 @@ const (
 // space too. On a full disk, it releases the reserve once most messages are gone. It checks every second, until ctx is
 // canceled.
 func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
-	_, diskSize, err := folder.Space(cp.admission.dir)
-	if err != nil {
-		return
-	}
-
-	reserve := diskReserve{size: min(diskReserveBytes, diskSize/32)}
+	var reserve diskReserve
 	defer reserve.release()
 
 	tick := time.NewTicker(time.Second)
@@ -50,6 +45,14 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 // adjustDiskReserve allocates or releases the reserve, which is disk space set aside so that the store can still shrink
 // its files on a full disk.
 func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
+	if reserve.size == 0 {
+		_, diskSize, err := folder.Space(cp.admission.dir)
+		if err != nil || diskSize == 0 {
+			return // retried at the next tick
+		}
+		reserve.size = min(diskReserveBytes, diskSize/32)
+	}
+
 	size := reserve.size
 	switch {
 	case cp.diskBytes() < size: // a store this small needs no reserve
@@ -70,7 +73,7 @@ func (cp *checkpointer) adjustDiskReserve(reserve *diskReserve) {
 
 // diskReserve is disk space that an unlinked file holds.
 type diskReserve struct {
-	size int64
+	size int64     // 0 until the size of the disk is known
 	file ulog.File // nil while the space is not held
 }
 

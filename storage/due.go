@@ -53,7 +53,7 @@ func (t *timekeeper) readDueRows(plans []dueQueuePlan) (failed bool) {
 		var err error
 		plan.rows, plan.nextKey, err = t.file.ReadDelayed(plan.limits)
 		if err != nil {
-			_ = t.noteCorruption(err)
+			_ = t.noteFailedRead(err)
 
 			// Make do with a few of the messages that are already in memory.
 			plan.turn.Cold = false

@@ -24,11 +24,12 @@ const SaveBacklog = "do not stop this server, which may have the only copy of it
 
 // enableFileRemovalCheck enables checkFilesPresent, unless the log is on a simulated file system.
 func (a *admission) enableFileRemovalCheck() {
-	if _, err := os.Stat(a.ulog.ActivePath()); err != nil {
+	if _, err := os.Stat(a.ulog.ActivePath()); errors.Is(err, fs.ErrNotExist) {
 		return // the log is not on the real file system
 	}
 
-	a.logDir, _ = os.Stat(folder.LogPath(a.dir)) // nil after an error, which leaves the check disabled
+	a.checksFiles = true
+	a.logDir, _ = os.Stat(folder.LogPath(a.dir)) // after an error, missingFile tries again
 }
 
 // missingFile returns a path that no longer leads to the store's data, or "". Other errors, such as EIO, prove nothing.
@@ -39,6 +40,9 @@ func (a *admission) missingFile() string {
 
 	logPath := folder.LogPath(a.dir)
 	info, err := os.Stat(logPath)
+	if err == nil && a.logDir == nil {
+		a.logDir = info
+	}
 	logDirReplaced := err == nil && !os.SameFile(info, a.logDir)
 	if logDirReplaced {
 		return logPath
@@ -56,7 +60,7 @@ func (a *admission) missingFile() string {
 // checkFilesPresent checks whether the data files are still at their paths, records that in a.filesRemoved, and logs
 // any change. It may wait for the disk.
 func (a *admission) checkFilesPresent() {
-	if a.logDir == nil {
+	if !a.checksFiles {
 		return
 	}
 

@@ -27,7 +27,7 @@ func (t *timekeeper) refreshGroupAges() {
 	// Read the first messages of each group from disk into staleGroups.
 	defer t.file.DropPages() // frees the memory that the read has mapped
 	if err := t.file.ReadGroups(limits, staleGroups); err != nil {
-		_ = t.noteCorruption(err)
+		_ = t.noteFailedRead(err)
 		return
 	}
 

@@ -375,7 +375,7 @@ func (sess *Session) fetchForKeySearch(search *keySearch, needed queue.KeyStep, 
 
 	search.Page, err = sess.store.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
 	if err != nil {
-		return sess.store.noteCorruption(err)
+		return sess.store.noteFailedRead(err)
 	}
 	return nil
 }

@@ -313,12 +313,15 @@ func (s *Store) resumeLeases() {
 
 	for leases.Left() > 0 {
 		s.resumeLeaseBatch(leases)
+		if s.Err() != nil { // the remaining rows may be unreadable
+			return
+		}
 	}
 
 	// While a job with a key was running, a producer may have superseded it by enqueuing another with the same key.
 	for _, reservation := range leases.Keyed() {
 		if err := s.markIfSuperseded(leases, reservation); err != nil {
-			_ = s.noteCorruption(err)
+			_ = s.noteFailedRead(err)
 		}
 	}
 
@@ -347,7 +350,7 @@ func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 
 	rows, err := s.checkpointer.file.LeasedRows(onlyOnDisk)
 	if err != nil {
-		_ = s.noteCorruption(err)
+		_ = s.noteFailedRead(err)
 	}
 
 	// Unlike the plain lock above, lockIndex also updates the index's clock.

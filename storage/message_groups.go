@@ -153,7 +153,7 @@ func (s *Store) measureGroups(
 	sizes, sizesComplete, err := s.checkpointer.file.GroupSizes(query)
 	s.searchMu.Unlock()
 	if err != nil {
-		return nil, false, s.noteCorruption(err)
+		return nil, false, s.noteFailedRead(err)
 	}
 
 	all, mayOmitGroups := rankGroups(indexed, sizes, sizesComplete)

@@ -124,7 +124,7 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 		return err
 	}
 
-	_ = p.store.noteCorruption(err)
+	_ = p.store.noteFailedRead(err)
 	return p.salvage(pauseAndReport)
 }
 

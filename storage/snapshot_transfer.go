@@ -170,7 +170,7 @@ func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool
 	})
 
 	if errors.Is(folder.Classify(err), ErrDamaged) {
-		_ = s.noteCorruption(err)
+		_ = s.noteFailedRead(err)
 		return true, nil
 	}
 	return false, err

@@ -101,8 +101,12 @@ func AcquireExisting(dir string) (*Lock, error) {
 		return nil, err
 	}
 
-	if _, err := os.Stat(TreePath(dir)); err != nil {
+	_, err := os.Stat(TreePath(dir))
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", dir, err)
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	return Acquire(dir)

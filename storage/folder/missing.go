@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"qserver/internal/fspath"
 	"qserver/storage/ulog"
 )
 
@@ -51,20 +52,41 @@ var ErrTreeMissing = errors.New("the tree is missing, and the update log cannot 
 
 // hasRemains reports whether dir has log segments or cluster state, which identify a data directory even if its tree
 // is lost.
-func hasRemains(dir string) bool {
-	segments, _ := os.ReadDir(LogPath(dir))
-	_, err := os.Stat(filepath.Join(dir, ClusterName))
-	return len(segments) > 0 || err == nil
+func hasRemains(dir string) (bool, error) {
+	segments, err := os.ReadDir(LogPath(dir))
+	if len(segments) > 0 {
+		return true, nil
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+
+	return fspath.Exists(filepath.Join(dir, ClusterName))
 }
 
 // AcquireDamaged locks an existing data directory for a check or repair. Unlike AcquireExisting, it accepts one that
 // has lost its tree.
 func AcquireDamaged(dir string) (*Lock, error) {
-	lostItsTree := TreeMissing(dir) && hasRemains(dir)
-	if lostItsTree && RefuseUnfinishedRestore(dir) == nil {
-		return Acquire(dir)
+	hasTree, err := fspath.Taken(TreePath(dir))
+	if err != nil {
+		return nil, err
 	}
-	return AcquireExisting(dir)
+	if hasTree {
+		return AcquireExisting(dir)
+	}
+
+	lostItsTree, err := hasRemains(dir)
+	if err != nil {
+		return nil, err
+	}
+	if !lostItsTree {
+		return AcquireExisting(dir) // says why this is no data directory
+	}
+
+	if err := RefuseUnfinishedRestore(dir); err != nil {
+		return nil, err
+	}
+	return Acquire(dir)
 }
 
 // BeforeRepair is the advice that precedes any advice to repair: files that are put back afterwards no longer fit.

@@ -38,10 +38,10 @@ type OS struct{}
 
 // MkdirAll creates dir and any missing parents, and syncs the new directory entries.
 func (OS) MkdirAll(dir string) error {
-	// Collect the parent of each missing directory. Without an fsync, a power cut can lose its new entry.
+	// Collect the parent of each directory that may be missing. Without an fsync, a power cut can lose its new entry.
 	var parents []string
 	for path := filepath.Clean(dir); path != filepath.Dir(path); path = filepath.Dir(path) {
-		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(path); err == nil {
 			break
 		}
 		parents = append(parents, filepath.Dir(path))
