@@ -86,6 +86,15 @@ func (noFile) Close() error                           { return nil }
 // errCorrupt is returned for a frame that is malformed or fails its checksum.
 var errCorrupt = errors.New("damaged")
 
+// ioAttempts is how often opening the file or reading a frame is tried. The file is read only once, at the start.
+const ioAttempts = 3
+
+// isIOError reports whether err comes from the operating system, and so says nothing about the file's content.
+func isIOError(err error) bool {
+	_, ok := errors.AsType[syscall.Errno](err)
+	return ok
+}
+
 // openFile opens or creates the history file. Anything else at path is first renamed to path.damaged.
 func openFile(path string, log *slog.Logger) (*os.File, error) {
 	const flags = os.O_RDWR | os.O_CREATE | syscall.O_NOFOLLOW
@@ -101,6 +110,9 @@ func openFile(path string, log *slog.Logger) (*os.File, error) {
 			return f, nil
 		}
 		_ = f.Close()
+		if isIOError(err) {
+			return nil, err // the header may be intact
+		}
 	}
 
 	// The file has a bad header, or path is not a regular file. Move it aside and start again.
@@ -236,6 +248,9 @@ func (r *Recorder) load() {
 		}
 	}
 
+	if frames.ioErr != nil {
+		r.log.Warn("cannot read parts of the history", "err", frames.ioErr)
+	}
 	if frames.corrupt > 0 {
 		r.log.Warn("skipped corrupt parts of the history", "parts", frames.corrupt)
 	}
@@ -250,11 +265,19 @@ type frameLoader struct {
 	file    io.ReaderAt
 	buf     []byte // begins with the frame that was read last
 	corrupt int
+	ioErr   error // of the last frame that could not be read
 }
 
-// load passes the payload of the frame at offset to use, unless the frame is missing or corrupt.
+// load passes the payload of the frame at offset to use, unless the frame is missing, corrupt or unreadable.
 func (l *frameLoader) load(offset int64, size int, use func(payload []byte) error) {
 	payload, err := readFrame(l.file, offset, l.buf[:size])
+	for attempt := 1; attempt < ioAttempts && isIOError(err); attempt++ {
+		payload, err = readFrame(l.file, offset, l.buf[:size])
+	}
+	if isIOError(err) {
+		l.ioErr = err
+		return
+	}
 	if err != nil {
 		l.corrupt++
 		return

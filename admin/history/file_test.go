@@ -273,3 +273,41 @@ func FuzzFile(f *testing.F) {
 		r.Recent(string(name))
 	})
 }
+
+// flakyFile fails the first read at each of history.Places.
+type flakyFile struct {
+	*os.File
+	failed map[int64]bool
+}
+
+func (f flakyFile) ReadAt(b []byte, at int64) (int, error) {
+	if !f.failed[at] && slices.Contains(history.Places, at) {
+		f.failed[at] = true
+		return 0, syscall.EIO
+	}
+	return f.File.ReadAt(b, at)
+}
+
+func TestFailedReadIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := t.TempDir() + "/history"
+		source := &fake{}
+		source.queue("jobs").Ready = 4
+		first := open(t, path)
+		during(t, first, source, 5*time.Minute)
+		if err := first.Close(); err != nil {
+			t.Fatal(err)
+		}
+
+		file, err := os.OpenFile(path, os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		second := history.New(flakyFile{File: file, failed: make(map[int64]bool)}, slog.New(slog.DiscardHandler))
+		defer second.Close()
+
+		if ready := second.Series("jobs", history.Hour).Values["ready"]; !slices.Contains(ready, 4) {
+			t.Errorf("got the points %v, want some with 4 ready messages", ready)
+		}
+	})
+}

@@ -63,6 +63,9 @@ type Recorder struct {
 // working Recorder that keeps its history in memory.
 func Open(path string, log *slog.Logger) (*Recorder, error) {
 	f, err := openFile(path, log)
+	for attempt := 1; attempt < ioAttempts && isIOError(err); attempt++ {
+		f, err = openFile(path, log)
+	}
 	if err != nil {
 		return newRecorder(noFile{}, log), fmt.Errorf("history is kept in memory only: %w", err)
 	}

@@ -144,7 +144,9 @@ func (w *writer) open() error {
 		return err
 	}
 	if !w.stateLoaded {
-		w.loadState()
+		if err := w.loadState(); err != nil {
+			return err
+		}
 	}
 	w.recordMissingFiles()
 
@@ -306,18 +308,22 @@ func measureValidLines(reader io.Reader, number int64) (file, error) {
 }
 
 // loadState merges the state saved by the previous process into w.state, and records the downtime as a gap, a period
-// for which entries may be missing. If the saved state is unreadable, the whole period of the existing files becomes a
-// gap.
-func (w *writer) loadState() {
+// for which entries may be missing. If the saved state is missing or corrupt, the whole period of the existing files
+// becomes a gap. After an I/O error nothing has changed, and the next open tries again.
+func (w *writer) loadState() error {
+	text, err := io.ReadAll(io.LimitReader(w.stateFile, stateBytes))
+	if err != nil {
+		return err
+	}
+
 	w.stateLoaded = true
 	current := w.state // what this process has recorded before it could open the directory
 
 	var saved state
-	decoder := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes))
-	err := decoder.Decode(&saved)
+	err = json.NewDecoder(bytes.NewReader(text)).Decode(&saved)
 	if err != nil || saved.From.IsZero() {
 		w.recordExistingFilesAsGap(current.From)
-		return
+		return nil
 	}
 
 	startedAt := current.From
@@ -336,6 +342,7 @@ func (w *writer) loadState() {
 		w.addGap(gap)
 	}
 	w.addGap(downtime)
+	return nil
 }
 
 // recordExistingFilesAsGap handles the loss of the saved state, without which nobody knows whether the files are

@@ -217,9 +217,11 @@ func (w *writer) appendBuffer() error {
 	defer out.Close()
 
 	size, err := out.Seek(0, io.SeekEnd)
-	if err != nil || size != w.active.size {
-		changedErr := fmt.Errorf("another program has changed %s", out.Name())
-		return errors.Join(err, changedErr)
+	if err != nil {
+		return err
+	}
+	if size != w.active.size {
+		return fmt.Errorf("another program has changed %s", out.Name())
 	}
 
 	if _, err := out.Write(w.buffer); err != nil {
