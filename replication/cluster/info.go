@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 
 	"qserver/storage"
@@ -90,10 +91,16 @@ func (n *Node) info() Info {
 	return info
 }
 
-// setArchivedDirs lists the subdirectories of dataDir into which the node has moved earlier data.
+// setArchivedDirs lists the subdirectories of dataDir into which the node has moved earlier data. A failure counts as a
+// problem, because it may hide diverged records.
 func (i *Info) setArchivedDirs(dataDir string) {
-	i.Diverged = divergedDirs.list(dataDir)
-	i.Aside = unusableDirs.list(dataDir)
+	var divergedErr, asideErr error
+	i.Diverged, divergedErr = divergedDirs.list(dataDir)
+	i.Aside, asideErr = unusableDirs.list(dataDir)
+
+	if err := cmp.Or(divergedErr, asideErr); err != nil {
+		i.setProblem(err)
+	}
 }
 
 // checkHealthInto runs the node's health checks, and records their failures in info. store may be nil.

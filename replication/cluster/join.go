@@ -220,8 +220,9 @@ func (n *Node) createCluster(peers []Peer) error {
 		return err
 	}
 
-	if err := n.votes.SetUint64([]byte(keyTerm), term); err != nil {
-		return err
+	// A member whose votes lack its snapshot's term would count as corrupt at its next start.
+	if err := n.votes.setFirstTerm(term); err != nil {
+		return fmt.Errorf("%w: the first term was not written: %w", ErrDisk, err)
 	}
 
 	n.Log.Info("creating the cluster", "members", len(peers))

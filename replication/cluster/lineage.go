@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"qserver/internal/httpjson"
-	"qserver/storage/folder"
 	records "qserver/storage/queue"
 )
 
@@ -203,7 +202,7 @@ func (n *Node) loggedLSN() uint64 {
 
 // checkFork compares this node's store with the leader's, and returns errForked if each has records that the other
 // lacks. Raft does not notice such a fork, which starting an old copy of a data directory can cause. It returns nil if
-// no leader responds.
+// no leader responds, and ErrDisk if an I/O error keeps it from deciding.
 func (n *Node) checkFork() error {
 	store := n.attachedStore()
 	if store == nil || n.servingAsLeader.Load() {
@@ -212,12 +211,6 @@ func (n *Node) checkFork() error {
 
 	own := n.lineage() // which leader wrote which of the store's records
 	leader := n.leaderAddress()
-
-	// A snapshot may have arrived in the meantime. It replaces the store, so the old records no longer matter.
-	storeIsReplaced := folder.CopyReady(n.Dir) || n.attachedStore() != store
-	if storeIsReplaced {
-		return nil
-	}
 
 	// Ask the leader. If it is unknown, ask all other members, in order to find it.
 	addresses := n.possibleLeaders(leader)
@@ -228,7 +221,20 @@ func (n *Node) checkFork() error {
 	}
 	wg.Wait()
 
-	return errors.Join(errs...)
+	forkErr := errors.Join(errs...)
+	if forkErr == nil {
+		return nil
+	}
+
+	// A snapshot may have arrived in the meantime. It replaces the store, so the old records no longer matter.
+	snapshotWaits, err := n.snapshotWaits()
+	if err != nil {
+		return err
+	}
+	if snapshotWaits || n.attachedStore() != store {
+		return nil
+	}
+	return forkErr
 }
 
 // possibleLeaders returns the addresses of the other members that may lead: leader or, if that is "", all of them.

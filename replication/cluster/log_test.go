@@ -460,7 +460,7 @@ func TestLogDamaged(t *testing.T) {
 		if i == 4 {
 			want = raft.ErrLogNotFound
 		}
-		if err := l.GetLog(i+1, new(raft.Log)); err != want { // raft compares it so
+		if err := l.GetLog(i+1, new(raft.Log)); !errors.Is(err, want) {
 			t.Errorf("entry %d: got %v, want %v", i+1, err, want)
 		}
 	}

@@ -24,20 +24,30 @@ import (
 // IsMember reports whether a data directory belongs to a cluster node. It also returns true if an error keeps it
 // from finding out.
 func IsMember(dir string) bool {
+	isMember, err := CheckMember(dir)
+	return isMember || err != nil
+}
+
+// CheckMember reports whether a data directory belongs to a cluster node, or returns the error that keeps it from
+// finding out.
+func CheckMember(dir string) (bool, error) {
 	// A node that crashed while setting aside unusable or diverged data may have no identity file. Only cluster nodes
 	// set data aside in this way, so the unfinished move is proof enough.
 	if kind, err := interruptedMove(dir); err != nil || kind != "" {
-		return true
+		return kind != "", err
 	}
 
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
+	if errors.Is(err, folder.ErrDamaged) || errors.Is(err, folder.ErrNewerFormat) {
+		return true, nil // only a node has such files
+	}
 	if err != nil {
-		return true
+		return false, err
 	}
 
-	return found && self.Cluster != ""
+	return found && self.Cluster != "", nil
 }
 
 // Position identifies an entry of the Raft log. Among several nodes, the most up to date is the one whose last entry

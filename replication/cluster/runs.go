@@ -79,10 +79,13 @@ func (p *part) appendTrailer(buf []byte) []byte {
 	return le.AppendUint32(buf, p.total)
 }
 
+// errEntryInvalid is wrapped by the errors of parsePart.
+var errEntryInvalid = errors.New("invalid entry")
+
 // parsePart decodes an entry's data. The result's Records point into data.
 func parsePart(data []byte) (parsed part, err error) {
 	if len(data) < trailerLen {
-		return parsed, fmt.Errorf("an entry of %d bytes is too short for records", len(data))
+		return parsed, fmt.Errorf("%w: %d bytes are too few for records", errEntryInvalid, len(data))
 	}
 
 	le := binary.LittleEndian
@@ -98,7 +101,7 @@ func parsePart(data []byte) (parsed part, err error) {
 	parsed.total = le.Uint32(trailer[36:])
 
 	if parsed.number == 0 || parsed.number > parsed.total {
-		return parsed, errors.New("an entry has an invalid part number")
+		return parsed, fmt.Errorf("%w: wrong part number", errEntryInvalid)
 	}
 
 	return parsed, nil

@@ -44,15 +44,15 @@ func interruptedMove(dir string) (asideKind, error) {
 }
 
 // list returns the paths of the archives of this kind in the data directory dir, oldest first.
-func (k asideKind) list(dir string) (paths []string) {
-	entries, _ := os.ReadDir(dir) // sorted by name, and so by the time in KIND-DATE-TIME
+func (k asideKind) list(dir string) (paths []string, err error) {
+	entries, err := os.ReadDir(dir) // sorted by name, and so by the time in KIND-DATE-TIME
 	for _, dirEntry := range entries {
 		if dirEntry.IsDir() && strings.HasPrefix(dirEntry.Name(), string(k)+"-") {
 			paths = append(paths, filepath.Join(dir, dirEntry.Name()))
 		}
 	}
 
-	return paths
+	return paths, err
 }
 
 // moveToStagingDir durably moves the node's files from the data directory dir into a temporary subdirectory, as the
@@ -99,18 +99,23 @@ func (k asideKind) moveAside(dir string) (string, error) {
 
 // setAsideRecently reports whether SetAside has moved data in the last hour. If the snapshot that replaced that data is
 // corrupt too, another one will not help.
-func setAsideRecently(dir string) bool {
-	for _, path := range unusableDirs.list(dir) {
+func setAsideRecently(dir string) (bool, error) {
+	paths, err := unusableDirs.list(dir)
+	if err != nil {
+		return false, err
+	}
+
+	for _, path := range paths {
 		info, err := os.Stat(path)
 		if err != nil {
-			continue
+			return false, err
 		}
 		if time.Since(info.ModTime()) < time.Hour {
-			return true
+			return true, nil
 		}
 	}
 
-	return false
+	return false, nil
 }
 
 // maxUnusable bounds the directories of unusable data, so that a recurring fault does not add them forever.
@@ -120,14 +125,23 @@ const maxUnusable = 8
 // The server then starts empty, with a new identity. Nothing is ever deleted, because unreadable data cannot be
 // compared with the cluster's. It fails if data was set aside too often, or recently on a disk that is short of space.
 func SetAside(dir string) (aside string, err error) {
-	if old := unusableDirs.list(dir); len(old) >= maxUnusable {
+	old, err := unusableDirs.list(dir)
+	if err != nil {
+		return "", err
+	}
+	if len(old) >= maxUnusable {
 		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere",
 			len(old), filepath.Join(dir, string(unusableDirs)))
 	}
 
+	recently, err := setAsideRecently(dir)
+	if err != nil {
+		return "", err
+	}
+
 	// If the size of the tree or the free space is unknown, assume that there is room.
 	tree, statErr := os.Stat(folder.TreePath(dir))
-	if statErr == nil && setAsideRecently(dir) {
+	if statErr == nil && recently {
 		freeBytes, _, spaceErr := folder.Space(dir)
 		shortOfSpace := spaceErr == nil && freeBytes < 2*tree.Size()
 		if shortOfSpace {

@@ -33,7 +33,9 @@ func TestDivergedDataIsKept(t *testing.T) {
 	must(finishSetAside(dir))
 	for kind, want := range map[asideKind][]byte{unusableDirs: {0, 3}, divergedDirs: {1, 2, 4}} {
 		var got []byte
-		for _, path := range kind.list(dir) {
+		paths, err := kind.list(dir)
+		must(err)
+		for _, path := range paths {
 			b, err := os.ReadFile(filepath.Join(path, "tree"))
 			must(err)
 			got = append(got, b...)
@@ -55,8 +57,9 @@ func TestSetAsideIsBounded(t *testing.T) {
 			t.Fatalf("call %d: %v", i+1, err)
 		}
 	}
-	if _, err := os.Stat(tree); err != nil || len(unusableDirs.list(dir)) != maxUnusable {
-		t.Errorf("data was deleted: %v, %q", err, unusableDirs.list(dir))
+	kept, _ := unusableDirs.list(dir)
+	if _, err := os.Stat(tree); err != nil || len(kept) != maxUnusable {
+		t.Errorf("data was deleted: %v, %q", err, kept)
 	}
 }
 

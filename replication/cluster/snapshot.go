@@ -164,7 +164,7 @@ func (s *sink) Close() error {
 		return err // a local snapshot has nothing to install
 	}
 
-	readyToInstall, lookupErr := fspath.Exists(folder.IncomingTree(s.node.Dir))
+	readyToInstall, lookupErr := s.node.snapshotWaits()
 	if lookupErr == nil && !readyToInstall {
 		return err
 	}
@@ -172,6 +172,15 @@ func (s *sink) Close() error {
 	// Install the tree now, as after a crash. Later it would replace newer records.
 	restoreErr := s.node.asFSM().Restore(nil)
 	return errors.Join(err, lookupErr, restoreErr)
+}
+
+// snapshotWaits reports whether a received snapshot is ready for the store to install. Its error wraps ErrDisk.
+func (n *Node) snapshotWaits() (bool, error) {
+	waits, err := fspath.Exists(folder.IncomingTree(n.Dir))
+	if err != nil {
+		return false, fmt.Errorf("%w: look for a received snapshot: %w", ErrDisk, err)
+	}
+	return waits, nil
 }
 
 // commit makes this the node's latest Raft snapshot, by saving its metadata. The caller must hold neither n.mu, which
@@ -334,12 +343,12 @@ func (c *snapshotReader) open(node *Node, store *storage.Store) error {
 	}
 
 	if c.file, err = os.Open(path); err != nil {
-		return err
+		return errors.Join(err, os.Remove(path))
 	}
 
 	info, err := c.file.Stat()
 	if err != nil {
-		return errors.Join(err, c.file.Close())
+		return errors.Join(err, c.file.Close(), os.Remove(path))
 	}
 
 	// The file is preceded by the store's history ID, which the follower needs to install it.

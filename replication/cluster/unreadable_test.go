@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/faultfs"
+	"qserver/storage"
+	"qserver/storage/folder"
+	"qserver/storage/replica"
 	"qserver/storage/ulog"
 )
 
@@ -71,5 +74,44 @@ func TestFailedSnapshotReopensIfUnsure(t *testing.T) {
 	close(node.events)
 	if event := <-node.events; event != ErrReopen {
 		t.Errorf("got the event %v, want %v", event, ErrReopen)
+	}
+}
+
+// TestFailedLookupIsNoDivergence checks that a node keeps its data if it cannot tell whether a snapshot replaces it.
+func TestFailedLookupIsNoDivergence(t *testing.T) {
+	node := &Node{Options: Options{Dir: t.TempDir()}}
+	if err := os.Symlink("incoming", filepath.Join(node.Dir, "incoming")); err != nil {
+		t.Fatal(err)
+	}
+
+	if reason := node.reasonToStop(replica.ErrStream); !errors.Is(reason, ErrDisk) || errors.Is(reason, ErrDiverged) {
+		t.Errorf("reason to stop: got %v, want only %v", reason, ErrDisk)
+	}
+}
+
+func TestUnopenableSnapshotIsRemoved(t *testing.T) {
+	dir := t.TempDir()
+	store, err := storage.Open(dir, storage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+
+	// Replace the file with a link to itself while it is being written.
+	pattern := filepath.Join(folder.OutgoingPath(dir), "*")
+	reader := snapshotReader{onProgress: func() {
+		paths, _ := filepath.Glob(pattern)
+		for _, path := range paths {
+			if err := errors.Join(os.Remove(path), os.Symlink(path, path)); err != nil {
+				t.Error(err)
+			}
+		}
+	}}
+
+	if err := reader.open(&Node{store: store}, store); !errors.Is(err, syscall.ELOOP) {
+		t.Fatalf("open: got %v, want %v", err, syscall.ELOOP)
+	}
+	if left, _ := filepath.Glob(pattern); len(left) > 0 {
+		t.Errorf("got the files %q, want none", left)
 	}
 }

@@ -113,10 +113,8 @@ func (v *votes) create(clusterFiles files, path string) (err error) {
 		return errors.Join(fmt.Errorf("write %s: %w", path, cause), v.file.Close())
 	}
 
-	for range 2 { // the calls alternate between the two copies
-		if err := v.writeOlderCopy(); err != nil {
-			return abort(err)
-		}
+	if err := v.writeBothCopies(); err != nil {
+		return abort(err)
 	}
 
 	if err := clusterFiles.fs.Rename(tempPath, path); err != nil {
@@ -154,13 +152,28 @@ func (v *votes) writeOlderCopy() error {
 // It always returns nil, because Raft panics if it cannot save its term. Instead, v.onFailure starts an orderly
 // shutdown, and ensures that no other node learns of the vote.
 func (v *votes) persist() error {
-	for range 2 {
-		if err := v.writeOlderCopy(); err != nil {
-			v.onFailure(err)
-			break
-		}
+	if err := v.writeBothCopies(); err != nil {
+		v.onFailure(err)
 	}
 	return nil
+}
+
+// writeBothCopies overwrites both halves of the file with v.current, one after the other. The caller holds v.mu, unless
+// v is not shared yet.
+func (v *votes) writeBothCopies() error {
+	if err := v.writeOlderCopy(); err != nil {
+		return err
+	}
+	return v.writeOlderCopy()
+}
+
+// setFirstTerm durably stores the term in which a cluster is created. Unlike SetUint64, it returns a disk error.
+func (v *votes) setFirstTerm(term uint64) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	v.current.Term = term
+	return v.writeBothCopies()
 }
 
 func (v *votes) close() error {

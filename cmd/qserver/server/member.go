@@ -39,7 +39,11 @@ func (s *Server) clusterOptions() cluster.Options {
 // and returns errReopen. Without -cluster, it only checks that the data directory does not belong to a cluster.
 func (s *Server) openCluster(ctx context.Context) error {
 	if len(s.config.Cluster) == 0 {
-		if cluster.IsMember(s.dataDir) {
+		isMember, err := cluster.CheckMember(s.dataDir)
+		if err != nil {
+			return s.openError(err)
+		}
+		if isMember {
 			err := fmt.Errorf("%s belongs to a cluster: start it with -cluster,"+
 				" or convert it for standalone use with: qserver cluster recover %s", s.dataDir, shell.Quote(s.dataDir))
 			return cli.WithCode(cli.ExitConfig, err)
@@ -215,6 +219,9 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 	}
 
 	oldDataDir, err := cluster.SetAsideFor(s.dataDir, dataErr)
+	if cli.ExitCode(err) == cli.ExitIO { // a restart tries again, which the status for corrupt data would prevent
+		return cli.WithCode(cli.ExitIO, errors.Join(dataErr, err))
+	}
 	if err != nil {
 		return errors.Join(dataErr, err)
 	}
