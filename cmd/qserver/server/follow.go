@@ -18,7 +18,9 @@ import (
 const switchoverLag = 1000
 
 // serveFollow handles the HTTP request of qserver follow.
-func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replication.RoleAnswer, error) {
+func (s *instance) serveFollow(
+	ctx context.Context, store *storage.Store, r *http.Request,
+) (replication.RoleAnswer, error) {
 	query := r.URL.Query()
 
 	var master string
@@ -35,7 +37,7 @@ func (s *instance) serveFollow(ctx context.Context, r *http.Request) (replicatio
 		}
 	}
 
-	return s.follow(ctx, master, timeout)
+	return s.follow(ctx, store, master, timeout)
 }
 
 // fetchPeerStatus requests the replication status of the server at address.
@@ -47,24 +49,19 @@ func (s *instance) fetchPeerStatus(ctx context.Context, address string) (status 
 
 // follow handles qserver follow: it makes this server a slave of the one at address, which must be a replica of the
 // same data. A slave just changes its master. A master swaps roles with that server, which must be its slave; timeout
-// then limits each wait for that slave to catch up. follow holds replica.changeMu throughout.
-func (s *instance) follow(ctx context.Context, address string, timeout time.Duration) (replication.RoleAnswer, error) {
-	replica := s.replica
+// then limits each wait for that slave to catch up. The caller holds replica.changeMu.
+func (s *instance) follow(
+	ctx context.Context, store *storage.Store, address string, timeout time.Duration,
+) (replication.RoleAnswer, error) {
 	result := replication.RoleAnswer{Role: "slave", Master: address}
-	store, ctx, endChange, err := replica.beginChange(ctx)
-	if err != nil {
-		return result, err
-	}
-	defer endChange()
-
 	self := replication.IdentityOf(store)
 	result.Was = store.Master() // "" if this server is a master
 	result.LSN = self.Position.LSN
 	result.Epoch = self.Epoch
 
-	alreadyFollows := result.Was == address && replica.currentSlave() != nil
+	alreadyFollows := result.Was == address
 	if alreadyFollows {
-		return result, nil
+		return result, s.checkSwitchoverFinished(ctx, address)
 	}
 
 	peer, err := s.checkCanFollow(ctx, self, address)
@@ -81,6 +78,22 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 
 	result.Changed = err == nil
 	return result, err
+}
+
+// checkSwitchoverFinished returns an error if this slave's master, at address, is known to be its slave. An interrupted
+// switchover leaves them so, and repeating it must not report success.
+func (s *instance) checkSwitchoverFinished(ctx context.Context, address string) error {
+	var peer struct {
+		Master struct{ SID int } // 0 on a master, and until a slave has reached its master
+	}
+	err := remote.Ask(ctx, s.peerClient(address), http.MethodGet, replication.StatusPath, nil, &peer)
+
+	followsThisServer := err == nil && peer.Master.SID != 0 && peer.Master.SID == s.config.SID
+	if !followsThisServer {
+		return nil
+	}
+	return refusal(http.StatusConflict, "there is no master, because this server and %s follow each other:"+
+		" run qserver promote -force on the one that should be the master", address)
 }
 
 // checkCanFollow verifies that this server can become a slave of the one at address, and returns that one's status.
@@ -108,13 +121,13 @@ func (s *instance) checkCanFollow(
 
 // switchMaster makes a slave follow a different master. The caller holds replica.changeMu.
 func (s *instance) switchMaster(store *storage.Store, oldMaster, address string) error {
-	if err := s.writeRole(address); err != nil {
-		return fmt.Errorf("save the role in the data directory: %w", err)
+	if err := s.changeRoleFile(oldMaster, address); err != nil {
+		return err
 	}
 
 	s.stopFollowing()
-	if err := store.SwitchMaster(address); err != nil {
-		return err
+	if err := store.SwitchMaster(address); err != nil { // the store has switched nevertheless, and so has the role file
+		s.log.Warn("the new master's address was not saved in the tree", "error", err)
 	}
 
 	if !s.reopenIfSnapshotReady() {
@@ -152,8 +165,8 @@ func (s *instance) swapRoles(
 // until the slave has nearly caught up, stops writes, waits for the remaining records, saves its own new role, and
 // promotes the slave. timeout applies to each wait. The caller holds replica.changeMu.
 //
-// If a step fails, this server remains the master. The exception is when it cannot find out whether the slave was
-// promoted. It then keeps refusing writes, because there must never be two masters.
+// If a step fails, this server remains the master, or exits if it cannot. The exception is when it cannot find out
+// whether the slave was promoted. It then becomes a slave, because there must never be two masters.
 func (s *instance) transferMasterRole(
 	ctx context.Context,
 	store *storage.Store,
@@ -166,17 +179,25 @@ func (s *instance) transferMasterRole(
 	lsn := store.SyncedLSN()
 	nearlyCaughtUp := lsn - min(lsn, switchoverLag)
 	if err := s.waitForSlave(ctx, slaveName, nearlyCaughtUp, timeout); err != nil {
-		return err
+		return fmt.Errorf("%w; this server remains the master", err)
 	}
 
 	writesStoppedAt := time.Now()
 	if err := store.StepDown(address); err != nil {
-		return fmt.Errorf("stop writes: %w", err)
+		return s.resumeAsMaster(store, fmt.Errorf("stop writes: %w", err))
 	}
 	result.LSN = store.Position().LSN
 
-	if err := s.prepareHandover(ctx, address, slaveName, result.LSN, timeout); err != nil {
+	if err := s.waitForSlave(ctx, slaveName, result.LSN, timeout); err != nil {
 		return s.resumeAsMaster(store, err)
+	}
+
+	// If this server crashes from here on, it restarts as a slave.
+	if err := s.changeRoleFile(noMaster, address); err != nil {
+		return s.resumeAsMaster(store, err)
+	}
+	if err := ctx.Err(); err != nil { // the last chance to cancel
+		return s.undoSwitchover(store, err)
 	}
 
 	promoteCtx := context.WithoutCancel(ctx) // canceling the request would leave its outcome unknown
@@ -192,22 +213,6 @@ func (s *instance) transferMasterRole(
 	return nil
 }
 
-// prepareHandover waits until the slave at address has lastLSN, and saves this server's new role. It is the last step
-// of a switchover that ctx can cancel.
-func (s *instance) prepareHandover(
-	ctx context.Context, address, slaveName string, lastLSN uint64, timeout time.Duration,
-) error {
-	if err := s.waitForSlave(ctx, slaveName, lastLSN, timeout); err != nil {
-		return err
-	}
-
-	if err := s.writeRole(address); err != nil { // if this server crashes from here on, it restarts as a slave
-		return err
-	}
-
-	return ctx.Err()
-}
-
 // promotePeer asks the slave at address to become the master, and returns the number of the epoch that its promotion
 // begins. This server must already have stopped accepting writes.
 //
@@ -220,6 +225,7 @@ func (s *instance) promotePeer(
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
+	ownEpoch := replication.IdentityOf(store).Epoch
 	epoch, connected, promoteErr := s.requestPromotion(requestCtx, address)
 	if promoteErr == nil {
 		return epoch, nil
@@ -227,25 +233,27 @@ func (s *instance) promotePeer(
 
 	notPromoted := refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, promoteErr)
 	if !connected {
-		return 0, s.resumeAsMaster(store, notPromoted)
+		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
-	// The peer may have been promoted despite the error, so ask for its role.
+	// The peer may have been promoted despite the error, so ask for its role. Only a new epoch proves a promotion: a
+	// peer that is exiting, or runs 1.6, also calls itself a master when its promotion has failed halfway.
 	peer, statusErr := s.fetchPeerStatus(ctx, address)
 	roleKnown := statusErr == nil
-	if roleKnown && peer.Role == "master" {
+	if roleKnown && peer.Role == "master" && peer.Epoch > ownEpoch {
 		return peer.Epoch, nil
 	}
 
 	_, refused := errors.AsType[*remote.RefusedError](promoteErr)
-	if roleKnown && refused {
-		return 0, s.resumeAsMaster(store, notPromoted)
+	if roleKnown && peer.Role == "slave" && refused {
+		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
-	return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v."+
-		" This server is not accepting writes."+
-		" When %[1]s is reachable again, run qserver promote -force on it unless it is the master,"+
-		" and repeat this command. Or stop it, and promote this server", address, promoteErr)
+	s.startFollowing(address) // as it would after a restart
+	return 0, fmt.Errorf("%w: %s has all records, but may or may not have been promoted: %v."+
+		" This server is now its slave, and accepts no writes."+
+		" When %[2]s is reachable, run qserver promote -force on it unless it accepts writes."+
+		" Or stop it, and run that command on this server", unknownOutcome(http.StatusBadGateway), address, promoteErr)
 }
 
 // requestPromotion sends a forced promotion to the server at address. Even with an error, it reports whether a
@@ -266,11 +274,24 @@ func (s *instance) requestPromotion(ctx context.Context, address string) (epoch 
 	return response.Epoch, dialed, err
 }
 
-// resumeAsMaster makes this server the master again after StepDown. It returns err, joined with any errors of its own.
-func (s *instance) resumeAsMaster(store *storage.Store, err error) error {
-	roleErr := s.writeRole(noMaster)
-	promoteErr := store.Promote()
-	return errors.Join(err, roleErr, promoteErr)
+// undoSwitchover makes this server the master again after it has saved the role of a slave. cause is why the
+// switchover has failed. It returns the error to respond with.
+func (s *instance) undoSwitchover(store *storage.Store, cause error) error {
+	cause = s.restoreRoleFile(noMaster, cause)
+	return s.resumeAsMaster(store, cause)
+}
+
+// resumeAsMaster accepts writes again after StepDown, unless the server is exiting. The role file must be a master's.
+// cause is why the switchover has failed. It returns the error to respond with.
+func (s *instance) resumeAsMaster(store *storage.Store, cause error) error {
+	if errors.Is(cause, errExiting) {
+		return cause
+	}
+
+	if err := s.promoteStore(store); err != nil {
+		return s.exitToRestart(asMaster, fmt.Errorf("%w; resume writes: %w", cause, err))
+	}
+	return fmt.Errorf("%w; this server remains the master", cause)
 }
 
 // waitForSlave waits until a slave has all records up to lsn on disk. name is the slave's -sid. It fails at once if
@@ -298,8 +319,7 @@ func (s *instance) waitForSlave(ctx context.Context, name string, lsn uint64, ti
 					"switchover canceled: this server is shutting down, or the client disconnected")
 			}
 			return refusal(http.StatusGatewayTimeout,
-				"the slave with -sid %s is %d records behind after %v; this server remains the master",
-				name, lsn-slaveLSN, timeout)
+				"the slave with -sid %s is %d records behind after %v", name, lsn-slaveLSN, timeout)
 		}
 	}
 }
