@@ -11,7 +11,10 @@ import (
 	"qserver/internal/textfile"
 )
 
-const configFile = "qserver.yaml"
+const (
+	configFile    = "qserver.yaml"
+	candidateFile = configFile + ".init" // a new configuration, until qserver config has accepted it
+)
 
 // stampFormat is the first line of a configuration that init has written. The checksum covers the other lines.
 const stampFormat = "# qserver init: node %s revision %d checksum %s\n"
@@ -92,7 +95,12 @@ func readConfiguration(path string) (config installedConfiguration, err error) {
 	}
 
 	config = parseConfiguration(string(textfile.DecodeLines(content)))
-	if _, err := os.Readlink(path); err == nil {
+
+	info, err := os.Lstat(path)
+	if err != nil {
+		return config, err
+	}
+	if info.Mode()&os.ModeSymlink != 0 {
 		config.edited = true // a symbolic link means that another tool manages the file
 	}
 	return config, nil

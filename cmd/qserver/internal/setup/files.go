@@ -5,9 +5,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
+	"qserver/internal/fspath"
 	"qserver/internal/textfile"
 	"qserver/storage/folder"
+	"qserver/storage/ulog"
 )
 
 // ownGroup leaves a new file with the group that the system gives it.
@@ -16,7 +19,7 @@ const ownGroup = -1
 // writeFile atomically creates a file with this mode and group, whatever the umask. A file that it replaces keeps its
 // owner and mode.
 func writeFile(path string, content []byte, mode fs.FileMode, group int) error {
-	temp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-")
+	temp, err := os.CreateTemp(filepath.Dir(path), tempPrefix(filepath.Base(path)))
 	if err != nil {
 		return err
 	}
@@ -41,6 +44,38 @@ func writeFile(path string, content []byte, mode fs.FileMode, group int) error {
 	}
 
 	return folder.Install(temp.Name(), path)
+}
+
+// tempPrefix returns how the temporary files begin that writeFile creates for name. A random number follows.
+func tempPrefix(name string) string { return "." + name + ".new-" }
+
+// makeDirectory durably creates a directory with this mode and owner, unless it exists. A nil owner means the current
+// user.
+func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) error {
+	exists, err := fspath.Exists(path)
+	if err != nil || exists {
+		return err
+	}
+
+	// A directory that exists is the operator's, and is left alone. So it gets its name only once it is complete.
+	parent := filepath.Dir(path)
+	temp := filepath.Join(parent, "."+filepath.Base(path)+".new")
+	if err := os.MkdirAll(temp, 0o755); err != nil {
+		return err
+	}
+	if err := os.Chmod(temp, mode); err != nil {
+		return err
+	}
+	if owner != nil {
+		if err := os.Chown(temp, int(owner.Uid), int(owner.Gid)); err != nil {
+			return err
+		}
+	}
+
+	if err := os.Rename(temp, path); err != nil {
+		return err
+	}
+	return ulog.OS{}.SyncDir(parent)
 }
 
 // readIfExists reads a file that may be missing. A symbolic link without a target is an error.

@@ -10,6 +10,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/storage/folder"
+	"qserver/storage/ulog"
 )
 
 // install sets the machine up as the bundle's host named node. It adds the bundle's files that are missing, writes the
@@ -39,6 +40,11 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 		err = replaceConfiguration(ctx, target, existing.config, newConfig)
 	}
 	if err != nil {
+		return err
+	}
+
+	// An interrupted installation may have renamed a file without making that durable.
+	if err := (ulog.OS{}).SyncDir(target.configPath("")); err != nil {
 		return err
 	}
 	out.printLine("Installed %s in %s, for %s.", node, target.configPath(""), setupBundle.Plan)
@@ -72,6 +78,10 @@ func changesNeedRestart(changes []string) bool {
 // installMissingFiles writes the bundle's files that the machine lacks, and warns of those that differ.
 func installMissingFiles(setupBundle *bundle, existing installedFiles, target *machine, out reporter) error {
 	if err := target.makeDirectories(); err != nil {
+		return err
+	}
+
+	if err := target.removeLeftovers(); err != nil {
 		return err
 	}
 
@@ -181,7 +191,7 @@ func (f installedFiles) checkNodeAndRevision(
 
 // replaceConfiguration makes text the machine's configuration, but only after qserver config has accepted it.
 func replaceConfiguration(ctx context.Context, target *machine, old installedConfiguration, text string) error {
-	candidate := target.configPath(configFile + ".init")
+	candidate := target.configPath(candidateFile)
 	if err := writeFile(candidate, []byte(text), 0o644, ownGroup); err != nil {
 		return err
 	}

@@ -5,16 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/fspath"
 	"qserver/internal/shell"
 )
 
@@ -59,15 +60,27 @@ func inspectLocalMachine(ctx context.Context, root string) (*machine, error) {
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w: install the package first, or use -root DIR", err))
 	}
-	return &machine{root: "/", program: program, user: credential, systemd: systemdHasUnit(ctx)}, nil
+
+	systemd, err := systemdHasUnit(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("look for the systemd service: %w", err)
+	}
+	return &machine{root: "/", program: program, user: credential, systemd: systemd}, nil
 }
 
 // systemdHasUnit reports whether systemd is running, and the service's unit is installed.
-func systemdHasUnit(ctx context.Context) bool {
-	if _, err := os.Stat("/run/systemd/system"); err != nil {
-		return false
+func systemdHasUnit(ctx context.Context) (bool, error) {
+	running, err := fspath.Exists("/run/systemd/system")
+	if err != nil || !running {
+		return false, err
 	}
-	return systemctl(ctx, "cat") == nil
+
+	err = systemctl(ctx, "cat")
+	_, refused := errors.AsType[*exec.ExitError](err)
+	if refused || errors.Is(err, exec.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // lookUpServiceUser returns the user and group IDs of the account under which the packaged service runs.
@@ -107,23 +120,24 @@ func (m *machine) makeDirectories() error {
 	return makeDirectory(m.dataPath(), 0o750, m.user)
 }
 
-// makeDirectory creates a directory with this mode and owner, unless it exists. A nil owner means the current user.
-func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) error {
-	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		return err // nil if it exists
-	}
-
-	if err := os.MkdirAll(path, 0o755); err != nil {
-		return err
-	}
-	if err := os.Chmod(path, mode); err != nil {
+// removeLeftovers deletes the temporary files of an interrupted installation, some of which hold secrets.
+func (m *machine) removeLeftovers() error {
+	entries, err := os.ReadDir(m.configPath(""))
+	if err != nil {
 		return err
 	}
 
-	if owner == nil {
-		return nil
+	written := append([]string{candidateFile}, nodeFiles...)
+	for _, entry := range entries {
+		isItsTemp := func(name string) bool { return strings.HasPrefix(entry.Name(), tempPrefix(name)) }
+		if entry.Name() != candidateFile && !slices.ContainsFunc(written, isItsTemp) {
+			continue
+		}
+		if err := os.Remove(m.configPath(entry.Name())); err != nil {
+			return err
+		}
 	}
-	return os.Chown(path, int(owner.Uid), int(owner.Gid))
+	return nil
 }
 
 // write installs one of the nodeFiles. The service can read the secrets, but not change them.
