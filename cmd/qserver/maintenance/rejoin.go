@@ -123,6 +123,11 @@ func rejoinDir(
 		return dataDirError("rejoin", dir, err)
 	}
 
+	// Opening the directory has completed the deletion that an interrupted rejoin had begun.
+	if local.Position.LSN == 0 {
+		return reportEmpty(dir, stdout)
+	}
+
 	localHistory := fmt.Sprintf("%x", local.History)
 	if localHistory != masterStatus.History {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf(
@@ -140,6 +145,18 @@ func rejoinDir(
 		return former.keepData(masterStatus.LSN, stdout)
 	}
 	return former.exportAndDiscard(commonLSN, stdout)
+}
+
+// reportEmpty prepares a directory without records to follow the new master, and points to any that were saved earlier.
+func reportEmpty(dir string, stdout io.Writer) error {
+	if err := RemoveRole(dir); err != nil {
+		return dataDirError("rejoin", dir, err)
+	}
+
+	_, err := fmt.Fprintf(stdout, "%s has no records. Any that an earlier rejoin has saved are in %s-*\n"+
+		"Start the server with -sid, -mhost and -mport to follow the new master.\n",
+		dir, filepath.Join(dir, folder.OwnRecordsPrefix))
+	return err
 }
 
 // formerMaster is the data directory that qserver rejoin prepares.
@@ -190,6 +207,7 @@ func (f *formerMaster) keepData(masterLSN uint64, stdout io.Writer) error {
 	}
 
 	if err := RemoveRole(f.dir); err != nil { // the role file could make the server a master again
+		err = fmt.Errorf("%w; it could still start as a master: repeat the command first", err)
 		return dataDirError("rejoin", f.dir, err)
 	}
 
@@ -214,10 +232,12 @@ func (f *formerMaster) exportAndDiscard(commonLSN uint64, stdout io.Writer) erro
 		return cli.WithCode(cli.ExitNotDone, err)
 	}
 	if err != nil {
-		return dataDirError("rejoin", f.dir, err)
+		return dataDirError("rejoin", f.dir, fmt.Errorf("%w; no data was deleted: repeat the command", err))
 	}
 
 	if err := folder.Discard(f.dir); err != nil {
+		err = fmt.Errorf("%w; the divergent records are saved in %s, but the other data is not deleted completely:"+
+			" repeat the command, and if it saves the records again, enqueue only one of the files", err, path)
 		return dataDirError("rejoin", f.dir, err)
 	}
 
