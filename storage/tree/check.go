@@ -13,6 +13,7 @@ const maxProblems = 1000
 // Report is what Check found.
 type Report struct {
 	Rows     []int64         // per table of the file: intact rows
+	Altered  []bool          // per table: the rows found may not be those that were written
 	Problems []*CorruptError // the first 1000 problems; empty if the file is intact
 }
 
@@ -21,8 +22,9 @@ type Report struct {
 // each intact row in key order, with slices that are valid during the call. It calls progress periodically with byte
 // counts. Both callbacks may be nil.
 //
-// Corruption is listed in the report. An error means that visit failed or that the file could not be read at all. It
-// wraps ErrInUse if the file is still open elsewhere after one second, and ErrNewerFormat if a later version wrote it.
+// Corruption is listed in the report. An error means that visit failed or that the file could not be read. It wraps
+// syscall.EIO if a read of the disk has failed, ErrInUse if the file is still open elsewhere after one second, and
+// ErrNewerFormat if a later version wrote it.
 func Check(
 	path string,
 	opts Options,
@@ -41,6 +43,7 @@ func Check(
 	c.tally.tables = opts.Tables
 	c.packed.checker = c
 	c.report.Rows = make([]int64, len(opts.Tables))
+	c.report.Altered = make([]bool, len(opts.Tables))
 
 	err = c.checkFile(file)
 	err = c.recordIfCorrupt(err)
@@ -99,6 +102,7 @@ func (c *checker) checkFile(file *os.File) (err error) {
 // with the totals that the file records.
 func (c *checker) checkAll() error {
 	c.checkMetaPages()
+	c.rebuildBranches()
 	if err := c.checkFormat(); err != nil {
 		return err
 	}
@@ -145,6 +149,7 @@ func (c *checker) reportTally() {
 	for table := range c.report.Rows {
 		prefix := tablePrefix(table)
 		c.report.Rows[table] = c.tally.rows[prefix]
+		c.report.Altered[table] = c.tally.isAltered(prefix)
 
 		if loss := c.tally.losses[prefix]; loss.rows > 0 || loss.blocks > 0 {
 			what := fmt.Sprintf("table %s has %d corrupt rows and lost rows in %d places",
@@ -261,6 +266,9 @@ func (c *checker) visitPage(node *page, upperBound []byte, depth int) error {
 
 	// A page can be claimed only once, which detects a second reference to it.
 	pageCount := uint64(len(node.buf) / img.pageSize)
+	if _, isRebuilt := img.rebuilt[node.id]; isRebuilt {
+		pageCount = 1 // its size in the file is unknown
+	}
 	if err := img.claim(c.pageUses, node.id, pageCount, pageClaimed); err != nil {
 		return err
 	}
@@ -285,13 +293,7 @@ func (c *checker) checksOnlyBranches() bool { return c.skippedLeafLevel != 0 }
 // checkChildren checks each subtree of a branch page, which is at depth and whose keys must precede end.
 func (c *checker) checkChildren(branch *page, end []byte, depth int) error {
 	for i := range branch.count {
-		// A child's keys end where those of the next child begin.
-		childEnd := end
-		if i+1 < branch.count {
-			childEnd = branch.key(i + 1)
-		}
-
-		if err := c.checkSubtree(branch.child(i), branch.key(i), childEnd, depth+1); err != nil {
+		if err := c.checkSubtree(branch.child(i), branch.key(i), branch.childEnd(i, end), depth+1); err != nil {
 			return err
 		}
 	}

@@ -33,6 +33,8 @@ type source struct {
 	inCallback   bool                // a caller's callback is running, and its panics must propagate
 	largeBytes   int64               // total size of the large pages and values that a commit may copy
 
+	rebuilt map[uint64]page // by ID: the replacements of corrupt branches; only Check has any
+
 	patch func(offset int64, mapped, restored []byte) error // Tree.patchPage, if writing
 }
 
@@ -79,6 +81,12 @@ func (s *source) loadByID(id uint64) (page, error) { return s.load(id, nil) }
 
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
+	if s.rebuilt != nil {
+		if branch, ok := s.rebuilt[id]; ok {
+			return branch, s.checkFirstKey(&branch, firstKey)
+		}
+	}
+
 	// Where the OS does not read ahead, time the first read of a page: a slow one turns prefetching on.
 	verified := s.isVerified(id)
 	if s.osReadAheadOff && !verified {

@@ -20,6 +20,7 @@
 //     that is not found therefore does not exist, unless a whole page is stale.
 //   - Before bbolt modifies a page, that page and its neighbors are verified in the same way. Open checks that every
 //     page is either free or used exactly once. This keeps corruption from spreading.
+//   - Check finds the leaves of a corrupt branch among the pages that are not free, so such a page costs no rows.
 //   - A panic in bbolt becomes a [CorruptError].
 //   - A failed read of the mapping is a memory fault. It ends the whole transaction with an error that wraps
 //     syscall.EIO, and is corruption only if the file is too short. See fault.go.

@@ -120,6 +120,14 @@ func (p *page) child(i int) uint64 {
 	return byteOrder.Uint64(p.element(i)[childOffset:])
 }
 
+// childEnd returns the key before which child i of a branch ends, given the key before which the branch does.
+func (p *page) childEnd(i int, end []byte) []byte {
+	if i+1 < p.count {
+		return p.key(i + 1)
+	}
+	return end
+}
+
 // search returns the index of the first element at or after start whose key is not below key, or p.count if there is
 // none. It uses binary search.
 func (p *page) search(start int, key []byte) int {

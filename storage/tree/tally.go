@@ -160,6 +160,22 @@ func (t *tally) mismatches(includePackedRows bool) []string {
 	return messages
 }
 
+// isAltered reports whether a table has lost rows, or any of its groups or runs differs from its record.
+func (t *tally) isAltered(tableByte byte) bool {
+	for prefix, totals := range t.groups {
+		owner := prefix[0]
+		if !t.isTableByte(owner) {
+			owner = prefix[1] // after prefixCount or prefixBlock
+		}
+		if owner == tableByte && totals.found != totals.recorded {
+			return true
+		}
+	}
+
+	loss := t.losses[tableByte]
+	return loss.rows+loss.blocks > 0
+}
+
 // describeGroup returns a label for error messages, such as "table jobs, group 002a". prefix has one of these forms:
 //
 //	             table byte, group ID
