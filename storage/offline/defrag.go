@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"qserver/internal/fspath"
 	"qserver/internal/wallclock"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
@@ -62,7 +63,11 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 	// Leave the log alone in a backup, which the server recognizes by its missing log, and if a received snapshot
 	// (a "copy") is about to replace it.
 	isBackup := logBytes <= 0
-	if !isBackup && !folder.CopyReady(dir) {
+	hasSnapshot, err := fspath.Exists(folder.IncomingTree(dir))
+	if err != nil {
+		return err
+	}
+	if !isBackup && !hasSnapshot {
 		if err := trimLog(dir, progress); err != nil {
 			return err
 		}
@@ -74,7 +79,7 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 	}
 
 	opts := tree.Options{Tables: schema.Specs(), Log: log}
-	_, _, err := tree.Defrag(folder.TreePath(dir), opts, stepProgress(progress, "defrag"))
+	_, _, err = tree.Defrag(folder.TreePath(dir), opts, stepProgress(progress, "defrag"))
 	return err
 }
 
@@ -219,8 +224,9 @@ func suspendDedupExpiryIfReplica(file *checkpoint.File) error {
 
 // hasReplicated reports whether dir has ever had a slave or a master, outside a cluster. The slaves file outlasts its entries.
 func hasReplicated(dir string, file *checkpoint.File) (bool, error) {
-	if _, err := os.Stat(filepath.Join(dir, folder.ClusterName)); err == nil {
-		return false, nil // a cluster node
+	isClusterNode, err := fspath.Exists(filepath.Join(dir, folder.ClusterName))
+	if err != nil || isClusterNode {
+		return false, err
 	}
 
 	if _, err := os.Stat(folder.SlavesPath(dir)); !errors.Is(err, fs.ErrNotExist) {

@@ -47,8 +47,12 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 	}
 
 	logDir := folder.LogPath(path)
-	if _, err := os.Stat(logDir); err != nil {
+	_, err = os.Stat(logDir)
+	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", path, err)
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	// The log can be read without the queues' names, so a tree that is in use, missing or damaged is no obstacle.

@@ -83,12 +83,23 @@ func (c *checker) snapshotReport() SnapshotReport {
 // files whose names begin with path.
 func PrepareSnapshot(path string, report SnapshotReport, progress Progress) error {
 	if report.Lossy {
-		var unusedReport RepairReport
-		if _, err := unusedReport.repairTree(path, progress); err != nil {
+		if err := repairSnapshot(path, progress); err != nil {
 			return folder.Classify(err)
 		}
 	}
 
 	needsRecount := report.Recount || report.Lossy
 	return storage.RenewSnapshot(path, needsRecount)
+}
+
+// repairSnapshot rebuilds the snapshot at path from its intact rows. Unlike Repair, it fails on an unreadable block,
+// because the backup still has those rows.
+func repairSnapshot(path string, progress Progress) error {
+	scan := treeScan{path: path, source: path}
+	if err := scan.rebuildIfDamaged(progress); err != nil || len(scan.losses) == 0 {
+		return err
+	}
+
+	var unusedReport RepairReport
+	return unusedReport.replaceCorrupt(path, path+repairedSuffix)
 }
