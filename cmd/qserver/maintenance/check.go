@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -53,6 +54,10 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 
 	path := operands[0]
 	info, err := os.Stat(path)
+	if err != nil && path != "-" && !isBadPath(err) {
+		return err
+	}
+
 	isFile := err == nil && !info.IsDir()
 	if path == "-" || isFile {
 		return checkBackup(ctx, path, *asJSON, stdout, stderr)
@@ -131,23 +136,24 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 
 // writeCheck prints a table of the queues, the totals, and any warnings and problems.
 func writeCheck(w io.Writer, report offline.CheckReport) error {
-	tableErr := writeCheckTable(w, report)
+	out := bufio.NewWriter(w) // Flush returns the first error of any write
+	writeCheckTable(out, report)
 
 	if report.CutFrames > 0 {
-		fmt.Fprintf(w, "the log ends in %d unsynced %s, which the next start will truncate\n",
+		fmt.Fprintf(out, "the log ends in %d unsynced %s, which the next start will truncate\n",
 			report.CutFrames, cli.Plural(report.CutFrames, "frame"))
 	}
 	if report.NoSuccessor && len(report.Problems) == 0 {
-		fmt.Fprintln(w, "warning: the last segment has no successor: "+
+		fmt.Fprintln(out, "warning: the last segment has no successor: "+
 			"this is harmless after a crash or a repair, but a copied directory may be incomplete")
 	}
 
-	problemsErr := writeCheckProblems(w, report.Problems)
-	return errors.Join(tableErr, problemsErr)
+	writeCheckProblems(out, report.Problems)
+	return out.Flush()
 }
 
 // writeCheckTable prints a row for each queue, and the totals.
-func writeCheckTable(w io.Writer, report offline.CheckReport) error {
+func writeCheckTable(w *bufio.Writer, report offline.CheckReport) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(table, "messages\tready\tdelayed\tdead\tbytes\t  queue\n")
 
@@ -159,27 +165,25 @@ func writeCheckTable(w io.Writer, report offline.CheckReport) error {
 		ready := q.Ready + q.Reserved
 		fmt.Fprintf(table, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, ready, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
 	}
-	tableErr := table.Flush()
+	_ = table.Flush() // w keeps the error
 
 	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n",
 		messages, cli.Plural(int(messages), "message"),
 		len(report.Queues), cli.Plural(len(report.Queues), "queue"),
 		report.TreeRows, report.Records)
-	return tableErr
 }
 
 // writeCheckProblems prints the problems and what to do before a repair, or that there are none.
-func writeCheckProblems(w io.Writer, problems []offline.Problem) error {
+func writeCheckProblems(w *bufio.Writer, problems []offline.Problem) {
 	if len(problems) == 0 {
-		_, err := fmt.Fprintln(w, "no problem found")
-		return err
+		fmt.Fprintln(w, "no problem found")
+		return
 	}
 
 	for _, problem := range problems {
 		fmt.Fprintf(w, "\n%s\n", problemText(problem))
 	}
-	_, err := fmt.Fprintln(w, "\n"+folder.BeforeRepair)
-	return err
+	fmt.Fprintln(w, "\n"+folder.BeforeRepair)
 }
 
 // problemText describes where a problem is, how many messages it affects and how to repair it. A negative offset or

@@ -27,12 +27,26 @@ func useDataDir(dir string) (string, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("directory %s does not exist", dir))
 	case err != nil:
-		return "", cli.WithCode(cli.ExitNoInput, err)
+		return "", lookupError(err)
 	case !info.IsDir():
 		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("%s is not a directory", dir))
 	}
 
 	return actAsOwner(dir)
+}
+
+// isBadPath reports whether a lookup has failed because of its path, as opposed to the disk or the system.
+func isBadPath(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) ||
+		errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.ELOOP) || errors.Is(err, syscall.ENAMETOOLONG)
+}
+
+// lookupError gives the error of an operand's lookup its exit status. A failing disk does not mean that it is missing.
+func lookupError(err error) error {
+	if isBadPath(err) {
+		return cli.WithCode(cli.ExitNoInput, err)
+	}
+	return err
 }
 
 // trimKyotoParameters removes Kyoto Tycoon's tuning parameters from a path: queue.kct#ktopts=p becomes queue.kct. If a
@@ -58,6 +72,10 @@ func actAsOwner(path string) (string, error) {
 	relativePath := "."
 
 	info, err := os.Stat(path)
+	if err != nil && !isBadPath(err) {
+		return "", err
+	}
+
 	isFile := err == nil && !info.IsDir()
 	if isFile {
 		dir = filepath.Dir(path)
@@ -82,8 +100,11 @@ func actAsOwner(path string) (string, error) {
 // returns true. The caller must then use paths relative to dir.
 func actAsOwnerOf(file, dir string) (changedDir bool, err error) {
 	info, err := os.Lstat(file)
-	if err != nil {
+	if isBadPath(err) {
 		return false, nil // if the file is missing, the command reports that later
+	}
+	if err != nil {
+		return false, err // to continue as root would leave files that the server cannot open
 	}
 
 	const rootUID = 0
@@ -140,6 +161,11 @@ func dataDirError(command, dir string, err error) error {
 	if repairable && command != "repair" {
 		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s",
 			err, shell.Quote(dir), folder.BeforeRepair)
+	}
+
+	if errors.Is(err, syscall.EIO) && command == "check" {
+		return fmt.Errorf("%w; nothing was changed; check the disk and try again; "+
+			"if a part of it stays unreadable, qserver repair %s saves the rest", err, shell.Quote(dir))
 	}
 	return err
 }

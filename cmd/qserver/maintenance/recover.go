@@ -58,16 +58,24 @@ func recoverFromStore(dir string, look bool, stdout, stderr io.Writer) error {
 	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. "+
 		"Records that were only in the Raft log are missing, even acknowledged ones.\n",
 		dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.LSN)
-	if err != nil {
+	if look {
 		return err
 	}
-	if look {
-		return nil
+	if err != nil {
+		return unprintedRecovery(dir, err)
 	}
 
 	_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s",
 		recovered.Kept, restartAdvice)
-	return err
+	return unprintedRecovery(dir, err)
+}
+
+// unprintedRecovery explains that err, which may be nil, only concerns the output of a recovery that has succeeded.
+func unprintedRecovery(dir string, err error) error {
+	if err != nil {
+		return fmt.Errorf("%s no longer belongs to a cluster, but the result was not printed: %w", dir, err)
+	}
+	return nil
 }
 
 const restartAdvice = "Start it without -cluster, or start it with -cluster and the other servers with empty data directories.\n" +
@@ -92,7 +100,7 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	_, err = fmt.Fprintf(stdout, summary+restartAdvice, dir,
 		recovered.Messages, cli.Plural(int(recovered.Messages), "message"),
 		recovered.Last.Index, recovered.Last.Term)
-	return err
+	return unprintedRecovery(dir, err)
 }
 
 // printLastEntry prints where a node's Raft log ends, and how to compare that with other nodes.

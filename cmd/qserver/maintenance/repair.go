@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/shell"
@@ -18,7 +19,9 @@ func repairCommand() cli.Command {
 		Usage: "[-cut] DIR",
 		Short: "recover a corrupt data directory",
 		Help: `Recovers the corrupt data directory DIR. It keeps every intact message, including those after
-the corruption, and reports what was lost. Corrupt files are preserved as NAME.damaged.
+the corruption, and reports what was lost, by queue. Corrupt files are preserved as NAME.damaged.
+It retries a failed read, and skips a block that stays unreadable. If the whole disk is failing,
+it exits with status 74.
 
 Run qserver check first to see which messages are affected without modifying anything.
 Exits with status 75 if a server is using DIR.
@@ -47,7 +50,7 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 
 	report, err := offline.Repair(dir, *cut, cli.NewProgress(stderr).Report)
 	if err != nil {
-		return dataDirError("repair", operands[0], err)
+		return reportFailedRepair(stdout, report, dataDirError("repair", operands[0], err))
 	}
 
 	if !cluster.IsMember(dir) {
@@ -59,6 +62,20 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	verdict, checkErr := nodeVerdict(dir, report, stderr)
 	writeErr := writeVerdict(stdout, report, verdict)
 	return errors.Join(checkErr, writeErr)
+}
+
+// reportFailedRepair prints what a repair had done before it failed with err, and adds the directory's state to err.
+// The next repair may no longer see those losses.
+func reportFailedRepair(w io.Writer, report offline.RepairReport, err error) error {
+	if len(report.Kept) > 0 || len(report.Missing) > 0 {
+		const verdict = "the repair is unfinished: run it again before you start the server"
+		return errors.Join(fmt.Errorf("%w; %s", err, verdict), writeVerdict(w, report, verdict))
+	}
+
+	if cli.ExitCode(err) == cli.ExitIO {
+		return fmt.Errorf("%w; no data was changed", err)
+	}
+	return err
 }
 
 const readyVerdict = "the directory is ready to use"
@@ -92,25 +109,35 @@ func writeRepair(w io.Writer, report offline.RepairReport) error {
 	return writeVerdict(w, report, readyVerdict)
 }
 
-// writeVerdict prints which corrupt files a repair has kept and what is missing, followed by the verdict.
+// writeVerdict prints which corrupt files a repair has kept and what is missing, followed by the verdict. If that
+// fails, the error has the text instead, because it is the only record of the losses.
 func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) error {
+	text := verdictText(report, verdict)
+	if _, err := io.WriteString(w, text); err != nil {
+		return fmt.Errorf("print the result of the repair: %w\n%s", err, strings.TrimSuffix(text, "\n"))
+	}
+	return nil
+}
+
+// verdictText returns the lines that writeVerdict prints.
+func verdictText(report offline.RepairReport, verdict string) string {
+	var text strings.Builder
 	for _, name := range report.Kept {
-		fmt.Fprintf(w, "kept: %s\n", name)
+		fmt.Fprintf(&text, "kept: %s\n", name)
 	}
 	for _, what := range report.Missing {
-		fmt.Fprintf(w, "missing: %s\n", what)
+		fmt.Fprintf(&text, "missing: %s\n", what)
 	}
 
 	nothingRepaired := len(report.Kept) == 0 && len(report.Missing) == 0
 	if nothingRepaired { // omit the count of intact records: 0 would read like a total loss
 		if verdict == readyVerdict {
-			fmt.Fprintln(w, "no corruption was found")
+			text.WriteString("no corruption was found\n")
 		}
-		_, err := fmt.Fprintln(w, verdict)
-		return err
+		return text.String() + verdict + "\n"
 	}
 
-	_, err := fmt.Fprintf(w, "%d intact records and rows; %s\n"+
+	fmt.Fprintf(&text, "%d intact records and rows; %s\n"+
 		"undamaged files are not counted; qserver check lists the messages\n", report.Intact, verdict)
-	return err
+	return text.String()
 }
