@@ -58,7 +58,7 @@ func TestAStandInReplacesTheSpare(t *testing.T) {
 	steps := []struct {
 		yields int32
 		spare  int
-	}{{minYields - 1, spare}, {minYields, 0}, {0, spare}}
+	}{{yieldsToStay, spare}, {yieldsToStart, 0}, {yieldsToStay, 0}, {0, spare}}
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

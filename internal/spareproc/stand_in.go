@@ -13,9 +13,13 @@ type StandIn struct{ lastYield time.Time }
 // yieldInterval leaves a margin for the wait that follows: the monitor preempts a goroutine after 10 ms.
 const yieldInterval = 7 * time.Millisecond
 
-// minYields is the least number of yields per period that shows steady work. With fewer, most waits are so long that
-// the monitor takes the processor.
-const minYields = int32(period / yieldInterval / 2)
+// The number of yields per period shows how steady the work is. With few, many waits are so long that the monitor takes
+// the processor. The two limits keep the spare from flapping.
+const (
+	mostYields    = int32(period / yieldInterval)
+	yieldsToStart = mostYields * 3 / 4
+	yieldsToStay  = mostYields / 2
+)
 
 var yieldCount atomic.Int32
 
@@ -31,5 +35,8 @@ func (s *StandIn) BeforeBlocking() {
 	runtime.Gosched() // or the monitor would preempt this goroutine, and poll quickly again
 }
 
-// takeStandIn reports whether a StandIn has had steady work since the last call.
-func takeStandIn() bool { return yieldCount.Swap(0) >= minYields }
+// takeStandIn reports whether a StandIn has had steady work since the last call, whose result is wasSteady.
+func takeStandIn(wasSteady bool) bool {
+	yields := yieldCount.Swap(0)
+	return yields >= yieldsToStart || wasSteady && yields >= yieldsToStay
+}

@@ -40,16 +40,17 @@ type busyPoller struct {
 // countSingleConnRounds counts consecutive rounds that serve the same single connection. A round with another
 // connection stops the busy polling. The caller holds d.mu.
 func (d *dispatcher) countSingleConnRounds() {
+	if len(d.ready) == 0 { // as after a poll for more producers
+		return
+	}
 	if len(d.ready) == 1 && d.ready[0] == d.busyPoller.lastReady.Load() {
 		d.singleConnRounds++
 		return
 	}
 
 	d.singleConnRounds = 0
-	if len(d.ready) > 0 {
-		d.busyPoller.lastReady.Store(d.ready[0])
-		d.busyPoller.pollingConn.Store(nil)
-	}
+	d.busyPoller.lastReady.Store(d.ready[0])
+	d.busyPoller.pollingConn.Store(nil)
 }
 
 // busyPollInput spins for up to busyPollTime until c's next command arrives, which saves the cost of waking a sleeping

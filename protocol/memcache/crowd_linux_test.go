@@ -30,14 +30,14 @@ type crowdServer struct {
 
 func startProducers(t testing.TB, n int) *crowdServer {
 	s := &crowdServer{light: memcache.AllowCrowds(t)}
-	s.start(t, n, 0)
+	s.start(t, n, func(*storage.Options) {})
 	return s
 }
 
-func (s *crowdServer) start(t testing.TB, producers, minSlaves int) {
+func (s *crowdServer) start(t testing.TB, producers int, configure func(*storage.Options)) {
 	s.server = start(t, tcp, func(_ *memcache.Server, o *storage.Options) {
 		o.FS, o.Sync = &s.disk, storage.SyncEnqueue
-		o.MinSlaves, o.MinSlavesTimeout = minSlaves, time.Millisecond
+		configure(o)
 	})
 	for range producers {
 		c := s.dial()

@@ -77,6 +77,11 @@ func (c *conn) suitsProducerLoop() bool {
 		return false
 	}
 
+	// Without fsyncs, producers never wait, and their workers belong on the same loop as they.
+	if !c.srv.Store.SyncsEnqueues() {
+		return false
+	}
+
 	// The loop's fsyncs would lower the rate of a client that never waits, such as a worker with a backlog.
 	if c.loopAffinity.noWaitStreak == fullStreak && c.pendingGet == nil {
 		return false

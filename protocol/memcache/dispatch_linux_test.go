@@ -95,6 +95,19 @@ func TestOnlyRecurringSlowYieldsPausePolling(t *testing.T) {
 	})
 }
 
+// The producers' loop polls once more before each fsync.
+func TestEmptyRoundsDoNotHideALoneClient(t *testing.T) {
+	loop, lone := &dispatcher{busyPoller: new(busyPoller)}, new(conn)
+	for range busyPollAfterRounds + 1 {
+		for _, loop.ready = range [][]*conn{{lone}, nil} {
+			loop.countSingleConnRounds()
+		}
+	}
+	if loop.singleConnRounds != busyPollAfterRounds {
+		t.Errorf("counted %d rounds, want %d", loop.singleConnRounds, busyPollAfterRounds)
+	}
+}
+
 func TestOnlyADispatcherThatNeverSleepsIsSaturated(t *testing.T) {
 	var s saturation
 	for i := range 100 {

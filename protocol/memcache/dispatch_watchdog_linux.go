@@ -42,14 +42,17 @@ type loopWatchdog struct {
 
 // checkLoop checks the event loop at the end of a watchdog period. If one connection has occupied the loop for the
 // whole period, it starts a new goroutine for the loop. It also sets loop.saturated if the loop never gets to sleep. It
-// returns false once the loop is closed, or has been idle for maxIdlePeriods.
+// returns false once there is nothing left to watch.
 func (w *loopWatchdog) checkLoop(loop *dispatcher) (keepWatching bool) {
 	loop.mu.Lock()
 	defer loop.mu.Unlock()
 
 	progressed := w.recordServed(loop.served)
 	if !progressed && loop.serving { // stuck on the same connection, so hand the loop to a new goroutine
-		loop.recentlyStalled.Store(true)
+		// A stalled fsync does not mean that writes stall. Sending them to the syncer would make acks wait for it.
+		if !loop.isInSyncLocked() {
+			loop.recentlyStalled.Store(true)
+		}
 		loop.handOffLoopLocked()
 	}
 

@@ -4,7 +4,6 @@ package memcache_test
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 	"time"
 
@@ -42,31 +41,28 @@ func TestLightLoadLeavesTheProducersLoopWhenItEnds(t *testing.T) {
 	}
 }
 
-func TestLightLoadOfASlowDiskUsesTheFirstDispatcher(t *testing.T) {
-	s := &crowdServer{light: memcache.AllowCrowds(t)}
-	memcache.TreatDisksAsSlow()
-	s.start(t, 4, 0)
+func TestLightLoadWithoutFastFsyncsUsesTheFirstDispatcher(t *testing.T) {
+	for name, configure := range map[string]func(*storage.Options){
+		"slow disk":  func(*storage.Options) { memcache.TreatDisksAsSlow() },
+		"min-slaves": func(o *storage.Options) { o.MinSlaves, o.MinSlavesTimeout = 1, time.Millisecond },
+		"sync never": func(o *storage.Options) { o.Sync = storage.SyncNever },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := &crowdServer{light: memcache.AllowCrowds(t)}
+			s.start(t, 3, configure)
+			s.light.Store(true)
 
-	s.light.Store(true)
-	s.enqueueUntil("the first dispatcher does not get all connections", func() bool {
-		_, first := s.Seated()
-		return first == 4
-	})
-}
-
-func TestLightLoadWithMinSlavesUsesTheFirstDispatcher(t *testing.T) {
-	s := &crowdServer{light: memcache.AllowCrowds(t)}
-	s.start(t, 4, 1)
-
-	s.light.Store(true)
-	eventually(t, "the first dispatcher does not get all connections", func() bool {
-		for _, c := range s.producers {
-			c.send(enqueueJob)
-			c.line() // the first ones time out
-		}
-		_, first := s.Seated()
-		return first == 4
-	})
+			s.dial().send("get empty/t=600000\r\n")
+			eventually(t, "the producers and the worker do not share the first dispatcher", func() bool {
+				for _, c := range s.producers {
+					c.send(enqueueJob)
+					c.line() // without slaves, the first ones time out
+				}
+				_, first := s.Seated()
+				return first == 4
+			})
+		})
+	}
 }
 
 func TestLightLoadKeepsClusterOnOwnDispatchers(t *testing.T) {
@@ -143,36 +139,50 @@ func BenchmarkTargetStalledLightLoad(b *testing.B) {
 	testmode.Target(b, "an ack during a stalled fsync", slowest, 50*time.Millisecond)
 }
 
-// testStalledLightLoad returns how long a worker's ack waited while the loop was in the fsync of its job.
+// testStalledLightLoad stalls the fsync that the loop runs for one producer, so that the syncer blocks for the next.
+// A worker must still get jobs and ack them. It returns how long the first ack took.
 func testStalledLightLoad(t testing.TB) (took time.Duration) {
-	s := startLight(t, 1)
-	producer, worker := s.producers[0], s.dial()
+	s := startLight(t, 3)
+	worker := s.dial()
 
-	jobs := 0
-	eventually(t, "the producers' loop never ran the stalled fsync", func() bool {
-		jobs++
-		queue := fmt.Sprint("q", jobs)
-		s.enqueueUntil("the producer does not return to its loop", func() bool { return s.members() >= 1 })
-		s.waitOnLoop(worker, queue+"/t=600000")
+	// On a busy machine the watchdog may suspect the disk beforehand, and the loop then runs no fsync or write itself.
+	eventually(t, "the worker waits for the loop's stalled fsync, or the loop runs none", func() bool {
+		s.enqueueUntil("the producers do not return to their loop", func() bool { return s.members() >= 3 })
+		s.waitOnLoop(worker, "jobs/t=600000")
 
 		resume, before := s.stall(), s.LoopHandOffs()
-		producer.send("set " + queue + " 0 0 1\r\nx\r\n")
-		worker.want("VALUE " + queue + "/t=600000 0 1\r\nx\r\nEND\r\n")
+		giveUp := time.AfterFunc(2*time.Second, resume)
+		s.producers[0].send("set jobs 0 0 1\r\nx\r\n")
+		worker.want("VALUE jobs/t=600000 0 1\r\nx\r\nEND\r\n")
 
 		began := time.Now()
-		worker.do("delete "+queue+"\r\n", "DELETED\r\n")
+		s.producers[1].send(enqueueJob)
+		worker.do("delete jobs\r\n", "DELETED\r\n")
 		took = time.Since(began)
 
-		producer.mu.Lock()
-		if len(producer.got) > 0 {
-			t.Errorf("got %q before the fsync", producer.got)
-		}
-		producer.mu.Unlock()
+		worker.send("get jobs/t=600000\r\n")
+		eventually(t, "the worker does not wait again", func() bool { return s.store.Stats().Waiters == 1 })
+		s.producers[2].send("set jobs 0 0 1\r\ny\r\n")
+		worker.want("VALUE jobs/t=600000 0 1\r\ny\r\nEND\r\n")
+		worker.do("delete jobs\r\n", "DELETED\r\n")
 
-		stalled := s.LoopHandOffs() > before
+		replies := 0
+		for _, c := range s.producers {
+			c.mu.Lock()
+			replies += len(c.got)
+			c.mu.Unlock()
+		}
+		duringStall := giveUp.Stop()
+		if duringStall && replies > 0 {
+			t.Error("a producer got a reply before the fsync")
+		}
+
+		handedOff := s.LoopHandOffs() > before
 		resume()
-		producer.want("STORED\r\n")
-		return stalled
+		for _, c := range s.producers {
+			c.want("STORED\r\n")
+		}
+		return duringStall && handedOff
 	})
 	return took
 }

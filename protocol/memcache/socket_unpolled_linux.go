@@ -13,8 +13,8 @@ import (
 )
 
 // An unpolledConn is a connection whose socket is not in the runtime's poller, where each packet would wake an idle
-// thread. Calls that cannot block use its descriptor directly. The first other call adds it to the poller for good,
-// which needs no further descriptor.
+// thread. Calls that cannot block use its descriptor directly. The first other call adds it to the poller, which needs no
+// further descriptor. To leave again, the connection needs a new unpolledConn.
 type unpolledConn struct {
 	local, remote net.Addr
 	fd            uintptr

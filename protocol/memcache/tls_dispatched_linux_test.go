@@ -30,6 +30,7 @@ func TestDispatchersOverTLS(t *testing.T) {
 		TestWaitingGetsStartNoGoroutines, TestMessageBeforeTheWaitBegins, TestIdleTimeoutAppliesAfterAWait,
 		TestResumedGetNoticesHangUp, TestHalfCloseInTheLastPacket, TestStalledPeersMissNoReply,
 		TestManyProducersGatherAndDisperse, TestCrowdMembersCanBlock, TestMovingConnectionsMissNothing,
+		TestLightLoadLeavesThePollerAfterATimeout,
 	)
 }
 
