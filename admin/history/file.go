@@ -270,25 +270,29 @@ type frameLoader struct {
 
 // load passes the payload of the frame at offset to use, unless the frame is missing, corrupt or unreadable.
 func (l *frameLoader) load(offset int64, size int, use func(payload []byte) error) {
-	payload, err := readFrame(l.file, offset, l.buf[:size])
-	for attempt := 1; attempt < ioAttempts && isIOError(err); attempt++ {
-		payload, err = readFrame(l.file, offset, l.buf[:size])
-	}
-	if isIOError(err) {
-		l.ioErr = err
-		return
-	}
-	if err != nil {
-		l.corrupt++
-		return
-	}
+	payload := l.read(offset, l.buf[:size])
 	if payload == nil {
-		return // never written
+		return
 	}
 
 	if err := use(payload); err != nil {
 		l.corrupt++
 	}
+}
+
+// read reads the frame at offset into buf, and returns its payload, or nil if it is missing, corrupt or unreadable.
+func (l *frameLoader) read(offset int64, buf []byte) []byte {
+	payload, err := readFrame(l.file, offset, buf)
+	for attempt := 1; attempt < ioAttempts && isIOError(err); attempt++ {
+		payload, err = readFrame(l.file, offset, buf)
+	}
+
+	if isIOError(err) {
+		l.ioErr = err
+	} else if err != nil {
+		l.corrupt++
+	}
+	return payload
 }
 
 // loadTrackers restores each queue at its old index, by which the slots refer to it. Nameless trackers fill the gaps.
@@ -345,10 +349,10 @@ func (r *Recorder) loadSlots(frames *frameLoader) {
 
 				// frames.buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
 				// If they cannot be read, the slot is still kept, with unknown failure counts.
-				failures, err := readFrame(r.file, failuresOffset(Range(timeRange), i), failuresBuf)
+				failures := frames.read(failuresOffset(Range(timeRange), i), failuresBuf)
 				decoded.decodeFailures(failures, frames.buf)
 				r.rings[timeRange][i] = decoded
-				return err
+				return nil
 			})
 		}
 	}
