@@ -39,7 +39,7 @@ SIGTERM or SIGINT shuts the server down, waiting up to -drain for acks; a second
 stops it immediately. SIGHUP reopens the log file and reloads the auth file and certificates.
 
 Exit codes: 0 clean shutdown, 64 usage error, 65 corrupt data, 66 no such directory,
-69 address in use or no response, 73 cannot create a file, 74 write or fsync failed,
+69 address in use or no response, 73 cannot create a file, 74 disk failed or hung,
 75 directory in use, 77 non-loopback address without authentication or -insecure,
 78 invalid configuration file, auth file or certificate. See docs/troubleshooting.md.
 

@@ -21,7 +21,7 @@ const (
 	ExitUnavailable = 69 // an address cannot be listened on, or a server does not respond
 	ExitSoftware    = 70 // an error that none of the others covers
 	ExitCreate      = 73 // a file or directory, such as the log or the data directory, cannot be created
-	ExitIO          = 74 // a write or a sync failed
+	ExitIO          = 74 // the disk has failed to read, write or sync, or it hangs
 	ExitInUse       = 75 // another process has locked the data directory
 	ExitRefused     = 77 // the server would listen beyond loopback without authentication
 	ExitConfig      = 78 // the configuration file, auth file, certificate or key is unreadable or invalid
@@ -59,6 +59,11 @@ func ExitCode(err error) int {
 		return 0
 	}
 	if coded, ok := errors.AsType[*codeError](err); ok {
+		// These codes blame a file, which an I/O error says nothing about. ExitConfig would also prevent a restart.
+		blamesFile := coded.code == ExitNoInput || coded.code == ExitCreate || coded.code == ExitConfig
+		if blamesFile && errors.Is(err, syscall.EIO) {
+			return ExitIO
+		}
 		return coded.code
 	}
 
