@@ -132,7 +132,8 @@ func (r *Restore) Commit() error {
 	return err
 }
 
-// Close unlocks the directory. Without a Commit, it removes everything that the restore has created.
+// Close unlocks the directory. Without a Commit, it removes everything that the restore has created, and an error means
+// that some of it may remain. After a Commit, an error does not affect the restored data.
 func (r *Restore) Close() (err error) {
 	if r.File != nil {
 		err = r.File.Close()

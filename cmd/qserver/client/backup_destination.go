@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"qserver/internal/backupfile"
 	"qserver/storage/folder"
@@ -37,8 +38,12 @@ func resolveDestination(name string) (string, error) {
 
 // resolveLinks resolves the symbolic links in name or, since the file may not exist yet, at least in its directory.
 func resolveLinks(name string) (string, error) {
-	if path, err := filepath.EvalSymlinks(name); err == nil {
+	path, err := filepath.EvalSymlinks(name)
+	if err == nil {
 		return path, nil
+	}
+	if errors.Is(err, syscall.EIO) {
+		return "", err // name may be a link, which the backup would replace instead of its target
 	}
 
 	dir, base := filepath.Split(name)

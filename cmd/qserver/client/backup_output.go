@@ -81,7 +81,7 @@ func replaceWithPrivateFile(ctx context.Context, path string, write func(context
 	}
 
 	if err := commitTempFile(temp, path); err != nil {
-		return err
+		return fmt.Errorf("%w; %s is unchanged", err, path)
 	}
 	return syncRename(path)
 }
@@ -128,10 +128,10 @@ func discardTempFile(temp *os.File, cause error) error {
 // syncRename makes a rename to path durable.
 func syncRename(path string) error {
 	err := ulog.OS{}.SyncDir(filepath.Dir(path))
-	if errors.Is(err, os.ErrPermission) { // a write-only directory cannot be synced, which is not an error
+	if err == nil || errors.Is(err, os.ErrPermission) { // a write-only directory cannot be synced, which is not an error
 		return nil
 	}
-	return err
+	return fmt.Errorf("%w; %s is the new backup, but a power failure may undo that", err, path)
 }
 
 // syncingFile fsyncs after every storage.SyncEvery bytes. One large fsync at the end would delay a server that shares

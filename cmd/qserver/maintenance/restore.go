@@ -7,9 +7,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/fspath"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 )
@@ -60,6 +62,9 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	defer source.close()
 
 	report, err := restoreInto(ctx, source, dir, cli.NewProgress(stderr).Report)
+	if errors.Is(err, errRestoreRemains) {
+		return fmt.Errorf("restore %s into %s: %w", backupName, dir, err)
+	}
 	if errors.Is(err, folder.ErrNotEmpty) {
 		return notRestored(cli.WithCode(cli.ExitCreate, err))
 	}
@@ -67,8 +72,14 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 		return notRestored(err)
 	}
 
-	return printRestored(stdout, source, dir, report)
+	if err := printRestored(stdout, source, dir, report); err != nil {
+		return fmt.Errorf("%s is restored, but the summary was not printed: %w", dir, err)
+	}
+	return nil
 }
+
+// errRestoreRemains is wrapped by the error of a restore that has failed, and could not remove its files either.
+var errRestoreRemains = errors.New("the directory may still have files of this restore: empty it, and restore again")
 
 // printRestored prints how many messages, dead letters and queues were restored from source to dir.
 func printRestored(stdout io.Writer, source *backupSource, dir string, report offline.SnapshotReport) error {
@@ -100,7 +111,13 @@ func restoreInto(
 	if err != nil {
 		return report, err
 	}
-	defer func() { err = errors.Join(err, target.Close()) }()
+	defer func() {
+		// Once the restore is committed and synced, a failure to close its files changes nothing.
+		closeErr := target.Close()
+		if err != nil && closeErr != nil {
+			err = fmt.Errorf("%w; %w; %w", err, closeErr, errRestoreRemains)
+		}
+	}()
 
 	finishSync := syncInBackground(target.File)
 	report, unpackErr := source.unpack(ctx, target.File, progress)
@@ -158,9 +175,14 @@ func actAsOwnerOfNew(dir string) (string, error) {
 	existing := filepath.Clean(dir)
 	relativePath := "."
 	for existing != filepath.Dir(existing) {
-		if _, err := os.Stat(existing); err == nil {
+		exists, err := fspath.Exists(existing)
+		if errors.Is(err, syscall.EIO) {
+			return "", err // its parent may have another owner
+		}
+		if exists {
 			break
 		}
+
 		relativePath = filepath.Join(filepath.Base(existing), relativePath)
 		existing = filepath.Dir(existing)
 	}
