@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 
 	"qserver/cmd/qserver/config"
@@ -244,8 +245,7 @@ func (s *instance) promotePeer(
 		return peer.Epoch, nil
 	}
 
-	_, refused := errors.AsType[*remote.RefusedError](promoteErr)
-	if roleKnown && peer.Role == "slave" && refused {
+	if roleKnown && peer.Role == "slave" && isFinalRefusal(address, promoteErr) {
 		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
@@ -254,6 +254,21 @@ func (s *instance) promotePeer(
 		" This server is now its slave, and accepts no writes."+
 		" When %[2]s is reachable, run qserver promote -force on it unless it accepts writes."+
 		" Or stop it, and run that command on this server", unknownOutcome(http.StatusBadGateway), address, promoteErr)
+}
+
+// isFinalRefusal reports whether err, the result of asking the server at address for a promotion, shows that neither
+// this request nor a restart will make it a master.
+func isFinalRefusal(address string, err error) bool {
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	if !ok {
+		return false
+	}
+
+	// Up to 1.6, a slave keeps a master's role file if only the fsync of its directory has failed. The errors of the
+	// earlier steps name that file. Later releases restore it, and begin their response with "not promoted".
+	saveFailed := strings.HasPrefix(refused.Text, address+": save the role")
+	namesRoleFile := strings.Contains(refused.Text, "/.role-") || strings.Contains(refused.Text, "/role:")
+	return !saveFailed || namesRoleFile
 }
 
 // requestPromotion sends a forced promotion to the server at address. Even with an error, it reports whether a

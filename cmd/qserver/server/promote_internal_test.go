@@ -10,6 +10,7 @@ import (
 
 	"qserver/admin"
 	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/remote"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
@@ -70,5 +71,15 @@ func newStoppedSlave(t *testing.T) *instance {
 		store:             store,
 		replica:           &replica{store: store},
 		replicationErrors: make(chan error, 1),
+	}
+}
+
+// TestRefusalsOfOlderRelease uses the responses of a 1.6 slave that cannot save its role.
+func TestRefusalsOfOlderRelease(t *testing.T) {
+	for step, want := range map[string]bool{"write /data/.role-123": true, "remove /data/role": true, "sync /data": false} {
+		text := "q2:1978: save the role in the data directory: " + step + ": input/output error"
+		if got := isFinalRefusal("q2:1978", &remote.RefusedError{Text: text}); got != want {
+			t.Errorf("isFinalRefusal(%q) = %v, want %v", text, got, want)
+		}
 	}
 }
