@@ -99,19 +99,6 @@ func TestLeaderThatCannotReadItsLogStops(t *testing.T) {
 	})
 }
 
-func TestFailedApplyIsNoDivergence(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
-		g.agree()
-
-		follower := g.follower()
-		follower.failApplies(0, syscall.EIO)
-		g.store(strings.Repeat("x", 200_000)) // it needs a new segment
-		follower.restartAfterIOError()
-		g.agree()
-	})
-}
-
 // TestFounderSurvivesFailedVote checks that the node with a new cluster's only data does not count as corrupt.
 func TestFounderSurvivesFailedVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -77,16 +77,22 @@ func TestFailedSnapshotReopensIfUnsure(t *testing.T) {
 	}
 }
 
-// TestFailedLookupIsNoDivergence checks that a node keeps its data if it cannot tell whether a snapshot replaces it.
-func TestFailedLookupIsNoDivergence(t *testing.T) {
+// TestIOErrorIsNoDivergence checks that a node keeps its data if it cannot apply an entry because of an I/O error, or
+// cannot tell whether a snapshot replaces that data.
+func TestIOErrorIsNoDivergence(t *testing.T) {
 	node := &Node{Options: Options{Dir: t.TempDir()}}
+	wantDiskError := func(cause error) {
+		t.Helper()
+		if reason := node.reasonToStop(cause); !errors.Is(reason, ErrDisk) || errors.Is(reason, ErrDiverged) {
+			t.Errorf("reason to stop after %q: got %v, want only %v", cause, reason, ErrDisk)
+		}
+	}
+	wantDiskError(syscall.EIO)
+
 	if err := os.Symlink("incoming", filepath.Join(node.Dir, "incoming")); err != nil {
 		t.Fatal(err)
 	}
-
-	if reason := node.reasonToStop(replica.ErrStream); !errors.Is(reason, ErrDisk) || errors.Is(reason, ErrDiverged) {
-		t.Errorf("reason to stop: got %v, want only %v", reason, ErrDisk)
-	}
+	wantDiskError(replica.ErrStream)
 }
 
 func TestUnopenableSnapshotIsRemoved(t *testing.T) {
