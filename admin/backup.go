@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"qserver/access"
@@ -104,6 +105,9 @@ func (s *Server) sendAuditedBackup(
 	if err != nil {
 		auditEntry.Result = err.Error()
 	}
+	if errors.Is(err, syscall.EIO) {
+		s.log.Error("backup failed: check the disk", "err", err)
+	}
 	audit.Add(auditEntry)
 	return sent, err
 }
@@ -158,8 +162,10 @@ func (s *Server) sendBackup(
 
 	// Stop the spooling in case the copy ended early, and wait for it. If it failed, the copy has returned its error.
 	// The status may be sent already, so the client learns the reason from a trailer at the end of the body.
+	// Its checksum continues from the last frame, so it would look corrupt to a client that lacks some of the spool.
 	cancel()
-	if errorTrailer := <-spoolDone; errorTrailer != nil {
+	errorTrailer := <-spoolDone
+	if errorTrailer != nil && buffer.drained() {
 		_, _ = out.Write(errorTrailer) // the client may be gone
 	}
 	return sent, err

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"syscall"
 
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -158,10 +159,29 @@ func (s *spool) Read(buf []byte) (int, error) {
 
 	// The writer has completed these bytes, so reading them needs no lock.
 	size := min(int64(len(buf)), unread)
-	bytesRead, err := s.file.ReadAt(buf[:size], offset)
+	bytesRead, err := s.readAt(buf[:size], offset)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.read += int64(bytesRead)
 	return bytesRead, err
+}
+
+// readAt reads from the file, and retries after an I/O error. A client cannot be told of one, because the bytes that it
+// has received may end in the middle of a frame.
+func (s *spool) readAt(buf []byte, offset int64) (int, error) {
+	const attempts = 3
+
+	bytesRead, err := s.file.ReadAt(buf, offset)
+	for attempt := 1; attempt < attempts && errors.Is(err, syscall.EIO); attempt++ {
+		bytesRead, err = s.file.ReadAt(buf, offset)
+	}
+	return bytesRead, err
+}
+
+// drained reports whether Read has returned everything that was written.
+func (s *spool) drained() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.read == s.written
 }

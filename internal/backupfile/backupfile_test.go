@@ -142,3 +142,23 @@ func TestGzipHint(t *testing.T) {
 		t.Errorf("got %v, want a hint to run gunzip", err)
 	}
 }
+
+// preambleOnly accepts the first write, which is the preamble, and fails all others.
+type preambleOnly struct{ bytes.Buffer }
+
+func (w *preambleOnly) Write(p []byte) (int, error) {
+	if w.Len() > 0 {
+		return 0, errors.New("disk failed")
+	}
+	return w.Buffer.Write(p)
+}
+
+func TestFailureInsteadOfHeader(t *testing.T) {
+	var out preambleOnly
+	w, cause := NewWriter(&out, Header{})
+
+	_, err := NewReader(bytes.NewReader(append(out.Bytes(), w.Failure(cause)...)))
+	if !errors.Is(err, ErrFailed) || !strings.Contains(err.Error(), "disk failed") {
+		t.Errorf("got %v, want ErrFailed with the server's reason", err)
+	}
+}

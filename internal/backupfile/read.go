@@ -95,6 +95,9 @@ func (r *Reader) readHeader() error {
 		return err
 	}
 
+	if kind == kindFailure { // the server could not even write the header
+		return fmt.Errorf("%w: %s", ErrFailed, payload)
+	}
 	if kind != kindHeader {
 		return r.corruptionError("it has no header")
 	}

@@ -60,7 +60,7 @@ func openBackupInput(name string) (*os.File, error) {
 	if name != "-" {
 		file, err := os.Open(name)
 		if err != nil {
-			return nil, cli.WithCode(cli.ExitNoInput, err)
+			return nil, lookupError(err)
 		}
 		in = file
 	}

@@ -7,11 +7,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/fspath"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 )
@@ -175,12 +173,12 @@ func actAsOwnerOfNew(dir string) (string, error) {
 	existing := filepath.Clean(dir)
 	relativePath := "."
 	for existing != filepath.Dir(existing) {
-		exists, err := fspath.Exists(existing)
-		if errors.Is(err, syscall.EIO) {
-			return "", err // its parent may have another owner
-		}
-		if exists {
+		_, err := os.Stat(existing)
+		if err == nil {
 			break
+		}
+		if !isBadPath(err) {
+			return "", err // it may exist, and have another owner than its parent
 		}
 
 		relativePath = filepath.Join(filepath.Base(existing), relativePath)
