@@ -58,6 +58,11 @@ func runUntilFault(src *source, fn func() error) (offset int64, err error) {
 			panic(recovered)
 		}
 
+		if src.data == nil { // fn is in sourceOf, where bbolt touches the first page
+			offset = 0
+			return
+		}
+
 		// The difference wraps around for an address below the mapping.
 		distance := fault.Addr() - uintptr(unsafe.Pointer(unsafe.SliceData(src.data)))
 		if distance >= uintptr(len(src.data)) {
