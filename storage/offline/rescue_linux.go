@@ -1,3 +1,5 @@
+//go:build !portable
+
 package offline
 
 import "golang.org/x/sys/unix"

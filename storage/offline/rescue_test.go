@@ -188,7 +188,8 @@ func TestRepairSaysWhatItCannotCount(t *testing.T) {
 	// Every version of the page with the queues' rows is lost, and no log can recreate them.
 	disk := badDisk{fails: func(path string, from, to int64) bool {
 		for page := from / treePage * treePage; path == folder.TreePath(dir) && page < to; page += treePage {
-			if page >= from && page < int64(len(image["tree"])) && bytes.Contains(image["tree"][page:][:treePage], []byte("mail")) {
+			readsHeader := page >= from && page < int64(len(image["tree"]))
+			if readsHeader && bytes.Contains(image["tree"][page:][:treePage], []byte("mail")) {
 				return true
 			}
 		}
