@@ -48,12 +48,17 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 		return err
 	}
 
+	isMember, err := cluster.CheckMember(dir)
+	if err != nil {
+		return reportFailedRepair(stdout, offline.RepairReport{}, dataDirError("repair", operands[0], err))
+	}
+
 	report, err := offline.Repair(dir, *cut, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return reportFailedRepair(stdout, report, dataDirError("repair", operands[0], err))
 	}
 
-	if !cluster.IsMember(dir) {
+	if !isMember {
 		return writeRepair(stdout, report)
 	}
 
