@@ -98,6 +98,7 @@ func (s *instance) exitToRestart(nextRole string, cause error) error {
 	// Stop reporting the role of a slave, on which a master that has requested a promotion would resume its writes.
 	s.replica.mu.Lock()
 	s.replica.slave = nil
+	s.replica.masterAddress = noMaster
 	s.replica.store = nil // makes beginChange refuse further role changes
 	s.replica.mu.Unlock()
 

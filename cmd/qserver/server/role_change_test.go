@@ -259,3 +259,24 @@ func TestFailedLookupIsNoClusterMember(t *testing.T) {
 	err := newServer(t, server.Options{}, "-data", dir).Run(t.Context())
 	wantFailure(t, err, cli.ExitIO, syscall.ELOOP.Error())
 }
+
+func TestStartingSlaveReportsItsRole(t *testing.T) {
+	t.Parallel()
+	master := servertest.Start(t, "-sid", "1")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+
+	// OnOpen runs after the HTTP port has opened, and before replication starts.
+	var slave *server.Server
+	var status struct{ Role string }
+	options := server.Options{OnOpen: func(int64) (func() error, error) {
+		defer cancel()
+		return nil, askServer(t, &servertest.Server{Server: slave}, http.MethodGet, replication.StatusPath, &status)
+	}}
+	slave = newServer(t, options, slaveOf(master)...)
+
+	must(t, slave.Run(ctx))
+	if status.Role != "slave" {
+		t.Errorf("got the role %q, want slave", status.Role)
+	}
+}
