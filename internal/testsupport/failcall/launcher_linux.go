@@ -81,8 +81,12 @@ func probe() error {
 		return err
 	}
 
-	_, err = installFilter([]int32{unix.SYS_LINKAT}) // nobody answers, so it reports a call that this process never makes
-	return err
+	// Nobody answers this filter, so it reports only a call that this process never makes.
+	sockets, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	if err != nil {
+		return err
+	}
+	return installFilter([]int32{unix.SYS_LINKAT}, sockets[0])
 }
 
 // launch puts this process under the injector that listens on socket, and replaces it with the program.
@@ -95,23 +99,19 @@ func launch(socket string, argv []string) error {
 		return fmt.Errorf("connect to %s: %w", socket, err)
 	}
 
-	listener, err := installFilter(slices.Collect(maps.Keys(syscalls)))
-	if err != nil {
+	if err := installFilter(slices.Collect(maps.Keys(syscalls)), injector); err != nil {
 		return err
-	}
-
-	// Until the injector has the listener, any reported call would block forever.
-	if err := unix.Sendmsg(injector, []byte{0}, unix.UnixRights(listener), nil, 0); err != nil {
-		unix.Close(listener)
-		return fmt.Errorf("send the listener: %w", err)
 	}
 	return fmt.Errorf("run %s: %w", argv[0], unix.Exec(argv[0], argv, os.Environ()))
 }
 
-// installFilter makes the kernel report these calls of the current thread, and returns the listener. It locks the
-// goroutine to that thread, because a program inherits the filter only from the thread that executes it.
-func installFilter(numbers []int32) (listener int, err error) {
+// installFilter makes the kernel report these calls of the current thread, and sends the listener over a socket. It locks
+// the goroutine to that thread, because a program inherits the filter only from the thread that executes it.
+func installFilter(numbers []int32, socket int) error {
 	runtime.LockOSThread()
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return fmt.Errorf("give up new privileges: %w", err)
+	}
 
 	// The filter loads the call's number, and jumps to its last instruction if that is in the list.
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}}
@@ -124,16 +124,35 @@ func installFilter(numbers []int32) (listener int, err error) {
 		unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF})
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return 0, fmt.Errorf("give up new privileges: %w", err)
+	rights := unix.UnixRights(-1)
+	listener := (*int32)(unsafe.Pointer(&rights[unix.CmsgLen(0)]))
+	message := unix.Msghdr{
+		Iov:        &unix.Iovec{Base: new(byte), Len: 1},
+		Iovlen:     1,
+		Control:    &rights[0],
+		Controllen: uint64(len(rights)),
 	}
 
+	if errno := filterAndSend(&program, listener, socket, &message); errno != 0 {
+		return fmt.Errorf("no seccomp listener (it needs Linux 5.19, and gVisor has none): %w", errno)
+	}
+	return nil
+}
+
+// filterAndSend installs a filter, stores its listener in a field of the message, and sends that. Go's runtime must not
+// get the thread in between: nobody could answer a call of its own, such as mmap. The directive rules out preemption.
+//
+//go:nosplit
+func filterAndSend(program *unix.SockFprog, listener *int32, socket int, message *unix.Msghdr) unix.Errno {
 	// Without the second flag, Go's preemption signals would restart reported calls, which would then count twice.
 	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
-	fd, _, errno := unix.RawSyscall(
-		unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&program)))
+	const setFilter = unix.SECCOMP_SET_MODE_FILTER
+	fd, _, errno := unix.RawSyscall(unix.SYS_SECCOMP, setFilter, flags, uintptr(unsafe.Pointer(program)))
 	if errno != 0 {
-		return 0, fmt.Errorf("no seccomp listener (it needs Linux 5.19, and gVisor has none): %w", errno)
+		return errno
 	}
-	return int(fd), nil
+
+	*listener = int32(fd)
+	_, _, errno = unix.RawSyscall(unix.SYS_SENDMSG, uintptr(socket), uintptr(unsafe.Pointer(message)), 0)
+	return errno
 }
