@@ -1,0 +1,157 @@
+//go:build e2e
+
+package faults
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"qserver/internal/testsupport/harness"
+	"qserver/replication/cluster"
+	"qserver/storage/folder"
+	"qserver/storage/queue"
+)
+
+// A trio is a cluster of three nodes, of which the first has the fault. Its data contains its addresses, so each trial
+// forms its own.
+type trio struct {
+	tr    *trial
+	nodes []*server
+	peers []string
+}
+
+// startTrio forms a cluster with some jobs.
+func startTrio(tr *trial, exposed bool) trio {
+	tr.watch("node1")
+	shared := harness.Cluster{
+		Peers:      []string{tr.address(), tr.address(), tr.address()},
+		SecretFile: tr.path("secret"),
+	}
+	tr.must(os.WriteFile(shared.SecretFile, []byte("not a secret, only a test"), 0o600))
+
+	c := trio{tr: tr, peers: shared.Peers}
+	for i, peer := range c.peers {
+		node := tr.newServer(fmt.Sprint("node", i+1), shared.Flags(peer, "-cluster-timeout", "500ms")...)
+		node.launch(exposed && i == 0)
+		c.nodes = append(c.nodes, node)
+	}
+
+	c.enqueue(c.awaitHealthy(), 10, smallJob)
+	return c
+}
+
+// enqueue stores jobs, even if a loaded machine causes an election meanwhile.
+func (c trio) enqueue(node *server, count, size int) {
+	c.tr.t.Helper()
+	c.tr.await(node.host+" stores jobs", func() error { return node.enqueue(count, size) })
+}
+
+// awaitHealthy waits until a leader reports three working voters and the newest data format, and returns it.
+func (c trio) awaitHealthy() (leader *server) {
+	c.tr.t.Helper()
+
+	c.tr.await("a healthy cluster", func() error {
+		for _, node := range c.nodes {
+			var status cluster.Status
+			if err := node.GetJSON(cluster.StatusPath, &status); err != nil {
+				return err
+			}
+			if status.Role != "leader" {
+				continue
+			}
+
+			isUnwell := func(m cluster.MemberStatus) bool {
+				return !m.Voter || !m.Reachable || m.Error != "" || m.LSN == 0
+			}
+			isComplete := len(status.Members) == len(c.nodes) && status.Format == queue.NewestFormat
+			if !isComplete || slices.ContainsFunc(status.Members, isUnwell) {
+				return fmt.Errorf("%s reports %+v", node.host, status)
+			}
+			leader = node
+			return nil
+		}
+		return errors.New("no node leads")
+	})
+	return leader
+}
+
+// lead makes the first node the leader.
+func (c trio) lead() {
+	c.tr.t.Helper()
+	c.tr.await("node1 leads", func() error {
+		leader := c.awaitHealthy()
+		if leader == c.nodes[0] {
+			return nil
+		}
+
+		outcome := c.tr.run("cluster", "lead", c.peers[0], "-admin", leader.HTTP)
+		return fmt.Errorf("%s led, and the transfer printed %q", leader.host, outcome.output)
+	})
+}
+
+// verify is the check of a cluster. The node that had the fault must lead it with every job, and no node may have
+// taken its data for corrupt or diverged (rule 1).
+func (c trio) verify() {
+	c.tr.t.Helper()
+
+	c.lead()
+	c.nodes[0].verifyRunning()
+	c.nodes[0].verifyStopped()
+
+	for _, prefix := range []string{folder.AsidePrefix, folder.DivergedPrefix} {
+		found, err := filepath.Glob(c.tr.path("*", "data", prefix+"*"))
+		c.tr.must(err)
+		if len(found) > 0 {
+			c.tr.t.Errorf("intact data was set aside: %v", found)
+		}
+	}
+}
+
+// restartNode starts a crashed node, which has missed some jobs.
+func restartNode(tr *trial) {
+	c := startTrio(tr, false)
+	node := c.nodes[0]
+	node.crash()
+	c.enqueue(c.nodes[1], 2, smallJob)
+
+	tr.inject(func() {
+		node.launch(true)
+		c.awaitHealthy()
+	})
+	c.verify()
+}
+
+// replaceNode starts a node without its data, so that it joins again and receives a snapshot.
+func replaceNode(tr *trial) {
+	c := startTrio(tr, false)
+	node := c.nodes[0]
+	node.crash()
+	tr.must(os.RemoveAll(node.Dir))
+	c.enqueue(c.nodes[1], 2, smallJob)
+
+	tr.inject(func() {
+		node.launch(true)
+		c.awaitHealthy()
+	})
+	c.verify()
+}
+
+// loadLeader sends the leader enough jobs for a new segment and a checkpoint. An election can fail any of the steps, and
+// the check finds out what they did.
+func loadLeader(tr *trial) {
+	c := startTrio(tr, true)
+	c.lead()
+	leader := c.nodes[0]
+
+	tr.inject(func() {
+		for range 2 {
+			leader.enqueue(4, mediumJob)
+			leader.work(1)
+		}
+		leader.checkpoint()
+	})
+	c.verify()
+}
