@@ -52,6 +52,17 @@ func TestOnlyALightLoadAddsAProcessor(t *testing.T) {
 	}
 }
 
+func TestOneThreadOutlastsItsOwnSaving(t *testing.T) {
+	for i, step := range []struct {
+		load float64
+		want bool
+	}{{0.8 * minLoad, false}, {minLoad, true}, {0.8 * minLoad, true}, {0, false}} {
+		if updateOneThread(recentLoad{step.load, step.load}); OneThreadSuffices() != step.want {
+			t.Errorf("step %d: got %v, want %v", i, !step.want, step.want)
+		}
+	}
+}
+
 func TestAStandInReplacesTheSpare(t *testing.T) {
 	n := defaultCores(t)
 	spare := min(n-1, 1)

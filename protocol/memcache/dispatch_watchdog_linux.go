@@ -86,10 +86,10 @@ func (w *loopWatchdog) recordServed(served int) (progressed bool) {
 // the disk.
 type saturation struct{ awakeStreak, saturatedSamplesLeft int }
 
-const (
-	saturatedAfter = 16  // samples in a row that find it awake
-	saturatedFor   = 250 // samples for which it then counts as saturated
-)
+// saturatedAfter is the number of samples in a row that must find the dispatcher awake. Only tests change it.
+var saturatedAfter = 16
+
+const saturatedFor = 250 // samples for which it then counts as saturated
 
 // sample records whether the dispatcher is awake now, and reports whether it counts as saturated. It does once
 // saturatedAfter samples in a row have found it awake, and remains so for saturatedFor samples.

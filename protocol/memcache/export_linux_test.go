@@ -10,14 +10,15 @@ import (
 	"time"
 )
 
-// AllowCrowds makes the servers that the test starts next treat any disk as fast. The result replaces spareproc.OneThreadSuffices.
+// AllowCrowds makes the servers that the test starts next treat any disk as fast, and no dispatcher as saturated.
+// The result replaces spareproc.OneThreadSuffices.
 func AllowCrowds(t testing.TB) *atomic.Bool {
 	light := new(atomic.Bool)
-	procs, sync, suffices := runtime.GOMAXPROCS(2), maxInlineSyncTime, oneThreadSuffices
-	maxInlineSyncTime, oneThreadSuffices = time.Hour, light.Load
+	procs, sync, suffices, samples := runtime.GOMAXPROCS(2), maxInlineSyncTime, oneThreadSuffices, saturatedAfter
+	maxInlineSyncTime, oneThreadSuffices, saturatedAfter = time.Hour, light.Load, math.MaxInt
 	t.Cleanup(func() {
 		runtime.GOMAXPROCS(procs)
-		maxInlineSyncTime, oneThreadSuffices = sync, suffices
+		maxInlineSyncTime, oneThreadSuffices, saturatedAfter = sync, suffices, samples
 	})
 	return light
 }

@@ -147,7 +147,6 @@ func testStalledLightLoad(t testing.TB) (took time.Duration) {
 
 	// On a busy machine the watchdog may suspect the disk beforehand, and the loop then runs no fsync or write itself.
 	eventually(t, "the worker waits for the loop's stalled fsync, or the loop runs none", func() bool {
-		s.enqueueUntil("the producers do not return to their loop", func() bool { return s.members() >= 3 })
 		s.waitOnLoop(worker, "jobs/t=600000")
 
 		resume, before := s.stall(), s.LoopHandOffs()
