@@ -73,7 +73,7 @@ func TestFailedLogReadStopsNode(t *testing.T) {
 	})
 }
 
-// TestLeaderThatCannotReadItsLogStops checks that a follower which needs the unreadable entry gets it from another node.
+// TestLeaderThatCannotReadItsLogStops checks that a follower gets the unreadable entry from another node.
 func TestLeaderThatCannotReadItsLogStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
