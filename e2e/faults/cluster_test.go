@@ -24,7 +24,7 @@ type trio struct {
 }
 
 // startTrio forms a cluster with some jobs.
-func startTrio(tr *trial, exposed bool) trio {
+func startTrio(tr *trial, exposed bool, flags ...string) trio {
 	tr.watch("node1")
 	shared := harness.Cluster{
 		Peers:      []string{tr.address(), tr.address(), tr.address()},
@@ -34,7 +34,8 @@ func startTrio(tr *trial, exposed bool) trio {
 
 	c := trio{tr: tr, peers: shared.Peers}
 	for i, peer := range c.peers {
-		node := tr.newServer(fmt.Sprint("node", i+1), shared.Flags(peer, "-cluster-timeout", "500ms")...)
+		node := tr.newServer(fmt.Sprint("node", i+1), shared.Flags(peer, "-cluster-timeout", "1s")...)
+		node.Args = append(node.Args, flags...)
 		node.launch(exposed && i == 0)
 		c.nodes = append(c.nodes, node)
 	}
@@ -110,6 +111,29 @@ func (c trio) verify() {
 	}
 }
 
+// injectStart makes a node's start the operation, until it has the records that the second node has now. It does not
+// ask for the cluster's status, because each such request lists the data directories and so would add points.
+func (c trio) injectStart(node *server, exposed bool) {
+	c.tr.t.Helper()
+
+	var want replicationStatus
+	c.tr.await("node2 reports its position", func() (err error) {
+		want, err = c.nodes[1].replication()
+		return err
+	})
+
+	c.tr.inject(func() {
+		node.launch(exposed)
+		c.tr.await(node.host+" catches up", func() error {
+			got, err := node.replication()
+			if err == nil && (got.LSN == 0 || got.LSN < want.LSN) {
+				return fmt.Errorf("it is at LSN %d, want %d", got.LSN, want.LSN)
+			}
+			return err
+		})
+	})
+}
+
 // restartNode starts a crashed node, which has missed some jobs.
 func restartNode(tr *trial) {
 	c := startTrio(tr, false)
@@ -117,10 +141,7 @@ func restartNode(tr *trial) {
 	node.crash()
 	c.enqueue(c.nodes[1], 2, smallJob)
 
-	tr.inject(func() {
-		node.launch(true)
-		c.awaitHealthy()
-	})
+	c.injectStart(node, true)
 	c.verify()
 }
 
@@ -132,17 +153,27 @@ func replaceNode(tr *trial) {
 	tr.must(os.RemoveAll(node.Dir))
 	c.enqueue(c.nodes[1], 2, smallJob)
 
-	tr.inject(func() {
-		node.launch(true)
-		c.awaitHealthy()
-	})
+	c.injectStart(node, true)
+	c.verify()
+}
+
+// sendSnapshot has the fault in the leader, while another node starts without its data.
+func sendSnapshot(tr *trial) {
+	c := startTrio(tr, true)
+	c.lead()
+	node := c.nodes[2]
+	node.crash()
+	tr.must(os.RemoveAll(node.Dir))
+
+	c.injectStart(node, false)
+	c.nodes[0].awaitNoSnapshots()
 	c.verify()
 }
 
 // loadLeader sends the leader enough jobs for a new segment and a checkpoint. An election can fail any of the steps, and
 // the check finds out what they did.
 func loadLeader(tr *trial) {
-	c := startTrio(tr, true)
+	c := startTrio(tr, true, "-sync", "always") // otherwise a failover may undo confirmed acks
 	c.lead()
 	leader := c.nodes[0]
 

@@ -230,15 +230,25 @@ func copySnapshot(faultyHost string) func(*trial) {
 			p.slave.awaitFollowing(p.master)
 		})
 
-		tr.await("the master deletes its snapshots", func() error {
-			left, err := filepath.Glob(filepath.Join(p.master.Dir, "outgoing", "*"))
-			if len(left) > 0 && tr.fault.Call != "unlink" && tr.fault.Mode != failcall.Outage {
-				return fmt.Errorf("it keeps %v", left)
-			}
-			return err
-		})
+		p.master.awaitNoSnapshots()
 		p.verify(p.master)
 	}
+}
+
+// awaitNoSnapshots waits until the server has deleted the snapshots that it has sent, unless the fault can prevent that.
+func (s *server) awaitNoSnapshots() {
+	s.T.Helper()
+	if s.tr.fault.Call == "unlink" || s.tr.fault.Mode == failcall.Outage {
+		return
+	}
+
+	s.tr.await(s.host+" deletes its snapshots", func() error {
+		left, err := filepath.Glob(filepath.Join(s.Dir, "outgoing", "*"))
+		if len(left) > 0 {
+			return fmt.Errorf("it keeps %v", left)
+		}
+		return err
+	})
 }
 
 // splitPair is the data after a failover: the slave was promoted, and the old master has jobs that it lacks.

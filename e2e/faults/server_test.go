@@ -172,12 +172,12 @@ func (s *server) checkpoint() error {
 	return s.GetJSON("/api/v1/queues/"+queues[0]+"/messages?state=ready&limit=1", &listing)
 }
 
-// verifyRunning checks that the server does all its work, by itself or after a restart (rule 2): it stores a job, writes
+// verifyRunning checks that the server does all its work, by itself or after a restart (rule 2): it stores jobs, writes
 // a checkpoint, and delivers every job. The jobs stay reserved, so this is the last use of the run.
 func (s *server) verifyRunning() {
 	s.T.Helper()
 	s.tr.await(s.host+" starts", s.hasStarted)
-	s.tr.await(s.host+" stores a job", func() error { return s.enqueue(1, smallJob) })
+	s.tr.await(s.host+" stores jobs", func() error { return s.enqueue(len(queues), smallJob) })
 	s.tr.await(s.host+" writes a checkpoint", s.checkpoint)
 	s.verifyJobs()
 }
