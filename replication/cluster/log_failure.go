@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// errEntryCorrupt is wrapped by the error for an entry whose data fails its checksum. Such an entry is lost, so it also
-// counts as not found.
-var errEntryCorrupt = fmt.Errorf("checksum mismatch: %w", raft.ErrLogNotFound)
+// errEntryCorrupt is wrapped by the error for an entry whose data is cut off or fails its checksum. Such an entry is
+// lost, so it also counts as not found.
+var errEntryCorrupt = fmt.Errorf("corrupt data: %w", raft.ErrLogNotFound)
 
 // fail makes the log refuse further entries, because one could not be read. Only the first error is kept.
 func (l *entryLog) fail(err error) { l.readErr.CompareAndSwap(nil, &err) }

@@ -473,6 +473,32 @@ func TestLogDamaged(t *testing.T) {
 	}
 }
 
+// TestShortenedLogIsCorrupt checks that the end of a file is no I/O error, which would stop the node.
+func TestShortenedLogIsCorrupt(t *testing.T) {
+	fs := faultfs.New()
+	l := openTestLog(t, fs, new(bool))
+	defer l.close()
+	for i := range uint64(10) {
+		if err := l.StoreLog(&raft.Log{Index: i + 1, Term: 1, Data: testRun(make([]byte, 500), 1)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	at := l.entries.list[4].at
+	file, err := fs.OpenFile(fmt.Sprintf("%s/%016x.ulog", logDir, at.Segment), os.O_RDWR|os.O_TRUNC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+
+	if err := l.GetLog(5, new(raft.Log)); !errors.Is(err, errEntryCorrupt) {
+		t.Errorf("got %v, want %v", err, errEntryCorrupt)
+	}
+	if err := l.err(); err != nil {
+		t.Errorf("the log has failed: %v", err)
+	}
+}
+
 func TestLogIsCompactedAfterSnapshotTransfer(t *testing.T) {
 	l := openTestLog(t, faultfs.New(), new(bool))
 	defer l.close()
