@@ -267,7 +267,7 @@ func (c *checker) visitPage(node *page, upperBound []byte, depth int) error {
 	// A page can be claimed only once, which detects a second reference to it.
 	pageCount := uint64(len(node.buf) / img.pageSize)
 	if _, isRebuilt := img.rebuilt[node.id]; isRebuilt {
-		pageCount = 1 // its size in the file is unknown
+		pageCount = 0 // it is not in the file, and a corrupt reference may have led to a part of another page
 	}
 	if err := img.claim(c.pageUses, node.id, pageCount, pageClaimed); err != nil {
 		return err

@@ -132,14 +132,23 @@ func (c *copier) copyPlain() error {
 // commitPlainBatch copies the next batch of plain (not packed) rows from cur to the destination, in one transaction.
 // more reports whether cur has rows left.
 func (c *copier) commitPlainBatch(cur *cursor) (more bool, err error) {
-	copyRows := func(tx *bbolt.Tx) (err error) {
+	// bbolt's own Update would keep its lock after a failed read of the destination, which could then not be closed.
+	const writable = true
+	tx, err := c.dest.begin(writable)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = catchPanic(c.dest.path, "roll back", tx.Rollback) }() // does nothing after a commit
+
+	copyRows := func() (err error) {
 		rootBucket := tx.Cursor().Bucket()
-		more, err = c.copyPlainBatch(rootBucket, cur)
-		return err
+		if more, err = c.copyPlainBatch(rootBucket, cur); err != nil {
+			return err
+		}
+		return tx.Commit()
 	}
 
-	update := func() error { return c.dest.handle.db.Update(copyRows) }
-	err = catchPanic(c.tree.path, "copy", func() error { return catchFaults(c.tree.path, c.view.src, update) })
+	err = catchPanic(c.tree.path, "copy", func() error { return catchFaults(c.tree.path, c.view.src, copyRows) })
 	return more, err
 }
 

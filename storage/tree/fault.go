@@ -86,12 +86,17 @@ func faultToError(path string, offset int64) error {
 	}
 	defer func() { _ = file.Close() }()
 
+	before, beforeErr := file.Stat()
 	img, err := openImage(file, path) // compares the file's size with its meta page
-	if corruption, ok := errors.AsType[*CorruptError](err); ok {
-		return corruption
-	}
 	if err == nil {
 		_ = img.close()
+	}
+
+	// If a commit has grown the file meanwhile, the meta page may be newer than the size that it was compared with.
+	after, afterErr := file.Stat()
+	isSteady := beforeErr == nil && afterErr == nil && before.Size() == after.Size()
+	if corruption, ok := errors.AsType[*CorruptError](err); ok && isSteady {
+		return corruption
 	}
 	return failedRead
 }

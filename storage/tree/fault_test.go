@@ -91,3 +91,28 @@ func TestFailedReadIsAnIOError(t *testing.T) {
 	}
 	checkFile(t, path, rows)
 }
+
+// A copy that cannot read its own output must release that file's locks, or closing it would never return.
+func TestFailedReadOfACopyIsAnIOError(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "tree")
+	tr := open(t, path, tree.Options{})
+	err := tr.Update(func(x *tree.Tx) error { return x.Put(messages, key(1, 1), []byte("row")) })
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const pageSize = 16 << 10
+	for name, offset := range map[string]int64{"all pages": 0, "all but the meta pages": 2 * pageSize} {
+		failOutput := func(fn func(*tree.View) error) error {
+			testdisk.FailMappedReads(t, path+".copy.new", offset, 4*pageSize)
+			return tr.View(fn)
+		}
+		if err := tr.CopyFileAt(failOutput, path+".copy", nil); !errors.Is(err, syscall.EIO) || isDamage(err) {
+			t.Errorf("%s: got %v; want an I/O error", name, err)
+		}
+	}
+
+	if err := tr.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
