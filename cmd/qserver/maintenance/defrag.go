@@ -42,11 +42,12 @@ func defrag(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	before, after, err := offline.DefragWithLog(dir, cli.NewProgress(stderr).Report, log)
-	if cli.ExitCode(err) == cli.ExitIO {
-		err = fmt.Errorf("%w; the compaction is unfinished, but has lost no message and can be run again", err)
-	}
 	if err != nil {
-		return dataDirError("defrag", operands[0], err)
+		err = dataDirError("defrag", operands[0], err)
+		if cli.ExitCode(err) == cli.ExitIO {
+			return fmt.Errorf("%w; the compaction is unfinished, but has lost no message and can be run again", err)
+		}
+		return err
 	}
 
 	_, err = fmt.Fprintf(stdout, "before: %d bytes (%s)\nafter:  %d bytes (%s)\n",

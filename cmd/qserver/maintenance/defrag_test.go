@@ -7,9 +7,39 @@ import (
 	"strings"
 	"testing"
 
+	"qserver/cmd/qserver/cli"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
+
+func TestFailedDefragSaysWhatItLeft(t *testing.T) {
+	dir := t.TempDir()
+	err := defrag(t.Context(), []string{dir}, nil, io.Discard, io.Discard)
+	if cli.ExitCode(err) != cli.ExitNoInput || strings.Contains(err.Error(), "compaction") {
+		t.Errorf("an empty directory: got %v; want only that it is no data directory", err)
+	}
+
+	store, err := storage.Open(dir, storage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := store.Close(); err != nil {
+		t.Fatal(err)
+	}
+	err = defrag(t.Context(), []string{dir}, nil, new(failsOnce), io.Discard)
+	if cli.ExitCode(err) != cli.ExitIO || !strings.Contains(err.Error(), "the compaction is complete") {
+		t.Errorf("a failed output: got %v; want an I/O error that says that the work is done", err)
+	}
+
+	// A directory in place of a file makes its read fail.
+	if err := os.Mkdir(folder.SlavesPath(dir), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	err = defrag(t.Context(), []string{dir}, nil, io.Discard, io.Discard)
+	if cli.ExitCode(err) != cli.ExitIO || !strings.Contains(err.Error(), "the compaction is unfinished") {
+		t.Errorf("a failed read: got %v; want an I/O error that says that the work is unfinished", err)
+	}
+}
 
 func TestDefragReportsCorruptMessages(t *testing.T) {
 	dir, body := t.TempDir(), bytes.Repeat([]byte("body"), 2000)

@@ -151,6 +151,14 @@ func TestPutKeepsOrderOfUpdatedJobs(t *testing.T) {
 	}
 }
 
+func TestPutSaysThatItFinishedIfItsOutputFails(t *testing.T) {
+	s := servertest.Start(t, "-sync", "never")
+	err := enqueueLeftovers(t.Context(), groupsFile(t), 0, false, target{address: s.Addr()}, new(failsOnce))
+	if want := "finished with 5 enqueued"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+}
+
 func TestPutRefusesGroupsWithoutKeyOptions(t *testing.T) {
 	s := servertest.Start(t, "-key-options", "off")
 	err := enqueueLeftovers(t.Context(), groupsFile(t), 0, false, target{address: s.Addr()}, io.Discard)
