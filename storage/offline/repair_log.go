@@ -21,7 +21,7 @@ func (r *RepairReport) repairLog(dir string, disk ulog.FS, base *schema.Base, cu
 	}
 
 	rescue := newRescueFS(disk)
-	result, err := ulog.Repair(logDir, rescue, base.Position, base.Place, cut)
+	result, err := ulog.Repair(logDir, keepingFS{rescueFS: rescue, report: r}, base.Position, base.Place, cut)
 
 	// Report what was done, even if the repair then failed.
 	setAside := slices.Concat(result.Damaged, result.Dropped)
@@ -52,6 +52,21 @@ func (r *RepairReport) repairLog(dir string, disk ulog.FS, base *schema.Base, cu
 		r.Missing = append(r.Missing, "possibly the last records of the update log: their number and queues are unknown")
 	}
 	return err
+}
+
+// keepingFS keeps each segment with unreadable blocks that the log's repair replaces. That repair saves only a copy,
+// which has zeros for them, but a recovery tool may still be able to read the original.
+type keepingFS struct {
+	*rescueFS
+	report *RepairReport
+}
+
+// Rename moves a file over another.
+func (k keepingFS) Rename(from, to string) error {
+	if len(k.lost[to]) == 0 {
+		return k.rescueFS.Rename(from, to)
+	}
+	return k.report.replaceCorrupt(to, from)
 }
 
 // replaceWithReadableCopy replaces the segment at path with a copy that has zeros for its unreadable blocks.

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -106,16 +107,6 @@ func storeImage(t *testing.T, checkpoint bool) testdisk.Image {
 	return testdisk.ReadImage(t, dir)
 }
 
-func unpack(t *testing.T, image testdisk.Image) string {
-	t.Helper()
-	dir := t.TempDir()
-	for name, data := range image {
-		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700))
-		must(t, os.WriteFile(filepath.Join(dir, name), data, 0o600))
-	}
-	return dir
-}
-
 // lostJobs checks a repaired directory, and returns how many jobs each queue lacks, and their sum over all queues.
 func lostJobs(t *testing.T, dir string) (byQueue map[string]int64, total int64) {
 	t.Helper()
@@ -158,7 +149,7 @@ func TestRepairLosesOnlyAnUnreadablePage(t *testing.T) {
 	image := storeImage(t, true)
 	counted := 0
 	for offset := int64(treePage); offset < int64(len(image["tree"])); offset += treePage {
-		dir := unpack(t, image)
+		dir := image.Write(t)
 		report, err := repairOn(badBlock(t, folder.TreePath(dir), offset), dir, false, nil)
 		must(t, err)
 
@@ -183,7 +174,7 @@ func TestRepairLosesOnlyAnUnreadablePage(t *testing.T) {
 func TestRepairSaysWhatItCannotCount(t *testing.T) {
 	image := storeImage(t, true)
 	maps.DeleteFunc(image, func(name string, _ []byte) bool { return name != "tree" })
-	dir := unpack(t, image)
+	dir := image.Write(t)
 
 	// Every version of the page with the queues' rows is lost, and no log can recreate them.
 	disk := badDisk{fails: func(path string, from, to int64) bool {
@@ -208,7 +199,7 @@ func TestRepairSaysWhatItCannotCount(t *testing.T) {
 
 func TestRepairRetriesEveryRead(t *testing.T) {
 	image := storeImage(t, true)
-	dir := unpack(t, image)
+	dir := image.Write(t)
 	for nth, reads := 1, 1; nth <= reads; nth++ {
 		reads = 0
 		disk := badDisk{fails: func(string, int64, int64) bool {
@@ -246,7 +237,7 @@ func TestRepairChangesNothingOnAFailingDisk(t *testing.T) {
 		"the whole log":   func(path string, _, _ int64) bool { return filepath.Base(path) != "tree" },
 		"the disk, later": func(_ string, from, _ int64) bool { dead = dead || from > 4*treePage; return dead },
 	} {
-		dir := unpack(t, image)
+		dir := image.Write(t)
 		report, err := repairOn(badDisk{fails: fails}, dir, false, nil)
 		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrDamaged) || len(report.Kept)+len(report.Missing) > 0 {
 			t.Errorf("%s fails: got %+v, %v; want only an I/O error", name, report, err)
@@ -264,7 +255,7 @@ func TestRepairOfAnUnreadableLogBlock(t *testing.T) {
 		}
 
 		for at, want := range map[int]string{last / 2: "records of the update log: LSN", last: "possibly the last records"} {
-			dir := unpack(t, image)
+			dir := image.Write(t)
 			disk := badBlock(t, filepath.Join(dir, name), int64(at/rescueBlock*rescueBlock))
 			report, err := repairOn(disk, dir, false, nil)
 			must(t, err)
@@ -274,6 +265,10 @@ func TestRepairOfAnUnreadableLogBlock(t *testing.T) {
 			}
 			if text := strings.Join(report.Missing, "\n"); !strings.Contains(text, want) {
 				t.Errorf("offset %d: got the report\n%s\nwant %q", at, text, want)
+			}
+			isOriginal := func(path string) bool { return disk.fails(path, int64(at), int64(at+1)) }
+			if !slices.ContainsFunc(report.Kept, isOriginal) {
+				t.Errorf("offset %d: got only copies in %q; want the original, which may become readable", at, report.Kept)
 			}
 			if again, err := repairOn(disk, dir, false, nil); err != nil || len(again.Missing) > 0 {
 				t.Errorf("offset %d: a second repair: got %+v, %v; want an intact store", at, again, err)
@@ -286,7 +281,7 @@ func TestRepairOfAnUnreadableLogBlock(t *testing.T) {
 
 func TestInterruptedRepairStillReportsItsLosses(t *testing.T) {
 	image := storeImage(t, true)
-	dir := unpack(t, image)
+	dir := image.Write(t)
 	page := bytes.LastIndex(image["tree"], fmt.Appendf(nil, "job %0*d", jobBytes-4, jobsPerQueue/2)) / treePage
 	first, err := repairFiles(badBlock(t, folder.TreePath(dir), int64(page*treePage)), dir, false, nil)
 	must(t, err)
