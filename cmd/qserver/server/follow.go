@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/replication"
@@ -62,7 +63,7 @@ func (s *instance) follow(
 
 	alreadyFollows := result.Was == address
 	if alreadyFollows {
-		return result, s.checkSwitchoverFinished(ctx, address)
+		return result, s.checkSwitchoverFinished(ctx, address, self.Epoch)
 	}
 
 	peer, err := s.checkCanFollow(ctx, self, address)
@@ -81,20 +82,35 @@ func (s *instance) follow(
 	return result, err
 }
 
-// checkSwitchoverFinished returns an error if this slave's master, at address, is known to be its slave. An interrupted
-// switchover leaves them so, and repeating it must not report success.
-func (s *instance) checkSwitchoverFinished(ctx context.Context, address string) error {
+// checkSwitchoverFinished returns an error if an interrupted switchover may have left this slave and the server at
+// address without a master. Repeating that switchover must not report success. epoch is this server's.
+func (s *instance) checkSwitchoverFinished(ctx context.Context, address string, epoch uint64) error {
 	var peer struct {
+		Epoch  uint64
 		Master struct{ SID int } // 0 on a master, and until a slave has reached its master
 	}
 	err := remote.Ask(ctx, s.peerClient(address), http.MethodGet, replication.StatusPath, nil, &peer)
 
+	// The advice names the former slave, because it may still get the request to promote it, or restart as the master.
 	followsThisServer := err == nil && peer.Master.SID != 0 && peer.Master.SID == s.config.SID
-	if !followsThisServer {
-		return nil
+	if followsThisServer {
+		return refusal(http.StatusConflict, "there is no master, because this server and %s follow each other:"+
+			" run qserver promote -force on the one that was the slave before the switchover", address)
 	}
-	return refusal(http.StatusConflict, "there is no master, because this server and %s follow each other:"+
-		" run qserver promote -force on the one that should be the master", address)
+
+	wasPromoted := err == nil && peer.Epoch > epoch
+	if epoch == s.replica.unfinishedEpoch && !wasPromoted {
+		return fmt.Errorf("%w: %s is not known to have been promoted. %s",
+			unknownOutcome(http.StatusBadGateway), address, switchoverAdvice(address))
+	}
+	return nil
+}
+
+// switchoverAdvice says how to finish or abandon a switchover to the server at address, if its outcome is unknown.
+func switchoverAdvice(address string) string {
+	return fmt.Sprintf("This server is now its slave, and accepts no writes."+
+		" When %s is reachable, run qserver promote -force on it unless it accepts writes."+
+		" Or stop it, and run that command on this server", address)
 }
 
 // checkCanFollow verifies that this server can become a slave of the one at address, and returns that one's status.
@@ -249,18 +265,18 @@ func (s *instance) promotePeer(
 		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
+	s.replica.unfinishedEpoch = ownEpoch
 	s.startFollowing(address) // as it would after a restart
-	return 0, fmt.Errorf("%w: %s has all records, but may or may not have been promoted: %v."+
-		" This server is now its slave, and accepts no writes."+
-		" When %[2]s is reachable, run qserver promote -force on it unless it accepts writes."+
-		" Or stop it, and run that command on this server", unknownOutcome(http.StatusBadGateway), address, promoteErr)
+	return 0, fmt.Errorf("%w: %s has all records, but may or may not have been promoted: %v. %s",
+		unknownOutcome(http.StatusBadGateway), address, promoteErr, switchoverAdvice(address))
 }
 
 // isFinalRefusal reports whether err, the result of asking the server at address for a promotion, shows that neither
 // this request nor a restart will make it a master.
 func isFinalRefusal(address string, err error) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
-	if !ok {
+	mayHaveTakenEffect := cli.ExitCode(err) == cli.ExitUnavailable
+	if !ok || mayHaveTakenEffect {
 		return false
 	}
 

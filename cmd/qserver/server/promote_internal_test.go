@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"qserver/admin"
+	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
+	"qserver/replication"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
@@ -50,6 +52,20 @@ func TestSnapshotBlocksPromotion(t *testing.T) {
 	}
 }
 
+// TestWritableServerIsNoSlave covers the end of a promotion, when the store already accepts writes.
+func TestWritableServerIsNoSlave(t *testing.T) {
+	s := newStoppedSlave(t)
+	s.replica.masterAddress = s.store.Master()
+	s.replica.slave = &replication.Slave{Address: s.store.Master()}
+	if err := s.store.Promote(); err != nil {
+		t.Fatal(err)
+	}
+
+	if s.replica.currentSlave() != nil {
+		t.Error("the server reports the role of a slave")
+	}
+}
+
 // newStoppedSlave returns an instance whose store is in slave mode, but which is not replicating.
 func newStoppedSlave(t *testing.T) *instance {
 	t.Helper()
@@ -81,5 +97,13 @@ func TestRefusalsOfOlderRelease(t *testing.T) {
 		if got := isFinalRefusal("q2:1978", &remote.RefusedError{Text: text}); got != want {
 			t.Errorf("isFinalRefusal(%q) = %v, want %v", text, got, want)
 		}
+	}
+}
+
+// TestUnknownOutcomeIsNoFinalRefusal covers a slave that has exited with a role file that may not be durable.
+func TestUnknownOutcomeIsNoFinalRefusal(t *testing.T) {
+	refused := &remote.RefusedError{Text: "q2:1978: outcome unknown: save the role in the data directory: sync /data"}
+	if isFinalRefusal("q2:1978", cli.WithCode(cli.ExitUnavailable, refused)) {
+		t.Errorf("%q counts as a final refusal", refused)
 	}
 }

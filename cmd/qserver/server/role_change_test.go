@@ -204,6 +204,7 @@ func TestSwitchoverToHalfPromotedSlave(t *testing.T) {
 	}
 
 	// Repeating the command reports no success until the advice has been followed.
+	wantFailure(t, switchOver(t, master, slave), cli.ExitUnavailable, "is not known to have been promoted")
 	healed.Store(true)
 	wantFailure(t, switchOver(t, master, slave), cli.ExitNotDone, "there is no master")
 	must(t, askServer(t, slave, http.MethodPost, replication.PromotePath+"?force=true", new(any)))
