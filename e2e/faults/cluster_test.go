@@ -170,8 +170,8 @@ func sendSnapshot(tr *trial) {
 	c.verify()
 }
 
-// loadLeader sends the leader enough jobs for a new segment and a checkpoint. An election can fail any of the steps, and
-// the check finds out what they did.
+// loadLeader sends the leader enough jobs for a new segment and a checkpoint. An election can fail any of the steps,
+// and the check finds out what they did.
 func loadLeader(tr *trial) {
 	c := startTrio(tr, true, "-sync", "always") // otherwise a failover may undo confirmed acks
 	c.lead()

@@ -83,7 +83,8 @@ func (s *server) awaitFollowing(master *server) {
 	})
 }
 
-// awaitOneMaster waits until exactly one server is the master, and returns it and the other. Two fail the trial at once.
+// awaitOneMaster waits until exactly one server is the master, and returns it and the other. Two fail the trial at
+// once.
 func (p pair) awaitOneMaster() (master, slave *server) {
 	p.tr.t.Helper()
 
@@ -203,8 +204,8 @@ func switchOver(faultyHost string) func(*trial) {
 	}
 }
 
-// finishSwitchover does what the manual advises if the outcome of a switchover is unknown, and returns the master. There
-// may be none at first, because a master that cannot tell whether it was replaced must stay read-only.
+// finishSwitchover does what the manual advises if the outcome of a switchover is unknown, and returns the master.
+// There may be none at first, because a master that cannot tell whether it was replaced must stay read-only.
 func (p pair) finishSwitchover() *server {
 	p.tr.t.Helper()
 
@@ -235,7 +236,8 @@ func copySnapshot(faultyHost string) func(*trial) {
 	}
 }
 
-// awaitNoSnapshots waits until the server has deleted the snapshots that it has sent, unless the fault can prevent that.
+// awaitNoSnapshots waits until the server has deleted the snapshots that it has sent, unless the fault can prevent
+// that.
 func (s *server) awaitNoSnapshots() {
 	s.T.Helper()
 	if s.tr.fault.Call == "unlink" || s.tr.fault.Mode == failcall.Outage {

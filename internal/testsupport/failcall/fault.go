@@ -22,7 +22,9 @@ func (p Point) String() string { return fmt.Sprintf("%s:%s:%d", p.Call, p.Path, 
 // allocatingCalls can fail for lack of space. changingCalls are all that leave a trace which outlasts the process.
 var (
 	allocatingCalls = []string{"create", "write", "allocate", "mkdir", "rename", "link", "sync"}
-	changingCalls   = []string{"create", "write", "allocate", "mkdir", "rename", "link", "truncate", "unlink", "chmod", "chown"}
+	changingCalls   = []string{
+		"create", "write", "allocate", "mkdir", "rename", "link", "truncate", "unlink", "chmod", "chown",
+	}
 )
 
 // Mode says what happens from a point on.
@@ -108,9 +110,9 @@ type Call struct {
 	Failed bool   // by the fault
 }
 
-// Points returns the points of these calls in their order, without the inner parts of loops. A loop is a series of calls
-// of one kind and size on one file, with no other call on that file between them. Its first two, its middle and its last
-// call stand for all, since the program runs the same code for the others.
+// Points returns the points of these calls in their order, without the inner parts of loops. A loop is a series of
+// calls of one kind and size on one file, with no other call on that file between them. Its first two, its middle and
+// its last call stand for all, since the program runs the same code for the others.
 func Points(calls []Call) []Point {
 	type loop struct{ first, last Call }
 	current := make(map[string]*loop) // by file
@@ -137,8 +139,8 @@ func Points(calls []Call) []Point {
 
 var word = regexp.MustCompile(`[0-9A-Za-z]+`)
 
-// pointPath turns a relative path into a part of a point's name. Commas replace slashes, which would nest subtests.
-// "X" replaces each random or time-dependent word, which is a long one with a digit. A counter with leading zeros, as in
+// pointPath turns a relative path into a part of a point's name. Commas replace slashes, which would nest subtests. "X"
+// replaces each random or time-dependent word, which is a long one with a digit. A counter with leading zeros, as in
 // the name of a log segment, only loses them.
 func pointPath(relative string) string {
 	const longWord = 6

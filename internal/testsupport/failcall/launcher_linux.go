@@ -105,8 +105,8 @@ func launch(socket string, argv []string) error {
 	return fmt.Errorf("run %s: %w", argv[0], unix.Exec(argv[0], argv, os.Environ()))
 }
 
-// installFilter makes the kernel report these calls of the current thread, and sends the listener over a socket. It locks
-// the goroutine to that thread, because a program inherits the filter only from the thread that executes it.
+// installFilter makes the kernel report these calls of the current thread, and sends the listener over a socket. It
+// locks the goroutine to that thread, because a program inherits the filter only from the thread that executes it.
 func installFilter(numbers []int32, socket int) error {
 	runtime.LockOSThread()
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
