@@ -17,19 +17,25 @@ import (
 // last of them fails the store.
 const ioAttempts = 3
 
-// isIOError reports whether err is a failure of the disk. Corruption is not. Neither is a lack of space or of file
-// descriptors, which workers can outlast, and which might prevent the next start.
-func isIOError(err error) bool {
-	errno, ok := errors.AsType[syscall.Errno](err)
-	if !ok || errors.Is(folder.Classify(err), ErrDamaged) {
-		return false
-	}
+// isSystemError reports whether err comes from the operating system, and so says nothing about the stored data.
+func isSystemError(err error) bool {
+	_, hasErrno := errors.AsType[syscall.Errno](err)
+	return hasErrno && !errors.Is(folder.Classify(err), ErrDamaged)
+}
 
+// isIOError reports whether err is a failure of the disk. It is false for the system errors that a store should
+// outlast, because workers can continue meanwhile, and the next start might fail.
+func isIOError(err error) bool {
+	errno, _ := errors.AsType[syscall.Errno](err)
 	switch errno {
-	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG, syscall.EMFILE, syscall.ENFILE:
-		return false
+	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG:
+		return false // the disk is full
+	case syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EAGAIN, syscall.EINTR:
+		return false // the system is busy
+	case syscall.ENOENT, syscall.ENOTDIR, syscall.EACCES, syscall.EPERM:
+		return false // someone has changed the directory, and the open files may be the only copy: see ErrFilesRemoved
 	}
-	return true
+	return isSystemError(err)
 }
 
 // diskError marks a cause of the store's failure other than a write or sync of the log.
@@ -37,23 +43,40 @@ type diskError struct{ error }
 
 func (e diskError) Unwrap() error { return e.error }
 
+// diskRefusal is ErrFailed, with a text that does not blame the log.
+type diskRefusal struct{}
+
+func (diskRefusal) Error() string { return "refused: the disk has failed, restart the server" }
+func (diskRefusal) Unwrap() error { return ErrFailed }
+
+// refusalAfter returns the error for a request to a store that has failed because of cause. It wraps ErrFailed.
+func refusalAfter(cause error) error {
+	if _, otherFailure := errors.AsType[diskError](cause); otherFailure {
+		return fmt.Errorf("%w: %w", diskRefusal{}, cause)
+	}
+	return fmt.Errorf("%w: %w", ErrFailed, cause)
+}
+
 // fail makes the store refuse all further requests because of err, and returns the error for the current one. The index
 // must not be locked.
 func (cm *committer) fail(err error) error {
+	cause := diskError{err}
+
 	cm.lockIndex()
-	cm.failLocked(diskError{err})
+	cm.failLocked(cause)
 	cm.unlockIndex()
 
-	return fmt.Errorf("%w: %w", ErrFailed, err)
+	return refusalAfter(cause)
 }
 
-// noteFailedRead handles a failed read of the tree or the log, and returns the error for the caller. An I/O error fails
-// the store. Corruption is logged, and wrapped in ErrDamaged. The index must not be locked.
+// noteFailedRead handles a failed read of the tree or the log, and returns the error for the caller. Any system error
+// fails the store, because callers skip what they cannot read. Corruption is logged, and wrapped in ErrDamaged. The
+// index must not be locked.
 func (cm *committer) noteFailedRead(err error) error {
 	if errors.Is(err, tree.ErrClosed) {
 		return ErrClosed
 	}
-	if isIOError(err) {
+	if isSystemError(err) {
 		return cm.fail(err)
 	}
 

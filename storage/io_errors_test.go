@@ -33,8 +33,8 @@ func openToFail(t *testing.T, dir string, opts storage.Options) *storage.Store {
 	return s
 }
 
-// closeFailed checks that s has failed with EIO and reports no corruption, and closes it.
-func closeFailed(t *testing.T, s *storage.Store) {
+// closeFailed checks that s has failed with errno and reports no corruption, and closes it.
+func closeFailed(t *testing.T, s *storage.Store, errno syscall.Errno) {
 	t.Helper()
 	select {
 	case <-s.Failed():
@@ -42,14 +42,14 @@ func closeFailed(t *testing.T, s *storage.Store) {
 		t.Fatal("the store has not failed")
 	}
 
-	if err := s.Writable(); !errors.Is(err, storage.ErrFailed) {
-		t.Errorf("Writable returned %v, want ErrFailed", err)
+	if err := s.Writable(); !errors.Is(err, storage.ErrFailed) || !strings.HasPrefix(err.Error(), "refused: the disk") {
+		t.Errorf("Writable returned %v, want an ErrFailed that blames the disk", err)
 	}
 	if s.Damaged() {
 		t.Error("the store reports corruption")
 	}
-	if err := s.Close(); !errors.Is(err, syscall.EIO) {
-		t.Errorf("Close returned %v, want EIO", err)
+	if err := s.Close(); !errors.Is(err, errno) {
+		t.Errorf("Close returned %v, want %v", err, errno)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestUnreadableTreeFailsTheStore(t *testing.T) {
 				tt.read(t, s)
 				synctest.Wait()
 				heal()
-				closeFailed(t, s)
+				closeFailed(t, s, syscall.EIO)
 
 				if got := drain(t, open(t, dir, storage.Options{}), "q"); len(got) != 10 {
 					t.Errorf("got %d messages after a restart, want 10", len(got))
@@ -159,13 +159,21 @@ func TestUnreadableLeasesFailTheStore(t *testing.T) {
 			t.Errorf("Promote returned %v, want EIO", err)
 		}
 		heal()
-		closeFailed(t, s)
+		closeFailed(t, s, syscall.EIO)
 
 		wantCounts(t, open(t, dir, storage.Options{}), "q", 10, 0, 10)
 	})
 }
 
+// No failed system call proves that a body is corrupt.
 func TestUnreadableBodyIsNotQuarantined(t *testing.T) {
+	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOMEM} {
+		t.Run(errno.Error(), func(t *testing.T) { failBodyReads(t, errno) })
+	}
+}
+
+// failBodyReads checks that the store fails, and loses nothing, if reads of its log return errno.
+func failBodyReads(t *testing.T, errno syscall.Errno) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := faultfs.New()
 		dir := t.TempDir()
@@ -175,7 +183,12 @@ func TestUnreadableBodyIsNotQuarantined(t *testing.T) {
 		// Without checkpoints, bodies beyond half of the memory are only in the log.
 		resume := storage.HoldCheckpoints(s)
 		putMany(t, s, "q", 60, 10_000)
-		failOps(fs, faultfs.Read, forever)
+		fs.Inject(func(op faultfs.Op) error {
+			if op.Kind == faultfs.Read {
+				return errno
+			}
+			return nil
+		})
 		resume()
 
 		c := s.NewSession()
@@ -183,11 +196,11 @@ func TestUnreadableBodyIsNotQuarantined(t *testing.T) {
 		for delivered := true; delivered; {
 			_, delivered, err = c.Reserve(q, storage.ReserveOptions{})
 		}
-		if !errors.Is(err, syscall.EIO) || errors.Is(err, storage.ErrDamaged) {
-			t.Errorf("Reserve returned %v, want EIO", err)
+		if !errors.Is(err, errno) || errors.Is(err, storage.ErrDamaged) {
+			t.Errorf("Reserve returned %v, want %v", err, errno)
 		}
 		c.Close()
-		closeFailed(t, s)
+		closeFailed(t, s, errno)
 
 		fs.Inject(nil)
 		wantCounts(t, open(t, dir, opts), "q", 60, 60, 0)
@@ -214,7 +227,7 @@ func TestFailingCheckpoints(t *testing.T) {
 		putMany(t, s, "q", 5, 10)
 		failOps(fs, faultfs.Read, forever)
 		time.Sleep(time.Minute)
-		closeFailed(t, s)
+		closeFailed(t, s, syscall.EIO)
 
 		fs.Inject(nil)
 		wantCounts(t, open(t, dir, storage.Options{FS: fs}), "q", 15, 15, 0)
@@ -236,8 +249,64 @@ func TestLogThatCannotBeExtended(t *testing.T) {
 		if _, err := c.Enqueue(q, storage.PutRequest{Body: make([]byte, 3<<20)}); !errors.Is(err, syscall.EIO) {
 			t.Errorf("Enqueue returned %v, want EIO", err)
 		}
-		closeFailed(t, s)
+		closeFailed(t, s, syscall.EIO)
 	})
+}
+
+// A busy store may need a segment before it notices that its files are gone. Failing would end their only copy.
+func TestRemovedFilesDoNotFailTheStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		s := openToFail(t, dir, storage.Options{})
+		c := s.NewSession()
+		defer c.Close()
+		put(t, c, "q", "only copy")
+		synctest.Wait()
+
+		if err := os.RemoveAll(dir); err != nil {
+			t.Fatal(err)
+		}
+
+		var err error
+		for err == nil { // no time passes, so the store does not look for its files
+			_, err = c.Enqueue(q, storage.PutRequest{Body: make([]byte, 100<<10)})
+		}
+
+		if !errors.Is(err, os.ErrNotExist) || s.Err() != nil {
+			t.Errorf("Enqueue returned %v, and the store's failure is %v; want a missing directory and none", err, s.Err())
+		}
+	})
+}
+
+// A restart would not cure these errors, and might fail because of them.
+func TestStoreOutlastsErrorsThatAreNotTheDisks(t *testing.T) {
+	for _, errno := range []syscall.Errno{syscall.ENOMEM, syscall.EINTR, syscall.EACCES, syscall.EDQUOT, syscall.EMFILE} {
+		synctest.Test(t, func(t *testing.T) {
+			fs := faultfs.New()
+			s := openToFail(t, t.TempDir(), storage.Options{FS: fs})
+			c := s.NewSession()
+			defer c.Close()
+			put(t, c, "q", "job")
+
+			fs.Inject(func(op faultfs.Op) error {
+				if op.Kind == faultfs.Allocate || op.Kind == faultfs.Read {
+					return errno
+				}
+				return nil
+			})
+			if _, err := c.Enqueue(q, storage.PutRequest{Body: make([]byte, 3<<20)}); !errors.Is(err, errno) {
+				t.Errorf("Enqueue returned %v, want %v", err, errno)
+			}
+			time.Sleep(time.Minute) // checkpoints fail
+
+			fs.Inject(nil)
+			time.Sleep(time.Minute)
+			if stats := s.Stats(); s.Writable() != nil || stats.TreeLSN != stats.LSN {
+				t.Errorf("after %q, Writable returns %v, and the tree has %d of %d records",
+					errno, s.Writable(), stats.TreeLSN, stats.LSN)
+			}
+		})
+	}
 }
 
 // The listing tells an old backup from a directory that has lost its log, so the start must end before it creates one.
