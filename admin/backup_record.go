@@ -2,9 +2,11 @@ package admin
 
 import (
 	"encoding/json"
+	"errors"
 	"net/http"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 
 	"qserver/admin/api"
@@ -34,22 +36,29 @@ func (b backupStamp) entry() journal.Entry {
 }
 
 // openBackupRecord loads the time of the last backup from the file at path, and adds it to the backups journal. It
-// ignores a missing or corrupt file.
-func openBackupRecord(backups *journal.Journal, path string) *backupRecord {
+// ignores a missing or corrupt file. If the file is unreadable, it returns the error with a usable record.
+func openBackupRecord(backups *journal.Journal, path string) (*backupRecord, error) {
+	const attempts = 3 // the file is read only once, at the start
 	record := &backupRecord{journal: backups, path: path}
 
 	text, err := os.ReadFile(path)
+	for attempt := 1; attempt < attempts && errors.Is(err, syscall.EIO); attempt++ {
+		text, err = os.ReadFile(path)
+	}
+	if errors.Is(err, os.ErrNotExist) {
+		return record, nil
+	}
 	if err != nil {
-		return record
+		return record, err
 	}
 
 	var saved backupStamp
 	if err := json.Unmarshal(text, &saved); err != nil {
-		return record
+		return record, nil
 	}
 
 	backups.Add(saved.entry())
-	return record
+	return record, nil
 }
 
 // last returns the stamp of the latest backup, or the zero stamp if there has been none.

@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"errors"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -17,7 +19,11 @@ func TestBackupRecordKeepsTheLastOne(t *testing.T) {
 	defer st.Close()
 	files := t.TempDir()
 	open := func(node string) *backupRecord {
-		return openBackupRecord(journal.NewGroup(st).Backups, filepath.Join(files, node))
+		record, err := openBackupRecord(journal.NewGroup(st).Backups, filepath.Join(files, node))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return record
 	}
 
 	now := time.Now()
@@ -32,5 +38,12 @@ func TestBackupRecordKeepsTheLastOne(t *testing.T) {
 		if got := open(node).last().AtMS; got != now.UnixMilli() {
 			t.Errorf("after a start of node %s, the last backup is at %d, want %d", node, got, now.UnixMilli())
 		}
+	}
+}
+
+func TestUnreadableBackupRecordIsReported(t *testing.T) {
+	unreadable := t.TempDir() // a directory can be opened, but not read
+	if record, err := openBackupRecord(nil, unreadable); record == nil || !errors.Is(err, syscall.EISDIR) {
+		t.Errorf("got the record %v and the error %v, want a record and the read's error", record, err)
 	}
 }

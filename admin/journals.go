@@ -28,7 +28,11 @@ func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 	backend.history.Share(backend.journals)
 
 	lastBackupPath := filepath.Join(s.Folder, folder.LastBackupName)
-	backend.lastBackup = openBackupRecord(backend.journals.Backups, lastBackupPath)
+	lastBackup, err := openBackupRecord(backend.journals.Backups, lastBackupPath)
+	if err != nil {
+		s.log.Warn("cannot read the time of the last backup: an earlier one or none may be shown", "error", err)
+	}
+	backend.lastBackup = lastBackup
 
 	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: store}
 	s.sessions.logouts.Store(sharedLogouts)

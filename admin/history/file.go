@@ -90,9 +90,10 @@ var errCorrupt = errors.New("damaged")
 const ioAttempts = 3
 
 // isIOError reports whether err comes from the operating system, and so says nothing about the file's content.
+// ESPIPE does: it shows that this is no regular file.
 func isIOError(err error) bool {
-	_, ok := errors.AsType[syscall.Errno](err)
-	return ok
+	errno, ok := errors.AsType[syscall.Errno](err)
+	return ok && errno != syscall.ESPIPE
 }
 
 // openFile opens or creates the history file. Anything else at path is first renamed to path.damaged.

@@ -119,6 +119,19 @@ func TestDamage(t *testing.T) {
 	}
 }
 
+// Reading a named pipe at an offset fails with an error number, although no disk has failed.
+func TestPipeIsMovedAside(t *testing.T) {
+	path := t.TempDir() + "/history"
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	open(t, path)
+	if _, err := os.Stat(path + ".damaged"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestNoFile(t *testing.T) {
 	r, err := history.Open(t.TempDir()+"/missing/history", slog.New(slog.DiscardHandler))
 	if err == nil || !strings.Contains(err.Error(), "memory only") {
