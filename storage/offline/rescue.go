@@ -87,6 +87,9 @@ type rescueFile struct {
 	path string
 }
 
+// HasLostBlocks tells package ulog that zeros in this file need not come from an interrupted write.
+func (f *rescueFile) HasLostBlocks() bool { return len(f.disk.lost[f.path]) > 0 }
+
 // ReadAt reads buf at once if it can, and otherwise block by block.
 func (f *rescueFile) ReadAt(buf []byte, offset int64) (int, error) {
 	// A block stays lost even if the disk reads it later, because all passes of a repair must see the same data.

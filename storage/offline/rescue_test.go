@@ -279,6 +279,30 @@ func TestRepairOfAnUnreadableLogBlock(t *testing.T) {
 	t.Fatal("no file has the jobs")
 }
 
+// No later record shows that the last batch was synced, so a bad block in it resembles an interrupted write.
+func TestRepairKeepsTheRestOfTheLastBatch(t *testing.T) {
+	dir := t.TempDir()
+	store, err := storage.OpenPassive(dir, storage.Options{SegmentBytes: 1 << 20})
+	must(t, err)
+	session := store.NewSession()
+	for i := range jobsPerQueue * len(testQueues) {
+		_, err := session.Enqueue([]byte(testQueues[i%len(testQueues)]), storage.PutRequest{Body: make([]byte, jobBytes)})
+		must(t, err)
+	}
+	must(t, session.Commit())
+	crashed := testdisk.ReadImage(t, dir)
+	session.Close()
+	must(t, store.Close())
+
+	dir = crashed.Write(t)
+	segment := filepath.Join(dir, crashed.Names("ulog/")[0])
+	report, err := repairOn(badBlock(t, segment, 2*rescueBlock), dir, false, nil)
+	must(t, err)
+	if _, total := lostJobs(t, dir); total == 0 || total > rescueBlock/jobBytes+1 {
+		t.Errorf("got %d lost jobs; want those of one block\n%s", total, strings.Join(report.Missing, "\n"))
+	}
+}
+
 func TestInterruptedRepairStillReportsItsLosses(t *testing.T) {
 	image := storeImage(t, true)
 	dir := image.Write(t)

@@ -122,7 +122,11 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 	if err != nil {
 		return tornTail{}, err
 	}
-	if w.lacksSyncedData(rest) {
+
+	// A repair reads a bad block of the disk as zeros. That is no interrupted write, so the records after it count.
+	rescued, isRescued := seg.file.(interface{ HasLostBlocks() bool })
+	followsBadBlock := isRescued && rescued.HasLostBlocks() && rest.records > 0
+	if w.lacksSyncedData(rest) || followsBadBlock {
 		damage := w.corruptError(seg.path, offset, cause)
 		return tornTail{}, rest.addTo(damage)
 	}
