@@ -21,7 +21,7 @@ func UseMemory() {
 	}
 
 	const minFreeBytes = 1 << 30
-	freeBytes := int64(stat.Bavail) * stat.Bsize
+	freeBytes := int64(stat.Bavail) * int64(stat.Bsize)
 	if freeBytes > minFreeBytes {
 		os.Setenv("TMPDIR", memoryDir)
 	}
