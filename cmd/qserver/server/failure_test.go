@@ -94,6 +94,9 @@ func failSync(t testing.TB) time.Duration {
 	if cli.ExitCode(err) != cli.ExitIO || !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "update log failed: ") {
 		t.Errorf("got %v with exit code %d, want the reason with %d", err, cli.ExitCode(err), cli.ExitIO)
 	}
+	if !strings.Contains(err.Error(), "if this error recurs") || !strings.Contains(err.Error(), "qserver repair") {
+		t.Errorf("got %v, want advice for a lasting error", err)
+	}
 	return time.Since(before)
 }
 
@@ -116,7 +119,7 @@ func TestFirstCopyNotOpened(t *testing.T) {
 		}
 	}), nil))
 	s := newServer(t, server.Options{FS: fs, Log: log}, slaveOf(master)...)
-	if err := s.Run(t.Context()); !errors.Is(err, syscall.EIO) {
-		t.Errorf("got %v, want the disk's error", err)
+	if err := s.Run(t.Context()); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "if this error recurs") {
+		t.Errorf("got %v, want the disk's error with advice", err)
 	}
 }
