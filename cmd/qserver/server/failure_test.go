@@ -119,7 +119,8 @@ func TestFirstCopyNotOpened(t *testing.T) {
 		}
 	}), nil))
 	s := newServer(t, server.Options{FS: fs, Log: log}, slaveOf(master)...)
-	if err := s.Run(t.Context()); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "if this error recurs") {
+	err := s.Run(t.Context())
+	if !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "if this error recurs") {
 		t.Errorf("got %v, want the disk's error with advice", err)
 	}
 }
