@@ -249,7 +249,7 @@ func (s *instance) promotePeer(
 	}
 
 	notPromoted := refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, promoteErr)
-	if !connected {
+	if !connected || saysItRemainsSlave(address, promoteErr) {
 		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
@@ -269,6 +269,18 @@ func (s *instance) promotePeer(
 	s.startFollowing(address) // as it would after a restart
 	return 0, fmt.Errorf("%w: %s has all records, but may or may not have been promoted: %v. %s",
 		unknownOutcome(http.StatusBadGateway), address, promoteErr, switchoverAdvice(address))
+}
+
+// saysItRemainsSlave reports whether err is the response with which the server at address declines a promotion and
+// stays a slave. Asking for its role as well could fail, because it may be reopening its data.
+func saysItRemainsSlave(address string, err error) bool {
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	if !ok || !isFinalRefusal(address, err) {
+		return false
+	}
+
+	mayBeMaster := refused.Status == http.StatusConflict // a master declines in the same words
+	return !mayBeMaster && strings.HasPrefix(refused.Text, address+": not promoted:")
 }
 
 // isFinalRefusal reports whether err, the result of asking the server at address for a promotion, shows that neither

@@ -212,6 +212,34 @@ func TestSwitchoverToHalfPromotedSlave(t *testing.T) {
 	awaitFollowing(t, master)
 }
 
+// TestSwitchoverToReopeningSlave imitates a slave that refuses its promotion, and then cannot report its role.
+func TestSwitchoverToReopeningSlave(t *testing.T) {
+	t.Parallel()
+	reopening := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == replication.StatusPath {
+			panic(http.ErrAbortHandler)
+		}
+		replication.WriteError(w, http.StatusServiceUnavailable, "not promoted: this server is reopening its data")
+	}))
+	defer reopening.Close()
+
+	// Only the first request, which precedes the promotion, reaches the real slave.
+	var dials atomic.Int32
+	master := startWithDialer(t, func(d *peerdial.Dialer) {
+		d.Connect = func(_ context.Context, address string) (net.Conn, error) {
+			if dials.Add(1) > 1 {
+				address = reopening.Listener.Addr().String()
+			}
+			return net.Dial("tcp", address)
+		}
+	}, "-sid", "1")
+	slave := servertest.Start(t, slaveOf(master)...)
+	awaitFollowing(t, slave)
+
+	wantFailure(t, switchOver(t, master, slave), cli.ExitNotDone, "this server remains the master")
+	wantOriginalRoles(t, master, slave)
+}
+
 func TestServerExitsIfItsRoleCannotBeRestored(t *testing.T) {
 	t.Parallel()
 
