@@ -7,6 +7,7 @@ import (
 	"sync"
 	"syscall"
 
+	"qserver/internal/fspath"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
@@ -45,7 +46,7 @@ func newSpool(dataDir string) (*spool, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		buffer.dir = os.TempDir() // the server may lack the permission to recreate dataDir
 	}
-	if err := os.MkdirAll(buffer.dir, 0o700); err != nil {
+	if err := fspath.MkdirAll(buffer.dir, 0o700); err != nil {
 		return nil, err
 	}
 

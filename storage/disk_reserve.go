@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"qserver/internal/fspath"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
 )
@@ -103,7 +104,7 @@ func (cp *checkpointer) fewMessagesRemain() bool {
 
 // allocateUnlinked allocates size bytes in an unlinked file in dir. Closing the file frees the space.
 func allocateUnlinked(dir string, size int64) (ulog.File, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"qserver/internal/fspath"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 	"qserver/storage/tree"
@@ -131,7 +132,7 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 // salvage copies the intact rows of a corrupt tree to a temporary file, which becomes the snapshot's content.
 func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	dir := folder.OutgoingPath(p.store.dir)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, "tree-"+rand.Text())

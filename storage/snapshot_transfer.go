@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"qserver/internal/fspath"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 	"qserver/storage/tree"
@@ -59,7 +60,7 @@ func (s *Store) createOutgoingSnapshot(
 	slave string, corrupt bool, progress func(done, total int64) error,
 ) (path string, err error) {
 	dir := folder.OutgoingPath(s.dir)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
 	file, err := os.CreateTemp(dir, "tree-*")

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"qserver/internal/fspath"
 	"qserver/storage/folder"
 )
 
@@ -142,7 +143,7 @@ func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error
 	if err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
 

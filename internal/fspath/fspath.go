@@ -23,6 +23,25 @@ func Taken(path string) (bool, error) {
 	return found(err)
 }
 
+// MkdirAll is like os.MkdirAll, except that it does not report a failed lookup of a directory as "file exists".
+func MkdirAll(path string, mode fs.FileMode) error {
+	err := os.MkdirAll(path, mode)
+	obstacle, ok := errors.AsType[*fs.PathError](err)
+	if !ok || !errors.Is(err, syscall.EEXIST) {
+		return err
+	}
+
+	// Something has that name, and os.MkdirAll could not see that it is a directory. It has dropped the reason.
+	info, lookupErr := os.Stat(obstacle.Path)
+	if errors.Is(lookupErr, syscall.EIO) {
+		return lookupErr
+	}
+	if lookupErr == nil && info.IsDir() { // the error has passed
+		return os.MkdirAll(path, mode)
+	}
+	return err
+}
+
 // found converts the error of a lookup into its result.
 func found(err error) (bool, error) {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"qserver/internal/fspath"
 )
 
 // FS is the file system interface that the log uses. OS is the real implementation, and internal/testsupport/faultfs is
@@ -38,15 +40,6 @@ type OS struct{}
 
 // MkdirAll creates dir and any missing parents, and syncs the new directory entries.
 func (OS) MkdirAll(dir string) error {
-	// os.MkdirAll would report a failed lookup of an existing directory as "file exists".
-	info, err := os.Stat(dir)
-	if errors.Is(err, syscall.EIO) {
-		return err
-	}
-	if err == nil && info.IsDir() {
-		return nil
-	}
-
 	// Collect the parent of each directory that may be missing. Without an fsync, a power cut can lose its new entry.
 	var parents []string
 	for path := filepath.Clean(dir); path != filepath.Dir(path); path = filepath.Dir(path) {
@@ -56,7 +49,7 @@ func (OS) MkdirAll(dir string) error {
 		parents = append(parents, filepath.Dir(path))
 	}
 
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fspath.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 

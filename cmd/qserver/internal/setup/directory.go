@@ -16,6 +16,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/authority"
+	"qserver/internal/fspath"
 	"qserver/internal/textfile"
 )
 
@@ -102,7 +103,7 @@ func (d directory) saveBundle(setupBundle *bundle) error {
 // reports whether it did. It leaves any other directory alone, even if its secret is lost, because the nodes would not
 // know a new one.
 func (d directory) create() (created bool, err error) {
-	if err := os.MkdirAll(string(d), 0o700); err != nil {
+	if err := fspath.MkdirAll(string(d), 0o700); err != nil {
 		return false, cli.WithCode(cli.ExitCreate, err)
 	}
 

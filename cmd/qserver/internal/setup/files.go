@@ -60,7 +60,7 @@ func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) err
 	// A directory that exists is the operator's, and is left alone. So it gets its name only once it is complete.
 	parent := filepath.Dir(path)
 	temp := filepath.Join(parent, "."+filepath.Base(path)+".new")
-	if err := os.MkdirAll(temp, 0o755); err != nil {
+	if err := fspath.MkdirAll(temp, 0o755); err != nil {
 		return err
 	}
 	if err := os.Chmod(temp, mode); err != nil {
@@ -80,8 +80,12 @@ func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) err
 
 // readIfExists reads a file that may be missing. A symbolic link without a target is an error.
 func readIfExists(path string) (content []byte, exists bool, err error) {
-	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+	_, err = os.Lstat(path)
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil, false, nil
+	}
+	if errors.Is(err, syscall.EIO) {
+		return nil, false, err
 	}
 
 	content, err = textfile.ReadBytes(path, textfile.MaxListSize)
