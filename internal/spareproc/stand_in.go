@@ -23,7 +23,7 @@ const (
 
 var yieldCount atomic.Int32
 
-// BeforeBlocking must precede each of the loop's waits. It may yield, so the caller must hold no lock.
+// BeforeBlocking must precede each wait while the loop stands in. It may yield, so the caller must hold no lock.
 func (s *StandIn) BeforeBlocking() {
 	now := time.Now()
 	if now.Sub(s.lastYield) < yieldInterval {
