@@ -11,7 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -92,14 +93,15 @@ func TestSweep(t *testing.T) {
 	failcall.Need(t)
 
 	if !strings.ContainsAny(*selection, "*?[") {
-		if reached := runTrials(t, []string{*selection}); reached == 0 {
+		if runTrials(t, []string{*selection}).reached == 0 {
 			t.Errorf("%s did not reach its point", *selection)
 		}
 		return
 	}
 
 	scenarioPattern, _, _ := strings.Cut(*selection, "/")
-	var allPoints, allTrials, allReached int
+	var allPoints int
+	var total tally
 	for _, s := range scenarios {
 		if !matches(t, scenarioPattern, s.name) {
 			continue
@@ -109,26 +111,26 @@ func TestSweep(t *testing.T) {
 		points := listPoints(t, s)
 		isLeftOut := func(name string) bool { return !matches(t, *selection, name) }
 		names := slices.DeleteFunc(trialsAt(s, points), isLeftOut)
-		reached := runTrials(t, names)
-		if reached < len(names)/2 {
-			t.Errorf("only %d of the %d trials of %s reached their point", reached, len(names), s.name)
+		count := runTrials(t, names)
+		if count.reached < count.run/2 {
+			t.Errorf("only %d of the %d trials of %s reached their point", count.reached, count.run, s.name)
 		}
 
-		printProgress(s.name, len(points), len(names), reached, time.Since(began).Round(time.Second).String())
+		printProgress(s.name, len(points), count, time.Since(began).Round(time.Second).String())
 		allPoints += len(points)
-		allTrials += len(names)
-		allReached += reached
+		total.add(count)
 	}
 
-	printProgress("total", allPoints, allTrials, allReached, "")
-	if allReached == 0 {
+	printProgress("total", allPoints, total, "")
+	if total.reached == 0 {
 		t.Errorf("-sweep %s injected no fault", *selection)
 	}
 }
 
 // printProgress prints a line that scripts/test recognizes by its first word.
-func printProgress(name string, points, trials, reached int, took string) {
-	fmt.Printf("sweep: %-16s %5d points %6d trials %6d reached  %s\n", name, points, trials, reached, took)
+func printProgress(name string, points int, count tally, took string) {
+	fmt.Printf("sweep: %-16s %5d points %6d trials %6d reached %6d spared  %s\n",
+		name, points, count.run, count.reached, count.spared, took)
 }
 
 func matches(t *testing.T, pattern, name string) bool {
@@ -196,38 +198,96 @@ func runList(t *testing.T, file string) {
 		}
 	}
 
-	reached := runTrials(t, names)
-	t.Logf("%d of %d trials reached their point", reached, len(names))
-	if reached <= len(names)*2/3 {
+	count := runTrials(t, names)
+	t.Logf("%d of %d trials reached their point", count.reached, count.run)
+	if count.reached <= count.run*2/3 {
 		t.Errorf("too few trials reached their point: update testdata/%s, as the package comment says", file)
 	}
 }
 
-// runTrials runs these trials in parallel, and returns how many of them reached their point.
-func runTrials(t *testing.T, names []string) int {
-	var reached atomic.Int64
-	t.Run("trials", func(t *testing.T) {
-		for _, name := range names {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				s, fault := parseTrial(t, name)
-				tr := newTrial(t, fault)
-				defer func() {
-					if tr.hasFired() {
-						reached.Add(1)
-					} else {
-						t.Log("the point was not reached")
-					}
-					if t.Failed() {
-						t.Logf("to repeat: go test -tags e2e ./e2e/faults -run TestSweep -sweep '%s'", name)
-					}
-				}()
+// tally counts trials.
+type tally struct {
+	run     int
+	reached int // of those that ran, the ones that reached their point
+	spared  int // not run, because they would have repeated another
+}
 
-				s.run(tr)
+func (c *tally) add(other tally) {
+	c.run += other.run
+	c.reached += other.reached
+	c.spared += other.spared
+}
+
+// runTrials runs these trials. Those at different points run in parallel.
+func runTrials(t *testing.T, names []string) (total tally) {
+	type place struct {
+		scenario string
+		point    failcall.Point
+	}
+	var places []place
+	namesAt := make(map[place][]string)
+	for _, name := range names {
+		s, fault := parseTrial(t, name)
+		at := place{s.name, fault.Point}
+		if namesAt[at] == nil {
+			places = append(places, at)
+		}
+		namesAt[at] = append(namesAt[at], name)
+	}
+
+	var mu sync.Mutex
+	t.Run("trials", func(t *testing.T) {
+		for _, at := range places {
+			t.Run(fmt.Sprint(at.scenario, "/", at.point), func(t *testing.T) {
+				t.Parallel()
+				count := runAtPoint(t, namesAt[at])
+
+				mu.Lock()
+				defer mu.Unlock()
+				total.add(count)
 			})
 		}
 	})
-	return int(reached.Load())
+	return total
+}
+
+// runAtPoint runs the trials of one point in turn. It spares a trial that would fail the same calls as an earlier one.
+// For example, if the program gives up after the first error, it makes no difference whether a second would follow.
+func runAtPoint(t *testing.T, names []string) (count tally) {
+	earlier := make(map[syscall.Errno][][]failcall.Call)
+	for _, name := range names {
+		s, fault := parseTrial(t, name)
+		if slices.ContainsFunc(earlier[fault.Errno], fault.Explains) {
+			count.spared++
+			continue
+		}
+
+		count.run++
+		if tr := runTrial(t, s, fault); tr.hasFired() {
+			count.reached++
+			earlier[fault.Errno] = append(earlier[fault.Errno], tr.disk.Disarm())
+		}
+	}
+	return count
+}
+
+// runTrial runs a scenario with a fault as a subtest, and returns the finished trial.
+func runTrial(t *testing.T, s scenario, fault failcall.Fault) *trial {
+	tr := new(trial) // in case -run leaves the subtest out
+	t.Run(strings.TrimPrefix(fault.String(), fault.Point.String()+":"), func(t *testing.T) {
+		t.Cleanup(func() {
+			if !tr.hasFired() {
+				t.Log("the point was not reached")
+			}
+			if t.Failed() {
+				t.Logf("to repeat: go test -tags e2e ./e2e/faults -run TestSweep -sweep '%s/%v'", s.name, fault)
+			}
+		})
+
+		tr = newTrial(t, fault)
+		s.run(tr)
+	})
+	return tr
 }
 
 func parseTrial(t *testing.T, name string) (scenario, failcall.Fault) {

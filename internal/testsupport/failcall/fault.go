@@ -110,6 +110,20 @@ type Call struct {
 	Failed bool   // by the fault
 }
 
+// Explains reports whether the fault would have failed exactly those of these calls that did fail. If they are the
+// calls of a run with another fault and the same error, a run with this one would only repeat it.
+func (f Fault) Explains(calls []Call) bool {
+	fired := false
+	for _, call := range calls {
+		strikes := call.Point == f.Point || fired && f.spreadsTo(call.Point)
+		if strikes != call.Failed {
+			return false
+		}
+		fired = fired || strikes
+	}
+	return fired
+}
+
 // Points returns the points of these calls in their order, without the inner parts of loops. A loop is a series of
 // calls of one kind and size on one file, with no other call on that file between them. Its first two, its middle and
 // its last call stand for all, since the program runs the same code for the others.

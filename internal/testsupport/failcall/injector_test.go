@@ -122,3 +122,32 @@ func TestPointPath(t *testing.T) {
 		}
 	}
 }
+
+func TestExplains(t *testing.T) {
+	write := func(n int) Point { return Point{"write", "tree", n} }
+	closing := Call{Point: Point{"close", "tree", 1}}
+	failed := Call{Point: write(2), Failed: true}
+
+	for name, test := range map[string]struct {
+		calls []Call
+		want  []Mode
+	}{
+		"not reached": {[]Call{{Point: write(1)}, closing}, nil},
+		"last call":   {[]Call{{Point: write(1)}, failed}, []Mode{Once, Twice, Stuck, Outage}},
+		"given up":    {[]Call{failed, closing}, []Mode{Once, Twice, Stuck}},
+		"retried":     {[]Call{failed, {Point: write(3)}, closing}, []Mode{Once}},
+		"given up after a retry": {
+			[]Call{failed, {Point: write(3), Failed: true}, closing}, []Mode{Twice, Stuck},
+		},
+	} {
+		var got []Mode
+		for _, mode := range []Mode{Once, Twice, Stuck, Outage} {
+			if (Fault{write(2), mode, syscall.EIO}).Explains(test.calls) {
+				got = append(got, mode)
+			}
+		}
+		if !slices.Equal(got, test.want) {
+			t.Errorf("%s: explained by %v, want %v", name, got, test.want)
+		}
+	}
+}
