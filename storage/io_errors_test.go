@@ -325,3 +325,37 @@ func TestStartStopsAtFailedListing(t *testing.T) {
 		t.Errorf("got the operations %v, want only the listing", ops)
 	}
 }
+
+// Such a store stays up, so it must say that it refuses all jobs.
+func TestLogWithoutRoomIsUnhealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := faultfs.New()
+		s := openToFail(t, t.TempDir(), storage.Options{FS: fs})
+		c := s.NewSession()
+		defer c.Close()
+
+		fs.Inject(func(op faultfs.Op) error {
+			if op.Kind == faultfs.Allocate {
+				return syscall.EACCES
+			}
+			return nil
+		})
+		for _, size := range []int{100 << 10, 1 << 10, 0} {
+			for err := error(nil); err == nil; {
+				_, err = c.Enqueue(q, storage.PutRequest{Body: make([]byte, size)})
+			}
+		}
+
+		time.Sleep(2 * time.Second)
+		if !errors.Is(s.Writable(), syscall.EACCES) || !errors.Is(s.Health(), syscall.EACCES) {
+			t.Errorf("Writable returns %v, and Health %v; want the cause from both", s.Writable(), s.Health())
+		}
+
+		fs.Inject(nil)
+		time.Sleep(2 * time.Second)
+		if err := errors.Join(s.Writable(), s.Health()); err != nil {
+			t.Errorf("after the error has passed: %v", err)
+		}
+		put(t, c, "q", "job")
+	})
+}
