@@ -79,28 +79,42 @@ func (c trio) awaitHealthy() (leader *server) {
 	return leader
 }
 
-// lead makes the first node the leader.
-func (c trio) lead() {
+// lead makes a node the leader.
+func (c trio) lead(node *server) {
 	c.tr.t.Helper()
-	c.tr.await("node1 leads", func() error {
+	peer := c.peers[slices.Index(c.nodes, node)]
+	c.tr.await(node.host+" leads", func() error {
 		leader := c.awaitHealthy()
-		if leader == c.nodes[0] {
+		if leader == node {
 			return nil
 		}
 
-		outcome := c.tr.run("cluster", "lead", c.peers[0], "-admin", leader.HTTP)
+		outcome := c.tr.run("cluster", "lead", peer, "-admin", leader.HTTP)
 		return fmt.Errorf("%s led, and the transfer printed %q", leader.host, outcome.output)
 	})
 }
 
-// verify is the check of a cluster. The node that had the fault must lead it with every job, and no node may have
-// taken its data for corrupt or diverged (rule 1).
-func (c trio) verify() {
+// verify is the check of a cluster. The node that had the fault must lead it with every job, also after a restart, and
+// so must the nodes that have copied its data. No node may have taken its data for corrupt or diverged (rule 1).
+func (c trio) verify(copies ...*server) {
 	c.tr.t.Helper()
 
-	c.lead()
-	c.nodes[0].verifyRunning()
-	c.nodes[0].verifyStopped()
+	first := c.nodes[0]
+	c.lead(first)
+	first.verifyRunning()
+	first.verifyStopped()
+
+	unchecked := copies
+	if first.exposed { // this run may have had in memory what its files lack
+		unchecked = append(unchecked, first)
+	}
+	if len(unchecked) > 0 {
+		first.launch(false)
+	}
+	for _, node := range unchecked {
+		c.lead(node)
+		node.verifyJobs()
+	}
 
 	for _, prefix := range []string{folder.AsidePrefix, folder.DivergedPrefix} {
 		found, err := filepath.Glob(c.tr.path("*", "data", prefix+"*"))
@@ -160,21 +174,21 @@ func replaceNode(tr *trial) {
 // sendSnapshot has the fault in the leader, while another node starts without its data.
 func sendSnapshot(tr *trial) {
 	c := startTrio(tr, true)
-	c.lead()
+	c.lead(c.nodes[0])
 	node := c.nodes[2]
 	node.crash()
 	tr.must(os.RemoveAll(node.Dir))
 
 	c.injectStart(node, false)
 	c.nodes[0].awaitNoSnapshots()
-	c.verify()
+	c.verify(node)
 }
 
 // loadLeader sends the leader enough jobs for a new segment and a checkpoint. An election can fail any of the steps,
 // and the check finds out what they did.
 func loadLeader(tr *trial) {
 	c := startTrio(tr, true, "-sync", "always") // otherwise a failover may undo confirmed acks
-	c.lead()
+	c.lead(c.nodes[0])
 	leader := c.nodes[0]
 
 	tr.inject(func() {

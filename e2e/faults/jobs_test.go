@@ -108,6 +108,8 @@ func (s *server) enqueue(count, size int) error {
 	return nil
 }
 
+var errNoJob = errors.New("a queue with jobs delivers none")
+
 // work takes and acks jobs one by one, and stops at the first failure.
 func (s *server) work(count int) error {
 	conn, err := s.dial()
@@ -123,7 +125,7 @@ func (s *server) work(count int) error {
 			return err
 		}
 		if !ok {
-			return fmt.Errorf("%s delivers no job", queue)
+			return errNoJob
 		}
 
 		j := &s.tr.jobs[number]

@@ -189,7 +189,7 @@ func switchOver(faultyHost string) func(*trial) {
 		tr.must(p.master.work(2))
 		p.slave.awaitFollowing(p.master)
 
-		outcome := tr.injectRequest("follow", p.slave.HTTP, "-admin", p.master.HTTP)
+		outcome := tr.injectRequest("follow", p.slave.HTTP, "-admin", p.master.HTTP, "-timeout", "45s")
 		switch outcome.status {
 		case 0:
 			p.verify(p.slave)
@@ -279,9 +279,8 @@ func rejoin(tr *trial) {
 	old.setMaster(current)
 	current.start(false)
 
-	// If the command fails after it has saved the jobs, there may be nothing left to repeat it on.
 	if _, succeeded := tr.injectCommand("", "rejoin", old.Dir, current.HTTP); !succeeded {
-		tr.run("rejoin", old.Dir, current.HTTP)
+		tr.mustRun("rejoin", old.Dir, current.HTTP)
 	}
 
 	// A repeated command may save the same jobs again, so one file must have them all.

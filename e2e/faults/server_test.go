@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -104,7 +103,7 @@ func (s *server) supervise() {
 func (tr *trial) awaitRestart() {
 	tr.t.Helper()
 	tr.await("the exit of the server with the fault", func() error {
-		if slices.ContainsFunc(tr.servers, func(s *server) bool { return s.exposed }) {
+		if !tr.hasExited {
 			return errors.New("it still runs")
 		}
 		return nil
@@ -120,11 +119,12 @@ func (s *server) checkExit() {
 	if !s.exposed || !s.tr.hasFired() {
 		s.T.Fatalf("%s exits with status %d on a working disk", s.host, status)
 	}
+	s.tr.hasExited = true
 	if s.tr.hasKilled() {
 		return
 	}
 
-	cannotCreateDirectory := status == cli.ExitCreate && s.hasStarted() != nil
+	cannotCreateDirectory := status == cli.ExitCreate && s.tr.fault.Errno == syscall.ENOSPC && s.hasStarted() != nil
 	if status != cli.ExitIO && !cannotCreateDirectory {
 		s.T.Errorf("%s exits with status %d, want %d", s.host, status, cli.ExitIO)
 	}

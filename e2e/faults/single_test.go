@@ -10,6 +10,9 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
+	"syscall"
+	"time"
 
 	"qserver/internal/apitypes"
 )
@@ -70,10 +73,11 @@ func startExposed(tr *trial) *server {
 	return s
 }
 
-// tolerate accepts the error of a client's step only after the fault. The checks find out what the step did.
+// tolerate accepts the error of a client's step only after the fault. The checks find out what the step did. An empty
+// queue is no way to report an error (rule 1).
 func (tr *trial) tolerate(err error) {
 	tr.t.Helper()
-	if !tr.hasFired() {
+	if !tr.hasFired() || errors.Is(err, errNoJob) {
 		tr.must(err)
 	}
 }
@@ -94,7 +98,7 @@ func deliverFromDisk(tr *trial) {
 	s.verify()
 }
 
-// checkpoint asks again after a failure, so that a fault can also strike the retry.
+// checkpoint asks again after a failure. The server must exit if an I/O error fails three attempts.
 func checkpoint(tr *trial) {
 	s := startExposed(tr)
 	tr.must(s.enqueue(4, smallJob))
@@ -102,10 +106,25 @@ func checkpoint(tr *trial) {
 	tr.must(s.work(2))
 
 	tr.inject(func() {
-		if err := s.checkpoint(); err != nil {
-			s.checkpoint() // the check repeats it if it fails again
+		for range 3 {
+			if s.checkpoint() == nil {
+				return
+			}
+		}
+		if tr.fault.Errno == syscall.EIO {
+			tr.awaitRestart()
 		}
 	})
+	s.verify()
+}
+
+// idle leaves a server alone until it has done the work that it saves for a quiet moment.
+func idle(tr *trial) {
+	s := startExposed(tr)
+	tr.must(s.enqueue(4, smallJob))
+	tr.must(s.work(2))
+
+	tr.inject(func() { time.Sleep(13 * time.Second) })
 	s.verify()
 }
 
@@ -145,15 +164,19 @@ func checkStore(tr *trial) {
 	s.verify()
 }
 
-// repair may lose only the job that was corrupted. If it fails, repeating it must work.
+// repair may lose only the job that was corrupted, and must report that (rule 4). If it fails, repeating it must work.
 func repair(data *fixture) func(*trial) {
 	return func(tr *trial) {
 		tr.load(data)
 		tr.watch("master")
 		s := tr.newServer("master")
 
-		if _, succeeded := tr.injectCommand("", "repair", s.Dir); !succeeded {
-			tr.mustRun("repair", s.Dir)
+		output, succeeded := tr.injectCommand("", "repair", s.Dir)
+		if !succeeded {
+			output += tr.mustRun("repair", s.Dir)
+		}
+		if reportsLoss := strings.Contains(output, "missing: "); reportsLoss != tr.corrupt {
+			tr.t.Errorf("a loss is reported: %v, and a job was corrupt: %v", reportsLoss, tr.corrupt)
 		}
 		s.verify()
 	}
@@ -177,15 +200,20 @@ func backUp(faultInServer bool) func(*trial) {
 		earlier, err := os.ReadFile(file)
 		tr.must(err)
 
+		var output string
 		var succeeded bool
 		if faultInServer {
-			succeeded = tr.injectRequest("backup", "-admin", s.HTTP, file).status == 0
+			outcome := tr.injectRequest("backup", "-admin", s.HTTP, file)
+			output, succeeded = outcome.output, outcome.status == 0
 		} else {
-			_, succeeded = tr.injectCommand("", "backup", "-admin", s.HTTP, file)
+			output, succeeded = tr.injectCommand("", "backup", "-admin", s.HTTP, file)
 		}
 
 		text, err := os.ReadFile(file)
 		tr.must(err)
+		if strings.Contains(output, " is unchanged") && !bytes.Equal(text, earlier) {
+			tr.t.Error("the earlier backup is called unchanged, but was replaced")
+		}
 		if succeeded || !bytes.Equal(text, earlier) {
 			restored := tr.newServer("restored")
 			tr.must(os.Mkdir(tr.path("restored"), 0o700))
@@ -218,10 +246,12 @@ func restore(tr *trial) {
 	s := tr.newServer("vault")
 	file := tr.path("vault", "jobs.qbak")
 
-	_, succeeded := tr.injectCommand("", "restore", file, s.Dir)
+	output, succeeded := tr.injectCommand("", "restore", file, s.Dir)
 	if !succeeded && !s.startsOnLeftovers() {
 		tr.must(os.RemoveAll(s.Dir))
 		tr.mustRun("restore", file, s.Dir)
+	} else if strings.Contains(output, "nothing was restored") {
+		tr.t.Error("it says that nothing was restored, but a server starts on the directory")
 	}
 	s.verify()
 }

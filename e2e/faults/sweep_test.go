@@ -48,6 +48,7 @@ var scenarios = []scenario{
 	{"job-log", keepJobLog, 2},
 	{"deliver", deliverFromDisk, 2},
 	{"checkpoint", checkpoint, 8},
+	{"idle", idle, 0},
 	{"rollover", rollOver, 8},
 	{"defrag", defrag, 6},
 	{"backup-server", backUp(true), 4},
@@ -112,8 +113,8 @@ func TestSweep(t *testing.T) {
 		isLeftOut := func(name string) bool { return !matches(t, *selection, name) }
 		names := slices.DeleteFunc(trialsAt(s, points), isLeftOut)
 		count := runTrials(t, names)
-		if count.reached < count.run/2 {
-			t.Errorf("only %d of the %d trials of %s reached their point", count.reached, count.run, s.name)
+		if missed := count.run - count.reached; missed > len(names)/2 {
+			t.Errorf("%d of the %d trials of %s missed their point", missed, len(names), s.name)
 		}
 
 		printProgress(s.name, len(points), count, time.Since(began).Round(time.Second).String())

@@ -3,10 +3,14 @@
 package faults
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -30,8 +34,9 @@ type trial struct {
 	disk  *failcall.Injector // set by watch
 	state
 
-	servers []*server
-	output  transcript
+	servers   []*server
+	hasExited bool // the fault has made a server exit
+	output    transcript
 }
 
 // state is what a trial knows about the files in its root.
@@ -85,6 +90,15 @@ func (tr *trial) inject(operation func()) {
 	tr.disk.Arm(tr.fault)
 	defer tr.disk.Disarm()
 	operation()
+
+	// The kernel may have dropped the data, so a later sync would prove nothing.
+	isLogSync := func(call failcall.Call) bool {
+		return call.Failed && call.Call == "sync" && strings.HasSuffix(call.Path, ".ulog")
+	}
+	hasExposedServer := slices.ContainsFunc(tr.servers, func(s *server) bool { return s.exposed })
+	if hasExposedServer && slices.ContainsFunc(tr.disk.Disarm(), isLogSync) {
+		tr.awaitRestart()
+	}
 }
 
 func (tr *trial) hasFired() bool { return tr.disk != nil && tr.disk.HasFired() }
@@ -185,14 +199,19 @@ func (tr *trial) mustRun(args ...string) string {
 }
 
 // injectCommand makes a command the operation, and reports whether it succeeded. If not, it must name the real cause,
-// and have an exit status that fits (rule 1).
+// and have an exit status that fits (rule 1). Its success, and any claim that it changed nothing, must be true (rule 3).
 func (tr *trial) injectCommand(stdin string, args ...string) (output string, succeeded bool) {
 	tr.t.Helper()
 
+	before := tr.storedData()
 	var outcome result
 	tr.inject(func() { outcome = tr.execute(stdin, tr.disk.Command(harness.Binary(tr.t)), args...) })
-	if outcome.status == 0 || tr.hasKilled() {
-		return outcome.output, outcome.status == 0
+	if outcome.status == 0 {
+		tr.checkSynced()
+		return outcome.output, true
+	}
+	if tr.hasKilled() {
+		return outcome.output, false
 	}
 	if !tr.hasFired() {
 		tr.t.Fatalf("qserver %s: status %d without a fault", args[0], outcome.status)
@@ -202,11 +221,55 @@ func (tr *trial) injectCommand(stdin string, args ...string) (output string, suc
 		tr.t.Errorf("qserver %s does not name the cause, %q", args[0], tr.fault.Errno)
 	}
 
-	fitting := []int{cli.ExitNotDone, cli.ExitCreate, cli.ExitIO, cli.ExitConfig}
+	fitting := []int{cli.ExitIO}
+	if tr.fault.Errno == syscall.ENOSPC {
+		fitting = append(fitting, cli.ExitCreate, cli.ExitConfig)
+	}
 	if !slices.Contains(fitting, outcome.status) {
 		tr.t.Errorf("qserver %s: status %d, want one of %v", args[0], outcome.status, fitting)
 	}
+
+	if noChange.MatchString(outcome.output) && !maps.Equal(tr.storedData(), before) {
+		tr.t.Errorf("qserver %s says that it changed nothing, but the tree or the log differs", args[0])
+	}
 	return outcome.output, false
+}
+
+var noChange = regexp.MustCompile(`(nothing|no data) was changed`)
+
+// storedData returns the contents of the tree and the log on the host "master", by path.
+func (tr *trial) storedData() map[string]string {
+	paths, err := filepath.Glob(tr.path("master", "data", "ulog", "*.ulog"))
+	tr.must(err)
+
+	contents := make(map[string]string)
+	for _, path := range append(paths, tr.path("master", "data", "tree")) {
+		data, err := os.ReadFile(path)
+		if !errors.Is(err, fs.ErrNotExist) {
+			tr.must(err)
+			contents[path] = string(data)
+		}
+	}
+	return contents
+}
+
+// checkSynced fails the trial if the last sync of some file has failed. The files do not show that, because they are
+// read from the page cache.
+func (tr *trial) checkSynced() {
+	tr.t.Helper()
+
+	failed := make(map[string]bool)
+	for _, call := range tr.disk.Disarm() {
+		if call.Call == "sync" {
+			failed[call.Path] = call.Failed
+		}
+	}
+
+	for path, hasFailed := range failed {
+		if hasFailed {
+			tr.t.Errorf("the command succeeds although %s is not synced", path)
+		}
+	}
 }
 
 // injectRequest makes a command the operation, while the fault strikes a server.

@@ -125,15 +125,15 @@ func (f Fault) Explains(calls []Call) bool {
 }
 
 // Points returns the points of these calls in their order, without the inner parts of loops. A loop is a series of
-// calls of one kind and size on one file, with no other call on that file between them. Its first two, its middle and
-// its last call stand for all, since the program runs the same code for the others.
+// reads, or of writes, of one size on one file, with no other call on that file between them. Its first two, its middle
+// and its last call stand for all, since the program runs the same code for the others.
 func Points(calls []Call) []Point {
 	type loop struct{ first, last Call }
 	current := make(map[string]*loop) // by file
 	loops := make([]*loop, len(calls))
 	for i, call := range calls {
 		l := current[call.Path]
-		if l == nil || l.last.Call != call.Call || l.last.Size != call.Size {
+		if l == nil || call.Size == 0 || l.last.Call != call.Call || l.last.Size != call.Size {
 			l = &loop{first: call}
 			current[call.Path] = l
 		}

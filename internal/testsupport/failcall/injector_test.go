@@ -112,6 +112,18 @@ func TestPointsShortenLoops(t *testing.T) {
 	}
 }
 
+// Lookups of one file look alike, although they come from different code.
+func TestPointsKeepAllLookups(t *testing.T) {
+	var calls []Call
+	for n := 1; n <= 10; n++ {
+		calls = append(calls, Call{Point: Point{"stat", "marker", n}})
+	}
+
+	if got := Points(calls); len(got) != len(calls) {
+		t.Errorf("Points = %v, want all %d", got, len(calls))
+	}
+}
+
 func TestPointPath(t *testing.T) {
 	for path, want := range map[string]string{
 		"data/ulog/0000000012.ulog": "data,ulog,12.ulog",
