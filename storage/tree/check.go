@@ -15,6 +15,7 @@ type Report struct {
 	Rows     []int64         // per table of the file: intact rows
 	Altered  []bool          // per table: the rows found may not be those that were written
 	Problems []*CorruptError // the first 1000 problems; empty if the file is intact
+	MetaLost bool            // one meta page is corrupt, so the rows may be those before the last transaction
 }
 
 // Check verifies the whole file at path without modifying it: its structure, every row's checksum, every row group's
@@ -39,11 +40,9 @@ func Check(
 		return Report{}, errors.Join(err, file.Close())
 	}
 
-	c := &checker{path: path, visitRow: visit, progress: progress}
-	c.tally.tables = opts.Tables
-	c.packed.checker = c
-	c.report.Rows = make([]int64, len(opts.Tables))
-	c.report.Altered = make([]bool, len(opts.Tables))
+	c := newChecker(path, opts.Tables)
+	c.visitRow = visit
+	c.progress = progress
 
 	err = c.checkFile(file)
 	err = c.recordIfCorrupt(err)
@@ -68,6 +67,16 @@ type checker struct {
 	pagesRead         int64 // read so far
 	bytesSinceRelease int   // bytes read since the mapping was last dropped
 	skippedLeafLevel  int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
+}
+
+// newChecker returns a checker for all pages and rows of the file at path.
+func newChecker(path string, tables []TableSpec) *checker {
+	c := &checker{path: path}
+	c.tally.tables = tables
+	c.packed.checker = c
+	c.report.Rows = make([]int64, len(tables))
+	c.report.Altered = make([]bool, len(tables))
+	return c
 }
 
 // addProblem adds a problem to the report, unless that already lists maxProblems.
@@ -132,6 +141,7 @@ func (c *checker) checkMetaPages() {
 			continue
 		}
 
+		c.report.MetaLost = true
 		what := fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d",
 			i, img.meta.txid)
 		c.addProblem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize), What: what})

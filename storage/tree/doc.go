@@ -120,7 +120,7 @@
 //   - Update: free or new pages are written and synced, and then one meta page. An earlier crash leaves the previous
 //     state. A torn meta page fails its checksum, so the other one, with the previous state, applies. The same happens
 //     if the newest meta page is corrupted later: Open logs a warning, and the caller, which stores its log position in
-//     a row, sees an older position.
+//     a row, sees an older position. If its log no longer reaches back that far, [RebuildMeta] finds the newer root.
 //   - A failed sync: the page cache may show a meta page that never reached the disk. Update immediately rewrites and
 //     syncs it, and then succeeds. If that fails too, the tree refuses every further Update. Open also rewrites it.
 //   - Shrink, Defrag: NAME.shrink is written, synced, and renamed over NAME. Open removes a leftover.
