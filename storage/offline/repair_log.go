@@ -4,8 +4,8 @@ import (
 	"errors"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
-	"strings"
 
 	"qserver/storage/folder"
 	"qserver/storage/schema"
@@ -14,63 +14,127 @@ import (
 
 // repairLog repairs the update log after the checkpoint base, and adds what was kept and lost to r. With cut, the log
 // ends at the first corruption. Otherwise the intact records after it are kept.
-func (r *RepairReport) repairLog(dir string, disk ulog.FS, base *schema.Base, cut bool) error {
+func (r *repair) repairLog(dir string, disk ulog.FS, base *schema.Base, cut bool) error {
 	logDir := folder.LogPath(dir)
 	if err := disk.MkdirAll(logDir); err != nil { // the whole log may be lost
 		return err
 	}
 
-	rescue := newRescueFS(disk)
-	result, err := ulog.Repair(logDir, keepingFS{rescueFS: rescue, report: r}, base.Position, base.Place, cut)
-
-	// Report what was done, even if the repair then failed.
-	setAside := slices.Concat(result.Damaged, result.Dropped)
-	r.Kept = append(r.Kept, setAside...)
-	r.Missing = append(r.Missing, describeLogLosses(&result)...)
-	r.Intact += intactRecords(&result, base.Position.LSN)
-	if err != nil || len(rescue.lost) == 0 {
+	staged := &stagingFS{rescueFS: newRescueFS(disk)}
+	result, err := ulog.Repair(logDir, staged, base.Position, base.Place, cut)
+	r.Kept = append(r.Kept, result.Damaged...)
+	if err != nil {
 		return err
 	}
 
-	// An unreadable block reads as zeros, and so does the space after the last record. A segment that the log's repair
-	// has found intact may thus still have lost its end, and in any case the server could not read it.
-	for _, path := range slices.Sorted(maps.Keys(rescue.lost)) {
-		r.Missing = append(r.Missing, rescue.describeLoss(path))
+	unreadable, err := staged.describeUnreadable(logDir, base, result.LostEnd)
+	if err != nil {
+		return err
+	}
+	if err := r.reportLosses(slices.Concat(describeLogLosses(&result), unreadable)); err != nil {
+		return err
+	}
 
-		isReplaced := slices.ContainsFunc(setAside, func(kept string) bool { return strings.HasPrefix(kept, path) })
-		if isReplaced {
+	r.Intact += intactRecords(&result, base.Position.LSN)
+	return r.installLog(dir, staged, result.Dropped)
+}
+
+// installLog carries out the staged renames, and replaces the other segments that have unreadable blocks, which the
+// server could not read. dropped lists the new paths of the segments that leave the log.
+func (r *repair) installLog(dir string, staged *stagingFS, dropped []string) error {
+	for _, move := range staged.moves {
+		// The log's repair has saved only a copy, which has zeros for the unreadable blocks. Keep the original too,
+		// because a recovery tool may still be able to read it.
+		if len(staged.lost[move.to]) > 0 {
+			if err := r.replaceCorrupt(move.to, move.from); err != nil {
+				return err
+			}
 			continue
 		}
-		if err := r.replaceWithReadableCopy(dir, path, rescue); err != nil {
+
+		if err := staged.rescueFS.Rename(move.from, move.to); err != nil {
+			return err
+		}
+		if slices.Contains(dropped, move.to) {
+			r.Kept = append(r.Kept, move.to)
+		}
+		if err := staged.SyncDir(folder.LogPath(dir)); err != nil {
 			return err
 		}
 	}
 
-	// Only a seal proves that no record followed.
-	recovery, err := ulog.Check(logDir, newRescueFS(disk), base.Position, base.Place, nil)
-	if !recovery.Clean && !result.LostEnd {
-		r.Missing = append(r.Missing, "possibly the last records of the update log: their number and queues are unknown")
+	for _, path := range slices.Sorted(maps.Keys(staged.lost)) {
+		if slices.ContainsFunc(staged.moves, func(m move) bool { return m.from == path || m.to == path }) {
+			continue
+		}
+		if err := r.replaceWithReadableCopy(dir, path, staged.rescueFS); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
-// keepingFS keeps each segment with unreadable blocks that the log's repair replaces. That repair saves only a copy,
-// which has zeros for them, but a recovery tool may still be able to read the original.
-type keepingFS struct {
+// stagingFS postpones the renames with which the log's repair takes effect, so that its losses can be reported first.
+// It shows the log as it will be afterwards.
+type stagingFS struct {
 	*rescueFS
-	report *RepairReport
+	moves []move // no file is moved twice
 }
 
-// Rename moves a file over another.
-func (k keepingFS) Rename(from, to string) error {
-	if len(k.lost[to]) == 0 {
-		return k.rescueFS.Rename(from, to)
+type move struct{ from, to string }
+
+// Rename only notes the move.
+func (s *stagingFS) Rename(from, to string) error {
+	s.moves = append(s.moves, move{from: from, to: to})
+	return nil
+}
+
+// OpenFile opens the file that will have this name.
+func (s *stagingFS) OpenFile(name string, flag int) (ulog.File, error) {
+	if i := slices.IndexFunc(s.moves, func(m move) bool { return m.to == name }); i >= 0 {
+		name = s.moves[i].from
 	}
-	return k.report.replaceCorrupt(to, from)
+	return s.rescueFS.OpenFile(name, flag)
+}
+
+// ReadDir returns the names that the log's directory will have.
+func (s *stagingFS) ReadDir(dir string) ([]string, error) {
+	names, err := s.rescueFS.ReadDir(dir)
+	for _, move := range s.moves {
+		if i := slices.Index(names, filepath.Base(move.from)); i >= 0 {
+			names[i] = filepath.Base(move.to)
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names), err
+}
+
+// describeUnreadable returns the losses that are due to unreadable blocks of the repaired log in dir. lostEnd means
+// that the loss of the log's end is already known.
+func (s *stagingFS) describeUnreadable(dir string, base *schema.Base, lostEnd bool) (losses []string, err error) {
+	if len(s.lost) == 0 {
+		return nil, nil
+	}
+
+	recovery, err := ulog.Check(dir, s, base.Position, base.Place, nil)
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range slices.Sorted(maps.Keys(s.lost)) {
+		losses = append(losses, s.describeLoss(path))
+	}
+
+	// An unreadable block reads as zeros, and so does the space after the last record. A segment that the log's repair
+	// has found intact may thus still have lost its end. Only a seal proves that no record followed.
+	if !recovery.Clean && !lostEnd {
+		losses = append(losses, "possibly the last records of the update log: their number and queues are unknown")
+	}
+	return losses, nil
 }
 
 // replaceWithReadableCopy replaces the segment at path with a copy that has zeros for its unreadable blocks.
-func (r *RepairReport) replaceWithReadableCopy(dir, path string, rescue *rescueFS) error {
+func (r *repair) replaceWithReadableCopy(dir, path string, rescue *rescueFS) error {
 	copyPath := folder.TreePath(dir) + readableSuffix
 	err := rescue.copyFile(path, copyPath)
 	if err == nil {

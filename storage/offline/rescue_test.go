@@ -66,6 +66,13 @@ func badBlock(t *testing.T, path string, offset int64) badDisk {
 	}}
 }
 
+// repairOn repairs dir, whose files it reads through disk.
+func repairOn(disk ulog.FS, dir string, cut bool, progress Progress) (RepairReport, error) {
+	var r repair
+	err := r.run(disk, dir, cut, progress)
+	return r.RepairReport, err
+}
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -307,12 +314,12 @@ func TestInterruptedRepairStillReportsItsLosses(t *testing.T) {
 	image := storeImage(t, true)
 	dir := image.Write(t)
 	page := bytes.LastIndex(image["tree"], fmt.Appendf(nil, "job %0*d", jobBytes-4, jobsPerQueue/2)) / treePage
-	first, err := repairFiles(badBlock(t, folder.TreePath(dir), int64(page*treePage)), dir, false, nil)
-	must(t, err)
+	var first repair
+	must(t, first.repairFiles(badBlock(t, folder.TreePath(dir), int64(page*treePage)), dir, false, nil))
 
 	second, err := Repair(dir, false, nil)
 	must(t, err)
-	if want := reportedLosses(first); len(want) == 0 || !maps.Equal(reportedLosses(second), want) {
+	if want := reportedLosses(first.RepairReport); len(want) == 0 || !maps.Equal(reportedLosses(second), want) {
 		t.Errorf("got %q; want the losses of %q", second.Missing, first.Missing)
 	}
 }
@@ -331,6 +338,46 @@ func TestFailedReadOfDivergedRecordsIsNotDamage(t *testing.T) {
 		}
 		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrDamaged) {
 			t.Errorf("after %d bytes: got %v; want an I/O error", readable, err)
+		}
+	}
+}
+
+// A repair may be killed at any time, so it must have reported each loss while the next one could still find it.
+func TestRepairReportsLossesBeforeItReplacesFiles(t *testing.T) {
+	inTree, inLog := storeImage(t, true), storeImage(t, false)
+	segment := inLog.Names("ulog/")[0]
+	middleJob := fmt.Appendf(nil, "job %0*d", jobBytes-4, jobsPerQueue/2)
+
+	for _, tt := range []struct {
+		name, file string
+		image      testdisk.Image
+		offset     int
+		cut        bool
+	}{
+		{"tree", "tree", inTree, bytes.LastIndex(inTree["tree"], middleJob), false},
+		{"log", segment, inLog, bytes.Index(inLog[segment], middleJob), false},
+		{"cut log", segment, inLog, bytes.Index(inLog[segment], middleJob), true},
+		{"end of the log", segment, inLog, bytes.LastIndex(inLog[segment], []byte("job 0")), false},
+	} {
+		dir := tt.image.Write(t)
+		disk := badBlock(t, filepath.Join(dir, tt.file), int64(tt.offset/rescueBlock*rescueBlock))
+
+		var first, second []string
+		killed := repair{notify: func(missing []string) error {
+			first = missing
+			return syscall.EPIPE
+		}}
+		if err := killed.run(disk, dir, tt.cut, nil); !errors.Is(err, syscall.EPIPE) {
+			t.Fatalf("%s: got %v; want the error of the output", tt.name, err)
+		}
+
+		repeated := repair{notify: func(missing []string) error {
+			second = append(second, missing...)
+			return nil
+		}}
+		must(t, repeated.run(disk, dir, tt.cut, nil))
+		if !slices.Equal(second, first) || !slices.Equal(second, repeated.Missing) {
+			t.Errorf("%s: got %q, then %q, and the report %q; want the same", tt.name, first, second, repeated.Missing)
 		}
 	}
 }

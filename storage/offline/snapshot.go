@@ -96,6 +96,9 @@ func PrepareSnapshot(path string, report SnapshotReport, progress Progress) erro
 // because the backup still has those rows.
 func repairSnapshot(path string, progress Progress) error {
 	scan := treeScan{path: path, source: path}
+	if err := scan.read(progress); err != nil {
+		return err
+	}
 	if err := scan.rebuildIfDamaged(progress); err != nil || len(scan.losses) == 0 {
 		return err
 	}

@@ -3,6 +3,7 @@ package maintenance
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"testing"
 
 	"qserver/internal/testsupport/golden"
@@ -49,7 +50,7 @@ func TestRepairOutput(t *testing.T) {
 		{},
 		{Kept: []string{"d/0000000000000003.ulog.damaged"}, Intact: 96, Missing: []string{"LSN 17 to 20 (4 records) of 0000000000000003.ulog"}},
 	} {
-		if err := writeRepair(&text, report); err != nil {
+		if err := errors.Join(writeLosses(&text, report.Missing), writeRepair(&text, report)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -53,7 +53,8 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 		return reportFailedRepair(stdout, offline.RepairReport{}, dataDirError("repair", operands[0], err))
 	}
 
-	report, err := offline.Repair(dir, *cut, cli.NewProgress(stderr).Report)
+	printLosses := func(missing []string) error { return writeLosses(stdout, missing) }
+	report, err := offline.RepairWithNotice(dir, *cut, cli.NewProgress(stderr).Report, printLosses)
 	if err != nil {
 		return reportFailedRepair(stdout, report, dataDirError("repair", operands[0], err))
 	}
@@ -70,7 +71,6 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 }
 
 // reportFailedRepair prints what a repair had done before it failed with err, and adds the directory's state to err.
-// The next repair may no longer see those losses.
 func reportFailedRepair(w io.Writer, report offline.RepairReport, err error) error {
 	if len(report.Kept) > 0 || len(report.Missing) > 0 {
 		const verdict = "the repair is unfinished: run it again before you start the server"
@@ -114,10 +114,22 @@ func writeRepair(w io.Writer, report offline.RepairReport) error {
 	return writeVerdict(w, report, readyVerdict)
 }
 
-// writeVerdict prints which corrupt files a repair has kept and what is missing, followed by the verdict. If that
-// fails, the error has the text instead, because it is the only record of the losses.
+// writeLosses prints losses that a repair is about to make permanent.
+func writeLosses(w io.Writer, missing []string) error {
+	var text strings.Builder
+	for _, what := range missing {
+		fmt.Fprintf(&text, "missing: %s\n", what)
+	}
+	return writeRepairText(w, text.String())
+}
+
+// writeVerdict prints which corrupt files a repair has kept, followed by the verdict. writeLosses has printed the rest.
 func writeVerdict(w io.Writer, report offline.RepairReport, verdict string) error {
-	text := verdictText(report, verdict)
+	return writeRepairText(w, verdictText(report, verdict))
+}
+
+// writeRepairText prints a part of a repair's report. If that fails, the error has the text instead.
+func writeRepairText(w io.Writer, text string) error {
 	if _, err := io.WriteString(w, text); err != nil {
 		return fmt.Errorf("print the result of the repair: %w\n%s", err, strings.TrimSuffix(text, "\n"))
 	}
@@ -129,9 +141,6 @@ func verdictText(report offline.RepairReport, verdict string) string {
 	var text strings.Builder
 	for _, name := range report.Kept {
 		fmt.Fprintf(&text, "kept: %s\n", name)
-	}
-	for _, what := range report.Missing {
-		fmt.Fprintf(&text, "missing: %s\n", what)
 	}
 
 	nothingRepaired := len(report.Kept) == 0 && len(report.Missing) == 0

@@ -35,13 +35,13 @@ func TestFailedRepairSaysWhatItLeft(t *testing.T) {
 	if cli.ExitCode(err) != cli.ExitIO || !strings.Contains(err.Error(), "unfinished") {
 		t.Errorf("after a change: got %v; want an I/O error that says so", err)
 	}
-	if !strings.Contains(out.String(), sampleLoss) || strings.Contains(out.String(), readyVerdict) {
-		t.Errorf("after a change: got the output %q; want the loss, and no advice to use the directory", out.String())
+	if !strings.Contains(out.String(), "unfinished") || strings.Contains(out.String(), readyVerdict) {
+		t.Errorf("after a change: got the output %q; want that verdict, and no advice to use the directory", out.String())
 	}
 }
 
 func TestFailedOutputIsAnError(t *testing.T) {
-	err := writeRepair(new(failsOnce), offline.RepairReport{Missing: []string{sampleLoss}})
+	err := writeLosses(new(failsOnce), []string{sampleLoss})
 	if !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), sampleLoss) {
 		t.Errorf("repair: got %v; want an I/O error with the loss", err)
 	}
