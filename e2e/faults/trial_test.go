@@ -253,17 +253,21 @@ func (tr *trial) storedData() map[string]string {
 	return contents
 }
 
-// checkSynced fails the trial if the last sync of some file has failed. The files do not show that, because they are
-// read from the page cache.
+// checkSynced fails the trial if the last sync of a file that is still in use has failed. The files do not show that,
+// because they are read from the page cache.
 func (tr *trial) checkSynced() {
 	tr.t.Helper()
 
 	failed := make(map[string]bool)
 	for _, call := range tr.disk.Disarm() {
-		if call.Call == "sync" {
+		switch call.Call {
+		case "sync":
 			failed[call.Path] = call.Failed
+		case "unlink":
+			delete(failed, call.Path)
 		}
 	}
+	delete(failed, "data,ulog") // its last sync follows the checkpoint, and covers only spare and released segments
 
 	for path, hasFailed := range failed {
 		if hasFailed {
