@@ -12,9 +12,10 @@ import (
 	"qserver/storage/ulog"
 )
 
-// repairLog repairs the update log after the checkpoint base, and adds what was kept and lost to r. With cut, the log
-// ends at the first corruption. Otherwise the intact records after it are kept.
-func (r *repair) repairLog(dir string, disk ulog.FS, base *schema.Base, cut bool) error {
+// repairLog repairs the update log after the checkpoint that scan has found, and adds what was kept and lost to r. With
+// cut, the log ends at the first corruption. Otherwise the intact records after it are kept.
+func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) error {
+	base := &scan.base
 	logDir := folder.LogPath(dir)
 	if err := disk.MkdirAll(logDir); err != nil { // the whole log may be lost
 		return err
@@ -27,12 +28,24 @@ func (r *repair) repairLog(dir string, disk ulog.FS, base *schema.Base, cut bool
 		return err
 	}
 
+	receipts, err := receiptsInLog(logDir, staged, base)
+	if err != nil {
+		return err
+	}
 	unreadable, err := staged.describeUnreadable(logDir, base, result.LostEnd)
 	if err != nil {
 		return err
 	}
 	if err := r.reportLosses(slices.Concat(describeLogLosses(&result), unreadable)); err != nil {
 		return err
+	}
+
+	// A cluster node gets its records from the others. A rebuilt tree replaces the one in which an interrupted repair
+	// may have skipped.
+	if !r.isClusterNode && (len(r.Missing) > 0 || scan.isRebuilt()) {
+		if err := retryAfterIOError(func() error { return skipReceipts(scan.repairedPath(), receipts) }); err != nil {
+			return err
+		}
 	}
 
 	r.Intact += intactRecords(&result, base.Position.LSN)
