@@ -41,7 +41,8 @@ func (s *treeScan) recoverCheckpoint(disk *rescueFS, progress Progress) error {
 	}
 
 	opts := tree.Options{Tables: schema.Specs()}
-	found, err := tree.RebuildMeta(copyPath, opts, func(view *tree.View) (uint64, bool, error) {
+	searching := stepProgress(progress, "looking for the last checkpoint")
+	found, err := tree.RebuildMeta(copyPath, opts, searching, func(view *tree.View) (uint64, bool, error) {
 		base, isLater, err := laterBase(view, s.base)
 		if err != nil || !isLater {
 			return 0, false, err

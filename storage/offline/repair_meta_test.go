@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -161,4 +162,23 @@ func TestRepairTakesNoDoubtfulRoot(t *testing.T) {
 	// The tree is complete, but the log does not continue from it.
 	segments := lost.Names("ulog/")
 	assertUndone(t, "no log", lost.Replace(nil, segments...))
+}
+
+func TestSearchForCheckpointShowsProgress(t *testing.T) {
+	s := newLastCheckpoint(t, 1)
+	dir := withoutMeta(s.after, s.metaOffset).Write(t)
+
+	const pagesPerReport = 1024
+	must(t, os.Truncate(folder.TreePath(dir), 2*pagesPerReport*treePage))
+
+	shown := make(map[string]bool)
+	_, err := Repair(dir, false, func(step string, _, _ int64) { shown[step] = true })
+	must(t, err)
+
+	steps := []string{"looking for unreadable blocks", "copying the tree", "looking for the last checkpoint"}
+	for _, step := range steps {
+		if !shown[step] {
+			t.Errorf("got no progress for %q", step)
+		}
+	}
 }

@@ -29,7 +29,8 @@ var errDiskFailing = errors.New("the disk is failing")
 // a single goroutine.
 type rescueFS struct {
 	ulog.FS
-	lost map[string][]int64 // by path: the offsets of the unreadable blocks, in ascending order
+	lost     map[string][]int64      // by path: the offsets of the unreadable blocks, in ascending order
+	progress func(done, total int64) // of readAll; may be nil
 }
 
 func newRescueFS(disk ulog.FS) *rescueFS {
@@ -59,9 +60,13 @@ func (r *rescueFS) readAll(path string, w io.Writer) error {
 		return err
 	}
 
+	const bytesPerReport = 16 << 20
 	size, err := file.Size()
-	if err == nil {
-		_, err = io.Copy(w, io.NewSectionReader(file, 0, size))
+	for done := int64(0); err == nil && done < size; done += bytesPerReport {
+		if r.progress != nil && done > 0 {
+			r.progress(done, size)
+		}
+		_, err = io.Copy(w, io.NewSectionReader(file, done, min(bytesPerReport, size-done)))
 	}
 	return errors.Join(err, file.Close())
 }

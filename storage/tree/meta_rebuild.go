@@ -16,8 +16,13 @@ import (
 // Pages do not name their transaction, so the file alone cannot tell the lost root from an older or abandoned one.
 // rank must do that from the rows, which it reads with View.Get. Of the roots that it accepts, RebuildMeta takes the
 // one with the lowest rank that is complete: it has its own list of free pages, and passes Check. A corruption error
-// from rank only rejects that root.
-func RebuildMeta(path string, opts Options, rank func(*View) (rank uint64, ok bool, err error)) (bool, error) {
+// from rank only rejects that root. progress, which may be nil, is called as by Check, for each of several passes.
+func RebuildMeta(
+	path string,
+	opts Options,
+	progress func(done, total int64),
+	rank func(*View) (rank uint64, ok bool, err error),
+) (bool, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return false, err
@@ -34,7 +39,7 @@ func RebuildMeta(path string, opts Options, rank func(*View) (rank uint64, ok bo
 			return nil
 		}
 
-		search := metaSearch{image: img, tables: opts.Tables}
+		search := metaSearch{image: img, tables: opts.Tables, progress: progress}
 		found, err := search.run(rank)
 		if found != nil {
 			metaPage = found.encode(uint64(lostID))
@@ -53,6 +58,7 @@ func RebuildMeta(path string, opts Options, rank func(*View) (rank uint64, ok bo
 type metaSearch struct {
 	image     *image // as of the surviving meta page
 	tables    []TableSpec
+	progress  func(done, total int64) // may be nil
 	roots     []rankedRoot
 	freelists []uint64
 }
@@ -68,11 +74,11 @@ func (s *metaSearch) run(rank func(*View) (uint64, bool, error)) (*meta, error) 
 	slices.SortStableFunc(s.roots, func(a, b rankedRoot) int { return cmp.Compare(a.rank, b.rank) })
 	for _, root := range s.roots {
 		img := s.imageAt(root.id)
-		if !img.findFreelist(s.freelists) {
+		if !s.newPass(img).findFreelist(s.freelists) {
 			continue
 		}
 
-		intact, err := img.isIntact(s.tables)
+		intact, err := s.newPass(img).isIntact()
 		if err != nil {
 			return nil, err
 		}
@@ -81,6 +87,14 @@ func (s *metaSearch) run(rank func(*View) (uint64, bool, error)) (*meta, error) 
 		}
 	}
 	return nil, nil
+}
+
+// newPass returns a checker for one pass over img, which reports its progress and bounds its resident memory.
+func (s *metaSearch) newPass(img *image) *checker {
+	c := newChecker(img.file, s.tables)
+	c.image = img
+	c.progress = s.progress
+	return c
 }
 
 // imageAt returns the file as the next transaction would have left it, if it had this root and used the whole file.
@@ -98,10 +112,10 @@ func (s *metaSearch) imageAt(root uint64) *image {
 func (s *metaSearch) findPages(rank func(*View) (uint64, bool, error)) error {
 	const noRoot = 0
 	whole := s.imageAt(noRoot)
-	reader := checker{image: whole}
+	reader := s.newPass(whole)
 
 	for id := uint64(metaPageCount); id < whole.pages; id++ {
-		reader.noteBytesRead(whole.pageSize)
+		reader.notePageRead(whole.pageSize)
 		raw, err := whole.rawPage(id)
 		if err != nil || byteOrder.Uint64(raw) != id {
 			continue
@@ -127,11 +141,12 @@ func (s *metaSearch) findPages(rank func(*View) (uint64, bool, error)) error {
 	return nil
 }
 
-// findFreelist reports whether one of the candidates lists exactly the pages that m's tree leaves unused, up to some
-// end. If so, it completes m's meta page with that list and that end.
-func (m *image) findFreelist(candidates []uint64) bool {
+// findFreelist reports whether one of the candidates lists exactly the pages that the tree leaves unused, up to some
+// end. If so, it completes the meta page of c.image with that list and that end.
+func (c *checker) findFreelist(candidates []uint64) bool {
+	m := c.image
 	treeUses := make([]byte, m.pages)
-	if m.claim(treeUses, 0, metaPageCount, pageClaimed) != nil || !m.claimSubtree(treeUses, m.root, 0 /* depth */) {
+	if m.claim(treeUses, 0, metaPageCount, pageClaimed) != nil || !c.claimSubtree(treeUses, m.root, 0 /* depth */) {
 		return false
 	}
 
@@ -152,24 +167,24 @@ func (m *image) findFreelist(candidates []uint64) bool {
 }
 
 // claimSubtree marks page id and its descendants in uses, and reports whether all are valid and were unclaimed.
-func (m *image) claimSubtree(uses []byte, id uint64, depth int) bool {
+func (c *checker) claimSubtree(uses []byte, id uint64, depth int) bool {
+	m := c.image
 	node, err := m.loadByID(id)
 	if err != nil || depth == maxDepth || m.claim(uses, id, uint64(len(node.buf)/m.pageSize), pageClaimed) != nil {
 		return false
 	}
+	c.notePageRead(len(node.buf))
 
 	for i := 0; !node.leaf && i < node.count; i++ {
-		if !m.claimSubtree(uses, node.child(i), depth+1) {
+		if !c.claimSubtree(uses, node.child(i), depth+1) {
 			return false
 		}
 	}
 	return true
 }
 
-// isIntact reports whether Check would find no problem in m, apart from rows that were lost before it was written.
-func (m *image) isIntact(tables []TableSpec) (bool, error) {
-	c := newChecker(m.file, tables)
-	c.image = m
+// isIntact reports whether Check would find no problem in c.image, apart from rows that it had already lost.
+func (c *checker) isIntact() (bool, error) {
 	if err := c.recordIfCorrupt(c.checkAll()); err != nil {
 		return false, err
 	}
