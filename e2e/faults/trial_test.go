@@ -268,6 +268,9 @@ func (tr *trial) checkSynced() {
 		}
 	}
 	delete(failed, "data,ulog") // its last sync follows the checkpoint, and covers only spare and released segments
+	if tr.fault.Errno == syscall.ENOSPC {
+		delete(failed, "data,tree") // a store closes without its last checkpoint, because the log has the records
+	}
 
 	for path, hasFailed := range failed {
 		if hasFailed {
