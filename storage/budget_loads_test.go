@@ -34,7 +34,7 @@ const (
 	smallJobs = 30_000 // likewise, with only their overhead
 )
 
-var reducedLoads = []string{"errors of retries", "tags", "schedules"}
+var reducedLoads = []string{"tags", "schedules"}
 
 var loads = []load{
 	{"bodies", ofMessages, nil, func(w *loadClient) {

@@ -96,7 +96,7 @@ func TestSlowOrSilentNode(t *testing.T) {
 		{"sends nothing", func(m *member) { cut(m.g, m.links(false, true)) }, false},
 		{"latency above the timeout", func(m *member) { m.g.wires.setDelay(2*time.Second, m.links(true, true)...) }, false},
 	} {
-		if testing.Short() && i > 2 {
+		if testmode.Reduced() && i > 2 {
 			break
 		}
 		for _, role := range []string{"leader", "follower"} {
