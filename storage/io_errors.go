@@ -23,9 +23,9 @@ func isSystemError(err error) bool {
 	return hasErrno && !errors.Is(folder.Classify(err), ErrDamaged)
 }
 
-// isIOError reports whether err is a failure of the disk. It is false for the system errors that a store should
+// IsIOError reports whether err is a failure of the disk. It is false for the system errors that a store should
 // outlast, because workers can continue meanwhile, and the next start might fail.
-func isIOError(err error) bool {
+func IsIOError(err error) bool {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	switch errno {
 	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG:
@@ -87,7 +87,7 @@ func (cm *committer) noteFailedRead(err error) error {
 // countFailedCheckpointLocked fails the store once ioAttempts checkpoints in a row have met an I/O error. It would
 // otherwise look healthy until its memory is full. The caller must hold treeMu, but not the index lock.
 func (cp *checkpointer) countFailedCheckpointLocked(err error) {
-	if !isIOError(err) {
+	if !IsIOError(err) {
 		cp.ioFailures = 0
 		return
 	}

@@ -57,6 +57,15 @@ func (g guardedLog) GetLog(index uint64, out *raft.Log) error {
 	return nil
 }
 
+// DeleteRange implements raft.LogStore. It warns if the compaction after a snapshot fails, which Raft would not show.
+func (g guardedLog) DeleteRange(from, to uint64) error {
+	err := g.entryLog.DeleteRange(from, to)
+	if err != nil {
+		g.node.warnSparingly("cannot compact the Raft log", "error", err)
+	}
+	return err
+}
+
 // stopNode fails the log with err, tells the server to exit, and returns once the node is disconnected from all others.
 func (g guardedLog) stopNode(err error) {
 	g.fail(err)

@@ -40,6 +40,7 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	meta := new(raft.SnapshotMeta)
 	found, err := s.files.read(snapshotMetaFile, meta)
 	if !found || err != nil {
+		(*Node)(s).noteSnapshotFailure("cannot read the snapshot's metadata", err)
 		return nil, err
 	}
 
@@ -78,7 +79,9 @@ func (s *sink) ID() string { return s.meta.ID }
 // Write receives the next bytes of a snapshot from the leader. The first historyLen bytes identify the data's history,
 // and are kept in memory. The rest is the store's tree file, which goes to disk and is fsynced periodically. Creating
 // that file waits until a store is attached.
-func (s *sink) Write(data []byte) (int, error) {
+func (s *sink) Write(data []byte) (_ int, err error) {
+	defer func() { s.node.noteSnapshotFailure("cannot store the leader's snapshot", err) }()
+
 	headLen := min(historyLen-len(s.historyID), len(data))
 	s.historyID = append(s.historyID, data[:headLen]...)
 	if headLen == len(data) {
@@ -147,9 +150,17 @@ func (s *sink) Cancel() error {
 		return nil
 	}
 
-	closeErr := s.treeFile.Close()
-	removeErr := os.Remove(s.treeFile.Name())
-	return errors.Join(closeErr, removeErr)
+	return s.node.discardSnapshotFile(s.treeFile)
+}
+
+// discardSnapshotFile closes and deletes the temporary file of an incoming or outgoing snapshot.
+func (n *Node) discardSnapshotFile(file *os.File) error {
+	closeErr := file.Close()
+	removeErr := os.Remove(file.Name())
+
+	err := errors.Join(closeErr, removeErr)
+	n.noteSnapshotFailure("cannot delete a snapshot's temporary file", err)
+	return err
 }
 
 // Close commits the snapshot. If that fails although the received tree may be ready to install, it has the store
@@ -160,6 +171,7 @@ func (s *sink) Close() error {
 		return nil
 	}
 
+	s.node.noteSnapshotFailure("cannot save a snapshot", err)
 	if s.treeFile == nil {
 		return err // a local snapshot has nothing to install
 	}
@@ -197,11 +209,12 @@ func (s *sink) commit() error {
 	s.node.snapshotFileMu.Lock()
 	defer s.node.snapshotFileMu.Unlock()
 
-	saved, err := s.node.asSnapshotStore().List()
+	var saved raft.SnapshotMeta
+	found, err := s.node.files.read(snapshotMetaFile, &saved)
 	if err != nil {
 		return err
 	}
-	if len(saved) > 0 && saved[0].Index > s.meta.Index {
+	if found && saved.Index > s.meta.Index {
 		return nil // a later snapshot was received while this one was being taken
 	}
 
@@ -285,6 +298,7 @@ func (eof) Read([]byte) (int, error) { return 0, io.EOF }
 // snapshotReader reads an outgoing snapshot: the history's ID, and then a temporary copy of the tree. It slows down
 // while clients are busy.
 type snapshotReader struct {
+	node         *Node
 	file         *os.File
 	unreadHeader []byte
 	size         int64
@@ -308,6 +322,7 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 	n.snapshotSendMu.Lock()
 	resumeCompaction := n.raftLog.pauseCompaction()
 	reader := &snapshotReader{
+		node: n,
 		release: func() {
 			resumeCompaction()
 			n.snapshotSendMu.Unlock()
@@ -316,7 +331,8 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 		onProgress: onProgress,
 	}
 
-	if err := reader.open(n, store); err != nil {
+	if err := reader.open(store); err != nil {
+		n.noteSnapshotFailure("cannot create a snapshot for a follower", err)
 		reader.release()
 		return nil, err
 	}
@@ -327,12 +343,12 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 
 // open prepares the snapshot that c will send to a follower. It copies the store's data to a temporary file, which
 // Close deletes. It returns errNoStore if the node stops using this store during the copy.
-func (c *snapshotReader) open(node *Node, store *storage.Store) error {
+func (c *snapshotReader) open(store *storage.Store) error {
 	// Given a slave's name, WriteCopy retains the update log so that the slave can catch up afterwards. A follower
 	// catches up from the Raft log instead.
 	const noSlaveName = ""
 	path, err := store.WriteCopy(noSlaveName, func(int64, int64) error {
-		if node.attachedStore() != store {
+		if c.node.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
 		}
 		c.onProgress()
@@ -371,6 +387,9 @@ func (c *snapshotReader) Read(buf []byte) (int, error) {
 	begin := time.Now()
 	count, err := c.file.Read(buf)
 	c.allRead.Store(err != nil) // io.EOF or a failure: no more data follows
+	if !errors.Is(err, io.EOF) {
+		c.node.noteSnapshotFailure("cannot read the snapshot for a follower", err)
+	}
 
 	workTime := 2 * time.Since(begin) // the kernel needs about as long again to send it
 	c.pace.Rest(workTime)             // sleeps in proportion
@@ -380,8 +399,5 @@ func (c *snapshotReader) Read(buf []byte) (int, error) {
 // Close deletes the temporary file, unlocks n.snapshotSendMu, and lets the Raft log be compacted again.
 func (c *snapshotReader) Close() error {
 	defer c.release()
-
-	closeErr := c.file.Close()
-	removeErr := os.Remove(c.file.Name())
-	return errors.Join(closeErr, removeErr)
+	return c.node.discardSnapshotFile(c.file)
 }

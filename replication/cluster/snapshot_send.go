@@ -46,6 +46,8 @@ func (t *transport) InstallSnapshot(
 		return via.InstallSnapshot(id, target, &request, resp, snapshot)
 	})
 	if err != nil {
+		// The link or the follower may have failed. snapshot.Read has already noted an error of this node's disk.
+		node.warnSparingly("cannot send a snapshot to a follower", "server", hostPort(target), "error", err)
 		return err
 	}
 

@@ -97,7 +97,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	leader := infoAtAddress(peers, status.Leader)
 
 	n.adviseOnLostMajority(ctx, &status)
-	status.addLags(&leader)
+	status.addLags(&leader, peers)
 	n.adviseOnForeign(&status, peers) // on members that now belong to another cluster
 
 	// A wrong clock, or an attempt to start a copy of a member's data directory, yields advice but no Error: the member
@@ -174,15 +174,16 @@ func (n *Node) adviseOnLostMajority(ctx context.Context, status *Status) {
 	n.adviseOnMoved(ctx, status)
 }
 
-// addLags records how far each member is behind the leader, both in records and in time.
-func (s *Status) addLags(leader *Info) {
+// addLags records how far each member is behind the leader, both in records and in time. peers has the members'
+// responses, in the same order.
+func (s *Status) addLags(leader *Info, peers []Peer) {
 	for i := range s.Members {
 		member := &s.Members[i]
 		if member.LSN >= leader.LSN {
 			continue
 		}
 
-		lsnKnown := member.Error == "" || (member.Reachable && member.LSN > 0)
+		lsnKnown := member.Reachable && peers[i].Info.problem() != problemOpening
 		if lsnKnown {
 			member.Lag = leader.LSN - member.LSN // in records
 		}

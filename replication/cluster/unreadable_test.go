@@ -57,6 +57,7 @@ func TestFailedMoveCanBeResumed(t *testing.T) {
 // TestFailedSnapshotReopensIfUnsure checks that a node does not go on beside a snapshot that its next start may install.
 func TestFailedSnapshotReopensIfUnsure(t *testing.T) {
 	node := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
+	node.setDefaults()
 	if err := os.Symlink("incoming", filepath.Join(node.Dir, "incoming")); err != nil {
 		t.Fatal(err)
 	}
@@ -95,6 +96,30 @@ func TestIOErrorIsNoDivergence(t *testing.T) {
 	wantDiskError(replica.ErrStream)
 }
 
+func TestUnreadableOutgoingSnapshotStopsNode(t *testing.T) {
+	node := &Node{events: make(chan error, 1)}
+	node.setDefaults()
+	store, err := storage.Open(t.TempDir(), storage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+
+	unreadable, err := os.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unreadable.Close()
+
+	reader := snapshotReader{node: node, file: unreadable, pace: store.NewPacer(), onProgress: func() {}}
+	_, readErr := reader.Read(make([]byte, 1))
+
+	close(node.events)
+	if event := <-node.events; !errors.Is(event, ErrDisk) || !errors.Is(event, readErr) {
+		t.Errorf("got the event %v, want %v because of %v", event, ErrDisk, readErr)
+	}
+}
+
 func TestUnopenableSnapshotIsRemoved(t *testing.T) {
 	dir := t.TempDir()
 	store, err := storage.Open(dir, storage.Options{})
@@ -105,7 +130,7 @@ func TestUnopenableSnapshotIsRemoved(t *testing.T) {
 
 	// Replace the file with a link to itself while it is being written.
 	pattern := filepath.Join(folder.OutgoingPath(dir), "*")
-	reader := snapshotReader{onProgress: func() {
+	reader := snapshotReader{node: &Node{store: store}, onProgress: func() {
 		paths, _ := filepath.Glob(pattern)
 		for _, path := range paths {
 			if err := errors.Join(os.Remove(path), os.Symlink(path, path)); err != nil {
@@ -114,7 +139,7 @@ func TestUnopenableSnapshotIsRemoved(t *testing.T) {
 		}
 	}}
 
-	if err := reader.open(&Node{store: store}, store); !errors.Is(err, syscall.ELOOP) {
+	if err := reader.open(store); !errors.Is(err, syscall.ELOOP) {
 		t.Fatalf("open: got %v, want %v", err, syscall.ELOOP)
 	}
 	if left, _ := filepath.Glob(pattern); len(left) > 0 {
