@@ -38,7 +38,7 @@ func (s *segment) writeLink(next *segment) error {
 	link := appendControlFrame(nil, s.linkCRCState(), kindSegmentEnd, next.startPos, syncedLSN)
 
 	if _, err := s.file.WriteAt(link, linkOffset); err != nil {
-		return fmt.Errorf("link segment %s: %w", s.path, err)
+		return fmt.Errorf("link segment %s: %w", s.path, s.withCurrentPath(err))
 	}
 	return nil
 }
