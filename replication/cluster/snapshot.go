@@ -159,7 +159,9 @@ func (n *Node) discardSnapshotFile(file *os.File) error {
 	removeErr := os.Remove(file.Name())
 
 	err := errors.Join(closeErr, removeErr)
-	n.noteSnapshotFailure("cannot delete a snapshot's temporary file", err)
+	if err != nil {
+		n.warnSparingly("cannot delete a snapshot's temporary file", "error", err)
+	}
 	return err
 }
 
@@ -332,7 +334,7 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 	}
 
 	if err := reader.open(store); err != nil {
-		n.noteSnapshotFailure("cannot create a snapshot for a follower", err)
+		n.noteOutgoingFailure("cannot create a snapshot for a follower", err)
 		reader.release()
 		return nil, err
 	}
@@ -388,7 +390,7 @@ func (c *snapshotReader) Read(buf []byte) (int, error) {
 	count, err := c.file.Read(buf)
 	c.allRead.Store(err != nil) // io.EOF or a failure: no more data follows
 	if !errors.Is(err, io.EOF) {
-		c.node.noteSnapshotFailure("cannot read the snapshot for a follower", err)
+		c.node.noteOutgoingFailure("cannot read the snapshot for a follower", err)
 	}
 
 	workTime := 2 * time.Since(begin) // the kernel needs about as long again to send it

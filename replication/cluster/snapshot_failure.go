@@ -8,13 +8,11 @@ import (
 )
 
 // Raft retries a failed snapshot forever, and logs the cause only at debug level. Each step that uses this node's disk
-// therefore passes its error to noteSnapshotFailure: reading and saving snapshotMetaFile, writing, reading and deleting
-// an outgoing copy, and storing and verifying an incoming one.
+// therefore passes its error to one of the functions here. err may be nil. It must not come from the network, whose
+// errors would be taken for the disk's. problem says which step has failed.
 
-// noteSnapshotFailure stops the node if err is an I/O error, and otherwise warns of it. err may be nil. It must not
-// come from the network, whose errors would be taken for the disk's. problem says which step has failed.
-//
-// Stopping also moves leadership to a node that may be able to read its data.
+// noteSnapshotFailure stops the node if err is an I/O error, and otherwise warns of it. It is for snapshotMetaFile and
+// for an incoming snapshot, without which the node cannot continue.
 func (n *Node) noteSnapshotFailure(problem string, err error) {
 	if err == nil {
 		return
@@ -29,15 +27,37 @@ func (n *Node) noteSnapshotFailure(problem string, err error) {
 	n.requestStop(fmt.Errorf("%w: %s: %w", ErrDisk, problem, err))
 }
 
+// noteOutgoingFailure warns that the leader cannot write or read its copy for a follower. After an I/O error, it also
+// transfers leadership to a node that may be able to. It does not stop, because the receiver usually has no vote yet,
+// and the others alone may be no majority.
+func (n *Node) noteOutgoingFailure(problem string, err error) {
+	if err == nil {
+		return
+	}
+
+	warned := n.warnSparingly(problem, "error", err)
+	if !warned || !storage.IsIOError(err) {
+		return
+	}
+
+	go func() { // the transfer needs Raft's replication, which is waiting for the caller
+		const anyVoter = ""
+		if err := n.HandOver(anyVoter); err != nil {
+			n.Log.Warn("no other node can take over and send the snapshot", "error", err)
+		}
+	}()
+}
+
 // warnInterval is the least time between two warnings of the same problem.
 const warnInterval = time.Minute
 
 // warnSparingly logs a problem that recurs with each retry, unless it has done so within warnInterval.
-func (n *Node) warnSparingly(problem string, attrs ...any) {
-	if last, warned := n.warnedAt.Load(problem); warned && time.Since(last.(time.Time)) < warnInterval {
-		return
+func (n *Node) warnSparingly(problem string, attrs ...any) (warned bool) {
+	if last, found := n.warnedAt.Load(problem); found && time.Since(last.(time.Time)) < warnInterval {
+		return false
 	}
 
 	n.warnedAt.Store(problem, time.Now())
 	n.Log.Warn(problem, attrs...)
+	return true
 }

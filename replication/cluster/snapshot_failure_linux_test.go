@@ -2,17 +2,18 @@ package cluster_test
 
 import (
 	"os"
-	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"qserver/internal/testsupport/testdisk"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
 
-// TestLeaderThatCannotReadItsTreeStops checks that an empty node gets its snapshot from the next leader.
-func TestLeaderThatCannotReadItsTreeStops(t *testing.T) {
+// TestLeaderThatCannotReadItsTreeYields checks that an empty node gets its snapshot from the next leader. The old one
+// must stay up, because the two are the only voters meanwhile.
+func TestLeaderThatCannotReadItsTreeYields(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
 		leader, follower, _ := g.roles()
@@ -26,9 +27,17 @@ func TestLeaderThatCannotReadItsTreeStops(t *testing.T) {
 		defer heal()
 
 		follower.start()
-		leader.awaitDiskFailure(syscall.EIO)
+		for begin := time.Now(); g.leader() == leader; time.Sleep(10 * time.Millisecond) {
+			if time.Since(begin) > 30*time.Second {
+				t.Fatal("the leader does not yield")
+			}
+		}
+		heal() // a follower would exit at its next checkpoints
 
-		leader.start()
+		if got := g.logged(`level=WARN msg="cannot create a snapshot for a follower"`); got != 1 {
+			t.Errorf("the leader has warned %d times, want once", got)
+		}
+		g.whole()
 		g.agree()
 	})
 }

@@ -183,8 +183,9 @@ func (s *Status) addLags(leader *Info, peers []Peer) {
 			continue
 		}
 
-		lsnKnown := member.Reachable && peers[i].Info.problem() != problemOpening
-		if lsnKnown {
+		info := &peers[i].Info
+		lacksStore := member.LSN == 0 && (info.problem() == problemOpening || info.Problem == shuttingDown)
+		if member.Reachable && !lacksStore {
 			member.Lag = leader.LSN - member.LSN // in records
 		}
 

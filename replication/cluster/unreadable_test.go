@@ -2,8 +2,10 @@ package cluster
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -96,8 +98,10 @@ func TestIOErrorIsNoDivergence(t *testing.T) {
 	wantDiskError(replica.ErrStream)
 }
 
-func TestUnreadableOutgoingSnapshotStopsNode(t *testing.T) {
+func TestUnreadableOutgoingSnapshotIsLogged(t *testing.T) {
+	lines := make(logLines, 10)
 	node := &Node{events: make(chan error, 1)}
+	node.Log = slog.New(slog.NewTextHandler(lines, nil))
 	node.setDefaults()
 	store, err := storage.Open(t.TempDir(), storage.Options{})
 	if err != nil {
@@ -114,10 +118,20 @@ func TestUnreadableOutgoingSnapshotStopsNode(t *testing.T) {
 	reader := snapshotReader{node: node, file: unreadable, pace: store.NewPacer(), onProgress: func() {}}
 	_, readErr := reader.Read(make([]byte, 1))
 
-	close(node.events)
-	if event := <-node.events; !errors.Is(event, ErrDisk) || !errors.Is(event, readErr) {
-		t.Errorf("got the event %v, want %v because of %v", event, ErrDisk, readErr)
+	if len(lines) == 0 || !strings.Contains(<-lines, readErr.Error()) {
+		t.Errorf("%q is not logged", readErr)
 	}
+	if len(node.events) > 0 {
+		t.Errorf("the node stops with %v", <-node.events)
+	}
+}
+
+// logLines receives the lines of a log.
+type logLines chan string
+
+func (l logLines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
 }
 
 func TestUnopenableSnapshotIsRemoved(t *testing.T) {
