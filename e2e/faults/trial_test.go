@@ -91,12 +91,12 @@ func (tr *trial) inject(operation func()) {
 	defer tr.disk.Disarm()
 	operation()
 
-	// The kernel may have dropped the data, so a later sync would prove nothing.
+	// The kernel may have dropped the data, so a later sync would prove nothing. A start outlasts a full disk, though.
 	isLogSync := func(call failcall.Call) bool {
 		return call.Failed && call.Call == "sync" && strings.HasSuffix(call.Path, ".ulog")
 	}
 	hasExposedServer := slices.ContainsFunc(tr.servers, func(s *server) bool { return s.exposed })
-	if hasExposedServer && slices.ContainsFunc(tr.disk.Disarm(), isLogSync) {
+	if hasExposedServer && tr.fault.Errno == syscall.EIO && slices.ContainsFunc(tr.disk.Disarm(), isLogSync) {
 		tr.awaitRestart()
 	}
 }

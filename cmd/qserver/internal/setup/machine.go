@@ -166,12 +166,17 @@ func (m *machine) checkConfig(ctx context.Context, file string) error {
 		return nil
 	}
 
+	status := cli.ExitConfig
+	if cmd.ProcessState.ExitCode() == cli.ExitIO {
+		status = cli.ExitIO // the configuration may be right
+	}
+
 	if stderr.Len() > 0 {
 		message := strings.TrimSpace(stderr.String())
 		err = errors.New(strings.TrimPrefix(message, "qserver: "))
 	}
 	err = fmt.Errorf("the server could not start: %w; correct that, and repeat the command", err)
-	return cli.WithCode(cli.ExitConfig, err)
+	return cli.WithCode(status, err)
 }
 
 func (m *machine) stopService(ctx context.Context) error {
