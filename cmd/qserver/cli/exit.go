@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"slices"
 	"syscall"
 
 	"qserver/storage"
@@ -59,8 +60,8 @@ func ExitCode(err error) int {
 		return 0
 	}
 	if coded, ok := errors.AsType[*codeError](err); ok {
-		// These codes blame a file, which an I/O error says nothing about. ExitConfig would also prevent a restart.
-		blamesFile := coded.code == ExitNoInput || coded.code == ExitCreate || coded.code == ExitConfig
+		// These codes blame a file, which an I/O error says nothing about. Two of them would also prevent a restart.
+		blamesFile := slices.Contains([]int{ExitUsage, ExitNoInput, ExitCreate, ExitConfig}, coded.code)
 		if blamesFile && errors.Is(err, syscall.EIO) {
 			return ExitIO
 		}

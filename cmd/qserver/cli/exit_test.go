@@ -33,6 +33,7 @@ func TestExitCode(t *testing.T) {
 		{"sync", os.NewSyscallError("fdatasync", syscall.EIO), ExitIO},
 		{"bare error number", fmt.Errorf("write: %w", syscall.EIO), ExitIO},
 		{"I/O error in a configuration file", WithCode(ExitConfig, fmt.Errorf("read: %w", syscall.EIO)), ExitIO},
+		{"I/O error in a secret", UsageError("-repl-secret-file: %w", syscall.EIO), ExitIO},
 		{"I/O error in an input", WithCode(ExitNoInput, fmt.Errorf("open: %w", syscall.EIO)), ExitIO},
 		{"I/O error in a new file", WithCode(ExitCreate, fmt.Errorf("open: %w", syscall.EIO)), ExitIO},
 		{"joined", errors.Join(errors.New("x"), storage.ErrInUse), ExitInUse},
