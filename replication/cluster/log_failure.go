@@ -11,14 +11,15 @@ import (
 // lost, so it also counts as not found.
 var errEntryCorrupt = fmt.Errorf("corrupt data: %w", raft.ErrLogNotFound)
 
-// fail makes the log refuse further entries, because one could not be read. Only the first error is kept.
-func (l *entryLog) fail(err error) { l.readErr.CompareAndSwap(nil, &err) }
+// fail makes the log refuse further entries, because one could not be read or a vote was not written.
+// Only the first error is kept.
+func (l *entryLog) fail(err error) { l.refusal.CompareAndSwap(nil, &err) }
 
 // err returns the failed read, write or fsync after which the log accepts nothing more, or nil. Node.watchDisk stops
 // the node on it, whichever reader has met the error.
 func (l *entryLog) err() error {
-	if readErr := l.readErr.Load(); readErr != nil {
-		return *readErr
+	if refusal := l.refusal.Load(); refusal != nil {
+		return *refusal
 	}
 	return l.ulog.Err()
 }

@@ -203,6 +203,9 @@ func (s *sink) commit() error {
 	// Data from the leader must be fsynced and verified first. For a local snapshot, the store already has the data.
 	fromLeader := s.treeFile != nil
 	if fromLeader {
+		if err := s.node.raftLog.err(); err != nil { // the snapshot's term may not be stored
+			return err
+		}
 		if err := s.finishFile(); err != nil {
 			return err
 		}

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/hashicorp/raft"
+
 	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -123,6 +125,23 @@ func TestUnreadableOutgoingSnapshotIsLogged(t *testing.T) {
 	}
 	if len(node.events) > 0 {
 		t.Errorf("the node stops with %v", <-node.events)
+	}
+}
+
+// Raft goes on to store the entries of the request whose term could not be saved.
+func TestNoEntryIsStoredAfterFailedVote(t *testing.T) {
+	node := &Node{events: make(chan error, 1)}
+	node.setDefaults()
+	options := logOptions{fs: faultfs.New(), keepBytes: 1 << 20, log: node.Log, leads: node.isElected}
+	var err error
+	if node.raftLog, err = openEntryLog("/log", options); err != nil {
+		t.Fatal(err)
+	}
+	defer node.raftLog.close()
+
+	node.stopAfterVoteFailure(syscall.EIO)
+	if err := node.raftLog.StoreLog(&raft.Log{Index: 1, Term: 3, Type: raft.LogNoop}); !errors.Is(err, syscall.EIO) {
+		t.Errorf("StoreLog returned %v, want the vote's error", err)
 	}
 }
 
