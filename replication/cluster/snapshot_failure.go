@@ -36,14 +36,14 @@ func (n *Node) noteOutgoingFailure(problem string, err error) {
 	}
 
 	warned := n.warnSparingly(problem, "error", err)
-	if !warned || !storage.IsIOError(err) {
+	if !warned || !storage.IsIOError(err) || !n.isElected() {
 		return
 	}
 
-	go func() { // the transfer needs Raft's replication, which is waiting for the caller
-		const anyVoter = ""
-		if err := n.HandOver(anyVoter); err != nil {
-			n.Log.Warn("no other node can take over and send the snapshot", "error", err)
+	// The transfer needs Raft's replication, which waits for the caller, and this node may not be serving yet.
+	go func() {
+		if n.sleep(mustLeadWithin) && n.Leads() {
+			n.yieldLeadership(err)
 		}
 	}()
 }
