@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 type scenario struct {
 	name    string
 	run     func(*trial)
-	sampled int // trials in CI's sample; a cluster's would time out on an overloaded machine
+	sampled int // trials in CI's sample
 }
 
 var scenarios = []scenario{
@@ -48,7 +48,7 @@ var scenarios = []scenario{
 	{"job-log", keepJobLog, 2},
 	{"deliver", deliverFromDisk, 2},
 	{"checkpoint", checkpoint, 8},
-	{"idle", idle, 0},
+	{"idle", idle, 0}, // each trial takes a quarter of a minute
 	{"rollover", rollOver, 8},
 	{"defrag", defrag, 6},
 	{"backup-server", backUp(true), 4},
@@ -65,10 +65,10 @@ var scenarios = []scenario{
 	{"rejoin", rejoin, 3},
 	{"snapshot-send", copySnapshot("master"), 2},
 	{"snapshot-receive", copySnapshot("slave"), 3},
-	{"node-restart", restartNode, 0},
-	{"node-snapshot", replaceNode, 0},
-	{"leader-snapshot", sendSnapshot, 0},
-	{"leader-load", loadLeader, 0},
+	{"node-restart", restartNode, 1},
+	{"node-snapshot", replaceNode, 1},
+	{"leader-snapshot", sendSnapshot, 1},
+	{"leader-load", loadLeader, 1},
 }
 
 // TestSample runs the same sample of the sweep each time.
