@@ -60,8 +60,7 @@ func TestFailedMoveCanBeResumed(t *testing.T) {
 
 // TestFailedSnapshotReopensIfUnsure checks that a node does not go on beside a snapshot that its next start may install.
 func TestFailedSnapshotReopensIfUnsure(t *testing.T) {
-	node := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
-	node.setDefaults()
+	node := newNodeWithLog(t)
 	if err := os.Symlink("incoming", filepath.Join(node.Dir, "incoming")); err != nil {
 		t.Fatal(err)
 	}
@@ -130,19 +129,28 @@ func TestUnreadableOutgoingSnapshotIsLogged(t *testing.T) {
 
 // Raft goes on to store the entries of the request whose term could not be saved.
 func TestNoEntryIsStoredAfterFailedVote(t *testing.T) {
-	node := &Node{events: make(chan error, 1)}
-	node.setDefaults()
-	options := logOptions{fs: faultfs.New(), keepBytes: 1 << 20, log: node.Log, leads: node.isElected}
-	var err error
-	if node.raftLog, err = openEntryLog("/log", options); err != nil {
-		t.Fatal(err)
-	}
-	defer node.raftLog.close()
+	node := newNodeWithLog(t)
 
 	node.stopAfterVoteFailure(syscall.EIO)
 	if err := node.raftLog.StoreLog(&raft.Log{Index: 1, Term: 3, Type: raft.LogNoop}); !errors.Is(err, syscall.EIO) {
 		t.Errorf("StoreLog returned %v, want the vote's error", err)
 	}
+}
+
+// newNodeWithLog returns a node that has an empty Raft log, but no Raft.
+func newNodeWithLog(t *testing.T) *Node {
+	node := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
+	node.setDefaults()
+
+	options := logOptions{fs: faultfs.New(), keepBytes: 1 << 20, log: node.Log, leads: node.isElected}
+	raftLog, err := openEntryLog("/log", options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { raftLog.close() })
+
+	node.raftLog = raftLog
+	return node
 }
 
 // logLines receives the lines of a log.
