@@ -15,7 +15,8 @@ import (
 	"qserver/storage/settings"
 )
 
-// setNextQueueNumber has the effect of creating and removing the queues before num.
+// setNextQueueNumber has the effect of creating and removing the queues before num. Housekeeping must not run meanwhile,
+// because it would remove the queue a second time: see pass.
 func setNextQueueNumber(s *storage.Store, num uint32) error {
 	err := storage.Write(s, &queue.Op{Kind: queue.KindCreate, Queue: num - 1, Name: []byte("gone")}, nil)
 	return errors.Join(err, storage.Write(s, &queue.Op{Kind: queue.KindForget, Queue: num - 1}, nil))
@@ -46,10 +47,10 @@ func testQueueNumbersWrapAround(t *testing.T, event string) {
 		putOwnName(t, s, name)
 	}
 	drain(t, s, "second")
-	time.Sleep(time.Minute)
+	pass(time.Minute)
 	noErrors(t, setNextQueueNumber(s, math.MaxUint32-2))
 	ship(t, s, slave, 1<<20)
-	time.Sleep(time.Minute) // for the checkpoints that come with so many queues
+	pass(time.Minute) // for the checkpoints that come with so many queues
 
 	for _, num := range []uint32{math.MaxUint32 - 2, math.MaxUint32 - 1, 2, 4, 5} {
 		want[num] = fmt.Sprint("new", num)
@@ -102,13 +103,13 @@ func TestQueueNumberIsNotReusedAtOnce(t *testing.T) {
 
 		for i, idle := range []string{"old", "new2", "new3"} {
 			drain(t, s, idle)
-			time.Sleep(time.Minute)
+			pass(time.Minute)
 			noErrors(t, s.Close())
 			s = open(t, dir, o)
 
 			name := fmt.Sprint("new", i+2)
 			putOwnName(t, s, name)
-			time.Sleep(time.Minute)
+			pass(time.Minute)
 			if got := s.QueueNames(); len(got) != 1 || got[uint32(i+2)] != name {
 				t.Fatalf("after %s went idle, the queues are %v, want only %s with number %d", idle, got, name, i+2)
 			}
@@ -136,7 +137,7 @@ func TestEndedPausesAreRemoved(t *testing.T) {
 			}
 		}
 
-		time.Sleep(10 * time.Second)
+		pass(10 * time.Second)
 		ship(t, s, slave, 1<<20)
 		noErrors(t, storage.Abandon(s))
 

@@ -11,6 +11,7 @@ import (
 	"qserver/storage"
 )
 
+// pass lets d go by, and then lets the background work that is due at that instant finish.
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()

@@ -26,7 +26,7 @@ func TestMoveKeepsDueTime(t *testing.T) {
 			putReq(t, c, "old", storage.PutRequest{Body: []byte("later"), Delay: time.Minute})
 		}
 		w, woken := wait(worker, storage.ReserveOptions{})
-		time.Sleep(10 * time.Second)
+		pass(10 * time.Second)
 		carryOut(t, s, storage.ActionRequest{Queue: "old", To: "q", State: storage.Delayed, KeepDue: true, Expect: n})
 		ship(t, s, slave, 1) // one record at a time
 		for _, node := range []*storage.Store{s, slave} {

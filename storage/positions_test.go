@@ -46,7 +46,7 @@ func TestExpiredRetryLeavesNoRow(t *testing.T) {
 				noErrors(t, err)
 				ship(t, s, slave, 1<<20)
 				noErrors(t, slave.Checkpoint(t.Context()))
-				time.Sleep(2 * time.Minute)
+				pass(2 * time.Minute)
 				ship(t, s, slave, 1<<20)
 				noErrors(t, s.Close(), slave.Close())
 				for _, dir := range []string{dir, slaveDir} {

@@ -242,7 +242,7 @@ func TestScheduleFailover(t *testing.T) {
 		if err := master.RemoveSchedule("gone"); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(150 * time.Second)
+		pass(150 * time.Second)
 		ship(t, master, slave, 1<<20)
 		if got, want := fmt.Sprint(slave.Schedules()), fmt.Sprint(master.Schedules()); got != want {
 			t.Errorf("slave has %s\nmaster    %s", got, want)
