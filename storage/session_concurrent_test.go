@@ -139,6 +139,54 @@ func TestOnlyPoisonJobsDieInConcurrentWorkers(t *testing.T) {
 	}
 }
 
+// A worker finishes a short job beside three long ones, takes another, and freezes.
+func TestFrozenConcurrentWorkerUsesNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{})
+		set(t, s, "q", "max_deliveries=1")
+		putMany(t, s, "q", 5, 0)
+		c, leased := concurrentSession(s), storage.ReserveOptions{Lease: time.Second}
+		for range 3 {
+			reserve(t, c, leased)
+		}
+		noErrors(t, c.Ack(q, storage.Pick{Receipt: reserve(t, c, leased).Receipt}))
+		reserve(t, c, leased)
+
+		pass(2 * time.Second)
+		if st, _ := s.Queue(q); st.Dead != 0 || st.Ready != 4 {
+			t.Errorf("%d jobs are dead and %d ready, want 0 and 4", st.Dead, st.Ready)
+		}
+	})
+}
+
+// One job always outlives its lease, in a worker that keeps finishing others on the same connection.
+func TestHangingJobDiesInAConcurrentWorker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{})
+		set(t, s, "q", "max_deliveries=1")
+		c := concurrentSession(s)
+		put(t, c, "q", "hangs")
+
+		hangs, previous := 0, uint64(0)
+		for range 100 {
+			put(t, c, "q", "innocent")
+			d, ok, err := c.Reserve(q, storage.ReserveOptions{Lease: time.Second})
+			if noErrors(t, err); previous != 0 {
+				noErrors(t, c.Ack(q, storage.Pick{Receipt: previous}))
+			}
+			if previous = 0; string(d.Body) == "hangs" {
+				hangs++
+			} else if ok {
+				previous = d.Receipt
+			}
+			pass(300 * time.Millisecond)
+		}
+		if st, _ := s.Queue(q); st.Dead != 1 || hangs != 3 {
+			t.Errorf("%d jobs are dead after %d deliveries of the hanging one, want 1 after 3", st.Dead, hangs)
+		}
+	})
+}
+
 func sessionOf(s *storage.Store, process string) *storage.Session {
 	c := s.NewSession()
 	c.JoinProcess([]byte(process))
