@@ -52,7 +52,7 @@ func (m *model) own(c int, q string, x *modelMessage) {
 
 // abandon is giveBack for a delivery without a reported outcome.
 func (m *model) abandon(q string, x *modelMessage, why string) {
-	own := why == "lease ended" && x.overtaken && !x.owner.closed
+	own := why == "lease ended" && x.overtaken && !x.owner.closed && !x.owner.concurrent
 	if held := m.heldBy(x.owner); !own && len(held) > 1 {
 		for _, y := range held {
 			y.joint = true
@@ -113,6 +113,7 @@ func (r *modelRun) prepareOwner(c int) {
 		r.process = cmp.Or(r.process, new(modelOwner))
 		o.shared, o.concurrent = r.process, true
 		r.sessions[c].JoinProcess([]byte("p"))
+		r.sessions[c].SetSlots(8)
 	}
 }
 

@@ -671,8 +671,8 @@ components:
         oldest_reserved_ms: {type: integer, description: "age of the oldest reservation; 0 if none"}
         last_taken_ms: {type: integer, description: "Unix ms of the last delivery; 0 if none since startup"}
         waiters: {type: integer, description: the same as consumers_waiting}
-        consumers_waiting: {type: integer, description: "gets waiting for a message"}
-        consumers_working: {type: integer, description: "connections holding a message"}
+        consumers_waiting: {type: integer, description: "idle workers: gets waiting for a message, and the free slots that they stand for"}
+        consumers_working: {type: integer, description: "busy workers: connections or declared slots holding a message"}
         usual_workers: {type: integer, description: "peak number of workers in the last hour; also 0 if unknown, which is when hour is omitted"}
         in_per_s: {type: number, description: "enqueue rate over the last minute"}
         out_per_s: {type: number, description: "rate of acks without a failure over the last minute"}
@@ -1142,6 +1142,7 @@ components:
               queues_escaped: {type: array, items: {type: string}, description: "exact, percent-encoded names; present if any name is not valid UTF-8"}
               waiting: {type: boolean}
               held_count: {type: integer}
+              free_slots: {type: integer, description: "present if a worker's slots share the connection, which then stands for this many idle workers and held_count busy ones"}
               held:
                 type: array
                 items:

@@ -3,6 +3,7 @@ package memcache_test
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"qserver/storage/settings"
 )
@@ -53,6 +54,62 @@ func TestConcurrentOption(t *testing.T) {
 		c.do("get q/peek/concurrent\r\n", "CLIENT_ERROR unknown queue option (see -key-options): peek cannot be combined with concurrent\r\n")
 		c.do(strings.Repeat("mg r v h Lor=q,concurrent\r\n", 3), "VA 1 h1\r\n1\r\nVA 1 h0\r\n3\r\nEN\r\n")
 		c.do("md q\r\nget q/concurrent\r\n", "HD\r\nVALUE q/concurrent 0 1\r\n2\r\nEND\r\n")
+	})
+}
+
+func TestSlotsCountAsWorkers(t *testing.T) {
+	bubble(t, nil, func(t *testing.T, s *server) {
+		want := func(when string, busy, idle int64) {
+			t.Helper()
+			synctest.Wait()
+			q, all := s.queue("q"), s.store.Stats()
+			var listedBusy, listedIdle int64
+			workers, _ := s.store.Workers()
+			for _, w := range workers {
+				listedBusy, listedIdle = listedBusy+w.HeldCount, listedIdle+w.FreeSlots
+			}
+			got := [...]int64{q.Working, all.Working, listedBusy, q.Waiters, all.Waiters, listedIdle}
+			if got != [...]int64{busy, busy, busy, idle, idle, idle} {
+				t.Errorf("%s: the queue, the server and the list count %v, want %d busy and %d idle", when, got, busy, idle)
+			}
+		}
+		const get, waitingGet = "mg q v T60 Lslots=10 Pprocess=a\r\n", "mg q v T60 Lt=5000,slots=10 Pprocess=a\r\n"
+		producer, acks, waits := s.dial(), s.dial(), s.dial()
+		producer.do(strings.Repeat("ms q 1\r\nx\r\n", 3), "HD\r\nHD\r\nHD\r\n")
+		acks.do(strings.Repeat(get, 3), strings.Repeat("VA 1\r\nx\r\n", 3))
+		waits.send(waitingGet)
+		want("while a get waits", 3, 7)
+		acks.do("md q\r\n", "HD\r\n")
+		want("after an ack", 2, 8)
+		producer.do("ms q 1\r\ny\r\n", "HD\r\n")
+		waits.want("VA 1\r\ny\r\n")
+		want("between two gets", 3, 7)
+		sleep(2)
+		want("once the worker has frozen", 3, 0)
+
+		acks.close()
+		waits.send(waitingGet)
+		synctest.Wait()
+		waits.close()
+		synctest.Wait()
+		if q := s.queue("q"); q.Working != 3 || q.Waiters != 0 {
+			t.Errorf("%d workers are busy and %d idle, want only the three leases of the departed worker", q.Working, q.Waiters)
+		}
+		sleep(61)
+		want("after its leases have expired", 0, 0)
+	})
+}
+
+func TestSlotsWithoutAProcess(t *testing.T) {
+	bubble(t, nil, func(t *testing.T, s *server) {
+		c := s.dial()
+		c.do("set q 0 0 1\r\nx\r\nget q/slots=4\r\n", "STORED\r\nVALUE q/slots=4 0 1\r\nx\r\nEND\r\n")
+		c.do("get q/peek/slots=4\r\n", "CLIENT_ERROR unknown queue option (see -key-options): peek cannot be combined with slots\r\n")
+		c.send("get q/t=5000/slots=4\r\n")
+		synctest.Wait()
+		if q := s.queue("q"); q.Working != 1 || q.Waiters != 3 {
+			t.Errorf("%d workers are busy and %d idle, want 1 and 3", q.Working, q.Waiters)
+		}
 	})
 }
 

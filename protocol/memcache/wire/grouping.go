@@ -45,7 +45,11 @@ func (k *Key) rawOptionValue(opt OptionSet, prefix string) []byte {
 	if k.Options&opt == 0 {
 		return nil
 	}
+	return k.valueAfter(prefix)
+}
 
+// valueAfter returns the text between prefix and the next option in Raw.
+func (k *Key) valueAfter(prefix string) []byte {
 	_, rest, _ := bytes.Cut(k.Raw, []byte(prefix))
 	text, _ := cutOption(rest)
 	return text
