@@ -1,0 +1,70 @@
+// @ts-check
+'use strict';
+const { AuthenticationError, PermissionError } = require('./errors');
+const { Round } = require('./servers');
+const { backOff } = require('./session');
+
+/** Milliseconds for which an error is not logged again. */
+const LOG_PAUSE = 5000;
+
+/** @type {Set<string>} Each worker has its own thread, so its slots share this, and log a common error once. */
+const recentlyLogged = new Set();
+
+/** The state of a loop that repeats commands until one succeeds: which servers have failed, and how long to pause. */
+class Retries {
+  /** The failures since the last success. */
+  failures = 0;
+  #hosts;
+  #round;
+  #log;
+
+  /**
+   * @param {import('./servers').Host[]} hosts
+   * @param {(message: string) => void} log
+   */
+  constructor(hosts, log) {
+    this.#hosts = hosts;
+    this.#round = new Round(hosts);
+    this.#log = log;
+  }
+
+  /** Returns the round for the next try. */
+  openRound() {
+    if (this.#round.over) this.#round = new Round(this.#hosts);
+    return this.#round;
+  }
+
+  /** @param {import('./session').Session} session on which a command has succeeded */
+  succeeded(session) {
+    session.noteSuccess();
+    this.failures = 0;
+    if (!this.#round.unused) this.#round = new Round(this.#hosts);
+  }
+
+  /**
+   * Returns the error that ends the worker, if its credentials were refused, or a certificate at every host.
+   * @param {unknown} error
+   */
+  lockout(error) {
+    if (error instanceof AuthenticationError || error instanceof PermissionError) return error;
+    return this.#round.untrusted ? new AuthenticationError(this.#round.error?.message) : undefined;
+  }
+
+  /**
+   * Counts a failure, and waits until the next try is due.
+   * @param {unknown} error
+   */
+  pause(error) {
+    const message = `${error}; retrying`;
+    const isDue = this.failures % 29 === 0; // about every 10 s; a prime, so that each host appears
+    if (isDue && !recentlyLogged.has(message)) {
+      recentlyLogged.add(message);
+      setTimeout(() => recentlyLogged.delete(message), LOG_PAUSE).unref();
+      this.#log(message);
+    }
+
+    return backOff(this.failures++);
+  }
+}
+
+module.exports = { Retries };
