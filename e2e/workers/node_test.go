@@ -3,6 +3,7 @@
 package workers
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -18,33 +19,39 @@ import (
 func init() {
 	producer := func(t testing.TB, url string) *exec.Cmd { return nodeCommand(t, "node", "producer.mjs", url) }
 	register(subject{
-		name: "node",
+		name:         "node",
+		sharesWorker: true,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return nodeCommand(t, "node_modules/.bin/qserver-worker", o.args("jobs.js")...)
 		},
 		producer: producer,
 	})
 	register(subject{
-		name:         "node-function",
-		sharesWorker: true,
+		name: "node-function",
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
+			// A single slot would share no connections.
+			slots := cmp.Or(o.concurrency, 2)
 			options, err := json.Marshal(struct {
 				URL     string   `json:"url"`
 				Queues  []string `json:"queues"`
+				Slots   int      `json:"concurrency"`
 				Lease   int      `json:"lease,omitempty"`
 				Backoff int      `json:"backoff,omitempty"`
 				Name    string   `json:"name,omitempty"`
-			}{o.url, o.queues, o.lease, o.backoff, o.name})
+			}{o.url, o.queues, slots, o.lease, o.backoff, o.name})
 			if err != nil {
 				t.Fatal(err)
 			}
-			return nodeCommand(t, "node", "inline.js", string(options))
+
+			// Jobs block the event loop, unless the scenario needs several to run at once.
+			handler := "work"
+			if o.concurrency > 1 {
+				handler = "workAsync"
+			}
+			return nodeCommand(t, "node", "inline.js", handler, string(options))
 		},
 		producer: producer,
-		lacks: map[feature]string{
-			jobTimeout:  "a running function cannot be stopped",
-			concurrency: "the scenario's jobs block the event loop; TestNodePackage runs asynchronous ones",
-		},
+		lacks:    map[feature]string{jobTimeout: "a running function cannot be stopped"},
 	})
 }
 

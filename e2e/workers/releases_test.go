@@ -24,6 +24,7 @@ const firstWithPackages = "d15a7e8"
 var acrossReleases = []string{
 	"TestConformance/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
 	"TestConformance/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
+	"TestConformance/^node-function$/^ack_after_the_job$", // older servers refuse shared connections
 	"TestNodePackage/^api$",
 	"TestPHPClient/^(settling|bulk)$",
 	"TestPython/^stable$/^client$",

@@ -27,7 +27,11 @@ func (c *trial) failingJobs() {
 	good := numberedJobs(3)
 	jobs := slices.Concat(failing, good)
 	c.put("jobs", jobs...)
-	c.work(workerOptions{retry: true})
+	o := workerOptions{retry: true}
+	if c.subject.name == "node-function" {
+		o.concurrency = 1 // jobs that arrive on different connections can start in either order
+	}
+	c.work(o)
 	c.await("as many starts as jobs", func() bool { return len(c.logged("start ")) >= len(jobs) })
 	for i, start := range c.logged("start ")[:len(jobs)] {
 		if !strings.HasPrefix(start, jobHash(jobs[i])) {

@@ -54,7 +54,8 @@ const (
 	nameOption       feature = "a worker name option"
 )
 
-// workerOptions configures a worker. Zero values keep the package's defaults, except that concurrency defaults to 1.
+// workerOptions configures a worker. Zero values keep the package's defaults, except that concurrency defaults to 1, or
+// to 2 for node-function.
 type workerOptions struct {
 	url                     string
 	queues                  []string

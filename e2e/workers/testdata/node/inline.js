@@ -1,4 +1,4 @@
-// Runs the handler as a function, on the worker's own event loop. The argument is the options in JSON.
+// Runs the handler as a function, on the worker's own event loop. The arguments are its name, and the options in JSON.
 const { Worker } = require('qserver');
 
-new Worker(require('./jobs').work, JSON.parse(process.argv[2])).run();
+new Worker(require('./jobs')[process.argv[2]], JSON.parse(process.argv[3])).run();

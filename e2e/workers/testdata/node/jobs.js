@@ -1,10 +1,16 @@
 // The handler of the conformance suite.
 const { createHash } = require('node:crypto');
 const fs = require('node:fs');
+const { setTimeout: sleep } = require('node:timers/promises');
 
-exports.work = ({ body, queue, id, attempt, trace, error, group, key }) => {
-  const hash = createHash('sha256').update(body).digest('hex');
-  fs.appendFileSync(process.env.TEST_LOG, `start ${hash} ${JSON.stringify({ queue, id, attempt, trace, error, group, key })}\n`);
+const hashOf = (body) => createHash('sha256').update(body).digest('hex');
+
+function start({ body, queue, id, attempt, trace, error, group, key }) {
+  const details = JSON.stringify({ queue, id, attempt, trace, error, group, key });
+  fs.appendFileSync(process.env.TEST_LOG, `start ${hashOf(body)} ${details}\n`);
+}
+
+function finish({ body }) {
   const [action, rest] = [body.toString('utf8', 0, 5), body.toString('utf8', 5)];
   while (action === 'wait ' && !fs.existsSync(rest)) {
     const began = performance.now();
@@ -17,5 +23,17 @@ exports.work = ({ body, queue, id, attempt, trace, error, group, key }) => {
     process.kill(process.pid, Number(body.subarray(7)));
   }
   if (action.startsWith('exit')) process.exit(0);
-  fs.appendFileSync(process.env.TEST_LOG, `end ${hash}\n`);
+  fs.appendFileSync(process.env.TEST_LOG, `end ${hashOf(body)}\n`);
+}
+
+exports.work = (job) => {
+  start(job);
+  finish(job);
+};
+
+// This one waits without blocking the event loop, so that other jobs of the process can run.
+exports.workAsync = async (job) => {
+  start(job);
+  while (job.body.toString('utf8', 0, 5) === 'wait ' && !fs.existsSync(job.body.toString('utf8', 5))) await sleep(50);
+  finish(job);
 };
