@@ -63,6 +63,25 @@ class ClientTest < Minitest::Test
     assert_equal({ reserved: 1 }, counts)
   end
 
+  def test_ack_is_answered_before_the_get_behind_it_waits
+    client.enqueue(queue, "first")
+    acked, second = client.ack_and_wait(client.reserve(queue, lease: 600), queue, 600, 600, false) do
+      assert_empty counts
+      client.enqueue(queue, "second")
+    end
+    assert_equal [true, "second"], [acked, second.body]
+  end
+
+  # Their commands do not fit in a key.
+  def test_longest_queue_names
+    [230, 250].each do |length|
+      long = queue.ljust(length, "x")
+      2.times { client.enqueue(long, "job", priority: 1) }
+      acked, second = client.ack_and_reserve(client.reserve(long, lease: 600), long, lease: 600)
+      assert_equal [true, long], [acked, second.queue]
+    end
+  end
+
   def test_reserve_sees_a_changed_list
     client.enqueue(queue, "job")
     queues = [+"#{queue}-other"]

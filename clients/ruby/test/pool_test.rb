@@ -100,6 +100,20 @@ class PoolTest < Minitest::Test
     assert_match(/outcome unknown/, assert_raises(Qserver::UnavailableError) { producer.cancel(queue, "key") }.message)
   end
 
+  def test_responses_that_arrive_in_any_pieces
+    stream = "HD\r\nVA 4 c1\r\na\r\nb\r\nVA 0\r\n\r\nEN\r\n"
+    (1..stream.size).each do |size|
+      pieces = stream.scan(/.{1,#{size}}/m)
+      connection = Qserver::Connection.new(nil, 1.0)
+      socket = Object.new
+      socket.define_singleton_method(:read_nonblock) { |*, **| pieces.shift }
+      connection.instance_variable_set(:@socket, socket)
+
+      assert_equal [["HD", nil], ["VA 4 c1", "a\r\nb"], ["VA 0", ""], ["EN", nil]], Array.new(4) { connection.read }, size
+      refute_predicate connection, :buffered?
+    end
+  end
+
   # The silent port closes further connections, which it gets only if a loaded machine makes the server miss its short timeout too.
   def test_silent_http_port
     producer = connect(SERVER.address, admin: "#{silent},#{SERVER.http}")

@@ -4,6 +4,7 @@ require_relative "support"
 require "active_support"
 require "active_support/ordered_options"
 require "logger"
+require "stringio"
 
 TestServer.start
 
@@ -80,7 +81,7 @@ class WorkerTest < Minitest::Test
     acking = working = nil
     worker = Qserver::Worker.new(Qserver::QueueSelection.new("#{queue}*")) { (working = Thread.current) && nil }
     trace = TracePoint.new(:call) { acking = Thread.current }
-    trace.enable(target: Qserver::Client.instance_method(:ack_and_reserve))
+    trace.enable(target: Qserver::Client.instance_method(:ack_and_wait))
     thread = Thread.new { worker.run(signals: []) }
     await("the jobs") { counts.empty? }
     assert_same working, acking
@@ -88,6 +89,53 @@ class WorkerTest < Minitest::Test
     trace.disable
     worker.stop
     thread.join
+  end
+
+  # Runs a worker whose next job arrives only while a get is waiting, and returns its requests from the first ack on.
+  def requests_without_backlog(queues, jobs)
+    requests = []
+    trace = TracePoint.new(:call) { |call| requests << call.binding.local_variable_get(:data).dup }
+    trace.enable(target: Qserver::Connection.instance_method(:write))
+    worker = Qserver::Worker.new(queues, lease: 600, logger: Logger.new(File::NULL)) { nil }
+    thread = Thread.new { worker.run(signals: []) }
+
+    jobs.times do |done|
+      client.enqueue(queue, "job")
+      await("the next get") { api("GET", "queues/#{queue}").values_at("acked_total", "waiters") == [done + 1, 1] }
+    end
+    requests.grep(/\Am[dg] /).drop_while { |request| !request.start_with?("md ") }
+  ensure
+    trace.disable
+    worker.stop
+    thread.join
+  end
+
+  # A slow machine can add gets that follow a miss, but none that polls.
+  def test_one_request_per_job_without_a_backlog
+    requests = requests_without_backlog(queue, 3)
+    assert_equal 3, requests.grep(%r{\Amd .*\nmg \S+/t=1000ms}).size, requests
+    assert_empty requests.grep(%r{/t=0ms})
+  end
+
+  # The lease extender would otherwise blame the finished job for a crash, or release it.
+  def test_finished_job_is_not_held_while_the_get_waits
+    client.enqueue(queue, "job")
+    held = waiting = nil
+    holds = TracePoint.new(:call) { |call| held = call.binding.local_variable_get(:job) }
+    reads = TracePoint.new(:call) { waiting = [*waiting, held&.body] }
+    holds.enable(target: Qserver::Heartbeat.instance_method(:hold))
+    reads.enable(target: Qserver::Client.instance_method(:read_job))
+    work { nil }
+    assert_equal [nil, nil], waiting.first(2)
+  ensure
+    [holds, reads].each(&:disable)
+  end
+
+  def test_lost_lease_is_reported_once_in_an_empty_queue
+    %w[kept lost].each { |body| client.enqueue(queue, body) }
+    log = StringIO.new
+    work(logger: Logger.new(log)) { |job| client.ack(job) if job.body == "lost" }
+    assert_equal 1, log.string.scan("lease lost").size, log.string
   end
 
   def test_handled_error
@@ -170,6 +218,16 @@ class WorkerTest < Minitest::Test
     invalid = Qserver::Job.new(queue: queue, receipt: "invalid")
     assert_raises(Qserver::RefusedError) { client.ack_and_reserve(invalid, queue, lease: 600) }
     assert_equal({ ready: 1 }, counts)
+    assert_equal 1, client.reserve(queue, lease: 600).attempt
+  end
+
+  def test_refused_ack_does_not_wait_for_the_get_behind_it
+    invalid = Qserver::Job.new(queue: queue, receipt: "invalid")
+    patient = Qserver::Client.new(timeout: 600)
+    Timeout.timeout(60) do
+      assert_raises(Qserver::RefusedError) { patient.ack_and_wait(invalid, queue, 600, 600, false) { flunk } }
+    end
+    client.enqueue(queue, "later")
     assert_equal 1, client.reserve(queue, lease: 600).attempt
   end
 

@@ -12,8 +12,8 @@ module Qserver
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
-                           :trigger)
-    EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
+                           :trigger, :on_start)
+    EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
     TRIGGER = "Qserver::RecurringJob"
@@ -33,6 +33,7 @@ module Qserver
       end
       check_database_pools
       @checked = Concurrent::Set.new
+      @on_start = ->(job) { check_sidekiq_options(job.class) } # a subscription to perform_start would slow every job
     end
 
     def run(**)
@@ -67,15 +68,17 @@ module Qserver
     end
 
     def execute(job)
-      data = decode(job.body).merge("provider_job_id" => job.id.to_s)
+      data = decode(job.body)
+      data["provider_job_id"] = job.id.to_s
       data = resolve_trigger(data, job) if data["job_class"] == TRIGGER
       return skip_trigger unless data
 
       data.update("executions" => 0, "exception_executions" => {}) if redriven?(job)
-      data.update(RefusedRetry.counts(job))
+      data.update(RefusedRetry.counts(job)) if job.previous_error
 
       execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
       execution.trigger = data["job_class"] == TRIGGER
+      execution.on_start = @on_start
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
       result = ActiveJob::Base.execute(data)
@@ -96,9 +99,12 @@ module Qserver
     def interpret(result)
       raise HandledError, cause: result if Exception === result && result.backtrace
 
-      parts = Array === result ? result : [result]
-      parts.reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
+      return result.reject { |part| ignored?(part) } if Array === result
+
+      result unless ignored?(result)
     end
+
+    def ignored?(part) = Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part))
 
     # This loads the application's classes, so it needs Rails' executor, which the callbacks provide.
     def resolve_trigger(data, job)
@@ -114,9 +120,9 @@ module Qserver
     end
 
     # A trigger that has not run its task does not use up its queue's turn among weights or wildcards.
-    def queues_after(job)
+    def lists_after(job)
       execution = Thread.current.thread_variable_get(:qserver_execution)
-      execution&.trigger ? @queues.known_lists(@url, favor: job.queue).first : super
+      execution&.trigger ? @queues.known_lists(@url, favor: job.queue) : super
     end
 
     def skipped? = !!Thread.current.thread_variable_get(:qserver_execution)&.skipped
@@ -200,9 +206,7 @@ module Qserver
     def observe(event, payload)
       execution = Thread.current.thread_variable_get(:qserver_execution) or return
       job = payload[:job]
-      if event == "perform_start.active_job"
-        check_sidekiq_options(job.class)
-      elsif event == "retry_stopped.active_job"
+      if event == "retry_stopped.active_job"
         execution.exhausted ||= job.job_id == execution.job_id
       elsif job.executions.positive? # a retry, which is lost if its enqueue fails and this message is acked
         observe_retry(execution, payload)

@@ -1,5 +1,7 @@
 # frozen_string_literal: true
 
+require "json"
+
 module Qserver
   # Tells the server what it needs to keep a job's secrets out of the job log. Workers ignore the added fields.
   #
@@ -8,12 +10,14 @@ module Qserver
   class ArgumentMasking
     DELIVERY_METHODS = %w[deliver_now deliver_now!].freeze
     KEYWORD_TYPES = %i[key keyreq keyrest].freeze
-    private_constant :DELIVERY_METHODS, :KEYWORD_TYPES
+    THIRD_FIELD = ',"provider_job_id":' # in the JSON of ActiveJob's own serialization
+    private_constant :DELIVERY_METHODS, :KEYWORD_TYPES, :THIRD_FIELD
 
     def initialize
       # Fields by job class, and then by the number of arguments.
       @with_keywords = {}
       @without_keywords = {}
+      @texts = {}.compare_by_identity # the JSON of those fields
     end
 
     # Returns a serialized job with those fields. They precede the arguments, because the server reads only the start
@@ -22,7 +26,28 @@ module Qserver
       data.slice("job_class", "job_id").update(remembered_fields(job_class, data["arguments"]), data)
     end
 
+    # Returns the JSON of what annotate would return. Inserting text is faster than building a second hash.
+    def generate(data, job_class)
+      return JSON.generate(annotate(data, job_class)) unless usual?(data)
+
+      fields = remembered_fields(job_class, data["arguments"])
+      body = JSON.generate(data)
+      return body if fields.empty?
+
+      body.insert(body.index(THIRD_FIELD), @texts[fields] ||= ",#{JSON.generate(fields)[1..-2]}")
+    end
+
     private
+
+    # Reports whether the fields belong before the first THIRD_FIELD, which a JSON string cannot contain. A job class
+    # may override serialize in any way.
+    def usual?(data)
+      first, second, third = data.keys
+      return false unless first == "job_class" && second == "job_id" && third == "provider_job_id"
+      return false unless data["job_class"].is_a?(String) && data["job_id"].is_a?(String)
+
+      !data.key?("qserver_parameters") && !data.key?("qserver_private")
+    end
 
     def remembered_fields(job_class, arguments)
       return fields(job_class, arguments) if !arguments.is_a?(Array) || mail?(arguments)

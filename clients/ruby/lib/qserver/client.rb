@@ -23,9 +23,10 @@ module Qserver
     BATCH_MESSAGES = 1000
     BATCH_BYTES = 1 << 20
     RECEIPT_CODES = %w[HD NF NS EX EN].freeze
+    GET_CODES = %w[VA EN].freeze
     WAITING_GETS = 48 # leaves some of the pool's connections for other calls
     LOOKUPS = 8 # that use the HTTP port at once
-    private_constant :BATCH_MESSAGES, :BATCH_BYTES, :RECEIPT_CODES, :WAITING_GETS, :LOOKUPS
+    private_constant :BATCH_MESSAGES, :BATCH_BYTES, :RECEIPT_CODES, :GET_CODES, :WAITING_GETS, :LOOKUPS
 
     attr_reader :url
 
@@ -52,7 +53,10 @@ module Qserver
     # group, group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is
     # instead false, and nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
-      command = Protocol.enqueue(queue: url.stored_name(queue), body: body, **options)
+      name = stored_name(queue)
+      command = Protocol.plain_enqueue(name, body, options[:priority], Protocol.random_id) if options.size == 1
+      command ||= Protocol.enqueue(queue: name, body: body, **options)
+
       results = []
       store([[queue, command]], results)
       raise results.first if results.first.is_a?(Error)
@@ -106,10 +110,13 @@ module Qserver
     # Acks a job and reserves the next without waiting, in one round trip. Returns the results of both.
     # If only the reservation fails, its result is nil, and the next reserve reports the cause.
     # With skipped, the ack is that of ack_skipped.
-    def ack_and_reserve(job, queues, lease: 30, skipped: false)
-      queue, get = get_command(queues, 0, lease)
-      ack = skipped ? job_command("md", job, flags: "Pskipped") : job_command("md", job)
-      commands = ack + get
+    def ack_and_reserve(job, queues, lease: 30, skipped: false) = ack_and_wait(job, queues, 0, lease, skipped) { nil }
+
+    # Like ack_and_reserve, but waits for the next job. That does not delay the ack, because the server commits and
+    # answers earlier commands before a get waits. In between, it yields. It is for Worker.
+    def ack_and_wait(job, queues, wait, lease, skipped) # :nodoc:
+      queue, get = get_command(queues, wait, lease)
+      ack = ack_command(job, skipped)
       acked = nil
       moving = false
 
@@ -118,15 +125,17 @@ module Qserver
 
         # A connection that always held a job could never move to the leader, so this ack may have to go alone.
         moving = @pool.delays_move?(connection, job)
-        connection.write(moving ? ack : commands)
+        connection.write(moving ? ack : ack + get)
         response = connection.read
-        requeue_unread_job(connection, queue) unless moving || RECEIPT_CODES.include?(response.first[/\A\S+/])
-        acked = check(response, job.queue, *RECEIPT_CODES).first == "HD"
-        read_job(connection, queue, 0) unless moving
+        requeue_unread_job(connection, queue, wait) unless moving || code?(response.first, RECEIPT_CODES)
+        acked = check(response, job.queue, RECEIPT_CODES).first == "HD"
+
+        yield unless connection.buffered?
+        read_job(connection, queue, wait) unless moving
       end
       @pool.note_settled(job)
 
-      following = get(queues, 0, lease) if moving
+      following = get(queues, wait, lease) if moving
       [acked, following]
     rescue Error
       acked.nil? ? raise : [acked, nil]
@@ -160,7 +169,7 @@ module Qserver
     # Restarts the lease, rounded up to whole seconds.
     def extend_lease(job, lease)
       touch = job_command("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
-      request(job.queue, touch, *RECEIPT_CODES).first == "HD"
+      request(job.queue, touch, RECEIPT_CODES).first == "HD"
     end
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
@@ -188,18 +197,18 @@ module Qserver
     def cancel_job(id, queue: nil) = lookup(id) { |job| job.cancel(queue) } || false
 
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
-    def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
+    def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), %w[VA NF]).last.to_i
 
     # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never
     # resent.
     def cancel(queue, key)
-      once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
+      once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), %w[HD NF]).first == "HD"
     end
 
     # Returns the state of the unfinished message that has this key, or nil. It is for RunCoalescing.
     def key_state(queue, key) # :nodoc:
       lookup = command("mg", queue, [Protocol.name_option("key", key), "info"], flags: "v")
-      _, info = request(queue, lookup, "VA", "EN")
+      _, info = request(queue, lookup, GET_CODES)
       JSON.parse(info).fetch("state").to_sym if info
     end
 
@@ -210,7 +219,17 @@ module Qserver
 
     private
 
-    def command(verb, queue, options = [], **rest) = Protocol.command(verb, url.stored_name(queue), options, **rest)
+    def command(verb, queue, options = [], **rest) = Protocol.command(verb, stored_name(queue), options, **rest)
+
+    # Most calls name the same queue as the one before, which need not be validated again.
+    def stored_name(queue)
+      last_queue, name = @last_name
+      return name if name && last_queue == queue
+
+      name = url.stored_name(queue).freeze
+      @last_name = [queue.dup, name]
+      name
+    end
 
     # A slave's counts may be outdated, so the pool moves on if there is another host.
     def queue_fields(queue)
@@ -219,7 +238,7 @@ module Qserver
         raise UnavailableError, "it is a slave" if url.hosts.size > 1 && connection.stats["repl_role"] == "slave"
 
         connection.write(query)
-        check(connection.read, queue, "ME", "EN")
+        check(connection.read, queue, %w[ME EN])
       end
 
       line.split.drop(2).to_h { |field| field.split("=", 2) }
@@ -243,7 +262,7 @@ module Qserver
     end
 
     # Like request, but does not resend a command that may have taken effect.
-    def once(action, queue, command, *codes)
+    def once(action, queue, command, codes)
       sent = false
       @pool.with do |connection|
         break if sent
@@ -252,7 +271,7 @@ module Qserver
         connection.write(command)
         response = connection.read
         sent = false if response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
-        check(response, queue, *codes)
+        check(response, queue, codes)
       end || raise(UnavailableError, "queue #{queue}: the #{action} was interrupted, outcome unknown")
     end
 
@@ -260,17 +279,18 @@ module Qserver
     # Numbering one random ID is cheaper than drawing one for each message.
     def enqueue_commands(messages)
       names = Hash.new { |known, queue| known[queue] = url.stored_name(queue) }
-      random = SecureRandom.urlsafe_base64(16)
+      random = Protocol.random_id
       Array.new(messages.size) do |index|
         message = messages[index]
         queue = message[:queue]
-        dedup = message[:dedup] || "#{random}#{index}"
-        plain = Protocol.plain_enqueue(message, names[queue], dedup)
+        name = names[queue]
+        plain = Protocol.plain_enqueue(name, message[:body], message[:priority], random, index) if message.size == 3
         next [queue, plain, nil] if plain
 
+        dedup = message[:dedup] || "#{random}#{index}"
         group_or_key = message[:group] || message[:key]
-        order = [names[queue], message[:group].nil?, group_or_key.to_s] if group_or_key
-        [queue, Protocol.enqueue(**message, queue: names[queue], dedup: dedup, bulk: order && random), order]
+        order = [name, message[:group].nil?, group_or_key.to_s] if group_or_key
+        [queue, Protocol.enqueue(**message, queue: name, dedup: dedup, bulk: order && random), order]
       end
     end
 
@@ -284,13 +304,13 @@ module Qserver
         batch = commands[results.size, BATCH_MESSAGES].take_while do |_, command, order|
           next false if data.bytesize >= BATCH_BYTES
 
-          data << command unless skipped[order]
+          data << command unless order && skipped[order]
           true
         end
 
         connection.write(data)
         batch.each do |queue, _, order|
-          results << (skipped[order] || enqueue_result(connection.read.first, queue))
+          results << ((order && skipped[order]) || enqueue_result(connection.read_line, queue))
           refused[order] = results.last if order && results.last.is_a?(QueueFullError)
         end
       end
@@ -315,8 +335,8 @@ module Qserver
     # Returns the first queue's name, and the commands that reserve a job and describe it. A worker repeats the same
     # ones.
     def get_command(queues, wait, lease)
-      arguments, result = @last_get
-      return result if arguments == [queues, wait, lease]
+      last_queues, last_wait, last_lease, result = @last_get
+      return result if result && last_queues == queues && last_wait == wait && last_lease == lease
 
       names = Array(queues).map { |queue| Protocol.queue_name(queue).freeze }
       others = names.drop(1).map { |queue| "or=#{url.stored_name(queue)}" }
@@ -326,21 +346,32 @@ module Qserver
       info = command("mg", names.first, others + ["info"], flags: "v")
 
       result = [names.first, get + info]
-      @last_get = [[names, wait, lease], result]
+      @last_get = [names, wait, lease, result]
       result
     end
 
+    def ack_command(job, skipped)
+      return job_command("md", job, flags: "Pskipped") if skipped
+
+      Protocol.plain_ack(stored_name(job.queue), job.receipt) || job_command("md", job)
+    end
+
     def read_job(connection, queue, wait)
-      line, body = check(connection.read(wait), queue, "VA", "EN")
-      _, info = check(connection.read, queue, "VA", "EN")
-      job = build_job(queue.dup, line, body, JSON.parse(info)) if body && info
+      line, body = check(connection.read(wait), queue, GET_CODES)
+      _, info = check(connection.read, queue, GET_CODES)
+      job = build_job(queue, line, body, JSON.parse(info)) if body && info
       connection.receipt = job.receipt if job
       job
     end
 
-    # The get behind a refused ack can succeed. Its job would wait for the lease to expire, and lose an attempt.
-    def requeue_unread_job(connection, queue)
+    # The get behind a refused ack can succeed. Its job would wait for the lease to expire, and lose an attempt. If that
+    # get is waiting, it is cut short, because it would delay the next try of the ack.
+    def requeue_unread_job(connection, queue, wait)
+      waiting = wait.positive? && !connection.buffered?
+      connection.hang_up if waiting
       job = read_job(connection, queue, 0) or return
+      return requeue(job) if waiting
+
       connection.write(job_command("md", job, Protocol.duration("requeue", 0)))
       connection.read
     rescue StandardError
@@ -348,18 +379,27 @@ module Qserver
     end
 
     def build_job(queue, line, body, info)
-      return unless info["receipt"] == line[/ c(\d+)/, 1].to_i # otherwise the lease has already ended
+      return unless info["receipt"] == number_after(" c", line) # otherwise the lease has already ended
 
-      trace, error, group, key = info.values_at("trace", "error", "group", "key").map { |text| text unless text == "" }
-      queue = url.unprefixed(info["queue"]) if info.key?("queue")
+      job = Job.new
+      job.body = Protocol.body(body)
+      job.queue = info.key?("queue") ? url.unprefixed(info["queue"]) : +queue
+      job.id = info["id"]
+      job.receipt = info["receipt"]
+      job.attempt = info["deliveries"]
+      job.flags = number_after(" f", line)
 
-      job = Job.new(body: Protocol.body(body), queue: queue, id: info["id"], receipt: info["receipt"],
-                    attempt: info["deliveries"], trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i,
-                    group: group, key: key)
+      job.trace = presence(info["trace"])
+      job.previous_error = presence(info["error"])
+      job.group = presence(info["group"])
+      job.key = presence(info["key"])
       job.group_limit = info["group_limit"]
       job.enqueued_ms = info["enqueued_ms"]
       job
     end
+
+    def number_after(flag, line) = (start = line.index(flag)) ? line.byteslice(start + flag.bytesize, 20).to_i : 0
+    def presence(text) = (text unless text == "")
 
     def job_command(verb, job, *options, **rest)
       command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
@@ -367,7 +407,7 @@ module Qserver
 
     # Ends the job's delivery, and returns whether its lease was still running.
     def by_receipt(verb, job, *options, **rest)
-      response = request(job.queue, job_command(verb, job, *options, **rest), *RECEIPT_CODES)
+      response = request(job.queue, job_command(verb, job, *options, **rest), RECEIPT_CODES)
       @pool.note_settled(job)
       response.first == "HD"
     end
@@ -389,21 +429,26 @@ module Qserver
           connection.write(old_command)
           response = connection.read
         end
-        check(response, job.queue, *RECEIPT_CODES).first == "HD"
+        check(response, job.queue, RECEIPT_CODES).first == "HD"
       end
       @pool.note_settled(job)
       leased
     end
 
-    def request(queue, command, *codes)
+    def request(queue, command, codes)
       @pool.with do |connection|
         connection.write(command)
-        check(connection.read, queue, *codes)
+        check(connection.read, queue, codes)
       end
     end
 
-    def check(response, queue, *codes)
-      codes.include?(response.first[/\A\S+/]) ? response : raise(Protocol.error(response.first, "queue #{queue}"))
+    def check(response, queue, codes)
+      code?(response.first, codes) ? response : raise(Protocol.error(response.first, "queue #{queue}"))
+    end
+
+    # Every code has two letters. A regular expression would create several objects for each response.
+    def code?(line, codes)
+      (line.bytesize == 2 || line.getbyte(2) == " ".ord) && codes.any? { |code| line.start_with?(code) }
     end
   end
 end

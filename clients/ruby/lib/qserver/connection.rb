@@ -25,11 +25,15 @@ module Qserver
       @timeout = timeout
       @pid = Process.pid
       @buffer = String.new
+      @position = 0 # of the buffer's first unread byte
       @chunk = String.new
     end
 
     def host = server.host
     def unix? = host.size == 1
+
+    # Reports whether a further response has begun to arrive.
+    def buffered? = !@buffer.empty?
 
     def connect
       return @socket = Socket.unix(host.first) if unix?
@@ -65,6 +69,7 @@ module Qserver
     def write(data)
       until data.empty?
         written = @socket.write_nonblock(data, exception: false)
+        return if written == data.bytesize
         next data = data.byteslice(written..) if written.is_a?(Integer)
 
         IO.select([@socket], written == :wait_writable ? [@socket] : [], nil, @timeout) or timed_out
@@ -74,14 +79,19 @@ module Qserver
 
     # Returns a response's line and, for VA, its body. wait is added to the timeout.
     def read(wait = 0)
-      await(receive, wait) until (length = @buffer.index("\r\n"))
-      line = consume(length)
-      body = read_body(line[3..].to_i) if line.start_with?("VA ")
+      line = read_line(wait)
+      body = read_body(line.byteslice(3, 20).to_i) if line.start_with?("VA ")
       [line, body]
     end
 
+    # Like read, for a response that cannot have a body.
+    def read_line(wait = 0)
+      await(receive, wait) until (line_end = @buffer.index("\r\n", @position))
+      consume(line_end - @position)
+    end
+
     def read_body(length)
-      await(receive) while @buffer.bytesize < length + 2
+      await(receive) while @buffer.bytesize - @position < length + 2
       consume(length)
     end
 
@@ -99,14 +109,21 @@ module Qserver
       values
     end
 
+    # Makes the server end a waiting get at once. The responses can still be read.
+    def hang_up = @socket.to_io.shutdown(:WR)
+
     # Sends no TLS alert, because after a fork the parent still uses the session.
     def close = @socket&.to_io&.close
 
     private
 
     def consume(length)
-      text = @buffer.byteslice(0, length)
-      @buffer = @buffer.byteslice(length + 2, @buffer.bytesize)
+      text = @buffer.byteslice(@position, length)
+      @position += length + 2
+      if @position == @buffer.bytesize
+        @buffer.clear
+        @position = 0
+      end
       text
     end
 
@@ -116,6 +133,8 @@ module Qserver
       raise EOFError, "the server closed the connection" unless data
       return data if data.is_a?(Symbol)
 
+      @buffer = @buffer.byteslice(@position, @buffer.bytesize) if @position.positive?
+      @position = 0
       @buffer << data
       nil
     end

@@ -34,20 +34,11 @@ module Qserver
 
     # Yields a connection. After a transient error it yields another, until it has tried every server and the URL's
     # retry time is over.
-    def with
+    def with(&block)
       backoff = Backoff.new
-      sent = false
       @slots.hold([@url[:retry], @url[:timeout]].max) do
-        each_connection(backoff, ->(errors) { give_up_if_due(errors, backoff, sent) }) do |connection|
-          sent = true
-          result = yield connection
-          finished = true
-          @leader_finder&.note_success(self, connection.server)
-          return result
-        ensure
-          # An interrupted exchange can leave responses unread.
-          finished ? @mutex.synchronize { @idle.push(connection) } : connection.close
-        end
+        idle = take_idle
+        idle ? with_idle(idle, backoff, &block) : with_new({}, backoff, sent: false, &block)
       end
     end
 
@@ -84,17 +75,42 @@ module Qserver
     def close_idle = @mutex.synchronize { @idle.each(&:close).clear }
     def move_due?(connection) = !@leader_finder.nil? && @leader_finder.move_due?(connection)
 
-    # Yields connections for as long as the block raises transient errors. Once every server has failed, it passes the
-    # errors to give_up after each failure.
-    def each_connection(backoff, give_up, &block)
-      errors = {}
-      if (idle = take_idle)
-        error = transient_error { yield idle }
-        @leader_finder&.reset
-        close_idle # the other idle connections would fail too
-        errors[idle.server] = error unless CLOSED.include?(error.class) # a restarted server works again
+    # Nearly every call ends here, so this path prepares nothing for a failure.
+    def with_idle(connection, backoff, &block)
+      result = nil
+      error = transient_error do
+        result = lend(connection, &block)
+        nil
       end
+      return result unless error
 
+      @leader_finder&.reset
+      close_idle # the other idle connections would fail too
+      errors = CLOSED.include?(error.class) ? {} : { connection.server => error } # a restarted server works again
+      with_new(errors, backoff, sent: true, &block)
+    end
+
+    # errors has the servers that have failed in this call. sent tells whether a server may have received its commands.
+    def with_new(errors, backoff, sent:, &block)
+      each_connection(errors, backoff, ->(all) { give_up_if_due(all, backoff, sent) }) do |connection|
+        sent = true
+        return lend(connection, &block)
+      end
+    end
+
+    def lend(connection)
+      result = yield connection
+      finished = true
+      @leader_finder&.note_success(self, connection.server)
+      result
+    ensure
+      # An interrupted exchange can leave responses unread.
+      finished ? @mutex.synchronize { @idle.push(connection) } : connection.close
+    end
+
+    # Yields new connections for as long as the block raises transient errors. Once every server has failed, it passes
+    # the errors to give_up after each failure.
+    def each_connection(errors, backoff, give_up, &block)
       earlier = nil
       loop do
         leader = @leader_finder&.leader
@@ -165,7 +181,7 @@ module Qserver
     # A connection that holds a job does not move to the leader. The lease would survive, but the server would show the
     # worker as gone.
     def stays?(connection)
-      return [nil, connection.server].include?(@servers.current) unless @leader_finder&.leader_known?
+      return @servers.current.nil? || @servers.current == connection.server unless @leader_finder&.leader_known?
 
       !connection.receipt.nil? || !move_due?(connection)
     end

@@ -62,7 +62,7 @@ module Qserver
         options << name_option("group", group) unless group.nil?
         options << name_option("key", key) unless key.nil?
         options << option("trace", trace) if trace
-        options << option("dedup", dedup || SecureRandom.urlsafe_base64(16))
+        options << option("dedup", dedup || random_id)
         options << option("pri", priority) if priority
         options << duration("delay", delay) if delay
         options << limit_option(group_limit) if group_limit
@@ -71,15 +71,23 @@ module Qserver
       end
 
       # Does enqueue's work in a fraction of the time for a message of just a queue, a UTF-8 body and a priority, such
-      # as ActiveJob's. It returns nil for any other. The caller has validated queue and dedup.
-      def plain_enqueue(message, queue, dedup)
-        body = message[:body]
-        priority = message[:priority]
-        return unless message.size == 3 && priority.is_a?(Integer)
-        return unless body.is_a?(String) && body.encoding == Encoding::UTF_8
+      # as ActiveJob's. It returns nil if those are of other types. The caller has validated queue. The dedup ID is
+      # random followed by number.
+      def plain_enqueue(queue, body, priority, random, number = nil)
+        return unless priority.is_a?(Integer) && body.is_a?(String) && body.encoding == Encoding::UTF_8
 
-        key = "#{queue}/dedup=#{dedup}/pri=#{priority}"
+        key = "#{queue}/dedup=#{random}#{number}/pri=#{priority}"
         "ms #{key} #{body.bytesize} c\r\n#{body}\r\n".force_encoding(Encoding::BINARY) if key.bytesize <= MAX_KEY
+      end
+
+      def random_id = SecureRandom.urlsafe_base64(16)
+
+      # Does command's work for an ack in a fraction of the time, or returns nil. The caller has validated queue.
+      def plain_ack(queue, receipt)
+        return unless receipt.is_a?(Integer)
+
+        line = "md #{queue}/id=#{receipt}\r\n".force_encoding(Encoding::BINARY)
+        line if line.bytesize <= MAX_KEY
       end
 
       # Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.

@@ -76,6 +76,10 @@ module Qserver
     # Waits for the threads and futures that a job returned. Work that it cannot wait for makes the job a dead letter: a
     # retry would return the same, and might repeat work that is done.
     def finish(result)
+      case result
+      when nil, true, false, Integer, String, Symbol then return # looking for the methods of a future is slow
+      end
+
       parts = Array === result ? result : [result]
       parts.each { |part| finish_part(part) }
     ensure

@@ -134,7 +134,7 @@ module Qserver
         job, error = @runners[slot].watch { consume(client, slot) }
         break if job && @interrupted # the lease extender releases the job once this process has exited
 
-        conclude(client, job, error) if job
+        conclude(client, slot, job, error) if job
         @heartbeat.hold(slot, nil)
         ErrorReport.call(error, queue: job.queue, message_id: job.id) if job
       end
@@ -158,7 +158,7 @@ module Qserver
 
           error = @runners[slot].perform(job)
           asked_at = Backoff.now
-          job = conclude(client, job, error)
+          job = conclude(client, slot, job, error)
         end
         @heartbeat.hold(slot, nil)
       end
@@ -168,7 +168,7 @@ module Qserver
     # lock.
     def leased?(client, job, asked_at)
       return true if Backoff.now - asked_at < @lease / 2
-      return true if retrying("#{label(job)}: cannot confirm its lease", grace: 0) { client.extend_lease(job, @lease) }
+      return true if retrying("cannot confirm its lease", job, grace: 0) { client.extend_lease(job, @lease) }
 
       log("#{label(job)}: lease lost, so the job does not start here")
       false
@@ -201,9 +201,9 @@ module Qserver
     end
 
     # Reports a job's result. Returns the next job if it has reserved one.
-    def conclude(client, job, error)
+    def conclude(client, slot, job, error)
       @supervised&.job_finished
-      return ack(client, job) unless error
+      return ack(client, slot, job) unless error
 
       report_failure(client, job, error)
       check_login if error.is_a?(AuthenticationError)
@@ -219,15 +219,17 @@ module Qserver
 
     # Reserving with the ack saves a round trip and a thread switch. A repeated ack goes alone, because each try
     # could reserve another job in vain.
-    def ack(client, job)
+    def ack(client, slot, job)
       following = nil
       tries = 0
       settle(job) do
         tries += 1
-        queues = queues_after(job) if tries == 1 && taking_jobs?
-        next skipped? ? client.ack_skipped(job) : client.ack(job) unless queues
+        lists = lists_after(job) if tries == 1 && taking_jobs?
+        next skipped? ? client.ack_skipped(job) : client.ack(job) unless lists&.any?
 
-        acked, following = client.ack_and_reserve(job, queues, lease: @lease, skipped: skipped?)
+        # A get can wait on only one list. While it waits, the lease extender must not take the job for a running one.
+        wait = lists.one? ? WAIT : 0
+        acked, following = client.ack_and_wait(job, lists.first, wait, @lease, skipped?) { @heartbeat.hold(slot, nil) }
         acked
       end
       following
@@ -236,10 +238,10 @@ module Qserver
     # Returns whether a framework has dropped the current thread's job without running it.
     def skipped? = false
 
-    # Returns the queues from which to reserve with the job's ack, or nil if they need a listing, which must not delay
-    # the ack.
-    def queues_after(_job)
-      @queues.known_lists(@url).first unless @queues.stale?
+    # Returns the lists of queues from which to reserve after the job, or nil if they need a listing, which must not
+    # delay the ack.
+    def lists_after(_job)
+      @queues.known_lists(@url) unless @queues.stale?
     end
 
     def report_failure(client, job, error)
@@ -261,7 +263,7 @@ module Qserver
     def default_backoff(_job) = nil
 
     def settle(job, &request)
-      case retrying("#{label(job)}: cannot report its result", grace: @lease, &request)
+      case retrying("cannot report its result", job, grace: @lease, &request)
       when false then log("#{label(job)}: lease lost, the job may run again")
       when nil then log("#{label(job)}: stopping without having reported its result, the job may run again")
       end
@@ -269,12 +271,13 @@ module Qserver
     end
 
     # Repeats the block through an outage. Returns nil after a fatal error, or once it has failed for grace seconds
-    # while stopping.
-    def retrying(context, grace:)
+    # while stopping. Its messages name the job, if there is one.
+    def retrying(problem, job = nil, grace:)
       backoff = Backoff.new
       begin
         yield
       rescue Error => e
+        context = job ? "#{label(job)}: #{problem}" : problem
         return give_up(context, e) if fatal?(e)
 
         logged ||= []

@@ -200,20 +200,23 @@ module ActiveJob
         due = timestamp&.to_f
         delayed = !due.nil? && due > Time.now.to_f
         data ||= job.serialize # first, as in Solid Queue: it may add arguments that the concurrency key reads
-        grouping = Qserver::JobGrouping.options(job, delayed: delayed).transform_values(&:dup)
-
-        data = masking.annotate(data, job.class)
-        data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
+        grouping = Qserver::JobGrouping.options(job, delayed: delayed)
+        unless grouping.empty?
+          grouping = grouping.transform_values(&:dup)
+          data = data.merge(Qserver::JobGrouping::FIELD => grouping)
+        end
 
         # These options are not in the body, because they must not apply to a retry.
         if Qserver::RunCoalescing.name_of(job) && !delayed
           grouping = grouping.merge(Qserver::RunCoalescing.options(job, client))
         end
-        Snapshot.new(job, queue(job), JSON.generate(data), server_priority(job), due, grouping)
+        Snapshot.new(job, queue(job), masking.generate(data, job.class), server_priority(job), due, grouping)
       end
 
       def message(snapshot)
         fields = { queue: snapshot.queue, body: snapshot.body, priority: snapshot.priority }
+        return fields if snapshot.due.nil? && snapshot.grouping.empty?
+
         delay = snapshot.due ? snapshot.due - Time.now.to_f : 0
         fields[:delay] = delay if delay.positive?
         fields[:priority] = [snapshot.priority, MAX_GROUP_PRIORITY].min if snapshot.grouping.key?(:group)
