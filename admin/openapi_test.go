@@ -71,6 +71,7 @@ func TestDescription(t *testing.T) {
 	ask(200, "POST"+q+"/messages", `{"body_base64": "/wA=", "delay": "1h", "dedup": "x"}`)
 	worker := st.NewSession()
 	worker.SetClient(storage.Client{Address: "10.0.4.21:999", User: "mailer", Name: "web-1"})
+	worker.SetSlots(10)
 	reserve := func() {
 		t.Helper()
 		if _, ok, err := worker.Reserve([]byte("mail"), storage.ReserveOptions{Lease: time.Minute}); err != nil || !ok {

@@ -37,7 +37,7 @@ var leaderFamilies = []family[storage.Stats]{
 	{"qserver_message_bytes", "Total body size of live messages.", gauge, "",
 		one(func(s *storage.Stats) float64 { return float64(s.Bytes) })},
 	{"qserver_queues", "Number of queues.", gauge, "", one(func(s *storage.Stats) float64 { return float64(s.Queues) })},
-	{"qserver_waiting_consumers", "Blocked gets. A sustained 0 indicates busy or missing workers.", gauge, "",
+	{"qserver_waiting_consumers", "Idle workers that wait for a message. A sustained 0 indicates busy or missing workers.", gauge, "",
 		one(func(s *storage.Stats) float64 { return float64(s.Waiters) })},
 	{"qserver_enqueued_total", "Messages enqueued.", counter, "", one(func(s *storage.Stats) float64 { return float64(s.TotalItems) })},
 	{"qserver_delivered_total", "Deliveries, by whether the get found a message at_once or after_wait. Mostly " +

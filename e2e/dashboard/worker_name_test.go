@@ -4,13 +4,15 @@ package dashboard
 
 import (
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 
 	"qserver/internal/testsupport/harness"
 )
 
-func TestDashboardShowsWorkerNamesAsText(t *testing.T) {
+// TestDashboardShowsWorkers checks that a name stays text, and that slots on shared connections count as workers.
+func TestDashboardShowsWorkers(t *testing.T) {
 	t.Parallel()
 	s := harness.StartProgram(t, harness.Binary(t))
 	b := openBrowser(t, s)
@@ -23,4 +25,12 @@ func TestDashboardShowsWorkerNamesAsText(t *testing.T) {
 		b.reads(name)
 		b.until("document.documentElement.scrollWidth <= innerWidth")
 	}
+
+	const get = "mg shared v T3600 Lt=3600000,slots=10 Pprocess=a\r\n"
+	s.Talk(t, strings.Repeat("ms shared 1\r\na\r\n", 3)+"quit\r\n")
+	io.WriteString(harness.MustDial(t, s.Addr), strings.Repeat(get, 3))
+	b.open("workers")
+	b.reads("3 of 3 workers are busy")
+	io.WriteString(harness.MustDial(t, s.Addr), get)
+	b.reads("3 of 10 workers are busy")
 }

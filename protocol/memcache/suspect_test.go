@@ -100,6 +100,20 @@ func TestSlotsCountAsWorkers(t *testing.T) {
 	})
 }
 
+func TestSlotsOfTwoWorkersInOneProcess(t *testing.T) {
+	bubble(t, nil, func(t *testing.T, s *server) {
+		mail, imports := s.dial(), s.dial()
+		mail.do("ms mail 1\r\nx\r\nmg mail v Lslots=10 Pprocess=a\r\n", "HD\r\nVA 1\r\nx\r\n")
+		imports.do("ms imports 1\r\nx\r\nmg imports v Lslots=3 Pprocess=a\r\n", "HD\r\nVA 1\r\nx\r\n")
+		mail.send("mg mail v Lt=5000,slots=10 Pprocess=a\r\n")
+		imports.send("mg imports v Lt=5000,slots=3 Pprocess=a\r\n")
+		synctest.Wait()
+		if got := [...]int64{s.queue("mail").Waiters, s.queue("imports").Waiters}; got != [...]int64{9, 2} {
+			t.Errorf("the queues have %v idle workers, want 9 and 2", got)
+		}
+	})
+}
+
 func TestSlotsWithoutAProcess(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, s *server) {
 		c := s.dial()

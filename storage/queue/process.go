@@ -13,7 +13,7 @@ type process struct {
 	concurrentSuspect *Reservation // the latest suspect that it runs beside other messages
 	isolation         isolation
 	withheld          list[*Waiter] // the waiting gets from which a message was withheld
-	slots             sharedSlots
+	slotHolders       []*Holder     // the open holders that have declared slots
 }
 
 const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry

@@ -5,39 +5,40 @@ import (
 	"time"
 )
 
-// The statistics count each waiting get as an idle worker, and each connection with a message as a busy one. A process
-// whose slots share a few connections would thus look like one or two workers. If it declares its slots, each of its
-// messages counts as a busy worker, and its waiting get stands for all the free slots.
+// The statistics count each waiting get as an idle worker, and each connection with a message as a busy one. A worker
+// whose slots share a few connections would thus look like one or two. If it declares its slots, each of its messages
+// counts as a busy worker, and its waiting get stands for all the free slots.
+//
+// A process may contain several such workers, usually for different queues. A worker's busy slots are therefore taken
+// to be the messages that its process holds from the queues on which it waits.
 
 // freeSlotsLast is how long free slots still count after their get has ended. It bridges the round trip to the next
 // get, and is short so that a frozen worker does not look idle.
 const freeSlotsLast = time.Second
 
-// sharedSlots describes a process whose slots share connections.
+// sharedSlots describes the slots that share a session.
 type sharedSlots struct {
-	count int // 0: the process has not declared its slots
+	count int
 
-	// The latest waiting get.
-	waiter   *Holder // nil if there was none, or its session has ended
+	// These describe the session's latest waiting get.
 	queues   []*Queue
 	waitedAt time.Duration // monotonic time at which it ended
 }
 
-// SetSlots records that holder's process runs up to count jobs at once, on shared connections. It has no effect, and
-// returns false, if the session has joined no process or has a reservation.
+// SetSlots records that h belongs to a worker that runs up to count jobs at once, on shared connections. Call it until
+// it returns true: it has no effect if the session has joined no process or has a reservation.
 func (h *Holder) SetSlots(count int) bool {
 	if h.sharedProcess == nil || h.heldCount > 0 {
 		return false
 	}
 
-	h.sharesSlots = true
-	h.sharedProcess.slots.count = count
+	h.slots = &sharedSlots{count: count}
+	h.sharedProcess.slotHolders = append(h.sharedProcess.slotHolders, h)
 	return true
 }
 
-// noteWait records that waiter, a get of a session that shares slots, begins to wait.
+// noteWait records that a get begins to wait.
 func (s *sharedSlots) noteWait(waiter *Waiter) {
-	s.waiter = waiter.Holder
 	clear(s.queues)
 	s.queues = s.queues[:0]
 
@@ -49,28 +50,44 @@ func (s *sharedSlots) noteWait(waiter *Waiter) {
 	}
 }
 
-// forget is called when the session of holder ends.
-func (s *sharedSlots) forget(holder *Holder) {
-	if s.waiter == holder {
-		*s = sharedSlots{count: s.count}
-	}
+// closeSlots is called when the session of h ends. Its leases still count as busy workers.
+func (h *Holder) closeSlots() {
+	proc := h.sharedProcess
+	proc.slotHolders = slices.DeleteFunc(proc.slotHolders, func(other *Holder) bool { return other == h })
+	h.slots.queues = nil
 }
 
 // freeSlots returns the number of slots that h's gets currently stand for.
 func (h *Holder) freeSlots(monotonicNow time.Duration) int64 {
-	proc := h.process()
-	if proc.slots.waiter != h {
+	if h.slots == nil || len(h.slots.queues) == 0 {
 		return 0
 	}
 
-	free := int64(proc.slots.count - proc.held)
+	free := h.slots.count
+	for _, holder := range h.sharedProcess.slotHolders {
+		for _, q := range h.slots.queues {
+			if list := holder.listFor(q); list != nil {
+				free -= list.inProgress
+			}
+		}
+	}
+
 	switch {
 	case h.workerStats.waiting:
-		return max(free, 1)
-	case monotonicNow-proc.slots.waitedAt < freeSlotsLast:
-		return max(free, 0)
+		return int64(max(free, 1))
+	case monotonicNow-h.slots.waitedAt < freeSlotsLast:
+		return int64(max(free, 0))
 	}
 	return 0
+}
+
+// slotsWithoutGet returns freeSlots, less the one that is counted as a waiting get.
+func (h *Holder) slotsWithoutGet(monotonicNow time.Duration) int64 {
+	free := h.freeSlots(monotonicNow)
+	if free > 0 && h.workerStats.waiting {
+		free--
+	}
+	return free
 }
 
 // SlotsWithoutGets returns the number of idle workers of q that Counts.Waiters lacks, because they have no get of their
@@ -81,20 +98,12 @@ func (ix *Index) SlotsWithoutGets(q *Queue, monotonicNow time.Duration) (sum int
 	}
 
 	for _, proc := range ix.processes {
-		waiter := proc.slots.waiter
-		if waiter == nil {
-			continue
-		}
-
-		free := waiter.freeSlots(monotonicNow)
-		if waiter.workerStats.waiting {
-			free--
-		}
-
-		if q == nil {
-			sum += free * int64(len(proc.slots.queues))
-		} else if slices.Contains(proc.slots.queues, q) {
-			sum += free
+		for _, holder := range proc.slotHolders {
+			if q == nil {
+				sum += holder.slotsWithoutGet(monotonicNow) * int64(len(holder.slots.queues))
+			} else if slices.Contains(holder.slots.queues, q) {
+				sum += holder.slotsWithoutGet(monotonicNow)
+			}
 		}
 	}
 	return sum
