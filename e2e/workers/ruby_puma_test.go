@@ -107,9 +107,17 @@ func (s *pumaSite) awaitPage() {
 	})
 }
 
+// start waits for Puma's boot. The supervisor's follows, and takes as long again.
+func (s *pumaSite) start() *workerProcess {
+	s.Helper()
+	puma := s.startWorker(s.cmd)
+	s.awaitPage()
+	return puma
+}
+
 // restartAndStop keeps a job running, for which the restart must not wait, but the exit must.
 func (s *pumaSite) restartAndStop(restart, stop syscall.Signal) {
-	puma := s.startWorker(s.cmd)
+	puma := s.start()
 	job, finish := s.blockingJob()
 	first := s.startSiteJob(job)
 	s.deploy("new")
@@ -136,7 +144,7 @@ func (s *pumaSite) restartAndStop(restart, stop syscall.Signal) {
 func (s *pumaSite) failures() {
 	s.server.Stop()
 	s.write("config/queue.yml", "")
-	puma := s.startWorker(s.cmd)
+	puma := s.start()
 	puma.awaitOutput("the application has config/queue.yml and config/sidekiq.yml")
 	s.must(os.Remove(filepath.Join(s.cmd.Dir, "config/queue.yml")))
 	puma.awaitOutput("NO JOBS ARE RUNNING")
