@@ -24,7 +24,6 @@ const firstWithPackages = "d15a7e8"
 var acrossReleases = []string{
 	"TestConformance/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
 	"TestConformance/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
-	"TestConformance/^node-function$/^ack_after_the_job$", // older servers refuse shared connections
 	"TestNodePackage/^api$",
 	"TestPHPClient/^(settling|bulk)$",
 	"TestPython/^stable$/^client$",
@@ -35,6 +34,11 @@ var acrossReleases = []string{
 // need the current server, such as "no key options", belong in neither list.
 var sinceGroups = []string{
 	"TestConformance/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
+}
+
+// fallbacks selects further tests for the current packages, which must do without a feature that older servers lack.
+var fallbacks = []string{
+	"TestConformance/^node-function$/^concurrency$", // shared connections
 }
 
 func TestAcrossReleases(t *testing.T) {
@@ -53,7 +57,7 @@ func TestAcrossReleases(t *testing.T) {
 		t.Run("server of "+release, func(t *testing.T) {
 			testmode.Divide(t, isRepetition)
 			t.Parallel()
-			runSelection(t, selection, ".", harness.ReleaseBinary(t, release))
+			runSelection(t, slices.Concat(selection, fallbacks), ".", harness.ReleaseBinary(t, release))
 		})
 	}
 }
