@@ -116,9 +116,9 @@ test('neither an ack nor an extension waits behind a get, and a delayed ack keep
     }
 
     // The worker believes in a short lease, which makes it extend soon. On a loaded machine, a real one would expire.
-    return line.replace('lease=1000ms', 'lease=600').replace(/ T1 /, ' T600 ');
+    return line.replace('lease=3000ms', 'lease=600').replace(/ T3 /, ' T600 ');
   });
-  const worker = startWorker(t, { url, queues: 'waiting', concurrency: 3, lease: 1 });
+  const worker = startWorker(t, { url, queues: 'waiting', concurrency: 3, lease: 3 });
 
   try {
     await until(t, () => worker.running.length === 1 && waitingGets > 1);
