@@ -20,7 +20,7 @@ qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and g
 		parsedVar(fs, &w.languages, "languages", "node,go", "packages to measure", listOf(oneOf("node", "go")))
 		parsedVar(fs, &w.concurrencies, "concurrency", "1,10,100",
 			"numbers of jobs that a worker runs at once", listOf(positive))
-		fs.DurationVar(&w.latency, "latency", time.Millisecond, "`time` added to each round trip")
+		fs.DurationVar(&w.latency, "latency", time.Millisecond, "`time` added to each round trip; 0 uses no proxy")
 		fs.StringVar(&w.beforeCheckout, "before-packages", "",
 			"`directory` of another checkout, whose packages are measured beside these")
 		return w.run
@@ -39,10 +39,18 @@ type contender struct {
 	name   string
 	driver *driver
 	server *server
-	link   *slowLink
+	link   *slowLink // nil without added latency
 }
 
 func (c contender) String() string { return c.name }
+
+// workerAddr returns the address to which the contender's worker connects.
+func (c contender) workerAddr() string {
+	if c.link == nil {
+		return c.server.addr
+	}
+	return c.link.addr
+}
 
 // A workerRound is the outcome of draining one backlog.
 type workerRound struct {
@@ -91,6 +99,9 @@ func (w *workersRun) compare(ctx context.Context, e *env, language string, serve
 	}
 
 	for _, entrant := range contenders {
+		if entrant.link == nil {
+			continue
+		}
 		medianDelay := duration(entrant.link.delays.percentile(50))
 		e.note("%s, %s: the proxy's median delay was %v", language, entrant, medianDelay)
 	}
@@ -119,6 +130,10 @@ func (w *workersRun) contenders(
 		if before != nil && !srv.isRedis() {
 			all = append(all, contender{name: srv.name + ", package before", driver: before, server: srv})
 		}
+	}
+
+	if w.latency == 0 {
+		return all, nil
 	}
 
 	// Give each its own proxy, which simulates network latency until ctx ends.
@@ -213,7 +228,7 @@ func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (
 
 	workTask := driverTask{
 		Rival:       rival,
-		Address:     c.link.addr,
+		Address:     c.workerAddr(),
 		Jobs:        len(bodies),
 		Untimed:     untimed,
 		Concurrency: concurrency,
