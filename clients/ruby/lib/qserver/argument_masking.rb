@@ -18,6 +18,7 @@ module Qserver
       @with_keywords = {}
       @without_keywords = {}
       @texts = {}.compare_by_identity # the JSON of those fields
+      @generator = JSON::State.new # older json gems take longer to create one than to use it
     end
 
     # Returns a serialized job with those fields. They precede the arguments, because the server reads only the start
@@ -28,13 +29,13 @@ module Qserver
 
     # Returns the JSON of what annotate would return. Inserting text is faster than building a second hash.
     def generate(data, job_class)
-      return JSON.generate(annotate(data, job_class)) unless usual?(data)
+      return JSON.generate(annotate(data, job_class), @generator) unless usual?(data)
 
       fields = remembered_fields(job_class, data["arguments"])
-      body = JSON.generate(data)
+      body = JSON.generate(data, @generator)
       return body if fields.empty?
 
-      body.insert(body.index(THIRD_FIELD), @texts[fields] ||= ",#{JSON.generate(fields)[1..-2]}")
+      body.insert(body.index(THIRD_FIELD), @texts[fields] ||= ",#{JSON.generate(fields, @generator)[1..-2]}")
     end
 
     private

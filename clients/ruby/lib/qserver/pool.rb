@@ -92,7 +92,7 @@ module Qserver
 
     # errors has the servers that have failed in this call. sent tells whether a server may have received its commands.
     def with_new(errors, backoff, sent:, &block)
-      each_connection(errors, backoff, ->(all) { give_up_if_due(all, backoff, sent) }) do |connection|
+      try_servers(errors, backoff, ->(all) { give_up_if_due(all, backoff, sent) }) do |connection|
         sent = true
         return lend(connection, &block)
       end
@@ -110,7 +110,7 @@ module Qserver
 
     # Yields new connections for as long as the block raises transient errors. Once every server has failed, it passes
     # the errors to give_up after each failure.
-    def each_connection(errors, backoff, give_up, &block)
+    def try_servers(errors, backoff, give_up, &block)
       earlier = nil
       loop do
         leader = @leader_finder&.leader
