@@ -11,7 +11,9 @@ const { describe } = require('./errors');
  */
 async function runHandler(handler, job) {
   try {
-    const result = await handler({ ...job, body: Buffer.from(job.body.buffer, job.body.byteOffset, job.body.length) });
+    // The bodies of a batch share their memory. A handler that transferred it to a thread would empty the others.
+    const body = Buffer.from(new Uint8Array(job.body).buffer);
+    const result = await handler({ ...job, body });
     for (const part of await Promise.allSettled([result].flat())) {
       if (part.status === 'rejected') throw part.reason;
       if (isGeneratorObject(part.value)) throw new TypeError('the handler returned unfinished work: a generator');
