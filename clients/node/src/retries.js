@@ -4,11 +4,23 @@ const { AuthenticationError, PermissionError } = require('./errors');
 const { Round } = require('./servers');
 const { backOff } = require('./session');
 
-/** Milliseconds for which an error is not logged again. */
+/** Milliseconds for which a kind of message is not logged again. */
 const LOG_PAUSE = 5000;
 
 /** @type {Set<string>} Each worker has its own thread, so its slots share this, and log a common error once. */
 const recentlyLogged = new Set();
+
+/**
+ * Reports whether a message of this kind should be logged, and if so, suppresses the next ones for a while.
+ * @param {string} kind
+ */
+function isFirstLately(kind) {
+  if (recentlyLogged.has(kind)) return false;
+
+  recentlyLogged.add(kind);
+  setTimeout(() => recentlyLogged.delete(kind), LOG_PAUSE).unref();
+  return true;
+}
 
 /** The state of a loop that repeats commands until one succeeds: which servers have failed, and how long to pause. */
 class Retries {
@@ -55,16 +67,11 @@ class Retries {
    * @param {unknown} error
    */
   pause(error) {
-    const message = `${error}; retrying`;
     const isDue = this.failures % 29 === 0; // about every 10 s; a prime, so that each host appears
-    if (isDue && !recentlyLogged.has(message)) {
-      recentlyLogged.add(message);
-      setTimeout(() => recentlyLogged.delete(message), LOG_PAUSE).unref();
-      this.#log(message);
-    }
+    if (isDue && isFirstLately(String(error))) this.#log(`${error}; retrying`);
 
     return backOff(this.failures++);
   }
 }
 
-module.exports = { Retries };
+module.exports = { Retries, isFirstLately };

@@ -164,6 +164,37 @@ test('slots that lose their connection together repeat their acks, and log the e
   assert.equal(worker.logged.length, 1, worker.logged.join('\n'));
 });
 
+test('acks whose responses are lost together log one doubt', patient, async (t) => {
+  await client.enqueueMany('doubt', Array(30).fill('job'));
+  let first;
+  const url = await proxy(t, (line, socket) => {
+    if (isAck(line) && !first) (first = socket).cork(); // holds back the responses
+    return isGet(line) && socket === first ? 'mg nothing' : line;
+  });
+  const worker = startWorker(t, { url, queues: 'doubt', concurrency: 30 });
+
+  await until(t, () => worker.running.length === 30);
+  worker.finish();
+  await drained(t, 'doubt');
+  first.destroy();
+  await worker.stop();
+  assert.equal(worker.logged.filter((line) => line.includes('lease lost, unless')).length, 1);
+});
+
+test('a job can transfer the memory of its body without harming others', patient, async (t) => {
+  await client.enqueueMany('transfer', Array(10).fill('job'));
+  const [bodies, logged] = [[], []];
+  const worker = new Worker(({ body }) => {
+    bodies.push(Buffer.from(structuredClone(body, { transfer: [body.buffer] })).toString());
+  }, { url: `${address}?timeout=60`, queues: 'transfer', concurrency: 10, log: (line) => logged.push(line) });
+  worker.run();
+  t.after(() => worker.stop());
+
+  await drained(t, 'transfer');
+  assert.deepEqual(logged, []);
+  assert.deepEqual(bodies, Array(10).fill('job'));
+});
+
 for (const [queue, before] of [['old-at-start', 0], ['old-later', 3]]) {
   test(`each slot gets its own connection if the server lacks slots=: ${queue}`, patient, async (t) => {
     let isOld = before === 0;
