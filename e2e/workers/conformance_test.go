@@ -21,6 +21,8 @@ type scenario struct {
 
 	// network marks a fault that the language's worker handles by itself, whatever runs the job.
 	network bool
+
+	repeatedBy string // names a further subject for which the row is a repetition
 }
 
 func isFramework(s subject) bool { return s.framework }
@@ -127,9 +129,9 @@ func TestConformance(t *testing.T) {
 // client, so one environment is enough.
 func runsTransport(s subject) bool { return !s.repeats() }
 
-// isRepetition reports whether CI runs the same code for this row with another subject.
+// isRepetition reports whether CI runs mostly the same code for this row with another subject.
 func (row scenario) isRepetition(s subject) bool {
-	return (s.repeats() && !row.basic) || (s.sharesWorker && row.network)
+	return (s.repeats() && !row.basic) || (s.sharesWorker && row.network) || s.name == row.repeatedBy
 }
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {
