@@ -52,6 +52,21 @@ func TestForwardedTakeCountsOnlyIfItsFollowerSurvives(t *testing.T) {
 	}
 }
 
+func TestSummaryCountsSharedSlots(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		worker := s.store.NewSession()
+		defer worker.Close()
+		worker.SetSlots(10)
+		worker.Wait([][]byte{[]byte("q")}, []storage.ReserveOptions{{}}, func() {})
+
+		var summary struct{ Workers int }
+		s.must(json.Unmarshal(ask(s, s.server, "GET", "/api/v1/summary").Body.Bytes(), &summary))
+		if summary.Workers != 10 {
+			s.Errorf("%d workers, want 10", summary.Workers)
+		}
+	})
+}
+
 func TestSummaryCountsAWorkerBetweenAttempts(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.fail(5, "boom", time.Hour)

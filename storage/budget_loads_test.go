@@ -233,12 +233,15 @@ func backlog(n int) func(*loadClient) {
 	return func(w *loadClient) { w.enqueue(n, emptyJob) }
 }
 
-// leasePerConnection leaves leases whose connections, each of another process, have closed.
+// leasePerConnection leaves leases whose connections, each of another process, have closed. Half declared slots.
 func leasePerConnection(nameBytes int) func(*loadClient) {
 	return func(w *loadClient) {
 		w.leaseAll(func(i int) storage.ReserveOptions {
 			w.reconnect()
 			w.c.JoinProcess(fmt.Append(nil, i))
+			if i%2 == 0 {
+				w.c.SetSlots(10)
+			}
 			w.c.SetClient(storage.Client{Address: fmt.Sprint("192.0.2.1:", i), Name: string(distinct(i, nameBytes))})
 			return storage.ReserveOptions{}
 		})

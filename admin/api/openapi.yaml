@@ -583,7 +583,7 @@ components:
         delayed: {type: integer}
         dead: {type: integer}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0. A lower bound if a queue has retrying_partial"}
-        workers: {type: integer, description: "connections that hold or wait for a message, or took one in the last minute"}
+        workers: {type: integer, description: "connections that hold or wait for a message, or took one in the last minute; shared connections count their slots instead"}
         in_per_s: {type: number}
         out_per_s: {type: number}
         failure_rate: {type: number, description: "the failed share of recent attempts in all queues, 0 to 1"}

@@ -224,7 +224,10 @@ func countActiveWorkers(workers []storage.Worker, now time.Time) (active int) {
 		worker := &workers[i]
 		holdsMessages := worker.HeldCount > 0
 		tookRecently := now.Sub(worker.LastTaken) <= noWorkerFor
-		if worker.Waiting || holdsMessages || tookRecently {
+		switch {
+		case worker.SharesSlots:
+			active += int(worker.HeldCount + worker.FreeSlots)
+		case worker.Waiting || holdsMessages || tookRecently:
 			active++
 		}
 	}

@@ -57,6 +57,24 @@ func TestConcurrentOption(t *testing.T) {
 	})
 }
 
+// A worker declares itself only once it holds a job, as Symfony's does when a batch is pending.
+func TestLateProcessFlagMakesAWorkerConcurrent(t *testing.T) {
+	bubble(t, nil, func(t *testing.T, s *server) {
+		err := s.store.ChangeSettings(settings.ParseScope("*"), func(v *settings.Values) error { return v.Parse("max_deliveries", "1") })
+		if err != nil {
+			t.Fatal(err)
+		}
+		const job, get = "VA 1\r\nx\r\n", "mg q v T1 Lor=other Pprocess=a\r\n"
+		c := s.dial()
+		c.do("ms q 1\r\nx\r\n"+strings.Repeat("ms other 1\r\nx\r\n", 2), "HD\r\nHD\r\nHD\r\n")
+		c.do("mg q v T1\r\n"+get+"md other\r\n"+get, job+job+"HD\r\n"+job)
+		sleep(2)
+		if got := s.store.Stats().Dead; got != 0 {
+			t.Errorf("%d jobs of the frozen worker are dead, want none", got)
+		}
+	})
+}
+
 func TestSlotsCountAsWorkers(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, s *server) {
 		want := func(when string, busy, idle int64) {
@@ -90,6 +108,9 @@ func TestSlotsCountAsWorkers(t *testing.T) {
 		acks.close()
 		waits.send(waitingGet)
 		synctest.Wait()
+		if q := s.queue("q"); q.Working != 3 || q.Waiters != 7 {
+			t.Errorf("%d workers are busy and %d idle, want the jobs of the closed connection to keep 3 of 10 busy", q.Working, q.Waiters)
+		}
 		waits.close()
 		synctest.Wait()
 		if q := s.queue("q"); q.Working != 3 || q.Waiters != 0 {

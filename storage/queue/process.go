@@ -12,8 +12,8 @@ type process struct {
 	sharedBlameEnd    uint64       // deliveries before this receipt were held during a crash with several messages
 	concurrentSuspect *Reservation // the latest suspect that it runs beside other messages
 	isolation         isolation
-	withheld          list[*Waiter] // the waiting gets from which a message was withheld
-	slotHolders       []*Holder     // the open holders that have declared slots
+	withheld          list[*Waiter]  // the waiting gets from which a message was withheld
+	busySlots         map[*Queue]int // of held, those of sessions that have declared slots
 }
 
 const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry
@@ -42,9 +42,10 @@ func (h *Holder) process() *process {
 }
 
 // JoinProcess records that holder's session belongs to the worker process id, whose sessions run jobs concurrently and
-// crash together. It reports whether the session now belongs to a process. It has no effect if the session has already
-// joined one, is closed, or has a reservation or a postponed get.
+// crash together. It reports whether the session now belongs to a process. A session that has already joined one, is
+// closed, or has a reservation or a postponed get does not join, but still becomes concurrent.
 func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
+	holder.concurrent = true
 	if holder.sharedProcess != nil {
 		return true
 	}
@@ -63,7 +64,6 @@ func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
 	}
 
 	holder.sharedProcess = ix.processes[id]
-	holder.concurrent = true
 	holder.sharedProcess.holders++
 	return true
 }

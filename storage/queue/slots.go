@@ -3,6 +3,7 @@ package queue
 import (
 	"slices"
 	"time"
+	"unsafe"
 )
 
 // The statistics count each waiting get as an idle worker, and each connection with a message as a busy one. A worker
@@ -12,9 +13,16 @@ import (
 // A process may contain several such workers, usually for different queues. A worker's busy slots are therefore taken
 // to be the messages that its process holds from the queues on which it waits.
 
-// freeSlotsLast is how long free slots still count after their get has ended. It bridges the round trip to the next
-// get, and is short so that a frozen worker does not look idle.
-const freeSlotsLast = time.Second
+const (
+	// freeSlotsLast is how long free slots still count after their get has ended. It bridges the round trip to the next
+	// get, and is short so that a frozen worker does not look idle.
+	freeSlotsLast = time.Second
+
+	// maxSlotQueues bounds the memory and work for one get. In its further queues, it counts as one idle worker.
+	maxSlotQueues = 64
+
+	sharedSlotsCost = int64(unsafe.Sizeof(sharedSlots{})) + 200 // with the smallest map in process.busySlots
+)
 
 // sharedSlots describes the slots that share a session.
 type sharedSlots struct {
@@ -33,28 +41,42 @@ func (h *Holder) SetSlots(count int) bool {
 	}
 
 	h.slots = &sharedSlots{count: count}
-	h.sharedProcess.slotHolders = append(h.sharedProcess.slotHolders, h)
 	return true
 }
 
-// noteWait records that a get begins to wait.
-func (s *sharedSlots) noteWait(waiter *Waiter) {
-	clear(s.queues)
-	s.queues = s.queues[:0]
+// addBusySlots counts the start (1) or end (-1) of a reservation from q, by a session that has declared slots.
+func (p *process) addBusySlots(q *Queue, change int) {
+	if p.busySlots == nil {
+		p.busySlots = map[*Queue]int{}
+	}
 
-	for i := range waiter.entries {
-		if q := waiter.entries[i].queue; q != nil {
-			q.consumers.hadSharedSlots = true
-			s.queues = append(s.queues, q)
+	p.busySlots[q] += change
+	if p.busySlots[q] == 0 {
+		delete(p.busySlots, q)
+	}
+}
+
+// noteWaitOfSlots records that a get begins to wait, on a session that has declared slots.
+func (ws *workers) noteWaitOfSlots(waiter *Waiter) {
+	if ws.withFreeSlots == nil {
+		ws.withFreeSlots = map[*Holder]struct{}{}
+	}
+	ws.withFreeSlots[waiter.Holder] = struct{}{}
+
+	slots := waiter.Holder.slots
+	clear(slots.queues)
+	slots.queues = slots.queues[:0]
+	for i := range min(len(waiter.entries), maxSlotQueues) {
+		if q := waiter.entries[i].queue; q != nil && !slices.Contains(slots.queues, q) {
+			slots.queues = append(slots.queues, q)
 		}
 	}
 }
 
-// closeSlots is called when the session of h ends. Its leases still count as busy workers.
-func (h *Holder) closeSlots() {
-	proc := h.sharedProcess
-	proc.slotHolders = slices.DeleteFunc(proc.slotHolders, func(other *Holder) bool { return other == h })
-	h.slots.queues = nil
+// closeSlots is called when a session that has declared slots ends. Its leases still count as busy workers.
+func (ws *workers) closeSlots(holder *Holder) {
+	delete(ws.withFreeSlots, holder)
+	holder.slots.queues = nil
 }
 
 // freeSlots returns the number of slots that h's gets currently stand for.
@@ -64,12 +86,8 @@ func (h *Holder) freeSlots(monotonicNow time.Duration) int64 {
 	}
 
 	free := h.slots.count
-	for _, holder := range h.sharedProcess.slotHolders {
-		for _, q := range h.slots.queues {
-			if list := holder.listFor(q); list != nil {
-				free -= list.inProgress
-			}
-		}
+	for _, q := range h.slots.queues {
+		free -= h.sharedProcess.busySlots[q]
 	}
 
 	switch {
@@ -81,30 +99,22 @@ func (h *Holder) freeSlots(monotonicNow time.Duration) int64 {
 	return 0
 }
 
-// slotsWithoutGet returns freeSlots, less the one that is counted as a waiting get.
-func (h *Holder) slotsWithoutGet(monotonicNow time.Duration) int64 {
-	free := h.freeSlots(monotonicNow)
-	if free > 0 && h.workerStats.waiting {
-		free--
-	}
-	return free
-}
-
-// SlotsWithoutGets returns the number of idle workers of q that Counts.Waiters lacks, because they have no get of their
-// own. If q is nil, it returns the sum over all queues.
-func (ix *Index) SlotsWithoutGets(q *Queue, monotonicNow time.Duration) (sum int64) {
-	if q != nil && (q.consumers == nil || !q.consumers.hadSharedSlots) {
-		return 0
+// SlotsWithoutGets returns, by queue, the idle workers that Counts.Waiters lacks because they have no get of their own.
+func (ix *Index) SlotsWithoutGets(monotonicNow time.Duration) map[*Queue]int64 {
+	if len(ix.workers.withFreeSlots) == 0 {
+		return nil
 	}
 
-	for _, proc := range ix.processes {
-		for _, holder := range proc.slotHolders {
-			if q == nil {
-				sum += holder.slotsWithoutGet(monotonicNow) * int64(len(holder.slots.queues))
-			} else if slices.Contains(holder.slots.queues, q) {
-				sum += holder.slotsWithoutGet(monotonicNow)
-			}
+	byQueue := map[*Queue]int64{}
+	for holder := range ix.workers.withFreeSlots {
+		free := holder.freeSlots(monotonicNow)
+		if holder.workerStats.waiting {
+			free--
+		}
+
+		for _, q := range holder.slots.queues {
+			byQueue[q] += free
 		}
 	}
-	return sum
+	return byQueue
 }
