@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -231,6 +232,30 @@ func TestSymfony(t *testing.T) {
 			"a batch that lost a lease does not start": func(a symfonyApp) {
 				a.dispatch("batch", "pending", "")
 				a.want(a.loseLeases("batch", 2).Output(), "lost its lease in a pending batch")
+			},
+			"a pending batch that was overtaken uses no attempt if the worker is cut off": func(a symfonyApp) {
+				a.server.API(a, "PATCH queues/batch/settings", map[string]any{"max_deliveries": 1})
+				a.dispatch("batch", "pending", "")
+				last, _ := a.blockingJob()
+				for _, job := range []string{"overtakes", last} {
+					a.dispatch("jobs", job, "")
+					a.putRaw("batch", a.take().Body)
+				}
+
+				var cutOff atomic.Bool
+				proxy := a.proxy(func(bool, []byte) bool {
+					if cutOff.Load() {
+						<-a.Context().Done()
+					}
+					return true
+				})
+				cmd := a.command("messenger:consume batch")
+				cmd.Env = append(cmd.Env, "LEASE=6", "QSERVER_URL="+patientURL(proxy.address))
+				a.spawn(cmd)
+				a.awaitEvent("start", last, 1)
+				cutOff.Store(true)
+				a.await("the end of the leases", func() bool { return a.trial.counts("batch").Reserved == 0 })
+				a.want(a.counts("batch"), "dead=0")
 			},
 			"SIGTERM does not disturb a partial batch": func(a symfonyApp) {
 				job, finish := a.blockingJob()
