@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/url"
 	"os"
 	"os/exec"
@@ -27,7 +28,7 @@ type railsBackend struct {
 	adapter   string
 	library   string // the file that is on Ruby's load path if it is installed
 	size      int    // jobs of a round that are enqueued one by one
-	bulkSize  int    // and in bulk
+	bulkSize  int    // and in bulk, of each class
 
 	t        testing.TB
 	env      []string
@@ -36,24 +37,25 @@ type railsBackend struct {
 	calls    io.Writer
 	results  *os.File
 	workers  []*harness.Process
+	shape    [2]int // the processes and threads of the workers
 
-	worked, single, bulk []float64 // rates per second, by round
-	ioBound              []float64 // the highest rate, if a ramp has found it
+	samples map[string][]float64 // by measure, and then by round
 }
 
 func railsBackends() []*railsBackend {
 	return []*railsBackend{
-		{key: "qserver", name: "qserver", adapter: "qserver", library: "qserver", size: 1000, bulkSize: 3000},
-		{key: "qserver-wildcard", name: "qserver, queues `*`", adapter: "qserver", library: "qserver", size: 1000, bulkSize: 3000},
-		{key: "sidekiq", name: "Sidekiq, Redis without persistence", adapter: "sidekiq", library: "sidekiq", size: 1000, bulkSize: 3000},
-		{key: "sidekiq-always", name: "Sidekiq, Redis `appendfsync always`", adapter: "sidekiq", library: "sidekiq", size: 1000, bulkSize: 3000},
+		{key: "qserver", name: "qserver", adapter: "qserver", library: "qserver", size: 500, bulkSize: 2000},
+		{key: "qserver-wildcard", name: "qserver, queues `*`", adapter: "qserver", library: "qserver", size: 500, bulkSize: 2000},
+		{key: "sidekiq", name: "Sidekiq, Redis without persistence", adapter: "sidekiq", library: "sidekiq", size: 500, bulkSize: 2000},
+		{key: "sidekiq-always", name: "Sidekiq, Redis `appendfsync always`", adapter: "sidekiq", library: "sidekiq", size: 500, bulkSize: 2000},
 		{key: "solid_queue", name: "Solid Queue", adapter: "solid_queue", library: "solid_queue", size: 100, bulkSize: 200},
 		{key: "delayed_job", name: "delayed_job", adapter: "delayed_job", library: "delayed_job_active_record", size: 150, bulkSize: 150},
 	}
 }
 
 // startRailsBackends starts those of the selected backends that are installed, and names the others. Jobs send their requests to site.
-func startRailsBackends(t testing.TB, keys []string, site string) (started []*railsBackend, missing []string) {
+// distance is added to each round trip to qserver or Redis.
+func startRailsBackends(t testing.TB, keys []string, site string, distance time.Duration) (started []*railsBackend, missing []string) {
 	all := railsBackends()
 	postgres := sync.OnceValue(func() *harness.Postgres { return harness.StartPostgres(t, postgresPrograms()) })
 	for _, key := range keys {
@@ -63,11 +65,12 @@ func startRailsBackends(t testing.TB, keys []string, site string) (started []*ra
 		}
 		k := all[i]
 		k.t, k.log = t, filepath.Join(t.TempDir(), "log")
+		k.samples = map[string][]float64{}
 		if what := k.lacks(); what != "" {
 			missing = append(missing, fmt.Sprintf("%s (%s is not installed)", k.name, what))
 			continue
 		}
-		k.env = append(k.startServer(postgres), "BENCH_ADAPTER="+k.adapter, "BENCH_LOG="+k.log, "BENCH_SITE="+site)
+		k.env = append(k.startServer(postgres, distance), "BENCH_ADAPTER="+k.adapter, "BENCH_LOG="+k.log, "BENCH_SITE="+site)
 		k.startProducer()
 		started = append(started, k)
 	}
@@ -105,20 +108,61 @@ func (k *railsBackend) lacks() string {
 }
 
 // startServer returns the variables that lead the application to the server.
-func (k *railsBackend) startServer(postgres func() *harness.Postgres) []string {
+func (k *railsBackend) startServer(postgres func() *harness.Postgres, distance time.Duration) []string {
 	const unusedDatabase = "DATABASE_URL=sqlite3::memory:?pool=50"
 	switch {
 	case k.usesPostgres():
 		postgres().Do("postgres", "create database "+k.key)
 		return []string{"DATABASE_URL=postgresql:///" + k.key + "?user=postgres&pool=50&host=" + url.QueryEscape(postgres().Dir)}
 	case k.adapter == "qserver":
-		return []string{unusedDatabase, "QSERVER_URL=qserver://" + harness.StartProgram(k.t, harness.Binary(k.t)).Addr}
+		server := harness.StartProgram(k.t, harness.Binary(k.t))
+		return []string{unusedDatabase, "QSERVER_URL=qserver://" + distantAddress(k.t, server.Addr, distance)}
 	}
 	var args []string
 	if k.key == "sidekiq-always" {
 		args = []string{"--appendonly", "yes", "--appendfsync", "always"}
 	}
-	return []string{unusedDatabase, "REDIS_URL=redis://" + harness.StartRedis(k.t, harness.FreeAddress(k.t), k.t.TempDir(), args...).Addr}
+	server := harness.StartRedis(k.t, harness.FreeAddress(k.t), k.t.TempDir(), args...)
+	return []string{unusedDatabase, "REDIS_URL=redis://" + distantAddress(k.t, server.Addr, distance)}
+}
+
+// distantAddress returns an address at which each request reaches the server after at least the distance.
+func distantAddress(t testing.TB, server string, distance time.Duration) string {
+	if distance == 0 {
+		return server
+	}
+
+	listener, err := net.Listen("tcp", harness.AnyPort)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+
+	proxy := &faultProxy{}
+	proxy.target.Store(server)
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			go proxy.relay(client, delayRequests(distance), unedited())
+		}
+	}()
+	return listener.Addr().String()
+}
+
+// delayRequests returns the filter for one connection. A chunk that follows a full one continues the same request, and delaying it
+// too would limit the throughput.
+func delayRequests(delay time.Duration) proxyFilter {
+	continues := false
+	return func(response bool, chunk []byte) bool {
+		if response {
+			return true
+		}
+
+		if !continues {
+			time.Sleep(delay)
+		}
+		continues = len(chunk) == cap(chunk)
+		return true
+	}
 }
 
 func (k *railsBackend) command(program string, args ...string) *exec.Cmd {
@@ -157,7 +201,16 @@ func (k *railsBackend) call(result any, methodAndArguments ...any) {
 	}
 }
 
+// startWorkers resumes the present workers if they have the same shape, and otherwise replaces them.
 func (k *railsBackend) startWorkers(processes, threads int) {
+	shape := [2]int{processes, threads}
+	if k.workers != nil && k.shape == shape {
+		k.signalWorkers(syscall.SIGCONT)
+		return
+	}
+	k.killWorkers()
+	k.shape = shape
+
 	p, t := strconv.Itoa(processes), strconv.Itoa(threads)
 	copies, argv := 1, []string{"ruby", "worker.rb", p, t}
 	switch k.adapter {
@@ -197,9 +250,10 @@ func (k *railsBackend) killWorkers() {
 type railsJob struct {
 	number, pid  int
 	due, started float64
+	objects      int // that its process has allocated so far
 }
 
-const railsLogLine = 56 // bytes
+const railsLogLine = 69 // bytes
 
 // finish waits until the jobs 0 to n-1 have run and the backend is empty, verifies that each ran once, and clears the log.
 func (k *railsBackend) finish(n int) []railsJob {
@@ -226,7 +280,7 @@ func (k *railsBackend) finish(n int) []railsJob {
 	jobs := make([]railsJob, n)
 	for line := range strings.Lines(string(text)) {
 		var j railsJob
-		if _, err := fmt.Sscan(line, &j.number, &j.pid, &j.due, &j.started); err != nil {
+		if _, err := fmt.Sscan(line, &j.number, &j.pid, &j.due, &j.started, &j.objects); err != nil {
 			k.t.Fatalf("%s: log line %q: %v", k.name, line, err)
 		}
 		if j.number >= n || jobs[j.number].pid != 0 {

@@ -69,7 +69,7 @@ func (r *railsBench) ramps(out io.Writer) {
 			} else if !ramp.failed {
 				rate = "at least " + rate
 			} else if railsWorkloads[w].class == "IoJob" {
-				k.ioBound = []float64{float64(ramp.passed)}
+				k.samples[railsIOBound] = []float64{float64(ramp.passed)}
 			}
 			fmt.Fprintf(out, " %s | %.1f, %.1f |", rate, 1000*ramp.p50.Seconds(), 1000*ramp.p99.Seconds())
 		}

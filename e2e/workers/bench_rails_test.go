@@ -17,11 +17,15 @@ import (
 
 const allRailsBackends = "qserver,qserver-wildcard,sidekiq,sidekiq-always,solid_queue,delayed_job"
 
+// railsRival is the backend that qserver's targets refer to.
+const railsRival = "sidekiq-always"
+
 const minRailsScale = 0.02
 
 var (
 	railsKeys      = flag.String("rails.backends", allRailsBackends, "backends of the Rails benchmark")
-	railsRounds    = flag.Int("rails.rounds", 5, "its rounds of no-op jobs; 0 omits them")
+	railsRounds    = flag.Int("rails.rounds", 7, "its rounds of short jobs; 0 omits them")
+	railsDistance  = flag.Duration("rails.distance", time.Millisecond, "it repeats those rounds with the servers this far away; 0 omits that")
 	railsScale     = flag.Float64("rails.scale", 1, "multiplies the jobs of each round")
 	railsSteps     = flag.Int("rails.steps", 50, "the most rates that it tries with I/O-bound and mixed jobs; 0 omits them")
 	railsStep      = flag.Duration("rails.step", 4*time.Second, "how long it holds each rate")
@@ -34,7 +38,8 @@ var (
 type railsBench struct {
 	rounds, steps, rows int
 	processes, threads  int
-	step                time.Duration
+	roundThreads        int // of the worker that runs short jobs
+	step, distance      time.Duration
 	scale               float64 // multiplies the jobs of a round
 	progress            func(format string, args ...any)
 
@@ -46,7 +51,7 @@ type railsBench struct {
 func BenchmarkTargetRails(b *testing.B) {
 	start := time.Now()
 	r := &railsBench{rounds: *railsRounds, steps: *railsSteps, rows: *railsRows, processes: *railsProcesses, threads: *railsThreads,
-		step: *railsStep, scale: *railsScale}
+		roundThreads: 10, step: *railsStep, distance: *railsDistance, scale: *railsScale}
 	if r.processes < 1 || r.threads < 1 || r.step <= 0 {
 		b.Fatal("expected positive values for -rails.processes, -rails.threads and -rails.step")
 	}
@@ -67,10 +72,11 @@ func BenchmarkTargetRails(b *testing.B) {
 	misses = r.run(b, &tables, *railsKeys)
 }
 
-// TestRailsBenchmark runs every part of the benchmark briefly, on the backends that Debian has.
+// TestRailsBenchmark runs every part of the benchmark briefly on loopback, on the backends that Debian has. With one thread, a
+// single worker serves all parts, which saves booting Rails again.
 func TestRailsBenchmark(t *testing.T) {
 	t.Parallel()
-	r := &railsBench{rounds: 1, steps: 1, rows: 100, processes: 1, threads: 2, step: 100 * time.Millisecond,
+	r := &railsBench{rounds: 1, steps: 1, rows: 100, processes: 1, threads: 1, roundThreads: 1, step: 100 * time.Millisecond,
 		scale: minRailsScale, progress: t.Logf}
 	var out strings.Builder
 	r.run(t, &out, "qserver-wildcard,sidekiq-always,delayed_job")
@@ -83,15 +89,17 @@ func TestRailsBenchmark(t *testing.T) {
 			t.Errorf("%s has %d rows, want one with numbers in each of three tables:\n%s", k.name, rows, tables)
 		}
 	}
-	if !strings.Contains(tables, "| no-op jobs worked | qserver") {
-		t.Errorf("the ratios are missing:\n%s", tables)
+	for _, measure := range []string{"no-op jobs", "jobs that log", "jobs with 2 ms of I/O", "objects per no-op job"} {
+		if !strings.Contains(tables, "| "+measure+" | qserver") {
+			t.Errorf("the ratio of %s is missing:\n%s", measure, tables)
+		}
 	}
 }
 
 func (r *railsBench) run(t testing.TB, out io.Writer, keys string) (misses []string) {
 	site := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { time.Sleep(railsSiteDelay) }))
 	t.Cleanup(site.Close)
-	r.backends, r.missing = startRailsBackends(t, strings.Split(keys, ","), site.URL)
+	r.backends, r.missing = startRailsBackends(t, strings.Split(keys, ","), site.URL, 0)
 	var versions []string
 	for _, k := range r.backends {
 		versions = append(versions, k.versions)
@@ -101,96 +109,70 @@ func (r *railsBench) run(t testing.TB, out io.Writer, keys string) (misses []str
 		fmt.Fprintf(out, "Not measured: %s.\n", strings.Join(r.missing, "; "))
 	}
 	if r.rounds > 0 {
-		r.noopRounds()
-		r.reportRounds(out)
+		r.runRounds(out, r.backends, "on loopback")
 	}
 	if r.steps > 0 {
 		r.ramps(out)
 	}
-	misses = r.reportRatios(out)
+	misses = reportRailsRatios(out, r.backends, "on loopback")
+	for _, k := range r.backends {
+		k.killWorkers()
+	}
 	if r.rows > 0 { // last, because these jobs stay in the queues
 		r.payloads(out)
+	}
+
+	if r.rounds > 0 && r.distance > 0 {
+		misses = append(misses, r.compareAtDistance(t, out, site.URL)...)
 	}
 	return misses
 }
 
-func (r *railsBench) noopRounds() {
-	order := slices.Clone(r.backends)
-	for round := range r.rounds {
-		r.progress("round %d of no-op jobs", round+1)
-		for _, k := range order {
-			k.noopRound(r.scale)
-		}
-		slices.Reverse(order)
-	}
-}
-
-// noopRound fills the queue while no worker runs, and then drains it with a new worker.
-func (k *railsBackend) noopRound(scale float64) {
-	const warmUp = 10
-	n := 0
-	enqueue := func(method string, count int) (rate float64) {
-		var seconds float64
-		k.call(&seconds, method, n, count)
-		n += count
-		return float64(count) / seconds
-	}
-	enqueue("single", warmUp)
-	enqueue("bulk", warmUp)
-	k.single = append(k.single, enqueue("single", int(scale*float64(k.size))))
-	k.bulk = append(k.bulk, enqueue("bulk", int(scale*float64(k.bulkSize))))
-	threads := 10
-	if k.adapter == "delayed_job" {
-		threads = 1
-	}
-	k.startWorkers(1, threads)
-	var starts []float64
-	for _, job := range k.finish(n) {
-		starts = append(starts, job.started)
-	}
-	k.killWorkers()
-	slices.Sort(starts)
-	starts = starts[2*warmUp:]
-	k.worked = append(k.worked, float64(len(starts)-1)/(starts[len(starts)-1]-starts[0]))
-}
-
-func (r *railsBench) reportRounds(out io.Writer) {
-	fmt.Fprintf(out, "\nNo-op jobs per second, %d rounds:\n\n", r.rounds)
-	fmt.Fprintln(out, "| backend | worked | `perform_later` | `perform_all_later` |\n| --- | ---: | ---: | ---: |")
+// compareAtDistance repeats the rounds for qserver and its rival, on new servers behind a delaying proxy.
+func (r *railsBench) compareAtDistance(t testing.TB, out io.Writer, site string) (misses []string) {
+	var keys []string
 	for _, k := range r.backends {
-		fmt.Fprintf(out, "| %s | %s | %s | %s |\n", k.name, benchSpread(k.worked, 0), benchSpread(k.single, 0), benchSpread(k.bulk, 0))
+		if k.key == "qserver" || k.key == railsRival {
+			keys = append(keys, k.key)
+		}
 	}
+	if len(keys) == 0 {
+		return nil
+	}
+
+	backends, _ := startRailsBackends(t, keys, site, r.distance)
+	place := fmt.Sprint(r.distance, " away")
+	r.runRounds(out, backends, place)
+	return reportRailsRatios(out, backends, place)
 }
 
-// reportRatios compares qserver with Sidekiq at the same durability. The target of each ratio is 1.
-func (r *railsBench) reportRatios(out io.Writer) (misses []string) {
-	i := slices.IndexFunc(r.backends, func(k *railsBackend) bool { return k.key == "sidekiq-always" })
+// reportRailsRatios compares qserver with Sidekiq at the same durability. Rates must be at least Sidekiq's, and objects at most.
+func reportRailsRatios(out io.Writer, backends []*railsBackend, place string) (misses []string) {
+	i := slices.IndexFunc(backends, func(k *railsBackend) bool { return k.key == railsRival })
 	if i < 0 {
 		return nil
 	}
-	theirs := r.backends[i]
-	header := fmt.Sprintf("\nRelative to %s, with a target of 1:\n\n| rate | backend | ratio |\n| --- | --- | ---: |\n", theirs.name)
-	for _, c := range []struct {
-		what  string
-		rates func(*railsBackend) []float64
-	}{
-		{"no-op jobs worked", func(k *railsBackend) []float64 { return k.worked }},
-		{"I/O-bound jobs", func(k *railsBackend) []float64 { return k.ioBound }},
-		{"`perform_later`", func(k *railsBackend) []float64 { return k.single }},
-		{"`perform_all_later`", func(k *railsBackend) []float64 { return k.bulk }},
-	} {
-		for _, ours := range r.backends {
-			if ours.adapter != "qserver" || len(c.rates(ours)) == 0 || len(c.rates(theirs)) == 0 {
+	theirs := backends[i]
+
+	header := fmt.Sprintf("\nRelative to %s, %s, with a target of 1:\n\n", theirs.name, place)
+	header += "| measure | backend | ratio |\n| --- | --- | ---: |\n"
+	for _, measure := range append(railsRoundMeasures(), railsIOBound) {
+		for _, ours := range backends {
+			if ours.adapter != "qserver" || len(ours.samples[measure]) == 0 || len(theirs.samples[measure]) == 0 {
 				continue
 			}
-			var ratios []float64
-			for round, rate := range c.rates(ours) {
-				ratios = append(ratios, rate/c.rates(theirs)[round])
-			}
-			fmt.Fprintf(out, "%s| %s | %s | %s |\n", header, c.what, ours.name, benchSpread(ratios, 2))
+
+			ratios := benchRatios(ours.samples[measure], theirs.samples[measure])
+			fmt.Fprintf(out, "%s| %s | %s | %s |\n", header, measure, ours.name, benchSpread(ratios, 2))
 			header = ""
-			if got := benchMedian(ratios); got < 1 {
-				misses = append(misses, fmt.Sprintf("%s, %s: %.2f times %s, want at least 1", ours.name, c.what, got, theirs.name))
+
+			got := benchMedian(ratios)
+			missed, want := got < 1, "at least"
+			if measure == railsObjects {
+				missed, want = got > 1, "at most"
+			}
+			if missed {
+				misses = append(misses, fmt.Sprintf("%s %s, %s: %.2f times %s, want %s 1", ours.name, place, measure, got, theirs.name, want))
 			}
 		}
 	}

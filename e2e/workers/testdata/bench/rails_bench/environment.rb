@@ -36,17 +36,29 @@ ActiveRecord::Base.connection_pool # loads Active Record and its hooks in Active
 
 def now = Process.clock_gettime(Process::CLOCK_REALTIME)
 
-# When it has finished, a job logs its number, its process, the time when it was due and the time when it started.
+# When it has finished, a job logs its number, its process, the time when it was due, the time when it started, and how many
+# objects its process has allocated.
 class NoopJob < ActiveJob::Base
   LOG = File.open(ENV.fetch("BENCH_LOG"), "a").tap { |file| file.sync = true }
 
   def perform(number, due = 0)
     started = now
     work
-    LOG.write(format("%9d %9d %17.6f %17.6f\n", number, Process.pid, due, started))
+    LOG.write(format("%9d %9d %17.6f %17.6f %12d\n", number, Process.pid, due, started, GC.stat(:total_allocated_objects)))
   end
 
   def work; end
+end
+
+class LogJob < NoopJob
+  LOGGER = Logger.new("#{ENV.fetch("BENCH_LOG")}.jobs")
+
+  def work = LOGGER.info("job #{job_id} has run")
+end
+
+# It waits as long as a query to a database might.
+class WaitJob < NoopJob
+  def work = sleep(0.002)
 end
 
 class IoJob < NoopJob

@@ -31,11 +31,15 @@ module Producer
       end
     end
 
-    # These enqueue count jobs, numbered from first, and return the seconds.
-    def single(first, count) = timed { count.times { |i| NoopJob.perform_later(first + i) } }
+    # These enqueue count jobs of a class, numbered from first, and return the seconds.
+    def single(name, first, count)
+      type = Object.const_get(name)
+      timed { count.times { |i| type.perform_later(first + i) } }
+    end
 
-    def bulk(first, count)
-      timed { (first...first + count).each_slice(BATCH) { |numbers| ActiveJob.perform_all_later(numbers.map { |n| NoopJob.new(n) }) } }
+    def bulk(name, first, count)
+      type = Object.const_get(name)
+      timed { (first...first + count).each_slice(BATCH) { |numbers| ActiveJob.perform_all_later(numbers.map { |n| type.new(n) }) } }
     end
 
     # Enqueues jobs at a steady rate. Each carries the time when it was due, so a slow enqueue counts as delay.
