@@ -219,6 +219,7 @@ func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
 }
 
 // countActiveWorkers counts the workers that wait for a message, hold one, or have taken one recently.
+// A connection that slots share stands for as many workers as it has busy and free slots.
 func countActiveWorkers(workers []storage.Worker, now time.Time) (active int) {
 	for i := range workers {
 		worker := &workers[i]

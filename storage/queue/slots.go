@@ -99,21 +99,36 @@ func (h *Holder) freeSlots(monotonicNow time.Duration) int64 {
 	return 0
 }
 
-// SlotsWithoutGets returns, by queue, the idle workers that Counts.Waiters lacks because they have no get of their own.
-func (ix *Index) SlotsWithoutGets(monotonicNow time.Duration) map[*Queue]int64 {
+// slotsWithoutGet returns freeSlots, less the one that Counts.Waiters includes as a waiting get.
+func (h *Holder) slotsWithoutGet(monotonicNow time.Duration) int64 {
+	free := h.freeSlots(monotonicNow)
+	if h.workerStats.waiting {
+		return free - 1
+	}
+	return free
+}
+
+// SlotsWithoutGets returns the idle workers of q that Counts.Waiters lacks, because they have no get of their own.
+func (ix *Index) SlotsWithoutGets(q *Queue, monotonicNow time.Duration) (sum int64) {
+	for holder := range ix.workers.withFreeSlots {
+		if slices.Contains(holder.slots.queues, q) {
+			sum += holder.slotsWithoutGet(monotonicNow)
+		}
+	}
+	return sum
+}
+
+// AllSlotsWithoutGets returns SlotsWithoutGets for every queue, in one pass over the workers.
+func (ix *Index) AllSlotsWithoutGets(monotonicNow time.Duration) map[*Queue]int64 {
 	if len(ix.workers.withFreeSlots) == 0 {
 		return nil
 	}
 
 	byQueue := map[*Queue]int64{}
 	for holder := range ix.workers.withFreeSlots {
-		free := holder.freeSlots(monotonicNow)
-		if holder.workerStats.waiting {
-			free--
-		}
-
+		slots := holder.slotsWithoutGet(monotonicNow)
 		for _, q := range holder.slots.queues {
-			byQueue[q] += free
+			byQueue[q] += slots
 		}
 	}
 	return byQueue
