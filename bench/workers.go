@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -20,7 +21,8 @@ qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and g
 		parsedVar(fs, &w.languages, "languages", "node,go", "packages to measure", listOf(oneOf("node", "go")))
 		parsedVar(fs, &w.concurrencies, "concurrency", "1,10,100",
 			"numbers of jobs that a worker runs at once", listOf(positive))
-		fs.DurationVar(&w.latency, "latency", time.Millisecond, "`time` added to each round trip; 0 uses no proxy")
+		parsedVar(fs, &w.latencies, "latency", "1ms",
+			"`times` added to each round trip, with a table for each; 0 uses no proxy", listOf(time.ParseDuration))
 		fs.StringVar(&w.beforeCheckout, "before-packages", "",
 			"`directory` of another checkout, whose packages are measured beside these")
 		return w.run
@@ -30,7 +32,7 @@ qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and g
 type workersRun struct {
 	languages      []string
 	concurrencies  []int
-	latency        time.Duration
+	latencies      []time.Duration
 	beforeCheckout string
 }
 
@@ -68,8 +70,15 @@ func (w *workersRun) run(ctx context.Context, e *env) error {
 
 	return e.withServers(ctx, targets, func(servers []*server) error {
 		for _, language := range w.languages {
-			if err := w.compare(ctx, e, language, servers); err != nil {
+			contenders, err := w.contenders(ctx, e, language, servers)
+			if err != nil {
 				return fmt.Errorf("%s: %w", language, err)
+			}
+
+			for _, latency := range w.latencies {
+				if err := w.compare(ctx, e, language, latency, contenders); err != nil {
+					return fmt.Errorf("%s, %v of latency: %w", language, latency, err)
+				}
 			}
 		}
 		return nil
@@ -78,17 +87,19 @@ func (w *workersRun) run(ctx context.Context, e *env) error {
 
 // compare measures the worker libraries of one language, "go" or "node", at each concurrency, and adds a table of their
 // rates and CPU times.
-func (w *workersRun) compare(ctx context.Context, e *env, language string, servers []*server) error {
-	// Each library reaches its server through a proxy that adds w.latency. Canceling ctx stops the proxies.
+func (w *workersRun) compare(
+	ctx context.Context, e *env, language string, latency time.Duration, direct []contender,
+) error {
+	// Canceling ctx stops the proxies that add the latency.
 	ctx, closeLinks := context.WithCancel(ctx)
 	defer closeLinks()
 
-	contenders, err := w.contenders(ctx, e, language, servers)
+	contenders, err := withLatency(ctx, direct, latency)
 	if err != nil {
 		return err
 	}
 
-	title := fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.rounds)
+	title := fmt.Sprintf("%s workers, %v of latency, %d rounds", language, latency, e.rounds)
 	results := e.table(title,
 		"concurrency", "worker", "server", "jobs per second", "worker CPU time per job, µs", "first row's rate to this")
 
@@ -131,14 +142,18 @@ func (w *workersRun) contenders(
 			all = append(all, contender{name: srv.name + ", package before", driver: before, server: srv})
 		}
 	}
+	return all, nil
+}
 
-	if w.latency == 0 {
-		return all, nil
+// withLatency returns the contenders, each with its own proxy that adds latency until ctx ends.
+func withLatency(ctx context.Context, direct []contender, latency time.Duration) (all []contender, err error) {
+	if latency == 0 {
+		return direct, nil
 	}
 
-	// Give each its own proxy, which simulates network latency until ctx ends.
+	all = slices.Clone(direct)
 	for i, entrant := range all {
-		if all[i].link, err = startSlowLink(ctx, entrant.server.addr, w.latency); err != nil {
+		if all[i].link, err = startSlowLink(ctx, entrant.server.addr, latency); err != nil {
 			return nil, err
 		}
 	}

@@ -3,8 +3,11 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"os"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,63 +15,80 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
+var workersSection = flag.String("workers.section", "",
+	"`name` of the section of "+resultFiles+" that BenchmarkTargetNodeWorker replaces with its tables")
+
+// workerTable is a table of the scenario workers in JSON. A struct tag cannot name a column that has a comma.
+type workerTable struct {
+	Name string
+	Rows []map[string]json.RawMessage
+}
+
 // BenchmarkTargetNodeWorker compares the Node.js worker with BullMQ, and fails for each missed target.
 func BenchmarkTargetNodeWorker(b *testing.B) {
 	testmode.NeedProgram(b, "redis-server")
 	testmode.NeedProgram(b, "npm")
 	b.Chdir("..")
 
-	for _, latency := range []string{"0s", "1ms"} {
-		for _, target := range []struct {
-			concurrency     int
-			minRate, maxCPU ratio // to BullMQ's; a maxCPU of 0 means no target
-		}{
-			{1, 0.95, 0}, // Both need one round trip per job, so this allows for noise around 1.
-			{10, 1.4, 0},
-			{100, 2.5, 0.6},
-		} {
-			b.Run(fmt.Sprintf("latency=%s/concurrency=%d", latency, target.concurrency), func(b *testing.B) {
-				rates, cpu := compareWithBullMQ(b, latency, target.concurrency)
-				b.Logf("ratios to BullMQ: rate %v, CPU time per job %v", rates, cpu)
+	targets := []struct {
+		concurrency     int
+		minRate, maxCPU ratio // to BullMQ's; a maxCPU of 0 means no target
+	}{
+		{1, 0.95, 0}, // Both need one round trip per job, so this allows for noise around 1.
+		{10, 1.4, 0},
+		{100, 2.5, 0.6},
+	}
+	var concurrencies []string
+	for _, target := range targets {
+		concurrencies = append(concurrencies, strconv.Itoa(target.concurrency))
+	}
 
-				if rates.Median < target.minRate {
-					b.Errorf("the rate is %v of BullMQ's, want at least %v", rates.Median, target.minRate)
-				}
-				if target.maxCPU > 0 && cpu.Median > target.maxCPU {
-					b.Errorf("the CPU time is %v of BullMQ's, want at most %v", cpu.Median, target.maxCPU)
-				}
-			})
+	for _, table := range measureNodeWorkers(b, strings.Join(concurrencies, ",")) {
+		for i, target := range targets {
+			name := fmt.Sprintf("%s, concurrency %d", table.Name, target.concurrency)
+			rates := table.ratiosToBullMQ(b, i, "jobs per second")
+			cpu := table.ratiosToBullMQ(b, i, "worker CPU time per job, µs")
+			b.Logf("%s: ratios to BullMQ: rate %v, CPU time per job %v", name, rates, cpu)
+
+			if rates.Median < target.minRate {
+				b.Errorf("%s: the rate is %v of BullMQ's, want at least %v", name, rates.Median, target.minRate)
+			}
+			if target.maxCPU > 0 && cpu.Median > target.maxCPU {
+				b.Errorf("%s: the CPU time is %v of BullMQ's, want at most %v", name, cpu.Median, target.maxCPU)
+			}
 		}
 	}
 }
 
-// compareWithBullMQ runs the scenario workers, and returns the ratios of the Node.js worker's results to BullMQ's.
-func compareWithBullMQ(b *testing.B, latency string, concurrency int) (rates, cpu spread[ratio]) {
-	var out bytes.Buffer
+// measureNodeWorkers runs the scenario workers, and returns a table for each latency.
+func measureNodeWorkers(b *testing.B, concurrencies string) []workerTable {
 	args := []string{"workers", "-json", "-languages", "node", "-turns", "7", "-seconds", "1", "-warmup", "0.4",
-		"-latency", latency, "-concurrency", fmt.Sprint(concurrency)}
+		"-latency", "0s,1ms", "-concurrency", concurrencies}
+	if *workersSection != "" {
+		args = append(args, "-markdown", resultFiles, "-section", *workersSection)
+	}
+
+	var out bytes.Buffer
 	if err := run(b.Context(), args, &out, os.Stderr); err != nil {
 		b.Fatal(err)
 	}
 
-	// A struct tag cannot name a column that has a comma.
-	var results struct {
-		Tables []struct{ Rows []map[string]json.RawMessage }
-	}
+	var results struct{ Tables []workerTable }
 	if err := json.Unmarshal(out.Bytes(), &results); err != nil {
 		b.Fatal(err)
 	}
+	return results.Tables
+}
 
-	ratiosOf := func(column string) spread[ratio] {
-		var rows [2]spread[float64] // qserver's and BullMQ's
-		for i := range rows {
-			if err := json.Unmarshal(results.Tables[0].Rows[i][column], &rows[i]); err != nil {
-				b.Fatalf("column %q: %v", column, err)
-			}
+// ratiosToBullMQ compares a column in the nth pair of rows, which has qserver's results and then BullMQ's.
+func (t workerTable) ratiosToBullMQ(b *testing.B, n int, column string) spread[ratio] {
+	var pair [2]spread[float64]
+	for i := range pair {
+		if err := json.Unmarshal(t.Rows[2*n+i][column], &pair[i]); err != nil {
+			b.Fatalf("column %q: %v", column, err)
 		}
-		return ratios(rows[0].Turns, rows[1].Turns)
 	}
-	return ratiosOf("jobs per second"), ratiosOf("worker CPU time per job, µs")
+	return ratios(pair[0].Turns, pair[1].Turns)
 }
 
 func TestWorkersAreVerified(t *testing.T) {
