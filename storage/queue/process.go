@@ -42,8 +42,8 @@ func (h *Holder) process() *process {
 }
 
 // JoinProcess records that holder's session belongs to the worker process id, whose sessions run jobs concurrently and
-// crash together. It reports whether the session now belongs to a process. A session stays with its first process. One that
-// is closed, or has a reservation or a postponed get, does not join, but still becomes concurrent.
+// crash together. It reports whether the session now belongs to a process. A session stays with its first process.
+// One that is closed, or has a reservation or a postponed get, does not join, but still becomes concurrent.
 func (ix *Index) JoinProcess(holder *Holder, id uint64) (joined bool) {
 	holder.concurrent = true
 	if holder.sharedProcess != nil {
