@@ -80,16 +80,19 @@ class ActiveJobTest < Minitest::Test
     assert_equal %w[qserver_private provider_job_id], Array.new(2) { JSON.parse(client.reserve(queue, lease: 600).body).keys[2] }
   end
 
-  def test_inserting_the_masking_fields_changes_no_byte
-    usual = job(['é,"provider_job_id":', { "provider_job_id" => 1.5 }]).serialize
-    variants = [usual, usual.merge("arguments" => []), usual.merge("job_id" => 'é,"provider_job_id":1,'),
-                usual.merge("job_id" => { "a" => 1, "provider_job_id" => 2 }), usual.except("provider_job_id"),
-                { "first" => 1, **usual }, usual.merge("qserver_parameters" => ["own"], "qserver_private" => false)]
-    masking = Qserver::ArgumentMasking.new
+  # Oj replaces JSON.generate, and its options can omit null values and add whitespace.
+  def test_masking_fields_with_another_json_generator
+    original = JSON.method(:generate)
+    arguments = [{ "id" => 1, "provider_job_id" => 2 }]
 
-    variants.product([ProbeJob, SecretJob, Class.new(ProbeJob) { def perform(größe = nil); end }]) do |data, type|
-      assert_equal JSON.generate(masking.annotate(data, type)), masking.generate(data, type)
+    [->(data) { original.call(data.compact) }, ->(data) { "#{original.call(data)}\n" }].each do |generator|
+      JSON.define_singleton_method(:generate) { |data, *| generator.call(data) }
+      data = SecretJob.new.serialize.merge("arguments" => arguments)
+      body = Qserver::ArgumentMasking.new.generate(data, SecretJob)
+      assert_equal [true, arguments], JSON.parse(body).values_at("qserver_private", "arguments")
     end
+  ensure
+    JSON.define_singleton_method(:generate, original)
   end
 
   # Runs a worker until no job is ready or reserved. The block is the body of ProbeJob.

@@ -10,14 +10,12 @@ module Qserver
   class ArgumentMasking
     DELIVERY_METHODS = %w[deliver_now deliver_now!].freeze
     KEYWORD_TYPES = %i[key keyreq keyrest].freeze
-    THIRD_FIELD = ',"provider_job_id":' # in the JSON of ActiveJob's own serialization
-    private_constant :DELIVERY_METHODS, :KEYWORD_TYPES, :THIRD_FIELD
+    private_constant :DELIVERY_METHODS, :KEYWORD_TYPES
 
     def initialize
       # Fields by job class, and then by the number of arguments.
       @with_keywords = {}
       @without_keywords = {}
-      @texts = {}.compare_by_identity # the JSON of those fields
       @generator = JSON::State.new # older json gems take longer to create one than to use it
     end
 
@@ -27,28 +25,10 @@ module Qserver
       data.slice("job_class", "job_id").update(remembered_fields(job_class, data["arguments"]), data)
     end
 
-    # Returns the JSON of what annotate would return. Inserting text is faster than building a second hash.
-    def generate(data, job_class)
-      return JSON.generate(annotate(data, job_class), @generator) unless usual?(data)
-
-      fields = remembered_fields(job_class, data["arguments"])
-      body = JSON.generate(data, @generator)
-      return body if fields.empty?
-
-      body.insert(body.index(THIRD_FIELD), @texts[fields] ||= ",#{JSON.generate(fields, @generator)[1..-2]}")
-    end
+    # Returns the JSON of what annotate returns.
+    def generate(data, job_class) = JSON.generate(annotate(data, job_class), @generator)
 
     private
-
-    # Reports whether the fields belong before the first THIRD_FIELD, which a JSON string cannot contain. A job class
-    # may override serialize in any way.
-    def usual?(data)
-      first, second, third = data.keys
-      return false unless first == "job_class" && second == "job_id" && third == "provider_job_id"
-      return false unless data["job_class"].is_a?(String) && data["job_id"].is_a?(String)
-
-      !data.key?("qserver_parameters") && !data.key?("qserver_private")
-    end
 
     def remembered_fields(job_class, arguments)
       return fields(job_class, arguments) if !arguments.is_a?(Array) || mail?(arguments)
