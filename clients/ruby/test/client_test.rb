@@ -72,6 +72,11 @@ class ClientTest < Minitest::Test
     assert_equal [true, "second"], [acked, second.body]
   end
 
+  # An application may freeze the client that it keeps in a constant.
+  def test_frozen_client_enqueues
+    assert Qserver::Client.new.freeze.enqueue(queue, "job")
+  end
+
   # Their commands do not fit in a key.
   def test_longest_queue_names
     [230, 250].each do |length|

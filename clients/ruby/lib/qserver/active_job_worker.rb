@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-require "concurrent/set"
+require "concurrent/map"
 require_relative "../active_job/queue_adapters/qserver_adapter"
 require_relative "refused_retry"
 require_relative "skip_detection"
@@ -32,7 +32,7 @@ module Qserver
         log("the default queue adapter is #{adapter.class}, so retries and new jobs may not reach qserver")
       end
       check_database_pools
-      @checked = Concurrent::Set.new
+      @checked = Concurrent::Map.new # unlike a Concurrent::Set, it is read without a lock
       @on_start = ->(job) { check_sidekiq_options(job.class) } # a subscription to perform_start would slow every job
     end
 
@@ -188,7 +188,7 @@ module Qserver
     end
 
     def check_sidekiq_options(type)
-      return unless @checked.add?(type.name)
+      return if @checked.key?(type.name) || @checked.put_if_absent(type.name, true)
 
       ignored = SidekiqOptions.ignored(type)
       return if ignored.empty?

@@ -49,12 +49,16 @@ module Qserver
       @pool.leader_finder = finder
     end
 
+    # Makes calls cheaper for a Worker, which gives each thread its own client. It must precede the first call.
+    def drop_connection_limit = @pool.drop_limit # :nodoc:
+
     # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace,
     # group, group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is
     # instead false, and nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
       name = stored_name(queue)
-      command = Protocol.plain_enqueue(name, body, options[:priority], Protocol.random_id) if options.size == 1
+      priority = options[:priority] if options.size == 1
+      command = Protocol.plain_enqueue(name, body, priority, Protocol.random_id) if priority
       command ||= Protocol.enqueue(queue: name, body: body, **options)
 
       results = []
@@ -227,7 +231,7 @@ module Qserver
       return name if name && last_queue == queue
 
       name = url.stored_name(queue).freeze
-      @last_name = [queue.dup, name]
+      @last_name = [queue.dup, name] unless frozen?
       name
     end
 
@@ -447,8 +451,6 @@ module Qserver
     end
 
     # Every code has two letters. A regular expression would create several objects for each response.
-    def code?(line, codes)
-      (line.bytesize == 2 || line.getbyte(2) == " ".ord) && codes.any? { |code| line.start_with?(code) }
-    end
+    def code?(line, codes) = (line.bytesize == 2 || line.getbyte(2) == " ".ord) && line.start_with?(*codes)
   end
 end

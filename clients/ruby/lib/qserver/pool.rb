@@ -36,11 +36,13 @@ module Qserver
     # retry time is over.
     def with(&block)
       backoff = Backoff.new
-      @slots.hold([@url[:retry], @url[:timeout]].max) do
-        idle = take_idle
-        idle ? with_idle(idle, backoff, &block) : with_new({}, backoff, sent: false, &block)
-      end
+      return with_any(backoff, &block) unless @slots
+
+      @slots.hold([@url[:retry], @url[:timeout]].max) { with_any(backoff, &block) }
     end
+
+    # Stops counting connections. One thread at a time cannot reach their limit.
+    def drop_limit = @slots = nil
 
     # Without connections, the pool would miss a change of leader, so it forgets the leader too.
     def close
@@ -74,6 +76,11 @@ module Qserver
 
     def close_idle = @mutex.synchronize { @idle.each(&:close).clear }
     def move_due?(connection) = !@leader_finder.nil? && @leader_finder.move_due?(connection)
+
+    def with_any(backoff, &block)
+      idle = take_idle
+      idle ? with_idle(idle, backoff, &block) : with_new({}, backoff, sent: false, &block)
+    end
 
     # Nearly every call ends here, so this path prepares nothing for a failure.
     def with_idle(connection, backoff, &block)

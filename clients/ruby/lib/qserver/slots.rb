@@ -6,7 +6,7 @@ require_relative "errors"
 module Qserver
   # Limits how many threads or fibers use connections at once. They take turns in their order of arrival.
   class Slots
-    UNINTERRUPTED = { Object => :never }.freeze
+    UNINTERRUPTED = { Object => :never }.compare_by_identity.freeze # Ruby copies any other hash at each use
     private_constant :UNINTERRUPTED
 
     def initialize(size)

@@ -107,6 +107,7 @@ module Qserver
       process = TOKENS[Process.pid] if @concurrency > 1
       clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity, process: process) }
       clients.each { |client| client.leader_finder = Pool::LeaderFinder.shared(@url) }
+      clients.each(&:drop_connection_limit)
       @runners = clients.map { Runner.new(@handler, @timeout) }
 
       @heartbeat = Heartbeat.new(@url, queue, @lease, @backoff, @supervised&.lifeline) do |error, final|
