@@ -122,7 +122,10 @@ class WorkerTest < Minitest::Test
     client.enqueue(queue, "job")
     held = waiting = nil
     holds = TracePoint.new(:call) { |call| held = call.binding.local_variable_get(:job) }
-    reads = TracePoint.new(:call) { waiting = [*waiting, held&.body] }
+    reads = TracePoint.new(:call) do |call|
+      answered = call.binding.local_variable_get(:connection).buffered? # after a stall, the get no longer waits
+      waiting = [*waiting, (held&.body unless answered)]
+    end
     holds.enable(target: Qserver::Heartbeat.instance_method(:hold))
     reads.enable(target: Qserver::Client.instance_method(:read_job))
     work { nil }
