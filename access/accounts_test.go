@@ -42,7 +42,7 @@ func TestParseFile(t *testing.T) {
 		wantToken  = "behind {SHA256} there must be the base64 SHA-256 of a token, as written by qserver passwd -token"
 		wantName   = "expected a user name of 1 to 250 bytes, without spaces, colons, control characters or a leading #"
 		wantRights = "expected permissions after the second colon, as space-separated VERBS=QUEUES, such as put,see=mail.*;" +
-			" the verbs are put, take, count, see, manage and all"
+			" the verbs are put, take, count, see, maintain, manage and all"
 	)
 	for _, tt := range []struct{ text, users, err string }{
 		{"", "", ""},

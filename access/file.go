@@ -83,7 +83,7 @@ func (f *File) addUser(line string) (err error) {
 	if restricted {
 		if user.Rights, err = Parse(rights); err != nil {
 			return errors.New("expected permissions after the second colon, as space-separated VERBS=QUEUES," +
-				" such as put,see=mail.*; the verbs are put, take, count, see, manage and all")
+				" such as put,see=mail.*; the verbs are put, take, count, see, maintain, manage and all")
 		}
 	}
 

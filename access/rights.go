@@ -20,19 +20,21 @@ import (
 // Right is a set of permissions on a queue.
 type Right uint8
 
-// The permissions. In a grant, Manage implies See, and See implies Count.
+// The permissions. In a grant, Manage implies Maintain, which implies See, which implies Count.
 const (
-	Put    Right = 1 << iota // enqueue
-	Take                     // reserve, ack, release, fail
-	See                      // read messages without reserving them
-	Manage                   // all else: settings, pauses, dead messages, purges
-	Count                    // read statistics, but no message contents
+	Put      Right = 1 << iota // enqueue
+	Take                       // reserve, ack, release, fail
+	See                        // read messages without reserving them
+	Manage                     // read the audit log; on all queues, also backups and other server-wide requests
+	Count                      // read statistics, but no message contents
+	Maintain                   // settings, pauses, recurring jobs, dead messages, purges
 
+	// Everything is what the verb "all" grants. It has no bit for Maintain, which Manage implies.
 	Everything = Put | Take | See | Manage | Count
 )
 
 // verbs are the names of the permissions, indexed by bit number.
-var verbs = [...]string{"put", "take", "see", "manage", "count"}
+var verbs = [...]string{"put", "take", "see", "manage", "count", "maintain"}
 
 // String returns the names of the permissions in r, separated by commas.
 func (r Right) String() string {
@@ -113,7 +115,7 @@ func (r *Rights) addGrants(part string) error {
 }
 
 // parseVerbs converts a list such as "put,see" into a set of permissions. It includes the implied ones: manage implies
-// see, which implies count.
+// maintain, which implies see, which implies count.
 func parseVerbs(list string) (rights Right, err error) {
 	for verb := range strings.SplitSeq(list, ",") {
 		if verb == "all" {
@@ -123,12 +125,15 @@ func parseVerbs(list string) (rights Right, err error) {
 
 		bit := slices.Index(verbs[:], verb)
 		if bit < 0 {
-			return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, manage or all", verb)
+			return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, maintain, manage or all", verb)
 		}
 		rights |= 1 << bit
 	}
 
 	if rights&Manage != 0 {
+		rights |= Maintain
+	}
+	if rights&Maintain != 0 {
 		rights |= See
 	}
 	if rights&See != 0 {

@@ -9,12 +9,14 @@ import (
 func TestRights(t *testing.T) {
 	const (
 		put, take, see, manage, count = access.Put, access.Take, access.See | access.Count, access.Manage, access.Count
+
+		maintain = access.Maintain
 	)
 	for _, tt := range []struct {
 		rights, queue string
 		may           access.Right
 	}{
-		{"all=*", "mail", access.Everything},
+		{"all=*", "mail", access.Everything | maintain},
 		{"put=*", "mail", put},
 		{"put=mail", "mail", put},
 		{"put=mail", "mail.x", 0},
@@ -24,7 +26,9 @@ func TestRights(t *testing.T) {
 		{"put=mail.* take,see=thumbs", "thumbs", take | see},
 		{"put=mail.* take,see=thumbs", "mail.x", put},
 		{"put,take=a,b see=*", "b", put | take | see},
-		{"manage=mail", "mail", manage | see},
+		{"manage=mail", "mail", manage | maintain | see},
+		{"maintain=*", "mail", maintain | see},
+		{"maintain=* manage=sms", "mail", maintain | see},
 		{"see=* put=mail take=ma*", "mail", see | put | take},
 		{"put=a=b", "a=b", put},
 		{"count=*", "mail", count},
@@ -34,7 +38,7 @@ func TestRights(t *testing.T) {
 			t.Errorf("%s: %v", tt.rights, err)
 			continue
 		}
-		for _, do := range []access.Right{put, take, see, manage, count} {
+		for _, do := range []access.Right{put, take, see, manage, count, maintain, access.Everything} {
 			if got, want := r.May(do, tt.queue), tt.may&do == do; got != want {
 				t.Errorf("%s: may %v with %s: got %v, want %v", tt.rights, do, tt.queue, got, want)
 			}
