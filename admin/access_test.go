@@ -41,9 +41,10 @@ var accessSpec = []struct {
 	{"messages", "manage", "leader", `GET ~/audit, GET /log, POST ~/backup`},
 	{"change", "put", "leader", `POST ~/queues/q/messages, DELETE ~/queues/q/keys?key=k, POST ~/marks`},
 	{"change", "take", "leader", `POST ~/queues/q/take, POST ~/queues/q/ack, POST ~/queues/q/requeue, POST ~/queues/q/fail`},
-	{"change", "manage", "leader", `PATCH ~/queues/q/settings, POST ~/queues/q/pause, POST ~/queues/q/resume, POST ~/queues/q/actions,
+	{"change", "maintain", "leader", `PATCH ~/queues/q/settings, POST ~/queues/q/pause, POST ~/queues/q/resume, POST ~/queues/q/actions,
 		PATCH ~/patterns/q*/settings, POST ~/patterns/q*/pause, POST ~/patterns/q*/resume, DELETE ~/actions/1, PUT ~/cron/j, DELETE ~/cron/j,
-		POST ~/cron/j/run, POST ~/cron/j/pause, POST ~/cron/j/resume, POST ~/backup/confirm, GET /rpc/clear, POST /rpc/clear, POST /rpc/%63lear`},
+		POST ~/cron/j/run, POST ~/cron/j/pause, POST ~/cron/j/resume`},
+	{"change", "manage", "leader", `POST ~/backup/confirm, GET /rpc/clear, POST /rpc/clear, POST /rpc/%63lear`},
 	{"change", "manage", "node", `POST /rpc/synchronize?DB=9, POST /rpc/ulog_remove`},
 	{"role", "manage", "node", `POST ~/promote, POST ~/follow, POST ~/cluster/members, DELETE ~/cluster/members, POST ~/cluster/leader`},
 	{"secret", "", "node", `POST /replication/v1/stream, GET ~/replication/sums`},
@@ -65,7 +66,8 @@ var accessModes = []struct{ options, local, remote string }{
 }
 
 // grants are the permissions of the users of accessServer.
-var grants = map[string]string{"put": "put", "take": "take", "count": "count", "see": "see count", "manage": "manage see count"}
+var grants = map[string]string{"put": "put", "take": "take", "count": "count", "see": "see count",
+	"maintain": "maintain see count", "manage": "manage maintain see count"}
 
 var noContent = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
 
@@ -80,7 +82,7 @@ func accessServer(t *testing.T, options string) *admin.Server {
 			return ok
 		}}
 	if strings.Contains(options, "users") {
-		s.Accounts = users{"put": "put=*", "take": "take=*", "count": "count=*", "see": "see=*", "manage": "manage=*"}
+		s.Accounts = users{"put": "put=*", "take": "take=*", "count": "count=*", "see": "see=*", "maintain": "maintain=*", "manage": "manage=*"}
 	}
 	for _, row := range routes.Table {
 		if row.Handler == routes.Mounted {
@@ -329,6 +331,7 @@ func TestLeaderAccountsDecide(t *testing.T) {
 		{"permission removed", users{"ann": "all=*"}, users{"ann": "see=*"}, 403},
 		{"follower without users", nil, users{"ann": "all=*"}, 401},
 		{"permission added", users{"ann": "see=*"}, users{"ann": "all=*"}, 202},
+		{"leader without users", users{"ann": "maintain=q"}, nil, 202},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			st, leader := openStore(t), accessServer(t, "")
@@ -343,5 +346,24 @@ func TestLeaderAccountsDecide(t *testing.T) {
 				wantQueue(t, st, "q", 1)
 			}
 		})
+	}
+}
+
+// Nodes of 1.6 refuse permissions that contain maintain, and clients of 1.6 skip that verb.
+func TestMaintainWithOlderReleases(t *testing.T) {
+	var forwarded string
+	oldLeader := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { forwarded = r.Header.Get("Qserver-Rights") })
+	s := accessServer(t, "")
+	s.Accounts, s.Cluster = users{"ann": "put,maintain=maintain take=*"}, &fakeCluster{oldLeader}
+	s.Attach(newStore())
+
+	as(t, s, "ann", "GET /api/v1/queues", "")
+	if want := "put,see=maintain take=*"; forwarded != want {
+		t.Errorf("the leader reads the permissions %q, want %q", forwarded, want)
+	}
+
+	me := as(t, s, "ann", "GET /api/v1/me", "").Body.String()
+	if want := `"put,maintain,see=maintain take=*"`; !strings.Contains(me, want) {
+		t.Errorf("/me is %s, want %s", me, want)
 	}
 }

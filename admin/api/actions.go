@@ -406,7 +406,7 @@ func startStoreAction(r *request, body *actionRequest) error {
 		return err
 	}
 	if body.To != "" {
-		if err := r.checkPermission(access.Manage, body.To); err != nil {
+		if err := r.checkPermission(access.Maintain, body.To); err != nil {
 			return err
 		}
 	}
@@ -522,7 +522,7 @@ func showAction(r *request) error {
 // stopAction cancels the bulk action named in the path, and responds with its progress.
 func stopAction(r *request) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedAction(access.Manage); err != nil {
+	if _, err := r.authorizedAction(access.Maintain); err != nil {
 		return err
 	}
 

@@ -278,10 +278,10 @@ func (a *Audit) shouldRecordRefusal(who string) bool {
 // audit completes r.auditEntry, the change that the request made or attempted, and adds it to the audit log. do names
 // the action unless the handler has done so, and err is the request's result.
 func (r *request) audit(do string, err error) {
-	// Denied requests, and those of users who manage no queue, are recorded at most once a minute per user, so that
+	// Denied requests, and those of users who maintain no queue, are recorded at most once a minute per user, so that
 	// they cannot push other entries out of the log.
 	_, denied := errors.AsType[permissionDenied](err)
-	rateLimited := denied || !r.user.Rights.MaySome(access.Manage)
+	rateLimited := denied || !r.user.Rights.MaySome(access.Maintain)
 	if rateLimited && !r.handler.Audit.shouldRecordRefusal(r.user.Name) {
 		return
 	}

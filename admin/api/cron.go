@@ -197,7 +197,7 @@ func scheduleWithRunsToJSON(job *storage.Schedule, states runStates) scheduleJSO
 	return result
 }
 
-// putJob creates or replaces a recurring job. The sender must be allowed to manage both its old and its new queue. A
+// putJob creates or replaces a recurring job. The sender must be allowed to maintain both its old and its new queue. A
 // paused job stays paused unless the body says otherwise.
 func putJob(r *request) error {
 	var body scheduleJSON
@@ -210,10 +210,10 @@ func putJob(r *request) error {
 		return badRequest{err}
 	}
 
-	if err := r.checkPermission(access.Manage, job.Queue); err != nil {
+	if err := r.checkPermission(access.Maintain, job.Queue); err != nil {
 		return err
 	}
-	old, err := r.authorizedSchedule(access.Manage)
+	old, err := r.authorizedSchedule(access.Maintain)
 	_, isNew := errors.AsType[notFound](err)
 	if err != nil && !isNew {
 		return err
@@ -235,7 +235,7 @@ func putJob(r *request) error {
 // removeJob deletes the recurring job named in the path.
 func removeJob(r *request) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedSchedule(access.Manage); err != nil {
+	if _, err := r.authorizedSchedule(access.Maintain); err != nil {
 		return err
 	}
 
@@ -250,7 +250,7 @@ func removeJob(r *request) error {
 // runJob enqueues the recurring job named in the path now, and responds with the ID of the new message.
 func runJob(r *request) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedSchedule(access.Manage); err != nil {
+	if _, err := r.authorizedSchedule(access.Maintain); err != nil {
 		return err
 	}
 
@@ -269,7 +269,7 @@ func resumeJob(r *request) error { return setJobPaused(r, false) }
 // setJobPaused pauses or resumes the recurring job named in the path, and responds with the job.
 func setJobPaused(r *request, paused bool) error {
 	r.auditEntry.Text = r.id
-	if _, err := r.authorizedSchedule(access.Manage); err != nil {
+	if _, err := r.authorizedSchedule(access.Maintain); err != nil {
 		return err
 	}
 

@@ -230,7 +230,10 @@ func showUser(r *request) error {
 		Rights string `json:"rights"`
 	}
 
-	user := userJSON{User: r.user.Name, Rights: r.user.Rights.String()}
+	// Clients before 1.7 do not know that maintain includes see.
+	rights := routes.SpellMaintainAs(r.user.Rights, "maintain,see")
+
+	user := userJSON{User: r.user.Name, Rights: rights}
 	WriteJSON(r.w, http.StatusOK, user)
 	return nil
 }

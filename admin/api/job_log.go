@@ -62,8 +62,8 @@ func (r *request) jobLogQuery(params url.Values, limit int) (search joblog.Query
 		Search:    params.Get("search"),
 		Limit:     limit,
 		User:      r.user.Name,
-		Rights:    r.user.Rights.String(), // as text, because the query may be sent to other servers
-		Elections: r.clusterElections(),   // reveal former leaders whose entries are missing
+		Rights:    routes.RightsForOlderNodes(r.user.Rights), // the query may be sent to other servers
+		Elections: r.clusterElections(),                      // reveal former leaders whose entries are missing
 	}
 
 	if err := checkClassAndSearch(params); err != nil {

@@ -65,18 +65,18 @@ paths:
     parameters: [{$ref: "#/components/parameters/name"}]
     get: {summary: "Get a queue's effective settings (requires count)", responses: {"200": {$ref: "#/components/responses/Settings"}, default: {$ref: "#/components/responses/Error"}}}
     patch:
-      summary: "Update a queue's settings; null unsets a value (requires manage)"
+      summary: "Update a queue's settings; null unsets a value (requires maintain)"
       requestBody: {$ref: "#/components/requestBodies/Settings"}
       responses: {"200": {$ref: "#/components/responses/Settings"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/pause:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
-      summary: "Pause a queue (requires manage)"
+      summary: "Pause a queue (requires maintain)"
       requestBody: {$ref: "#/components/requestBodies/Pause"}
       responses: {"200": {$ref: "#/components/responses/Queue"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/resume:
     parameters: [{$ref: "#/components/parameters/name"}]
-    post: {summary: "Resume a queue (requires manage)", responses: {"200": {$ref: "#/components/responses/Queue"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {summary: "Resume a queue (requires maintain)", responses: {"200": {$ref: "#/components/responses/Queue"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/queues/{name}/messages:
     parameters: [{$ref: "#/components/parameters/name"}]
     get:
@@ -216,7 +216,7 @@ paths:
   /api/v1/queues/{name}/actions:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
-      summary: "Start a bulk action (requires manage)"
+      summary: "Start a bulk action (requires maintain)"
       description: |
         Without `filter` or `ids`, the action applies to every message in the given state. If the number of matches differs from `expect`,
         nothing changes and the response is 409 with the current `count`. `purge` deletes all live messages and completes synchronously.
@@ -235,18 +235,18 @@ paths:
     parameters: [{$ref: "#/components/parameters/pattern"}]
     get: {summary: "Get a pattern's settings (requires count)", responses: {"200": {$ref: "#/components/responses/Settings"}, default: {$ref: "#/components/responses/Error"}}}
     patch:
-      summary: "Update a pattern's settings; null unsets a value (requires manage)"
+      summary: "Update a pattern's settings; null unsets a value (requires maintain)"
       requestBody: {$ref: "#/components/requestBodies/Settings"}
       responses: {"200": {$ref: "#/components/responses/Settings"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/patterns/{pattern}/pause:
     parameters: [{$ref: "#/components/parameters/pattern"}]
     post:
-      summary: "Pause all queues that match a pattern (requires manage)"
+      summary: "Pause all queues that match a pattern (requires maintain)"
       requestBody: {$ref: "#/components/requestBodies/Pause"}
       responses: {"200": {$ref: "#/components/responses/Pattern"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/patterns/{pattern}/resume:
     parameters: [{$ref: "#/components/parameters/pattern"}]
-    post: {summary: "Resume a pattern (requires manage)", responses: {"200": {$ref: "#/components/responses/Pattern"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {summary: "Resume a pattern (requires maintain)", responses: {"200": {$ref: "#/components/responses/Pattern"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/settings:
     get:
       summary: "List the explicit settings of all queues and patterns (requires count)"
@@ -308,7 +308,7 @@ paths:
   /api/v1/actions/{id}:
     parameters: [{name: id, in: path, required: true, schema: {type: string}}]
     get: {summary: "Get an action's progress (requires count)", responses: {"200": {$ref: "#/components/responses/Action"}, default: {$ref: "#/components/responses/Error"}}}
-    delete: {summary: "Cancel an action (requires manage)", responses: {"200": {$ref: "#/components/responses/Action"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {summary: "Cancel an action (requires maintain)", responses: {"200": {$ref: "#/components/responses/Action"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/history:
     parameters: [{$ref: "#/components/parameters/range"}]
     get: {summary: "Get time series aggregated over all queues (requires count)", responses: {"200": {$ref: "#/components/responses/History"}, default: {$ref: "#/components/responses/Error"}}}
@@ -360,19 +360,19 @@ paths:
     parameters: [{$ref: "#/components/parameters/job"}]
     get: {summary: "Get a recurring job (requires see)", responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}}
     put:
-      summary: "Create or update a recurring job (requires manage)"
+      summary: "Create or update a recurring job (requires maintain)"
       requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/Schedule"}}}}
       responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}
-    delete: {summary: "Delete a recurring job (requires manage)", responses: {"200": {description: removed, content: {application/json: {schema: {type: object}}}}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {summary: "Delete a recurring job (requires maintain)", responses: {"200": {description: removed, content: {application/json: {schema: {type: object}}}}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/cron/{job}/run:
     parameters: [{$ref: "#/components/parameters/job"}]
-    post: {summary: "Run a recurring job now (requires manage)", responses: {"200": {$ref: "#/components/responses/ID"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {summary: "Run a recurring job now (requires maintain)", responses: {"200": {$ref: "#/components/responses/ID"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/cron/{job}/pause:
     parameters: [{$ref: "#/components/parameters/job"}]
-    post: {summary: "Pause a recurring job (requires manage)", responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {summary: "Pause a recurring job (requires maintain)", responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/cron/{job}/resume:
     parameters: [{$ref: "#/components/parameters/job"}]
-    post: {summary: "Resume a recurring job (requires manage)", responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {summary: "Resume a recurring job (requires maintain)", responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/backup:
     post:
       summary: "Stream a backup (requires manage on all queues)"
@@ -594,7 +594,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate, clock, reload]}
+        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate, clock, reload, differs]}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}
@@ -631,7 +631,7 @@ components:
         usual_workers: {type: integer}
         text: {type: string, description: "description of a server-level problem"}
         paused: {$ref: "#/components/schemas/Paused"}
-        server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable, or a server whose clock is wrong or whose reload failed"}
+        server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable, or a server whose clock is wrong, whose reload failed or that differs from the leader"}
         lag_ms: {type: integer}
         disconnected: {type: boolean, description: "the server of a follower problem is unreachable, not merely behind"}
         free_bytes: {type: integer}
@@ -1268,6 +1268,19 @@ components:
         format: {type: integer, description: "the active data format"}
         format_held_by: {type: string, description: "the members that hold back a newer format, and why"}
         timeout_ms: {type: integer, description: "this node's election timeout"}
+        differences:
+          type: array
+          description: "what reachable members should have in common with the leader, but do not; it does not affect their state"
+          items:
+            type: object
+            additionalProperties: false
+            required: [address, name, text]
+            properties:
+              address: {type: string, description: "the member that differs"}
+              name: {type: string, description: "a flag such as sync, or users, passwords, ca or tls-ca"}
+              value: {type: string, description: "the member's value; only for a setting"}
+              leader_value: {type: string, description: "the leader's value; only for a setting"}
+              text: {type: string, description: "the difference, in words"}
         members:
           type: array
           items:

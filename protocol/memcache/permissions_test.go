@@ -57,13 +57,13 @@ var textRights = []want{
 	{"delete q/key=k\r\n", access.Put, "NOT_FOUND\r\n"},
 	{"delete q/bury\r\n", access.Take, "NOT_FOUND\r\n"},
 	{"touch q 5\r\n", access.Take, "NOT_FOUND\r\n"},
-	{"incr q/kick 1\r\n", access.Manage, "0\r\n"},
-	{"incr q/purge 1\r\n", access.Manage, "1\r\n"},
-	{"delete q/dead=1\r\n", access.Manage, "NOT_FOUND\r\n"},
+	{"incr q/kick 1\r\n", access.Maintain, "0\r\n"},
+	{"incr q/purge 1\r\n", access.Maintain, "1\r\n"},
+	{"delete q/dead=1\r\n", access.Maintain, "NOT_FOUND\r\n"},
 	{"set q/setname 0 0 1\r\nx\r\n", access.Take, "STORED\r\n"},
 	{"incr q 1\r\n", noRight, "NOT_FOUND\r\n"},
 	{"decr q 1\r\n", noRight, "NOT_FOUND\r\n"},
-	{"flush q\r\n", access.Manage, "END\r\n"},
+	{"flush q\r\n", access.Maintain, "END\r\n"},
 	{"flush_all\r\n", access.Manage, "OK\r\n"},
 	{"stats reset\r\n", access.Manage, "RESET\r\n"},
 	{"verbosity 1\r\n", noRight, "OK\r\n"},
@@ -86,7 +86,7 @@ var textRights = []want{
 	{"md q C99999\r\n", access.Take, "NF\r\n"},
 	{"md q Lkey=k\r\n", access.Put, "NF\r\n"},
 	{"md q I\r\n", access.Take, "NF\r\n"},
-	{"ma q/kick\r\n", access.Manage, "HD\r\n"},
+	{"ma q/kick\r\n", access.Maintain, "HD\r\n"},
 	{"ma q\r\n", noRight, "NF\r\n"},
 	{"me q\r\n", access.Count, "ME q ready=1 reserved=0 delayed=0 dead=0 age_ms=0\r\n"},
 	{"mn\r\n", noRight, "MN\r\n"},
@@ -127,7 +127,7 @@ var binaryRights = []frame{
 	{"DELETE with a receipt", 0x04, 0, "q", "", 99999, access.Take, 1, false},
 	{"DELETE with a job key", 0x04, 0, "q/key=k", "", 0, access.Put, 1, false},
 	{"TOUCH", 0x1c, 4, "q", "", 0, access.Take, 1, false},
-	{"INCREMENT kick", 0x05, 20, "q/kick", "", 0, access.Manage, 0, false},
+	{"INCREMENT kick", 0x05, 20, "q/kick", "", 0, access.Maintain, 0, false},
 	{"INCREMENT", 0x05, 20, "q", "", 0, noRight, 1, false},
 	{"DECREMENT", 0x06, 20, "q", "", 0, noRight, 1, false},
 	{"FLUSH", 0x08, 0, "", "", 0, access.Manage, 0, false},
@@ -138,9 +138,12 @@ var binaryRights = []frame{
 
 // Every verb in each protocol, for users who have one right each: whoever lacks it is refused, and nothing happens. The stream stays in step.
 func TestRights(t *testing.T) {
-	for _, right := range []access.Right{access.Put, access.Take, access.Count, access.See, access.Manage, access.Everything} {
+	for _, right := range []access.Right{access.Put, access.Take, access.Count, access.See, access.Maintain, access.Manage, access.Everything} {
 		has := right
-		if right == access.Manage {
+		if has&access.Manage != 0 {
+			has |= access.Maintain
+		}
+		if has&access.Maintain != 0 {
 			has |= access.See
 		}
 		if has&access.See != 0 {

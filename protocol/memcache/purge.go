@@ -70,7 +70,7 @@ func (c *conn) purgeAll() bool {
 func (c *conn) flushQueue() {
 	err := c.cmd.ParseFlush(c.srv.NoKeyOptions)
 	if err == nil {
-		err = c.checkPermission(access.Manage)
+		err = c.checkPermission(access.Maintain)
 	}
 
 	// "Flushing is disabled" takes precedence over every error but a missing queue name.
@@ -92,7 +92,7 @@ func (c *conn) flushQueue() {
 // purgeByIncr handles `incr QUEUE/purge 1`. It empties the queue and returns the number of messages removed. If ok is
 // false, it has replied with the error.
 func (c *conn) purgeByIncr() (count int, ok bool) {
-	if err := c.checkPermission(access.Manage); err != nil {
+	if err := c.checkPermission(access.Maintain); err != nil {
 		c.rejectCommand(err)
 		return 0, false
 	}
@@ -142,7 +142,7 @@ func (c *conn) purgeQueue() (count int, ok bool) {
 // otherwise deleteDead has replied with the error or "not found".
 func (c *conn) deleteDead() bool {
 	key := &c.cmd.Key
-	if err := c.checkPermission(access.Manage); err != nil {
+	if err := c.checkPermission(access.Maintain); err != nil {
 		c.rejectCommand(err)
 		return false
 	}

@@ -77,7 +77,7 @@ function actions(queue, list, query, part, ids, kind) {
     chosenFrom: ids && list,
     send: ids ? byID(ids, query.group) : Object.keys(selectors).length ? { filter: { text, ...others } } : undefined,
   };
-  return can('manage', queue.name) && partButtons(state === 'reserved' ? ['release'] : state === 'ready' ? ['move', 'delete'] : ['redrive', 'move', 'delete'], target, part, kind);
+  return can('maintain', queue.name) && partButtons(state === 'reserved' ? ['release'] : state === 'ready' ? ['move', 'delete'] : ['redrive', 'move', 'delete'], target, part, kind);
 }
 
 /**

@@ -28,7 +28,7 @@ function actions(group, total, part, ids, kind) {
     filter: [[t('d.error'), group.error || t('d.silent')], ...(ids ? [['', t('ask.chosen', { n: ids.length })]] : [])],
     send: ids ? { ids: ids.map(Number) } : { filter: { error: group.error } },
   };
-  return can('manage', group.queue) && partButtons(['retry', 'bury', 'delete'], selection, part, kind);
+  return can('maintain', group.queue) && partButtons(['retry', 'bury', 'delete'], selection, part, kind);
 }
 
 /**

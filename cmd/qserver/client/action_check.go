@@ -122,7 +122,7 @@ func (c *bulkCommand) checkRole(ctx context.Context) error {
 	return nil
 }
 
-// checkPermission returns an error if the user may not manage the source or destination queue. It is only an early
+// checkPermission returns an error if the user may not maintain the source or destination queue. It is only an early
 // check of what the server enforces anyway, so it returns nil if it cannot find out the user's permissions.
 func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest) error {
 	var me struct{ User, Rights string }
@@ -136,8 +136,8 @@ func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest)
 	}
 
 	for _, queue := range []string{c.queue, request.To} {
-		if queue != "" && !rights.May(access.Manage, queue) {
-			return fmt.Errorf("user %s needs the permission manage on %s, but has only: %s",
+		if queue != "" && !rights.May(access.Maintain, queue) {
+			return fmt.Errorf("user %s needs the permission maintain on %s, but has only: %s",
 				cli.Quoted(me.User), cli.Quoted(queue), cli.Printable(me.Rights))
 		}
 	}

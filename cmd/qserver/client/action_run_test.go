@@ -37,8 +37,8 @@ func TestDryRunOnAnOlderServer(t *testing.T) {
 
 func TestRefusalsPrecedeTheQuestion(t *testing.T) {
 	for _, tt := range []struct{ path, response, want string }{
-		{"me", `{"user": "bob", "rights": "see=*"}`, "user bob needs the permission manage on mail"},
-		{"me", `{"user": "bob", "rights": "all=mail"}`, "user bob needs the permission manage on slow"},
+		{"me", `{"user": "bob", "rights": "see=*"}`, "user bob needs the permission maintain on mail"},
+		{"me", `{"user": "bob", "rights": "all=mail"}`, "user bob needs the permission maintain on slow"},
 		{"replication", `{"role": "slave"}`, "SERVER is a slave"},
 		{"status", `{"messages": {}, "format": 3}`, "-group-limit needs data format 4"},
 	} {
