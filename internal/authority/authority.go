@@ -4,7 +4,6 @@
 package authority
 
 import (
-	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -36,6 +35,7 @@ const clockMargin = 365 * 24 * time.Hour
 type CA struct {
 	Certificate *x509.Certificate
 	key         crypto.PrivateKey
+	chain       []*x509.Certificate // Certificate, and then its issuers as far as its file has them
 }
 
 // Generate creates a CA with a random key. It can sign only the certificates of TLS servers.
@@ -70,31 +70,44 @@ func Generate() (certPEM, keyPEM []byte, err error) {
 	return certPEM, keyPEM, nil
 }
 
-// Parse loads the CA whose key is in keyPEM. certsPEM may also contain other CAs, as it does while one is replaced.
+// Parse loads the CA whose key is in keyPEM. certsPEM may also contain its issuers, and other CAs, as it does while one
+// is replaced. Of several certificates for the key, it takes the one that expires last. Call [CA.CheckNames] to learn
+// whether clients would accept the CA.
 func Parse(certsPEM, keyPEM []byte) (*CA, error) {
+	var ca *CA
+	var all []*x509.Certificate
 	lastErr := errors.New("found no PEM certificate")
-	rest := certsPEM
-	for {
-		var block *pem.Block
-		block, rest = pem.Decode(rest)
-		if block == nil {
-			return nil, lastErr
-		}
+	for block, rest := pem.Decode(certsPEM); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
+
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			lastErr = err
+			continue
+		}
+		all = append(all, cert)
 
 		pair, err := tls.X509KeyPair(pem.EncodeToMemory(block), keyPEM)
 		if err != nil {
 			lastErr = err // the key may belong to a later certificate
 			continue
 		}
-
-		if !pair.Leaf.IsCA {
-			return nil, fmt.Errorf("the certificate %q is not a CA's", pair.Leaf.Subject)
+		if ca == nil || cert.NotAfter.After(ca.Certificate.NotAfter) {
+			ca = &CA{Certificate: cert, key: pair.PrivateKey}
 		}
-		return &CA{Certificate: pair.Leaf, key: pair.PrivateKey}, nil
 	}
+
+	if ca == nil {
+		return nil, lastErr
+	}
+	if !ca.Certificate.IsCA {
+		return nil, fmt.Errorf("the certificate %q is not a CA's", ca.Certificate.Subject)
+	}
+
+	ca.chain = buildChain(ca.Certificate, all)
+	return ca, nil
 }
 
 // issue creates a server's key, and its certificate for these host names and IP addresses.
@@ -115,9 +128,10 @@ func (ca *CA) issue(names []string, now time.Time) (*tls.Certificate, error) {
 	}
 
 	chain := [][]byte{der}
-	isRoot := bytes.Equal(ca.Certificate.RawIssuer, ca.Certificate.RawSubject)
-	if !isRoot {
-		chain = append(chain, ca.Certificate.Raw)
+	for _, issuer := range ca.chain {
+		if !isRoot(issuer) {
+			chain = append(chain, issuer.Raw)
+		}
 	}
 
 	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, nil

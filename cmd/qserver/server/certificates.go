@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -139,15 +140,24 @@ func firstToExpire(pair *tls.Certificate) *x509.Certificate {
 	return first
 }
 
-// loadIssuer loads the content of -tls-issuer-cert and -tls-issuer-key, and issues a certificate. Only the CA can
-// expire, because the certificate is renewed.
+// loadIssuer loads the content of -tls-issuer-cert and -tls-issuer-key, and issues a certificate. Only the CA and its
+// issuers can expire, because the certificate is renewed.
 func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error) {
 	ca, err := authority.Parse(cert, key)
 	if err != nil {
 		return nil, err
 	}
 
-	renewer := authority.NewRenewer(ca, c.namesToIssue())
+	names, forbidden, err := ca.CheckNames(c.namesToIssue(), time.Now())
+	if err != nil {
+		return nil, err
+	}
+	if len(names) == 0 {
+		return nil, fmt.Errorf("the CA's name constraints forbid %s: add a name that they permit to -admin-hosts",
+			strings.Join(forbidden, ", "))
+	}
+
+	renewer := authority.NewRenewer(ca, names)
 	issued, err := renewer.Certificate(time.Now())
 	if err != nil {
 		return nil, err
@@ -157,7 +167,7 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 	return &loadedCertificates{
 		config:   &tls.Config{GetCertificate: getCertificate, MinVersion: tls.VersionTLS12},
 		leaf:     issued.Leaf,
-		expiries: []expiry{{flag: "tls-issuer-cert", file: c.settings.TLSIssuerCert, Certificate: ca.Certificate}},
+		expiries: []expiry{{flag: "tls-issuer-cert", file: c.settings.TLSIssuerCert, Certificate: ca.FirstToExpire()}},
 	}, nil
 }
 
