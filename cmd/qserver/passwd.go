@@ -37,12 +37,13 @@ is stored. Send the server SIGHUP to reload FILE.
   -delete          remove USER
 
 RIGHTS is a space-separated list of VERBS=QUEUES. A trailing * matches any suffix of a queue name.
-  put      enqueue messages
-  take     get, delete, touch and fail messages
-  count    read statistics for monitoring, but no message content
-  see      read messages without reserving them; includes count
-  manage   change settings, pause, purge, handle dead letters and so on; includes see
-  all      all of the above
+  put        enqueue messages
+  take       get, delete, touch and fail messages
+  count      read statistics for monitoring, but no message content
+  see        read messages without reserving them; includes count
+  maintain   change settings and recurring jobs, pause, purge, handle dead letters; includes see
+  manage     read the audit log; manage=* also allows backups and cluster changes; includes maintain
+  all        all of the above
 
 examples:
   qserver passwd users ann

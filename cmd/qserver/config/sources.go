@@ -199,15 +199,19 @@ func (l *loader) formatYAML() (string, error) {
 // yamlValue converts a flag's command-line text to one line of YAML for a configuration file. For example, the list
 // "a,b" becomes [a, b]. A path becomes absolute, so that it means the same wherever the file is saved.
 func yamlValue(spec Spec, text string) (value string, err error) {
-	if text == "" {
-		return "", nil
-	}
-
 	if spec.isPath(text) {
 		text, err = filepath.Abs(text)
 		if err != nil {
 			return "", err
 		}
+	}
+	return encodeYAML(spec, text)
+}
+
+// encodeYAML converts a flag's command-line text to one line of YAML, and leaves a path as it is.
+func encodeYAML(spec Spec, text string) (string, error) {
+	if text == "" {
+		return "", nil
 	}
 
 	node := yamlScalar(text)

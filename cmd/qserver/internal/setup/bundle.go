@@ -3,11 +3,16 @@ package setup
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/base64"
 	"encoding/json"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
 
 	"qserver/access"
 	"qserver/cmd/qserver/cli"
@@ -30,6 +35,10 @@ var nodeFiles = []string{caFile, caKeyFile, usersFile, secretFile}
 type bundle struct {
 	Plan  plan              `json:"plan"`
 	Files map[string][]byte `json:"files"` // the nodeFiles
+
+	// Settings are the shared settings, such as "sync: always". Release 1.6 refuses a bundle with a field that it does
+	// not know, so it reads one without settings, and never installs a part of one with them.
+	Settings []string `json:"settings,omitempty"`
 }
 
 const (
@@ -86,21 +95,38 @@ func unwrapBundle(text []byte) ([]byte, error) {
 	}
 
 	corrupt := errors.New("the bundle is truncated or corrupt: copy it again")
-	block, _ := pem.Decode(text)
-	if block == nil || len(block.Bytes) < sha256.Size {
+	match := bundleBlock.FindStringSubmatch(withoutLayout(string(text)))
+	if match == nil {
+		return nil, corrupt
+	}
+	block, err := base64.StdEncoding.DecodeString(match[1])
+	if err != nil || len(block) < sha256.Size {
 		return nil, corrupt
 	}
 
-	content := block.Bytes[:len(block.Bytes)-sha256.Size]
+	content := block[:len(block)-sha256.Size]
 	sum := sha256.Sum256(content)
-	if !bytes.HasSuffix(block.Bytes, sum[:]) {
+	if !bytes.HasSuffix(block, sum[:]) {
 		return nil, corrupt
 	}
 	return content, nil
 }
 
-// validate refuses files that a server would not start with. They must not reach a node, where they are never replaced.
+// bundleBlock matches a bundle's PEM block after withoutLayout.
+var bundleBlock = regexp.MustCompile(`-----BEGINQSERVERBUNDLE-----([^-]*)-----ENDQSERVERBUNDLE-----`)
+
+// withoutLayout removes all white space, also where it is written as an escape such as \n. Shells, YAML files and
+// secret stores join, indent and escape a bundle's lines.
+func withoutLayout(text string) string {
+	unescaped := strings.NewReplacer(`\n`, "", `\r`, "").Replace(text)
+	return strings.Join(strings.Fields(unescaped), "")
+}
+
+// validate refuses files and settings that a server could not read.
 func (b *bundle) validate() error {
+	if len(b.Plan.Hosts) == 0 {
+		return errors.New("the bundle has no hosts")
+	}
 	hosts := b.Plan.withLoadBalancer(b.Plan.Hosts...)
 	if _, err := parseHosts(hosts); err != nil {
 		return err
@@ -112,13 +138,46 @@ func (b *bundle) validate() error {
 		}
 	}
 
-	caCert := textfile.DecodeLines(b.Files[caFile])
-	caKey := textfile.DecodeLines(b.Files[caKeyFile])
-	_, err := authority.Parse(caCert, caKey)
-	if err != nil {
-		return fmt.Errorf("%s with %s: %w", caFile, caKeyFile, err)
+	if _, err := b.parseCA(); err != nil {
+		return err
+	}
+	if _, err := access.ParseFile(usersFile, b.Files[usersFile]); err != nil {
+		return err
 	}
 
-	_, err = access.ParseFile(usersFile, b.Files[usersFile])
-	return err
+	settings, err := parseSettings(settingsFile, []byte(joinLines(b.Settings)), b.Plan)
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(settings, b.Settings) {
+		return errors.New("the bundle's settings are not as qserver init writes them")
+	}
+	return nil
+}
+
+func (b *bundle) parseCA() (*authority.CA, error) {
+	ca, err := authority.Parse(textfile.DecodeLines(b.Files[caFile]), textfile.DecodeLines(b.Files[caKeyFile]))
+	if err != nil {
+		return nil, fmt.Errorf("%s with %s: %w", caFile, caKeyFile, err)
+	}
+	return ca, nil
+}
+
+// checkCA refuses a CA whose certificates for the plan's hosts no client would accept. validate leaves this out, so
+// that a setup directory's old bundle can still be read after its CA has expired.
+func (b *bundle) checkCA(now time.Time) error {
+	ca, err := b.parseCA()
+	if err != nil {
+		return err
+	}
+
+	_, forbidden, err := ca.CheckNames(b.Plan.withLoadBalancer(b.Plan.Hosts...), now)
+	if err != nil {
+		return fmt.Errorf("%s: %w; see docs/certificates.md#replace-the-ca", caFile, err)
+	}
+	if len(forbidden) > 0 {
+		return fmt.Errorf("the name constraints in %s forbid %s: use names that they permit, or another CA",
+			caFile, strings.Join(forbidden, ", "))
+	}
+	return nil
 }

@@ -2,7 +2,8 @@
 //
 // The first step runs on the operator's machine. It writes the secrets into the setup directory, and packs those that
 // the nodes need into a bundle, together with the plan of the cluster: see prepare. The second runs on each node. It
-// installs the bundle's files and a configuration, and starts the service: see install.
+// installs the bundle's files and a configuration, and starts the service: see install. Later changes take the same
+// two steps, and reach an installed node with -update: see update.
 package setup
 
 import (
@@ -12,6 +13,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/term"
 
@@ -33,8 +35,8 @@ func Command() cli.Command {
 
 The first command works offline. It writes a CA, the cluster's secret, three users and starting
 settings into a private directory, and adds the hosts to your server list. Each HOST is the name
-or IP address by which clients and the other nodes reach a node. To change the hosts or options,
-repeat the command; whatever you omit stays as it was.
+or IP address by which clients and the other nodes reach a node. Repeat the command to change the
+hosts or options, or after you edit the directory; whatever you omit stays as it was.
 
   -dir DIR              the directory (./qserver-setup)
   -load-balancer NAME   clients connect to this name or address, so the certificates cover it
@@ -44,8 +46,12 @@ The second command installs the bundle in /etc/qserver, checks it, and starts th
 
   -node HOST            which of the bundle's hosts this machine is
   -root DIR             install under DIR for the current user, and start nothing
+  -update               give an installed node the bundle's users, CA and settings.yaml, all or
+                        nothing, and reload it. It says if the node needs a restart, keeps the
+                        node's own settings, and refuses an older bundle or another cluster's
 
-Neither command replaces a secret, an edited file or data. See docs/production.md.
+Without -update, neither command replaces a secret or an edited file. Data is never replaced.
+See docs/production.md and docs/init.md.
 `,
 		Run: func(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
 			return run(ctx, args, os.Stdin, reporter{stdout: stdout, stderr: stderr})
@@ -70,6 +76,7 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	plainMemcached := flags.Bool("plain-memcached", false, "")
 	node := flags.String("node", "", "")
 	root := flags.String("root", "", "")
+	isUpdate := flags.Bool("update", false, "")
 
 	hosts, err := cli.ParseOperands(flags, args)
 	if err != nil {
@@ -83,7 +90,7 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	}
 
 	if given["node"] {
-		err = runOnNode(ctx, *node, *root, stdin, out)
+		err = runOnNode(ctx, *node, *root, *isUpdate, stdin, out)
 	} else {
 		change := planChange{
 			hosts:          hosts,
@@ -118,9 +125,11 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 	switch {
 	case given["node"] && describesCluster:
 		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, " +
-			"and takes only -root (qserver init -help)")
+			"and takes only -root and -update (qserver init -help)")
 	case given["root"] && !given["node"]:
 		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
+	case given["update"] && !given["node"]:
+		return cli.UsageError("init: -update needs -node; to update the bundle, run qserver init without -update")
 	case given["plain-memcached"] && slices.ContainsFunc(hosts, isBoolean):
 		return cli.UsageError("init: a value for -plain-memcached needs an equals sign, as in -plain-memcached=false")
 	}
@@ -134,10 +143,10 @@ func isBoolean(word string) bool {
 }
 
 // runOnNode implements qserver init -node, which sets this machine up as the host named node. root is the directory to
-// install under, or "" for a system-wide installation.
+// install under, or "" for a system-wide installation. isUpdate is the flag -update.
 //
 // stdin supplies the bundle: the list of hosts and their secrets, written by an earlier qserver init.
-func runOnNode(ctx context.Context, node, root string, stdin *os.File, out reporter) error {
+func runOnNode(ctx context.Context, node, root string, isUpdate bool, stdin *os.File, out reporter) error {
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
 	}
@@ -145,6 +154,10 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	setupBundle, err := readBundle(stdin)
 	if err != nil {
 		return fmt.Errorf("standard input: %w; nothing was changed", err)
+	}
+
+	if err := setupBundle.checkCA(time.Now()); err != nil {
+		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because of the bundle's CA: %w", err))
 	}
 
 	node, err = setupBundle.Plan.findHost(node) // the name as the bundle spells it
@@ -159,6 +172,16 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 
 	if root == "" {
 		warnIfOtherHost(setupBundle.Plan, node, out)
+	}
+
+	unlock, err := localMachine.lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+
+	if isUpdate {
+		return update(ctx, setupBundle, node, localMachine, out)
 	}
 	return install(ctx, setupBundle, node, localMachine, out)
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"qserver/internal/textfile"
 )
@@ -16,7 +17,8 @@ const (
 	candidateFile = configFile + ".init" // a new configuration, until qserver config has accepted it
 )
 
-// stampFormat is the first line of a configuration that init has written. The checksum covers the other lines.
+// stampFormat is the first line of a configuration that init has written. The checksum covers the other lines,
+// except for the shared settings.
 const stampFormat = "# qserver init: node %s revision %d checksum %s\n"
 
 // sampleChecksums identify the configuration files that the system packages have shipped.
@@ -31,8 +33,8 @@ func renderConfiguration(setupPlan plan, node, data string) string {
 	}
 
 	lines := []string{
-		"# You may edit this file, but qserver init then no longer updates it. " +
-			"The keys are the server's flags: see man qserver.",
+		"# You may edit this file, but qserver init then updates only the shared settings in it.",
+		"# The keys are the server's flags: see man qserver.",
 		"# After a change: sudo -u qserver qserver config && sudo systemctl restart qserver",
 		"",
 		"data: " + strconv.Quote(data),
@@ -79,9 +81,12 @@ func checksum(text string) string {
 // installedConfiguration is the configuration file that init finds on a node.
 type installedConfiguration struct {
 	text     string
-	edited   bool   // it is neither missing, nor the package's sample, nor as init wrote it
-	node     string // from the stamp; "" if there is none
-	revision int
+	ownText  string   // text without the shared settings
+	shared   []string // the shared settings
+	edited   bool     // it is neither missing, nor the package's sample, nor as init wrote it
+	node     string   // from the stamp; "" if there is none
+	revision int64    // from the stamp
+	modified time.Time
 }
 
 // readConfiguration reads a node's configuration file, if it exists, and finds out whether it was edited.
@@ -100,6 +105,7 @@ func readConfiguration(path string) (config installedConfiguration, err error) {
 	if err != nil {
 		return config, err
 	}
+	config.modified = info.ModTime()
 	if info.Mode()&os.ModeSymlink != 0 {
 		config.edited = true // a symbolic link means that another tool manages the file
 	}
@@ -110,6 +116,7 @@ func readConfiguration(path string) (config installedConfiguration, err error) {
 // checksum of the rest. Any other must match a packaged sample.
 func parseConfiguration(text string) installedConfiguration {
 	config := installedConfiguration{text: text}
+	config.ownText, config.shared = cutSharedSettings(text)
 
 	var stampedChecksum string
 	if _, err := fmt.Sscanf(text, stampFormat, &config.node, &config.revision, &stampedChecksum); err != nil { // no stamp
@@ -117,7 +124,7 @@ func parseConfiguration(text string) installedConfiguration {
 		return config
 	}
 
-	_, body, _ := strings.Cut(text, "\n")
+	_, body, _ := strings.Cut(config.ownText, "\n")
 	config.edited = stampedChecksum != checksum(body)
 	return config
 }
@@ -128,10 +135,24 @@ func (c installedConfiguration) isSample() bool {
 	return c.text != "" && !writtenByInit && !c.edited
 }
 
+// isEquivalent reports whether text is for the same node as this file, and has the same settings. Such a file is not
+// rewritten for a new revision, since the server would then ask for a restart.
+func (c installedConfiguration) isEquivalent(text string) bool {
+	other := parseConfiguration(text)
+	return c.node == other.node && slices.Equal(c.shared, other.shared) && len(c.changeTo(text).differences) == 0
+}
+
+// ownTextFor returns the file without its shared settings, and with node in its stamp, if it has one.
+func (c installedConfiguration) ownTextFor(node string) string {
+	if c.node == "" {
+		return c.ownText
+	}
+	return strings.Replace(c.ownText, " node "+c.node+" ", " node "+node+" ", 1)
+}
+
 // omitsKey reports whether the file has no value at all for the key of a line such as "tls-ports: both".
 func (c installedConfiguration) omitsKey(setting string) bool {
-	key, _, _ := strings.Cut(setting, ":")
-	return !strings.Contains("\n"+c.text, "\n"+key+":")
+	return !strings.Contains("\n"+c.text, "\n"+keyOf(setting)+":")
 }
 
 // missingSettings returns the settings of wanted that this file does not have, one per line.

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	_ "embed"
@@ -11,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"time"
 
 	"qserver/access"
 	"qserver/cmd/qserver/cli"
@@ -23,7 +25,7 @@ import (
 // The setup directory has these files in addition to the nodeFiles.
 const (
 	bundleFile           = "bundle"
-	settingsFile         = "queues.yaml"
+	queuesFile           = "queues.yaml"
 	appEnvironmentFile   = "app.env"
 	appPasswordFile      = "app.password"
 	operatorPasswordFile = "operator.password"
@@ -37,12 +39,12 @@ const (
 
 var startingUsers = []struct{ name, rights, tokenFile string }{
 	{operatorUser, "all=*", operatorPasswordFile},
-	{appUser, "put,take,manage=*", appPasswordFile}, // frameworks store recurring jobs and clear queues
+	{appUser, "put,take,maintain=*", appPasswordFile}, // frameworks store recurring jobs and clear queues
 	{"prometheus", "count=*", prometheusTokenFile},
 }
 
 //go:embed queues.yaml
-var startingSettings []byte
+var startingQueues []byte
 
 // directory is the path of the setup directory.
 type directory string
@@ -55,11 +57,11 @@ func (d directory) lacks(name string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// write creates or replaces a file in the directory. A new file is private, unless it is the CA's certificate or the
-// queue settings.
+// write creates or replaces a file in the directory. A new file is private, unless it is the CA's certificate or holds
+// settings.
 func (d directory) write(name string, content []byte) error {
 	mode := fs.FileMode(0o600)
-	if name == caFile || name == settingsFile { // scp keeps the mode, and every client needs the CA
+	if name == caFile || name == queuesFile || name == settingsFile { // scp keeps the mode, and every client needs the CA
 		mode = 0o644
 	}
 	return writeFile(d.path(name), content, mode, ownGroup)
@@ -119,10 +121,10 @@ func (d directory) create() (created bool, err error) {
 		return false, err
 	}
 
-	settingsErr := d.write(settingsFile, startingSettings)
+	queuesErr := d.write(queuesFile, startingQueues)
 	usersErr := d.createUsers()
 	caErr := d.createCA()
-	if err := errors.Join(settingsErr, usersErr, caErr); err != nil {
+	if err := errors.Join(queuesErr, usersErr, caErr); err != nil {
 		return false, err
 	}
 
@@ -157,9 +159,10 @@ func (d directory) createCA() error {
 	return errors.Join(keyErr, certErr)
 }
 
-// buildBundle collects what each node needs: the plan, and the current users, CA and secret of the setup directory. It
-// fails if one of these files is missing or invalid.
-func (d directory) buildBundle(setupPlan plan) (*bundle, error) {
+// buildBundle collects what each node needs: the plan, and the current users, CA, secret and shared settings of the
+// setup directory. It fails if one of these files is missing or invalid. savedSettings stand in for a missing
+// settingsFile.
+func (d directory) buildBundle(setupPlan plan, savedSettings []string) (*bundle, error) {
 	setupBundle := bundle{Plan: setupPlan, Files: make(map[string][]byte)}
 	for _, name := range nodeFiles {
 		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
@@ -174,7 +177,13 @@ func (d directory) buildBundle(setupPlan plan) (*bundle, error) {
 		setupBundle.Files[name] = content
 	}
 
-	if err := setupBundle.validate(); err != nil {
+	settings, err := d.readSettings(setupPlan, savedSettings)
+	if err != nil {
+		return nil, cli.WithCode(cli.ExitConfig, err)
+	}
+	setupBundle.Settings = settings
+
+	if err := cmp.Or(setupBundle.validate(), setupBundle.checkCA(time.Now())); err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%s: %w", d, err))
 	}
 
@@ -183,6 +192,56 @@ func (d directory) buildBundle(setupPlan plan) (*bundle, error) {
 		return nil, err
 	}
 	return &setupBundle, nil
+}
+
+// addSettingsFile creates the file of shared settings if it is missing. saved are the settings of the directory's
+// bundle, which the loss of the file must not remove from the nodes.
+func (d directory) addSettingsFile(saved []string, out reporter) error {
+	if !d.lacks(settingsFile) {
+		return nil
+	}
+
+	if len(saved) > 0 {
+		out.warn("%s was missing, and has the bundle's settings again; to remove a setting, delete its line",
+			d.path(settingsFile))
+	}
+	return d.write(settingsFile, []byte(settingsExamples+joinLines(saved)))
+}
+
+// readSettings returns the directory's shared settings, as parseSettings does, or saved if their file is missing.
+func (d directory) readSettings(setupPlan plan, saved []string) ([]string, error) {
+	if d.lacks(settingsFile) {
+		return saved, nil
+	}
+
+	path := d.path(settingsFile)
+	text, err := textfile.ReadBytes(path, textfile.MaxConfigSize)
+	if err != nil {
+		return nil, err
+	}
+	return parseSettings(path, text, setupPlan)
+}
+
+// protectSecrets makes the secrets private that everyone can read. A shell creates such a file when the operator
+// redirects a new password into it, and commands then refuse to use that password.
+func (d directory) protectSecrets(out reporter) {
+	for _, name := range []string{
+		caKeyFile, usersFile, secretFile, bundleFile,
+		appEnvironmentFile, appPasswordFile, operatorPasswordFile, prometheusTokenFile,
+	} {
+		info, err := os.Lstat(d.path(name))
+		if err != nil || !info.Mode().IsRegular() {
+			continue
+		}
+
+		const readableByOthers = 0o004
+		if info.Mode()&readableByOthers == 0 {
+			continue
+		}
+		if err := os.Chmod(d.path(name), 0o600); err != nil {
+			out.warn("other users can read a secret: %v", err)
+		}
+	}
 }
 
 // checkPasswords warns if a password that qserver init has saved in the setup directory no longer matches the auth file
@@ -206,8 +265,8 @@ func (d directory) checkPasswords(ctx context.Context, out reporter) error {
 		password := string(textfile.FirstLine(content))
 		_, err = accounts.Login(ctx, noAddress, user.name, password)
 		if errors.Is(err, access.ErrWrongLogin) {
-			out.warn("%s is no longer the password of %s: see %s",
-				d.path(user.tokenFile), user.name, replacementGuides[usersFile])
+			out.warn("%s is no longer the password of %s: see docs/init.md#change-the-users",
+				d.path(user.tokenFile), user.name)
 		}
 	}
 	return nil

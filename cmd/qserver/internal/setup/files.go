@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"qserver/internal/fspath"
@@ -76,6 +77,58 @@ func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) err
 		return err
 	}
 	return ulog.OS{}.SyncDir(parent)
+}
+
+// removeIfExists removes a file that may be missing.
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// isLink reports whether path is a symbolic link. A missing file is not one.
+func isLink(path string) (bool, error) {
+	info, err := os.Lstat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	return info.Mode().Type() == fs.ModeSymlink, nil
+}
+
+// changeOwner gives a directory and all that it contains to owner, unless the directory already belongs to that user.
+func changeOwner(path string, owner *syscall.Credential) error {
+	info, err := os.Stat(path)
+	if err != nil || info.Sys().(*syscall.Stat_t).Uid == owner.Uid {
+		return err
+	}
+
+	// A root keeps symbolic links from leading out of the directory.
+	root, err := os.OpenRoot(path)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
+	var names []string
+	err = fs.WalkDir(root.FS(), ".", func(name string, _ fs.DirEntry, err error) error {
+		names = append(names, name)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	// The directory itself comes last, so that the next call completes an interrupted one.
+	for _, name := range slices.Backward(names) {
+		if err := root.Lchown(name, int(owner.Uid), int(owner.Gid)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readIfExists reads a file that may be missing. A symbolic link without a target is an error.

@@ -10,7 +10,6 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/storage/folder"
-	"qserver/storage/ulog"
 )
 
 // install sets the machine up as the bundle's host named node. It adds the bundle's files that are missing, writes the
@@ -22,9 +21,12 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 		return err
 	}
 
-	newConfig := renderConfiguration(setupBundle.Plan, node, target.dataPath())
-	changes := existing.config.missingSettings(newConfig)
-	if err := existing.checkConflict(setupBundle.Plan, node, changes, target); err != nil {
+	generated := renderConfiguration(setupBundle.Plan, node, target.dataPath())
+	newConfig := withSharedSettings(generated, setupBundle.Settings)
+	keepConfig := existing.config.edited || existing.config.isEquivalent(newConfig)
+
+	missingSettings := existing.config.missingSettings(generated)
+	if err := existing.checkConflict(setupBundle.Plan, node, missingSettings, keepConfig, target); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
@@ -33,9 +35,8 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 	}
 
 	// A configuration that was edited, or is already up to date, is only checked.
-	keepConfig := existing.config.edited || existing.config.text == newConfig
 	if keepConfig {
-		err = checkKeptConfiguration(ctx, target, changes, out)
+		err = checkKeptConfiguration(ctx, target, existing.config, missingSettings, setupBundle.Settings, out)
 	} else {
 		err = replaceConfiguration(ctx, target, existing.config, newConfig)
 	}
@@ -44,41 +45,50 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 	}
 
 	// An interrupted installation may have renamed a file without making that durable.
-	if err := (ulog.OS{}).SyncDir(target.configPath("")); err != nil {
+	if err := syncDirectories(target.configPath("")); err != nil {
 		return err
 	}
 	out.printLine("Installed %s in %s, for %s.", node, target.configPath(""), setupBundle.Plan)
 
 	addedFiles := len(existing.missing) > 0
-	changedSettings := !keepConfig && changesNeedRestart(changes)
+	changedSettings := !keepConfig && existing.config.changeTo(newConfig).needsRestart
 	needsRestart := addedFiles || changedSettings
 	return target.startService(ctx, needsRestart, out)
 }
 
-// checkKeptConfiguration checks the installed configuration, and warns of the changes that it lacks.
-func checkKeptConfiguration(ctx context.Context, target *machine, changes []string, out reporter) error {
-	if err := target.checkConfig(ctx, target.configPath(configFile)); err != nil {
+// checkKeptConfiguration checks the installed configuration. It warns if that lacks some of the settings that init
+// writes, which are in missing, or has other shared settings than the bundle.
+func checkKeptConfiguration(
+	ctx context.Context, target *machine, kept installedConfiguration, missing, shared []string, out reporter,
+) error {
+	path := target.configPath(configFile)
+	if err := target.checkConfig(ctx, path); err != nil {
 		return err
 	}
 
-	if len(changes) > 0 {
-		out.warn("kept %s, which was edited; a new one would have:\n  %s",
-			target.configPath(configFile), strings.Join(changes, "\n  "))
+	if len(missing) > 0 {
+		out.warn("kept %s, which was edited; a new one would have:\n  %s", path, strings.Join(missing, "\n  "))
+	}
+	if !slices.Equal(kept.shared, shared) {
+		out.warn("kept %s, whose shared settings differ from the bundle's; %s", path, updateAdvice)
 	}
 	return nil
 }
 
-// changesNeedRestart reports whether a running server must restart to apply the changed settings. A running cluster
-// keeps its own list of members, so a new list alone needs no restart.
-func changesNeedRestart(changes []string) bool {
-	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
-	return len(changes) > 0 && !onlyMembers
-}
+const updateAdvice = "if the bundle is the current one, repeat the command with -update"
 
 // installMissingFiles writes the bundle's files that the machine lacks, and warns of those that differ.
 func installMissingFiles(setupBundle *bundle, existing installedFiles, target *machine, out reporter) error {
 	if err := target.makeDirectories(); err != nil {
 		return err
+	}
+
+	// A backup that was restored before the installation may belong to root. systemd would correct that too, but only
+	// after the check of the configuration.
+	if existing.isFirstInstallation() && !existing.config.edited && target.user != nil {
+		if err := changeOwner(target.dataPath(), target.user); err != nil {
+			return err
+		}
 	}
 
 	if err := target.removeLeftovers(); err != nil {
@@ -91,9 +101,14 @@ func installMissingFiles(setupBundle *bundle, existing installedFiles, target *m
 		}
 	}
 
+	if existing.isFirstInstallation() || existing.lacksRevision(setupBundle.Plan) {
+		if err := target.write(revisionFile, formatRevision(setupBundle.Plan.Revision)); err != nil {
+			return err
+		}
+	}
+
 	for _, name := range existing.different {
-		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same",
-			target.configPath(name))
+		out.warn("kept %s, which differs from the bundle's; %s", target.configPath(name), updateAdvice)
 	}
 	return nil
 }
@@ -102,6 +117,8 @@ func installMissingFiles(setupBundle *bundle, existing installedFiles, target *m
 type installedFiles struct {
 	missing, different []string // of the nodeFiles
 	config             installedConfiguration
+	revision           int64 // from the revisionFile, or else from the configuration's stamp
+	hasRevisionFile    bool
 }
 
 // compareInstalled finds out which of a bundle's files are missing or different on the machine, and reads the
@@ -116,31 +133,89 @@ func compareInstalled(setupBundle *bundle, target *machine) (found installedFile
 		switch {
 		case !exists:
 			found.missing = append(found.missing, name)
-		case !bytes.Equal(content, setupBundle.Files[name]):
+		case !sameContent(name, content, setupBundle.Files[name]):
 			found.different = append(found.different, name)
 		}
 	}
 
 	found.config, err = readConfiguration(target.configPath(configFile))
+	if err != nil {
+		return found, err
+	}
+
+	found.revision, found.hasRevisionFile, err = readRevision(target.configPath(revisionFile))
+	if !found.hasRevisionFile {
+		found.revision = found.config.revision
+	}
 	return found, err
+}
+
+// sameContent reports whether two versions of one of the nodeFiles mean the same to a server, whatever their line ends.
+func sameContent(name string, a, b []byte) bool {
+	normalize := func(content []byte) []byte {
+		if name != secretFile { // within a secret, every byte counts
+			content = bytes.ReplaceAll(content, []byte("\r\n"), []byte("\n"))
+		}
+		return bytes.TrimSpace(content)
+	}
+	return bytes.Equal(normalize(a), normalize(b))
+}
+
+// isFirstInstallation reports whether no bundle has been installed on the machine yet. The secret does not prove the
+// opposite, because a server that was set up by hand has one too.
+func (f installedFiles) isFirstInstallation() bool {
+	if slices.Contains(f.missing, secretFile) {
+		return true
+	}
+	if f.hasRevisionFile || f.config.node != "" {
+		return false
+	}
+
+	// Release 1.6 left no trace in a configuration of the operator's, but required users in it.
+	lacksUsers := f.config.text != "" && f.config.omitsKey("auth-file")
+	return len(f.missing) > 0 || lacksUsers
+}
+
+// lacksRevision reports whether the machine has yet to record the plan's revision. Its record never goes down.
+func (f installedFiles) lacksRevision(setupPlan plan) bool {
+	if f.hasRevisionFile {
+		return setupPlan.Revision > f.revision
+	}
+	return setupPlan.Revision >= f.revision
 }
 
 // checkConflict returns an error if the files on this machine conflict with the setup bundle that is to be installed.
 // missingSettings are the bundle's settings that the machine's configuration file lacks. Edits to that file are a
-// conflict only at the first installation.
-func (f installedFiles) checkConflict(setupPlan plan, node string, missingSettings []string, target *machine) error {
+// conflict only at the first installation. keepConfig tells whether the file will stay as it is.
+func (f installedFiles) checkConflict(
+	setupPlan plan, node string, missingSettings []string, keepConfig bool, target *machine,
+) error {
 	if err := f.checkSameCluster(setupPlan, target); err != nil {
 		return err
 	}
 
-	isFirstInstallation := slices.Contains(f.missing, secretFile)
-	if isFirstInstallation {
+	if f.isFirstInstallation() {
 		if err := f.checkFirstInstallation(missingSettings, target); err != nil {
 			return err
 		}
 	}
+	if err := f.checkCAPair(target); err != nil {
+		return err
+	}
 
-	return f.checkNodeAndRevision(setupPlan, node, missingSettings, target)
+	return f.checkNodeAndRevision(setupPlan, node, keepConfig, target)
+}
+
+// checkCAPair refuses to put the bundle's CA key beside another certificate, or its certificate beside another key.
+func (f installedFiles) checkCAPair(target *machine) error {
+	isOfCA := func(name string) bool { return name == caFile || name == caKeyFile }
+
+	i := slices.IndexFunc(f.different, isOfCA)
+	if i >= 0 && slices.ContainsFunc(f.missing, isOfCA) {
+		return fmt.Errorf("%s differs from the bundle's, and the CA's other file is missing; %s",
+			target.configPath(f.different[i]), updateAdvice)
+	}
+	return nil
 }
 
 // checkSameCluster refuses a bundle that would take the machine out of its cluster.
@@ -173,17 +248,15 @@ func (f installedFiles) checkFirstInstallation(missingSettings []string, target 
 }
 
 // checkNodeAndRevision refuses a configuration that was written for another node, or that an older bundle would change.
-func (f installedFiles) checkNodeAndRevision(
-	setupPlan plan, node string, missingSettings []string, target *machine,
-) error {
+func (f installedFiles) checkNodeAndRevision(setupPlan plan, node string, keepConfig bool, target *machine) error {
 	path := target.configPath(configFile)
 	if f.config.node != "" && f.config.node != node {
 		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command",
 			f.config.node, node, path)
 	}
 
-	wouldChange := !f.config.edited && len(missingSettings) > 0
-	if wouldChange && setupPlan.Revision < f.config.revision {
+	wouldChange := f.config.node != "" && !keepConfig
+	if wouldChange && setupPlan.Revision < f.revision {
 		return fmt.Errorf("%s is from a newer bundle: use that one, or move the file away and repeat the command", path)
 	}
 	return nil
@@ -197,6 +270,9 @@ func replaceConfiguration(ctx context.Context, target *machine, old installedCon
 	}
 	defer os.Remove(candidate)
 
+	if err := old.changeTo(text).markRestart(candidate); err != nil {
+		return err
+	}
 	if err := target.checkConfig(ctx, candidate); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"os/user"
@@ -127,7 +128,7 @@ func (m *machine) removeLeftovers() error {
 		return err
 	}
 
-	written := append([]string{candidateFile}, nodeFiles...)
+	written := append([]string{candidateFile, revisionFile}, nodeFiles...)
 	for _, entry := range entries {
 		isItsTemp := func(name string) bool { return strings.HasPrefix(entry.Name(), tempPrefix(name)) }
 		if entry.Name() != candidateFile && !slices.ContainsFunc(written, isItsTemp) {
@@ -140,22 +141,54 @@ func (m *machine) removeLeftovers() error {
 	return nil
 }
 
-// write installs one of the nodeFiles. The service can read the secrets, but not change them.
-func (m *machine) write(name string, content []byte) error {
+// lock keeps other runs of qserver init out of the configuration directory until unlock is called, and cleans up after
+// an interrupted update. It does nothing if the directory does not exist yet.
+func (m *machine) lock() (unlock func(), err error) {
+	dir, err := os.Open(m.configPath(""))
+	if errors.Is(err, fs.ErrNotExist) {
+		return func() {}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		err = cli.WithCode(cli.ExitInUse, fmt.Errorf("another command is changing %s: repeat this one later", dir.Name()))
+	}
+	if err != nil {
+		return nil, errors.Join(err, dir.Close())
+	}
+
+	interrupted := transaction{dir: dir.Name()}
+	if err := interrupted.finish(); err != nil {
+		return nil, errors.Join(err, dir.Close())
+	}
+	return func() { dir.Close() }, nil
+}
+
+// permissions returns the mode and group of a new file. The service can read the secrets, but not change them.
+func (m *machine) permissions(name string) (mode fs.FileMode, group int) {
 	switch {
-	case name == caFile:
-		return writeFile(m.configPath(name), content, 0o644, ownGroup)
+	case name == caFile || name == configFile || name == revisionFile:
+		return 0o644, ownGroup
 	case m.user == nil:
-		return writeFile(m.configPath(name), content, 0o600, ownGroup)
+		return 0o600, ownGroup
 	default:
-		return writeFile(m.configPath(name), content, 0o640, int(m.user.Gid))
+		return 0o640, int(m.user.Gid)
 	}
 }
 
-// checkConfig runs qserver config as the service's user, without the caller's environment.
-func (m *machine) checkConfig(ctx context.Context, file string) error {
+// write installs a file in the configuration directory.
+func (m *machine) write(name string, content []byte) error {
+	mode, group := m.permissions(name)
+	return writeFile(m.configPath(name), content, mode, group)
+}
+
+// checkConfig runs qserver config as the service's user, without the caller's environment. flags override the file.
+func (m *machine) checkConfig(ctx context.Context, file string, flags ...string) error {
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, m.program, "config", file)
+	cmd := exec.CommandContext(ctx, m.program, append([]string{"config", file}, flags...)...)
 	cmd.Dir = "/"
 	cmd.Env = []string{}
 	cmd.Stderr = &stderr
@@ -219,11 +252,17 @@ func (m *machine) startService(ctx context.Context, needsRestart bool, out repor
 
 // systemctl runs a command on the service's unit.
 func systemctl(ctx context.Context, args ...string) error {
+	_, err := systemctlOutput(ctx, args...)
+	return err
+}
+
+// systemctlOutput runs a command on the service's unit, and returns what it has printed.
+func systemctlOutput(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "systemctl", append(args, serviceUnit)...)
 	output, err := cmd.CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(output))
-		return cli.WithCode(cli.ExitNotDone, err)
+		return "", cli.WithCode(cli.ExitNotDone, err)
 	}
-	return nil
+	return string(output), nil
 }

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"path/filepath"
-	"slices"
+	"strings"
 
 	"qserver/internal/shell"
 )
@@ -17,7 +17,7 @@ func printFirstSteps(dir directory, setupPlan plan, server string, out reporter)
 	printInstall(dir, setupPlan.Hosts, out)
 
 	out.printLine("\nThen, on a new server or cluster, set the retry limits:\n")
-	out.printLine("  qserver apply -yes %s -server %s", shell.Quote(dir.path(settingsFile)), server)
+	out.printLine("  qserver apply -yes %s -server %s", shell.Quote(dir.path(queuesFile)), server)
 
 	dashboardHost := cmp.Or(setupPlan.LoadBalancer, setupPlan.Hosts[0])
 	out.printLine("\nApplications  %s, with %s copied to %s",
@@ -25,76 +25,68 @@ func printFirstSteps(dir directory, setupPlan plan, server string, out reporter)
 	out.printLine("Dashboard     %s, as %s with %s",
 		httpURL(dashboardHost), operatorUser, dir.path(operatorPasswordFile))
 	out.printLine("Prometheus    %s", dir.path(prometheusTokenFile))
+	out.printLine("Settings      %s, for all nodes", dir.path(settingsFile))
 	out.printLine("Backups, monitoring and workers: docs/production.md")
-}
-
-// replacementGuides explain how to replace each of the nodeFiles on a running node.
-var replacementGuides = map[string]string{
-	caFile:     "docs/init.md#replace-the-ca",
-	caKeyFile:  "docs/init.md#replace-the-ca",
-	usersFile:  "docs/init.md#change-the-users",
-	secretFile: "docs/security.md#clusters",
 }
 
 // printLaterSteps tells the operator what to do after qserver init has run on an existing setup directory. previous and
 // next are the directory's bundle before and after that run. Unlike the steps for a new setup, these leave out qserver
 // apply, which would remove the settings that a cluster has gained since.
 func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
-	changedFiles := changedNodeFiles(previous, next)
-	changedPlan := previous.Plan.Revision != next.Plan.Revision
-	changed := changedPlan || len(changedFiles) > 0
-
 	hadBundle := previous.Files != nil
-	if !hadBundle || !changed {
+	if !hadBundle || previous.Plan.Revision == next.Plan.Revision {
 		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", dir.path(bundleFile), next.Plan)
 		printInstall(dir, next.Plan.Hosts, out)
-		out.printLine("\nA new cluster continues with docs/production.md, " +
-			"and a changed one with docs/init.md#add-or-replace-a-node.")
+		out.printLine("\nAdd -update for a host that has an earlier bundle. A new cluster continues with docs/production.md.")
+		out.printLine("If you are rebuilding a lost cluster, restore first: docs/backup.md#rebuild-a-lost-cluster")
 		return
 	}
 
 	out.printLine("Updated %s for %s. Update your copies too: a new node must not get an old bundle.",
 		dir.path(bundleFile), next.Plan)
-	for _, name := range changedFiles {
-		out.printLine("%s has changed. Installed nodes keep theirs until you copy it to them: see %s",
-			dir.path(name), replacementGuides[name])
+
+	changed := func(name string) bool { return !sameContent(name, previous.Files[name], next.Files[name]) }
+	if changed(secretFile) {
+		out.printLine("\nThe secret has changed. The nodes refuse this bundle until you have followed " +
+			"docs/security.md#change-the-secret")
+	}
+	if changed(caKeyFile) {
+		out.printLine("\nThe CA has changed. Update no node until all clients trust it: docs/certificates.md#replace-the-ca")
 	}
 
-	if changedPlan {
-		printChangeSteps(dir, previous.Plan, next.Plan, out)
-	}
+	printChangeSteps(dir, previous.Plan, next.Plan, out)
 }
 
-// changedNodeFiles returns the names of the files that differ between two bundles.
-func changedNodeFiles(previous, next *bundle) []string {
-	var changedFiles []string
-	for _, name := range nodeFiles {
-		if !bytes.Equal(previous.Files[name], next.Files[name]) {
-			changedFiles = append(changedFiles, name)
-		}
-	}
-	return changedFiles
-}
-
-// printChangeSteps prints how to bring a running server or cluster from the previous plan to the next.
+// printChangeSteps prints how to bring a running server or cluster from the previous plan to the next bundle.
 func printChangeSteps(dir directory, previous, next plan, out reporter) {
 	staying, added, removed := compareHosts(previous, next)
+	if len(added) > 0 && len(removed) > 0 {
+		out.printLine("\nThese steps replace %s with an empty machine. If a machine only has a new name, "+
+			"follow docs/init.md#rename-the-hosts instead.", strings.Join(removed, " and "))
+	}
 
-	out.printLine("\nInstall it on each host, and restart those that say so, one at a time:\n")
-	printInstall(dir, slices.Concat(staying, added), out)
+	out.printLine("\nUpdate each node, and restart those that say so, one at a time:\n")
+	printInstall(dir, staying, out, "-update")
+	if len(added) > 0 {
+		out.printLine("\nInstall it on each new host:\n")
+		printInstall(dir, added, out)
+	}
 
 	hostsChanged := len(added) > 0 || len(removed) > 0
 	if previous.isCluster() && hostsChanged {
 		printMembershipSteps(staying[0], added, removed, out) // checkNewHosts has ensured that a host stays
 	}
 
-	out.printLine("\nThen give the applications the new %s.", dir.path(appEnvironmentFile))
+	const anyLogin = ""
+	if !bytes.Equal(previous.appEnvironment(anyLogin), next.appEnvironment(anyLogin)) {
+		out.printLine("\nThen give the applications the new %s.", dir.path(appEnvironmentFile))
+	}
 	if previous.PlainMemcached != next.PlainMemcached {
 		out.printLine("Until then, they cannot use a node that you have restarted.")
 	}
 
 	for _, host := range removed {
-		out.printLine("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.",
+		out.printLine("Once %s has left the cluster, disable its service, and erase the secrets in its %s.",
 			host, configDir)
 	}
 }
@@ -134,10 +126,11 @@ func printMembershipSteps(stayingHost string, added, removed []string, out repor
 	}
 }
 
-// printInstall prints, for each host, the command that installs the bundle there.
-func printInstall(dir directory, hosts []string, out reporter) {
+// printInstall prints, for each host, the command that installs the bundle there with these further flags.
+func printInstall(dir directory, hosts []string, out reporter, flags ...string) {
 	bundlePath := shell.Quote(dir.path(bundleFile))
 	for _, host := range hosts {
-		out.printLine("  ssh %s sudo qserver init -node %s < %s", host, host, bundlePath)
+		arguments := strings.Join(append([]string{host}, flags...), " ")
+		out.printLine("  ssh %s sudo qserver init -node %s < %s", host, arguments, bundlePath)
 	}
 }

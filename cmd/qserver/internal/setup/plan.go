@@ -3,7 +3,6 @@ package setup
 import (
 	"net"
 	"net/netip"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,7 +21,7 @@ type plan struct {
 	Hosts          []string `json:"hosts"`
 	LoadBalancer   string   `json:"load_balancer,omitempty"`
 	PlainMemcached bool     `json:"plain_memcached,omitempty"`
-	Revision       int      `json:"revision"` // counts the changes, so that a node can refuse an outdated bundle
+	Revision       int64    `json:"revision"` // of the whole bundle: see revision.go
 }
 
 // planChange is what a command line asks for. Empty fields leave the plan as it is.
@@ -33,7 +32,7 @@ type planChange struct {
 }
 
 // withChange returns a copy of p with the hosts and options that were given to qserver init; the others stay as they
-// are. If anything differs, the copy has the next revision. p is the zero plan for a new setup.
+// are. p is the zero plan for a new setup.
 func (p plan) withChange(change planChange) (next plan, err error) {
 	next, err = change.applyTo(p)
 	if err != nil {
@@ -41,14 +40,7 @@ func (p plan) withChange(change planChange) (next plan, err error) {
 	}
 
 	// An existing setup must keep at least one of its hosts, and a cluster must remain a cluster.
-	if err := p.checkNewHosts(next); err != nil {
-		return next, err
-	}
-
-	if !reflect.DeepEqual(p, next) {
-		next.Revision++
-	}
-	return next, nil
+	return next, p.checkNewHosts(next)
 }
 
 // applyTo returns a copy of previous with the given hosts and options, and with host names in their canonical form.
@@ -84,7 +76,8 @@ func (p plan) checkNewHosts(next plan) error {
 		return cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
 	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.hasHost):
 		return cli.UsageError("the setup directory is for %s: to add a node, list all hosts; "+
-			"for a separate cluster, choose another -dir", p)
+			"for a separate cluster, choose another -dir; if all its hosts have new names, "+
+			"see docs/init.md#rename-the-hosts", p)
 	case p.isCluster() && !next.isCluster():
 		return cli.UsageError("the setup directory is for %s: list all its hosts, or use -node to install one", p)
 	}

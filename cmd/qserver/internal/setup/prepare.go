@@ -2,6 +2,7 @@ package setup
 
 import (
 	"context"
+	"time"
 )
 
 // prepare implements qserver init without -node. It creates or updates the setup directory, including the bundle that
@@ -21,7 +22,7 @@ func prepare(ctx context.Context, dir directory, change planChange, out reporter
 	if err != nil {
 		return err
 	}
-	newBundle, err := updateDirectory(ctx, dir, saved.Plan, next, out)
+	newBundle, err := updateDirectory(ctx, dir, saved, next, out)
 	if err != nil {
 		return err
 	}
@@ -40,20 +41,26 @@ func prepare(ctx context.Context, dir directory, change planChange, out reporter
 
 // updateDirectory updates the setup directory for a new plan, which holds the user's choices, such as the hosts. It
 // saves and returns the new bundle: the plan together with the files that each node needs.
-func updateDirectory(ctx context.Context, dir directory, previous, next plan, out reporter) (*bundle, error) {
+func updateDirectory(ctx context.Context, dir directory, previous *bundle, next plan, out reporter) (*bundle, error) {
 	if err := recreateCAIfRemoved(dir, out); err != nil {
 		return nil, err
 	}
 
-	newBundle, err := dir.buildBundle(next)
+	newBundle, err := dir.buildBundle(next, previous.Settings)
 	if err != nil {
 		return nil, err
 	}
+	newBundle.setRevision(previous, time.Now())
+
+	if err := dir.addSettingsFile(newBundle.Settings, out); err != nil {
+		return nil, err
+	}
+	dir.protectSecrets(out)
 	if err := dir.checkPasswords(ctx, out); err != nil {
 		return nil, err
 	}
 
-	if err := dir.updateAppEnvironment(previous, next, out); err != nil {
+	if err := dir.updateAppEnvironment(previous.Plan, next, out); err != nil {
 		return nil, err
 	}
 	if err := dir.saveBundle(newBundle); err != nil {

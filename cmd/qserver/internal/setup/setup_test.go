@@ -51,7 +51,7 @@ func TestSecretsStayPrivate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		public := slices.Contains([]string{caFile, settingsFile}, entry.Name())
+		public := slices.Contains([]string{caFile, queuesFile, settingsFile}, entry.Name())
 		if !public && info.Mode() != 0o600 {
 			t.Errorf("%s has the mode %v, want 0600", entry.Name(), info.Mode())
 		}
@@ -94,6 +94,9 @@ func TestBundleAsPeopleCopyIt(t *testing.T) {
 		"CRLF":        strings.ReplaceAll(text, "\n", "\r\n"),
 		"a BOM":       "\ufeff" + text,
 		"UTF-16":      utf16,
+		"echo $VAR":   strings.ReplaceAll(text, "\n", " "),
+		"indentation": "bundle: |\n  " + strings.ReplaceAll(text, "\n", "\n  "),
+		"escapes":     `"` + strings.ReplaceAll(text, "\n", `\r\n`) + `"`,
 		"blank lines": "\n\n" + text + "\n\n",
 	} {
 		if got, err := readBundle(strings.NewReader(copied)); !reflect.DeepEqual(got, want) {

@@ -1,0 +1,165 @@
+package setup
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// nodeUpdate is what an update will do on a node.
+type nodeUpdate struct {
+	files    map[string][]byte // the new content of the files that change
+	config   configurationChange
+	warnings []string // about the node's own settings that stand in the bundle's way
+}
+
+// fileFlags are the flags that name the files which an update replaces.
+var fileFlags = map[string]string{usersFile: "auth-file", caFile: "tls-issuer-cert", caKeyFile: "tls-issuer-key"}
+
+// planUpdate works out how to bring an installed node to the bundle, or why that is refused. It does no I/O.
+func planUpdate(setupBundle *bundle, node string, existing installedFiles, target *machine) (*nodeUpdate, error) {
+	if err := existing.checkUpdate(setupBundle.Plan, node, target); err != nil {
+		return nil, err
+	}
+
+	change := &nodeUpdate{files: make(map[string][]byte)}
+	own, err := change.planConfiguration(setupBundle, node, existing.config, target)
+	if err != nil {
+		return nil, err
+	}
+	if err := change.planCredentials(setupBundle, own, existing, target); err != nil {
+		return nil, err
+	}
+
+	if existing.lacksRevision(setupBundle.Plan) {
+		change.files[revisionFile] = formatRevision(setupBundle.Plan.Revision)
+	}
+	return change, nil
+}
+
+// checkUpdate refuses a bundle that is for another cluster or node, or older than the installed one.
+func (f installedFiles) checkUpdate(setupPlan plan, node string, target *machine) error {
+	// Only the secret proves that the bundle is this cluster's, so an update never adds or replaces it.
+	if err := f.checkSameCluster(setupPlan, target); err != nil {
+		return err
+	}
+	if f.isFirstInstallation() || f.config.text == "" || f.config.isSample() {
+		return fmt.Errorf("%s has no complete installation to update: repeat the command without -update",
+			target.configPath(""))
+	}
+
+	if setupPlan.Revision < f.revision {
+		return fmt.Errorf("the bundle %s is older than the installed one %s: use the current bundle, "+
+			"or see docs/init.md#change-the-cluster", describeRevision(setupPlan.Revision), describeRevision(f.revision))
+	}
+
+	// A node may take a name that is new to it, if its old one has left the plan. It must never take another member's.
+	if f.config.node == "" || f.config.node == node {
+		return nil
+	}
+	values, err := parseValues(target.configPath(configFile), f.config.text)
+	if err != nil {
+		return err
+	}
+	address := clusterAddress(node)
+	isOtherMember := slices.Contains(strings.Split(values["cluster"], ","), address) && values["cluster-listen"] != address
+	if setupPlan.hasHost(f.config.node) || isOtherMember {
+		return fmt.Errorf("this machine is set up as %s, not %s; to change that, see docs/init.md#rename-the-hosts",
+			f.config.node, node)
+	}
+	return nil
+}
+
+// planConfiguration plans the new configuration file, and returns its values without the shared settings. An edited
+// file keeps all the operator's lines, which take precedence.
+func (u *nodeUpdate) planConfiguration(
+	setupBundle *bundle, node string, installed installedConfiguration, target *machine,
+) (own flagValues, err error) {
+	path := target.configPath(configFile)
+	generated := renderConfiguration(setupBundle.Plan, node, target.dataPath())
+
+	ownText := generated
+	if installed.edited {
+		ownText = installed.ownTextFor(node)
+	}
+	own, err = parseValues(path, ownText)
+	if err != nil {
+		return nil, err
+	}
+
+	var shared []string
+	for _, setting := range setupBundle.Settings {
+		if !own.has(setting) {
+			shared = append(shared, setting)
+			continue
+		}
+		key := keyOf(setting)
+		u.warn("%s has its own %q, which overrides %q in %s; to share the setting, delete that line and repeat the command",
+			path, key+": "+own[key], setting, settingsFile)
+	}
+
+	if lacking := lackingHostSettings(own, generated); len(lacking) > 0 {
+		u.warn("%s was edited, so it keeps its own hosts and options; the bundle's are:\n  %s",
+			path, strings.Join(lacking, "\n  "))
+	}
+
+	text := withSharedSettings(ownText, shared)
+	if !installed.isEquivalent(text) {
+		u.files[configFile] = []byte(text)
+		u.config = installed.changeTo(text)
+	}
+	return own, nil
+}
+
+// lackingHostSettings returns the lines of a generated configuration that follow from the plan's hosts and options, and
+// that the node's own values do not satisfy. A node may have further names in admin-hosts.
+func lackingHostSettings(own flagValues, generated string) (lacking []string) {
+	planKeys := []string{"admin-hosts", "tls-ports", "cluster", "cluster-listen", "cluster-secret-file"}
+	wanted, _ := parseValues(configFile, generated) // it is always valid
+
+	for line := range strings.SplitSeq(generated, "\n") {
+		key := keyOf(line)
+		if !slices.Contains(planKeys, key) {
+			continue
+		}
+
+		ownItems := strings.Split(own[key], ",")
+		isMissing := func(item string) bool { return !slices.Contains(ownItems, item) }
+		if slices.ContainsFunc(strings.Split(wanted[key], ","), isMissing) {
+			lacking = append(lacking, line)
+		}
+	}
+	return lacking
+}
+
+// planCredentials plans the replacement of the users and the CA. own holds the node's settings, which may name other
+// files instead.
+func (u *nodeUpdate) planCredentials(
+	setupBundle *bundle, own flagValues, existing installedFiles, target *machine,
+) error {
+	inUse := func(name string) bool {
+		path := filepath.Clean(own[fileFlags[name]])
+		return path == name || path == target.configPath(name)
+	}
+
+	if !inUse(usersFile) {
+		return fmt.Errorf("%s lacks \"auth-file: %s\", so the bundle's users would have no effect: correct that, "+
+			"and repeat the command", target.configPath(configFile), usersFile)
+	}
+	usesCA := inUse(caFile) && inUse(caKeyFile)
+
+	for _, name := range slices.Concat(existing.missing, existing.different) {
+		switch {
+		case name == usersFile || usesCA:
+			u.files[name] = setupBundle.Files[name]
+		case name == caFile: // the operator may have put another CA there
+			u.warn("kept %s, because this node has its own certificate or issuer", target.configPath(name))
+		}
+	}
+	return nil
+}
+
+func (u *nodeUpdate) warn(format string, args ...any) {
+	u.warnings = append(u.warnings, fmt.Sprintf(format, args...))
+}

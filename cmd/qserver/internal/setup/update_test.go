@@ -1,0 +1,390 @@
+package setup
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"qserver/access"
+	"qserver/cmd/qserver/cli"
+)
+
+// testNode is the host q1 with its setup directory. Scripts stand in for qserver config and systemctl.
+type testNode struct {
+	t *testing.T
+	*machine
+	setup directory
+	bin   string // holds the scripts, and the files that control them
+}
+
+// fakeSystemctl records the users that each reload would load.
+const fakeSystemctl = `#!/bin/sh
+cd "$(dirname "$0")"
+case $1 in
+show) cat state ;;
+reload) cat ../etc/qserver/users >loaded; [ ! -e refuse-reload ] ;;
+esac
+`
+
+// newTestNode returns a node on which nothing is installed yet.
+func newTestNode(t *testing.T) *testNode {
+	root := t.TempDir()
+	n := &testNode{t: t, bin: filepath.Join(root, "bin")}
+	n.machine = &machine{root: root, program: filepath.Join(n.bin, "qserver"), systemd: true}
+	n.setup, _ = prepared(t, "q1", "q2", "q3")
+
+	n.must(os.Mkdir(n.bin, 0o700))
+	n.must(n.makeDirectories())
+	n.must(os.WriteFile(n.program, []byte("#!/bin/sh\n[ ! -e \"$0-refuses\" ]\n"), 0o700))
+	n.must(os.WriteFile(filepath.Join(n.bin, "systemctl"), []byte(fakeSystemctl), 0o700))
+	t.Setenv("PATH", n.bin+":"+os.Getenv("PATH"))
+	return n
+}
+
+// runningNode returns a node that has been installed and started.
+func runningNode(t *testing.T) *testNode {
+	n := newTestNode(t)
+	n.mustInstall(n.prepare())
+	n.restart()
+	return n
+}
+
+func (n *testNode) must(err error) {
+	n.t.Helper()
+	if err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+func (n *testNode) save(path, text string) { n.must(os.WriteFile(path, []byte(text), 0o600)) }
+
+func (n *testNode) appendTo(path, text string) { n.save(path, read(n.t, path)+text) }
+
+func (n *testNode) addUser(name string) {
+	_, hash := access.NewToken()
+	n.appendTo(n.setup.path(usersFile), name+":"+hash+":put=*\n")
+}
+
+// restart makes the service one that started a second ago, after the last change of its configuration.
+func (n *testNode) restart() {
+	var now unix.Timespec
+	n.must(unix.ClockGettime(unix.CLOCK_MONOTONIC, &now))
+	started := (time.Duration(now.Nano()) - time.Second).Microseconds()
+	n.setState(fmt.Sprintf("ActiveState=active MainPID=7 ExecMainStartTimestampMonotonic=%d", started))
+
+	earlier := time.Now().Add(-time.Hour)
+	n.must(os.Chtimes(n.configPath(configFile), earlier, earlier))
+}
+
+func (n *testNode) setState(properties string) { n.save(filepath.Join(n.bin, "state"), properties) }
+
+// prepare runs qserver init on the setup directory, and returns the bundle.
+func (n *testNode) prepare(args ...string) *bundle {
+	n.t.Helper()
+	var printed bytes.Buffer
+	n.must(run(n.t.Context(), append(args, "-dir", string(n.setup)), nil, reporter{&printed, &printed}))
+
+	setupBundle, err := n.setup.savedBundle()
+	n.must(err)
+	return setupBundle
+}
+
+func (n *testNode) install(b *bundle) (string, error) {
+	var printed bytes.Buffer
+	err := install(n.t.Context(), b, "q1", n.machine, reporter{&printed, &printed})
+	return printed.String(), err
+}
+
+func (n *testNode) mustInstall(b *bundle) string {
+	n.t.Helper()
+	output, err := n.install(b)
+	n.must(err)
+	return output
+}
+
+func (n *testNode) updateAs(node string, b *bundle) (string, error) {
+	var printed bytes.Buffer
+	err := update(n.t.Context(), b, node, n.machine, reporter{&printed, &printed})
+	return printed.String(), err
+}
+
+// mustUpdate updates the node from its setup directory, and checks that the output contains want.
+func (n *testNode) mustUpdate(want string) {
+	n.t.Helper()
+	output, err := n.updateAs("q1", n.prepare())
+	n.must(err)
+	wantText(n.t, "the update", output, want)
+}
+
+// files returns the mode and content of everything in the configuration directory.
+func (n *testNode) files() map[string]string {
+	files := make(map[string]string)
+	for _, name := range namesIn(n.t, n.configPath("")) {
+		info, err := os.Lstat(n.configPath(name))
+		n.must(err)
+		files[name] = info.Mode().String() + read(n.t, n.configPath(name))
+	}
+	return files
+}
+
+func (n *testNode) value(key string) string {
+	values, err := parseValues(configFile, read(n.t, n.configPath(configFile)))
+	n.must(err)
+	return values[key]
+}
+
+func wantText(t *testing.T, subject, got, want string) {
+	t.Helper()
+	if !strings.Contains(got, want) {
+		t.Errorf("%s gives\n%s\nwant %q", subject, got, want)
+	}
+}
+
+func TestUpdateReloadsUsersAndCA(t *testing.T) {
+	n := runningNode(t)
+	n.must(os.Chmod(n.configPath(usersFile), 0o660))
+	n.addUser("ann")
+	n.must(os.Remove(n.setup.path(caFile)))
+	n.must(os.Remove(n.setup.path(caKeyFile)))
+
+	n.mustUpdate("needs no restart")
+
+	for name, mode := range map[string]string{usersFile: "-rw-rw----", caFile: "-rw-r--r--", caKeyFile: "-rw-------"} {
+		if got, want := n.files()[name], mode+read(t, n.setup.path(name)); got != want {
+			t.Errorf("%s is %q, want %q", name, got, want)
+		}
+	}
+
+	// A repetition reloads too, since the first run may have been killed before it did.
+	loaded := filepath.Join(n.bin, "loaded")
+	n.must(os.Remove(loaded))
+	n.mustUpdate("needed no change")
+	wantText(t, "the reload", read(t, loaded), "ann:")
+}
+
+func TestUpdateRemembersRestart(t *testing.T) {
+	n := runningNode(t)
+	n.save(n.setup.path(settingsFile), "sync: always\n")
+	n.mustUpdate("sync: always (was the default)")
+	n.mustUpdate("needs a restart")
+
+	n.prepare("q1", "q2", "q3", "q4")
+	n.mustUpdate("needs a restart")
+
+	n.restart()
+	n.prepare("q1", "q2", "q3")
+	n.mustUpdate("needs no restart")
+
+	n.setState("ActiveState=activating MainPID=0")
+	n.mustUpdate("is not running")
+
+	n.setState("ActiveState=activating MainPID=7")
+	_, err := n.updateAs("q1", n.prepare())
+	wantText(t, "an update during the start", fmt.Sprint(err), "repeat the command once it runs")
+}
+
+func TestUpdateKeepsOwnSettings(t *testing.T) {
+	n := runningNode(t)
+	path := n.configPath(configFile)
+	own := strings.Replace(read(t, path), n.dataPath(), "/srv/queues", 1) + "Max_Held: 5"
+	n.save(path, own)
+
+	n.save(n.setup.path(settingsFile), "sync: always\nmax-held: 7\n")
+	n.mustUpdate(`its own "max-held: 5", which overrides "max-held: 7"`)
+	for key, want := range map[string]string{"sync": "always", "max-held": "5", "data": "/srv/queues"} {
+		if got := n.value(key); got != want {
+			t.Errorf("%s is %q, want %q", key, got, want)
+		}
+	}
+
+	n.appendTo(path, "drain: 1m\n")
+	n.save(n.setup.path(settingsFile), "")
+	n.prepare("-load-balancer", "lb")
+	n.mustUpdate(`admin-hosts: ["q1", "lb"]`)
+	if got, want := read(t, path), own+"\ndrain: 1m\n"; got != want {
+		t.Errorf("without shared settings, the file has\n%swant\n%s", got, want)
+	}
+}
+
+func TestRefusedUpdateChangesNothing(t *testing.T) {
+	for want, breakUpdate := range map[string]func(n *testNode, b *bundle){
+		"is older than the installed one": func(n *testNode, b *bundle) {
+			n.save(n.configPath(configFile), "auth-file: users\n") // without the stamp
+			n.must(os.Remove(n.setup.path(bundleFile)))            // as after the loss of the directory
+			n.addUser("bob")
+			n.prepare("q1", "q2", "q3")
+			n.mustUpdate("Updated")
+		},
+		"another cluster's secret": func(_ *testNode, b *bundle) { b.Files[secretFile] = []byte("0123456789abcdef") },
+		"without -update":          func(n *testNode, _ *bundle) { n.must(os.Remove(n.configPath(secretFile))) },
+		"would have no effect":     func(n *testNode, _ *bundle) { n.save(n.configPath(configFile), "auth-file: other\n") },
+		"could not start":          func(n *testNode, _ *bundle) { n.save(n.program+"-refuses", "") },
+		"refused to reload":        func(n *testNode, _ *bundle) { n.save(filepath.Join(n.bin, "refuse-reload"), "") },
+		"is a symbolic link": func(n *testNode, _ *bundle) {
+			n.must(os.Rename(n.configPath(usersFile), n.configPath("managed")))
+			n.must(os.Symlink("managed", n.configPath(usersFile)))
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			n := runningNode(t)
+			n.mustUpdate("no change")
+			n.addUser("ann")
+			n.save(n.setup.path(settingsFile), "sync: always\n")
+			setupBundle := n.prepare()
+			time.Sleep(5 * time.Millisecond) // the resolution of revisions
+			breakUpdate(n, setupBundle)
+			before := n.files()
+
+			_, err := n.updateAs("q1", setupBundle)
+
+			wantText(t, "the update", fmt.Sprint(err), want)
+			if after := n.files(); !maps.Equal(after, before) {
+				t.Errorf("the files are %q, want %q", after, before)
+			}
+			if got := read(t, filepath.Join(n.bin, "loaded")); got != read(t, n.configPath(usersFile)) {
+				t.Errorf("the server has loaded the users\n%swant those of its file", got)
+			}
+		})
+	}
+}
+
+func TestUpdateRenamesNode(t *testing.T) {
+	n := runningNode(t)
+	_, err := n.updateAs("n4", n.prepare("q1", "q2", "q3", "n4"))
+	wantText(t, "the name of an additional host", fmt.Sprint(err), "is set up as q1")
+
+	renamed := n.prepare("n1", "q2", "q3")
+	_, err = n.updateAs("q2", renamed)
+	wantText(t, "the name of another member", fmt.Sprint(err), "is set up as q1")
+
+	_, err = n.updateAs("n1", renamed)
+	n.must(err)
+	if got := n.value("cluster-listen"); got != "n1:7001" {
+		t.Errorf("cluster-listen is %q, want n1:7001", got)
+	}
+}
+
+func TestInstallationWithoutUpdate(t *testing.T) {
+	n := newTestNode(t)
+	old := n.prepare()
+	n.save(n.setup.path(settingsFile), "sync: always\n")
+	n.mustInstall(n.prepare())
+	if got := n.value("sync"); got != "always" {
+		t.Errorf("a new node has sync %q, want always", got)
+	}
+
+	_, err := n.install(old)
+	wantText(t, "an older bundle", fmt.Sprint(err), "from a newer bundle")
+
+	before := n.files()[usersFile]
+	n.addUser("ann")
+	wantText(t, "a bundle with other users", n.mustInstall(n.prepare()), "with -update")
+	if got := n.files()[usersFile]; got != before {
+		t.Errorf("the users are %q, want %q", got, before)
+	}
+}
+
+func TestExistingSecretSkipsNoCheck(t *testing.T) {
+	other, _ := prepared(t, "q1")
+	for name, content := range map[string]string{
+		caFile:     read(t, other.path(caFile)),
+		usersFile:  read(t, other.path(usersFile)),
+		configFile: "listen: 0.0.0.0:11211\ninsecure: on\n",
+	} {
+		n := newTestNode(t)
+		n.save(n.configPath(secretFile), strings.TrimSpace(read(t, n.setup.path(secretFile)))+"\r\n")
+		n.save(n.configPath(name), content)
+
+		_, err := n.install(n.prepare())
+		wantText(t, "an installation beside "+name, fmt.Sprint(err), "a-server-that-already-runs")
+		if got := namesIn(t, n.configPath("")); len(got) != 2 {
+			t.Errorf("beside %s, the installation left %q, want no new file", name, got)
+		}
+	}
+}
+
+func TestSettingsFile(t *testing.T) {
+	setupPlan := plan{Hosts: []string{"q1", "q2", "q3"}}
+	for text, want := range map[string]string{
+		"sync: sometimes":              "settings.yaml:1: sync sometimes",
+		"drain: 1s\nsync: never":       "settings.yaml:2: -sync never with -cluster",
+		"max-item-size: 1GiB":          "more than -body-memory",
+		"synk: always":                 "the closest match is sync",
+		"Auth_File: /dev/null":         "qserver init sets auth-file itself",
+		"sid: 2":                       "belongs to one node",
+		"sync: always\nsync: always\n": "already set",
+	} {
+		_, err := parseSettings(settingsFile, []byte(text), setupPlan)
+		wantText(t, text, fmt.Sprint(err), want)
+	}
+
+	generated, _ := parseValues(configFile, renderConfiguration(setupPlan, "q1", dataDir))
+	if got, want := slices.Sorted(maps.Keys(generated)), slices.Sorted(slices.Values(initKeys)); !slices.Equal(got, want) {
+		t.Errorf("a configuration has the keys %q, want %q", got, want)
+	}
+
+	examples := strings.NewReplacer("# ", "# ", "#", "").Replace(settingsExamples)
+	got, err := parseSettings(settingsFile, []byte(examples+"job-log-mask:\n  - iban\n  - pin\nlog:\n"), setupPlan)
+	want := []string{
+		"drain: 30s", "job-log-age: 7d", "job-log-mask: [iban, pin]", "job-log: 1GiB", "max-item-size: 16MiB",
+		"memory: 256MiB", "sync: always",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the examples give %q (error: %v), want %q", got, err, want)
+	}
+}
+
+func TestBundleFollowsSettings(t *testing.T) {
+	n := newTestNode(t)
+	hasSettings := func() bool {
+		content, err := unwrapBundle([]byte(read(t, n.setup.path(bundleFile))))
+		n.must(err)
+		return bytes.Contains(content, []byte(`"settings"`))
+	}
+
+	first := n.prepare().Plan.Revision
+	n.appendTo(n.setup.path(settingsFile), "# a comment\n")
+	if got := n.prepare().Plan.Revision; got != first {
+		t.Errorf("a comment changed the revision from %d to %d", first, got)
+	}
+	if hasSettings() {
+		t.Error("a bundle without settings has a field that release 1.6 refuses")
+	}
+
+	n.save(n.setup.path(settingsFile), "sync: always\n")
+	n.prepare()
+	n.must(os.Remove(n.setup.path(settingsFile)))
+	n.prepare()
+	wantText(t, "a lost file", read(t, n.setup.path(settingsFile)), "\nsync: always\n")
+	if !hasSettings() {
+		t.Error("the bundle has no settings after the loss of their file")
+	}
+
+	n.save(n.setup.path(settingsFile), "data: /tmp\n")
+	err := prepare(t.Context(), n.setup, planChange{}, reporter{})
+	if got := cli.ExitCode(err); got != cli.ExitConfig {
+		t.Errorf("a refused key gives the status %d (error: %v), want %d", got, err, cli.ExitConfig)
+	}
+}
+
+func TestRedirectedPasswordBecomesPrivate(t *testing.T) {
+	n := newTestNode(t)
+	path := n.setup.path(operatorPasswordFile)
+	n.must(os.Chmod(path, 0o644))
+
+	n.prepare()
+
+	info, err := os.Stat(path)
+	n.must(err)
+	if info.Mode() != 0o600 {
+		t.Errorf("the password has the mode %v, want 0600", info.Mode())
+	}
+}
