@@ -53,6 +53,14 @@ type Options struct {
 
 	LastBackup    func() time.Time // the zero time if there has been none
 	ReloadFailure func() error     // the error of the last reload of users and certificates
+
+	Differences func() []Difference // between this server and the other members, if it leads a cluster
+}
+
+// Difference is a setting, or the users or a CA, in which a cluster node differs from the leader.
+type Difference struct {
+	Server, Name       string
+	Value, LeaderValue string // empty unless it is a setting
 }
 
 // Limits of requests.

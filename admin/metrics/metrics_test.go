@@ -82,6 +82,9 @@ func full(t *testing.T) metrics.Options {
 		HTTPConnections: func() int64 { return 2 },
 		ClockOffsets:    func() map[string]time.Duration { return map[string]time.Duration{"2": -time.Second} },
 		Certificates:    func() map[string]time.Time { return map[string]time.Time{"tls-cert": time.Unix(2e9, 0)} },
+		Differences: func() []metrics.Difference {
+			return []metrics.Difference{{Server: "b:7001", Name: "sync", Value: "enqueue", LeaderValue: "always"}}
+		},
 		Replicas: func() []metrics.Replica {
 			return []metrics.Replica{{"2", true, 5, time.Second}, {"10.0.0.3:1979", false, -1, -1}}
 		},

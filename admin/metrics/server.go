@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -180,8 +181,30 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 			"When the last complete backup ended, or 0 if there has been none. It survives restarts and failovers.",
 			gauge, float64(unixMillis)/1000)
 	}
+
+	// Both ask the other nodes, and a frozen one should delay the scrape only once.
+	var wg sync.WaitGroup
+	wg.Go(func() { s.collectDifferences(metrics) })
 	s.collectReplication(metrics)
+	wg.Wait()
+
 	s.collectStorage(metrics, source)
+}
+
+// collectDifferences emits a series for each difference between a cluster node and the leader.
+func (s server) collectDifferences(metrics emitter) {
+	if s.Differences == nil {
+		return
+	}
+
+	desc := prometheus.NewDesc("qserver_node_differs",
+		"1 for each setting, or users, passwords, ca or tls-ca, in which a cluster node differs from the leader. "+
+			"Only settings have values. Exported by the leader.",
+		[]string{"server", "name", "value", "leader_value"}, nil)
+	for _, difference := range s.Differences() {
+		metrics.out <- prometheus.MustNewConstMetric(desc, gauge, 1,
+			labelText(difference.Server), difference.Name, difference.Value, difference.LeaderValue)
+	}
 }
 
 // collectCredentials emits when the certificates expire, and whether reloading them or the users has failed.

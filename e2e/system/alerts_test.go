@@ -397,6 +397,18 @@ var drills = map[string]func(*drill){
 		d.Signal(syscall.SIGHUP)
 		d.shows("qserver top -json", `"problems":\[\]`)
 	},
+	"NodeDiffers": func(d *drill) {
+		d.production()
+		users := filepath.Join(d.Dir, "../../../etc/qserver/users")
+		shared, err := os.ReadFile(users)
+		noError(d.t, err)
+		d.PipeTo(d.t, "another password", "passwd", users, "app")
+		d.Signal(syscall.SIGHUP)
+		d.check("qserver cluster", "differs from the leader .*:\n  a password or token differs")
+		d.fires()
+		noError(d.t, os.WriteFile(users, shared, 0o600))
+		d.Signal(syscall.SIGHUP)
+	},
 	"BackupsStopped": func(d *drill) {
 		d.production()
 		d.values = []string{"FILE", filepath.Join(d.t.TempDir(), "backup")}

@@ -29,6 +29,7 @@ const (
 	ProblemCertificate = "certificate"
 	ProblemClock       = "clock"
 	ProblemReload      = "reload"
+	ProblemDiffers     = "differs"
 )
 
 // The levels of problems.

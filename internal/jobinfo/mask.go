@@ -114,6 +114,9 @@ func (m *Masker) endsWithSecretName(textTail tail) bool {
 	return slices.ContainsFunc(m.endings, func(name ending) bool { return textTail&name.mask == name.tail })
 }
 
+// FoldName returns a name as a Masker compares it. Names with the same result mask the same values.
+func FoldName(name string) string { return string(appendFolded(nil, name)) }
+
 // appendFolded appends the letters and digits of name in lower case.
 func appendFolded(buf []byte, name string) []byte {
 	for _, char := range name {

@@ -49,6 +49,8 @@ type Info struct {
 	ReloadError string `json:"reload_error,omitempty"` // why its last reload failed; older releases send none
 
 	ForwardedClients *int `json:"forwarded_clients,omitempty"` // nil: its release does not report that
+
+	Shared sharedReport `json:"shared,omitzero"` // older releases send none
 }
 
 // info returns the state that this node reports to other nodes: its identity, role, progress and problems. It takes
@@ -75,6 +77,7 @@ func (n *Node) info() Info {
 	info.setArchivedDirs(n.Dir) // where it keeps corrupt or diverged data that it has replaced
 	n.checkHealthInto(&info, store, server)
 	info.Clock = n.reportClock()
+	info.Shared = n.key.reportShared(server.Shared)
 	if n.stopping.Load() {
 		info.setProblem(errors.New(shuttingDown))
 	}

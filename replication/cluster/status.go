@@ -34,6 +34,8 @@ type Status struct {
 	FormatHeldBy string `json:"format_held_by,omitempty"` // the members that hold back a newer one, and why
 
 	TimeoutMS int64 `json:"timeout_ms,omitempty"` // this node's election timeout
+
+	Differences []Difference `json:"differences,omitempty"` // they do not count against the cluster's health
 }
 
 // MemberStatus is the current state of one member.
@@ -98,6 +100,7 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	n.adviseOnLostMajority(ctx, &status)
 	status.addLags(&leader, peers)
+	status.addDifferences(&leader, peers)
 	n.adviseOnForeign(&status, peers) // on members that now belong to another cluster
 
 	// A wrong clock, or an attempt to start a copy of a member's data directory, yields advice but no Error: the member

@@ -711,6 +711,42 @@ tests:
               summary: 'qserver at a has no recent backup'
               runbook: 'docs/alerts.md#qserverbackupsstopped'
 
+  - name: every target has a label of its own, and only shard 1 is backed up, from its slave
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver", pod="a", shard="1"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver", pod="a", shard="1"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="b", job="qserver", pod="b", shard="1"}', values: '0+300x10'}
+      - {series: 'qserver_master_connected{instance="b", job="qserver", pod="b", shard="1"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="c", job="qserver", pod="c", shard="2"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="c", job="qserver", pod="c", shard="2"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: c, job: qserver, pod: c, shard: '2'}
+            exp_annotations:
+              summary: 'qserver at c has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'
+
+  - name: a label of another name groups the servers, and only one group is backed up, from its slave
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver", team="1"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver", team="1"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="b", job="qserver", team="1"}', values: '0+300x10'}
+      - {series: 'qserver_master_connected{instance="b", job="qserver", team="1"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="c", job="qserver", team="2"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="c", job="qserver", team="2"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: c, job: qserver, team: '2'}
+            exp_annotations:
+              summary: 'qserver at c has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'
+
   - name: the last backup was dated by a clock that was a year ahead
     interval: 5m
     input_series:
@@ -738,3 +774,25 @@ tests:
               summary: 'qserver at a failed to reload, so its previous users or certificates still apply'
               runbook: 'docs/alerts.md#qserverreloadfailed'
       - {eval_time: 5m, alertname: QserverReloadFailed}
+
+  - name: node b keeps other users and settings, whereas node c differs only during a rolling update
+    interval: 1m
+    input_series:
+      - {series: 'qserver_node_differs{instance="a", job="qserver", server="b", name="users"}', values: '1x20'}
+      - {series: 'qserver_node_differs{instance="a", job="qserver", server="b", name="sync", value="enqueue", leader_value="always"}', values: '1x20'}
+      - {series: 'qserver_node_differs{instance="a", job="qserver", server="c", name="users"}', values: '1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: QserverNodeDiffers}
+      - eval_time: 16m
+        alertname: QserverNodeDiffers
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver, server: b, name: users}
+            exp_annotations:
+              summary: 'Node b differs from the leader at a in users'
+              description: &remedy 'Either node may be the outdated one. Run qserver init -node NODE -update on it with the current bundle, or copy the right files and flags to it, and reload or restart it.'
+              runbook: 'docs/alerts.md#qservernodediffers'
+          - exp_labels: {severity: warning, instance: a, job: qserver, server: b, name: sync, value: enqueue, leader_value: always}
+            exp_annotations:
+              summary: 'Node b differs from the leader at a in sync: enqueue, but always on the leader'
+              description: *remedy
+              runbook: 'docs/alerts.md#qservernodediffers'

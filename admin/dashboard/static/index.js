@@ -17,7 +17,7 @@ function onward(p) {
 }
 /** The failure rate and the top error of a failing queue, as far as they are known */
 function details(p) {
-  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), ['certificate', 'clock', 'reload'].includes(p.kind) && p.text].filter(Boolean);
+  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), ['certificate', 'clock', 'reload', 'differs'].includes(p.kind) && p.text].filter(Boolean);
   return parts.length > 0 && h('small.error', parts.join(' · '));
 }
 function top(problems) {
@@ -30,6 +30,7 @@ function top(problems) {
   return [
     h('h1.say', lamp(p.level), sentence(p)),
     p.text && p.kind !== 'class_failing' && h('p.under', p.text),
+    p.kind === 'differs' && h('p.under', t('c.differs.fix')),
     p.error && h('p.under.error', errorOf(p)),
     spinning(p),
     severe(p.kind) || p.kind === 'growing'

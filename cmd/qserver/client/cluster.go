@@ -25,6 +25,7 @@ func clusterCommand() cli.Command {
 		Help: `Without arguments, shows the leader, each follower's lag and any problems. Works on any node.
 Exits with 0 only if all nodes work and have caught up, so that one of them can be stopped.
 With -json, it exits with 0 even if the cluster is unhealthy: read "healthy" and "problem".
+A node whose users, CA or settings differ from the leader's gets a warning, but counts as healthy.
 
   qserver cluster add ADDRESS      add a node; start it first, with an empty data directory
   qserver cluster remove ADDRESS   remove a node; it exits if it is running
@@ -256,6 +257,30 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 	if len(status.Members) < 3 {
 		fmt.Fprintln(w, "\nWith fewer than three servers, stopping any of them stops the cluster.")
 	}
+	writeNodeDifferences(w, status)
+}
+
+// writeNodeDifferences prints a warning for each node that differs from the leader, and then the remedy.
+func writeNodeDifferences(w io.Writer, status *cluster.Status) {
+	if len(status.Differences) == 0 {
+		return
+	}
+
+	for _, member := range status.Members {
+		texts := status.DifferencesOf(member.Address)
+		if len(texts) > 0 {
+			fmt.Fprintf(w, "\nWARNING: %s differs from the leader %s:\n", member.Address, status.Leader)
+		}
+		for _, text := range texts {
+			fmt.Fprintf(w, "  %s\n", text)
+		}
+	}
+
+	fmt.Fprint(w, `
+Either node may be the outdated one. Install the current bundle on it with
+qserver init -node NODE -update, or copy the right files and flags to it.
+Then reload it for users and CAs, or restart it for settings.
+`)
 }
 
 // memberTable builds the table of each node's state, lag, version and forwarded clients.

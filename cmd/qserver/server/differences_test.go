@@ -1,0 +1,45 @@
+package server_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"qserver/cmd/qserver/servertest"
+	"qserver/internal/testsupport/harness"
+)
+
+func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
+	t.Parallel()
+	secret := filepath.Join(t.TempDir(), "secret")
+	must(t, os.WriteFile(secret, []byte(strings.Repeat("secret", 8)), 0o600))
+	peers := []string{harness.FreeAddress(t), harness.FreeAddress(t)}
+
+	var nodes []*servertest.Server
+	for i, flags := range [][]string{{"-sync", "always", "-max-item-size", "1MiB"}, {"-max-item-size", "1024KiB"}} {
+		flags = append(flags, "-cluster", strings.Join(peers, ","), "-cluster-listen", peers[i],
+			"-cluster-secret-file", secret, "-cluster-timeout", "1s")
+		nodes = append(nodes, servertest.Start(t, flags...))
+	}
+	awaitWritable(t, nodes)
+
+	leader, followers := byRole(t, nodes)
+	follower, value, leaderValue := peers[1], "enqueue", "always"
+	if leader == nodes[1] {
+		follower, value, leaderValue = peers[0], leaderValue, value
+	}
+
+	text := fmt.Sprintf("-sync is %s, but %s on the leader", value, leaderValue)
+	awaitText(t, followers[0], "/api/v1/summary", `"kind":"differs"`)
+	wantOutput(t, followers[0], "cluster", "WARNING: "+follower+" differs from the leader .*:\n  "+text+"\n\nEither node")
+	wantOutput(t, followers[0], "cluster -json", `"leader_value":"`+leaderValue+`".*"healthy":true`)
+	wantOutput(t, followers[0], "top", follower+" differs from the leader .*: "+text+"\n")
+
+	series := fmt.Sprintf(`qserver_node_differs{leader_value=%q,name="sync",server=%q,value=%q}`,
+		leaderValue, follower, value)
+	if got := metric(t, leader, series); got != 1 {
+		t.Errorf("%s is %v, want 1", series, got)
+	}
+}
