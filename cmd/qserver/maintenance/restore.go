@@ -7,9 +7,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 )
@@ -21,7 +23,8 @@ func restoreCommand() cli.Command {
 		Short: "create a data directory from a backup",
 		Help: `Restores a file from qserver backup, or a snapshot from /rpc/synchronize, into DIR, which must be
 empty or missing. For -, it reads standard input. Every row is verified before a server can use
-DIR. A truncated, corrupt or newer backup changes nothing and exits with status 65.
+DIR. A truncated, corrupt or newer backup changes nothing and exits with status 65. If DIR
+has data, the command counts the jobs that moving it away would set aside, and exits with 73.
 
 Reserved messages become ready, and their old receipts are invalid. Start DIR as a single server,
 or as the first node of a new cluster whose other nodes are empty. Old slaves need a new snapshot.
@@ -59,12 +62,19 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	}
 	defer source.close()
 
-	report, err := restoreInto(ctx, source, dir, cli.NewProgress(stderr).Report)
+	path, err := actAsOwnerOfNew(dir) // if run as root, switch to the owner of dir or its nearest existing parent
+	if err != nil {
+		return notRestored(err)
+	}
+
+	report, err := restoreInto(ctx, source, path, cli.NewProgress(stderr).Report)
 	if errors.Is(err, errRestoreRemains) {
 		return fmt.Errorf("restore %s into %s: %w", backupName, dir, err)
 	}
 	if errors.Is(err, folder.ErrNotEmpty) {
-		return notRestored(cli.WithCode(cli.ExitCreate, err))
+		stop() // counting can take long, and a signal may now end the process
+		advice := adviseOnExistingData(path, cli.NewTerminalProgress(stderr).Report)
+		return fmt.Errorf("%w%s", notRestored(cli.WithCode(cli.ExitCreate, err)), advice)
 	}
 	if err != nil {
 		return notRestored(err)
@@ -81,18 +91,44 @@ var errRestoreRemains = errors.New("the directory may still have files of this r
 
 // printRestored prints how many messages, dead letters and queues were restored from source to dir.
 func printRestored(stdout io.Writer, source *backupSource, dir string, report offline.SnapshotReport) error {
+	_, err := fmt.Fprintf(stdout, "restored %s to %s\n%s", describeContent(report.Queues), dir, source.describe(report))
+	return err
+}
+
+// describeContent returns a text such as "5 messages and 1 dead letter in 2 queues".
+func describeContent(queues []storage.QueueStats) string {
 	var messages, dead int64
-	for _, q := range report.Queues {
+	for _, q := range queues {
 		messages += q.Items
 		dead += q.Dead
 	}
 
-	_, err := fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s",
+	return fmt.Sprintf("%d %s and %d dead %s in %d %s",
 		messages, cli.Plural(int(messages), "message"),
 		dead, cli.Plural(int(dead), "letter"),
-		len(report.Queues), cli.Plural(len(report.Queues), "queue"),
-		dir, source.describe(report))
-	return err
+		len(queues), cli.Plural(len(queues), "queue"))
+}
+
+// adviseOnExistingData returns a line, preceded by a line end, that counts the jobs that the operator would set aside by
+// making room in dir. It returns "" if dir is not a data directory.
+func adviseOnExistingData(dir string, progress offline.Progress) string {
+	if _, err := os.Lstat(folder.TreePath(dir)); err != nil {
+		return ""
+	}
+
+	report, err := offline.Check(dir, progress)
+	switch {
+	case errors.Is(err, storage.ErrInUse):
+		return "\nA server is using the directory. Stop it, and repeat this command to count the jobs that it holds."
+	case err != nil || len(report.Problems) > 0:
+		return "\nThe directory may hold jobs that the backup lacks, but they cannot be counted: see qserver check."
+	}
+
+	counted := "\nMoving the directory away would set aside " + describeContent(report.Queues) + "."
+	if !slices.ContainsFunc(report.Queues, func(q storage.QueueStats) bool { return q.Items+q.Dead > 0 }) {
+		return counted
+	}
+	return counted + "\nKeep it, because the backup may lack them (docs/backup.md#what-happens-to-your-jobs)."
 }
 
 // restoreInto unpacks and verifies source in dir, and only then commits it as a data directory. It locks dir itself,
@@ -100,11 +136,6 @@ func printRestored(stdout io.Writer, source *backupSource, dir string, report of
 func restoreInto(
 	ctx context.Context, source *backupSource, dir string, progress offline.Progress,
 ) (report offline.SnapshotReport, err error) {
-	dir, err = actAsOwnerOfNew(dir) // if run as root, switch to the owner of dir or its nearest existing parent
-	if err != nil {
-		return report, err
-	}
-
 	target, err := folder.BeginRestore(dir)
 	if err != nil {
 		return report, err
