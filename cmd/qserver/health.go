@@ -21,7 +21,7 @@ func healthCommand() cli.Command {
 		Usage: "[flags]",
 		Short: "check that a server is ready, for container probes",
 		Help: `Exits with 0 if the server is ready (GET /readyz). Otherwise it prints the reason and exits
-with 1. It needs no credentials.
+with 1. It needs no credentials. Of a list of nodes, it checks only the first.
 
   -live            check only that the process responds (GET /healthz). A slave, a recovering
                    server and a cluster node without a leader are live, but not ready

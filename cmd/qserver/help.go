@@ -156,8 +156,13 @@ const serversHelp = `Save servers in the file qserver/servers under your configu
   prod    https://10.0.0.5:1978  user=ops password-file=prod.password ca=prod-ca.pem
   deploy  https://10.0.0.5:1978  token-file=deploy.token ca=prod-ca.pem
   test    http://127.0.0.1:2978
+  jobs    https://q1,q2,q3       token-file=jobs.token ca=jobs-ca.pem
 
   qserver queues -server prod
+
+An address can list the nodes of one cluster, or a master and its slaves. A command uses the first
+that is ready, and never repeats a change that may have taken effect. health, promote and follow
+use only the first. qserver init saves a list for each host, and updates it unless you edit it.
 
 Paths are relative to the file's directory; put double quotes around one with spaces. You can also
 write password=… or token=… inline. Every file that contains either must be private (chmod 600).

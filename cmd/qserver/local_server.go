@@ -31,20 +31,21 @@ func defaultConfigFile(environ []string, systemFile string) string {
 	return systemFile
 }
 
-// onLocalServer makes commands default to the server that the configuration file describes.
+// onLocalServer makes commands default to the server that the configuration file describes, and report on
+// standard error when they move to another node of a list.
 func onLocalServer(commands ...cli.Command) []cli.Command {
 	for i, command := range commands {
 		commands[i].Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 			if command.Name == "put" && ignoresWorkerURL(args, environ) {
 				fmt.Fprintln(stderr, "warning: put ignores the server, login and prefix in the worker's QSERVER_URL; "+
-					"select the server with -admin or QSERVER_ADMIN")
+					"pass -follow-up to use them, or select a server with -admin")
 			}
 
 			environ, err := withLocalServer(args, environ, systemConfigFile)
 			if err != nil {
 				return err
 			}
-			return command.Run(ctx, args, environ, stdout, stderr)
+			return command.Run(remote.WithNotes(ctx, stderr), args, environ, stdout, stderr)
 		}
 	}
 	return commands
@@ -74,9 +75,14 @@ func withLocalServer(args, environ []string, systemFile string) ([]string, error
 
 // usesDefaultServer reports whether a command needs a server, and the user has chosen none.
 func usesDefaultServer(args, environ []string) bool {
-	serverChosen := cli.Getenv(environ, "QSERVER_ADMIN") != "" || hasFlag(args, "admin", "server")
+	serverChosen := cli.Getenv(environ, "QSERVER_ADMIN") != "" || hasFlag(args, "admin", "server") || isFollowUp(args)
 	wantsHelp := hasFlag(args, "help", "h")
 	return !serverChosen && !wantsHelp
+}
+
+// isFollowUp reports whether args turn on -follow-up, with which put takes its server from QSERVER_URL.
+func isFollowUp(args []string) bool {
+	return hasFlag(args, "follow-up") && !slices.Contains(args, "-follow-up=false")
 }
 
 // ignoresWorkerURL reports whether a command would use the default server inside a job whose worker was given a URL.

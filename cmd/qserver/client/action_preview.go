@@ -32,12 +32,8 @@ func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actio
 		return nil, err
 	}
 
-	client, err := newHTTPClient(c.server)
-	if err != nil {
-		return nil, err
-	}
-
-	preview := &actionPreview{server: client.Address + client.Prefix, queue: c.queue, action: request}
+	var err error
+	preview := &actionPreview{queue: c.queue, action: request}
 	if request.Do == "purge" {
 		preview.Count, err = c.countPurge(ctx, request)
 	} else {
@@ -46,6 +42,7 @@ func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actio
 	if err != nil {
 		return nil, err
 	}
+	preview.server = c.server.Location()
 
 	if !c.showsSamples() { // keep the jobs' contents out of a script's log
 		preview.Samples = nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -23,7 +24,8 @@ func backupCommand() cli.Command {
 		Short: "save all messages and settings to a file",
 		Help: `Writes a consistent, compressed and checksummed backup to FILE, or to standard output for -.
 It contains every message, setting, recurring job and dedup ID acknowledged before it began.
-Any cluster node returns the leader's data. For a slave, the command prints its lag.
+Any cluster node returns the leader's data, and with a list of nodes, the command uses one that
+works. For a slave, it prints the lag.
 
 FILE gets mode 0600, and is replaced only once the new backup is complete. If the server has
 corrupt messages, the others go to FILE.salvaged, and the exit status is 65. Requires the manage
@@ -58,7 +60,7 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		progressOutput = stderr
 	}
 
-	file, err := saveBackup(ctx, server, operands[0], stdout, progressOutput)
+	file, err := saveBackupFromAnyNode(ctx, server, operands[0], stdout, stderr, progressOutput)
 	if err != nil {
 		return fmt.Errorf("backup failed: %w", err)
 	}
@@ -76,6 +78,32 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 			value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes), maintenance.DescribeBackup(file))
 	}
 	return nil
+}
+
+// saveBackupFromAnyNode calls saveBackup. If the server is a list and a node fails during the download, it starts over,
+// once for each other node. A pipe or device gets only one attempt, because it has received part of the backup.
+func saveBackupFromAnyNode(
+	ctx context.Context, server *remote.Server, name string, stdout, stderr, progressOutput io.Writer,
+) (*backupfile.Reader, error) {
+	for attempt := 1; ; attempt++ {
+		file, err := saveBackup(ctx, server, name, stdout, progressOutput)
+		nodeFailed := cli.ExitCode(err) == cli.ExitUnavailable && !errors.Is(err, remote.ErrNoNode)
+		if !nodeFailed || isStream(name) {
+			return file, err
+		}
+
+		nodes, _ := server.Nodes() // it has succeeded in saveBackup
+		if attempt >= len(nodes) {
+			return file, err
+		}
+		fmt.Fprintf(stderr, "qserver: the backup from %s failed, and starts over: %v\n", server.Admin, err)
+	}
+}
+
+// isStream reports whether the named destination is standard output, a pipe or a device.
+func isStream(name string) bool {
+	info, err := os.Stat(name)
+	return name == "-" || (err == nil && !info.Mode().IsRegular())
 }
 
 // saveBackup downloads a backup to the named destination, and returns a reader that describes it.
@@ -150,7 +178,7 @@ func explainDownloadError(ctx context.Context, err error) error {
 	case errors.Is(err, backupfile.ErrFailed):
 		reason := cli.Printable(err.Error()) // the text comes from the server
 		return cli.WithCode(cli.ExitNotDone, errors.New(reason))
-	case errors.Is(err, backupfile.ErrTruncated):
+	case errors.Is(err, backupfile.ErrTruncated), errors.Is(err, io.ErrUnexpectedEOF):
 		return cli.WithCode(cli.ExitUnavailable, errors.New("the connection to the server was lost"))
 	}
 	return err

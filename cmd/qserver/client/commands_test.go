@@ -236,7 +236,7 @@ func TestPutLines(t *testing.T) {
 		var out strings.Builder
 		address := server.Listener.Addr().String()
 		r := remote.NewServer(cli.NewFlags("put"), []string{"QSERVER_ADMIN=" + address})
-		sender := lineSender{server: r, queue: "mail", stdout: &out, stderr: io.Discard}
+		sender := lineSender{target: httpTarget{server: r, queue: "mail"}, queue: "mail", stdout: &out, stderr: io.Discard}
 		if err := sender.run(t.Context(), fileWith(t, tt.in)); err != nil {
 			out.WriteString(err.Error())
 		}

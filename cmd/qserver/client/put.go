@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -32,6 +33,12 @@ A shell's "while read" skips a body without a line end, so let the worker add it
 
   qserver work mail -newline -- ./send-mail
 
+In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
+
+  qserver put mail -follow-up -dedup "welcome-$QSERVER_JOB_ID" ann@example.com
+
+  -follow-up       use the hosts, login, CA and prefix of QSERVER_URL instead of the HTTP port;
+                   cannot be combined with -lease, -flags or the flags that select a server
   -lines           enqueue each line of standard input, without its LF or CRLF; strips a byte
                    order mark and converts UTF-16 to UTF-8; refuses CR-only line ends and a
                    pretty-printed JSON array
@@ -61,6 +68,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	flags, server, asJSON := commonFlags("put", environ)
 	lines := flags.Bool("lines", false, "")
 	raw := flags.Bool("raw", false, "")
+	followUp := flags.Bool("follow-up", false, "")
 	var message newMessage
 	message.registerFlags(flags)
 
@@ -75,12 +83,24 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return err
 	}
 
+	var target putTarget = httpTarget{server: server, queue: queue}
+	if *followUp {
+		workerTarget, err := newFollowUpTarget(flags, environ, queue)
+		if err != nil {
+			return err
+		}
+		defer workerTarget.client.Close()
+		target = workerTarget
+	} else if _, err := server.Nodes(); err != nil { // report unusable credentials before any input is consumed
+		return err
+	}
+
 	if *lines {
 		ctx, stop := cli.Stoppable(ctx)
 		defer stop()
 
 		sender := lineSender{
-			server:   server,
+			target:   target,
 			queue:    queue,
 			template: message,
 			raw:      *raw,
@@ -94,14 +114,61 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	if hasBody {
 		message.Base64 = bodyFromOperand(operands[1], stderr)
 	} else {
-		limit := newBodyLimit(ctx, server, queue)
-		message.Base64, err = readBody(os.Stdin, limit)
+		message.Base64, err = readBody(os.Stdin, target.bodyLimit(ctx))
 		if err != nil {
 			return err
 		}
 	}
 
-	return putMessage(ctx, server, queue, message, *asJSON, stdout)
+	return putMessage(ctx, target, queue, message, *asJSON, stdout)
+}
+
+// putTarget is the queue to which put sends its messages.
+type putTarget interface {
+	enqueue(ctx context.Context, message newMessage) (putResult, error)
+
+	// enqueueBatch enqueues the messages of batch, which is NDJSON, up to the first that fails. It returns the IDs of
+	// those that are known to be stored, even if it also returns an error.
+	enqueueBatch(ctx context.Context, batch []byte) (apitypes.Enqueued, error)
+
+	bodyLimit(ctx context.Context) bodyLimit
+}
+
+// putResult is the result of enqueuing one message.
+type putResult struct {
+	apitypes.Enqueued
+	storedWithoutID bool // the ID is 0 because it is unknown, and not because the message was dropped
+}
+
+// httpTarget is a queue that is reached through a server's HTTP port.
+type httpTarget struct {
+	server *remote.Server
+	queue  string
+}
+
+func (t httpTarget) enqueue(ctx context.Context, message newMessage) (enqueued putResult, err error) {
+	err = t.server.Send(ctx, http.MethodPost, queuePath(t.queue, "messages"), message, &enqueued)
+	return enqueued, err
+}
+
+func (t httpTarget) enqueueBatch(ctx context.Context, batch []byte) (enqueued apitypes.Enqueued, err error) {
+	response, err := t.server.Open(ctx, http.MethodPost, queuePath(t.queue, "messages"), "application/x-ndjson", batch)
+	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
+		enqueued.IDs = refused.IDs // the lines before the refused one were stored
+	}
+	if err != nil {
+		return enqueued, err
+	}
+	defer response.Body.Close()
+
+	if err := json.NewDecoder(response.Body).Decode(&enqueued); err != nil {
+		return enqueued, cli.WithCode(cli.ExitUnavailable, fmt.Errorf("cannot read the server's response: %w", err))
+	}
+	return enqueued, nil
+}
+
+func (t httpTarget) bodyLimit(ctx context.Context) bodyLimit {
+	return newBodyLimit(ctx, t.server, t.queue)
 }
 
 // checkPutFlags returns a usage error if a message's options, -lines and BODY do not go together.
@@ -129,10 +196,9 @@ func bodyFromOperand(operand string, stderr io.Writer) []byte {
 
 // putMessage enqueues one message and prints the result.
 func putMessage(
-	ctx context.Context, server *remote.Server, queue string, message newMessage, asJSON bool, stdout io.Writer,
+	ctx context.Context, target putTarget, queue string, message newMessage, asJSON bool, stdout io.Writer,
 ) error {
-	var response apitypes.Enqueued
-	err := server.Send(ctx, http.MethodPost, queuePath(queue, "messages"), message, &response)
+	response, err := target.enqueue(ctx, message)
 	if err != nil {
 		return err
 	}
@@ -147,13 +213,17 @@ func putMessage(
 }
 
 // describeOutcome tells the user whether the server has enqueued the message, or has dropped it as a duplicate.
-func (m *newMessage) describeOutcome(queue string, response apitypes.Enqueued) string {
+func (m *newMessage) describeOutcome(queue string, response putResult) string {
 	name := cli.Quoted(queue)
 	enqueued := len(response.IDs) == 1 && response.IDs[0] != 0
 
 	switch {
 	case enqueued:
 		return fmt.Sprintf("message %d enqueued in %s", response.IDs[0], name)
+	case response.storedWithoutID && m.Dedup != "":
+		return "message enqueued in " + name + ", now or earlier with this -dedup ID"
+	case response.storedWithoutID:
+		return "message enqueued in " + name
 	case !m.Unique:
 		return name + " already received a message with this -dedup ID: nothing was enqueued"
 	case m.Dedup == "":

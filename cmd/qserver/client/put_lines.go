@@ -9,16 +9,14 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"os"
 	"strings"
 	"time"
 
+	qserver "qserver/clients/go"
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/apitypes"
 	"qserver/internal/textfile"
-	"qserver/replication"
 )
 
 // Lines are sent in batches, so that input of any length needs little memory.
@@ -42,7 +40,7 @@ var errArrayLines = cli.WithCode(cli.ExitData, errors.New("nothing was enqueued:
 //
 // It needs no lock: one goroutine both reads and sends, and streamReader calls flush from within Read.
 type lineSender struct {
-	server   *remote.Server
+	target   putTarget
 	queue    string
 	template newMessage // the options of every message
 	raw      bool
@@ -50,24 +48,17 @@ type lineSender struct {
 	stdout   io.Writer
 	stderr   io.Writer
 
-	client      replication.Client // the client for server, kept so that credential files are read only once
-	batch       bytes.Buffer       // the lines that have been read but not sent, as NDJSON
-	linesRead   int                // number of lines read so far
-	linesStored int                // number of lines that the server has acknowledged
-	blankLines  int                // number of blank lines read
-	warned      bool               // whether garbled input has been reported
-	sendErr     error              // once it is set, nothing more is sent
+	batch       bytes.Buffer // the lines that have been read but not sent, as NDJSON
+	linesRead   int          // number of lines read so far
+	linesStored int          // number of lines that the server has acknowledged
+	blankLines  int          // number of blank lines read
+	warned      bool         // whether garbled input has been reported
+	sendErr     error        // once it is set, nothing more is sent
 }
 
 // run enqueues each line of stdin. If ctx ends or a line is invalid, it still sends the complete lines before that
 // point.
 func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
-	var err error
-	s.client, err = newHTTPClient(s.server)
-	if err != nil {
-		return err
-	}
-
 	// Requests outlive ctx by sendGrace, so that the lines that were read before a signal are still sent.
 	sendCtx, cancel := withGracePeriod(ctx, sendGrace)
 	defer cancel()
@@ -87,9 +78,6 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	}
 	return s.reportOutcome(stream, readErr)
 }
-
-// newHTTPClient returns a client for the server that the flags and environment select. It reads the credential files.
-func newHTTPClient(server *remote.Server) (replication.Client, error) { return server.Port("") }
 
 // reportOutcome prints how many lines were enqueued or, if the run ended with err, adds to err where to resume.
 func (s *lineSender) reportOutcome(stream *streamReader, err error) error {
@@ -144,7 +132,7 @@ func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReade
 
 	const bufferSize = 64 << 10
 	lines := bufio.NewReaderSize(input, bufferSize)
-	limit := newBodyLimit(sendCtx, s.server, s.queue)
+	limit := s.target.bodyLimit(sendCtx)
 
 	for {
 		line, err := readLine(lines, s.linesRead+1, limit)
@@ -279,7 +267,11 @@ func (s *lineSender) flush(ctx context.Context) error {
 		return nil
 	}
 
-	enqueued, err := s.post(ctx)
+	enqueued, err := s.target.enqueueBatch(ctx, s.batch.Bytes())
+	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
+		s.renumber(refused)
+	}
+
 	s.batch = bytes.Buffer{} // not Reset: net/http may still be reading a request that was refused early
 	s.linesStored += len(enqueued.IDs)
 	if mayHaveTakenEffect(err) {
@@ -293,27 +285,6 @@ func (s *lineSender) flush(ctx context.Context) error {
 
 	s.sendErr = err
 	return err
-}
-
-// post sends the batch. It returns the IDs of the lines that are known to be stored, even if it also returns an error.
-func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
-	var enqueued apitypes.Enqueued
-
-	uri := queuePath(s.queue, "messages")
-	response, err := remote.Open(ctx, s.client, http.MethodPost, uri, "application/x-ndjson", s.batch.Bytes())
-	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
-		enqueued.IDs = refused.IDs // the lines before the refused one were stored
-		s.renumber(refused)
-	}
-	if err != nil {
-		return enqueued, err
-	}
-	defer response.Body.Close()
-
-	if err := json.NewDecoder(response.Body).Decode(&enqueued); err != nil {
-		return enqueued, cli.WithCode(cli.ExitUnavailable, fmt.Errorf("cannot read the server's response: %w", err))
-	}
-	return enqueued, nil
 }
 
 // renumber rewrites the line number in a refusal so that it refers to the whole input. The server numbers lines within
@@ -335,8 +306,13 @@ func (s *lineSender) renumber(refused *remote.RefusedError) {
 // mayHaveTakenEffect reports whether a request failed after it may have reached the server, and without a definite
 // refusal.
 func mayHaveTakenEffect(err error) bool {
+	if errors.Is(err, qserver.ErrUnknownOutcome) {
+		return true
+	}
 	if netErr, ok := errors.AsType[*net.OpError](err); ok && netErr.Op == "dial" {
 		return false // no connection, so nothing was sent
 	}
-	return cli.ExitCode(err) == cli.ExitUnavailable
+
+	noNodeTookIt := errors.Is(err, remote.ErrNoNode) || errors.Is(err, qserver.ErrUnavailable)
+	return cli.ExitCode(err) == cli.ExitUnavailable && !noNodeTookIt
 }

@@ -60,7 +60,7 @@ func newLineSender(t *testing.T, onLine func(body string)) *lineSender {
 	}))
 	t.Cleanup(server.Close)
 	r := remote.NewServer(cli.NewFlags("put"), []string{"QSERVER_ADMIN=" + server.Listener.Addr().String()})
-	return &lineSender{server: r, queue: "mail", stdout: io.Discard, stderr: io.Discard}
+	return &lineSender{target: httpTarget{server: r, queue: "mail"}, queue: "mail", stdout: io.Discard, stderr: io.Discard}
 }
 
 // The signal arrives during a request, while more lines wait in the pipe. Ctrl-C also ends the writer.

@@ -9,17 +9,22 @@ import (
 	"io"
 	"net/url"
 	"strconv"
+	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 )
 
-const serverHelp = `  -admin ADDRESS   HTTP address or URL of the server (QSERVER_ADMIN, or 127.0.0.1:1978)
+const serverHelp = `  -admin ADDRESS   HTTP address or URL of the server (QSERVER_ADMIN, or 127.0.0.1:1978),
+                   or a list of nodes such as q1,q2,q3
   -server NAME     use a saved server and its credentials; see qserver help servers
   -admin-ca FILE   use TLS and verify the server with the CA certificate in FILE
   -repl-secret-file FILE
                    authenticate to a remote server with its replication secret
 `
+
+// oneServerHelp replaces serverHelp for the commands that concern one particular node.
+var oneServerHelp = strings.Replace(serverHelp, "or a list of nodes such as q1,q2,q3", "or the first of a list", 1)
 
 // commonFlags returns a flag set with the flags that most commands have: those that select the server, and -json.
 func commonFlags(command string, environ []string) (flags *flag.FlagSet, server *remote.Server, asJSON *bool) {

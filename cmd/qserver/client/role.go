@@ -38,7 +38,7 @@ receives. If both servers are healthy, use qserver follow, which loses no data.
 Promotion fails if the lag exceeds -promote-lag records or is unknown.
 
   -force           promote even if records are missing
-` + serverHelp + `  -json            print JSON, as in /api/v1/promote
+` + oneServerHelp + `  -json            print JSON, as in /api/v1/promote
 `,
 		Run: promote,
 	}
@@ -48,6 +48,7 @@ Promotion fails if the lag exceeds -promote-lag records or is unknown.
 // server took over, and how many of the old master's records it is known to lack.
 func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("promote", environ)
+	server.UseFirstNodeOnly()
 	force := flags.Bool("force", false, "")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
@@ -98,7 +99,7 @@ Run it against a slave to select a different master, which must share the same h
 
   -timeout DURATION
                    time limit for each of the two waits (10s)
-` + serverHelp + `  -json            print JSON, as in /api/v1/follow
+` + oneServerHelp + `  -json            print JSON, as in /api/v1/follow
 `,
 		Run: follow,
 	}
@@ -108,6 +109,7 @@ Run it against a slave to select a different master, which must share the same h
 // the two swap roles. The server does the work; this only sends the request and prints the result.
 func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("follow", environ)
+	server.UseFirstNodeOnly()
 	timeout := HandOverTimeout
 	flags.Func("timeout", "", config.Duration(&timeout, time.Millisecond, time.Minute))
 	operands, err := cli.Parse(flags, args, "HOST:PORT")

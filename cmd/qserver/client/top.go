@@ -78,14 +78,17 @@ func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 type topReport struct {
 	Summary json.RawMessage   `json:"summary"`
 	Queues  []json.RawMessage `json:"queues"`
+	address string            // of the node that responded last
 	sort    string
 	err     error
 }
 
 // fetchTop requests the server's summary and its first queues in the given order. It stores any error in the report.
-func fetchTop(ctx context.Context, server *remote.Server, sort string) topReport {
+func fetchTop(ctx context.Context, server *remote.Server, sort string) (report topReport) {
+	defer func() { report.address = server.Admin }()
+
 	ctx = remote.ReportingOutages(ctx)
-	report := topReport{sort: sort}
+	report.sort = sort
 	report.err = server.Send(ctx, http.MethodGet, "/api/v1/summary", nil, &report.Summary)
 	if report.err != nil {
 		return report
@@ -117,6 +120,7 @@ func runTopDisplay(
 	io.WriteString(stdout, enterAlternateScreen+hideCursor)
 	defer io.WriteString(stdout, showCursor+leaveAlternateScreen)
 
+	ctx = remote.WithNotes(ctx, io.Discard) // a note would garble the display, whose headline names the node
 	return runTopEventLoop(ctx, server, initial, environ, stdout)
 }
 
@@ -148,7 +152,7 @@ func runTopEventLoop(
 
 	for {
 		screen := cli.NewScreen(stdout, environ) // its size may have changed
-		if err := drawTop(screen, server.Admin, &refresher.displayed); err != nil {
+		if err := drawTop(screen, refresher.displayed.address, &refresher.displayed); err != nil {
 			return err
 		}
 

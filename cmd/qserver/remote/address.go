@@ -10,46 +10,102 @@ import (
 	"qserver/cmd/qserver/config"
 )
 
-// setAdmin parses the value of -admin: host:port or a URL.
+const defaultHTTPPort = "1978"
+
+// endpoint says where a node's HTTP port is.
+type endpoint struct {
+	address string // host:port
+	prefix  string // sub-path at a reverse proxy
+	tls     bool
+}
+
+// setAdmin parses the value of -admin: host:port or a URL, or several separated by commas.
 func (r *Server) setAdmin(text string) error {
-	if strings.Contains(text, "://") {
-		return r.setURL(text)
+	var endpoints []endpoint
+	for _, item := range splitList(text) {
+		parsed, err := parseEndpoint(item)
+		if err != nil {
+			return err
+		}
+
+		// All nodes get the same password, which must not lose its encryption because one of them is down.
+		if len(endpoints) > 0 && parsed.tls != endpoints[0].tls {
+			return errors.New("expected https:// for all addresses of the list, or for none")
+		}
+		endpoints = append(endpoints, parsed)
 	}
 
-	setHostPort := config.Address(&r.Admin)
-	if err := setHostPort(text); err != nil {
-		return errors.New("expected host:port or a URL")
-	}
-
-	r.tls = false
-	r.prefix = ""
-	r.addressParsed = true
+	r.endpoints = endpoints
+	r.Admin = endpoints[0].address
 	return nil
 }
 
-// setURL parses the URL of a server, or of its sub-path at a reverse proxy. Errors do not quote it: it may contain a
+// splitList splits a list of addresses at its commas. A host without a scheme gets that of the URL before it, so
+// "https://q1,q2" is two URLs. In a list without URLs, a host without a port gets the default one.
+func splitList(text string) (items []string) {
+	if !strings.Contains(text, ",") {
+		return []string{text}
+	}
+
+	var previous string
+	for item := range strings.SplitSeq(text, ",") {
+		scheme, location, followsURL := strings.Cut(previous, "://")
+		item = strings.TrimSpace(item)
+
+		switch {
+		case item == "" || strings.Contains(item, "://"):
+		case followsURL && strings.ContainsAny(location, "/?#"): // the comma is part of that URL's path
+			item = previous + "," + item
+			items = items[:len(items)-1]
+		case followsURL:
+			item = scheme + "://" + item
+		case !strings.Contains(item, ":") || strings.HasSuffix(item, "]"):
+			item += ":" + defaultHTTPPort
+		}
+
+		items = append(items, item)
+		previous = item
+	}
+	return items
+}
+
+// parseEndpoint parses host:port or a URL.
+func parseEndpoint(text string) (parsed endpoint, err error) {
+	if strings.Contains(text, "://") {
+		return parseURL(text)
+	}
+
+	setHostPort := config.Address(&parsed.address)
+	if err := setHostPort(text); err != nil {
+		return parsed, errors.New("expected host:port or a URL")
+	}
+	return parsed, nil
+}
+
+var errNotURL = errors.New("expected an address such as https://10.0.0.5:1978 or https://example.com/qserver")
+
+// parseURL parses the URL of a server, or of its sub-path at a reverse proxy. Errors do not quote it: it may contain a
 // password.
-func (r *Server) setURL(text string) error {
+func parseURL(text string) (endpoint, error) {
 	parsed, err := url.Parse(text)
 	isHTTP := err == nil && (parsed.Scheme == "http" || parsed.Scheme == "https")
 	if !isHTTP || parsed.User != nil || parsed.Host == "" {
-		return errors.New("expected an address such as https://10.0.0.5:1978 or https://example.com/qserver")
+		return endpoint{}, errNotURL
 	}
 
-	r.tls = parsed.Scheme == "https"
-	r.prefix = strings.TrimRight(parsed.EscapedPath(), "/")
-	r.addressParsed = true
+	result := endpoint{tls: parsed.Scheme == "https", prefix: strings.TrimRight(parsed.EscapedPath(), "/")}
 
 	// A URL with a path leads to a proxy, on the scheme's usual port. One without leads to qserver's own port.
 	defaultPort := "80"
 	switch {
-	case r.prefix == "":
-		defaultPort = "1978"
-	case r.tls:
+	case result.prefix == "":
+		defaultPort = defaultHTTPPort
+	case result.tls:
 		defaultPort = "443"
 	}
 
-	setHostPort := config.Address(&r.Admin)
+	setHostPort := config.Address(&result.address)
 	port := cmp.Or(parsed.Port(), defaultPort)
-	return setHostPort(net.JoinHostPort(parsed.Hostname(), port))
+	err = setHostPort(net.JoinHostPort(parsed.Hostname(), port))
+	return result, err
 }

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"strings"
 	"testing"
 
 	"qserver/cmd/qserver/cli"
@@ -24,6 +25,32 @@ func TestURLs(t *testing.T) {
 			if c, err := r.Port(""); err != nil || c.Address != tt.address || c.Prefix != tt.prefix || (c.TLS != nil) != tt.tls {
 				t.Errorf("got %+v, %v, want %+v", c, err, tt)
 			}
+		}
+	}
+}
+
+func TestLists(t *testing.T) {
+	for list, want := range map[string]string{ // "" means that the list is refused
+		"q1,q2:5, [::1]":                "q1:1978 q2:5 [::1]:1978",
+		"https://q1,q2:5,https://q3":    "tls:q1:1978 tls:q2:5 tls:q3:1978",
+		"https://proxy/a,b":             "tls:proxy:443/a,b",
+		"http://proxy/a,http://proxy/b": "proxy:80/a proxy:80/b",
+		"https://q1,http://q2":          "",
+		"q1:1978,https://q2":            "",
+		"https://ops:12,34@q1":          "",
+		"q1:1978,":                      "",
+	} {
+		nodes, err := serverList(list).Nodes()
+
+		var got []string
+		for _, node := range nodes {
+			if node.TLS != nil {
+				node.Address = "tls:" + node.Address
+			}
+			got = append(got, node.Address+node.Prefix)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: got %q (%v), want %q", list, got, err, want)
 		}
 	}
 }

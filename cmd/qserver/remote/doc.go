@@ -2,4 +2,5 @@
 //
 // Start at Server, which selects a server and its credentials from flags, the environment or the user's saved servers.
 // Ask exchanges JSON, and Open streams a response. Both return a server's error response as a RefusedError.
+// If a Server lists several nodes, Server.tryNodes chooses among them.
 package remote

@@ -143,7 +143,10 @@ func (r *Server) applySavedEntry(path string, words []string) error {
 	if len(words) == 0 {
 		return errors.New("the address is missing")
 	}
-	if err := r.setURL(words[0]); err != nil {
+	if !strings.Contains(splitList(words[0])[0], "://") {
+		return errNotURL
+	}
+	if err := r.setAdmin(words[0]); err != nil {
 		return err
 	}
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,28 +16,56 @@ import (
 	"qserver/storage/folder"
 )
 
-// SaveServer adds a server to the user's list, unless it is already there. It never changes an entry: if the name has
-// a different one, it returns an error that shows the line.
+// SaveServer adds a server to the user's list. url may be a list of URLs. If SaveServer has saved this name with the
+// same login before, and the user has not edited that line, it updates the URLs. It never changes any other entry: if
+// the name has one, it returns an error that shows the line.
 func SaveServer(name, url, user, passwordFile, caFile string) error {
-	entry := fmt.Sprintf("%s %s user=%s password-file=%s ca=%s",
-		name, url, user, quotePath(passwordFile), quotePath(caFile))
+	login := fmt.Sprintf("user=%s password-file=%s ca=%s", user, quotePath(passwordFile), quotePath(caFile))
+	entry := formatEntry(name, url, login)
 
 	path, text, err := readListToEdit()
 	if err != nil {
 		return err
 	}
 
-	for line := range strings.Lines(string(text)) {
-		words := splitEntry(line)
-		if slices.Equal(words, splitEntry(entry)) {
-			return nil
-		}
-		if len(words) > 0 && words[0] == name {
-			return fmt.Errorf("%s has a different entry with this name; the new one would be:\n  %s", path, entry)
-		}
+	words, lineNumber := findEntry(string(text), name)
+	if words == nil {
+		return writeListWith(path, text, entry)
 	}
 
-	return writeListWith(path, text, entry)
+	plainEntry := name + " " + url + " " + login
+	if slices.Equal(words, splitEntry(entry)) || slices.Equal(words, splitEntry(plainEntry)) {
+		return nil
+	}
+	if !isUnedited(words, url, login) {
+		return fmt.Errorf("%s has a different entry with this name; the new one would be:\n  %s", path, plainEntry)
+	}
+
+	lines := slices.Collect(strings.Lines(string(text)))
+	lines[lineNumber-1] = entry + "\n"
+	return folder.WriteFile(path, []byte(strings.Join(lines, "")))
+}
+
+// formatEntry returns a line for the server list. An entry with several URLs ends in a comment with their checksum, by
+// which isUnedited recognizes it.
+func formatEntry(name, urls, login string) string {
+	entry := name + " " + urls + " " + login
+	if !strings.Contains(urls, ",") {
+		return entry
+	}
+	return fmt.Sprintf("%s # qserver init %08x", entry, crc32.ChecksumIEEE([]byte(urls)))
+}
+
+// isUnedited reports whether words are an entry that SaveServer has written with this login, and with the same first
+// node as urls.
+func isUnedited(words []string, urls, login string) bool {
+	if len(words) < 2 {
+		return false
+	}
+
+	name, savedURLs := words[0], words[1]
+	sameFirstNode := splitList(savedURLs)[0] == splitList(urls)[0]
+	return sameFirstNode && slices.Equal(words, splitEntry(formatEntry(name, savedURLs, login)))
 }
 
 // readListToEdit returns the real path of the server list, and its text, which is empty if the file is missing.

@@ -1,0 +1,143 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"strconv"
+	"strings"
+	"time"
+
+	qserver "qserver/clients/go"
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/value"
+)
+
+// followUpTarget is the queue of put -follow-up. It uses the client package, as qserver work does, because a worker's
+// URL says nothing about the HTTP port. That package may resend a message, which a dedup ID makes safe.
+type followUpTarget struct {
+	client *qserver.Client
+	queue  string // without the URL's prefix
+}
+
+// newFollowUpTarget returns the target for a queue at QSERVER_URL, or a usage error if it cannot honor one of flags. The
+// caller must close its client.
+func newFollowUpTarget(flags *flag.FlagSet, environ []string, queue string) (target followUpTarget, err error) {
+	for name := range strings.FieldsSeq(remote.Flags) {
+		if isFlagSet(flags, name) {
+			return target, cli.UsageError("put: give -follow-up or -%s, not both: QSERVER_URL selects the server", name)
+		}
+	}
+	for _, name := range []string{"lease", "flags"} {
+		if isFlagSet(flags, name) {
+			return target, cli.UsageError("put: -follow-up cannot set -%s; omit it, or use -admin instead", name)
+		}
+	}
+	if isFlagSet(flags, "unique") && isFlagSet(flags, "json") { // Client.Add does not return the ID
+		return target, cli.UsageError("put: -follow-up cannot print -json for -unique; omit -json, or use -admin instead")
+	}
+
+	client, err := qserver.NewClient(cli.Getenv(environ, "QSERVER_URL"))
+	if err != nil {
+		return target, cli.UsageError("put: QSERVER_URL: %w", err)
+	}
+	return followUpTarget{client: client, queue: queue}, nil
+}
+
+func (t followUpTarget) enqueue(ctx context.Context, message newMessage) (result putResult, err error) {
+	var id uint64
+	if message.Unique {
+		result.storedWithoutID, err = t.client.Add(ctx, message.forClient(t.queue))
+	} else {
+		id, err = t.client.Enqueue(ctx, message.forClient(t.queue))
+		result.storedWithoutID = id == 0 && message.Dedup == "" // it was resent after a lost response
+	}
+
+	result.IDs = []uint64{id}
+	return result, cli.WithCode(followUpExitCode(err), err)
+}
+
+// enqueueBatch sends one message at a time. In a pipeline, messages after a refused one could be stored, so there would
+// be no line at which to resume.
+func (t followUpTarget) enqueueBatch(ctx context.Context, batch []byte) (all apitypes.Enqueued, err error) {
+	for line := range bytes.Lines(batch) {
+		var message newMessage
+		if err := json.Unmarshal(line, &message); err != nil {
+			return all, err
+		}
+
+		enqueued, err := t.enqueue(ctx, message)
+		if err != nil {
+			return all, err
+		}
+		all.IDs = append(all.IDs, enqueued.IDs...)
+	}
+	return all, nil
+}
+
+// bodyLimit leaves the check of a message's size to the server, whose memcached port does not tell its limit.
+func (followUpTarget) bodyLimit(context.Context) bodyLimit {
+	return func() (int64, error) { return largestBody, nil }
+}
+
+// followUpExitCode returns the exit code that the same failure has over HTTP.
+func followUpExitCode(err error) int {
+	switch {
+	case errors.Is(err, qserver.ErrInvalid):
+		return cli.ExitUsage
+	case errors.Is(err, qserver.ErrRefused) && !errors.Is(err, qserver.ErrUnknownOutcome):
+		return cli.ExitNotDone
+	}
+	return cli.ExitUnavailable
+}
+
+// forClient converts m, whose flags have been validated, to a message of the client package.
+func (m *newMessage) forClient(queue string) qserver.Message {
+	converted := qserver.Message{
+		Queue:      queue,
+		Body:       m.Base64,
+		Priority:   m.Priority,
+		Dedup:      m.Dedup,
+		Trace:      m.Trace,
+		TTL:        givenDuration(m.TTL),
+		Delay:      givenDuration(m.Delay),
+		GroupLimit: clientGroupLimit(m.GroupLimit),
+	}
+
+	if m.Group != nil {
+		converted.Group = *m.Group
+	}
+	if m.Key != nil {
+		converted.Key = *m.Key
+	}
+	return converted
+}
+
+// givenDuration parses the text of optionalDuration. To the client package, 0 means the queue's setting, so an explicit
+// 0 becomes the shortest duration.
+func givenDuration(text string) (duration time.Duration) {
+	if text == "" {
+		return 0
+	}
+
+	_ = value.Duration(&duration, 0, maxDelayOrTTL)(text) // the flag's parser has checked it
+	return max(duration, time.Millisecond)
+}
+
+// clientGroupLimit converts the result of groupLimitFlag, which is empty if the flag was not given.
+func clientGroupLimit(quoted json.RawMessage) qserver.GroupLimit {
+	text := strings.Trim(string(quoted), `"`)
+	switch text {
+	case qserver.Ordered.String():
+		return qserver.Ordered
+	case qserver.Unlimited.String():
+		return qserver.Unlimited
+	}
+
+	limit, _ := strconv.Atoi(text)
+	return qserver.GroupLimit(limit)
+}
