@@ -201,6 +201,9 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 	row("failed", failed)
 
 	timeRow("enqueued", msg.Enqueued)
+	if msg.Died.IsZero() { // a job's TTL does not remove its dead letter
+		timeRow("expires", msg.Expires)
+	}
 	if msg.Trace != "" {
 		row("trace", cli.Printable(msg.Trace))
 	}
