@@ -3,11 +3,16 @@
 package clients
 
 import (
+	"bufio"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -16,6 +21,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
+	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/harness"
 	"qserver/internal/testsupport/testmode"
 )
@@ -116,6 +122,203 @@ func TestLoginClients(t *testing.T) {
 		"-verify_ip", "127.0.0.1", "-CAfile", ca.File)
 	talks("openssl s_client with a certificate", "STORED\r\nEND\r\n", "openssl", "s_client", "-quiet", "-verify_quiet", "-verify_return_error",
 		"-connect", closed.Addr, "-CAfile", ca.File, "-cert", clientCert, "-key", clientKey)
+}
+
+// loginRecipe is a program around a recipe of the manual, which replaces RECIPE and creates client. The program enqueues
+// one job and waits for a line of input. It then enqueues until three more are confirmed, and prints each confirmed one.
+type loginRecipe struct {
+	name    string
+	marker  string // text of the recipe's code block, or the name of its table row
+	tls     bool
+	command func(t *testing.T) []string // up to the flag that takes the program's text
+	program string
+}
+
+const pythonRecipeLoop = `
+client.set("jobs", "before") and print("before", flush=True)
+input()
+confirmed = 0
+for n in itertools.count():
+    with contextlib.suppress(Exception):
+        if client.set("jobs", f"after{n}"):
+            print(f"after{n}")
+            confirmed += 1
+    if confirmed == 3:
+        break
+    time.sleep(0.05)
+`
+
+const pythonRecipeStart = `import contextlib, itertools, os, ssl, time
+server, user, password = os.environ["ADDRESS"], "shop", "secret"
+`
+
+func pythonWith(library string) func(*testing.T) []string {
+	return func(t *testing.T) []string { return []string{needPython(t, library), "-c"} }
+}
+
+var loginRecipes = []loginRecipe{
+	{
+		name: "pymemcache", marker: "class LoginClient", tls: true, command: pythonWith("pymemcache"),
+		program: pythonRecipeStart + "from pymemcache import Client\nRECIPE" + pythonRecipeLoop,
+	},
+	{
+		name: "pymemcache pooled", marker: "class LoginClient", tls: true, command: pythonWith("pymemcache"),
+		program: pythonRecipeStart + `from pymemcache import Client, PooledClient
+RECIPE
+client = PooledClient(server, default_noreply=False, tls_context=client.tls_context)
+client.client_class = LoginClient` + pythonRecipeLoop,
+	},
+	{
+		name: "python-memcached", marker: "class LoginHost", command: pythonWith("python-memcached"),
+		program: pythonRecipeStart + "import memcache\nRECIPE" + pythonRecipeLoop,
+	},
+	{
+		name: "pylibmc", marker: "pylibmc",
+		command: func(t *testing.T) []string { return []string{needLoginPython(t, "pylibmc")[0], "-c"} },
+		program: pythonRecipeStart + "from pylibmc import Client\nclient = RECIPE" + pythonRecipeLoop,
+	},
+	{
+		name: "Dalli", marker: "Dalli::Client.new", tls: true,
+		command: func(t *testing.T) []string {
+			return []string{harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", `require "dalli"`, "ruby"), "-e"}
+		},
+		program: `require "dalli"; require "openssl"
+Dalli.logger.level = Logger::FATAL
+server, password = ENV["ADDRESS"], "secret"
+RECIPE
+put = ->(job) { (client.set("jobs", job, 0, raw: true) rescue sleep(0.05) && false) && $stdout.syswrite("#{job}\n") }
+nil until put.("before")
+$stdin.gets
+(0..).lazy.select { |n| put.("after#{n}") }.first(3)`,
+	},
+	{
+		name: "PHP Memcached", marker: "PHP Memcached",
+		command: func(t *testing.T) []string { return []string{needSASL(t, needPHP(t)), "-r"} },
+		program: `[$client, $user, $password] = [new Memcached(), "shop", "secret"];
+$client->RECIPE;
+$client->addServer(...explode(":", getenv("ADDRESS")));
+$put = fn ($job) => $client->set("jobs", $job) ? print("$job\n") : (int) usleep(50_000);
+while (!$put("before"));
+fgets(STDIN);
+for ($n = $confirmed = 0; $confirmed < 3; $n++) $confirmed += $put("after$n");`,
+	},
+	{
+		name: "memjs", marker: "memjs",
+		command: func(t *testing.T) []string { return append(needNode(t, "memjs"), "-e") },
+		program: `const [memjs, server, username, password] = [require("memjs"), process.env.ADDRESS, "shop", "secret"];
+const client = RECIPE;
+const print = console.log;
+console.log = () => {}; // memjs logs its retries there
+const put = async (job) => {
+  const stored = await client.set("jobs", job, {}).catch(() => require("timers/promises").setTimeout(50, false));
+  if (stored) print(job);
+  return stored;
+};
+(async () => {
+  while (!await put("before"));
+  await require("events").once(process.stdin, "data");
+  for (let n = 0, confirmed = 0; confirmed < 3; n++) confirmed += await put("after" + n);
+  process.exit();
+})();`,
+	},
+}
+
+// TestLoginRecipes replaces the server under each recipe of the manual, as a failover does. The client must log in again by
+// itself, and confirm no job that is not stored.
+func TestLoginRecipes(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	users := filepath.Join(dir, "users")
+	harness.WriteAccounts(t, users, "shop", "secret")
+	ca := harness.NewAuthority(t, dir, "ca")
+	cert, key := ca.Issue(t, dir, "server", 1)
+
+	for _, recipe := range loginRecipes {
+		t.Run(recipe.name, func(t *testing.T) {
+			t.Parallel()
+			text := strings.NewReplacer("ca.pem", ca.File, "[…]", "[server]").Replace(recipeText(t, recipe.marker))
+			command := append(recipe.command(t), strings.Replace(recipe.program, "RECIPE", text, 1))
+
+			flags := []string{"-auth-file", users, "-drain", "0s"}
+			if recipe.tls {
+				flags = append(flags, "-tls-cert", cert, "-tls-key", key)
+			}
+			s := harness.StartNode(t, flags...)
+
+			confirmed := enqueueAcrossRestart(t, s, command)
+			wantOnlyJobs(t, s, confirmed)
+		})
+	}
+}
+
+// recipeText returns the code block of access.md that contains marker, or else the code of the table row with that name.
+// Several pieces of code in a row are calls on a PHP object.
+func recipeText(t *testing.T, marker string) string {
+	t.Helper()
+	const page = "../../docs/access.md"
+	for _, block := range harness.CodeBlocks(t, page) {
+		if strings.Contains(block.Text, marker) {
+			return block.Text
+		}
+	}
+
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	row := regexp.MustCompile("(?m)^\\| " + marker + " \\| `(.*)` \\|$").FindSubmatch(text)
+	if row == nil {
+		t.Fatalf("%s has no recipe with %q", page, marker)
+	}
+	return strings.ReplaceAll(string(row[1]), "` and `", "; $client->")
+}
+
+// enqueueAcrossRestart runs the program of a loginRecipe, restarts the server after its first job, and returns the jobs that
+// it has confirmed.
+func enqueueAcrossRestart(t *testing.T, s *harness.Process, command []string) (confirmed []string) {
+	t.Helper()
+	var stderr strings.Builder
+	cmd := harness.BoundedCommand(t, command[0], command[1:]...)
+	cmd.Env, cmd.Stderr = append(harness.Environ(), "ADDRESS="+s.Addr), &stderr
+	stdin, inErr := cmd.StdinPipe()
+	stdout, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+
+	for lines := bufio.NewScanner(stdout); lines.Scan(); {
+		confirmed = append(confirmed, lines.Text())
+		if len(confirmed) == 1 {
+			s.Stop()
+			s.Start()
+			io.WriteString(stdin, "\n")
+		}
+	}
+
+	if err := cmd.Wait(); err != nil || len(confirmed) != 4 {
+		t.Fatalf("the client confirmed %q and ended with %v, want four jobs:\n%s", confirmed, err, &stderr)
+	}
+	return confirmed
+}
+
+// wantOnlyJobs checks that the server has the confirmed jobs, and has not stored a login as a job.
+func wantOnlyJobs(t *testing.T, s *harness.Process, confirmed []string) {
+	t.Helper()
+	s.HTTP = "shop:secret@" + s.HTTP
+	var list struct{ Messages []apitypes.Message }
+	if err := json.Unmarshal(s.Fetch(t, "/api/v1/queues/jobs/messages?state=ready"), &list); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, job := range confirmed {
+		isJob := func(m apitypes.Message) bool { return string(m.Base64) == job }
+		if !slices.ContainsFunc(list.Messages, isJob) {
+			t.Errorf("the client confirmed %q, but the server does not have it", job)
+		}
+	}
+	if logins, _ := countsOf(t, s, "login"); logins != (counts{}) {
+		t.Errorf("the queue login has %+v, want no message", logins)
+	}
 }
 
 // needSASL skips the test where libsasl2 has no PLAIN: without its plug-in clients can't log in.
