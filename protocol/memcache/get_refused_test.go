@@ -40,9 +40,19 @@ func TestRefusedGetsAreLoggedOnceAMinute(t *testing.T) {
 					sleep(25)
 				}
 			})
-			if got := log.String(); strings.Count(got, "refused a get") != want || strings.Count(got, reason) != want {
+			if got := log.String(); countGetWarnings(got, "") != want || countGetWarnings(got, reason) != want {
 				t.Errorf("%q: got the log %q, want %d warnings with %q", command, got, want, reason)
 			}
 		}
 	}
+}
+
+// countGetWarnings counts the warnings in log that concern a refused get and contain reason.
+func countGetWarnings(log, reason string) (count int) {
+	for line := range strings.Lines(log) {
+		if strings.Contains(line, "refused a get") && strings.Contains(line, reason) {
+			count++
+		}
+	}
+	return count
 }

@@ -101,7 +101,8 @@ func (c *conn) maySeeStats(q *storage.QueueStats) bool {
 func (c *conn) replyDenied(denied *permissionError) {
 	c.counts[cmdDenied]++
 	c.srv.warnRateLimited(denied.user, "command refused: its user lacks the right",
-		"user", denied.user, "right", denied.right, "queue", denied.queue, "peer", c.peer)
+		"user", denied.user, "right", denied.right, "queue", denied.queue, "peer", c.peer,
+		"advice", "grant it with qserver passwd -rights")
 
 	if c.cmd.Protocol == wire.Binary {
 		c.replyBinaryError(wire.StatusNotAllowed, denied.Error())
