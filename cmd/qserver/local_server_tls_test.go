@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"net"
 	"net/http"
 	"path/filepath"
 	"runtime"
@@ -114,6 +115,25 @@ func TestLocalCommandsWithDNSOnlyCertificate(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestLocalCommandsWithConstrainedIssuer(t *testing.T) {
+	t.Parallel()
+	issuer := certify(t, nil)
+	issuer.PermittedDNSDomains = []string{"example.com"}
+	issuer.ExcludedIPRanges = []*net.IPNet{{IP: net.IPv4zero.To4(), Mask: net.CIDRMask(0, 32)}}
+	der, err := x509.CreateCertificate(rand.Reader, issuer.Certificate, issuer.Certificate, issuer.key.Public(), issuer.key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	issuer.chainPEM = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+
+	dir := t.TempDir()
+	ca := issuer.write(t, filepath.Join(dir, "ca.pem"))
+	s := servertest.Start(t, "-tls-issuer-cert", ca, "-tls-issuer-key", ca, "-tls-ports", "both", "-admin-hosts", "q1.example.com")
+	file := writeText(t, filepath.Join(dir, "q.yaml"), "tls-ports: both\ntls-issuer-cert: ca.pem\nadmin: "+s.AdminAddr())
+
+	harness.Command{Args: []string{"health"}, Env: []string{"QSERVER_CONFIG=" + file}}.MustRun(t)
 }
 
 func TestHTTPPortAcceptsTheNamesOfItsCertificate(t *testing.T) {

@@ -83,7 +83,26 @@ func (o ownCertificate) verifyName(presented *x509.Certificate) error {
 	if presented.Equal(own) || slices.ContainsFunc(names, covers) {
 		return nil
 	}
+	if o.isFromConstrainedIssuer(presented) {
+		return nil
+	}
 	return presented.VerifyHostname(o.host)
+}
+
+// isFromConstrainedIssuer reports whether the local file is a -tls-issuer-cert with name constraints, and has signed
+// the server's certificate. The constraints may forbid the loopback address, and the file does not tell the server's
+// other names.
+func (o ownCertificate) isFromConstrainedIssuer(presented *x509.Certificate) bool {
+	hasConstraints := func(ca *x509.Certificate) bool {
+		domains := len(ca.PermittedDNSDomains) + len(ca.ExcludedDNSDomains)
+		ranges := len(ca.PermittedIPRanges) + len(ca.ExcludedIPRanges)
+		return domains+ranges > 0
+	}
+	hasSigned := func(ca *x509.Certificate) bool { return presented.CheckSignatureFrom(ca) == nil }
+
+	isLoopback := o.host == "localhost" || net.ParseIP(o.host).IsLoopback()
+	return isLoopback && o.chain[0].IsCA &&
+		slices.ContainsFunc(o.chain, hasConstraints) && slices.ContainsFunc(o.chain, hasSigned)
 }
 
 // verifyChain checks a server's certificate, apart from its names. If roots is nil, it uses the system's CAs.
