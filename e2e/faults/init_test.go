@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 
 	"qserver/internal/testsupport/harness"
 )
@@ -18,11 +19,10 @@ var setupDirectory = &fixture{build: func(tr *trial) {
 // initNode must install the same files with the same permissions as on a working disk, if need be when it is repeated.
 func initNode(tr *trial) {
 	tr.load(setupDirectory)
-	bundle, err := os.ReadFile(tr.path("setup", "bundle"))
-	tr.must(err)
+	bundle := readSetupBundle(tr)
 
-	args := []string{"init", "-node", "q1.localhost", "-root", tr.path("node")}
-	install := func() { tr.must(tr.execute(string(bundle), []string{harness.Binary(tr.t)}, args...).err()) }
+	args := initNodeArgs(tr)
+	install := func() { tr.must(tr.execute(bundle, []string{harness.Binary(tr.t)}, args...).err()) }
 	tr.watch("node")
 	install()
 	model, err := saveFiles(tr.path("node"))
@@ -30,7 +30,7 @@ func initNode(tr *trial) {
 	tr.must(os.RemoveAll(tr.path("node")))
 	tr.must(os.Mkdir(tr.path("node"), 0o700))
 
-	if _, succeeded := tr.injectCommand(string(bundle), args...); !succeeded {
+	if _, succeeded := tr.injectCommand(bundle, args...); !succeeded {
 		install()
 	}
 
@@ -48,4 +48,70 @@ func initNode(tr *trial) {
 			tr.t.Errorf("%s has %#v, want %#v", want.name, installed[i].pages, want.pages)
 		}
 	}
+}
+
+// outdatedNode is an installed node, and a setup directory that has since got another user, CA and setting.
+var outdatedNode = &fixture{build: func(tr *trial) {
+	tr.load(setupDirectory)
+	tr.must(tr.execute(readSetupBundle(tr), []string{harness.Binary(tr.t)}, initNodeArgs(tr)...).err())
+
+	tr.mustRun("passwd", "-token", tr.path("setup", "users"), "ann")
+	tr.must(os.Remove(tr.path("setup", "ca.pem")))
+	tr.must(os.Remove(tr.path("setup", "ca-key.pem")))
+	tr.must(os.WriteFile(tr.path("setup", "settings.yaml"), []byte("sync: always\n"), 0o644))
+	tr.mustRun("init", "-dir", tr.path("setup"))
+}}
+
+// updateNode must leave all of a node's files old or all of them new, and a repetition must complete it.
+func updateNode(tr *trial) {
+	tr.load(outdatedNode)
+	bundle := readSetupBundle(tr)
+	args := append(initNodeArgs(tr), "-update")
+	tr.watch("node")
+	before := readNodeFiles(tr)
+
+	output, succeeded := tr.injectCommand(bundle, args...)
+	afterFault := readNodeFiles(tr)
+	if !succeeded {
+		tr.must(tr.execute(bundle, []string{harness.Binary(tr.t)}, args...).err())
+	}
+
+	updated := readNodeFiles(tr)
+	for name, content := range updated {
+		if content == before[name] {
+			tr.t.Errorf("%s was not updated", name)
+		}
+	}
+
+	saysUnchanged := noChange.MatchString(output) || strings.Contains(output, "keeps its previous")
+	switch {
+	case saysUnchanged && !maps.Equal(afterFault, before):
+		tr.t.Errorf("the update says that it changed nothing, but the files are %q, want %q", afterFault, before)
+	case !maps.Equal(afterFault, before) && !maps.Equal(afterFault, updated):
+		tr.t.Errorf("the files are %q, want either %q or %q", afterFault, before, updated)
+	}
+}
+
+// readNodeFiles returns the mode and content of the files that updateNode changes, as a server finds them.
+func readNodeFiles(tr *trial) map[string]string {
+	files := make(map[string]string)
+	for _, name := range []string{"users", "ca.pem", "ca-key.pem", "qserver.yaml", "revision"} {
+		path := tr.path("node", "etc", "qserver", name)
+		info, err := os.Stat(path)
+		tr.must(err)
+		content, err := os.ReadFile(path)
+		tr.must(err)
+		files[name] = info.Mode().String() + " " + string(content)
+	}
+	return files
+}
+
+func readSetupBundle(tr *trial) string {
+	bundle, err := os.ReadFile(tr.path("setup", "bundle"))
+	tr.must(err)
+	return string(bundle)
+}
+
+func initNodeArgs(tr *trial) []string {
+	return []string{"init", "-node", "q1.localhost", "-root", tr.path("node")}
 }

@@ -59,6 +59,7 @@ var scenarios = []scenario{
 	{"repair-tree", repair(corruptTree), 4},
 	{"check", checkStore, 4},
 	{"init-node", initNode, 4},
+	{"init-update", updateNode, 3},
 	{"promote", promote, 4},
 	{"follow-master", switchOver("master"), 4},
 	{"follow-slave", switchOver("slave"), 4},

@@ -51,10 +51,12 @@ func (ca *CA) FirstToExpire() *x509.Certificate { return slices.MinFunc(ca.chain
 func (ca *CA) CheckNames(names []string, now time.Time) (permitted, forbidden []string, err error) {
 	for _, cert := range ca.chain {
 		if now.After(cert.NotAfter) {
-			return nil, nil, fmt.Errorf("the CA %q expired at %s", cert.Subject, cert.NotAfter.UTC().Format(time.RFC3339))
+			return nil, nil, fmt.Errorf("the CA %q expired at %s",
+				cert.Subject, cert.NotAfter.UTC().Format(time.RFC3339))
 		}
 		if cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0 {
-			return nil, nil, fmt.Errorf("the CA %q may not sign certificates: its key usage lacks keyCertSign", cert.Subject)
+			return nil, nil, fmt.Errorf("the CA %q may not sign certificates: its key usage lacks keyCertSign",
+				cert.Subject)
 		}
 
 		// A machine that has booted without a clock must still start its server.
@@ -64,7 +66,8 @@ func (ca *CA) CheckNames(names []string, now time.Time) (permitted, forbidden []
 	}
 
 	if err := ca.tryIssue(nil, now); err != nil {
-		return nil, nil, fmt.Errorf("clients would reject the certificates of the CA %q: %w", ca.Certificate.Subject, err)
+		return nil, nil, fmt.Errorf("clients would reject the certificates of the CA %q: %w",
+			ca.Certificate.Subject, err)
 	}
 
 	for _, name := range names {

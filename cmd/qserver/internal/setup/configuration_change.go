@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"slices"
@@ -27,7 +28,8 @@ func (c installedConfiguration) changeTo(text string) configurationChange {
 		if before[key] == after[key] {
 			continue
 		}
-		change.differences = append(change.differences, key+": "+orDefault(after[key])+" (was "+orDefault(before[key])+")")
+		difference := fmt.Sprintf("%s: %s (was %s)", key, orDefault(after[key]), orDefault(before[key]))
+		change.differences = append(change.differences, difference)
 
 		// A running cluster keeps its own list of members, so a new list alone needs no restart.
 		if key != "cluster" {

@@ -61,8 +61,8 @@ func (d directory) lacks(name string) bool {
 // settings.
 func (d directory) write(name string, content []byte) error {
 	mode := fs.FileMode(0o600)
-	if name == caFile || name == queuesFile || name == settingsFile { // scp keeps the mode, and every client needs the CA
-		mode = 0o644
+	if name == caFile || name == queuesFile || name == settingsFile {
+		mode = 0o644 // scp keeps the mode, and every client needs the CA
 	}
 	return writeFile(d.path(name), content, mode, ownGroup)
 }

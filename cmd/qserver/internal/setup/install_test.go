@@ -32,6 +32,30 @@ func TestInterruptedDirectoryIsCompleted(t *testing.T) {
 	}
 }
 
+func TestRestoredDataIsGivenToTheService(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("not applicable: only root can give files away")
+	}
+
+	n := newTestNode(t)
+	n.user = &syscall.Credential{Uid: 4321, Gid: 4321}
+	tree := filepath.Join(n.dataPath(), "tree")
+	outside := filepath.Join(n.root, "outside")
+	n.save(tree, "")
+	n.save(outside, "")
+	n.must(os.Symlink(outside, filepath.Join(n.dataPath(), "link")))
+
+	n.must(installMissingFiles(n.prepare(), installedFiles{missing: nodeFiles}, n.machine, reporter{}))
+
+	for path, want := range map[string]uint32{n.dataPath(): 4321, tree: 4321, outside: 0} {
+		info, err := os.Stat(path)
+		n.must(err)
+		if got := info.Sys().(*syscall.Stat_t).Uid; got != want {
+			t.Errorf("%s belongs to the user %d, want %d", path, got, want)
+		}
+	}
+}
+
 func TestLeftoversAreRemoved(t *testing.T) {
 	target := &machine{root: t.TempDir()}
 	if err := target.makeDirectories(); err != nil {

@@ -154,7 +154,8 @@ func (m *machine) lock() (unlock func(), err error) {
 
 	err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		err = cli.WithCode(cli.ExitInUse, fmt.Errorf("another command is changing %s: repeat this one later", dir.Name()))
+		inUse := fmt.Errorf("another command is changing %s: repeat this one later", dir.Name())
+		err = cli.WithCode(cli.ExitInUse, inUse)
 	}
 	if err != nil {
 		return nil, errors.Join(err, dir.Close())

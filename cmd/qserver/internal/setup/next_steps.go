@@ -35,9 +35,11 @@ func printFirstSteps(dir directory, setupPlan plan, server string, out reporter)
 func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 	hadBundle := previous.Files != nil
 	if !hadBundle || previous.Plan.Revision == next.Plan.Revision {
-		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n", dir.path(bundleFile), next.Plan)
+		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n",
+			dir.path(bundleFile), next.Plan)
 		printInstall(dir, next.Plan.Hosts, out)
-		out.printLine("\nAdd -update for a host that has an earlier bundle. A new cluster continues with docs/production.md.")
+		out.printLine("\nAdd -update for a host that has an earlier bundle. " +
+			"A new cluster continues with docs/production.md.")
 		out.printLine("If you are rebuilding a lost cluster, restore first: docs/backup.md#rebuild-a-lost-cluster")
 		return
 	}
@@ -51,7 +53,8 @@ func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 			"docs/security.md#change-the-secret")
 	}
 	if changed(caKeyFile) {
-		out.printLine("\nThe CA has changed. Update no node until all clients trust it: docs/certificates.md#replace-the-ca")
+		out.printLine("\nThe CA has changed. Update no node until all clients trust it: " +
+			"docs/certificates.md#replace-the-ca")
 	}
 
 	printChangeSteps(dir, previous.Plan, next.Plan, out)

@@ -110,7 +110,8 @@ func commitAndReload(ctx context.Context, files *transaction, target *machine) (
 	if err == nil {
 		return state, nil
 	}
-	err = rollBack(files, fmt.Errorf("the server refused to reload: %w\nIts log has the reason: journalctl -u qserver\n"+
+	err = rollBack(files, fmt.Errorf("the server refused to reload: %w\n"+
+		"Its log has the reason: journalctl -u qserver\n"+
 		"Correct that, or stop the service, and repeat the command", err))
 
 	// The server has loaded those of the new files that it could read. This reload may well fail like the first, and
@@ -122,14 +123,16 @@ func commitAndReload(ctx context.Context, files *transaction, target *machine) (
 // rollBack returns to the old files, and adds the outcome to cause.
 func rollBack(files *transaction, cause error) error {
 	if err := files.rollBack(); err != nil {
-		return fmt.Errorf("%w\nThe node has either all of the update or none of it, so repeat the command: %w", cause, err)
+		return fmt.Errorf("%w\nThe node has either all of the update or none of it, so repeat the command: %w",
+			cause, err)
 	}
 	return fmt.Errorf("the node keeps its previous users, CA and settings, because %w", cause)
 }
 
 // print tells the operator what the update has changed, and what it has left alone.
 func (u *nodeUpdate) print(node string, revision int64, out reporter) {
-	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(u.files)), func(name string) bool { return name == revisionFile })
+	changed := slices.Sorted(maps.Keys(u.files))
+	changed = slices.DeleteFunc(changed, func(name string) bool { return name == revisionFile })
 	if len(changed) == 0 {
 		out.printLine("%s needed no change for the bundle %s.", node, describeRevision(revision))
 	} else {

@@ -51,7 +51,8 @@ func (f installedFiles) checkUpdate(setupPlan plan, node string, target *machine
 
 	if setupPlan.Revision < f.revision {
 		return fmt.Errorf("the bundle %s is older than the installed one %s: use the current bundle, "+
-			"or see docs/init.md#change-the-cluster", describeRevision(setupPlan.Revision), describeRevision(f.revision))
+			"or see docs/init.md#change-the-cluster",
+			describeRevision(setupPlan.Revision), describeRevision(f.revision))
 	}
 
 	// A node may take a name that is new to it, if its old one has left the plan. It must never take another member's.
@@ -63,7 +64,8 @@ func (f installedFiles) checkUpdate(setupPlan plan, node string, target *machine
 		return err
 	}
 	address := clusterAddress(node)
-	isOtherMember := slices.Contains(strings.Split(values["cluster"], ","), address) && values["cluster-listen"] != address
+	members := strings.Split(values["cluster"], ",")
+	isOtherMember := slices.Contains(members, address) && values["cluster-listen"] != address
 	if setupPlan.hasHost(f.config.node) || isOtherMember {
 		return fmt.Errorf("this machine is set up as %s, not %s; to change that, see docs/init.md#rename-the-hosts",
 			f.config.node, node)
@@ -95,7 +97,8 @@ func (u *nodeUpdate) planConfiguration(
 			continue
 		}
 		key := keyOf(setting)
-		u.warn("%s has its own %q, which overrides %q in %s; to share the setting, delete that line and repeat the command",
+		u.warn("%s has its own %q, which overrides %q in %s; "+
+			"to share the setting, delete that line and repeat the command",
 			path, key+": "+own[key], setting, settingsFile)
 	}
 

@@ -225,7 +225,7 @@ func TestRefusedUpdateChangesNothing(t *testing.T) {
 		},
 		"another cluster's secret": func(_ *testNode, b *bundle) { b.Files[secretFile] = []byte("0123456789abcdef") },
 		"without -update":          func(n *testNode, _ *bundle) { n.must(os.Remove(n.configPath(secretFile))) },
-		"would have no effect":     func(n *testNode, _ *bundle) { n.save(n.configPath(configFile), "auth-file: other\n") },
+		"would have no effect":     func(n *testNode, _ *bundle) { n.save(n.configPath(configFile), "auth-file: x\n") },
 		"could not start":          func(n *testNode, _ *bundle) { n.save(n.program+"-refuses", "") },
 		"refused to reload":        func(n *testNode, _ *bundle) { n.save(filepath.Join(n.bin, "refuse-reload"), "") },
 		"is a symbolic link": func(n *testNode, _ *bundle) {
@@ -327,8 +327,9 @@ func TestSettingsFile(t *testing.T) {
 	}
 
 	generated, _ := parseValues(configFile, renderConfiguration(setupPlan, "q1", dataDir))
-	if got, want := slices.Sorted(maps.Keys(generated)), slices.Sorted(slices.Values(initKeys)); !slices.Equal(got, want) {
-		t.Errorf("a configuration has the keys %q, want %q", got, want)
+	keys := slices.Sorted(maps.Keys(generated))
+	if !slices.Equal(keys, slices.Sorted(slices.Values(initKeys))) {
+		t.Errorf("a configuration has the keys %q, want %q", keys, initKeys)
 	}
 
 	examples := strings.NewReplacer("# ", "# ", "#", "").Replace(settingsExamples)
