@@ -57,6 +57,10 @@ func TestFollowUpJob(t *testing.T) {
 
 	runFollowUp(t, nodes[1], "shop.", documentedBlock(t, "work.md", "-follow-up"), url+"&prefix=shop.")
 	runFollowUp(t, nodes[1], "", localize(loopRecipe), url+" "+localize(loopVariables))
+
+	// A list on the HTTP port does what that loop did.
+	const listRecipe = "qserver put list.mail -admin https://q1:1978,q2:1978,q3:1978 -dedup signup"
+	runFollowUp(t, nodes[1], "list.", localize(listRecipe), url+"&prefix=list. "+localize(loopVariables))
 }
 
 // runFollowUp runs script as a job of the queue signups, and checks that it enqueues one job in mail. prefix is that of

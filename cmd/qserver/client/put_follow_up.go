@@ -24,8 +24,8 @@ type followUpTarget struct {
 	queue  string // without the URL's prefix
 }
 
-// newFollowUpTarget returns the target for a queue at QSERVER_URL, or a usage error if it cannot honor one of flags. The
-// caller must close its client.
+// newFollowUpTarget returns the target for a queue at QSERVER_URL, or a usage error if it cannot honor one of flags.
+// The caller must close its client.
 func newFollowUpTarget(flags *flag.FlagSet, environ []string, queue string) (target followUpTarget, err error) {
 	for name := range strings.FieldsSeq(remote.Flags) {
 		if isFlagSet(flags, name) {

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -109,8 +108,8 @@ func describeContent(queues []storage.QueueStats) string {
 		len(queues), cli.Plural(len(queues), "queue"))
 }
 
-// adviseOnExistingData returns a line, preceded by a line end, that counts the jobs that the operator would set aside by
-// making room in dir. It returns "" if dir is not a data directory.
+// adviseOnExistingData returns a line, preceded by a line end, that counts the jobs that the operator would set aside
+// by making room in dir. It returns "" if dir is not a data directory.
 func adviseOnExistingData(dir string, progress offline.Progress) string {
 	if _, err := os.Lstat(folder.TreePath(dir)); err != nil {
 		return ""
@@ -124,11 +123,13 @@ func adviseOnExistingData(dir string, progress offline.Progress) string {
 		return "\nThe directory may hold jobs that the backup lacks, but they cannot be counted: see qserver check."
 	}
 
-	counted := "\nMoving the directory away would set aside " + describeContent(report.Queues) + "."
-	if !slices.ContainsFunc(report.Queues, func(q storage.QueueStats) bool { return q.Items+q.Dead > 0 }) {
-		return counted
+	content := describeContent(report.Queues)
+	if _, err := os.Lstat(filepath.Join(dir, folder.ClusterName)); err == nil {
+		// A node's store can lag behind its Raft log, and behind the other nodes.
+		content += ", and any newer jobs that this node has not applied"
 	}
-	return counted + "\nKeep it, because the backup may lack them (docs/backup.md#what-happens-to-your-jobs)."
+	return "\nMoving the directory away would set aside " + content + ".\n" +
+		"Keep it, because the backup may lack them (docs/backup.md#what-happens-to-your-jobs)."
 }
 
 // restoreInto unpacks and verifies source in dir, and only then commits it as a data directory. It locks dir itself,
