@@ -35,6 +35,8 @@ func TestDocumentedPermissions(t *testing.T) {
 	production := harness.StartProduction(t)
 	var turn sync.Mutex // frameworks share queue names, and AddUser must not overlap
 
+	t.Run("app makes no server-wide requests", func(t *testing.T) { checkAppIsConfined(t, production) })
+
 	forEachFramework(t, func(t *testing.T, s subject, framework string) {
 		turn.Lock()
 		t.Cleanup(turn.Unlock) // after the worker has been killed
@@ -65,6 +67,25 @@ func TestDocumentedPermissions(t *testing.T) {
 			t.Errorf("with %q the worker printed %q, want no refusal", line, worker.Output())
 		}
 	})
+}
+
+// checkAppIsConfined sends commands through a follower as the user that qserver init creates for the application.
+func checkAppIsConfined(t *testing.T, production *harness.Production) {
+	run := func(args ...string) error {
+		cmd := production.Follower().Command(args...)
+		cmd.Env = append(cmd.Env, "QSERVER_TOKEN="+production.Password("app"))
+		_, err := cmd.Run(t)
+		return err
+	}
+
+	if err := run("set", "confined", "max_items=1"); err != nil {
+		t.Errorf("changing a setting: %v", err)
+	}
+	for _, args := range [][]string{{"audit"}, {"backup", filepath.Join(t.TempDir(), "backup")}} {
+		if err := run(args...); !strings.Contains(harness.ErrText(err), "no right to manage") {
+			t.Errorf("%q: got the error %v, want a refusal", args, err)
+		}
+	}
 }
 
 // wantPermitted runs a command of the application, which must succeed and print this text.
