@@ -68,6 +68,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "wrong credentials", run: (*trial).wrongCredentials, only: func(s subject) bool {
 		return !s.framework || strings.HasPrefix(s.name, "laravel") && runsTransport(s)
 	}},
+	{name: "stale node", run: (*trial).staleNode, only: runsTransport, network: true},
 	{name: "wrong server", run: (*trial).wrongServer, only: isLanguageClient},
 	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
 	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguageClient},

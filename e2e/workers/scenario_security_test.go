@@ -3,6 +3,7 @@
 package workers
 
 import (
+	"bytes"
 	"net"
 	"net/url"
 	"path/filepath"
@@ -67,8 +68,9 @@ func (c *trial) wrongCredentials() {
 	users := c.authFile()
 	harness.MustRun(c, "passwd", "-rights", "all=other", users, "bob")
 	c.serve("-auth-file", users)
+	hosts := c.server.Addr + "," + c.proxy(nil).address
 	for user, pattern := range map[string]string{"ann": "auth|login|password|credential", "bob": "permi|denied|right"} {
-		address := patientURL(withLogin(user, "s3cret", c.server.Addr))
+		address := patientURL(withLogin(user, "s3cret", hosts))
 		w, p := c.work(workerOptions{url: address}), c.produce(address)
 		w.stopping = true
 		c.wantRaised(p, pattern, "job")
@@ -88,6 +90,44 @@ func (c *trial) wrongCredentials() {
 	if c.api("GET", "status", nil, &status); status.Messages.Bytes > len(c.encode("jobs", "job")) {
 		c.Error("the password was stored as a message on a server without users")
 	}
+}
+
+// refusalMemory is how long a client sends no further login to a server that has refused one.
+const refusalMemory = 10 * time.Second
+
+// staleNode puts a server that has missed a change of password first in the URL. A language's client must also wait
+// for the second server, which at first drops its connections, as in an election.
+func (c *trial) staleNode() {
+	oldUsers := filepath.Join(c.TempDir(), "users")
+	harness.WriteAccounts(c, oldUsers, "ann", "revoked")
+	stale := c.newServer("-auth-file", oldUsers, "-sync", "never")
+	c.serve("-auth-file", c.authFile())
+
+	newURL := func(logins *atomic.Int64) string {
+		first := c.proxy(func(_ bool, chunk []byte) bool {
+			logins.Add(int64(bytes.Count(chunk, []byte("set login "))))
+			return true
+		})
+		first.redirect(stale.Addr)
+
+		var requests atomic.Int64
+		second := c.proxy(func(bool, []byte) bool { return c.subject.framework || requests.Add(1) > 3 })
+		return patientURL(withLogin("ann", annPassword, first.address), second.address)
+	}
+
+	var logins atomic.Int64
+	start := time.Now()
+	c.work(workerOptions{url: newURL(new(atomic.Int64))})
+	p := c.produce(newURL(&logins))
+	jobs := []string{"first", "second", "third"}
+	for _, job := range jobs {
+		c.enqueue(p, "jobs", enqueueOptions{}, job)
+	}
+
+	if got, most := logins.Load(), 1+int64(time.Since(start)/refusalMemory); got > most {
+		c.Errorf("the producer sent %d logins to the stale node, want at most %d", got, most)
+	}
+	c.wantAcked("jobs", jobs...)
 }
 
 func (c *trial) wrongCertificate() {

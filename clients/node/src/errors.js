@@ -11,6 +11,8 @@ class UnavailableError extends QserverError {}
 class ConnectError extends UnavailableError {
   /** Whether one side rejected the other's certificate. */
   untrusted = false;
+  /** @type {AuthenticationError | undefined} is set if this server has refused the login */
+  refusal;
   /** Whether something accepted the connection. */
   reached = false;
   /** Whether a step before the login timed out. */
@@ -37,7 +39,7 @@ const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR 
 /** @param {string} line an error response of the server */
 function responseError(line) {
   if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
-  if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the manage permission');
+  if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the maintain permission');
   if (lacksOption(line)) return new RefusedError(`${line}; groups and job keys require a newer server`);
   if (line === 'ERROR') return new RefusedError('the server is not qserver; a cache such as memcached would lose the jobs');
   if (/^CLIENT_ERROR .*(lacks the right|not allowed|allow-flush-all)/.test(line)) return new PermissionError(line);

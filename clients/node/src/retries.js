@@ -54,12 +54,12 @@ class Retries {
   }
 
   /**
-   * Returns the error that ends the worker, if its credentials were refused, or a certificate at every host.
+   * Returns the error that ends the worker, if it lacks a permission, or every host refused its login or a certificate.
    * @param {unknown} error
    */
   lockout(error) {
     if (error instanceof AuthenticationError || error instanceof PermissionError) return error;
-    return this.#round.untrusted ? new AuthenticationError(this.#round.error?.message) : undefined;
+    return this.#round.untrusted ? new AuthenticationError(this.#round.error?.message) : this.#round.lockout();
   }
 
   /**

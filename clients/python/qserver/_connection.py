@@ -157,7 +157,7 @@ def _error(line: str) -> Error:
         raise ConnectionError(f"unexpected reply {line[:80]!r}; is this qserver's memcached port?")
 
     if text.startswith("flush_all not allowed"):
-        return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the manage permission")
+        return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the maintain permission")
     if lacks_option(Refused(text)):
         return Refused(f"{text}: groups and job keys require a newer server")
     if text.startswith(("unauthenticated", "bad authentication")):

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from ._commands import PING, Command
 from ._connection import HURRIED, Connection, NoAnswer, Reply, checked
 from ._leader import Leader, LeaderFinder
+from ._refusals import Refusals
 from ._servers import Server, Servers
 from ._slots import Slots
 from .errors import AuthenticationFailed, Error, OutcomeUnknown, Unavailable
@@ -130,6 +131,7 @@ class Pool:
         self.locked_out = False
         self._greeting = greeting
         self._servers = Servers(url.hosts)
+        self._refusals = Refusals()
         self._idle: list[Connection] = []
         self._slots = Slots(_MAX_CONNECTIONS)
         self._pid = os.getpid()
@@ -260,17 +262,23 @@ class Pool:
                 break
 
         self.locked_out = not reached and len(refusals) == len(self.url.hosts)
-        if refusals:
+        if self.locked_out:
+            self._refusals.forget()  # the caller may call again once the servers are corrected
             call.fail(refusals.popitem()[1])
+        elif refusals and not reached:
+            # The host may only have missed a change of password, and one that is unavailable now may still accept.
+            host, refusal = refusals.popitem()
+            call.fail(Unavailable(f"{format_address(self.url.hosts[host])}: {refusal}; no other host is available"))
 
     def _connect(self, server: Server, limits: Limits, hurried: bool) -> Connection | None:
         """Returns None if a hurried server needs more time."""
         longest = HURRIED if hurried else math.inf
         try:
-            connection = Connection(
-                self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest),
-            )
-            connection.log_in(self.url, self._greeting, limits.timeout)
+            with self._refusals.guard(server):
+                connection = Connection(
+                    self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest),
+                )
+                connection.log_in(self.url, self._greeting, limits.timeout)
         except (OSError, Error) as error:
             self.finder.reset()
             if hurried and isinstance(error, NoAnswer):

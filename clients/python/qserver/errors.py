@@ -33,7 +33,7 @@ class PermissionDenied(Refused):
 
 
 class AuthenticationFailed(Refused):
-    """The credentials are wrong or missing, or the server's certificate is not trusted."""
+    """At every host, the credentials are wrong or missing, or the server's certificate is not trusted."""
 
 
 class BulkError(Error):

@@ -96,6 +96,21 @@ class JobLookupTest < Minitest::Test
     assert_nil Qserver::Client.new(server.url, prefix: "shop.", **login).find_job(visible)
   end
 
+  def test_http_port_that_refuses_the_login_is_passed
+    users = "#{SCRATCH}/stale_users"
+    IO.popen([TestServer::PROGRAM, "passwd", users, "ann"], "w", %i[out err] => File::NULL) { _1.puts("revoked") }
+    stale = TestServer.new("-auth-file", users).http
+    id = client.enqueue(queue, "job")
+    find = lambda do |*ports|
+      Qserver::Client.new(admin: ports.join(","), user: "ann", password: "s3cret").find_job(id, queue: queue)
+    end
+
+    refute_nil find.call(stale, ENV.fetch("TEST_HTTP"))
+    closed = TCPServer.open("127.0.0.1", 0) { |listener| listener.local_address.inspect_sockaddr }
+    error = assert_raises(Qserver::UnavailableError) { find.call(stale, closed) }
+    assert_includes error.message, "the login is that of the qserver URL"
+  end
+
   def test_latency
     assert_equal 0, client.latency(queue)
     started = Time.now

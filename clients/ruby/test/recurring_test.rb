@@ -560,7 +560,7 @@ class RecurringTest < FilesCase
     connect(url, user: "bob", password: "s3cret")
     define(closed: task, open: task(queue: "open"))
     start.join
-    assert_match(/open is scheduled.*NOT updated \(fix .*shop:production:closed: .*manage/m, @lines.join)
+    assert_match(/open is scheduled.*NOT updated \(fix .*shop:production:closed: .*(maintain|manage)/m, @lines.join)
 
     connect(url)
     start.join

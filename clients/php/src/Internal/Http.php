@@ -26,6 +26,7 @@ final class Http
     private ?Address $last = null;
     /** The last history that both ports reported. */
     private ?string $history = null;
+    private readonly Refusals $refusals;
 
     /**
      * @param ?string $list see HttpAddress; by default QSERVER_ADMIN
@@ -36,6 +37,7 @@ final class Http
         private readonly ?string $list = null,
         private ?string $ca = null,
     ) {
+        $this->refusals = new Refusals();
     }
 
     /** QSERVER_ADMIN belongs to QSERVER_URL's servers, which must get neither the login nor the actions for others. */
@@ -61,7 +63,8 @@ final class Http
 
         $body = $json === null ? '' : json_encode($json, JSON_THROW_ON_ERROR);
         $hosts = array_column($this->addresses, 'host');
-        $rounds = new Rounds($this->url, $hosts, Clock::now() + $this->url->retry, $this->last);
+        $deadline = Clock::now() + $this->url->retry;
+        $rounds = new Rounds($this->url, $hosts, $deadline, $this->last, refusals: $this->refusals);
         $probe = fn (Address $address, float $limit): array
             => $this->exchange($this->open($address, $limit), $address, 'GET', 'readyz?for=workers', '');
 
@@ -69,16 +72,18 @@ final class Http
             $this->last = $address;
             $mayHaveRun = false;
             try {
-                if ($method === 'GET') { // a slave refuses the others itself
+                $this->refusals->guard($address, function () use ($address, $readiness): void {
                     $this->rejectSlave($address, ...$readiness);
-                }
-                $this->rejectOtherServer($address);
+                    $this->rejectOtherServer($address);
+                });
 
                 $stream = $this->open($address);
                 $mayHaveRun = $method !== 'GET';
                 [$status, $text] = $this->exchange($stream, $address, $method, "api/v1/$path", $body);
                 $mayHaveRun = $mayHaveRun && $status !== 421;
                 return self::result($address, $status, $text);
+            } catch (AuthenticationException $error) { // the request has done nothing
+                $rounds->fail($address, $error);
             } catch (ConnectionException $error) {
                 $rounds->fail($address, $error);
                 if ($mayHaveRun) {
@@ -90,15 +95,17 @@ final class Http
         throw new ConnectionException("{$rounds->error()->getMessage()}; " . self::ADVICE, 0, $rounds->error());
     }
 
-    /** A slave's data may be outdated. A reverse proxy may lack these endpoints. */
+    /** A slave's data and permissions may be outdated. A reverse proxy may lack these endpoints. */
     private function rejectSlave(Address $address, int $status, string $text): void
     {
         if ($status !== 503) {
             return;
         }
 
-        // A master may be unready for the same reason as a slave, such as a shutdown.
-        if (str_contains($text, '"read-only') || $this->replication($address, 'role') === 'slave') {
+        // A master may be unready for the same reason as a slave, such as a shutdown. Asking also checks the login,
+        // without which a wrong password would look like an outage of the slaves.
+        $role = $this->replication($address, 'role');
+        if ($role === 'slave' || str_contains($text, '"read-only')) {
             self::result($address, $status, $text); // throws
         }
     }
@@ -121,7 +128,10 @@ final class Http
 
     private function replication(Address $address, string $field): mixed
     {
-        [, $text] = $this->exchange($this->open($address), $address, 'GET', 'api/v1/replication', '');
+        [$status, $text] = $this->exchange($this->open($address), $address, 'GET', 'api/v1/replication', '');
+        if ($status === 401 && $this->url->user !== null) {
+            self::result($address, $status, $text); // throws
+        }
         return json_decode($text, true)[$field] ?? null;
     }
 

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use InvalidArgumentException;
+use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\PermissionException;
 use Qserver\Url;
@@ -65,7 +66,7 @@ final class Overview
                 if ($fits($connection->call($stats))) {
                     return true;
                 }
-            } catch (ConnectionException $error) {
+            } catch (ConnectionException | AuthenticationException $error) {
                 $rounds->fail($address, $error);
             }
         }

@@ -70,7 +70,7 @@ final class Reply
                 "$message; groups and job keys require a newer server",
             ),
             str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(
-                "$subject: a purge requires -allow-flush-all or, on a server with users, the manage permission",
+                "$subject: a purge requires -allow-flush-all or, on a server with users, the maintain permission",
             ),
             str_contains($this->line, 'lacks the right'),
             str_contains($this->line, 'not allowed') => new Exception\PermissionException($message),

@@ -6,6 +6,7 @@ namespace Qserver\Internal;
 
 use Closure;
 use Generator;
+use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Url;
 
@@ -14,6 +15,9 @@ use Qserver\Url;
  *
  * A powered-off host sends no refusal, so a server gets only a short time while another remains in the round. One that
  * misses it may just be slow: it moves to the end of the round, and gets the full timeout there.
+ *
+ * A server that refuses the login may only have missed a change of password, so that ends the call only if every host
+ * refuses.
  *
  * @internal
  */
@@ -27,6 +31,7 @@ final class Rounds
      * @param non-empty-list<string> $hosts
      * @param ?Address $last the server that was last used
      * @param ?Address $leader starts the first round, before any lookup
+     * @param ?Refusals $refusals is emptied if every host refuses, so that a later call finds corrected servers
      */
     public function __construct(
         private readonly Url $url,
@@ -34,6 +39,7 @@ final class Rounds
         private readonly float $deadline,
         private readonly ?Address $last = null,
         private readonly ?Address $leader = null,
+        private readonly ?Refusals $refusals = null,
     ) {
     }
 
@@ -43,6 +49,7 @@ final class Rounds
      * @template T
      * @param Closure(Address, float): T $open gets a first response, with a limit in seconds for each step
      * @return Generator<Address, T>
+     * @throws AuthenticationException if a host has refused the login, and each other one the login or a certificate
      */
     public function reach(Closure $open): Generator
     {
@@ -56,17 +63,26 @@ final class Rounds
         }
     }
 
-    public function fail(Address $address, ConnectionException $error): void
+    public function fail(Address $address, ConnectionException|AuthenticationException $error): void
     {
+        if ($error instanceof AuthenticationException) {
+            $error = new ConnectionException($error->getMessage(), Socket::BAD_LOGIN, $error);
+        }
+
         $address->failed = true;
         $earlier = $this->errors[$address->index] ?? $error;
         unset($this->errors[$address->index]);
         $this->errors[$address->index] = self::rank($earlier) > self::rank($error) ? $earlier : $error;
     }
 
+    /** Returns the last error. It also names a refused login, because the password may be wrong. */
     public function error(): ConnectionException
     {
-        return $this->errors[array_key_last($this->errors)];
+        $last = $this->errors[array_key_last($this->errors)];
+        $refusal = $this->loginRefusal();
+        return $refusal === null || $last->getCode() === Socket::BAD_LOGIN
+            ? $last
+            : new ConnectionException("{$last->getMessage()}; {$refusal->getMessage()}", $last->getCode(), $last);
     }
 
     /** Reports whether a certificate was refused on every host, in the last complete round. */
@@ -118,6 +134,29 @@ final class Rounds
 
         $other = static fn (ConnectionException $error): bool => $error->getCode() !== Socket::BAD_CERTIFICATE;
         $this->certificatesRefused = array_filter($this->errors, $other) === [];
+        $this->throwIfLockedOut();
+    }
+
+    private function throwIfLockedOut(): void
+    {
+        $locksOut = static fn (ConnectionException $error): bool
+            => in_array($error->getCode(), [Socket::BAD_LOGIN, Socket::BAD_CERTIFICATE], true);
+        $refusal = $this->loginRefusal();
+        if ($refusal !== null && count(array_filter($this->errors, $locksOut)) === count($this->hosts)) {
+            $this->refusals?->forget();
+            throw $refusal;
+        }
+    }
+
+    private function loginRefusal(): ?AuthenticationException
+    {
+        foreach ($this->errors as $error) {
+            $cause = $error->getPrevious();
+            if ($cause instanceof AuthenticationException) {
+                return $cause;
+            }
+        }
+        return null;
     }
 
     /** @return list<Address> */
@@ -132,9 +171,9 @@ final class Rounds
         return $this->last?->failed ? [...$others, ...$last] : [...$last, ...$others];
     }
 
-    /** An address where nothing listens says nothing about the host, and one that got past TLS may serve later. */
+    /** An address where nothing listens says nothing about the host, and one that refused nothing may serve later. */
     private static function rank(ConnectionException $error): int
     {
-        return [Socket::UNREACHABLE => 0, Socket::BAD_CERTIFICATE => 1][$error->getCode()] ?? 2;
+        return [Socket::UNREACHABLE => 0, Socket::BAD_CERTIFICATE => 1, Socket::BAD_LOGIN => 1][$error->getCode()] ?? 2;
     }
 }

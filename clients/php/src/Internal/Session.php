@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Internal;
 
+use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\NotSentException;
 use Qserver\Exception\OutcomeUnknownException;
@@ -30,9 +31,12 @@ final class Session
     private bool $followsLeader;
     private ?Address $last = null;
     private ?Command $greeting = null;
+    private readonly Refusals $refusals;
 
     public function __construct(private readonly Url $url, private bool $persistent = false)
     {
+        $this->refusals = new Refusals();
+
         // A web request never searches, and Laravel Octane serves them from the command line.
         $isOctane = (bool) ($_SERVER['LARAVEL_OCTANE'] ?? (function_exists('getenv') && getenv('LARAVEL_OCTANE')));
         $this->followsLeader = PHP_SAPI === 'cli' && !$isOctane;
@@ -123,7 +127,8 @@ final class Session
             }
         }
 
-        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last, $this->leader()?->address());
+        $leader = $this->leader()?->address();
+        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last, $leader, $this->refusals);
         $open = fn (Address $address, float $limit): Connection => $this->open($address, $limit, $slot);
         foreach ($rounds->reach($open) as $address => $connection) {
             $error = $this->prepare($connection);
@@ -220,15 +225,15 @@ final class Session
         }
     }
 
-    private function prepare(Connection $connection): ?ConnectionException
+    private function prepare(Connection $connection): ConnectionException|AuthenticationException|null
     {
         try {
-            $connection->logIn();
+            $this->refusals->guard($connection->address, $connection->logIn(...));
             if ($this->greeting !== null) {
                 $connection->call($this->greeting);
             }
             return null;
-        } catch (ConnectionException $error) {
+        } catch (ConnectionException | AuthenticationException $error) {
             $connection->placement?->afterFailure();
             $connection->close();
             return $error;

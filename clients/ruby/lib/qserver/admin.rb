@@ -7,9 +7,9 @@ require_relative "pool"
 require_relative "url"
 
 module Qserver
-  # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It never resends.
-  # It keeps to one server, and is for one thread. Copies of an unused instance each choose theirs, starting with the
-  # last that worked.
+  # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It resends a request only
+  # after a refused login, and otherwise keeps to one server. It is for one thread. Copies of an unused instance each
+  # choose their server, starting with the last that worked.
   class Admin
     PORT = 1978
     ADDRESS = %r{\A(?:(https?)://)?([\w.-]*|\[[\h:.]+\])(?::(\d{1,5}))?(/(?:[\w.~/-]|%\h\h)*)?\z}
@@ -125,10 +125,13 @@ module Qserver
     end
 
     # A slave is never ready, so its possibly outdated data is not read. Cluster nodes forward requests to their leader.
-    def ready_server
-      errors = {}
+    # refusals has the error of each server that has refused the login.
+    def ready_server(refusals)
+      errors = refusals.dup
       @servers.round(errors) do |server, short_timeout|
-        result(server, transmit(server, "GET", "/readyz?for=workers", nil, short_timeout))
+        readiness = transmit(server, "GET", "/readyz?for=workers", nil, short_timeout)
+        check_login(server) if refusals.any? && readiness.code == "503"
+        result(server, readiness)
         return @servers.current = server
       rescue Error => e
         short_timeout && timeout?(e.cause) ? Servers::Slow.new : e
@@ -136,7 +139,15 @@ module Qserver
 
       messages = errors.map { |server, error| (error.is_a?(Error) ? error : unreachable(server, error)).message }
       refused = errors.group_by { |server, _| server.host }.values.all? { |pairs| pairs.map(&:last).any?(RefusedError) }
+      raise refusals.values.first if refused && refusals.any?
+
       raise refused ? RefusedError : UnavailableError, messages.uniq.join("; ")
+    end
+
+    # The readiness check needs no login. Without this one, a wrong password would look like an outage of the slaves.
+    def check_login(server)
+      response = transmit(server, "GET", "/api/v1/replication", nil)
+      raise failure(server, response) if response.code == "401"
     end
 
     def timeout?(error)
@@ -149,7 +160,19 @@ module Qserver
       UnavailableError.new("#{uri(server)}: #{error.message}; check QSERVER_ADMIN and the server's -admin")
     end
 
-    def call(method, path, body = nil) = transmit(@server ||= ready_server, method, "/api/v1/#{path}", body)
+    # A server that refuses the login has done nothing, and may only have missed a change of password.
+    def call(method, path, body = nil)
+      refusals = {}
+      loop do
+        @server ||= ready_server(refusals)
+        response = transmit(@server, method, "/api/v1/#{path}", body)
+        return response unless response.code == "401"
+
+        refusals[@server] = failure(@server, response)
+        @server = nil
+      end
+    end
+
     def missing?(response) = response.code == "404" && !decode(response.body).nil?
 
     def result(server, response)

@@ -63,7 +63,7 @@ module Qserver
     # The listing omits the queues that the user may not count, although the user may have enqueued the job there.
     def check_hidden_queues
       rights = @admin.request("GET", "me").fetch("rights")
-      listed = granted(rights, %w[count see manage all])
+      listed = granted(rights, %w[count see maintain manage all])
       hidden = granted(rights, %w[put]).reject { |name| listed.any? { |pattern| covers?(pattern, name) } }
       return if hidden.empty?
 

@@ -3,6 +3,7 @@
 require_relative "backoff"
 require_relative "connection"
 require_relative "leader_finder"
+require_relative "refusals"
 require_relative "slots"
 
 module Qserver
@@ -26,6 +27,7 @@ module Qserver
       @tls = tls_context if url.tls?
       @transient = [IOError, SystemCallError, SocketError, *(OpenSSL::SSL::SSLError if @tls)]
       @servers = Servers.new(url.hosts, url[:timeout])
+      @refusals = Refusals.new
       @slots = Slots.new(SIZE)
       @mutex = Mutex.new # guards @idle
       @idle = []
@@ -134,16 +136,19 @@ module Qserver
       end
     end
 
-    # Yields a new connection, and returns the transient error. A server that refuses a command has worked too.
+    # Yields a new connection, and returns the transient error. A refused login is one, because that server may only
+    # have missed a change of password. A server that refuses a command has worked too.
     def attempt(server, short_timeout, leader)
       connection = Connection.new(server, @url[:timeout])
       connection.leader = leader
       connected = false
       error = transient_error do
-        handshake(connection, short_timeout)
+        @refusals.guard(server) { handshake(connection, short_timeout) }
         connected = true
         yield connection
       end
+    rescue AuthenticationError => e
+      connected ? raise : e
     ensure
       connection&.close unless connected
       if connected && !error
@@ -161,16 +166,29 @@ module Qserver
       e
     end
 
-    # A host's bad certificate counts even if its other addresses refuse connections, as ::1 often does for localhost.
     def give_up_if_due(errors, backoff, sent)
-      by_host = errors.group_by { |server, _| server.host }
-      hosts = by_host.transform_values { |pairs| pairs.map { |_, error| Protocol.reason(error.message) } }
+      by_host = errors.group_by { |server, _| server.host }.transform_values { |pairs| pairs.map(&:last) }
+      hosts = by_host.transform_values { |failures| failures.map { |error| Protocol.reason(error.message) } }
       details = hosts.map { |host, messages| "#{host.join(":")}: #{messages.uniq.join(", ")}" }.join("; ")
-      raise AuthenticationError, details if !sent && hosts.values.all? { |messages| messages.any?(UNTRUSTED) }
+
+      if by_host.values.all? { |failures| locked_out?(failures) }
+        @refusals.forget # the caller may call again once the servers are corrected
+        login_refusal = errors.values.grep(AuthenticationError).first
+        raise login_refusal if login_refusal
+        raise AuthenticationError, details unless sent
+      end
       return if backoff.elapsed < @url[:retry]
 
       raise UnavailableError, "qserver is unavailable, #{sent ? "outcome unknown" : "nothing was sent"} (#{details})",
             cause: errors.values.last
+    end
+
+    # Reports whether a host with these errors has refused the login or a certificate. That counts even if its other
+    # addresses refuse connections, as ::1 often does for localhost, but not if one of them has a server that answers.
+    def locked_out?(failures)
+      return false if failures.any?(UnavailableError)
+
+      failures.any? { |error| error.is_a?(AuthenticationError) || UNTRUSTED.match?(Protocol.reason(error.message)) }
     end
 
     def take_idle

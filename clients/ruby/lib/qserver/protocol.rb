@@ -25,7 +25,7 @@ module Qserver
     HINTS = {
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
       /\ACLIENT_ERROR flush_all/ =>
-        "a purge requires -allow-flush-all or, on a server with users, the manage permission",
+        "a purge requires -allow-flush-all or, on a server with users, the maintain permission",
       UNKNOWN_OPTION => "groups and job keys require a newer server",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"

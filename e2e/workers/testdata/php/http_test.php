@@ -100,6 +100,10 @@ $same($admin->message('{..}', $second)?->body, $large);
 // The HTTP port has a CA of its own here, so the request gets as far as the comparison.
 $refused(Exception\RefusedException::class, 'another server', fn () => $bodies("qserver://$ann$plain?timeout=60", $secureHttp, $ca));
 $refused(Exception\AuthenticationException::class, 'password', fn () => $bodies($url(''), $secureHttp));
+// One host's refusal of the login ends a call only if no other host can accept it.
+$newLogin = "qserver://ann:new@$plain?retry=0&timeout=60";
+$same($bodies($newLogin, "$secureHttp,http://$plainHttp", $ca), [$large]);
+$refused(Exception\ConnectionException::class, 'password', fn () => $bodies($newLogin, "$secureHttp,$closed", $ca));
 $refused(Exception\PermissionException::class, 'see', fn () => $bodies($url('bob:producer@'), $secureHttp));
 $refused(Exception\QserverException::class, 'https://', fn () => $bodies($url($ann), "http://$secureHttp"));
 $refused(Exception\ConnectionException::class, 'verify', fn () => $bodies("$plain?retry=0", "https://$secureHttp"));

@@ -1,0 +1,87 @@
+package qserver
+
+import (
+	"errors"
+	"sync"
+	"time"
+)
+
+// refusalMemory is how long a server that has refused the login gets no other. A wrong login takes a second, and many
+// of them make the server throttle this machine's logins.
+const refusalMemory = 10 * time.Second
+
+// loginRefusal is one server's refusal of the login. It does not match ErrRefused, because that server may only have
+// missed a change of password, so the call goes on with the others.
+type loginRefusal struct {
+	err error // matches ErrAuth
+}
+
+func (r loginRefusal) Error() string { return r.err.Error() }
+
+// asLoginRefusal wraps an error of a new connection in a loginRefusal if it matches ErrAuth.
+func asLoginRefusal(err error) error {
+	if errors.Is(err, ErrAuth) {
+		return loginRefusal{err}
+	}
+	return err
+}
+
+// refusals remembers which servers have refused the login. A client shares it with its workers' slots.
+type refusals struct {
+	mu       sync.Mutex // guards the map
+	byServer map[endpoint]rememberedRefusal
+}
+
+type rememberedRefusal struct {
+	err   error
+	until time.Time
+}
+
+// guard calls logIn, unless server has refused a login within refusalMemory. It then returns that error again.
+func (r *refusals) guard(server endpoint, logIn func() error) error {
+	if err := r.recall(server); err != nil {
+		return err
+	}
+
+	err := logIn()
+	r.record(server, err)
+	return err
+}
+
+// recall returns a server's recent refusal, or nil if the caller should ask the server.
+func (r *refusals) recall(server endpoint) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	refusal, ok := r.byServer[server]
+	if !ok || time.Now().Before(refusal.until) {
+		return refusal.err
+	}
+
+	// Renew the refusal, so that concurrent calls do not all ask again.
+	r.byServer[server] = rememberedRefusal{err: refusal.err, until: time.Now().Add(refusalMemory)}
+	return nil
+}
+
+// record notes the result of a login.
+func (r *refusals) record(server endpoint, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if !errors.Is(err, ErrAuth) {
+		delete(r.byServer, server)
+		return
+	}
+
+	if r.byServer == nil {
+		r.byServer = make(map[endpoint]rememberedRefusal)
+	}
+	r.byServer[server] = rememberedRefusal{err: err, until: time.Now().Add(refusalMemory)}
+}
+
+// forget makes the next call ask every server again.
+func (r *refusals) forget() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.byServer)
+}
