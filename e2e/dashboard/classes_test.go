@@ -111,6 +111,7 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkDisplayedTime(b)
 	checkJobLogStaysLive(b)
 	checkUnknownValues(b)
+	checkNodeDifferences(b)
 	checkFilteredActions(b, s)
 	checkPreview(b, s)
 	checkCountProgress(b)

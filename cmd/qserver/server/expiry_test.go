@@ -67,7 +67,7 @@ func TestCertificateExpiresWhileRunning(t *testing.T) {
 				t.Fatal(err)
 			}
 			var logged warningCounter
-			s := &Server{credentials: g, log: slog.New(slog.NewTextHandler(&logged, nil))}
+			s := &Server{config: g.certificates.settings, credentials: g, log: slog.New(slog.NewTextHandler(&logged, nil))}
 			go s.watchExpiry(t.Context())
 			after := func(d time.Duration, want string) {
 				t.Helper()
