@@ -19,9 +19,11 @@ var productionNodes = []string{"q1", "q2", "q3"}
 type production struct {
 	hosts
 	blocks []harness.CodeBlock // those that have not run yet
+	lost   []string            // jobs that were confirmed between the last backup and the loss of all hosts
 }
 
 // TestProductionPage runs every command of docs/production.md, unchanged and in order, while a producer enqueues jobs.
+// It also changes the cluster and rebuilds it, with the commands of the pages that production.md links to.
 func TestProductionPage(t *testing.T) {
 	t.Parallel()
 	p := &production{
@@ -39,9 +41,12 @@ func TestProductionPage(t *testing.T) {
 		{"producer", p.startProducer},
 		{"renewal", p.renewCertificates},
 		{"failed reload", p.failReload},
+		{"change without a node", p.changeWithoutFirstNode},
+		{"update of that node", p.updateFirstNode},
 		{"reboot", p.rebootLeader},
 		{"upgrade", p.upgrade},
 		{"replacement", p.replaceLeader},
+		{"rebuild", p.rebuild},
 		{"no job is lost", p.checkJobs},
 		{"backup without a node", p.backUpWithoutFirstNode},
 	} {
@@ -125,6 +130,7 @@ until [ -e stop ]; do
 	for node in q1 q2 q3; do
 		for queue in mail backlog; do
 			job=$queue-$((++n))
+			touch started
 			if timeout 5 qserver put $queue $job -server $node; then echo $job >>confirmed; fi
 			sleep 0.1
 		done
@@ -243,6 +249,7 @@ func (p *production) replaceLeader(t *testing.T) {
 	output(t, p.command(t, "up", "q3"))
 	p.run(t, "q3", "test ! -e /var/lib/qserver")
 	contains(t, p.follow(t, "init -node q3"), "leads 3 servers")
+	p.checkSameSettings(t, "q3")
 
 	p.lead(t, "q3") // so that the backlog comes from the new node's data
 	p.awaitFlow(t)
@@ -252,14 +259,19 @@ func (p *production) checkJobs(t *testing.T) {
 	confirmed := strings.Fields(p.await(t, "ops", "touch stop; test -e stopped; cat confirmed"))
 	p.run(t, "ops", "qserver move backlog mail -yes -server q3")
 
-	missing := slices.Clone(confirmed)
+	missing := slices.DeleteFunc(slices.Clone(confirmed), func(job string) bool { return slices.Contains(p.lost, job) })
 	defer func() { t.Logf("%d of %d confirmed jobs did not run: %q", len(missing), len(confirmed), missing) }()
 	harness.Eventually(t, "the worker runs every confirmed job", func() bool {
 		ran := strings.Split(p.run(t, "app", "sudo journalctl -u mail@1 -o cat"), "\n")
 		missing = slices.DeleteFunc(missing, func(job string) bool { return slices.Contains(ran, job) })
 		return len(missing) == 0
 	})
+	p.checkWorkerNeverExited(t)
+}
 
+// checkWorkerNeverExited covers the time since the worker was last started by hand.
+func (p *production) checkWorkerNeverExited(t *testing.T) {
+	t.Helper()
 	if got := p.run(t, "app", "systemctl show --value -p NRestarts mail@1"); got != "0" {
 		t.Errorf("the worker exited %s times, want 0", got)
 	}
@@ -267,5 +279,13 @@ func (p *production) checkJobs(t *testing.T) {
 
 func (p *production) backUpWithoutFirstNode(t *testing.T) {
 	p.run(t, "q1", "sudo systemctl stop qserver")
-	p.run(t, "ops", "rm /var/backups/qserver/*; sudo systemctl start qserver-backup; qserver check /var/backups/qserver/*")
+	before := strings.Fields(p.run(t, "ops", "ls /var/backups/qserver/*"))
+
+	p.run(t, "ops", "sudo systemctl start qserver-backup")
+
+	after := strings.Fields(p.run(t, "ops", "ls /var/backups/qserver/*"))
+	if len(after) != len(before)+1 {
+		t.Fatalf("a backup changed the files from %q to %q, want one more", before, after)
+	}
+	p.run(t, "ops", "qserver check "+after[len(after)-1])
 }
