@@ -417,6 +417,17 @@ func TestDashboardLogin(t *testing.T) {
 	b.until(`location.pathname === '/queues' && location.search === '?filter=x'`)
 	b.reads(harness.Operator)
 	b.click("Sign out")
+
+	// app may change queues, but not read the audit log.
+	b.login("app", prod.Password("app"))
+	b.reads("Sign out")
+	b.open("queue?name=mail.new")
+	b.reads("Pause")
+	if text := b.text("#rail"); strings.Contains(text, "Audit log") || strings.Contains(text, "read-only") {
+		t.Errorf("the navigation of app is %q, want neither the audit log nor read-only", text)
+	}
+	b.click("Sign out")
+
 	b.login("haru", prod.Password("haru"))
 	b.reads("haru, read-only")
 
