@@ -76,12 +76,7 @@ func rootOf(server *tls.Config) (root []byte, known bool) {
 	if err != nil {
 		return nil, false
 	}
-
-	keyID := last.AuthorityKeyId
-	if len(keyID) == 0 && bytes.Equal(last.RawIssuer, last.RawSubject) { // the chain includes the root
-		keyID = last.SubjectKeyId
-	}
-	return slices.Concat(last.RawIssuer, keyID), true
+	return slices.Concat(last.RawIssuer, last.AuthorityKeyId), true
 }
 
 // digestOfCAs returns a hash of the set of certificates in file. inUse is false unless they are those in loaded, as
