@@ -97,6 +97,25 @@ func (c *conn) maySeeStats(q *storage.QueueStats) bool {
 	return c.rights.Load().May(access.Count, q.Name)
 }
 
+// readOnlyInsteadOf returns the error with which a slave, or a follower without a leader, would refuse the denied
+// command anyway. It returns nil if the denial stands. Such a server may have missed a change of permissions, and a
+// denial would end a client that the master or leader accepts.
+func (c *conn) readOnlyInsteadOf(denied *permissionError) error {
+	changesQueue := denied.right == access.Put || denied.right == access.Take || denied.right == access.Maintain
+	if !changesQueue {
+		return nil
+	}
+
+	master := c.srv.Store.Master()
+	if master == "" {
+		return nil
+	}
+	if c.srv.Cluster != nil {
+		return c.explainNoLeader(&storage.ReadOnlyError{})
+	}
+	return &storage.ReadOnlyError{Master: master}
+}
+
 // replyDenied counts, logs and replies to a command whose user lacks a permission.
 func (c *conn) replyDenied(denied *permissionError) {
 	c.counts[cmdDenied]++

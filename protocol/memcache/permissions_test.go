@@ -213,6 +213,33 @@ func TestRights(t *testing.T) {
 	}
 }
 
+// Its users may be outdated, so a server that cannot run a command must send the client on instead of denying it.
+func TestReadOnlyServerDoesNotDenyChanges(t *testing.T) {
+	for reply, makeReadOnly := range map[string]func(*memcache.Server, *storage.Options){
+		"read-only: this is a slave of 10.0.0.1:1978": func(_ *memcache.Server, o *storage.Options) {
+			o.Master = "10.0.0.1:1978"
+		},
+		"no leader: DNS is down": func(s *memcache.Server, o *storage.Options) {
+			s.Cluster, o.Consensus = unreachableLeader{}, noLeader{}
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			users := newAccounts()
+			users.allow("user", "all=other")
+			c := start(t, pipes, func(s *memcache.Server, o *storage.Options) {
+				s.Accounts = users
+				makeReadOnly(s, o)
+			}).dial()
+			c.do(loginLine("user", "pass"), "STORED\r\n")
+
+			for _, command := range []string{"ms q 1\r\nx", "set q/setname 0 0 1\r\nx", "mg q v", "md q", "ma q/kick"} {
+				c.do(command+"\r\n", "SERVER_ERROR "+reply+"\r\n")
+			}
+			c.do("get q/peek\r\n", "CLIENT_ERROR "+refused(access.See, "queue q")+"\r\n")
+		})
+	}
+}
+
 // readFrame reads a response with this opaque, and returns its status and its value.
 func readFrame(c *client, opaque uint32) (status uint16, value string) {
 	c.t.Helper()
