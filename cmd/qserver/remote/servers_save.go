@@ -46,6 +46,23 @@ func SaveServer(name, url, user, passwordFile, caFile string) error {
 	return folder.WriteFile(path, []byte(strings.Join(lines, "")))
 }
 
+// ServersListing returns the names of the saved servers that list all of urls, or nil if the file cannot be read.
+func ServersListing(urls []string) (names []string) {
+	_, text, _ := readListToEdit()
+	for _, name := range ServerNames() {
+		words, _ := findEntry(string(text), name)
+		if len(words) < 2 {
+			continue
+		}
+
+		listed := splitList(words[1])
+		if !slices.ContainsFunc(urls, func(url string) bool { return !slices.Contains(listed, url) }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // formatEntry returns a line for the server list. An entry with several URLs ends in a comment with their checksum, by
 // which isUnedited recognizes it.
 func formatEntry(name, urls, login string) string {

@@ -28,7 +28,7 @@ func prepare(ctx context.Context, dir directory, change planChange, out reporter
 	}
 
 	// Add the hosts to the user's server list, so that the printed commands can use -server.
-	server := saveServers(dir, next, out)
+	server := saveServers(dir, saved.Plan, next, out)
 
 	warnOfRisks(next, out)
 	if created {
