@@ -16,6 +16,7 @@ import (
 
 	"qserver/access"
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/setup"
 	"qserver/internal/textfile"
 	"qserver/storage/folder"
 )
@@ -114,7 +115,16 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 		return fmt.Errorf("passwd: %w", err)
 	}
 
+	if options.closeConnections && outcome == "added" {
+		fmt.Fprintf(stderr, "qserver: warning: there was no user %s, so no password was revoked; "+
+			"if you mistyped the name, remove the new user with -delete\n", user)
+	}
+
 	message := fmt.Sprintf("user %s %s; send SIGHUP to make a running server reload %s\n", user, outcome, path)
+	if setup.IsSourceOfBundle(path) {
+		message = fmt.Sprintf("user %s %s; this takes effect only after you run qserver init and update each node: "+
+			"see docs/init.md#change-the-cluster\n", user, outcome)
+	}
 	if token == "" {
 		_, err = io.WriteString(stdout, message)
 		return err

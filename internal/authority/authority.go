@@ -71,8 +71,8 @@ func Generate() (certPEM, keyPEM []byte, err error) {
 }
 
 // Parse loads the CA whose key is in keyPEM. certsPEM may also contain its issuers, and other CAs, as it does while one
-// is replaced. Of several certificates for the key, it takes the one that expires last. Call [CA.CheckNames] to learn
-// whether clients would accept the CA.
+// is replaced. Of several certificates for one key, it takes the currently valid one that expires last. Call
+// [CA.CheckUsable] to learn whether clients would accept the CA.
 func Parse(certsPEM, keyPEM []byte) (*CA, error) {
 	var ca *CA
 	var all []*x509.Certificate
@@ -94,7 +94,7 @@ func Parse(certsPEM, keyPEM []byte) (*CA, error) {
 			lastErr = err // the key may belong to a later certificate
 			continue
 		}
-		if ca == nil || cert.NotAfter.After(ca.Certificate.NotAfter) {
+		if ca == nil || comparePreference(cert, ca.Certificate) > 0 {
 			ca = &CA{Certificate: cert, key: pair.PrivateKey}
 		}
 	}
@@ -129,6 +129,10 @@ func (ca *CA) issue(names []string, now time.Time) (*tls.Certificate, error) {
 
 	chain := [][]byte{der}
 	for _, issuer := range ca.chain {
+		// An expired cross-certificate would mislead a client that can do without it.
+		if issuer != ca.Certificate && now.After(issuer.NotAfter) {
+			break
+		}
 		if !isRoot(issuer) {
 			chain = append(chain, issuer.Raw)
 		}

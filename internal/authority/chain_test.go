@@ -54,9 +54,9 @@ func TestForbiddenNamesAreLeftOut(t *testing.T) {
 			cert.ExcludedIPRanges = []*net.IPNet{{IP: net.IP{127, 0, 0, 0}, Mask: net.CIDRMask(8, 32)}}
 		})
 
-		permitted, _, err := ca.CheckNames([]string{"localhost", "q1.example.com", "127.0.0.1", "192.0.2.1"}, today)
+		permitted, _ := ca.SplitNames([]string{"localhost", "q1.example.com", "127.0.0.1", "192.0.2.1"}, today)
 		if want := []string{"q1.example.com", "192.0.2.1"}; !slices.Equal(permitted, want) {
-			t.Fatalf("constraints at level %d permit %q (error: %v), want %q", level, permitted, err, want)
+			t.Fatalf("constraints at level %d permit %q, want %q", level, permitted, want)
 		}
 		if err := verify(must(ca.issue(permitted, today)), root, "q1.example.com", today); err != nil {
 			t.Errorf("with constraints at level %d, a client that trusts only the root: %v", level, err)
@@ -64,18 +64,58 @@ func TestForbiddenNamesAreLeftOut(t *testing.T) {
 	}
 }
 
-func TestUnusableCAIsRefused(t *testing.T) {
-	for want, change := range map[string]func(*x509.Certificate){
-		"expired at":        func(cert *x509.Certificate) { cert.NotAfter = today.Add(-day) },
-		"lacks keyCertSign": func(cert *x509.Certificate) { cert.KeyUsage = x509.KeyUsageDigitalSignature },
-		"would reject":      func(cert *x509.Certificate) { cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} },
-		"<nil>":             func(cert *x509.Certificate) { cert.NotBefore = today.Add(day) }, // the clock may be wrong
+// Only a defect of the CA's own certificate is certain to affect clients, because they may trust the CA directly.
+func TestDefectsOfTheChain(t *testing.T) {
+	for _, tt := range []struct {
+		want       string
+		isUnusable bool // if the CA itself has the defect
+		change     func(*x509.Certificate)
+	}{
+		{"expired at", true, func(cert *x509.Certificate) { cert.NotAfter = today.Add(-day) }},
+		{"lacks keyCertSign", true, func(cert *x509.Certificate) { cert.KeyUsage = x509.KeyUsageDigitalSignature }},
+		{"lacks serverAuth", true, func(cert *x509.Certificate) {
+			cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+		}},
+		{"unhandled critical extension", false, func(cert *x509.Certificate) {
+			cert.ExtraExtensions = []pkix.Extension{{Id: []int{1, 2, 3}, Critical: true}}
+		}},
+		{"<nil>", false, func(cert *x509.Certificate) { cert.NotBefore = today.Add(day) }}, // the clock may be wrong
 	} {
 		for level := range 3 {
-			_, ca := threeLevels(t, level, change)
-			if _, _, err := ca.CheckNames([]string{"q1"}, today); !strings.Contains(fmt.Sprint(err), want) {
-				t.Errorf("at level %d, got the error %v, want %q", level, err, want)
+			_, ca := threeLevels(t, level, tt.change)
+
+			if err, want := ca.CheckUsable(today), tt.isUnusable && level == 2; (err != nil) != want {
+				t.Errorf("%s at level %d: CheckUsable gives %v, want an error: %v", tt.want, level, err, want)
 			}
+			if err := ca.CheckChain(today); !strings.Contains(fmt.Sprint(err), tt.want) {
+				t.Errorf("at level %d, CheckChain gives %v, want %q", level, err, tt.want)
+			}
+			if _, forbidden := ca.SplitNames([]string{"q1"}, today); len(forbidden) > 0 {
+				t.Errorf("%s at level %d forbids %q, want no name", tt.want, level, forbidden)
+			}
+		}
+	}
+}
+
+func TestExpiredIssuerIsNotSent(t *testing.T) {
+	_, ca := threeLevels(t, 1, func(cert *x509.Certificate) { cert.NotAfter = today.Add(-day) })
+	if got := len(must(ca.issue(nil, today)).Certificate); got != 2 {
+		t.Errorf("the chain has %d certificates, want the server's and the CA's", got)
+	}
+}
+
+func TestRenewalThatIsNotValidYetIsPassedOver(t *testing.T) {
+	certsPEM, keyPEM := generate(t)
+	current := must(Parse(certsPEM, keyPEM))
+
+	renewal := *current.Certificate
+	renewal.NotBefore, renewal.NotAfter = caNotAfter.Add(-day), caNotAfter.Add(day)
+	der := must(x509.CreateCertificate(rand.Reader, &renewal, &renewal, renewal.PublicKey, current.key))
+	renewalPEM, _ := encode(der, current.key)
+
+	for _, file := range [][]byte{slices.Concat(certsPEM, renewalPEM), slices.Concat(renewalPEM, certsPEM)} {
+		if got := must(Parse(file, keyPEM)).Certificate; !got.Equal(current.Certificate) {
+			t.Errorf("got the certificate that is valid from %v, want the current one", got.NotBefore)
 		}
 	}
 }

@@ -32,6 +32,7 @@ type loadedCertificates struct {
 	config   *tls.Config       // of the memcached port
 	leaf     *x509.Certificate // the server's certificate when it was loaded; renewals have the same names
 	expiries []expiry
+	defect   error // why clients may reject the certificates that the server issues, if there is a reason
 }
 
 // clientCAs is the content of -tls-ca.
@@ -148,17 +149,23 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 		return nil, err
 	}
 
-	names, forbidden, err := ca.CheckNames(c.namesToIssue(), time.Now())
-	if err != nil {
-		return nil, err
-	}
+	now := time.Now()
+	names, forbidden := ca.SplitNames(c.namesToIssue(), now)
+	unusable := ca.CheckUsable(now)
 	if len(names) == 0 {
-		return nil, fmt.Errorf("the CA's name constraints forbid %s: add a name that they permit to -admin-hosts",
+		names = forbidden
+		unusable = fmt.Errorf("the CA's name constraints forbid %s: add a name that they permit to -admin-hosts",
 			strings.Join(forbidden, ", "))
 	}
 
+	// A restart must not stop the jobs on a memcached port without TLS. A reload has the previous CA to fall back on.
+	mustStart := c.current.Load() == nil && !c.settings.ListenTLS()
+	if unusable != nil && !mustStart {
+		return nil, unusable
+	}
+
 	renewer := authority.NewRenewer(ca, names)
-	issued, err := renewer.Certificate(time.Now())
+	issued, err := renewer.Certificate(now)
 	if err != nil {
 		return nil, err
 	}
@@ -168,6 +175,7 @@ func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error)
 		config:   &tls.Config{GetCertificate: getCertificate, MinVersion: tls.VersionTLS12},
 		leaf:     issued.Leaf,
 		expiries: []expiry{{flag: "tls-issuer-cert", file: c.settings.TLSIssuerCert, Certificate: ca.FirstToExpire()}},
+		defect:   cmp.Or(unusable, ca.CheckChain(now)),
 	}, nil
 }
 

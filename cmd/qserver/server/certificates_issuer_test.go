@@ -3,10 +3,12 @@ package server
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,16 +17,47 @@ import (
 	"qserver/internal/authority"
 )
 
-// Both ports present a valid certificate for years, without a reload or a warning.
-func TestIssuedCertificateIsRenewed(t *testing.T) {
+// writeIssuer saves a new CA and its key in one file.
+func writeIssuer(t *testing.T) (file string, cert []byte) {
 	cert, key, err := authority.Generate()
 	if err != nil {
 		t.Fatal(err)
 	}
-	file := filepath.Join(t.TempDir(), "ca.pem")
+	file = filepath.Join(t.TempDir(), "ca.pem")
 	if err := os.WriteFile(file, slices.Concat(cert, key), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	return file, cert
+}
+
+func TestExpiredIssuerStopsOnlyAServerThatNeedsIt(t *testing.T) {
+	file, _ := writeIssuer(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(201 * 365 * 24 * time.Hour)
+		wantExpired := func(subject string, got any) {
+			if !strings.Contains(fmt.Sprint(got), "expired at") {
+				t.Errorf("%s gives %v, want the CA's expiry", subject, got)
+			}
+		}
+
+		settings := &config.Config{TLSIssuerCert: file, TLSIssuerKey: file, TLSPorts: "both"}
+		_, err := openCredentials(settings)
+		wantExpired("a start with TLS on both ports", err)
+
+		settings.TLSPorts = "admin"
+		g, err := openCredentials(settings)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantExpired("PortWarnings", (&Server{config: settings, credentials: g}).PortWarnings())
+		wantExpired("a reload", g.certificates.reload())
+	})
+}
+
+// Both ports present a valid certificate for years, without a reload or a warning.
+func TestIssuedCertificateIsRenewed(t *testing.T) {
+	file, cert := writeIssuer(t)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(cert)
 

@@ -15,6 +15,12 @@ func (s *Server) PortWarnings() (warnings []string) {
 		}
 	}
 
+	if certs := s.credentials.certificates; certs != nil {
+		if defect := certs.current.Load().defect; defect != nil {
+			warnings = append(warnings, fmt.Sprintf("-tls-issuer-cert %s: %v", s.config.TLSIssuerCert, defect))
+		}
+	}
+
 	if s.config.AuthFile == "" {
 		return warnings // there are no passwords to protect
 	}

@@ -34,7 +34,7 @@ var nodeFiles = []string{caFile, caKeyFile, usersFile, secretFile}
 // survives a password manager, the clipboard and Windows line ends. Later releases must keep reading it.
 type bundle struct {
 	Plan  plan              `json:"plan"`
-	Files map[string][]byte `json:"files"` // the nodeFiles
+	Files map[string][]byte `json:"files"` // the nodeFiles, and the historyFile
 
 	// Settings are the shared settings, such as "sync: always". Release 1.6 refuses a bundle with a field that it does
 	// not know, so it reads one without settings, and never installs a part of one with them.
@@ -163,21 +163,24 @@ func (b *bundle) parseCA() (*authority.CA, error) {
 	return ca, nil
 }
 
-// checkCA refuses a CA whose certificates for the plan's hosts no client would accept. validate leaves this out, so
-// that a setup directory's old bundle can still be read after its CA has expired.
-func (b *bundle) checkCA(now time.Time) error {
+// checkCA refuses a CA whose certificates for the plan's hosts no client would accept, and warns if only some might.
+// validate leaves this out, so that a setup directory's old bundle can still be read after its CA has expired.
+func (b *bundle) checkCA(now time.Time, out reporter) error {
 	ca, err := b.parseCA()
 	if err != nil {
 		return err
 	}
 
-	_, forbidden, err := ca.CheckNames(b.Plan.withLoadBalancer(b.Plan.Hosts...), now)
-	if err != nil {
+	if err := ca.CheckUsable(now); err != nil {
 		return fmt.Errorf("%s: %w; see docs/certificates.md#replace-the-ca", caFile, err)
 	}
-	if len(forbidden) > 0 {
+	if _, forbidden := ca.SplitNames(b.Plan.withLoadBalancer(b.Plan.Hosts...), now); len(forbidden) > 0 {
 		return fmt.Errorf("the name constraints in %s forbid %s: use names that they permit, or another CA",
 			caFile, strings.Join(forbidden, ", "))
+	}
+
+	if err := ca.CheckChain(now); err != nil {
+		out.warn("%s: %v", caFile, err)
 	}
 	return nil
 }

@@ -156,7 +156,7 @@ func runOnNode(ctx context.Context, node, root string, isUpdate bool, stdin *os.
 		return fmt.Errorf("standard input: %w; nothing was changed", err)
 	}
 
-	if err := setupBundle.checkCA(time.Now()); err != nil {
+	if err := setupBundle.checkCA(time.Now(), out); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because of the bundle's CA: %w", err))
 	}
 

@@ -51,6 +51,13 @@ type directory string
 
 func (d directory) path(name string) string { return filepath.Join(string(d), name) }
 
+// IsSourceOfBundle reports whether an auth file is a setup directory's, which no server reads.
+func IsSourceOfBundle(authFile string) bool {
+	path, err := filepath.Abs(authFile)
+	dir := directory(filepath.Dir(path))
+	return err == nil && filepath.Base(path) == usersFile && !dir.lacks(bundleFile) && dir != configDir
+}
+
 // lacks reports whether the named file is missing from the directory.
 func (d directory) lacks(name string) bool {
 	_, err := os.Lstat(d.path(name))
@@ -162,7 +169,7 @@ func (d directory) createCA() error {
 // buildBundle collects what each node needs: the plan, and the current users, CA, secret and shared settings of the
 // setup directory. It fails if one of these files is missing or invalid. savedSettings stand in for a missing
 // settingsFile.
-func (d directory) buildBundle(setupPlan plan, savedSettings []string) (*bundle, error) {
+func (d directory) buildBundle(setupPlan plan, savedSettings []string, out reporter) (*bundle, error) {
 	setupBundle := bundle{Plan: setupPlan, Files: make(map[string][]byte)}
 	for _, name := range nodeFiles {
 		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
@@ -183,7 +190,7 @@ func (d directory) buildBundle(setupPlan plan, savedSettings []string) (*bundle,
 	}
 	setupBundle.Settings = settings
 
-	if err := cmp.Or(setupBundle.validate(), setupBundle.checkCA(time.Now())); err != nil {
+	if err := cmp.Or(setupBundle.validate(), setupBundle.checkCA(time.Now(), out)); err != nil {
 		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%s: %w", d, err))
 	}
 

@@ -26,7 +26,7 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 	keepConfig := existing.config.edited || existing.config.isEquivalent(newConfig)
 
 	missingSettings := existing.config.missingSettings(generated)
-	if err := existing.checkConflict(setupBundle.Plan, node, missingSettings, keepConfig, target); err != nil {
+	if err := existing.checkConflict(setupBundle, node, missingSettings, keepConfig, target); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
@@ -101,7 +101,7 @@ func installMissingFiles(setupBundle *bundle, existing installedFiles, target *m
 		}
 	}
 
-	if existing.isFirstInstallation() || existing.lacksRevision(setupBundle.Plan) {
+	if existing.isFirstInstallation() || existing.lacksRevision(setupBundle) {
 		if err := target.write(revisionFile, formatRevision(setupBundle.Plan.Revision)); err != nil {
 			return err
 		}
@@ -116,6 +116,7 @@ func installMissingFiles(setupBundle *bundle, existing installedFiles, target *m
 // installedFiles is how the machine's files compare with a bundle's.
 type installedFiles struct {
 	missing, different []string // of the nodeFiles
+	users              []byte   // the content of the usersFile
 	config             installedConfiguration
 	revision           int64 // from the revisionFile, or else from the configuration's stamp
 	hasRevisionFile    bool
@@ -128,6 +129,10 @@ func compareInstalled(setupBundle *bundle, target *machine) (found installedFile
 		content, exists, err := readIfExists(target.configPath(name))
 		if err != nil {
 			return found, err
+		}
+
+		if name == usersFile {
+			found.users = content
 		}
 
 		switch {
@@ -176,21 +181,19 @@ func (f installedFiles) isFirstInstallation() bool {
 	return len(f.missing) > 0 || lacksUsers
 }
 
-// lacksRevision reports whether the machine has yet to record the plan's revision. Its record never goes down.
-func (f installedFiles) lacksRevision(setupPlan plan) bool {
-	if f.hasRevisionFile {
-		return setupPlan.Revision > f.revision
-	}
-	return setupPlan.Revision >= f.revision
+// lacksRevision reports whether the machine has yet to record the bundle's revision. It records no outdated bundle's.
+func (f installedFiles) lacksRevision(setupBundle *bundle) bool {
+	isRecorded := f.hasRevisionFile && f.revision == setupBundle.Plan.Revision
+	return !isRecorded && setupBundle.checkFollows(f.revision) == nil
 }
 
 // checkConflict returns an error if the files on this machine conflict with the setup bundle that is to be installed.
 // missingSettings are the bundle's settings that the machine's configuration file lacks. Edits to that file are a
 // conflict only at the first installation. keepConfig tells whether the file will stay as it is.
 func (f installedFiles) checkConflict(
-	setupPlan plan, node string, missingSettings []string, keepConfig bool, target *machine,
+	setupBundle *bundle, node string, missingSettings []string, keepConfig bool, target *machine,
 ) error {
-	if err := f.checkSameCluster(setupPlan, target); err != nil {
+	if err := f.checkSameCluster(setupBundle.Plan, target); err != nil {
 		return err
 	}
 
@@ -203,7 +206,7 @@ func (f installedFiles) checkConflict(
 		return err
 	}
 
-	return f.checkNodeAndRevision(setupPlan, node, keepConfig, target)
+	return f.checkNodeAndRevision(setupBundle, node, keepConfig, target)
 }
 
 // checkCAPair refuses to put the bundle's CA key beside another certificate, or its certificate beside another key.
@@ -222,7 +225,8 @@ func (f installedFiles) checkCAPair(target *machine) error {
 func (f installedFiles) checkSameCluster(setupPlan plan, target *machine) error {
 	if slices.Contains(f.different, secretFile) {
 		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, "+
-			"or see docs/init.md#start-over", target.configPath(secretFile))
+			"or see docs/init.md#if-you-lose-the-setup-directory or docs/init.md#start-over",
+			target.configPath(secretFile))
 	}
 
 	if !setupPlan.isCluster() && !f.config.omitsKey("cluster") {
@@ -247,17 +251,18 @@ func (f installedFiles) checkFirstInstallation(missingSettings []string, target 
 	return nil
 }
 
-// checkNodeAndRevision refuses a configuration that was written for another node, or that an older bundle would change.
-func (f installedFiles) checkNodeAndRevision(setupPlan plan, node string, keepConfig bool, target *machine) error {
-	path := target.configPath(configFile)
+// checkNodeAndRevision refuses a configuration that was written for another node, and any change from an outdated
+// bundle.
+func (f installedFiles) checkNodeAndRevision(setupBundle *bundle, node string, keepConfig bool, target *machine) error {
 	if f.config.node != "" && f.config.node != node {
 		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command",
-			f.config.node, node, path)
+			f.config.node, node, target.configPath(configFile))
 	}
 
-	wouldChange := f.config.node != "" && !keepConfig
-	if wouldChange && setupPlan.Revision < f.revision {
-		return fmt.Errorf("%s is from a newer bundle: use that one, or move the file away and repeat the command", path)
+	replacesConfig := f.config.node != "" && !keepConfig
+	refillsFiles := len(f.missing) > 0 && !f.isFirstInstallation()
+	if replacesConfig || refillsFiles {
+		return setupBundle.checkFollows(f.revision)
 	}
 	return nil
 }

@@ -142,9 +142,10 @@ func (m *machine) removeLeftovers() error {
 }
 
 // lock keeps other runs of qserver init out of the configuration directory until unlock is called, and cleans up after
-// an interrupted update. It does nothing if the directory does not exist yet.
+// an interrupted update. It locks the secret, which is never replaced, because every user could hold a lock on the
+// directory. A machine without the secret cannot be updated, and so needs no lock.
 func (m *machine) lock() (unlock func(), err error) {
-	dir, err := os.Open(m.configPath(""))
+	secret, err := os.Open(m.configPath(secretFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return func() {}, nil
 	}
@@ -152,20 +153,20 @@ func (m *machine) lock() (unlock func(), err error) {
 		return nil, err
 	}
 
-	err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	err = syscall.Flock(int(secret.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		inUse := fmt.Errorf("another command is changing %s: repeat this one later", dir.Name())
+		inUse := fmt.Errorf("another command is changing %s: repeat this one later", m.configPath(""))
 		err = cli.WithCode(cli.ExitInUse, inUse)
 	}
 	if err != nil {
-		return nil, errors.Join(err, dir.Close())
+		return nil, errors.Join(err, secret.Close())
 	}
 
-	interrupted := transaction{dir: dir.Name()}
+	interrupted := transaction{dir: m.configPath("")}
 	if err := interrupted.finish(); err != nil {
-		return nil, errors.Join(err, dir.Close())
+		return nil, errors.Join(err, secret.Close())
 	}
-	return func() { dir.Close() }, nil
+	return func() { secret.Close() }, nil
 }
 
 // permissions returns the mode and group of a new file. The service can read the secrets, but not change them.
@@ -193,7 +194,7 @@ func (m *machine) checkConfig(ctx context.Context, file string, flags ...string)
 	cmd.Dir = "/"
 	cmd.Env = []string{}
 	cmd.Stderr = &stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.user}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.user, Setsid: true} // that user must not get root's terminal
 
 	err := cmd.Run()
 	if err == nil {

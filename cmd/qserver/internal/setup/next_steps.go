@@ -35,8 +35,11 @@ func printFirstSteps(dir directory, setupPlan plan, server string, out reporter)
 func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 	hadBundle := previous.Files != nil
 	if !hadBundle || previous.Plan.Revision == next.Plan.Revision {
-		out.printLine("%s is up to date for %s. Install it on the hosts that lack it:\n",
-			dir.path(bundleFile), next.Plan)
+		format := "%s is up to date for %s. Install it on the hosts that lack it:\n"
+		if !hadBundle {
+			format = "Created %s for %s. Install it on the hosts that lack it:\n"
+		}
+		out.printLine(format, dir.path(bundleFile), next.Plan)
 		printInstall(dir, next.Plan.Hosts, out)
 		out.printLine("\nAdd -update for a host that has an earlier bundle. " +
 			"A new cluster continues with docs/production.md.")
@@ -53,7 +56,7 @@ func printLaterSteps(dir directory, previous, next *bundle, out reporter) {
 			"docs/security.md#change-the-secret")
 	}
 	if changed(caKeyFile) {
-		out.printLine("\nThe CA has changed. Update no node until all clients trust it: " +
+		out.printLine("\nThe CA has changed. Take the following steps only once all clients trust it: " +
 			"docs/certificates.md#replace-the-ca")
 	}
 

@@ -46,7 +46,7 @@ func updateDirectory(ctx context.Context, dir directory, previous *bundle, next 
 		return nil, err
 	}
 
-	newBundle, err := dir.buildBundle(next, previous.Settings)
+	newBundle, err := dir.buildBundle(next, previous.Settings, out)
 	if err != nil {
 		return nil, err
 	}

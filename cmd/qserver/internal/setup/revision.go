@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"fmt"
 	"reflect"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -17,12 +19,49 @@ import (
 // revisionFile holds the highest revision that a node has installed.
 const revisionFile = "revision"
 
+// historyFile lists the earlier revisions of a setup directory's bundle, oldest first. It exists only among the
+// bundle's files, where release 1.6 ignores it.
+const historyFile = "history"
+
 // setRevision gives b the revision of the previous bundle if both have the same content, and otherwise a higher one.
 func (b *bundle) setRevision(previous *bundle, now time.Time) {
 	b.Plan.Revision = previous.Plan.Revision
-	if !reflect.DeepEqual(b, previous) {
-		b.Plan.Revision = max(previous.Plan.Revision+1, now.UnixMilli())
+	history, hasHistory := previous.Files[historyFile]
+	if hasHistory {
+		b.Files[historyFile] = history
 	}
+	if reflect.DeepEqual(b, previous) {
+		return
+	}
+
+	b.Plan.Revision = max(previous.Plan.Revision+1, now.UnixMilli())
+	if previous.Plan.Revision > 0 {
+		b.Files[historyFile] = slices.Concat(history, formatRevision(previous.Plan.Revision))
+	}
+}
+
+// checkFollows returns an error if b may lack changes that a node has got with the installed revision, such as a
+// revoked password. A bundle from an outdated copy of the setup directory may be later, but its history has a gap.
+func (b *bundle) checkFollows(installed int64) error {
+	const advice = "see docs/init.md#if-a-node-refuses-the-bundle"
+	if b.Plan.Revision < installed {
+		return fmt.Errorf("the bundle %s is older than the installed one %s: use the current bundle, or %s",
+			describeRevision(b.Plan.Revision), describeRevision(installed), advice)
+	}
+
+	var history []int64
+	for field := range strings.FieldsSeq(string(b.Files[historyFile])) {
+		revision, _ := strconv.ParseInt(field, 10, 64) // only setRevision writes it
+		history = append(history, revision)
+	}
+	history = append(history, b.Plan.Revision)
+
+	// A directory that was recreated after its loss knows nothing of the revisions before its first.
+	if installed > history[0] && !slices.Contains(history, installed) {
+		return fmt.Errorf("the bundle is from an outdated copy of the setup directory, which lacks the changes in the "+
+			"installed bundle %s: use the current directory, or %s", describeRevision(installed), advice)
+	}
+	return nil
 }
 
 // readRevision returns the content of a node's revisionFile, which release 1.6 did not write.

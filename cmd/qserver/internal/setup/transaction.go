@@ -41,11 +41,23 @@ func (t *transaction) add(name string, content []byte, mode fs.FileMode, group i
 		return err
 	}
 
-	// The link in the new version lets writeFile keep the old file's owner and mode.
-	for _, version := range []string{oldVersion, newVersion} {
-		err := os.Link(filepath.Join(t.dir, name), t.path(version, name))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	path := filepath.Join(t.dir, name)
+	old, err := os.Lstat(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	if err == nil {
+		if err := os.Link(path, t.path(oldVersion, name)); err != nil {
 			return err
+		}
+
+		// A link in the new version lets writeFile keep the old file's owner and mode, unless these expose a secret.
+		const others = 0o007
+		if old.Mode()&others&^mode == 0 {
+			if err := os.Link(path, t.path(newVersion, name)); err != nil {
+				return err
+			}
 		}
 	}
 

@@ -30,7 +30,7 @@ func update(ctx context.Context, setupBundle *bundle, node string, target *machi
 		return errors.Join(fmt.Errorf("nothing was changed, because %w", err), files.finish())
 	}
 
-	state, err := commitAndReload(ctx, files, target)
+	state, err := commitAndReload(ctx, files, target, out)
 	if err != nil {
 		return errors.Join(err, files.finish())
 	}
@@ -92,7 +92,7 @@ func refuseLink(path string) error {
 
 // commitAndReload switches to the new files, and makes a running service load them. If either fails, it goes back to
 // the old files.
-func commitAndReload(ctx context.Context, files *transaction, target *machine) (serviceState, error) {
+func commitAndReload(ctx context.Context, files *transaction, target *machine, out reporter) (serviceState, error) {
 	if err := files.commit(); err != nil {
 		return serviceState{}, rollBack(files, err)
 	}
@@ -106,11 +106,12 @@ func commitAndReload(ctx context.Context, files *transaction, target *machine) (
 		return state, nil
 	}
 
+	out.printLine("Waiting for the service to reload.") // a frozen one takes until systemd's timeout
 	err = systemctl(ctx, "reload")
 	if err == nil {
 		return state, nil
 	}
-	err = rollBack(files, fmt.Errorf("the server refused to reload: %w\n"+
+	err = rollBack(files, fmt.Errorf("the server did not reload: %w\n"+
 		"Its log has the reason: journalctl -u qserver\n"+
 		"Correct that, or stop the service, and repeat the command", err))
 
@@ -134,12 +135,14 @@ func (u *nodeUpdate) print(node string, revision int64, out reporter) {
 	changed := slices.Sorted(maps.Keys(u.files))
 	changed = slices.DeleteFunc(changed, func(name string) bool { return name == revisionFile })
 	if len(changed) == 0 {
-		out.printLine("%s needed no change for the bundle %s.", node, describeRevision(revision))
+		out.printLine("%s needed no change for the bundle %s. "+
+			"If you have edited the setup directory since, run qserver init there first.",
+			node, describeRevision(revision))
 	} else {
 		out.printLine("Updated %s to the bundle %s: %s.", node, describeRevision(revision), strings.Join(changed, ", "))
 	}
 
-	for _, line := range u.config.differences {
+	for _, line := range slices.Concat(u.users, u.config.differences) {
 		out.printLine("  %s", line)
 	}
 	for _, warning := range u.warnings {

@@ -5,12 +5,15 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"qserver/internal/textfile"
 )
 
 // nodeUpdate is what an update will do on a node.
 type nodeUpdate struct {
 	files    map[string][]byte // the new content of the files that change
 	config   configurationChange
+	users    []string // how the users change, such as "user ann: removed"
 	warnings []string // about the node's own settings that stand in the bundle's way
 }
 
@@ -19,7 +22,7 @@ var fileFlags = map[string]string{usersFile: "auth-file", caFile: "tls-issuer-ce
 
 // planUpdate works out how to bring an installed node to the bundle, or why that is refused. It does no I/O.
 func planUpdate(setupBundle *bundle, node string, existing installedFiles, target *machine) (*nodeUpdate, error) {
-	if err := existing.checkUpdate(setupBundle.Plan, node, target); err != nil {
+	if err := existing.checkUpdate(setupBundle, node, target); err != nil {
 		return nil, err
 	}
 
@@ -32,16 +35,16 @@ func planUpdate(setupBundle *bundle, node string, existing installedFiles, targe
 		return nil, err
 	}
 
-	if existing.lacksRevision(setupBundle.Plan) {
+	if existing.lacksRevision(setupBundle) {
 		change.files[revisionFile] = formatRevision(setupBundle.Plan.Revision)
 	}
 	return change, nil
 }
 
-// checkUpdate refuses a bundle that is for another cluster or node, or older than the installed one.
-func (f installedFiles) checkUpdate(setupPlan plan, node string, target *machine) error {
+// checkUpdate refuses a bundle that is for another cluster or node, or is outdated.
+func (f installedFiles) checkUpdate(setupBundle *bundle, node string, target *machine) error {
 	// Only the secret proves that the bundle is this cluster's, so an update never adds or replaces it.
-	if err := f.checkSameCluster(setupPlan, target); err != nil {
+	if err := f.checkSameCluster(setupBundle.Plan, target); err != nil {
 		return err
 	}
 	if f.isFirstInstallation() || f.config.text == "" || f.config.isSample() {
@@ -49,10 +52,8 @@ func (f installedFiles) checkUpdate(setupPlan plan, node string, target *machine
 			target.configPath(""))
 	}
 
-	if setupPlan.Revision < f.revision {
-		return fmt.Errorf("the bundle %s is older than the installed one %s: use the current bundle, "+
-			"or see docs/init.md#change-the-cluster",
-			describeRevision(setupPlan.Revision), describeRevision(f.revision))
+	if err := setupBundle.checkFollows(f.revision); err != nil {
+		return err
 	}
 
 	// A node may take a name that is new to it, if its old one has left the plan. It must never take another member's.
@@ -66,7 +67,7 @@ func (f installedFiles) checkUpdate(setupPlan plan, node string, target *machine
 	address := clusterAddress(node)
 	members := strings.Split(values["cluster"], ",")
 	isOtherMember := slices.Contains(members, address) && values["cluster-listen"] != address
-	if setupPlan.hasHost(f.config.node) || isOtherMember {
+	if setupBundle.Plan.hasHost(f.config.node) || isOtherMember {
 		return fmt.Errorf("this machine is set up as %s, not %s; to change that, see docs/init.md#rename-the-hosts",
 			f.config.node, node)
 	}
@@ -103,11 +104,15 @@ func (u *nodeUpdate) planConfiguration(
 	}
 
 	if lacking := lackingHostSettings(own, generated); len(lacking) > 0 {
-		u.warn("%s was edited, so it keeps its own hosts and options; the bundle's are:\n  %s",
+		u.warn("%s was edited, so it keeps its own hosts and options; to use the bundle's, put in these lines:\n  %s",
 			path, strings.Join(lacking, "\n  "))
 	}
 
 	text := withSharedSettings(ownText, shared)
+	if _, err := parseValues(path, text); err != nil {
+		return nil, fmt.Errorf("the shared settings cannot be appended to %s: write it as unindented "+
+			`"key: value" lines without a final "...", and repeat the command`, path)
+	}
 	if !installed.isEquivalent(text) {
 		u.files[configFile] = []byte(text)
 		u.config = installed.changeTo(text)
@@ -160,7 +165,42 @@ func (u *nodeUpdate) planCredentials(
 			u.warn("kept %s, because this node has its own certificate or issuer", target.configPath(name))
 		}
 	}
+
+	u.users = describeUserChanges(existing.users, setupBundle.Files[usersFile])
 	return nil
+}
+
+// describeUserChanges compares two versions of the usersFile. It shows the operator that a revocation has arrived, or
+// that the update has discarded a user who was added only on the node.
+func describeUserChanges(before, after []byte) (changes []string) {
+	parse := func(content []byte) map[string]string {
+		users := make(map[string]string)
+		for line := range strings.Lines(string(textfile.DecodeLines(content))) {
+			name, account, isUser := strings.Cut(strings.TrimSpace(line), ":")
+			if isUser && !strings.HasPrefix(name, "#") {
+				users[name] = account
+			}
+		}
+		return users
+	}
+	oldUsers, newUsers := parse(before), parse(after)
+
+	for name, account := range newUsers {
+		switch oldAccount, existed := oldUsers[name]; {
+		case !existed:
+			changes = append(changes, "user "+name+": added")
+		case oldAccount != account:
+			changes = append(changes, "user "+name+": changed")
+		}
+	}
+	for name := range oldUsers {
+		if _, stays := newUsers[name]; !stays {
+			changes = append(changes, "user "+name+": removed")
+		}
+	}
+
+	slices.Sort(changes)
+	return changes
 }
 
 func (u *nodeUpdate) warn(format string, args ...any) {

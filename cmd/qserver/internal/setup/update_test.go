@@ -34,6 +34,11 @@ reload) cat ../etc/qserver/users >loaded; [ ! -e refuse-reload ] ;;
 esac
 `
 
+// fakeConfigCheck also fails unless it leads a process group, as it does in a session of its own.
+const fakeConfigCheck = `#!/bin/sh
+kill -s 0 -- -$$ && [ ! -e "$0-refuses" ]
+`
+
 // newTestNode returns a node on which nothing is installed yet.
 func newTestNode(t *testing.T) *testNode {
 	root := t.TempDir()
@@ -43,7 +48,7 @@ func newTestNode(t *testing.T) *testNode {
 
 	n.must(os.Mkdir(n.bin, 0o700))
 	n.must(n.makeDirectories())
-	n.must(os.WriteFile(n.program, []byte("#!/bin/sh\n[ ! -e \"$0-refuses\" ]\n"), 0o700))
+	n.must(os.WriteFile(n.program, []byte(fakeConfigCheck), 0o700))
 	n.must(os.WriteFile(filepath.Join(n.bin, "systemctl"), []byte(fakeSystemctl), 0o700))
 	t.Setenv("PATH", n.bin+":"+os.Getenv("PATH"))
 	return n
@@ -151,6 +156,7 @@ func wantText(t *testing.T, subject, got, want string) {
 func TestUpdateReloadsUsersAndCA(t *testing.T) {
 	n := runningNode(t)
 	n.must(os.Chmod(n.configPath(usersFile), 0o660))
+	n.must(os.Chmod(n.configPath(caKeyFile), 0o666)) // the new key must not inherit this
 	n.addUser("ann")
 	n.must(os.Remove(n.setup.path(caFile)))
 	n.must(os.Remove(n.setup.path(caKeyFile)))
@@ -166,7 +172,7 @@ func TestUpdateReloadsUsersAndCA(t *testing.T) {
 	// A repetition reloads too, since the first run may have been killed before it did.
 	loaded := filepath.Join(n.bin, "loaded")
 	n.must(os.Remove(loaded))
-	n.mustUpdate("needed no change")
+	n.mustUpdate("run qserver init there first")
 	wantText(t, "the reload", read(t, loaded), "ann:")
 }
 
@@ -218,16 +224,15 @@ func TestRefusedUpdateChangesNothing(t *testing.T) {
 	for want, breakUpdate := range map[string]func(n *testNode, b *bundle){
 		"is older than the installed one": func(n *testNode, b *bundle) {
 			n.save(n.configPath(configFile), "auth-file: users\n") // without the stamp
-			n.must(os.Remove(n.setup.path(bundleFile)))            // as after the loss of the directory
 			n.addUser("bob")
-			n.prepare("q1", "q2", "q3")
 			n.mustUpdate("Updated")
 		},
 		"another cluster's secret": func(_ *testNode, b *bundle) { b.Files[secretFile] = []byte("0123456789abcdef") },
 		"without -update":          func(n *testNode, _ *bundle) { n.must(os.Remove(n.configPath(secretFile))) },
 		"would have no effect":     func(n *testNode, _ *bundle) { n.save(n.configPath(configFile), "auth-file: x\n") },
+		"cannot be appended":       func(n *testNode, _ *bundle) { n.appendTo(n.configPath(configFile), "...\n") },
 		"could not start":          func(n *testNode, _ *bundle) { n.save(n.program+"-refuses", "") },
-		"refused to reload":        func(n *testNode, _ *bundle) { n.save(filepath.Join(n.bin, "refuse-reload"), "") },
+		"did not reload":           func(n *testNode, _ *bundle) { n.save(filepath.Join(n.bin, "refuse-reload"), "") },
 		"is a symbolic link": func(n *testNode, _ *bundle) {
 			n.must(os.Rename(n.configPath(usersFile), n.configPath("managed")))
 			n.must(os.Symlink("managed", n.configPath(usersFile)))
@@ -239,7 +244,6 @@ func TestRefusedUpdateChangesNothing(t *testing.T) {
 			n.addUser("ann")
 			n.save(n.setup.path(settingsFile), "sync: always\n")
 			setupBundle := n.prepare()
-			time.Sleep(5 * time.Millisecond) // the resolution of revisions
 			breakUpdate(n, setupBundle)
 			before := n.files()
 
@@ -253,6 +257,83 @@ func TestRefusedUpdateChangesNothing(t *testing.T) {
 				t.Errorf("the server has loaded the users\n%swant those of its file", got)
 			}
 		})
+	}
+}
+
+func TestOutdatedCopyOfSetupDirectory(t *testing.T) {
+	n := runningNode(t)
+	outdated := directory(t.TempDir())
+	n.must(os.CopyFS(string(outdated), os.DirFS(string(n.setup))))
+	n.must(os.Chmod(outdated.path(secretFile), 0o600))
+	n.addUser("ann")
+	n.mustUpdate("user ann: added")
+	installed := n.prepare().Plan.Revision
+	before := n.files()
+
+	// The copy's bundle is the later one, whatever the clock says.
+	n.setup = outdated
+	n.save(n.setup.path(settingsFile), "sync: always\n")
+	later := n.prepare()
+	later.Plan.Revision = installed + 1
+
+	_, err := n.updateAs("q1", later)
+	wantText(t, "an update", fmt.Sprint(err), "outdated copy of the setup directory")
+	_, err = n.install(later)
+	wantText(t, "an installation", fmt.Sprint(err), "outdated copy of the setup directory")
+	if after := n.files(); !maps.Equal(after, before) {
+		t.Errorf("the files are %q, want %q", after, before)
+	}
+
+	n.save(n.configPath(revisionFile), "0\n") // as the manual says
+	n.mustUpdate("user ann: removed")
+}
+
+func TestRevisions(t *testing.T) {
+	change := func(previous *bundle, users string, now int64) *bundle {
+		next := &bundle{Files: map[string][]byte{usersFile: []byte(users)}}
+		next.setRevision(previous, time.UnixMilli(now))
+		return next
+	}
+	from16 := &bundle{Plan: plan{Revision: 2}}
+	first := change(new(bundle), "a", 100)
+	second := change(first, "b", 200)
+	third := change(second, "c", 300)
+
+	for name, tt := range map[string]struct {
+		bundle    *bundle
+		installed int64
+		want      string
+	}{
+		"the same":                      {second, 200, "<nil>"},
+		"a missed update":               {third, 100, "<nil>"},
+		"after a run without a change":  {change(change(second, "b", 250), "c", 300), 200, "<nil>"},
+		"after the clock went back":     {change(second, "c", 50), 200, "<nil>"},
+		"a recreated directory":         {change(change(new(bundle), "b", 400), "d", 500), 300, "<nil>"},
+		"a node that 1.6 has installed": {change(from16, "b", 400), 1, "<nil>"},
+		"an older one":                  {second, 300, "is older"},
+		"an unchanged copy":             {change(second, "b", 400), 300, "is older"},
+		"a copy that was changed twice": {change(change(first, "x", 400), "y", 500), 200, "outdated copy"},
+		"a copy from 1.6":               {change(from16, "x", 400), 200, "outdated copy"},
+	} {
+		wantText(t, name, fmt.Sprint(tt.bundle.checkFollows(tt.installed)), tt.want)
+	}
+}
+
+func TestLock(t *testing.T) {
+	n := runningNode(t)
+
+	// Every user of the machine can do this.
+	dir, err := os.Open(n.configPath(""))
+	n.must(err)
+	defer dir.Close()
+	n.must(unix.Flock(int(dir.Fd()), unix.LOCK_SH))
+
+	unlock, err := n.lock()
+	n.must(err)
+	defer unlock()
+
+	if _, err := n.lock(); cli.ExitCode(err) != cli.ExitInUse {
+		t.Errorf("a second command gets the error %v, want the status %d", err, cli.ExitInUse)
 	}
 }
 
@@ -282,14 +363,19 @@ func TestInstallationWithoutUpdate(t *testing.T) {
 	}
 
 	_, err := n.install(old)
-	wantText(t, "an older bundle", fmt.Sprint(err), "from a newer bundle")
+	wantText(t, "an older bundle", fmt.Sprint(err), "is older than the installed one")
 
 	before := n.files()[usersFile]
+	old = n.prepare()
 	n.addUser("ann")
 	wantText(t, "a bundle with other users", n.mustInstall(n.prepare()), "with -update")
 	if got := n.files()[usersFile]; got != before {
 		t.Errorf("the users are %q, want %q", got, before)
 	}
+
+	n.must(os.Remove(n.configPath(usersFile)))
+	_, err = n.install(old)
+	wantText(t, "an older bundle's users", fmt.Sprint(err), "is older than the installed one")
 }
 
 func TestExistingSecretSkipsNoCheck(t *testing.T) {
