@@ -98,11 +98,16 @@ func (o ownCertificate) isFromConstrainedIssuer(presented *x509.Certificate) boo
 		ranges := len(ca.PermittedIPRanges) + len(ca.ExcludedIPRanges)
 		return domains+ranges > 0
 	}
-	hasSigned := func(ca *x509.Certificate) bool { return presented.CheckSignatureFrom(ca) == nil }
+
+	// The file may also hold the issuers of the server's CA, which sign the certificates of unrelated hosts.
+	isServersCA := func(ca *x509.Certificate) bool {
+		isBelow := func(other *x509.Certificate) bool { return other != ca && other.CheckSignatureFrom(ca) == nil }
+		return presented.CheckSignatureFrom(ca) == nil && !slices.ContainsFunc(o.chain, isBelow)
+	}
 
 	isLoopback := o.host == "localhost" || net.ParseIP(o.host).IsLoopback()
 	return isLoopback && o.chain[0].IsCA &&
-		slices.ContainsFunc(o.chain, hasConstraints) && slices.ContainsFunc(o.chain, hasSigned)
+		slices.ContainsFunc(o.chain, hasConstraints) && slices.ContainsFunc(o.chain, isServersCA)
 }
 
 // verifyChain checks a server's certificate, apart from its names. If roots is nil, it uses the system's CAs.
