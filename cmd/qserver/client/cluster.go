@@ -277,9 +277,9 @@ func writeNodeDifferences(w io.Writer, status *cluster.Status) {
 	}
 
 	fmt.Fprint(w, `
-Either node may be the outdated one. Install the current bundle on it with
-qserver init -node NODE -update, or copy the right files and flags to it.
-Then reload it for users and CAs, or restart it for settings.
+The leader may be the outdated node, so run qserver init -node NODE -update on
+every node, with the current bundle. If you do not use qserver init, correct the
+files or flags, and reload for users and CAs, or restart for settings.
 `)
 }
 

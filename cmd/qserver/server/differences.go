@@ -101,8 +101,8 @@ func digestOfCAs(file string, loaded *x509.CertPool) (digest []byte, inUse bool)
 	return sum[:], pool.Equal(loaded)
 }
 
-const differenceAdvice = "either node may be the outdated one: run qserver init -node NODE -update on it with the " +
-	"current bundle, or copy the right files and flags to it, and reload or restart it"
+const differenceAdvice = "the leader may be the outdated node, so run qserver init -node NODE -update on every " +
+	"node, with the current bundle; if you do not use qserver init, correct the files or flags, and reload or restart"
 
 // differenceProblems returns a problem for each member that differs from the leader.
 func differenceProblems(status *cluster.Status) (problems []api.Problem) {

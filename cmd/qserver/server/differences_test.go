@@ -33,7 +33,7 @@ func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
 
 	text := fmt.Sprintf("-sync is %s, but %s on the leader", value, leaderValue)
 	awaitText(t, followers[0], "/api/v1/summary", `"kind":"differs"`)
-	wantOutput(t, followers[0], "cluster", "WARNING: "+follower+" differs from the leader .*:\n  "+text+"\n\nEither node")
+	wantOutput(t, followers[0], "cluster", "WARNING: "+follower+" differs from the leader .*:\n  "+text+"\n\nThe leader may")
 	wantOutput(t, followers[0], "cluster -json", `"leader_value":"`+leaderValue+`".*"healthy":true`)
 	wantOutput(t, followers[0], "top", follower+" differs from the leader .*: "+text+"\n")
 
