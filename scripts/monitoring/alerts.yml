@@ -199,7 +199,8 @@ groups:
       # A daily backup may be two hours late. abs keeps a time from a clock that was far ahead from silencing the alert.
       # A master does not know of the backups of its slaves, so a recent one on a connected slave counts for it too.
       # It must be newer than every master's, or it may be another shard's. The offset gives a master time to be scraped.
-      # A slave belongs to the masters that have its labels. If none does, as with a label "pod", only job, namespace and shard must match.
+      # A slave belongs to the masters that have its labels. If none does, as with a label "pod", it belongs to the
+      # master with its job, namespace and shard, provided that there is only one.
       - alert: QserverBackupsStopped
         expr: |
           abs(time() - (qserver_last_backup_timestamp_seconds != 0)) > 26 * 3600
@@ -212,6 +213,7 @@ groups:
             unless on (job, namespace, shard) (
               abs(time() - qserver_last_backup_timestamp_seconds) <= 26 * 3600 and qserver_master_connected == 1
                 unless ignoring (instance) qserver_leads == 1
+                unless on (job, namespace, shard) count by (job, namespace, shard) (qserver_leads == 1) > 1
                 unless qserver_last_backup_timestamp_seconds offset 5m <= on (job, namespace, shard) group_left ()
                   max by (job, namespace, shard) (qserver_last_backup_timestamp_seconds and qserver_leads == 1)
             )
@@ -236,5 +238,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.server }} differs from the leader at {{ $labels.instance }} in {{ $labels.name }}{{ with $labels.value }}: {{ . }}, but {{ $labels.leader_value }} on the leader{{ end }}'
-          description: 'Either node may be the outdated one. Run qserver init -node NODE -update on it with the current bundle, or copy the right files and flags to it, and reload or restart it.'
+          description: 'The leader may be the outdated node, so run qserver init -node NODE -update on every node, with the current bundle. If you do not use qserver init, correct the files or flags, and reload or restart.'
           runbook: docs/alerts.md#qservernodediffers

@@ -747,6 +747,24 @@ tests:
               summary: 'qserver at c has no recent backup'
               runbook: 'docs/alerts.md#qserverbackupsstopped'
 
+  - name: every target has a label of its own, so nothing tells which of two masters the backed-up slave follows
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver", pod="a"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver", pod="a"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="b", job="qserver", pod="b"}', values: '0+300x10'}
+      - {series: 'qserver_master_connected{instance="b", job="qserver", pod="b"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="c", job="qserver", pod="c"}', values: '0x10'}
+      - {series: 'qserver_leads{instance="c", job="qserver", pod="c"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver, pod: a}
+            exp_annotations:
+              summary: 'qserver at a has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'
+
   - name: the last backup was dated by a clock that was a year ahead
     interval: 5m
     input_series:
@@ -789,7 +807,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, job: qserver, server: b, name: users}
             exp_annotations:
               summary: 'Node b differs from the leader at a in users'
-              description: &remedy 'Either node may be the outdated one. Run qserver init -node NODE -update on it with the current bundle, or copy the right files and flags to it, and reload or restart it.'
+              description: &remedy 'The leader may be the outdated node, so run qserver init -node NODE -update on every node, with the current bundle. If you do not use qserver init, correct the files or flags, and reload or restart.'
               runbook: 'docs/alerts.md#qservernodediffers'
           - exp_labels: {severity: warning, instance: a, job: qserver, server: b, name: sync, value: enqueue, leader_value: always}
             exp_annotations:
