@@ -42,7 +42,9 @@ func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actio
 	if err != nil {
 		return nil, err
 	}
-	preview.server = c.server.Location()
+
+	node := c.server.CurrentNode()
+	preview.server = node.Address + node.Prefix
 
 	if !c.showsSamples() { // keep the jobs' contents out of a script's log
 		preview.Samples = nil

@@ -81,7 +81,7 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 }
 
 // saveBackupFromAnyNode calls saveBackup. If the server is a list and a node fails during the download, it starts over,
-// once for each other node. A pipe or device gets only one attempt, because it has received part of the backup.
+// with as many attempts as there are nodes. A pipe or device gets only one, because it has received part of the backup.
 func saveBackupFromAnyNode(
 	ctx context.Context, server *remote.Server, name string, stdout, stderr, progressOutput io.Writer,
 ) (*backupfile.Reader, error) {

@@ -41,7 +41,13 @@ func newFollowUpTarget(flags *flag.FlagSet, environ []string, queue string) (tar
 		return target, cli.UsageError("put: -follow-up cannot print -json for -unique; omit -json, or use -admin instead")
 	}
 
-	client, err := qserver.NewClient(cli.Getenv(environ, "QSERVER_URL"))
+	// In a job, a missing URL means that the worker uses the default server. Elsewhere, that would be a guess.
+	url := cli.Getenv(environ, "QSERVER_URL")
+	if url == "" && cli.Getenv(environ, "QSERVER_JOB_ID") == "" {
+		return target, cli.UsageError("put: -follow-up runs outside a job of qserver work, and QSERVER_URL is not set")
+	}
+
+	client, err := qserver.NewClient(url)
 	if err != nil {
 		return target, cli.UsageError("put: QSERVER_URL: %w", err)
 	}

@@ -26,6 +26,9 @@ func statusCommand() cli.Command {
 		Help: `Prints the status of a running server, with the state and lag of its master or slaves, followed by
 the output of qserver queues. For the nodes of a cluster, use qserver cluster.
 
+Given a list, it describes the first node that is ready, and names it if an earlier one was
+skipped. With -json, the field "node" always does. To check one node, use qserver health.
+
 ` + serverHelp + `  -json            print JSON: {"status": {…}, "queues": […], "replication": {…}}, as in /api/v1
 `,
 		Run: status,
@@ -56,6 +59,8 @@ type statusReport struct {
 	Status       json.RawMessage   `json:"status"`
 	Queues       []json.RawMessage `json:"queues"`
 	Replication  json.RawMessage   `json:"replication,omitempty"`
+	Node         string            `json:"node,omitempty"` // the node of a list that Status describes
+	firstNode    string            // of that list
 	queueSummary apitypes.QueueList
 }
 
@@ -67,12 +72,19 @@ func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, erro
 		return report, err
 	}
 
+	node := server.CurrentNode()
+	if nodes, _ := server.Nodes(); len(nodes) > 1 { // it has succeeded in Send
+		report.Node = node.Address + node.Prefix
+		report.firstNode = nodes[0].Address + nodes[0].Prefix
+	}
+
 	var state apitypes.Status
 	if err := json.Unmarshal(report.Status, &state); err != nil {
 		return report, err
 	}
 
-	err := server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &report.Replication)
+	// The master and slaves must be those of the same node.
+	err := remote.Ask(ctx, node, http.MethodGet, replication.StatusPath, nil, &report.Replication)
 	_, refused := errors.AsType[*remote.RefusedError](err)
 	if err != nil && !refused { // not every server has this endpoint
 		return report, err
@@ -94,6 +106,10 @@ func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
 	var status apitypes.Status
 	if err := json.Unmarshal(report.Status, &status); err != nil {
 		return err
+	}
+
+	if report.Node != report.firstNode {
+		fmt.Fprintf(screen, "This is the status of %s, not of %s.\n\n", report.Node, report.firstNode)
 	}
 
 	writeStatusHeadline(screen, &status)

@@ -3,9 +3,13 @@ package client
 import (
 	"bytes"
 	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/testsupport/golden"
 )
 
@@ -28,4 +32,29 @@ func TestStatusOutput(t *testing.T) {
 		}
 	}
 	golden.Equal(t, "status.txt", text.Bytes())
+}
+
+func TestStatusOfAListDescribesOneNode(t *testing.T) {
+	// Neither a recovering master nor its slave is ready.
+	startNode := func(responses map[string]string) string {
+		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			response, ok := responses[r.URL.Path]
+			if !ok {
+				w.WriteHeader(http.StatusServiceUnavailable)
+				response = `{"error":"recovery"}`
+			}
+			io.WriteString(w, response)
+		}))
+		t.Cleanup(node.Close)
+		return node.Listener.Addr().String()
+	}
+	master := startNode(map[string]string{"/api/v1/status": "{}"})
+	slave := startNode(map[string]string{"/api/v1/replication": `{"master":{}}`})
+
+	server := remote.NewServer(cli.NewFlags("status"), []string{"QSERVER_ADMIN=" + master + "," + slave})
+	report, err := fetchStatus(t.Context(), server)
+	if err != nil || report.Node != master || report.Replication != nil {
+		t.Errorf("got node %s with the replication %s (%v), want %s with none",
+			report.Node, report.Replication, err, master)
+	}
 }
