@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"hash/crc32"
 	"io"
 	"net"
 	"strings"
@@ -34,6 +35,8 @@ type member struct {
 }
 
 func (m member) Leads() bool { return m.leader.Load() == m.self }
+
+func (member) HashLogin(body []byte) uint64 { return uint64(crc32.ChecksumIEEE(body)) }
 
 func (m member) Connect(_ context.Context, client memcache.Client) (net.Conn, error) {
 	leader := m.leader.Load()

@@ -1,118 +1,106 @@
 package memcache
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"hash/maphash"
+	"time"
 
-	"qserver/access"
 	"qserver/protocol/memcache/wire"
 )
 
-// A text client logs in with an ordinary set, so a second login on one connection would enqueue its password. Checking
-// a password is slow and must be throttled, so that cannot be done for every job that looks like "user word". Instead,
-// a set counts as a login in two cases:
+// A text client logs in with an ordinary set, so a second login on one connection would enqueue its password. Only a
+// correct login is kept out of the queue, because anything else may be a job. Checking a password is slow and must be
+// throttled, so that cannot be done for every job that looks like "user word". A set is therefore recognized if:
 //
-//   - Its body is the connection's own login, or its user's token. Neither comparison helps to guess a password.
-//   - Its key is login or auth, and its body begins with the name of a user.
-//
-// The leader of a cluster never sees the first login of a forwarded client. It therefore recognizes a repeated password
-// only by the key.
+//   - its body is the one with which the connection logged in, or
+//   - its key is login or auth, and its body passes the check.
 
-var errOtherLogin = errors.New("CLIENT_ERROR already logged in, and this login was not accepted; " +
-	"reconnect to change the user or, if this is a job, use another queue")
+const otherLogin = "CLIENT_ERROR already logged in; reconnect to change the user\r\n"
+
+// loginCheckWait limits how long a job that resembles a login waits for the throttle. Some clients time out after half
+// a second.
+const loginCheckWait = 200 * time.Millisecond
 
 var loginSeed = maphash.MakeSeed()
 
-// tokenAccounts is an optional part of Accounts.
-type tokenAccounts interface {
-	Token(token string) (access.User, bool)
+// loginHasher is an optional part of Cluster. Its hash is the same on all nodes, and confirms no guess of an outsider.
+type loginHasher interface {
+	HashLogin(body []byte) uint64
 }
 
-var _ tokenAccounts = (*access.Accounts)(nil)
+// hashLogin returns a keyed hash of the body of a login.
+func (s *Server) hashLogin(body []byte) uint64 {
+	if cluster, ok := s.Cluster.(loginHasher); ok {
+		return cluster.HashLogin(body)
+	}
+	return maphash.Bytes(loginSeed, body)
+}
 
-// answerRepeatedLogin reports whether the current text command, which has this body, is a login. If so, it has replied,
-// and may have blocked. The connection keeps its user in any case.
+// answerRepeatedLogin reports whether the current text command, which has this body, is a login. If so, it has replied.
+// It may block. The connection keeps its user in any case.
 func (c *conn) answerRepeatedLogin(body []byte) bool {
 	isPlainSet := c.cmd.Verb == wire.VerbSet && c.cmd.Key.Options == 0
 	if c.srv.Accounts == nil || !isPlainSet || len(body) > maxLogin {
 		return false
 	}
 
-	password, namesOwnUser := c.cutOwnUser(body)
-	if namesOwnUser && (maphash.Bytes(loginSeed, body) == c.loginHash || c.isOwnToken(password)) {
-		c.replyText(wire.Stored)
-		return true
-	}
-
-	if key := c.cmd.Key.Name; string(key) != "login" && string(key) != "auth" {
-		return false
-	}
-	if !c.beginsWithUser(body) {
-		return false
-	}
-
-	if namesOwnUser && c.verifyOwnPassword(password) {
-		c.replyText(wire.Stored)
-		return true
-	}
-
-	// This may be a job after all, so the refusal must be noticed.
-	c.counts[cmdDenied]++
-	c.reportIfQuietEnqueue(errOtherLogin)
-	c.srv.warnRateLimited(c.host(), "refused a second, different login on one connection",
-		"peer", c.peer, "user", c.user.Name)
-	c.replyTextError(errOtherLogin.Error() + "\r\n")
-	return true
-}
-
-// cutOwnUser reports whether body begins with the name of the connection's user and a space, and returns the rest.
-func (c *conn) cutOwnUser(body []byte) (rest []byte, found bool) {
 	end := len(c.user.Name)
-	if len(body) <= end || body[end] != ' ' || string(body[:end]) != c.user.Name {
-		return nil, false
-	}
-	return body[end+1:], true
-}
-
-// beginsWithUser reports whether body begins with the name of any user and a space.
-func (c *conn) beginsWithUser(body []byte) bool {
-	name, _, hasSpace := bytes.Cut(body, []byte(" "))
-	if !hasSpace {
-		return false
+	namesOwnUser := len(body) > end && body[end] == ' ' && string(body[:end]) == c.user.Name
+	if namesOwnUser && c.srv.hashLogin(body) == c.loginHash {
+		c.replyText(wire.Stored)
+		return true
 	}
 
-	_, known := c.srv.Accounts.User(string(name))
-	return known
-}
-
-// isOwnToken reports whether token belongs to the connection's user.
-func (c *conn) isOwnToken(token []byte) bool {
-	accounts, ok := c.srv.Accounts.(tokenAccounts)
+	name, password, ok := c.cutPossibleLogin(body)
 	if !ok {
 		return false
 	}
-
-	owner, ok := accounts.Token(string(token))
-	return ok && owner.Name == c.user.Name
-}
-
-// verifyOwnPassword reports whether password is that of the connection's user. It is throttled like any login, and
-// may block.
-func (c *conn) verifyOwnPassword(password []byte) bool {
-	if !c.commit() {
+	if !c.commit() { // earlier commands must not wait for the check
+		return true
+	}
+	if !c.checkPossibleLogin(name, password) {
 		return false
 	}
-	c.prepareToBlock()
 
-	ctx, cancel := context.WithTimeout(c.srv.ctx, loginTime)
+	if namesOwnUser {
+		c.replyText(wire.Stored)
+		return true
+	}
+
+	c.counts[cmdDenied]++
+	c.srv.warnRateLimited(c.host(), "refused a second user's login on one connection",
+		"peer", c.peer, "user", c.user.Name)
+	c.replyTextError(otherLogin)
+	return true
+}
+
+// cutPossibleLogin splits body if the key is login or auth, and body begins with the name of any user.
+func (c *conn) cutPossibleLogin(body []byte) (name, password string, ok bool) {
+	key := c.cmd.Key.Name
+	if c.loginWasJob || string(key) != "login" && string(key) != "auth" {
+		return "", "", false
+	}
+
+	name, password, ok = wire.ParseToken(string(body))
+	if ok {
+		_, ok = c.srv.Accounts.User(name)
+	}
+	return name, password, ok
+}
+
+// checkPossibleLogin reports whether the password is correct, and may block. After a wrong one, the connection gets no
+// further check, so that a producer is delayed only once.
+func (c *conn) checkPossibleLogin(name, password string) bool {
+	c.prepareToBlock()
+	ctx, cancel := context.WithTimeout(c.srv.ctx, loginCheckWait)
 	defer cancel()
 
-	_, err := c.srv.Accounts.Login(ctx, c.host(), c.user.Name, string(password))
-	c.counts[authCmds]++
-	if errors.Is(err, access.ErrWrongLogin) {
-		c.counts[authErrors]++
+	// These checks are throttled by sender instead of by address, so that jobs cannot lock out the real logins.
+	_, err := c.srv.Accounts.Login(ctx, "user "+c.user.Name, name, password)
+	if err != nil {
+		c.loginWasJob = true
+		c.srv.warnRateLimited(c.host(), "took a set for a job, although it may be a login with a wrong password",
+			"peer", c.peer, "user", c.user.Name, "queue", string(c.cmd.Key.Name))
 	}
 	return err == nil
 }
