@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -149,7 +150,7 @@ for n in itertools.count():
 `
 
 const pythonRecipeStart = `import contextlib, itertools, os, ssl, time
-server, user, password = os.environ["ADDRESS"], "shop", "secret"
+server, user, password = os.environ["ADDRESS"], "shop", os.environ["PASSWORD"]
 `
 
 func pythonWith(library string) func(*testing.T) []string {
@@ -165,8 +166,16 @@ var loginRecipes = []loginRecipe{
 		name: "pymemcache pooled", marker: "class LoginClient", tls: true, command: pythonWith("pymemcache"),
 		program: pythonRecipeStart + `from pymemcache import Client, PooledClient
 RECIPE
-client = PooledClient(server, default_noreply=False, tls_context=client.tls_context)
-client.client_class = LoginClient` + pythonRecipeLoop,
+PooledClient.client_class = LoginClient
+client = PooledClient(server, default_noreply=False, tls_context=client.tls_context)` + pythonRecipeLoop,
+	},
+	{
+		name: "pymemcache hashed", marker: "class LoginClient", tls: true, command: pythonWith("pymemcache"),
+		program: pythonRecipeStart + `from pymemcache import Client, HashClient
+RECIPE
+HashClient.client_class = LoginClient
+client = HashClient([server], default_noreply=False, tls_context=client.tls_context, retry_timeout=0, dead_timeout=0)` +
+			pythonRecipeLoop,
 	},
 	{
 		name: "python-memcached", marker: "class LoginHost", command: pythonWith("python-memcached"),
@@ -184,7 +193,7 @@ client.client_class = LoginClient` + pythonRecipeLoop,
 		},
 		program: `require "dalli"; require "openssl"
 Dalli.logger.level = Logger::FATAL
-server, password = ENV["ADDRESS"], "secret"
+server, password = ENV["ADDRESS"], ENV["PASSWORD"]
 RECIPE
 put = ->(job) { (client.set("jobs", job, 0, raw: true) rescue sleep(0.05) && false) && $stdout.syswrite("#{job}\n") }
 nil until put.("before")
@@ -194,7 +203,7 @@ $stdin.gets
 	{
 		name: "PHP Memcached", marker: "PHP Memcached",
 		command: func(t *testing.T) []string { return []string{needSASL(t, needPHP(t)), "-r"} },
-		program: `[$client, $user, $password] = [new Memcached(), "shop", "secret"];
+		program: `[$client, $user, $password] = [new Memcached(), "shop", getenv("PASSWORD")];
 $client->RECIPE;
 $client->addServer(...explode(":", getenv("ADDRESS")));
 $put = fn ($job) => $client->set("jobs", $job) ? print("$job\n") : (int) usleep(50_000);
@@ -205,7 +214,7 @@ for ($n = $confirmed = 0; $confirmed < 3; $n++) $confirmed += $put("after$n");`,
 	{
 		name: "memjs", marker: "memjs",
 		command: func(t *testing.T) []string { return append(needNode(t, "memjs"), "-e") },
-		program: `const [memjs, server, username, password] = [require("memjs"), process.env.ADDRESS, "shop", "secret"];
+		program: `const [memjs, server, username, password] = [require("memjs"), process.env.ADDRESS, "shop", process.env.PASSWORD];
 const client = RECIPE;
 const print = console.log;
 console.log = () => {}; // memjs logs its retries there
@@ -223,32 +232,70 @@ const put = async (job) => {
 	},
 }
 
-// TestLoginRecipes replaces the server under each recipe of the manual, as a failover does. The client must log in again by
-// itself, and confirm no job that is not stored.
+// TestLoginRecipes changes the leader of a cluster under each recipe of the manual. The client must log in again by itself,
+// and confirm no job that is not stored.
 func TestLoginRecipes(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	users := filepath.Join(dir, "users")
-	harness.WriteAccounts(t, users, "shop", "secret")
-	ca := harness.NewAuthority(t, dir, "ca")
-	cert, key := ca.Issue(t, dir, "server", 1)
-
-	for _, recipe := range loginRecipes {
-		t.Run(recipe.name, func(t *testing.T) {
+	for name, initFlags := range map[string][]string{"TLS": nil, "plain": {"-plain-memcached"}} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			text := strings.NewReplacer("ca.pem", ca.File, "[…]", "[server]").Replace(recipeText(t, recipe.marker))
-			command := append(recipe.command(t), strings.Replace(recipe.program, "RECIPE", text, 1))
+			production := harness.NewProduction(t, initFlags...)
+			production.AddUser("shop", "put=*")
+			production.Start()
 
-			flags := []string{"-auth-file", users, "-drain", "0s"}
-			if recipe.tls {
-				flags = append(flags, "-tls-cert", cert, "-tls-key", key)
+			for _, recipe := range loginRecipes {
+				if recipe.tls == (name == "TLS") {
+					t.Run(recipe.name, func(t *testing.T) { recipe.check(t, production) })
+				}
 			}
-			s := harness.StartNode(t, flags...)
-
-			confirmed := enqueueAcrossRestart(t, s, command)
-			wantOnlyJobs(t, s, confirmed)
+			if name == "plain" {
+				t.Run("no recipe", func(t *testing.T) { checkFollowerWithoutRecipe(t, production) })
+			}
 		})
 	}
+}
+
+// check runs the recipe through a failover, and empties its queue again.
+func (r loginRecipe) check(t *testing.T, production *harness.Production) {
+	text := strings.NewReplacer("ca.pem", production.CA, "[…]", "[server]").Replace(recipeText(t, r.marker))
+	command := append(r.command(t), strings.Replace(r.program, "RECIPE", text, 1))
+
+	confirmed := enqueueAcrossFailover(t, production, command)
+	leader := production.Leader()
+	wantOnlyJobs(t, leader, confirmed)
+	leader.MustRun(t, "purge", "-yes", "jobs")
+}
+
+// checkFollowerWithoutRecipe sends a follower a repeated login, and a job without any. The leader has seen no login itself.
+func checkFollowerWithoutRecipe(t *testing.T, production *harness.Production) {
+	follower := production.Follower()
+	send := func(request string, wantReply string) {
+		t.Helper()
+		conn, err := net.Dial("tcp", follower.Addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(harness.Timeout))
+
+		io.WriteString(conn, request)
+		if got, _ := io.ReadAll(conn); !strings.HasPrefix(string(got), wantReply) {
+			t.Errorf("got %q, want %q", got, wantReply)
+		}
+	}
+
+	body := "shop " + production.Password("shop")
+	login := fmt.Sprintf("set any 0 0 %d\r\n%s\r\n", len(body), body)
+	send(login+login+"quit\r\n", "STORED\r\nSTORED\r\n")
+	if stored, _ := countsOf(t, production.Leader(), "any"); stored != (counts{}) {
+		t.Errorf("the queue of the repeated login has %+v, want no message", stored)
+	}
+
+	send("set jobs 0 0 3 noreply\r\njob\r\n", "")
+	problem := regexp.MustCompile(production.Peer(follower) + " refused enqueues with noreply.*has not logged in")
+	harness.Eventually(t, "the lost job is reported", func() bool {
+		return problem.Match(follower.Fetch(t, "/api/v1/summary"))
+	})
 }
 
 // recipeText returns the code block of access.md that contains marker, or else the code of the table row with that name.
@@ -273,13 +320,15 @@ func recipeText(t *testing.T, marker string) string {
 	return strings.ReplaceAll(string(row[1]), "` and `", "; $client->")
 }
 
-// enqueueAcrossRestart runs the program of a loginRecipe, restarts the server after its first job, and returns the jobs that
-// it has confirmed.
-func enqueueAcrossRestart(t *testing.T, s *harness.Process, command []string) (confirmed []string) {
+// enqueueAcrossFailover runs the program of a loginRecipe on a follower, and returns the jobs that it has confirmed. After the
+// first, the other follower takes the lead, which ends the program's connection.
+func enqueueAcrossFailover(t *testing.T, production *harness.Production, command []string) (confirmed []string) {
 	t.Helper()
+	followers := production.Followers()
 	var stderr strings.Builder
 	cmd := harness.BoundedCommand(t, command[0], command[1:]...)
-	cmd.Env, cmd.Stderr = append(harness.Environ(), "ADDRESS="+s.Addr), &stderr
+	cmd.Env = append(harness.Environ(), "ADDRESS="+followers[0].Addr, "PASSWORD="+production.Password("shop"))
+	cmd.Stderr = &stderr
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
@@ -289,8 +338,7 @@ func enqueueAcrossRestart(t *testing.T, s *harness.Process, command []string) (c
 	for lines := bufio.NewScanner(stdout); lines.Scan(); {
 		confirmed = append(confirmed, lines.Text())
 		if len(confirmed) == 1 {
-			s.Stop()
-			s.Start()
+			production.TransferLeadership(t, followers[1])
 			io.WriteString(stdin, "\n")
 		}
 	}
@@ -304,7 +352,6 @@ func enqueueAcrossRestart(t *testing.T, s *harness.Process, command []string) (c
 // wantOnlyJobs checks that the server has the confirmed jobs, and has not stored a login as a job.
 func wantOnlyJobs(t *testing.T, s *harness.Process, confirmed []string) {
 	t.Helper()
-	s.HTTP = "shop:secret@" + s.HTTP
 	var list struct{ Messages []apitypes.Message }
 	if err := json.Unmarshal(s.Fetch(t, "/api/v1/queues/jobs/messages?state=ready"), &list); err != nil {
 		t.Fatal(err)

@@ -51,6 +51,8 @@ type Info struct {
 	ForwardedClients *int `json:"forwarded_clients,omitempty"` // nil: its release does not report that
 
 	Shared sharedReport `json:"shared,omitzero"` // older releases send none
+
+	LostJobs LostJobs `json:"lost_jobs,omitzero"` // older releases send none
 }
 
 // info returns the state that this node reports to other nodes: its identity, role, progress and problems. It takes
@@ -159,6 +161,7 @@ func (i *Info) setStoreState(store *storage.Store) {
 	i.Empty = store.Empty()
 	i.LSN = store.AppliedLSN()
 	i.Slaves = store.Retention().Connected()
+	i.LostJobs = recentLostJobs(store)
 
 	// Being read-only is normal for a follower.
 	err := store.Writable()

@@ -56,6 +56,8 @@ type MemberStatus struct {
 	// ForwardedClients is the number of memcached connections that it forwards to the leader. It is nil if the member
 	// is unreachable, or its release does not report that.
 	ForwardedClients *int `json:"forwarded_clients,omitempty"`
+
+	LostJobs LostJobs `json:"-"` // the API reports them as a problem
 }
 
 // The states of a member. All but the first two come with an Error.
@@ -223,6 +225,7 @@ func (n *Node) memberStatus(member Member, peer *Peer, leader string) MemberStat
 
 	if status.Reachable {
 		status.ForwardedClients = peer.Info.ForwardedClients
+		status.LostJobs = peer.Info.LostJobs
 	} else {
 		n.explainUnreachable(&status, peer, hasLeader)
 	}
