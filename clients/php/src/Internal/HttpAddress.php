@@ -31,9 +31,25 @@ final class HttpAddress
      */
     public static function list(#[\SensitiveParameter] ?string $list, Url $url, bool $tls): array
     {
-        $addresses = $list === null ? array_map(self::beside(...), $url->hosts) : explode(',', $list);
-        $parse = static fn (string $address): array => self::parse(trim($address), $url, $tls);
+        $addresses = $list === null ? array_map(self::beside(...), $url->hosts) : self::split($list);
+        $parse = static fn (string $address): array => self::parse($address, $url, $tls);
         return array_merge(...array_map($parse, $addresses));
+    }
+
+    /**
+     * A bare host gets the scheme of the URL before it, as in https://q1,q2. The CLI reads the same variable.
+     *
+     * @return non-empty-list<string>
+     */
+    private static function split(#[\SensitiveParameter] string $list): array
+    {
+        $scheme = '';
+        $addresses = [];
+        foreach (array_map(trim(...), explode(',', $list)) as $address) {
+            $scheme = preg_match('~^https?://~', $address, $match) ? $match[0] : $scheme;
+            $addresses[] = preg_match('~^([\w.-]+|\[[\w:.%]+\])$~D', $address) ? $scheme . $address : $address;
+        }
+        return $addresses;
     }
 
     private static function beside(string $host): string

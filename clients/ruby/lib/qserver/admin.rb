@@ -24,7 +24,7 @@ module Qserver
       @url = url
       @ca = setting(ca, "QSERVER_ADMIN_CA") || url[:ca]
       addresses = setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses
-      @uris = addresses.flat_map { |address| parse(address.strip) }
+      @uris = with_inherited_schemes(addresses.map(&:strip)).flat_map { |address| parse(address) }
       @servers = Servers.new(@uris.map { |uri| [uri.hostname, uri.port, uri] }, url[:timeout])
       @pool = Pool.new(url.with(retry: 0))
     end
@@ -108,6 +108,15 @@ module Qserver
       return [name] unless ["", "0.0.0.0", "[::]"].include?(name)
 
       @url.hosts.map { |host, port| port ? host.sub(/.*:.*/) { |ipv6| "[#{ipv6}]" } : "127.0.0.1" }
+    end
+
+    # A bare host gets the scheme of the URL before it, as in https://q1,q2. The CLI reads the same variable.
+    def with_inherited_schemes(addresses)
+      scheme = nil
+      addresses.map do |address|
+        scheme = address.b[%r{\Ahttps?://}] || scheme
+        address.b.match?(/\A([\w.-]+|\[[\h:.]+\])\z/) ? "#{scheme}#{address}" : address
+      end
     end
 
     # Only an explicit http:// sends the password unencrypted if the URL has TLS.
