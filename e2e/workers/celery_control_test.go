@@ -88,7 +88,7 @@ func TestCeleryControlSurvivesFailover(t *testing.T) {
 	runCelery(t, url, "status", "-t", "50")
 }
 
-// Unlike the other commands, purge needs the permission manage. It is never repeated, so it also needs a stable leader.
+// Unlike the other commands, purge needs the permission maintain. It is never repeated, so it also needs a stable leader.
 func TestCeleryPurgeInProduction(t *testing.T) {
 	t.Parallel()
 	prod := harness.StartProduction(t)

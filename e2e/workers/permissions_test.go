@@ -29,11 +29,20 @@ var permissionChecks = map[string]struct {
 	"celery":  {"celery", (*trial).permittedInCelery},
 }
 
-// TestDocumentedPermissions runs each framework on the production set-up, as the user that its page creates.
+// maintenanceChecks has a command that needs the permission maintain, and text of its output. TestLaravel and
+// TestCeleryPurgeInProduction clear the other frameworks' queues as app.
+var maintenanceChecks = map[string]func(c *trial, appURL string) (command func(url string) *exec.Cmd, want string){
+	"rails":   (*trial).maintenanceInRails,
+	"symfony": (*trial).maintenanceInSymfony,
+}
+
+// TestDocumentedPermissions runs each framework on the production set-up, as the user that its page creates and as app.
 func TestDocumentedPermissions(t *testing.T) {
 	t.Parallel()
 	production := harness.StartProduction(t)
 	var turn sync.Mutex // frameworks share queue names, and AddUser must not overlap
+	production.AddUser("no-maintain", "put,take,see=*")
+	urlOf := func(user string) string { return production.URL(user) + "&timeout=50&retry=50" }
 
 	t.Run("app makes no server-wide requests", func(t *testing.T) { checkAppIsConfined(t, production) })
 
@@ -48,7 +57,7 @@ func TestDocumentedPermissions(t *testing.T) {
 		}
 		check := permissionChecks[framework]
 		production.AddUser(s.name, strings.Replace(match[1], "async", check.queue, 1))
-		url := production.URL(s.name) + "&timeout=50&retry=50"
+		url := urlOf(s.name)
 
 		c := newTrial(t, s)
 		c.server = production.Follower()
@@ -63,6 +72,12 @@ func TestDocumentedPermissions(t *testing.T) {
 		c.await("the last failure", func() bool { return c.server.State(c, check.queue).Items == 0 })
 
 		check.features(c, url)
+		if prepare := maintenanceChecks[framework]; prepare != nil {
+			command, want := prepare(c, urlOf("app"))
+			c.wantDenied(command(urlOf("no-maintain")))
+			c.wantPermitted(command(urlOf("app")), want)
+		}
+
 		if strings.Contains(worker.Output(), "lacks the right") {
 			t.Errorf("with %q the worker printed %q, want no refusal", line, worker.Output())
 		}
@@ -98,17 +113,40 @@ func (c *trial) wantPermitted(cmd *exec.Cmd, want string) {
 	}
 }
 
-func (c *trial) permittedInRails(url string) {
-	schedule := filepath.Join(c.TempDir(), "recurring.yml")
-	c.must(os.WriteFile(schedule, []byte(`cleanup: {command: "nil", schedule: "0 0 29 2 *"}`), 0o600))
+// wantDenied runs a command of the application, which must fail for lack of the permission maintain.
+func (c *trial) wantDenied(cmd *exec.Cmd) {
+	c.Helper()
+	cmd.Env = append(cmd.Env, "QSERVER_ADMIN="+c.server.HTTP)
+	out, err := cmd.CombinedOutput()
+	if err == nil || !regexp.MustCompile(`to\s+maintain`).Match(out) {
+		c.Errorf("%q: error %v and output %q, want a refusal that names maintain", cmd.Args, err, out)
+	}
+}
 
-	const script = `require "qserver/recurring"
+// railsWithSchedule returns a command that stores a recurring task with this cron line, enqueues the delayed job
+// id, and then runs script.
+func (c *trial) railsWithSchedule(url, cron, script string) *exec.Cmd {
+	schedule := filepath.Join(c.TempDir(), "recurring.yml")
+	c.must(os.WriteFile(schedule, fmt.Appendf(nil, `cleanup: {command: "nil", schedule: %q}`, cron), 0o600))
+
+	const start = `require "qserver/recurring"
 Qserver::Recurring.new { |line| puts line }.update(strict: true)
 id = ConformanceJob.set(wait: 3600).perform_later("job").provider_job_id
-puts "canceled: #{Qserver::Client.new.cancel_job(id)}"`
-	cmd := withLazyLoading(railsCommand(c, c.subject.env, url, "bin/rails", "runner", script))
+`
+	cmd := withLazyLoading(railsCommand(c, c.subject.env, url, "bin/rails", "runner", start+script))
 	cmd.Env = append(cmd.Env, "SOLID_QUEUE_RECURRING_SCHEDULE="+schedule, fugit(c.T))
-	c.wantPermitted(cmd, "canceled: true")
+	return cmd
+}
+
+func (c *trial) permittedInRails(url string) {
+	const script = `puts "canceled: #{Qserver::Client.new.cancel_job(id)}"`
+	c.wantPermitted(c.railsWithSchedule(url, "0 0 29 2 *", script), "canceled: true")
+}
+
+// maintenanceInRails changes the recurring task of permittedInRails, and clears a queue.
+func (c *trial) maintenanceInRails(string) (command func(url string) *exec.Cmd, want string) {
+	const script = `puts "purged: #{Qserver::Client.new.purge("default")}"`
+	return func(url string) *exec.Cmd { return c.railsWithSchedule(url, "0 1 29 2 *", script) }, "purged: 1"
 }
 
 func (c *trial) permittedInLaravel(url string) {
@@ -126,6 +164,17 @@ func (c *trial) permittedInSymfony(url string) {
 	c.wantPermitted(console("messenger:stats", "json"), "json")
 	c.wantPermitted(console("messenger:failed:show", "--transport=failed"), "on purpose")
 	c.wantPermitted(console("messenger:failed:remove", id, "--transport=failed", "--force"), "removed")
+}
+
+// maintenanceInSymfony lets another job fail, and clears the failure transport.
+func (c *trial) maintenanceInSymfony(appURL string) (command func(url string) *exec.Cmd, want string) {
+	c.enqueue(c.produce(appURL), "json", enqueueOptions{}, retriedJob)
+	c.await("the failed message", func() bool { return c.server.State(c, "failed").Items == 1 })
+
+	return func(url string) *exec.Cmd {
+		args := []string{"messenger:failed:remove", "--all", "--transport=failed", "--force"}
+		return symfonyConsole(c, c.subject.env, workerOptions{url: url}, args...)
+	}, "1 messages were removed"
 }
 
 func (c *trial) permittedInCelery(url string) {
