@@ -2,6 +2,7 @@ package memcache
 
 import (
 	"context"
+	"errors"
 	"hash/maphash"
 	"time"
 
@@ -17,8 +18,8 @@ import (
 
 const otherLogin = "CLIENT_ERROR already logged in; reconnect to change the user\r\n"
 
-// loginCheckWait limits how long a job that resembles a login waits for the throttle. Some clients time out after half
-// a second.
+// loginCheckWait cuts short the delay for a wrong password, which a job that resembles a login would otherwise get. Some
+// clients time out after half a second.
 const loginCheckWait = 200 * time.Millisecond
 
 var loginSeed = maphash.MakeSeed()
@@ -55,7 +56,9 @@ func (c *conn) answerRepeatedLogin(body []byte) bool {
 	if !ok {
 		return false
 	}
-	if !c.commit() { // earlier commands must not wait for the check
+
+	c.prepareToBlock()
+	if !c.commit() { // earlier commands must take effect before the check
 		return true
 	}
 	if !c.checkPossibleLogin(name, password) {
@@ -91,12 +94,19 @@ func (c *conn) cutPossibleLogin(body []byte) (name, password string, ok bool) {
 // checkPossibleLogin reports whether the password is correct, and may block. After a wrong one, the connection gets no
 // further check, so that a producer is delayed only once.
 func (c *conn) checkPossibleLogin(name, password string) bool {
-	c.prepareToBlock()
-	ctx, cancel := context.WithTimeout(c.srv.ctx, loginCheckWait)
-	defer cancel()
+	check := func(limit time.Duration) error {
+		ctx, cancel := context.WithTimeout(c.srv.ctx, limit)
+		defer cancel()
 
-	// These checks are throttled by sender instead of by address, so that jobs cannot lock out the real logins.
-	_, err := c.srv.Accounts.Login(ctx, "user "+c.user.Name, name, password)
+		// These checks are throttled by sender instead of by address, so that jobs cannot lock out the real logins.
+		_, err := c.srv.Accounts.Login(ctx, "user "+c.user.Name, name, password)
+		return err
+	}
+
+	err := check(loginCheckWait)
+	if errors.Is(err, context.DeadlineExceeded) { // the server is busy, and the password may be correct
+		err = check(loginTime)
+	}
 	if err != nil {
 		c.loginWasJob = true
 		c.srv.warnRateLimited(c.host(), "took a set for a job, although it may be a login with a wrong password",

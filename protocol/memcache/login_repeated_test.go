@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/protocol/memcache"
 	"qserver/storage"
@@ -60,4 +61,24 @@ func TestRepeatedLogin(t *testing.T) {
 			})
 		}
 	}
+}
+
+// After a failover, so many clients log in that each check takes long.
+func TestRepeatedLoginWithSlowCheck(t *testing.T) {
+	users := newAccounts()
+	users.cost = time.Second
+	configure := func(s *memcache.Server, _ *storage.Options) { s.Accounts = users }
+	clusterBubble(t, configure, func(t *testing.T, s, _ *server) {
+		users.users["other"] = "word"
+		c := s.dial()
+		c.send(loginLine("user", "pass"))
+		sleep(2)
+		c.do("", "STORED\r\n")
+
+		c.send("set login 0 0 10\r\nother word\r\n")
+		sleep(2)
+		if got, want := c.line(), "CLIENT_ERROR already logged in"; !strings.HasPrefix(got, want) {
+			t.Errorf("a second user's login got %q, want %q", got, want)
+		}
+	})
 }

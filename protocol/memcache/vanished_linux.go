@@ -38,8 +38,9 @@ func (c *conn) checkPeer() {
 		return
 	}
 
+	// Data that acknowledges nothing new, such as noreply commands, does not update Last_ack_recv.
 	limit := c.srv.maxPeerSilence()
-	silence := time.Duration(info.Last_ack_recv) * time.Millisecond
+	silence := time.Duration(min(info.Last_ack_recv, info.Last_data_recv)) * time.Millisecond
 	unanswered := max(info.Retransmits, info.Probes)
 	if silence < limit || unanswered < minUnanswered {
 		shortestPause := limit / 10
