@@ -91,7 +91,12 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	summary.Workers = countActiveWorkers(workers, builder.now)
 
 	// List the problems of the server and the store, and the worst of those that builder has found in the queues.
-	summary.Problems = append(summary.Problems, serverProblems...)
+	for _, problem := range serverProblems {
+		mayNameAnyQueue := problem.Kind == apitypes.ProblemRefused
+		if builder.seesAll || !mayNameAnyQueue {
+			summary.Problems = append(summary.Problems, problem)
+		}
+	}
 	summary.Problems = append(summary.Problems, storeProblems(&stats, builder.lastRefused, builder.now)...)
 	summary.Problems = append(summary.Problems, h.problemsWithAdvice(builder.worst, departedWorkers)...)
 
