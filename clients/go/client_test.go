@@ -168,3 +168,39 @@ func TestAuthentication(t *testing.T) {
 		}
 	}
 }
+
+func TestRevokedPasswordIsReportedAfterAnIdleConnectionFails(t *testing.T) {
+	dir := t.TempDir()
+	var addresses []string
+	for _, password := range []string{"old", "new"} {
+		users := filepath.Join(dir, password)
+		harness.WriteAccounts(t, users, "ann", password)
+		addresses = append(addresses, servertest.Start(t, "-auth-file", users).Addr())
+	}
+
+	// The first connection reaches the server with the old password, and ends when that is revoked.
+	revoked, revoke := context.WithCancel(t.Context())
+	defer revoke()
+	closed := make(chan struct{})
+	address := listen(t, func(client net.Conn) {
+		target := addresses[1]
+		if revoked.Err() == nil {
+			target = addresses[0]
+			context.AfterFunc(revoked, func() {
+				client.Close()
+				close(closed)
+			})
+		}
+		server := must(net.Dial("tcp", target))
+		defer server.Close()
+		go io.Copy(client, server)
+		io.Copy(server, client)
+	})
+	c := connect(t, "qserver://ann:old@"+address+"?timeout=60&retry=0")
+	wantCounts(t, c, "q", Counts{})
+
+	revoke()
+	<-closed
+	_, err := c.Counts(t.Context(), "q")
+	wantError(t, err, ErrAuth)
+}
