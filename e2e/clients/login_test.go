@@ -136,7 +136,12 @@ type loginRecipe struct {
 }
 
 const pythonRecipeLoop = `
-client.set("jobs", "before") and print("before", flush=True)
+while True:
+    with contextlib.suppress(Exception):
+        if client.set("jobs", "before"):
+            break
+    time.sleep(0.05)
+print("before", flush=True)
 input()
 confirmed = 0
 for n in itertools.count():

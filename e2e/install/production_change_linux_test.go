@@ -34,10 +34,12 @@ func (p *production) changeWithoutFirstNode(t *testing.T) {
 
 	p.restart(t, "q3")
 	p.restart(t, "q2")
-	p.lead(t, "q2")
-	report := p.await(t, "ops", "qserver cluster -server q1 | grep -A 9 'q1:7001 differs'")
+
+	// While q1 leads, the other nodes are the ones that differ.
+	const leadQ2 = "qserver cluster lead q2:7001 -server q2; "
+	report := p.await(t, "ops", leadQ2+"qserver cluster -server q1 | grep -A 9 'q1:7001 differs'")
 	contains(t, report, "password", "-sync is enqueue, but always on the leader", "-update")
-	p.awaitQuery(t, `qserver_node_differs{server="q1:7001",name="sync"}`)
+	p.awaitQuery(t, `qserver_node_differs{name="sync"}`)
 }
 
 func (p *production) updateFirstNode(t *testing.T) {

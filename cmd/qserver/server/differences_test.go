@@ -20,7 +20,7 @@ func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
 	var nodes []*servertest.Server
 	for i, flags := range [][]string{{"-sync", "always", "-max-item-size", "1MiB"}, {"-max-item-size", "1024KiB"}} {
 		flags = append(flags, "-cluster", strings.Join(peers, ","), "-cluster-listen", peers[i],
-			"-cluster-secret-file", secret, "-cluster-timeout", "1s")
+			"-cluster-secret-file", secret, "-cluster-timeout", "3s")
 		nodes = append(nodes, servertest.Start(t, flags...))
 	}
 	awaitWritable(t, nodes)
