@@ -93,21 +93,29 @@ func (o ownCertificate) verifyName(presented *x509.Certificate) error {
 // the server's certificate. The constraints may forbid the loopback address, and the file does not tell the server's
 // other names.
 func (o ownCertificate) isFromConstrainedIssuer(presented *x509.Certificate) bool {
-	hasConstraints := func(ca *x509.Certificate) bool {
-		domains := len(ca.PermittedDNSDomains) + len(ca.ExcludedDNSDomains)
-		ranges := len(ca.PermittedIPRanges) + len(ca.ExcludedIPRanges)
-		return domains+ranges > 0
-	}
-
 	// The file may also hold the issuers of the server's CA, which sign the certificates of unrelated hosts.
 	isServersCA := func(ca *x509.Certificate) bool {
 		isBelow := func(other *x509.Certificate) bool { return other != ca && other.CheckSignatureFrom(ca) == nil }
-		return presented.CheckSignatureFrom(ca) == nil && !slices.ContainsFunc(o.chain, isBelow)
+		return presented.CheckSignatureFrom(ca) == nil && !slices.ContainsFunc(o.chain, isBelow) &&
+			isConstrained(ca, o.chain)
 	}
 
 	isLoopback := o.host == "localhost" || net.ParseIP(o.host).IsLoopback()
-	return isLoopback && o.chain[0].IsCA &&
-		slices.ContainsFunc(o.chain, hasConstraints) && slices.ContainsFunc(o.chain, isServersCA)
+	return isLoopback && o.chain[0].IsCA && slices.ContainsFunc(o.chain, isServersCA)
+}
+
+// isConstrained reports whether ca, or one of its issuers in file, has name constraints.
+func isConstrained(ca *x509.Certificate, file []*x509.Certificate) bool {
+	domains := len(ca.PermittedDNSDomains) + len(ca.ExcludedDNSDomains)
+	ranges := len(ca.PermittedIPRanges) + len(ca.ExcludedIPRanges)
+	if domains+ranges > 0 {
+		return true
+	}
+
+	others := slices.DeleteFunc(slices.Clone(file), ca.Equal)
+	return slices.ContainsFunc(others, func(issuer *x509.Certificate) bool {
+		return ca.CheckSignatureFrom(issuer) == nil && isConstrained(issuer, others)
+	})
 }
 
 // verifyChain checks a server's certificate, apart from its names. If roots is nil, it uses the system's CAs.

@@ -30,12 +30,16 @@ func TestConstrainedIssuerVouchesOnlyForItsOwnCertificates(t *testing.T) {
 	}
 	root := sign(&x509.Certificate{IsCA: true}, nil)
 	issuer := sign(&x509.Certificate{IsCA: true, PermittedDNSDomains: []string{"q.test"}}, root)
-	own := ownCertificate{chain: []*x509.Certificate{issuer, root}, host: "127.0.0.1"}
+	nextRoot := sign(&x509.Certificate{IsCA: true}, nil)
+	own := ownCertificate{chain: []*x509.Certificate{issuer, root, nextRoot}, host: "127.0.0.1"}
 
 	if err := own.verifyName(sign(&x509.Certificate{DNSNames: []string{"q1.q.test"}}, issuer)); err != nil {
 		t.Errorf("the server's certificate was refused: %v", err)
 	}
 	if own.verifyName(sign(&x509.Certificate{DNSNames: []string{"wiki.test"}}, root)) == nil {
 		t.Error("the root's certificate for another host was accepted")
+	}
+	if own.verifyName(sign(&x509.Certificate{DNSNames: []string{"wiki.test"}}, nextRoot)) == nil {
+		t.Error("an unrelated root's certificate for another host was accepted")
 	}
 }
