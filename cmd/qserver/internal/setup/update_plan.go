@@ -153,7 +153,7 @@ func (u *nodeUpdate) planCredentials(
 
 	if !inUse(usersFile) {
 		return fmt.Errorf("%s lacks \"auth-file: %s\", so the bundle's users would have no effect: correct that, "+
-			"and repeat the command", target.configPath(configFile), usersFile)
+			"restart the server, and repeat the command", target.configPath(configFile), usersFile)
 	}
 	usesCA := inUse(caFile) && inUse(caKeyFile)
 
