@@ -35,7 +35,7 @@ func (r *Server) setAdmin(text string) error {
 		endpoints = append(endpoints, parsed)
 	}
 
-	r.endpoints = endpoints
+	r.list = &nodeList{endpoints: endpoints}
 	r.Admin = endpoints[0].address
 	return nil
 }

@@ -38,9 +38,9 @@ func (r *Server) tryNodes(ctx context.Context, read bool, send func(replication.
 		return send(nodes[0])
 	}
 
-	search := newNodeSearch(nodes, r.current)
-	node, found := r.current, true
-	if !read || time.Since(r.lastResponse) > recentResponse {
+	search := newNodeSearch(nodes, r.list.current)
+	node, found := r.list.current, true
+	if !read || time.Since(r.list.lastResponse) > recentResponse {
 		node, found = search.next(ctx)
 	}
 
@@ -55,23 +55,23 @@ func (r *Server) tryNodes(ctx context.Context, read bool, send func(replication.
 		node, found = search.next(ctx)
 	}
 
-	r.lastResponse = time.Time{}
+	r.list.lastResponse = time.Time{}
 	return newNoNodeError(nodes, search.errs)
 }
 
 // settleOn makes node the first choice for the next request, and tells the user if it replaces another. errs says why
 // other nodes were skipped, and result is the outcome of node's request.
 func (r *Server) settleOn(ctx context.Context, node int, errs []error, result error) {
-	if notes, ok := ctx.Value(notesKey{}).(io.Writer); ok && node != r.current {
-		reason := describeFailure(r.nodes[r.current], errs[r.current])
-		fmt.Fprintf(notes, "qserver: using %s instead of %s\n", r.nodes[node].Address, reason)
+	if notes, ok := ctx.Value(notesKey{}).(io.Writer); ok && node != r.list.current {
+		reason := describeFailure(r.list.clients[r.list.current], errs[r.list.current])
+		fmt.Fprintf(notes, "qserver: using %s instead of %s\n", r.list.clients[node].Address, reason)
 	}
 
-	r.current = node
-	r.Admin = r.endpoints[node].address
-	r.lastResponse = time.Now()
+	r.list.current = node
+	r.Admin = r.list.endpoints[node].address
+	r.list.lastResponse = time.Now()
 	if cli.ExitCode(result) == cli.ExitUnavailable {
-		r.lastResponse = time.Time{}
+		r.list.lastResponse = time.Time{}
 	}
 }
 
