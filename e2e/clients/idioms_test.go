@@ -32,7 +32,7 @@ var (
 
 	// failureReport also matches a lost connection, because the server may exit before it has responded.
 	failureReport = regexp.MustCompile(`(?m)^SERVER_ERROR |^curl: \((7|18|22|52|55|56)\) |level=WARN msg="qserver request failed|` +
-		`^qserver: .*(update log|cannot reach|cannot read the server)`)
+		`^qserver: .*(update log|cannot reach|cannot read the server|outcome unknown)`)
 )
 
 // TestShellIdiomsShowFailedCommit finds the manual's shell commands that call a server, and runs each against its own
@@ -151,10 +151,15 @@ func (c idiom) command(t *testing.T, s *doomedServer) *exec.Cmd {
 	}
 	script = strings.NewReplacer("@HTTP", s.AdminAddr(), "@NC", strings.Replace(s.Addr(), ":", " ", 1)).Replace(script)
 
+	url := s.Addr()
+	if strings.Contains(script, "-follow-up") {
+		url += "?retry=0" // it would wait for the server to return
+	}
+
 	cmd := exec.Command("bash", "-c", ncInOneWrite+script)
 	cmd.Dir = c.prepareFiles(t)
 	cmd.Env = append(harness.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"),
-		"QSERVER_ADMIN="+s.AdminAddr(), "QSERVER_URL="+s.Addr())
+		"QSERVER_ADMIN="+s.AdminAddr(), "QSERVER_URL="+url)
 	return cmd
 }
 
