@@ -12,7 +12,7 @@ import (
 
 const defaultHTTPPort = "1978"
 
-// endpoint says where a node's HTTP port is.
+// endpoint is the location of a node's HTTP port.
 type endpoint struct {
 	address string // host:port
 	prefix  string // sub-path at a reverse proxy

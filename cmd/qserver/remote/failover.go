@@ -25,7 +25,7 @@ var ErrNoNode = errors.New("no node could serve the request")
 const recentResponse = time.Second
 
 // tryNodes calls send for one node after another, until one serves the request, refuses it as the others would too, or
-// may have made a change. It starts with the node that responded last. read says that the request changes nothing.
+// may have made a change. It starts with the node that responded last. read means that the request changes nothing.
 //
 // A frozen node accepts a request and never responds, which would leave the outcome of a change unknown. A change
 // therefore goes only to a node that has just responded to a probe.
@@ -59,8 +59,8 @@ func (r *Server) tryNodes(ctx context.Context, read bool, send func(replication.
 	return newNoNodeError(nodes, search.errs)
 }
 
-// settleOn makes node the first choice for the next request, and tells the user if it replaces another. errs says why
-// other nodes were skipped, and result is the outcome of node's request.
+// settleOn makes node the first choice for the next request, and tells the user if it replaces another. errs holds the
+// errors of the skipped nodes, and result is the outcome of node's request.
 func (r *Server) settleOn(ctx context.Context, node int, errs []error, result error) {
 	if notes, ok := ctx.Value(notesKey{}).(io.Writer); ok && node != r.list.current {
 		reason := describeFailure(r.list.clients[r.list.current], errs[r.list.current])

@@ -189,7 +189,7 @@ func (f installedFiles) lacksRevision(setupBundle *bundle) bool {
 
 // checkConflict returns an error if the files on this machine conflict with the setup bundle that is to be installed.
 // missingSettings are the bundle's settings that the machine's configuration file lacks. Edits to that file are a
-// conflict only at the first installation. keepConfig tells whether the file will stay as it is.
+// conflict only at the first installation. keepConfig is true if the file will stay as it is.
 func (f installedFiles) checkConflict(
 	setupBundle *bundle, node string, missingSettings []string, keepConfig bool, target *machine,
 ) error {

@@ -150,8 +150,8 @@ func (u *nodeUpdate) print(node string, revision int64, out reporter) {
 	}
 }
 
-// reportService says whether the server uses what is installed. settingsChanged tells whether this run has changed
-// settings that need a restart.
+// reportService prints whether the server uses the installed files, or needs a restart. settingsChanged is true if this
+// run has changed settings that need one.
 func reportService(target *machine, state serviceState, settingsChanged bool, out reporter) error {
 	info, err := os.Stat(target.configPath(configFile))
 	if err != nil {
