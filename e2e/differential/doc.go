@@ -23,6 +23,11 @@
 //
 // CI plays the scenarios on qserver. scripts/test matrix plays them on Redis, which verifies the recorded outcomes.
 //
+// # Outages
+//
+// outageTable breaks an application's PostgreSQL or Redis in each way for ten seconds, and counts the jobs that fail or vanish.
+// The control keeps its queue in that store. CI plays one row for each framework, and scripts/test matrix outages the rest.
+//
 // # The frameworks' records
 //
 // TestRecord needs no Redis. Each application boots once, runs the jobs in its file named "record", and notes every attempt as

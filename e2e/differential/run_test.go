@@ -29,9 +29,10 @@ type run struct {
 	*testing.T
 	backend backend
 	server  *harness.Process
-	url     string // TEST_URL, which a scenario may change before it starts a program
-	dir     string // TEST_DIR
-	log     string // TEST_LOG
+	url     string   // TEST_URL, which a scenario may change before it starts a program
+	dir     string   // TEST_DIR
+	log     string   // TEST_LOG
+	env     []string // further variables for every program
 }
 
 func newRun(t *testing.T, b backend, serverFlags ...string) *run {
@@ -69,6 +70,7 @@ func (r *run) start(cmd *exec.Cmd) *harness.Process {
 		cmd.Env = harness.Environ()
 	}
 	cmd.Env = append(cmd.Env, "TEST_BACKEND="+string(r.backend), "TEST_URL="+r.url, "TEST_LOG="+r.log, "TEST_DIR="+r.dir)
+	cmd.Env = append(cmd.Env, r.env...)
 	return harness.SpawnGroup(r.T, cmd)
 }
 

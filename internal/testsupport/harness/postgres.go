@@ -110,3 +110,23 @@ func (p *Postgres) Do(database, statements string) string {
 	}
 	return strings.TrimSpace(string(out))
 }
+
+// SignalAll signals the server and each of its processes, which have process groups of their own.
+func (p *Postgres) SignalAll(signal syscall.Signal) {
+	p.t.Helper()
+
+	p.cmd.Process.Signal(signal)
+	pid := strconv.Itoa(p.cmd.Process.Pid)
+	children, err := os.ReadFile(filepath.Join("/proc", pid, "task", pid, "children"))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+
+	for child := range strings.FieldsSeq(string(children)) {
+		id, _ := strconv.Atoi(child)
+		if process, err := os.FindProcess(id); err == nil {
+			process.Signal(signal)
+			process.Release()
+		}
+	}
+}

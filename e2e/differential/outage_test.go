@@ -1,0 +1,165 @@
+//go:build e2e
+
+package differential
+
+import (
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
+)
+
+const (
+	outageJobs   = 60
+	outageLength = 10 * time.Second
+)
+
+// outageApp is an application whose jobs need a store. The table breaks that store in each way, in the middle of a backlog.
+//
+// The jobs are numbered from 1 to TEST_JOBS, and each has a single attempt. A job does this:
+//
+//  1. If its number is 10 or more, it notes "waiting" and waits at the gate "down".
+//  2. It writes to the store, unless its framework does that for it.
+//  3. It notes "ran NUMBER".
+//
+// The application finds PostgreSQL by TEST_POSTGRES, the directory of its socket; the user and the database are both "app". It
+// finds Redis by TEST_REDIS, a URL. In the control, TEST_BACKEND is "database" or "redis", and the queue lives in that store.
+type outageApp struct {
+	name    string
+	store   storeKind
+	queue   string // on qserver
+	threads int    // jobs that the worker runs at once
+
+	produce func(*outage)           // creates the tables and enqueues the jobs
+	worker  func(*outage) *exec.Cmd // is replaced whenever it exits, as by a supervisor
+	failed  func(*outage) int       // if set, counts the jobs in the framework's own list of failures
+	waiting func(*outage) int       // counts the jobs that wait for a worker in the control's queue
+
+	ciFault      string   // the name of the fault that CI plays, if any
+	controlLoses []string // the names of the faults in which the old queue may use up its backlog
+}
+
+// outage is one run of an outageApp.
+type outage struct {
+	*run
+	postgres *harness.Postgres // one of these two is set
+	redis    *neighbour
+}
+
+// outageTable plays each fault of each application's store on qserver, and on the old queue.
+func outageTable(t *testing.T, apps ...outageApp) {
+	t.Parallel()
+	for _, app := range apps {
+		for _, f := range faults[app.store] {
+			for _, b := range []backend{backend(app.store), qserver} {
+				t.Run(app.name+"/"+f.name+"/"+string(b), func(t *testing.T) {
+					if b != qserver || f.name != app.ciFault { // the matrix plays that row too, at its full length
+						testmode.Divide(t, true /* isRepetition */)
+					}
+					t.Parallel()
+
+					o := newOutage(t, b, app.store)
+					o.play(app, f)
+					o.check(app, f)
+				})
+			}
+		}
+	}
+}
+
+// newOutage starts an application's store, and qserver unless the queue lives in that store.
+func newOutage(t *testing.T, b backend, store storeKind) *outage {
+	o := &outage{}
+	if b == qserver {
+		o.run = newRun(t, b)
+	} else {
+		o.run = &run{T: t, backend: b, dir: t.TempDir(), log: filepath.Join(t.TempDir(), "log")}
+	}
+
+	o.env = []string{"TEST_JOBS=" + strconv.Itoa(outageJobs)}
+	if store == postgresStore {
+		o.postgres = o.startPostgres()
+		o.env = append(o.env, "TEST_POSTGRES="+o.postgres.Dir)
+	} else {
+		o.redis = o.startNeighbour()
+		o.env = append(o.env, "TEST_REDIS="+o.redis.url())
+	}
+
+	if b == redis {
+		o.url = o.redis.url()
+	}
+	return o
+}
+
+// play runs the backlog through the fault, and stops the worker when the queue is empty.
+func (o *outage) play(app outageApp, f fault) {
+	app.produce(o)
+
+	worker, started := o.start(app.worker(o)), time.Now()
+	supervise := func() {
+		if !worker.Running() && time.Since(started) > time.Second {
+			worker, started = o.start(app.worker(o)), time.Now()
+		}
+	}
+	o.await("waiting", app.threads)
+
+	end := f.begin(o)
+	began := time.Now()
+	o.open("down")
+	o.until("the end of the outage", func() bool {
+		supervise()
+		if testmode.Matrix() {
+			return time.Since(began) > outageLength
+		}
+		return strings.Contains(worker.Output(), "does not accept writes") // CI has no time to spare
+	})
+	end()
+
+	o.until("an empty queue", func() bool {
+		supervise()
+		if o.backend != qserver {
+			return app.waiting(o) == 0
+		}
+		state := o.server.State(o.T, app.queue)
+		return state.Ready+state.Reserved+state.Delayed == 0
+	})
+	worker.Signal(syscall.SIGTERM)
+	o.awaitExit(worker)
+}
+
+// check verifies that the outage has failed at most one job for each thread, and that qserver has deleted none unrun.
+func (o *outage) check(app outageApp, f fault) {
+	events := o.events()
+	unrun := 0
+	for number := 1; number <= outageJobs; number++ {
+		if !slices.Contains(events, "ran "+strconv.Itoa(number)) {
+			unrun++
+		}
+	}
+
+	failed := 0
+	if app.failed != nil {
+		failed = app.failed(o)
+	}
+	if o.backend == qserver {
+		failed += o.server.State(o.T, app.queue).Dead
+	}
+	o.Logf("of %d jobs, %d did not run and %d failed", outageJobs, unrun, failed)
+
+	if o.backend != qserver && slices.Contains(app.controlLoses, f.name) {
+		return
+	}
+	if max(unrun, failed) > app.threads {
+		o.Errorf("the outage may cost only %d jobs", app.threads)
+	}
+	if o.backend == qserver && unrun > failed {
+		o.Errorf("%d jobs were deleted unrun", unrun-failed)
+	}
+}
