@@ -13,7 +13,7 @@ func (cp *checkpointer) shouldPreload() bool {
 }
 
 // preload prepares a replica to apply ops, its next log records. It loads the messages that they change, and keeps them
-// in memory until release is called. Otherwise the index would have to guess the state of those that are only on disk.
+// in memory until release is called. Otherwise the index would have to guess the state of those that are cold.
 //
 // It skips messages that cannot be loaded, and does nothing on a master. The caller must hold Store.roleMu.
 func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
@@ -34,8 +34,8 @@ func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	}
 }
 
-// loadColdLocked loads preload.Cold, the messages that are only on disk. It releases the index lock while it reads
-// them, and reads them again if a checkpoint intervenes.
+// loadColdLocked loads the messages that preload.Cold lists. It releases the index lock while it reads them, and reads
+// them again if a checkpoint intervenes.
 //
 // It gives up after loadAttempts, and leaves the messages on disk. It does not report read errors, because the next
 // checkpoint reads the same rows and reports them.
@@ -63,7 +63,7 @@ func (cp *checkpointer) loadColdLocked(preload *queue.Preload) {
 // checkpoints only as many records as that needs, because clients are waiting. The caller must hold Store.roleMu, so
 // that no record is applied meanwhile.
 func (cp *checkpointer) prepareToLead() error {
-	// Records may have changed cold messages, which are only on disk. Update their rows before a master loads them.
+	// Records may have changed cold messages. Update their rows before a master loads them.
 	cp.indexMu.Lock()
 	lastChangeLSN := cp.ix.ColdChanged()
 	cp.indexMu.Unlock()

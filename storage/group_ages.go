@@ -10,7 +10,7 @@ const maxRowsPerAgeRefresh = 4096
 
 // refreshGroupAges corrects the stale ages of some message groups in one queue. It does nothing on a slave.
 //
-// Each group caches the age of its oldest message on disk, and removing a message can make that age stale. Loading
+// Each group caches the age of its oldest cold message, and removing a message can make that age stale. Loading
 // messages for delivery would correct it, but none are loaded while the group is at its concurrency limit.
 func (t *timekeeper) refreshGroupAges() {
 	// Choose a queue that has groups with a stale age.

@@ -344,11 +344,11 @@ func (s *Store) unlockIndexWithoutStaging() { s.indexMu.Unlock() }
 // resumeLeaseBatch resumes up to leaseBatch leases, after reading those of their messages that are only in the tree.
 func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
 	s.indexMu.Lock()
-	onlyOnDisk := leases.Cold(leaseBatch)
+	cold := leases.Cold(leaseBatch)
 	version := s.treeVersionLocked()
 	s.indexMu.Unlock()
 
-	rows, err := s.checkpointer.file.LeasedRows(onlyOnDisk)
+	rows, err := s.checkpointer.file.LeasedRows(cold)
 	if err != nil {
 		_ = s.noteFailedRead(err)
 	}

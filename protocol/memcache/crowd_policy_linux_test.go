@@ -9,7 +9,7 @@ import (
 )
 
 func TestCrowdPolicyFindsTheFasterArrangement(t *testing.T) {
-	var p gatherPolicy
+	var p crowdPolicy
 	var now time.Duration
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, phase := range []struct { // each begins in the state that the last one left
@@ -19,19 +19,19 @@ func TestCrowdPolicyFindsTheFasterArrangement(t *testing.T) {
 		gathered, spread time.Duration // µs per commit
 		want             arrangement
 	}{
-		{"cores are scarce", 64, true, 1000, 1300, producersGathered},
-		{"both keep up", 64, true, 1000, 1000, producersGathered},
+		{"cores are scarce", 64, true, 1000, 1300, producersInCrowd},
+		{"both keep up", 64, true, 1000, 1000, producersInCrowd},
 		{"one thread is the limit", 64, true, 1000, 800, producersSpread},
-		{"cores are scarce again", 64, true, 1000, 1300, producersGathered},
+		{"cores are scarce again", 64, true, 1000, 1300, producersInCrowd},
 		{"a slow disk", 64, false, 5000, 5000, ordinaryLoad},
-		{"full groups", maxGatheredConns, true, 1000, 1300, producersSpread},
+		{"full groups", maxCrowdSize, true, 1000, 1300, producersSpread},
 		{"few producers", 4, false, 1000, 1000, ordinaryLoad},
-		{"both keep up after that pause", 64, true, 1000, 1000, producersGathered},
+		{"both keep up after that pause", 64, true, 1000, 1000, producersInCrowd},
 	} {
 		spent := make(map[arrangement]time.Duration)
 		for began := now; now-began < time.Minute; {
 			a, took := p.recordCommit(phase.group, phase.suits, now), phase.spread*time.Microsecond
-			if a == producersGathered {
+			if a == producersInCrowd {
 				took = phase.gathered * time.Microsecond
 			}
 			took += time.Duration(random.Int64N(int64(took / 2)))

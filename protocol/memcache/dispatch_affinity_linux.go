@@ -42,7 +42,7 @@ var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
 // assigned when it connected.
 func (c *conn) bestDispatcher() *dispatcher {
 	srv := c.srv
-	mode := srv.producerLoop.arrangement.Load()
+	mode := srv.crowdLoop.arrangement.Load()
 
 	// In a cluster, sharing a loop gains nothing. A job reaches its worker only after the cluster has committed it,
 	// which happens on another thread anyway.
@@ -53,14 +53,14 @@ func (c *conn) bestDispatcher() *dispatcher {
 	// Producers that run on the same loop can share one fsync.
 	isProducer := c.loopAffinity.syncStreak == fullStreak // all its recent requests needed an fsync
 	onlyProduces := isProducer && c.pendingGet == nil
-	if onlyProduces && mode == producersGathered {
-		return srv.producerLoop.dispatcher
+	if onlyProduces && mode == producersInCrowd {
+		return srv.crowdLoop.dispatcher
 	}
 
 	// If all connections share one loop, a job reaches its worker without waking another thread.
 	if lightLoad := mode == ordinaryLoad && oneThreadSuffices(); lightLoad {
-		if c.suitsProducerLoop() {
-			return srv.producerLoop.dispatcher
+		if c.suitsCrowdLoop() {
+			return srv.crowdLoop.dispatcher
 		}
 		if !srv.dispatchers[0].saturated.Load() {
 			return srv.dispatchers[0]
@@ -70,9 +70,9 @@ func (c *conn) bestDispatcher() *dispatcher {
 	return c.loopAffinity.home
 }
 
-// suitsProducerLoop reports whether c should use the producers' loop under a light load.
-func (c *conn) suitsProducerLoop() bool {
-	loop := c.srv.producerLoop.dispatcher
+// suitsCrowdLoop reports whether c should use the crowd loop under a light load.
+func (c *conn) suitsCrowdLoop() bool {
+	loop := c.srv.crowdLoop.dispatcher
 	if loop == nil || loop.saturated.Load() {
 		return false
 	}
@@ -96,7 +96,7 @@ func (c *conn) suitsProducerLoop() bool {
 // still owns c.
 func (c *conn) tryPark() bool {
 	best := c.bestDispatcher()
-	backInPoller := best.isProducerLoop() && canLeavePoller(c.nc) // a blocking call has put it there
+	backInPoller := best.isCrowdLoop() && canLeavePoller(c.nc) // a blocking call has put it there
 	if best != c.dispatcher || backInPoller {
 		c.moveTo(best)
 	}
@@ -115,7 +115,7 @@ func (c *conn) moveTo(target *dispatcher) {
 	c.dispatcher.forget(c)
 
 	c.dispatcher = target
-	if target.isProducerLoop() {
+	if target.isCrowdLoop() {
 		c.leavePoller() // in the Go runtime's poller, each packet would wake a thread
 	}
 }

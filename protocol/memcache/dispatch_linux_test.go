@@ -95,7 +95,7 @@ func TestOnlyRecurringSlowYieldsPausePolling(t *testing.T) {
 	})
 }
 
-// The producers' loop polls once more before each fsync.
+// The crowd loop polls once more before each fsync.
 func TestEmptyRoundsDoNotHideALoneClient(t *testing.T) {
 	loop, lone := &dispatcher{busyPoller: new(busyPoller)}, new(conn)
 	for range busyPollAfterRounds + 1 {
@@ -126,8 +126,8 @@ func TestOnlyADispatcherThatNeverSleepsIsSaturated(t *testing.T) {
 }
 
 // Its connections leave it, so it becomes idle. They would otherwise return, and saturate it again, several times a second.
-func TestSaturatedProducersLoopStaysVacant(t *testing.T) {
-	loop := &dispatcher{producerLoop: new(producerLoop)}
+func TestSaturatedCrowdLoopStaysVacant(t *testing.T) {
+	loop := &dispatcher{crowdLoop: new(crowdLoop)}
 	var watchdog loopWatchdog
 	for range saturatedAfter {
 		loop.served++

@@ -9,9 +9,9 @@ import "time"
 func (d *dispatcher) watch() {
 	period := maxTimePerConn
 
-	// The producers' loop blocks in fsync, and the Go runtime can take a whole further period to replace a blocked
-	// thread. Check that loop twice as often to make up for some of the delay.
-	if d.isProducerLoop() {
+	// The crowd loop blocks in fsync, and the Go runtime can take a whole further period to replace a blocked thread.
+	// Check that loop twice as often to make up for some of the delay.
+	if d.isCrowdLoop() {
 		period /= 2
 	}
 
@@ -56,10 +56,10 @@ func (w *loopWatchdog) checkLoop(loop *dispatcher) (keepWatching bool) {
 		loop.handOffLoopLocked()
 	}
 
-	// The connections leave the producers' loop once it is saturated. Its idleness must not bring them back at once.
+	// The connections leave the crowd loop once it is saturated. Its idleness must not bring them back at once.
 	awake := !loop.polling
 	saturated := w.load.sample(awake)
-	vacated := saturated && loop.isProducerLoop()
+	vacated := saturated && loop.isCrowdLoop()
 
 	// Keep watching while this round has work left, because only the next round would start another watchdog.
 	workLeft := len(loop.ready)+len(loop.awaitingReply)+len(loop.unsynced) > 0

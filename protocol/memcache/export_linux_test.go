@@ -25,14 +25,14 @@ func AllowCrowds(t testing.TB) *atomic.Bool {
 
 // ForceCrowd gathers producers however few they are, or resets the policy.
 func (s *Server) ForceCrowd(on bool) {
-	s.producerLoop.mu.Lock()
-	defer s.producerLoop.mu.Unlock()
-	if s.producerLoop.policy = (gatherPolicy{}); on {
-		s.producerLoop.policy = gatherPolicy{steadyLoadUntil: math.MaxInt64, step: math.MinInt32}
+	s.crowdLoop.mu.Lock()
+	defer s.crowdLoop.mu.Unlock()
+	if s.crowdLoop.policy = (crowdPolicy{}); on {
+		s.crowdLoop.policy = crowdPolicy{steadyLoadUntil: math.MaxInt64, step: math.MinInt32}
 	}
 }
 
-func (s *Server) CrowdCommits() int64 { return s.producerLoop.commits.Load() }
+func (s *Server) CrowdCommits() int64 { return s.crowdLoop.commits.Load() }
 
 // Seated counts the connections of the crowd's dispatcher and of the first one.
 func (s *Server) Seated() (crowd, first int) {
@@ -41,7 +41,7 @@ func (s *Server) Seated() (crowd, first int) {
 	for c := range s.conns {
 		c.handoffMu.Lock()
 		switch c.dispatcher {
-		case s.producerLoop.dispatcher:
+		case s.crowdLoop.dispatcher:
 			crowd++
 		case s.dispatchers[0]:
 			first++
@@ -54,9 +54,9 @@ func (s *Server) Seated() (crowd, first int) {
 // TreatDisksAsSlow changes the servers that the test starts next. It must follow AllowCrowds, which undoes it.
 func TreatDisksAsSlow() { maxInlineSyncTime = -1 }
 
-// LoopHandOffs counts how often a new goroutine has taken over the producers' loop.
+// LoopHandOffs counts how often a new goroutine has taken over the crowd loop.
 func (s *Server) LoopHandOffs() int {
-	loop := s.producerLoop.dispatcher
+	loop := s.crowdLoop.dispatcher
 	loop.mu.Lock()
 	defer loop.mu.Unlock()
 	return loop.generation

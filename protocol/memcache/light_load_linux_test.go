@@ -12,7 +12,7 @@ import (
 	"qserver/storage"
 )
 
-// startLight returns a server under a light load, whose n producers are on the producers' loop.
+// startLight returns a server under a light load, whose n producers are on the crowd loop.
 func startLight(t testing.TB, n int) *crowdServer {
 	s := startProducers(t, n)
 	s.light.Store(true)
@@ -20,15 +20,15 @@ func startLight(t testing.TB, n int) *crowdServer {
 	return s
 }
 
-// waitOnLoop leaves worker's get for key waiting on the producers' loop, where all other connections must be.
+// waitOnLoop leaves worker's get for key waiting on the crowd loop, where all other connections must be.
 func (s *crowdServer) waitOnLoop(worker *client, key string) {
 	worker.send("get " + key + "\r\n")
-	eventually(s.t, "the worker does not wait on the producers' loop", func() bool {
+	eventually(s.t, "the worker does not wait on the crowd loop", func() bool {
 		return s.store.Stats().Waiters == 1 && s.members() == int(s.Stats().CurrConnections)
 	})
 }
 
-func TestLightLoadLeavesTheProducersLoopWhenItEnds(t *testing.T) {
+func TestLightLoadLeavesTheCrowdLoopWhenItEnds(t *testing.T) {
 	s := startLight(t, 4)
 
 	s.light.Store(false)
@@ -89,7 +89,7 @@ func TestLightLoadKeepsABusyWorkerAwayFromFsyncs(t *testing.T) {
 	producer.do("set first 0 0 1\r\nx\r\n", "STORED\r\n")
 	worker.want("VALUE first/t=600000 0 1\r\nx\r\nEND\r\n")
 
-	eventually(t, "a worker with a backlog stays on the producers' loop", func() bool {
+	eventually(t, "a worker with a backlog stays on the crowd loop", func() bool {
 		worker.do("get backlog/close/open\r\n", "VALUE backlog/close/open 0 1\r\nx\r\nEND\r\n")
 		return s.members() == 1
 	})

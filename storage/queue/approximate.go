@@ -10,7 +10,7 @@ func (ix *Index) Approximate() bool { return ix.approximate }
 
 // noteLoaded marks the index as approximate if the rows that were just loaded from the tree may be outdated.
 func (ix *Index) noteLoaded(rowCount int) {
-	treeIsOutdated := ix.diskOnlyChangedLSN > ix.memory.treeLSN
+	treeIsOutdated := ix.coldChangedLSN > ix.memory.treeLSN
 	if rowCount > 0 && treeIsOutdated {
 		ix.approximate = true
 	}
@@ -33,7 +33,7 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
 		ix.allGroups.restoreScheduler(q, &row, ix.rules)
-		q.diskOnlySince = row.Since
+		q.coldSince = row.Since
 	}
 
 	// Drop what refers to those messages.
@@ -43,16 +43,16 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 	ix.approximate = false // no outdated copy is left in memory
 }
 
-// resetLanes marks all ready and delayed messages of q as only on disk, after they have been dropped from memory.
-// delayed is the number of delayed messages on disk, none of which is due before firstDue.
+// resetLanes marks all ready and delayed messages of q as cold, after they have been dropped from memory. delayed is
+// the number of cold delayed messages, none of which is due before firstDue.
 func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
-	ix.delayed.addDiskOnlyCount(q, delayed-q.diskOnlyDelayed()) // brings the count to delayed
+	ix.delayed.addColdCount(q, delayed-q.coldDelayed()) // brings the count to delayed
 	ix.delayed.rereadFrom(q, TimeKey{At: firstDue})
 
 	ix.unreadable -= q.unreadable
 	ix.allGroups.dropScheduler(q)
 	q.ready = lane{}
-	q.diskOnlyFrom = laneKey{} // the lowest key, so the next read starts at the front
-	q.cachedReady = 0
+	q.coldFrom = laneKey{} // the lowest key, so the next read starts at the front
+	q.warmReady = 0
 	q.unreadable = 0
 }

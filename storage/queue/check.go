@@ -107,12 +107,12 @@ func (c *checker) checkMessage(msg *Message, state State) {
 // checkQueue checks each ready and delayed message that q has in memory, and reports the counters of q and of its
 // message groups that disagree with a recount.
 func (c *checker) checkQueue(q *Queue) {
-	var ready, cached int
+	var ready, warm int
 	q.scanReady(func(msg *Message) bool {
 		c.checkMessage(msg, Ready)
 		ready++
-		if !msg.isDirty() { // cached, or warm: its copy on disk is current
-			cached++
+		if !msg.isDirty() { // warm: its copy on disk is current
+			warm++
 		}
 		return true
 	})
@@ -125,7 +125,7 @@ func (c *checker) checkQueue(q *Queue) {
 	}
 
 	c.checkCount("ready messages", q.readyInMemory(), ready)
-	c.checkCount("warm messages", int(q.cachedReady), cached)
+	c.checkCount("warm messages", int(q.warmReady), warm)
 	c.checkCount("reserved messages", int(q.reserved), c.reserved[q]) // recounted by checkReserved
 	if q.groups != nil {
 		c.checkGroups(q.groups)
@@ -160,9 +160,9 @@ func (c *checker) checkGroups(gs *groupScheduler) {
 	c.checkCount("ages of held groups", len(gs.blockedAges), len(want.blockedAges))
 	c.checkCount("ages of running groups", len(gs.runningAges), len(want.runningAges))
 
-	// A bare group has neither slots nor messages in memory. A cold group may have messages that are only on disk.
+	// A bare group has neither slots nor messages in memory. A cold group may have cold messages.
 	c.checkCount("bare groups", gs.bareGroups, want.bareGroups)
-	c.checkCount("cold groups", gs.groupsOnDisk, want.groupsOnDisk)
+	c.checkCount("cold groups", gs.coldGroups, want.coldGroups)
 	c.checkCount("holds", int(gs.blockingRetries), int(want.blockingRetries))
 }
 

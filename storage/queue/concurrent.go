@@ -99,7 +99,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 
 	// Search the messages without a group. Those on disk matter if memory has no match, or if they may precede it.
 	ungrouped, tooCostly := q.firstUnsuspectedIn(&q.ready, &cost)
-	mustReadUngrouped := !tooCostly && q.mayHaveDiskOnlyBefore(ungrouped)
+	mustReadUngrouped := !tooCostly && q.mayHaveColdBefore(ungrouped)
 	if mustReadUngrouped {
 		return searchResult{readUngrouped: true}
 	}
@@ -136,10 +136,10 @@ func (q *Queue) searchGroupsInTurn(cost *uint32) (result searchResult, decided b
 	q.groups.eachInTurn(maxGroups, func(grp *group) (more bool) {
 		found, readIsUseless := q.firstUnsuspectedIn(&grp.ready, cost)
 		switch {
-		case found != nil && grp.diskOnlyFrom.isAfter(found): // none of the group's messages on disk can come before it
+		case found != nil && grp.coldFrom.isAfter(found): // none of the group's cold messages can come before it
 			result = searchResult{message: found}
 			decided = true
-		case !readIsUseless && grp.mayHaveMessagesOnDisk():
+		case !readIsUseless && grp.mayHaveCold():
 			result = searchResult{readGroup: grp}
 			decided = true
 		}

@@ -78,7 +78,7 @@ func TestGroupBytesAreWhatGroupsTake(t *testing.T) {
 		"only cold messages": func(ix *Index, i uint64) {
 			r := ix.allGroups.ensureScheduler(ix.catalog.byNumber[1], ix.rules)
 			g := r.beginUpdate(FirstGroupHash + i)
-			g.diskOnlyFrom = laneKey{}
+			g.coldFrom = laneKey{}
 			r.endUpdate(g)
 		},
 		"a hold": func(ix *Index, i uint64) {

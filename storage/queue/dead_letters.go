@@ -170,8 +170,8 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	ix.provisionalDead.noteBuried(op.ID, &ix.memory)
 
 	msg := ix.messageOf(q, op)
-	if msg == nil { // it is only on disk
-		ix.uncountIfDelayedOnDisk(q, op.Due, op.ID)
+	if msg == nil { // it is cold
+		ix.uncountIfColdDelayed(q, op.Due, op.ID)
 		return
 	}
 
@@ -322,7 +322,7 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // message is no longer in that state, or is delayed but already due.
 func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	// Memory may be newer than row. ok is false if the message has since been changed, reserved or removed. Otherwise,
-	// msg is nil if it is only on disk.
+	// msg is nil if it is cold.
 	msg, currentLane, ok := ix.reconcileRow(q, lane, row)
 	leftLane := !ok || currentLane != lane
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
@@ -337,7 +337,7 @@ func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 		msg.Body = nil
 		ix.memory.track(msg)
 		if lane == LaneDelayed { // the number of ready messages on disk is derived, not stored
-			ix.delayed.addDiskOnlyCount(q, -1)
+			ix.delayed.addColdCount(q, -1)
 		}
 	case lane == LaneDelayed:
 		ix.delayed.remove(msg)
@@ -384,7 +384,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 
 // replayRedrive does the work of ProposeRedrive for a record that comes from replication or recovery. It builds msg,
 // the message that op moves to q, and counts it toward q's size instead of the source queue's. old is the message that
-// msg replaces. It is nil if that was a dead letter, or is only on disk.
+// msg replaces. It is nil if that was a dead letter, or is cold.
 func (ix *Index) replayRedrive(q *Queue, op *Op) (msg, old *Message) {
 	msg = q.messageFromOp(op)
 	q.addToStagedTotals(msg.Size)
@@ -399,7 +399,7 @@ func (ix *Index) replayRedrive(q *Queue, op *Op) (msg, old *Message) {
 	source.subtractFromStagedTotals(msg.Size)
 	old = ix.findInMemory(source, op.address(), op.Due, op.ID)
 	if old == nil { // only the tree has it
-		ix.uncountIfDelayedOnDisk(source, op.Due, op.ID)
+		ix.uncountIfColdDelayed(source, op.Due, op.ID)
 	}
 	return msg, old
 }

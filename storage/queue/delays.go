@@ -11,10 +11,10 @@ import (
 
 // delays holds the delayed messages of one queue. Queue.delays is nil if there are none.
 type delays struct {
-	queue    *Queue
-	set      *delayedSet // delayed messages in memory; nil if there are none
-	diskOnly int64       // delayed messages that only the tree has
-	from     TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
+	queue *Queue
+	set   *delayedSet // delayed messages in memory; nil if there are none
+	cold  int64       // delayed messages that only the tree has
+	from  TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
 
 	nextCheckAt int64  // Unix ms; the queue has nothing to do before then
 	seq         uint64 // orders queues with the same nextCheckAt; 0: it is not in dueQueues
@@ -26,7 +26,7 @@ type dueQueues struct {
 	lastSeq uint64
 
 	inMemory   int   // delayed messages in memory
-	diskOnly   int64 // delayed messages that only the tree has
+	cold       int64 // delayed messages that only the tree has
 	queueBytes int64 // of every Queue.delays, without its set
 	setBytes   int64 // of the sets, without their items
 }
@@ -55,15 +55,15 @@ func (q *Queue) delayedInMemory() int {
 	return q.delays.set.Len()
 }
 
-// diskOnlyDelayed returns how many of q's delayed messages are on disk but not in memory.
-func (q *Queue) diskOnlyDelayed() int64 {
+// coldDelayed returns how many of q's delayed messages are cold.
+func (q *Queue) coldDelayed() int64 {
 	if q.delays == nil {
 		return 0
 	}
-	return q.delays.diskOnly
+	return q.delays.cold
 }
 
-func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.diskOnlyDelayed() }
+func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.coldDelayed() }
 
 // findDelayed returns a delayed message that is in memory, or nil.
 func (q *Queue) findDelayed(due int64, id uint64) (msg *Message) {
@@ -91,7 +91,7 @@ func (dq *dueQueues) prune(q *Queue) {
 		return
 	}
 
-	isEmpty := delayed.set == nil && delayed.diskOnly == 0
+	isEmpty := delayed.set == nil && delayed.cold == 0
 	if isEmpty {
 		dq.order.Delete(delayed)
 		q.delays = nil
@@ -168,11 +168,11 @@ func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
 	dq.prune(q)
 }
 
-// addDiskOnlyCount adds delta to the number of q's delayed messages that are only on disk. If delta is positive, the
-// caller must then call rereadFrom.
-func (dq *dueQueues) addDiskOnlyCount(q *Queue, delta int64) {
-	dq.delaysOf(q).diskOnly += delta
-	dq.diskOnly += delta
+// addColdCount adds delta to the number of q's cold delayed messages. If delta is positive, the caller must then call
+// rereadFrom.
+func (dq *dueQueues) addColdCount(q *Queue, delta int64) {
+	dq.delaysOf(q).cold += delta
+	dq.cold += delta
 	dq.prune(q)
 }
 
@@ -230,7 +230,7 @@ func (ix *Index) DueTurns(limit int) (turns []DueTurn) {
 		q := delayed.queue
 		turns = append(turns, DueTurn{
 			Queue:    q,
-			Cold:     delayed.nextDueMayBeOnDisk(ix.now),
+			Cold:     delayed.nextDueMayBeCold(ix.now),
 			From:     delayed.from,
 			PurgedID: q.purgedID,
 			InMemory: q.readyInMemory(),
@@ -240,11 +240,11 @@ func (ix *Index) DueTurns(limit int) (turns []DueTurn) {
 	return turns
 }
 
-// nextDueMayBeOnDisk reports whether the unread messages on disk, which begin at d.from, may include one that is due
-// at now and precedes all those in memory.
-func (d *delays) nextDueMayBeOnDisk(now int64) bool {
-	mayHaveDueOnDisk := d.diskOnly > 0 && d.from.At <= now
-	if !mayHaveDueOnDisk {
+// nextDueMayBeCold reports whether the unread cold messages, which begin at d.from, may include one that is due at now
+// and precedes all those in memory.
+func (d *delays) nextDueMayBeCold(now int64) bool {
+	mayHaveColdDue := d.cold > 0 && d.from.At <= now
+	if !mayHaveColdDue {
 		return false
 	}
 
@@ -293,9 +293,9 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	ix.memory.track(msg)
 	ix.delayed.add(msg)
 
-	// One message fewer is only on disk. Stop at 0, because a replica's count may be too low.
-	decrease := min(1, q.diskOnlyDelayed())
-	ix.delayed.addDiskOnlyCount(q, -decrease)
+	// One message fewer is cold. Stop at 0, because a replica's count may be too low.
+	decrease := min(1, q.coldDelayed())
+	ix.delayed.addColdCount(q, -decrease)
 }
 
 // MakeReady makes up to limit delayed messages of q ready, if they are due and in memory. It returns how many it has
@@ -313,7 +313,7 @@ func (ix *Index) MakeReady(q *Queue, limit int) (handled int) {
 
 	// Schedule q again for its earliest remaining message, in memory or on disk.
 	if delayed := q.delays; delayed != nil {
-		if delayed.diskOnly == 0 {
+		if delayed.cold == 0 {
 			delayed.from = TimesEnd // nothing is left to read from disk
 		}
 		nextDue := min(delayed.firstInMemory().At, delayed.from.At)

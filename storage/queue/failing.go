@@ -151,7 +151,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 
 // blockedGroupAge returns the age at now of q's oldest ready message whose group is blocked by a retry, or 0.
 func (q *Queue) blockedGroupAge(now int64) time.Duration {
-	hasCold := q.ColdReady() > 0 // some ready messages are only on disk
+	hasCold := q.ColdReady() > 0
 	since := q.groups.blockedAges.oldest(hasCold)
 	if since == 0 {
 		return 0

@@ -52,7 +52,7 @@ func (g *group) waitingBehindSlotsSince() int64 {
 		return 0
 	}
 
-	since := g.oldestDiskOnly() // among the messages that are only on disk
+	since := g.oldestCold() // among the cold messages
 	if g.ready.head != nil {
 		since = earlier(since, g.ready.head.deliverableSince())
 	}
@@ -71,49 +71,49 @@ func (h *groupAges) setWaitingSince(grp *group, since int64) {
 	heap.Fix(h, i)
 }
 
-// oldestDiskOnly returns since when, in Unix ms, g's oldest disk-only message has waited, or 0 if there is none.
-func (g *group) oldestDiskOnly() int64 {
-	if !g.mayHaveMessagesOnDisk() {
+// oldestCold returns since when, in Unix ms, g's oldest cold message has waited, or 0 if there is none.
+func (g *group) oldestCold() int64 {
+	if !g.mayHaveCold() {
 		return 0
 	}
-	return g.diskOnlySince
+	return g.coldSince
 }
 
 // oldest returns since when g's oldest ready message has waited, in Unix ms, or 0 if there is none.
 //
-// For its messages that are only on disk, g just remembers a time, which stays even if they are removed. Pass false for
-// includeOnDisk if the queue has no such messages left, so that this outdated time is ignored.
-func (g *group) oldest(includeOnDisk bool) int64 {
-	if includeOnDisk {
-		return earlier(g.ready.oldest(), g.oldestDiskOnly())
+// For its cold messages, g just remembers a time, which stays even if they are removed. Pass false for includeCold if
+// the queue has no such messages left, so that this outdated time is ignored.
+func (g *group) oldest(includeCold bool) int64 {
+	if includeCold {
+		return earlier(g.ready.oldest(), g.oldestCold())
 	}
 	return g.ready.oldest()
 }
 
 // oldest returns since when the oldest ready message of any group has waited, in Unix ms, or 0 if there is none. With
-// many idle groups, the result is an estimate. See group.oldest for includeOnDisk.
-func (gs *groupScheduler) oldest(includeOnDisk bool) int64 {
+// many idle groups, the result is an estimate. See group.oldest for includeCold.
+func (gs *groupScheduler) oldest(includeCold bool) int64 {
 	// Groups with a running job or a blocking retry are already sorted by age.
-	since := earlier(gs.blockedAges.oldest(includeOnDisk), gs.runningAges.oldest(includeOnDisk))
+	since := earlier(gs.blockedAges.oldest(includeCold), gs.runningAges.oldest(includeCold))
 
 	// Idle groups are not, and may be too many to visit. Sample those that will be served next.
 	gs.eachInTurn(groupsSampled, func(grp *group) bool {
-		since = earlier(since, grp.oldest(includeOnDisk))
+		since = earlier(since, grp.oldest(includeCold))
 		return true
 	})
 
-	if includeOnDisk && !gs.allGroupsKnown() {
+	if includeCold && !gs.allGroupsKnown() {
 		since = earlier(since, gs.undiscoveredSince) // an estimate for the groups that are not in memory
 	}
 	return since
 }
 
 // oldest estimates since when the oldest ready message of the heap's groups has waited, in Unix ms. It returns 0 if it
-// finds none. See group.oldest for includeOnDisk.
-func (h groupAges) oldest(includeOnDisk bool) (since int64) {
-	// The top group's recorded age is stale if its oldest message on disk has been removed, so look at several groups.
+// finds none. See group.oldest for includeCold.
+func (h groupAges) oldest(includeCold bool) (since int64) {
+	// The top group's recorded age is stale if its oldest cold message has been removed, so look at several groups.
 	for i, age := range h[:min(len(h), maxSamples)] {
-		since = earlier(since, age.group.oldest(includeOnDisk))
+		since = earlier(since, age.group.oldest(includeCold))
 
 		// A small sample is enough. Go on toward maxSamples only while no message has been found.
 		if since != 0 && i >= groupsSampled {
@@ -123,14 +123,14 @@ func (h groupAges) oldest(includeOnDisk bool) (since int64) {
 	return since
 }
 
-// markAgeUnsure notes that the cached age of a group's oldest message on disk must be read again, because op may take
-// that message out of the group. Call it before applying op. gs may be nil.
+// markAgeUnsure notes that the cached age of a group's oldest cold message must be read again, because op may take that
+// message out of the group. Call it before applying op. gs may be nil.
 func (gs *groupScheduler) markAgeUnsure(op *Op) {
 	if gs == nil || gs.hasSlot(op.ID) { // a reserved or retrying message is not among the ready ones
 		return
 	}
 
-	if grp := gs.byHash[op.GroupHash]; grp != nil && grp.mayHaveMessagesOnDisk() {
+	if grp := gs.byHash[op.GroupHash]; grp != nil && grp.mayHaveCold() {
 		grp.ageUnsure = true
 	}
 }
@@ -138,7 +138,7 @@ func (gs *groupScheduler) markAgeUnsure(op *Op) {
 // PlanAgeRead plans a disk read that corrects the ages of one queue's message groups. The caller performs the read and
 // passes it to FillAges. Both results are nil if a random sample of queues has no age to correct.
 //
-// For monitoring, a group remembers the age of its oldest message on disk. After a removal, that age is unsure, because
+// For monitoring, a group remembers the age of its oldest cold message. After a removal, that age is unsure, because
 // the removed message may have been the oldest.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	// One row gives a group's age, but rows of removed messages may still precede it on disk.
@@ -170,13 +170,13 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	return nil, nil
 }
 
-// groupsOfUnsureAge returns a disk read request for each group whose oldest message on disk may have been removed, and
-// how many groups it has examined. It looks near the top of both heaps, where the oldest groups are.
+// groupsOfUnsureAge returns a disk read request for each group whose oldest cold message may have been removed, and how
+// many groups it has examined. It looks near the top of both heaps, where the oldest groups are.
 func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	for _, ages := range [...]groupAges{gs.blockedAges, gs.runningAges} {
 		for _, age := range ages[:min(len(ages), maxSamples)] {
 			grp := age.group
-			needsRead := grp.ageUnsure && grp.mayHaveMessagesOnDisk()
+			needsRead := grp.ageUnsure && grp.mayHaveCold()
 			if needsRead && len(reads) < maxGroupsPerRead {
 				reads = append(reads, grp.nextRead())
 			}
@@ -191,33 +191,33 @@ func (gs *groupScheduler) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	scheduler := q.groups
 	for _, found := range read.Groups {
-		// Skip a group that has left memory, or whose messages on disk no longer begin where the read did.
+		// Skip a group that has left memory, or whose cold messages no longer begin where the read did.
 		if scheduler == nil || !scheduler.isReadCurrent(&found) {
 			continue
 		}
 
 		grp := scheduler.beginUpdate(found.groupHash())
-		ix.correctDiskOnlyAge(grp, &found)
+		ix.correctColdAge(grp, &found)
 		scheduler.endUpdate(grp)
 	}
 
 	ix.serveAfterGroupChange(q)
 }
 
-// correctDiskOnlyAge updates since when grp's oldest disk-only message has waited. That message is the first of the
-// rows found on disk that is neither in memory nor outdated.
-func (ix *Index) correctDiskOnlyAge(grp *group, found *GroupRows) {
+// correctColdAge updates since when grp's oldest cold message has waited. That message is the first of the rows found
+// on disk that is neither in memory nor outdated.
+func (ix *Index) correctColdAge(grp *group, found *GroupRows) {
 	oldest := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&grp.ready, &row) })
 
 	switch {
 	case oldest >= 0:
-		grp.diskOnlySince = found.Rows[oldest].Since()
+		grp.coldSince = found.Rows[oldest].Since()
 		grp.ageUnsure = false
 	case found.Next == ReadyPlace{}: // the group has no further rows
-		grp.diskOnlyFrom = noDiskOnly
+		grp.coldFrom = noCold
 		grp.ageUnsure = false
 	default: // no row qualified, so move the start of the next read past them
-		grp.diskOnlyFrom = found.firstUnread()
+		grp.coldFrom = found.firstUnread()
 	}
 }
 

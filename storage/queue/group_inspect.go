@@ -6,6 +6,6 @@ func (ix *Index) MayHaveGroups(q *Queue) bool {
 		return true
 	}
 
-	// A follower does not know the messages that are only on disk, which can have groups from format 4 on.
+	// A follower does not know the cold messages, which can have groups from format 4 on.
 	return ix.Following() && ix.Format() >= Format4
 }

@@ -79,7 +79,7 @@ func (g *group) minRowsToRead() int {
 
 // readsStartingWith chooses the message groups to load in one disk read, and returns where to continue reading each.
 // The group first is always included. To save later reads, it adds the groups whose turn comes next and whose next
-// message may be only on disk, up to maxGroups in all.
+// message may be cold, up to maxGroups in all.
 func (gs *groupScheduler) readsStartingWith(first *group, maxGroups int) []GroupRows {
 	reads := []GroupRows{first.nextRead()}
 
@@ -116,10 +116,10 @@ func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 	}
 }
 
-// nextRead returns a read that starts at the first of g's messages that are only on disk.
+// nextRead returns a read that starts at the first of g's cold messages.
 func (g *group) nextRead() GroupRows {
-	order := OrderOf(g.hash, g.diskOnlyFrom.pri)
-	start := ReadyPlace{Order: order, ID: g.diskOnlyFrom.id}
+	order := OrderOf(g.hash, g.coldFrom.pri)
+	start := ReadyPlace{Order: order, ID: g.coldFrom.id}
 	return GroupRows{From: start}
 }
 
@@ -174,9 +174,9 @@ func (q *Queue) groupToRead() (grp *group, discoverGroups bool) {
 	return q.groups.nextGroup()
 }
 
-// NothingCold reports whether all of q's ready messages are known to be in memory. The caller may then pass a
-// GroupRead to FillGroups without performing it. Groups do not notice when their messages on disk expire or are moved,
-// and would otherwise search through the deleted rows.
+// NothingCold reports whether all of q's ready messages are known to be in memory. The caller may then pass a GroupRead
+// to FillGroups without performing it. Groups do not notice when their cold messages expire or are moved, and would
+// otherwise search through the deleted rows.
 func (ix *Index) NothingCold(q *Queue) bool {
 	return q.ColdReady() == 0 && !ix.isReplica // a replica's count may be inexact
 }
@@ -217,7 +217,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 func (gs *groupScheduler) isReadCurrent(read *GroupRows) bool {
 	hash, from := read.From.split()
 	grp := gs.byHash[hash]
-	return grp != nil && grp.diskOnlyFrom == from
+	return grp != nil && grp.coldFrom == from
 }
 
 // continuesKnownRange reports whether sweep began at the end of the known range, the range of hashes within which
@@ -263,15 +263,15 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 	// A group at its concurrency limit cannot deliver, so its messages stay on disk. Monitoring still needs their age.
 	existing := gs.byHash[hash]
 	if existing != nil && gs.atLimit(existing) {
-		gs.noteDiskOnlyAge(existing, read.Rows)
+		gs.noteColdAge(existing, read.Rows)
 		return
 	}
 
 	// beginUpdate creates the group if necessary. endUpdate gives it its new place in the delivery order.
 	grp := gs.beginUpdate(hash)
 	firstUnread := read.firstUnread()
-	if existing == nil || grp.diskOnlyFrom.less(firstUnread) {
-		grp.diskOnlyFrom = firstUnread // the group's next read continues where this one stopped
+	if existing == nil || grp.coldFrom.less(firstUnread) {
+		grp.coldFrom = firstUnread // the group's next read continues where this one stopped
 	}
 
 	ix.loadGroupRows(q, grp, read)
@@ -289,7 +289,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 
 // estimateUndiscoveredAgeFrom takes grp as a sample of how long the groups that are not in memory have been waiting.
 func (gs *groupScheduler) estimateUndiscoveredAgeFrom(grp *group) {
-	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.diskOnlySince)
+	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.coldSince)
 }
 
 // groupHash returns the hash of the group that was read.
@@ -299,22 +299,22 @@ func (read *GroupRows) groupHash() uint64 {
 }
 
 // hasMore reports whether the read stopped before the end of the group's rows.
-func (read *GroupRows) hasMore() bool { return read.firstUnread() != noDiskOnly }
+func (read *GroupRows) hasMore() bool { return read.firstUnread() != noCold }
 
-// noteDiskOnlyAge records since when grp's messages on disk have been waiting, unless that is already known. rows are
-// the first of those messages. After a restart, nothing else tells their age.
-func (gs *groupScheduler) noteDiskOnlyAge(grp *group, rows []Row) {
-	ageUnknown := grp.diskOnlySince == 0
+// noteColdAge records since when grp's cold messages have been waiting, unless that is already known. rows are the
+// first of those messages. After a restart, nothing else tells their age.
+func (gs *groupScheduler) noteColdAge(grp *group, rows []Row) {
+	ageUnknown := grp.coldSince == 0
 	if ageUnknown && len(rows) > 0 {
-		grp.diskOnlySince = rows[0].Since()
+		grp.coldSince = rows[0].Since()
 		gs.updateAgeHeap(grp)
 	}
 }
 
-// firstUnread returns where the group's unread rows begin, or noDiskOnly if it has none.
+// firstUnread returns where the group's unread rows begin, or noCold if it has none.
 func (read *GroupRows) firstUnread() laneKey {
 	if read.Next == (ReadyPlace{}) {
-		return noDiskOnly
+		return noCold
 	}
 	_, next := read.Next.split()
 	return next
@@ -343,11 +343,11 @@ func (ix *Index) loadGroupRows(q *Queue, grp *group, read *GroupRows) {
 		ix.memory.track(msg)
 		msg.state = Ready
 		grp.ready.put(msg)
-		q.cachedReady++
+		q.warmReady++
 		loadedAny = true
 
 		// Estimate how long the messages that remain on disk have waited, by the last one loaded.
-		grp.diskOnlySince = msg.deliverableSince()
+		grp.coldSince = msg.deliverableSince()
 	}
 
 	// Each fruitless read in a row makes the next one larger.

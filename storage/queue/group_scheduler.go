@@ -38,11 +38,11 @@ type groupScheduler struct {
 	lastSkippedHash uint64 // hash of the group that last added to skipCost
 
 	defaultLimit      settings.GroupLimit // the queue's setting, by which the groups are filed
-	undiscoveredSince int64               // like Queue.diskOnlySince, for the groups outside the range
+	undiscoveredSince int64               // like Queue.coldSince, for the groups outside the range
 
 	messages        int // ready messages in memory
 	bareGroups      int // groups with neither slots nor messages in memory
-	groupsOnDisk    int // groups that may have cold messages
+	coldGroups      int // groups that may have cold messages
 	blockingRetries int64
 	peakEntries     int // of groups and slots together, since they were made
 	all             *allGroups
@@ -52,12 +52,12 @@ const hashSpace = 1 << (64 - priorityBits)
 
 // group is a message group in memory.
 type group struct {
-	hash          uint64
-	name          string // while it has slots, if that is known
-	ready         lane
-	diskOnlyFrom  laneKey // none of its cold messages comes before this key; noDiskOnly: it has none
-	diskOnlySince int64
-	turn          uint64 // of its latest delivery
+	hash      uint64
+	name      string // while it has slots, if that is known
+	ready     lane
+	coldFrom  laneKey // none of its cold messages comes before this key; noCold: it has none
+	coldSince int64
+	turn      uint64 // of its latest delivery
 
 	slots           int32
 	blockingRetries int32               // slots that retries keep
@@ -66,7 +66,7 @@ type group struct {
 	ageHeapPos      int32               // its index in groupScheduler.blockedAges or groupScheduler.runningAges, plus one
 	isIdle          bool
 	isBlocked       bool
-	ageUnsure       bool  // diskOnlySince may be that of a removed message
+	ageUnsure       bool  // coldSince may be that of a removed message
 	fruitlessReads  uint8 // reads in a row that found only rows which are out of date
 }
 
@@ -127,7 +127,7 @@ func (all *allGroups) dropScheduler(q *Queue) {
 }
 
 // restoreScheduler gives q a group scheduler if its stored row says that it may have grouped messages. All of q's
-// messages must be only on disk, so the scheduler starts without knowing any group.
+// messages must be cold, so the scheduler starts without knowing any group.
 func (all *allGroups) restoreScheduler(q *Queue, row *QueueRow, rules *ruleTable) {
 	if !row.Grouped {
 		return
@@ -164,11 +164,11 @@ func (gs *groupScheduler) beginUpdate(hash uint64) *group {
 		return grp
 	}
 
-	// Within the known range of hashes, every group with messages on disk is in memory, so a new one has none there.
-	// Any other group must be read from its start, the zero key.
+	// Within the known range of hashes, every group with cold messages is in memory, so a new one has none there. Any
+	// other group must be read from its start, the zero key.
 	grp = &group{hash: hash}
 	if gs.inKnownRange(hash) {
-		grp.diskOnlyFrom = noDiskOnly
+		grp.coldFrom = noCold
 	}
 
 	gs.byHash[hash] = grp
@@ -196,14 +196,14 @@ func (gs *groupScheduler) endUpdate(grp *group) {
 }
 
 // shouldForget reports whether to drop grp to save memory. Only a bare group can go: one that has no running job, no
-// blocking retry and no message in memory. If it may have messages on disk, it stays until there are too many bare
-// groups, because finding it again takes a read.
+// blocking retry and no message in memory. If it may have cold messages, it stays until there are too many bare groups,
+// because finding it again takes a read.
 func (gs *groupScheduler) shouldForget(grp *group) bool {
 	isBare := grp.slots == 0 && grp.ready.head == nil
 	if !isBare {
 		return false
 	}
-	if !grp.mayHaveMessagesOnDisk() {
+	if !grp.mayHaveCold() {
 		return true
 	}
 
@@ -266,7 +266,7 @@ func (gs *groupScheduler) forget(grp *group) {
 	delete(gs.byHash, grp.hash)
 	gs.compactIfSparse()
 
-	if !grp.mayHaveMessagesOnDisk() {
+	if !grp.mayHaveCold() {
 		return
 	}
 
@@ -287,14 +287,14 @@ func (gs *groupScheduler) forget(grp *group) {
 	}
 
 	// grp's messages must still count towards the age of the queue's oldest message.
-	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.diskOnlySince)
+	gs.undiscoveredSince = earlier(gs.undiscoveredSince, grp.coldSince)
 }
 
 // addToCounters adds the messages and the memory of grp to the totals if sign is 1, or subtracts them if it is -1.
 func (gs *groupScheduler) addToCounters(grp *group, sign int) {
 	gs.messages += sign * grp.ready.len()
-	if grp.mayHaveMessagesOnDisk() {
-		gs.groupsOnDisk += sign
+	if grp.mayHaveCold() {
+		gs.coldGroups += sign
 	}
 
 	// A group that has only running jobs or retries (slots) needs no case, because slotCost includes its memory.
@@ -386,7 +386,7 @@ func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
 	})
 
 	// Memory is sure to have all groups only for the next knownAhead hashes. If grp is further away, it may be the turn
-	// of a group that is only on disk.
+	// of a group that the scheduler has not read.
 	foundInKnownRange := grp != nil && gs.distanceFromCursor(grp.hash) < gs.knownAhead
 	if !gs.allGroupsKnown() && !foundInKnownRange {
 		return nil, true
@@ -432,7 +432,7 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 	// The range of hashes whose groups are in memory is measured from the cursor, so adjust both of its ends.
 	if !gs.allGroupsKnown() {
 		step := gs.distanceFromCursor(hash) + 1
-		if step > gs.knownAhead { // the cursor would skip groups that are only on disk
+		if step > gs.knownAhead { // the cursor would skip groups that have not been read
 			return
 		}
 		gs.knownBehind += step
@@ -443,18 +443,18 @@ func (gs *groupScheduler) endTurn(hash uint64) {
 }
 
 // hasReadyMessages reports whether g has ready messages in memory, or may have some on disk.
-func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.mayHaveMessagesOnDisk() }
+func (g *group) hasReadyMessages() bool { return g.ready.head != nil || g.mayHaveCold() }
 
-// mayHaveMessagesOnDisk reports whether g may have ready messages that are not in memory.
-func (g *group) mayHaveMessagesOnDisk() bool { return g.diskOnlyFrom != noDiskOnly }
+// mayHaveCold reports whether g may have ready messages that are not in memory.
+func (g *group) mayHaveCold() bool { return g.coldFrom != noCold }
 
-// needsRefill reports whether g's next message may be only on disk, so that g needs a read before it can deliver.
+// needsRefill reports whether g's next message may be cold, so that g needs a read before it can deliver.
 func (g *group) needsRefill() bool {
-	if !g.mayHaveMessagesOnDisk() {
+	if !g.mayHaveCold() {
 		return false
 	}
 
-	nextIsInMemory := g.diskOnlyFrom.isAfter(g.ready.head)
+	nextIsInMemory := g.coldFrom.isAfter(g.ready.head)
 	return !nextIsInMemory
 }
 

@@ -104,13 +104,12 @@ func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64
 	return found
 }
 
-// hasNoNewerOnDisk reports whether the disk is known to have no newer message with the item's job key. That holds from
-// markNoNewerOnDisk until any message with a key is evicted from memory.
-func (k *keyIndex) hasNoNewerOnDisk(item keyItem) bool { return item.checked > k.evictions }
+// hasNoNewerCold reports whether the disk is known to have no newer message with the item's job key. That holds from
+// markNoNewerCold until any message with a key is evicted from memory.
+func (k *keyIndex) hasNoNewerCold(item keyItem) bool { return item.checked > k.evictions }
 
-// markNoNewerOnDisk remembers that the disk has no newer message with the item's job key, to spare later searches a
-// read.
-func (k *keyIndex) markNoNewerOnDisk(item keyItem) {
+// markNoNewerCold remembers that the disk has no newer message with the item's job key, to spare later searches a read.
+func (k *keyIndex) markNoNewerCold(item keyItem) {
 	item.checked = k.evictions + 1 // valid until the next eviction
 	k.items.Set(item)
 }

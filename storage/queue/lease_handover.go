@@ -187,7 +187,7 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	msg := q.messageFromRow(found.Row, found.Lane)
 	ix.memory.track(msg)
 	if found.Lane == LaneDelayed {
-		ix.delayed.addDiskOnlyCount(q, -1)
+		ix.delayed.addColdCount(q, -1)
 		ix.memory.noteLaneMove(msg) // it was delivered, so a checkpoint must store it as ready
 	}
 

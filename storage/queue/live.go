@@ -34,7 +34,7 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 	if lane == LaneDelayed {
 		msg.state = Delayed
 	}
-	return ix.ensureInMemory(Keyed{Message: msg, diskOnly: true})
+	return ix.ensureInMemory(Keyed{Message: msg, cold: true})
 }
 
 // ProposeDelete withdraws msg, a result of LoadLive, and returns the log record that removes it. If a worker has

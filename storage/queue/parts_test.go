@@ -41,9 +41,9 @@ func TestDueQueuesTakeTurns(t *testing.T) {
 		{"one message", func() { due.add(late) }, "a"},
 		{"an earlier message", func() { due.add(early) }, "b"},
 		{"a tie", func() { due.schedule(b.delays, 20) }, "a"},
-		{"an earlier cold message", func() { due.addDiskOnlyCount(b, 1); due.rereadFrom(b, TimeKey{At: 5}) }, "b"},
+		{"an earlier cold message", func() { due.addColdCount(b, 1); due.rereadFrom(b, TimeKey{At: 5}) }, "b"},
 		{"only the cold message", func() { due.remove(late); due.remove(early) }, "b"},
-		{"no message", func() { due.addDiskOnlyCount(b, -1) }, ""},
+		{"no message", func() { due.addColdCount(b, -1) }, ""},
 	} {
 		step.do()
 		var next string
@@ -63,7 +63,7 @@ func TestAwaitedTimeIsReadAfterItsCheckpoint(t *testing.T) {
 	key := TimeKey{At: 100, ID: 1, Kind: TimeDue}
 	for treeLSN, want := range map[uint64]TimeKey{4: TimesEnd, 5: key, 6: key} {
 		times, due, q := timeTable{loaded: TimesEnd}, newDueQueues(), new(Queue)
-		due.addDiskOnlyCount(q, 1)
+		due.addColdCount(q, 1)
 		times.expectRow(q, key, 5)
 		times.rewindToWritten(treeLSN, &due)
 		if times.loaded != want || q.delays.from != want {

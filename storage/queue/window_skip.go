@@ -11,10 +11,10 @@ func (q *Queue) PurgedID() uint64 { return q.purgedID }
 // position has moved since then, SkipCold does nothing and returns false.
 func (ix *Index) SkipCold(q *Queue, fromPri uint32, fromID uint64, lastRow *Row) bool {
 	readFrom := laneKey{pri: fromPri, id: fromID}
-	if q.diskOnlyFrom != readFrom {
+	if q.coldFrom != readFrom {
 		return false
 	}
-	q.diskOnlyFrom = lastRow.key().next()
+	q.coldFrom = lastRow.key().next()
 
 	// Count the wasted read, so that a get gives up after too many (see SkipBudget). The messages without a group also
 	// lose their turn, so that they do not hold up the queue's message groups.
