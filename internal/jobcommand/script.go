@@ -3,29 +3,13 @@ package jobcommand
 import (
 	"fmt"
 	"os"
-	"path/filepath"
-	"regexp"
-	"strings"
 )
-
-// interpreterName matches programs whose first argument, unless it is an option, is the script that they run.
-var interpreterName = regexp.MustCompile(`^((a|ba|da|k|z)?sh|node(js)?|perl|php|python|ruby)[\d.]*$`)
 
 // CheckScript returns an error for a command such as "sh job" if the script is empty, as it is while cp overwrites it.
 // The kernel refuses to start an empty program, but an interpreter would exit with status 0.
 func CheckScript(command []string) error {
-	if len(command) < 2 {
-		return nil
-	}
-
-	program := filepath.Base(command[0])
-	if !interpreterName.MatchString(program) {
-		return nil
-	}
-
-	script := command[1]
-	isOption := strings.HasPrefix(script, "-")
-	if isOption || !isEmptyFile(script) {
+	script := scriptOf(command)
+	if script == "" || !isEmptyFile(script) {
 		return nil
 	}
 	return fmt.Errorf("the script %q is empty; replace a script with mv, not cp", script)

@@ -1,0 +1,135 @@
+package jobcommand
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// optionKind says how an interpreter's option affects the search for the script among its arguments.
+type optionKind int
+
+const (
+	noValue       optionKind = iota // as in sh -e; unknown options are of this kind
+	hasValue                        // the value is attached or is the next argument, as in php -d a=1
+	attachedValue                   // the value is optional, and must be attached, as in perl -i.bak
+	namesScript                     // the value is the script, as in php -f job
+	hidesScript                     // no argument is the path of a script, as in sh -c CODE or ruby -C DIR job
+)
+
+// optionSyntax lists an interpreter's options of each kind, separated by spaces.
+type optionSyntax map[optionKind]string
+
+var shellSyntax = optionSyntax{
+	hasValue:    "-o -O --rcfile --init-file --emulate",
+	hidesScript: "-c -s",
+}
+
+var nodeSyntax = optionSyntax{
+	hasValue: "-r -C --require --conditions --import --loader --experimental-loader --env-file --env-file-if-exists " +
+		"--disable-warning --dns-result-order --icu-data-dir --openssl-config --redirect-warnings --title " +
+		"--unhandled-rejections",
+	hidesScript: "-e -p --eval --print --run",
+}
+
+// interpreters has the syntax of each interpreter, by its name without a version.
+var interpreters = map[string]optionSyntax{
+	"sh": shellSyntax, "ash": shellSyntax, "bash": shellSyntax, "dash": shellSyntax, "ksh": shellSyntax,
+	"zsh": shellSyntax, "node": nodeSyntax, "nodejs": nodeSyntax,
+	"perl": {
+		hasValue:      "-I",
+		attachedValue: "-C -d -D -F -i -m -M -V -x",
+		hidesScript:   "-e -E -S",
+	},
+	"php": {
+		hasValue:    "-c -d -z --php-ini --define --zend-extension",
+		namesScript: "-f -F --file --process-file",
+		hidesScript: "-r -R --run --process-code",
+	},
+	"python": {
+		hasValue:    "-W -X --check-hash-based-pycs",
+		hidesScript: "-c -m",
+	},
+	"ruby": {
+		hasValue:      "-E -I -r --enable --disable --encoding --external-encoding --internal-encoding",
+		attachedValue: "-F -i -K -W -x",
+		hidesScript:   "-C -e -S -X",
+	},
+}
+
+// launchers are programs that run the command in their arguments, as in "nice -n 5 sh job".
+var launchers = strings.Fields("bundle env flock ionice nice nohup poetry setsid stdbuf timeout uv xargs")
+
+// scriptOf returns the path of the script that command gives to an interpreter, or "" if it finds none.
+func scriptOf(command []string) string {
+	for i, word := range command {
+		program := strings.TrimRight(filepath.Base(word), "0123456789.")
+		if syntax, ok := interpreters[program]; ok {
+			return syntax.findScript(command[i+1:])
+		}
+
+		if i == 0 && !slices.Contains(launchers, program) {
+			break
+		}
+	}
+	return ""
+}
+
+// findScript returns the script among an interpreter's arguments, or "" if there is none.
+func (s optionSyntax) findScript(args []string) string {
+	for len(args) > 0 {
+		arg := args[0]
+		args = args[1:]
+
+		isOption := strings.HasPrefix(arg, "-") || strings.HasPrefix(arg, "+") // a shell also takes +x
+		switch {
+		case arg == "-": // the script is on standard input
+			return ""
+		case arg == "--" && len(args) > 0:
+			return args[0]
+		case !isOption:
+			return arg
+		}
+
+		kind, value := s.parseOption(arg)
+		needsValue := kind == hasValue || kind == namesScript
+		if needsValue && value == "" && len(args) > 0 {
+			value = args[0]
+			args = args[1:]
+		}
+
+		switch kind {
+		case namesScript:
+			return value
+		case hidesScript:
+			return ""
+		}
+	}
+	return ""
+}
+
+// parseOption returns the kind of the option arg, and its attached value, if any. In a group of letters such as -euo,
+// the first one of a kind other than noValue decides.
+func (s optionSyntax) parseOption(arg string) (kind optionKind, value string) {
+	if strings.HasPrefix(arg, "--") {
+		name, value, _ := strings.Cut(arg, "=")
+		return s.kindOf(name), value
+	}
+
+	for i := 1; i < len(arg); i++ {
+		if kind := s.kindOf("-" + arg[i:i+1]); kind != noValue {
+			return kind, arg[i+1:]
+		}
+	}
+	return noValue, ""
+}
+
+// kindOf returns the kind of an option such as "-d" or "--define".
+func (s optionSyntax) kindOf(option string) optionKind {
+	for kind, options := range s {
+		if slices.Contains(strings.Fields(options), option) {
+			return kind
+		}
+	}
+	return noValue
+}
