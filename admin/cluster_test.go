@@ -2,6 +2,8 @@ package admin_test
 
 import (
 	"cmp"
+	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -194,5 +196,36 @@ func TestHandedOnHeaders(t *testing.T) {
 	as(t, s, "ann", "GET /api/v1/queues", "", "Connection", "Qserver-User, Qserver-Rights")
 	if user != "ann" || rights != "all=mail.*" {
 		t.Errorf("the leader takes the client for %q with the rights %q, want ann with all=mail.*", user, rights)
+	}
+}
+
+// The proxy's transport sends a body of known length, and then reads once more to check that nothing follows. By then,
+// the leader's response may have begun, which closes the body. An error from that read would cut the response off.
+func TestForwardedBodyEndsAfterResponseBegins(t *testing.T) {
+	proxy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.CopyN(w, r.Body, r.ContentLength)
+		http.NewResponseController(w).Flush()
+
+		_, err := r.Body.Read(make([]byte, 1))
+		fmt.Fprint(w, " ", err)
+	})
+	follower := &admin.Server{Cluster: &fakeCluster{proxy}}
+	follower.Attach(newStore())
+	defer follower.Close()
+	server := httptest.NewServer(follower.Handler())
+	defer server.Close()
+
+	const body = `{"count": 1}`
+	for _, target := range []string{"take", "take?count=1"} { // the follower compares that parameter with the body
+		response, err := server.Client().Post(server.URL+"/api/v1/queues/q/"+target, "", strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		got, err := io.ReadAll(response.Body)
+		response.Body.Close()
+		if want := body + " EOF"; string(got) != want || err != nil {
+			t.Errorf("%s: the proxy read %q (%v), want %q", target, got, err, want)
+		}
 	}
 }
