@@ -25,6 +25,9 @@ func TestUpgradeChecksTheService(t *testing.T) {
 		hideUsers  = "chmod 600 users"
 		misspell   = "echo 'memroy: 1GiB' >>qserver.yaml"
 		unreadable = "users: permission denied"
+
+		generateConfig = "ExecStartPre=/usr/bin/cp /etc/qserver/qserver.yaml /tmp/q.yaml\n" +
+			"ExecStart=\nExecStart=/usr/bin/qserver -config /tmp/q.yaml"
 	)
 	for _, c := range []struct {
 		name          string
@@ -42,6 +45,9 @@ func TestUpgradeChecksTheService(t *testing.T) {
 		{name: "supplementary group", dropIn: "SupplementaryGroups=www-data", before: useUsers, after: "chgrp www-data users; chmod 640 users"},
 		{name: "credential", dropIn: "LoadCredential=users:/etc/qserver/users", after: hideUsers,
 			before: "echo 'auth-file: /run/credentials/qserver.service/users' >>qserver.yaml"},
+		{name: "configuration in the private /tmp", dropIn: generateConfig},
+		{name: "invalid setting beside the private /tmp", dropIn: generateConfig,
+			after: "echo Environment=QSERVER_SYNC=sometimes >>drop-in", refusal: "sometimes"},
 		{name: "wrapper", dropIn: "ExecStart=\nExecStart=/usr/bin/nice /usr/bin/qserver -data /var/lib/qserver", after: misspell},
 		{name: "Kyoto Tycoon's options", dropIn: "ExecStart=\nExecStart=/usr/bin/qserver -host 127.0.0.1 -plex port=11311#opts=fq /var/lib/qserver/q.kct"},
 	} {
