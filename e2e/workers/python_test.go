@@ -153,6 +153,7 @@ var pythonSuites = map[string]map[harness.Environment][]string{
 	"pools":   {harness.Stable: celeryPools, harness.Newest: celeryPools},
 	"parts":   {harness.Newest: {"parts.ChangedPassword"}},
 	"outages": {harness.Newest: {"outages.Producer"}},
+	"events":  {harness.Stable: {}},
 	"control": {
 		harness.Stable: {"control.Control", "control.Prefork"},
 		harness.Newest: {"control.Prefork", "control.Solo", "control.Threads", "control.Gevent"},

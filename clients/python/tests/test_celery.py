@@ -22,8 +22,7 @@ class Producer(Case):
     def test_unsupported(self):
         rpc = Celery(broker=os.environ["QSERVER_URL"], backend="rpc://", set_as_current=False)
         connection = self.enterContext(tasks.app.connection())
-        events = tasks.app.events.Receiver(connection, handlers={})
-        for call in lambda: events.capture(timeout=1), lambda: Broadcast("all")(connection).declare(), lambda: rpc.send_task("task"):
+        for call in lambda: Broadcast("all")(connection).declare(), lambda: rpc.send_task("task"):
             self.assertRaisesRegex(NotImplementedError, "not supported by qserver", call)
 
     def test_priority_eta_and_purge(self):

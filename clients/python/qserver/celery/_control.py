@@ -17,13 +17,15 @@ from kombu.exceptions import OperationalError
 
 from .._keeper import log
 from ..errors import Error, PermissionDenied, Refused, Unavailable
-from . import _revocations
+from . import _heartbeats, _revocations
 from ._directory import Directory, Entry
 from ._internals import check_replacement
-from ._transport import Transport
 
 _GRACE = 30  # seconds after a caller's timeout until it counts as dead
 _MAX_TIMEOUT = 86400
+_REPEAT = 10  # seconds within which the same command counts as a repetition
+
+_enabled_events_at: dict[str, float] = {}  # by directory, on the monotonic clock
 
 
 class ControlUnavailable(Refused, NotImplementedError, ClickException):
@@ -69,7 +71,8 @@ def through_qserver(original: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(original)
     def broadcast(mailbox: Any, *args: Any, **kwargs: Any) -> Any:
-        ours = mailbox.type == "fanout" and isinstance(getattr(mailbox.connection, "transport", None), Transport)
+        transport = getattr(mailbox.connection, "transport", None)
+        ours = mailbox.type == "fanout" and getattr(transport, "driver_name", None) == "qserver"
         return (_broadcast if ours else original)(mailbox, *args, **kwargs)
 
     return broadcast
@@ -100,7 +103,11 @@ def _broadcast(
         if not destination and not (pattern and matcher):
             _revocations.store(directory, command, arguments or {})
 
-        call = _Call(mailbox, directory, directory.workers(destination))
+        workers = directory.workers(destination)
+        if _repeats_enable_events(directory, command) and not reply:
+            workers = directory.lacking(workers, command)
+
+        call = _Call(mailbox, directory, workers)
         if not reply:
             call.send(body, serializer, None)
             return None
@@ -110,6 +117,28 @@ def _broadcast(
         raise OperationalError(str(error)) from error
     except Refused as error:
         raise ControlUnavailable(explain(directory, error)) from error
+
+
+def _repeats_enable_events(directory: Directory, command: str) -> bool:
+    """Flower sends that command every five seconds, and the job log would record each copy.
+
+    The first one goes to every worker, because their announcements can be out of date.
+    """
+    name, now = directory.pool.url.stored_name(directory.name), time.monotonic()
+    if command == _heartbeats.DISABLE:
+        _enabled_events_at.pop(name, None)
+    if command != _heartbeats.ENABLE:
+        return False
+
+    previous = _enabled_events_at.get(name)
+    _enabled_events_at[name] = now
+    return previous is not None and now - previous < _REPEAT
+
+
+def wake_workers(mailbox: Any, directory: Directory) -> None:
+    """Asks for the heartbeats of the workers that send none yet."""
+    workers = directory.lacking(directory.workers(None), _heartbeats.WAKE)
+    _Call(mailbox, directory, workers).send({"method": _heartbeats.WAKE, "arguments": {}}, None, None)
 
 
 def _revokes_a_chord_body() -> bool:

@@ -19,6 +19,7 @@ from .._pool import MAX_PIPELINE, Pool
 from .._reserve import reserve_batch
 from ..errors import NotStored
 from ..records import GroupedMessage, Job
+from . import _heartbeats
 
 _PAGE = 128  # worker slots that one lookup covers
 _LEASE = 10
@@ -89,15 +90,15 @@ class Directory:
         return bool(found and found["id"] == entry.id and found["state"] != "reserved")
 
     def announce(self, entry: Entry, node: str, seconds: float) -> None:
-        """Adds the keys by which callers find a worker: its name, and the pages up to its slot, which may otherwise be
-        empty.
+        """Adds the keys by which callers find a worker: its name, the commands that are in effect, and the pages up to
+        its slot, which may otherwise be empty.
         """
         pages = (f"page.{page + 1}" for page in range(int(entry.slot.removeprefix("worker.")) // _PAGE))
-        self.run([self.put(self.name, key, delay=seconds) for key in (_named(entry.slot, node), *pages)])
+        self.run([self.put(self.name, key, delay=seconds) for key in (*_own_keys(entry.slot, node), *pages)])
 
     def release(self, entry: Entry, node: str | None = None) -> None:
         if self.holds(entry):
-            keys = [_named(entry.slot, node), entry.slot] if node else [entry.slot]
+            keys = [*_own_keys(entry.slot, node), entry.slot] if node else [entry.slot]
             self.run([self.cancel(self.name, key) for key in keys])
 
     def workers(self, nodes: Sequence[str] | None) -> list[Entry]:
@@ -108,6 +109,11 @@ class Directory:
 
         found = self.look_up(self.name, (_named(entry.slot, node) for entry in entries for node in nodes))
         return [entry for entry in entries if any(_named(entry.slot, node) in found for node in nodes)]
+
+    def lacking(self, workers: list[Entry], command: str) -> list[Entry]:
+        """Returns the workers that have not announced that a command is in effect."""
+        found = self.look_up(self.name, (_obeying(worker.slot, command) for worker in workers))
+        return [worker for worker in workers if _obeying(worker.slot, command) not in found]
 
     def _all_workers(self) -> Iterator[Entry]:
         for page in count(1):
@@ -130,3 +136,11 @@ class Directory:
 
 def _named(slot: str, node: str) -> str:
     return f"{slot}:{node}"
+
+
+def _obeying(slot: str, command: str) -> str:
+    return f"{slot}+{command}"
+
+
+def _own_keys(slot: str, node: str) -> list[str]:
+    return [_named(slot, node), *(_obeying(slot, command) for command in sorted(_heartbeats.in_effect))]

@@ -29,6 +29,7 @@ from ..records import Job
 from ._channel import Channel
 from ._control import explain, pack, unpack
 from ._directory import Directory, Entry
+from ._heartbeats import HANDLERS
 from ._revocations import RETRY_REFUSED, Revocations, rules_out_control
 
 _LIFETIME = 60  # seconds after its last renewal until a worker counts as dead
@@ -115,7 +116,7 @@ class _Listener:
         self._outbox = Directory(Pool(directory.pool.url, finder=directory.pool.finder), directory.name)
 
         self._node = Pidbox(consumer).node
-        self._node.handlers = ChainMap({"add_consumer": _add_consumer}, Panel.data)
+        self._node.handlers = ChainMap({"add_consumer": _add_consumer}, HANDLERS, Panel.data)
         self._solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
 
         self._lock = threading.Lock()  # guards _entry against close

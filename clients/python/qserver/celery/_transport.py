@@ -17,7 +17,7 @@ from .._pool import Limits, Pool
 from ..client import Client
 from ..errors import Unavailable
 from ..url import URL
-from ._channel import Channel
+from ._events import EventChannel
 from ._options import broker_url
 from ._retries import connection_limits
 
@@ -25,7 +25,7 @@ _clients: weakref.WeakValueDictionary[tuple[URL, Limits | None], Client] = weakr
 
 
 class Transport(virtual.Transport):
-    Channel = Channel
+    Channel = EventChannel
     can_parse_url = True
     driver_type = driver_name = "qserver"
     implements = virtual.Transport.implements.extend(asynchronous=True)
