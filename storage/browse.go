@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
@@ -315,6 +316,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		msg.Last = timeFromUnixMilli(int64(optional.Last) * msPerSecond)
 		msg.Trace = optional.Trace
 		msg.Key = optional.Key
+		msg.Lease = time.Duration(optional.Lease) * time.Millisecond
 
 		// These describe a failure. Group is the number that dead letters with similar errors share.
 		msg.Error = optional.Error

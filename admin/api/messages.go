@@ -6,6 +6,7 @@ import (
 	"math"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -37,6 +38,7 @@ func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
 		Group:      validUTF8(msg.GroupName),
 		GroupLimit: groupLimitText(msg.GroupLimit),
 		Key:        validUTF8(msg.Key),
+		LeaseMS:    msg.Lease.Milliseconds(),
 		Size:       msg.Size,
 		Job:        jobinfo.Describe(msg.Body),
 		Match:      msg.Match,
@@ -222,9 +224,17 @@ func (r *request) parseMessageSelection(
 	return state, filter, nil
 }
 
-// parseFailedUntil returns the time in the parameter failed_until_ms, or zero without it.
+// parseFailedUntil returns the time in the parameter failed_until_ms, or zero without it. As in an action, 0 counts as
+// left out if another selector remains.
 func parseFailedUntil(query url.Values, state storage.MessageState) (time.Time, error) {
 	if !query.Has("failed_until_ms") {
+		return time.Time{}, nil
+	}
+
+	isSet := func(name string) bool { return query.Get(name) != "" }
+	selectors := []string{"class", "filter", "group", "id", "search"}
+	hasOtherSelector := slices.ContainsFunc(selectors, isSet) || query.Has("error") // an empty error selects too
+	if hasOtherSelector && query.Get("failed_until_ms") == "0" {
 		return time.Time{}, nil
 	}
 

@@ -415,7 +415,7 @@ components:
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
     search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the class and arguments or of a plain body; case-sensitive by default"}
-    failedUntil: {name: failed_until_ms, in: query, description: "only dead letters that died at or before this time, Unix ms", schema: {type: integer}}
+    failedUntil: {name: failed_until_ms, in: query, description: "only dead letters that died at or before this time, Unix ms; beside another selector, 0 counts as omitted", schema: {type: integer}}
     ignoreCase: {name: ignore_case, in: query, schema: {type: boolean}, description: "makes search ignore case; it affects no other parameter"}
     errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
     errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only error classes with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
@@ -726,6 +726,7 @@ components:
         group: {type: string, description: "the message group"}
         group_limit: {type: string, description: "the message's own limit: a number, ordered or none; omitted if the queue's setting applies"}
         key: {type: string, description: "the job key"}
+        lease_ms: {type: integer, description: "the lease that the message was enqueued with; omitted if it has none of its own"}
         error: {type: string, description: why the last delivery failed}
         died: {type: string, description: "when the message became a dead letter"}
         last_worker: {type: string, description: "the name of the worker that held a dead letter last, if it had one"}
@@ -870,6 +871,10 @@ components:
         selection: {type: string}
         states: {type: object, additionalProperties: {type: integer}, description: "the count for each selected state; a server of 1.5 or earlier omits it"}
         samples: {type: array, items: {$ref: "#/components/schemas/Message"}, description: "up to five of the counted messages"}
+        fields:
+          description: "in the preview of a search: the messages by matching field, for up to 100 fields, the most frequent first. A message can match in several. It is omitted if no named field matches, and by a server of 1.6 or earlier"
+          type: array
+          items: {type: object, additionalProperties: false, required: [field, count], properties: {field: {type: string, description: "empty for text outside of named fields"}, count: {type: integer}}}
         unread: {$ref: "#/components/schemas/Unread"}
         classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
@@ -1066,7 +1071,7 @@ components:
         filter:
           type: object
           additionalProperties: false
-          description: "all conditions must hold. To select all messages, omit filter and ids: an empty or null selection is refused"
+          description: "all conditions must hold. To select all messages, omit filter and ids: an empty or null selection is refused. Beside another condition, an empty text and a failed_until_ms of 0 count as omitted"
           properties:
             text: {type: string, description: "substring of the body, error or trace"}
             error: {type: string, description: "dead letters and retries only: a complete error, as listed by /errors or /retries, or sent by the worker; use text to match a substring"}

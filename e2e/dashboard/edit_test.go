@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/internal/testsupport/harness"
 )
@@ -38,5 +39,93 @@ func TestDashboardEditKeepsBytes(t *testing.T) {
 		if got := s.Talk(t, "get mail\r\ndelete mail\r\nquit\r\n"); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+// TestDashboardEditKeepsOptions edits jobs in queues whose defaults differ from the jobs' own options.
+func TestDashboardEditKeepsOptions(t *testing.T) {
+	t.Parallel()
+	s := harness.StartProgram(t, harness.Binary(t))
+	b := openBrowser(t, s)
+	b.as(look{"en", "light", false})
+	b.refused = []string{"404", "409"} // a job key is free, or the original has been replaced
+
+	type object = map[string]any
+	list := func(queue, state string) []any {
+		return s.API(t, "GET queues/"+queue+"/messages?state="+state, nil)["messages"].([]any)
+	}
+	edit := func(queue, state, note string) {
+		s.API(t, "PATCH queues/"+queue+"/settings", object{"delay": "1h", "ttl": "2h", "priority": 9})
+		b.open(fmt.Sprint("message?name=", queue, "&id=", s.First(t, queue, state)))
+		b.click("Edit and enqueue")
+		b.until(`(e => e && (e.value = 'new'))(document.querySelector('textarea'))`)
+		b.click("Enqueue as a new message")
+		b.reads(note)
+	}
+	confirm := func(result string) {
+		b.click("Enqueue")
+		b.reads(result)
+	}
+
+	for _, c := range []struct {
+		queue, state, note string
+		job                object
+	}{
+		{"later", "delayed", "is then deleted", object{"delay": "30d", "ttl": "40d", "lease": "90s", "priority": 0,
+			"flags": 7, "trace": "t1", "group": "g", "group_limit": 2}},
+		{"keyed", "ready", "keeps its job key", object{"key": "k", "ttl": "40d"}}, // it is replaced in place
+	} {
+		c.job["body"] = "old"
+		s.API(t, "POST queues/"+c.queue+"/messages", c.job)
+		before := list(c.queue, c.state)[0].(object)
+		if c.job["lease"] != nil && before["lease_ms"] != 90000.0 {
+			t.Errorf("%s: lease_ms is %v, want 90000", c.queue, before["lease_ms"])
+		}
+
+		edit(c.queue, c.state, c.note)
+		confirm("Enqueued as message")
+		harness.Eventually(t, "only the copy in "+c.queue, func() bool {
+			found := list(c.queue, c.state)
+			return len(found) == 1 && found[0].(object)["body"] == "new"
+		})
+
+		after := list(c.queue, c.state)[0].(object)
+		for _, field := range strings.Fields("priority flags lease_ms trace group group_limit key") {
+			if after[field] != before[field] {
+				t.Errorf("%s: %s is %v, want %v", c.queue, field, after[field], before[field])
+			}
+		}
+		for _, field := range []string{"due", "expires"} {
+			got, _ := time.Parse(time.RFC3339, fmt.Sprint(after[field])) // zero if it is omitted
+			want, _ := time.Parse(time.RFC3339, fmt.Sprint(before[field]))
+			if got.Sub(want).Abs() > 10*time.Minute {
+				t.Errorf("%s: %s is %v, want %v", c.queue, field, got, want)
+			}
+		}
+	}
+
+	// A newer job that takes the key while the dialog is open must survive.
+	edit("keyed", "ready", "keeps its job key")
+	s.API(t, "POST queues/keyed/messages", object{"body": "newer", "key": "k"})
+	confirm("the job with this key has changed")
+	b.click("Cancel")
+	b.click("Enqueue as a new message")
+	b.reads("It has no job key")
+	confirm("Enqueued as message")
+	if got := list("keyed", "delayed"); len(got) != 1 || got[0].(object)["body"] != "newer" {
+		t.Errorf("the delayed jobs are %v, want only the newer one", got)
+	}
+
+	// The copy of a dead letter takes the free key, and neither waits nor expires as a new job would.
+	s.API(t, "POST queues/failed/messages", object{"body": "old", "key": "k", "ttl": "1h"})
+	s.Talk(t, "get failed\r\nset failed/fail/bury 0 0 1\r\nx\r\nquit\r\n")
+	edit("failed", "dead", "is then deleted")
+	confirm("Enqueued as message")
+	revived := list("failed", "ready")[0].(object)
+	if revived["key"] != "k" {
+		t.Errorf("the copy of a dead letter has the key %v, want k", revived["key"])
+	}
+	if expires, _ := time.Parse(time.RFC3339, fmt.Sprint(revived["expires"])); time.Until(expires) < 24*time.Hour {
+		t.Errorf("the copy of a dead letter expires at %v, want the distant future", expires)
 	}
 }

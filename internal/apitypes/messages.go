@@ -21,6 +21,7 @@ type Message struct {
 	Group      string    `json:"group,omitempty"`
 	GroupLimit string    `json:"group_limit,omitempty"` // the limit set on the message itself
 	Key        string    `json:"key,omitempty"`
+	LeaseMS    int64     `json:"lease_ms,omitempty"` // the lease set on the message itself
 	Error      string    `json:"error,omitempty"`
 	Died       time.Time `json:"died,omitzero"`
 	LastWorker string    `json:"last_worker,omitempty"`
