@@ -68,11 +68,14 @@ func TestDroppedSelectors(t *testing.T) {
 		{actions, deleteReady + `"filter": {"text": "b", "T\u0065xt": "a"}}`, "several values"},
 		{actions, deleteReady + `"ids": [9], "ids": null, "filter": {"text": "a"}}`, "several values"},
 		{actions, deleteReady + `"ids": []}`, "ids is empty"},
-		{actions, deleteReady + `"filter": {"group": "g", "text": ""}}`, "text is empty"},
+		{actions, deleteReady + `"filter": {"text": ""}}`, "filter is empty"},
 		{actions, deleteReady + `"filter": {"text": "a", "group": ""}}`, "group"},
 		{actions, deleteReady + `"filter": {"text": "a", "class": ""}}`, "class"},
 		{actions, deleteReady + `"filter": {"text": "a", "search": ""}}`, "search"},
-		{actions, `{"do": "delete", "filter": {"text": "a", "failed_until_ms": 0}}`, "failed_until_ms is 0"},
+		{actions, `{"do": "delete", "filter": {"text": "", "failed_until_ms": 0}}`, "filter is empty"},
+		{"GET /api/v1/queues/q/count?state=dead&filter=&failed_until_ms=0", "", "failed_until_ms must be"},
+		{actions + "?name=other", `{"do": "purge"}`, "name would be ignored"},
+		{"POST /api/v1/queues/q/take?class=Mail", "", "class would be ignored"},
 		{actions, `{"do": "delete", "state": ""}`, "state is empty"},
 		{actions, `{"do": "purge", "ids": []}`, "accepts only"},
 		{actions + "?group=", `{"do": "purge"}`, "group would be ignored"},
@@ -90,5 +93,26 @@ func TestDroppedSelectors(t *testing.T) {
 		{"POST /rpc/ulog_remove?ts=1&ts=1&_=1&_=2", "", ""},
 	} {
 		check(tt.request, tt.body, tt.reason)
+	}
+}
+
+// Typed clients send zero values for the fields that they do not use, and a worker may label its requests.
+func TestUnusedFieldsBesideASelector(t *testing.T) {
+	check := serverWithOneJob(t)
+	const actions = "POST /api/v1/queues/q/actions"
+	for _, tt := range []struct{ request, body string }{
+		{actions, `{"do": "delete", "state": "ready", "filter": {"class": "SyncJob", "text": ""}}`},
+		{actions, `{"do": "delete", "state": "ready", "filter": {"group": "other", "text": ""}}`},
+		{actions, `{"do": "redrive", "filter": {"text": "a", "failed_until_ms": 0}}`},
+		{actions, `{"do": "delete", "state": "", "filter": {"class": "SyncJob", "text": "", "failed_until_ms": 0}}`},
+		{actions + "?name=", `{"do": "redrive"}`},
+		{"GET /api/v1/queues/q/count?state=dead&class=SyncJob&failed_until_ms=0", ""},
+		{"GET /api/v1/queues/q/messages?filter=a&failed_until_ms=0", ""},
+		{"POST /api/v1/queues/r/take?name=worker1", ""},
+		{"POST /api/v1/queues/q/ack?name=worker1&class=Mail", `{"receipts": [9]}`},
+		{"POST /api/v1/queues/q/requeue?name=worker1", `{"receipts": [9]}`},
+		{"POST /api/v1/queues/q/fail?name=worker1&class=Mail", `{"receipts": [9]}`},
+	} {
+		check(tt.request, tt.body, "")
 	}
 }

@@ -32,8 +32,8 @@ func (a *actionRequest) filtersContent() bool {
 // countedFirst reports whether the request carries the result of an earlier count: its number or its token.
 func (a *actionRequest) countedFirst() bool { return a.Expect != nil || a.Selection != "" }
 
-// read decodes and checks the body of a request for a bulk action. It refuses empty and null fields that would widen
-// the action to more messages, because a script sends those by mistake when a variable is unset.
+// read decodes and checks the body of a request for a bulk action. It refuses empty and null fields that would leave
+// the action without a selector, because a script sends those by mistake when a variable is unset.
 func (a *actionRequest) read(r *request) error {
 	var raw json.RawMessage
 	if err := r.readJSON(maxBodyBytes, &raw); err != nil {
@@ -46,23 +46,24 @@ func (a *actionRequest) read(r *request) error {
 	if err := a.checkSelectors(raw); err != nil {
 		return badRequest{err}
 	}
-	if err := a.checkEmptyFields(raw); err != nil {
-		return badRequest{err}
-	}
 	return nil
 }
 
 // checkSelectors keeps an empty JSON field from selecting all messages by accident. raw is the JSON that a was decoded
-// from. The fields checked are "ids", "filter", "selection" (a token for the messages of an earlier count) and "expect"
-// (how many messages must match).
+// from. The fields checked are "ids", "filter", "state", "selection" (a token for the messages of an earlier count) and
+// "expect" (how many messages must match). Beside another selector, an empty field is accepted, because typed clients
+// send zero values for the fields that they do not use.
 func (a *actionRequest) checkSelectors(raw []byte) error {
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
-	var rawFields struct{ IDs, Filter, Selection json.RawMessage }
+	var rawFields struct{ IDs, Filter, State, Selection json.RawMessage }
 	if err := json.Unmarshal(raw, &rawFields); err != nil {
 		return fmt.Errorf("invalid body: %w", err)
 	}
 
 	noIDsOrFilter := a.IDs == nil && !a.filtered()
+	noSelector := noIDsOrFilter && !a.countedFirst()
+	takesAnyState := a.Do == "delete" || a.Do == "move"
+
 	switch {
 	case a.Expect != nil && *a.Expect < 0:
 		return errors.New("expect must not be negative")
@@ -72,42 +73,8 @@ func (a *actionRequest) checkSelectors(raw []byte) error {
 		return errors.New("ids is null; to select all messages, leave it out")
 	case noIDsOrFilter && rawFields.Filter != nil:
 		return errors.New("filter is empty; to select all messages, leave it out")
-	}
-	return nil
-}
-
-// checkEmptyFields refuses a field such as "text": "", which looks like a restriction but would be treated as left out.
-// raw is the JSON that a was decoded from. Null fields are accepted.
-func (a *actionRequest) checkEmptyFields(raw []byte) error {
-	// Pointers tell a field that is empty from one that was left out, which the fields of a cannot.
-	var given struct {
-		State  *string
-		Filter struct {
-			Text        *string
-			FailedUntil *int64 `json:"failed_until_ms"`
-		}
-	}
-	if err := json.Unmarshal(raw, &given); err != nil {
-		return err
-	}
-
-	// An empty field is harmless if the client has listed the messages, or has counted them first.
-	if a.IDs != nil || a.countedFirst() {
-		return nil
-	}
-
-	emptyState := given.State != nil && a.State == ""
-	emptyText := given.Filter.Text != nil && a.Filter.Text == ""
-	zeroFailedUntil := given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0
-	takesAnyState := a.Do == "delete" || a.Do == "move"
-
-	switch {
-	case emptyState && takesAnyState:
+	case noSelector && takesAnyState && string(rawFields.State) == `""`:
 		return errors.New("state is empty; name the state of the messages")
-	case emptyText:
-		return errors.New("text is empty; to select messages with any text, leave it out")
-	case zeroFailedUntil && a.stateOrDefault() == "dead":
-		return errors.New("failed_until_ms is 0; to select dead letters of any age, leave it out")
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"path"
 	"slices"
 	"strings"
 
@@ -100,7 +101,9 @@ func (m Match) CheckQuery(query url.Values, inBody func(name string) string) err
 // checkParameter returns an error if the endpoint would ignore this value of a query parameter, although it changes
 // the meaning of the request. inBody returns a field of the request's body, which the parameter may repeat.
 func (m Match) checkParameter(name, value string, query url.Values, inBody func(name string) string) error {
-	namesOtherQueue := name == "name" && m.changesQueue() && value != m.Scope.String()
+	// In a worker's request, such as take?name=worker1, the name is a label. Elsewhere it may be meant as the queue.
+	namesQueue := name == "name" && value != "" && m.changesQueue() && !m.isForWorkers()
+	namesOtherQueue := namesQueue && value != m.Scope.String()
 
 	switch {
 	case namesOtherQueue:
@@ -163,6 +166,14 @@ func (r Route) enqueues() bool { return r.Has(Mutates) && strings.HasSuffix(r.Pa
 func (m Match) changesQueue() bool {
 	writesToQueue := m.Scoped && m.Has(Mutates)
 	return writesToQueue && !m.enqueues()
+}
+
+// isForWorkers reports whether the endpoint reserves messages, or reports on reserved ones.
+func (r Route) isForWorkers() bool { return strings.HasSuffix(r.Path, "/take") || r.takesReceipts() }
+
+// takesReceipts reports whether the endpoint acts only on the deliveries that its body lists.
+func (r Route) takesReceipts() bool {
+	return slices.Contains([]string{"ack", "fail", "requeue"}, path.Base(r.Path))
 }
 
 // baseName reduces spellings such as ID, id[] and filter.text to the names id and filter.
@@ -228,8 +239,8 @@ func (m Match) isBulkActionPath() bool { return m.Scoped && strings.HasSuffix(m.
 func (m Match) couldAffectResult(name, value string) bool {
 	switch {
 	case name == "class", name == "search":
-		// These select jobs, which has no meaning for other requests, such as an enqueue.
-		return m.listsJobs() || m.changesQueue()
+		// These select jobs, which has no meaning for other requests, such as an enqueue or an ack.
+		return m.listsJobs() || (m.changesQueue() && !m.takesReceipts())
 	case name == "ignore_case":
 		// The action would miss the messages that differ in case.
 		return m.isBulkActionPath() && value != "false"

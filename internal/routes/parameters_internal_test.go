@@ -71,7 +71,13 @@ func TestWritesDropNoParameter(t *testing.T) {
 		if !strings.HasSuffix(route.Path, "/messages") { // an enqueue selects nothing
 			queries = append(queries, "look=true", "preview=true")
 			if m.Scoped {
-				queries = append(queries, strings.Fields("class=A search=a group=g id[]=1 filter.text=a State=dead name=other")...)
+				queries = append(queries, strings.Fields("group=g id[]=1 filter.text=a State=dead")...)
+			}
+			if m.Scoped && !route.takesReceipts() {
+				queries = append(queries, "class=A", "search=a")
+			}
+			if m.Scoped && !route.isForWorkers() {
+				queries = append(queries, "name=other")
 			}
 		}
 
