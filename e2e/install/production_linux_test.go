@@ -23,7 +23,7 @@ type production struct {
 }
 
 // TestProductionPage runs every command of docs/production.md, unchanged and in order, while a producer enqueues jobs.
-// It also changes the cluster and rebuilds it, with the commands of the pages that production.md links to.
+// It also monitors, changes and rebuilds the cluster, with the commands of the pages that production.md links to.
 func TestProductionPage(t *testing.T) {
 	t.Parallel()
 	p := &production{
@@ -101,7 +101,7 @@ func (p *production) startWorker(t *testing.T) {
 }
 
 func (p *production) monitorAndBackUp(t *testing.T) {
-	p.follow(t, "prometheus.yml")
+	p.run(t, "ops", blockWith(t, filepath.Join(checkout, "docs/monitoring.md"), "install -y prometheus"))
 	p.follow(t, "qserver-backup.timer")
 	contains(t, p.follow(t, "qserver check"), "no problem found")
 	contains(t, p.run(t, "ops", "systemctl list-timers qserver-backup.timer"), "03:00:00", "qserver-backup.service")
@@ -248,7 +248,8 @@ func (p *production) replaceLeader(t *testing.T) {
 
 	output(t, p.command(t, "up", "q3"))
 	p.run(t, "q3", "test ! -e /var/lib/qserver")
-	contains(t, p.follow(t, "init -node q3"), "leads 3 servers")
+	commands := blockWith(t, filepath.Join(checkout, "docs/init.md"), "scp qserver.deb q3:")
+	contains(t, p.run(t, "ops", commands), "leads 3 servers")
 	p.checkSameSettings(t, "q3")
 
 	p.lead(t, "q3") // so that the backlog comes from the new node's data
