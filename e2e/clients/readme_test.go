@@ -60,8 +60,16 @@ func TestReadme(t *testing.T) {
 	waitCounts(t, slave, "mail", counts{ready: 1})
 	master.Stop()
 	runBlocks(t, slave, dir, blocks[pair+1:], languages, ports...)
+
+	// The old master now follows the new one, with the flags that the README gives in its text.
+	const flags = "-mhost 127.0.0.1 -mport 10002"
+	if text, err := os.ReadFile("../../README.md"); err != nil || !strings.Contains(string(text), "`"+flags+"`") {
+		t.Fatalf("the README does not give the flags %s (%v)", flags, err)
+	}
+	rejoined := start(first + " " + strings.NewReplacer(ports...).Replace(flags))
+	enqueueAll(t, slave, "mail", 0, "after the failover")
+	waitCounts(t, rejoined, "mail", counts{ready: 2})
 	harness.MustDial(t, slave.Addr).WantTaken("mail", "hello")
-	wantCounts(t, start(first), "mail", counts{ready: 1}) // defrag has kept it
 }
 
 // exampleLanguages are those of the blocks that can be run.
@@ -73,23 +81,13 @@ var exampleLanguages = []string{"console", "php", "perl", "ruby", "python", "go"
 //	console                            is lines of $ COMMAND, each with its output below; ^C at its end interrupts it
 //	others                             are not run
 //
-// A block behind a line that ends with `FILE`: is that file, for the commands. The programs of docs/tutorial.md are handlers, which its
-// commands run.
+// A block behind a line that ends with `FILE`: is that file, for the commands.
 //
 // Where the page prints … anything may stand, but for a line's end; a line of … alone stands for any number of lines. The server's
 // ports take the place of the default ones, and likewise with ports, which are pairs of old and new.
 func runExamples(t *testing.T, s *harness.Process, page string, ports ...string) {
 	t.Helper()
-	dir, languages := t.TempDir(), exampleLanguages
-	if filepath.Base(page) == "tutorial.md" {
-		needPHP(t)
-		languages = []string{"console"}
-		// This provides vendor/autoload.php and vendor/bin/qserver-worker, as Composer would.
-		if err := os.CopyFS(filepath.Join(dir, "vendor"), os.DirFS("../../clients/php")); err != nil {
-			t.Fatal(err)
-		}
-	}
-	runBlocks(t, s, dir, harness.CodeBlocks(t, page), languages, ports...)
+	runBlocks(t, s, t.TempDir(), harness.CodeBlocks(t, page), exampleLanguages, ports...)
 }
 
 // progressLine matches what a command prints in addition if it takes more than a second.
