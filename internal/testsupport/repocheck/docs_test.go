@@ -73,14 +73,18 @@ func exists(files fs.FS, name, anchor string) bool {
 func anchors(text string) map[string]bool {
 	all := make(map[string]bool)
 	for _, h := range heading.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
-		slug := strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-")
-		anchor := slug
+		anchor := slug(h[1])
 		for n := 1; all[anchor]; n++ {
-			anchor = fmt.Sprintf("%s-%d", slug, n)
+			anchor = fmt.Sprintf("%s-%d", slug(h[1]), n)
 		}
 		all[anchor] = true
 	}
 	return all
+}
+
+// slug returns the anchor of a page's first heading with this title.
+func slug(title string) string {
+	return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
 }
 
 // TestArchitectureNames checks that every Type.method exists that docs/architecture.md names from its request paths on, or that a
