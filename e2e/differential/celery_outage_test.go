@@ -3,34 +3,92 @@
 package differential
 
 import (
-	"slices"
-	"strings"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"testing"
+
+	"qserver/internal/testsupport/harness"
 )
 
-// celeryBackendOutage stops the result backend under a backlog. One child must store STARTED, and the other update a chord.
-var celeryBackendOutage = scenario{
-	name: "outage of the result backend",
-	play: func(r *run) {
-		results := r.remainingRedis()
-		a := &celeryApp{run: r, variables: []string{"TEST_RESULTS=" + results.url(), `TEST_SETTINGS={"task_track_started": true}`}}
-		a.producer = a.python("produce.py", "backend_outage")
-		a.awaitFile("sent")
-		a.configure(map[string]any{"max_deliveries": 1})
+func TestOutagesOfCelery(t *testing.T) {
+	redisBackend := celeryOutage("Redis backend", "redis", "prefork", redisStore)
+	redisBackend.ciFault = "read-only"
 
-		results.stop()
-		worker := a.worker("-c", "2")
-		r.until("the worker to notice the outage", func() bool {
-			out := worker.Output()
-			if r.backend == redis {
-				return strings.Contains(out, "Cannot connect to redis")
+	outageTable(t,
+		redisBackend,
+		celeryOutage("PostgreSQL backend", "sqlalchemy", "prefork", postgresStore),
+		celeryOutage("Django backend", "django-db", "threads", postgresStore),
+		celeryOutage("Django database", "django", "prefork", postgresStore),
+	)
+}
+
+// celeryOutage returns testdata/celery/outage.py, with use as its TEST_STORE.
+func celeryOutage(name, use, pool string, store storeKind, controlLoses ...string) outageApp {
+	python := func(o *outage, args ...string) *exec.Cmd {
+		argv := append(harness.Newest.Argv(o.T, "python3"), args...)
+		cmd := exec.Command(argv[0], argv[1:]...)
+		cmd.Dir = harness.PythonApp(o.T, harness.Newest, "testdata/celery")
+		cmd.Env = append(harness.Environ(), "TEST_STORE="+use, "PYTHONPATH="+filepath.Join(cmd.Dir, "site"))
+		return cmd
+	}
+
+	return outageApp{
+		name:    name,
+		store:   store,
+		queue:   "celery",
+		threads: 2,
+		produce: func(o *outage) {
+			if use == "django" {
+				o.sql("CREATE TABLE runs (number integer)")
 			}
-			return strings.Contains(out, "Worker-1] waiting for the result") && strings.Contains(out, "Worker-2] waiting for the result")
-		})
+			if o.backend == qserver {
+				o.server.API(o.T, "PATCH queues/celery/settings", map[string]any{"max_deliveries": 1})
+			}
 
-		results.start()
-		a.end(worker, "body", "task_success shop.add", "task_success shop.unstored")
-	},
-	normalize: func(events []string) []string { return slices.Sorted(slices.Values(events)) },
-	want: celeryEvents(`add 1 1; backlog x20; body; chord: SUCCESS; exit 0; left: 0; member
-		task_success shop.add; task_success shop.unstored; tracked: SUCCESS 2`),
+			producer := o.start(python(o, "outage.py"))
+			if status := o.awaitExit(producer); status != 0 {
+				o.Fatalf("the producer exited with %d:\n%s", status, producer.Output())
+			}
+		},
+		worker: func(o *outage) *exec.Cmd {
+			return python(o, "-m", "celery", "-A", "outage", "worker", "-P", pool, "-c", "2", "--without-mingle", "--without-gossip")
+		},
+		failed:       celeryFailures,
+		waiting:      celeryWaiting,
+		controlLoses: controlLoses,
+	}
+}
+
+// celeryFailures counts the control's failed tasks. On qserver, it checks that no task ran again to store its result.
+func celeryFailures(o *outage) (failed int) {
+	counts := map[string]int{}
+	for _, event := range o.events() {
+		counts[event]++
+	}
+
+	for number := 1; number <= outageJobs; number++ {
+		if counts["failed "+strconv.Itoa(number)] > 0 {
+			failed++
+		}
+		if runs := counts["ran "+strconv.Itoa(number)]; runs > 1 && o.backend == qserver {
+			o.Errorf("task %d ran %d times, want once", number, runs)
+		}
+	}
+	return failed
+}
+
+func celeryWaiting(o *outage) int {
+	var reply string
+	if o.redis != nil {
+		reply = o.redisCLI("LLEN", "celery")
+	} else {
+		reply = o.sql("SELECT count(*) FROM kombu_message JOIN kombu_queue q ON q.id = queue_id WHERE visible AND q.name = 'celery'")
+	}
+
+	count, err := strconv.Atoi(reply)
+	if err != nil {
+		return outageJobs // the store is still starting
+	}
+	return count
 }

@@ -144,7 +144,6 @@ const celeryControlled = `active_queues ['celery', 'extra']; add_consumer ['ok']
 	from the added queue; gated ends; gated starts; left: 0; pool_grow ['ok']; query_task active; rate_limit ['ok']; registered True;`
 
 var celeryScenarios = []scenario{
-	celeryBackendOutage,
 	celeryOutcomes("prefork"),
 	celeryOutcomes("solo"),
 	celeryOutcomes("threads"),

@@ -192,6 +192,15 @@ def addressed(command: Command, queue: str) -> Command:
     return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
 
 
+def with_receipt(command: Command, receipt: int) -> Command:
+    """Makes a job's outcome apply to another delivery of its message."""
+    def replace(line: bytes) -> bytes:
+        verb, queue, rest = line.split(b" ", 2)
+        return b" ".join((verb, queue, re.sub(rb"(^C|,id=)\d+", rb"\g<1>%d" % receipt, rest, count=1)))
+
+    return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
+
+
 def reporting(command: Command, seconds: float, skipped: str | None) -> Command:
     """Adds to a job's outcome how long it ran, and in one word why it has no result. An older server ignores both."""
     flag = b" Prun_us=%d%b\r\n" % (seconds * 1e6, b",skipped=" + skipped.encode() if skipped else b"")

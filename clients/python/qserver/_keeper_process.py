@@ -90,18 +90,18 @@ class _Leases:
         self._input = bytearray()
         self._pauses: Iterator[float] | None = None  # set while requests fail
         self._connected = False
+        self._due = -math.inf  # when to extend the leases
 
     def run(self) -> None:
-        due = -math.inf
         began = None  # when the unfinished extensions came due
         while self._read(0 if self._outcomes or self._extensions or not self._connected else 0.1):
-            idle_check_due = time.monotonic() >= due and not self._held
+            idle_check_due = time.monotonic() >= self._due and not self._held
             if self._pauses or not self._connected or idle_check_due:
                 self._check_connection()
 
-            if time.monotonic() >= due and not self._extensions:
+            if time.monotonic() >= self._due and not self._extensions:
                 began = time.monotonic()
-                due = began + self._lease / 3
+                self._due = began + self._lease / 3
                 self._extensions = {key: commands.extend(key[0], key[1], self._lease) for key in self._held}
             self._send(self._extensions)
             if began and not self._extensions:
@@ -159,12 +159,14 @@ class _Leases:
                 failure = reply
                 continue
             elif reply[0][0] != b"HD":
+                self._due = -math.inf  # a crash may have lost the other leases too, whose jobs must not start
                 self._held.discard(key)
                 _report(LeaseLost(key))
                 _warn(key, f"the lease of message {key[2]} was lost or already settled; the job may run again")
             del pending[key]
 
         if failure:
+            self._due = -math.inf  # to learn which leases have survived as soon as the server is back
             self._back_off(failure)
         else:
             self._pauses = None

@@ -23,8 +23,16 @@ def environment() -> dict[str, str]:
 
 class Server:
     def __init__(self, *flags: str | Path) -> None:
-        command = [binary(), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-sync", "never", *flags]
-        self._dir = Path(tempfile.mkdtemp())
+        self._dir, self._flags = Path(tempfile.mkdtemp()), flags
+        self._start("127.0.0.1:0")
+
+    def restart(self) -> None:
+        """Starts the server again after it was killed."""
+        self.process.wait()
+        self._start(self.address)
+
+    def _start(self, address: str) -> None:
+        command = [binary(), "-listen", address, "-admin", "127.0.0.1:0", "-sync", "never", *self._flags]
         with open(self._dir / "log", "wb") as log:
             self.process = subprocess.Popen([*command, "-data", self._dir / "data"], stdout=log, stderr=log, env=environment())
         try:

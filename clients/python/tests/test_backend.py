@@ -1,17 +1,20 @@
 """A result backend that fails, in an application that names the transport only in its broker URL."""
+import json
 import os
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from unittest import mock
 
 from celery import Celery
-from celery.app.task import Context
-from celery.backends.redis import RedisBackend
+from celery.backends.base import BaseBackend
 from kombu import Exchange, Queue
 from kombu.transport.virtual.base import queue_declare_ok_t
 from qserver import Client, PermissionDenied
-from qserver.celery._backend import wait_for_redis
+from qserver.celery import _outage, _stores, bulk
 
 from .server import Server, binary, environment
 from .support import SERVER, Case
@@ -50,46 +53,116 @@ class Backend(Case):
     def test_outage_with_solo(self) -> None:
         self.outage("-P", "solo")
 
-    def test_cold_shutdown_ends_the_wait(self) -> None:
-        Celery(broker=BROKER, set_as_current=False).send_task("untracked", ["the task runs"], queue=self.queue)
-        flags = "-P", "threads", "-Q", self.queue, "--logfile", self.log
-        redis = f"redis+socket://{self.dir}/down"
-        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER, CELERY_RESULT_BACKEND=redis)
-        self.eventually(lambda: "waiting for the result backend" in self.log.read_text(), True)
 
-        worker.send_signal(signal.SIGQUIT)
-        self.eventually(lambda: worker.poll() is not None, True)
-        self.wait_counts(ready=1)
+class Outage(Case):
+    """The queue allows one delivery, so a task that used an attempt would be a dead letter."""
 
-    def test_own_setting_is_kept(self) -> None:
-        for namespace, settings, wanted in (
-            (None, {}, True),
-            (None, {"result_backend_always_retry": False}, False),
-            ("CELERY", {"CELERY_BROKER_URL": BROKER}, True),
-            ("CELERY", {"CELERY_RESULT_BACKEND_ALWAYS_RETRY": False}, False),
+    def start(self, pool: str, **settings: object) -> subprocess.Popen[bytes]:
+        self.output = self.dir / "output"
+        self.output.touch()
+        flags = "-P", pool, "-c1", "-Q", self.queue, "--logfile", self.output, "--include", "qserver.celery"
+        return self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER, TEST_SETTINGS=json.dumps(settings))
+
+    def send(self, name: str, *args: object, **options: object) -> None:
+        Celery(broker=BROKER, set_as_current=False).send_task(name, args, queue=self.queue, **options)
+
+    @contextmanager
+    def outage(self) -> Iterator[None]:
+        files = self.dir / "log.down", self.dir / "log.unreadable"
+        for file in files:
+            file.touch()
+        yield
+        for file in files:
+            file.unlink()
+
+    def await_pause(self, number: int) -> None:
+        message = "the result backend does not accept writes (ConnectionError)"
+        self.eventually(lambda: self.output.read_text().count(message) >= number, True)
+
+    def play(self, pool: str, stop: signal.Signals) -> None:
+        worker = self.start(pool)
+        self.eventually((self.dir / "log.read").exists, True)  # the worker has seen that the backend permits its probe
+
+        chord = {"chord": {"task": "body"}, "group_id": "group", "ignore_result": True}
+        for number, (name, args, options, counts, events) in enumerate((
+            ("untracked", ["runs"], {"task_id": "a"}, {"reserved": 1}, ["runs", "a SUCCESS"]),
+            ("unstored", ["runs"], chord, {"reserved": 1}, ["runs", "chord updated"]),
+            ("tracked", ["runs"], {"task_id": "b"}, {"ready": 1}, ["b STARTED", "runs", "b SUCCESS"]),
+            ("dependent", ["failed"], {"ignore_result": True}, {"ready": 1}, ["failed written"]),
+            ("dependent", ["discarded", True], {"ignore_result": True}, {"ready": 1}, ["discarded written"]),
+        ), 1):
+            self.log.write_text("")
+            with self.outage():
+                self.send(name, *args, **options)
+                self.await_pause(number)
+                self.wait_counts(**counts)
+            self.wait_counts()
+            self.assertEqual(self.log.read_text().splitlines(), events, f"{name} {args}")
+
+        self.log.write_text("")
+        with self.outage():
+            with bulk():
+                for _ in range(3):
+                    self.send("untracked", "runs")
+            self.await_pause(6)
+            if pool != "gevent":  # its full pool can block the event loop, which holds the next task
+                self.wait_counts(reserved=1, ready=2)
+            worker.send_signal(stop)
+            self.eventually(lambda: worker.poll() is not None, True)
+        self.wait_counts(ready=3)
+        self.assertEqual(self.log.read_text(), "runs\n")
+
+    def test_prefork(self) -> None:
+        self.play("prefork", signal.SIGTERM)
+
+    def test_solo(self) -> None:
+        self.play("solo", signal.SIGTERM)
+
+    def test_threads(self) -> None:
+        self.play("threads", signal.SIGQUIT)
+
+    def test_gevent(self) -> None:
+        self.play("gevent", signal.SIGTERM)
+
+
+class Stores(Case):
+    def outage(self, **settings: object) -> _outage.Outage:
+        """Returns the stores of an application with one task, whose Redis is down."""
+        app = Celery(backend=f"redis+socket://{self.dir}/down", set_as_current=False)
+        app.config_from_object(settings, namespace="CELERY")
+        app.task(environment, name="task", shared=False)
+        for name in app.tasks.keys() - {"task"}:  # those of other tests
+            del app.tasks[name]
+        return _outage.Outage(app, bool)
+
+    def test_which_backends_count(self) -> None:
+        for settings, wanted in (
+            ({}, True),
+            ({"CELERY_RESULT_BACKEND_ALWAYS_RETRY": True}, True),
+            ({"CELERY_RESULT_BACKEND_ALWAYS_RETRY": False}, False),
+            ({"CELERY_BROKER_TRANSPORT_OPTIONS": {"wait_for_stores": False}}, False),
+            ({"CELERY_TASK_IGNORE_RESULT": True}, False),
         ):
             with self.subTest(settings):
-                app = Celery(backend=f"redis+socket://{self.dir}/unused", set_as_current=False)
-                app.config_from_object(settings, namespace=namespace)
-                wait_for_redis(app, bool)
-                self.assertEqual((app.backend.always_retry, app._get_backend().always_retry), (wanted, wanted))
+                self.assertEqual(self.outage(**settings).check(), wanted)
 
-    def test_own_default_is_kept(self) -> None:
-        app = Celery(backend=f"redis+socket://{self.dir}/unused", set_as_current=False)
-        app.add_defaults({"result_backend_always_retry": False})
-        wait_for_redis(app, bool)
-        self.assertFalse(app.backend.always_retry)
+    def test_read_only_database(self) -> None:
+        for source, always_written, seen_writable, wanted in (
+            ("configuration file", False, False, None),
+            ("configuration file", False, True, "it is read-only"),
+            ("user", False, True, None),
+            ("user", True, False, "it is read-only"),
+        ):
+            with self.subTest(source=source, always_written=always_written, seen_writable=seen_writable):
+                cursor = mock.Mock(**{"fetchall.return_value": [("on", "on", source)]})
+                store = _stores.Store()
+                store.status.takes_writes = seen_writable
+                store._probe = partial(_stores._probe_sql, "postgresql", cursor, always_written)
+                self.assertEqual(store.ask(), wanted)
 
-    def test_chord_waits_with_own_setting(self) -> None:
-        calls = mock.Mock()
-        backend = type("Recorder", (RedisBackend,), {"get_task_meta": calls.read, "on_chord_part_return": calls.update})
-        app = Celery(set_as_current=False)
-        app.conf.result_backend_always_retry = True
-        app._backend = backend(app=app, url=f"socket://{self.dir}/unused")
-
-        wait_for_redis(app, bool)
-        app.backend.on_chord_part_return(Context(id="member"), "SUCCESS", None)
-        self.assertEqual([name for name, _, _ in calls.mock_calls], ["read", "update"])
+    def test_backend_that_never_permitted_the_probe(self) -> None:
+        backend = type("Forbidding", (BaseBackend,), {"_get_task_meta_for": mock.Mock(side_effect=PermissionError)})
+        self.assertIsNone(_stores.OtherBackend(backend(Celery(set_as_current=False))).ask())
 
 
 class WithoutImport(Case):

@@ -4,12 +4,15 @@ import os
 import signal
 import subprocess
 import time
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import qserver.celery
+from celery import Celery
 
 from .network import Proxy
+from .server import Server
 from .support import SERVER, Case
 
 import split_result
@@ -124,6 +127,36 @@ class Pool:
         self.assertEqual(worker.wait(120), 0)
         self.assertEqual([self.runs(body) for body in ("eta", *waiting)], [1] * 6)
         self.assertNotIn("errback", self.log.read_text())
+
+    def test_server_crash_starts_no_second_copy(self):
+        """The crash loses the leases, unless the machine is so slow that they reach the disk first."""
+        server = self.enterContext(closing(Server()))
+        self.client = self.enterContext(qserver.Client(server.url))
+        app = Celery(broker=server.url, set_as_current=False)
+        worker = self.start("--prefetch-multiplier=20", QSERVER_URL=server.url)
+        app.send_task(tasks.perform.name, ["first"], queue=self.queue)
+        self.wait_counts()
+
+        finishing, running = f"wait {self.dir}/crashed", f"wait {self.dir}/done"
+        bodies = finishing, "runs in the outage", running, f"wait {self.dir}/./done", "prefetched"
+        eta = datetime.now(UTC).replace(tzinfo=None) + timedelta(seconds=2)  # without a time zone, it waits in the worker
+        with qserver.celery.bulk():
+            app.send_task(tasks.perform.name, ["eta"], queue=self.queue, eta=eta.isoformat())
+            for body in bodies:
+                app.send_task(tasks.perform.name, [body], queue=self.queue)
+        self.eventually(lambda: (self.runs(finishing), self.client.counts(self.queue).ready), (1, 0))
+
+        server.process.kill()
+        (self.dir / "crashed").touch()
+        self.eventually(lambda: self.runs(running), 1)
+        server.restart()
+        self.eventually(lambda: self.client.counts(self.queue).ready, 0)
+        (self.dir / "done").touch()
+        self.wait_counts()
+
+        worker.terminate()
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual([self.runs(body) for body in ("eta", *bodies)], [1] * 6)
 
     def test_no_exception_ends_the_worker(self):
         self.api("settings", "PATCH", {"max_deliveries": 2, "backoff": "fixed:10ms"})

@@ -1,7 +1,4 @@
-"""Keeps an outage of the result backend from failing a backlog or ending the worker.
-
-A worker whose Redis is both broker and backend gets no tasks while it is down. On qserver, they keep arriving.
-"""
+"""Keeps a result backend that refuses a write from repeating a task or ending the worker."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -11,67 +8,62 @@ from typing import Any
 from celery import states
 from celery._state import get_current_task
 from celery.exceptions import Reject
-from celery.worker import state as worker_state
 
 from .._keeper import log
-from ._options import is_configured
+from ._outage import StoreDown, outage_of
+from ._stores import Redis
 
-# These are attributes of a task's request.
-_STORED = "_qserver_stored"
-_NOT_STARTED = "_qserver_not_started"
-
-
-def wait_for_redis(app: Any, stopping: Callable[[], bool]) -> None:
-    """Turns result_backend_always_retry on for Redis, unless the application has set it.
-
-    The database backend would also retry permanent errors forever, such as a result that is too large.
-    """
-    backend_class = app.backend.__class__
-    is_redis = any(cls.__module__ == "celery.backends.redis" for cls in backend_class.__mro__)
-    if not is_redis:
-        return
-
-    if not is_configured(app, "result_backend_always_retry", "CELERY_RESULT_BACKEND_ALWAYS_RETRY"):
-        app.conf.result_backend_always_retry = True  # for the instances of other threads
-        app.backend.always_retry = True
-        _watch_retries(backend_class, stopping)
-
-    if app.backend.always_retry:
-        _wait_before_chords(backend_class)
+_NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
 
 
 @cache
-def _watch_retries(backend_class: Any, stopping: Callable[[], bool]) -> None:
-    """Logs Celery's silent retries, and lets only those of a running task delay a warm shutdown."""
-    original = backend_class.exception_safe_to_retry
-
-    @wraps(original)
-    def exception_safe_to_retry(backend: Any, exc: Exception) -> bool:
-        if not original(backend, exc):
-            return False
-        if worker_state.should_terminate:  # Celery cannot kill a pool's threads
-            return False
-        if stopping() and not get_current_task():
-            return False
-
-        log.warning("waiting for the result backend: %s", exc)
-        return True
-
-    backend_class.exception_safe_to_retry = exception_safe_to_retry
+def wait_for_backend(backend_class: Any) -> None:
+    """Repeats a write after an outage, so that a task that has run need not run again."""
+    if hasattr(backend_class, "_store_result"):
+        backend_class._store_result = _waiting(backend_class._store_result, idempotent=True)
+        backend_class.on_chord_part_return = _waiting(backend_class.on_chord_part_return, idempotent=False)
 
 
-@cache
-def _wait_before_chords(backend_class: Any) -> None:
-    """Celery never retries the update of a chord, which is the only write of a member that ignores its result."""
-    original = backend_class.on_chord_part_return
+def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
+    @wraps(write)
+    def wait_and_write(backend: Any, *args: Any, **kwargs: Any) -> Any:
+        reconnected = False
+        while True:
+            try:
+                return write(backend, *args, **kwargs)
+            except (MemoryError, StoreDown):
+                raise
+            except Exception:
+                outage = outage_of(backend.app)
+                store = outage.store_of(backend) if outage else None
+                if not outage or not store or store.in_transaction():
+                    raise
 
-    @wraps(original)
-    def on_chord_part_return(backend: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-        if request.id and not getattr(request, _STORED, False):
-            backend.get_task_meta(request.id, cache=False)  # a read is retried until the backend answers
-        return original(backend, request, *args, **kwargs)
+                store.status.used = True
+                store.disconnect(backend)
+                if outage.is_down(store):
+                    if _is_start(*args, **kwargs):
+                        raise
+                    outage.wait(store)
+                    reconnected = False
+                elif not reconnected and (idempotent or isinstance(store, Redis)):  # Redis keeps a chord in a set
+                    reconnected = True  # the connection may have led to a master that has been replaced
+                else:
+                    raise
 
-    backend_class.on_chord_part_return = on_chord_part_return
+    return wait_and_write
+
+
+def _is_start(
+    _id: object = None, result: object = None, state: object = None, *_args: object, request: Any = None, **_: object,
+) -> bool:
+    """Reports whether a write is Celery's own of STARTED, for a task that can still return to its queue."""
+    task = get_current_task()
+    if not task or task.request is not request or request.is_eager:
+        return False
+
+    by_celery = isinstance(result, dict) and result.keys() == {"pid", "hostname"}  # a task may store STARTED too
+    return bool(state == states.STARTED and by_celery and task.track_started and task.acks_late)
 
 
 @cache
@@ -87,28 +79,28 @@ def tolerate_unstored_retries(backend_class: Any) -> None:
     backend_class.mark_as_retry = mark_as_retry
 
 
-@contextmanager
-def releasing_unstarted(request: Any, state: object) -> Iterator[None]:
-    """Surrounds each store of a state, and releases a task that Celery would fail because it cannot store STARTED.
+@cache
+def release_unstarted(backend_class: Any) -> None:
+    """Releases a task that Celery would fail because it cannot store STARTED, even if no outage is found.
 
     Celery handles that error by storing FAILURE. Only an exception from this second store leaves its tracer.
     """
-    if reason := getattr(request, _NOT_STARTED, None):
-        raise Reject(reason, requeue=True)
+    original = backend_class.store_result
 
-    task = get_current_task()
-    if not task or task.request is not request or request.is_eager:
-        yield
-        return
+    @wraps(original)
+    def store_result(backend: Any, *args: Any, **kwargs: Any) -> Any:
+        request = kwargs.get("request")
+        if reason := getattr(request, _NOT_STARTED, None):
+            raise Reject(reason, requeue=True)
 
-    is_start = task.track_started and state == states.STARTED and not getattr(request, _STORED, False)
-    setattr(request, _STORED, True)
-    try:
-        yield
-    except Exception as error:
-        if is_start and task.acks_late:
-            setattr(request, _NOT_STARTED, f"cannot store the state STARTED: {type(error).__name__}: {error}")
-        raise
+        try:
+            return original(backend, *args, **kwargs)
+        except Exception as error:
+            if _is_start(*args, **kwargs):
+                setattr(request, _NOT_STARTED, f"cannot store the state STARTED: {type(error).__name__}: {error}")
+            raise
+
+    backend_class.store_result = store_result
 
 
 @contextmanager

@@ -1,4 +1,7 @@
-"""Drops the tasks that lost their lease while they waited in the worker. The server delivers them again."""
+"""Drops the tasks that lost their lease, or met an outage, while they waited in the worker.
+
+The server delivers them again.
+"""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -20,11 +23,11 @@ def request_of(accept_callback: object) -> Request | None:
 
 
 def drop_if_lost(*requests: Request) -> bool:
-    """Releases requests that can only run together if one has lost its lease.
+    """Releases requests that can only run together if one must not start.
 
     It stores no state and sends no signal.
     """
-    if not any(request.message.channel.lease_lost(request.message.job) for request in requests):
+    if not any(request.message.channel.must_not_start(request.message) for request in requests):
         return False
 
     for request in requests:

@@ -17,7 +17,7 @@ _PRODUCER = {
 }
 _WORKER = {
     "celery.app.task:Task": "__bound__",
-    "celery.app.trace:TraceInfo": "handle_ignore retval",
+    "celery.app.trace:TraceInfo": "handle_error_state handle_ignore handle_reject retval state",
     "celery.backends.base:Backend": "_handle_group_chord_error" if celery.VERSION[:2] >= (5, 6) else "",
     "celery.worker.request:Request": (
         "_announce_revoked _context on_accepted on_timeout on_failure cancel terminate acknowledge reject revoked "
@@ -30,10 +30,11 @@ _WORKER = {
     ),
     "celery.concurrency.base:BasePool": "on_apply _pool",
     "celery.concurrency.asynpool:AsynPool": (
-        "_active_writers _flush_writer _join_exited_workers _result_handler _cache _pool _putlock outbound_buffer"
+        "_active_writers _flush_writer _join_exited_workers _result_handler _cache _pool _putlock outbound_buffer "
+        "on_hard_timeout"
     ),
     "celery.concurrency.asynpool:ResultHandler": "_recv_message fileno_to_outq",
-    "billiard.pool:ApplyResult": "_write_to _accepted _accept_callback discard",
+    "billiard.pool:ApplyResult": "_write_to _accepted _accept_callback _timeout discard",
     "billiard.process:BaseProcess": "_is_alive",
 }
 

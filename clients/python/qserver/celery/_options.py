@@ -10,7 +10,7 @@ from typing import Any
 from .._keeper import log
 from ..url import URL
 
-HONORED = "lease", "backoff", "name", "queue_order_strategy", "global_keyprefix", "priority_steps"
+HONORED = "lease", "backoff", "name", "queue_order_strategy", "global_keyprefix", "priority_steps", "wait_for_stores"
 _HARMLESS = {
     # kombu's own, and the retry policy of a publish, which it copies into the transport options
     "body_encoding", "deadletter_queue", "max_retries", "interval_start", "interval_step", "interval_max",

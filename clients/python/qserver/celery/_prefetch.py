@@ -13,21 +13,24 @@ from .._reserve import Queues
 from ..errors import Error, PermissionDenied
 from ..records import Job
 from ._order import QueueOrder
+from ._redeliveries import Redeliveries
 from ._revocations import Revocations
 
 _MAX_BATCH = 64
 _LINGER = 0.005  # how long to wait for capacity for a larger batch
+_PAUSE = 0.1  # seconds between checks whether a pause has ended
 
 
 class Prefetcher:
     def __init__(
         self, consumer: Consumer, order: QueueOrder, wake: Callable[[], None], fail: Callable[[Exception], None],
-        revocations: Revocations | None,
+        revocations: Revocations | None, paused: Callable[[], bool] = lambda: False,
     ) -> None:
         self.arrived: deque[Job] = deque()
         self._consumer, self._order, self._wake, self._fail = consumer, order, wake, fail
-        self._revocations = revocations
-        self._held: dict[tuple[str, int], Job] = {}
+        self._revocations, self._paused = revocations, paused
+        self._held: dict[tuple[str, int], Job] = {}  # as first delivered
+        self._redeliveries = Redeliveries()  # guarded by _changed
         self._limit = 0
         self._wanted = 1
         self._closed = False
@@ -44,13 +47,27 @@ class Prefetcher:
         with self._changed:
             self._order.update(queues)
             self._limit = limit
-            self._requeue_unwanted()
+            self.requeue_unwanted()
             self._changed.notify()
 
     def reserve(self, orders: list[Queues], wait: float) -> list[Job]:
         jobs = self._consumer.reserve(orders, wait, self._revocations.probe() if self._revocations else b"")
-        self._held.update({(job.queue, job.receipt): job for job in jobs})
-        return jobs
+        return [job for job in jobs if self._admit(job)]
+
+    def _admit(self, job: Job) -> bool:
+        """Holds a job, unless the worker has its task already or has finished it."""
+        with self._changed:
+            ack = self._redeliveries.ack_of(job)
+            superseded = None if ack else self._redeliveries.add(job)
+            if not ack and not superseded:
+                self._held[job.queue, job.receipt] = job
+                return True
+
+        if ack:
+            self._consumer.settle(job, commands.with_receipt(ack, job.receipt))
+        elif superseded:
+            self._consumer.settle(superseded, commands.requeue(superseded))  # stops the extensions of its lease
+        return False
 
     def held(self) -> list[Job]:
         return list(self._held.values())
@@ -58,17 +75,20 @@ class Prefetcher:
     def holds(self, job: Job) -> bool:
         return (job.queue, job.receipt) in self._held
 
-    def lease_lost(self, job: Job) -> bool:
+    def must_not_start(self, job: Job) -> bool:
         """Is false for a job that was acked early, which nobody else would run."""
-        return self.holds(job) and self._consumer.lease_lost(job)
+        return self.holds(job) and (self._paused() or self._consumer.lease_lost(self._redeliveries.latest(job)))
 
-    def settle(self, job: Job, command: commands.Command) -> None:
+    def settle(self, job: Job, command: commands.Command, is_ack: bool = False) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts."""
-        if self._held.pop((job.queue, job.receipt), None):
-            self._consumer.settle(job, command)
-            with self._changed:
-                if self._ready():
-                    self._changed.notify()
+        with self._changed:
+            if not self._held.pop((job.queue, job.receipt), None):
+                return
+
+            latest = self._redeliveries.settle(job, command if is_ack else None, self._limit)
+            self._consumer.settle(latest, command if latest is job else commands.with_receipt(command, latest.receipt))
+            if self._ready():
+                self._changed.notify()
 
     def close(self) -> None:
         """Lets a waiting get finish, and requeues all unsettled jobs."""
@@ -80,8 +100,8 @@ class Prefetcher:
             self.settle(job, commands.requeue(job))
         self._consumer.close()
 
-    def _requeue_unwanted(self) -> None:
-        while not self._order.queues and (job := self.take()):
+    def requeue_unwanted(self) -> None:
+        while (not self._order.queues or self._paused()) and (job := self.take()):
             self.settle(job, commands.requeue(job))
 
     def take(self) -> Job | None:
@@ -114,10 +134,12 @@ class Prefetcher:
                     return
                 orders = self._order.plan(min(self._capacity(), 2 * len(jobs) + 1))
 
-            if jobs := self.reserve(orders, wait=1):
+            if self._paused():
+                time.sleep(_PAUSE)
+            elif jobs := self.reserve(orders, wait=1):
                 self._mark_revoked(jobs)
                 self.arrived.extend(jobs)
-                self._requeue_unwanted()
+                self.requeue_unwanted()
                 self._wake()
                 with self._changed:
                     self._order.record(orders, jobs)

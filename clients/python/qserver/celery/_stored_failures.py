@@ -14,7 +14,6 @@ from celery.utils.functional import maybe_list
 from kombu.utils.encoding import safe_str
 
 from .._commands import MAX_REASON, describe
-from ._backend import releasing_unstarted
 
 _REASON = "_qserver_failure"  # an attribute of the task's request, and then of the exception
 
@@ -36,9 +35,7 @@ def _watch_backend(backend_class: Any) -> None:
     @wraps(original)
     def store_result(backend: Any, *args: Any, **kwargs: Any) -> Any:
         _note_result(*args, **kwargs)
-        state = args[2] if len(args) > 2 else kwargs.get("state")
-        with releasing_unstarted(kwargs.get("request"), state):
-            return original(backend, *args, **kwargs)
+        return original(backend, *args, **kwargs)
 
     backend_class.store_result = store_result
 

@@ -16,11 +16,12 @@ from .._commands import describe
 from .._forks import call_job, resume
 from .._keeper import log
 from ..errors import Error
-from ._backend import surviving, wait_for_redis
+from ._backend import surviving
 from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_batches
 from ._channel import Channel, Delivery
 from ._internals import check_worker
 from ._listener import Control
+from ._outage import Outage, postpone_time_limits
 from ._results import ResultReads
 from ._signals import defer_shutdown_handlers
 from ._tasks import adapt_task, has_own_strategy, mix_in
@@ -82,10 +83,10 @@ class Consumer(consumer.Consumer):
             self.prefetch_multiplier = 1
             self.initial_prefetch_count = self.controller.max_concurrency or self.controller.concurrency
 
-        wait_for_redis(self.app, _stopping)
         for task in self.app.tasks.values():  # before the pool forks
             adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
             watch_batches(task)
+        self._outage = Outage(self.app, _stopping)
 
         if type(self.pool).__module__ in _IN_PROCESS_POOLS:
             self.pool.on_apply = _guarded(self.pool.on_apply)
@@ -109,12 +110,29 @@ class Consumer(consumer.Consumer):
         self._result_reads.watch(pool)  # a shutdown must finish a half-read result, or its task runs again
         if hasattr(pool, "outbound_buffer"):  # a task can lose its lease while it waits there for a child
             pool.outbound_buffer = Outbound(pool)
+            postpone_time_limits(self._outage, pool, self.timer)
 
         if type(self.pool).__module__ == "celery.concurrency.prefork":
             lease = self.app.conf.broker_transport_options.get("lease", Channel.lease)
             self.timer.call_repeatedly(lease / 3, self._resume_children)
 
-        super().start()
+        self._outage.start(self._give_back_prefetched)
+        try:
+            super().start()
+        finally:
+            self._outage.stop()
+
+    def _give_back_prefetched(self) -> None:
+        """Releases the tasks that have not started. Another thread calls it."""
+        if not (tasks := self.task_consumer) or not (transport := tasks.channel.connection):
+            return
+
+        def withdraw() -> None:
+            sent = [request_of(result._accept_callback) for result in self._sent_to_children()]
+            tasks.channel.withdraw(keep={request.message.delivery_tag for request in sent if request})
+
+        tasks.channel.requeue_arrived()  # the event loop may be blocked by a task that waits to store its result
+        transport.call_soon(withdraw)
 
     def _resume_children(self) -> None:
         """A stopped child would keep its task, whose lease the keeper extends forever."""
@@ -135,6 +153,7 @@ class Consumer(consumer.Consumer):
         connection = super().connect()
         connection.transport.stopping = _stopping
         connection.transport.fail = partial(_exit_with, connection.transport)
+        connection.default_channel.paused = self._outage.active
         return connection
 
     def call_soon(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -277,8 +296,6 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
                 return call_job(lambda: target(*args, **kwargs)) if message.started else None
             except BaseException as error:
                 if isinstance(error, Exception) and not isinstance(error, MemoryError):  # of the backend or an errback
-                    if state.should_terminate:  # a cold shutdown ends the wait for the backend
-                        requeue()
                     return ExceptionInfo()
 
                 killed = type(error).__name__ == "GreenletExit"

@@ -1,8 +1,14 @@
-"""An application that does not import qserver. Its result backend is down while the file TEST_LOG.down exists."""
+"""An application that does not import qserver.
+
+Its result backend refuses writes while the file TEST_LOG.down exists, and reads while TEST_LOG.unreadable does.
+"""
+import json
 import os
+from pathlib import Path
 
 from celery import Celery, Task
 from celery.backends.cache import CacheBackend
+from celery.exceptions import Ignore
 
 
 def log(event: str) -> None:
@@ -10,18 +16,44 @@ def log(event: str) -> None:
         file.write(f"{event}\n".encode())
 
 
+def write(event: str) -> None:
+    if os.path.exists(os.environ["TEST_LOG"] + ".down"):
+        raise ConnectionError("the database is down")
+    log(event)
+
+
 class Database(CacheBackend):
     """Like Celery's database backends, it raises during an outage."""
 
     def _store_result(self, task_id: str, result: object, state: str, *args: object, **kwargs: object) -> None:
-        if os.path.exists(os.environ["TEST_LOG"] + ".down"):
+        write(f"{task_id} {state}")
+
+    def _get_task_meta_for(self, task_id: str) -> dict[str, object]:
+        if os.path.exists(os.environ["TEST_LOG"] + ".unreadable"):
             raise ConnectionError("the database is down")
-        log(f"{task_id} {state}")
+        Path(os.environ["TEST_LOG"] + ".read").touch()
+        return super()._get_task_meta_for(task_id)
+
+    def on_chord_part_return(self, request: object, *args: object, **kwargs: object) -> None:
+        write("chord updated")
 
 
 app = Celery("plain", backend="plain:Database+memory://")
+app.conf.update(json.loads(os.environ.get("TEST_SETTINGS", "{}")))
 tracked = app.task(log, name="tracked", track_started=True)
 untracked = app.task(log, name="untracked")
+unstored = app.task(log, name="unstored", ignore_result=True)
+
+
+@app.task(name="dependent", ignore_result=True)
+def dependent(event: str, discard: bool = False) -> None:
+    """Needs the store itself."""
+    try:
+        write(f"{event} written")
+    except ConnectionError:
+        if discard:
+            raise Ignore
+        raise
 
 
 @app.task(name="retried", bind=True)

@@ -152,13 +152,6 @@ def pairs_while_busy():
     return results
 
 
-def backend_outage():
-    return {
-        "chord": chord([shop.unstored.si("member")], say.si("body")).delay(),
-        "tracked": add.delay(1, 1),
-    }
-
-
 def out_of_memory():
     return {"memory": raises.apply_async(["memory"], link_error=errback.s())}
 

@@ -38,11 +38,6 @@ def say(event):
     log(event)
 
 
-@app.task(ignore_result=True)
-def unstored(event):
-    log(event)
-
-
 @app.task
 def add(a, b):
     log(f"add {a} {b}")
