@@ -79,3 +79,24 @@ func TestSearchWithoutIDsDoesNotResumeAcrossRelease15(t *testing.T) {
 		t.Errorf("decodeIDs(%s) = %v, want %v", older, err, errOlderSelector)
 	}
 }
+
+// Release 1.6 searches for a match row only as a phrase, and so selects fewer jobs.
+func TestMatchRowKeepsItsMeaningAcrossRelease16(t *testing.T) {
+	body := []byte(`{"order":4999}`)
+	for _, ids := range [][]uint64{nil, {1}} {
+		r := ActionRequest{Filter: MessageFilter{Search: "order: 4999", IDs: ids}}
+		value := encodeIDs(&r, nil)
+		if json.Unmarshal(value, new([1][1][1]storedIDs)) == nil || json.Unmarshal(value, new([1][1]storedIDs)) == nil {
+			t.Errorf("a master of 1.6 reads %s, want an error", value)
+		}
+		if _, err := decodeIDs(value, &r); err != nil || !r.Filter.search().MatchesBody(body) {
+			t.Errorf("decodeIDs(%s) = %v, want a search that finds %s", value, err, body)
+		}
+	}
+
+	const older = `[[[{"Selected":null,"Spared":null}]]]`
+	r := ActionRequest{Filter: MessageFilter{Search: "order: 4999"}}
+	if _, err := decodeIDs([]byte(older), &r); err != nil || r.Filter.search().MatchesBody(body) {
+		t.Errorf("decodeIDs(%s) = %v, want a search that does not find %s", older, err, body)
+	}
+}

@@ -28,6 +28,10 @@ type Preview struct {
 	Samples []Message              // preferably with different states, matching fields and errors
 	Classes apitypes.Breakdown     // for all live messages of a queue, from a bounded scan
 	Token   string                 // see SelectMessages
+
+	// Fields counts the messages by the fields in which Filter.Search matches, if samples are requested. A message can
+	// match in several.
+	Fields []apitypes.FieldCount
 }
 
 // PreviewMessages is a dry run of a bulk action: it describes the messages that match this state and filter now. If
@@ -106,6 +110,10 @@ func (s *Store) preview(ctx context.Context, sel *selection, opts PreviewOptions
 // them.
 func (s *Store) previewBySearch(ctx context.Context, sel *selection, tally *previewTally) (int64, error) {
 	sel.previewTally = tally // the search fills it, along with sel.findings and sel.classTally
+	if sel.filter.Search != "" && tally.Samples > 0 {
+		tally.fields = newFieldTally(sel.filter.search())
+		sel.match = tally.fields.wrapMatch(sel.match)
+	}
 	return s.countAndList(ctx, sel)
 }
 
@@ -113,6 +121,7 @@ func (s *Store) previewBySearch(ctx context.Context, sel *selection, tally *prev
 func (t *previewTally) toPreview(sel *selection, count int64) Preview {
 	preview := Preview{Count: count, States: t.states, Unread: sel.findings.unreadable}
 	preview.Samples = t.samplesOf(sel)
+	preview.Fields = t.fields.list()
 	if sel.classTally != nil {
 		preview.Classes = sel.classTally.breakdown(noErrorGroup) // a preview does not divide the classes by error
 	}
@@ -159,6 +168,7 @@ type previewTally struct {
 	states         map[MessageState]int64
 	candidates     [Dead + 1][]Message // for the samples, by state
 	candidateBytes [Dead + 1]int
+	fields         *fieldTally // nil without a search
 
 	searched, total, matches int64
 }
@@ -198,9 +208,11 @@ func (t *previewTally) needsSamples(state MessageState) bool {
 func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Holder) {
 	t.states[state]++
 	t.matches++
+	isFirstInField := t.fields.add(row.ID)
 
 	hasBody := len(row.Body) == min(int(row.Size), shownBytes)
-	if !hasBody || !t.needsSamples(state) {
+	isWanted := isFirstInField || t.needsSamples(state)
+	if !hasBody || !isWanted {
 		return
 	}
 
@@ -240,6 +252,11 @@ func (sel *selection) beginSearch(state MessageState) (bodyBytes int) {
 	}
 
 	sel.findings.locatesMatches = tally.needsSamples(state)
+	if tally.fields != nil {
+		clear(tally.fields.batchByID)
+		sel.findings.locatesMatches = true // any message may be the first to match in its field
+	}
+
 	if sel.findings.locatesMatches {
 		return shownBytes
 	}

@@ -2,7 +2,8 @@ package storage
 
 import "slices"
 
-// A preview chooses its samples from the first messages of each state, within these limits.
+// A preview chooses its samples from the first messages of each state, within these limits, and from the first that
+// matches in each field.
 const (
 	maxCandidates     = 1000
 	maxCandidateBytes = 2 << 20 // of whole bodies, which a search parses again to find the matching field

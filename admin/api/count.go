@@ -134,6 +134,7 @@ func (r *request) previewToJSON(preview *storage.Preview, options countOptions) 
 		return count
 	}
 
+	count.Fields = preview.Fields
 	count.States = map[string]int64{}
 	for state, messages := range preview.States {
 		count.States[state.String()] = messages

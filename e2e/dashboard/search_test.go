@@ -29,7 +29,7 @@ func checkIgnoringCase(b *browser) {
 	b.click("Select these 20")
 	b.click("Select all matching")
 	b.click("Delete 3…")
-	b.shows("dialog", "ignoring case", "3 "+slowClass)
+	b.shows("dialog", "ignoring case", "3 "+slowClass, "3 (class)")
 	b.write("3")
 	b.click("Delete 3 messages")
 	b.reads("3 of 3 done.")

@@ -32,9 +32,17 @@ type Count struct {
 	States  map[string]int64 `json:"states,omitempty"`  // Count by state, including the selected states without messages
 	Samples []Message        `json:"samples,omitempty"` // a few of the messages, if the user may see them
 
+	Fields []FieldCount `json:"fields,omitempty"` // of a search with preview=true; a server before 1.7 omits it
+
 	Class      string `json:"class,omitempty"` // as in MessageList
 	Search     string `json:"search,omitempty"`
 	IgnoreCase bool   `json:"ignore_case,omitempty"`
+}
+
+// FieldCount is the number of messages in which a search has found its text in one field.
+type FieldCount struct {
+	Field string `json:"field"` // as in Match
+	Count int64  `json:"count"`
 }
 
 // CountLine is a line of the response to a count with progress=true. All lines but the last have only Progress. The

@@ -41,6 +41,7 @@ type Search struct {
 	hasUnprintable    bool // it contains what listings display for an unprintable character or an invalid byte
 	queryLooksEncoded bool // hasUnprintable is set, or it contains encodingSyntax
 	hasNeutralSyntax  bool // it contains neutralSyntax
+	phraseOnly        bool // it is not taken for a match row
 }
 
 // encodingSyntax matches a backslash, and the punctuation of serialized PHP.

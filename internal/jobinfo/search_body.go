@@ -21,7 +21,8 @@ func (s Search) MatchesBody(body []byte) bool { return s.Check(body, 0).Matched 
 // class and arguments, but not the envelope, whose options would match by chance. It leaves Field and Excerpt empty.
 func (s Search) Check(body []byte, flags uint32) Result {
 	found, unread := s.findInBody(body, flags)
-	return Result{Matched: found.ok(), Unread: unread && !found.ok()}
+	matched := found.ok() || s.findRow(body).Matched
+	return Result{Matched: matched, Unread: unread && !matched}
 }
 
 // findInBody returns the first occurrence of the search text in a message's body. For a framework's job, it searches

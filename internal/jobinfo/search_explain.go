@@ -1,6 +1,7 @@
 package jobinfo
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -11,9 +12,22 @@ const (
 	maxExcerpt     = 200 // bytes
 )
 
+// The names under which a job's ID and class are reported.
+const (
+	idField    = "(id)"
+	classField = "(class)"
+)
+
+// maxFields is how many matching fields of one body are reported.
+const maxFields = 100
+
 // Explain searches a body and reports the first match with its Field and Excerpt. It costs more than Check, so use it
 // for the jobs that are displayed.
 func (s Search) Explain(body []byte, flags uint32) Result {
+	if row := s.findRow(body); row.Matched {
+		return row
+	}
+
 	found, unread := s.findInBody(body, flags)
 	if !found.ok() {
 		return Result{Unread: unread} // whether a part of the body could not be searched
@@ -21,49 +35,79 @@ func (s Search) Explain(body []byte, flags uint32) Result {
 
 	locator := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
 	locator.locateField(body)                                 // sets the path and narrows the excerpt if a single field matches
-
-	names := slices.DeleteFunc(locator.path, func(name string) bool { return name == "" })
-	fieldPath := printableName(strings.Join(names, "."))
-	return Result{Matched: true, Field: fieldPath, Excerpt: locator.excerpt}
+	return Result{Matched: true, Field: fieldPath(locator.path), Excerpt: locator.excerpt}
 }
 
-// explainer looks for the first name or value that matches alone. Its methods report whether they have found it.
+// Fields lists the fields in which a matching body has the text, each once. The name "" stands for a match outside of
+// any named field.
+func (s Search) Fields(body []byte) []string {
+	if row := s.findRow(body); row.Matched {
+		return []string{row.Field}
+	}
+
+	locator := explainer{search: s, listsAll: true}
+	locator.locateField(body)
+	if len(locator.fields) == 0 {
+		return []string{""}
+	}
+	return locator.fields
+}
+
+// fieldPath joins the names of nested fields, as in "order.total_cents". The elements of lists have none.
+func fieldPath(path []string) string {
+	names := slices.DeleteFunc(slices.Clone(path), func(name string) bool { return name == "" })
+	return printableName(strings.Join(names, "."))
+}
+
+// explainer looks for the first name or value that matches alone. Its methods report whether the search has ended.
 type explainer struct {
 	search  Search
 	path    []string // the names of the fields around the current value
 	excerpt string
+
+	listsAll bool // it continues after a match, and collects fields
+	fields   []string
+	isCelery bool
 }
 
-// locateField finds out where in a message's body the search text occurs. It reports whether a single name or value
-// matches, and records the names of the fields that lead to it in e.path.
-func (e *explainer) locateField(body []byte) bool {
+// locateField finds out where in a message's body the search text occurs. It records the names of the fields that lead
+// to the first matching name or value in e.path.
+func (e *explainer) locateField(body []byte) {
 	job := parse(body)
-	if job == nil { // not a known framework's job, but it may still have fields
-		text := string(body)
-		if startsPHP(text) {
-			return e.findInValue(parsePHP(text))
-		}
-
-		root := parseJSON(text)
-		return len(root.members()) > 0 && e.findInValue(root)
+	if job == nil {
+		e.findInValue(parseFields(string(body)))
+		return
 	}
 
 	if e.search.isID(printableName(job.id)) {
-		e.path = []string{"(id)"}
-		return true
-	}
-	if e.findInField(field{name: "(class)", value: &node{text: job.class}}) {
-		return true
-	}
-	if e.findInValue(&node{fields: job.arguments}) {
-		return true
+		e.path = []string{idField}
+		e.fields = e.path
+		return
 	}
 
-	// Finally try the arguments that listings leave out, such as those of chained jobs.
-	if job.undisplayedArguments == nil {
-		return false
+	e.isCelery = job.framework == "Celery"
+	e.findInValue(&node{fields: job.searchedFields()})
+}
+
+// parseFields parses a body that is no framework's job. It returns nil unless it is serialized PHP or a JSON container.
+func parseFields(body string) *node {
+	if startsPHP(body) {
+		return parsePHP(body)
 	}
-	return e.findInValue(&node{fields: job.undisplayedArguments()})
+
+	if root := parseJSON(body); len(root.members()) > 0 {
+		return root
+	}
+	return nil
+}
+
+// searchedFields returns the class, the arguments, and then those that listings leave out, as of chained jobs.
+func (c *parsedJob) searchedFields() []field {
+	fields := append([]field{{name: classField, value: &node{text: c.class}}}, c.arguments...)
+	if c.undisplayedArguments != nil {
+		fields = append(fields, c.undisplayedArguments()...)
+	}
+	return fields
 }
 
 // findInField reports whether the query occurs in a field's value. If so, the field's name stays in e.path.
@@ -92,7 +136,11 @@ func (e *explainer) findInValue(value *node) bool {
 
 	for member := range value.allFields {
 		name := shorten(member.name, maxName)
-		if e.findInText(name) || e.findInField(member) {
+		isJobsText := name != classField
+		if isJobsText && e.findInText(name) {
+			return true
+		}
+		if e.findInField(member) {
 			return true
 		}
 	}
@@ -100,19 +148,47 @@ func (e *explainer) findInValue(value *node) bool {
 	return e.findInField(field{value: value.searchOnly})
 }
 
-// findInText reports whether the query occurs in text, once that is decoded. If so, it sets e.excerpt to the match.
+// findInText looks for the query in text, once that is decoded, and sets e.excerpt to a match.
 func (e *explainer) findInText(text string) bool {
-	if mayBeEncoded(text) {
-		textDecoder := decoder{out: new(strings.Builder)}
-		textDecoder.decodeNested(text)
-		text = textDecoder.out.String()
+	found := e.search.findInDecoded(decodeField(text))
+	if !found.ok() {
+		return false
+	}
+	if !e.listsAll {
+		e.excerpt = found.excerpt()
+		return true
 	}
 
-	found := e.search.findInDecoded(text)
-	if found.ok() {
-		e.excerpt = found.excerpt()
+	if name := e.fieldOf(found); !slices.Contains(e.fields, name) {
+		e.fields = append(e.fields, name)
 	}
-	return found.ok()
+	return len(e.fields) == maxFields
+}
+
+// pythonKey matches the key before a value in Python's syntax, as in {'order': 4999}.
+var pythonKey = regexp.MustCompile(`'(\w+)': [\[(]?'?$`)
+
+// fieldOf names the field of a match in the current value. All keyword arguments of a Celery task are usually one text,
+// in which only the key before the match tells them apart.
+func (e *explainer) fieldOf(found occurrence) string {
+	if e.isCelery {
+		before := found.line[max(0, found.start-maxName):found.start]
+		if key := pythonKey.FindStringSubmatch(before); key != nil {
+			return fieldPath(slices.Concat(e.path, key[1:]))
+		}
+	}
+	return fieldPath(e.path)
+}
+
+// decodeField returns a field's name or value without the encoding of any JSON or serialized PHP in it.
+func decodeField(text string) string {
+	if !mayBeEncoded(text) {
+		return text
+	}
+
+	textDecoder := decoder{out: new(strings.Builder)}
+	textDecoder.decodeNested(text)
+	return textDecoder.out.String()
 }
 
 // excerpt returns the occurrence with its surroundings. It starts at a word, so that a search for it finds the same job.

@@ -7,7 +7,8 @@ import { className, jobLine } from './job.js';
 /** @typedef {{field?: string, text: string}} Match */
 /** @typedef {{id: number, state: string, preview?: string, error?: string, job?: import('./job.js').Job, match?: Match}} Message */
 /** @typedef {{messages: Message[], unread?: number}} Listing */
-/** @typedef {import('./breakdown.js').Breakdown & {count: number, states?: Record<string, number>, samples?: Message[], unread?: number}} Preview */
+/** @typedef {{unread?: number, fields?: {field: string, count: number}[]}} Findings */
+/** @typedef {import('./breakdown.js').Breakdown & Findings & {count: number, states?: Record<string, number>, samples?: Message[]}} Preview */
 /** @typedef {{state?: string, filter?: string[][], searches?: boolean}} Target filter has the selectors as [label, text]. */
 
 const STATES = ['ready', 'reserved', 'delayed', 'dead'];
@@ -71,6 +72,14 @@ function classSection({ classes = [], classes_partial }) {
 }
 
 /** @type {(preview: Preview) => Node | null} */
+function fieldSection({ fields = [] }) {
+  if (!fields.length) return null;
+
+  const rows = fields.map(f => h('p', h('b', num(f.count)), h('span.cut', f.field || t('find.field.none'))));
+  return h('section.parts', h('h3', t('find.fields')), rows);
+}
+
+/** @type {(preview: Preview) => Node | null} */
 function sampleSection({ count, samples }) {
   if (!samples?.length) return null;
 
@@ -82,4 +91,5 @@ function sampleSection({ count, samples }) {
  * The part of a confirmation that describes its messages.
  * @type {(preview: Preview, target: Target) => unknown}
  */
-export const previewSections = (preview, target) => [scopeSection(preview, target), classSection(preview), sampleSection(preview)];
+export const previewSections = (preview, target) =>
+  [scopeSection(preview, target), classSection(preview), fieldSection(preview), sampleSection(preview)];
