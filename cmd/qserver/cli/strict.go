@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/config"
+	"qserver/internal/value"
 )
 
 // strictCommands can delete or move jobs, or change the servers or users. They treat each flag with a value as a
@@ -110,8 +111,9 @@ func (s *selector) recordMistake(text, reason string) {
 
 // isNextFlag reports whether text is one of the command's flags, and follows this one as a separate argument.
 func (s *selector) isNextFlag(text string) bool {
-	name, _, _ := strings.Cut(strings.TrimLeft(text, "-"), "=")
-	if !strings.HasPrefix(text, "-") || s.flags.Lookup(name) == nil {
+	plain := value.PlainDashes(text)
+	name, _, _ := strings.Cut(strings.TrimLeft(plain, "-"), "=")
+	if !strings.HasPrefix(plain, "-") || s.flags.Lookup(name) == nil {
 		return false
 	}
 

@@ -32,6 +32,8 @@ func TestParseArgs(t *testing.T) {
 		{"bad value with a dash", []string{"-drain", "-logs"}, nil, nil, `invalid value "-logs" for flag -drain: parse error`},
 		{"unknown", []string{"-frobnicate"}, nil, nil, "flag provided but not defined: -frobnicate"},
 		{"dashes", []string{"---"}, nil, nil, "bad flag syntax: ---"},
+		{"dash in a text", []string{"— Ann", "−5", "a–b", "--", "–log"}, nil,
+			[]string{"— Ann", "−5", "a–b", "–log"}, ""},
 		{"help", []string{"a", "-insecure", "-help"}, nil, nil, flag.ErrHelp.Error()},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
