@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,6 +49,7 @@ func (c *bulkCommand) preview(ctx context.Context, request *bulkRequest) (*actio
 
 	if !c.showsSamples() { // keep the jobs' contents out of a script's log
 		preview.Samples = nil
+		preview.Fields = nil
 	}
 	if request.To != "" {
 		preview.newDestination = c.queueMissing(ctx, request.To)
@@ -75,7 +77,21 @@ func (c *bulkCommand) countSelected(ctx context.Context, request *bulkRequest) (
 		query.Set("select", "true")
 	}
 
-	return requestCount(ctx, c.server, c.queue, query, c.stderr)
+	parts := splitByIDs(query)
+	if len(parts) == 1 {
+		return requestCount(ctx, c.server, c.queue, query, c.commentary())
+	}
+
+	var total apitypes.Count
+	for _, part := range parts {
+		part.Del("select") // a token would cover only this part, and the IDs limit the action anyway
+		count, err := requestCount(ctx, c.server, c.queue, part, c.commentary())
+		if err != nil {
+			return total, err
+		}
+		addCount(&total, count)
+	}
+	return total, nil
 }
 
 // needsSelection reports whether the server must remember the previewed messages, so that the action can be limited to
@@ -144,30 +160,82 @@ func (p *actionPreview) stateCountsText() string {
 	return strings.Join(parts, ", ")
 }
 
-// text formats the preview for the user: the counts, a table of sample messages, and any warnings.
-func (p *actionPreview) text() string {
+// text formats the preview for a terminal of this width, or without a limit for 0: the counts, a table of sample
+// messages, and any warnings. A search without a match has only the warnings.
+func (p *actionPreview) text(width int) string {
 	var out strings.Builder
-	fmt.Fprintf(&out, "selected in %s on %s: %s\n", cli.Quoted(p.queue), p.server, p.stateCountsText())
+	screen := cli.Screen{Writer: &out, Width: width}
+	line := func(format string, args ...any) { fmt.Fprintln(&out, fold(fmt.Sprintf(format, args...), width)) }
+
+	searches := p.action.Filter.Search != nil
+	if p.Count.Count > 0 || !searches {
+		line("selected in %s on %s: %s", cli.Quoted(p.queue), p.server, p.stateCountsText())
+	}
 
 	if len(p.Samples) > 0 {
-		sampleTable(p.Samples).Write(cli.NewScreen(&out, nil))
+		sampleTable(p.Samples, width).Write(screen)
 		if more := p.Count.Count - int64(len(p.Samples)); more > 0 {
-			fmt.Fprintf(&out, "and %d more\n", more)
+			line("and %d more", more)
 		}
 	}
+	writeFieldCounts(screen, p.Fields)
 
-	if p.action.Filter.Search != nil {
-		fmt.Fprintln(&out, unreadText(p.Unread, p.action.State))
+	if warning := unreadText(p.Unread, p.action.State); searches && warning != "" {
+		line("%s", warning)
 	}
 	if p.newDestination {
-		fmt.Fprintf(&out, "the destination %s does not exist yet\n", cli.Quoted(p.action.To))
+		line("the destination %s does not exist yet", cli.Quoted(p.action.To))
 	}
 	return out.String()
 }
 
-// sampleTable builds a table with one row for each sample message of a preview.
-func sampleTable(samples []apitypes.Message) *cli.Table {
-	const maxErrorWidth = 60
+// terminalWidth returns the number of columns of w, or 0 if it is not a terminal.
+func terminalWidth(w io.Writer) int { return cli.NewScreen(w, nil).Width }
+
+// fold breaks a sentence at spaces into lines that fit width, and indents all but the first. Without a positive width,
+// it returns the sentence unchanged.
+func fold(sentence string, width int) string {
+	if width <= 0 {
+		return sentence
+	}
+
+	words := strings.Split(sentence, " ")
+	lines := []string{words[0]}
+	for _, word := range words[1:] {
+		longer := lines[len(lines)-1] + " " + word
+		if cli.Shorten(longer, width) == longer {
+			lines[len(lines)-1] = longer
+		} else {
+			lines = append(lines, "  "+word)
+		}
+	}
+	return strings.Join(lines, "\n")
+}
+
+// writeFieldCounts prints how many messages match in each field, if the server has counted any.
+func writeFieldCounts(screen cli.Screen, fields []apitypes.FieldCount) {
+	if len(fields) == 0 {
+		return
+	}
+
+	const maxRows = 10
+	table := cli.NewTable(">messages", "~match in")
+	for _, field := range firstRows(fields, maxRows) {
+		table.Row(fmt.Sprint(field.Count), cli.Printable(cmp.Or(field.Field, "(no field)")))
+	}
+	table.Write(screen)
+
+	if len(fields) > maxRows {
+		fmt.Fprintln(screen, "and more fields, which -dry-run -json lists")
+	}
+}
+
+// sampleTable builds a table with one row for each sample message of a preview, for a terminal of this width or 0.
+func sampleTable(samples []apitypes.Message, width int) *cli.Table {
+	maxErrorWidth := 60
+	if width > 0 {
+		maxErrorWidth = min(maxErrorWidth, width/3) // leaves room for the job
+	}
 
 	var matchHead, errorHead string // an empty column without a heading is hidden
 	if slices.ContainsFunc(samples, func(msg apitypes.Message) bool { return msg.Match != nil }) {
@@ -177,7 +245,7 @@ func sampleTable(samples []apitypes.Message) *cli.Table {
 		errorHead = "error"
 	}
 
-	table := cli.NewTable(">message", "state", "job", matchHead, errorHead)
+	table := cli.NewTable(">message", "state", "~job", matchHead, errorHead)
 	for _, msg := range samples {
 		firstLine, _, _ := strings.Cut(strings.TrimSpace(msg.Error), "\n")
 		failure := cli.Shorten(cli.Printable(firstLine), maxErrorWidth)

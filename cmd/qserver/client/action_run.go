@@ -49,6 +49,15 @@ func (c *bulkCommand) showsSamples() bool {
 	return !c.skipsConfirmation() || terminal.File(c.stderr) != nil
 }
 
+// commentary returns where previews, progress and general hints go. A script that passes -yes and -json may parse both
+// outputs together, so it gets none of them. Warnings about jobs that remain always go to c.stderr.
+func (c *bulkCommand) commentary() io.Writer {
+	if c.asJSON && c.skipsConfirmation() && terminal.File(c.stderr) == nil {
+		return io.Discard
+	}
+	return c.stderr
+}
+
 // run previews request, performs it on the previewed messages that still match, and prints the result.
 func (c *bulkCommand) run(ctx context.Context, request *bulkRequest) error {
 	if err := c.prepare(ctx, request); err != nil {
@@ -98,7 +107,9 @@ func (c *bulkCommand) runDry(ctx context.Context, request *bulkRequest) error {
 		return preview.writeJSON(c.stdout)
 	}
 
-	_, err = fmt.Fprintf(c.stdout, "%sdry run: this would %s\n", preview.text(), preview.describeAction())
+	width := terminalWidth(c.stdout)
+	verdict := fold("dry run: this would "+preview.describeAction(), width)
+	_, err = fmt.Fprintln(c.stdout, preview.text(width)+verdict)
 	if preview.Count.Count == 0 {
 		request.hintWiderSearch(c.stderr)
 	}
@@ -111,7 +122,8 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) er
 	if err != nil {
 		return err
 	}
-	fmt.Fprint(c.stderr, preview.text())
+	width := terminalWidth(c.stderr)
+	fmt.Fprint(c.stderr, preview.text(width))
 
 	previewed := preview.Count.Count
 	if previewed == 0 && request.Do != "purge" {
@@ -129,7 +141,8 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) er
 	if err := c.checkServer(ctx, request); err != nil {
 		return err
 	}
-	if err := cli.Confirm(preview.describeAction(), os.Stdin, c.stderr); err != nil {
+	question := fold(preview.describeAction(), width-len("? [y/n] yes"))
+	if err := cli.Confirm(question, os.Stdin, c.stderr); err != nil {
 		return err
 	}
 
@@ -154,7 +167,7 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, request *bulkR
 	if err != nil {
 		return c.performWithoutPreview(ctx, request, err)
 	}
-	fmt.Fprint(c.stderr, preview.text())
+	fmt.Fprint(c.commentary(), preview.text(terminalWidth(c.stderr)))
 
 	request.Selection = preview.Selection // a token that limits the action to the previewed messages
 	err = c.perform(ctx, request, preview.Count.Count)
@@ -169,11 +182,11 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, request *bulkR
 // action starts. Otherwise the action's own error usually says the same.
 func (c *bulkCommand) performWithoutPreview(ctx context.Context, request *bulkRequest, previewErr error) error {
 	request.Selection = ""
-	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), request, cli.NewProgress(c.stderr))
+	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), request, cli.NewProgress(c.commentary()))
 
 	started := err == nil || action.ID != ""
 	if started {
-		fmt.Fprintln(c.stderr, "the action was not limited by a preview:", previewErr)
+		fmt.Fprintln(c.commentary(), "the action was not limited by a preview:", previewErr)
 	}
 	if err != nil {
 		return err
@@ -198,7 +211,7 @@ func selectionOutdated(err error) bool {
 
 // perform runs request on the server and prints its result. previewed is the number of messages that the user saw.
 func (c *bulkCommand) perform(ctx context.Context, request *bulkRequest, previewed int64) error {
-	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), request, cli.NewProgress(c.stderr))
+	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), request, cli.NewProgress(c.commentary()))
 	if !c.yes {
 		err = explainCountChange(err)
 	}
@@ -208,7 +221,7 @@ func (c *bulkCommand) perform(ctx context.Context, request *bulkRequest, preview
 
 	if extra := action.Done - previewed; extra > 0 {
 		noun := cli.Plural(int(extra), "message")
-		fmt.Fprintf(c.stderr, "the action included %d more %s than the preview counted\n", extra, noun)
+		fmt.Fprintf(c.commentary(), "the action included %d more %s than the preview counted\n", extra, noun)
 	}
 
 	// If the queue has other messages than the selected ones, the server turns a purge into a delete.
@@ -221,22 +234,29 @@ func (c *bulkCommand) perform(ctx context.Context, request *bulkRequest, preview
 
 // finish prints the result of an action and its hints, and returns an error if the action has left out messages.
 func (c *bulkCommand) finish(ctx context.Context, request *bulkRequest, previewed int64, action apitypes.Action) error {
-	printErr := request.printResult(c.stdout, c.queue, action, c.asJSON)
-
 	found := action.Done + action.Left + action.Failed
+	noMatch := request.Filter.Search != nil && previewed == 0 && found == 0
+
+	var printErr error
+	if noMatch && !c.asJSON { // one line covers all states
+		_, printErr = fmt.Fprintln(c.stdout, request.resultText(c.queue, action))
+	} else {
+		printErr = request.printResult(c.stdout, c.queue, action, c.asJSON)
+	}
+
 	fewerThanPreviewed := request.Selection != "" && found < previewed
 	if fewerThanPreviewed && request.selectedState() != apitypes.Live {
 		fmt.Fprintf(c.stderr,
 			"the action left out %d of the %d: delivered, retried, removed or otherwise changed since the preview\n",
 			previewed-found, previewed)
 	}
-	if previewed == 0 && found == 0 {
-		request.hintWiderSearch(c.stderr)
+	if noMatch {
+		request.hintWiderSearch(c.commentary())
 	}
 
 	deletedBySearch := request.Do == "delete" && request.Filter.Search != nil
 	if deletedBySearch && action.Error == "" {
-		request.hintRemainingMatches(ctx, c.server, c.queue, c.stderr)
+		c.hintRemainingMatches(ctx, request, action)
 	}
 
 	if err := request.incompleteError(c.queue, action); err != nil {

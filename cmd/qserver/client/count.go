@@ -1,12 +1,16 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
+	"slices"
+	"strings"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -65,4 +69,48 @@ func readCount(response io.Reader, report func(step string, done, total int64)) 
 		step := fmt.Sprintf("counting, %d found", line.Progress.Count)
 		report(step, line.Progress.Searched, line.Progress.Total)
 	}
+}
+
+// maxIDListBytes is the room for IDs in a URL. A server reads 16 KiB of a request's line and headers.
+const maxIDListBytes = 15 << 10
+
+// splitByIDs divides the parameter id of query among as few copies of query as fit into a URL each.
+func splitByIDs(query url.Values) (parts []url.Values) {
+	list := query.Get("id")
+	if len(url.QueryEscape(list)) <= maxIDListBytes {
+		return []url.Values{query}
+	}
+
+	ids := strings.Split(list, ",")
+	longest := slices.MaxFunc(ids, func(a, b string) int { return len(a) - len(b) })
+	for chunk := range slices.Chunk(ids, maxIDListBytes/len(longest+"%2C")) {
+		part := maps.Clone(query)
+		part.Set("id", strings.Join(chunk, ","))
+		parts = append(parts, part)
+	}
+	return parts
+}
+
+// addCount adds the count of further IDs to total. It keeps the first samples.
+func addCount(total *apitypes.Count, part apitypes.Count) {
+	if total.Count == 0 {
+		*total = part
+		return
+	}
+
+	total.Count += part.Count
+	for state := range total.States {
+		total.States[state] += part.States[state]
+	}
+
+	total.ClassesPartial = total.ClassesPartial || part.ClassesPartial
+	for _, class := range part.Classes {
+		i := slices.IndexFunc(total.Classes, func(known apitypes.ClassCount) bool { return known.Class == class.Class })
+		if i < 0 {
+			total.Classes = append(total.Classes, class)
+		} else {
+			total.Classes[i].Count += class.Count
+		}
+	}
+	slices.SortStableFunc(total.Classes, func(a, b apitypes.ClassCount) int { return cmp.Compare(b.Count, a.Count) })
 }

@@ -108,61 +108,6 @@ func groupStateText(group *apitypes.MessageGroup) string {
 	return ""
 }
 
-// purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
-// server is too old to select both states at once, it runs one action for each.
-func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
-	err := c.run(ctx, &bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter})
-	if isUnknownStateError(err) {
-		return c.purgeEachState(ctx, selected)
-	}
-	if err != nil {
-		return err
-	}
-
-	// Report what the purge has left. For a search, run has already done so.
-	if !c.dryRun && selected.Filter.Search == nil {
-		c.hintUnpurged(ctx, selected)
-	}
-	return nil
-}
-
-// purgeEachState deletes the selected ready messages and then the delayed ones, for a server that is too old to do both
-// in one action. Skipped messages do not stop it, but are reported at the end.
-func (c *bulkCommand) purgeEachState(ctx context.Context, selected bulkRequest) error {
-	fmt.Fprintln(c.stderr,
-		"this server is older and misses messages that come due during the purge; check the group afterwards")
-
-	// Delete the ready messages first: deleting a retry that holds the group would let them run.
-	readyErr := c.run(ctx, &bulkRequest{Do: "delete", State: "ready", Filter: selected.Filter})
-	if readyErr != nil && !errors.Is(readyErr, errSkipped) {
-		return readyErr
-	}
-
-	if err := c.run(ctx, &bulkRequest{Do: "delete", State: "delayed", Filter: selected.Filter}); err != nil {
-		return err
-	}
-	return readyErr
-}
-
-// hintUnpurged prints how many live messages still match after a purge, if any do.
-func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
-	noun := "group"
-	if selected.hasJobFilter() {
-		noun = "selection"
-	}
-
-	live := bulkRequest{State: apitypes.Live, Filter: selected.Filter}
-	left, err := requestCount(ctx, c.server, c.queue, live.query(), c.stderr)
-	if err != nil {
-		return // the purge has succeeded even if this count fails
-	}
-
-	if left.Count > 0 {
-		fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n",
-			noun, left.Count, cli.Plural(int(left.Count), "message"))
-	}
-}
-
 // warnOfDelayed warns that a group's delayed messages stay in the queue if b moves all of its ready messages. It does
 // nothing for other actions.
 func (b *bulkRequest) warnOfDelayed(ctx context.Context, server *remote.Server, queue string, stderr io.Writer) error {

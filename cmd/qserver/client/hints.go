@@ -10,6 +10,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/internal/shell"
+	"qserver/internal/value"
 )
 
 // Hints say what a result leaves out. They go to standard error, so that scripts read only the result.
@@ -17,7 +18,7 @@ import (
 // commandLine returns a qserver command line, quoted so that it is safe to paste into a shell.
 func commandLine(subcommand, operand string, flags ...string) string {
 	words := append([]string{operand}, flags...)
-	if strings.HasPrefix(operand, "-") {
+	if strings.HasPrefix(value.PlainDashes(operand), "-") {
 		// The operand would be taken for a flag, so move it to the end, after "--".
 		words = append(words[1:], "--", operand)
 	}
@@ -37,17 +38,15 @@ func limitRows[T any](rows []T, limit int, stderr io.Writer) []T {
 	return shown
 }
 
-// unsearchable names what -search may miss in a stored job.
-const unsearchable = "masked arguments and unreadable bodies, such as encrypted or compressed ones (docs/job-classes.md)"
-
-// unreadText says how many bodies a search of one state could not read. unread is nil if the server does not tell.
+// unreadText says how many bodies a search of one state could not read, or returns "" if it read all. unread is nil if
+// the server does not tell.
 func unreadText(unread *int64, state string) string {
 	switch {
 	case unread == nil:
 		return fmt.Sprintf("unread bodies: unknown, because this server is too old to count them; "+
 			"other %s messages may contain the text", state)
 	case *unread == 0:
-		return "unread bodies: 0"
+		return ""
 	}
 
 	return fmt.Sprintf("unread bodies: %d; these %s messages were left out, but may contain the text (docs/erasure.md)",
@@ -60,55 +59,57 @@ func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 		return
 	}
 
-	fmt.Fprintln(stderr, "-search misses text in", unsearchable)
-	fmt.Fprintln(stderr, "-search matches whole words; to widen the search:")
-	if !b.Filter.IgnoreCase {
-		fmt.Fprintln(stderr, "  add -ignore-case")
+	var ways []string
+	if text := *b.Filter.Search; !b.Filter.IgnoreCase && strings.ToLower(text) != strings.ToUpper(text) {
+		ways = append(ways, "-ignore-case")
 	}
-	if b.State != "all" {
-		fmt.Fprintln(stderr, "  use qserver peek -state all for jobs in other states")
+	if b.State == "all" {
+		ways = append(ways, "history -search")
+	} else {
+		ways = append(ways, "peek -state all")
 	}
-	fmt.Fprintln(stderr, "  use qserver peek -filter for part of a word, or for text in an error or trace")
-	fmt.Fprintln(stderr, "  use qserver history -search for jobs that have ended")
+	fmt.Fprintf(stderr, "-search matches whole words; try %s or peek -filter\n", strings.Join(ways, ", "))
 }
 
 // hintRemainingMatches says where the text may remain after a delete by -search, which may be meant to erase a
-// person's data. b.Filter.Search must not be nil. A failed count is only printed, because the delete has succeeded.
-func (b *bulkRequest) hintRemainingMatches(ctx context.Context, server *remote.Server, queue string, stderr io.Writer) {
+// person's data. A failed count is only printed, because the delete has succeeded.
+func (c *bulkCommand) hintRemainingMatches(ctx context.Context, request *bulkRequest, action apitypes.Action) {
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
-		b.hintMatchesInState(ctx, server, queue, state, stderr)
+		var reportedUnread int64
+		if state == request.State && action.Unread != nil {
+			reportedUnread = *action.Unread
+		}
+		c.hintMatchesInState(ctx, request, state, reportedUnread)
 	}
-	b.hintRecurringMatches(ctx, server, stderr)
+	request.hintRecurringMatches(ctx, c.server, c.stderr)
 
-	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), "+
-		"handled failures (qserver failures -full)\n"+
-		"and unused disk space; to erase it, see docs/erasure.md")
-	fmt.Fprintln(stderr, "it may also remain in", unsearchable)
-	fmt.Fprintln(stderr, "a handled failure stays listed for up to a week after the last similar one; "+
-		"only then can qserver defrag erase it")
+	if action.Done > 0 {
+		fmt.Fprintln(c.commentary(), "the text may remain in other queues, in logs and on disk; see docs/erasure.md")
+	}
 }
 
-// hintMatchesInState repeats the search in one state of queue, and says how many messages match or are unreadable.
-func (b *bulkRequest) hintMatchesInState(
-	ctx context.Context, server *remote.Server, queue, state string, stderr io.Writer,
+// hintMatchesInState repeats the search of request in one state, and says how many messages match or are unreadable.
+// reportedUnread is the number of unreadable ones that the user has been told already.
+func (c *bulkCommand) hintMatchesInState(
+	ctx context.Context, request *bulkRequest, state string, reportedUnread int64,
 ) {
 	selection := bulkRequest{State: state}
-	selection.Filter.Search = b.Filter.Search
-	selection.Filter.IgnoreCase = b.Filter.IgnoreCase
+	selection.Filter.Search = request.Filter.Search
+	selection.Filter.IgnoreCase = request.Filter.IgnoreCase
 
-	remaining, err := requestCount(ctx, server, queue, selection.query(), stderr)
+	remaining, err := requestCount(ctx, c.server, c.queue, selection.query(), c.commentary())
 	if err != nil {
-		fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
+		fmt.Fprintf(c.stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
 		return
 	}
 
 	if remaining.Count > 0 {
-		matches := selection.describeCount(queue, remaining.Count)
-		fmt.Fprintf(stderr, "the text remains in %s: %s\n", matches, b.peekCommandLine(queue))
+		matches := selection.describeCount(c.queue, remaining.Count)
+		fmt.Fprintf(c.stderr, "the text remains in %s: %s\n", matches, request.peekCommandLine(c.queue))
 	}
-	if remaining.Unread != nil && *remaining.Unread > 0 {
-		unread := selection.describeCount(queue, *remaining.Unread)
-		fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", unread)
+	if remaining.Unread != nil && *remaining.Unread > reportedUnread {
+		unread := selection.describeCount(c.queue, *remaining.Unread)
+		fmt.Fprintf(c.stderr, "the text may remain in %s, which the search could not read\n", unread)
 	}
 }
 

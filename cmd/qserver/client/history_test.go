@@ -6,6 +6,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"qserver/internal/apitypes"
 )
 
 func TestHistoryExplainsItsResult(t *testing.T) {
@@ -30,6 +32,15 @@ func TestHistoryExplainsItsResult(t *testing.T) {
 		}
 		if !strings.Contains(out.String(), tt.want) {
 			t.Errorf("got %q, want %q", out.String(), tt.want)
+		}
+	}
+}
+
+func TestEarlyAckHasNoRunTime(t *testing.T) {
+	for reason, wantRunTime := range map[string]bool{"acked_early": false, "terminated": true} {
+		summary := attemptSummary(apitypes.Attempt{Outcome: apitypes.OutcomeSkipped, Error: reason, RunMS: 2.9})
+		if got := strings.Contains(summary, "ran "); got != wantRunTime {
+			t.Errorf("a job that was skipped as %s has the summary %q, want a run time: %t", reason, summary, wantRunTime)
 		}
 	}
 }

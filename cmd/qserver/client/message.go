@@ -107,9 +107,8 @@ func sumUnreadBodies(counts []*int64) *int64 {
 // warnOfUnreadBodies warns that a search may have missed messages whose bodies the server could not read. unread is
 // their number, or nil if it is unknown. It prints nothing if query is not a search.
 func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
-	mayHaveUnread := unread == nil || *unread > 0
-	if query.Has("search") && mayHaveUnread {
-		warning := unreadText(unread, query.Get("state"))
+	warning := unreadText(unread, query.Get("state"))
+	if query.Has("search") && warning != "" {
 		fmt.Fprintln(stderr, warning)
 	}
 }

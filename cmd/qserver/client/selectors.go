@@ -285,5 +285,13 @@ func (b *bulkRequest) writeSelected(
 		return 0, err
 	}
 
-	return writeMessages(ctx, server, queue, b.query(), limit, asJSON, stdout, stderr)
+	total := 0
+	for _, query := range splitByIDs(b.query()) {
+		written, err := writeMessages(ctx, server, queue, query, max(limit-total, allRows), asJSON, stdout, stderr)
+		total += written
+		if err != nil || (limit != allRows && total == limit) {
+			return total, err
+		}
+	}
+	return total, nil
 }

@@ -1,0 +1,110 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+)
+
+func purgeCommand() cli.Command {
+	return cli.Command{
+		Name:  "purge",
+		Usage: "QUEUE [flags]",
+		Short: "delete a queue's messages, except dead letters",
+		Help: `Deletes all ready, delayed and reserved messages in a queue. Shows a preview and asks for
+confirmation first; messages that arrive after the question stay. To delete dead letters, use
+qserver redrive QUEUE -delete.
+
+  qserver purge mail
+  qserver purge mail -group tenant42
+  qserver purge mail -search ann@example.com -dry-run
+
+With -class, -search or -group, only ready and delayed messages are deleted: running jobs continue.
+
+` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
+  -yes             skip confirmation
+` + dryRunHelp + serverHelp + `  -json            print JSON, as in /api/v1
+`,
+		Run: purge,
+	}
+}
+
+// purge implements qserver purge, which deletes all of a queue's messages except its dead letters. With a filter, it
+// deletes only the ready and delayed messages that match.
+func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
+	flags, bulk := bulkFlags("purge", environ, stdout, stderr)
+	var selected bulkRequest
+	selected.registerJobFlags(flags)
+	selected.registerIgnoreCaseFlag(flags)
+	flags.Func("group", "", nameFlag(&selected.Filter.Group))
+
+	operands, err := cli.Parse(flags, args, "QUEUE")
+	if err != nil {
+		return err
+	}
+
+	bulk.queue = operands[0]
+	if selected.Filter.Group != nil || selected.hasJobFilter() {
+		return bulk.purgeSelected(ctx, selected)
+	}
+	return bulk.run(ctx, &bulkRequest{Do: "purge"})
+}
+
+// purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
+// server is too old to select both states at once, it runs one action for each.
+func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
+	err := c.run(ctx, &bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter})
+	if isUnknownStateError(err) {
+		return c.purgeEachState(ctx, selected)
+	}
+	if err != nil {
+		return err
+	}
+
+	// Report what the purge has left. For a search, run has already done so.
+	if !c.dryRun && selected.Filter.Search == nil {
+		c.hintUnpurged(ctx, selected)
+	}
+	return nil
+}
+
+// purgeEachState deletes the selected ready messages and then the delayed ones, for a server that is too old to do both
+// in one action. Skipped messages do not stop it, but are reported at the end.
+func (c *bulkCommand) purgeEachState(ctx context.Context, selected bulkRequest) error {
+	fmt.Fprintln(c.stderr,
+		"this server is older and misses messages that come due during the purge; check the group afterwards")
+
+	// Delete the ready messages first: deleting a retry that holds the group would let them run.
+	readyErr := c.run(ctx, &bulkRequest{Do: "delete", State: "ready", Filter: selected.Filter})
+	if readyErr != nil && !errors.Is(readyErr, errSkipped) {
+		return readyErr
+	}
+
+	if err := c.run(ctx, &bulkRequest{Do: "delete", State: "delayed", Filter: selected.Filter}); err != nil {
+		return err
+	}
+	return readyErr
+}
+
+// hintUnpurged prints how many live messages still match after a purge, if any do.
+func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
+	noun := "group"
+	if selected.hasJobFilter() {
+		noun = "selection"
+	}
+
+	live := bulkRequest{State: apitypes.Live, Filter: selected.Filter}
+	left, err := requestCount(ctx, c.server, c.queue, live.query(), c.commentary())
+	if err != nil {
+		return // the purge has succeeded even if this count fails
+	}
+
+	if left.Count > 0 {
+		fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n",
+			noun, left.Count, cli.Plural(int(left.Count), "message"))
+	}
+}
