@@ -1,5 +1,6 @@
 # The tasks of config/recurring.yml.
 require_relative "files_case"
+require "qserver/supervisor"
 
 class ScheduleTest < FilesCase
   def line(text) = Qserver::Schedule.line(text, zone: "Asia/Tokyo")
@@ -63,6 +64,10 @@ class TracedJob < ReportJob
   %w[sentry/rails/railtie.rb new_relic/agent/instrumentation/active_job.rb].each do |file|
     class_eval("around_enqueue { |_, block| block.call }", "/gems/lib/#{file}")
   end
+end
+
+class NotedJob < ActiveJob::Base
+  def perform(path) = File.write(path, "")
 end
 
 class FailingReportJob < ReportJob
@@ -339,6 +344,49 @@ class RecurringTest < FilesCase
       end
     end
     assert_equal [1, 2, 4], skipped.keys
+  end
+
+  # Each process sees one run, and a later one comes due meanwhile.
+  def test_skipping_ends_although_each_process_is_replaced
+    CONFIG.recurring_runs = :latest
+    update(name => task(class: "NotedJob", args: "#{SCRATCH}/noted"))
+    2.times { trigger(name) }
+    trigger_next = -> { trigger(name) }
+    supervisor = fork do
+      worker = Qserver::ActiveJobWorker.new(queue, logger: ActiveJob::Base.logger)
+      worker.define_singleton_method(:skip_trigger) { super().tap { trigger_next.call } }
+      $stderr = StringIO.new
+      Qserver::Supervisor.new([worker], max_jobs: 1).run
+    ensure
+      exit!
+    end
+    await("a run") { File.exist?("#{SCRATCH}/noted") }
+  ensure
+    Process.kill("TERM", supervisor) && Process.wait(supervisor) if supervisor
+  end
+
+  def redrive = api("POST", "queues/#{queue}/actions", { do: "redrive", state: "dead" })
+
+  def test_dead_runs_of_renamed_tasks_keep_their_arguments
+    update(direct: task(args: ["direct", { format: "short" }], priority: 7), checked: task(class: "CheckedJob", args: "checked"))
+    trigger(:direct, :checked)
+    2.times { client.bury(client.reserve(queue, lease: 600), "IOError: closed") }
+    update(renamed: task(args: "other"))
+    redrive
+    work { ReportJob.runs.size == 2 || counts[:delayed] }
+    assert_equal([["direct", "short", 7], ["checked", nil, nil]], ReportJob.runs.map { |run| run.values_at(:first, :format, :priority) })
+  end
+
+  def test_run_that_died_of_a_missing_task_can_be_redriven
+    update(waiting: task(args: "kept"))
+    trigger(:waiting)
+    update
+    work { counts == { delayed: 1 } }
+    api("POST", "queues/#{queue}/actions", { do: "redrive", state: "delayed" })
+    client.bury(await("the retry") { client.reserve(queue, lease: 600) }, "Qserver::RecurringJob::UnknownTaskError: gone")
+    redrive
+    work { ReportJob.runs.any? || counts[:delayed] }
+    assert_equal %w[kept], first_arguments
   end
 
   def test_trigger_of_an_older_gem_enqueues_its_job_behind_the_backlog

@@ -99,7 +99,7 @@ module Qserver
       direct_class = job.class.name if RecurringRun.direct?(job)
       body = { job_class: RecurringJob.name, RecurringRun::FIELD => direct_class, job_id: name(task),
                queue_name: job.queue_name, arguments: [task.key], executions: 0, exception_executions: {},
-               RecurringJob::OWNER => @owner }
+               RecurringJob::OWNER => @owner, **RecurringJob.copy_of(job) }
 
       { "queue" => @url.stored_name(job.queue_name), "line" => task.line, "body" => JSON.generate(body),
         "priority" => RecurringJob.server_adapter.server_priority(job) }

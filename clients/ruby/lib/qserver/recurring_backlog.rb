@@ -5,6 +5,7 @@ require "erb"
 require_relative "../active_job/queue_adapters/qserver_adapter"
 require_relative "admin"
 require_relative "backoff"
+require_relative "handover"
 
 module Qserver
   # Finds the runs of a recurring job that a later one has superseded. Only the server knows whether it has stored a
@@ -16,7 +17,9 @@ module Qserver
 
     # By name: the latest run's message ID, or nil after a failure, and when the entry expires.
     @known = Concurrent::Map.new
-    @awaited = {} # by name: the message ID of the run in whose favor this process skips earlier ones
+    # By name: the message ID of the run in whose favor this process skips earlier ones. With --max-jobs, a process may
+    # see only one run, and would always skip it if it did not know that its predecessor had begun to skip.
+    @awaited = Handover
     @started = Hash.new(0) # by name: the message ID of the last run that this process did not skip
     @mutex = Mutex.new # guards @awaited and @started
 
@@ -43,7 +46,7 @@ module Qserver
             return true if latest == @awaited[name]
           end
 
-          @awaited.delete(name)
+          @awaited[name] = nil
           @started[name] = id
           false
         end

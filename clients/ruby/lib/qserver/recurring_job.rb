@@ -7,8 +7,8 @@ require_relative "recurring_task"
 
 module Qserver
   # The trigger that the server enqueues when a task of config/recurring.yml is due. The worker runs the task's job in
-  # its place if it can (see RecurringRun), and otherwise the trigger enqueues that job. It holds only the task's key,
-  # so no message can supply code.
+  # its place if it can (see RecurringRun), and otherwise the trigger enqueues that job. It never holds a command, so no
+  # message can supply code.
   class RecurringJob < ActiveJob::Base
     # This worker's file lacks the task.
     class UnknownTaskError < StandardError; end
@@ -19,6 +19,11 @@ module Qserver
 
     # The field of a body that holds its owner.
     OWNER = "qserver_recurring"
+    # The field with a copy of the task's job. A run that has failed falls back on it if its task is renamed or removed.
+    COPY = "qserver_job"
+    # The field by which resolve lets perform do so. It is never stored.
+    FAILED_BEFORE = "qserver_failed_before"
+    private_constant :COPY, :FAILED_BEFORE
 
     # During a deploy, a worker of the previous version can receive a new task.
     retry_on UnknownTaskError, wait: 30, attempts: 30
@@ -31,6 +36,16 @@ module Qserver
         adapter.is_a?(type) ? adapter : type.new
       end
 
+      # Returns the fields with which a trigger can do without its task.
+      def copy_of(job) # :nodoc:
+        return {} if job.is_a?(RecurringCommandJob)
+
+        arguments = ActiveJob::Arguments.serialize(job.arguments)
+        { COPY => { "class" => job.class.name, "args" => arguments, "priority" => job.priority } }
+      rescue ActiveJob::SerializationError
+        {} # each run reports this, which must not keep the other tasks from being stored
+      end
+
       # Returns the URL of the application's servers.
       def url = server_adapter.client.url
 
@@ -41,11 +56,13 @@ module Qserver
       end
     end
 
-    def serialize = super.merge(OWNER => @owner || RecurringJob.owner)
+    def serialize = super.merge({ OWNER => @owner || RecurringJob.owner, COPY => @copy }.compact)
 
     def deserialize(data)
       super
       @owner = data[OWNER]
+      @copy = data[COPY]
+      @failed_before = data[FAILED_BEFORE]
       @in_line = data.key?(RecurringRun::FIELD) # the triggers of older gems have priority 0, and overtake the backlog
     end
 
@@ -53,20 +70,23 @@ module Qserver
     # Returns nil if the run is skipped. A run that has failed before is never skipped.
     def resolve(data, message) # :nodoc:
       key = data.fetch("arguments").first
-      job = task(key).job
-      if message.attempt == 1 && message.previous_error.nil? && skip?(job)
+      @failed_before = message.attempt > 1 || !message.previous_error.nil?
+      job = job_for(key)
+      if !@failed_before && skip?(job)
         logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one")
         return
       end
 
       unchanged = data[RecurringRun::FIELD] == job.class.name && queue_name == job.queue_name
-      unchanged && RecurringRun.direct?(job) ? RecurringRun.serialize(job, message) : data
+      return RecurringRun.serialize(job, message) if unchanged && RecurringRun.direct?(job)
+
+      data.merge(FAILED_BEFORE => @failed_before)
     rescue UnknownTaskError, ForeignTaskError
       data # perform raises it again, where retry_on applies
     end
 
     def perform(key)
-      job = task(key).job
+      job = job_for(key)
       RecurringRun.mark_waited(job) if @in_line
       # A concurrency limit holds back no trigger, so there it is their jobs that would pile up.
       RunCoalescing.mark(job, job_id) if RecurringBacklog.latest_only? && !JobGrouping.discards?(job)
@@ -75,6 +95,19 @@ module Qserver
     end
 
     private
+
+    # A new run does not use the copy, or a task that is removed from the file but not from the server would go on.
+    def job_for(key)
+      task(key).job
+    rescue UnknownTaskError
+      type = @copy["class"].safe_constantize if @failed_before && @copy
+      raise unless type.is_a?(Class) && type < ActiveJob::Base
+
+      job = type.new(*ActiveJob::Arguments.deserialize(@copy["args"]))
+      job.queue_name = queue_name
+      job.priority = @copy["priority"]
+      job
+    end
 
     # A discarding job would not have piled up, had it been enqueued when it was due. This message's job_id is its
     # recurring job's name.

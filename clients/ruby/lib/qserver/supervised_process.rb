@@ -3,6 +3,7 @@
 require "etc"
 require "io/wait"
 require_relative "error_report"
+require_relative "handover"
 require_relative "lease_extender"
 
 module Qserver
@@ -30,6 +31,7 @@ module Qserver
       $stdin.tty? ? Process.setsid : Process.setpgid(0, 0)
       trap("TSTP") { nil } # meant for the supervisor, but systemctl kill sends it to every process
       Thread.new { watch_lifeline }
+      Handover.on_change = ->(change) { report("handover", change) }
 
       @worker = worker.is_a?(Proc) ? worker.call(self) : worker
       Process.setproctitle("qserver-worker: #{@worker.queues}")

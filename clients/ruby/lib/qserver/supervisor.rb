@@ -3,6 +3,7 @@
 require "socket"
 require_relative "backoff"
 require_relative "lease_extender"
+require_relative "handover"
 require_relative "supervised_process"
 
 module Qserver
@@ -195,6 +196,7 @@ module Qserver
       case event
       when "configure" then configure(*text.split) unless @configured
       when "prepared" then @prepared = true
+      when "handover" then Handover.apply(text)
       when "started"
         slot&.started = true
         slot&.tries = TRIES
