@@ -2,8 +2,10 @@
 
 require "concurrent/map"
 require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "outage_detection"
 require_relative "refused_retry"
 require_relative "skip_detection"
+require_relative "store_watch"
 require_relative "worker"
 
 module Qserver
@@ -12,7 +14,7 @@ module Qserver
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
-                           :trigger, :on_start)
+                           :trigger, :on_start, :stores, :recoveries, :checked_error, :excused)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
@@ -34,11 +36,12 @@ module Qserver
       check_database_pools
       @checked = Concurrent::Map.new # unlike a Concurrent::Set, it is read without a lock
       @on_start = ->(job) { check_sidekiq_options(job.class) } # a subscription to perform_start would slow every job
+      @stores = StoreWatch.new { |line| log(line) } if Adapter.config.wait_for_stores
     end
 
     def run(**)
       Adapter.worker = self
-      ActiveJob::Base.include(SkipDetection)
+      ActiveJob::Base.include(SkipDetection, OutageDetection)
 
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
       if defined?(::JobIteration::InterruptionAdapters)
@@ -55,6 +58,7 @@ module Qserver
       raise
     ensure
       ActiveSupport::Notifications.unsubscribe(subscription)
+      @stores&.close
       Adapter.worker = nil
     end
 
@@ -79,6 +83,8 @@ module Qserver
       execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
+      execution.stores = @stores
+      execution.recoveries = @stores&.recoveries
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
       result = ActiveJob::Base.execute(data)
@@ -126,6 +132,30 @@ module Qserver
     end
 
     def skipped? = !!Thread.current.thread_variable_get(:qserver_execution)&.skipped
+
+    # The worker also gives back a job that arrives while this is false.
+    def taking_jobs? = super && !@stores&.down?
+
+    # A job that is given back does not count toward the supervisor's limits, because a new process might not even boot.
+    def conclude(client, slot, job, error)
+      return super unless error && @stores
+
+      excused = excused?(error)
+      @stores.drop_stale_connections(error)
+      return super unless excused
+
+      log("#{label(job)} failed during an outage, and goes back without using an attempt: #{describe(error, 1)}")
+      settle(job) { client.requeue(job) }
+    end
+
+    # OutageDetection has judged most errors already. It does not see timeouts, or errors from outside perform_now.
+    def excused?(error)
+      return false if error.is_a?(HandledError) || error.is_a?(ForeignMessage)
+
+      execution = Thread.current.thread_variable_get(:qserver_execution)
+      original = (error.cause if error.is_a?(PermanentError)) || error
+      original.equal?(execution&.checked_error) ? execution.excused : @stores.check(error)
+    end
 
     def report_failure(client, job, error)
       execution = Thread.current.thread_variable_get(:qserver_execution)

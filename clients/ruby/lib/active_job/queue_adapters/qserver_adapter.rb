@@ -20,7 +20,7 @@ module ActiveJob
     # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
     class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
       Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca,
-                          :recurring_runs, keyword_init: true)
+                          :recurring_runs, :wait_for_stores, keyword_init: true)
       # A job as it was when the application enqueued it. due is a Unix time or nil.
       Snapshot = Struct.new(:job, :queue, :body, :priority, :due, :grouping)
       DEFAULT_PRIORITY = 1024
@@ -28,7 +28,7 @@ module ActiveJob
       MAX_GROUP_PRIORITY = 0xffff
       private_constant :Snapshot, :DEFAULT_PRIORITY, :PRIORITIES, :MAX_GROUP_PRIORITY
 
-      @config = Config.new(priority_offset: 0, raise_on_refusal: true, recurring_runs: :all)
+      @config = Config.new(priority_offset: 0, raise_on_refusal: true, recurring_runs: :all, wait_for_stores: true)
 
       class << self
         # The settings of all instances; config.qserver in Rails.

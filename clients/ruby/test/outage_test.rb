@@ -1,0 +1,223 @@
+# The worker's wait for the application's stores. e2e/differential plays real outages of PostgreSQL and Redis.
+require_relative "test_helper"
+TestServer.start
+ENV["TEST_DATABASE"] = DATABASE = "#{SCRATCH}/shop.db"
+require_relative "small_application"
+require_relative "support"
+require "qserver/active_job_worker"
+
+ActiveRecord::Base.with_connection { |connection| connection.create_table(:orders) }
+class Order < ActiveRecord::Base; end
+
+class StoreJob < ActiveJob::Base
+  cattr_accessor :action, :hooks
+
+  retry_on KeyError, wait: 0, attempts: 2
+  discard_on ActiveJob::DeserializationError, RangeError
+  after_discard { hooks << :discarded }
+
+  def perform(*) = action.call(self)
+end
+
+# Answers every SET with its reply, and anything else with OK.
+class FakeRedis
+  attr_accessor :reply
+  attr_reader :writes
+
+  def initialize
+    @reply = "+OK"
+    @writes = []
+    @server = TCPServer.new("127.0.0.1", 0)
+    Thread.new { loop { Thread.new(@server.accept) { |socket| serve(socket) } } }
+  end
+
+  def url = "redis://127.0.0.1:#{@server.addr[1]}"
+
+  def serve(socket)
+    while (header = socket.gets)
+      command = Array.new(header[1..].to_i) { socket.gets && socket.gets.chomp }
+      @writes << command if command.first == "SET"
+      socket.write("#{command.first == "SET" ? @reply : "+OK"}\r\n")
+    end
+  end
+end
+
+class OutageTest < Minitest::Test
+  include Support
+  CONFIG = Rails.application.config.qserver
+
+  def setup
+    ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
+    StoreJob.hooks = []
+    @runs = []
+    @order = Order.create!
+    configure(max_deliveries: 1)
+  end
+
+  def teardown
+    stop
+    restore_database
+    CONFIG.wait_for_stores = true
+    ENV.delete("REDIS_URL")
+  end
+
+  def start(**options)
+    @worker = Qserver::ActiveJobWorker.new(queue, logger: ActiveJob::Base.logger, **options)
+    @thread = Thread.new { @worker.run(signals: []) }
+  end
+
+  def stop
+    @worker&.stop
+    @thread&.join
+  end
+
+  # SQLite cannot open a directory.
+  def break_database
+    ActiveRecord::Base.connection_pool.disconnect!
+    File.rename(DATABASE, "#{DATABASE}.away")
+    File.symlink(SCRATCH, DATABASE)
+  end
+
+  def restore_database
+    File.rename("#{DATABASE}.away", DATABASE) if File.symlink?(DATABASE)
+  end
+
+  def enqueue(*arguments) = StoreJob.set(queue: queue).perform_later(*arguments)
+  def await_log(text) = await(text) { @log.string.include?(text) }
+  def await_wait = await_log("does not accept writes") && await("the release") { !counts[:reserved] }
+
+  def test_no_handler_sees_an_outage
+    errors = [KeyError, RangeError, IOError]
+    StoreJob.action = lambda do |job|
+      @runs << job.executions if Order.first
+    rescue ActiveRecord::ActiveRecordError, SQLite3::Exception
+      raise errors[job.arguments.first]
+    end
+    [@order, 0, 1, 2].each { |argument| enqueue(argument) }
+    break_database
+    start(concurrency: 4)
+    await_wait
+
+    restore_database
+    await("the jobs") { counts.empty? || counts[:dead] }
+    assert_equal [1, 1, 1, 1], @runs
+    assert_empty StoreJob.hooks
+    assert_equal 0, failed_attempts
+    assert_equal ["the database does not accept writes", "the database accepts writes again"],
+                 @log.string.scan(/the database (?:does not accept writes|accepts writes again)/)
+  end
+
+  def test_timeout_during_an_outage_and_stop_during_the_wait
+    StoreJob.action = lambda do |_|
+      Order.first
+    rescue ActiveRecord::ActiveRecordError, SQLite3::Exception
+      sleep
+    end
+    enqueue
+    break_database
+    start(timeout: 0.5)
+    await_wait
+    stop
+    assert_equal({ ready: 1 }, counts)
+  end
+
+  def test_job_that_fails_after_the_outage_has_ended
+    StoreJob.action = lambda do |job|
+      next @runs << :short if job.arguments.any?
+      next @runs << :long if @started
+
+      @started = true
+      enqueue(@order)
+      await_log("accepts writes again")
+      raise RangeError
+    end
+    enqueue
+    break_database
+    start(concurrency: 2)
+    await_log("does not accept writes")
+    restore_database
+    await("the jobs") { counts.empty? }
+    assert_equal %i[long short], @runs.sort
+  end
+
+  def test_outage_that_ends_before_the_check
+    StoreJob.action = ->(_) { @runs << :ran }
+    enqueue(@order)
+    failures = [ActiveRecord::ConnectionNotEstablished]
+    Order.define_singleton_method(:find) { |id| failures.any? ? raise(failures.pop) : super(id) }
+    start
+    await("the job") { counts.empty? }
+    assert_equal [:ran], @runs
+    assert_empty StoreJob.hooks
+  ensure
+    Order.singleton_class.remove_method(:find)
+  end
+
+  def test_failing_jobs_beside_a_healthy_database
+    StoreJob.action = ->(job) { raise (@runs << job.arguments.first).last.constantize }
+    enqueue(@order)
+    @order.destroy!
+    %w[KeyError RangeError IOError].each { |error| enqueue(error) }
+    start
+    await("the jobs") { counts == { dead: 2 } }
+    assert_equal({ "KeyError" => 2, "RangeError" => 1, "IOError" => 1 }, @runs.tally)
+    refute_includes @log.string, "during an outage"
+  end
+
+  def test_unused_database
+    StoreJob.action = ->(_) { raise IOError }
+    enqueue
+    break_database
+    start
+    await("the job") { counts == { dead: 1 } || @log.string.include?("during an outage") }
+    assert_equal({ dead: 1 }, counts)
+  end
+
+  def test_off_switch
+    CONFIG.wait_for_stores = false
+    enqueue(@order)
+    break_database
+    start
+    await("the job") { counts.empty? || @log.string.include?("during an outage") }
+    assert_equal [:discarded], StoreJob.hooks
+  end
+
+  def fake_redis
+    require "redis-client"
+    FakeRedis.new.tap { |redis| ENV["REDIS_URL"] = redis.url }
+  rescue LoadError
+    skip "redis-client is not installed"
+  end
+
+  def test_redis_that_was_connected_during_the_boot
+    redis = fake_redis
+    connection = RedisClient.new(url: redis.url, protocol: 2, timeout: 50).tap { |client| client.call("PING") }
+    StoreJob.action = ->(_) { @runs << connection.call("SET", "lock", "1") }
+    redis.reply = "-OOM command not allowed"
+    enqueue
+    start
+    await_wait
+    assert_includes @log.string, "Redis does not accept writes (RedisClient::OutOfMemoryError: OOM"
+
+    redis.reply = "+OK"
+    await("the job") { counts.empty? }
+    assert_equal ["OK"], @runs
+    assert_equal [%w[SET lock 1], %w[SET qserver-probe 1 XX]], redis.writes.uniq
+  end
+
+  def test_redis_that_does_not_count
+    ours = fake_redis
+    other = FakeRedis.new
+    ours.reply = "-NOPERM no permissions to access a key"
+    other.reply = "-READONLY You can't write against a read only replica."
+    StoreJob.action = ->(job) { RedisClient.new(url: job.arguments.first, protocol: 2, timeout: 50).call("SET", "lock", "1") }
+    enqueue(other.url)
+    start
+    await("the first job") { counts == { dead: 1 } || @log.string.include?("during an outage") }
+    assert_empty ours.writes
+
+    enqueue(ours.url)
+    await("the second job") { counts == { dead: 2 } || @log.string.include?("during an outage") }
+    assert_equal({ dead: 2 }, counts)
+  end
+end
