@@ -3,20 +3,12 @@
 package differential
 
 import (
-	"flag"
 	"os/exec"
-	"regexp"
 	"strings"
-	"time"
 )
 
-var phpOutageLength = flag.Duration("php.outage", 0, "the least time for which the neighbour of a PHP application is down")
-
-// phpWaitsForRedis matches our packages' warning, and the stack trace of a failed poll by Laravel's Redis driver.
-var phpWaitsForRedis = regexp.MustCompile(`Redis is unreachable|RedisQueue->pop`)
-
-// phpOutage stops a neighbour while the job "first" waits at the gate "down". It starts the neighbour again once a worker
-// waits for it, or two have exited. Like a supervisor, it replaces the workers that exit, until done reports true.
+// phpOutage stops a neighbour while the job "first" waits at the gate "down". It starts the neighbour again once two workers
+// have exited. Like a supervisor, it replaces the workers that exit, until done reports true.
 func phpOutage(r *run, n *neighbour, command func() *exec.Cmd, done func() bool) {
 	worker := r.start(command())
 	exits := 0
@@ -30,11 +22,9 @@ func phpOutage(r *run, n *neighbour, command func() *exec.Cmd, done func() bool)
 	r.await("first", 1)
 	n.stop()
 	r.open("down")
-	stopped := time.Now()
 	r.until("a worker to notice the outage", func() bool {
 		supervise()
-		noticed := exits >= 2 || phpWaitsForRedis.MatchString(worker.Output()) || done()
-		return noticed && time.Since(stopped) >= *phpOutageLength
+		return exits >= 2 || done()
 	})
 
 	n.start()
@@ -50,45 +40,7 @@ func phpWithEnv(cmd *exec.Cmd, env ...string) *exec.Cmd {
 	return cmd
 }
 
-// laravelRedisOutage returns a scenario whose backlog needs Redis for a middleware, and has no attempt to spare.
-func laravelRedisOutage(middleware, cacheStore, boot string) func(*run) {
-	return func(r *run) {
-		n := r.remainingRedis()
-		laravelRun(r, `
-			dispatch(new Job('first', 'gate("down"); app("redis")->incr("runs"); note("finished");', tries: 2));
-			for ($i = 0; $i < 20; $i++) {
-				dispatch(new Job('backlog', tries: 1))->through([`+middleware+`]);
-			}`)
-
-		worker := func() *exec.Cmd {
-			cmd := laravelArtisan(r, "queue:work", "--sleep=0.05", "--timeout=0")
-			return phpWithEnv(cmd, "REDIS_URL="+n.url(), "RETRY_AFTER=1", "CACHE_STORE="+cacheStore, "BOOT="+boot)
-		}
-		phpOutage(r, n, worker, func() bool { return r.count("backlog")+r.count("finished")+r.count("first failed") == 21 })
-	}
-}
-
-var laravelAfterOutage = []string{"backlog 1 x20", "finished", "first 1", "first 2"}
-
 var laravelNeighbourScenarios = []scenario{
-	{
-		name:      "outage of the cache",
-		play:      laravelRedisOutage(`new Middleware\WithoutOverlapping($i)`, "redis", ""),
-		normalize: anyOrder,
-		want:      laravelAfterOutage,
-	},
-	{
-		name:      "outage of a cache that the worker does not poll",
-		play:      laravelRedisOutage(`new Middleware\WithoutOverlapping($i)`, "redis", "Queue::withoutInterruptionPolling();"),
-		normalize: anyOrder,
-		want:      laravelAfterOutage,
-	},
-	{
-		name:      "outage of the rate limiter",
-		play:      laravelRedisOutage(`new Middleware\RateLimitedWithRedis('api')`, "file", "RateLimiter::for('api', fn () => Limit::perHour(99));"),
-		normalize: anyOrder,
-		want:      laravelAfterOutage,
-	},
 	{
 		name: "outage of the failed job store",
 		play: func(r *run) {
@@ -116,25 +68,6 @@ func phpBacklogOnly(events []string) (backlog []string) {
 }
 
 var symfonyNeighbourScenarios = []scenario{
-	{
-		name: "outage of the lock store",
-		play: func(r *run) {
-			n := r.remainingRedis()
-			locks := "LOCK_DSN=" + n.url()
-			r.finish(phpWithEnv(symfonyConsole(r, "app:run", `
-				$this->send(new Task('connects'), 'async', new Stamp\DeduplicateStamp('connects'));
-				$this->send(new Task('first', 'gate("down");'), 'async', new Stamp\DeduplicateStamp('first'));
-				for ($i = 0; $i < 20; $i++) {
-					$this->send(new Task('backlog'), 'async', new Stamp\DeduplicateStamp("key $i"));
-				}
-				$this->send(new Task('last'));`), locks))
-
-			worker := func() *exec.Cmd { return phpWithEnv(symfonyWorker(r, "async -v"), locks) }
-			phpOutage(r, n, worker, func() bool { return r.count("last") > 0 })
-		},
-		normalize: phpBacklogOnly,
-		want:      []string{"backlog x20"},
-	},
 	{
 		name: "outage of the rate limiter",
 		play: func(r *run) {

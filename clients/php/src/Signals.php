@@ -39,6 +39,8 @@ final class Signals
     {
         if (function_exists('pcntl_sigprocmask')) {
             pcntl_sigprocmask(SIG_UNBLOCK, [SIGTERM, SIGINT, SIGQUIT]);
+        }
+        if (function_exists('pcntl_signal_dispatch')) {
             pcntl_signal_dispatch();
         }
     }

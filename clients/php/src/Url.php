@@ -6,6 +6,7 @@ namespace Qserver;
 
 use InvalidArgumentException;
 use Qserver\Internal\Command;
+use Qserver\Internal\Host;
 
 /** Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][?option=value&...] */
 final class Url
@@ -36,7 +37,7 @@ final class Url
     /** Parses a URL, by default QSERVER_URL. Errors quote only option names, since the rest may be a password. */
     public static function parse(#[\SensitiveParameter] ?string $url = null): self
     {
-        $url ??= getenv('QSERVER_URL') ?: '127.0.0.1';
+        $url ??= Host::variable('QSERVER_URL') ?: '127.0.0.1';
         $url = trim($url); // a secret from a file often ends in a line break
         if (preg_match('/^["\']/', $url)) {
             throw self::invalid('expected no quotes around it');

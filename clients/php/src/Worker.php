@@ -8,6 +8,7 @@ use Closure;
 use InvalidArgumentException;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\Command;
+use Qserver\Internal\Host;
 use Qserver\Internal\Process;
 use Qserver\Internal\Reason;
 use Qserver\Internal\ReturnedWork;
@@ -58,7 +59,7 @@ final class Worker
             throw new QserverException('the worker requires ext-pcntl and ext-posix');
         }
 
-        $this->log = $log ?? error_log(...);
+        $this->log = $log ?? Host::log(...);
     }
 
     /**
@@ -78,7 +79,7 @@ final class Worker
      */
     public function runWithFactory(Closure $factory): void
     {
-        $name = $this->name ?? gethostname() . ':' . getmypid();
+        $name = $this->name ?? Host::processName();
         $work = function (Closure $stopping, $lifeline) use ($factory, $name): void {
             $this->ranJob = false;
             try {
@@ -88,7 +89,7 @@ final class Worker
                 if (!$this->ranJob) {
                     throw $error;
                 }
-                ($this->log)('replacing worker process ' . getmypid() . ' after ' . Reason::of($error));
+                ($this->log)('replacing worker process ' . Host::pid() . ' after ' . Reason::of($error));
             }
         };
         $this->trapSignals();
@@ -127,7 +128,7 @@ final class Worker
         };
         $consumer->onExit($fail);
 
-        $pid = getmypid();
+        $pid = Host::pid();
         $next = null;
         while ($next !== null || !$stopping()) {
             $job = $next ?? $consumer->reserve($this->queues, 1);
@@ -143,7 +144,7 @@ final class Worker
             } catch (Throwable $thrown) {
                 $error = Reason::of($thrown);
             }
-            if ($pid !== getmypid()) { // a child that the job forked must neither settle it nor become a worker
+            if ($pid !== Host::pid()) { // a child that the job forked must neither settle it nor become a worker
                 if ($error !== null) {
                     ($this->log)($error);
                 }

@@ -110,6 +110,8 @@ final class AuthoritiesTest extends TestCase
             'openssl.cafile' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.cafile=other.pem']],
             'openssl.capath' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.capath=.']],
             'open_basedir' => [['ours'], ['ours'], 'trusted, trusted', [], ['-dopen_basedir=' . dirname(__DIR__)]],
+            'no scandir()' => [['ours'], ['ours'], 'trusted, trusted', [], ['-ddisable_functions=scandir']],
+            'no ini_get()' => [['ours'], ['ours'], 'trusted, trusted', [], ['-ddisable_functions=ini_get']],
             'ca=' => [['ours'], ['ours'], 'trusted, refused', ['TEST_CA=other.pem']],
             'cert=' => [['ours'], ['ours'], 'trusted, trusted', ['TEST_CERT=other.pem']],
         ];

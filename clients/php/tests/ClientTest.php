@@ -107,7 +107,7 @@ final class ClientTest extends TestCase
         $port = strrchr(stream_socket_get_name($server, false), ':');
         $frozen = stream_socket_server("tcp://127.0.0.2$port");
         $resolver = 'namespace Qserver\Internal;
-            function function_exists() { return false; }
+            function function_exists($name) { return $name !== "socket_addrinfo_lookup"; }
             function gethostbynamel() { return ["127.0.0.2", "127.0.0.1"]; }';
         $program = $this->php("eval('$resolver'); \$client->enqueue('q', '');", "localhost$port?timeout=600");
         foreach ([$server, $frozen] as $listener) {

@@ -11,7 +11,7 @@ final class WorkerTest extends TestCase
         $client = $this->serve();
         $client->enqueue('jobs', '');
         $program = $this->php('
-            eval("namespace Qserver; function getmypid(): int { return 1; }");
+            eval("namespace Qserver\Internal; function getmypid(): int { return 1; }");
             (new Qserver\Worker($client, ["jobs"], timeout: 600))->runInProcess(fn () => exit("it ran"));
         ');
         self::assertStringContainsString('cannot kill process 1', $program->finish());

@@ -100,7 +100,7 @@ final class Address
     private static function lookUp(string $name): array
     {
         if (!function_exists('socket_addrinfo_lookup')) {
-            $ips = @gethostbynamel($name) ?: []; // finds no IPv6 address
+            $ips = function_exists('gethostbynamel') ? (@gethostbynamel($name) ?: []) : []; // finds no IPv6 address
             return count($ips) > 1 ? [...$ips, $name] : [$name];
         }
         $ips = [];

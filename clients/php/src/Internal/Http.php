@@ -233,7 +233,7 @@ final class Http
     /** Symfony loads .env files only into $_SERVER and $_ENV. */
     private static function env(string $name): ?string
     {
-        $value = $_SERVER[$name] ?? getenv($name);
+        $value = $_SERVER[$name] ?? Host::variable($name);
         return is_string($value) && $value !== '' ? $value : null;
     }
 }

@@ -131,7 +131,7 @@ final class KeeperProcess
             pcntl_sigprocmask(SIG_BLOCK, [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGCONT]);
             gc_disable();
             set_error_handler(null);
-            ini_set('memory_limit', '-1');
+            Host::liftMemoryLimit();
 
             // As an orphan, the keeper does not block a job that waits for all its children. But process 1 must then
             // reap it. PHP programs such as Horizon do not, except for the Supervisor.
@@ -140,11 +140,13 @@ final class KeeperProcess
                 return;
             }
 
-            @cli_set_process_title("qserver lease keeper of $this->worker");
+            if (function_exists('cli_set_process_title')) {
+                @cli_set_process_title("qserver lease keeper of $this->worker");
+            }
             @fwrite($this->channel, posix_getpid() . "\n");
             (new LeaseKeeper($url, $lease, $this->watchdog, $this->worker, $this->channel))->run();
         } catch (\Throwable $error) {
-            error_log('the helper process crashed: ' . Reason::of($error));
+            Host::log('the helper process crashed: ' . Reason::of($error));
         } finally {
             Process::signal(posix_getpid(), SIGKILL);
         }

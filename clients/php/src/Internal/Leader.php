@@ -53,7 +53,7 @@ final class Leader
     public static function of(Url $url): self
     {
         $settings = [$url->hosts, $url->user, $url->password(), $url->tls, $url->ca, $url->cert, $url->key];
-        $key = hash('sha256', serialize([getmypid(), $url->timeout, ...$settings]));
+        $key = hash('sha256', serialize([Host::pid(), $url->timeout, ...$settings]));
 
         $leader = (self::$shared[$key] ?? null)?->get() ?? new self($url);
         self::$shared[$key] = WeakReference::create($leader);

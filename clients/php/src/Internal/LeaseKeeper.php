@@ -141,7 +141,7 @@ final class LeaseKeeper
         $wasStopped = $this->workerStopped;
         $this->workerStopped = $state === 'stopped' && $this->jobs !== [];
         if ($this->workerStopped && !$wasStopped) {
-            error_log("worker process $this->worker is stopped, so its leases are not extended");
+            Host::log("worker process $this->worker is stopped, so its leases are not extended");
         }
         return $state !== 'ended' && !feof($this->channel);
     }
@@ -177,7 +177,7 @@ final class LeaseKeeper
         $this->nextPing = INF;
         $this->tell(self::DISCONNECTED);
         if ($this->jobs !== []) { // otherwise, the worker is free to report it
-            error_log('cannot extend leases, retrying: ' . ($error->getPrevious() ?? $error)->getMessage());
+            Host::log('cannot extend leases, retrying: ' . ($error->getPrevious() ?? $error)->getMessage());
         }
     }
 
@@ -232,6 +232,6 @@ final class LeaseKeeper
                 }
             }
         }
-        error_log("$job->queue: message $job->id: $reason");
+        Host::log("$job->queue: message $job->id: $reason");
     }
 }

@@ -40,11 +40,11 @@ final class PersistentSlot
     /** Returns null if all slots are in use. A slot is free again once its object is gone. */
     public static function claim(Url $url): ?self
     {
-        $settings = [getmypid(), $url->hosts, $url->user, $url->password(), $url->tls];
+        $settings = [Host::pid(), $url->hosts, $url->user, $url->password(), $url->tls];
         foreach ([$url->ca, $url->cert, $url->key] as $file) {
             $settings[] = basename($file ?? '');
         }
-        foreach ([ini_get('openssl.cafile'), ini_get('openssl.capath')] as $file) {
+        foreach ([Host::setting('openssl.cafile'), Host::setting('openssl.capath')] as $file) {
             $settings[] = $file && $file[0] !== '/' ? getcwd() . "/$file" : $file;
         }
         $hash = hash('sha256', serialize($settings));

@@ -15,10 +15,15 @@ final class Process
 {
     /** More than an init process that reaps only now and then would have. */
     private const MANY_ZOMBIES = 100;
+    /** What a helper process needs. A host may have disabled only some of an extension's functions. */
+    private const FUNCTIONS = [
+        'pcntl_fork', 'pcntl_waitpid', 'pcntl_async_signals', 'pcntl_sigprocmask', 'posix_kill', 'posix_getpid',
+        'stream_socket_pair', 'stream_select',
+    ];
 
     public static function canFork(): bool
     {
-        return function_exists('pcntl_fork') && function_exists('posix_kill');
+        return array_filter(self::FUNCTIONS, function_exists(...)) === self::FUNCTIONS;
     }
 
     /** @return array{int, resource} the child's ID, or 0 in the child, and a socket to the other process */
@@ -81,7 +86,8 @@ final class Process
     public static function state(int $pid): string
     {
         $afterName = (string) strrchr((string) @file_get_contents("/proc/$pid/stat"), ')');
-        return match (posix_getpgid($pid) === false ? 'Z' : $afterName[2] ?? '') {
+        $exists = function_exists('posix_getpgid') ? posix_getpgid($pid) !== false : posix_kill($pid, 0);
+        return match (!$exists ? 'Z' : $afterName[2] ?? '') {
             'Z' => 'ended',
             'T' => 'stopped',
             default => 'running',

@@ -38,7 +38,7 @@ final class Session
         $this->refusals = new Refusals();
 
         // A web request never searches, and Laravel Octane serves them from the command line.
-        $isOctane = (bool) ($_SERVER['LARAVEL_OCTANE'] ?? (function_exists('getenv') && getenv('LARAVEL_OCTANE')));
+        $isOctane = (bool) ($_SERVER['LARAVEL_OCTANE'] ?? Host::variable('LARAVEL_OCTANE'));
         $this->followsLeader = PHP_SAPI === 'cli' && !$isOctane;
     }
 
@@ -55,7 +55,7 @@ final class Session
     {
         if ($this->persistent) {
             $this->persistent = false;
-            unset($this->idle[(int) getmypid()]);
+            unset($this->idle[Host::pid()]);
         }
     }
 
@@ -80,7 +80,7 @@ final class Session
     /** Sends $fallback if the server refuses $command. If it did not understand it, the connection remembers that. */
     public function callOrFallBack(Command $command, Command $fallback): Reply
     {
-        $pid = (int) getmypid();
+        $pid = Host::pid();
         if ($this->idle[$pid]->olderServer ?? false) {
             return $this->call($fallback);
         }
@@ -103,7 +103,7 @@ final class Session
     public function pipeline(array $commands, array &$replies, float $wait = 0, bool $repeatable = true): void
     {
         $deadline = Clock::now() + $this->url->retry;
-        $pid = (int) getmypid();
+        $pid = Host::pid();
         $connection = $this->idle[$pid] ?? null;
         unset($this->idle[$pid]);
         $slot = $this->persistent ? $connection?->slot ?? PersistentSlot::claim($this->url) : null;
@@ -156,7 +156,7 @@ final class Session
      */
     public function tryOnce(array $commands): array
     {
-        $pid = (int) getmypid();
+        $pid = Host::pid();
         $connection = $this->idle[$pid] ?? null;
         if ($connection === null || $connection->placement?->needsGapBetweenJobs()) {
             return [];
@@ -179,15 +179,15 @@ final class Session
 
     public function close(): void
     {
-        $connection = $this->idle[(int) getmypid()] ?? null;
-        unset($this->idle[(int) getmypid()]);
+        $connection = $this->idle[Host::pid()] ?? null;
+        unset($this->idle[Host::pid()]);
         $connection?->close();
-        ($this->leaders[(int) getmypid()] ?? null)?->stopIfUnused();
+        ($this->leaders[Host::pid()] ?? null)?->stopIfUnused();
     }
 
     private function leader(): ?Leader
     {
-        return $this->followsLeader ? $this->leaders[(int) getmypid()] ??= Leader::of($this->url) : null;
+        return $this->followsLeader ? $this->leaders[Host::pid()] ??= Leader::of($this->url) : null;
     }
 
     private function open(Address $address, float $limit, ?PersistentSlot $slot): Connection
@@ -261,7 +261,7 @@ final class Session
             $connection->placement?->beforeRequest($commands);
             $connection->exchange($commands, $replies, $wait);
             $connection->placement?->afterSuccess($commands, $replies);
-            $this->idle[(int) getmypid()] = $connection;
+            $this->idle[Host::pid()] = $connection;
             return null;
         } catch (ConnectionException $error) {
             $connection->placement?->afterFailure();

@@ -136,7 +136,7 @@ final class Supervisor
     {
         $answer = @fwrite($channel, self::ASK) ? (string) @fread($channel, 1) : '';
         if ($answer === '') {
-            ($this->log)('the main process does not respond, so worker process ' . getmypid() . ' exits');
+            ($this->log)('the main process does not respond, so worker process ' . Host::pid() . ' exits');
         }
         return $answer === '0';
     }

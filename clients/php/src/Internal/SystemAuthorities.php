@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Closure;
+use Error;
 use OpenSSLCertificate;
 use UnexpectedValueException;
 
@@ -36,9 +37,6 @@ final class SystemAuthorities
         if (PHP_OS_FAMILY === 'Windows' || !extension_loaded('openssl')) { // Windows has its own store
             return null;
         }
-        if (ini_get('openssl.cafile') !== '' || ini_get('openssl.capath') !== '') { // either replaces both defaults
-            return null;
-        }
 
         return self::attempt(self::read(...));
     }
@@ -54,13 +52,13 @@ final class SystemAuthorities
         return self::attempt(fn (): bool => $this->compareIssuers($chain)) ?? false;
     }
 
-    /** Returns null if the work meets a file or certificate that it cannot read. */
+    /** Returns null if the work meets a file or certificate that it cannot read, or a disabled function. */
     private static function attempt(Closure $work): mixed
     {
         set_error_handler(static fn (): bool => true); // the paths may be missing, or outside open_basedir
         try {
             return $work();
-        } catch (UnexpectedValueException) {
+        } catch (UnexpectedValueException | Error) {
             return null;
         } finally {
             restore_error_handler();
@@ -69,6 +67,10 @@ final class SystemAuthorities
 
     private static function read(): ?self
     {
+        if (ini_get('openssl.cafile') !== '' || ini_get('openssl.capath') !== '') { // either replaces both defaults
+            return null;
+        }
+
         ['default_cert_file' => $bundle, 'default_cert_dir' => $directory] = openssl_get_cert_locations();
         if (!self::isInEffect($bundle, 'SSL_CERT_FILE') || !self::isInEffect($directory, 'SSL_CERT_DIR')) {
             return null;

@@ -18,7 +18,7 @@ final class Connector implements ConnectorInterface
 {
     private const OPTIONS = [
         'driver', 'url', 'queue', 'lease', 'block_for', 'after_commit', 'defer_signals', 'admin', 'admin_ca', 'horizon',
-        'persistent',
+        'persistent', 'wait_for_stores',
     ];
     /** The Redis driver's options, each with what replaces it if ignoring it could do harm. */
     private const REDIS_OPTIONS = [
@@ -61,6 +61,7 @@ final class Connector implements ConnectorInterface
             array_filter(array_intersect_key(self::REDIS_OPTIONS, $config)),
             new Admin($client->url, $text('admin', 'an address, such as q1:1978'), $text('admin_ca', 'a file name')),
             $option('horizon', true, FILTER_VALIDATE_BOOL, 'true or false'),
+            $option('wait_for_stores', true, FILTER_VALIDATE_BOOL, 'true or false'),
         );
     }
 }

@@ -9,6 +9,7 @@ use Illuminate\Support\Collection;
 use Illuminate\Support\LazyCollection;
 use OverflowException;
 use Qserver\Counts;
+use Qserver\Internal\Host;
 use Qserver\Internal\Overview;
 
 /**
@@ -156,7 +157,7 @@ trait InspectsJobs
     /** Throws before a backlog exhausts the memory_limit, which would be a fatal error. */
     private static function load(LazyCollection $jobs): Collection
     {
-        $setting = strtoupper((string) ini_get('memory_limit'));
+        $setting = strtoupper((string) Host::setting('memory_limit'));
         $limit = (int) $setting << (['K' => 10, 'M' => 20, 'G' => 30][substr($setting, -1)] ?? 0);
         $ceiling = $limit > 0 ? $limit - ($limit - memory_get_usage(true)) / 4 : INF;
         $loaded = [];

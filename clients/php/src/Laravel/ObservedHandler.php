@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Laravel;
 
+use Illuminate\Contracts\Queue\Job;
 use Illuminate\Queue\CallQueuedHandler;
 use WeakReference;
 
@@ -24,5 +25,11 @@ final class ObservedHandler extends CallQueuedHandler
         $observed = new self($handler->dispatcher, $handler->container);
         $observed->dispatcher = new ObservedDispatcher($handler->dispatcher, WeakReference::create($job));
         return $observed;
+    }
+
+    /** A model may be missing only because a replica has taken the place of its database. */
+    protected function handleModelNotFound(Job $job, mixed $e): mixed
+    {
+        return $job instanceof QserverJob && $job->isExcusedFor($e) ? null : parent::handleModelNotFound($job, $e);
     }
 }

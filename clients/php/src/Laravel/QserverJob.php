@@ -16,7 +16,9 @@ use Illuminate\Queue\TimeoutExceededException;
 use Qserver\Consumer;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\LeaseKeeper;
-use Qserver\Internal\RedisOutage;
+use Qserver\Internal\Outage\Evidence;
+use Qserver\Internal\Outage\Guard;
+use Qserver\Internal\Outage\Store;
 use Qserver\Job as Delivery;
 use Qserver\Signals;
 use ReflectionProperty;
@@ -38,6 +40,12 @@ final class QserverJob extends Job implements JobContract
     /** What the handler threw, even if a middleware has caught it. */
     private ?Throwable $handlerError = null;
     private ?Throwable $hookError = null;
+    /** Null unless a worker has popped the job, and the connection waits for stores. */
+    private ?Guard $guard = null;
+    /** The failure for which the stores were last checked, which passes through several methods. */
+    private Throwable|false|null $checkedFailure = false;
+    /** The job has failed while a store was down. It counts as released, and returns to its queue once it has ended. */
+    private bool $excused = false;
 
     /** @internal */
     public function __construct(
@@ -84,6 +92,12 @@ final class QserverJob extends Job implements JobContract
         return $this->decoded['backoff'] ?? null;
     }
 
+    /** The worker must not count the exception of an excused job. */
+    public function maxExceptions(): mixed
+    {
+        return $this->excused ? null : parent::maxExceptions();
+    }
+
     public function fire(): void
     {
         if ($this->shouldFailOnTimeout() && $this->wasKilledByTimeout()) {
@@ -94,7 +108,7 @@ final class QserverJob extends Job implements JobContract
 
         $command = $this->decoded['data']['commandName'] ?? null;
         $this->running = true;
-        $timeout = $this->backUpTimeout();
+        $this->backUpTimeout();
         $run = function (): void {
             try {
                 parent::fire();
@@ -111,17 +125,21 @@ final class QserverJob extends Job implements JobContract
                 $run();
             }
         } catch (Throwable $error) {
-            if (RedisOutage::mayHaveCaused($error)) { // the job stays reserved, so that no other worker fails it too
-                $probe = new RedisProbe($this->container, $this->consumer, $this->delivery, $timeout);
-                self::withoutAlarm($probe->waitOutOutage(...));
-                $this->backUpTimeout();
-            }
-            throw $error;
+            // The worker would exit if it saw the message of a lost connection.
+            throw $this->isExcusedFor($error)
+                ? new QserverException("{$this->resolveName()} was given back, because a store was down", 0, $error)
+                : $error;
+        } finally {
+            $this->sitOutOutage();
         }
     }
 
     public function delete(): void
     {
+        if ($this->excused) {
+            return;
+        }
+
         parent::delete();
         if ($this->failing || $this->ackDeferred) {
             return;
@@ -137,6 +155,11 @@ final class QserverJob extends Job implements JobContract
 
     public function release(mixed $delay = 0): void
     {
+        if ($this->excused || ($this->exception !== null && $this->isExcusedFor($this->exception))) {
+            $this->sitOutOutage();
+            return;
+        }
+
         if ($this->settled && $this->isDeleted() && !$this->isReleased()) {
             $this->enqueueCopy($delay);
         }
@@ -159,6 +182,12 @@ final class QserverJob extends Job implements JobContract
     {
         if ($this->isDeleted()) {
             parent::fail($e);
+            return;
+        }
+
+        $isExcused = $this->isExcusedFor($e instanceof Throwable ? $e : null);
+        if ($isExcused) {
+            $e instanceof TimeoutExceededException ? $this->giveBack() : $this->sitOutOutage();
             return;
         }
 
@@ -206,6 +235,7 @@ final class QserverJob extends Job implements JobContract
     public function notePopByWorker(): void
     {
         $this->awaitsStart = true;
+        $this->guard = $this->connection->guard();
     }
 
     /** @internal */
@@ -213,12 +243,48 @@ final class QserverJob extends Job implements JobContract
     {
         $this->awaitsStart = false;
         $this->handlerError = null; // a middleware may call the handler again
+        if ($this->excused && !$this->settled) {
+            $this->excused = $this->released = false;
+        }
     }
 
     /** @internal */
     public function noteHandlerError(Throwable $error): void
     {
         $this->handlerError = $error;
+        $this->isExcusedFor($error); // before a middleware can release, fail or delete the job
+    }
+
+    /**
+     * Checks the stores after a failure, and reports whether the job will be given back without using an attempt.
+     *
+     * @internal
+     */
+    public function isExcusedFor(?Throwable $error): bool
+    {
+        if ($this->guard === null || $this->excused || $error === $this->checkedFailure) {
+            return $this->excused;
+        }
+
+        $this->checkedFailure = $error;
+        $isExcused = $this->withoutTimeout(fn (): bool => $this->guard->excuses($this->delivery, $error));
+        if ($isExcused && !$this->settled && !$this->isDeleted()) {
+            $this->excused = $this->released = true;
+        }
+        return $this->excused;
+    }
+
+    /**
+     * Settles a job whose worker is about to kill itself. A store that hangs may be to blame.
+     *
+     * @internal
+     */
+    public function abandonAfterTimeout(): void
+    {
+        if (!$this->settled && $this->isExcusedFor(null)) {
+            $this->giveBack();
+        }
+        $this->abandon("Timeout: {$this->resolveName()} has timed out");
     }
 
     /**
@@ -261,20 +327,46 @@ final class QserverJob extends Job implements JobContract
         }
     }
 
+    private function giveBack(): void
+    {
+        $this->settle(fn (): bool => $this->consumer->requeue($this->delivery));
+    }
+
+    /** Once the job has ended, gives it back if it is excused, and holds up the worker, which polls the cache next. */
+    private function sitOutOutage(): void
+    {
+        if ($this->running || !$this->guard?->needsRecovery()) {
+            return;
+        }
+
+        if ($this->excused) {
+            $this->giveBack();
+        }
+        $this->withoutTimeout($this->guard->recover(...));
+    }
+
+    /** Runs a step while neither the worker's alarm nor the helper process can time the job out. */
+    private function withoutTimeout(Closure $step): mixed
+    {
+        $this->consumer->cancelTimeout($this->delivery);
+        $result = self::withoutAlarm($step);
+        if (!$this->settled) {
+            $this->backUpTimeout();
+        }
+        return $result;
+    }
+
     /**
      * Tells the helper process when the worker's alarm is due. PHP cannot handle the alarm while the job is blocked in
      * shell_exec() or a read, and the helper would extend the lease for ever.
-     *
-     * @return ?int the seconds until the alarm, if one is set
      */
-    private function backUpTimeout(): ?int
+    private function backUpTimeout(): void
     {
         $seconds = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
         if ($seconds > 0) {
             pcntl_alarm($seconds);
             $this->consumer->startTimeout($this->delivery, $seconds);
         }
-        return $seconds ?: null;
     }
 
     /** Whether the helper process ended the last attempt, unseen by Laravel. A redriven job starts afresh. */
@@ -302,8 +394,15 @@ final class QserverJob extends Job implements JobContract
 
     private function ack(): bool
     {
-        return $this->handlerError === null
-            ? $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart)
+        if ($this->handlerError === null) {
+            return $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart);
+        }
+
+        // An outage may have ended before the check. A middleware must not discard the job for that.
+        $wasInterrupted = Evidence::lostConnection(Store::DATABASE, $this->handlerError)
+            || Evidence::lostConnection(Store::REDIS, $this->handlerError);
+        return $wasInterrupted && $this->guard !== null
+            ? $this->consumer->bury($this->delivery, $this->handlerError)
             : $this->consumer->ackFailed($this->delivery, $this->handlerError);
     }
 
@@ -401,12 +500,12 @@ final class QserverJob extends Job implements JobContract
         });
     }
 
-    /** @param Closure(): void $step runs while the worker's timeout is suspended */
-    private static function withoutAlarm(Closure $step): void
+    /** @param Closure(): mixed $step runs while the worker's timeout is suspended */
+    private static function withoutAlarm(Closure $step): mixed
     {
         $alarm = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
         try {
-            $step();
+            return $step();
         } finally {
             if ($alarm > 0) {
                 pcntl_alarm($alarm);

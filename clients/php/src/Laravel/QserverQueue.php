@@ -16,6 +16,7 @@ use Qserver\Consumer;
 use Qserver\Exception\BulkException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Admin;
+use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Reply;
 use Qserver\Internal\Watchdog;
 use Qserver\Job;
@@ -53,6 +54,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         private readonly array $ignored,
         private readonly Admin $admin,
         private HorizonRecorder|bool $horizon,
+        private readonly bool $waitsForStores,
     ) {
         $this->dispatchAfterCommit = $afterCommit;
     }
@@ -355,6 +357,12 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             $this->horizon = HorizonRecorder::for($this->container, (string) $this->connectionName) ?? false;
         }
         return $this->horizon ?: null;
+    }
+
+    /** @internal */
+    public function guard(): ?Guard
+    {
+        return $this->waitsForStores ? $this->worker->guard() : null;
     }
 
     /** @internal */

@@ -8,6 +8,8 @@ use Illuminate\Contracts\Container\Container;
 use Illuminate\Contracts\Foundation\Application;
 use Illuminate\Queue\Events;
 use Illuminate\Queue\Worker;
+use Qserver\Internal\Host;
+use Qserver\Internal\Outage\Guard;
 use ReflectionProperty;
 
 /**
@@ -37,6 +39,7 @@ final class WorkerListener
     private bool $lastRestartKnown = false;
     /** @var array<QserverJob> the popped jobs; there are several if a job runs a worker itself */
     private array $jobs = [];
+    private ?Guard $guard = null;
 
     public function __construct(private readonly Container $app)
     {
@@ -117,12 +120,18 @@ final class WorkerListener
         return $this->worker()?->shouldQuit === true;
     }
 
+    public function guard(): Guard
+    {
+        $log = fn (string $message): mixed => $this->app->make('log')->warning("qserver: $message");
+        return $this->guard ??= new Guard(new ApplicationStores($this->app), $this->isStopping(...), $log);
+    }
+
     /** Returns the name for the dashboard, if the worker was given a --name, for which Laravel has no accessor. */
     public function name(): ?string
     {
         $worker = $this->worker();
         $name = $worker === null ? null : (new ReflectionProperty(Worker::class, 'name'))->getValue($worker);
-        return ($name ?? 'default') === 'default' ? null : "$name " . gethostname() . ':' . getmypid();
+        return ($name ?? 'default') === 'default' ? null : "$name " . Host::processName();
     }
 
     private function isRoundComplete(): bool
@@ -156,6 +165,11 @@ final class WorkerListener
                 unset($this->jobs[$index]);
             }
         }
+
+        if ($this->guard?->needsRecovery()) { // a job has failed outside its handler, and was not given back
+            $this->guard->recover();
+        }
+        $this->guard?->observe();
 
         $this->connection = (string) $event->connectionName;
         $this->waited = false;
@@ -223,7 +237,7 @@ final class WorkerListener
     private function onTimeout(Events\JobTimedOut $event): void
     {
         if ($event->job instanceof QserverJob) {
-            $event->job->abandon("Timeout: {$event->job->resolveName()} has timed out");
+            $event->job->abandonAfterTimeout();
         }
     }
 }

@@ -7,6 +7,7 @@ namespace Qserver\Symfony;
 use Psr\Container\ContainerInterface;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Transport\Sender\SenderInterface;
+use Throwable;
 
 /**
  * Wraps the failure transports, to note which messages reach one. Messenger has no event for that.
@@ -15,7 +16,7 @@ use Symfony\Component\Messenger\Transport\Sender\SenderInterface;
  */
 final class FailureSenders implements ContainerInterface
 {
-    public function __construct(private readonly ContainerInterface $senders)
+    public function __construct(private readonly ContainerInterface $senders, private readonly OutageListener $outages)
     {
     }
 
@@ -28,15 +29,22 @@ final class FailureSenders implements ContainerInterface
     {
         /** @var SenderInterface $sender */
         $sender = $this->senders->get($id);
-        return new class ($sender) implements SenderInterface {
-            public function __construct(private readonly SenderInterface $sender)
-            {
+        return new class ($sender, $this->outages) implements SenderInterface {
+            public function __construct(
+                private readonly SenderInterface $sender,
+                private readonly OutageListener $outages,
+            ) {
             }
 
             public function send(Envelope $envelope): Envelope
             {
-                $sent = $this->sender->send($envelope);
                 $delivery = $envelope->last(DeliveryStamp::class);
+                try {
+                    $sent = $this->sender->send($envelope);
+                } catch (Throwable $error) { // the failure transport may be the first to need the database
+                    return $this->outages->giveBack($delivery, $error) ? $envelope : throw $error;
+                }
+
                 if ($delivery !== null) {
                     $delivery->copied = true;
                 }

@@ -7,6 +7,7 @@ namespace Qserver\Symfony;
 use Symfony\Component\DependencyInjection\Compiler\CompilerPassInterface;
 use Symfony\Component\DependencyInjection\ContainerBuilder;
 use Symfony\Component\DependencyInjection\Definition;
+use Symfony\Component\DependencyInjection\Reference;
 
 /**
  * Puts FailureSenders and FailureReceivers between Messenger and its failure transports, and tells the factory
@@ -23,7 +24,8 @@ final class FailureTransportPass implements CompilerPassInterface
     {
         if ($container->hasDefinition(self::LISTENER)) {
             $listener = $container->getDefinition(self::LISTENER);
-            $listener->replaceArgument(0, new Definition(FailureSenders::class, [$listener->getArgument(0)]));
+            $arguments = [$listener->getArgument(0), new Reference(OutageListener::class)];
+            $listener->replaceArgument(0, new Definition(FailureSenders::class, $arguments));
         }
 
         foreach (['show', 'remove', 'retry'] as $name) {

@@ -24,6 +24,12 @@ final class QserverBundle extends Bundle
             ->addArgument(new Reference(self::RESTART_LISTENER, ContainerInterface::NULL_ON_INVALID_REFERENCE))
             ->addArgument(new Reference(RestartCache::class))
             ->addTag('kernel.event_subscriber');
+        $container->register(OutageListener::class)
+            ->addArgument(new Reference(ApplicationStores::class))
+            ->addArgument(new Reference(WorkerListener::class))
+            ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))
+            ->addTag('kernel.event_subscriber')
+            ->addTag('monolog.logger', ['channel' => 'messenger']);
         $container->register(TransportFactory::class)
             ->addArgument(new Reference(WorkerListener::class))
             ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))
@@ -31,6 +37,6 @@ final class QserverBundle extends Bundle
             ->addTag('monolog.logger', ['channel' => 'messenger']);
 
         $container->addCompilerPass(new FailureTransportPass(), priority: -32); // after Messenger's
-        $container->addCompilerPass(new LockStorePass());
+        $container->addCompilerPass(new OutagePass());
     }
 }

@@ -9,6 +9,7 @@ use Qserver\Client;
 use Qserver\Consumer;
 use Qserver\Internal\Admin;
 use Qserver\Internal\Command;
+use Qserver\Internal\Host;
 use Qserver\Internal\Process;
 use Qserver\Internal\Watchdog;
 use Symfony\Component\Messenger\Exception\InvalidArgumentException;
@@ -22,7 +23,7 @@ use Symfony\Component\Messenger\Transport\TransportInterface;
  */
 final class TransportFactory implements TransportFactoryInterface
 {
-    private const OPTIONS = ['queue', 'lease', 'timeout', 'name', 'admin', 'admin_ca', 'persistent'];
+    private const OPTIONS = ['queue', 'lease', 'timeout', 'name', 'admin', 'admin_ca', 'persistent', 'wait_for_stores'];
 
     /** @param list<string|int> $failureTransports their names */
     public function __construct(
@@ -46,7 +47,7 @@ final class TransportFactory implements TransportFactoryInterface
     ): TransportInterface {
         $options = self::validate($options);
         $queue = Command::queueName($options['queue'] ?? $options['transport_name'] ?? 'messages');
-        $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
+        $log = $this->logger === null ? Host::log(...) : $this->logger->error(...);
 
         $client = new Client($dsn, filter_var($options['persistent'] ?? false, FILTER_VALIDATE_BOOL));
         $lease = (int) ($options['lease'] ?? 30);
@@ -65,7 +66,9 @@ final class TransportFactory implements TransportFactoryInterface
             $failures = new FailureQueue($client, $consumer, $admin, $queue, $lease);
         }
 
-        return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log, $failures);
+        $waits = filter_var($options['wait_for_stores'] ?? true, FILTER_VALIDATE_BOOL);
+        $codec = new Codec($serializer);
+        return new Transport($client, $consumer, $queue, $codec, $this->worker, $log, $failures, $waits);
     }
 
     /**
@@ -83,7 +86,8 @@ final class TransportFactory implements TransportFactoryInterface
             if (in_array($name, ['lease', 'timeout'], true) && !(is_numeric($value) && $value > 0)) {
                 throw $invalid('must be a positive number of seconds');
             }
-            if ($name === 'persistent' && filter_var($value, FILTER_VALIDATE_BOOL, FILTER_NULL_ON_FAILURE) === null) {
+            $isSwitch = in_array($name, ['persistent', 'wait_for_stores'], true);
+            if ($isSwitch && filter_var($value, FILTER_VALIDATE_BOOL, FILTER_NULL_ON_FAILURE) === null) {
                 throw $invalid('must be true or false');
             }
             if ($name === 'timeout' && PHP_SAPI === 'cli' && !Process::canFork()) {

@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Symfony;
 
+use Closure;
 use Qserver\Consumer;
 use Qserver\Internal\Clock;
 use Qserver\Job;
@@ -26,6 +27,9 @@ final class WorkerListener implements EventSubscriberInterface
 {
     private const FIRST = 4096;
     private const LAST = -4096;
+
+    /** @var ?Closure(): void may hold up the worker before it asks for a message */
+    public ?Closure $beforeReserve = null;
 
     private ?Worker $worker = null;
     private bool $rateLimited = false;

@@ -28,7 +28,7 @@ function noteState(): void
 function createTables(): void
 {
     touch(getenv('TEST_DIR') . '/database');
-    DB::unprepared('
+    DB::connection('sqlite')->unprepared('
         create table if not exists failed_jobs (id integer primary key, uuid unique, connection, queue, payload,
             exception, failed_at);
         create table if not exists job_batches (id primary key, name, total_jobs, pending_jobs, failed_jobs,

@@ -44,15 +44,6 @@ function noteWarnings(): void
     app('events')->listen(fn (Illuminate\Log\Events\MessageLogged $event) => note($event->message));
 }
 
-/** Throws a Redis error. The worker's check of Redis then runs $probe. */
-function failWithRedis(Closure $probe): never
-{
-    class_exists('RedisException') or eval('class RedisException extends Exception {}');
-    $redis = new Illuminate\Redis\RedisManager(app(), 'test', ['default' => []]);
-    app()->instance('redis', $redis->extend('test', $probe));
-    throw new RedisException('from the job');
-}
-
 function notes(): string
 {
     return trim((string) @file_get_contents(getenv('TEST_LOG')));

@@ -62,19 +62,6 @@ $tests['unknown counts'] = function () use ($connect): void {
     $running->delete();
 };
 
-$tests['Redis that hangs'] = function (): void {
-    Queue::push(new Script('failWithRedis(fn () => sleep(60));', tries: 2, timeout: 1));
-    same('killed', work());
-};
-
-$tests['Redis that refuses the probe'] = function (): void {
-    $refuse = 'fn () => throw new RedisException("NOPERM No permissions to access a key")';
-    Queue::push(new Script("noteWarnings(); failWithRedis($refuse);", tries: 2, backoff: 3600));
-    work();
-    matches('^(?!.*unreachable)', notes());
-    matches('from the job', messages('delayed')[0]);
-};
-
 $tests['listing'] = function () use ($connect): void {
     if (!class_exists(InspectedJob::class)) {
         matches('version of Laravel cannot list jobs', raised(fn () => Queue::pendingJobs()));

@@ -13,6 +13,10 @@ final class BatchHandler implements BatchHandlerInterface
 {
     use BatchHandlerTrait;
 
+    public function __construct(private readonly Script $script)
+    {
+    }
+
     public function __invoke(BatchTask $task, ?Acknowledger $ack = null): mixed
     {
         return $this->handle($task, $ack);
@@ -22,6 +26,12 @@ final class BatchHandler implements BatchHandlerInterface
     {
         foreach ($jobs as [$task, $ack]) {
             note($task->name);
+            try {
+                $this->script->run($task->code);
+            } catch (\Exception $error) {
+                $ack->nack($error);
+                continue;
+            }
             $task->name === 'bad' ? $ack->nack(new UnrecoverableMessageHandlingException()) : $ack->ack();
         }
     }

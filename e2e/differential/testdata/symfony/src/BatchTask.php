@@ -4,7 +4,7 @@ namespace App;
 
 final class BatchTask
 {
-    public function __construct(public readonly string $name)
+    public function __construct(public readonly string $name, public readonly string $code = '')
     {
     }
 }

@@ -2,9 +2,11 @@
 
 namespace App;
 
+use Doctrine\DBAL\Connection;
 use Psr\Container\ContainerInterface;
 use Symfony\Component\Console\Input\ArrayInput;
 use Symfony\Component\Console\Output\NullOutput;
+use Symfony\Component\Lock\LockFactory;
 use Symfony\Component\Messenger\Attribute\AsMessageHandler;
 use Symfony\Component\Messenger\Command\StopWorkersCommand;
 use Symfony\Component\Messenger\MessageBusInterface;
@@ -19,6 +21,8 @@ final class Script
         private readonly MessageBusInterface $bus,
         private readonly ContainerInterface $transports,
         private readonly StopWorkersCommand $stop,
+        private readonly Connection $database,
+        private readonly LockFactory $locks,
     ) {
     }
 

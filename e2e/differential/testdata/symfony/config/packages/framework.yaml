@@ -21,4 +21,8 @@ framework:
       plain:
         dsn: '%env(DSN_plain)%'
         retry_strategy: {max_retries: 0}
+      impatient:
+        dsn: '%env(DSN_impatient)%'
+        retry_strategy: {max_retries: 0}
+        options: {wait_for_stores: false}
       failed: '%env(DSN_failed)%'

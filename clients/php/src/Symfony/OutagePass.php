@@ -1,0 +1,61 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Symfony\Component\DependencyInjection\Argument\IteratorArgument;
+use Symfony\Component\DependencyInjection\Argument\ServiceClosureArgument;
+use Symfony\Component\DependencyInjection\ChildDefinition;
+use Symfony\Component\DependencyInjection\Compiler\CompilerPassInterface;
+use Symfony\Component\DependencyInjection\ContainerBuilder;
+use Symfony\Component\DependencyInjection\ContainerInterface;
+use Symfony\Component\DependencyInjection\Reference;
+
+/**
+ * Registers ApplicationStores, with references that create none of the application's services.
+ *
+ * @internal
+ */
+final class OutagePass implements CompilerPassInterface
+{
+    /** DoctrineBundle's alias of the default connection. */
+    private const DATABASE = 'database_connection';
+
+    public function process(ContainerBuilder $container): void
+    {
+        $ifCreated = static fn (string $id) => new Reference($id, ContainerInterface::IGNORE_ON_UNINITIALIZED_REFERENCE);
+
+        $lockStores = $newClients = [];
+        foreach (self::lockStores($container) as $id) {
+            $source = $container->getDefinition($id)->getArguments()[0] ?? '';
+            if ($source instanceof Reference) {
+                $source = (clone $container->findDefinition((string) $source))->clearTags()->setShared(false);
+            }
+            $container->register(".qserver.$id", \stdClass::class)
+                ->setFactory([ApplicationStores::class, 'newClient'])
+                ->addArgument($source)
+                ->setShared(false);
+            $lockStores[$id] = $ifCreated($id);
+            $newClients[$id] = new ServiceClosureArgument(new Reference(".qserver.$id"));
+        }
+
+        $container->register(ApplicationStores::class, ApplicationStores::class)
+            ->addArgument(new IteratorArgument($container->has(self::DATABASE) ? [$ifCreated(self::DATABASE)] : []))
+            ->addArgument(new IteratorArgument($lockStores))
+            ->addArgument($newClients)
+            ->addArgument(new Reference(WorkerListener::class));
+    }
+
+    /** @return array<string> their IDs, without the members of a combined store, which tolerates the loss of one */
+    private static function lockStores(ContainerBuilder $container): array
+    {
+        $ids = array_keys($container->findTaggedServiceIds('lock.store'));
+        foreach ($container->getDefinitions() as $definition) {
+            if ($definition instanceof ChildDefinition && $definition->getParent() === 'lock.store.combined.abstract') {
+                $ids = array_diff($ids, $definition->getArgument(0));
+            }
+        }
+        return $ids;
+    }
+}

@@ -1,0 +1,185 @@
+//go:build e2e
+
+package differential
+
+import (
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"qserver/internal/testsupport/harness"
+)
+
+// phpOutageJob returns a PHP expression for the code of job number $i, which runs the statement write.
+func phpOutageJob(write string) string {
+	return `"\$i = $i;" . 'if ($i >= 10) { note("waiting"); gate("down"); } ` + write + ` note("ran $i");'`
+}
+
+// phpCount returns the number in a store's reply.
+func phpCount(o *outage, reply string) int {
+	o.Helper()
+	n, err := strconv.Atoi(reply)
+	if err != nil {
+		o.Fatalf("the store replied %q, want a number", reply)
+	}
+	return n
+}
+
+func TestOutagesOfLaravel(t *testing.T) {
+	worker := func(cache string) func(*outage) *exec.Cmd {
+		return func(o *outage) *exec.Cmd {
+			return phpWithEnv(laravelArtisan(o.run, "queue:work", "--sleep=0.05", "--timeout=0"), "CACHE_STORE="+cache)
+		}
+	}
+
+	outageTable(t, outageApp{
+		name: "database", store: postgresStore, queue: "default", threads: 1,
+		produce: func(o *outage) {
+			o.sql(`CREATE TABLE runs (job int);
+				CREATE TABLE jobs (id serial, queue text, payload text, attempts int, reserved_at int, available_at int, created_at int);
+				CREATE TABLE failed_jobs (id serial, uuid text, connection text, queue text, payload text, exception text, failed_at timestamp);`)
+			laravelRun(o.run, `foreach (range(1, getenv('TEST_JOBS')) as $i) {
+				dispatch(new Job('job', `+phpOutageJob(`DB::table("runs")->insert(["job" => $i]);`)+`, tries: 1));
+			}`)
+		},
+		worker:  worker("file"),
+		failed:  func(o *outage) int { return phpCount(o, o.sql("SELECT count(*) FROM failed_jobs")) },
+		waiting: func(o *outage) int { return phpCount(o, o.sql("SELECT count(*) FROM jobs WHERE reserved_at IS NULL")) },
+	}, outageApp{
+		name: "WithoutOverlapping", store: redisStore, queue: "default", threads: 1,
+		produce: func(o *outage) {
+			laravelRun(o.run, `foreach (range(1, getenv('TEST_JOBS')) as $i) {
+				dispatch(new Job('job', `+phpOutageJob("")+`, tries: 1))->through([new Middleware\WithoutOverlapping($i)]);
+			}`)
+		},
+		worker:  worker("redis"),
+		failed:  func(o *outage) int { return o.count("job failed") },
+		waiting: func(o *outage) int { return phpCount(o, o.redisCLI("LLEN", "queues:default")) },
+		ciFault: "read-only",
+	})
+}
+
+// symfonyOutageEnv gives a command of the application its lock store and, in the control, its Doctrine transport.
+func symfonyOutageEnv(o *outage, cmd *exec.Cmd) *exec.Cmd {
+	switch {
+	case o.redis != nil:
+		return phpWithEnv(cmd, "LOCK_DSN="+o.redis.url())
+	case o.backend != qserver:
+		return phpWithEnv(cmd, "DSN_plain=doctrine://default?use_notify=0")
+	}
+	return cmd
+}
+
+func TestOutagesOfSymfony(t *testing.T) {
+	produce := func(o *outage, write string) {
+		o.finish(symfonyOutageEnv(o, symfonyConsole(o.run, "app:run", `foreach (range(1, getenv('TEST_JOBS')) as $i) {
+			$this->send(new Task('job', `+phpOutageJob(write)+`), 'plain');
+		}`)))
+	}
+	worker := func(o *outage) *exec.Cmd { return symfonyOutageEnv(o, symfonyWorker(o.run, "plain")) }
+
+	outageTable(t, outageApp{
+		name: "database", store: postgresStore, queue: "plain", threads: 1,
+		produce: func(o *outage) {
+			o.sql("CREATE TABLE runs (job int)")
+			produce(o, `$this->database->insert("runs", ["job" => $i]);`)
+		},
+		worker: worker,
+		waiting: func(o *outage) int {
+			return phpCount(o, o.sql("SELECT count(*) FROM messenger_messages WHERE delivered_at IS NULL"))
+		},
+		ciFault: "stopped",
+	}, outageApp{
+		name: "lock", store: redisStore, queue: "plain", threads: 1,
+		produce: func(o *outage) { produce(o, `$this->locks->createLock("job $i", autoRelease: false)->acquire();`) },
+		worker:  worker,
+		waiting: func(o *outage) int { return phpCount(o, o.redisCLI("XLEN", "plain")) },
+	})
+}
+
+// phpBreakRedis is PHP code that makes Redis refuse writes, on the first run of a job that has set $name.
+const phpBreakRedis = `if ($first = !isOpen($name)) {
+	open($name);
+	$admin = new Redis();
+	$admin->connect("127.0.0.1", parse_url(getenv("TEST_REDIS"), PHP_URL_PORT));
+	$admin->config("SET", "min-replicas-to-write", "1");
+}`
+
+// phpAwaitWait waits until the worker has begun its nth wait for a store.
+func phpAwaitWait(o *outage, worker *harness.Process, n int) {
+	o.Helper()
+	o.until("a wait for the store", func() bool { return strings.Count(worker.Output(), "does not accept writes") >= n })
+}
+
+func phpRepairRedis(o *outage) { o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0") }
+
+// phpStopWaitingWorker checks that a waiting worker obeys SIGTERM.
+func phpStopWaitingWorker(o *outage, worker *harness.Process) {
+	o.Helper()
+	worker.Signal(syscall.SIGTERM)
+	if status := o.awaitExit(worker); status != 0 {
+		o.Errorf("the waiting worker exited with %d, want 0", status)
+	}
+}
+
+func phpWantEvents(o *outage, want ...string) {
+	o.Helper()
+	if got := o.events(); !slices.Equal(got, want) {
+		o.Errorf("got the events %q, want %q", got, want)
+	}
+	if keys := o.redisCLI("KEYS", "*qserver*"); keys != "" {
+		o.Errorf("the checks have left %q in Redis", keys)
+	}
+}
+
+// The table's jobs only throw. These fail in Laravel's other ways.
+func TestLaravelWaitsForStores(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	laravelRun(o.run, `$break = '$name = $this->name; `+phpBreakRedis+`';
+		$write = 'app("redis")->set("key", 1);';
+		dispatch(new Job('bug', $write . 'throw new LogicException;'));
+		dispatch(new Job('fails', $break . '$first and $this->fail();'));
+		dispatch(new Job('discarded', $break . $write))->through([new App\DiscardOnError]);
+		dispatch(new Job('counted', $break . $write, tries: 5, maxExceptions: 1));
+		dispatch(new Job('stopped', $break . $write));
+		dispatch(new Job('next', $write));`)
+
+	worker := laravelWork(o.run, "")
+	for n := 1; n <= 3; n++ {
+		phpAwaitWait(o, worker, n)
+		phpRepairRedis(o)
+	}
+	phpAwaitWait(o, worker, 4)
+	phpStopWaitingWorker(o, worker)
+
+	laravelDrain(o.run, "", "WAIT_FOR_STORES=0")
+	phpWantEvents(o, "bug 1", "bug failed: LogicException", "fails 1", "fails 1", "discarded 1", "discarded 1", "counted 1", "counted 1",
+		"stopped 1", "stopped 1", "stopped failed: RedisException", "next 1", "next failed: RedisException", "0 left, 3 in failed_jobs")
+}
+
+// The application also has a database, which it does not use and cannot reach.
+func TestSymfonyWaitsForStores(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "LOCK_DSN="+o.redis.url(), "TEST_POSTGRES="+t.TempDir())
+	symfonyRun(o.run, `$write = '$this->locks->createLock(uniqid(), autoRelease: false)->acquire();';
+		$this->send(new Task('bug', $write . 'throw new LogicException;'), 'plain');
+		$this->send(new BatchTask('batch', '$name = "batch"; `+phpBreakRedis+`' . $write), 'plain');
+		$this->send(new BatchTask('batch', $write), 'plain');
+		$this->send(new Task('impatient', $write), 'impatient');`)
+
+	worker := o.start(symfonyWorker(o.run, "plain"))
+	phpAwaitWait(o, worker, 1)
+	phpStopWaitingWorker(o, worker)
+	if state := o.server.State(t, "plain"); state.Ready != 2 || state.Dead != 1 {
+		t.Errorf("got %d ready and %d dead, want the batch's 2 messages and 1", state.Ready, state.Dead)
+	}
+
+	o.finish(symfonyWorker(o.run, "impatient --limit=1"))
+	phpWantEvents(o, "bug", "bug given up after attempt 1", "batch", "batch", "batch retried after attempt 1", "batch retried after attempt 1",
+		"impatient", "impatient given up after attempt 1")
+}
