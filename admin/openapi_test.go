@@ -211,7 +211,7 @@ func TestDescription(t *testing.T) {
 		worker.Reserve([]byte("rails"), storage.ReserveOptions{})
 	}
 	for _, path := range []string{"classes?limit=1", "queues/rails/classes?class=A", "queues/rails/backlog?state=dead", "search?class=A&search=1&ignore_case=true",
-		"queues/rails/count?state=dead&classes=true&class=A&search=1&ignore_case=true", "job-log"} {
+		"queues/rails/count?state=dead&classes=true&class=A&search=1&ignore_case=true&preview=true", "job-log"} {
 		ask(200, "GET /api/v1/"+path, "")
 	}
 	ask(200, "GET /api/v1/history?range=day", "")
