@@ -65,6 +65,7 @@ class Events(Base):
 
         worker.terminate()
         self.assertEqual(worker.wait(120), 0)
+        self.assertNotIn("celery.pidbox", self.left())
         kinds = ["custom-mark", "task-received", "task-started", "task-succeeded", "worker-offline"]
         self.eventually(lambda: [event["type"] for event in everything if event["type"] != "worker-heartbeat"], kinds)
 

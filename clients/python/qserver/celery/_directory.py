@@ -94,11 +94,14 @@ class Directory:
         its slot, which may otherwise be empty.
         """
         pages = (f"page.{page + 1}" for page in range(int(entry.slot.removeprefix("worker.")) // _PAGE))
-        self.run([self.put(self.name, key, delay=seconds) for key in (*_own_keys(entry.slot, node), *pages)])
+        keys = *_own_keys(entry.slot, node, _heartbeats.in_effect.copy()), *pages
+        self.run([self.put(self.name, key, delay=seconds) for key in keys])
 
     def release(self, entry: Entry, node: str | None = None) -> None:
         if self.holds(entry):
-            keys = [*_own_keys(entry.slot, node), entry.slot] if node else [entry.slot]
+            # A command can still be announced although it is no longer in effect.
+            announced = (_heartbeats.WAKE, _heartbeats.ENABLE) if _heartbeats.in_effect else ()
+            keys = [*_own_keys(entry.slot, node, announced), entry.slot] if node else [entry.slot]
             self.run([self.cancel(self.name, key) for key in keys])
 
     def workers(self, nodes: Sequence[str] | None) -> list[Entry]:
@@ -142,5 +145,5 @@ def _obeying(slot: str, command: str) -> str:
     return f"{slot}+{command}"
 
 
-def _own_keys(slot: str, node: str) -> list[str]:
-    return [_named(slot, node), *(_obeying(slot, command) for command in sorted(_heartbeats.in_effect))]
+def _own_keys(slot: str, node: str, in_effect: Iterable[str]) -> list[str]:
+    return [_named(slot, node), *(_obeying(slot, command) for command in in_effect)]

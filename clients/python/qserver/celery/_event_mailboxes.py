@@ -13,6 +13,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 
 from .._pool import Pool
 from ..errors import PermissionDenied, Refused
@@ -88,7 +89,8 @@ class EventMailboxes(Directory):
         for slot in dead:
             [(words, _)] = self.run([self.cancel(self.name, slot)])
             if words[0] == b"HD":  # otherwise another process is cleaning up
-                self.discard(slot)
+                with suppress(PermissionDenied):  # a producer may only put
+                    self.discard(slot)
         return [slot for slot in renewed if slot not in dead]
 
     def _server_time(self) -> float:
