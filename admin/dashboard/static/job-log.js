@@ -41,7 +41,9 @@ function covered({ node, off, error, from, to, begins, gaps = [] }) {
 
 /** @type {(attempt: Attempt) => Node} */
 function attemptLine({ time, outcome, id, wait_ms, run_ms, worker, node, trace, error }) {
-  const details = [t('history.times', { wait: dur(wait_ms), run: dur(run_ms) }), `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace && `${t('msg.trace')} ${trace}`];
+  const ackedEarly = outcome === 'skipped' && error === 'acked_early'; // the job ran after its ack, for an unknown time
+  const times = ackedEarly ? t('history.waited', { wait: dur(wait_ms) }) : t('history.times', { wait: dur(wait_ms), run: dur(run_ms) });
+  const details = [times, `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace && `${t('msg.trace')} ${trace}`];
   return h(
     'div.attempt',
     h('time', { datetime: time, title: time }, moment(time)),
