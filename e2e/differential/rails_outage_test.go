@@ -28,6 +28,9 @@ func TestOutagesOfRails(t *testing.T) {
 		worker:  railsOutageWorker("OutageJob"),
 		waiting: func(o *outage) int { return railsCount(o, o.redisCLI("LLEN", "queue:default")) },
 		failed:  func(o *outage) int { return railsCount(o, o.redisCLI("ZCARD", "dead")) },
+
+		// A full Redis still lets Sidekiq pop jobs, but not store their failures.
+		controlLoses: []string{"out of memory"},
 	})
 }
 
