@@ -23,8 +23,14 @@ func TestOutagesOfCelery(t *testing.T) {
 	)
 }
 
+// celeryControlLoses lists the faults in which Celery on its old broker fails or strands the tasks that it has prefetched.
+var celeryControlLoses = []string{
+	"stopped", "read-only", "standby", "no free connection",
+	"out of memory", "too few replicas", "busy with a script", "changed password",
+}
+
 // celeryOutage returns testdata/celery/outage.py, with use as its TEST_STORE.
-func celeryOutage(name, use, pool string, store storeKind, controlLoses ...string) outageApp {
+func celeryOutage(name, use, pool string, store storeKind) outageApp {
 	python := func(o *outage, args ...string) *exec.Cmd {
 		argv := append(harness.Newest.Argv(o.T, "python3"), args...)
 		cmd := exec.Command(argv[0], argv[1:]...)
@@ -56,7 +62,7 @@ func celeryOutage(name, use, pool string, store storeKind, controlLoses ...strin
 		},
 		failed:       celeryFailures,
 		waiting:      celeryWaiting,
-		controlLoses: controlLoses,
+		controlLoses: celeryControlLoses,
 	}
 }
 
