@@ -17,7 +17,9 @@ func TestLaravel(t *testing.T) {
 
 func laravelArtisan(r *run, args ...string) *exec.Cmd {
 	cmd := phpCommand(r, "laravel", []string{"artisan", "package:discover"}, append([]string{"artisan"}, args...)...)
-	cmd.Env = append(cmd.Env, "QSERVER_ADMIN="+r.server.HTTP)
+	if r.backend == qserver {
+		cmd.Env = append(cmd.Env, "QSERVER_ADMIN="+r.server.HTTP)
+	}
 	return cmd
 }
 

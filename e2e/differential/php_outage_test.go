@@ -59,6 +59,8 @@ func TestOutagesOfLaravel(t *testing.T) {
 		failed:  func(o *outage) int { return o.count("job failed") },
 		waiting: func(o *outage) int { return phpCount(o, o.redisCLI("LLEN", "queues:default")) },
 		ciFault: "read-only",
+
+		controlLoses: []string{"out of memory"}, // Redis still delivers jobs, because that frees memory
 	})
 }
 
@@ -68,7 +70,7 @@ func symfonyOutageEnv(o *outage, cmd *exec.Cmd) *exec.Cmd {
 	case o.redis != nil:
 		return phpWithEnv(cmd, "LOCK_DSN="+o.redis.url())
 	case o.backend != qserver:
-		return phpWithEnv(cmd, "DSN_plain=doctrine://default?use_notify=0")
+		return phpWithEnv(cmd, "DSN_plain=doctrine://default")
 	}
 	return cmd
 }
@@ -97,6 +99,8 @@ func TestOutagesOfSymfony(t *testing.T) {
 		produce: func(o *outage) { produce(o, `$this->locks->createLock("job $i", autoRelease: false)->acquire();`) },
 		worker:  worker,
 		waiting: func(o *outage) int { return phpCount(o, o.redisCLI("XLEN", "plain")) },
+
+		controlLoses: []string{"out of memory"}, // Redis still delivers messages
 	})
 }
 
@@ -161,7 +165,7 @@ func TestLaravelWaitsForStores(t *testing.T) {
 		"stopped 1", "stopped 1", "stopped failed: RedisException", "next 1", "next failed: RedisException", "0 left, 3 in failed_jobs")
 }
 
-// The application also has a database, which it does not use and cannot reach.
+// The application also has a database that it cannot reach. Only the last worker's failure transport uses it.
 func TestSymfonyWaitsForStores(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, qserver, redisStore)
@@ -170,7 +174,8 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		$this->send(new Task('bug', $write . 'throw new LogicException;'), 'plain');
 		$this->send(new BatchTask('batch', '$name = "batch"; `+phpBreakRedis+`' . $write), 'plain');
 		$this->send(new BatchTask('batch', $write), 'plain');
-		$this->send(new Task('impatient', $write), 'impatient');`)
+		$this->send(new Task('impatient', $write), 'impatient');
+		$this->send(new Task('bad', 'throw new Errors\UnrecoverableMessageHandlingException;'));`)
 
 	worker := o.start(symfonyWorker(o.run, "plain"))
 	phpAwaitWait(o, worker, 1)
@@ -182,4 +187,11 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 	o.finish(symfonyWorker(o.run, "impatient --limit=1"))
 	phpWantEvents(o, "bug", "bug given up after attempt 1", "batch", "batch", "batch retried after attempt 1", "batch retried after attempt 1",
 		"impatient", "impatient given up after attempt 1")
+
+	worker = o.start(phpWithEnv(symfonyWorker(o.run, "async"), "DSN_failed=doctrine://default"))
+	phpAwaitWait(o, worker, 1)
+	phpStopWaitingWorker(o, worker)
+	if state := o.server.State(t, "async"); state.Ready != 1 {
+		t.Errorf("got %+v after the failure transport was down, want 1 ready message", state)
+	}
 }

@@ -30,7 +30,11 @@ final class MemcachedValue
                 3 => str_starts_with($data, '1'),
                 4 => self::call('unserialize', $data),
                 5 => self::call('igbinary_unserialize', $data),
-                6 => json_decode($data, Host::setting('memcached.serializer') === 'json_array', flags: JSON_THROW_ON_ERROR),
+                6 => json_decode(
+                    $data,
+                    Host::setting('memcached.serializer') === 'json_array',
+                    flags: JSON_THROW_ON_ERROR,
+                ),
                 7 => self::call('msgpack_unserialize', $data),
                 default => throw new UnexpectedValueException('unknown type'),
             };

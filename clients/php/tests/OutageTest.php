@@ -92,13 +92,13 @@ final class OutageTest extends TestCase implements Stores
     public function testFrozenStore(): void
     {
         $store = Store::redis(static fn (): int => sleep(600));
-        self::assertSame(Health::Unavailable, Check::run($store, static fn (): bool => true)[0]);
+        self::assertSame(Health::UNAVAILABLE, Check::run($store, static fn (): bool => true)[0]);
     }
 
     public function testRedisThatForbidsTheCheck(): void
     {
         $store = Store::redis(static fn (): never => throw new RuntimeException('NOPERM No permissions'));
-        self::assertSame(Health::Unknown, Check::run($store)[0]);
+        self::assertSame(Health::UNKNOWN, Check::run($store)[0]);
     }
 
     private function guard(): Guard

@@ -27,11 +27,10 @@ final class FailureSenders implements ContainerInterface
 
     public function get(string $id): SenderInterface
     {
-        /** @var SenderInterface $sender */
-        $sender = $this->senders->get($id);
-        return new class ($sender, $this->outages) implements SenderInterface {
+        return new class ($this->senders, $id, $this->outages) implements SenderInterface {
             public function __construct(
-                private readonly SenderInterface $sender,
+                private readonly ContainerInterface $senders,
+                private readonly string $id,
                 private readonly OutageListener $outages,
             ) {
             }
@@ -40,7 +39,7 @@ final class FailureSenders implements ContainerInterface
             {
                 $delivery = $envelope->last(DeliveryStamp::class);
                 try {
-                    $sent = $this->sender->send($envelope);
+                    $sent = $this->senders->get($this->id)->send($envelope); // even creating it may connect
                 } catch (Throwable $error) { // the failure transport may be the first to need the database
                     return $this->outages->giveBack($delivery, $error) ? $envelope : throw $error;
                 }

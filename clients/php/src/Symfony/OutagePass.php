@@ -24,7 +24,8 @@ final class OutagePass implements CompilerPassInterface
 
     public function process(ContainerBuilder $container): void
     {
-        $ifCreated = static fn (string $id) => new Reference($id, ContainerInterface::IGNORE_ON_UNINITIALIZED_REFERENCE);
+        $ifCreated = static fn (string $id): Reference
+            => new Reference($id, ContainerInterface::IGNORE_ON_UNINITIALIZED_REFERENCE);
 
         $lockStores = $newClients = [];
         foreach (self::lockStores($container) as $id) {

@@ -23,7 +23,7 @@ final class Check
 
     /**
      * @param ?Closure(): bool $cancelled ends the check early, as if it had timed out
-     * @return array{Health, string} as Store::ask() does
+     * @return array{Health::*, string} as Store::ask() does
      */
     public static function run(Store $store, ?Closure $cancelled = null): array
     {
@@ -66,7 +66,7 @@ final class Check
             }
 
             [$health, $reason] = $store->ask();
-            fwrite($channel, "$health->value $reason\n");
+            fwrite($channel, "$health $reason\n");
         } finally {
             Process::signal(posix_getpid(), SIGKILL);
         }
@@ -74,7 +74,7 @@ final class Check
 
     /**
      * @param resource $channel
-     * @return array{Health, string}
+     * @return array{Health::*, string}
      */
     private static function await($channel, ?Closure $cancelled): array
     {
@@ -84,12 +84,12 @@ final class Check
             $line = @fgets($channel);
             if ($line !== false) {
                 [$health, $reason] = explode(' ', substr($line, 0, -1), 2);
-                return [Health::from($health), $reason];
+                return [$health, $reason];
             }
             if (stream_get_meta_data($channel)['eof']) {
-                return [Health::Unknown, 'the check has crashed'];
+                return [Health::UNKNOWN, 'the check has crashed'];
             }
         } while (Clock::now() < $deadline && !($cancelled !== null && $cancelled()));
-        return [Health::Unavailable, 'no answer within ' . self::SECONDS . ' seconds'];
+        return [Health::UNAVAILABLE, 'no answer within ' . self::SECONDS . ' seconds'];
     }
 }

@@ -118,13 +118,14 @@ final class Guard
         $nextReminder = 0;
         for ($failures = 1; !($this->stopping)(); $failures++) {
             if (Clock::now() >= $nextReminder) {
-                ($this->log)("$store->name does not accept writes ($reason), so the worker takes no jobs until it does");
+                $effect = 'so the worker takes no jobs until it does';
+                ($this->log)("$store->name does not accept writes ($reason), $effect");
                 $nextReminder = Clock::now() + self::REMINDER_SECONDS;
             }
 
             Clock::backOff($failures);
             [$health, $reason] = Check::run($store, $this->stopping);
-            if ($health === Health::Writable || $health === Health::Unknown) {
+            if ($health === Health::WRITABLE || $health === Health::UNKNOWN) {
                 ($this->log)("$store->name accepts writes again");
                 return;
             }
@@ -135,13 +136,13 @@ final class Guard
     private function problemOf(Store $store, ?Throwable $error, ?Closure $cancelled = null): ?string
     {
         [$health, $reason] = Check::run($store, $cancelled);
-        if ($store->name === Store::DATABASE && $health === Health::Writable) {
+        if ($store->name === Store::DATABASE && $health === Health::WRITABLE) {
             $this->databaseWasWritable = true;
         }
 
         return match ($health) {
-            Health::Unavailable => $reason,
-            Health::ReadOnly => $this->databaseWasWritable || Evidence::triedToWrite($error) ? $reason : null,
+            Health::UNAVAILABLE => $reason,
+            Health::READ_ONLY => $this->databaseWasWritable || Evidence::triedToWrite($error) ? $reason : null,
             default => null,
         };
     }

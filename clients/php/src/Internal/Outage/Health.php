@@ -9,12 +9,12 @@ namespace Qserver\Internal\Outage;
  *
  * @internal
  */
-enum Health: string
+final class Health
 {
-    case Writable = 'writable';
+    public const WRITABLE = 'writable';
     /** Only a database has this state, since it may be read-only by design. Such a Redis is unavailable. */
-    case ReadOnly = 'read-only';
-    case Unavailable = 'unavailable';
+    public const READ_ONLY = 'read-only';
+    public const UNAVAILABLE = 'unavailable';
     /** The check is not permitted or not supported, or the store is declared read-only. */
-    case Unknown = 'unknown';
+    public const UNKNOWN = 'unknown';
 }

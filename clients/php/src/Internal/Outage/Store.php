@@ -30,7 +30,7 @@ final class Store
     /** Matches the replies of a working store that does not permit or understand the question. */
     private const UNSUPPORTED = '/\bNOPERM\b|unknown command|SQLSTATE\[(42|0A)\w+\]:|Unknown system variable/';
 
-    /** @param Closure(): Health $ask */
+    /** @param Closure(): Health::* $ask */
     private function __construct(public readonly string $name, private readonly Closure $ask)
     {
     }
@@ -47,9 +47,9 @@ final class Store
             str_contains($driver, 'mysql'), $driver === 'mariadb' => self::MYSQL,
             default => null,
         };
-        return new self(self::DATABASE, static function () use ($question, $connect): Health {
+        return new self(self::DATABASE, static function () use ($question, $connect): string {
             $query = $connect();
-            return $question === null ? Health::Writable : Health::from($query($question));
+            return $question === null ? Health::WRITABLE : $query($question);
         });
     }
 
@@ -60,7 +60,7 @@ final class Store
      */
     public static function redis(Closure $connect): self
     {
-        return new self(self::REDIS, static function () use ($connect): Health {
+        return new self(self::REDIS, static function () use ($connect): string {
             $client = $connect();
             if (is_a($client, 'Predis\ClientInterface')) {
                 $reply = $client->set(self::KEY, '1', 'XX');
@@ -69,11 +69,11 @@ final class Store
                 $client->set(self::KEY, '1', ['xx']);
                 $refusal = method_exists($client, 'getLastError') ? $client->getLastError() : null;
             }
-            return $refusal ? throw new \RuntimeException($refusal) : Health::Writable;
+            return $refusal ? throw new \RuntimeException($refusal) : Health::WRITABLE;
         });
     }
 
-    /** @return array{Health, string} with the reason, if writes are refused. It blocks for as long as the store does */
+    /** @return array{Health::*, string} with the reason, if writes are refused. It blocks if the store hangs */
     public function ask(): array
     {
         try {
@@ -81,7 +81,7 @@ final class Store
         } catch (Throwable $error) {
             $isUnsupported = $error instanceof Error || preg_match(self::UNSUPPORTED, $error->getMessage());
             $reason = trim(explode("\n", $error->getMessage())[0]);
-            return [$isUnsupported ? Health::Unknown : Health::Unavailable, $reason];
+            return [$isUnsupported ? Health::UNKNOWN : Health::UNAVAILABLE, $reason];
         }
     }
 }
