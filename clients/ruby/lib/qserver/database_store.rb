@@ -19,8 +19,7 @@ module Qserver
     def note_failure(error)
       pool = primary_pool or return
 
-      # Before Rails 7.1, an attempt to connect leaves nothing in the pool.
-      @pool = pool if pool.connections.any? || causes(error).any?(::ActiveRecord::ConnectionNotEstablished)
+      @pool = pool if @pool || pool.connections.any? || failed_to_connect?(error)
       @written = true if refused_write?(error)
     end
 
@@ -65,6 +64,11 @@ module Qserver
 
       base = ::ActiveRecord::Base
       base.connection_handler.retrieve_connection_pool(base.name, role: base.default_role, shard: base.default_shard)
+    end
+
+    # Before Rails 7.1, an attempt to connect leaves nothing in the pool, and each driver raises its own errors.
+    def failed_to_connect?(error)
+      causes(error).any? { |cause| cause.backtrace&.any?(%r{/active_record/connection_adapters/.*new_connection}) }
     end
 
     def causes(error) = Enumerator.produce(error, &:cause).take_while(&:itself)
