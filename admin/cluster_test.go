@@ -229,3 +229,33 @@ func TestForwardedBodyEndsAfterResponseBegins(t *testing.T) {
 		}
 	}
 }
+
+// deadlineRecorder remembers the last read deadline of a connection.
+type deadlineRecorder struct {
+	http.ResponseWriter
+	readDeadline time.Time
+}
+
+func (d *deadlineRecorder) SetReadDeadline(deadline time.Time) error {
+	d.readDeadline = deadline
+	return nil
+}
+
+// After the body, net/http reads on to notice a disconnection. A deadline for that read would cancel a waiting take.
+func TestForwardedBodyLeavesNoReadDeadline(t *testing.T) {
+	proxy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) })
+	follower := &admin.Server{Cluster: &fakeCluster{proxy}}
+	follower.Attach(newStore())
+	defer follower.Close()
+
+	const body = `{"count": 1, "wait": "1m"}`
+	request := httptest.NewRequest("POST", "http://localhost/api/v1/queues/q/take?count=1", strings.NewReader(body))
+	request.RemoteAddr = "127.0.0.1:1234" // without users, only local clients may take
+	response := httptest.NewRecorder()
+	conn := &deadlineRecorder{ResponseWriter: response}
+	follower.Handler().ServeHTTP(conn, request)
+
+	if got := response.Body.String(); got != body || !conn.readDeadline.IsZero() {
+		t.Errorf("the proxy read %q and left the deadline %v, want %q and none", got, conn.readDeadline, body)
+	}
+}
