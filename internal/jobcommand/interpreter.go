@@ -1,6 +1,7 @@
 package jobcommand
 
 import (
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,7 +29,7 @@ var shellSyntax = optionSyntax{
 var nodeSyntax = optionSyntax{
 	hasValue: "-r -C --require --conditions --import --loader --experimental-loader --env-file --env-file-if-exists " +
 		"--disable-warning --dns-result-order --icu-data-dir --openssl-config --redirect-warnings --title " +
-		"--unhandled-rejections",
+		"--unhandled-rejections --tls-keylog --localstorage-file --experimental-config-file --watch-path",
 	hidesScript: "-e -p --eval --print --run",
 }
 
@@ -58,21 +59,38 @@ var interpreters = map[string]optionSyntax{
 }
 
 // launchers are programs that run the command in their arguments, as in "nice -n 5 sh job".
-var launchers = strings.Fields("bundle env flock ionice nice nohup poetry setsid stdbuf timeout uv xargs")
+var launchers = strings.Fields("bundle env flock ionice nice nohup poetry setsid stdbuf sudo time timeout uv xargs")
 
-// scriptOf returns the path of the script that command gives to an interpreter, or "" if it finds none.
+// scriptOf returns the path of the script that command gives to an interpreter or a launcher, or "" if it finds none.
 func scriptOf(command []string) string {
+	expectsLock := false
 	for i, word := range command {
 		program := strings.TrimRight(filepath.Base(word), "0123456789.")
-		if syntax, ok := interpreters[program]; ok {
-			return syntax.findScript(command[i+1:])
-		}
+		syntax, isInterpreter := interpreters[program]
+		isPath := strings.Contains(word, "/")
 
-		if i == 0 && !slices.Contains(launchers, program) {
-			break
+		switch {
+		case i > 0 && strings.Contains(word, "="): // a variable or an option of the launcher
+		case isInterpreter:
+			return syntax.findScript(command[i+1:])
+		case slices.Contains(launchers, program):
+			expectsLock = program == "flock"
+		case i == 0:
+			return ""
+		case isPath && expectsLock: // a lock file is empty, and may be executable
+			expectsLock = false
+		case isPath && isExecutable(word): // the launcher would pass an empty one to sh
+			return word
+		case isExecutable(word):
+			return "" // a program in PATH, whose arguments follow
 		}
 	}
 	return ""
+}
+
+func isExecutable(program string) bool {
+	_, err := exec.LookPath(program)
+	return err == nil
 }
 
 // findScript returns the script among an interpreter's arguments, or "" if there is none.

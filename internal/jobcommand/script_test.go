@@ -14,6 +14,10 @@ func TestCheckScript(t *testing.T) {
 		}
 	}
 
+	if err := os.WriteFile("log", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
 	for command, wantError := range map[string]bool{
 		"sh empty":                  true,
 		"bin/python3.13 empty job":  true,
@@ -58,6 +62,16 @@ func TestCheckScript(t *testing.T) {
 		"ruby -r empty job":                      false,
 		"node --eval=1 empty":                    false,
 		"timeout 5 sh job sh empty":              false,
+
+		"timeout 5 ./empty":              true,
+		"flock ./log ./empty":            true,
+		"env PHP=/usr/bin/php php empty": true,
+		"flock ./empty ./job":            false,
+		"nice ./job ./empty":             false,
+		"nice ./job --lang php empty":    false,
+		"nice tee ./empty":               false,
+		"xargs -a ./log ./job":           false,
+		"node --tls-keylog empty job":    false,
 	} {
 		if err := CheckScript(strings.Fields(command)); (err != nil) != wantError {
 			t.Errorf("CheckScript(%q) = %v, want an error: %t", command, err, wantError)
