@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
@@ -28,6 +29,18 @@ func (b *bulkRequest) check(sourceQueue string) error {
 		return err
 	}
 	return b.checkOptions()
+}
+
+// checkIDCount returns a usage error if b has more IDs than fit into the request that starts an action.
+func (b *bulkRequest) checkIDCount() error {
+	const maxRequestBytes = 64 << 10 // the server's limit
+	const alwaysFit = 3000           // even if each has 20 digits
+
+	body, err := json.Marshal(b)
+	if len(b.IDs) > alwaysFit && len(body) > maxRequestBytes {
+		return cli.UsageError("%d IDs are too many for one action: pass at most %d at a time", len(b.IDs), alwaysFit)
+	}
+	return err
 }
 
 // checkState returns a usage error if the action b.Do cannot apply to the messages of sourceQueue in b.State. Two

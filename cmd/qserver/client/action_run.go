@@ -26,6 +26,8 @@ type bulkCommand struct {
 	dryRun         bool
 	asJSON         bool
 	stdout, stderr io.Writer
+
+	shownUnread int64 // the number of unread bodies that the preview has warned of
 }
 
 // bulkFlags defines the flags that all bulk commands share: those that select the server, -json, -yes and -dry-run.
@@ -80,6 +82,10 @@ func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(request.To))
 	}
 
+	if err := request.checkIDCount(); err != nil {
+		return err
+	}
+
 	if err := checkGroupFilter(ctx, c.server, request.Filter.Group); err != nil {
 		return err
 	}
@@ -122,8 +128,7 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) er
 	if err != nil {
 		return err
 	}
-	width := terminalWidth(c.stderr)
-	fmt.Fprint(c.stderr, preview.text(width))
+	c.showPreview(preview)
 
 	previewed := preview.Count.Count
 	if previewed == 0 && request.Do != "purge" {
@@ -141,13 +146,25 @@ func (c *bulkCommand) runConfirmed(ctx context.Context, request *bulkRequest) er
 	if err := c.checkServer(ctx, request); err != nil {
 		return err
 	}
-	question := fold(preview.describeAction(), width-len("? [y/n] yes"))
+	question := fold(preview.describeAction(), terminalWidth(c.stderr)-len("? [y/n] yes"))
 	if err := cli.Confirm(question, os.Stdin, c.stderr); err != nil {
 		return err
 	}
 
 	request.limitToPreview(preview.Selection, previewed)
 	return c.perform(ctx, request, previewed)
+}
+
+// showPreview prints the preview of an action that is about to run, unless a script wants only JSON.
+func (c *bulkCommand) showPreview(preview *actionPreview) {
+	if c.commentary() == io.Discard {
+		return
+	}
+
+	fmt.Fprint(c.stderr, preview.text(terminalWidth(c.stderr)))
+	if preview.Unread != nil {
+		c.shownUnread = *preview.Unread
+	}
 }
 
 // limitToPreview limits b to the previewed messages, which the server identifies by the token selection. An older
@@ -167,7 +184,7 @@ func (c *bulkCommand) runWithoutConfirmation(ctx context.Context, request *bulkR
 	if err != nil {
 		return c.performWithoutPreview(ctx, request, err)
 	}
-	fmt.Fprint(c.commentary(), preview.text(terminalWidth(c.stderr)))
+	c.showPreview(preview)
 
 	request.Selection = preview.Selection // a token that limits the action to the previewed messages
 	err = c.perform(ctx, request, preview.Count.Count)
@@ -256,7 +273,7 @@ func (c *bulkCommand) finish(ctx context.Context, request *bulkRequest, previewe
 
 	deletedBySearch := request.Do == "delete" && request.Filter.Search != nil
 	if deletedBySearch && action.Error == "" {
-		c.hintRemainingMatches(ctx, request, action)
+		c.hintRemainingMatches(ctx, request, action.Done)
 	}
 
 	if err := request.incompleteError(c.queue, action); err != nil {

@@ -73,26 +73,19 @@ func (b *bulkRequest) hintWiderSearch(stderr io.Writer) {
 
 // hintRemainingMatches says where the text may remain after a delete by -search, which may be meant to erase a
 // person's data. A failed count is only printed, because the delete has succeeded.
-func (c *bulkCommand) hintRemainingMatches(ctx context.Context, request *bulkRequest, action apitypes.Action) {
+func (c *bulkCommand) hintRemainingMatches(ctx context.Context, request *bulkRequest, deleted int64) {
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
-		var reportedUnread int64
-		if state == request.State && action.Unread != nil {
-			reportedUnread = *action.Unread
-		}
-		c.hintMatchesInState(ctx, request, state, reportedUnread)
+		c.hintMatchesInState(ctx, request, state)
 	}
 	request.hintRecurringMatches(ctx, c.server, c.stderr)
 
-	if action.Done > 0 {
+	if deleted > 0 {
 		fmt.Fprintln(c.commentary(), "the text may remain in other queues, in logs and on disk; see docs/erasure.md")
 	}
 }
 
 // hintMatchesInState repeats the search of request in one state, and says how many messages match or are unreadable.
-// reportedUnread is the number of unreadable ones that the user has been told already.
-func (c *bulkCommand) hintMatchesInState(
-	ctx context.Context, request *bulkRequest, state string, reportedUnread int64,
-) {
+func (c *bulkCommand) hintMatchesInState(ctx context.Context, request *bulkRequest, state string) {
 	selection := bulkRequest{State: state}
 	selection.Filter.Search = request.Filter.Search
 	selection.Filter.IgnoreCase = request.Filter.IgnoreCase
@@ -107,7 +100,12 @@ func (c *bulkCommand) hintMatchesInState(
 		matches := selection.describeCount(c.queue, remaining.Count)
 		fmt.Fprintf(c.stderr, "the text remains in %s: %s\n", matches, request.peekCommandLine(c.queue))
 	}
-	if remaining.Unread != nil && *remaining.Unread > reportedUnread {
+
+	var alreadyShown int64
+	if state == request.State {
+		alreadyShown = c.shownUnread
+	}
+	if remaining.Unread != nil && *remaining.Unread > alreadyShown {
 		unread := selection.describeCount(c.queue, *remaining.Unread)
 		fmt.Fprintf(c.stderr, "the text may remain in %s, which the search could not read\n", unread)
 	}
