@@ -2,7 +2,14 @@
 
 from typing import Any
 
-from celery.signals import beat_init, celeryd_after_setup, worker_init, worker_process_shutdown, worker_shutting_down
+from celery.signals import (
+    beat_init,
+    celeryd_after_setup,
+    worker_init,
+    worker_process_shutdown,
+    worker_shutdown,
+    worker_shutting_down,
+)
 from kombu import Connection, Producer, Queue
 from kombu.pidbox import Mailbox
 from kombu.transport import TRANSPORT_ALIASES
@@ -55,4 +62,5 @@ worker_init.connect(_on_worker_init)
 celeryd_after_setup.connect(_on_worker_setup)
 worker_shutting_down.connect(_on_shutdown)  # at import, to precede the application's receivers
 worker_process_shutdown.connect(_event_sender.flush)  # a child of the pool skips atexit
+worker_shutdown.connect(_event_sender.flush)  # so does a worker that restarts on SIGHUP
 beat_init.connect(_on_beat_init)

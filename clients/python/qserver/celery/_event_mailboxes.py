@@ -61,8 +61,8 @@ class Backlog:
 
 
 class EventMailboxes(Directory):
-    def __init__(self, pool: Pool, name: str) -> None:
-        super().__init__(pool, name)
+    def __init__(self, pool: Pool, name: str, retry: bool = True) -> None:
+        super().__init__(pool, name, retry)
         self._may_peek = True
 
     def register(self, entry: Entry | None) -> Entry:

@@ -53,7 +53,8 @@ class _EventExchange(TopicExchange):
         if not _heartbeats.is_muted(routing_key):
             try:
                 directory = self.channel.state.exchanges[exchange]["directory"]
-                _event_sender.send(self.channel.connection.qserver._pool, directory, json.dumps(message).encode())
+                pool = self.channel.connection.qserver._pool
+                _event_sender.send(pool, directory, json.dumps(message).encode(), _reports_retry(message, routing_key))
             except (ValueError, RuntimeError) as error:  # the name is too long, or no thread can start
                 log.debug("dropping a Celery event: %s", error)
 
@@ -145,6 +146,15 @@ class EventChannel(Channel):
         for consumer_tag in list(self._subscriptions):
             self.basic_cancel(consumer_tag)
         super().close()
+
+
+def _reports_retry(message: dict[str, Any], routing_key: str) -> bool:
+    """Such an event is urgent. If another worker's report of the next try overtook it, monitors would show RETRY
+    forever.
+    """
+    if routing_key == "task.multi":
+        return b"task-retried" in base64.b64decode(message["body"])
+    return routing_key == "task.retried"
 
 
 def _topic_pattern(routing_key: str) -> re.Pattern[str]:
