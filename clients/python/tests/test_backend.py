@@ -79,32 +79,35 @@ class Outage(Case):
         message = "the result backend does not accept writes (ConnectionError)"
         self.eventually(lambda: self.output.read_text().count(message) >= number, True)
 
-    def play(self, pool: str, stop: signal.Signals) -> None:
-        worker = self.start(pool)
+    def play(self, pool: str, stop: signal.Signals, *cases: str, **settings: object) -> None:
+        """Starts an outage for each of the cases, and one more in which the worker is stopped."""
+        worker = self.start(pool, **settings)
         self.eventually((self.dir / "log.read").exists, True)  # the worker has seen that the backend permits its probe
 
         chord = {"chord": {"task": "body"}, "group_id": "group", "ignore_result": True}
-        for number, (name, args, options, counts, events) in enumerate((
-            ("untracked", ["runs"], {"task_id": "a"}, {"reserved": 1}, ["runs", "a SUCCESS"]),
-            ("unstored", ["runs"], chord, {"reserved": 1}, ["runs", "chord updated"]),
-            ("tracked", ["runs"], {"task_id": "b"}, {"ready": 1}, ["b STARTED", "runs", "b SUCCESS"]),
-            ("dependent", ["failed"], {"ignore_result": True}, {"ready": 1}, ["failed written"]),
-            ("dependent", ["discarded", True], {"ignore_result": True}, {"ready": 1}, ["discarded written"]),
-        ), 1):
+        known = {
+            "result": ("untracked", ["runs"], {"task_id": "a"}, {"reserved": 1}, ["runs", "a SUCCESS"]),
+            "chord": ("unstored", ["runs"], chord, {"reserved": 1}, ["runs", "chord updated"]),
+            "start": ("tracked", ["runs"], {"task_id": "b"}, {"ready": 1}, ["b STARTED", "runs", "b SUCCESS"]),
+            "failure": ("dependent", ["failed"], {"ignore_result": True}, {"ready": 1}, ["failed written"]),
+            "discard": ("dependent", ["dropped", True], {"ignore_result": True}, {"ready": 1}, ["dropped written"]),
+        }
+        for number, case in enumerate(cases, 1):
+            name, args, options, counts, events = known[case]
             self.log.write_text("")
             with self.outage():
                 self.send(name, *args, **options)
                 self.await_pause(number)
                 self.wait_counts(**counts)
             self.wait_counts()
-            self.assertEqual(self.log.read_text().splitlines(), events, f"{name} {args}")
+            self.assertEqual(self.log.read_text().splitlines(), events, case)
 
         self.log.write_text("")
         with self.outage():
             with bulk():
                 for _ in range(3):
                     self.send("untracked", "runs")
-            self.await_pause(6)
+            self.await_pause(len(cases) + 1)
             if pool != "gevent":  # its full pool can block the event loop, which holds the next task
                 self.wait_counts(reserved=1, ready=2)
             worker.send_signal(stop)
@@ -113,16 +116,18 @@ class Outage(Case):
         self.assertEqual(self.log.read_text(), "runs\n")
 
     def test_prefork(self) -> None:
-        self.play("prefork", signal.SIGTERM)
+        cases = "result", "chord", "start", "failure", "discard"
+        self.play("prefork", signal.SIGTERM, *cases, result_backend_always_retry=True)
 
+    # The other pools differ only in how they wait, give a task back and stop.
     def test_solo(self) -> None:
-        self.play("solo", signal.SIGTERM)
+        self.play("solo", signal.SIGTERM, "start")
 
     def test_threads(self) -> None:
-        self.play("threads", signal.SIGQUIT)
+        self.play("threads", signal.SIGQUIT, "failure")
 
     def test_gevent(self) -> None:
-        self.play("gevent", signal.SIGTERM)
+        self.play("gevent", signal.SIGTERM, "result")
 
 
 class Stores(Case):

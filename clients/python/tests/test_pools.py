@@ -128,6 +128,7 @@ class Pool:
         self.assertEqual([self.runs(body) for body in ("eta", *waiting)], [1] * 6)
         self.assertNotIn("errback", self.log.read_text())
 
+    @only("prefork", reason="the transport recognizes a copy before any pool sees it")
     def test_server_crash_starts_no_second_copy(self):
         """The crash loses the leases, unless the machine is so slow that they reach the disk first."""
         server = self.enterContext(closing(Server()))

@@ -33,7 +33,7 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                 return write(backend, *args, **kwargs)
             except (MemoryError, StoreDown):
                 raise
-            except Exception:
+            except Exception as error:
                 outage = outage_of(backend.app)
                 store = outage.store_of(backend) if outage else None
                 if not outage or not store or store.in_transaction():
@@ -42,8 +42,8 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                 store.status.used = True
                 store.disconnect(backend)
                 if outage.is_down(store):
-                    if _is_start(*args, **kwargs):
-                        raise
+                    if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
+                        raise StoreDown(f"{store.name} cannot store the state STARTED", requeue=True) from error
                     outage.wait(store)
                     reconnected = False
                 elif not reconnected and (idempotent or isinstance(store, Redis)):  # Redis keeps a chord in a set

@@ -4,17 +4,20 @@ A crash or failover can lose the newest leases, and a network failure lets them 
 copy of the task then, or have run it. That copy takes over the new delivery, so that no second one starts.
 """
 
+import time
 from collections import OrderedDict
 
 from .._commands import Command
 from ..records import Job
 
-_Message = tuple[str, int, int]  # queue, ID, and a hash of the body, which a job key can replace
+_Message = tuple[str, int, int, int]
 _MIN_ACKS = 1024
+_ACK_LIFETIME = 120  # seconds. A task that returns later may come from a restored backup, with its chain still to send
 
 
 def _message(job: Job) -> _Message:
-    return job.queue, job.id, hash(job.body)
+    """A server that has lost records uses their IDs again, and a replacement by job key changes only the body."""
+    return job.queue, job.id, getattr(job, "enqueued_ms"), hash(job.body) if job.key else 0
 
 
 class Redeliveries:
@@ -22,11 +25,12 @@ class Redeliveries:
 
     def __init__(self) -> None:
         self._latest: dict[_Message, Job] = {}  # the latest delivery of each unsettled message
-        self._acks: OrderedDict[_Message, Command] = OrderedDict()
+        self._acks: OrderedDict[_Message, tuple[Command, float]] = OrderedDict()  # each with its expiry
 
     def ack_of(self, job: Job) -> Command | None:
-        """Returns the ack of an earlier delivery, which the server must have missed."""
-        return self._acks.get(_message(job))
+        """Returns the recent ack of an earlier delivery, which the server must have missed."""
+        entry = self._acks.get(_message(job))
+        return entry[0] if entry and time.monotonic() < entry[1] else None
 
     def add(self, job: Job) -> Job | None:
         """Records a delivery, and returns the unsettled one that it supersedes."""
@@ -42,7 +46,7 @@ class Redeliveries:
         """Returns the delivery to report the outcome for. ack is None if the message stays on the server."""
         message = _message(job)
         if ack:
-            self._acks[message] = ack
-            if len(self._acks) > _MIN_ACKS + prefetch_limit:
+            self._acks[message] = ack, time.monotonic() + _ACK_LIFETIME
+            while len(self._acks) > _MIN_ACKS + prefetch_limit:
                 self._acks.popitem(last=False)
         return self._latest.pop(message, job)

@@ -132,7 +132,9 @@ class Consumer(consumer.Consumer):
             tasks.channel.withdraw(keep={request.message.delivery_tag for request in sent if request})
 
         tasks.channel.requeue_arrived()  # the event loop may be blocked by a task that waits to store its result
-        transport.call_soon(withdraw)
+        in_process = type(self.pool).__module__ in _IN_PROCESS_POOLS
+        if in_process or hasattr(getattr(self.pool, "_pool", None), "outbound_buffer"):  # others would start them anyway
+            transport.call_soon(withdraw)
 
     def _resume_children(self) -> None:
         """A stopped child would keep its task, whose lease the keeper extends forever."""

@@ -34,6 +34,9 @@ class Database(CacheBackend):
         Path(os.environ["TEST_LOG"] + ".read").touch()
         return super()._get_task_meta_for(task_id)
 
+    def exception_safe_to_retry(self, exc: Exception) -> bool:
+        return isinstance(exc, ConnectionError)
+
     def on_chord_part_return(self, request: object, *args: object, **kwargs: object) -> None:
         write("chord updated")
 
