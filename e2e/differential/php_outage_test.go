@@ -149,20 +149,67 @@ func TestLaravelWaitsForStores(t *testing.T) {
 		dispatch(new Job('fails', $break . '$first and $this->fail();'));
 		dispatch(new Job('discarded', $break . $write))->through([new App\DiscardOnError]);
 		dispatch(new Job('counted', $break . $write, tries: 5, maxExceptions: 1));
+		dispatch(new App\JobOfMissingModel('missing', $break . '$first and throw new Illuminate\Database\Eloquent\ModelNotFoundException;'));
 		dispatch(new Job('stopped', $break . $write));
 		dispatch(new Job('next', $write));`)
 
 	worker := laravelWork(o.run, "")
-	for n := 1; n <= 3; n++ {
+	for n := 1; n <= 4; n++ {
 		phpAwaitWait(o, worker, n)
 		phpRepairRedis(o)
 	}
-	phpAwaitWait(o, worker, 4)
+	phpAwaitWait(o, worker, 5)
 	phpStopWaitingWorker(o, worker)
 
 	laravelDrain(o.run, "", "WAIT_FOR_STORES=0")
 	phpWantEvents(o, "bug 1", "bug failed: LogicException", "fails 1", "fails 1", "discarded 1", "discarded 1", "counted 1", "counted 1",
-		"stopped 1", "stopped 1", "stopped failed: RedisException", "next 1", "next failed: RedisException", "0 left, 3 in failed_jobs")
+		"missing 1", "stopped 1", "stopped 1", "stopped failed: RedisException", "next 1", "next failed: RedisException", "0 left, 3 in failed_jobs")
+}
+
+// Each of these settings works for the application, so the check must neither misread nor disturb it.
+func TestLaravelStoreSettings(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "TEST_POSTGRES="+t.TempDir())
+	laravelRun(o.run, `$stores = new Qserver\Laravel\ApplicationStores(app());
+		$use = function (string $driver, array $settings) {
+			app()->instance('redis', new Illuminate\Redis\RedisManager(app(), $driver, ['default' => $settings]));
+			return app('redis');
+		};
+		$server = ['host' => '127.0.0.1', 'port' => parse_url(getenv('TEST_REDIS'), PHP_URL_PORT)];
+
+		$use('phpredis', $server + ['database' => 99])->get('key');
+		note('refused SELECT: ' . $stores->redis(null)['redis default']->ask()[0]);
+
+		$use('list', [$server])->extend('list', fn () => new class extends Illuminate\Redis\Connectors\PhpRedisConnector {
+			public function connect(array $config, array $options) { return parent::connect(array_pop($config), $options); }
+		})->get('key');
+		note('list of servers: ' . $stores->redis(null)['redis default']->ask()[0]);
+
+		foreach (['plain' => false, 'persistent' => true] as $name => $persistent) {
+			$held = $use('phpredis', $server + ['persistent' => $persistent])->connection();
+			$id = $held->client()->rawCommand('client', 'id');
+			$stores->disconnect('Redis');
+			note("$name: " . ($held->client()->rawCommand('client', 'id') === $id ? 'open' : 'closed'));
+		}
+
+		ini_set('zend.exception_ignore_args', '0');
+		$nowhere = ['host' => getenv('TEST_DIR') . '/no-socket', 'port' => 0];
+		app()->instance('redis', new Illuminate\Redis\RedisManager(app(), 'phpredis', ['default' => $nowhere, 'other' => $nowhere]));
+		foreach (['default', 'other'] as $name) {
+			try { app('redis')->connection($name); } catch (RedisException $e) { note("$name refused: " . count($stores->redis($e))); }
+		}
+
+		DB::connection();
+		$stores->disconnect('the database');
+		note('PDO: ' . get_debug_type(DB::getRawPdo()));
+
+		note('own database: ' . $stores->database(new PDOException)?->name);
+		config(['database.connections.pgsql.database' => 'tenant']);
+		note('tenant: ' . get_debug_type($stores->database(new PDOException)));`)
+
+	phpWantEvents(o, "refused SELECT: writable", "list of servers: writable", "plain: open", "persistent: closed",
+		"default refused: 1", "other refused: 0", "PDO: Closure", "own database: the database", "tenant: null")
 }
 
 // The application also has a database that it cannot reach. Only the last worker's failure transport uses it.

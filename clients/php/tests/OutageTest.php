@@ -49,6 +49,7 @@ final class OutageTest extends TestCase implements Stores
             'no longer writable' => ['writable', 'read-only', $bug, true],
             'read-only by design' => ['read-only', 'read-only', $bug, false],
             'read-only since before the start' => ['read-only', 'read-only', $refusal, true],
+            'another service is read-only' => ['read-only', 'read-only', new RuntimeException('read-only mode'), false],
             'declared read-only' => ['unknown', 'unknown', $refusal, false],
             'check not permitted' => ['writable', new PDOException('SQLSTATE[42501]: Insufficient'), $bug, false],
         ];
@@ -76,6 +77,35 @@ final class OutageTest extends TestCase implements Stores
             $guard->recover();
         }
         self::assertSame([true, true, true, false], $excused);
+    }
+
+    public function testRestartOfDatabaseThatIsReadOnlyByDesign(): void
+    {
+        $log = [];
+        $stopping = static function () use (&$log): bool {
+            return count($log) > 1;
+        };
+        $guard = new Guard($this, $stopping, static function (string $line) use (&$log): void {
+            $log[] = $line; // a worker that keeps waiting adds a reminder
+        });
+        $this->answer = new PDOException('SQLSTATE[08006] [7] no route');
+        self::assertTrue($guard->excuses(self::job(), $this->answer));
+
+        $this->answer = 'read-only';
+        $guard->recover();
+        self::assertSame('the database accepts writes again', $log[1]);
+    }
+
+    /**
+     * @testWith ["00", "writable"]
+     *           ["OFFOFF", "writable"]
+     *           ["01", "read-only"]
+     *           ["ONOFF", "read-only"]
+     */
+    public function testMysqlAndMariadb(string $switches, string $want): void
+    {
+        $store = Store::database('mysql', static fn (): Closure => static fn (): string => $switches);
+        self::assertSame($want, $store->ask()[0]);
     }
 
     public function testConnectionToFormerPrimary(): void

@@ -8,6 +8,7 @@ use Closure;
 use Illuminate\Contracts\Container\Container;
 use Illuminate\Database\Connection;
 use Illuminate\Redis\RedisManager;
+use Illuminate\Support\Arr;
 use Illuminate\Support\ConfigurationUrlParser;
 use PDO;
 use Qserver\Internal\Outage\Check;
@@ -29,16 +30,19 @@ final class ApplicationStores implements Stores
 
     /** The default connection before the first job, which may switch to a tenant's. */
     private readonly string $database;
+    /** Its settings at that time. A job may instead point this connection at a tenant's database. */
+    private readonly mixed $settings;
 
     public function __construct(private readonly Container $app)
     {
         $this->database = (string) $this->config('database.default');
+        $this->settings = $this->currentSettings();
     }
 
     public function database(?Throwable $error): ?Store
     {
         $connection = $this->databaseConnection();
-        if ($connection === null) {
+        if ($connection === null || $this->pointsElsewhere()) {
             return null;
         }
 
@@ -55,11 +59,10 @@ final class ApplicationStores implements Stores
             return [];
         }
 
-        // Laravel keeps no record of a connection that it could not open.
-        $couldNotConnect = Evidence::any($error, self::isFromConnecting(...));
-        $config = (new ReflectionProperty(RedisManager::class, 'config'))->getValue($manager);
+        $config = self::redisConfig()->getValue($manager);
         $stores = [];
         foreach ($this->redisNames() as $name) {
+            $couldNotConnect = Evidence::any($error, static fn (Throwable $e): bool => self::isFromOpening($name, $e));
             $isConfigured = isset($config[$name]) || isset($config['clusters'][$name]);
             if (isset($manager->connections()[$name]) || ($couldNotConnect && $isConfigured)) {
                 $stores["redis $name"] = Store::redis(fn (): object => self::connectToRedis($manager, $name));
@@ -71,15 +74,19 @@ final class ApplicationStores implements Stores
     public function disconnect(string $store): void
     {
         if ($store === Store::DATABASE) {
-            $this->databaseConnection()?->disconnect();
+            $this->databaseConnection()?->reconnect(); // this is lazy. After disconnect(), getPdo() would return null
             return;
         }
 
         $manager = $this->redisManager();
         foreach ($manager?->connections() ?? [] as $name => $connection) {
             $manager->purge($name);
+            // A persistent connection would be reused. Any other stays open for an object that still holds it, since
+            // phpredis 5 would reopen it in database 0.
             try {
-                $connection->disconnect(); // a persistent connection would otherwise be reused
+                if (self::hasPersistentConnections($manager)) {
+                    $connection->disconnect();
+                }
             } catch (Throwable) {
                 // It is closed already.
             }
@@ -94,10 +101,20 @@ final class ApplicationStores implements Stores
         return $isSupported ? $connection : null;
     }
 
+    private function currentSettings(): mixed
+    {
+        return $this->config('database.connections')[$this->database] ?? null;
+    }
+
+    private function pointsElsewhere(): bool
+    {
+        return ($this->currentSettings()['database'] ?? null) !== ($this->settings['database'] ?? null);
+    }
+
     /** @return Closure(string): mixed */
     private function connectToDatabase(): Closure
     {
-        $config = $this->config('database.connections')[$this->database];
+        $config = $this->pointsElsewhere() ? $this->settings : $this->currentSettings(); // a password may be renewed
         $config = (new ConfigurationUrlParser())->parseConfiguration($config);
         unset($config['options'][PDO::ATTR_PERSISTENT]);
         if ($config['driver'] !== 'sqlsrv') { // its driver refuses both options
@@ -128,11 +145,12 @@ final class ApplicationStores implements Stores
         return array_unique(array_filter($names));
     }
 
-    private static function isFromConnecting(Throwable $error): bool
+    /** Laravel keeps no record of a connection that it could not open. If PHP hides the arguments, it may be any. */
+    private static function isFromOpening(string $name, Throwable $error): bool
     {
         foreach ($error->getTrace() as $call) {
             if ($call['function'] === 'resolve' && is_a($call['class'] ?? '', RedisManager::class, true)) {
-                return true;
+                return ($call['args'][0] ?? $name) === $name;
             }
         }
         return false;
@@ -141,18 +159,28 @@ final class ApplicationStores implements Stores
     /** A copy of the manager keeps the application's driver, which may be a custom one. */
     private static function connectToRedis(RedisManager $manager, string $name): object
     {
-        $property = new ReflectionProperty(RedisManager::class, 'config');
-        $config = $property->getValue($manager);
+        $config = self::redisConfig()->getValue($manager);
         array_walk_recursive($config, static function (mixed &$value, int|string $key): void {
             $value = $key === 'persistent' ? false : $value;
         });
-        if (is_array($config[$name] ?? null)) {
+        if (is_array($config[$name] ?? null) && !isset($config[$name][0])) { // Predis also takes a list of servers
             $config[$name] += array_fill_keys(['timeout', 'read_timeout', 'read_write_timeout'], Check::SECONDS);
         }
 
         $copy = clone $manager;
-        $property->setValue($copy, $config);
+        self::redisConfig()->setValue($copy, $config);
         return $copy->resolve($name)->client();
+    }
+
+    private static function hasPersistentConnections(RedisManager $manager): bool
+    {
+        $config = Arr::dot(self::redisConfig()->getValue($manager));
+        return preg_grep('/\.persistent$/', array_keys(array_filter($config))) !== [];
+    }
+
+    private static function redisConfig(): ReflectionProperty
+    {
+        return new ReflectionProperty(RedisManager::class, 'config');
     }
 
     private function config(string $key): mixed

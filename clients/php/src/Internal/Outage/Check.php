@@ -7,6 +7,7 @@ namespace Qserver\Internal\Outage;
 use Closure;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\Clock;
+use Qserver\Internal\Host;
 use Qserver\Internal\Process;
 
 /**
@@ -59,6 +60,7 @@ final class Check
         try {
             pcntl_async_signals(false);
             gc_disable();
+            Host::liftMemoryLimit(); // a fatal error would close them too
             pcntl_sigprocmask(SIG_SETMASK, [SIGTERM, SIGINT, SIGQUIT]);
             if (function_exists('pcntl_signal') && function_exists('pcntl_alarm')) {
                 pcntl_signal(SIGALRM, SIG_DFL);

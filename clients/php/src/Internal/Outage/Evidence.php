@@ -20,7 +20,8 @@ final class Evidence
     private const REFUSED_WRITE = '/SQLSTATE\[25006\]|read.only(=\w+)? (transaction|option|mode)/i';
     private const BROKEN_DATABASE = '/SQLSTATE\[(08|57P)|gone away|Lost connection|Connection refused'
         . '|(closed the|terminating|no) connection|SSL (SYSCALL|connection)/';
-    private const BROKEN_REDIS = '/\b(READONLY|NOAUTH)\b|went away|Connection (lost|refused)|read error on connection/';
+    private const BROKEN_REDIS = '/\b(READONLY|NOAUTH)\b|went away|Connection (lost|refused)|read error on connection'
+        . '|Error while (reading|writing)|Stream is already at the end/';
 
     /** Reports whether the job has used a client of that kind of store, even if it could not connect. */
     public static function triedToUse(string $store, ?Throwable $error): bool
@@ -32,7 +33,7 @@ final class Evidence
     /** Reports whether the job has tried to write to a read-only database. */
     public static function triedToWrite(?Throwable $error): bool
     {
-        return self::mentions($error, self::REFUSED_WRITE);
+        return self::triedToUse(Store::DATABASE, $error) && self::mentions($error, self::REFUSED_WRITE);
     }
 
     /**

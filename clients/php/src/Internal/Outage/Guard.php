@@ -26,7 +26,8 @@ final class Guard
 
     /** @var array<string, Store> those that the process has used. A broken connection no longer shows that */
     private array $used = [];
-    private bool $databaseWasWritable = false;
+    /** The database is not read-only by design: it has accepted writes, or it has refused one to a job. */
+    private bool $expectsWrites = false;
     /** @var ?array{Store, string} the store that is down, and the reason */
     private ?array $outage = null;
     /** @var array<string, string> the kinds of store whose connections may be broken */
@@ -51,7 +52,7 @@ final class Guard
         $database = isset($this->used[Store::DATABASE]) ? null : $this->stores->database(null);
         if ($database !== null) {
             $this->used[Store::DATABASE] = $database;
-            $this->problemOf($database, null, $this->stopping);
+            $this->problemOf($database, $this->stopping);
         }
     }
 
@@ -79,10 +80,11 @@ final class Guard
             return true;
         }
 
+        $this->expectsWrites = $this->expectsWrites || Evidence::triedToWrite($error);
         $this->used += array_filter([Store::DATABASE => $this->stores->database($error)]);
         $this->used += $this->stores->redis($error);
         foreach ($this->used as $store) {
-            $reason = $this->problemOf($store, $error);
+            $reason = $this->problemOf($store);
             if ($reason !== null) {
                 $this->outage = [$store, $reason];
                 return true;
@@ -124,8 +126,8 @@ final class Guard
             }
 
             Clock::backOff($failures);
-            [$health, $reason] = Check::run($store, $this->stopping);
-            if ($health === Health::WRITABLE || $health === Health::UNKNOWN) {
+            $reason = $this->problemOf($store, $this->stopping);
+            if ($reason === null) {
                 ($this->log)("$store->name accepts writes again");
                 return;
             }
@@ -133,16 +135,16 @@ final class Guard
     }
 
     /** Returns why the store is down, or null if it is not. */
-    private function problemOf(Store $store, ?Throwable $error, ?Closure $cancelled = null): ?string
+    private function problemOf(Store $store, ?Closure $cancelled = null): ?string
     {
         [$health, $reason] = Check::run($store, $cancelled);
         if ($store->name === Store::DATABASE && $health === Health::WRITABLE) {
-            $this->databaseWasWritable = true;
+            $this->expectsWrites = true;
         }
 
         return match ($health) {
             Health::UNAVAILABLE => $reason,
-            Health::READ_ONLY => $this->databaseWasWritable || Evidence::triedToWrite($error) ? $reason : null,
+            Health::READ_ONLY => $this->expectsWrites ? $reason : null,
             default => null,
         };
     }

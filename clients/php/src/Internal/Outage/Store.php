@@ -24,9 +24,9 @@ final class Store
         WHEN setting = 'on' AND source IN ('user', 'database user', 'client') THEN 'unknown'
         ELSE 'read-only' END
         FROM pg_settings WHERE name = 'default_transaction_read_only'";
-    private const MYSQL = "SELECT CASE
-        WHEN CONCAT(@@global.read_only, @@global.innodb_read_only) IN ('00', 'OFF0') THEN 'writable'
-        ELSE 'read-only' END";
+    private const MYSQL = 'SELECT CONCAT(@@global.read_only, @@global.innodb_read_only)';
+    /** MySQL spells a switch that is off as 0, and MariaDB as OFF. */
+    private const BOTH_OFF = '/^(0|OFF){2}$/';
     /** Matches the replies of a working store that does not permit or understand the question. */
     private const UNSUPPORTED = '/\bNOPERM\b|unknown command|SQLSTATE\[(42|0A)\w+\]:|Unknown system variable/';
 
@@ -42,14 +42,14 @@ final class Store
      */
     public static function database(string $driver, Closure $connect): self
     {
-        $question = match (true) {
-            str_contains($driver, 'pgsql') => self::POSTGRESQL,
-            str_contains($driver, 'mysql'), $driver === 'mariadb' => self::MYSQL,
-            default => null,
-        };
-        return new self(self::DATABASE, static function () use ($question, $connect): string {
+        return new self(self::DATABASE, static function () use ($driver, $connect): string {
             $query = $connect();
-            return $question === null ? Health::WRITABLE : $query($question);
+            return match (true) {
+                str_contains($driver, 'pgsql') => $query(self::POSTGRESQL),
+                str_contains($driver, 'mysql'), $driver === 'mariadb'
+                    => preg_match(self::BOTH_OFF, $query(self::MYSQL)) ? Health::WRITABLE : Health::READ_ONLY,
+                default => Health::WRITABLE,
+            };
         });
     }
 
@@ -66,8 +66,12 @@ final class Store
                 $reply = $client->set(self::KEY, '1', 'XX');
                 $refusal = is_a($reply, 'Predis\Response\ErrorInterface') ? $reply->getMessage() : null;
             } else {
+                $keepsErrors = method_exists($client, 'getLastError');
+                if ($keepsErrors) { // a hosted Redis may have refused SELECT, which the application ignores
+                    $client->clearLastError();
+                }
                 $client->set(self::KEY, '1', ['xx']);
-                $refusal = method_exists($client, 'getLastError') ? $client->getLastError() : null;
+                $refusal = $keepsErrors ? $client->getLastError() : null;
             }
             return $refusal ? throw new \RuntimeException($refusal) : Health::WRITABLE;
         });
