@@ -222,6 +222,8 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		$this->send(new BatchTask('batch', '$name = "batch"; `+phpBreakRedis+`' . $write), 'plain');
 		$this->send(new BatchTask('batch', $write), 'plain');
 		$this->send(new Task('impatient', $write), 'impatient');
+		$this->send(new Task('partly', "try { $write } finally { throw new Errors\UnrecoverableMessageHandlingException; }"), 'high',
+			new Symfony\Component\Messenger\Stamp\HandledStamp(null, 'another handler'));
 		$this->send(new Task('bad', 'throw new Errors\UnrecoverableMessageHandlingException;'));`)
 
 	worker := o.start(symfonyWorker(o.run, "plain"))
@@ -231,9 +233,14 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		t.Errorf("got %d ready and %d dead, want the batch's 2 messages and 1", state.Ready, state.Dead)
 	}
 
+	// Giving this message back could repeat the handler that has succeeded.
+	worker = o.start(symfonyWorker(o.run, "high"))
+	phpAwaitWait(o, worker, 1)
+	phpStopWaitingWorker(o, worker)
+
 	o.finish(symfonyWorker(o.run, "impatient --limit=1"))
 	phpWantEvents(o, "bug", "bug given up after attempt 1", "batch", "batch", "batch retried after attempt 1", "batch retried after attempt 1",
-		"impatient", "impatient given up after attempt 1")
+		"partly", "partly given up after attempt 1", "impatient", "impatient given up after attempt 1")
 
 	worker = o.start(phpWithEnv(symfonyWorker(o.run, "async"), "DSN_failed=doctrine://default"))
 	phpAwaitWait(o, worker, 1)
