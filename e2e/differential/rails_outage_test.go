@@ -47,7 +47,8 @@ func TestRailsWithoutOutage(t *testing.T) {
 		{"stale connection", "DemotingJob", "LOGIN", 1, railsOutageThreads},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			testmode.Divide(t, true)
+			// The gem's own tests cover the rest in CI, but cannot run the check's SQL.
+			testmode.Divide(t, test.job != "OutageJob")
 			t.Parallel()
 			o := newOutage(t, qserver, postgresStore)
 			o.env = append(o.env, "TEST_JOBS=12")

@@ -19,7 +19,21 @@ class StoreJob < ActiveJob::Base
   def perform(*) = action.call(self)
 end
 
-# Answers every SET with its reply, and anything else with OK.
+# Lets the worker's check find in SQLite what only a database server can do.
+module FakeDatabase
+  mattr_accessor :read_only, :on_connect, :answers
+
+  def connect = super.tap { FakeDatabase.on_connect&.call }
+  def read_only?(_) = FakeDatabase.read_only.tap { |answer| FakeDatabase.answers << answer }
+
+  Qserver.const_get(:DatabaseStore).prepend(self)
+end
+
+module PG
+  class ReadOnlySqlTransaction < StandardError; end
+end
+
+# Answers every SET with its reply, rejects the password "wrong", and answers anything else with OK.
 class FakeRedis
   attr_accessor :reply
   attr_reader :writes
@@ -37,6 +51,8 @@ class FakeRedis
     while (header = socket.gets)
       command = Array.new(header[1..].to_i) { socket.gets && socket.gets.chomp }
       @writes << command if command.first == "SET"
+      next socket.write("-WRONGPASS invalid username-password pair\r\n") if command.last == "wrong"
+
       socket.write("#{command.first == "SET" ? @reply : "+OK"}\r\n")
     end
   end
@@ -49,12 +65,16 @@ class OutageTest < Minitest::Test
   def setup
     ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
     StoreJob.hooks = []
+    FakeDatabase.read_only = FakeDatabase.on_connect = nil
+    FakeDatabase.answers = []
     @runs = []
     @order = Order.create!
     configure(max_deliveries: 1)
   end
 
   def teardown
+    @worker&.stop
+    enqueue # ends the worker's wait for a job
     stop
     restore_database
     CONFIG.wait_for_stores = true
@@ -164,6 +184,91 @@ class OutageTest < Minitest::Test
     refute_includes @log.string, "during an outage"
   end
 
+  def assert_dead_without_a_wait(count = 1)
+    await("the jobs") { counts == { dead: count } || @log.string.include?("during an outage") }
+    assert_equal({ dead: count }, counts)
+    refute_includes @log.string, "does not accept writes"
+  end
+
+  def test_database_that_was_always_read_only
+    FakeDatabase.read_only = true
+    StoreJob.action = ->(_) { raise IOError }
+    enqueue
+    start
+    assert_dead_without_a_wait
+
+    StoreJob.action = ->(_) { raise PG::ReadOnlySqlTransaction }
+    enqueue
+    await_wait
+  end
+
+  def test_database_that_becomes_read_only_before_the_first_failure
+    FakeDatabase.read_only = false
+    StoreJob.action = ->(_) { raise IOError }
+    start
+    await("the first check") { !FakeDatabase.answers.empty? }
+
+    FakeDatabase.read_only = true
+    enqueue
+    await_wait
+  end
+
+  def test_connection_that_a_failover_has_left_read_only
+    FakeDatabase.read_only = false
+    StoreJob.action = lambda do |_|
+      @runs << Order.lease_connection
+      raise PG::ReadOnlySqlTransaction if @runs.last.equal?(@runs.first)
+    end
+    2.times { enqueue }
+    start
+    await("the jobs") { counts.keys == [:dead] }
+    assert_equal({ dead: 1 }, counts)
+  end
+
+  def test_worker_that_holds_the_last_connection
+    ActiveRecord::Base.connection_pool.disconnect!
+    FakeDatabase.on_connect = -> { raise "too many connections" if Order.connection_pool.connections.any? }
+    StoreJob.action = ->(_) { raise IOError if Order.first }
+    enqueue
+    start
+    assert_dead_without_a_wait
+  end
+
+  def test_driver_that_the_check_does_not_suit
+    FakeDatabase.on_connect = -> { raise NoMethodError }
+    StoreJob.action = ->(_) { raise IOError }
+    enqueue
+    start
+    assert_dead_without_a_wait
+  end
+
+  # Each outage lasts until the worker has noticed it.
+  def begin_outage
+    waits = @log.string.scan("does not accept writes").size
+    FakeDatabase.on_connect = -> { raise "restarting" if @log.string.scan("does not accept writes").size == waits }
+  end
+
+  def test_job_that_causes_outages
+    StoreJob.action = ->(_) { raise IOError if begin_outage && (@runs << :ran) }
+    enqueue
+    start
+    await("the job") { counts == { dead: 1 } || @runs.size > 6 }
+    assert_equal 6, @runs.size
+  end
+
+  def test_job_whose_arguments_meet_many_outages
+    StoreJob.action = ->(_) { @runs << :ran }
+    enqueue(@order)
+    test = self
+    failures = 0
+    Order.define_singleton_method(:find) { |id| (failures += 1) > 7 ? super(id) : test.begin_outage && raise(IOError) }
+    start
+    await("the job") { counts.empty? }
+    assert_equal [:ran], @runs
+  ensure
+    Order.singleton_class.remove_method(:find)
+  end
+
   def test_unused_database
     StoreJob.action = ->(_) { raise IOError }
     enqueue
@@ -203,6 +308,26 @@ class OutageTest < Minitest::Test
     await("the job") { counts.empty? }
     assert_equal ["OK"], @runs
     assert_equal [%w[SET lock 1], %w[SET qserver-probe 1 XX]], redis.writes.uniq
+  end
+
+  def test_wrong_password_of_one_job
+    url = fake_redis.url
+    StoreJob.action = ->(job) { RedisClient.new(url: url, password: job.arguments.first, protocol: 2, timeout: 50).call("PING") }
+    %w[right wrong].each { |password| enqueue(password) }
+    start
+    assert_dead_without_a_wait
+  end
+
+  # Nothing connects here.
+  def test_redis_that_is_only_a_default
+    fake_redis
+    ENV.delete("REDIS_URL")
+    store = Qserver.const_get(:RedisStore)
+    store.remember(RedisClient.config)
+    assert_empty store.in_use
+
+    ENV["REDIS_URL"] = RedisClient.config.server_url
+    assert_equal 1, store.in_use.size
   end
 
   def test_redis_that_does_not_count

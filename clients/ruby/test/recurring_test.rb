@@ -377,6 +377,14 @@ class RecurringTest < FilesCase
     assert_equal([["direct", "short", 7], ["checked", nil, nil]], ReportJob.runs.map { |run| run.values_at(:first, :format, :priority) })
   end
 
+  def test_secret_arguments_are_not_stored
+    NotedJob.log_arguments = false
+    update(secret: task(class: "NotedJob", args: "hunter2"))
+    refute_includes stored.values.first.fetch("body"), "hunter2"
+  ensure
+    NotedJob.log_arguments = true
+  end
+
   def test_run_that_died_of_a_missing_task_can_be_redriven
     update(waiting: task(args: "kept"))
     trigger(:waiting)

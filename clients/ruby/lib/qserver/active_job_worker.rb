@@ -14,7 +14,7 @@ module Qserver
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
-                           :trigger, :on_start, :stores, :recoveries, :checked_error, :excused)
+                           :trigger, :on_start, :stores, :message_id, :recoveries, :checked_error, :excused)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
@@ -52,6 +52,7 @@ module Qserver
       end
 
       ActiveSupport.run_load_hooks(:qserver_worker, self)
+      @stores&.start
       super
     rescue StandardError, ScriptError => e
       ErrorReport.call(e)
@@ -84,6 +85,7 @@ module Qserver
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
       execution.stores = @stores
+      execution.message_id = job.id
       execution.recoveries = @stores&.recoveries
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
@@ -140,21 +142,24 @@ module Qserver
     def conclude(client, slot, job, error)
       return super unless error && @stores
 
-      excused = excused?(error)
+      excused = excused?(job, error)
       @stores.drop_stale_connections(error)
       return super unless excused
 
+      @stores.excuse(job.id)
       log("#{label(job)} failed during an outage, and goes back without using an attempt: #{describe(error, 1)}")
       settle(job) { client.requeue(job) }
     end
 
     # OutageDetection has judged most errors already. It does not see timeouts, or errors from outside perform_now.
-    def excused?(error)
+    def excused?(job, error)
       return false if error.is_a?(HandledError) || error.is_a?(ForeignMessage)
 
       execution = Thread.current.thread_variable_get(:qserver_execution)
-      original = (error.cause if error.is_a?(PermanentError)) || error
-      original.equal?(execution&.checked_error) ? execution.excused : @stores.check(error)
+      checked = execution&.checked_error
+      return execution.excused if checked && (checked.equal?(error) || checked.equal?(error.cause))
+
+      @stores.check(error) && !@stores.suspect?(job.id)
     end
 
     def report_failure(client, job, error)

@@ -15,12 +15,17 @@ module Qserver
 
     def name = "the database"
 
-    # Learns from a job's error whether the application uses the database, and whether it writes to it.
-    def note_failure(error)
-      pool = primary_pool or return
+    # Returns whether the process has used the database. A job's error can be the only sign of that.
+    def in_use?(error = nil)
+      pool = primary_pool or return false
 
       @pool = pool if @pool || pool.connections.any? || failed_to_connect?(error)
-      @written = true if refused_write?(error)
+      !@pool.nil?
+    end
+
+    # Learns from a job's error whether the application uses the database, and whether it writes to it.
+    def note_failure(error)
+      @written = true if in_use?(error) && refused_write?(error)
     end
 
     # Returns whether the error comes from a write that this database has refused because it is read-only.

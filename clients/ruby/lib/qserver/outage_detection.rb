@@ -18,16 +18,21 @@ module Qserver
     class << self
       # Returns whether an outage has failed the job, even one that is over by now.
       def excused?(job, error, execution)
-        return true if execution.stores.check(error)
-        return true if execution.stores.recoveries != execution.recoveries
+        stores = execution.stores
+        outage = stores.check(error) || stores.recoveries != execution.recoveries
+        return true if outage && !stores.suspect?(execution.message_id)
+        return false unless job.job_id == execution.job_id && ActiveJob::DeserializationError === error
 
-        job.job_id == execution.job_id && ActiveJob::DeserializationError === error && loads_now?(job)
+        # The job has not started, and so cannot have caused the outage. It must not be discarded for it.
+        (outage && !missing_record?(error)) || loads_now?(job)
       end
 
       private
 
+      def missing_record?(error) = defined?(::ActiveRecord::Base) && ::ActiveRecord::RecordNotFound === error.cause
+
       # An outage can be too short for any check to see. Applications discard a job whose arguments do not load, so
-      # these get a second try. The job has not started, and so cannot have caused the error.
+      # these get a second try.
       def loads_now?(job)
         return false unless job.send(:arguments_serialized?)
 

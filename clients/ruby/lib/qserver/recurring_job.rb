@@ -36,9 +36,9 @@ module Qserver
         adapter.is_a?(type) ? adapter : type.new
       end
 
-      # Returns the fields with which a trigger can do without its task.
+      # Returns the fields with which a trigger can do without its task. Secret arguments stay in the file.
       def copy_of(job) # :nodoc:
-        return {} if job.is_a?(RecurringCommandJob)
+        return {} if job.is_a?(RecurringCommandJob) || (job.arguments.any? && !job.class.log_arguments)
 
         arguments = ActiveJob::Arguments.serialize(job.arguments)
         { COPY => { "class" => job.class.name, "args" => arguments, "priority" => job.priority } }

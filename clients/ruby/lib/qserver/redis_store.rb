@@ -9,16 +9,18 @@ module Qserver
   class RedisStore
     # Replies by which a Redis that may well be healthy rejects the check itself.
     UNSUPPORTED = /\A(NOPERM|MOVED|ASK|ERR unknown command)/
+    DEFAULT_ADDRESS = ["localhost", 6379].freeze
+    MAX_LOGINS = 8 # for each address
 
     # A middleware of redis-client. It takes no part in commands.
     module Tracking
       def connect(config)
-        RedisStore.remember(config, connected: false)
-        super.tap { RedisStore.remember(config, connected: true) }
+        RedisStore.remember(config)
+        super.tap { RedisStore.reached(config) }
       end
     end
 
-    @configs = Concurrent::Map.new # by address
+    @configs = Concurrent::Map.new # by address: one for each login, the latest first
 
     class << self
       # Starts to note the process's connections, including those that it has opened while it booted.
@@ -27,20 +29,35 @@ module Qserver
 
         @tracking = true
         ::RedisClient.register(Tracking)
-        clients = ObjectSpace.each_object(::RedisClient).select(&:connected?)
-        clients.each { |client| remember(client.config, connected: true) }
+        ObjectSpace.each_object(::RedisClient).to_a.each do |client|
+          # Asking whether it is connected would close a connection on which another thread awaits a reply.
+          next unless client.instance_variable_get(:@raw_connection)
+
+          remember(client.config)
+          reached(client.config)
+        end
       end
 
-      # Settings that have worked take precedence, so that one job's wrong password is not taken for an outage.
-      def remember(config, connected:)
-        connected ? @configs[address(config)] = config : @configs.put_if_absent(address(config), config)
+      def remember(config)
+        return if config.sentinel? && %i[replica slave].include?(config.instance_variable_get(:@role))
+
+        @configs.compute(address(config)) do |known|
+          [config, *known].uniq { |login| [login.username, login.password, login.db] }.first(MAX_LOGINS)
+        end
+      end
+
+      def reached(config)
+        @default_reached = true if address(config) == DEFAULT_ADDRESS
       end
 
       def in_use
         track # the application may load the gem late
         return [] if @configs.empty?
 
-        [sidekiq_address, default_address].uniq.filter_map { |address| @configs[address] }.map { |config| new(config) }
+        # Action Cable, the cache and Sidekiq all try the default address in an application that has no Redis at all.
+        addresses = [sidekiq_address, url_address].uniq
+        addresses.delete(DEFAULT_ADDRESS) unless @default_reached || ENV.key?("REDIS_URL")
+        addresses.filter_map { |address| @configs[address] }.map { |configs| new(configs) }
       end
 
       private
@@ -56,32 +73,44 @@ module Qserver
         nil # the settings are invalid, or the pool is busy
       end
 
-      def default_address
+      def url_address
         address(::RedisClient.config(url: ENV.fetch("REDIS_URL", nil)))
       rescue StandardError
         nil # the URL is invalid
       end
     end
 
-    def initialize(config)
-      @config = config
+    def initialize(configs)
+      @configs = configs
     end
 
     def name = "Redis"
 
-    # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write.
+    # One login that works is enough, so that one job's wrong password is not taken for an outage.
     def refusal
-      client = ::RedisClient.new(@config)
-      client.call_once("SET", "qserver-probe", "1", "XX")
+      @configs.each do |config|
+        write(config)
+        break
+      rescue ::RedisClient::CommandError
+        raise if config.equal?(@configs.last)
+      end
       nil
+    end
+
+    # Sidekiq and the redis gem replace a broken or read-only connection themselves, and repeat the command.
+    def drop_connections = false
+
+    private
+
+    # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write.
+    def write(config)
+      client = ::RedisClient.new(config)
+      client.call_once("SET", "qserver-probe", "1", "XX")
     rescue ::RedisClient::CommandError => e
       raise unless UNSUPPORTED.match?(e.message)
     ensure
       client&.close
     end
-
-    # Sidekiq and the redis gem replace a broken or read-only connection themselves, and repeat the command.
-    def drop_connections = false
   end
   private_constant :RedisStore
 end

@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require "concurrent/map"
 require_relative "backoff"
 require_relative "database_store"
 require_relative "redis_store"
@@ -14,6 +15,8 @@ module Qserver
     PROMPT = 1 # seconds within which a store that is up refuses a connection
     MAX_PAUSE = 1 # seconds between checks
     REMINDER = 60 # seconds between log lines
+    MAX_EXCUSES = 5 # for one message
+    MAX_MESSAGES = 1000 # whose excuses are counted
 
     # The number of outages that have ended.
     attr_reader :recoveries
@@ -25,7 +28,19 @@ module Qserver
       @recoveries = 0
       @mutex = Mutex.new # guards @checked_at and changes of @waiter
       @checked_at = 0
+      @excuses = Concurrent::Map.new # by message ID
       RedisStore.track
+    end
+
+    # Checks the database once, in the background, when the jobs have begun to use it. If it is read-only later, that
+    # is then known not to be by design, whatever the jobs raise.
+    def start
+      return unless defined?(::ActiveRecord::Base)
+
+      @first_check = Thread.new do
+        sleep MAX_PAUSE until @database.in_use?
+        ask(@database)
+      end
     end
 
     # Returns whether an outage is known. It asks no store.
@@ -49,7 +64,16 @@ module Qserver
       @database.drop_connections if @database.refused_write?(error)
     end
 
-    def close = @waiter&.kill
+    # Notes that the message goes back without using an attempt.
+    def excuse(id)
+      @excuses.clear if @excuses.size >= MAX_MESSAGES
+      @excuses.compute(id) { |count| count.to_i + 1 }
+    end
+
+    # Returns whether the message has met so many outages that it may be their cause, for example by filling Redis.
+    def suspect?(id) = @excuses.fetch(id, 0) >= MAX_EXCUSES
+
+    def close = [@first_check, @waiter].compact.each(&:kill)
 
     private
 
@@ -80,6 +104,8 @@ module Qserver
     def ask(store)
       thread = Thread.new do
         store.refusal
+      rescue NameError, ArgumentError, ScriptError
+        nil # the check does not suit this driver, which says nothing about the store
       rescue StandardError => e
         "#{e.class}: #{e.message.scrub.strip[/.*/]}"
       end
