@@ -70,13 +70,13 @@ final class OutageTest extends TestCase implements Stores
     {
         $guard = $this->guard();
         $excused = [];
-        while (count($excused) < 4) {
+        while (count($excused) < 6) {
             $this->answer = new PDOException('too many connections');
             $excused[] = $guard->excuses(self::job(), null);
             $this->answer = 'writable';
             $guard->recover();
         }
-        self::assertSame([true, true, true, false], $excused);
+        self::assertSame([true, true, true, true, true, false], $excused);
     }
 
     public function testRestartOfDatabaseThatIsReadOnlyByDesign(): void

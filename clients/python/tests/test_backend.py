@@ -151,6 +151,11 @@ class Stores(Case):
             with self.subTest(settings):
                 self.assertEqual(self.outage(**settings).check(), wanted)
 
+    def test_task_that_fails_in_every_outage(self) -> None:
+        outage = self.outage()
+        self.assertEqual([outage.excuses("cause", OSError()) for _ in range(6)], [True] * 5 + [False])
+        self.assertTrue(outage.excuses("other", OSError()))
+
     def test_read_only_database(self) -> None:
         for source, always_written, seen_writable, wanted in (
             ("configuration file", False, False, None),

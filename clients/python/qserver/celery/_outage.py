@@ -9,6 +9,7 @@ import math
 import os
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from functools import cache, wraps
 from typing import Any
@@ -27,6 +28,7 @@ _OUTAGE = "_qserver_outage"  # an attribute of the app
 _GIVE_BACK = "_qserver_give_back"  # an attribute of an exception, because nothing else leaves a child process
 _POLL = 0.1  # seconds between looks at the memory that the processes share
 _REMINDER = 60
+_MAX_EXCUSES = 5  # a task may cause the outage itself, as by filling Redis, and must not be repeated for ever
 
 
 class StoreDown(Reject):
@@ -51,6 +53,7 @@ class Outage:
         self._found_writable: dict[Store, float] = {}  # when the latest successful probe began
         self._backends: dict[tuple[type, str | None], Store | None] = {}  # each thread has its own instance
         self._stores: list[Store] = []
+        self._excuses: Counter[str] = Counter()  # by task ID
 
         if app.conf.broker_transport_options.get("wait_for_stores", True):
             self._find_stores(app)
@@ -88,11 +91,15 @@ class Outage:
         """Reports whether a store that the application uses is down."""
         return self.active() or any(self.is_down(store) for store in self._stores if store.status.used)
 
-    def check_after(self, error: BaseException) -> bool:
+    def excuses(self, task_id: str, error: BaseException) -> bool:
         """Reports whether an outage can explain the error of the calling thread's task."""
         for store in self._stores:
             store.note_failure(error)
-        return self.check() or any(store.drop_stale_connection() for store in self._stores)
+        if not self.check() and not any(store.drop_stale_connection() for store in self._stores):
+            return False
+
+        self._excuses[task_id] += 1
+        return self._excuses[task_id] <= _MAX_EXCUSES
 
     def is_down(self, store: Store) -> bool:
         """Threads that fail together share a probe, or else they could use up the store's connections."""
@@ -182,7 +189,7 @@ def _explains(task: Any, request: Any, error: BaseException) -> bool:
     outage = outage_of(task.app)
     if not outage or request.is_eager:
         return False
-    return outage.check_after(error) or isinstance(error, StoreDown)
+    return outage.excuses(request.id, error) or isinstance(error, StoreDown)
 
 
 @cache

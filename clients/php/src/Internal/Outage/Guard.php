@@ -21,7 +21,7 @@ use Throwable;
 final class Guard
 {
     /** A job may cause the outage itself, as by taking the last free connection. It must not be repeated for ever. */
-    private const MAX_EXCUSES = 3;
+    private const MAX_EXCUSES = 5;
     private const REMINDER_SECONDS = 60;
 
     /** @var array<string, Store> those that the process has used. A broken connection no longer shows that */
