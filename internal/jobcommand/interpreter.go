@@ -61,13 +61,14 @@ var interpreters = map[string]optionSyntax{
 // launchers are programs that run the command in their arguments, as in "nice -n 5 sh job".
 var launchers = strings.Fields("bundle env flock ionice nice nohup poetry setsid stdbuf sudo time timeout uv xargs")
 
+var flockValueOptions = strings.Fields("-w -E --wait --timeout --conflict-exit-code")
+
 // scriptOf returns the path of the script that command gives to an interpreter or a launcher, or "" if it finds none.
 func scriptOf(command []string) string {
 	expectsLock := false
 	for i, word := range command {
 		program := strings.TrimRight(filepath.Base(word), "0123456789.")
 		syntax, isInterpreter := interpreters[program]
-		isPath := strings.Contains(word, "/")
 
 		switch {
 		case i > 0 && strings.Contains(word, "="): // a variable or an option of the launcher
@@ -77,20 +78,18 @@ func scriptOf(command []string) string {
 			expectsLock = program == "flock"
 		case i == 0:
 			return ""
-		case isPath && expectsLock: // a lock file is empty, and may be executable
-			expectsLock = false
-		case isPath && isExecutable(word): // the launcher would pass an empty one to sh
-			return word
-		case isExecutable(word):
-			return "" // a program in PATH, whose arguments follow
+		case strings.HasPrefix(word, "-"):
+		case expectsLock: // a lock file is empty, and may be executable
+			expectsLock = slices.Contains(flockValueOptions, command[i-1])
+		case !strings.Contains(word, "/") && strings.HasPrefix(command[i-1], "-") && command[i-1] != "--":
+			// This may be an option's value, as in "sudo -u git".
+		default:
+			if path, err := exec.LookPath(word); err == nil {
+				return path // the launcher would pass an empty program to sh
+			}
 		}
 	}
 	return ""
-}
-
-func isExecutable(program string) bool {
-	_, err := exec.LookPath(program)
-	return err == nil
 }
 
 // findScript returns the script among an interpreter's arguments, or "" if there is none.

@@ -7,7 +7,9 @@ import (
 )
 
 func TestCheckScript(t *testing.T) {
-	t.Chdir(t.TempDir())
+	dir := t.TempDir()
+	t.Chdir(dir)
+	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 	for name, content := range map[string]string{"job": "#!/bin/sh\n", "empty": "", "-s": ""} {
 		if err := os.WriteFile(name, []byte(content), 0o700); err != nil {
 			t.Fatal(err)
@@ -66,6 +68,10 @@ func TestCheckScript(t *testing.T) {
 		"timeout 5 ./empty":              true,
 		"flock ./log ./empty":            true,
 		"env PHP=/usr/bin/php php empty": true,
+		"flock my.lock ./empty":          true,
+		"flock -w 5 ./empty ./job":       false,
+		"timeout 5 empty":                true,
+		"sudo -u tee sh empty":           true,
 		"flock ./empty ./job":            false,
 		"nice ./job ./empty":             false,
 		"nice ./job --lang php empty":    false,
