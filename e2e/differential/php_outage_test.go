@@ -201,6 +201,7 @@ func TestLaravelStoreSettings(t *testing.T) {
 		}
 
 		DB::connection();
+		Event::listen(Illuminate\Database\Events\ConnectionEstablished::class, fn () => throw new PDOException);
 		$stores->disconnect('the database');
 		note('PDO: ' . get_debug_type(DB::getRawPdo()));
 

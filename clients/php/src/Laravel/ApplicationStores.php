@@ -74,7 +74,11 @@ final class ApplicationStores implements Stores
     public function disconnect(string $store): void
     {
         if ($store === Store::DATABASE) {
-            $this->databaseConnection()?->reconnect(); // this is lazy. After disconnect(), getPdo() would return null
+            try {
+                $this->databaseConnection()?->reconnect(); // this is lazy. After disconnect(), getPdo() would be null
+            } catch (Throwable) {
+                // A listener of ConnectionEstablished has used the database, which is still down.
+            }
             return;
         }
 
