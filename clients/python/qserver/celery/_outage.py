@@ -91,11 +91,15 @@ class Outage:
         """Reports whether a store that the application uses is down."""
         return self.active() or any(self.is_down(store) for store in self._stores if store.status.used)
 
-    def excuses(self, task_id: str, error: BaseException) -> bool:
+    def check_after(self, error: BaseException) -> bool:
         """Reports whether an outage can explain the error of the calling thread's task."""
         for store in self._stores:
             store.note_failure(error)
-        if not self.check() and not any(store.drop_stale_connection() for store in self._stores):
+        return self.check() or any(store.drop_stale_connection() for store in self._stores)
+
+    def excuses(self, task_id: str, error: BaseException) -> bool:
+        """Reports whether the failed task should return to its queue."""
+        if not self.check_after(error):
             return False
 
         self._excuses[task_id] += 1
@@ -201,8 +205,9 @@ def _watch_tracer() -> None:
     def on_error(info: Any, task: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
         error = info.retval
         if info.state == states.RETRY:  # the next try has been sent
-            if error.exc or error.__context__:  # otherwise the task polls
-                _explains(task, request, error)
+            failed = error.exc or error.__context__  # otherwise the task polls
+            if failed and (outage := outage_of(task.app)) and not request.is_eager:
+                outage.check_after(error)
         elif _explains(task, request, error) and task.acks_late:
             info.state = states.REJECTED
             try:
