@@ -19,6 +19,7 @@ import (
 const (
 	outageJobs   = 60
 	outageLength = 10 * time.Second
+	stallLimit   = 30 * time.Second // without an event, after which a control counts as stalled
 )
 
 // outageApp is an application whose jobs need a store. The table breaks that store in each way, in the middle of a backlog.
@@ -43,7 +44,7 @@ type outageApp struct {
 	waiting func(*outage) int       // counts the jobs that wait for a worker in the control's queue
 
 	ciFault      string   // the name of the fault that CI plays, if any
-	controlLoses []string // the names of the faults in which the old queue may use up its backlog
+	controlLoses []string // the names of the faults in which the old queue may use up its backlog, or stall
 }
 
 // outage is one run of an outageApp.
@@ -122,16 +123,33 @@ func (o *outage) play(app outageApp, f fault) {
 	})
 	end()
 
+	events, progressed := 0, time.Now()
+	stalled := false
 	o.until("an empty queue", func() bool {
 		supervise()
-		if o.backend != qserver {
-			return app.waiting(o) == 0
+		if o.backend == qserver {
+			state := o.server.State(o.T, app.queue)
+			return state.Ready+state.Reserved+state.Delayed == 0
 		}
-		state := o.server.State(o.T, app.queue)
-		return state.Ready+state.Reserved+state.Delayed == 0
+
+		if count := len(o.events()); count > events {
+			events, progressed = count, time.Now()
+		}
+		stalled = o.mayLose(app, f) && time.Since(progressed) > stallLimit
+		return stalled || app.waiting(o) == 0
 	})
+	if stalled {
+		o.Log("the old queue's worker did not resume")
+		return
+	}
+
 	worker.Signal(syscall.SIGTERM)
 	o.awaitExit(worker)
+}
+
+// mayLose reports whether this run is a control that is known to suffer from the fault.
+func (o *outage) mayLose(app outageApp, f fault) bool {
+	return o.backend != qserver && slices.Contains(app.controlLoses, f.name)
 }
 
 // check verifies that the outage has failed at most one job for each thread, and that qserver has deleted none unrun.
@@ -153,7 +171,7 @@ func (o *outage) check(app outageApp, f fault) {
 	}
 	o.Logf("of %d jobs, %d did not run and %d failed", outageJobs, unrun, failed)
 
-	if o.backend != qserver && slices.Contains(app.controlLoses, f.name) {
+	if o.mayLose(app, f) {
 		return
 	}
 	if max(unrun, failed) > app.threads {
