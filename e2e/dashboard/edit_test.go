@@ -90,7 +90,7 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 		})
 
 		after := list(c.queue, c.state)[0].(object)
-		for _, field := range strings.Fields("priority flags lease_ms trace group group_limit key") {
+		for field := range strings.FieldsSeq("priority flags lease_ms trace group group_limit key") {
 			if after[field] != before[field] {
 				t.Errorf("%s: %s is %v, want %v", c.queue, field, after[field], before[field])
 			}
