@@ -52,6 +52,10 @@ type outage struct {
 	*run
 	postgres *harness.Postgres // one of these two is set
 	redis    *neighbour
+
+	worker        *harness.Process // the latest that supervise has started
+	workerStarted time.Time
+	earlierOutput string // of the workers before it
 }
 
 // outageTable plays each fault of each application's store on qserver, and on the old queue.
@@ -99,34 +103,43 @@ func newOutage(t *testing.T, b backend, store storeKind) *outage {
 	return o
 }
 
+// supervise starts a worker unless one is running, at most once a second.
+func (o *outage) supervise(command func(*outage) *exec.Cmd) {
+	if o.worker != nil {
+		if o.worker.Running() || time.Since(o.workerStarted) < time.Second {
+			return
+		}
+		o.earlierOutput += o.worker.Output()
+	}
+	o.worker, o.workerStarted = o.start(command(o)), time.Now()
+}
+
+// workerOutput returns what all supervised workers have printed.
+func (o *outage) workerOutput() string { return o.earlierOutput + o.worker.Output() }
+
 // play runs the backlog through the fault, and stops the worker when the queue is empty.
 func (o *outage) play(app outageApp, f fault) {
 	app.produce(o)
 
-	worker, started := o.start(app.worker(o)), time.Now()
-	supervise := func() {
-		if !worker.Running() && time.Since(started) > time.Second {
-			worker, started = o.start(app.worker(o)), time.Now()
-		}
-	}
+	o.supervise(app.worker)
 	o.await("waiting", app.threads)
 
 	end := f.begin(o)
 	began := time.Now()
 	o.open("down")
 	o.until("the end of the outage", func() bool {
-		supervise()
+		o.supervise(app.worker)
 		if testmode.Matrix() {
 			return time.Since(began) > outageLength
 		}
-		return strings.Contains(worker.Output(), "does not accept writes") // CI has no time to spare
+		return strings.Contains(o.workerOutput(), "does not accept writes") // CI has no time to spare
 	})
 	end()
 
 	events, progressed := 0, time.Now()
 	stalled := false
 	o.until("an empty queue", func() bool {
-		supervise()
+		o.supervise(app.worker)
 		if o.backend == qserver {
 			state := o.server.State(o.T, app.queue)
 			return state.Ready+state.Reserved+state.Delayed == 0
@@ -143,8 +156,8 @@ func (o *outage) play(app outageApp, f fault) {
 		return
 	}
 
-	worker.Signal(syscall.SIGTERM)
-	o.awaitExit(worker)
+	o.worker.Signal(syscall.SIGTERM)
+	o.awaitExit(o.worker)
 }
 
 // mayLose reports whether this run is a control that is known to suffer from the fault.

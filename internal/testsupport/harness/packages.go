@@ -21,7 +21,19 @@ type clientPackage struct {
 	err       error
 }
 
-var packages = map[string]*clientPackage{"php": {}, "python": {}, "ruby": {}, "node": {}, "go": {}}
+// packageKey identifies a package file. An empty release means the checkout.
+type packageKey struct{ language, release string }
+
+var (
+	packages        sync.Map // by packageKey, a *clientPackage
+	packageReleases sync.Map // by the name of a test, the release that it has passed to UsePackagesOf
+)
+
+// UsePackagesOf makes [Package], and thus the applications of this test, use the client packages of a release.
+func UsePackagesOf(t testing.TB, release string) {
+	packageReleases.Store(t.Name(), release)
+	t.Cleanup(func() { packageReleases.Delete(t.Name()) })
+}
 
 // Package returns the path of the package file of a directory under clients/. The file is built once per test package, and
 // is alone in its directory. The test is skipped if a build tool is missing.
@@ -29,12 +41,16 @@ func Package(t testing.TB, language string) string {
 	t.Helper()
 	testmode.Integration(t, "the build tools of a client package")
 
-	pkg := packages[language]
-	if pkg == nil {
-		t.Fatalf("there is no client package for %q", language)
+	key := packageKey{language: language}
+	source := "."
+	if release, ok := packageReleases.Load(t.Name()); ok {
+		key.release = release.(string)
+		source = ReleaseSource(t, key.release)
 	}
 
-	pkg.once.Do(func() { pkg.err = pkg.build(language) })
+	entry, _ := packages.LoadOrStore(key, &clientPackage{})
+	pkg := entry.(*clientPackage)
+	pkg.once.Do(func() { pkg.err = pkg.build(source, language) })
 	if exit, ok := errors.AsType[*exec.ExitError](pkg.err); ok {
 		if exit.ExitCode() == toolMissing {
 			t.Skipf("%s", exit.Stderr)
@@ -48,9 +64,10 @@ func Package(t testing.TB, language string) string {
 	return pkg.file
 }
 
-// build runs scripts/build-packages for one language, and sets p.dir and p.file to where the result is.
-func (p *clientPackage) build(language string) error {
-	goMod, err := exec.Command("go", "env", "GOMOD").Output()
+// build runs scripts/build-packages for one language, in the source tree around the directory source. It sets p.dir
+// and p.file to where the result is.
+func (p *clientPackage) build(source, language string) error {
+	goMod, err := commandOutput(source, "go", "env", "GOMOD")
 	if err != nil {
 		return err
 	}
@@ -68,7 +85,7 @@ func (p *clientPackage) build(language string) error {
 }
 
 func removePackages() {
-	for _, pkg := range packages {
-		os.RemoveAll(pkg.dir)
+	for _, pkg := range packages.Range {
+		os.RemoveAll(pkg.(*clientPackage).dir)
 	}
 }
