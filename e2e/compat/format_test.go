@@ -30,7 +30,7 @@ const format3Release = "d15a7e8"
 func newestFormat(release string) int {
 	return map[string]int{
 		firstRelease: 1, format2Release: 2, format3Release: 3,
-		"19dd4a1a": 4, "aa84459d": 4, "7c9ebe70": 4, "33796251": 4, "64f2fe7a": 4,
+		"19dd4a1a": 4, "aa84459d": 4, "7c9ebe70": 4, "33796251": 4, "64f2fe7a": 4, "3196d80d": 4,
 	}[release]
 }
 

@@ -12,7 +12,7 @@ import (
 )
 
 // Releases lists the commits of all releases, oldest first.
-var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d", "7c9ebe70", "33796251", "64f2fe7a"}
+var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d", "7c9ebe70", "33796251", "64f2fe7a", "3196d80d"}
 
 // PreviousRelease returns the commit of the latest release.
 func PreviousRelease() string { return Releases[len(Releases)-1] }
