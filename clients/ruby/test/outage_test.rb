@@ -4,6 +4,8 @@ TestServer.start
 ENV["TEST_DATABASE"] = DATABASE = "#{SCRATCH}/shop.db"
 require_relative "small_application"
 require_relative "support"
+require "active_support/testing/constant_stubbing"
+require "minitest/mock"
 require "qserver/active_job_worker"
 
 ActiveRecord::Base.with_connection { |connection| connection.create_table(:orders) }
@@ -29,6 +31,18 @@ module FakeDatabase
   Qserver.const_get(:DatabaseStore).prepend(self)
 end
 
+# Notes the delays of the jobs that are given back, and skips them.
+module ShortDelays
+  mattr_accessor :delays
+
+  def requeue(job, delay: 0)
+    ShortDelays.delays << delay if delay.positive?
+    super(job, delay: delay / 100.0)
+  end
+
+  Qserver::Client.prepend(self)
+end
+
 module PG
   class ReadOnlySqlTransaction < StandardError; end
 end
@@ -50,6 +64,7 @@ class FakeRedis
   def serve(socket)
     while (header = socket.gets)
       command = Array.new(header[1..].to_i) { socket.gets && socket.gets.chomp }
+      command[0] = command.first.upcase
       @writes << command if command.first == "SET"
       next socket.write("-WRONGPASS invalid username-password pair\r\n") if command.last == "wrong"
 
@@ -67,6 +82,7 @@ class OutageTest < Minitest::Test
     StoreJob.hooks = []
     FakeDatabase.read_only = FakeDatabase.on_connect = nil
     FakeDatabase.answers = []
+    ShortDelays.delays = []
     @runs = []
     @order = Order.create!
     configure(max_deliveries: 1)
@@ -81,8 +97,8 @@ class OutageTest < Minitest::Test
     ENV.delete("REDIS_URL")
   end
 
-  def start(**options)
-    @worker = Qserver::ActiveJobWorker.new(queue, logger: ActiveJob::Base.logger, **options)
+  def start(queues = queue, **options)
+    @worker = Qserver::ActiveJobWorker.new(queues, logger: ActiveJob::Base.logger, **options)
     @thread = Thread.new { @worker.run(signals: []) }
   end
 
@@ -138,7 +154,7 @@ class OutageTest < Minitest::Test
     start(timeout: 0.5)
     await_wait
     stop
-    assert_equal({ ready: 1 }, counts)
+    assert_includes [{ ready: 1 }, { delayed: 1 }], counts
   end
 
   def test_job_that_fails_after_the_outage_has_ended
@@ -234,6 +250,16 @@ class OutageTest < Minitest::Test
     assert_dead_without_a_wait
   end
 
+  def test_new_password_leaves_the_open_connections_alone
+    FakeDatabase.on_connect = -> { raise "password authentication failed" }
+    connections = Order.connection_pool.tap(&:release_connection).connections
+    StoreJob.action = ->(_) { raise IOError if Order.first }
+    enqueue
+    start
+    assert_dead_without_a_wait
+    assert_empty connections - Order.connection_pool.connections
+  end
+
   def test_driver_that_the_check_does_not_suit
     FakeDatabase.on_connect = -> { raise NoMethodError }
     StoreJob.action = ->(_) { raise IOError }
@@ -242,31 +268,99 @@ class OutageTest < Minitest::Test
     assert_dead_without_a_wait
   end
 
-  # Each outage lasts until the worker has noticed it.
-  def begin_outage
-    waits = @log.string.scan("does not accept writes").size
-    FakeDatabase.on_connect = -> { raise "restarting" if @log.string.scan("does not accept writes").size == waits }
-  end
-
-  def test_job_that_causes_outages
-    StoreJob.action = ->(_) { raise IOError if begin_outage && (@runs << :ran) }
-    enqueue
+  # The check fails from now on, although jobs can use the database. The worker's pauses pass in no time.
+  def fool_the_check
+    FakeDatabase.on_connect = -> { raise "too many connections" }
     start
-    await("the job") { counts == { dead: 1 } || @runs.size > 6 }
-    assert_equal 6, @runs.size
+    await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { false }
   end
 
-  def test_job_whose_arguments_meet_many_outages
-    StoreJob.action = ->(_) { @runs << :ran }
-    enqueue(@order)
+  def test_job_that_keeps_failing_among_healthy_ones
+    StoreJob.action = lambda do |job|
+      next if job.arguments.empty?
+
+      enqueue
+      raise ActiveRecord::ConnectionNotEstablished
+    end
+    stub_const(:DELAYS, [1, 2, 3, 4, 5]) do
+      enqueue(1)
+      fool_the_check
+      await("the dead letter") { counts == { dead: 1 } }
+    end
+    assert_equal [1, 2, 3, 4, 5], ShortDelays.delays
+  end
+
+  def test_job_whose_arguments_never_load_is_not_discarded
+    StoreJob.action = ->(_) {}
     test = self
-    failures = 0
-    Order.define_singleton_method(:find) { |id| (failures += 1) > 7 ? super(id) : test.begin_outage && raise(IOError) }
-    start
-    await("the job") { counts.empty? }
-    assert_equal [:ran], @runs
+    Order.define_singleton_method(:find) { |_| test.enqueue && raise(ActiveRecord::ConnectionNotEstablished) }
+    stub_const(:DELAYS, [1]) do
+      enqueue(@order)
+      fool_the_check
+      await("the job") { counts.keys.all?(:dead) }
+    end
+    assert_equal({ dead: 1 }, counts)
+    assert_empty StoreJob.hooks
   ensure
     Order.singleton_class.remove_method(:find)
+  end
+
+  def stub_const(name, value, &block)
+    Object.new.extend(ActiveSupport::Testing::ConstantStubbing).stub_const(Qserver.const_get(:StoreWatch), name, value, &block)
+  end
+
+  def test_job_that_is_given_back_keeps_its_place_in_an_ordered_group
+    StoreJob.action = lambda do |job|
+      @runs << job.arguments.first
+      raise ActiveRecord::ConnectionNotEstablished if @runs.one?
+    end
+    [1, 2, 3].each do |number|
+      client.enqueue(queue, JSON.generate(StoreJob.new(number).serialize), group: "shop", group_limit: :ordered)
+    end
+    stub_const(:DELAYS, [50]) do
+      fool_the_check
+      await("the jobs") { counts.empty? }
+    end
+    assert_equal [1, 1, 2, 3], @runs
+  end
+
+  def test_dropped_database_of_a_tenant
+    booted = ActiveRecord::Base.connection_db_config
+    StoreJob.action = lambda do |_|
+      ActiveRecord::Base.establish_connection(adapter: "sqlite3", database: SCRATCH)
+      Order.first
+    end
+    enqueue
+    start
+    assert_dead_without_a_wait
+  ensure
+    ActiveRecord::Base.establish_connection(booted)
+  end
+
+  def test_hint_names_each_queue_of_a_wildcard
+    selection = Qserver::QueueSelection.new(["#{queue}*", "other"])
+    client.enqueue("#{queue}2", "", delay: 600)
+    hints = []
+    command = Qserver::Protocol.method(:command)
+    spy = ->(*arguments, **options) { command.call(*arguments, **options).tap { hints << _1 if _1.include?("Pwaiting") } }
+    Qserver::Protocol.stub(:command, spy) do
+      enqueue(@order)
+      break_database
+      start(selection, name: "web-1:42")
+      await("the hints") { hints.size >= 3 }
+    end
+    wanted = [queue, "#{queue}2", "other"].map { |name| "ms #{name}/setname 8 Pwaiting=database\r\nweb-1:42\r\n" }
+    assert_equal wanted, hints.first(3)
+  end
+
+  def test_read_only_variables_of_mysql_and_tidb
+    check = Qserver.const_get(:DatabaseStore).instance_method(:read_only?).super_method
+    store = Qserver.const_get(:DatabaseStore).configured
+    { %w[OFF OFF] => false, %w[0 OFF] => false, %w[OFF ON] => true, %w[1 OFF] => true }.each do |values, read_only|
+      connection = Struct.new(:adapter_name).new("Mysql2")
+      connection.define_singleton_method(:select_rows) { |*| %w[innodb_read_only read_only].zip(values) }
+      assert_equal read_only, check.bind_call(store, connection), values.inspect
+    end
   end
 
   def test_unused_database
@@ -323,11 +417,24 @@ class OutageTest < Minitest::Test
     fake_redis
     ENV.delete("REDIS_URL")
     store = Qserver.const_get(:RedisStore)
-    store.remember(RedisClient.config)
-    assert_empty store.in_use
+    causes = [RedisClient::CannotConnectError.with_config("refused", RedisClient.config)]
+    assert_empty store.named_by(causes, store.configured_addresses)
 
     ENV["REDIS_URL"] = RedisClient.config.server_url
-    assert_equal 1, store.in_use.size
+    assert_equal 1, store.named_by(causes, store.configured_addresses).size
+  end
+
+  def test_full_redis_whose_errors_the_job_tolerates
+    redis = fake_redis
+    redis.reply = "-OOM command not allowed"
+    StoreJob.action = lambda do |_|
+      ActiveSupport::Cache::RedisCacheStore.new(url: redis.url, read_timeout: 50).write("page", "1")
+      raise IOError
+    end
+    enqueue
+    start
+    assert_dead_without_a_wait
+    assert_equal ["page"], redis.writes.map(&:second)
   end
 
   def test_redis_that_does_not_count

@@ -6,6 +6,7 @@ require_relative "outage_detection"
 require_relative "refused_retry"
 require_relative "skip_detection"
 require_relative "store_watch"
+require_relative "waiting_hint"
 require_relative "worker"
 
 module Qserver
@@ -14,7 +15,7 @@ module Qserver
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
-                           :trigger, :on_start, :stores, :message_id, :recoveries, :checked_error, :excused)
+                           :trigger, :on_start, :stores, :excuse_id, :started_at, :checked_error, :delay)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
@@ -36,7 +37,6 @@ module Qserver
       check_database_pools
       @checked = Concurrent::Map.new # unlike a Concurrent::Set, it is read without a lock
       @on_start = ->(job) { check_sidekiq_options(job.class) } # a subscription to perform_start would slow every job
-      @stores = StoreWatch.new { |line| log(line) } if Adapter.config.wait_for_stores
     end
 
     def run(**)
@@ -52,7 +52,8 @@ module Qserver
       end
 
       ActiveSupport.run_load_hooks(:qserver_worker, self)
-      @stores&.start
+      hint = WaitingHint.new(@url, worker_name, @queues)
+      @stores = StoreWatch.new(hint) { |line| log(line) } if Adapter.config.wait_for_stores
       super
     rescue StandardError, ScriptError => e
       ErrorReport.call(e)
@@ -85,13 +86,14 @@ module Qserver
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
       execution.stores = @stores
-      execution.message_id = job.id
-      execution.recoveries = @stores&.recoveries
+      execution.excuse_id = (execution.job_id unless execution.trigger) || job.id # a task's triggers share a job ID
+      execution.started_at = Backoff.now
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
     rescue Exception # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
+      Thread.current.thread_variable_set(:qserver_execution, execution) # not the previous job's
       execution&.exhausted ? raise(PermanentError) : raise
     else
       interpret(result)
@@ -136,30 +138,33 @@ module Qserver
     def skipped? = !!Thread.current.thread_variable_get(:qserver_execution)&.skipped
 
     # The worker also gives back a job that arrives while this is false.
-    def taking_jobs? = super && !@stores&.down?
+    def taking_jobs? = super && !@stores&.paused?
 
     # A job that is given back does not count toward the supervisor's limits, because a new process might not even boot.
     def conclude(client, slot, job, error)
+      @stores&.succeeded unless error || skipped?
       return super unless error && @stores
 
-      excused = excused?(job, error)
+      delay = excuse(job, error)
       @stores.drop_stale_connections(error)
-      return super unless excused
+      return super unless delay
 
-      @stores.excuse(job.id)
-      log("#{label(job)} failed during an outage, and goes back without using an attempt: #{describe(error, 1)}")
-      settle(job) { client.requeue(job) }
+      log("#{label(job)} failed during an outage, and returns in #{delay} s without using an attempt: " \
+          "#{describe(error, 1)}")
+      settle(job) { client.requeue(job, delay: delay) }
     end
 
-    # OutageDetection has judged most errors already. It does not see timeouts, or errors from outside perform_now.
-    def excused?(job, error)
-      return false if error.is_a?(HandledError) || error.is_a?(ForeignMessage)
+    # Returns the delay with which to give the job back, or nil. OutageDetection has judged most errors already. It does
+    # not see timeouts, or errors from outside perform_now.
+    def excuse(job, error)
+      return if error.is_a?(HandledError) || error.is_a?(ForeignMessage)
 
       execution = Thread.current.thread_variable_get(:qserver_execution)
       checked = execution&.checked_error
-      return execution.excused if checked && (checked.equal?(error) || checked.equal?(error.cause))
+      return execution.delay if checked && (checked.equal?(error) || checked.equal?(error.cause))
 
-      @stores.check(error) && !@stores.suspect?(job.id)
+      started_at = execution&.started_at || (Backoff.now - @timeout.to_f) # a timeout ends the job's thread
+      @stores.excuse(execution&.excuse_id || job.id) if @stores.outage?(error, started_at)
     end
 
     def report_failure(client, job, error)

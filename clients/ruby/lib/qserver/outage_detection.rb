@@ -7,44 +7,31 @@ module Qserver
     def rescue_with_handler(error)
       execution = Thread.current.thread_variable_get(:qserver_execution)
       return super unless execution&.stores
+      # The error may have passed through a job that this one ran with perform_now.
+      return execution.delay ? raise(error) : super if error.equal?(execution.checked_error)
 
-      unless error.equal?(execution.checked_error) # it may have passed through a job that this one ran with perform_now
-        execution.excused = OutageDetection.excused?(self, error, execution)
-        execution.checked_error = error
-      end
-      execution.excused ? raise(error) : super
+      unloaded = job_id == execution.job_id && ActiveJob::DeserializationError === error
+      outage = execution.stores.outage?(error, execution.started_at) || (unloaded && OutageDetection.loads_now?(self))
+      execution.delay = (execution.stores.excuse(execution.excuse_id) if outage)
+      execution.checked_error = error
+
+      # A job that an outage kept from starting can run out of excuses, but must not be discarded for that.
+      execution.delay || (outage && unloaded) ? raise(error) : super
     end
 
-    class << self
-      # Returns whether an outage has failed the job, even one that is over by now.
-      def excused?(job, error, execution)
-        stores = execution.stores
-        outage = stores.check(error) || stores.recoveries != execution.recoveries
-        return true if outage && !stores.suspect?(execution.message_id)
-        return false unless job.job_id == execution.job_id && ActiveJob::DeserializationError === error
+    # An outage can be too short for any check to see. Applications discard a job whose arguments do not load, so these
+    # get a second try.
+    def self.loads_now?(job)
+      return false unless job.send(:arguments_serialized?)
 
-        # The job has not started, and so cannot have caused the outage. It must not be discarded for it.
-        (outage && !missing_record?(error)) || loads_now?(job)
+      if defined?(::ActiveRecord::Base)
+        pools = ::ActiveRecord::Base.connection_handler.connection_pool_list(::ActiveRecord::Base.current_role)
+        pools.each { |pool| pool.active_connection?&.verify! }
       end
-
-      private
-
-      def missing_record?(error) = defined?(::ActiveRecord::Base) && ::ActiveRecord::RecordNotFound === error.cause
-
-      # An outage can be too short for any check to see. Applications discard a job whose arguments do not load, so
-      # these get a second try.
-      def loads_now?(job)
-        return false unless job.send(:arguments_serialized?)
-
-        if defined?(::ActiveRecord::Base)
-          pools = ::ActiveRecord::Base.connection_handler.connection_pool_list(::ActiveRecord::Base.current_role)
-          pools.each { |pool| pool.active_connection?&.verify! }
-        end
-        job.send(:deserialize_arguments_if_needed)
-        true
-      rescue StandardError
-        false
-      end
+      job.send(:deserialize_arguments_if_needed)
+      true
+    rescue StandardError
+      false
     end
   end
   private_constant :OutageDetection

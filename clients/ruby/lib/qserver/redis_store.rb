@@ -3,102 +3,65 @@
 require "concurrent/map"
 
 module Qserver
-  # A Redis in which Sidekiq's queue lived or would have lived, as a store of StoreWatch: the one that Sidekiq is
-  # configured for, or that of REDIS_URL. It counts once the process has tried to connect to it through the gem
-  # redis-client, on which Sidekiq 7 and redis 5 are built. Any other Redis may be a replica, or an optional cache.
+  # The Redis that Sidekiq is configured for, or that of REDIS_URL, as a store of StoreWatch. It counts only for a job
+  # that has failed with an error of the gem redis-client, on which Sidekiq 7 and redis 5 are built. Rails.cache raises
+  # none. Any other Redis may be a replica, or optional.
   class RedisStore
     # Replies by which a Redis that may well be healthy rejects the check itself.
     UNSUPPORTED = /\A(NOPERM|MOVED|ASK|ERR unknown command)/
-    DEFAULT_ADDRESS = ["localhost", 6379].freeze
-    MAX_LOGINS = 8 # for each address
+    REACHED = Concurrent::Map.new # by address: the settings of the first connection, which a URL may not fully give
 
     # A middleware of redis-client. It takes no part in commands.
     module Tracking
-      def connect(config)
-        RedisStore.remember(config)
-        super.tap { RedisStore.reached(config) }
-      end
+      def connect(config) = super.tap { REACHED.put_if_absent(RedisStore.address(config), config) }
     end
-
-    @configs = Concurrent::Map.new # by address: one for each login, the latest first
 
     class << self
-      # Starts to note the process's connections, including those that it has opened while it booted.
-      def track
-        return if @tracking || !defined?(::RedisClient.register)
-
-        @tracking = true
-        ::RedisClient.register(Tracking)
-        ObjectSpace.each_object(::RedisClient).to_a.each do |client|
-          # Asking whether it is connected would close a connection on which another thread awaits a reply.
-          next unless client.instance_variable_get(:@raw_connection)
-
-          remember(client.config)
-          reached(client.config)
-        end
-      end
-
-      def remember(config)
-        return if config.sentinel? && %i[replica slave].include?(config.instance_variable_get(:@role))
-
-        @configs.compute(address(config)) do |known|
-          [config, *known].uniq { |login| [login.username, login.password, login.db] }.first(MAX_LOGINS)
-        end
-      end
-
-      def reached(config)
-        @default_reached = true if address(config) == DEFAULT_ADDRESS
-      end
-
-      def in_use
-        track # the application may load the gem late
-        return [] if @configs.empty?
-
-        # Action Cable, the cache and Sidekiq all try the default address in an application that has no Redis at all.
-        addresses = [sidekiq_address, url_address].uniq
-        addresses.delete(DEFAULT_ADDRESS) unless @default_reached || ENV.key?("REDIS_URL")
-        addresses.filter_map { |address| @configs[address] }.map { |configs| new(configs) }
-      end
-
-      private
-
       def address(config) = config.sentinel? ? config.name : config.path || [config.host, config.port]
+      def code(error) = (error.message.b[/\A[A-Z]+ /] if defined?(::RedisClient) && ::RedisClient::Error === error)
 
-      # Taking a client from the pool does not connect it.
-      def sidekiq_address
-        return unless defined?(::Sidekiq.default_configuration)
+      # Also starts to note connections. Returns nil without the gem.
+      def configured_addresses
+        return unless defined?(::RedisClient.register)
 
-        @sidekiq_address ||= address(::Sidekiq.default_configuration.redis_pool.with(&:config))
+        ::RedisClient.register(Tracking)
+        sidekiq = ::Sidekiq.default_configuration if defined?(::Sidekiq.default_configuration)
+        addresses = sidekiq ? [address(sidekiq.redis_pool.with(&:config))] : [] # this does not connect
+        url = ::RedisClient.config(url: ENV.fetch("REDIS_URL", nil))
+        addresses | [address(url), url.host] # with Sentinel, the host is the master's name, as in redis://mymaster/0
       rescue StandardError
-        nil # the settings are invalid, or the pool is busy
+        addresses # a setting is invalid
       end
 
-      def url_address
-        address(::RedisClient.config(url: ENV.fetch("REDIS_URL", nil)))
-      rescue StandardError
-        nil # the URL is invalid
+      # Returns the stores from which a job's error may come. Not every error has its connection's settings.
+      def named_by(causes, addresses)
+        return [] unless addresses && causes.any?(::RedisClient::Error)
+
+        configs = causes.grep(::RedisClient::Error).filter_map { |error| error.try(:config) }
+        addresses.filter_map do |wanted|
+          first = REACHED[wanted]
+          # Action Cable and Sidekiq try the default address even in an application that has no Redis at all.
+          next if wanted == ["localhost", 6379] && !first && !ENV.key?("REDIS_URL")
+
+          config = configs.empty? ? first : configs.find { |candidate| address(candidate) == wanted }
+          new(config, first) if config
+        end
       end
     end
 
-    def initialize(configs)
-      @configs = configs
+    def initialize(config, first_config)
+      @config = config
+      @first_config = first_config
     end
 
     def name = "Redis"
+    def word = "redis"
 
-    # One login that works is enough, so that one job's wrong password is not taken for an outage.
     def refusal
-      @configs.each do |config|
-        write(config)
-        break
-      rescue ::RedisClient::CommandError
-        raise if config.equal?(@configs.last)
-      end
-      nil
+      write(@config)
+    rescue ::RedisClient::AuthenticationError
+      @first_config ? write(@first_config) : raise # one job's wrong password is no outage
     end
-
-    # Sidekiq and the redis gem replace a broken or read-only connection themselves, and repeat the command.
-    def drop_connections = false
 
     private
 
@@ -106,6 +69,9 @@ module Qserver
     def write(config)
       client = ::RedisClient.new(config)
       client.call_once("SET", "qserver-probe", "1", "XX")
+      nil
+    rescue ::RedisClient::ReadOnlyError
+      raise unless config.sentinel? # such a client verifies the role as it connects, so it has asked for a replica
     rescue ::RedisClient::CommandError => e
       raise unless UNSUPPORTED.match?(e.message)
     ensure

@@ -1,138 +1,154 @@
 # frozen_string_literal: true
 
-require "concurrent/map"
 require_relative "backoff"
 require_relative "database_store"
 require_relative "redis_store"
 
 module Qserver
-  # Finds out whether a job has failed because of an outage, and knows when that outage is over. An application's old
-  # queue stopped together with the store in which it lived. qserver keeps delivering, which would use up the backlog.
+  # Decides whether an outage has failed a job, and pauses the worker if so. An application's old queue stopped together
+  # with the store in which it lived. qserver keeps delivering, which would use up the backlog. Any check can be wrong,
+  # so every pause ends, and a job that keeps failing among healthy ones runs out of excuses.
   #
-  # A store has a name. Its method refusal returns why it does not accept writes, or nil, and may also raise the reason.
+  # A store's method refusal returns why it does not accept writes, or nil, and may also raise the reason.
   class StoreWatch
     TIMEOUT = 5 # seconds for one check
-    PROMPT = 1 # seconds within which a store that is up refuses a connection
-    MAX_PAUSE = 1 # seconds between checks
-    REMINDER = 60 # seconds between log lines
-    MAX_EXCUSES = 5 # for one message
-    MAX_MESSAGES = 1000 # whose excuses are counted
+    MINUTE = 60
+    DELAYS = [4, 20, 100, 500, 2500].freeze # seconds until a job returns, by the number of its excuses
+    MAX_JOBS = 10_000 # whose excuses are counted
 
-    # The number of outages that have ended.
-    attr_reader :recoveries
-
-    # The block receives the lines for the log.
-    def initialize(&log)
+    # hint is a WaitingHint. The block receives the lines for the log.
+    def initialize(hint, &log)
+      @hint = hint
       @log = log
-      @database = DatabaseStore.new
-      @recoveries = 0
-      @mutex = Mutex.new # guards @checked_at and changes of @waiter
-      @checked_at = 0
-      @excuses = Concurrent::Map.new # by message ID
-      RedisStore.track
-    end
+      @mutex = Mutex.new # guards all but what succeeded changes
+      @refusing = nil # the store, during a known outage
+      @pause = @successes = 0
+      @checked_at = @paused_at = @resume_at = @ended_at = @logged_at = -Float::INFINITY
+      @harmless = {} # by kind of error: when a check last found no outage after it
+      @excuses = {} # by job: their number, and @successes at its last failure
+      @redis_addresses = RedisStore.configured_addresses
+      @database = DatabaseStore.configured or return
 
-    # Checks the database once, in the background, when the jobs have begun to use it. If it is read-only later, that
-    # is then known not to be by design, whatever the jobs raise.
-    def start
-      return unless defined?(::ActiveRecord::Base)
-
+      # If the database accepts writes now and is read-only later, that is not by design, whatever the jobs raise.
       @first_check = Thread.new do
-        sleep MAX_PAUSE until @database.in_use?
-        ask(@database)
+        sleep 1 until @database.in_use?
+        ask { @database.refusal }
       end
     end
 
-    # Returns whether an outage is known. It asks no store.
-    def down? = !@waiter.nil? && @waiter.alive?
+    def paused? = !@refusing.nil? && Backoff.now < @resume_at
 
-    # Returns whether a store refuses writes, after a job has raised the error. Threads can share one check.
-    def check(error)
-      @database.note_failure(error)
-      failed_at = Backoff.now
-      known = @recoveries
+    def succeeded
+      @successes += 1
+      @pause = 0
+    end
 
+    # Returns whether a job that has raised the error has met an outage, even one that is over by now.
+    def outage?(error, started_at)
       @mutex.synchronize do
-        look_for_outage unless down? || @checked_at > failed_at
-        down? || @recoveries != known
+        check(causes(error), started_at) unless paused?
+        !@refusing.nil? || @ended_at > started_at
+      end
+    end
+
+    # Returns the seconds after which a job that has met an outage is to return, or nil if it must use an attempt.
+    def excuse(id)
+      @mutex.synchronize do
+        count, successes = @excuses.delete(id)
+        counts = successes != @successes
+        count = count.to_i + 1 if counts
+        @excuses[id] = [count, @successes]
+        @excuses.shift if @excuses.size > MAX_JOBS
+
+        DELAYS.fetch(count - 1) { DELAYS.last unless counts }
       end
     end
 
     # After a failover, new connections reach the new primary, while the old ones would fail every job. Call this once
     # the job has returned its connection.
     def drop_stale_connections(error)
-      @database.drop_connections if @database.refused_write?(error)
+      ask { @database.drop_connections } if @database&.refused_write?(causes(error))
     end
 
-    # Notes that the message goes back without using an attempt.
-    def excuse(id)
-      @excuses.clear if @excuses.size >= MAX_MESSAGES
-      @excuses.compute(id) { |count| count.to_i + 1 }
+    def close
+      [@first_check, @waiter].compact.each(&:kill)
+      @hint.withdraw
     end
-
-    # Returns whether the message has met so many outages that it may be their cause, for example by filling Redis.
-    def suspect?(id) = @excuses.fetch(id, 0) >= MAX_EXCUSES
-
-    def close = [@first_check, @waiter].compact.each(&:kill)
 
     private
 
-    def look_for_outage
-      started = Backoff.now
-      store, reason = first_refusal
+    def causes(error) = Enumerator.produce(error, &:cause).take_while(&:itself)
 
-      # The process itself may hold the last connections that a healthy database allows.
-      if store.equal?(@database) && Backoff.now - started < PROMPT && @database.drop_connections
-        sleep 0.1 # the database frees them in the background
-        store, reason = first_refusal
+    # A recent check stands only for errors that have proved harmless. Otherwise it could hide the start of an outage.
+    def check(causes, started_at)
+      kind = [causes.last.class, RedisStore.code(causes.last) || DatabaseStore.code(causes.last)]
+      @harmless.delete_if { |_, time| Backoff.now - time > MINUTE }
+      return if Backoff.now - @checked_at < 1 && @harmless.key?(kind)
+
+      @redis_addresses ||= RedisStore.configured_addresses # the application may load the gem late
+      stores = RedisStore.named_by(causes, @redis_addresses)
+      stores.unshift(@database) if @database&.in_use?(causes)
+      stores.each do |store|
+        reason = confirmed_refusal(store, causes)
+        return pause(store, reason, started_at) if reason
       end
-
-      @waiter = Thread.new { wait(store, reason) } if store
-      @checked_at = started
+      @harmless[kind] = @checked_at = Backoff.now
     end
 
-    # Returns the first store that refuses writes and its reason, or nil.
-    def first_refusal
-      [@database, *RedisStore.in_use].each do |store|
-        reason = ask(store)
-        return [store, reason] if reason
-      end
-      nil
+    # A database that is at its limit of connections, or has a new password, can still serve those that the jobs have.
+    def confirmed_refusal(store, causes)
+      reason = ask { store.refusal } or return
+      return reason unless store.equal?(@database) && @database.offer_connection(causes)
+
+      reason if ask { @database.pooled_refusal }
     end
 
-    # The drivers' own timeouts do not cover every step, so the check runs in a thread that can be abandoned.
-    def ask(store)
+    # The drivers' own timeouts do not cover every step, so the check runs in a thread that can be abandoned. While jobs
+    # compute, each of its steps waits for the global VM lock. So does each short join, which extends the limit alike.
+    def ask
       thread = Thread.new do
-        store.refusal
+        yield
       rescue NameError, ArgumentError, ScriptError
         nil # the check does not suit this driver, which says nothing about the store
       rescue StandardError => e
         "#{e.class}: #{e.message.scrub.strip[/.*/]}"
       end
-      thread.join(TIMEOUT) ? thread.value : "no answer within #{TIMEOUT} seconds"
+      (TIMEOUT * 10).times.any? { thread.join(0.1) } ? thread.value : "no answer within #{TIMEOUT} seconds"
     ensure
       thread&.kill
     end
 
-    def wait(store, reason)
-      pause = 0.05
-      remind_at = 0
+    def pause(store, reason, started_at)
+      @pause = (started_at > @paused_at ? @pause * 2 : @pause).clamp(1, MINUTE)
+      @paused_at = Backoff.now
+      @resume_at = @paused_at + @pause
+      @harmless.clear
 
-      while reason
-        if Backoff.now >= remind_at
-          @log.call("#{store.name} does not accept writes (#{reason}), so the worker takes no jobs until it does")
-          remind_at = Backoff.now + REMINDER
-        end
+      begins = @refusing.nil?
+      @refusing = store
+      @waiter = Thread.new { wait } if begins
+      return if @paused_at - @logged_at < MINUTE
 
-        pause = [pause * 2, MAX_PAUSE].min
-        sleep(pause * rand(0.5..1.0))
-        store.drop_connections
-        reason = ask(store)
+      @logged_at = @paused_at
+      @log.call("#{store.name} does not accept writes (#{reason}), so the worker pauses between jobs until it does")
+    end
+
+    # Probes the store until it works. The verdict may be wrong, so it also lapses a minute after the last pause.
+    def wait
+      works = false
+      until works || Backoff.now > @resume_at + MINUTE
+        @pause.zero? ? @hint.withdraw : @hint.announce(@refusing.word, @paused_at)
+        sleep rand(0.5..1.0)
+        works = ask { @refusing.refusal }.nil?
       end
 
-      store.drop_connections
-      @recoveries += 1
-      @log.call("#{store.name} accepts writes again")
+      @hint.withdraw
+      ask { @database.drop_connections } if works && @refusing.equal?(@database) # Redis clients replace their own
+      @mutex.synchronize do
+        @log.call("#{@refusing.name} accepts writes again") if works && @logged_at > @ended_at
+        @refusing = nil
+        @ended_at = Backoff.now
+      end
     end
   end
   private_constant :StoreWatch

@@ -84,6 +84,7 @@ module Qserver
       end
     end
 
+    def worker_name = @name || "#{Socket.gethostname}:#{Process.pid}"
     def queue_lists = @queues.lists(@url) { |warning| log(warning) }
 
     # Returns the signal's previous handler. A process that a job forks inherits the new one, and must not ignore the
@@ -103,7 +104,7 @@ module Qserver
         log("as process 1, this worker adopts its lease extender, so Process.waitall would hang: use docker run --init")
       end
 
-      identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
+      identity = [queue, worker_name]
       process = TOKENS[Process.pid] if @concurrency > 1
       clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity, process: process) }
       clients.each { |client| client.leader_finder = Pool::LeaderFinder.shared(@url) }
