@@ -53,6 +53,16 @@ var loads = []load{
 	{"dedup IDs", ofMessages, nil, func(w *loadClient) {
 		w.enqueue(smallJobs, func(i int) storage.PutRequest { return storage.PutRequest{Dedup: distinct(i, 250)} })
 	}},
+	{"hints of waiting workers", ofMessages, nil, func(w *loadClient) {
+		for i := range smallJobs {
+			if i%100 == 0 {
+				w.c = w.s.NewSession()
+				w.t.Cleanup(w.c.Close)
+			}
+			w.must(i, w.c.SetName(string(distinct(i, queue.MaxWorkerName))))
+			w.c.SetStoreWait(distinct(i, 250), "database")
+		}
+	}},
 	{"acked messages behind a waiting one", ofMessages, nil, func(w *loadClient) {
 		put(w.t, w.c, "waiting", "")
 		for range smallJobs / 50 {

@@ -8,16 +8,23 @@ import (
 	"qserver/protocol/memcache/wire"
 )
 
-// attemptHint returns the value of a hint that a worker has sent while ending a delivery by receipt. The meta flag P
-// carries the hints as a list, such as "run_us=1500,skipped=terminated". Older servers ignore that flag, so a client
-// needs no fallback.
+// attemptHint returns the value of a hint that a worker has sent while ending a delivery by receipt.
 func (c *conn) attemptHint(name string) (value []byte, ok bool) {
+	if c.cmd.Key.Receipt == 0 {
+		return nil, false
+	}
+	return c.listedHint(name)
+}
+
+// listedHint returns the value of one of the current command's hints. The meta flag P carries them as a list, such as
+// "run_us=1500,skipped=terminated". Older servers ignore that flag, so a client needs no fallback.
+func (c *conn) listedHint(name string) (value []byte, ok bool) {
 	if c.cmd.Protocol != wire.MetaText {
 		return nil, false
 	}
 
 	list := c.protoState.meta.Hint()
-	if len(list) == 0 || c.cmd.Key.Receipt == 0 {
+	if len(list) == 0 {
 		return nil, false
 	}
 

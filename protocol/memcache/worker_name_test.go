@@ -28,3 +28,29 @@ func TestWorkerNameReachesTheLeader(t *testing.T) {
 		wantName("")
 	})
 }
+
+func TestStoreWaitReachesTheLeader(t *testing.T) {
+	clusterBubble(t, nil, func(t *testing.T, leader, follower *server) {
+		c := follower.dial()
+		for _, step := range []struct{ command, reply, want string }{
+			{"ms a/setname 1 Pwaiting=database\r\nw\r\n", "HD\r\n", "w a database;"},
+			{"ms b 1 Lsetname Plater=1,waiting=results\r\nw\r\n", "HD\r\n", "w a database;w b results;"},
+			{"ms a/setname 1 Pwaiting=redis\r\nw\r\n", "HD\r\n", "w b results;w a redis;"},
+			{"ms c 1 Pwaiting=database\r\nx\r\n", "HD\r\n", "w b results;w a redis;"}, // an enqueue
+			{"ms a/setname 1 Pwaiting=password\r\nw\r\n", "HD\r\n", "w b results;"},
+			{"set b/setname 0 0 1\r\nw\r\n", "STORED\r\n", ""},
+			{"ms a/setname 0 Pwaiting=database\r\n\r\n", "HD\r\n", " a database;"},
+			{"ms a/setname 1\r\nw\r\n", "HD\r\n", ""},
+		} {
+			c.do(step.command, step.reply)
+
+			got := ""
+			for _, hint := range leader.Store.StoreWaits() {
+				got += fmt.Sprintf("%s %s %s;", hint.Name, hint.Queue, hint.Store)
+			}
+			if got != step.want {
+				t.Errorf("after %q: got the hints %q, want %q", step.command, got, step.want)
+			}
+		}
+	})
+}
