@@ -8,6 +8,7 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/attempts"
+	"qserver/internal/storewait"
 	"qserver/storage"
 )
 
@@ -16,11 +17,15 @@ import (
 type serverState struct {
 	leads          bool
 	failingClasses map[string][]attempts.Stats // by queue; the one that began to fail first comes first
+	storeWaits     map[string][]storewait.Hint // by queue
 }
 
-// currentState returns whether this server leads and, if it does, the failing job classes of each queue.
+// currentState returns whether this server leads and, if it does, each queue's failing job classes and the
+// workers that wait for a store.
 func (h *Handler) currentState() serverState {
 	state := serverState{leads: h.isLeader(), failingClasses: make(map[string][]attempts.Stats)}
+	state.storeWaits = storewait.ByQueue(h.storeWaits())
+
 	if store, ok := h.Store.(classStore); ok && state.leads {
 		for _, class := range store.Classes().Failing() {
 			state.failingClasses[class.Queue] = append(state.failingClasses[class.Queue], class)
@@ -56,6 +61,9 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	problem := queueProblem(q, kind, now)
 	if !withDetails {
 		problem.Error = ""
+	}
+	if storeWaitExplains(kind) {
+		problem.StoreWait = (*storeWaitJSON)(storeWaitToJSON(s.storeWaits[q.Name]))
 	}
 
 	classes := s.failingClasses[q.Name]

@@ -589,6 +589,26 @@ components:
         failure_rate: {type: number, description: "the failed share of recent attempts in all queues, 0 to 1"}
         handled_failures: {type: integer, description: "the sum of the rows of /failures; omitted if 0"}
         oldest_ms: {type: integer, description: age of the oldest message in any queue that is not paused}
+        store_waits:
+          type: array
+          description: "up to five queues with workers that wait for a store, the most messages first; they need not have a problem"
+          items:
+            type: object
+            additionalProperties: false
+            required: [queue, queue_escaped, items, store_wait]
+            properties: {queue: {type: string}, queue_escaped: {type: string}, items: {type: integer}, store_wait: {$ref: "#/components/schemas/StoreWait"}}
+        more_store_waits: {type: integer, description: "number of queues that store_waits omits"}
+    StoreWait:
+      type: object
+      description: "workers that have reported that a store of their application accepts no writes; omitted if there are none"
+      additionalProperties: false
+      required: [worker, workers, stores, since_ms, text]
+      properties:
+        worker: {type: string, description: "the name of one of them, or its address"}
+        workers: {type: integer, description: "how many wait, including that one"}
+        stores: {type: array, items: {enum: [database, redis, results]}}
+        since_ms: {type: integer, description: Unix ms}
+        text: {type: string, description: "a sentence, such as: web-1:42 is waiting for the database"}
     Problem:
       type: object
       additionalProperties: false
@@ -626,6 +646,7 @@ components:
         refused: {type: integer, description: "enqueues refused since startup"}
         corrupt: {type: integer, description: "messages that cannot be read"}
         last_expired_ms: {type: integer, description: Unix ms}
+        store_wait: {$ref: "#/components/schemas/StoreWait"}
         last_worker: {type: string, description: "the queue's most recently disconnected worker"}
         mark: {$ref: "#/components/schemas/Mark"}
         usual_workers: {type: integer}
@@ -660,6 +681,7 @@ components:
         retrying_partial: {type: boolean, description: "retrying is a lower bound, as just after a start or with very many retries"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
+        store_wait: {$ref: "#/components/schemas/StoreWait"}
         problem_text: {type: string, description: "for unsafe_acks and refused enqueues with noreply: what the client did"}
         problem_job: {type: integer, description: "job, as in Problem"}
         problem_attempts: {type: integer, description: "with problem_job: attempts, as in Problem"}
@@ -1162,7 +1184,16 @@ components:
             type: object
             additionalProperties: false
             required: [queue, queue_escaped, in_per_s, mean_ms, needed, there]
-            properties: {queue: {type: string}, queue_escaped: {type: string}, in_per_s: {type: number}, mean_ms: {type: number}, needed: {type: number}, there: {type: integer}, paused: {type: boolean}}
+            properties: {queue: {type: string}, queue_escaped: {type: string}, in_per_s: {type: number}, mean_ms: {type: number}, needed: {type: number}, there: {type: integer}, paused: {type: boolean}, waiting_for_store: {type: integer, description: "further workers, which take no jobs because they wait for a store"}}
+        store_wait: {$ref: "#/components/schemas/StoreWait"}
+        waiting_for_store:
+          type: array
+          description: "each worker process that waits for a store; it need not be among the workers"
+          items:
+            type: object
+            additionalProperties: false
+            required: [address, queues, store, since_ms]
+            properties: {address: {type: string}, user: {type: string}, name: {type: string}, queues: {type: array, items: {type: string}}, queues_escaped: {type: array, items: {type: string}}, store: {enum: [database, redis, results]}, since_ms: {type: integer, description: "Unix ms"}}
         gone:
           type: array
           description: "workers that disconnected in the last hour"

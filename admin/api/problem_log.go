@@ -207,6 +207,9 @@ func fingerprintOf(problems []Problem) string {
 		if problem.Kind == apitypes.ProblemClassFailing {
 			fingerprint = fmt.Appendln(fingerprint, problem.Class)
 		}
+		if problem.StoreWait != nil {
+			fingerprint = fmt.Appendln(fingerprint, problem.StoreWait.Stores)
+		}
 		if problem.Queue == "" { // server-wide problems differ by their text
 			wordsWithoutDigits := slices.DeleteFunc(strings.Fields(problem.Text), hasDigit)
 			fingerprint = fmt.Appendln(fingerprint, wordsWithoutDigits)

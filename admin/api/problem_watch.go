@@ -222,13 +222,14 @@ func (h *Handler) newProblemScan(log *problemLog) *problemScan {
 		newByKind[kind] = &unloggedQueues{capacity: log.remainingQuota(kind)}
 	}
 
+	state := h.currentState()
 	return &problemScan{
 		handler:     h,
 		log:         log,
 		loggedKinds: loggedKinds,
-		explain:     h.newExplainer(),
+		explain:     h.newExplainer(state),
 		now:         h.now(),
-		state:       h.currentState(),
+		state:       state,
 		newByKind:   newByKind,
 	}
 }
@@ -285,18 +286,17 @@ func (s *problemScan) observe(kind string, q *storage.QueueStats) {
 	s.log.observe(problemKey{kind: kind, queue: q.Name}, s.explain, problems...)
 }
 
-// newExplainer returns a function that adds advice and details to a problem. It fetches the departed workers at most
-// once, and only if a problem needs them.
-func (h *Handler) newExplainer() func(*Problem) {
-	var departed []storage.Departure
-	fetched := false
+// newExplainer returns a function that adds advice and details to a problem. It lists the workers at most once, and
+// only if a problem needs them.
+func (h *Handler) newExplainer(state serverState) func(*Problem) {
+	var workers *workerSnapshot
 
 	return func(problem *Problem) {
-		if !fetched && problem.Kind == apitypes.ProblemNoWorker {
-			_, departed = h.Store.Workers()
-			fetched = true
+		needsWorkers := problem.Kind == apitypes.ProblemNoWorker || problem.StoreWait != nil
+		if needsWorkers && workers == nil {
+			workers = h.snapshotWorkers(state)
 		}
-		h.explain(problem, departed)
+		h.explain(problem, workers)
 	}
 }
 

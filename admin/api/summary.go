@@ -10,6 +10,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/storewait"
 	"qserver/storage"
 )
 
@@ -66,6 +67,8 @@ type Problem struct {
 	Command string `json:"command,omitempty"` // fixes the problem or shows its cause; for a POSIX shell
 
 	Class string `json:"class,omitempty"` // the job class that is failing; needs the see permission
+
+	StoreWait *storeWaitJSON `json:"store_wait,omitempty"` // workers that wait for a store, which may be the cause
 }
 
 // pausedJSON is declared here because the type of an exported field must stay in its package.
@@ -87,8 +90,8 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	builder.countAckedFailures()
 
 	summary := builder.summary
-	workers, departedWorkers := h.Store.Workers()
-	summary.Workers = countActiveWorkers(workers, builder.now)
+	workers := h.snapshotWorkers(builder.state)
+	summary.Workers = countActiveWorkers(workers.connected, builder.now)
 
 	// List the problems of the server and the store, and the worst of those that builder has found in the queues.
 	for _, problem := range serverProblems {
@@ -98,7 +101,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 		}
 	}
 	summary.Problems = append(summary.Problems, storeProblems(&stats, builder.lastRefused, builder.now)...)
-	summary.Problems = append(summary.Problems, h.problemsWithAdvice(builder.worst, departedWorkers)...)
+	summary.Problems = append(summary.Problems, h.problemsWithAdvice(builder.worst, workers)...)
 
 	// A pause can cover a pattern of queue names, such as mail.*. Add those that no problem has mentioned yet.
 	summary.Problems = append(summary.Problems, h.pausedPatternProblems(rights, summary.Problems, builder.now)...)
@@ -143,6 +146,7 @@ func (b *summaryBuilder) addExistingQueues() {
 			addQueueCounts(b.summary, q)
 			b.addRates(q)
 			b.addProblems(q)
+			b.addStoreWait(q)
 		}
 		return true
 	})
@@ -259,7 +263,7 @@ func (w *worstProblems) addQueue(kind string, problems []Problem) {
 }
 
 // problemsWithAdvice returns the kept problems with their context and advice, the most severe kind first.
-func (h *Handler) problemsWithAdvice(worst worstProblems, departed []storage.Departure) (problems []Problem) {
+func (h *Handler) problemsWithAdvice(worst worstProblems, workers *workerSnapshot) (problems []Problem) {
 	for _, kind := range kindsOfProblems {
 		list := worst.byKind[kind]
 		slices.SortStableFunc(list, compareSeverity)
@@ -267,7 +271,7 @@ func (h *Handler) problemsWithAdvice(worst worstProblems, departed []storage.Dep
 		queuesListed := make(map[string]bool)
 		for i := range list {
 			queuesListed[list[i].QueueEscaped] = true
-			h.explain(&list[i], departed)
+			h.explain(&list[i], workers)
 		}
 
 		// The last problem of a kind says how many more queues have it.
@@ -298,9 +302,8 @@ func compareSeverity(a, b Problem) int {
 	return cmp.Or(byBacklog, byFailures, byDead)
 }
 
-// explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. departed lists the
-// workers that have left.
-func (h *Handler) explain(problem *Problem, departed []storage.Departure) {
+// explain adds context to a queue's problem: advice, recent rates and the pattern that paused it.
+func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
 	name, _ := url.PathUnescape(problem.QueueEscaped) // no error: escapeName has written it
 	recent := h.recentActivity(name)
 	problem.InPerS = roundRate(recent.In)
@@ -313,27 +316,32 @@ func (h *Handler) explain(problem *Problem, departed []storage.Departure) {
 		h.setPausingPattern((*apitypes.Paused)(problem.Paused), name)
 	}
 	h.addAdvice(problem, name)
+	if problem.StoreWait != nil {
+		adviseOnStoreWait(problem, name, workers)
+	}
 
 	// Point to a likely cause: the last worker that left the queue, or a mark on the charts, such as a deploy, from the
 	// 15 minutes before the problem began.
 	switch problem.Kind {
 	case apitypes.ProblemNoWorker:
-		problem.setLastWorker(departed)
+		problem.setLastWorker(workers.departed, workers.storeWaits[name])
 		h.setPrecedingMark(problem)
 	case apitypes.ProblemFailing, apitypes.ProblemClassFailing:
 		h.setPrecedingMark(problem)
 	}
 }
 
-// setLastWorker names the worker of p's queue that departed last, if any.
-func (p *Problem) setLastWorker(departed []storage.Departure) {
+// setLastWorker names the worker of p's queue that departed last, if any. A worker that has sent one of the hints
+// has only closed a connection.
+func (p *Problem) setLastWorker(departed []storage.Departure, hints []storewait.Hint) {
+	waiting := waitingProcesses(hints)
 	isAffectedQueue := func(name string) bool { return escapeName(name) == p.QueueEscaped }
 
 	var lastDeparture time.Time
 	for i := range departed {
 		worker := &departed[i]
 		servedQueue := slices.ContainsFunc(worker.Queues, isAffectedQueue)
-		if servedQueue && worker.At.After(lastDeparture) {
+		if servedQueue && worker.At.After(lastDeparture) && !waiting[processOf(worker.Client)] {
 			lastDeparture = worker.At
 			p.LastWorker = validUTF8(worker.Label())
 		}

@@ -22,6 +22,7 @@ import (
 	"qserver/access"
 	"qserver/admin/turns"
 	"qserver/internal/joblog"
+	"qserver/internal/storewait"
 	"qserver/storage"
 )
 
@@ -122,9 +123,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	source := h.source() // the store, or nil while it recovers
 	leads := source != nil && source.Master() == ""
 	if !leads || len(queueFilter) == 0 {
-		noQueues := &table[storage.QueueStats]{}
-		noClasses := &classTables{}
-		h.writeMetrics(w, noQueues, noClasses)
+		h.writeMetrics(w, &queueTables{})
 		return
 	}
 
@@ -147,19 +146,25 @@ func (h *handler) serveWithQueues(
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 
-	queues := table[storage.QueueStats]{families: queueFamilies}
-	var classes classTables
-	if err := h.collectQueues(ctx, source, queueFilter, &queues, &classes); err != nil {
+	var tables queueTables
+	if err := h.collectQueues(ctx, source, queueFilter, &tables); err != nil {
 		writeError(w, http.StatusServiceUnavailable,
 			"listing the queues took too long: request fewer queues, or use a simpler expression")
 		return
 	}
 
-	h.writeMetrics(w, &queues, &classes)
+	h.writeMetrics(w, &tables)
+}
+
+// queueTables holds the metrics of the requested queues.
+type queueTables struct {
+	queues     table[storage.QueueStats]
+	storeWaits table[storewait.Summary]
+	classes    classTables
 }
 
 // writeMetrics responds with the server-wide metrics, followed by those of the given queues and job classes.
-func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.QueueStats], classes *classTables) {
+func (h *handler) writeMetrics(w http.ResponseWriter, tables *queueTables) {
 	families, err := h.registry.Gather()
 	if err != nil { // the remaining metrics are still usable
 		h.Log.Warn("some metrics are missing", "error", err)
@@ -177,34 +182,40 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 
 	// The tables can be very long, so write them on a low-priority thread.
 	turns.Aside(func() {
-		if err := queues.write(out); err != nil {
+		if err := tables.queues.write(out); err != nil {
 			return
 		}
-		if err := classes.failing.write(out); err != nil {
+		if err := tables.storeWaits.write(out); err != nil {
 			return
 		}
-		if err := classes.named.write(out); err != nil {
+		if err := tables.classes.failing.write(out); err != nil {
+			return
+		}
+		if err := tables.classes.named.write(out); err != nil {
 			return
 		}
 		out.Flush()
 	})
 }
 
-// collectQueues fills the two tables with the metrics of the wanted queues and their job classes. It fails after
+// collectQueues fills the tables with the metrics of the wanted queues and their job classes. It fails after
 // scanTimeout, or if ctx is done. Scans run one at a time, so it must not be called from within another. The Source
 // does its own locking.
-func (h *handler) collectQueues(
-	ctx context.Context, source Source, wanted filter, queues *table[storage.QueueStats], classes *classTables,
-) error {
+func (h *handler) collectQueues(ctx context.Context, source Source, wanted filter, tables *queueTables) error {
 	return h.scanThrottle.Take(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 		defer cancel()
 
-		*classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
+		tables.queues.families = queueFamilies
+		tables.storeWaits.families = storeWaitFamilies
+		tables.classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
+		storeWaits := storeWaitsByQueue(source)
 
 		source.EachQueue("", func(q *storage.QueueStats) bool {
 			if label := labelText(q.Name); wanted.match(label) {
-				queues.add(labelPair("queue", label), q)
+				queueLabel := labelPair("queue", label)
+				tables.queues.add(queueLabel, q)
+				addStoreWaits(&tables.storeWaits, queueLabel, storeWaits[q.Name])
 			}
 			return ctx.Err() == nil // false stops the scan
 		})

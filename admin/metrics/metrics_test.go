@@ -20,6 +20,7 @@ import (
 	"qserver/admin/metrics"
 	"qserver/internal/attempts"
 	"qserver/internal/joblog"
+	"qserver/internal/storewait"
 	"qserver/storage"
 	"qserver/storage/histogram"
 	"qserver/storage/settings"
@@ -41,6 +42,16 @@ func (s *store) EachQueue(_ string, use func(*storage.QueueStats) bool) {
 		if !use(&s.queues[i]) {
 			return
 		}
+	}
+}
+
+// StoreWaits has three workers of mail, and one of a queue that does not exist.
+func (s *store) StoreWaits() []storewait.Hint {
+	return []storewait.Hint{
+		{Worker: storewait.Worker{Name: "web-2"}, Queue: "mail", Store: "database"},
+		{Worker: storewait.Worker{Name: `web-1"`}, Queue: "mail", Store: "database"},
+		{Worker: storewait.Worker{Address: "10.0.0.1:7"}, Queue: "mail", Store: "redis"},
+		{Worker: storewait.Worker{Name: "web-2"}, Queue: "missing", Store: "database"},
 	}
 }
 
@@ -147,6 +158,7 @@ func TestValues(t *testing.T) {
 		"qserver_queue_oldest_age_seconds":      {"queue=mail 1.5"},
 		"qserver_queue_oldest_reserved_seconds": {"queue=mail 60"},
 		"qserver_queue_waiting_consumers":       {"queue=mail 5"},
+		"qserver_queue_store_waiting_workers":   {`queue=mail store=database worker=web-1" 2`, "queue=mail store=redis worker=10.0.0.1:7 1"},
 		"qserver_queue_working_consumers":       {"queue=mail 1"},
 		"qserver_queue_enqueue_paused":          {"queue=mail 1"},
 		"qserver_queue_paused":                  {"queue=mail 1"},

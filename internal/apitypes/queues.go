@@ -43,6 +43,8 @@ type Queue struct {
 	ProblemAttempts int64  `json:"problem_attempts,omitempty"`
 	ProblemAdvice   string `json:"problem_advice,omitempty"`
 	ProblemCommand  string `json:"problem_command,omitempty"`
+
+	StoreWait *StoreWait `json:"store_wait,omitempty"` // set whether or not the queue has a problem
 }
 
 // Counts are the counters of one queue, or their sums over all queues. FailedAttemptsTotal and the fields after it

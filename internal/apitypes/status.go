@@ -20,6 +20,9 @@ type Summary[Problem any] struct {
 
 	FailureRate     float64 `json:"failure_rate"`               // of all queues together
 	HandledFailures int64   `json:"handled_failures,omitempty"` // in the groups that /failures lists
+
+	StoreWaits     []QueueStoreWait `json:"store_waits,omitempty"`      // of the queues with the most messages
+	MoreStoreWaits int64            `json:"more_store_waits,omitempty"` // queues that StoreWaits omits
 }
 
 // Status describes the server. The fields about the store are absent until it has recovered.
