@@ -153,7 +153,7 @@ func writeQueueSummary(screen cli.Screen, name string, q *apitypes.Queue, queueS
 		fmt.Fprintf(screen, "%-10s%s\n", name, fmt.Sprintf(format, args...))
 	}
 
-	trouble, style := problemLabel(q)
+	trouble, style := troubleLabel(q)
 	title := screen.Paint(cli.Bold, cli.Quoted(name))
 	troubleSuffix := strings.TrimRight("  "+screen.Paint(style, trouble), " ") // no trailing spaces without trouble
 	fmt.Fprintln(screen, title+troubleSuffix)
@@ -167,7 +167,7 @@ func writeQueueSummary(screen cli.Screen, name string, q *apitypes.Queue, queueS
 // rowWriter prints a line that consists of a name and a formatted value.
 type rowWriter func(name, format string, args ...any)
 
-// writeQueueProblems writes the rows about a queue's problem and its pause, if it has either.
+// writeQueueProblems writes the rows about a queue's problem, its pause and its workers that wait for a store.
 func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 	if q.ProblemText != "" {
 		row("problem", "%s", cli.Printable(q.ProblemText))
@@ -179,6 +179,10 @@ func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 	if q.ProblemJob != 0 { // the ID of a job that keeps failing without a delay
 		row("problem", "%s", wording.SpinningJob(q.ProblemJob, q.ProblemAttempts))
 		row("", "to %s: %s", cli.Printable(q.ProblemAdvice), cli.Printable(q.ProblemCommand))
+	}
+
+	if q.StoreWait != nil {
+		row("outage", "%s", wording.StoreWait(q.StoreWait))
 	}
 
 	if paused := q.Paused; paused != nil {

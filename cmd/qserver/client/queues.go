@@ -202,7 +202,7 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		if anyFailures {
 			row = append(row, wording.Percent(q.FailureRate), retriesText(q))
 		}
-		trouble, style := problemLabel(q)
+		trouble, style := troubleLabel(q)
 		row = append(row, trouble)
 
 		table.Row(row...)

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -284,14 +285,19 @@ func writeTop(screen cli.Screen, address string, report *topReport) error {
 		writeTopLine(screen, cli.Red, "cannot refresh: "+report.err.Error())
 	}
 	writeTopProblems(screen, summary.Problems)
+	writeTopStoreWaits(screen, &summary)
+	if len(summary.Problems) == 0 && len(summary.StoreWaits) == 0 {
+		writeTopLine(screen, unstyled, "no problems")
+	}
 
 	fmt.Fprintln(screen)
 	return queueTable(queueRows).Write(screen)
 }
 
-// writeTopProblems prints each problem in the color of its level, or says that there are none.
+const unstyled cli.Style = ""
+
+// writeTopProblems prints each problem in the color of its level.
 func writeTopProblems(screen cli.Screen, problems []api.Problem) {
-	const unstyled cli.Style = ""
 	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
 
 	for i := range problems {
@@ -302,9 +308,20 @@ func writeTopProblems(screen cli.Screen, problems []api.Problem) {
 			writeTopLine(screen, unstyled, "    "+cli.Printable(problem.Command))
 		}
 	}
+}
 
-	if len(problems) == 0 {
-		writeTopLine(screen, unstyled, "no problems")
+// writeTopStoreWaits prints a line for each queue whose workers wait for a store, unless a problem has said so.
+func writeTopStoreWaits(screen cli.Screen, summary *apitypes.Summary[api.Problem]) {
+	for _, wait := range summary.StoreWaits {
+		mentionsWait := func(p api.Problem) bool { return p.QueueEscaped == wait.QueueEscaped && p.StoreWait != nil }
+		if !slices.ContainsFunc(summary.Problems, mentionsWait) {
+			writeTopLine(screen, cli.Yellow, queueName(wait.QueueEscaped)+": "+wording.StoreWait(&wait.StoreWait))
+		}
+	}
+
+	if more := summary.MoreStoreWaits; more > 0 {
+		text := fmt.Sprintf("workers of %d more %s are waiting for a store", more, cli.Plural(int(more), "queue"))
+		writeTopLine(screen, cli.Yellow, text)
 	}
 }
 

@@ -8,10 +8,28 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/internal/wording"
 	"qserver/internal/apitypes"
+	"qserver/internal/storewait"
 	"qserver/storage/settings"
 )
 
 // This file formats parts of the server's responses and builds API paths. See admin/api/openapi.yaml for the API.
+
+// troubleLabel returns problemLabel, followed by the number of the queue's workers that wait for a store, if any.
+func troubleLabel(q *apitypes.Queue) (string, cli.Style) {
+	label, style := problemLabel(q)
+	if q.StoreWait == nil {
+		return label, style
+	}
+
+	waiting := fmt.Sprintf("%d waiting for %s", q.StoreWait.Workers, storewait.Describe(q.StoreWait.Stores...))
+	switch {
+	case label == "":
+		return waiting, cli.Yellow
+	case q.Problem == apitypes.ProblemNoWorker && q.Paused == nil: // the queue does have workers
+		return waiting, style
+	}
+	return label + ", " + waiting, style
+}
 
 // problemLabel returns a short label and a style for a queue's pause or problem, or "" if it has none.
 func problemLabel(q *apitypes.Queue) (string, cli.Style) {

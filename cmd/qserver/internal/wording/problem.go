@@ -17,6 +17,11 @@ func SpinningJob(id uint64, attempts int64) string {
 	return fmt.Sprintf("job %d has failed %d times and is retried without a delay", id, attempts)
 }
 
+// StoreWait describes workers that wait for a store, as in "web-1:42 is waiting for Redis, since 2026-12-31 17:47:43".
+func StoreWait(wait *apitypes.StoreWait) string {
+	return cli.Printable(wait.Text) + ", since " + Moment(wait.SinceMS)
+}
+
 // Problem describes a problem in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with
 // problem.Text if the server has supplied it, and otherwise with the wording for its kind.
 func Problem(problem *api.Problem) string {
@@ -29,6 +34,10 @@ func Problem(problem *api.Problem) string {
 		text += fmt.Sprintf(", %d failed %s in a row", problem.Failures, cli.Plural(int(problem.Failures), "attempt"))
 	} else if problem.Class != "" {
 		text += ", job class " + cli.Printable(problem.Class)
+	}
+
+	if problem.StoreWait != nil && problem.Kind != apitypes.ProblemNoWorker { // which has already said it
+		text += ", and " + cli.Printable(problem.StoreWait.Text)
 	}
 
 	hasNoreplyRefusals := problem.QuietRefused > 0
@@ -97,7 +106,17 @@ func describeKind(problem *api.Problem) string {
 
 // describeNoWorker describes a queue that nobody consumes, as in "3 messages and no worker".
 func describeNoWorker(problem *api.Problem) string {
-	text := fmt.Sprintf("%d %s and no worker", problem.Ready, cli.Plural(int(problem.Ready), "message"))
+	backlog := fmt.Sprintf("%d %s", problem.Ready, cli.Plural(int(problem.Ready), "message"))
+
+	if problem.StoreWait != nil {
+		text := backlog + ", and " + cli.Printable(problem.StoreWait.Text)
+		if problem.LastWorker != "" {
+			text += ", while " + cli.Printable(problem.LastWorker) + " has left"
+		}
+		return text
+	}
+
+	text := backlog + " and no worker"
 	if problem.LastWorker != "" {
 		text += ", the last was " + cli.Printable(problem.LastWorker)
 	}
