@@ -11,7 +11,8 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// TestDashboardShowsWorkers checks that a name stays text, and that slots on shared connections count as workers.
+// TestDashboardShowsWorkers checks that a name stays text, that slots on shared connections count as workers, and that
+// workers that wait for a store are shown.
 func TestDashboardShowsWorkers(t *testing.T) {
 	t.Parallel()
 	s := harness.StartProgram(t, harness.Binary(t))
@@ -33,4 +34,22 @@ func TestDashboardShowsWorkers(t *testing.T) {
 	b.reads("3 of 3 workers are busy")
 	io.WriteString(harness.MustDial(t, s.Addr), get)
 	b.reads("3 of 10 workers are busy")
+
+	showsStoreWaits(t, s, b)
+}
+
+// showsStoreWaits checks that each page says why a worker waits.
+func showsStoreWaits(t *testing.T, s *harness.Process, b *browser) {
+	name := "<b>web-1</b>" + strings.Repeat("x", 180)
+	fmt.Fprintf(harness.MustDial(t, s.Addr), "ms mail/setname %d Pwaiting=database\r\n%s\r\n", len(name), name)
+	for _, page := range []string{"", "queue?name=mail", "workers"} {
+		b.open(page)
+		b.reads(name + " is waiting for the database")
+		b.until("document.documentElement.scrollWidth <= innerWidth")
+	}
+
+	io.WriteString(harness.MustDial(t, s.Addr), "ms mail/setname 5 Pwaiting=redis\r\nweb-2\r\n")
+	b.reads("and 1 more worker are waiting for the database or Redis")
+	b.open("queues")
+	b.reads("2 waiting for the database or Redis")
 }

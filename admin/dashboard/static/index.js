@@ -1,9 +1,10 @@
-import { h, t, a, unit, num, rate, percent, dur, time, bytes, link } from './base.js';
+import { h, t, tx, a, unit, num, rate, percent, dur, time, bytes, link } from './base.js';
 import { get, maybe, seldom } from './api.js';
 import { page, ranges, facts, lamp, sentence, catchUp, copies, now, summary, can, classLink, problemLink, errorOf, spinning } from './shell.js';
 import { FLOW, failureRate, present, strips } from './chart.js';
 import { queueTable, severe, stands } from './lists.js';
 import { resume } from './action.js';
+import { storeWait } from './store_wait.js';
 
 /** One way on from a problem */
 function onward(p) {
@@ -15,13 +16,26 @@ function onward(p) {
   if (p.kind === 'paused' && can('maintain', p.queue)) return resume({ ...p, name: p.queue, name_escaped: p.queue_escaped }, t('go.resume'), '.link');
   return p.queue != null ? problemLink(p, t('go.queue', p)) : a('servers', {}, t('nav.servers'));
 }
+/** The wait for a store that may explain a problem, unless the problem's sentence has it */
+const waitBehind = p => p.store_wait && p.kind !== 'no_worker' && storeWait(p.store_wait);
 /** The failure rate and the top error of a failing queue, as far as they are known */
 function details(p) {
-  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), ['certificate', 'clock', 'reload', 'differs'].includes(p.kind) && p.text].filter(Boolean);
+  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), waitBehind(p), ['certificate', 'clock', 'reload', 'differs'].includes(p.kind) && p.text].filter(Boolean);
   return parts.length > 0 && h('small.error', parts.join(' · '));
 }
+/** A sentence for each queue whose workers wait for a store, unless a problem says so */
+function storeWaits(problems) {
+  const sentences = (summary.store_waits ?? [])
+    .filter(q => !problems.some(p => p.store_wait && p.queue_escaped === q.queue_escaped))
+    .map(q => tx('say.store_wait', { queue: problemLink(q, q.queue), wait: storeWait(q.store_wait) }));
+  if (summary.more_store_waits) sentences.push(t('say.store_waits', { n: summary.more_store_waits }));
+  return sentences;
+}
+const storeWaitItem = text => h('li', lamp('warn'), h('span', text), a('workers', {}, t('nav.workers')));
 function top(problems) {
   const [p, ...others] = problems;
+  const waits = storeWaits(problems);
+  if (!p && waits.length) return [h('h1.say', lamp('warn'), waits[0]), waits.length > 1 && h('ul.also', waits.slice(1).map(storeWaitItem))];
   if (!p)
     return summary.queues
       ? [h('h1.say', lamp('go'), t('say.well')), h('p.under', t('say.well.more', { n: summary.queues, time: dur(summary.oldest_ms) }))]
@@ -30,6 +44,7 @@ function top(problems) {
   return [
     h('h1.say', lamp(p.level), sentence(p)),
     p.text && p.kind !== 'class_failing' && h('p.under', p.text),
+    waitBehind(p) && h('p.under.name', a('workers', {}, waitBehind(p))),
     p.kind === 'differs' && h('p.under', t('c.differs.fix')),
     p.error && h('p.under.error', errorOf(p)),
     spinning(p),
@@ -45,10 +60,11 @@ function top(problems) {
           p.kind !== 'failing' && !p.groups_full && catchUp(p) && [t('fact.catch'), catchUp(p)],
         ])
       : h('p.after', onward(p), p.mark && [' ', h('small', t('d.after', { time: dur(p.since_ms - p.mark.at_ms, 1), mark: p.mark.text }))]),
-    others.length
+    others.length + waits.length
       ? h(
           'ul.also',
           others.map(o => h('li', lamp(o.level), h('span', sentence(o), details(o), spinning(o)), onward(o))),
+          waits.map(storeWaitItem),
         )
       : null,
   ];
@@ -59,7 +75,7 @@ page({
     const all = what => can('count', '*') && maybe(seldom(what, what === 'history' ? { range: q.range } : {}));
     return Promise.all([get('queues', { limit: 6, sort: 'trouble' }), ...['history', 'status', 'cluster', 'replication'].map(all)]);
   },
-  title: () => (stands(summary.problems[0]?.kind) ? `${summary.problems[0].queue}: ${num(summary.problems[0].ready)}` : t(summary.problems.length ? 'nav.index' : 'say.well')),
+  title: () => (stands(summary.problems[0]?.kind) ? `${summary.problems[0].queue}: ${num(summary.problems[0].ready)}` : t(summary.problems.length || summary.store_waits ? 'nav.index' : 'say.well')),
   draw([queues, history, status, cluster, replication]) {
     const [, servers, behind] = copies(cluster, replication),
       bad = stands(summary.problems[0]?.kind),
