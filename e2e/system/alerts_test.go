@@ -121,6 +121,34 @@ var drills = map[string]func(*drill){
 		d.do(d.quoted("qserver move NAME TO") + " -yes")
 		d.shows("qserver peek TO", "\nb\n")
 	},
+	"NoWorker that waits for the database": func(d *drill) {
+		d.production()
+		d.put("a")
+		d.watch(d.Process)
+		const waits = "web-1:42 is waiting for the database"
+		const series = `store="database",worker="web-1:42"`
+		hint := func() *harness.Conn {
+			worker := d.Connect(d.t)
+			worker.Do("ms NAME/setname 8 Pwaiting=database\r\nweb-1:42\r\n", "HD")
+			return worker
+		}
+
+		worker := hint()
+		d.check("qserver queue NAME", "NAME  1 waiting for the database\noutage +"+waits)
+		d.check("qserver workers", "^"+waits+`\n\n.*\nweb-1:42 \(operator at 127.*the database .* NAME\n$`)
+		d.shows("qserver top", "NAME: .*"+waits)
+		if scraped := fmt.Sprint(d.scrape()); strings.Count(scraped, series) != 1 {
+			d.t.Errorf("want one node to export %s, got %s", series, scraped)
+		}
+		d.fires()
+		worker.Close()
+		d.shows("qserver workers", "no workers are connected")
+
+		hint()
+		d.Production.Leader().Kill()
+		d.shows("qserver workers", "no workers are connected")
+		d.delivers("a")
+	},
 	"Stuck": func(d *drill) {
 		d.watch(d.node())
 		d.put("a", "b")

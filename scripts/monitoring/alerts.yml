@@ -19,6 +19,7 @@ groups:
           runbook: docs/alerts.md#qservernotwritable
 
       # Here and in QserverStuck the offset requires a full window of samples: a new leader has old messages, but no history.
+      # Only their summaries look up the workers that wait for a store, so that these neither reset nor duplicate an alert.
       - alert: QserverNoWorker
         expr: |
           qserver_queue_messages{state="ready"} > 0
@@ -32,7 +33,12 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Queue {{ $labels.queue }} has {{ $value }} messages and no worker'
+          summary: >-
+            Queue {{ $labels.queue }} has {{ $value }} messages
+            {{- range printf "sort_desc(qserver_queue_store_waiting_workers{job=%q,instance=%q,queue=%q} - 1)" $labels.job $labels.instance $labels.queue | query -}}
+            , and {{ .Labels.worker }} {{ if .Value }}and {{ .Value }} more are{{ else }}is{{ end }} waiting for
+            {{ if eq .Labels.store "database" }}the database{{ else if eq .Labels.store "redis" }}Redis{{ else }}the result backend{{ end }}
+            {{- else }} and no worker{{ end }}
           runbook: docs/alerts.md#qservernoworker
 
       # A worker that polls and returns each job at once shows only in the deliveries. One that polls full groups does not show at all.
@@ -51,7 +57,12 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Queue {{ $labels.queue }} has {{ $value }} messages, but its workers ack none'
+          summary: >-
+            Queue {{ $labels.queue }} has {{ $value }} messages, but its workers ack none
+            {{- range printf "sort_desc(qserver_queue_store_waiting_workers{job=%q,instance=%q,queue=%q} - 1)" $labels.job $labels.instance $labels.queue | query -}}
+            , and {{ .Labels.worker }} {{ if .Value }}and {{ .Value }} more are{{ else }}is{{ end }} waiting for
+            {{ if eq .Labels.store "database" }}the database{{ else if eq .Labels.store "redis" }}Redis{{ else }}the result backend{{ end }}
+            {{- end }}
           runbook: docs/alerts.md#qserverstuck
 
       # The server decides whether a queue is failing: see docs/alerts.md#failing-queues.

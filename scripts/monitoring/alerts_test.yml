@@ -197,6 +197,52 @@ tests:
           - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
             exp_annotations: {summary: 'Queue mail has 5 messages and no worker', runbook: 'docs/alerts.md#qservernoworker'}
 
+  - name: workers that wait for a store come and go, and the alert keeps firing
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="ready"}', values: '5x30'}
+      - {series: 'qserver_queue_waiting_consumers{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_working_consumers{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_delivered_total{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_acked_total{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_oldest_age_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x30'}
+      - {series: 'qserver_queue_store_waiting_workers{instance="a", job="qserver", queue="mail", store="database", worker="web-1:42"}', values: '_x10 1 stale _ 3 stale'}
+      - {series: 'qserver_queue_store_waiting_workers{instance="a", job="qserver", queue="mail", store="redis", worker="web-2:7"}', values: '_x13 1 stale'}
+      - {series: 'qserver_queue_store_waiting_workers{instance="a", job="qserver", queue="other", store="redis", worker="web-3:1"}', values: '1x30'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QserverNoWorker
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages, and web-1:42 is waiting for the database', runbook: 'docs/alerts.md#qservernoworker'}
+      - eval_time: 11m
+        alertname: QserverNoWorker
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages and no worker', runbook: 'docs/alerts.md#qservernoworker'}
+      - eval_time: 13m
+        alertname: QserverNoWorker
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages, and web-1:42 and 2 more are waiting for the database, and web-2:7 is waiting for Redis', runbook: 'docs/alerts.md#qservernoworker'}
+
+  - name: tasks that wait to store their results
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="ready"}', values: '5x30'}
+      - {series: 'qserver_queue_waiting_consumers{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_working_consumers{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_delivered_total{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_acked_total{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_oldest_age_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x30'}
+      - {series: 'qserver_queue_store_waiting_workers{instance="a", job="qserver", queue="mail", store="results", worker="web-1:42"}', values: '1x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QserverStuck
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages, but its workers ack none, and web-1:42 is waiting for the result backend', runbook: 'docs/alerts.md#qserverstuck'}
+
   - name: workers that poll full groups
     interval: 1m
     input_series:
