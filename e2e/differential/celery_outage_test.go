@@ -31,13 +31,7 @@ var celeryControlLoses = []string{
 
 // celeryOutage returns testdata/celery/outage.py, with use as its TEST_STORE.
 func celeryOutage(name, use, pool string, store storeKind) outageApp {
-	python := func(o *outage, args ...string) *exec.Cmd {
-		argv := append(harness.Newest.Argv(o.T, "python3"), args...)
-		cmd := exec.Command(argv[0], argv[1:]...)
-		cmd.Dir = harness.PythonApp(o.T, harness.Newest, "testdata/celery")
-		cmd.Env = append(harness.Environ(), "TEST_STORE="+use, "PYTHONPATH="+filepath.Join(cmd.Dir, "site"))
-		return cmd
-	}
+	python := func(o *outage, args ...string) *exec.Cmd { return celeryPython(o, "TEST_STORE="+use, args...) }
 
 	return outageApp{
 		name:    name,
@@ -48,14 +42,7 @@ func celeryOutage(name, use, pool string, store storeKind) outageApp {
 			if use == "django" {
 				o.sql("CREATE TABLE runs (number integer)")
 			}
-			if o.backend == qserver {
-				o.server.API(o.T, "PATCH queues/celery/settings", map[string]any{"max_deliveries": 1})
-			}
-
-			producer := o.start(python(o, "outage.py"))
-			if status := o.awaitExit(producer); status != 0 {
-				o.Fatalf("the producer exited with %d:\n%s", status, producer.Output())
-			}
+			o.produceForCelery(python(o, "outage.py"))
 		},
 		worker: func(o *outage) *exec.Cmd {
 			return python(o, "-m", "celery", "-A", "outage", "worker", "-P", pool, "-c", "2", "--without-mingle", "--without-gossip")
@@ -63,6 +50,27 @@ func celeryOutage(name, use, pool string, store storeKind) outageApp {
 		failed:       celeryFailures,
 		waiting:      celeryWaiting,
 		controlLoses: celeryControlLoses,
+	}
+}
+
+// celeryPython runs Python in testdata/celery, with a further variable in its environment.
+func celeryPython(o *outage, variable string, args ...string) *exec.Cmd {
+	argv := append(harness.Newest.Argv(o.T, "python3"), args...)
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Dir = harness.PythonApp(o.T, harness.Newest, "testdata/celery")
+	cmd.Env = append(harness.Environ(), variable, "PYTHONPATH="+filepath.Join(cmd.Dir, "site"))
+	return cmd
+}
+
+// produceForCelery runs a producer, whose tasks get a single attempt.
+func (o *outage) produceForCelery(cmd *exec.Cmd) {
+	if o.backend == qserver {
+		o.server.API(o.T, "PATCH queues/celery/settings", map[string]any{"max_deliveries": 1})
+	}
+
+	producer := o.start(cmd)
+	if status := o.awaitExit(producer); status != 0 {
+		o.Fatalf("the producer exited with %d:\n%s", status, producer.Output())
 	}
 }
 

@@ -252,7 +252,9 @@ def describe(error: BaseException) -> str:
     return f"{type(error).__name__}: {summary}\n{''.join(summary.stack.format())}".rstrip()
 
 
-def set_name(queue: str, name: str) -> bytes:
+def set_name(queue: str, name: str, waiting: str | None = None) -> bytes:
+    """waiting is the word for a store that the worker waits for. An older server ignores it."""
     if len(name.encode()) > 200 or not name.isprintable():
         raise ValueError("the worker name must be at most 200 bytes of printable text")
-    return f"ms {word('queue name', queue)} {len(name.encode())} Lsetname\r\n{name}\r\n".encode()
+    hint = f" Pwaiting={waiting}" if waiting else ""
+    return f"ms {word('queue name', queue)} {len(name.encode())} Lsetname{hint}\r\n{name}\r\n".encode()

@@ -16,6 +16,10 @@ from .records import Job
 from .url import URL
 
 
+def default_name() -> str:
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
 class Consumer:
     """Its connection moves to the leader before a get, even while jobs run, because waiting for them would stall slots.
 
@@ -33,8 +37,7 @@ class Consumer:
         """
         self._process = os.urandom(8).hex() if concurrent else ""  # a token would declare the worker concurrent
         self._lease = commands.lease_seconds(lease)
-        name = name or f"{socket.gethostname()}:{os.getpid()}"
-        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name), finder=finder)
+        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name or default_name()), finder=finder)
         self._keeper = Keeper(url, queue, self._lease, fail)
         self.settle = self._keeper.settle
         self._started = False

@@ -39,6 +39,7 @@ class Proxy(Port):
     def __init__(self, server, state="up", delay=0):
         super().__init__()
         self.state, self.delay, self.accepted, self.ignored = state, delay, 0, 0
+        self.forwarded = []
         self.listener.listen(1000)
         threading.Thread(target=self._accept, args=(server.address.split(":"),), daemon=True).start()
 
@@ -62,6 +63,7 @@ class Proxy(Port):
                 if self.state == "frozen":
                     self.ignored += not data.startswith(b"stats")
                 else:
+                    self.forwarded.append(data)
                     sink.sendall(data)
         hang_up(source)
         hang_up(sink)

@@ -6,16 +6,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from unittest import mock
 
 from celery import Celery
-from celery.backends.base import BaseBackend
 from kombu import Exchange, Queue
 from kombu.transport.virtual.base import queue_declare_ok_t
 from qserver import Client, PermissionDenied
-from qserver.celery import _outage, _stores, bulk
+from qserver.celery import _outage, bulk
 
+from .network import Proxy
 from .server import Server, binary, environment
 from .support import SERVER, Case
 
@@ -57,11 +56,14 @@ class Backend(Case):
 class Outage(Case):
     """The queue allows one delivery, so a task that used an attempt would be a dead letter."""
 
+    broker = BROKER
+
     def start(self, pool: str, **settings: object) -> subprocess.Popen[bytes]:
         self.output = self.dir / "output"
         self.output.touch()
-        flags = "-P", pool, "-c1", "-Q", self.queue, "--logfile", self.output, "--include", "qserver.celery"
-        return self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER, TEST_SETTINGS=json.dumps(settings))
+        flags = "-P", pool, "-c1", "-Q", self.queue, "--logfile", self.output, "--include", "hasty"
+        variables = {"CELERY_BROKER_URL": self.broker, "TEST_SETTINGS": json.dumps(settings)}
+        return self.spawn(*CELERY, "worker", "-n", f"{self.queue}@test", *flags, **variables)
 
     def send(self, name: str, *args: object, **options: object) -> None:
         Celery(broker=BROKER, set_as_current=False).send_task(name, args, queue=self.queue, **options)
@@ -69,15 +71,16 @@ class Outage(Case):
     @contextmanager
     def outage(self) -> Iterator[None]:
         files = self.dir / "log.down", self.dir / "log.unreadable"
+        (self.dir / "log.refused").unlink(missing_ok=True)
         for file in files:
             file.touch()
         yield
         for file in files:
             file.unlink()
 
-    def await_pause(self, number: int) -> None:
-        message = "the result backend does not accept writes (ConnectionError)"
-        self.eventually(lambda: self.output.read_text().count(message) >= number, True)
+    def await_refusal(self) -> None:
+        """Waits until the worker has found the backend down."""
+        self.eventually((self.dir / "log.refused").exists, True)
 
     def play(self, pool: str, stop: signal.Signals, *cases: str, **settings: object) -> None:
         """Starts an outage for each of the cases, and one more in which the worker is stopped."""
@@ -86,19 +89,20 @@ class Outage(Case):
 
         chord = {"chord": {"task": "body"}, "group_id": "group", "ignore_result": True}
         known = {
-            "result": ("untracked", ["runs"], {"task_id": "a"}, {"reserved": 1}, ["runs", "a SUCCESS"]),
-            "chord": ("unstored", ["runs"], chord, {"reserved": 1}, ["runs", "chord updated"]),
-            "start": ("tracked", ["runs"], {"task_id": "b"}, {"ready": 1}, ["b STARTED", "runs", "b SUCCESS"]),
-            "failure": ("dependent", ["failed"], {"ignore_result": True}, {"ready": 1}, ["failed written"]),
-            "discard": ("dependent", ["dropped", True], {"ignore_result": True}, {"ready": 1}, ["dropped written"]),
+            "result": ("untracked", ["runs"], {"task_id": "a"}, "reserved", ["runs", "a SUCCESS"]),
+            "chord": ("unstored", ["runs"], chord, "reserved", ["runs", "chord updated"]),
+            "start": ("tracked", ["runs"], {"task_id": "b"}, "delayed", ["b STARTED", "runs", "b SUCCESS"]),
+            "failure": ("dependent", ["failed"], {"ignore_result": True}, "delayed", ["failed written"]),
+            "discard": ("dependent", ["dropped", True], {"ignore_result": True}, "delayed", ["dropped written"]),
+            "expired": ("untracked", ["runs"], {"task_id": "c", "expires": 0.001}, "delayed", ["c REVOKED"]),
         }
-        for number, case in enumerate(cases, 1):
-            name, args, options, counts, events = known[case]
+        for case in cases:
+            name, args, options, state, events = known[case]
             self.log.write_text("")
             with self.outage():
                 self.send(name, *args, **options)
-                self.await_pause(number)
-                self.wait_counts(**counts)
+                self.await_refusal()
+                self.eventually(lambda: getattr(self.client.counts(self.queue), state), 1)
             self.wait_counts()
             self.assertEqual(self.log.read_text().splitlines(), events, case)
 
@@ -107,16 +111,41 @@ class Outage(Case):
             with bulk():
                 for _ in range(3):
                     self.send("untracked", "runs")
-            self.await_pause(len(cases) + 1)
-            if pool != "gevent":  # its full pool can block the event loop, which holds the next task
-                self.wait_counts(reserved=1, ready=2)
+            self.await_refusal()
+            self.eventually(lambda: "the result backend does not accept writes" in self.output.read_text(), True)
             worker.send_signal(stop)
             self.eventually(lambda: worker.poll() is not None, True)
         self.wait_counts(ready=3)
         self.assertEqual(self.log.read_text(), "runs\n")
 
+    def test_paused_worker(self) -> None:
+        """Its tasks keep their retries and their order, it tells the server why it waits, and it obeys remote control."""
+        proxy = self.enterContext(Proxy(SERVER))
+        self.broker = f"qserver.celery:Transport+{proxy.url}"
+        self.api("settings", "PATCH", {"group_limit": "ordered"})
+        worker = self.start("solo", broker_transport_options={"name": "web-1"})
+        self.eventually((self.dir / "log.read").exists, True)
+
+        hint = f"ms {self.queue} 5 Lsetname Pwaiting=results\r\nweb-1\r\n".encode()
+        with self.outage():
+            self.send("dependent", "first", qserver_group="g")
+            self.send("unstored", "second", qserver_group="g")
+            self.eventually(lambda: any(hint in data for data in proxy.forwarded), True)
+            self.send("persistent", "retried")
+            self.eventually((self.dir / "log.tried").exists, True)
+        self.wait_counts()
+        events = self.log.read_text().splitlines()
+        self.assertEqual([event for event in events if "retried" not in event], ["first written", "second"])
+        self.assertIn("retried written after 0 retries", events)
+
+        with self.outage():
+            self.send("dependent", "last")
+            self.await_refusal()
+            Celery(broker=BROKER, set_as_current=False).control.shutdown([f"{self.queue}@test"])
+            self.eventually(worker.poll, 0)
+
     def test_prefork(self) -> None:
-        cases = "result", "chord", "start", "failure", "discard"
+        cases = "result", "chord", "start", "failure", "discard", "expired"
         self.play("prefork", signal.SIGTERM, *cases, result_backend_always_retry=True)
 
     # The other pools differ only in how they wait, give a task back and stop.
@@ -149,30 +178,7 @@ class Stores(Case):
             ({"CELERY_TASK_IGNORE_RESULT": True}, False),
         ):
             with self.subTest(settings):
-                self.assertEqual(self.outage(**settings).check(), wanted)
-
-    def test_task_that_fails_in_every_outage(self) -> None:
-        outage = self.outage()
-        self.assertEqual([outage.excuses("cause", OSError()) for _ in range(6)], [True] * 5 + [False])
-        self.assertTrue(outage.excuses("other", OSError()))
-
-    def test_read_only_database(self) -> None:
-        for source, always_written, seen_writable, wanted in (
-            ("configuration file", False, False, None),
-            ("configuration file", False, True, "it is read-only"),
-            ("user", False, True, None),
-            ("user", True, False, "it is read-only"),
-        ):
-            with self.subTest(source=source, always_written=always_written, seen_writable=seen_writable):
-                cursor = mock.Mock(**{"fetchall.return_value": [("on", "on", source)]})
-                store = _stores.Store()
-                store.status.takes_writes = seen_writable
-                store._probe = partial(_stores._probe_sql, "postgresql", cursor, always_written)
-                self.assertEqual(store.ask(), wanted)
-
-    def test_backend_that_never_permitted_the_probe(self) -> None:
-        backend = type("Forbidding", (BaseBackend,), {"_get_task_meta_for": mock.Mock(side_effect=PermissionError)})
-        self.assertIsNone(_stores.OtherBackend(backend(Celery(set_as_current=False))).ask())
+                self.assertEqual(self.outage(**settings).excuses(None, OSError()), wanted)
 
 
 class WithoutImport(Case):

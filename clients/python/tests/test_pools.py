@@ -207,6 +207,15 @@ class Pool:
         (self.dir / "done").touch()
         self.wait_counts()
 
+    @only("solo", reason="no other pool blocks the event loop")
+    def test_finished_tasks_are_acked_behind_a_long_one(self):
+        blocked = f"wait {self.dir}/done"
+        for body in "first", "second", "third", blocked:
+            self.send(tasks.perform, body)
+        self.start(TEST_ACK_LIKE_5_7="true")
+        self.eventually(lambda: self.runs(blocked), 1)
+        self.wait_counts(reserved=1)
+
     @only("threads", reason="the pool makes no difference")
     def test_disabled_prefetch(self):
         blocked = f"wait {self.dir}/done"

@@ -1,5 +1,7 @@
 """Keeps a result backend that refuses a write from repeating a task or ending the worker."""
 
+import math
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, wraps
@@ -14,6 +16,8 @@ from ._outage import StoreDown, outage_of
 from ._stores import Redis
 
 _NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
+_MAX_WAIT = 60  # seconds between attempts to write
+_MAX_DOUBT = 3600  # seconds for which a write is repeated although the backend accepts others
 
 
 @cache
@@ -25,31 +29,51 @@ def wait_for_backend(backend_class: Any) -> None:
 
 
 def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
+    """The check may be wrong, so the write is also repeated while the check fails, at growing intervals."""
     @wraps(write)
     def wait_and_write(backend: Any, *args: Any, **kwargs: Any) -> Any:
-        reconnected = False
+        outage = outage_of(backend.app)
+        if not outage or not (store := outage.store_of(backend)):
+            return write(backend, *args, **kwargs)
+
+        reconnected, wait = False, 0
+        waited_at = doubted_at = math.inf
         while True:
+            began = time.monotonic()
             try:
-                return write(backend, *args, **kwargs)
+                result = write(backend, *args, **kwargs)
             except (MemoryError, StoreDown):
                 raise
             except Exception as error:
-                outage = outage_of(backend.app)
-                store = outage.store_of(backend) if outage else None
-                if not outage or not store or store.in_transaction():
+                if store.in_transaction():
                     raise
 
                 store.status.used = True
                 store.disconnect(backend)
-                if outage.is_down(store):
-                    if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
-                        raise StoreDown(f"{store.name} cannot store the state STARTED", requeue=True) from error
-                    outage.wait(store)
-                    reconnected = False
-                elif not reconnected and (idempotent or isinstance(store, Redis)):  # Redis keeps a chord in a set
+                if not outage.refuses(store, error, free=[]):
+                    if reconnected or not (idempotent or isinstance(store, Redis)):  # Redis keeps a chord in a set
+                        raise
                     reconnected = True  # the connection may have led to a master that has been replaced
-                else:
+                    continue
+
+                request = getattr(get_current_task(), "request", None)
+                if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
+                    if outage.excuses(request, error):
+                        raise StoreDown(f"{store.name} cannot store the state STARTED", requeue=True) from error
                     raise
+                if store.status.accepted_at > waited_at:  # the fault may be this result's own
+                    doubted_at = min(doubted_at, began)
+                    if began > doubted_at + _MAX_DOUBT:
+                        raise
+
+                if not wait:  # a pause for each attempt would starve the tasks that need no backend
+                    outage.pause(request)
+                reconnected, wait, waited_at = False, min(2 * wait or 1, _MAX_WAIT), time.monotonic()
+                outage.wait(store, wait)
+            else:
+                if idempotent:  # for most backends, a chord's update writes nothing
+                    store.status.accepted_at = max(store.status.accepted_at, began)
+                return result
 
     return wait_and_write
 

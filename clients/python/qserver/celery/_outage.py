@@ -1,34 +1,43 @@
 """Keeps a worker from using up its backlog while a store of the application does not accept writes.
 
-A worker whose broker lives in that store gets no tasks meanwhile. On qserver, they keep arriving. Whichever process
-sees a task fail therefore asks the stores, and marks one that refuses as down. From then on the worker starts no task,
-until a thread of its main process finds the store writable.
+Whichever process sees a task fail asks the stores. If one refuses, the task is given back and the worker pauses. The
+check can be wrong, so the tasks have the last word: every pause ends, a success refutes the check, and a task that
+keeps failing while others succeed runs out of give-backs. The main process counts those, and tells the child what it
+must know in the properties of the task's message.
 """
 
+import ctypes
 import math
 import os
+import sys
 import threading
 import time
-from collections import Counter
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import cache, wraps
 from typing import Any
 
 from billiard.einfo import ExceptionInfo
-from celery import states
+from celery import Task, signals, states
 from celery.app.trace import TraceInfo
 from celery.exceptions import Reject, SoftTimeLimitExceeded
 
 from .._keeper import log
 from ._options import is_configured
 from ._stored_failures import stored_failure
-from ._stores import DjangoDatabase, Store, default_database, shared_flag, store_of_backend
+from ._stores import (
+    DjangoDatabase, OtherBackend, Status, Store, causes, default_database, error_code, shared, store_of_backend,
+)
 
 _OUTAGE = "_qserver_outage"  # an attribute of the app
 _GIVE_BACK = "_qserver_give_back"  # an attribute of an exception, because nothing else leaves a child process
+_TRIED_AT = "qserver_tried_at"  # a property of a task: when it went to the pool
+_SPENT_AT = "qserver_spent_at"  # a property of a task that has had all its give-backs: when it last failed
 _POLL = 0.1  # seconds between looks at the memory that the processes share
-_REMINDER = 60
-_MAX_EXCUSES = 5  # a task may cause the outage itself, as by filling Redis, and must not be repeated for ever
+_MINUTE = 60
+_HINT_INTERVAL = 30  # the server forgets a hint after 90 seconds
+_DELAYS = 4, 20, 100, 500, 2500  # seconds until a task returns, for each give-back that counts
+_MAX_TASKS = 10000  # whose give-backs are remembered
 
 
 class StoreDown(Reject):
@@ -44,19 +53,32 @@ def outage_of(app: Any) -> "Outage | None":
     return getattr(app, _OUTAGE, None)
 
 
+class _Progress(ctypes.Structure):
+    _fields_ = (
+        ("succeeded_at", ctypes.c_double),
+        ("paused_at", ctypes.c_double),
+        ("pause", ctypes.c_double),  # seconds, unless a task has succeeded since paused_at
+        ("down_at", ctypes.c_double),  # when a store was last known to be down
+        ("stopped", ctypes.c_bool),
+    )
+
+
 class Outage:
     """The stores of one worker. Create it before the pool forks."""
 
     def __init__(self, app: Any, stopping: Callable[[], bool]) -> None:
-        self._stopping, self._stopped, self._main = stopping, shared_flag(), os.getpid()
+        self._stopping, self._main = stopping, os.getpid()
+        self._progress: _Progress = shared(_Progress)
         self._locks: dict[int, threading.Lock] = {}  # by process, because a child may inherit one that is held
-        self._found_writable: dict[Store, float] = {}  # when the latest successful probe began
+        self._harmless: dict[object, float] = {}  # by store and kind of error: when a probe that passed followed it
         self._backends: dict[tuple[type, str | None], Store | None] = {}  # each thread has its own instance
         self._stores: list[Store] = []
-        self._excuses: Counter[str] = Counter()  # by task ID
+        self._give_backs: OrderedDict[str, tuple[int, float]] = OrderedDict()  # by task ID: count, and last failure
 
         if app.conf.broker_transport_options.get("wait_for_stores", True):
             self._find_stores(app)
+        if self._stores:
+            signals.task_success.connect(_note_success)
         setattr(app, _OUTAGE, self)
         _watch_tracer()
 
@@ -76,55 +98,103 @@ class Outage:
                 return
             backends = []
 
-        self._stores = [database, *backends] if (database := default_database()) else backends
+        self._stores = [*backends, database] if (database := default_database()) else backends
 
     def store_of(self, backend: Any) -> Store | None:
         return self._backends.get((type(backend), backend.url))
 
-    def active(self) -> bool:
-        for store in self._stores:
-            if store.status.down:
-                return True
-        return False
+    def down(self) -> list[Store]:
+        """Returns the stores whose latest refusal still stands."""
+        return [
+            store for store in self._stores if (status := store.status).refused_at > status.accepted_at
+            and (status.refused_at > self._progress.succeeded_at or time.monotonic() < status.down_until)
+        ]
 
-    def check(self) -> bool:
-        """Reports whether a store that the application uses is down."""
-        return self.active() or any(self.is_down(store) for store in self._stores if store.status.used)
+    def paused(self) -> bool:
+        return time.monotonic() < self._progress.paused_at + self._pause_length() and bool(self.down())
 
-    def check_after(self, error: BaseException) -> bool:
-        """Reports whether an outage can explain the error of the calling thread's task."""
-        for store in self._stores:
-            store.note_failure(error)
-        return self.check() or any(store.drop_stale_connection() for store in self._stores)
+    def _pause_length(self) -> float:
+        return float(self._progress.pause if self._progress.paused_at > self._progress.succeeded_at else 1)
 
-    def excuses(self, task_id: str, error: BaseException) -> bool:
-        """Reports whether the failed task should return to its queue."""
-        if not self.check_after(error):
+    def pause(self, request: Any) -> None:
+        """Starts a pause, unless one is under way. It doubles if the failed task was tried after the previous one."""
+        progress, length = self._progress, self._pause_length()
+        if time.monotonic() < progress.paused_at + length:
+            return
+
+        if _property(request, _TRIED_AT, 0) > progress.paused_at > progress.succeeded_at:
+            length = min(2 * length, _MINUTE)
+        progress.pause, progress.paused_at = length, time.monotonic()
+
+    def label(self, task_id: str, properties: dict[str, Any]) -> None:
+        """The main process calls it for each task that goes to the pool."""
+        properties[_TRIED_AT] = time.monotonic()
+        count, failed_at = self._give_backs.get(task_id, (0, 0))
+        if count == len(_DELAYS):
+            properties[_SPENT_AT] = failed_at
+
+    def count_failure(self, task_id: str, given_back: bool) -> float:
+        """The main process calls it for each task that fails. It returns the delay of a task that is given back."""
+        count, failed_at = self._give_backs.pop(task_id, (0, -math.inf))
+        if given_back and self._progress.succeeded_at > failed_at:
+            count = min(count + 1, len(_DELAYS))
+        if count:
+            self._give_backs[task_id] = count, time.monotonic()
+        if len(self._give_backs) > _MAX_TASKS:
+            self._give_backs.popitem(last=False)
+
+        # A task with a high priority or an ordered group stays first, so another gets a turn only if it misses one.
+        return 0 if self._stopping() else max(_DELAYS[count - 1], 1.25 * self._pause_length())
+
+    def met(self, request: Any) -> bool:
+        """Reports whether a store was known to be down at any time since the task went to the pool."""
+        return bool(self.down()) or _property(request, _TRIED_AT, math.inf) < self._progress.down_at
+
+    def excuses(self, request: Any, error: BaseException) -> bool:
+        """Pauses the worker if a store is down, and reports whether the calling thread's task should be given back."""
+        stale = [store for store in self._stores if store.note_failure(error) < self._progress.down_at]
+        for store in stale:
+            store.disconnect(store.backend)
+
+        if any(self.refuses(store, error, free=self._stores) for store in self._stores if store.status.used):
+            self.pause(request)
+        elif not stale and not self.met(request):
             return False
+        return bool(self._progress.succeeded_at < _property(request, _SPENT_AT, math.inf))
 
-        self._excuses[task_id] += 1
-        return self._excuses[task_id] <= _MAX_EXCUSES
+    def refuses(self, store: Store, error: BaseException, free: list[Store]) -> bool:
+        """Checks a store after an error. A refusal counts only once the own connections to free are closed."""
+        root, now = causes(error)[-1], time.monotonic()
+        kind = store, type(root), error_code(root)
+        harmless = self._harmless.get(kind, 0) > max(now - _MINUTE, store.status.refused_at)
 
-    def is_down(self, store: Store) -> bool:
-        """Threads that fail together share a probe, or else they could use up the store's connections."""
-        asked = time.monotonic()
+        # Threads that fail together share a probe, or else they could use up the store's connections.
         with self._locks.setdefault(os.getpid(), threading.Lock()):
-            if store.status.down:
+            if store in self.down():
                 return True
-            if self._found_writable.get(store, -math.inf) > asked:
+            if store.status.accepted_at > (now - 1 if harmless else now):
                 return False
 
-            began = time.monotonic()
-            if reason := store.ask():
-                store.mark_down(reason)
-                return True
-            self._found_writable[store] = began
-            return False
+            if (reason := store.ask()) and free:
+                for each in free:
+                    each.disconnect(each.backend)
+                time.sleep(_POLL)  # a database takes a moment to notice
+                reason = store.ask()
 
-    def wait(self, store: Store) -> None:
-        """Returns when the store is back. Raises StoreDown if the worker stops first."""
-        while store.status.down:
-            if self._stopping() or self._stopped.value or self._main not in (os.getpid(), os.getppid()):
+            if reason:
+                store.status.reason = reason.encode(errors="replace")[:Status.reason.size]
+                store.status.refused_at = time.monotonic()
+                store.status.down_until = max(store.status.down_until, time.monotonic() + 1)
+            else:
+                self._harmless = {key: at for key, at in self._harmless.items() if at > now - _MINUTE} | {kind: now}
+            return bool(reason)
+
+    def wait(self, store: Store, seconds: float) -> None:
+        """Waits for some seconds, or only one if the store works by then. Raises StoreDown if the worker stops."""
+        began = time.monotonic()
+        store.status.down_until = began + 2 * _MINUTE
+        while time.monotonic() < began + (seconds if store in self.down() else 1):
+            if self._stopping() or self._progress.stopped or self._main not in (os.getpid(), os.getppid()):
                 raise StoreDown(f"{store.name} does not accept writes, and the worker is stopping", requeue=True)
             try:
                 time.sleep(_POLL)
@@ -132,56 +202,70 @@ class Outage:
                 if not isinstance(error, SoftTimeLimitExceeded) and type(error).__module__ != "gevent.timeout":
                     raise
 
-    def start(self, on_outage: Callable[[], None]) -> None:
-        """Watches the stores in threads, which call on_outage when one goes down."""
-        for store in self._stores:
-            threading.Thread(target=self._watch, args=(store, on_outage), name="qserver-store", daemon=True).start()
+    def start(self, on_pause: Callable[[], None], send_hint: Callable[[str | None], None]) -> None:
+        """Watches the stores in a thread. It calls send_hint with what the worker waits for, and finally with None."""
+        if self._stores:
+            threading.Thread(target=self._watch, args=(on_pause, send_hint), name="qserver-store", daemon=True).start()
 
     def stop(self) -> None:
-        """Ends the threads, and the waits of all processes."""
-        self._stopped.value = True
+        """Ends the thread, and the waits of all processes."""
+        self._progress.stopped = True
 
-    def _watch(self, store: Store, on_outage: Callable[[], None]) -> None:
-        baseline_due = store.needs_baseline
-        while not self._stopped.value:
-            if store.status.down:
-                on_outage()
-                self._outlast(store)
-            elif baseline_due and store.status.used:
-                baseline_due = False
-                store.ask()
-            time.sleep(_POLL)
+    def _watch(self, on_pause: Callable[[], None], send_hint: Callable[[str | None], None]) -> None:
+        for store in self._stores:
+            if store.status.used and isinstance(store, OtherBackend):
+                store.ask()  # to learn whether it permits the probe
 
-    def _outlast(self, store: Store) -> None:
-        reason: str | None = store.status.reason.decode(errors="ignore")
-        pause, logged = _POLL, -math.inf
-        while reason:
-            if time.monotonic() - logged >= _REMINDER:
-                logged = time.monotonic()
+        logged, hint, paused_at = None, None, 0
+        hinted_at = logged_at = probed_at = -math.inf
+        while not self._progress.stopped:
+            now, down = time.monotonic(), self.down()
+            if paused_at != self._progress.paused_at:
+                paused_at, hinted_at = self._progress.paused_at, -math.inf
+                on_pause()
+
+            if logged and logged.status.accepted_at > logged.status.refused_at:
+                log.warning("%s accepts writes again", logged.name)
+                logged = None
+            if down and now >= logged_at + _MINUTE:
+                logged, logged_at = down[0], now
                 log.warning(
-                    "%s does not accept writes (%s), so the worker takes no jobs until it does", store.name, reason,
+                    "%s does not accept writes (%s), so the worker pauses between jobs until it does", logged.name,
+                    logged.status.reason.decode(errors="ignore"),
                 )
 
-            time.sleep(pause)
-            pause = min(2 * pause, 1)
-            if self._stopped.value:
-                return
-            reason = store.ask()
+            wanted = down[0].hint if down else None
+            if wanted != hint or (hint and now >= hinted_at + _HINT_INTERVAL):
+                hint, hinted_at = wanted, now
+                send_hint(hint)
 
-        log.warning("%s accepts writes again", store.name)
-        store.status.outages += 1
-        store.status.down = False
+            if down and now >= probed_at + 1:
+                probed_at = now
+                for store in down:
+                    store.ask()
+            if down:
+                self._progress.down_at = time.monotonic() + _POLL
+            time.sleep(_POLL)
+
+
+def _note_success(sender: Any, **_: object) -> None:
+    if (outage := outage_of(sender.app)) and not sender.request.is_eager:
+        outage._progress.succeeded_at = time.monotonic()
+
+
+def _property(request: Any, name: str, default: float) -> Any:
+    return (getattr(request, "properties", None) or {}).get(name, default)
 
 
 def postpone_time_limits(outage: Outage, pool: Any, timer: Any) -> None:
-    """Restarts a time limit of the prefork pool that expires in an outage.
+    """Restarts a time limit of the prefork pool that expires in an outage of the result backend.
 
     The child may be waiting to store a result, and the task would run again if it were killed.
     """
     kill = pool.on_hard_timeout
 
     def on_hard_timeout(result: Any) -> None:
-        if outage.active() and not result.ready():
+        if any(store.hint == "results" for store in outage.down()) and not result.ready():
             timer.call_after(result._timeout, on_hard_timeout, (result,))
         else:
             kill(result)
@@ -193,21 +277,30 @@ def _explains(task: Any, request: Any, error: BaseException) -> bool:
     outage = outage_of(task.app)
     if not outage or request.is_eager:
         return False
-    return outage.excuses(request.id, error) or isinstance(error, StoreDown)
+    return isinstance(error, StoreDown) or outage.excuses(request, error)
 
 
 @cache
 def _watch_tracer() -> None:
     """Hooks into the calls that Celery makes only for a task that has raised, before it runs any failure handler."""
-    handle_error_state = TraceInfo.handle_error_state
+    handle_error_state, retry = TraceInfo.handle_error_state, Task.retry
+
+    @wraps(retry)
+    def on_retry(task: Any, *args: Any, **kwargs: Any) -> Any:
+        """Keeps a task that is tried in an outage from using up its retries."""
+        error: Any = kwargs.get("exc") or sys.exc_info()[1]
+        failed = isinstance(error, BaseException) and kwargs.get("throw", True) and task.acks_late
+        if failed and not task.request.called_directly and (outage := outage_of(task.app)) and outage.met(task.request):
+            if _explains(task, task.request, error):
+                raise StoreDown(f"the task failed with {type(error).__name__} in an outage", requeue=True)
+        return retry(task, *args, **kwargs)
 
     @wraps(handle_error_state)
     def on_error(info: Any, task: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
         error = info.retval
-        if info.state == states.RETRY:  # the next try has been sent
-            failed = error.exc or error.__context__  # otherwise the task polls
-            if failed and (outage := outage_of(task.app)) and not request.is_eager:
-                outage.check_after(error)
+        if info.state == states.RETRY:  # the next try has been sent, so this can only pause the worker
+            if isinstance(cause := error.exc or error.__context__, BaseException):  # otherwise the task polls
+                _explains(task, request, cause)
         elif _explains(task, request, error) and task.acks_late:
             info.state = states.REJECTED
             try:
@@ -232,6 +325,7 @@ def _watch_tracer() -> None:
 
         return on_discard
 
+    Task.retry = on_retry
     TraceInfo.handle_error_state = on_error
     TraceInfo.handle_reject = watch_discards(TraceInfo.handle_reject)
     TraceInfo.handle_ignore = watch_discards(TraceInfo.handle_ignore)

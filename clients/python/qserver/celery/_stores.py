@@ -1,93 +1,90 @@
 """Asks the stores of an application whether they accept writes. Each probe has a new connection, and writes nothing."""
 
+import copy
 import ctypes
+import math
 import mmap
 import os
 import sys
 import threading
-from collections.abc import Iterator
+import time
 from contextlib import closing, suppress
-from typing import Any, NamedTuple
+from typing import Any
 
 _TIMEOUT = 3  # seconds for a connection or a reply
-_MAX_REASON = 300  # bytes
 _PROBE_ID = "qserver-probe"
-_MYSQL_READ_ONLY = 1290, 1792, 1836
-_POSTGRESQL_READ_ONLY = "25006"
-_OUTAGES = "_qserver_outages"  # an attribute of a Django connection: how many outages had ended when it was opened
+_READ_ONLY = "25006", 1290, 1792, 1836  # the error codes of PostgreSQL and MySQL
+_OPENED_AT = "_qserver_opened_at"  # an attribute of a Django connection
 
 
-class Refusal(NamedTuple):
-    reason: str
-    maybe_by_design: bool = False  # then it is an outage only if the store is known to take writes
+class Doubtful(Exception):
+    """A refusal that may be by design. It is an outage only if the store is known to take writes."""
 
 
 class Status(ctypes.Structure):
-    """What a worker and its child processes know about a store. It lives in memory that they share."""
+    """What a worker and its child processes know about a store. Times are on the monotonic clock."""
 
     _fields_ = (
         ("used", ctypes.c_bool),
-        ("takes_writes", ctypes.c_bool),  # it has been seen writable, or a task has tried to write to it
-        ("down", ctypes.c_bool),
-        ("reason", ctypes.c_char * _MAX_REASON),
-        ("outages", ctypes.c_uint),  # that have ended
+        ("takes_writes", ctypes.c_bool),  # it has passed a probe, or a task has tried to write to it
+        ("reason", ctypes.c_char * 300),
+        ("refused_at", ctypes.c_double),
+        ("accepted_at", ctypes.c_double),  # a probe or a result
+        ("down_until", ctypes.c_double),  # before this time, a task's success does not refute the refusal
     )
 
 
-def shared_flag() -> ctypes.c_bool:
-    """Returns a flag that the processes forked later share with this one."""
-    return ctypes.c_bool.from_buffer(mmap.mmap(-1, 1))
+def shared(structure: Any) -> Any:
+    """Returns an instance that the processes forked later share with this one."""
+    return structure.from_buffer(mmap.mmap(-1, ctypes.sizeof(structure)))
 
 
 class Store:
     """Create it before the pool forks."""
 
     name = "the result backend"
-    needs_baseline = False  # whether to probe it at its first use, to learn what is normal
+    hint = "results"  # what the server is told that the worker waits for
+    always_written = True
 
-    def __init__(self) -> None:
-        self.status = Status.from_buffer(mmap.mmap(-1, ctypes.sizeof(Status)))
-
-    def mark_down(self, reason: str) -> None:
-        self.status.reason = reason.encode(errors="replace")[:_MAX_REASON]
-        self.status.down = True
+    def __init__(self, backend: Any) -> None:
+        self.backend = backend
+        self.status: Status = shared(Status)
+        self.status.takes_writes = self.always_written
 
     def ask(self) -> str | None:
         """Returns why the store does not accept writes, or None. It takes a few seconds at most."""
-        answers: list[Refusal | None] = []
+        began, answers = time.monotonic(), list[str | None]()
 
         def run() -> None:
             try:
-                answers.append(self._probe())
-            except (AttributeError, TypeError):  # a subclass with another kind of client cannot be asked
+                with suppress(AttributeError, TypeError):  # a subclass with another kind of client cannot be asked
+                    self._probe()
+                self.status.takes_writes = True
                 answers.append(None)
+            except Doubtful as refusal:
+                answers.append(str(refusal) if self.status.takes_writes else None)
             except Exception as error:
-                first_line = str(error).partition("\n")[0]
-                answers.append(Refusal(f"{type(error).__name__}: {first_line}"))
+                answers.append(f"{type(error).__name__}: {error}".partition("\n")[0])
 
         thread = threading.Thread(target=run, name="qserver-probe", daemon=True)  # not every driver has timeouts
         thread.start()
         thread.join(2 * _TIMEOUT)
 
-        refusal = answers[0] if answers else Refusal("it does not answer")
-        if not refusal:
-            self.status.takes_writes = True
-            return None
-        return None if refusal.maybe_by_design and not self.status.takes_writes else refusal.reason
+        reason = answers[0] if answers else "it does not answer"
+        if not reason:
+            self.status.accepted_at = max(self.status.accepted_at, began)
+        return reason
 
-    def _probe(self) -> Refusal | None:
+    def _probe(self) -> None:
         """Raises if the store is unavailable. A store that forbids the probe counts as writable."""
         raise NotImplementedError
 
-    def note_failure(self, error: BaseException) -> None:
-        """Learns from the error of the calling thread's task whether, and how, the application uses the store."""
+    def note_failure(self, error: BaseException) -> float:
+        """Learns how the calling thread's task uses the store. If its connection has failed, returns when it opened."""
+        return math.inf
 
     def disconnect(self, backend: Any) -> None:
-        """Closes the calling thread's connections, which may lead to a server that has been replaced."""
-
-    def drop_stale_connection(self) -> bool:
-        """Closes the calling thread's connection if it is older than the latest outage, and reports whether it was."""
-        return False
+        """Closes the calling thread's connections, which may be stale, or the last ones that the store allows."""
 
     def in_transaction(self) -> bool:
         """Reports whether a write of the calling thread is part of a transaction, so that it cannot be repeated."""
@@ -95,21 +92,16 @@ class Store:
 
 
 class Redis(Store):
-    def __init__(self, backend: Any) -> None:
-        super().__init__()
-        self._backend = backend
-
-    def _probe(self) -> Refusal | None:
+    def _probe(self) -> None:
         from redis.exceptions import NoPermissionError
 
-        timeouts = self._backend.connparams.keys() & {"socket_timeout", "socket_connect_timeout"}
-        client = self._backend._create_client(**self._backend.connparams | dict.fromkeys(timeouts, _TIMEOUT))
+        timeouts = self.backend.connparams.keys() & {"socket_timeout", "socket_connect_timeout"}
+        client = self.backend._create_client(**self.backend.connparams | dict.fromkeys(timeouts, _TIMEOUT))
         try:
             with suppress(NoPermissionError):
-                client.set(self._backend.get_key_for_task(_PROBE_ID), 1, xx=True)  # the key does not exist
+                client.set(self.backend.get_key_for_task(_PROBE_ID), 1, xx=True)  # the key does not exist
         finally:
             client.connection_pool.disconnect()
-        return None
 
     def disconnect(self, backend: Any) -> None:
         with suppress(AttributeError, TypeError):  # a subclass may have another kind of client
@@ -117,19 +109,17 @@ class Redis(Store):
 
 
 class SQLAlchemy(Store):
-    def __init__(self, backend: Any) -> None:
-        super().__init__()
-        self._backend = backend
-
-    def _probe(self) -> Refusal | None:
-        url, options = self._backend.url, dict(self._backend.engine_options)
+    def _probe(self) -> None:
+        url, options = self.backend.url, dict(self.backend.engine_options)
         driver = sys.modules["sqlalchemy.engine"].make_url(url).get_driver_name()
         if driver in ("psycopg", "psycopg2", "mysqldb", "pymysql"):
             options["connect_args"] = {**options.get("connect_args", {}), "connect_timeout": _TIMEOUT}
 
-        engine = type(self._backend.session_manager)().get_engine(url, **options)  # a new manager has no pool
+        manager = copy.copy(self.backend.session_manager)  # it has the database_engine_callback, which may log in
+        manager.forked = False  # so that it creates an engine without a pool
+        engine = manager.get_engine(url, **options)
         with closing(engine.raw_connection()) as connection:
-            return _probe_sql(engine.dialect.name, connection.cursor(), always_written=True)
+            _probe_sql(engine.dialect.name, connection.cursor(), always_written=True)
 
     def disconnect(self, backend: Any) -> None:
         for engine in backend.session_manager._engines.values():
@@ -137,30 +127,28 @@ class SQLAlchemy(Store):
 
 
 class DjangoDatabase(Store):
-    """A database of Django's, as the result backend."""
-
-    always_written = True
+    """A database of Django's, as the result backend. The probe ignores a task's changes of its settings."""
 
     def __init__(self, alias: str) -> None:
-        super().__init__()
+        super().__init__(None)
         self.alias = alias
+        self._class, self._settings = type(self._connection), dict(self._connection.settings_dict)
+        self._settings["OPTIONS"] = {key: value for key, value in self._settings["OPTIONS"].items() if key != "pool"}
+        if self._class.vendor in ("postgresql", "mysql"):
+            self._settings["OPTIONS"]["connect_timeout"] = _TIMEOUT
 
     @property
     def _connection(self) -> Any:
         return sys.modules["django.db"].connections[self.alias]
 
-    def _probe(self) -> Refusal | None:
-        own = self._connection
-        options = {name: value for name, value in own.settings_dict["OPTIONS"].items() if name != "pool"}
-        if own.vendor in ("postgresql", "mysql"):
-            options["connect_timeout"] = _TIMEOUT
-
-        with closing(type(own)({**own.settings_dict, "OPTIONS": options}, self.alias)) as connection:
-            return _probe_sql(own.vendor, connection.cursor(), self.always_written)
+    def _probe(self) -> None:
+        with closing(self._class(dict(self._settings), self.alias)) as connection:
+            _probe_sql(connection.vendor, connection.cursor(), self.always_written)
 
     def disconnect(self, backend: Any) -> None:
-        with suppress(Exception):  # Django forgets the connection even so
-            self._connection.close()
+        if not self.in_transaction():
+            with suppress(Exception):  # Django forgets the connection even so
+                self._connection.close()
 
     def in_transaction(self) -> bool:
         return bool(self._connection.in_atomic_block)
@@ -170,52 +158,46 @@ class DefaultDatabase(DjangoDatabase):
     """Django's default database, once a task has tried to connect to it."""
 
     name = "the database"
-    needs_baseline = True
+    hint = "database"
     always_written = False
 
     def __init__(self) -> None:
         super().__init__("default")
-        sys.modules["django.db.backends.signals"].connection_created.connect(self._note_connection)
+        sys.modules["django.db.backends.signals"].connection_created.connect(self._note_use)
 
-    def _note_connection(self, connection: Any, **_: object) -> None:
-        if connection.alias == self.alias:
+    def _note_use(self, connection: Any, **_: object) -> None:
+        """Ignores a connection that points at a tenant's database, because the configured one may be a placeholder."""
+        setattr(connection, _OPENED_AT, time.monotonic())
+        if all(connection.settings_dict[key] == self._settings[key] for key in ("ENGINE", "HOST", "PORT", "NAME")):
             self.status.used = True
-            setattr(connection, _OUTAGES, self.status.outages)
 
-    def note_failure(self, error: BaseException) -> None:
-        if self._connection.errors_occurred:  # a connection that fails sends no signal
-            self.status.used = True
-            if any(map(_is_refused_write, _causes(error))):
-                self.status.takes_writes = True
+    def note_failure(self, error: BaseException) -> float:
+        if not self._connection.errors_occurred:
+            return math.inf
 
-    def drop_stale_connection(self) -> bool:
-        connection, outages = self._connection, self.status.outages
-        if not connection.errors_occurred or getattr(connection, _OUTAGES, outages) == outages:
-            return False
-
-        setattr(connection, _OUTAGES, outages)
-        self.disconnect(None)
-        return True
+        opened_at: float = getattr(self._connection, _OPENED_AT, math.inf)
+        self._note_use(self._connection)  # a connection that fails sends no signal
+        if any(error_code(cause) in _READ_ONLY for cause in causes(error)):
+            self.status.takes_writes = True
+        return opened_at
 
 
 class OtherBackend(Store):
     """A backend that can only be asked to read. It may not permit even that."""
 
-    needs_baseline = True
+    always_written = False
 
     def __init__(self, backend: Any) -> None:
-        super().__init__()
-        self._backend = backend
+        super().__init__(backend)
         self._readers: dict[int, Any] = {}  # by process. A backend cannot be closed, so the probes share one
 
-    def _probe(self) -> Refusal | None:
+    def _probe(self) -> None:
         try:
             if os.getpid() not in self._readers:
-                self._readers[os.getpid()] = type(self._backend)(app=self._backend.app, url=self._backend.url)
+                self._readers[os.getpid()] = type(self.backend)(app=self.backend.app, url=self.backend.url)
             self._readers[os.getpid()]._get_task_meta_for(_PROBE_ID)
         except Exception as error:
-            return Refusal(type(error).__name__, maybe_by_design=True)  # the message might contain a password
-        return None
+            raise Doubtful(type(error).__name__) from error  # the message might contain a password
 
 
 def store_of_backend(backend: Any) -> Store | None:
@@ -239,7 +221,7 @@ def default_database() -> Store | None:
     return DefaultDatabase()
 
 
-def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> Refusal | None:
+def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> None:
     """Of other databases than these, it is enough that the cursor could be opened."""
     read_only = False
     try:
@@ -253,23 +235,25 @@ def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> Refusal | None
                 read_only = current == "on" and (always_written or not declared)
         elif vendor in ("mysql", "mariadb"):
             cursor.execute("SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only')")
-            read_only = any(value != "OFF" for _name, value in cursor.fetchall())
+            read_only = any(str(value) not in ("OFF", "0") for _name, value in cursor.fetchall())  # TiDB says 0
     except Exception as error:
         # Every driver has these classes, for a query that is not permitted or not supported.
         if not {"ProgrammingError", "NotSupportedError"} & {cls.__name__ for cls in type(error).__mro__}:
             raise
-    return Refusal("it is read-only", maybe_by_design=not always_written) if read_only else None
+    if read_only:
+        raise Doubtful("it is read-only")
 
 
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    seen = set()
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        yield error
+def causes(error: BaseException | None) -> list[BaseException]:
+    """Returns the error and its causes. The last is the root cause."""
+    chain: list[BaseException] = []
+    while error is not None and error not in chain:
+        chain.append(error)
         error = error.__cause__ or error.__context__
+    return chain
 
 
-def _is_refused_write(error: BaseException) -> bool:
-    if _POSTGRESQL_READ_ONLY in (getattr(error, "pgcode", None), getattr(error, "sqlstate", None)):
-        return True
-    return any(isinstance(code, int) and code in _MYSQL_READ_ONLY for code in error.args[:1])
+def error_code(error: BaseException) -> object:
+    """Returns the SQLSTATE, the number of an error of MySQL or the system, or None."""
+    numbered = len(error.args) == 2 and isinstance(error.args[0], int)
+    return error.args[0] if numbered else getattr(error, "pgcode", None) or getattr(error, "sqlstate", None)

@@ -73,9 +73,7 @@ class Consumer(consumer.Consumer):
         super().__init__(*args, **kwargs)
 
         self._result_reads = ResultReads()
-        # A task can lose its lease while it waits for a rate limit or an ETA, and then runs on another worker.
-        to_pool = self.on_task_request
-        self.on_task_request = lambda request: drop_if_lost(request) or to_pool(request)
+        self.on_task_request = partial(self._send_to_pool, self.on_task_request)
 
         # Celery implements it only for Redis; with late acks, this is equivalent.
         if self.app.conf.get("worker_disable_prefetch"):
@@ -97,6 +95,12 @@ class Consumer(consumer.Consumer):
                 self.pool.apply_async, error_callback=lambda _: self.timer.call_after(0.1, gc.collect),
             )
 
+    def _send_to_pool(self, send: Callable[[Any], object], request: Any) -> None:
+        # A task can lose its lease while it waits for a rate limit or an ETA, and then runs on another worker.
+        if not drop_if_lost(request):
+            self._outage.label(request.id, request.request_dict["properties"])
+            send(request)
+
     @staticmethod
     def note_shutdown() -> None:
         Consumer.shutting_down = True
@@ -116,7 +120,7 @@ class Consumer(consumer.Consumer):
             lease = self.app.conf.broker_transport_options.get("lease", Channel.lease)
             self.timer.call_repeatedly(lease / 3, self._resume_children)
 
-        self._outage.start(self._give_back_prefetched)
+        self._outage.start(self._give_back_prefetched, self._send_hint)
         try:
             super().start()
         finally:
@@ -135,6 +139,10 @@ class Consumer(consumer.Consumer):
         in_process = type(self.pool).__module__ in _IN_PROCESS_POOLS
         if in_process or hasattr(getattr(self.pool, "_pool", None), "outbound_buffer"):  # others would start them anyway
             transport.call_soon(withdraw)
+
+    def _send_hint(self, waiting: str | None) -> None:
+        if tasks := self.task_consumer:
+            tasks.channel.send_hint(waiting)
 
     def _resume_children(self) -> None:
         """A stopped child would keep its task, whose lease the keeper extends forever."""
@@ -155,7 +163,7 @@ class Consumer(consumer.Consumer):
         connection = super().connect()
         connection.transport.stopping = _stopping
         connection.transport.fail = partial(_exit_with, connection.transport)
-        connection.default_channel.paused = self._outage.active
+        connection.default_channel.paused = self._outage.paused
         return connection
 
     def call_soon(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -169,6 +177,8 @@ class Consumer(consumer.Consumer):
             return self.connection.transport.call_soon(partial(function, *args, **kwargs))
 
         return super().call_soon(function, *args, **kwargs)
+
+    call_soon_ack = call_soon  # Celery 5.7 acks through this
 
     def update_strategies(self) -> None:
         super().update_strategies()

@@ -30,6 +30,7 @@ class Database(CacheBackend):
 
     def _get_task_meta_for(self, task_id: str) -> dict[str, object]:
         if os.path.exists(os.environ["TEST_LOG"] + ".unreadable"):
+            Path(os.environ["TEST_LOG"] + ".refused").touch()
             raise ConnectionError("the database is down")
         Path(os.environ["TEST_LOG"] + ".read").touch()
         return super()._get_task_meta_for(task_id)
@@ -57,6 +58,14 @@ def dependent(event: str, discard: bool = False) -> None:
         if discard:
             raise Ignore
         raise
+
+
+@app.task(name="persistent", bind=True, ignore_result=True, autoretry_for=(Exception,), default_retry_delay=0.5)
+def persistent(task: Task, event: str) -> None:
+    try:
+        write(f"{event} written after {task.request.retries} retries")
+    finally:
+        Path(os.environ["TEST_LOG"] + ".tried").touch()
 
 
 @app.task(name="retried", bind=True)

@@ -4,11 +4,13 @@ import os
 import signal
 import threading
 import time
+from unittest import mock
 
 import qserver.celery  # noqa: F401
 from celery import Celery, Task, signals
 from celery.exceptions import Ignore, Reject, WorkerShutdown
 from celery.worker import state
+from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 
 import handler
@@ -16,6 +18,14 @@ import handler
 app = Celery("tasks", broker=os.environ["QSERVER_URL"])
 app.conf.broker_transport_options = json.loads(os.environ.get("TEST_OPTIONS", "{}"))
 app.conf.worker_disable_prefetch = "TEST_DISABLE_PREFETCH" in os.environ
+
+
+if "TEST_ACK_LIKE_5_7" in os.environ and not hasattr(Consumer, "call_soon_ack"):
+    def create_task_handler(consumer, original=Consumer.create_task_handler):
+        with mock.patch.object(consumer, "call_soon", consumer.call_soon_ack):
+            return original(consumer)
+
+    Consumer.call_soon_ack, Consumer.create_task_handler = Consumer.call_soon, create_task_handler
 
 
 @app.task

@@ -1,0 +1,4 @@
+"""Makes a task that is given back return as soon as the pause allows. Pass it to a worker's --include."""
+from qserver.celery import _outage
+
+_outage._DELAYS = (0.5,) * len(_outage._DELAYS)

@@ -1,0 +1,44 @@
+//go:build e2e
+
+package differential
+
+import (
+	"os/exec"
+	"testing"
+)
+
+func TestBystandersOfCelery(t *testing.T) {
+	const addTenant = "CREATE DATABASE tenant OWNER app;"
+
+	// The worker only builds reports from a replica, and one task writes by mistake.
+	replica := celeryAlarm("replica", "ALTER DATABASE app SET default_transaction_read_only = on")
+	replica.foolsCheck = true
+	replica.inCI = true
+
+	bystanderTable(t,
+		celeryAlarm("dropped tenant", addTenant),
+		celeryAlarm("placeholder", addTenant+"DROP DATABASE app;"), // only the tenants' databases exist
+		celeryAlarm("last connection", "ALTER ROLE app CONNECTION LIMIT 1"),
+		celeryAlarm("read-only session", ""), // as a pooler can leak it from another client
+		replica,
+	)
+}
+
+// celeryAlarm returns testdata/celery/bystander.py, with name as its TEST_ALARM. The superuser runs setUp first.
+func celeryAlarm(name, setUp string) falseAlarm {
+	return falseAlarm{
+		name:  name,
+		store: postgresStore,
+		queue: "celery",
+		produce: func(o *outage) {
+			if setUp != "" {
+				o.postgres.Do("postgres", setUp)
+			}
+			o.produceForCelery(celeryPython(o, "TEST_ALARM="+name, "bystander.py"))
+		},
+		worker: func(o *outage) *exec.Cmd {
+			return celeryPython(o, "TEST_ALARM="+name,
+				"-m", "celery", "-A", "bystander", "worker", "-c", "1", "--without-mingle", "--without-gossip")
+		},
+	}
+}
