@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -53,6 +54,10 @@ func railsFalseAlarm(name, job string, threads int, setUp string) falseAlarm {
 
 // railsDeployPassword restarts a worker that has an old password. The job that it gave back must then succeed.
 func railsDeployPassword(o *outage) {
+	o.until("the worker's hint", func() bool {
+		return strings.Contains(o.server.MustRun(o.T, "queue", "default"), "is waiting for Redis")
+	})
+
 	o.appendTo(filepath.Join(o.dir, "password"), "changed")
 	o.worker.Signal(syscall.SIGTERM)
 	if status := o.awaitExit(o.worker); status != 0 {
