@@ -52,6 +52,11 @@ func TestStoreWaitExplainsProblems(t *testing.T) {
 			s.worker.Close()
 			s.waitForStore(s.connect("web-1:42", 2), "database", 2)
 		}},
+		{"another worker has left", waits, "no_worker: " + repair + ", and start any other workers that should be running", func(s *scenario) {
+			hold(s, "web-2:7", 1)
+			s.worker.Close()
+			s.waitForStore(s.connect("web-1:42", 2), "database", 2)
+		}},
 		{"another of its connections holds jobs", waits, "stuck: " + repair, func(s *scenario) {
 			hold(s, "web-1:42", 1)
 			s.waitForStore(s.connect("web-1:42", 2), "database", 6)
@@ -121,7 +126,7 @@ func TestStoreWaitExplainsProblems(t *testing.T) {
 
 				var problems []string
 				for _, problem := range summary.Problems {
-					problems = append(problems, problem.Kind+": "+problem.Advice+problem.LastWorker)
+					problems = append(problems, problem.Kind+": "+problem.Advice)
 				}
 				if got := strings.Join(problems, "\n"); got != tt.problem {
 					s.Errorf("got the problems %q, want %q", got, tt.problem)

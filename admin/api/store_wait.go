@@ -73,6 +73,10 @@ func adviseOnStoreWait(problem *Problem, queue string, workers *workerSnapshot) 
 		" accepts writes"
 
 	switch problem.Kind {
+	case apitypes.ProblemNoWorker:
+		if problem.LastWorker != "" {
+			advice += ", and start any other workers that should be running"
+		}
 	case apitypes.ProblemGrowing:
 		advice += ", and add workers if the backlog still grows"
 	case apitypes.ProblemStuck, apitypes.ProblemOverdue:

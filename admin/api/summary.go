@@ -316,9 +316,6 @@ func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
 		h.setPausingPattern((*apitypes.Paused)(problem.Paused), name)
 	}
 	h.addAdvice(problem, name)
-	if problem.StoreWait != nil {
-		adviseOnStoreWait(problem, name, workers)
-	}
 
 	// Point to a likely cause: the last worker that left the queue, or a mark on the charts, such as a deploy, from the
 	// 15 minutes before the problem began.
@@ -328,6 +325,10 @@ func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
 		h.setPrecedingMark(problem)
 	case apitypes.ProblemFailing, apitypes.ProblemClassFailing:
 		h.setPrecedingMark(problem)
+	}
+
+	if problem.StoreWait != nil {
+		adviseOnStoreWait(problem, name, workers)
 	}
 }
 
