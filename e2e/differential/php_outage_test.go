@@ -118,8 +118,6 @@ func phpAwaitWait(o *outage, worker *harness.Process, n int) {
 	o.until("a wait for the store", func() bool { return strings.Count(worker.Output(), "does not accept writes") >= n })
 }
 
-func phpRepairRedis(o *outage) { o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0") }
-
 // phpStopWaitingWorker checks that a waiting worker obeys SIGTERM.
 func phpStopWaitingWorker(o *outage, worker *harness.Process) {
 	o.Helper()
@@ -153,17 +151,22 @@ func TestLaravelWaitsForStores(t *testing.T) {
 		dispatch(new Job('stopped', $break . $write));
 		dispatch(new Job('next', $write));`)
 
-	worker := laravelWork(o.run, "")
-	for n := 1; n <= 4; n++ {
-		phpAwaitWait(o, worker, n)
-		phpRepairRedis(o)
+	// The log's listener ends four outages, and stops the worker in the fifth.
+	worker := laravelWork(o.run, "", `BOOT=Event::listen(function (Illuminate\Log\Events\MessageLogged $event) {
+		if (str_contains($event->message, "does not accept writes")) {
+			isOpen("stopped") ? posix_kill(getmypid(), SIGTERM) : app("redis")->config("SET", "min-replicas-to-write", "0");
+		}
+	});`)
+	if status := o.awaitExit(worker); status != 0 {
+		t.Errorf("the paused worker exited with %d, want 0", status)
 	}
-	phpAwaitWait(o, worker, 5)
-	phpStopWaitingWorker(o, worker)
 
-	laravelDrain(o.run, "", "WAIT_FOR_STORES=0")
-	phpWantEvents(o, "bug 1", "bug failed: LogicException", "fails 1", "fails 1", "discarded 1", "discarded 1", "counted 1", "counted 1",
-		"missing 1", "stopped 1", "stopped 1", "stopped failed: RedisException", "next 1", "next failed: RedisException", "0 left, 3 in failed_jobs")
+	o.awaitExit(laravelWork(o.run, "--once", "WAIT_FOR_STORES=0"))
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")
+	laravelDrain(o.run, "")
+	phpWantEvents(o, "bug 1", "bug failed: LogicException", "fails 1", "discarded 1", "counted 1", "stopped 1",
+		"next 1", "next failed: RedisException",
+		"fails 1", "discarded 1", "counted 1", "missing 1", "stopped 1", "0 left, 2 in failed_jobs")
 }
 
 // Each of these settings works for the application, so the check must neither misread nor disturb it.
@@ -171,46 +174,39 @@ func TestLaravelStoreSettings(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, qserver, redisStore)
 	o.env = append(o.env, "TEST_POSTGRES="+t.TempDir())
-	laravelRun(o.run, `$stores = new Qserver\Laravel\ApplicationStores(app());
-		$use = function (string $driver, array $settings) {
-			app()->instance('redis', new Illuminate\Redis\RedisManager(app(), $driver, ['default' => $settings]));
+	laravelRun(o.run, `$use = function (string $client, array $settings) use (&$stores) {
+			config(['database.redis' => ['client' => $client, 'default' => $settings]]);
+			app()->forgetInstance('redis');
+			$stores = new Qserver\Laravel\ApplicationStores(app());
 			return app('redis');
 		};
 		$server = ['host' => '127.0.0.1', 'port' => parse_url(getenv('TEST_REDIS'), PHP_URL_PORT)];
 
 		$use('phpredis', $server + ['database' => 99])->get('key');
-		note('refused SELECT: ' . $stores->redis(null)['redis default']->ask()[0]);
+		note('refused SELECT: ' . $stores->all()['redis default']->ask());
 
 		$use('list', [$server])->extend('list', fn () => new class extends Illuminate\Redis\Connectors\PhpRedisConnector {
 			public function connect(array $config, array $options) { return parent::connect(array_pop($config), $options); }
 		})->get('key');
-		note('list of servers: ' . $stores->redis(null)['redis default']->ask()[0]);
+		note('list of servers: ' . $stores->all()['redis default']->ask());
 
 		foreach (['plain' => false, 'persistent' => true] as $name => $persistent) {
 			$held = $use('phpredis', $server + ['persistent' => $persistent])->connection();
 			$id = $held->client()->rawCommand('client', 'id');
-			$stores->disconnect('Redis');
+			$stores->disconnect('redis', false);
 			note("$name: " . ($held->client()->rawCommand('client', 'id') === $id ? 'open' : 'closed'));
 		}
 
-		ini_set('zend.exception_ignore_args', '0');
-		$nowhere = ['host' => getenv('TEST_DIR') . '/no-socket', 'port' => 0];
-		app()->instance('redis', new Illuminate\Redis\RedisManager(app(), 'phpredis', ['default' => $nowhere, 'other' => $nowhere]));
-		foreach (['default', 'other'] as $name) {
-			try { app('redis')->connection($name); } catch (RedisException $e) { note("$name refused: " . count($stores->redis($e))); }
-		}
+		DB::connection()->setPdo(new PDO('sqlite::memory:'))->beginTransaction();
+		$stores->disconnect('database', duringJob: true);
+		note('in a transaction: ' . get_debug_type(DB::getRawPdo()));
 
-		DB::connection();
 		Event::listen(Illuminate\Database\Events\ConnectionEstablished::class, fn () => throw new PDOException);
-		$stores->disconnect('the database');
-		note('PDO: ' . get_debug_type(DB::getRawPdo()));
-
-		note('own database: ' . $stores->database(new PDOException)?->name);
-		config(['database.connections.pgsql.database' => 'tenant']);
-		note('tenant: ' . get_debug_type($stores->database(new PDOException)));`)
+		$stores->disconnect('database', duringJob: false);
+		note('between jobs: ' . get_debug_type(DB::getRawPdo()));`)
 
 	phpWantEvents(o, "refused SELECT: writable", "list of servers: writable", "plain: open", "persistent: closed",
-		"default refused: 1", "other refused: 0", "PDO: Closure", "own database: the database", "tenant: null")
+		"in a transaction: PDO", "between jobs: Closure")
 }
 
 // The application also has a database that it cannot reach. Only the last worker's failure transport uses it.
@@ -227,11 +223,11 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 			new Symfony\Component\Messenger\Stamp\HandledStamp(null, 'another handler'));
 		$this->send(new Task('bad', 'throw new Errors\UnrecoverableMessageHandlingException;'));`)
 
-	worker := o.start(symfonyWorker(o.run, "plain"))
+	worker := o.start(symfonyWorker(o.run, "plain --limit=3")) // it flushes the batch as it stops
+	o.awaitExit(worker)
 	phpAwaitWait(o, worker, 1)
-	phpStopWaitingWorker(o, worker)
-	if state := o.server.State(t, "plain"); state.Ready != 2 || state.Dead != 1 {
-		t.Errorf("got %d ready and %d dead, want the batch's 2 messages and 1", state.Ready, state.Dead)
+	if state := o.server.State(t, "plain"); state.Ready+state.Delayed != 2 || state.Dead != 1 {
+		t.Errorf("got %+v, want the batch's 2 messages and 1 dead letter", state)
 	}
 
 	// Giving this message back could repeat the handler that has succeeded.
@@ -246,7 +242,7 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 	worker = o.start(phpWithEnv(symfonyWorker(o.run, "async"), "DSN_failed=doctrine://default"))
 	phpAwaitWait(o, worker, 1)
 	phpStopWaitingWorker(o, worker)
-	if state := o.server.State(t, "async"); state.Ready != 1 {
-		t.Errorf("got %+v after the failure transport was down, want 1 ready message", state)
+	if state := o.server.State(t, "async"); state.Ready+state.Delayed != 1 {
+		t.Errorf("got %+v after the failure transport was down, want 1 waiting message", state)
 	}
 }

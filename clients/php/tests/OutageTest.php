@@ -6,94 +6,216 @@ namespace Qserver\Tests;
 
 use Closure;
 use PDOException;
-use Qserver\Internal\Outage\Check;
+use Qserver\Client;
+use Qserver\Consumer;
 use Qserver\Internal\Outage\Guard;
-use Qserver\Internal\Outage\Health;
 use Qserver\Internal\Outage\Store;
-use Qserver\Internal\Outage\Stores;
 use Qserver\Job;
 use RuntimeException;
 use Throwable;
 
-/** The guards of the outage rule. e2e/differential tests the rule itself, with real stores. */
-final class OutageTest extends TestCase implements Stores
+/** The rule for outages, with a simulated clock and store. e2e/differential tests it with real ones. */
+final class OutageTest extends TestCase
 {
-    private string|Throwable $answer = 'writable';
+    private const DOWN = 'SQLSTATE[08006] [7] no route';
+
+    private Simulation $world;
+    private Guard $guard;
+    private Consumer $consumer;
+    /** The database's health, or the error of its client. */
+    private string $answer = 'writable';
+    private bool $isOpen = true;
+    /** If set, the database's answer once the worker has closed its connection. */
+    private ?string $answerWhenClosed = null;
+    private int $checks = 0;
     /** @var list<string> */
-    private array $disconnected = [];
+    private array $log = [];
 
-    public function database(?Throwable $error): ?Store
+    protected function setUp(): void
     {
-        $query = fn (): string => is_string($this->answer) ? $this->answer : throw $this->answer;
-        return Store::database('pgsql', static fn (): Closure => $query);
+        $this->world = Simulation::$current = new Simulation();
+        $this->world->disabledFunctions = ['pcntl_fork'];
+        $this->consumer = new Consumer(new Client('qserver://%2Fnonexistent%2Fsocket'));
+
+        $query = function (): string {
+            $this->checks++;
+            return str_contains($this->answer, ' ') ? throw new PDOException($this->answer) : $this->answer;
+        };
+        $store = Store::database('pgsql', fn (): bool => $this->isOpen, static fn (): Closure => $query);
+        $disconnect = function (): void {
+            $this->isOpen = false;
+            $this->answer = $this->answerWhenClosed ?? $this->answer;
+        };
+        $log = fn (string $line): string => $this->log[] = $line;
+        $this->guard = new Guard(static fn (): array => [$store], $disconnect, static fn (): bool => false, $log);
     }
 
-    public function redis(?Throwable $error): array
+    protected function tearDown(): void
     {
-        return [];
+        Simulation::$current = null;
+        parent::tearDown();
     }
 
-    public function disconnect(string $store): void
-    {
-        $this->disconnected[] = $store;
-    }
-
-    /** @return array<string, array{string, string|Throwable, Throwable, bool}> */
+    /** @return array<string, array{string, string, Throwable, ?int}> */
     public static function failures(): array
     {
         $bug = new RuntimeException('a bug');
         $refusal = new RuntimeException('wrapped', 0, new PDOException('SQLSTATE[25006]: Read only sql transaction'));
         return [
-            'healthy' => ['writable', 'writable', $refusal, false],
-            'unreachable' => ['writable', new PDOException('SQLSTATE[08006] [7] no route'), $bug, true],
-            'no longer writable' => ['writable', 'read-only', $bug, true],
-            'read-only by design' => ['read-only', 'read-only', $bug, false],
-            'read-only since before the start' => ['read-only', 'read-only', $refusal, true],
-            'another service is read-only' => ['read-only', 'read-only', new RuntimeException('read-only mode'), false],
-            'declared read-only' => ['unknown', 'unknown', $refusal, false],
-            'check not permitted' => ['writable', new PDOException('SQLSTATE[42501]: Insufficient'), $bug, false],
+            'healthy' => ['writable', 'writable', $refusal, null],
+            'unreachable' => ['writable', self::DOWN, $bug, 4],
+            'no longer writable' => ['writable', 'read-only', $bug, 4],
+            'read-only by design' => ['read-only', 'read-only', $bug, null],
+            'read-only since before the start' => ['read-only', 'read-only', $refusal, 4],
+            'another service is read-only' => ['read-only', 'read-only', new RuntimeException('read-only mode'), null],
+            'declared read-only' => ['unknown', 'unknown', $refusal, null],
+            'check not permitted' => ['writable', 'SQLSTATE[42501]: Insufficient', $bug, null],
         ];
     }
 
     /** @dataProvider failures */
-    public function testExcuse(string $before, string|Throwable $after, Throwable $error, bool $want): void
+    public function testExcuse(string $before, string $after, Throwable $error, ?int $want): void
     {
-        $guard = $this->guard();
         $this->answer = $before;
-        $guard->observe();
+        $this->guard->recover();
 
         $this->answer = $after;
-        self::assertSame($want, $guard->excuses(self::job(), $error));
+        self::assertSame($want, $this->failJob(1, $error));
     }
 
-    public function testJobThatCausesTheOutage(): void
+    public function testLongOutageWithThreeJobs(): void
     {
-        $guard = $this->guard();
-        $excused = [];
-        while (count($excused) < 6) {
-            $this->answer = new PDOException('too many connections');
-            $excused[] = $guard->excuses(self::job(), null);
-            $this->answer = 'writable';
-            $guard->recover();
+        $this->beginOutage();
+        $pauses = [];
+        for ($end = $this->world->now + 3 * 3600, $run = 0; $this->world->now < $end; $run++) {
+            self::assertSame(4, $this->failJob($run % 3), "run $run");
+            $pauses[] = $this->sitOutPause();
         }
-        self::assertSame([true, true, true, true, true, false], $excused);
+        self::assertSame([1, 2, 4, 8, 16, 32, 60, 60], array_slice($pauses, 0, 8));
+        self::assertEqualsWithDelta(180, count($this->log), 2, 'a reminder each minute');
+
+        $this->guard->noteSuccess();
+        $this->failJob(1);
+        self::assertSame(1, $this->sitOutPause(), 'the pause after a success');
+    }
+
+    public function testTenMinutesInWhichHalfTheJobsSucceed(): void
+    {
+        $this->beginOutage();
+        $due = array_fill(0, 20, 0);
+        for ($end = $this->world->now + 600; $this->world->now < $end;) {
+            $this->guard->noteSuccess();
+            $id = array_search(min($due), $due, true);
+            $this->world->now = max($this->world->now, $due[$id]);
+            if ($this->world->now < $end) {
+                $due[$id] = $this->world->now + ($this->failJob($id) ?? self::fail("job $id has used an attempt"));
+                $this->sitOutPause();
+            }
+        }
+        self::assertGreaterThan($end, min($due));
+    }
+
+    public function testJobThatFailsAmongHealthyOnes(): void
+    {
+        $this->beginOutage();
+        $delays = [];
+        while (count($delays) < 6) {
+            $this->guard->noteSuccess();
+            $job = self::job(count($delays)); // a new message each time, as after a retry
+            $delays[] = $this->guard->excuse($job, null, firstId: 0);
+            $this->sitOutPause();
+        }
+        self::assertSame([4, 20, 100, 500, 2500, null], $delays);
+        self::assertNull($this->guard->excuse($job, null, firstId: 0), 'the same delivery');
+        self::assertSame(2500, $this->failJob(0), 'no job has succeeded since');
+    }
+
+    public function testFailuresOfOneBatchShareAPause(): void
+    {
+        $this->beginOutage();
+        array_map($this->failJob(...), [1, 2, 3]);
+        self::assertSame(1, $this->sitOutPause());
+        $this->failJob(4);
+        self::assertSame(2, $this->sitOutPause());
+    }
+
+    public function testOutageThatEndsWhileAJobIsTried(): void
+    {
+        $this->beginOutage();
+        foreach (range(1, 5) as $id) {
+            $this->failJob($id);
+            $this->sitOutPause();
+        }
+
+        $this->answer = 'writable';
+        self::assertSame(4, $this->failJob(6));
+        self::assertSame(1, $this->sitOutPause(), 'the pause ends early');
+        self::assertSame('the database accepts writes again', end($this->log));
+        self::assertNull($this->failJob(7));
+
+        $this->answer = self::DOWN;
+        $this->failJob(8, new PDOException(self::DOWN));
+        self::assertStringContainsString('does not accept writes', end($this->log), 'the next outage');
+    }
+
+    public function testOrdinaryFailuresMakeFewChecks(): void
+    {
+        for ($id = 0; $id < 300; $id++) {
+            self::assertNull($this->failJob($id, new RuntimeException('a bug')));
+            $this->world->now += 0.01;
+        }
+        self::assertLessThanOrEqual(4, $this->checks);
+
+        $this->failJob(300, new RuntimeException('a bug'));
+        $this->answer = self::DOWN;
+        self::assertSame(4, $this->failJob(301, new RuntimeException('a bug', 0, new PDOException(self::DOWN))));
+    }
+
+    public function testSuccessMakesNoCheck(): void
+    {
+        for ($job = 0; $job < 100; $job++) {
+            $this->guard->noteSuccess();
+            $this->guard->recover();
+            $this->world->now += 10;
+        }
+        self::assertSame(1, $this->checks, 'only when the store is first used');
+    }
+
+    public function testStoreThatHasNeverWorked(): void
+    {
+        $this->answer = self::DOWN;
+        $this->isOpen = false;
+        self::assertNull($this->failJob(1, new RuntimeException('a bug')));
+        self::assertSame(4, $this->failJob(2, new PDOException(self::DOWN)));
+
+        $this->sitOutPause();
+        $this->guard->noteSuccess();
+        self::assertNull($this->failJob(3, new RuntimeException('a bug')));
+    }
+
+    public function testWorkerHoldsTheLastConnection(): void
+    {
+        $this->answer = 'too many connections';
+        $this->answerWhenClosed = 'writable';
+        self::assertNull($this->failJob(1));
+    }
+
+    public function testChangedPasswordKeepsTheConnection(): void
+    {
+        $this->answer = 'password authentication failed';
+        $this->failJob(1);
+        $this->sitOutPause();
+        self::assertTrue($this->isOpen);
     }
 
     public function testRestartOfDatabaseThatIsReadOnlyByDesign(): void
     {
-        $log = [];
-        $stopping = static function () use (&$log): bool {
-            return count($log) > 1;
-        };
-        $guard = new Guard($this, $stopping, static function (string $line) use (&$log): void {
-            $log[] = $line; // a worker that keeps waiting adds a reminder
-        });
-        $this->answer = new PDOException('SQLSTATE[08006] [7] no route');
-        self::assertTrue($guard->excuses(self::job(), $this->answer));
+        $this->answer = self::DOWN;
+        self::assertSame(4, $this->failJob(1, new PDOException(self::DOWN)));
 
         $this->answer = 'read-only';
-        $guard->recover();
-        self::assertSame('the database accepts writes again', $log[1]);
+        $this->sitOutPause();
+        self::assertSame('the database accepts writes again', $this->log[1]);
     }
 
     /**
@@ -104,40 +226,99 @@ final class OutageTest extends TestCase implements Stores
      */
     public function testMysqlAndMariadb(string $switches, string $want): void
     {
-        $store = Store::database('mysql', static fn (): Closure => static fn (): string => $switches);
-        self::assertSame($want, $store->ask()[0]);
+        $query = static fn (): string => $switches;
+        self::assertSame($want, Store::database('mysql', time(...), static fn (): Closure => $query)->ask());
     }
 
     public function testConnectionToFormerPrimary(): void
     {
-        $guard = $this->guard();
-        $guard->excuses(self::job(), new PDOException('SQLSTATE[23505]: Unique violation'));
-        self::assertFalse($guard->needsRecovery());
+        $this->failJob(1, new PDOException('SQLSTATE[23505]: Unique violation'));
+        $this->guard->recover();
+        self::assertTrue($this->isOpen);
 
-        $guard->excuses(self::job(), new PDOException('SQLSTATE[25006]: Read only sql transaction'));
-        $guard->recover();
-        self::assertSame([Store::DATABASE], $this->disconnected);
+        $this->failJob(2, new PDOException('SQLSTATE[25006]: Read only sql transaction'));
+        $this->guard->recover();
+        self::assertFalse($this->isOpen);
     }
 
     public function testFrozenStore(): void
     {
-        $store = Store::redis(static fn (): int => sleep(600));
-        self::assertSame(Health::UNAVAILABLE, Check::run($store, static fn (): bool => true)[0]);
+        Simulation::$current = null;
+        $store = Store::redis(time(...), static fn (): int => sleep(600));
+        $store->check(Store::CHECK_SECONDS, static fn (): bool => true);
+        self::assertSame(Store::NO_ANSWER, $store->health);
     }
 
     public function testRedisThatForbidsTheCheck(): void
     {
-        $store = Store::redis(static fn (): never => throw new RuntimeException('NOPERM No permissions'));
-        self::assertSame(Health::UNKNOWN, Check::run($store)[0]);
+        $store = Store::redis(time(...), static fn (): never => throw new RuntimeException('NOPERM No permissions'));
+        self::assertSame('unknown', $store->ask());
     }
 
-    private function guard(): Guard
+    public function testHintToAnUnreachableServer(): void
     {
-        return new Guard($this, static fn (): bool => false, static fn (): mixed => null);
+        $start = $this->world->now;
+        $this->consumer->reportWaiting(Store::REDIS, ['mail']);
+        self::assertLessThan(1, $this->world->now - $start);
     }
 
-    private static function job(): Job
+    public function testHintLastsUntilASuccess(): void
     {
-        return new Job('', 'jobs', 1, 'receipt', 1);
+        $consumer = new Consumer($this->serve());
+        $stat = function (string $name): int {
+            $address = str_replace('qserver:', 'unix:', urldecode(strtok($this->server->url, '?')));
+            $socket = stream_socket_client($address);
+            fwrite($socket, "stats\r\nquit\r\n");
+            preg_match("/STAT $name (\\d+)/", stream_get_contents($socket), $match);
+            return (int) $match[1];
+        };
+
+        $this->beginOutage();
+        $this->failJob(1);
+        $this->guard->wait($consumer, ['mail', 'news']);
+        self::assertTrue(self::poll(static fn (): bool => $stat('curr_connections') === 2));
+
+        $this->guard->noteSuccess();
+        self::assertTrue(self::poll(static fn (): bool => $stat('curr_connections') === 1));
+    }
+
+    public function testGiveBackKeepsTheOrderOfAGroup(): void
+    {
+        Simulation::$current = null;
+        $client = $this->serve();
+        $client->enqueue('jobs', 'first', group: 'g', groupLimit: 'ordered');
+        $client->enqueue('jobs', 'second', group: 'g', groupLimit: 'ordered');
+
+        $client->requeue($client->reserve('jobs'), 0.1);
+        $job = $client->reserve('jobs', 30);
+        self::assertSame(['first', 1], [$job->body, $job->attempt]);
+    }
+
+    private function beginOutage(): void
+    {
+        $this->guard->recover();
+        $this->answer = self::DOWN;
+    }
+
+    /** Returns the delay of the give-back, if there is one. */
+    private function failJob(int $id, ?Throwable $error = null): ?int
+    {
+        return $this->guard->excuse(self::job($id), $error);
+    }
+
+    /** Returns the length of the pause, in seconds. */
+    private function sitOutPause(): int
+    {
+        $start = $this->world->now;
+        while ($this->guard->isPaused()) {
+            $this->guard->wait($this->consumer, []);
+            $this->guard->recover();
+        }
+        return (int) round($this->world->now - $start);
+    }
+
+    private static function job(int $id): Job
+    {
+        return new Job('', 'jobs', $id, 'receipt');
     }
 }

@@ -57,3 +57,16 @@ function socket_addrinfo_lookup(string $name, ?string $service, array $hints): a
     $lookUp = static fn (string $host): array => \socket_addrinfo_lookup($host, $service, $hints) ?: [];
     return array_merge(...array_map($lookUp, Simulation::$current?->lookUp($name) ?? [$name]));
 }
+
+namespace Qserver\Internal\Outage;
+
+use Qserver\Tests\Simulation;
+
+function usleep(int $microseconds): void
+{
+    if (Simulation::$current === null) {
+        \usleep($microseconds);
+    } else {
+        Simulation::$current->now += $microseconds / 1e6;
+    }
+}

@@ -11,184 +11,137 @@ use Illuminate\Redis\RedisManager;
 use Illuminate\Support\Arr;
 use Illuminate\Support\ConfigurationUrlParser;
 use PDO;
-use Qserver\Internal\Outage\Check;
-use Qserver\Internal\Outage\Evidence;
 use Qserver\Internal\Outage\Store;
-use Qserver\Internal\Outage\Stores;
-use ReflectionProperty;
 use Throwable;
 
 /**
- * Finds Laravel's default database, and the Redis connections of its locks, rate limits and Redis queue.
+ * Laravel's default database, and the Redis connections of its locks, rate limits and Redis queue. They are checked as
+ * configured before the first job, which may switch to a tenant's.
  *
  * @internal
  */
-final class ApplicationStores implements Stores
+final class ApplicationStores
 {
     /** SQLite has no server that could be down. */
     private const DRIVERS = ['pgsql', 'mysql', 'mariadb', 'sqlsrv'];
 
-    /** The default connection before the first job, which may switch to a tenant's. */
-    private readonly string $database;
-    /** Its settings at that time. A job may instead point this connection at a tenant's database. */
-    private readonly mixed $settings;
+    /** @var array<string, mixed> config/database.php */
+    private readonly array $config;
+    /** @var array<string, Store> by kind and connection name */
+    private array $stores = [];
+    /** The key of the store that holds the default cache. */
+    private readonly string $cache;
 
     public function __construct(private readonly Container $app)
     {
-        $this->database = (string) $this->config('database.default');
-        $this->settings = $this->currentSettings();
-    }
+        $config = $app->make('config');
+        $this->config = $config->get('database', []) + ['default' => '', 'redis' => []];
+        $cache = $config->get('cache.stores')[$config->get('cache.default') ?? ''] ?? [];
+        $driver = $cache['driver'] ?? '';
+        $cacheName = $cache['connection'] ?? ($driver === 'redis' ? 'default' : $this->config['default']);
+        $this->cache = "$driver $cacheName";
 
-    public function database(?Throwable $error): ?Store
-    {
-        $connection = $this->databaseConnection();
-        if ($connection === null || $this->pointsElsewhere()) {
-            return null;
-        }
-
-        $isOpen = $connection->getRawPdo() instanceof PDO || $connection->getRawReadPdo() instanceof PDO;
-        return $isOpen || Evidence::triedToUse(Store::DATABASE, $error)
-            ? Store::database($connection->getDriverName(), $this->connectToDatabase(...))
-            : null;
-    }
-
-    public function redis(?Throwable $error): array
-    {
-        $manager = $this->redisManager();
-        if ($manager === null) {
-            return [];
-        }
-
-        $config = self::redisConfig()->getValue($manager);
-        $stores = [];
-        foreach ($this->redisNames() as $name) {
-            $couldNotConnect = Evidence::any($error, static fn (Throwable $e): bool => self::isFromOpening($name, $e));
-            $isConfigured = isset($config[$name]) || isset($config['clusters'][$name]);
-            if (isset($manager->connections()[$name]) || ($couldNotConnect && $isConfigured)) {
-                $stores["redis $name"] = Store::redis(fn (): object => self::connectToRedis($manager, $name));
+        // The cache comes first, so that it is known to hang if several connections share a frozen server.
+        $names = [];
+        foreach ([$cache, $config->get('cache.stores')[$config->get('cache.limiter') ?? ''] ?? []] as $store) {
+            if (($store['driver'] ?? null) === 'redis') {
+                array_push($names, $store['connection'] ?? 'default', $store['lock_connection'] ?? 'default');
             }
         }
-        return $stores;
+        foreach ([...$names, 'default', $config->get('queue.connections.redis.connection') ?? 'default'] as $name) {
+            if (isset($this->config['redis'][$name]) || isset($this->config['redis']['clusters'][$name])) {
+                $isOpen = fn (): bool => isset($this->redisConnections()[$name]);
+                $this->stores["redis $name"] = Store::redis($isOpen, fn (): object => $this->connectToRedis($name));
+            }
+        }
     }
 
-    public function disconnect(string $store): void
+    /** @return array<string, Store> */
+    public function all(): array
     {
-        if ($store === Store::DATABASE) {
-            try {
-                $this->databaseConnection()?->reconnect(); // this is lazy. After disconnect(), getPdo() would be null
-            } catch (Throwable) {
-                // A listener of ConnectionEstablished has used the database, which is still down.
-            }
-            return;
+        $driver = $this->database()?->getDriverName();
+        if ($driver !== null) {
+            $isOpen = fn (): bool => $this->database()?->getRawPdo() instanceof PDO
+                || $this->database()?->getRawReadPdo() instanceof PDO;
+            $key = "database {$this->config['default']}";
+            $this->stores[$key] ??= Store::database($driver, $isOpen, $this->connectToDatabase(...));
         }
+        return $this->stores;
+    }
 
-        $manager = $this->redisManager();
-        foreach ($manager?->connections() ?? [] as $name => $connection) {
-            $manager->purge($name);
-            // A persistent connection would be reused. Any other stays open for an object that still holds it, since
-            // phpredis 5 would reopen it in database 0.
-            try {
-                if (self::hasPersistentConnections($manager)) {
-                    $connection->disconnect();
+    public function holdsCacheAndHangs(?Store $store): bool
+    {
+        return $store?->health === Store::NO_ANSWER && $store === ($this->stores[$this->cache] ?? null);
+    }
+
+    public function disconnect(string $kind, bool $duringJob): void
+    {
+        try {
+            if ($kind === Store::DATABASE && !($duringJob && $this->database()?->transactionLevel() > 0)) {
+                $this->database()?->reconnect(); // this is lazy. After disconnect(), getPdo() would be null
+            }
+            foreach ($kind === Store::REDIS ? $this->redisConnections() : [] as $name => $connection) {
+                $this->app->make('redis')->purge($name);
+                // A persistent connection would be reused. Any other stays open for an object that still holds it,
+                // since phpredis 5 would reopen it in database 0.
+                if (preg_grep('/\.persistent$/', array_keys(array_filter(Arr::dot($this->config['redis']))))) {
+                    rescue(static fn (): mixed => $connection->disconnect(), report: false);
                 }
-            } catch (Throwable) {
-                // It is closed already.
             }
+        } catch (Throwable) {
+            // A listener of ConnectionEstablished has used the database, which is still down.
         }
     }
 
-    private function databaseConnection(): ?Connection
+    private function database(): ?Connection
     {
         $connections = $this->app->resolved('db') ? $this->app->make('db')->getConnections() : [];
-        $connection = $connections[$this->database] ?? null;
+        $connection = $connections[$this->config['default']] ?? null;
         $isSupported = $connection instanceof Connection && in_array($connection->getDriverName(), self::DRIVERS, true);
         return $isSupported ? $connection : null;
     }
 
-    private function currentSettings(): mixed
-    {
-        return $this->config('database.connections')[$this->database] ?? null;
-    }
-
-    private function pointsElsewhere(): bool
-    {
-        return ($this->currentSettings()['database'] ?? null) !== ($this->settings['database'] ?? null);
-    }
-
-    /** @return Closure(string): mixed */
     private function connectToDatabase(): Closure
     {
-        $config = $this->pointsElsewhere() ? $this->settings : $this->currentSettings(); // a password may be renewed
+        $name = $this->config['default'];
+        $config = $this->config['connections'][$name] ?? throw new \Error('the connection has no configuration');
+        $current = $this->app->make('config')->get('database.connections')[$name] ?? [];
+        if (Arr::except($current, 'password') === Arr::except($config, 'password')) { // a password may be renewed
+            $config = $current;
+        }
+
         $config = (new ConfigurationUrlParser())->parseConfiguration($config);
         unset($config['options'][PDO::ATTR_PERSISTENT]);
         if ($config['driver'] !== 'sqlsrv') { // its driver refuses both options
-            $config['options'][PDO::ATTR_TIMEOUT] = Check::SECONDS;
+            $config['options'][PDO::ATTR_TIMEOUT] = Store::CHECK_SECONDS;
             $config['options'][PDO::ATTR_EMULATE_PREPARES] = true; // PgBouncer may not support prepared statements
         }
 
-        $pdo = $this->app->make('db.factory')->make($config, $this->database)->getPdo();
+        $connection = $this->app->make('db.factory')->make($config, $name);
+        $pdo = $connection->getPdo();
+        $connection->disconnect(); // it is part of a cycle, and would keep $pdo open
         return static fn (string $sql): mixed => $pdo->query($sql)->fetchColumn();
     }
 
-    private function redisManager(): ?RedisManager
+    /** @return array<string, object> */
+    private function redisConnections(): array
     {
         $manager = $this->app->resolved('redis') ? $this->app->make('redis') : null;
-        return $manager instanceof RedisManager ? $manager : null;
+        return $manager instanceof RedisManager ? $manager->connections() ?? [] : [];
     }
 
-    /** @return array<string> Redis::throttle() and the middleware that are named after Redis use "default" */
-    private function redisNames(): array
+    private function connectToRedis(string $name): object
     {
-        $names = ['default', $this->config('queue.connections.redis.connection')];
-        foreach (array_filter([$this->config('cache.default'), $this->config('cache.limiter')]) as $name) {
-            $cache = $this->config('cache.stores')[$name] ?? [];
-            if (($cache['driver'] ?? null) === 'redis') {
-                array_push($names, $cache['connection'] ?? null, $cache['lock_connection'] ?? null);
-            }
-        }
-        return array_unique(array_filter($names));
-    }
-
-    /** Laravel keeps no record of a connection that it could not open. If PHP hides the arguments, it may be any. */
-    private static function isFromOpening(string $name, Throwable $error): bool
-    {
-        foreach ($error->getTrace() as $call) {
-            if ($call['function'] === 'resolve' && is_a($call['class'] ?? '', RedisManager::class, true)) {
-                return ($call['args'][0] ?? $name) === $name;
-            }
-        }
-        return false;
-    }
-
-    /** A copy of the manager keeps the application's driver, which may be a custom one. */
-    private static function connectToRedis(RedisManager $manager, string $name): object
-    {
-        $config = self::redisConfig()->getValue($manager);
+        $config = $this->config['redis'];
         array_walk_recursive($config, static function (mixed &$value, int|string $key): void {
             $value = $key === 'persistent' ? false : $value;
         });
         if (is_array($config[$name] ?? null) && !isset($config[$name][0])) { // Predis also takes a list of servers
-            $config[$name] += array_fill_keys(['timeout', 'read_timeout', 'read_write_timeout'], Check::SECONDS);
+            $config[$name] += array_fill_keys(['timeout', 'read_timeout', 'read_write_timeout'], Store::CHECK_SECONDS);
         }
 
-        $copy = clone $manager;
-        self::redisConfig()->setValue($copy, $config);
-        return $copy->resolve($name)->client();
-    }
-
-    private static function hasPersistentConnections(RedisManager $manager): bool
-    {
-        $config = Arr::dot(self::redisConfig()->getValue($manager));
-        return preg_grep('/\.persistent$/', array_keys(array_filter($config))) !== [];
-    }
-
-    private static function redisConfig(): ReflectionProperty
-    {
-        return new ReflectionProperty(RedisManager::class, 'config');
-    }
-
-    private function config(string $key): mixed
-    {
-        return $this->app->make('config')->get($key);
+        $manager = clone $this->app->make('redis'); // a copy keeps the application's custom drivers
+        $manager->__construct($this->app, $config['client'] ?? 'phpredis', $config);
+        return $manager->resolve($name)->client();
     }
 }

@@ -16,7 +16,6 @@ use Illuminate\Queue\TimeoutExceededException;
 use Qserver\Consumer;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\LeaseKeeper;
-use Qserver\Internal\Outage\Evidence;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Outage\Store;
 use Qserver\Job as Delivery;
@@ -46,6 +45,8 @@ final class QserverJob extends Job implements JobContract
     private Throwable|false|null $checkedFailure = false;
     /** The job has failed while a store was down. It counts as released, and returns to its queue once it has ended. */
     private bool $excused = false;
+    /** The delay with which an excused job returns, in seconds. */
+    private ?int $returnDelay = null;
 
     /** @internal */
     public function __construct(
@@ -267,8 +268,8 @@ final class QserverJob extends Job implements JobContract
         }
 
         $this->checkedFailure = $error;
-        $isExcused = $this->withoutTimeout(fn (): bool => $this->guard->excuses($this->delivery, $error));
-        if ($isExcused && !$this->settled && !$this->isDeleted()) {
+        $this->returnDelay = $this->withoutTimeout(fn (): ?int => $this->guard->excuse($this->delivery, $error));
+        if ($this->returnDelay !== null && !$this->settled && !$this->isDeleted()) {
             $this->excused = $this->released = true;
         }
         return $this->excused;
@@ -308,6 +309,25 @@ final class QserverJob extends Job implements JobContract
         $this->settle(fn (): bool => $this->consumer->fail($this->delivery, $reason));
     }
 
+    /**
+     * Once the job has ended, gives it back if it is excused, and holds up the worker, which polls the cache next.
+     *
+     * @internal
+     */
+    public function sitOutOutage(): void
+    {
+        if ($this->running || $this->guard === null) {
+            return;
+        }
+
+        if ($this->excused) {
+            $this->giveBack();
+        }
+        if ($this->guard->isPaused() || $this->guard->broken !== []) {
+            $this->withoutTimeout(fn () => $this->connection->sitOutPause($this->queue));
+        }
+    }
+
     protected function resolve(mixed $class): mixed
     {
         $handler = parent::resolve($class);
@@ -329,20 +349,7 @@ final class QserverJob extends Job implements JobContract
 
     private function giveBack(): void
     {
-        $this->settle(fn (): bool => $this->consumer->requeue($this->delivery));
-    }
-
-    /** Once the job has ended, gives it back if it is excused, and holds up the worker, which polls the cache next. */
-    private function sitOutOutage(): void
-    {
-        if ($this->running || !$this->guard?->needsRecovery()) {
-            return;
-        }
-
-        if ($this->excused) {
-            $this->giveBack();
-        }
-        $this->withoutTimeout($this->guard->recover(...));
+        $this->settle(fn (): bool => $this->consumer->requeue($this->delivery, $this->returnDelay), $this->returnDelay);
     }
 
     /** Runs a step while neither the worker's alarm nor the helper process can time the job out. */
@@ -395,12 +402,14 @@ final class QserverJob extends Job implements JobContract
     private function ack(): bool
     {
         if ($this->handlerError === null) {
+            if (!$this->awaitsStart) {
+                $this->guard?->noteSuccess();
+            }
             return $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart);
         }
 
         // An outage may have ended before the check. A middleware must not discard the job for that.
-        $wasInterrupted = Evidence::lostConnection(Store::DATABASE, $this->handlerError)
-            || Evidence::lostConnection(Store::REDIS, $this->handlerError);
+        $wasInterrupted = Store::kindsIn($this->handlerError, Store::LOST_CONNECTION) !== [];
         return $wasInterrupted && $this->guard !== null
             ? $this->consumer->bury($this->delivery, $this->handlerError)
             : $this->consumer->ackFailed($this->delivery, $this->handlerError);

@@ -366,6 +366,13 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     }
 
     /** @internal */
+    public function sitOutPause(string $queue): void
+    {
+        $queues = array_unique([$queue, ...array_map($this->getQueue(...), $this->worker->queues)]);
+        $this->worker->sitOutPause($this->consumer, $queues);
+    }
+
+    /** @internal */
     public function warnOnce(string $message): void
     {
         if (!isset($this->warned[$message])) {

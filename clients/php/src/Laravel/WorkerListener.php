@@ -4,13 +4,18 @@ declare(strict_types=1);
 
 namespace Qserver\Laravel;
 
+use Illuminate\Console\Events\CommandStarting;
 use Illuminate\Contracts\Container\Container;
 use Illuminate\Contracts\Foundation\Application;
 use Illuminate\Queue\Events;
 use Illuminate\Queue\Worker;
+use Qserver\Consumer;
+use Qserver\Internal\Clock;
 use Qserver\Internal\Host;
 use Qserver\Internal\Outage\Guard;
+use Qserver\Internal\Outage\Store;
 use ReflectionProperty;
+use Throwable;
 
 /**
  * Follows Laravel's worker on behalf of the connections.
@@ -40,6 +45,11 @@ final class WorkerListener
     /** @var array<QserverJob> the popped jobs; there are several if a job runs a worker itself */
     private array $jobs = [];
     private ?Guard $guard = null;
+    private ?ApplicationStores $stores = null;
+    /** @var list<string> from the worker's --queue */
+    public array $queues = [];
+    /** When the worker's --max-time is over. */
+    private float $deadline = INF;
 
     public function __construct(private readonly Container $app)
     {
@@ -49,6 +59,7 @@ final class WorkerListener
     public function subscribe(): array
     {
         return [
+            CommandStarting::class => $this->onCommand(...),
             Events\JobPopping::class => $this->onRound(...),
             Events\JobPopped::class => $this->onPopped(...),
             Events\JobExceptionOccurred::class => $this->onException(...),
@@ -122,8 +133,31 @@ final class WorkerListener
 
     public function guard(): Guard
     {
-        $log = fn (string $message): mixed => $this->app->make('log')->warning("qserver: $message");
-        return $this->guard ??= new Guard(new ApplicationStores($this->app), $this->isStopping(...), $log);
+        $this->stores ??= new ApplicationStores($this->app);
+        return $this->guard ??= new Guard(
+            $this->stores->all(...),
+            $this->stores->disconnect(...),
+            $this->isStopping(...),
+            fn (string $message): mixed => $this->app->make('log')->warning("qserver: $message"),
+        );
+    }
+
+    /**
+     * Holds up the worker during a pause, and makes its loop's checks meanwhile. The loop itself would take the pause
+     * for an empty queue, and would crash if its cache is in the store that is down.
+     *
+     * @param list<string> $queues
+     */
+    public function sitOutPause(Consumer $consumer, array $queues): void
+    {
+        while ($this->guard->isPaused() && !$this->isStopping()) {
+            $this->guard->wait($consumer, $queues);
+            $this->guard->recover();
+            if ($this->mustLeavePause()) {
+                $this->app->make('queue.worker')->shouldQuit = true;
+            }
+        }
+        $this->guard->recover();
     }
 
     /** Returns the name for the dashboard, if the worker was given a --name, for which Laravel has no accessor. */
@@ -139,6 +173,27 @@ final class WorkerListener
         return $this->emptyRound !== []
             && count($this->round) === count($this->emptyRound)
             && array_count_values($this->round) == array_count_values($this->emptyRound);
+    }
+
+    /** Prolongs the pause while the cache is unreadable, because Laravel cannot take a job without it. */
+    private function mustLeavePause(): bool
+    {
+        if ($this->isStopping() || Clock::now() >= $this->deadline) {
+            return true;
+        }
+
+        try {
+            if (!$this->stores->holdsCacheAndHangs($this->guard->down)) {
+                $this->beforeWait();
+                return $this->lastRestart !== $this->restartTime();
+            }
+        } catch (Throwable $error) {
+            if (preg_match(Store::REFUSED_LOGIN, $error->getMessage())) { // only a new process has the new password
+                return true;
+            }
+        }
+        $this->guard->pause();
+        return false;
     }
 
     private function restartTime(): mixed
@@ -157,19 +212,26 @@ final class WorkerListener
         return $this->app->resolved('queue.worker') ? $this->app->make('queue.worker') : null;
     }
 
+    /** Older versions of Laravel have no event with the options of a running worker. */
+    private function onCommand(CommandStarting $event): void
+    {
+        if (in_array($event->command, ['queue:work', 'horizon:work'], true)) {
+            $this->queues = array_filter(explode(',', (string) $event->input->getParameterOption('--queue')));
+            $this->deadline = Clock::now() + ((float) $event->input->getParameterOption('--max-time') ?: INF);
+        }
+    }
+
     private function onRound(Events\JobPopping $event): void
     {
         foreach ($this->jobs as $index => $job) {
             if (!$job->isRunning()) {
                 $job->abandon('Unsettled: the handler neither deleted nor released the job');
+                $job->sitOutOutage(); // it may have failed outside its handler
                 unset($this->jobs[$index]);
             }
         }
 
-        if ($this->guard?->needsRecovery()) { // a job has failed outside its handler, and was not given back
-            $this->guard->recover();
-        }
-        $this->guard?->observe();
+        $this->guard?->recover();
 
         $this->connection = (string) $event->connectionName;
         $this->waited = false;

@@ -5,108 +5,80 @@ declare(strict_types=1);
 namespace Qserver\Symfony;
 
 use Closure;
-use Qserver\Internal\Outage\Check;
-use Qserver\Internal\Outage\Evidence;
 use Qserver\Internal\Outage\Store;
-use Qserver\Internal\Outage\Stores;
-use ReflectionProperty;
 use Symfony\Component\Cache\Adapter\RedisAdapter;
 use Symfony\Component\Lock\Store\RedisStore;
-use Throwable;
 
 /**
- * Finds Doctrine's default connection, and the lock stores that are in Redis.
+ * Doctrine's default connection, and the lock stores that are in Redis. The checks use new copies of these services,
+ * which no handler has pointed at a tenant's store.
  *
  * @internal
  */
-final class ApplicationStores implements Stores
+final class ApplicationStores
 {
+    /** DoctrineBundle's alias of the default connection. */
+    public const DATABASE = 'database_connection';
+
+    /** @var array<string, Store> by service ID */
+    private array $stores = [];
+
     /**
-     * @param iterable<object> $databases yields the default connection, once the container has created it
-     * @param iterable<string, object> $lockStores yields those that the container has created, by ID
-     * @param array<string, Closure(): object> $newClients opens another connection to each lock store, by ID
+     * @param iterable<string, object> $services yields those that the container has created, by ID
+     * @param array<string, Closure(): object> $copies creates another connection or client for each, by ID
      */
     public function __construct(
-        private readonly iterable $databases,
-        private readonly iterable $lockStores,
-        private readonly array $newClients,
+        private readonly iterable $services,
+        private readonly array $copies,
         private readonly WorkerListener $worker,
     ) {
     }
 
-    /** @param string|object $source a lock store's DSN, or an unshared copy of its client */
-    public static function newClient(#[\SensitiveParameter] string|object $source): object
+    /** @param string|object $source a lock store's DSN, or an unshared copy of a connection */
+    public static function copy(#[\SensitiveParameter] string|object $source): object
     {
         if (is_object($source)) {
             return $source;
         }
         $dsn = preg_replace('/(?<=[?&])persistent(_id)?=[^&]*/', '', $source);
-        return RedisAdapter::createConnection($dsn, ['timeout' => Check::SECONDS, 'read_timeout' => Check::SECONDS]);
+        return RedisAdapter::createConnection($dsn, array_fill_keys(['timeout', 'read_timeout'], Store::CHECK_SECONDS));
     }
 
-    public function database(?Throwable $error): ?Store
+    /** @return array<string, Store> without SQLite, which has no server that could be down */
+    public function all(): array
     {
-        foreach ($this->databases as $connection) {
-            if ($connection->isConnected() || Evidence::triedToUse(Store::DATABASE, $error)) {
-                return self::storeOf($connection);
+        foreach ($this->services as $id => $service) {
+            if ($service instanceof RedisStore) {
+                $this->stores[$id] ??= Store::redis(static fn (): ?bool => null, $this->copies[$id]);
+            } elseif ($id === self::DATABASE && !isset($this->stores[$id])) {
+                $driver = $service->getParams()['driver'] ?? $service->getParams()['primary']['driver'] ?? '';
+                if (!str_contains($driver, 'sqlite')) {
+                    $this->stores[$id] = Store::database($driver, $service->isConnected(...), $this->connect(...));
+                }
             }
         }
-        return null;
-    }
-
-    public function redis(?Throwable $error): array
-    {
-        $stores = [];
-        foreach ($this->lockStores as $id => $store) {
-            if ($store instanceof RedisStore && (self::isOpen($store) || Evidence::triedToUse(Store::REDIS, $error))) {
-                $stores[$id] = Store::redis($this->newClients[$id]);
-            }
-        }
-        return $stores;
+        return $this->stores;
     }
 
     /** A lock store cannot be given a new client, and phpredis does not revive a failed one, so the worker exits. */
-    public function disconnect(string $store): void
+    public function disconnect(string $kind): void
     {
-        if ($store === Store::REDIS) {
+        if ($kind === Store::REDIS) {
             $this->worker->stop();
-            return;
-        }
-
-        foreach ($this->databases as $connection) {
-            if (self::storeOf($connection) !== null) {
-                $connection->close();
-            }
+        } elseif (isset($this->all()[self::DATABASE])) {
+            iterator_to_array($this->services)[self::DATABASE]->close();
         }
     }
 
-    /** Returns null for SQLite, which has no server that could be down. */
-    private static function storeOf(object $connection): ?Store
+    private function connect(): Closure
     {
-        $params = $connection->getParams();
-        $driver = $params['driver'] ?? $params['primary']['driver'] ?? '';
-        if (str_contains($driver, 'sqlite')) {
-            return null;
-        }
-
-        $params = ['persistent' => false] + ($params['primary'] ?? $params);
-        if (str_starts_with($driver, 'pdo_')) {
+        $copy = $this->copies[self::DATABASE]();
+        $params = ['persistent' => false] + ($copy->getParams()['primary'] ?? $copy->getParams());
+        if (str_starts_with($params['driver'] ?? $copy->getParams()['driver'] ?? '', 'pdo_')) {
             unset($params['driverOptions'][\PDO::ATTR_PERSISTENT]);
         }
-        return Store::database($driver, static function () use ($connection, $params): Closure {
-            $new = $connection->getDriver()->connect($params);
-            return static fn (string $sql): mixed => $new->query($sql)->fetchOne();
-        });
-    }
 
-    /** Symfony creates a lock store with each service that might need it, but connects only for the first lock. */
-    private static function isOpen(RedisStore $store): bool
-    {
-        $client = (new ReflectionProperty(RedisStore::class, 'redis'))->getValue($store);
-        return match (true) {
-            method_exists($client, 'isLazyObjectInitialized') => $client->isLazyObjectInitialized(),
-            is_a($client, 'Predis\Client') => $client->isConnected(),
-            default => true,
-        };
+        $connection = $copy->getDriver()->connect($params);
+        return static fn (string $sql): mixed => $connection->query($sql)->fetchOne();
     }
 }

@@ -5,97 +5,84 @@ declare(strict_types=1);
 namespace Qserver\Symfony;
 
 use Psr\Log\LoggerInterface;
+use Qserver\Consumer;
 use Qserver\Internal\Host;
 use Qserver\Internal\Outage\Guard;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
+use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
 use Symfony\Component\Messenger\Stamp\HandledStamp;
+use Symfony\Component\Messenger\Stamp\TransportMessageIdStamp;
 use Throwable;
 
 /**
- * Applies the Guard's rule to Messenger's worker.
+ * Applies the Guard's rule to Messenger's worker. A paused transport has no messages, so the worker is idle as usual.
  *
  * @internal
  */
 final class OutageListener implements EventSubscriberInterface
 {
     private const BEFORE_RETRY = 2048;
-    /** The listeners that follow may need the store, as for messenger:stop-workers. */
-    private const FIRST = 8192;
 
     private readonly Guard $guard;
-    /** The worker has received a message of a transport that waits for stores. */
-    private bool $active = false;
 
     public function __construct(
         ApplicationStores $stores,
         private readonly WorkerListener $worker,
         ?LoggerInterface $logger,
     ) {
-        $this->guard = new Guard($stores, $worker->isStopping(...), $logger ? $logger->error(...) : Host::log(...));
-        $worker->beforeReserve = $this->recover(...); // no event follows a batch that fails in an idle worker
+        $log = $logger ? $logger->error(...) : Host::log(...);
+        $this->guard = new Guard($stores->all(...), $stores->disconnect(...), $worker->isStopping(...), $log);
+        $worker->pause = $this->pause(...);
     }
 
     public static function getSubscribedEvents(): array
     {
         return [
-            Event\WorkerMessageReceivedEvent::class => ['onReceived', self::FIRST],
+            Event\WorkerMessageHandledEvent::class => 'onHandled',
             Event\WorkerMessageFailedEvent::class => ['onFailed', self::BEFORE_RETRY],
-            Event\WorkerRunningEvent::class => ['onRunning', self::FIRST],
-            'console.error' => 'onCrash',
         ];
     }
 
-    public function onReceived(Event\WorkerMessageReceivedEvent $event): void
-    {
-        $this->active = $this->active || self::applies($event->getEnvelope()->last(DeliveryStamp::class));
-    }
-
-    /** The wait comes only after this event, so that all messages of a failed batch are given back. */
-    public function onFailed(Event\WorkerMessageFailedEvent $event): void
+    public function onHandled(Event\WorkerMessageHandledEvent $event): void
     {
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
-        if (!self::applies($delivery)) {
+        if (self::applies($delivery) && !$delivery->unhandled) {
+            $this->guard->noteSuccess();
+        }
+    }
+
+    public function onFailed(Event\WorkerMessageFailedEvent $event): void
+    {
+        if (!self::applies($event->getEnvelope()->last(DeliveryStamp::class))) {
             return;
         }
 
         if (self::hasPartlySucceeded($event)) { // only Messenger's own retry skips the handlers that have run
             $this->withoutTimeouts(fn (): bool => $this->guard->findOutage($event->getThrowable()));
-        } elseif ($this->giveBack($delivery, $event->getThrowable())) {
+        } elseif ($this->giveBack($event->getEnvelope(), $event->getThrowable())) {
             $event->setForRetry(); // so that later listeners do not take the failure as final
         }
     }
 
-    public function onRunning(): void
-    {
-        $this->recover();
-        if ($this->active) {
-            $this->guard->observe();
-        }
-    }
-
-    /** An exception from the rate limiter ends the worker, through no fault of its message. */
-    public function onCrash(): void
-    {
-        $this->worker->requeueArriving();
-    }
-
     /** Returns a failed message to its queue if a store is down, and reports whether it did. */
-    public function giveBack(?DeliveryStamp $delivery, Throwable $error): bool
+    public function giveBack(Envelope $envelope, Throwable $error): bool
     {
+        $delivery = $envelope->last(DeliveryStamp::class);
         if (!self::applies($delivery)) {
             return false;
         }
 
-        $excused = $this->withoutTimeouts(fn (): bool => $this->guard->excuses($delivery->job, $error));
-        if (!$excused || $delivery->settled) {
+        $firstId = ($envelope->all(TransportMessageIdStamp::class)[0] ?? null)?->getId();
+        $delay = $this->withoutTimeouts(fn (): ?int => $this->guard->excuse($delivery->job, $error, $firstId));
+        if ($delay === null || $delivery->settled) {
             return false;
         }
 
         $this->worker->close($delivery);
         $delivery->givenBack = true;
-        $delivery->consumer->requeue($delivery->job);
+        $delivery->consumer->requeue($delivery->job, $delay);
         return true;
     }
 
@@ -118,14 +105,17 @@ final class OutageListener implements EventSubscriberInterface
         return false;
     }
 
-    private function recover(): void
+    /** Reports whether the transport that reads these queues must take no message. */
+    private function pause(Consumer $consumer, array $queues): bool
     {
-        if ($this->guard->needsRecovery()) {
-            $this->withoutTimeouts($this->guard->recover(...));
+        if ($this->guard->isPaused()) {
+            $this->guard->wait($consumer, $queues, $this->worker->mayWait());
         }
+        $this->guard->down === null ? $this->guard->recover() : $this->withoutTimeouts($this->guard->recover(...));
+        return $this->guard->isPaused();
     }
 
-    /** The messages of a pending batch stay reserved meanwhile, because Messenger cannot take them out of it. */
+    /** The messages of a pending batch must not time out during a slow check. */
     private function withoutTimeouts(\Closure $step): mixed
     {
         $this->worker->cancelTimeouts();

@@ -19,32 +19,32 @@ use Symfony\Component\DependencyInjection\Reference;
  */
 final class OutagePass implements CompilerPassInterface
 {
-    /** DoctrineBundle's alias of the default connection. */
-    private const DATABASE = 'database_connection';
-
     public function process(ContainerBuilder $container): void
     {
-        $ifCreated = static fn (string $id): Reference
-            => new Reference($id, ContainerInterface::IGNORE_ON_UNINITIALIZED_REFERENCE);
-
-        $lockStores = $newClients = [];
+        $sources = [];
+        if ($container->has(ApplicationStores::DATABASE)) {
+            $sources[ApplicationStores::DATABASE] = new Reference(ApplicationStores::DATABASE);
+        }
         foreach (self::lockStores($container) as $id) {
-            $source = $container->getDefinition($id)->getArguments()[0] ?? '';
+            $sources[$id] = $container->getDefinition($id)->getArguments()[0] ?? '';
+        }
+
+        $services = $copies = [];
+        foreach ($sources as $id => $source) {
             if ($source instanceof Reference) {
                 $source = (clone $container->findDefinition((string) $source))->clearTags()->setShared(false);
             }
             $container->register(".qserver.$id", \stdClass::class)
-                ->setFactory([ApplicationStores::class, 'newClient'])
+                ->setFactory([ApplicationStores::class, 'copy'])
                 ->addArgument($source)
                 ->setShared(false);
-            $lockStores[$id] = $ifCreated($id);
-            $newClients[$id] = new ServiceClosureArgument(new Reference(".qserver.$id"));
+            $services[$id] = new Reference($id, ContainerInterface::IGNORE_ON_UNINITIALIZED_REFERENCE);
+            $copies[$id] = new ServiceClosureArgument(new Reference(".qserver.$id"));
         }
 
         $container->register(ApplicationStores::class, ApplicationStores::class)
-            ->addArgument(new IteratorArgument($container->has(self::DATABASE) ? [$ifCreated(self::DATABASE)] : []))
-            ->addArgument(new IteratorArgument($lockStores))
-            ->addArgument($newClients)
+            ->addArgument(new IteratorArgument($services))
+            ->addArgument($copies)
             ->addArgument(new Reference(WorkerListener::class));
     }
 

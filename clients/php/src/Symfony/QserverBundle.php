@@ -37,6 +37,6 @@ final class QserverBundle extends Bundle
             ->addTag('monolog.logger', ['channel' => 'messenger']);
 
         $container->addCompilerPass(new FailureTransportPass(), priority: -32); // after Messenger's
-        $container->addCompilerPass(new OutagePass());
+        $container->addCompilerPass(new OutagePass(), priority: -20000); // after the kernel's own changes
     }
 }

@@ -28,8 +28,8 @@ final class WorkerListener implements EventSubscriberInterface
     private const FIRST = 4096;
     private const LAST = -4096;
 
-    /** @var ?Closure(): void may hold up the worker before it asks for a message */
-    public ?Closure $beforeReserve = null;
+    /** @var ?Closure(Consumer, list<string>): bool reports whether those queues are paused for an outage */
+    public ?Closure $pause = null;
 
     private ?Worker $worker = null;
     private bool $rateLimited = false;
@@ -54,6 +54,7 @@ final class WorkerListener implements EventSubscriberInterface
             'Symfony\Component\Messenger\Event\WorkerMessageSkipEvent' => ['onSkip', self::FIRST], // since 7.2
             Event\WorkerRunningEvent::class => ['onRunning', self::FIRST],
             Event\WorkerStoppedEvent::class => 'onStopped',
+            'console.error' => 'requeueArriving', // as when the rate limiter's store is down
         ];
     }
 

@@ -69,14 +69,15 @@ $tests['store outage'] = function (): void {
             app("redis")->config("SET", "min-replicas-to-write", "1");
             app("events")->listen(function (Illuminate\Log\Events\MessageLogged $event): void {
                 if (str_contains($event->message, "does not accept writes")) {
-                    note("alarm:" . pcntl_alarm(0));
                     app("redis")->config("SET", "min-replicas-to-write", "0");
+                } elseif (str_contains($event->message, "accepts writes again")) {
+                    note("alarm:" . pcntl_alarm(0));
                 }
             });
         }
         note("attempt:{$this->attempts()}");
         app("redis")->set("key", 1);', 'note("failed");', tries: 1, timeout: 100));
-    work();
+    artisan('queue:work --sleep=0 --max-jobs=2');
     same('attempt:1 alarm:0 attempt:1', notes());
 };
 

@@ -5,147 +5,208 @@ declare(strict_types=1);
 namespace Qserver\Internal\Outage;
 
 use Closure;
+use Qserver\Consumer;
 use Qserver\Internal\Clock;
 use Qserver\Job;
 use Throwable;
 
 /**
- * Keeps the outage of a store from using up a backlog. See docs/store-outages.md.
- *
- * A queue in the application's database or Redis stops together with that store, but qserver keeps delivering. After a
- * job fails, a framework therefore calls excuses(), and gives the job back if that returns true. It calls recover()
- * once the job has ended.
+ * Keeps the outage of a store from using up a backlog, by the rule in docs/store-outages.md. A framework calls excuse()
+ * or noteSuccess() when a job ends, and recover() between jobs. It takes no job while isPaused().
  *
  * @internal
  */
 final class Guard
 {
-    /** A job may cause the outage itself, as by taking the last free connection. It must not be repeated for ever. */
-    private const MAX_EXCUSES = 5;
-    private const REMINDER_SECONDS = 60;
+    private const DELAYS = [1 => 4, 20, 100, 500, 2500];
+    private const MAX_JOBS = 10_000;
+    private const MINUTE = 60;
 
-    /** @var array<string, Store> those that the process has used. A broken connection no longer shows that */
-    private array $used = [];
-    /** The database is not read-only by design: it has accepted writes, or it has refused one to a job. */
-    private bool $expectsWrites = false;
-    /** @var ?array{Store, string} the store that is down, and the reason */
-    private ?array $outage = null;
-    /** @var array<string, string> the kinds of store whose connections may be broken */
-    private array $broken = [];
-    /** @var array<string, int> how often each job was excused */
-    private array $excuses = [];
+    /** The store that is down. It stays so after the pause, until a check passes. */
+    public ?Store $down = null;
+    /** @var list<string> the kinds of store whose connections recover() will drop */
+    public array $broken = [];
+
+    /** The store that is being checked has refused a job's write. */
+    private bool $needsWrites = false;
+    private int $pauseSeconds = 1;
+    private float $pausedUntil = 0;
+    private float $nextCheck = 0;
+    private float $nextReminder = 0;
+    private int $successes = 0;
+    /** @var array<string, array{int, int}> each job's counted give-backs, and $successes at its last failure */
+    private array $jobs = [];
+    /** The latest delivery that had no give-back left. A framework may ask about it again. */
+    private ?Job $refused = null;
+    /** @var array<string, float> until when each kind of error is known to occur with healthy stores */
+    private array $ordinary = [];
+    /** @var array<int, Consumer> those that the server shows as waiting */
+    private array $waiting = [];
 
     /**
-     * @param Closure(): bool $stopping
-     * @param Closure(string): mixed $log
+     * @param Closure(): array<Store> $stores returns the same object for a store each time
+     * @param Closure(string, bool): mixed $disconnect drops the connections to a kind of store. With true, a job may
+     *     still be running
      */
     public function __construct(
-        private readonly Stores $stores,
+        private readonly Closure $stores,
+        private readonly Closure $disconnect,
         private readonly Closure $stopping,
         private readonly Closure $log,
     ) {
     }
 
-    /** Checks the database once, when it is first in use, to learn whether it is read-only by design. */
-    public function observe(): void
+    /**
+     * Returns the delay with which to give a failed job back, or null if the failure uses an attempt.
+     *
+     * @param int|string|null $firstId the ID of the job's first message, if a retry is a new one
+     */
+    public function excuse(Job $job, ?Throwable $error, int|string|null $firstId = null): ?int
     {
-        $database = isset($this->used[Store::DATABASE]) ? null : $this->stores->database(null);
-        if ($database !== null) {
-            $this->used[Store::DATABASE] = $database;
-            $this->problemOf($database, $this->stopping);
-        }
-    }
-
-    /** Reports whether a store is down, so that the failed job should be given back without using an attempt. */
-    public function excuses(Job $job, ?Throwable $error): bool
-    {
-        if (!$this->findOutage($error)) {
-            return false;
+        if (!$this->findOutage($error) || $job === $this->refused) {
+            return null;
         }
 
-        $key = "$job->queue/$job->id";
-        $this->excuses[$key] = ($this->excuses[$key] ?? 0) + 1;
-        return $this->excuses[$key] <= self::MAX_EXCUSES;
+        $key = "$job->queue/" . ($firstId ?? $job->id);
+        [$count, $successes] = $this->jobs[$key] ?? [0, null];
+        $counts = $successes !== $this->successes;
+        $count += (int) $counts;
+
+        unset($this->jobs[$key]); // moves it to the end
+        $this->jobs[$key] = [$count, $this->successes];
+        if (count($this->jobs) > self::MAX_JOBS) {
+            unset($this->jobs[array_key_first($this->jobs)]);
+        }
+
+        $this->refused = $counts && $count > count(self::DELAYS) ? $job : null;
+        return $this->refused === null ? self::DELAYS[min($count, count(self::DELAYS))] : null;
     }
 
-    /** Checks the stores after a failure, and reports whether one is down. That result stands until recover(). */
+    /** Reports whether a job has failed during an outage, and then pauses the worker. */
     public function findOutage(?Throwable $error): bool
     {
-        foreach ([Store::DATABASE, Store::REDIS] as $kind) {
-            if (Evidence::lostConnection($kind, $error)) {
-                $this->broken[$kind] = $kind;
-            }
-        }
-        if ($this->outage !== null) {
-            return true;
-        }
-
-        $this->expectsWrites = $this->expectsWrites || Evidence::triedToWrite($error);
-        $this->used += array_filter([Store::DATABASE => $this->stores->database($error)]);
-        $this->used += $this->stores->redis($error);
-        foreach ($this->used as $store) {
-            $reason = $this->problemOf($store);
-            if ($reason !== null) {
-                $this->outage = [$store, $reason];
-                return true;
-            }
-        }
-        return false;
+        $this->broken = array_unique([...$this->broken, ...Store::kindsIn($error, Store::LOST_CONNECTION)]);
+        $this->down ??= $this->check($error);
+        $this->pause();
+        return $this->down !== null;
     }
 
-    public function needsRecovery(): bool
+    public function noteSuccess(): void
     {
-        return $this->outage !== null || $this->broken !== [];
+        $this->successes++;
+        $this->pauseSeconds = 1;
+        $this->withdrawHints();
+        if ($this->down?->wasWritable === false) { // it may never work, and must not excuse unrelated failures
+            $this->down = null;
+        }
     }
 
-    /** Waits until the store works or the worker is stopping, and drops the connections that may be broken. */
+    public function isPaused(): bool
+    {
+        return $this->down !== null && Clock::now() < $this->pausedUntil;
+    }
+
+    /** Begins a pause, if a store is down and the last pause is over. */
+    public function pause(): void
+    {
+        if ($this->down === null || $this->isPaused()) {
+            return;
+        }
+
+        $this->nextCheck = Clock::now() + 1; // first, so that even the shortest pause includes a check
+        $this->pausedUntil = Clock::now() + $this->pauseSeconds;
+        $this->pauseSeconds = min(2 * $this->pauseSeconds, self::MINUTE);
+        if (Clock::now() >= $this->nextReminder) {
+            $this->nextReminder = Clock::now() + self::MINUTE;
+            ($this->log)("{$this->down->name} does not accept writes ({$this->down->health}), "
+                . 'so the worker pauses between jobs until it does');
+        }
+    }
+
+    /** Tells the server of the pause. If it $maySleep, it returns when recover() is due, or a signal arrives. */
+    public function wait(Consumer $consumer, array $queues, bool $maySleep = true): void
+    {
+        $this->waiting[spl_object_id($consumer)] = $consumer;
+        $consumer->reportWaiting($this->down->kind, $queues);
+        if ($maySleep) {
+            $seconds = min($this->nextCheck, $this->pausedUntil) - Clock::now();
+            usleep(max(0, (int) ceil($seconds * 1e6)));
+        }
+    }
+
+    /** Checks the store that is down, once a second in a pause and otherwise once a minute. */
     public function recover(): void
     {
-        if ($this->outage !== null) {
-            [$store, $reason] = $this->outage;
-            $this->broken[$store->name] = $store->name;
-            if ($store->name === Store::DATABASE) { // the worker's own connection may be the last that is allowed
-                $this->stores->disconnect(Store::DATABASE);
+        if ($this->down !== null && Clock::now() >= $this->nextCheck) {
+            $seconds = min(Store::CHECK_SECONDS, max(2, $this->pausedUntil - Clock::now()));
+            if (!$this->isDown($this->down, $seconds, $this->stopping)) {
+                ($this->log)("{$this->down->name} accepts writes again");
+                $this->withdrawHints();
+                $this->broken[] = $this->down->kind;
+                $this->down = null;
+                $this->pausedUntil = $this->nextReminder = 0;
             }
-            $this->waitFor($store, $reason);
+            $this->nextCheck = Clock::now() + ($this->isPaused() ? 1 : self::MINUTE);
         }
 
-        array_map($this->stores->disconnect(...), $this->broken);
-        $this->outage = null;
-        $this->broken = [];
-    }
+        foreach (array_unique(array_splice($this->broken, 0)) as $kind) {
+            ($this->disconnect)($kind, false);
+        }
 
-    private function waitFor(Store $store, string $reason): void
-    {
-        $nextReminder = 0;
-        for ($failures = 1; !($this->stopping)(); $failures++) {
-            if (Clock::now() >= $nextReminder) {
-                $effect = 'so the worker takes no jobs until it does';
-                ($this->log)("$store->name does not accept writes ($reason), $effect");
-                $nextReminder = Clock::now() + self::REMINDER_SECONDS;
-            }
-
-            Clock::backOff($failures);
-            $reason = $this->problemOf($store, $this->stopping);
-            if ($reason === null) {
-                ($this->log)("$store->name accepts writes again");
-                return;
+        // One check of each new store tells whether it exists, and whether it is read-only by design.
+        foreach (($this->stores)() as $store) {
+            if ($store->health === null && ($store->isOpen)() !== false) {
+                $store->check(Store::CHECK_SECONDS, $this->stopping);
             }
         }
     }
 
-    /** Returns why the store is down, or null if it is not. */
-    private function problemOf(Store $store, ?Closure $cancelled = null): ?string
+    /** Returns a store that is down. A healthy result stands for a second, but only for familiar kinds of error. */
+    private function check(?Throwable $error): ?Store
     {
-        [$health, $reason] = Check::run($store, $cancelled);
-        if ($store->name === Store::DATABASE && $health === Health::WRITABLE) {
-            $this->expectsWrites = true;
+        $root = $error;
+        while ($root?->getPrevious() !== null) {
+            $root = $root->getPrevious();
+        }
+        $errorKind = get_debug_type($root) . ' ' . $root?->getCode();
+        if (Clock::now() < min($this->nextCheck, $this->ordinary[$errorKind] ?? 0)) {
+            return null;
         }
 
-        return match ($health) {
-            Health::UNAVAILABLE => $reason,
-            Health::READ_ONLY => $this->expectsWrites ? $reason : null,
-            default => null,
-        };
+        foreach (($this->stores)() as $store) {
+            $isInUse = $store->wasReachable || ($store->isOpen)() || in_array($store->kind, Store::kindsIn($error));
+            $this->needsWrites = in_array($store->kind, Store::kindsIn($error, Store::REFUSED_WRITE));
+            if ($isInUse && $this->isDown($store, Store::CHECK_SECONDS)) {
+                $this->ordinary = [];
+                return $store;
+            }
+        }
+
+        $this->ordinary = array_filter($this->ordinary, static fn (float $until): bool => $until > Clock::now());
+        $this->ordinary[$errorKind] = Clock::now() + self::MINUTE;
+        $this->nextCheck = Clock::now() + 1;
+        return null;
+    }
+
+    /** A store may be read-only by design, unless it has accepted writes or a job needs them. */
+    private function isDown(Store $store, float $seconds, ?Closure $cancelled = null): bool
+    {
+        $isReachable = $store->check($seconds, $cancelled);
+
+        // The workers may hold all connections that are allowed. After a refused login, jobs still need theirs.
+        $mayBeFull = !$isReachable && !preg_match(Store::REFUSED_LOGIN, $store->health);
+        if ($mayBeFull && $store->kind === Store::DATABASE && ($store->isOpen)()) {
+            ($this->disconnect)(Store::DATABASE, true);
+            usleep(100_000); // the database takes a moment to notice
+            $isReachable = $store->check($seconds, $cancelled);
+        }
+        return $store->health === 'read-only' ? $this->needsWrites || $store->wasWritable : !$isReachable;
+    }
+
+    private function withdrawHints(): void
+    {
+        foreach (array_splice($this->waiting, 0) as $consumer) {
+            $consumer->reportWaiting(null);
+        }
     }
 }

@@ -6,86 +6,193 @@ namespace Qserver\Internal\Outage;
 
 use Closure;
 use Error;
+use Qserver\Exception\QserverException;
+use Qserver\Internal\Clock;
+use Qserver\Internal\Host;
+use Qserver\Internal\Process;
 use Throwable;
 
 /**
- * A database or Redis that the application uses, and the question that tells whether it accepts writes.
+ * A database or Redis of the application, and what the worker has learned about it.
  *
  * @internal
  */
 final class Store
 {
-    public const DATABASE = 'the database';
-    public const REDIS = 'Redis';
+    public const DATABASE = 'database';
+    public const REDIS = 'redis';
+    public const CHECK_SECONDS = 5;
+    public const NO_ANSWER = 'no answer in time';
 
-    private const KEY = 'qserver-probe';
+    public const REFUSED_LOGIN = '/authentication failed|to log in|Access denied|Login failed|NOAUTH|WRONGPASS/';
+    public const REFUSED_WRITE = '/SQLSTATE\[25006\]|read.only(=\w+)? (transaction|option|mode)|\bREADONLY\b/';
+    /** The job's connection may stay broken, or attached to a former primary, even though the store works again. */
+    public const LOST_CONNECTION = '/SQLSTATE\[(08|57P|25006)|read.only(=\w+)? (option|mode)|\b(READONLY|NOAUTH)\b'
+        . '|(gone|went) away|Connection (lost|refused)|(Lost|closed the|terminating|no|read error on) connection'
+        . '|SSL (SYSCALL|connection)|Error while (reading|writing)|Stream is already at the end/';
+
+    private const CLIENTS = [
+        self::DATABASE => '/^(PDOException|Doctrine\\\\DBAL\\\\)/',
+        self::REDIS => '/^(Redis|Predis\\\\|Relay\\\\|Symfony\\\\Component\\\\Lock\\\\)/',
+    ];
     private const POSTGRESQL = "SELECT CASE
         WHEN current_setting('transaction_read_only') = 'off' THEN 'writable'
         WHEN setting = 'on' AND source IN ('user', 'database user', 'client') THEN 'unknown'
         ELSE 'read-only' END
         FROM pg_settings WHERE name = 'default_transaction_read_only'";
-    private const MYSQL = 'SELECT CONCAT(@@global.read_only, @@global.innodb_read_only)';
     /** MySQL spells a switch that is off as 0, and MariaDB as OFF. */
-    private const BOTH_OFF = '/^(0|OFF){2}$/';
+    private const MYSQL = 'SELECT CONCAT(@@global.read_only, @@global.innodb_read_only)';
     /** Matches the replies of a working store that does not permit or understand the question. */
     private const UNSUPPORTED = '/\bNOPERM\b|unknown command|SQLSTATE\[(42|0A)\w+\]:|Unknown system variable/';
 
-    /** @param Closure(): Health::* $ask */
-    private function __construct(public readonly string $name, private readonly Closure $ask)
-    {
+    /** The result of the latest check: writable, read-only, unknown, or why the store is unavailable. */
+    public ?string $health = null;
+    public bool $wasReachable = false;
+    public bool $wasWritable = false;
+
+    /** @param Closure(): ?bool $isOpen tells whether the application is connected, or null if that is unknown */
+    private function __construct(
+        public readonly string $kind,
+        public readonly string $name,
+        public readonly Closure $isOpen,
+        private readonly Closure $ask,
+    ) {
     }
 
     /**
      * @param string $driver the framework's name for it, such as pdo_pgsql
-     * @param Closure(): (Closure(string): mixed) $connect opens a new connection, and returns a function that runs a
-     *     query on it and returns the first value
+     * @param Closure(): (Closure(string): mixed) $connect returns a function that gives a query's first value. It must
+     *     hold the only reference to a new connection, which then closes in a way that MySQL does not count as aborted
      */
-    public static function database(string $driver, Closure $connect): self
+    public static function database(string $driver, Closure $isOpen, Closure $connect): self
     {
-        return new self(self::DATABASE, static function () use ($driver, $connect): string {
+        return new self(self::DATABASE, 'the database', $isOpen, static function () use ($driver, $connect): string {
             $query = $connect();
             return match (true) {
                 str_contains($driver, 'pgsql') => $query(self::POSTGRESQL),
                 str_contains($driver, 'mysql'), $driver === 'mariadb'
-                    => preg_match(self::BOTH_OFF, $query(self::MYSQL)) ? Health::WRITABLE : Health::READ_ONLY,
-                default => Health::WRITABLE,
+                    => preg_match('/^(0|OFF){2}$/', $query(self::MYSQL)) ? 'writable' : 'read-only',
+                default => 'writable',
             };
         });
     }
 
-    /**
-     * SET with XX writes nothing, because the key does not exist. Redis nevertheless refuses it like any other write.
-     *
-     * @param Closure(): object $connect returns a new client of phpredis, Relay or Predis
-     */
-    public static function redis(Closure $connect): self
+    /** @param Closure(): object $connect returns a new client of phpredis, Relay or Predis */
+    public static function redis(Closure $isOpen, Closure $connect): self
     {
-        return new self(self::REDIS, static function () use ($connect): string {
+        // SET with XX writes nothing, because the key does not exist. Redis still refuses it like any other write.
+        return new self(self::REDIS, 'Redis', $isOpen, static function () use ($connect): string {
             $client = $connect();
             if (is_a($client, 'Predis\ClientInterface')) {
-                $reply = $client->set(self::KEY, '1', 'XX');
+                $reply = $client->set('qserver-probe', '1', 'XX');
                 $refusal = is_a($reply, 'Predis\Response\ErrorInterface') ? $reply->getMessage() : null;
             } else {
                 $keepsErrors = method_exists($client, 'getLastError');
                 if ($keepsErrors) { // a hosted Redis may have refused SELECT, which the application ignores
                     $client->clearLastError();
                 }
-                $client->set(self::KEY, '1', ['xx']);
+                $client->set('qserver-probe', '1', ['xx']);
                 $refusal = $keepsErrors ? $client->getLastError() : null;
             }
-            return $refusal ? throw new \RuntimeException($refusal) : Health::WRITABLE;
+            return $refusal ? throw new \RuntimeException($refusal) : 'writable';
         });
     }
 
-    /** @return array{Health::*, string} with the reason, if writes are refused. It blocks if the store hangs */
-    public function ask(): array
+    /** @return list<string> the kinds of store whose clients threw the error or a cause, with such a message */
+    public static function kindsIn(?Throwable $error, string $message = '//'): array
+    {
+        $kinds = [];
+        for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
+            foreach (self::CLIENTS as $kind => $classes) {
+                if (preg_match($classes, $cause::class) && preg_match($message, $cause->getMessage())) {
+                    $kinds[] = $kind;
+                }
+            }
+        }
+        return $kinds;
+    }
+
+    /** Asks the store in this process, and returns its health. It blocks if the store hangs. */
+    public function ask(): string
     {
         try {
-            return [($this->ask)(), 'it is read-only'];
+            return ($this->ask)();
         } catch (Throwable $error) {
-            $isUnsupported = $error instanceof Error || preg_match(self::UNSUPPORTED, $error->getMessage());
-            $reason = trim(explode("\n", $error->getMessage())[0]);
-            return [$isUnsupported ? Health::UNKNOWN : Health::UNAVAILABLE, $reason];
+            return match (true) {
+                $error instanceof Error, preg_match(self::UNSUPPORTED, $error->getMessage()) === 1 => 'unknown',
+                str_starts_with($error->getMessage(), 'READONLY') => 'read-only',
+                default => trim(explode("\n", $error->getMessage())[0]),
+            };
         }
+    }
+
+    /**
+     * Asks the store from a child process, and reports whether it is reachable. PHP cannot interrupt a database's
+     * client, so a frozen store would otherwise block the worker and its signal handlers. Where PHP cannot fork, only
+     * the client's own timeouts apply. If $cancelled returns true, the check ends as if it had timed out.
+     */
+    public function check(float $seconds, ?Closure $cancelled): bool
+    {
+        try {
+            [$child, $channel] = Process::canFork() ? Process::fork() : [null, null];
+        } catch (QserverException) {
+            $child = null;
+        }
+        if ($child === 0) {
+            $this->answer($channel);
+        }
+
+        try {
+            $this->health = $child ? self::await($channel, Clock::now() + $seconds, $cancelled) : $this->ask();
+        } finally {
+            if ($child && pcntl_waitpid($child, $status, WNOHANG) === 0) { // the application may have reaped it
+                Process::signal($child, SIGKILL);
+                pcntl_waitpid($child, $status);
+            }
+        }
+
+        $isReachable = in_array($this->health, ['writable', 'read-only', 'unknown'], true);
+        $this->wasReachable = $this->wasReachable || $isReachable;
+        $this->wasWritable = $this->wasWritable || $this->health === 'writable';
+        return $isReachable;
+    }
+
+    /**
+     * None of the application's signal handlers and destructors may run here: they could close its connections.
+     *
+     * @param resource $channel
+     */
+    private function answer($channel): void
+    {
+        try {
+            pcntl_async_signals(false);
+            gc_disable();
+            Host::liftMemoryLimit(); // a fatal error would close them too
+            pcntl_sigprocmask(SIG_SETMASK, [SIGTERM, SIGINT, SIGQUIT]);
+            if (function_exists('pcntl_signal') && function_exists('pcntl_alarm')) {
+                pcntl_signal(SIGALRM, SIG_DFL);
+                pcntl_alarm(2 * self::CHECK_SECONDS); // in case the worker is killed meanwhile
+            }
+
+            fwrite($channel, $this->ask() . "\n");
+        } finally {
+            Process::signal(posix_getpid(), SIGKILL);
+        }
+    }
+
+    /** @param resource $channel */
+    private static function await($channel, float $deadline, ?Closure $cancelled): string
+    {
+        stream_set_timeout($channel, 0, 50_000);
+        do {
+            $line = @fgets($channel);
+            if ($line !== false) {
+                return substr($line, 0, -1);
+            }
+            if (stream_get_meta_data($channel)['eof']) {
+                return 'unknown'; // the check has crashed
+            }
+        } while (Clock::now() < $deadline && !($cancelled !== null && $cancelled()));
+        return self::NO_ANSWER;
     }
 }

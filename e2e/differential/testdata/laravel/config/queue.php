@@ -7,7 +7,7 @@ return [
             'driver' => 'qserver',
             'url' => env('TEST_URL'),
             'block_for' => env('BLOCK_FOR'),
-            'wait_for_stores' => env('WAIT_FOR_STORES'),
+            ...(env('WAIT_FOR_STORES') === null ? [] : ['wait_for_stores' => env('WAIT_FOR_STORES')]),
         ],
         'database' => ['driver' => 'database', 'table' => 'jobs', 'queue' => 'default', 'retry_after' => 600],
         'redis' => ['driver' => 'redis', 'queue' => 'default', 'retry_after' => (int) env('RETRY_AFTER', 600)],

@@ -12,7 +12,13 @@ services:
   doctrine.dbal.default_connection:
     class: Doctrine\DBAL\Connection
     factory: [Doctrine\DBAL\DriverManager, getConnection]
-    arguments: [{driver: pdo_pgsql, host: '%env(default::TEST_POSTGRES)%', user: app, dbname: app}]
+    arguments:
+      - driver: pdo_pgsql
+        host: '%env(default::TEST_POSTGRES)%'
+        dbname: app
+        user: app
+        password: old
+        wrapperClass: App\TenantConnection
   database_connection: '@doctrine.dbal.default_connection'
   doctrine_transport_factory:
     class: Symfony\Component\Messenger\Bridge\Doctrine\Transport\DoctrineTransportFactory
