@@ -172,6 +172,7 @@ func (r *modelRun) step(op modelOp) error {
 	case "get", "lease":
 		return r.reserve(op)
 	case "ack", "ackfailed":
+		r.hear(op.Session, op.Queue)
 		want, pick := m.pick(op.Session, op.Queue)
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
@@ -196,6 +197,7 @@ func (r *modelRun) step(op modelOp) error {
 			return nil
 		}
 		receipt := want.receipt
+		r.hear(op.Session, op.Queue)
 		m.leave(op.Queue, receipt)
 		m.remove(op.Queue, want)
 		m.stats(op.Queue).TotalAcked++
@@ -389,6 +391,7 @@ func (r *modelRun) reserve(op modelOp) error {
 		o.Lease = time.Duration(op.N+1) * time.Second
 	}
 	r.prepareOwner(op.Session)
+	r.hear(op.Session, op.Queue)
 	peeked, err := r.peekBefore(op)
 	if err != nil {
 		return err
@@ -415,6 +418,7 @@ func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d 
 	if d.Flags != want.flags || d.Deliveries != want.deliveries || d.Suspect != want.suspect {
 		return fmt.Errorf("reserve: got id %d, %d bytes, flags %d, deliveries %d, want %+v", d.ID, len(d.Body), d.Flags, d.Deliveries, want)
 	}
+	r.hear(op.Session, op.Queue)
 	i, err := r.sessions[op.Session].Info([]byte(op.Queue), storage.Pick{})
 	if err != nil || i.Receipt != d.Receipt {
 		return fmt.Errorf("info: got %+v, %v, want receipt %d", i, err, d.Receipt)
@@ -431,7 +435,7 @@ func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d 
 	want.receipt, want.holder, want.restored, want.holds, want.superseded = d.Receipt, op.Session, false, false, false
 	m.own(op.Session, op.Queue, want)
 	if o.Lease > 0 {
-		want.leaseEnd = time.Now().Add(o.Lease)
+		want.lease(o.Lease)
 	}
 	m.lists[op.Session][op.Queue] = append(m.lists[op.Session][op.Queue], d.Receipt)
 	return r.sessions[op.Session].Commit()
@@ -442,6 +446,7 @@ func (r *modelRun) change(op modelOp) error {
 	if op.Verb == "cas" {
 		return r.cas(op)
 	}
+	r.hear(op.Session, op.Queue)
 	want, pick := m.pick(op.Session, op.Queue)
 	now := time.Now()
 	end := func(e queue.Report) error {
@@ -500,7 +505,7 @@ func (r *modelRun) change(op modelOp) error {
 		return end(queue.Report{Cause: queue.CauseRequeued, Delay: modelDelay(op.N)})
 	case "touch":
 		if want != nil {
-			want.leaseEnd = now.Add(time.Duration(op.N+1) * time.Second)
+			want.lease(time.Duration(op.N+1) * time.Second)
 		}
 		return r.same(c.Touch(q, pick, time.Duration(op.N+1)*time.Second), want != nil)
 	}
@@ -517,6 +522,7 @@ func (r *modelRun) cas(op modelOp) error {
 		return nil
 	}
 	want := m.byReceipt(op.Queue, list[0])
+	r.hear(op.Session, op.Queue)
 	body := fmt.Sprintf("new-%d", op.N)
 	var expire time.Time
 	if op.N > 3 {

@@ -39,6 +39,7 @@ func (r *modelRun) skip(op modelOp) error {
 	if len(list) < 2 {
 		return nil
 	}
+	r.hear(op.Session, q)
 	if err := r.same(r.sessions[op.Session].Ack([]byte(q), storage.Pick{}), true); err != nil {
 		return err
 	}
@@ -66,6 +67,7 @@ func (r *modelRun) prove(op modelOp) error {
 func (r *modelRun) ackLate(op modelOp) error {
 	m, q := r.m, op.Queue
 	list, owner := m.lists[skippingSession][q], m.owners[skippingSession]
+	r.hear(skippingSession, q)
 	if err := r.same(r.sessions[skippingSession].Ack([]byte(q), storage.Pick{}), op.Verb == "park"); err != nil {
 		return err
 	}

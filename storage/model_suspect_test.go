@@ -20,6 +20,8 @@ type modelOwner struct {
 	concurrent bool
 	beside     uint64 // the receipt of its last suspect that could run beside other messages
 	besideAt   time.Time
+	heardAt    time.Time       // of its process's last get, reply or touch
+	minLease   time.Duration   // the shortest since its process last held nothing
 	repeaters  map[uint64]bool // the server's: by ID, the suspects that a concurrent session has crashed with
 }
 
@@ -40,6 +42,9 @@ func (m *model) heldBy(o *modelOwner) (held []*modelMessage) {
 // own gives x to session c, which thereby overtakes what it has skipped.
 func (m *model) own(c int, q string, x *modelMessage) {
 	x.owner, x.joint = m.owners[c], false
+	if len(m.heldBy(x.owner)) == 1 {
+		x.owner.process().minLease = 0
+	}
 	if x.suspect && m.limits[q] > 0 && !x.runsAlone(x.owner) {
 		x.beside, x.owner.process().beside, x.owner.process().besideAt = x.receipt, x.receipt, time.Now()
 	}
@@ -50,9 +55,36 @@ func (m *model) own(c int, q string, x *modelMessage) {
 	}
 }
 
+// lease gives x a lease.
+func (x *modelMessage) lease(d time.Duration) {
+	x.leaseEnd = time.Now().Add(d)
+	p := x.owner.process()
+	p.minLease = min(d, cmp.Or(p.minLease, d))
+}
+
+// hear notes that session c sends a command, which reaches the index only if q exists.
+func (r *modelRun) hear(c int, q string) {
+	if _, exists := r.s.Queue([]byte(q)); exists {
+		r.m.owners[c].process().heardAt = time.Now()
+	}
+}
+
+// survived reports whether the worker of x, whose lease has ended, is known not to have crashed.
+func (m *model) survived(x *modelMessage) bool {
+	o, p := x.owner, x.owner.process()
+	if !o.concurrent {
+		return x.overtaken && !o.closed
+	}
+	connected := slices.ContainsFunc(m.owners, func(open *modelOwner) bool { return open.process() == p })
+	return connected && (!o.closed || x.suspect) && x.leaseEnd.Sub(p.heardAt) <= p.minLease/3
+}
+
 // abandon is giveBack for a delivery without a reported outcome.
 func (m *model) abandon(q string, x *modelMessage, why string) {
-	own := why == "lease ended" && x.overtaken && !x.owner.closed && !x.owner.concurrent
+	own := why == "lease ended" && m.survived(x)
+	if own {
+		delete(x.owner.repeaters, x.id)
+	}
 	if held := m.heldBy(x.owner); !own && len(held) > 1 {
 		for _, y := range held {
 			y.joint = true

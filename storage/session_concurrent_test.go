@@ -181,8 +181,8 @@ func TestHangingJobDiesInAConcurrentWorker(t *testing.T) {
 			}
 			pass(300 * time.Millisecond)
 		}
-		if st, _ := s.Queue(q); st.Dead != 1 || hangs != 3 {
-			t.Errorf("%d jobs are dead after %d deliveries of the hanging one, want 1 after 3", st.Dead, hangs)
+		if st, _ := s.Queue(q); st.Dead != 1 || hangs != 1 {
+			t.Errorf("%d jobs are dead after %d deliveries of the hanging one, want 1 after 1", st.Dead, hangs)
 		}
 	})
 }
@@ -227,5 +227,117 @@ func TestLongSuspectDelaysTheNextOnlyForAMinute(t *testing.T) {
 		}
 		pass(2 * time.Second)
 		wantWoken(t, w, "s2")
+	})
+}
+
+// wantAfterLapse checks how many jobs are dead letters, once leases of up to a minute have expired.
+func wantAfterLapse(t *testing.T, s *storage.Store, dead int64) {
+	t.Helper()
+	pass(62 * time.Second)
+	if st := s.Stats(); st.Dead != dead || st.Reserved != 0 {
+		t.Errorf("%d jobs are dead and %d reserved, want %d and 0", st.Dead, st.Reserved, dead)
+	}
+}
+
+// An old job's lease of 30 s expires while a newer job runs. Only a worker that is still at work is known not to have
+// crashed.
+func TestLapseCountsIfTheWorkerIsStillAtWork(t *testing.T) {
+	type worker struct {
+		first, second *storage.Session // of the old job and of the newer one; the same unless there is a token
+		newer         storage.Pick
+	}
+	asks := func(t *testing.T, w worker) { wantGet(t, w.second, "q", "") }
+	extends := func(t *testing.T, w worker) { noErrors(t, w.second.Touch(q, w.newer, 30*time.Second)) }
+	crashes := func(t *testing.T, w worker) {
+		asks(t, w)
+		w.first.Close()
+		w.second.Close()
+	}
+	reconnects := func(t *testing.T, w worker) {
+		asks(t, w)
+		w.first.Close() // the old job may never have arrived
+	}
+
+	for _, tt := range []struct {
+		name string
+		at   time.Duration
+		last func(*testing.T, worker)
+		dead int64
+	}{
+		{"asks for a job", 21 * time.Second, asks, 1},
+		{"extends another job", 21 * time.Second, extends, 1},
+		{"freezes", 19 * time.Second, asks, 0},
+		{"crashes", 29 * time.Second, crashes, 0},
+		{"loses a connection", 29 * time.Second, reconnects, 0},
+	} {
+		for _, hasToken := range []bool{false, true} {
+			t.Run(fmt.Sprint(tt.name, "/token=", hasToken), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := open(t, t.TempDir(), storage.Options{})
+					set(t, s, "q", "max_deliveries=1")
+					putMany(t, s, "q", 2, 1)
+					w := worker{first: concurrentSession(s)}
+					w.second = w.first
+					if hasToken {
+						w = worker{first: sessionOf(s, "p"), second: sessionOf(s, "p")}
+					}
+
+					leased := storage.ReserveOptions{Lease: 30 * time.Second}
+					reserve(t, w.first, leased)
+					pass(10 * time.Second)
+					w.newer.Receipt = reserve(t, w.second, leased).Receipt
+					pass(tt.at - 10*time.Second)
+					tt.last(t, w)
+
+					pass(31*time.Second - tt.at)
+					if got := s.Stats().Dead; got != tt.dead {
+						t.Errorf("%d jobs are dead, want %d", got, tt.dead)
+					}
+				})
+			})
+		}
+	}
+}
+
+// A plain worker runs its batch in order, so the jobs whose leases expire behind a slow one have not even started.
+func TestLapseOfABatchUsesNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{})
+		set(t, s, "q", "max_deliveries=1")
+		putMany(t, s, "q", 3, 1)
+		c := s.NewSession()
+		for range 3 {
+			reserve(t, c, storage.ReserveOptions{Lease: 30 * time.Second})
+		}
+
+		pass(29 * time.Second)
+		ack(t, c, "q")
+		wantAfterLapse(t, s, 0)
+	})
+}
+
+// A job was present at two crashes, and so runs alone. It then only outlives its lease.
+func TestSuspectThatCrashesNoWorkerStopsRunningAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{})
+		set(t, s, "q", "max_deliveries=4")
+		put(t, s.NewSession(), "q", "ignored")
+		put(t, s.NewSession(), "other", "o")
+		for range 2 {
+			c := concurrentSession(s)
+			wantGet(t, c, "q", "ignored")
+			wantGet(t, c, "other", "o")
+			c.Close()
+			synctest.Wait()
+		}
+
+		c, leased := concurrentSession(s), storage.ReserveOptions{Lease: 3 * time.Second}
+		reserve(t, c, leased)
+		pass(2500 * time.Millisecond)
+		wantGet(t, c, "other", "")
+
+		pass(time.Second)
+		reserve(t, c, leased)
+		wantGet(t, c, "other", "o")
 	})
 }

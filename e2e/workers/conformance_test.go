@@ -23,6 +23,7 @@ type scenario struct {
 	network bool
 
 	repeatedBy string // names a further subject for which the row is a repetition
+	matrixOnly bool   // CI has a cheaper test of the same behavior
 }
 
 func isFramework(s subject) bool { return s.framework }
@@ -32,6 +33,9 @@ func isLanguage(s subject) bool  { return !s.framework }
 // They leave out node-function, whose producer is the same program as that of node.
 func isLanguageClient(s subject) bool { return isLanguage(s) && runsProducer(s) }
 func runsProducer(s subject) bool     { return runsTransport(s) && s.name != "node-function" }
+
+// sendsProcessToken reports whether a language's worker runs its concurrent jobs in one process.
+func sendsProcessToken(s subject) bool { return isLanguage(s) && s.name != "php" && s.name != "node" }
 
 var scenarios = slices.Concat([]scenario{
 	{name: "ack after the job", run: (*trial).ackAfterJob, basic: true},
@@ -58,6 +62,8 @@ var scenarios = slices.Concat([]scenario{
 	{name: "SIGTERM in a get", run: (*trial).stopInGet},
 	{name: "SIGKILL", run: (*trial).killInJob},
 	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, only: isLanguage},
+	{name: "crash after a restart", run: (*trial).crashAfterRestart, only: sendsProcessToken, matrixOnly: true},
+	{name: "jobs of a closed connection", run: (*trial).jobsOfClosedConnection, only: sendsProcessToken, matrixOnly: true},
 	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
@@ -105,7 +111,7 @@ func TestConformance(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {
-			if testmode.Matrix() && !s.repeats() && !s.sharesWorker {
+			if testmode.Matrix() && !s.repeats() && !s.sharesWorker && !sendsProcessToken(s) {
 				t.Skip("not applicable: none of its scenarios is a repetition")
 			}
 			t.Parallel()
@@ -132,7 +138,7 @@ func runsTransport(s subject) bool { return !s.repeats() }
 
 // isRepetition reports whether CI runs mostly the same code for this row with another subject.
 func (row scenario) isRepetition(s subject) bool {
-	return (s.repeats() && !row.basic) || (s.sharesWorker && row.network) || s.name == row.repeatedBy
+	return row.matrixOnly || (s.repeats() && !row.basic) || (s.sharesWorker && row.network) || s.name == row.repeatedBy
 }
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {

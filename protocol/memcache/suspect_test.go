@@ -5,8 +5,26 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"qserver/internal/testsupport/bystanders"
 	"qserver/storage/settings"
 )
+
+func TestBystandersOfSuspects(t *testing.T) {
+	for _, row := range bystanders.Table() {
+		t.Run(row.String(), func(t *testing.T) {
+			bubble(t, nil, func(t *testing.T, s *server) {
+				limit := func(v *settings.Values) error { return v.Parse("max_deliveries", bystanders.MaxDeliveries) }
+				if err := s.store.ChangeSettings(settings.ParseScope(bystanders.Queue), limit); err != nil {
+					t.Fatal(err)
+				}
+
+				if err := row.Play(t, s.connect); err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
+}
 
 func TestSuspectsAreDeliveredSingly(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, s *server) {

@@ -229,9 +229,17 @@ func (c *checker) checkProcesses() {
 		c.checkCount("reservations of a process", proc.held, count)
 	}
 
-	for id, proc := range c.ix.processes {
-		if proc.holders == 0 && held[proc] == 0 {
-			c.fail("process %d is kept without a holder or reservation", id)
+	for _, all := range []processes{c.ix.processes, c.ix.resumedProcesses} {
+		for id, proc := range all {
+			if proc.holders == 0 && held[&proc.process] == 0 {
+				c.fail("process %d is kept without a holder or reservation", id)
+			}
+
+			for node := proc.closedHolders.first; node != nil; node = node.next {
+				if holder := node.value; holder.heldCount == 0 || holder.sharedProcess != proc {
+					c.fail("process %d keeps a closed holder that has none of its reservations", id)
+				}
+			}
 		}
 	}
 }

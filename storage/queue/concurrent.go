@@ -44,6 +44,13 @@ func (t *ruleTable) noteSuspect(msg *Message) {
 	t.repeaters[msg.ID] = true
 }
 
+// noteLapse is called when a lease expires. If the worker has survived, the message need no longer run alone.
+func (t *ruleTable) noteLapse(reservation *Reservation) {
+	if t != nil && reservation.workerSurvived() {
+		delete(t.repeaters, reservation.Msg.ID)
+	}
+}
+
 // runsAlone reports whether msg may have crashed a worker, and must be the only job that holder runs.
 func (t *ruleTable) runsAlone(holder *Holder, msg *Message) bool {
 	if !t.needsIsolation(msg) {

@@ -225,14 +225,18 @@ func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 }
 
 // ensureHolder returns the holder for lease. The original sessions are gone, so the leases of one client in one queue
-// share a holder that is already closed.
+// share a holder that is already closed. It is concurrent, because a suspect may have run beside other jobs.
 func (lr *LeaseResumer) ensureHolder(lease *Lease) (holder *Holder, isNew bool) {
 	owner := leaseOwner{client: lease.Client, queue: lease.Queue}
 	if holder := lr.holders[owner]; holder != nil {
 		return holder, false
 	}
 
-	holder = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
+	holder = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true, concurrent: true}
+	if id, ok := lease.Client.workerID(); ok {
+		lr.ix.resumedProcesses.ensure(id).addClosedHolder(holder)
+	}
+
 	lr.holders[owner] = holder
 	return holder, true
 }

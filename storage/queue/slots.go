@@ -21,7 +21,7 @@ const (
 	// maxSlotQueues bounds the memory and work for one get. In its further queues, it counts as one idle worker.
 	maxSlotQueues = 64
 
-	sharedSlotsCost = int64(unsafe.Sizeof(sharedSlots{})) + 200 // with the smallest map in process.busySlots
+	sharedSlotsCost = int64(unsafe.Sizeof(sharedSlots{})) + 200 // with the smallest map in sharedProcess.busySlots
 )
 
 // sharedSlots describes the slots that share a session.
@@ -45,7 +45,7 @@ func (h *Holder) SetSlots(count int) bool {
 }
 
 // addBusySlots counts the start (1) or end (-1) of a reservation from q, by a session that has declared slots.
-func (p *process) addBusySlots(q *Queue, change int) {
+func (p *sharedProcess) addBusySlots(q *Queue, change int) {
 	if p.busySlots == nil {
 		p.busySlots = map[*Queue]int{}
 	}

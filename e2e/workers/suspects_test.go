@@ -1,0 +1,107 @@
+//go:build e2e
+
+package workers
+
+import (
+	"net"
+	"syscall"
+	"testing"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/testsupport/bystanders"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
+)
+
+// TestBystandersOfSuspects plays the table against the binary, with release 1.6 as the control. CI plays it with a fake
+// clock, in protocol/memcache.
+func TestBystandersOfSuspects(t *testing.T) {
+	const control = "64f2fe7a"
+
+	t.Parallel()
+	for _, row := range bystanders.Table() {
+		for _, server := range []string{"current", control} {
+			if server == control && row.Kind == bystanders.Slots {
+				continue // it refuses the option
+			}
+
+			t.Run(row.String()+"/"+server, func(t *testing.T) {
+				testmode.Divide(t, true /* isRepetition */)
+				t.Parallel()
+				binary := harness.Binary(t)
+				if server == control {
+					binary = harness.ReleaseBinary(t, control)
+				}
+
+				harness.RetryIfStarved(t, func(int) *harness.Miss {
+					s := harness.StartProgram(t, binary)
+					s.MustRun(t, "set", bystanders.Queue, "max_deliveries="+bystanders.MaxDeliveries)
+					stalls := harness.WatchStalls(t, s)
+
+					err := row.Play(t, func() (net.Conn, error) { return net.Dial("tcp", s.Addr) })
+					if err != nil {
+						return &harness.Miss{Failure: err.Error(), Evidence: stalls.Over(time.Second)}
+					}
+					return nil
+				})
+			})
+		}
+	}
+}
+
+// crashAfterRestart kills a worker that has run three jobs through a restart of the server, and has then started a
+// fourth. With one attempt each, any blame would be their end.
+func (c *trial) crashAfterRestart() {
+	c.serve()
+	c.set("max_deliveries", 1)
+	w := c.work(workerOptions{concurrency: 5, lease: 3 * c.margin})
+	for range 3 {
+		c.startJob()
+	}
+
+	stalls := c.watch()
+	c.server.Stop()
+	c.server.Start()
+	c.startJob()
+	c.await("the worker's four jobs", func() bool { return c.listedJobs() == 4 })
+	time.Sleep(c.margins(1.5)) // lets it extend each lease; the result is the same if it has not
+
+	w.signal(syscall.SIGKILL, true /* group */)
+	c.await("the end of the leases", func() bool { return c.counts("jobs").Reserved == 0 })
+	if dead := c.counts("jobs").Dead; dead != 0 {
+		c.miss(stalls.Over(c.margins(1)), "%d jobs are dead letters, want none", dead)
+	}
+}
+
+// jobsOfClosedConnection closes a busy worker's connections, as a move to the leader does.
+func (c *trial) jobsOfClosedConnection() {
+	c.serve()
+	proxy := c.proxy(nil)
+	c.work(workerOptions{url: patientURL(proxy.address), concurrency: 5, lease: 45})
+	_, finishFirst := c.startJob()
+	_, finishSecond := c.startJob()
+
+	before := proxy.accepted.Load()
+	proxy.redirect(c.server.Addr)
+	c.await("a new connection", func() bool { return proxy.accepted.Load() > before })
+	c.await("the worker's two jobs, and no departure", func() bool {
+		var list apitypes.Workers
+		c.api("GET", "workers", nil, &list)
+		return c.listedJobs() == 2 && len(list.Gone) == 0
+	})
+
+	finishFirst()
+	finishSecond()
+	c.drain("jobs")
+}
+
+// listedJobs returns how many jobs the list of workers shows.
+func (c *trial) listedJobs() (count int) {
+	var list apitypes.Workers
+	c.api("GET", "workers", nil, &list)
+	for _, worker := range list.Workers {
+		count += len(worker.Held)
+	}
+	return count
+}
