@@ -40,7 +40,9 @@ func TestBystandersOfSuspects(t *testing.T) {
 					stalls := harness.WatchStalls(t, s)
 
 					err := row.Play(t, func() (net.Conn, error) { return net.Dial("tcp", s.Addr) })
-					if err != nil {
+					if err != nil && server == control && stallsControl(row) {
+						t.Log("as is known of the control:", err)
+					} else if err != nil {
 						return &harness.Miss{Failure: err.Error(), Evidence: stalls.Over(time.Second)}
 					}
 					return nil
@@ -48,6 +50,12 @@ func TestBystandersOfSuspects(t *testing.T) {
 			})
 		}
 	}
+}
+
+// stallsControl reports whether 1.6 may isolate the bad job. It sees that a worker has survived only if the job's own
+// connection goes on to finish other jobs.
+func stallsControl(row bystanders.Row) bool {
+	return row.Kind == bystanders.Process && (row.Fault == bystanders.Hangs || row.Fault == bystanders.NeverAnswered)
 }
 
 // crashAfterRestart kills a worker that has run three jobs through a restart of the server, and has then started a
