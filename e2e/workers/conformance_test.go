@@ -63,7 +63,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "SIGKILL", run: (*trial).killInJob},
 	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, only: isLanguage},
 	{name: "crash after a restart", run: (*trial).crashAfterRestart, only: sendsProcessToken, matrixOnly: true},
-	{name: "jobs of a closed connection", run: (*trial).jobsOfClosedConnection, only: sendsProcessToken, matrixOnly: true},
+	{name: "closed connection", run: (*trial).jobsOfClosedConnection, only: sendsProcessToken, matrixOnly: true},
 	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},

@@ -16,8 +16,8 @@ import (
 
 var workerSeed = maphash.MakeSeed()
 
-// workerID identifies c's worker across its connections: by its user and name, or else by its user and host. ok is false
-// if neither name nor address is known. c may be nil.
+// workerID identifies c's worker across its connections: by its user and name, or else by its user and host. ok is
+// false if neither name nor address is known. c may be nil.
 func (c *Client) workerID() (id uint64, ok bool) {
 	if c == nil || (c.Name == "" && c.Address == "") {
 		return 0, false

@@ -1,5 +1,5 @@
-// Package bystanders checks that the isolation of suspects does not hold up healthy jobs. Each Row of Table puts one bad
-// job ahead of ten healthy ones, and Row.Play runs them with one kind of worker.
+// Package bystanders checks that the isolation of suspects does not hold up healthy jobs. Each Row of Table puts one
+// bad job ahead of ten healthy ones, and Row.Play runs them with one kind of worker.
 //
 // The workers speak the memcached protocol from a single goroutine, so the table works both with a fake clock and
 // against a real server.
