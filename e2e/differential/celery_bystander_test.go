@@ -4,6 +4,7 @@ package differential
 
 import (
 	"os/exec"
+	"strings"
 	"testing"
 )
 
@@ -14,6 +15,11 @@ func TestBystandersOfCelery(t *testing.T) {
 	replica := celeryAlarm("replica", "ALTER DATABASE app SET default_transaction_read_only = on")
 	replica.foolsCheck = true
 	replica.inCI = true
+	replica.verify = func(o *outage) { // the task returns, and nothing else is left to succeed
+		o.until("the worker's hint", func() bool {
+			return strings.Contains(o.server.MustRun(o.T, "queue", "celery"), "is waiting for the database")
+		})
+	}
 
 	bystanderTable(t,
 		celeryAlarm("dropped tenant", addTenant),

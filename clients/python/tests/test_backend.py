@@ -128,10 +128,10 @@ class Outage(Case):
 
         hint = f"ms {self.queue} 5 Lsetname Pwaiting=results\r\nweb-1\r\n".encode()
         with self.outage():
-            self.send("dependent", "first", qserver_group="g")
-            self.send("unstored", "second", qserver_group="g")
+            self.send("dependent", "first", qserver_group="g", ignore_result=True)
+            self.send("unstored", "second", qserver_group="g", ignore_result=True)
             self.eventually(lambda: any(hint in data for data in proxy.forwarded), True)
-            self.send("persistent", "retried")
+            self.send("persistent", "retried", ignore_result=True)
             self.eventually((self.dir / "log.tried").exists, True)
         self.wait_counts()
         events = self.log.read_text().splitlines()
@@ -139,18 +139,18 @@ class Outage(Case):
         self.assertIn("retried written after 0 retries", events)
 
         with self.outage():
-            self.send("dependent", "last")
+            self.send("dependent", "last", ignore_result=True)
             self.await_refusal()
             Celery(broker=BROKER, set_as_current=False).control.shutdown([f"{self.queue}@test"])
             self.eventually(worker.poll, 0)
 
     def test_prefork(self) -> None:
-        cases = "result", "chord", "start", "failure", "discard", "expired"
+        cases = "result", "chord", "start", "discard", "expired"
         self.play("prefork", signal.SIGTERM, *cases, result_backend_always_retry=True)
 
     # The other pools differ only in how they wait, give a task back and stop.
     def test_solo(self) -> None:
-        self.play("solo", signal.SIGTERM, "start")
+        self.play("solo", signal.SIGTERM)
 
     def test_threads(self) -> None:
         self.play("threads", signal.SIGQUIT, "failure")

@@ -269,6 +269,20 @@ class Results(Base):
         self.store_result(self.fail_for(600))
         self.assertEqual(seen, {(False, "results")})
 
+    def test_time_limit_is_postponed_only_while_a_task_waits(self) -> None:
+        pool, result = mock.Mock(), mock.Mock(**{"ready.return_value": False})
+        kill = pool.on_hard_timeout
+        _outage.postpone_time_limits(self.outage, pool, mock.Mock())
+
+        self.attempt("a")
+        self.clock.now += 10
+        pool.on_hard_timeout(result)
+        self.assertEqual(kill.call_count, 1, "a task that hangs must not stop the worker")
+
+        self.clock.on_sleep = lambda: pool.on_hard_timeout(result)
+        self.store_result(self.fail_for(600))
+        self.assertEqual(kill.call_count, 1)
+
     def test_wait_ends_if_other_results_are_stored_for_an_hour(self) -> None:
         began = self.clock.now
         self.clock.on_sleep = lambda: self.store_result(lambda _: None)

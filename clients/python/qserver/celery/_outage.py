@@ -258,14 +258,14 @@ def _property(request: Any, name: str, default: float) -> Any:
 
 
 def postpone_time_limits(outage: Outage, pool: Any, timer: Any) -> None:
-    """Restarts a time limit of the prefork pool that expires in an outage of the result backend.
+    """Restarts a time limit of the prefork pool that expires while a task waits to store its result.
 
-    The child may be waiting to store a result, and the task would run again if it were killed.
+    It may be that task's limit, and the task would run again if it were killed.
     """
     kill = pool.on_hard_timeout
 
     def on_hard_timeout(result: Any) -> None:
-        if any(store.hint == "results" for store in outage.down()) and not result.ready():
+        if any(time.monotonic() < store.status.down_until for store in outage.down()) and not result.ready():
             timer.call_after(result._timeout, on_hard_timeout, (result,))
         else:
             kill(result)

@@ -168,7 +168,7 @@ class DefaultDatabase(DjangoDatabase):
     def _note_use(self, connection: Any, **_: object) -> None:
         """Ignores a connection that points at a tenant's database, because the configured one may be a placeholder."""
         setattr(connection, _OPENED_AT, time.monotonic())
-        if all(connection.settings_dict[key] == self._settings[key] for key in ("ENGINE", "HOST", "PORT", "NAME")):
+        if all(connection.settings_dict.get(key) == self._settings[key] for key in ("HOST", "PORT", "NAME")):
             self.status.used = True
 
     def note_failure(self, error: BaseException) -> float:
