@@ -111,6 +111,10 @@ func phpChangePassword(o *outage) {
 	o.until("the new rules", func() bool { return o.sql(loaded) != before })
 }
 
+func phpDemoteRedis(o *outage) {
+	o.redisCLI("REPLICAOF", "127.0.0.1", harness.PortOf(harness.FreeAddress(o.T)))
+}
+
 func TestBystandersOfLaravel(t *testing.T) {
 	f := phpLaravel
 	login := func(user string) string {
@@ -130,7 +134,7 @@ func TestBystandersOfLaravel(t *testing.T) {
 		return falseAlarm{
 			name: name, store: redisStore, queue: f.queue, worker: f.worker, foolsCheck: foolsCheck, inCI: foolsCheck,
 			produce: func(o *outage) {
-				o.redisCLI("REPLICAOF", "127.0.0.1", harness.PortOf(harness.FreeAddress(o.T)))
+				phpDemoteRedis(o)
 				f.enqueue(o, bad, read)
 			},
 		}
@@ -156,6 +160,42 @@ func TestBystandersOfSymfony(t *testing.T) {
 		try { $this->database->executeStatement("CREATE TABLE t (n int)"); } finally { $this->database->close(); }`, f.query)
 
 	bystanderTable(t, append(alarms, reaped, reader)...)
+}
+
+// Three jobs in an earlier queue write to a replica. From the third pause on, one of them is always ready. A single process
+// must get past them, because a service manager gives up on a worker that keeps exiting.
+func TestPHPBadJobsInAnEarlierQueue(t *testing.T) {
+	t.Parallel()
+	for name, start := range map[string]func(*outage) *harness.Process{
+		"Laravel": func(o *outage) *harness.Process {
+			laravelRun(o.run, `foreach (range(1, 3) as $i) {
+					dispatch(new Job('bad', 'app("redis")->set("key", 1);', tries: 1))->onQueue('high');
+				}
+				backlog();`)
+			return laravelWork(o.run, "--queue=high,default")
+		},
+		"Symfony": func(o *outage) *harness.Process {
+			symfonyRun(o.run, `foreach (range(1, 3) as $i) {
+					$this->send(new Task('bad', '$this->locks->createLock("key", autoRelease: false)->acquire();'), 'high');
+				}
+				$this->backlog();`)
+			return o.start(symfonyWorker(o.run, "high async"))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testmode.Divide(t, true /* isRepetition */) // of the package's own tests
+			t.Parallel()
+			o := newOutage(t, qserver, redisStore)
+			o.env = append(o.env, "LOCK_DSN="+o.redis.url())
+			phpDemoteRedis(o)
+
+			worker := start(o)
+			o.until("the healthy jobs", func() bool { return o.count("backlog") == 20 || !worker.Running() })
+			if !worker.Running() {
+				t.Errorf("the worker has exited during the outage, after the events %q", o.events())
+			}
+		})
+	}
 }
 
 // A deploy must be able to replace a worker that waits with an old password.

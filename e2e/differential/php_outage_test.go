@@ -246,3 +246,71 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		t.Errorf("got %+v after the failure transport was down, want 1 waiting message", state)
 	}
 }
+
+// Each job has a queue of its own. It is given back, and its worker then exits.
+func TestLaravelLimitsDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "1")
+	laravelRun(o.run, `$write = 'app("redis")->set("key", 1);';
+		dispatch(new Job('once', $write, retryUntil: time() + 3600))->onQueue('once');
+		dispatch(new Job('last', $write))->onQueue('last');
+		dispatch(new Job('empty', $write))->onQueue('empty');
+		dispatch(new Job('slow', 'app("redis")->get("key"); posix_kill(getmypid(), SIGALRM); sleep(60);', timeout: 60))->onQueue('slow');`)
+
+	workers := map[string]*harness.Process{}
+	for queue, option := range map[string]string{"once": "--once", "last": "--max-jobs=1", "empty": "--stop-when-empty", "slow": ""} {
+		workers[queue] = laravelWork(o.run, "--queue="+queue+" "+option, "BLOCK_FOR=0")
+	}
+	for queue, worker := range workers {
+		status := o.awaitExit(worker)
+		if state := o.server.State(t, queue); state.Ready+state.Delayed != 1 || (status == 0) == (queue == "slow") {
+			t.Errorf("%s: the worker exited with %d and left %+v, want 1 waiting job", queue, status, state)
+		}
+	}
+
+	// A give-back does not move retryUntil().
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")
+	o.awaitExit(laravelWork(o.run, "--queue=once --max-jobs=1", `BOOT=Illuminate\Support\Carbon::setTestNow("+2 hours");`))
+	want := []string{"empty 1", "last 1", "once 1", "once failed: MaxAttemptsExceededException", "slow 1"}
+	if got := slices.Sorted(slices.Values(o.events())); !slices.Equal(got, want) {
+		t.Errorf("got the events %q, want %q", got, want)
+	}
+}
+
+// The worker reads a later transport during the pause, and counts both give-backs as failures.
+func TestSymfonyLimitsDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "LOCK_DSN="+o.redis.url())
+	phpDemoteRedis(o)
+	symfonyRun(o.run, `foreach (range(1, 3) as $i) {
+			$this->send(new Task('write', '$this->locks->createLock("key", autoRelease: false)->acquire();'), 'plain');
+		}
+		$this->send(new Task('other'), 'impatient');`)
+
+	o.finish(symfonyWorker(o.run, "plain impatient --failure-limit=2"))
+	if state := o.server.State(t, "plain"); state.Ready+state.Delayed != 3 || o.count("other") != 1 {
+		t.Errorf("got %+v and the events %q, want 3 waiting messages and the other transport's", state, o.events())
+	}
+}
+
+// A container that was cached with package 0.6 creates these services with these arguments, even in cache:clear.
+func TestSymfonyOutdatedContainer(t *testing.T) {
+	t.Parallel()
+	r := newRun(t, qserver)
+	output := r.finish(symfonyConsole(r, "app:run", `
+		$listener = new Qserver\Symfony\WorkerListener(null, new Qserver\Symfony\RestartCache(null, null));
+		$stores = new Qserver\Symfony\ApplicationStores(new EmptyIterator, new EmptyIterator, [], $listener);
+		new Qserver\Symfony\OutageListener($stores, $listener, null);
+
+		$worker = new Symfony\Component\Messenger\Worker([], $this->bus);
+		try {
+			$listener->onStarted(new Symfony\Component\Messenger\Event\WorkerStartedEvent($worker));
+		} catch (LogicException $error) {
+			echo "refused: ", $error->getMessage();
+		}`))
+	if !strings.Contains(output, "refused: the container was cached with another release") {
+		t.Errorf("the worker has started, and would crash on its first message. It printed:\n%s", output)
+	}
+}

@@ -130,6 +130,31 @@ final class OutageTest extends TestCase
         self::assertSame(2500, $this->failJob(0), 'no job has succeeded since');
     }
 
+    public function testGivenBackJobIsPassedOverOnceAfterEachPause(): void
+    {
+        Simulation::$current = null;
+        $client = $this->serve();
+        $client->enqueue('jobs', 'bad');
+        $job = $client->reserve('jobs');
+        $consumer = new Consumer($client, log: static fn (): bool => true);
+        Simulation::$current = $this->world;
+
+        $this->beginOutage();
+        $passOver = fn (): bool => $this->guard->passOver($consumer, $job);
+        self::assertFalse($passOver(), 'a new job');
+        foreach ([1, 2, 4] as $pause) {
+            self::assertSame(4, $this->guard->excuse($job, null, firstId: 'an earlier message'));
+            self::assertSame($pause, $this->sitOutPause());
+            self::assertFalse($this->guard->passOver($consumer, self::job(99)), 'another job');
+            self::assertSame([true, false], [$passOver(), $passOver()]);
+        }
+        self::assertSame(1, $client->counts('jobs')->delayed);
+
+        $this->guard->excuse($job, null);
+        $this->guard->noteSuccess();
+        self::assertFalse($passOver(), 'after a success');
+    }
+
     public function testFailuresOfOneBatchShareAPause(): void
     {
         $this->beginOutage();

@@ -12,7 +12,6 @@ use Illuminate\Support\Arr;
 use Illuminate\Support\ConfigurationUrlParser;
 use PDO;
 use Qserver\Internal\Outage\Store;
-use Throwable;
 
 /**
  * Laravel's default database, and the Redis connections of its locks, rate limits and Redis queue. They are checked as
@@ -76,20 +75,18 @@ final class ApplicationStores
 
     public function disconnect(string $kind, bool $duringJob): void
     {
-        try {
-            if ($kind === Store::DATABASE && !($duringJob && $this->database()?->transactionLevel() > 0)) {
-                $this->database()?->reconnect(); // this is lazy. After disconnect(), getPdo() would be null
+        if ($kind === Store::DATABASE && !($duringJob && $this->database()?->transactionLevel() > 0)) {
+            // After disconnect(), getPdo() would be null. This is lazy, but a ConnectionEstablished listener may throw.
+            rescue(fn (): mixed => $this->database()?->reconnect(), report: false);
+        }
+
+        foreach ($kind === Store::REDIS ? $this->redisConnections() : [] as $name => $connection) {
+            $this->app->make('redis')->purge($name);
+            // A persistent connection would be reused. Any other stays open for an object that still holds it,
+            // since phpredis 5 would reopen it in database 0.
+            if (preg_grep('/\.persistent$/', array_keys(array_filter(Arr::dot($this->config['redis']))))) {
+                rescue(static fn (): mixed => $connection->disconnect(), report: false);
             }
-            foreach ($kind === Store::REDIS ? $this->redisConnections() : [] as $name => $connection) {
-                $this->app->make('redis')->purge($name);
-                // A persistent connection would be reused. Any other stays open for an object that still holds it,
-                // since phpredis 5 would reopen it in database 0.
-                if (preg_grep('/\.persistent$/', array_keys(array_filter(Arr::dot($this->config['redis']))))) {
-                    rescue(static fn (): mixed => $connection->disconnect(), report: false);
-                }
-            }
-        } catch (Throwable) {
-            // A listener of ConnectionEstablished has used the database, which is still down.
         }
     }
 
@@ -112,8 +109,7 @@ final class ApplicationStores
 
         $config = (new ConfigurationUrlParser())->parseConfiguration($config);
         unset($config['options'][PDO::ATTR_PERSISTENT]);
-        if ($config['driver'] !== 'sqlsrv') { // its driver refuses both options
-            $config['options'][PDO::ATTR_TIMEOUT] = Store::CHECK_SECONDS;
+        if ($config['driver'] !== 'sqlsrv') { // its driver refuses the option
             $config['options'][PDO::ATTR_EMULATE_PREPARES] = true; // PgBouncer may not support prepared statements
         }
 
@@ -136,9 +132,6 @@ final class ApplicationStores
         array_walk_recursive($config, static function (mixed &$value, int|string $key): void {
             $value = $key === 'persistent' ? false : $value;
         });
-        if (is_array($config[$name] ?? null) && !isset($config[$name][0])) { // Predis also takes a list of servers
-            $config[$name] += array_fill_keys(['timeout', 'read_timeout', 'read_write_timeout'], Store::CHECK_SECONDS);
-        }
 
         $manager = clone $this->app->make('redis'); // a copy keeps the application's custom drivers
         $manager->__construct($this->app, $config['client'] ?? 'phpredis', $config);

@@ -142,6 +142,10 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $round = $this->worker->popping($name);
 
         while ($delivery = $this->nextDelivery($this->consumer, $name, $round)) {
+            if ($this->worker->isPopping() && $this->guard()?->passOver($this->consumer, $delivery)) {
+                continue;
+            }
+
             $job = new QserverJob(
                 $this->container,
                 $this,

@@ -25,13 +25,11 @@ final class ApplicationStores
 
     /**
      * @param iterable<string, object> $services yields those that the container has created, by ID
-     * @param array<string, Closure(): object> $copies creates another connection or client for each, by ID
+     * @param array<string, Closure(): object> $copies creates another connection or client for each, by ID. The
+     *     declared type is wider, because cache:clear calls this from a container that was cached with package 0.6
      */
-    public function __construct(
-        private readonly iterable $services,
-        private readonly array $copies,
-        private readonly WorkerListener $worker,
-    ) {
+    public function __construct(private readonly iterable $services, private readonly iterable $copies)
+    {
     }
 
     /** @param string|object $source a lock store's DSN, or an unshared copy of a connection */
@@ -40,8 +38,7 @@ final class ApplicationStores
         if (is_object($source)) {
             return $source;
         }
-        $dsn = preg_replace('/(?<=[?&])persistent(_id)?=[^&]*/', '', $source);
-        return RedisAdapter::createConnection($dsn, array_fill_keys(['timeout', 'read_timeout'], Store::CHECK_SECONDS));
+        return RedisAdapter::createConnection(preg_replace('/(?<=[?&])persistent(_id)?=[^&]*/', '', $source));
     }
 
     /** @return array<string, Store> without SQLite, which has no server that could be down */
@@ -60,12 +57,13 @@ final class ApplicationStores
         return $this->stores;
     }
 
-    /** A lock store cannot be given a new client, and phpredis does not revive a failed one, so the worker exits. */
-    public function disconnect(string $kind): void
+    /** A lock store cannot be given a new client, so the worker exits, but only once a new one could do better. */
+    public function disconnect(WorkerListener $worker, string $kind): void
     {
-        if ($kind === Store::REDIS) {
-            $this->worker->stop();
-        } elseif (isset($this->all()[self::DATABASE])) {
+        $health = array_column(array_diff_key($this->all(), [self::DATABASE => null]), 'health');
+        if ($kind === Store::REDIS && array_diff($health, ['writable', 'unknown', null]) === []) {
+            $worker->stop();
+        } elseif ($kind === Store::DATABASE && isset($this->stores[self::DATABASE])) {
             iterator_to_array($this->services)[self::DATABASE]->close();
         }
     }

@@ -25,7 +25,7 @@ final class OutageListener implements EventSubscriberInterface
 {
     private const BEFORE_RETRY = 2048;
 
-    private readonly Guard $guard;
+    public readonly Guard $guard;
 
     public function __construct(
         ApplicationStores $stores,
@@ -33,8 +33,9 @@ final class OutageListener implements EventSubscriberInterface
         ?LoggerInterface $logger,
     ) {
         $log = $logger ? $logger->error(...) : Host::log(...);
-        $this->guard = new Guard($stores->all(...), $stores->disconnect(...), $worker->isStopping(...), $log);
-        $worker->pause = $this->pause(...);
+        $disconnect = static fn (string $kind) => $stores->disconnect($worker, $kind);
+        $this->guard = new Guard($stores->all(...), $disconnect, $worker->isStopping(...), $log);
+        $worker->outages = $this;
     }
 
     public static function getSubscribedEvents(): array
@@ -106,7 +107,7 @@ final class OutageListener implements EventSubscriberInterface
     }
 
     /** Reports whether the transport that reads these queues must take no message. */
-    private function pause(Consumer $consumer, array $queues): bool
+    public function pause(Consumer $consumer, array $queues): bool
     {
         if ($this->guard->isPaused()) {
             $this->guard->wait($consumer, $queues, $this->worker->mayWait());

@@ -44,8 +44,7 @@ final class OutagePass implements CompilerPassInterface
 
         $container->register(ApplicationStores::class, ApplicationStores::class)
             ->addArgument(new IteratorArgument($services))
-            ->addArgument($copies)
-            ->addArgument(new Reference(WorkerListener::class));
+            ->addArgument($copies);
     }
 
     /** @return array<string> their IDs, without the members of a combined store, which tolerates the loss of one */

@@ -4,15 +4,16 @@ declare(strict_types=1);
 
 namespace Qserver\Symfony;
 
-use Closure;
 use Qserver\Consumer;
 use Qserver\Internal\Clock;
+use Qserver\Internal\Host;
 use Qserver\Job;
 use ReflectionProperty;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\EventListener\StopWorkerOnRestartSignalListener;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
+use Symfony\Component\Messenger\Exception\LogicException;
 use Symfony\Component\Messenger\Exception\TransportException;
 use Symfony\Component\Messenger\Stamp\HandledStamp;
 use Symfony\Component\Messenger\Worker;
@@ -25,11 +26,14 @@ use WeakReference;
  */
 final class WorkerListener implements EventSubscriberInterface
 {
+    /** Raise this whenever a container that was cached with the last release no longer fits the bundle's classes. */
+    public const CONTAINER_VERSION = 1;
+
     private const FIRST = 4096;
     private const LAST = -4096;
 
-    /** @var ?Closure(Consumer, list<string>): bool reports whether those queues are paused for an outage */
-    public ?Closure $pause = null;
+    /** Null until the first message has ended. */
+    public ?OutageListener $outages = null;
 
     private ?Worker $worker = null;
     private bool $rateLimited = false;
@@ -39,8 +43,11 @@ final class WorkerListener implements EventSubscriberInterface
     private ?int $arriving = null;
 
     /** @param ?StopWorkerOnRestartSignalListener $restart or a decorator of it */
-    public function __construct(private readonly ?object $restart, private readonly RestartCache $cache)
-    {
+    public function __construct(
+        private readonly ?object $restart,
+        private readonly RestartCache $cache,
+        private readonly int $containerVersion = 0,
+    ) {
     }
 
     public static function getSubscribedEvents(): array
@@ -127,8 +134,15 @@ final class WorkerListener implements EventSubscriberInterface
         return $open;
     }
 
+    /** With an outdated container, each new worker would crash on its first message, and use up a delivery. */
     public function onStarted(Event\WorkerStartedEvent $event): void
     {
+        if ($this->containerVersion !== self::CONTAINER_VERSION) {
+            $problem = 'the container was cached with another release of the qserver package: run cache:clear';
+            Host::log($problem); // an outdated listener of console.error may replace the exception
+            throw new LogicException($problem);
+        }
+
         $this->worker = $event->getWorker();
     }
 

@@ -12,7 +12,7 @@ use Throwable;
 
 /**
  * Keeps the outage of a store from using up a backlog, by the rule in docs/store-outages.md. A framework calls excuse()
- * or noteSuccess() when a job ends, and recover() between jobs. It takes no job while isPaused().
+ * or noteSuccess() when a job ends, recover() between jobs, and passOver() before one. It takes none while isPaused().
  *
  * @internal
  */
@@ -33,9 +33,10 @@ final class Guard
     private float $pausedUntil = 0;
     private float $nextCheck = 0;
     private float $nextReminder = 0;
-    private int $successes = 0;
-    /** @var array<string, array{int, int}> each job's counted give-backs, and $successes at its last failure */
-    private array $jobs = [];
+    /** @var array<string, int> each job's counted give-backs, oldest first */
+    private array $counts = [];
+    /** @var array<string, float> the jobs that have failed since a success, and $pausedUntil when passed over */
+    private array $failed = [];
     /** The latest delivery that had no give-back left. A framework may ask about it again. */
     private ?Job $refused = null;
     /** @var array<string, float> until when each kind of error is known to occur with healthy stores */
@@ -68,18 +69,25 @@ final class Guard
         }
 
         $key = "$job->queue/" . ($firstId ?? $job->id);
-        [$count, $successes] = $this->jobs[$key] ?? [0, null];
-        $counts = $successes !== $this->successes;
-        $count += (int) $counts;
+        $isCounted = !isset($this->counts[$key], $this->failed[$key]);
+        $count = $this->counts[$key] = ($this->counts[$key] ?? 0) + (int) $isCounted;
+        $this->counts = array_slice($this->counts, -self::MAX_JOBS);
+        $this->failed[$key] = $this->failed["$job->queue/$job->id"] = 0;
 
-        unset($this->jobs[$key]); // moves it to the end
-        $this->jobs[$key] = [$count, $this->successes];
-        if (count($this->jobs) > self::MAX_JOBS) {
-            unset($this->jobs[array_key_first($this->jobs)]);
+        $this->refused = $isCounted && $count > count(self::DELAYS) ? $job : null;
+        return $this->refused === null ? self::DELAYS[min($count, count(self::DELAYS))] : null;
+    }
+
+    /** Requeues a job that was given back, once after each pause, so that the jobs that it outranks are tried too. */
+    public function passOver(Consumer $consumer, Job $job): bool
+    {
+        if ($this->down === null || ($this->failed["$job->queue/$job->id"] ?? INF) >= $this->pausedUntil) {
+            return false;
         }
 
-        $this->refused = $counts && $count > count(self::DELAYS) ? $job : null;
-        return $this->refused === null ? self::DELAYS[min($count, count(self::DELAYS))] : null;
+        $this->failed["$job->queue/$job->id"] = $this->pausedUntil;
+        $consumer->requeue($job, self::DELAYS[1]);
+        return true;
     }
 
     /** Reports whether a job has failed during an outage, and then pauses the worker. */
@@ -93,7 +101,7 @@ final class Guard
 
     public function noteSuccess(): void
     {
-        $this->successes++;
+        $this->failed = [];
         $this->pauseSeconds = 1;
         $this->withdrawHints();
         if ($this->down?->wasWritable === false) { // it may never work, and must not excuse unrelated failures
