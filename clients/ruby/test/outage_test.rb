@@ -47,7 +47,11 @@ module PG
   class ReadOnlySqlTransaction < StandardError; end
 end
 
-# Answers every SET with its reply, rejects the password "wrong", and answers anything else with OK.
+module Redlock
+  class LockAcquisitionError < StandardError; end
+end
+
+# Answers every SET with its reply, rejects the password "wrong", and answers anything else with OK. Without a reply, it hangs up.
 class FakeRedis
   attr_accessor :reply
   attr_reader :writes
@@ -66,6 +70,7 @@ class FakeRedis
       command = Array.new(header[1..].to_i) { socket.gets && socket.gets.chomp }
       command[0] = command.first.upcase
       @writes << command if command.first == "SET"
+      return socket.close unless @reply
       next socket.write("-WRONGPASS invalid username-password pair\r\n") if command.last == "wrong"
 
       socket.write("#{command.first == "SET" ? @reply : "+OK"}\r\n")
@@ -95,6 +100,7 @@ class OutageTest < Minitest::Test
     restore_database
     CONFIG.wait_for_stores = true
     ENV.delete("REDIS_URL")
+    Qserver.const_get(:RedisStore)::USED.clear # a later test's worker must not check the default address
   end
 
   def start(queues = queue, **options)
@@ -201,7 +207,7 @@ class OutageTest < Minitest::Test
   end
 
   def assert_dead_without_a_wait(count = 1)
-    await("the jobs") { counts == { dead: count } || @log.string.include?("during an outage") }
+    await("the jobs") { counts == { dead: count } || @log.string.match?(/during an outage|the worker stops/) }
     assert_equal({ dead: count }, counts)
     refute_includes @log.string, "does not accept writes"
   end
@@ -260,6 +266,14 @@ class OutageTest < Minitest::Test
     assert_empty connections - Order.connection_pool.connections
   end
 
+  def test_error_of_the_application_whose_code_raises
+    error = Class.new(StandardError) { def error_code = raise("there was no response") }
+    StoreJob.action = ->(_) { raise error }
+    enqueue
+    start
+    assert_dead_without_a_wait
+  end
+
   def test_driver_that_the_check_does_not_suit
     FakeDatabase.on_connect = -> { raise NoMethodError }
     StoreJob.action = ->(_) { raise IOError }
@@ -268,11 +282,11 @@ class OutageTest < Minitest::Test
     assert_dead_without_a_wait
   end
 
-  # The check fails from now on, although jobs can use the database. The worker's pauses pass in no time.
-  def fool_the_check
+  # The check fails from now on, although jobs can use the database. The worker pauses only while the block is true.
+  def fool_the_check(queues = queue, &paused)
     FakeDatabase.on_connect = -> { raise "too many connections" }
-    start
-    await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { false }
+    start(queues)
+    await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { paused&.call }
   end
 
   def test_job_that_keeps_failing_among_healthy_ones
@@ -288,6 +302,24 @@ class OutageTest < Minitest::Test
       await("the dead letter") { counts == { dead: 1 } }
     end
     assert_equal [1, 2, 3, 4, 5], ShortDelays.delays
+  end
+
+  def test_bad_jobs_in_an_earlier_queue_are_passed_over
+    urgent = "#{queue}_urgent"
+    StoreJob.action = lambda do |job|
+      @runs << job.arguments.first
+      raise ActiveRecord::ConnectionNotEstablished if job.arguments.first == "bad"
+    end
+    3.times { StoreJob.set(queue: urgent).perform_later("bad") }
+    fool_the_check([urgent, queue]) { @runs.size == 3 && !@resumed }
+    await("the return of the bad jobs") { ShortDelays.delays.size >= 3 && client.counts(urgent)[:ready] == 3 }
+
+    enqueue("healthy")
+    stub_const(:DELAYS, [60_000]) do
+      @resumed = true
+      await("the healthy job") { counts.empty? }
+    end
+    assert_equal %w[bad bad bad healthy], @runs
   end
 
   def test_job_whose_arguments_never_load_is_not_discarded
@@ -372,6 +404,20 @@ class OutageTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 
+  # Before Rails 7.1, the pool stays empty, and the error has this class if PostgreSQL's message has the database's name.
+  def test_outage_that_begins_before_the_first_connection
+    StoreJob.action = ->(_) { raise ActiveRecord::NoDatabaseError }
+    enqueue
+    break_database
+    start
+    assert_given_back
+  end
+
+  def assert_given_back
+    await("the job") { counts[:dead] || @log.string.include?("during an outage") }
+    assert_nil counts[:dead]
+  end
+
   def test_off_switch
     CONFIG.wait_for_stores = false
     enqueue(@order)
@@ -404,6 +450,48 @@ class OutageTest < Minitest::Test
     assert_equal [%w[SET lock 1], %w[SET qserver-probe 1 XX]], redis.writes.uniq
   end
 
+  # Runs a job whose error has no error of Redis as its cause.
+  def fail_with_hidden_cause(url, error)
+    StoreJob.action = lambda do |_|
+      RedisClient.new(url: url, protocol: 2, timeout: 50).call("SET", "lock", "1")
+    rescue RedisClient::Error
+      raise error, cause: nil
+    end
+    enqueue
+    start
+  end
+
+  def test_redlock_with_a_full_redis
+    redis = fake_redis
+    redis.reply = "-OOM command not allowed"
+    fail_with_hidden_cause(redis.url, Redlock::LockAcquisitionError)
+    assert_given_back
+  end
+
+  def test_timeout_of_a_pool_whose_redis_hangs_up
+    redis = fake_redis
+    redis.reply = nil
+    fail_with_hidden_cause(redis.url, Timeout::Error)
+    assert_given_back
+  end
+
+  def test_redis_that_is_down_when_the_worker_starts
+    fake_redis
+    ENV["REDIS_URL"] = "unix://#{SCRATCH}/stopped-redis"
+    fail_with_hidden_cause(ENV.fetch("REDIS_URL"), IOError)
+    assert_given_back
+  end
+
+  # The settings of the gem redis-cluster-client have no address.
+  def test_error_of_a_redis_cluster
+    fake_redis
+    config = Struct.new(:sentinel?, :resolved?).new(false, false)
+    StoreJob.action = ->(_) { raise RedisClient::Error.with_config("the node might be down", config) }
+    enqueue
+    start
+    assert_dead_without_a_wait
+  end
+
   def test_wrong_password_of_one_job
     url = fake_redis.url
     StoreJob.action = ->(job) { RedisClient.new(url: url, password: job.arguments.first, protocol: 2, timeout: 50).call("PING") }
@@ -418,10 +506,10 @@ class OutageTest < Minitest::Test
     ENV.delete("REDIS_URL")
     store = Qserver.const_get(:RedisStore)
     causes = [RedisClient::CannotConnectError.with_config("refused", RedisClient.config)]
-    assert_empty store.named_by(causes, store.configured_addresses)
+    assert_empty store.in_use(causes, store.configured_addresses)
 
     ENV["REDIS_URL"] = RedisClient.config.server_url
-    assert_equal 1, store.named_by(causes, store.configured_addresses).size
+    assert_equal 1, store.in_use(causes, store.configured_addresses).size
   end
 
   def test_full_redis_whose_errors_the_job_tolerates
@@ -434,7 +522,7 @@ class OutageTest < Minitest::Test
     enqueue
     start
     assert_dead_without_a_wait
-    assert_equal ["page"], redis.writes.map(&:second)
+    assert_includes redis.writes.map(&:second), "page"
   end
 
   def test_redis_that_does_not_count

@@ -8,6 +8,9 @@ require "qserver/queue_selection"
 require "qserver/url"
 require "qserver/waiting_hint"
 
+# An application that lacks the gem redis-client may use its name.
+module RedisClient; end
+
 class StoreWatchTest < Minitest::Test
   class Database
     attr_accessor :reason, :checks
@@ -16,7 +19,7 @@ class StoreWatchTest < Minitest::Test
     def word = "database"
     def in_use?(causes = nil) = !causes.nil? # never for the check in the background
     def offer_connection(_causes) = false
-    def drop_connections = nil
+    def drop_idle_connections = nil
     def refusal = reason.tap { self.checks += 1 }
   end
 
@@ -102,6 +105,20 @@ class StoreWatchTest < Minitest::Test
     assert_equal [[4, 4], [20, 20], [100, 100], [500, 500], [2500, 2500], [nil, 2500], [nil, 2500]], delays
   end
 
+  def test_job_that_was_given_back_is_passed_over_once_after_each_pause
+    2.times do
+      fail_job(1) && sit_out_pause
+      assert @watch.pass_over(1)
+      refute @watch.pass_over(1)
+      refute @watch.pass_over(2)
+    end
+
+    fail_job(2) && sit_out_pause
+    @watch.succeeded
+    refute @watch.pass_over(1)
+    assert_equal 20, fail_job(1)
+  end
+
   def test_oldest_jobs_are_forgotten_first
     10_001.times { |id| @watch.excuse(id) }
     @watch.succeeded
@@ -119,6 +136,7 @@ class StoreWatchTest < Minitest::Test
 
   def test_recent_check_does_not_hide_an_outage_from_a_new_kind_of_error
     error = Class.new(StandardError) { def error_number = message.to_i }
+    error.define_singleton_method(:name) { "Mysql2::Error" }
     @database.reason = nil
     assert_nil fail_job(1, error.new("1062"))
 

@@ -22,7 +22,8 @@ module Qserver
     TRIGGER = "Qserver::RecurringJob"
     # A body that is not an ActiveJob job.
     class ForeignMessage < PermanentError; end
-    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :SIDEKIQ_BACKOFF, :TRIGGER, :ForeignMessage
+    class PassedOver < StandardError; end
+    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :SIDEKIQ_BACKOFF, :TRIGGER, :ForeignMessage, :PassedOver
 
     def initialize(queues, url: nil, **options)
       Adapter.config.url = url if url # retries must reach the same servers
@@ -75,6 +76,9 @@ module Qserver
 
     def execute(job)
       data = decode(job.body)
+      excuse_id = (data["job_id"] unless data["job_class"] == TRIGGER) || job.id # a task's triggers share a job ID
+      raise PassedOver if @stores&.pass_over(excuse_id) || @stores&.pass_over(job.id) # a timeout has only the latter
+
       data["provider_job_id"] = job.id.to_s
       data = resolve_trigger(data, job) if data["job_class"] == TRIGGER
       return skip_trigger unless data
@@ -86,7 +90,7 @@ module Qserver
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
       execution.stores = @stores
-      execution.excuse_id = (execution.job_id unless execution.trigger) || job.id # a task's triggers share a job ID
+      execution.excuse_id = excuse_id
       execution.started_at = Backoff.now
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
@@ -144,6 +148,7 @@ module Qserver
     def conclude(client, slot, job, error)
       @stores&.succeeded unless error || skipped?
       return super unless error && @stores
+      return settle(job) { client.requeue(job, delay: StoreWatch::DELAYS.first) } if error.is_a?(PassedOver)
 
       delay = excuse(job, error)
       @stores.drop_stale_connections(error)

@@ -21,7 +21,10 @@ module Qserver
     end
 
     # Returns the number of an error of Mysql2 or Trilogy, or else its class, of which PostgreSQL has one for each code.
-    def self.code(error) = error.try(:error_number) || error.try(:error_code) || error.class.name
+    def self.code(error)
+      name = error.class.name
+      name&.start_with?("Mysql2::", "Trilogy::") ? error.try(:error_number) || error.try(:error_code) : name
+    end
 
     def initialize(config)
       @config = config
@@ -47,6 +50,7 @@ module Qserver
       connection&.disconnect!
     end
 
+    # A database that is at its limit of connections, or has a new password, can still serve those that the jobs have.
     # Returns whether pooled_refusal can overrule refusal. If so, it frees the current thread's connection for that.
     def offer_connection(causes)
       return false if blamed?(causes) || !pooled?
@@ -56,13 +60,15 @@ module Qserver
     end
 
     def pooled_refusal = DatabaseStore.pool.with_connection { |connection| refusal_on(connection) }
-
-    # Closes the idle connections.
-    def drop_connections = DatabaseStore.pool&.flush(-1)
+    def drop_idle_connections = DatabaseStore.pool&.flush(-1)
 
     private
 
-    def blamed?(causes) = causes.any?(::ActiveRecord::ConnectionNotEstablished) || refused_write?(causes)
+    # Before Rails 7.1, a failure to connect is a NoDatabaseError if PostgreSQL's message contains the database's name.
+    def blamed?(causes)
+      refused_write?(causes) ||
+        causes.any?(::ActiveRecord::ConnectionNotEstablished) || causes.any?(::ActiveRecord::NoDatabaseError)
+    end
 
     def pooled?
       pool = DatabaseStore.pool

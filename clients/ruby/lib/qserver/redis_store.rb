@@ -3,22 +3,29 @@
 require "concurrent/map"
 
 module Qserver
-  # The Redis that Sidekiq is configured for, or that of REDIS_URL, as a store of StoreWatch. It counts only for a job
-  # that has failed with an error of the gem redis-client, on which Sidekiq 7 and redis 5 are built. Rails.cache raises
-  # none. Any other Redis may be a replica, or optional.
+  # The Redis that Sidekiq is configured for, or that of REDIS_URL, as a store of StoreWatch. It counts once the process
+  # has used it through the gem redis-client, on which Sidekiq 7 and redis 5 are built. Any other Redis may be optional.
   class RedisStore
     # Replies by which a Redis that may well be healthy rejects the check itself.
     UNSUPPORTED = /\A(NOPERM|MOVED|ASK|ERR unknown command)/
-    REACHED = Concurrent::Map.new # by address: the settings of the first connection, which a URL may not fully give
+    USED = Concurrent::Map.new # by address: the settings of the first connection, which a URL may not fully give
 
     # A middleware of redis-client. It takes no part in commands.
     module Tracking
-      def connect(config) = super.tap { REACHED.put_if_absent(RedisStore.address(config), config) }
+      def connect(config)
+        RedisStore.note_attempt(config)
+        super.tap { USED.put_if_absent(RedisStore.address(config), config) }
+      end
     end
 
     class << self
       def address(config) = config.sentinel? ? config.name : config.path || [config.host, config.port]
-      def code(error) = (error.message.b[/\A[A-Z]+ /] if defined?(::RedisClient) && ::RedisClient::Error === error)
+      def code(error) = (error.message.b[/\A[A-Z]+ /] if error.class.name&.start_with?("RedisClient::"))
+
+      # Action Cable and Sidekiq try the default address even in an application that has no Redis at all.
+      def note_attempt(config)
+        USED.put_if_absent(address(config), config) if address(config) != ["localhost", 6379] || ENV.key?("REDIS_URL")
+      end
 
       # Also starts to note connections. Returns nil without the gem.
       def configured_addresses
@@ -33,47 +40,37 @@ module Qserver
         addresses # a setting is invalid
       end
 
-      # Returns the stores from which a job's error may come. Not every error has its connection's settings.
-      def named_by(causes, addresses)
-        return [] unless addresses && causes.any?(::RedisClient::Error)
+      # Returns the stores to check after a job's error, which may reveal a connection that was opened during the boot.
+      def in_use(causes, addresses)
+        configs = causes.grep(::RedisClient::Error).map { |error| error.try(:config) }
+        configs = configs.grep(::RedisClient::Config::Common).each { |config| note_attempt(config) } # not a cluster's
+        blamed = causes.any? { |cause| cause.class.name&.start_with?("Redis", "Redlock") } # Redlock drops the cause
 
-        configs = causes.grep(::RedisClient::Error).filter_map { |error| error.try(:config) }
         addresses.filter_map do |wanted|
-          first = REACHED[wanted]
-          # Action Cable and Sidekiq try the default address even in an application that has no Redis at all.
-          next if wanted == ["localhost", 6379] && !first && !ENV.key?("REDIS_URL")
-
-          config = configs.empty? ? first : configs.find { |candidate| address(candidate) == wanted }
-          new(config, first) if config
+          # With Sentinel, the first connection may have been to a replica.
+          config = configs.find { |candidate| candidate.sentinel? && candidate.name == wanted } || USED[wanted]
+          new(config, blamed) if config
         end
       end
     end
 
-    def initialize(config, first_config)
+    def initialize(config, blamed)
       @config = config
-      @first_config = first_config
+      @blamed = blamed
     end
 
     def name = "Redis"
     def word = "redis"
 
-    def refusal
-      write(@config)
-    rescue ::RedisClient::AuthenticationError
-      @first_config ? write(@first_config) : raise # one job's wrong password is no outage
-    end
-
-    private
-
     # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write.
-    def write(config)
-      client = ::RedisClient.new(config)
+    def refusal
+      client = ::RedisClient.new(@config)
       client.call_once("SET", "qserver-probe", "1", "XX")
       nil
     rescue ::RedisClient::ReadOnlyError
-      raise unless config.sentinel? # such a client verifies the role as it connects, so it has asked for a replica
+      raise unless @config.sentinel? # such a client verifies the role as it connects, so it has asked for a replica
     rescue ::RedisClient::CommandError => e
-      raise unless UNSUPPORTED.match?(e.message)
+      raise if @blamed && !UNSUPPORTED.match?(e.message) # an application can live with a full cache
     ensure
       client&.close
     end

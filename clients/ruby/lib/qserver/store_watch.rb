@@ -25,7 +25,7 @@ module Qserver
       @pause = @successes = 0
       @checked_at = @paused_at = @resume_at = @ended_at = @logged_at = -Float::INFINITY
       @harmless = {} # by kind of error: when a check last found no outage after it
-      @excuses = {} # by job: their number, and @successes at its last failure
+      @excuses = {} # by job: their number, @successes at its last failure, and @paused_at when it was passed over
       @redis_addresses = RedisStore.configured_addresses
       @database = DatabaseStore.configured or return
 
@@ -64,10 +64,17 @@ module Qserver
       end
     end
 
+    # Returns nil, except once after each pause for a job that has been given back since the last success. Otherwise a
+    # few such jobs in an earlier queue would be the only ones tried. It takes no lock, because a check may hold that.
+    def pass_over(id)
+      record = @refusing && @excuses[id]
+      record[2] = @paused_at if record && record[1] == @successes && record[2] != @paused_at
+    end
+
     # After a failover, new connections reach the new primary, while the old ones would fail every job. Call this once
     # the job has returned its connection.
     def drop_stale_connections(error)
-      ask { @database.drop_connections } if @database&.refused_write?(causes(error))
+      ask { @database.drop_idle_connections } if @database&.refused_write?(causes(error))
     end
 
     def close
@@ -86,21 +93,15 @@ module Qserver
       return if Backoff.now - @checked_at < 1 && @harmless.key?(kind)
 
       @redis_addresses ||= RedisStore.configured_addresses # the application may load the gem late
-      stores = RedisStore.named_by(causes, @redis_addresses)
+      stores = @redis_addresses ? RedisStore.in_use(causes, @redis_addresses) : []
       stores.unshift(@database) if @database&.in_use?(causes)
       stores.each do |store|
-        reason = confirmed_refusal(store, causes)
-        return pause(store, reason, started_at) if reason
+        reason = ask { store.refusal } or next
+        next if store.equal?(@database) && store.offer_connection(causes) && !ask { store.pooled_refusal }
+
+        return pause(store, reason, started_at)
       end
       @harmless[kind] = @checked_at = Backoff.now
-    end
-
-    # A database that is at its limit of connections, or has a new password, can still serve those that the jobs have.
-    def confirmed_refusal(store, causes)
-      reason = ask { store.refusal } or return
-      return reason unless store.equal?(@database) && @database.offer_connection(causes)
-
-      reason if ask { @database.pooled_refusal }
     end
 
     # The drivers' own timeouts do not cover every step, so the check runs in a thread that can be abandoned. While jobs
@@ -143,7 +144,7 @@ module Qserver
       end
 
       @hint.withdraw
-      ask { @database.drop_connections } if works && @refusing.equal?(@database) # Redis clients replace their own
+      ask { @database.drop_idle_connections } if works && @refusing.equal?(@database) # Redis clients reconnect
       @mutex.synchronize do
         @log.call("#{@refusing.name} accepts writes again") if works && @logged_at > @ended_at
         @refusing = nil
