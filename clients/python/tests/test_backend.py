@@ -58,15 +58,16 @@ class Outage(Case):
 
     broker = BROKER
 
-    def start(self, pool: str, **settings: object) -> subprocess.Popen[bytes]:
+    def start(self, pool: str, *queues: str, **settings: object) -> subprocess.Popen[bytes]:
         self.output = self.dir / "output"
         self.output.touch()
-        flags = "-P", pool, "-c1", "-Q", self.queue, "--logfile", self.output, "--include", "hasty"
+        listed = ",".join((self.queue, *queues))
+        flags = "-P", pool, "-c1", "-Q", listed, "--logfile", self.output, "--loglevel", "info", "--include", "hasty"
         variables = {"CELERY_BROKER_URL": self.broker, "TEST_SETTINGS": json.dumps(settings)}
         return self.spawn(*CELERY, "worker", "-n", f"{self.queue}@test", *flags, **variables)
 
     def send(self, name: str, *args: object, **options: object) -> None:
-        Celery(broker=BROKER, set_as_current=False).send_task(name, args, queue=self.queue, **options)
+        Celery(broker=BROKER, set_as_current=False).send_task(name, args, **{"queue": self.queue} | options)
 
     @contextmanager
     def outage(self) -> Iterator[None]:
@@ -94,7 +95,8 @@ class Outage(Case):
             "start": ("tracked", ["runs"], {"task_id": "b"}, "delayed", ["b STARTED", "runs", "b SUCCESS"]),
             "failure": ("dependent", ["failed"], {"ignore_result": True}, "delayed", ["failed written"]),
             "discard": ("dependent", ["dropped", True], {"ignore_result": True}, "delayed", ["dropped written"]),
-            "expired": ("untracked", ["runs"], {"task_id": "c", "expires": 0.001}, "delayed", ["c REVOKED"]),
+            "retry": ("persistent", ["it is"], {"ignore_result": True}, "delayed", ["it is written after 0 retries"]),
+            "swallowed": ("careless", ["retried"], {"ignore_result": True}, "delayed", ["retried written"]),
         }
         for case in cases:
             name, args, options, state, events = known[case]
@@ -119,7 +121,7 @@ class Outage(Case):
         self.assertEqual(self.log.read_text(), "runs\n")
 
     def test_paused_worker(self) -> None:
-        """Its tasks keep their retries and their order, it tells the server why it waits, and it obeys remote control."""
+        """Its tasks keep their order, it tells the server why it waits, and it obeys remote control."""
         proxy = self.enterContext(Proxy(SERVER))
         self.broker = f"qserver.celery:Transport+{proxy.url}"
         self.api("settings", "PATCH", {"group_limit": "ordered"})
@@ -131,21 +133,36 @@ class Outage(Case):
             self.send("dependent", "first", qserver_group="g", ignore_result=True)
             self.send("unstored", "second", qserver_group="g", ignore_result=True)
             self.eventually(lambda: any(hint in data for data in proxy.forwarded), True)
-            self.send("persistent", "retried", ignore_result=True)
-            self.eventually((self.dir / "log.tried").exists, True)
         self.wait_counts()
-        events = self.log.read_text().splitlines()
-        self.assertEqual([event for event in events if "retried" not in event], ["first written", "second"])
-        self.assertIn("retried written after 0 retries", events)
+        self.assertEqual(self.log.read_text().splitlines(), ["first written", "second"])
 
         with self.outage():
             self.send("dependent", "last", ignore_result=True)
             self.await_refusal()
+            self.send("untracked", "runs", task_id="expired", expires=0.001)  # its state cannot be stored
+            self.eventually(lambda: "[expired] received" in self.output.read_text(), True)
             Celery(broker=BROKER, set_as_current=False).control.shutdown([f"{self.queue}@test"])
             self.eventually(worker.poll, 0)
+        self.wait_counts(ready=2)
+
+    def test_bad_tasks_in_an_earlier_queue(self) -> None:
+        """They are due again before each pause ends. A task that waits for its ETA stays in the worker meanwhile."""
+        later = f"{self.queue}.later"
+        self.start("prefork", later, broker_transport_options={"queue_order_strategy": "priority"})
+        self.eventually((self.dir / "log.read").exists, True)
+        self.send("unstored", "never", task_id="scheduled", eta="2100-01-01T00:00:00")  # it has no time zone
+
+        with self.outage():
+            with bulk():
+                for _ in range(3):
+                    self.send("dependent", "bad", ignore_result=True)
+            self.await_refusal()
+            self.send("unstored", "healthy", queue=later, ignore_result=True)
+            self.eventually(self.log.read_text, "healthy\n")
+        self.assertEqual(self.output.read_text().count("[scheduled] received"), 1)
 
     def test_prefork(self) -> None:
-        cases = "result", "chord", "start", "discard", "expired"
+        cases = "result", "chord", "start", "discard"
         self.play("prefork", signal.SIGTERM, *cases, result_backend_always_retry=True)
 
     # The other pools differ only in how they wait, give a task back and stop.
@@ -153,7 +170,7 @@ class Outage(Case):
         self.play("solo", signal.SIGTERM)
 
     def test_threads(self) -> None:
-        self.play("threads", signal.SIGQUIT, "failure")
+        self.play("threads", signal.SIGQUIT, "failure", "retry", "swallowed")
 
     def test_gevent(self) -> None:
         self.play("gevent", signal.SIGTERM, "result")

@@ -70,7 +70,7 @@ class Base(unittest.TestCase):
                 due.pop(0)[1]()
 
         self.clock.on_sleep = on_sleep
-        self.outage._watch(lambda: None, lambda word: hints.append((int(self.clock.now - began), word)))
+        self.outage._watch(lambda word: hints.append((int(self.clock.now - began), word)))
         return hints
 
 
@@ -109,8 +109,8 @@ class Pauses(Base):
         self.attempt("a")
         self.probe.reset_mock()
         with self.assertLogs("qserver") as logs:
-            hints = self.watch(100, (40.5, partial(self.attempt, "a")), (80.5, self.succeed))
-        self.assertEqual(hints, [(0, "results"), (30, "results"), (40, "results"), (70, "results"), (80, None)])
+            hints = self.watch(100, (80.5, self.succeed))
+        self.assertEqual(hints, [(0, "results"), (30, "results"), (60, "results"), (80, None)])
         self.assertEqual(["does not accept writes (ConnectionError: refused)" in line for line in logs.output], [True] * 2)
         self.assertIn(self.probe.call_count, range(70, 82))
 
@@ -119,9 +119,25 @@ class GiveBacks(Base):
     def test_long_outage_costs_no_attempt(self) -> None:
         for _ in range(100):
             for task_id in "abc":
-                delay = self.attempt(task_id)
-                pause = self.sit_out()
-                self.assertEqual(delay, max(4, 1.25 * pause), "the pause must be followed by another task")
+                self.assertEqual(self.attempt(task_id), 4)
+                self.sit_out()
+
+    def test_task_is_passed_over_once_after_each_pause(self) -> None:
+        for task_id in "abc":
+            self.attempt(task_id)
+            self.sit_out()
+
+        for _ in range(6):
+            self.assertEqual(list(map(self.outage.pass_over, "abcd")), [4, 4, 4, 0])
+            self.assertFalse(self.outage.paused())
+            self.assertEqual(self.outage.pass_over("a"), 0, "nothing else was waiting")
+            self.assertEqual(self.attempt("a"), 4)
+            self.sit_out()
+
+        self.succeed()
+        self.assertEqual(self.outage.pass_over("a"), 0)
+        self.attempt("b")
+        self.assertEqual(list(map(self.outage.pass_over, "ab")), [0, 4])
 
     def test_ten_minutes_in_which_half_the_tasks_succeed(self) -> None:
         end = self.clock.now + 600
@@ -282,6 +298,29 @@ class Results(Base):
         self.clock.on_sleep = lambda: pool.on_hard_timeout(result)
         self.store_result(self.fail_for(600))
         self.assertEqual(kill.call_count, 1)
+
+    def test_time_limits_spare_a_repeated_write_that_hangs(self) -> None:
+        pool, result = mock.Mock(), mock.Mock(**{"ready.return_value": False})
+        kill = pool.on_hard_timeout
+        _outage.postpone_time_limits(self.outage, pool, mock.Mock())
+        errors = [type("Timeout", (BaseException,), {"__module__": "gevent.timeout"}), OSError]
+
+        def write(_: object) -> None:
+            if len(errors) == 1:
+                self.clock.now += 600
+                pool.on_hard_timeout(result)
+            if errors:
+                raise errors.pop()
+
+        self.store_result(write)
+        kill.assert_not_called()
+
+    def test_outage_soon_after_a_stale_connection(self) -> None:
+        self.probe.side_effect = None
+        self.store_result(mock.Mock(side_effect=[OSError, None]))
+
+        self.probe.side_effect = ConnectionError
+        self.store_result(self.fail_for(10))
 
     def test_wait_ends_if_other_results_are_stored_for_an_hour(self) -> None:
         began = self.clock.now

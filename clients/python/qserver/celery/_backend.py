@@ -12,7 +12,7 @@ from celery._state import get_current_task
 from celery.exceptions import Reject
 
 from .._keeper import log
-from ._outage import StoreDown, outage_of
+from ._outage import StoreDown, is_time_limit, outage_of
 from ._stores import Redis
 
 _NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
@@ -44,13 +44,14 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                 result = write(backend, *args, **kwargs)
             except (MemoryError, StoreDown):
                 raise
-            except Exception as error:
-                if store.in_transaction():
+            except BaseException as error:
+                failed = isinstance(error, Exception) or (wait and is_time_limit(error))  # a repeated write can hang
+                if not failed or store.in_transaction():
                     raise
 
                 store.status.used = True
                 store.disconnect(backend)
-                if not outage.refuses(store, error, free=[]):
+                if not outage.refuses(store):
                     if reconnected or not (idempotent or isinstance(store, Redis)):  # Redis keeps a chord in a set
                         raise
                     reconnected = True  # the connection may have led to a master that has been replaced

@@ -47,7 +47,7 @@ class Prefetcher:
         with self._changed:
             self._order.update(queues)
             self._limit = limit
-            self.requeue_unwanted()
+            self._requeue_unwanted()
             self._changed.notify()
 
     def reserve(self, orders: list[Queues], wait: float) -> list[Job]:
@@ -100,7 +100,7 @@ class Prefetcher:
             self.settle(job, commands.requeue(job))
         self._consumer.close()
 
-    def requeue_unwanted(self) -> None:
+    def _requeue_unwanted(self) -> None:
         while (not self._order.queues or self._paused()) and (job := self.take()):
             self.settle(job, commands.requeue(job))
 
@@ -139,7 +139,7 @@ class Prefetcher:
             elif jobs := self.reserve(orders, wait=1):
                 self._mark_revoked(jobs)
                 self.arrived.extend(jobs)
-                self.requeue_unwanted()
+                self._requeue_unwanted()
                 self._wake()
                 with self._changed:
                     self._order.record(orders, jobs)

@@ -30,7 +30,7 @@ class Status(ctypes.Structure):
         ("reason", ctypes.c_char * 300),
         ("refused_at", ctypes.c_double),
         ("accepted_at", ctypes.c_double),  # a probe or a result
-        ("down_until", ctypes.c_double),  # before this time, a task's success does not refute the refusal
+        ("awaited_at", ctypes.c_double),  # when a task last began to wait, to store its result
     )
 
 

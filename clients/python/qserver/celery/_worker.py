@@ -120,25 +120,11 @@ class Consumer(consumer.Consumer):
             lease = self.app.conf.broker_transport_options.get("lease", Channel.lease)
             self.timer.call_repeatedly(lease / 3, self._resume_children)
 
-        self._outage.start(self._give_back_prefetched, self._send_hint)
+        self._outage.start(self._send_hint)
         try:
             super().start()
         finally:
             self._outage.stop()
-
-    def _give_back_prefetched(self) -> None:
-        """Releases the tasks that have not started. Another thread calls it."""
-        if not (tasks := self.task_consumer) or not (transport := tasks.channel.connection):
-            return
-
-        def withdraw() -> None:
-            sent = [request_of(result._accept_callback) for result in self._sent_to_children()]
-            tasks.channel.withdraw(keep={request.message.delivery_tag for request in sent if request})
-
-        tasks.channel.requeue_arrived()  # the event loop may be blocked by a task that waits to store its result
-        in_process = type(self.pool).__module__ in _IN_PROCESS_POOLS
-        if in_process or hasattr(getattr(self.pool, "_pool", None), "outbound_buffer"):  # others would start them anyway
-            transport.call_soon(withdraw)
 
     def _send_hint(self, waiting: str | None) -> None:
         if tasks := self.task_consumer:
@@ -193,7 +179,12 @@ class Consumer(consumer.Consumer):
             try:
                 if task := getattr(message.job, "revoked_id", ""):
                     state.revoked.add(task)
-                handle(message)
+
+                task_id = message.headers.get("id") or message.properties.get("correlation_id")  # or protocol 1
+                if delay := self._outage.pass_over(task_id):
+                    message.channel.requeue(message.job, delay)
+                else:
+                    handle(message)
             except (LookupError, TypeError, ValueError, AttributeError) as error:
                 # A malformed task would crash every worker in turn.
                 if message.acknowledged:

@@ -4,6 +4,7 @@ Its result backend refuses writes while the file TEST_LOG.down exists, and reads
 """
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from celery import Celery, Task
@@ -62,10 +63,17 @@ def dependent(event: str, discard: bool = False) -> None:
 
 @app.task(name="persistent", bind=True, ignore_result=True, autoretry_for=(Exception,), default_retry_delay=0.5)
 def persistent(task: Task, event: str) -> None:
+    write(f"{event} written after {task.request.retries} retries")
+
+
+@app.task(name="careless", bind=True, ignore_result=True, max_retries=None)
+def careless(task: Task, event: str) -> None:
+    """Swallows the exception of its retry, which Celery has sent by then."""
     try:
-        write(f"{event} written after {task.request.retries} retries")
-    finally:
-        Path(os.environ["TEST_LOG"] + ".tried").touch()
+        write(f"{event} written")
+    except ConnectionError:
+        with suppress(Exception):
+            task.retry(countdown=0.5)
 
 
 @app.task(name="retried", bind=True)

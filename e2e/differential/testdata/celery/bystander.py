@@ -59,5 +59,7 @@ def healthy(number: int) -> None:
 
 if __name__ == "__main__":
     bad.delay()
+    for _ in range(50):  # these need no store, so they must not pause the worker
+        healthy.apply_async([0], expires=0.001)
     for number in range(1, int(os.environ["TEST_JOBS"]) + 1):
         healthy.delay(number)
