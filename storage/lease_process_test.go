@@ -124,6 +124,32 @@ func TestResumedSuspectStillRunsBesideOthers(t *testing.T) {
 	})
 }
 
+// A worker runs a suspect and another job through a restart, and is killed. Its replacement has the same name, but its
+// commands do not show that the first has survived.
+func TestReplacedWorkerCostsItsResumedSuspectNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lease = 30 * time.Second
+		w := newLeaseWorld(t)
+		set(t, w.s, "q", "max_deliveries=1")
+		putMany(t, w.s, "q", 3, 1)
+		reserve(t, w.c, storage.ReserveOptions{})
+		reserve(t, w.c, storage.ReserveOptions{})
+		w.c.Close()
+		synctest.Wait()
+
+		killed := testWorker{name: "web-1:1", token: "first"}
+		_, suspect := killed.leaseFor(t, w.s, lease)
+		_, other := killed.leaseFor(t, w.s, lease)
+		w.restart((*storage.Store).Close)
+		w.must(w.c.Touch(q, suspect, lease), w.c.Touch(q, other, lease))
+
+		pass(lease - time.Second)
+		replacement := testWorker{name: "web-1:1", token: "second"}
+		replacement.leaseFor(t, w.s, lease)
+		wantAfterLapse(t, w.s, 0)
+	})
+}
+
 // wantListed checks how many jobs the list of workers shows in all, and how many departures.
 func wantListed(t *testing.T, s *storage.Store, when string, jobs, departures int) {
 	t.Helper()

@@ -232,7 +232,7 @@ func (lr *LeaseResumer) ensureHolder(lease *Lease) (holder *Holder, isNew bool) 
 		return holder, false
 	}
 
-	holder = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true, concurrent: true}
+	holder = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true, concurrent: true, resumed: true}
 	if id, ok := lease.Client.workerID(); ok {
 		lr.ix.resumedProcesses.ensure(id).addClosedHolder(holder)
 	}
