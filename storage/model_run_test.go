@@ -396,16 +396,23 @@ func (r *modelRun) reserve(op modelOp) error {
 	if err != nil {
 		return err
 	}
+	skips := m.skips(op.Session, op.Queue)
+	t := r.turn(op.Queue, skips)
+	t.mayMiss = t.mayMiss || m.mayWithhold(op.Session, op.Queue)
+	t = m.gate(op.Queue, t)
+
 	d, ok, err := r.sessions[op.Session].Reserve([]byte(op.Queue), o)
+	if gaveUp := skips && err == nil && !ok && !t.mayMiss && len(t.allowed) > 0; gaveUp {
+		// A get spends at most 16 refills on suspects, and the model's can have a single row. The next get continues.
+		d, ok, err = r.sessions[op.Session].Reserve([]byte(op.Queue), o)
+	}
 	if err != nil {
 		return err
 	}
 	if ok && peeked != 0 && d.ID != peeked {
 		return fmt.Errorf("got message %d after a peek at %d", d.ID, peeked)
 	}
-	t := r.turn(op.Queue, m.skips(op.Session, op.Queue))
-	t.mayMiss = t.mayMiss || m.mayWithhold(op.Session, op.Queue)
-	return r.deliver(op, o, m.gate(op.Queue, t), d, ok)
+	return r.deliver(op, o, t, d, ok)
 }
 
 // deliver checks the result of a get, and gives the message to its session.
