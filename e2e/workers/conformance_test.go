@@ -34,8 +34,8 @@ func isLanguage(s subject) bool  { return !s.framework }
 func isLanguageClient(s subject) bool { return isLanguage(s) && runsProducer(s) }
 func runsProducer(s subject) bool     { return runsTransport(s) && s.name != "node-function" }
 
-// sendsProcessToken reports whether a language's worker runs its concurrent jobs in one process.
-func sendsProcessToken(s subject) bool { return isLanguage(s) && s.name != "php" && s.name != "node" }
+// sendsProcessToken reports whether a language's worker reserves all its concurrent jobs in one process.
+func sendsProcessToken(s subject) bool { return isLanguage(s) && s.name != "php" }
 
 var scenarios = slices.Concat([]scenario{
 	{name: "ack after the job", run: (*trial).ackAfterJob, basic: true},
