@@ -2,6 +2,7 @@ package memcache_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -44,12 +45,12 @@ func TestStoreWaitReachesTheLeader(t *testing.T) {
 		} {
 			c.do(step.command, step.reply)
 
-			got := ""
+			var got strings.Builder
 			for _, hint := range leader.Store.StoreWaits() {
-				got += fmt.Sprintf("%s %s %s;", hint.Name, hint.Queue, hint.Store)
+				fmt.Fprintf(&got, "%s %s %s;", hint.Name, hint.Queue, hint.Store)
 			}
-			if got != step.want {
-				t.Errorf("after %q: got the hints %q, want %q", step.command, got, step.want)
+			if got.String() != step.want {
+				t.Errorf("after %q: got the hints %q, want %q", step.command, got.String(), step.want)
 			}
 		}
 	})
