@@ -26,7 +26,7 @@ class StoreWatchTest < Minitest::Test
   class Hint
     attr_reader :word
 
-    def announce(word, _paused_at) = @word = word
+    def announce(word) = @word = word
     def withdraw = @word = nil
   end
 
@@ -175,7 +175,7 @@ class StoreWatchTest < Minitest::Test
     closer = Thread.new { server.accept.close }
     url = Qserver::URL.from("qserver://127.0.0.1:#{server.addr[1]}")
     hint = Qserver.const_get(:WaitingHint).new(url, "web-1:42", Qserver::QueueSelection.new("mail"))
-    assert_nil hint.announce("database", 0)
+    assert_nil hint.announce("database")
   ensure
     closer.kill
     server.close

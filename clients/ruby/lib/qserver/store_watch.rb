@@ -138,7 +138,7 @@ module Qserver
     def wait
       works = false
       until works || Backoff.now > @resume_at + MINUTE
-        @pause.zero? ? @hint.withdraw : @hint.announce(@refusing.word, @paused_at)
+        @pause.zero? ? @hint.withdraw : @hint.announce(@refusing.word)
         sleep rand(0.5..1.0)
         works = ask { @refusing.refusal }.nil?
       end

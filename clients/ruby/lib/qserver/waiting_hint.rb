@@ -12,10 +12,8 @@ module Qserver
       @pool = Pool.new(@url)
     end
 
-    # Sends the hint for each queue, unless it has done so for the pause that began at this time.
-    def announce(word, paused_at)
-      return if paused_at == @paused_at
-
+    # Sends the hint for each queue. Repeat it often, because a new leader knows no hints.
+    def announce(word)
       commands = @queues.known_lists(@url).flatten.map do |queue|
         Protocol.command("ms", @url.stored_name(queue), ["setname"], flags: "Pwaiting=#{word}", body: @name)
       end
@@ -23,7 +21,6 @@ module Qserver
         connection.write(commands.join)
         commands.each { connection.read }
       end
-      @paused_at = paused_at
     rescue StandardError
       nil # the worker does not depend on it
     end
