@@ -37,7 +37,7 @@ _TRIED_AT = "qserver_tried_at"  # a property of a task: when it went to the pool
 _SPENT_AT = "qserver_spent_at"  # a property of a task that has had all its give-backs: when it last failed
 _POLL = 0.1  # seconds between looks at the memory that the processes share
 _MINUTE = 60
-_HINT_INTERVAL = 30  # the server forgets a hint after 90 seconds
+_HINT_INTERVAL = 5  # seconds, because a new leader knows no hints
 _DELAYS = 4, 20, 100, 500, 2500  # seconds until a task returns, for each give-back that counts
 _MAX_TASKS = 10000  # whose give-backs are remembered
 
