@@ -110,7 +110,7 @@ class Pauses(Base):
         self.probe.reset_mock()
         with self.assertLogs("qserver") as logs:
             hints = self.watch(100, (80.5, self.succeed))
-        self.assertEqual(hints, [(0, "results"), (30, "results"), (60, "results"), (80, None)])
+        self.assertEqual(hints, [*((second, "results") for second in range(0, 81, 5)), (80, None)])
         self.assertEqual(["does not accept writes (ConnectionError: refused)" in line for line in logs.output], [True] * 2)
         self.assertIn(self.probe.call_count, range(70, 82))
 
