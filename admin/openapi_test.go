@@ -215,6 +215,12 @@ func TestDescription(t *testing.T) {
 		ask(200, "GET /api/v1/"+path, "")
 	}
 	ask(200, "GET /api/v1/history?range=day", "")
+	paused := st.NewSession()
+	paused.SetClient(storage.Client{Address: "10.0.4.23:999", User: "mailer", Name: "web-2"})
+	for _, queue := range []string{"mail", "sms", "jobs", "rails", "hooks", "\xff"} { // more than the summary lists
+		paused.SetStoreWait([]byte(queue), "database")
+	}
+	ask(200, "GET"+q, "")
 	ask(200, "GET /api/v1/workers", "")
 	ask(200, "GET /api/v1/connections?limit=1", "")
 	ask(200, "GET /api/v1/summary", "")
