@@ -65,7 +65,7 @@ func (ca *CA) CheckUsable(now time.Time) error { return checkIssuer(ca.Certifica
 func (ca *CA) CheckChain(now time.Time) error {
 	var err error
 	for _, cert := range ca.chain {
-		err = cmp.Or(err, checkIssuer(cert, now))
+		err = cmp.Or(err, checkIssuer(cert, now), checkAnyPurpose(cert))
 	}
 
 	if err := cmp.Or(err, ca.tryIssue(nil, ca.chain, now)); err != nil {
@@ -87,6 +87,17 @@ func checkIssuer(cert *x509.Certificate, now time.Time) error {
 		return fmt.Errorf("the CA %q may not sign certificates: its key usage lacks keyCertSign", cert.Subject)
 	case limitsPurpose && !isForServers:
 		return fmt.Errorf("the CA %q is not for servers: its extended key usage lacks serverAuth", cert.Subject)
+	}
+	return nil
+}
+
+// checkAnyPurpose returns an error if cert is for servers only through anyExtendedKeyUsage. Go accepts such a CA, but
+// OpenSSL rejects it at any level of the chain.
+func checkAnyPurpose(cert *x509.Certificate) error {
+	usages := cert.ExtKeyUsage
+	if slices.Contains(usages, x509.ExtKeyUsageAny) && !slices.Contains(usages, x509.ExtKeyUsageServerAuth) {
+		return fmt.Errorf("the CA %q needs serverAuth in its extended key usage: OpenSSL ignores anyExtendedKeyUsage",
+			cert.Subject)
 	}
 	return nil
 }

@@ -76,6 +76,10 @@ func TestDefectsOfTheChain(t *testing.T) {
 		{"lacks serverAuth", true, func(cert *x509.Certificate) {
 			cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 		}},
+		{"OpenSSL", false, func(cert *x509.Certificate) { cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageAny} }},
+		{"<nil>", false, func(cert *x509.Certificate) {
+			cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageAny, x509.ExtKeyUsageServerAuth}
+		}},
 		{"unhandled critical extension", false, func(cert *x509.Certificate) {
 			cert.ExtraExtensions = []pkix.Extension{{Id: []int{1, 2, 3}, Critical: true}}
 		}},
