@@ -77,6 +77,14 @@ func (p *production) checkSameSettings(t *testing.T, node string) {
 	p.await(t, node, "sudo qserver cluster >report; cat report; if grep -q differs report; then false; fi")
 }
 
+// loseOps leaves only copies of the setup directory and the backups, but spares the producer. Seven copies of the
+// oldest backup come last by name and by modification time.
+const loseOps = `cp -r /var/backups/qserver backups
+sudo rm -r /var/backups/qserver ~/.config/qserver
+chmod -R a+rX qserver-setup
+set -- backups/*
+for n in 1 2 3 4 5 6 7; do cp $1 backups/2999-copy$n.qbak; done`
+
 // rebuild takes a backup, destroys all nodes, and rebuilds them while the producer and the worker keep running.
 func (p *production) rebuild(t *testing.T) {
 	backedUp := len(strings.Fields(p.run(t, "ops", "cat confirmed")))
@@ -90,7 +98,11 @@ func (p *production) rebuild(t *testing.T) {
 	output(t, p.command(t, append([]string{"up"}, productionNodes...)...))
 	p.lost = strings.Fields(p.await(t, "ops", "test -e started; cat confirmed"))[backedUp:]
 
-	out := p.run(t, "ops", blockWith(t, filepath.Join(checkout, "docs/backup.md"), "init -node q1"))
+	page := filepath.Join(checkout, "docs/backup.md")
+	p.run(t, "ops", loseOps)
+	p.run(t, "ops", blockWith(t, page, "mv backups/"))
+
+	out := p.run(t, "ops", blockWith(t, page, "init -node q1"))
 	contains(t, out, "restored", "leads 3 servers")
 	p.checkSameSettings(t, "q2")
 	p.awaitFlow(t)

@@ -288,5 +288,9 @@ func (p *production) backUpWithoutFirstNode(t *testing.T) {
 	if len(after) != len(before)+1 {
 		t.Fatalf("a backup changed the files from %q to %q, want one more", before, after)
 	}
-	p.run(t, "ops", "qserver check "+after[len(after)-1])
+
+	newest := p.run(t, "ops", "qserver check -newest /var/backups/qserver/* 2>report || { cat report; false; }")
+	if slices.Contains(before, newest) {
+		t.Errorf("the newest backup is %s, want the new one among %q", newest, after)
+	}
 }

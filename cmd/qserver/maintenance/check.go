@@ -36,7 +36,10 @@ Exits with status 75 if a server is using DIR; run qserver status instead.
 Given a backup FILE, or - for standard input, it verifies everything that qserver restore does.
 It unpacks the backup into TMPDIR, which needs as much free space as the restored data.
 
-  -json   print JSON
+  -json             print JSON
+  -newest FILE…     verify the backup that was taken last, by the time that each file records.
+                    Prints only its name, and the report on standard error. Fails if that
+                    backup is corrupt, or if any file's time cannot be read
 `,
 		Run: check,
 	}
@@ -47,9 +50,17 @@ It unpacks the backup into TMPDIR, which needs as much free space as the restore
 func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("check")
 	asJSON := flags.Bool("json", false, "")
-	operands, err := cli.Parse(flags, args, "DIR")
-	if err != nil {
+	newest := flags.Bool("newest", false, "")
+	operands, err := cli.ParseOperands(flags, args)
+	switch {
+	case err != nil:
 		return err
+	case *newest:
+		return checkNewest(ctx, operands, *asJSON, stdout, stderr)
+	case len(operands) == 0:
+		return cli.UsageError("check: DIR is missing (qserver check -help)")
+	case len(operands) > 1:
+		return cli.UsageError("check: unexpected argument %q (qserver check -help)", operands[1])
 	}
 
 	path := operands[0]
