@@ -68,7 +68,7 @@ func TestAPI(t *testing.T) {
 				s.Attach(newStore())
 			}
 			w := ask(t, s, tt.method, tt.target)
-			if got := strings.TrimSuffix(w.Body.String(), "\n"); w.Code != tt.code || got != tt.want {
+			if got := withoutCode(t, strings.TrimSuffix(w.Body.String(), "\n")); w.Code != tt.code || got != tt.want {
 				t.Errorf("got %d %s\nwant %d %s", w.Code, got, tt.code, tt.want)
 			}
 			if got := w.Header().Get("Content-Type"); got != "application/json" {

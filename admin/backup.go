@@ -15,6 +15,7 @@ import (
 
 	"qserver/access"
 	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/internal/backupfile"
 	"qserver/storage"
 )
@@ -36,7 +37,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		backend := s.attached.Load()
 		if backend == nil {
-			writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
+			refuse(w, r, http.StatusServiceUnavailable, apitypes.CodeRecovering, s.recoveryProgress())
 			return
 		}
 
@@ -57,7 +58,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 		defer s.runningBackups.Add(-1)
 		if running > maxBackups {
 			message := fmt.Sprintf("%d other backups are running: try again later", maxBackups)
-			writeError(w, r, http.StatusServiceUnavailable, message)
+			refuse(w, r, http.StatusServiceUnavailable, apitypes.CodeUnavailable, message)
 			return
 		}
 
@@ -76,7 +77,7 @@ func (s *Server) respondWithBackup(
 	source := &salvageWatcher{snapshotter: store}
 	sent, err := s.sendAuditedBackup(w, r, source, audit, action)
 	if err != nil && sent == 0 {
-		writeError(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
+		refuse(w, r, http.StatusInternalServerError, apitypes.CodeFailed, "backup failed: "+err.Error())
 		return false
 	}
 	if err != nil {

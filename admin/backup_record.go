@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/internal/journal"
 	"qserver/storage/folder"
 )
@@ -113,7 +114,7 @@ func (s *Server) recordBackup() {
 // serveConfirmBackup records a backup that its client has saved.
 func (s *Server) serveConfirmBackup(w http.ResponseWriter, r *http.Request) {
 	if s.attached.Load() == nil {
-		writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
+		refuse(w, r, http.StatusServiceUnavailable, apitypes.CodeRecovering, s.recoveryProgress())
 		return
 	}
 

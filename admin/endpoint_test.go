@@ -45,7 +45,7 @@ func talk(t *testing.T, s *admin.Server, requests []request) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if answer.StatusCode != e.code || !regexp.MustCompile(`^`+e.want+`\n$`).Match(got) {
+		if answer.StatusCode != e.code || !regexp.MustCompile(`^`+e.want+`\n$`).MatchString(withoutCode(t, string(got))) {
 			t.Errorf("%s %s %s: %d %s\nwant %d %s", e.method, e.path, e.body, answer.StatusCode, got, e.code, e.want)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"qserver/admin/kyoto"
+	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
 )
 
@@ -42,13 +43,23 @@ func (s *Server) guard(next http.Handler) http.Handler {
 	})
 }
 
-// writeError writes an error response: a TSV record for Kyoto Tycoon's paths, and JSON for all others.
-func writeError(w http.ResponseWriter, r *http.Request, code int, message string) {
+// writeError responds with an error whose code and outcome follow from status. See apitypes.NewError.
+func writeError(w http.ResponseWriter, r *http.Request, status int, message string) {
+	writeErrorBody(w, r, status, apitypes.NewError(status, message))
+}
+
+// refuse responds with an error which promises that the request has changed nothing.
+func refuse(w http.ResponseWriter, r *http.Request, status int, code, message string) {
+	writeErrorBody(w, r, status, apitypes.Refusal(code, message))
+}
+
+// writeErrorBody writes an error response: a TSV record for Kyoto Tycoon's paths, and JSON for all others.
+func writeErrorBody(w http.ResponseWriter, r *http.Request, status int, body apitypes.Error) {
 	if strings.HasPrefix(r.URL.Path, kyoto.Prefix) {
-		kyoto.Refuse(w, code, message)
+		kyoto.Refuse(w, status, body.Error)
 		return
 	}
-	httpjson.WriteError(w, code, message)
+	httpjson.Write(w, status, body)
 }
 
 // allowedHost reports whether a Host header names loopback or one of hosts, with any port. An empty name is allowed:

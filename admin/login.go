@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/internal/apitypes"
 	"qserver/internal/routes"
 )
 
@@ -87,7 +88,7 @@ func (s *Server) authenticatePassword(w http.ResponseWriter, r *http.Request) (f
 	}
 	if err != nil {
 		message := "the password could not be checked: " + err.Error() + "; try again later"
-		writeError(w, r, http.StatusServiceUnavailable, message)
+		refuse(w, r, http.StatusServiceUnavailable, apitypes.CodeUnavailable, message)
 		return from, false
 	}
 
@@ -196,6 +197,9 @@ func (s *Server) checkPermission(w http.ResponseWriter, r *http.Request, from se
 	if route.Audit != "" {
 		s.audit().Denied(route.Audit, from.Name, r, why)
 	}
-	writeError(w, r, http.StatusForbidden, why)
+
+	refusal := apitypes.Refusal(apitypes.CodeForbidden, why)
+	refusal.Permission = needed.String()
+	writeErrorBody(w, r, http.StatusForbidden, refusal)
 	return false
 }

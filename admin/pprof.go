@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"strings"
+
+	"qserver/internal/apitypes"
 )
 
 const pprofPrefix = "/debug/pprof/"
@@ -14,7 +16,7 @@ func (s *Server) servePprof(w http.ResponseWriter, r *http.Request) {
 	handler := pprof.Index
 	switch strings.TrimPrefix(r.URL.Path, pprofPrefix) {
 	case "cmdline":
-		writeError(w, r, http.StatusNotFound, "no such endpoint")
+		refuse(w, r, http.StatusNotFound, apitypes.CodeUnsupported, "no such endpoint")
 		return
 	case "profile":
 		handler = pprof.Profile

@@ -138,7 +138,10 @@ func TestPreviewProgressThroughFollower(t *testing.T) {
 			return response.Body
 		}
 
-		for want, result := range map[string]error{`{"count":7}`: nil, `{"error":"boom"}`: errors.New("boom")} {
+		for want, result := range map[string]error{
+			`{"count":7}`: nil,
+			`{"error":"boom","code":"unavailable","applied":"no"}`: errors.New("boom"),
+		} {
 			body := awaitProgress()
 			outcome <- result
 			if got, err := io.ReadAll(body); string(got) != want+"\n" {

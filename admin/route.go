@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"qserver/access"
+	"qserver/internal/apitypes"
 	"qserver/internal/routes"
 )
 
@@ -170,7 +171,7 @@ func (s *Server) handlerOf(route endpoint) http.Handler {
 func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 	backend := s.attached.Load()
 	if backend == nil {
-		writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
+		refuse(w, r, http.StatusServiceUnavailable, apitypes.CodeRecovering, s.recoveryProgress())
 		return
 	}
 
@@ -180,5 +181,5 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.
 func writeNoRoute(w http.ResponseWriter, r *http.Request, route endpoint) {
 	status, why := route.Refusal(w.Header())
-	writeError(w, r, status, why)
+	refuse(w, r, status, apitypes.CodeUnsupported, why)
 }

@@ -97,7 +97,7 @@ func TestLongRequests(t *testing.T) {
 		time.Sleep(time.Second)
 		send("GET /api/v1/queues/mail/messages", "", `{"messages":[],"searched":0}`, time.Second)
 		<-counted
-		send("POST /api/v1/queues/mail/actions", `{"do": "move", "state": "delayed", "to": "mail", "expect": 2}`, `{"error":"the messages have changed: 1 match now","count":1}`, 181*time.Second)
+		send("POST /api/v1/queues/mail/actions", `{"do": "move", "state": "delayed", "to": "mail", "expect": 2}`, `{"error":"the messages have changed: 1 match now","count":1,"code":"selection_outdated","applied":"no"}`, 181*time.Second)
 	})
 }
 

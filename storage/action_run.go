@@ -158,7 +158,7 @@ func (s *Store) checkActionStartLocked(req *ActionRequest, change *bulkChange, c
 	// By now a delete of ready or delayed messages is in runningDeletes, which protects the jobs that producers update.
 	// If it is missing, a change of master has cleared the list, and the delete is no longer safe.
 	if change.deletesReadyOrDelayed() && !slices.Contains(s.actions.runningDeletes, change) {
-		return errSelectionExpired
+		return ErrSelectionExpired
 	}
 
 	// A redrive needs as many slaves as an enqueue does. Refuse it now, since it would only wait once it runs.

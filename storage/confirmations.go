@@ -27,7 +27,8 @@ const (
 	updatedIDsKept    = 50_000  // of all confirmations
 )
 
-var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter, "+
+// ErrSelectionExpired is returned for an action whose ActionRequest.Selection is not valid. It wraps ErrBadAction.
+var ErrSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter, "+
 	"or was lost in a restart or failover; nothing was changed; select the messages again", ErrBadAction)
 
 // confirmation is the result of a count, kept in memory until an action is decided. The index lock guards it. A
@@ -135,7 +136,7 @@ func (as *actions) expireConfirmationsLocked() {
 	})
 }
 
-// confirmationLocked looks up the confirmation for the token in req.Selection. It returns errSelectionExpired if the
+// confirmationLocked looks up the confirmation for the token in req.Selection. It returns ErrSelectionExpired if the
 // token is unknown, or was issued for another queue, state or filter.
 func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error) {
 	as.expireConfirmationsLocked()
@@ -151,7 +152,7 @@ func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error)
 			return confirm, nil
 		}
 	}
-	return nil, errSelectionExpired
+	return nil, ErrSelectionExpired
 }
 
 // planAction returns the change that req asks for, and a confirmation, which remembers the selected messages and tracks
@@ -198,7 +199,7 @@ func (s *Store) limitRequestToPreview(req *ActionRequest, preview *confirmation)
 	}
 }
 
-// currentConfirmation returns the confirmation for req's token, or errSelectionExpired if it is no longer valid.
+// currentConfirmation returns the confirmation for req's token, or ErrSelectionExpired if it is no longer valid.
 func (s *Store) currentConfirmation(req *ActionRequest) (*confirmation, error) {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -208,7 +209,7 @@ func (s *Store) currentConfirmation(req *ActionRequest) (*confirmation, error) {
 		return nil, err
 	}
 	if confirm.outdated { // there has been another master since the preview
-		return nil, errSelectionExpired
+		return nil, ErrSelectionExpired
 	}
 	return confirm, nil
 }
@@ -220,7 +221,7 @@ func (change *bulkChange) deletesReadyOrDelayed() bool {
 
 // protectUpdatedJobs keeps a bulk delete of ready or delayed messages from removing jobs that the operator never
 // selected. Such a job appears when a producer overwrites a selected message by its job key. Other kinds of change are
-// left alone. It returns errSelectionExpired if confirm has lost track of the overwritten messages.
+// left alone. It returns ErrSelectionExpired if confirm has lost track of the overwritten messages.
 //
 // It takes the index lock. Call forgetDeleteLocked when the delete ends or fails to start.
 func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) error {
@@ -232,7 +233,7 @@ func (s *Store) protectUpdatedJobs(change *bulkChange, confirm *confirmation) er
 	defer s.indexMu.Unlock()
 
 	if confirm.updatedIDs == nil || !slices.Contains(s.actions.confirmations, confirm) {
-		return errSelectionExpired
+		return ErrSelectionExpired
 	}
 
 	// Spare the messages that were overwritten so far. For later updates, admitUpdateLocked consults runningDeletes.

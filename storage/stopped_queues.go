@@ -17,8 +17,8 @@ import (
 // rereadEvery is the pause before a failed read is repeated.
 const rereadEvery = 5 * time.Second
 
-// errQueueStopped is wrapped by the error of a read whose queue is stopped.
-var errQueueStopped = errors.New("the disk cannot read this queue")
+// ErrQueueStopped is wrapped by the error of a read whose queue is stopped.
+var ErrQueueStopped = errors.New("the disk cannot read this queue")
 
 // queueStop is the failed read that has stopped a queue.
 type queueStop struct {
@@ -28,7 +28,7 @@ type queueStop struct {
 }
 
 // refusal returns the error for a read of the stopped queue.
-func (s *queueStop) refusal() error { return fmt.Errorf("%w: %w", errQueueStopped, s.cause) }
+func (s *queueStop) refusal() error { return fmt.Errorf("%w: %w", ErrQueueStopped, s.cause) }
 
 // readQueue runs read, which reads waiting messages of q from the tree, and handles its failure. It makes up to
 // ioAttempts attempts, or none if q is stopped. read may be called again later, on another goroutine, so it must change
@@ -52,7 +52,7 @@ func readQueue[T any](cm *committer, q *queue.Queue, read func() (T, error)) (re
 	})
 }
 
-// checkNotStopped returns an error that wraps errQueueStopped if q is stopped.
+// checkNotStopped returns an error that wraps ErrQueueStopped if q is stopped.
 func (cm *committer) checkNotStopped(q *queue.Queue) error {
 	cm.indexMu.Lock()
 	defer cm.indexMu.Unlock()
@@ -98,7 +98,7 @@ func (cm *committer) firstStoppedLocked() (name string) {
 // unlessStopped returns err, or nil if it only says that a queue is stopped. A get finds nothing in such a queue, as in
 // a paused one, because an error would keep its worker from asking the next queue.
 func unlessStopped(err error) error {
-	if errors.Is(err, errQueueStopped) {
+	if errors.Is(err, ErrQueueStopped) {
 		return nil
 	}
 	return err

@@ -33,8 +33,7 @@ func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 		}
 
 		// The status has been sent, so the error becomes the last line.
-		message := validUTF8(err.Error())
-		p.writeLine(apitypes.Error{Error: message})
+		p.writeLine(errorToJSON(p.req.Method, err))
 		return alreadyResponded{err}
 	}
 

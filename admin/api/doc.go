@@ -9,7 +9,7 @@
 //	endpoint function    parses the request (request.go), calls the store, and writes the response or returns an error
 //
 // Response fields end in their unit (age_ms, uptime_ms, bytes), or in _total for counters that only grow. Fields may be
-// added, but are never renamed. Errors have the form {"error": "…"}.
+// added, but are never renamed. Errors have the form {"error": "…", "code": "…", "applied": "…"}.
 //
 // Long lists are encoded row by row, so that a client that stops reading ties up little memory.
 package api

@@ -137,6 +137,9 @@ func (r *request) endDeliveries(
 			continue // stale
 		}
 		if err != nil {
+			if count > 0 {
+				err = interrupted{err}
+			}
 			commitErr := session.Commit() // for the deliveries that have already ended
 			return 0, errors.Join(err, commitErr)
 		}

@@ -12,31 +12,67 @@ import (
 
 // These types classify the errors of a request. statusOf maps them to HTTP status codes.
 type (
-	badRequest       struct{ error } // the request is invalid
-	notFound         struct{ error } // the resource does not exist
-	conflict         struct{ error } // the current state does not allow the request
-	permissionDenied struct{ error } // the sender lacks a permission
+	badRequest struct{ error } // the request is invalid
+	notFound   struct{ error } // the resource does not exist
+	conflict   struct{ error } // the current state does not allow the request
 )
 
+// permissionDenied says that the sender lacks a permission.
+type permissionDenied struct {
+	error
+	permission string
+}
+
 func (e badRequest) Unwrap() error { return e.error }
+
+// interrupted is the error of a request that has made some of its changes, and cannot tell the client which.
+type interrupted struct{ error }
+
+func (e interrupted) Unwrap() error { return e.error }
 
 var errNoAction = notFound{errors.New("no such action, or the server has restarted since it began")}
 
 // alreadyResponded is the error of an endpoint that has already written its response. Handler.ServeHTTP only audits it.
 type alreadyResponded struct{ error }
 
-// writeError writes err as a JSON response with the matching status code.
-func writeError(w http.ResponseWriter, err error) {
-	response := apitypes.Error{Error: validUTF8(err.Error())}
-
-	if changed, ok := errors.AsType[*storage.ChangedError](err); ok {
-		response.Count = &changed.Now
-	}
+// writeError writes err as a JSON response with the matching status code. method is that of the request.
+func writeError(w http.ResponseWriter, method string, err error) {
+	response := errorToJSON(method, err)
 	if errors.Is(err, storage.ErrNoMemory) {
 		response.Error += ": remove unused queues, settings or recurring jobs, or raise the server's -memory"
 	}
 
 	WriteJSON(w, statusOf(err), response)
+}
+
+// errorToJSON describes the error of a request with the given method. It goes by the error's type, never by its text.
+func errorToJSON(method string, err error) apitypes.Error {
+	response := apitypes.NewError(statusOf(err), validUTF8(err.Error()))
+
+	if denied, ok := errors.AsType[permissionDenied](err); ok {
+		response.Permission = denied.permission
+	}
+	if changed, ok := errors.AsType[*storage.ChangedError](err); ok {
+		response.Count = &changed.Now
+	}
+	if response.Count != nil || errors.Is(err, storage.ErrSelectionExpired) {
+		response.Code = apitypes.CodeSelectionOutdated
+	}
+
+	switch {
+	case errors.Is(err, storage.ErrUnknownOutcome), hasErrorType[interrupted](err): // whatever else it wraps
+		response.Applied = apitypes.AppliedUnknown
+	case method == http.MethodGet, isAnyError(err, refusals...):
+		response.Applied = apitypes.AppliedNo
+	}
+	return response
+}
+
+// refusals are the errors with status 503 that precede any change. After any other, the outcome counts as unknown.
+var refusals = []error{
+	storage.ErrDiskFull, storage.ErrDiskHangs, storage.ErrFewSlaves, storage.ErrNoMemory, storage.ErrFailed,
+	storage.ErrDeposed, storage.ErrClosed, storage.ErrFilesRemoved, storage.ErrQueueStopped, storage.ErrTooLarge,
+	errNoHistory,
 }
 
 // statusOf returns the HTTP status code for err, or 503 for an unknown error.

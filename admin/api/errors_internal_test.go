@@ -11,7 +11,7 @@ import (
 
 func TestOutOfMemoryNamesTheRemedy(t *testing.T) {
 	w := httptest.NewRecorder()
-	writeError(w, storage.ErrNoMemory)
+	writeError(w, http.MethodPost, storage.ErrNoMemory)
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), `"out of memory: remove unused queues`) {
 		t.Errorf("ErrNoMemory: got %d %s, want 503 with advice to remove unused queues", w.Code, w.Body)
 	}

@@ -120,7 +120,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if match.Audit != "" {
 			req.audit(match.Audit, err)
 		}
-		writeError(w, err)
+		writeError(w, r.Method, err)
 		return
 	}
 
@@ -129,7 +129,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		req.audit(match.Audit, err)
 	}
 	if err != nil && !hasErrorType[alreadyResponded](err) {
-		writeError(w, err)
+		writeError(w, r.Method, err)
 	}
 }
 
@@ -159,7 +159,7 @@ func (r *request) needsAudit(match routes.Match, err error) bool {
 // writeNoRoute writes the error for an unknown endpoint or an unsupported method.
 func writeNoRoute(w http.ResponseWriter, match routes.Match) {
 	status, reason := match.Refusal(w.Header())
-	httpjson.WriteError(w, status, reason)
+	httpjson.Refuse(w, status, apitypes.CodeUnsupported, reason)
 }
 
 // authorize returns an error if the sender lacks the endpoint's permission for the queue or pattern in the path. If the
@@ -193,7 +193,7 @@ func (r *request) authorize(match routes.Match) error {
 // forbidden returns the error for a missing permission. queues says what it was needed for, such as "queue mail".
 func (r *request) forbidden(need access.Right, queues string) error {
 	err := fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Rights)
-	return permissionDenied{err}
+	return permissionDenied{err, need.String()}
 }
 
 // checkPermission returns an error if the sender lacks a permission for queue. Use it for queues that the path does not

@@ -438,7 +438,7 @@ components:
               by: {type: string, description: "who requested the pause; replaced by the user name if authenticated"}
               until: {type: string, description: "an RFC 3339 timestamp, or a duration from now"}
   responses:
-    Error: {description: "the request failed; it may still have taken effect if `ids` is present or the outcome is unknown", content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}}
+    Error: {description: "the request failed; `applied` says whether it has taken effect", content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}}
     Health: {description: health, content: {application/json: {schema: {$ref: "#/components/schemas/Health"}}}}
     Me: {description: the user, content: {application/json: {schema: {$ref: "#/components/schemas/Me"}}}}
     Status: {description: this server, content: {application/json: {schema: {$ref: "#/components/schemas/Status"}}}}
@@ -536,9 +536,38 @@ components:
     Error:
       type: object
       additionalProperties: false
+      description: "`code` and `applied` are absent only if the server or its leader runs a release before 1.8"
       required: [error]
       properties:
-        error: {type: string}
+        error: {type: string, description: "a text for people, which may change"}
+        code:
+          type: string
+          description: |
+            Why the request failed. Later versions may add codes: treat one that you do not know as `failed`.
+
+            - `invalid`: the request is malformed, or a value is out of range
+            - `unsupported`: the server has no such endpoint or method
+            - `unauthenticated`: the login is missing, wrong or revoked
+            - `forbidden`: the user lacks a permission, or the request is a cross-site write
+            - `not_found`: the queue, message or other object does not exist
+            - `conflict`: the current state does not allow the request, as when a queue is full
+            - `selection_outdated`: an action's `selection` or `expect` no longer holds; count the messages again
+            - `wrong_server`: this server is a slave, is not the leader, or does not accept the host name
+            - `recovering`: the server has not opened its data yet
+            - `leader_changing`: the request was forwarded to a node that does not lead yet, or no longer does
+            - `no_leader`: no leader was elected while the request waited
+            - `not_promoted`: the server has declined a promotion, and remains a slave
+            - `unavailable`: the server cannot serve the request now, as when its disk is full
+            - `failed`: any other failure, such as a lost response from the leader
+        applied:
+          enum: ["no", partly, unknown]
+          description: |
+            Whether the request has taken effect. Treat a missing value as `unknown`.
+
+            - `no`: nothing has changed, so the request is safe to repeat
+            - `partly`: the messages in `ids` are stored, and no others
+            - `unknown`: it may have taken effect, or may still do so; any messages in `ids` are stored
+        permission: {type: string, description: "the permission that the user lacks"}
         count: {type: integer, description: "the current number of matches, when an action returns 409"}
         ids: {type: array, items: {type: integer}, description: "IDs of the messages stored before a stream failed"}
     Health: {type: object, additionalProperties: false, required: [status], properties: {status: {enum: [ok, unavailable]}, error: {type: string}, advice: {type: string}}}

@@ -123,7 +123,13 @@ func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
 	reason := validUTF8(err.Error())
 	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, reason)
 
-	response := apitypes.Error{Error: failure.Error(), IDs: ids}
+	response := errorToJSON(r.Method, err)
+	response.Error = failure.Error()
+	response.IDs = ids
+	if response.Applied == apitypes.AppliedNo { // otherwise, later lines may be stored too
+		response.Applied = apitypes.AppliedPartly
+	}
+
 	WriteJSON(r.w, statusOf(err), response)
 	return alreadyResponded{failure}
 }

@@ -9,7 +9,6 @@ package metrics
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -21,6 +20,8 @@ import (
 
 	"qserver/access"
 	"qserver/admin/turns"
+	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/joblog"
 	"qserver/internal/storewait"
 	"qserver/storage"
@@ -107,13 +108,13 @@ func Handler(options Options) http.Handler {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
-		writeError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: GET, HEAD")
+		httpjson.WriteError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: GET, HEAD")
 		return
 	}
 
 	queueFilter, err := parseFilter(r.URL.Query()["queue"])
 	if err != nil {
-		writeError(w, http.StatusBadRequest, err.Error())
+		httpjson.WriteError(w, http.StatusBadRequest, err.Error())
 		return
 	}
 
@@ -141,7 +142,7 @@ func (h *handler) serveWithQueues(
 		defer func() { <-h.scrapes }()
 	default:
 		message := fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes)
-		writeError(w, http.StatusServiceUnavailable, message)
+		httpjson.Refuse(w, http.StatusServiceUnavailable, apitypes.CodeUnavailable, message)
 		return
 	}
 
@@ -150,7 +151,7 @@ func (h *handler) serveWithQueues(
 
 	var tables queueTables
 	if err := h.collectQueues(ctx, source, queueFilter, &tables); err != nil {
-		writeError(w, http.StatusServiceUnavailable,
+		httpjson.Refuse(w, http.StatusServiceUnavailable, apitypes.CodeUnavailable,
 			"listing the queues took too long: request fewer queues, or use a simpler expression")
 		return
 	}
@@ -231,11 +232,4 @@ func (o *Options) source() Source {
 		return nil
 	}
 	return o.Store()
-}
-
-// writeError writes a JSON error response, in the same format as the API.
-func writeError(w http.ResponseWriter, code int, message string) {
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(map[string]string{"error": message})
 }

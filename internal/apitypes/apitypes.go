@@ -3,10 +3,3 @@
 //
 // Each file covers one area of the API. Start with [Queue], [Message] and [Status].
 package apitypes
-
-// Error is the body of an error response.
-type Error struct {
-	Error string   `json:"error"`
-	Count *int64   `json:"count,omitempty"`
-	IDs   []uint64 `json:"ids,omitempty"`
-}

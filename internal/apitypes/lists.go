@@ -51,6 +51,7 @@ type CountLine struct {
 	Count
 	Progress *CountProgress `json:"progress,omitempty"`
 	Error    string         `json:"error,omitempty"`
+	Code     string         `json:"code,omitempty"` // of Error
 }
 
 // CountProgress tells how far a count has come.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"qserver/internal/apitypes"
 )
 
 // Write responds with value as JSON, followed by a newline. It panics if value cannot be marshaled.
@@ -23,9 +25,14 @@ func Write(w http.ResponseWriter, status int, value any) {
 	w.Write(body) // fails only if the client has disconnected
 }
 
-// WriteError responds with {"error": text}.
+// WriteError responds with an error whose code and outcome follow from status. See apitypes.NewError.
 func WriteError(w http.ResponseWriter, status int, text string) {
-	Write(w, status, map[string]string{"error": text})
+	Write(w, status, apitypes.NewError(status, text))
+}
+
+// Refuse responds with an error which promises that the request has changed nothing.
+func Refuse(w http.ResponseWriter, status int, code, text string) {
+	Write(w, status, apitypes.Refusal(code, text))
 }
 
 // AllowMethods reports whether the request uses one of the methods. If not, it responds with 405.

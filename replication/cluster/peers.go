@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
 	"qserver/internal/relay"
 	"qserver/storage"
@@ -62,7 +63,7 @@ func (n *Node) serveForwardedAPI(w http.ResponseWriter, r *http.Request, followe
 	n.mu.Unlock()
 
 	if api == nil {
-		respond(w, errors.New("this server is starting"))
+		httpjson.Refuse(w, http.StatusConflict, apitypes.CodeLeaderChanging, "this server is starting")
 		return
 	}
 
@@ -92,18 +93,29 @@ func (n *Node) serveJoin(w http.ResponseWriter, r *http.Request) {
 
 // respond replies with {} if err is nil, and otherwise with err and the HTTP status for its kind.
 func respond(w http.ResponseWriter, err error) {
-	switch {
-	case err == nil:
+	if err == nil {
 		httpjson.Write(w, http.StatusOK, struct{}{})
-	case errors.Is(err, storage.ErrUnknownOutcome):
-		httpjson.WriteError(w, http.StatusGatewayTimeout, err.Error())
-	case errors.Is(err, ErrCopy):
-		httpjson.WriteError(w, http.StatusGone, err.Error())
-	case errors.Is(err, ErrNotLeader):
-		httpjson.WriteError(w, http.StatusMisdirectedRequest, err.Error())
-	default:
-		httpjson.WriteError(w, http.StatusConflict, err.Error())
+		return
 	}
+
+	status := http.StatusConflict
+	switch {
+	case errors.Is(err, storage.ErrUnknownOutcome):
+		status = http.StatusGatewayTimeout
+	case errors.Is(err, ErrCopy):
+		status = http.StatusGone
+	case errors.Is(err, ErrNotLeader):
+		status = http.StatusMisdirectedRequest
+	}
+
+	response := apitypes.NewError(status, err.Error())
+	if errors.Is(err, ErrNoLeader) {
+		response.Code = apitypes.CodeNoLeader
+	}
+	if relayed, ok := errors.AsType[remoteError](err); ok && relayed.code != "" {
+		response.Code = relayed.code
+	}
+	httpjson.Write(w, status, response)
 }
 
 // maxPeerJSONBytes limits the size of a request or response from another node.
@@ -168,16 +180,20 @@ func responseError(address string, status int, body []byte) error {
 		return fmt.Errorf("%s: %w", address, ErrUnsupported)
 	}
 
-	var refused struct{ Error string }
+	var refused apitypes.Error
 	_ = json.Unmarshal(body, &refused) // a body that is not JSON leaves the text empty
 
-	switch status {
-	case http.StatusGone:
-		return remoteError{text: refused.Error, kind: ErrCopy}
-	case http.StatusGatewayTimeout:
-		return remoteError{text: refused.Error, kind: storage.ErrUnknownOutcome}
+	err := remoteError{text: refused.Error, code: refused.Code}
+	mayBeApplied := refused.Code != "" && refused.Applied != apitypes.AppliedNo
+	switch {
+	case status == http.StatusGatewayTimeout, mayBeApplied:
+		err.kind = storage.ErrUnknownOutcome
+	case status == http.StatusGone:
+		err.kind = ErrCopy
+	default:
+		err.text = address + ": " + err.text
 	}
-	return fmt.Errorf("%s: %s", address, refused.Error)
+	return err
 }
 
 // shortNetError shortens a network error for operators, by stripping the URL, the network operation and the system

@@ -45,7 +45,8 @@ func (i *Info) problem() string {
 // remoteError is another node's error: its sentence, and the kind that its HTTP status stands for.
 type remoteError struct {
 	text string
-	kind error
+	kind error  // may be nil
+	code string // as in apitypes.Error; older releases send none
 }
 
 func (e remoteError) Error() string { return e.text }

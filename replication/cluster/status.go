@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
 	"qserver/internal/shell"
 	records "qserver/storage/queue"
@@ -485,7 +486,8 @@ func (n *Node) Leader() http.Handler {
 		leaderAddress := n.awaitLeader(r.Context(), wasLeader)
 		switch leaderAddress {
 		case "":
-			refuse(w, r, http.StatusServiceUnavailable, ErrNoLeader.Error()+": qserver cluster shows why")
+			refuse(w, r, http.StatusServiceUnavailable,
+				apitypes.Refusal(apitypes.CodeNoLeader, ErrNoLeader.Error()+": qserver cluster shows why"))
 		case n.Address: // this node was elected while the request waited
 			n.handler().ServeHTTP(w, r)
 		default:
@@ -505,22 +507,23 @@ func forwardTo(roundTripper http.RoundTripper, address string) http.Handler {
 		},
 		ModifyResponse: endEventStreamOnCancel,
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			refuse(w, r, http.StatusBadGateway, "the leader is not responding: "+err.Error())
+			const status = http.StatusBadGateway
+			refuse(w, r, status, apitypes.NewError(status, "the leader is not responding: "+err.Error()))
 		},
 	}
 }
 
 // refuse sends an error in the endpoint's format: Kyoto Tycoon's tab-separated values under /rpc/, and otherwise JSON.
-func refuse(w http.ResponseWriter, r *http.Request, status int, text string) {
+func refuse(w http.ResponseWriter, r *http.Request, status int, body apitypes.Error) {
 	if !strings.HasPrefix(r.URL.Path, "/rpc/") {
-		httpjson.WriteError(w, status, text)
+		httpjson.Write(w, status, body)
 		return
 	}
 
 	w.Header().Set("Content-Type", "text/tab-separated-values")
 	w.WriteHeader(status)
 
-	withoutSeparators := strings.NewReplacer("\t", " ", "\n", " ").Replace(text)
+	withoutSeparators := strings.NewReplacer("\t", " ", "\n", " ").Replace(body.Error)
 	fmt.Fprintf(w, "ERROR\t%s\n", withoutSeparators)
 }
 

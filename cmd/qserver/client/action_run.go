@@ -215,16 +215,7 @@ func (c *bulkCommand) performWithoutPreview(ctx context.Context, request *bulkRe
 
 // selectionOutdated reports whether the server did not start an action because it has forgotten the preview, or because
 // the messages were too many to list and their number has grown.
-func selectionOutdated(err error) bool {
-	refused, ok := errors.AsType[*remote.RefusedError](err)
-	if !ok {
-		return false
-	}
-
-	countChanged := refused.Count != nil
-	expired := strings.Contains(refused.Text, "selection has expired")
-	return countChanged || expired
-}
+func selectionOutdated(err error) bool { return remote.RefusedAs(err, apitypes.CodeSelectionOutdated) }
 
 // perform runs request on the server and prints its result. previewed is the number of messages that the user saw.
 func (c *bulkCommand) perform(ctx context.Context, request *bulkRequest, previewed int64) error {

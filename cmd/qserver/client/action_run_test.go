@@ -68,7 +68,8 @@ func busyServer(t *testing.T, refusal, result string) (address string) {
 }
 
 func TestYesOutlivesItsSelectionAndSaysSo(t *testing.T) {
-	const expired = `{"error": "the selection has expired; nothing was changed"}`
+	const expired = `{"error": "the selection has expired; nothing was changed",
+		"code": "selection_outdated", "applied": "no"}`
 	const want = "not limited by a preview"
 	for _, tt := range []struct {
 		refusal, result string
@@ -76,7 +77,8 @@ func TestYesOutlivesItsSelectionAndSaysSo(t *testing.T) {
 	}{
 		{expired, `{"done": 2, "ended": true}`, nil},
 		{expired, `{"done": 2, "failed": 1, "ended": true}`, errSkipped},
-		{`{"error": "2 messages match now", "count": 2}`, `{"done": 2, "ended": true}`, nil},
+		{`{"error": "2 messages match now", "count": 2, "code": "selection_outdated", "applied": "no"}`,
+			`{"done": 2, "ended": true}`, nil},
 	} {
 		var stderr strings.Builder
 		err := move(t.Context(), []string{"a", "b", "-yes", "-admin", busyServer(t, tt.refusal, tt.result)}, nil, io.Discard, &stderr)

@@ -59,7 +59,11 @@ func readCount(response io.Reader, report func(step string, done, total int64)) 
 		}
 
 		if line.Error != "" {
-			refused := &remote.RefusedError{Text: cli.PrintableLines(line.Error)}
+			refused := &remote.RefusedError{
+				Text:    cli.PrintableLines(line.Error),
+				Code:    cmp.Or(line.Code, apitypes.CodeUnavailable),
+				Applied: apitypes.AppliedNo,
+			}
 			return apitypes.Count{}, cli.WithCode(cli.ExitNotDone, refused)
 		}
 		if line.Progress == nil { // the last line, which has the result

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -34,12 +33,6 @@ func groupLimitFlag(to *json.RawMessage) func(string) error {
 		*to = fmt.Appendf(nil, "%q", limit)
 		return err
 	}
-}
-
-// isUnknownStateError reports whether err is an older server's refusal of the state waiting or live.
-func isUnknownStateError(err error) bool {
-	refused, ok := errors.AsType[*remote.RefusedError](err)
-	return ok && strings.Contains(refused.Text, "unknown state")
 }
 
 // checkGroupFilter returns an error if group is not nil and the server cannot select by message group. An older server

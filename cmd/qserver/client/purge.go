@@ -58,7 +58,7 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 // server is too old to select both states at once, it runs one action for each.
 func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
 	err := c.run(ctx, &bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter})
-	if isUnknownStateError(err) {
+	if lacksOption(err) {
 		return c.purgeEachState(ctx, selected)
 	}
 	if err != nil {

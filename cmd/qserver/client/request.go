@@ -7,12 +7,14 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
 )
 
 const serverHelp = `  -admin ADDRESS   HTTP address or URL of the server (QSERVER_ADMIN, or 127.0.0.1:1978),
@@ -122,6 +124,11 @@ func firstRows[T any](rows []T, limit int) []T {
 func refusedWith(err error, status int) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
 	return ok && refused.Status == status
+}
+
+// lacksOption reports whether err is from an older server that has the endpoint, but not one of the request's options.
+func lacksOption(err error) bool {
+	return refusedWith(err, http.StatusBadRequest) && remote.RefusedAs(err, apitypes.CodeUnsupported)
 }
 
 // tooOldError returns an error that says that the server is too old for a task, such as "count job classes".

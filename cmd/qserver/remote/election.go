@@ -2,11 +2,10 @@ package remote
 
 import (
 	"context"
-	"errors"
 	"net/http"
-	"strings"
 	"time"
 
+	"qserver/internal/apitypes"
 	"qserver/replication"
 )
 
@@ -37,27 +36,12 @@ func openAtLeader(
 // leaderNotReady reports whether a request found no leader, or was forwarded to a node that does not lead yet, or no
 // longer does. Such a request had no effect.
 func leaderNotReady(ctx context.Context, err error) bool {
-	refused, ok := errors.AsType[*RefusedError](err)
-	if !ok {
-		return false
-	}
-	if len(refused.IDs) > 0 {
-		return false // some messages were enqueued, which a retry would duplicate
-	}
-
-	_, text, _ := strings.Cut(refused.Text, ": ") // after the address
-	switch text {
-	case "no leader":
-		return refused.Status == http.StatusServiceUnavailable
-	case "no leader: qserver cluster shows why":
+	if RefusedAs(err, apitypes.CodeNoLeader) {
 		// There has been no leader for a while, as when a new cluster's last node starts. Commands that display the
 		// server's state report such an outage, instead of waiting for a leader.
-		waitsForLeader := ctx.Value(reportsOutages{}) == nil
-		return refused.Status == http.StatusServiceUnavailable && waitsForLeader
-	case "this server is starting":
-		return refused.Status == http.StatusConflict
+		return ctx.Value(reportsOutages{}) == nil
 	}
-	return false
+	return RefusedAs(err, apitypes.CodeLeaderChanging)
 }
 
 type reportsOutages struct{}

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
 	"qserver/internal/routes"
 	"qserver/replication"
-	"qserver/storage"
 )
 
 // ErrNoNode matches the error of a request that no node of a list has served. Such a request has changed nothing.
@@ -110,15 +110,10 @@ func mayTryAnotherNode(err error, read bool) bool {
 
 // refusedAtEntry reports whether a node has refused a request because of its own state, before it acted on it.
 func refusedAtEntry(refused *RefusedError) bool {
-	if len(refused.IDs) > 0 || strings.Contains(refused.Text, storage.ErrUnknownOutcome.Error()) {
-		return false // another node could duplicate what this one has done
-	}
-
-	_, text, _ := strings.Cut(refused.Text, ": ") // after the address
-	recovering := refused.Status == http.StatusServiceUnavailable && strings.HasPrefix(text, "recovery")
-	loginRefused := refused.loginRefused || refused.Status == http.StatusUnauthorized // its users may be outdated
-	readOnly := refused.Status == http.StatusMisdirectedRequest
-	return recovering || loginRefused || readOnly || leaderNotReady(context.Background(), refused)
+	return RefusedAs(refused,
+		apitypes.CodeRecovering, apitypes.CodeWrongServer, apitypes.CodeLeaderChanging, apitypes.CodeNoLeader,
+		apitypes.CodeUnauthenticated, // its users may be outdated
+	)
 }
 
 // noNodeError lists each node's error. It wraps the most telling one, which determines the exit code.

@@ -72,7 +72,7 @@ func TestRequestIsRepeatedOnlyIfSafe(t *testing.T) {
 		{"outdated users", change, respond(401, `{"error":"wrong password"}`), 0},
 		{"recovering", change, respond(503, `{"error":"recovery: 40 %"}`), 0},
 		{"slave", change, respond(421, `{"error":"read-only"}`), 0},
-		{"deposed", change, respond(421, `{"error":"outcome unknown: read-only"}`), cli.ExitNotDone},
+		{"deposed", change, respond(421, `{"error":"outcome unknown: read-only"}`), cli.ExitUnavailable},
 		{"partly stored", change, respond(421, `{"error":"read-only","ids":[1]}`), cli.ExitNotDone},
 		{"unknown outcome", change, respond(503, `{"error":"outcome unknown: no leader"}`), cli.ExitUnavailable},
 		{"change without a leader's response", change, respond(502, `{"error":"not responding"}`), cli.ExitUnavailable},

@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"strings"
 	"time"
 
-	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
 	"qserver/replication"
 	"qserver/storage"
 )
@@ -139,7 +138,10 @@ func (s *instance) checkCanFollow(
 // switchMaster makes a slave follow a different master. The caller holds replica.changeMu.
 func (s *instance) switchMaster(store *storage.Store, oldMaster, address string) error {
 	if err := s.changeRoleFile(oldMaster, address); err != nil {
-		return err
+		if errors.Is(err, errExiting) {
+			return err
+		}
+		return refusal(http.StatusInternalServerError, "%v", err)
 	}
 
 	s.stopFollowing()
@@ -249,7 +251,7 @@ func (s *instance) promotePeer(
 	}
 
 	notPromoted := refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, promoteErr)
-	if !connected || saysItRemainsSlave(address, promoteErr) {
+	if !connected || saysItRemainsSlave(promoteErr) {
 		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
@@ -261,7 +263,7 @@ func (s *instance) promotePeer(
 		return peer.Epoch, nil
 	}
 
-	if roleKnown && peer.Role == "slave" && isFinalRefusal(address, promoteErr) {
+	if roleKnown && peer.Role == "slave" && isFinalRefusal(promoteErr) {
 		return 0, s.undoSwitchover(store, notPromoted)
 	}
 
@@ -271,32 +273,15 @@ func (s *instance) promotePeer(
 		unknownOutcome(http.StatusBadGateway), address, promoteErr, switchoverAdvice(address))
 }
 
-// saysItRemainsSlave reports whether err is the response with which the server at address declines a promotion and
-// stays a slave. Asking for its role as well could fail, because it may be reopening its data.
-func saysItRemainsSlave(address string, err error) bool {
+// saysItRemainsSlave reports whether err is the response with which a server declines a promotion and stays a slave.
+// Asking for its role as well could fail, because it may be reopening its data.
+func saysItRemainsSlave(err error) bool { return remote.RefusedAs(err, apitypes.CodeNotPromoted) }
+
+// isFinalRefusal reports whether err, the result of asking a server for a promotion, shows that neither this request
+// nor a restart will make it a master.
+func isFinalRefusal(err error) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
-	if !ok || !isFinalRefusal(address, err) {
-		return false
-	}
-
-	mayBeMaster := refused.Status == http.StatusConflict // a master declines in the same words
-	return !mayBeMaster && strings.HasPrefix(refused.Text, address+": not promoted:")
-}
-
-// isFinalRefusal reports whether err, the result of asking the server at address for a promotion, shows that neither
-// this request nor a restart will make it a master.
-func isFinalRefusal(address string, err error) bool {
-	refused, ok := errors.AsType[*remote.RefusedError](err)
-	mayHaveTakenEffect := cli.ExitCode(err) == cli.ExitUnavailable
-	if !ok || mayHaveTakenEffect {
-		return false
-	}
-
-	// Up to 1.6, a slave keeps a master's role file if only the fsync of its directory has failed. The errors of the
-	// earlier steps name that file. Later releases restore it, and begin their response with "not promoted".
-	saveFailed := strings.HasPrefix(refused.Text, address+": save the role")
-	namesRoleFile := strings.Contains(refused.Text, "/.role-") || strings.Contains(refused.Text, "/role:")
-	return !saveFailed || namesRoleFile
+	return ok && refused.Applied == apitypes.AppliedNo
 }
 
 // requestPromotion sends a forced promotion to the server at address. Even with an error, it reports whether a
@@ -334,7 +319,7 @@ func (s *instance) resumeAsMaster(store *storage.Store, cause error) error {
 	if err := s.promoteStore(store); err != nil {
 		return s.exitToRestart(asMaster, fmt.Errorf("%w; resume writes: %w", cause, err))
 	}
-	return fmt.Errorf("%w; this server remains the master", cause)
+	return refusal(httpStatusOf(cause), "%v; this server remains the master", cause)
 }
 
 // waitForSlave waits until a slave has all records up to lsn on disk. name is the slave's -sid. It fails at once if

@@ -4,14 +4,15 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"qserver/admin"
-	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
 	"qserver/replication"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -39,6 +40,9 @@ func TestSnapshotBlocksPromotion(t *testing.T) {
 			_, err := slave.promote(slave.store, force)
 			if slave.store.Master() == noMaster {
 				t.Fatalf("promote: got a master (error %v), want the server to remain a slave", err)
+			}
+			if code := roleErrorToJSON(err).Code; code != apitypes.CodeNotPromoted {
+				t.Errorf("%v has the code %q, want not_promoted", err, code)
 			}
 			if status := httpStatusOf(err); status != http.StatusServiceUnavailable {
 				t.Errorf("promote: got status %d (%v), want 503", status, err)
@@ -90,20 +94,42 @@ func newStoppedSlave(t *testing.T) *instance {
 	}
 }
 
-// TestRefusalsOfOlderRelease uses the responses of a 1.6 slave that cannot save its role.
-func TestRefusalsOfOlderRelease(t *testing.T) {
-	for step, want := range map[string]bool{"write /data/.role-123": true, "remove /data/role": true, "sync /data": false} {
-		text := "q2:1978: save the role in the data directory: " + step + ": input/output error"
-		if got := isFinalRefusal("q2:1978", &remote.RefusedError{Text: text}); got != want {
-			t.Errorf("isFinalRefusal(%q) = %v, want %v", text, got, want)
-		}
-	}
-}
+func TestWhichRefusalsLetTheMasterResume(t *testing.T) {
+	const save = "save the role in the data directory: "
+	for _, tt := range []struct {
+		status              int
+		text, code, applied string
+		final, remainsSlave bool
+	}{
+		{503, "reworded", "not_promoted", "no", true, true},
+		{500, "data directory /outcome unknown", "not_promoted", "no", true, true},
+		{500, "not promoted: /role:", "failed", "unknown", false, false},
+		{500, "not promoted:", "not_promoted", "", false, false},
+		{500, "not promoted:", "from_the_future", "no", true, false},
 
-// TestUnknownOutcomeIsNoFinalRefusal covers a slave that has exited with a role file that may not be durable.
-func TestUnknownOutcomeIsNoFinalRefusal(t *testing.T) {
-	refused := &remote.RefusedError{Text: "q2:1978: outcome unknown: save the role in the data directory: sync /data"}
-	if isFinalRefusal("q2:1978", cli.WithCode(cli.ExitUnavailable, refused)) {
-		t.Errorf("%q counts as a final refusal", refused)
+		// 1.7
+		{503, "not promoted: this server is reopening its data", "", "", true, true},
+		{500, "not promoted: " + save + "sync /data: input/output error", "", "", true, true},
+		{409, "not promoted: this server is already a master, in epoch 1", "", "", true, false},
+		{500, "outcome unknown: " + save + "sync /data: input/output error", "", "", false, false},
+
+		// 1.6
+		{500, save + "write /data/.role-123: input/output error", "", "", true, false},
+		{500, save + "remove /data/role: input/output error", "", "", true, false},
+		{500, save + "sync /data: input/output error", "", "", false, false},
+	} {
+		slave := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			replication.WriteJSON(w, tt.status, apitypes.Error{Error: tt.text, Code: tt.code, Applied: tt.applied})
+		}))
+		client := replication.Client{Address: slave.Listener.Addr().String()}
+		err := remote.Ask(t.Context(), client, http.MethodPost, replication.PromotePath, nil, new(any))
+		slave.Close()
+
+		if got := isFinalRefusal(err); got != tt.final {
+			t.Errorf("%+v: isFinalRefusal = %v", tt, got)
+		}
+		if got := saysItRemainsSlave(err); got != tt.remainsSlave {
+			t.Errorf("%+v: saysItRemainsSlave = %v", tt, got)
+		}
 	}
 }

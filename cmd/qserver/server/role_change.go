@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 	"qserver/storage/ulog"
 )
@@ -107,4 +108,10 @@ func (s *instance) exitToRestart(nextRole string, cause error) error {
 }
 
 // unknownOutcome returns the error by which a client recognizes that the roles may have changed despite a failure.
-func unknownOutcome(status int) error { return refusal(status, "%v", storage.ErrUnknownOutcome) }
+func unknownOutcome(status int) error {
+	return &roleError{status, apitypes.Error{
+		Error:   storage.ErrUnknownOutcome.Error(),
+		Code:    apitypes.CodeFailed,
+		Applied: apitypes.AppliedUnknown,
+	}}
+}

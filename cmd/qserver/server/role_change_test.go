@@ -18,6 +18,8 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
+	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/peerdial"
 	"qserver/internal/testsupport/harness"
 	"qserver/replication"
@@ -219,7 +221,7 @@ func TestSwitchoverToReopeningSlave(t *testing.T) {
 		if r.URL.Path == replication.StatusPath {
 			panic(http.ErrAbortHandler)
 		}
-		replication.WriteError(w, http.StatusServiceUnavailable, "not promoted: this server is reopening its data")
+		httpjson.Refuse(w, http.StatusServiceUnavailable, apitypes.CodeNotPromoted, "this server is reopening its data")
 	}))
 	defer reopening.Close()
 
