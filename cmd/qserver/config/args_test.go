@@ -34,6 +34,10 @@ func TestParseArgs(t *testing.T) {
 		{"dashes", []string{"---"}, nil, nil, "bad flag syntax: ---"},
 		{"dash in a text", []string{"— Ann", "−5", "a–b", "--", "–log"}, nil,
 			[]string{"— Ann", "−5", "a–b", "–log"}, ""},
+		{"dash before no flag's name", []string{"—Ann", "ー", "ーa=b", "log"}, nil,
+			[]string{"—Ann", "ー", "ーa=b", "log"}, ""},
+		{"dash before a flag's name", []string{"—max–held=5"}, nil, nil,
+			`"—max–held" has a dash that is not a hyphen: retype the flag, or put an argument after --`},
 		{"help", []string{"a", "-insecure", "-help"}, nil, nil, flag.ErrHelp.Error()},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
