@@ -246,7 +246,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Pattern"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/patterns/{pattern}/resume:
     parameters: [{$ref: "#/components/parameters/pattern"}]
-    post: {summary: "Resume a pattern (requires maintain)", responses: {"200": {$ref: "#/components/responses/Pattern"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {summary: "Resume a pattern (requires maintain)", description: "Pauses of single queues and of longer patterns remain; /api/v1/settings lists them.", responses: {"200": {$ref: "#/components/responses/Pattern"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/settings:
     get:
       summary: "List the explicit settings of all queues and patterns (requires count)"

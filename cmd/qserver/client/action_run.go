@@ -13,6 +13,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/internal/terminal"
+	"qserver/storage/settings"
 )
 
 const dryRunHelp = `  -dry-run         show the selected messages and change nothing, even with -yes
@@ -21,6 +22,7 @@ const dryRunHelp = `  -dry-run         show the selected messages and change not
 // bulkCommand runs the action of purge, move, redrive or retries, and holds the flags that they share.
 type bulkCommand struct {
 	server         *remote.Server
+	names          nameCheck
 	queue          string
 	yes            bool // also set for an action that needs no confirmation
 	dryRun         bool
@@ -40,6 +42,12 @@ func bulkFlags(command string, environ []string, stdout, stderr io.Writer) (*fla
 	flags.BoolVar(&bulk.yes, "yes", false, "")
 	flags.BoolVar(&bulk.dryRun, "dry-run", false, "")
 	return flags, bulk
+}
+
+// parse is cli.Parse for the flags that bulkFlags has returned with c.
+func (c *bulkCommand) parse(flags *flag.FlagSet, args []string, operandNames ...string) ([]string, error) {
+	c.names = newNameCheck(c.server, args, c.stderr)
+	return cli.Parse(flags, args, operandNames...)
 }
 
 // skipsConfirmation reports whether the action runs without a confirmation.
@@ -75,7 +83,7 @@ func (c *bulkCommand) run(ctx context.Context, request *bulkRequest) error {
 	return c.runConfirmed(ctx, request)
 }
 
-// prepare validates the request's destination and resolves its filters. It returns an error if the server is too old
+// prepare validates the request's queues and resolves its filters. It returns an error if the server is too old
 // for a filter and would ignore it.
 func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	if strings.Contains(request.To, "*") {
@@ -83,6 +91,11 @@ func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	}
 
 	if err := request.checkIDCount(); err != nil {
+		return err
+	}
+
+	err := c.names.refuseAmbiguous(ctx, settings.Scope{Name: c.queue}, settings.Scope{Name: request.To})
+	if err != nil {
 		return err
 	}
 

@@ -18,6 +18,7 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/internal/textfile"
 	"qserver/internal/value"
+	"qserver/storage/settings"
 )
 
 const cronPath = "/api/v1/cron"
@@ -59,7 +60,7 @@ Common flags:
 
 // cron implements qserver cron, which lists and changes recurring jobs. The first argument is the action, which
 // determines the other flags and operands.
-func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	action := ""
 	if len(args) > 0 {
 		action = args[0]
@@ -76,6 +77,11 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	case "add":
 		name, schedule, err := parseSchedule(flags, args)
 		if err != nil {
+			return err
+		}
+
+		queue := settings.Scope{Name: flags.Lookup("queue").Value.String()}
+		if err := newNameCheck(server, args, stderr).refuseAmbiguous(ctx, queue); err != nil {
 			return err
 		}
 		return changeSchedule(ctx, server, action, name, schedule, *asJSON, stdout)

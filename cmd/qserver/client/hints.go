@@ -18,8 +18,8 @@ import (
 // commandLine returns a qserver command line, quoted so that it is safe to paste into a shell.
 func commandLine(subcommand, operand string, flags ...string) string {
 	words := append([]string{operand}, flags...)
-	if strings.HasPrefix(value.PlainDashes(operand), "-") {
-		// The operand would be taken for a flag, so move it to the end, after "--".
+	if strings.HasPrefix(value.PlainDashes(operand), "-") || strings.Contains(operand, ",") {
+		// The operand would be taken for a flag or a list, so move it to the end, after "--".
 		words = append(words[1:], "--", operand)
 	}
 

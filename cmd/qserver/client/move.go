@@ -40,7 +40,7 @@ func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	flags.StringVar(&request.State, "state", "ready", "")
 	flags.Func("group-limit", "", groupLimitFlag(&request.GroupLimit))
 
-	operands, err := cli.Parse(flags, args, "QUEUE", "TO")
+	operands, err := bulk.parse(flags, args, "QUEUE", "TO")
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -14,6 +16,7 @@ import (
 	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/storage/settings"
 )
 
 func pauseCommand() cli.Command {
@@ -27,6 +30,7 @@ acknowledge the messages they hold. By default, producers are not affected.
   qserver pause mail -reason 'deploy 42' -for 30m
   qserver pause 'mail.*'       every queue with the prefix mail.
 
+` + oneQueueHelp + `
   -reason TEXT     reason to show in qserver status
   -for DURATION    resume automatically after this long
   -what reserve|enqueue|both
@@ -44,6 +48,9 @@ func resumeCommand() cli.Command {
 		Short: "resume a paused queue",
 		Help: `Resumes a paused queue or pattern. Waiting workers receive messages immediately.
 
+Resuming a pattern ends only that pattern's pause, and names the queues and longer patterns that
+stay paused. A queue cannot be resumed while a pattern pauses it.
+
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: resume,
@@ -51,7 +58,7 @@ func resumeCommand() cli.Command {
 }
 
 // pause implements qserver pause, which stops the deliveries, the enqueues or both for a queue or a pattern of queues.
-func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, server, asJSON := commonFlags("pause", environ)
 	var request apitypes.PauseRequest
 	flags.StringVar(&request.What, "what", "reserve", "")
@@ -72,29 +79,84 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	if duration > 0 {
 		request.Until = duration.String()
 	}
-	return changePause(ctx, server, operands[0], "pause", request, *asJSON, stdout)
+
+	scope, err := parseScope(operands[0])
+	if err != nil {
+		return cli.UsageError("pause: %w", err)
+	}
+	names := newNameCheck(server, args, stderr)
+	if err := names.refuseAmbiguous(ctx, scope); err != nil {
+		return err
+	}
+
+	if err := changePause(ctx, server, scope, "pause", request, *asJSON, stdout); err != nil {
+		return err
+	}
+	names.warnUnused(ctx, scope)
+	return nil
 }
 
 // resume implements qserver resume, which ends the pause of a queue or a pattern of queues.
-func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func resume(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, server, asJSON := commonFlags("resume", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
 
-	return changePause(ctx, server, operands[0], "resume", nil, *asJSON, stdout)
+	scope, err := parseScope(operands[0])
+	if err != nil {
+		return cli.UsageError("resume: %w", err)
+	}
+	names := newNameCheck(server, args, stderr)
+	if err := names.refuseAmbiguous(ctx, scope); err != nil {
+		return err
+	}
+
+	if err := changePause(ctx, server, scope, "resume", nil, *asJSON, stdout); err != nil {
+		return err
+	}
+	names.warnUnused(ctx, scope)
+	if scope.Prefix {
+		warnStillPaused(ctx, server, scope.Name, stderr)
+	}
+	return nil
+}
+
+// warnStillPaused names the queues and patterns with this prefix that have a pause of their own.
+func warnStillPaused(ctx context.Context, server *remote.Server, prefix string, stderr io.Writer) {
+	ctx, cancel := context.WithTimeout(ctx, warningTimeout)
+	defer cancel()
+
+	entries, err := fetchList[apitypes.OwnSettings](ctx, server, "/api/v1/settings", "settings")
+	if err != nil {
+		warn(stderr, "cannot check for other pauses: %s", cli.Printable(err.Error()))
+		return
+	}
+
+	paused := 0
+	for _, entry := range entries {
+		name, _ := url.PathUnescape(entry.NameEscaped)
+		if entry.Paused == nil || !strings.HasPrefix(name, prefix) {
+			continue
+		}
+
+		paused++
+		if paused <= maxWarnings {
+			warn(stderr, "%s stays %s; to end that pause, run: %s",
+				cli.Quoted(name), wording.Pause(entry.Paused), commandLine("resume", name))
+		}
+	}
+	if paused > maxWarnings {
+		warn(stderr, "%d pauses remain in all; qserver set lists them", paused)
+	}
 }
 
 // changePause pauses or resumes a queue or pattern, and prints its new state. action is "pause" or "resume".
 func changePause(
-	ctx context.Context, server *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer,
+	ctx context.Context, server *remote.Server, scope settings.Scope, action string, body any,
+	asJSON bool, stdout io.Writer,
 ) error {
-	scope, err := parseScope(queue)
-	if err != nil {
-		return cli.UsageError("%s: %w", action, err)
-	}
-
 	raw, err := requestJSON(ctx, server, http.MethodPost, scopePath(scope, action), body)
 	if err != nil {
 		return err
@@ -103,7 +165,7 @@ func changePause(
 		return json.NewEncoder(stdout).Encode(raw)
 	}
 
-	return writePauseState(stdout, queue, raw)
+	return writePauseState(stdout, scope.String(), raw)
 }
 
 // writePauseState decodes the response to a pause or resume, and prints the state of the queue or pattern.

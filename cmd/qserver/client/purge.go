@@ -25,6 +25,7 @@ qserver redrive QUEUE -delete.
 
 With -class, -search or -group, only ready and delayed messages are deleted: running jobs continue.
 
+` + oneQueueHelp + `
 ` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
   -yes             skip confirmation
 ` + dryRunHelp + serverHelp + `  -json            print JSON, as in /api/v1
@@ -42,7 +43,7 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	selected.registerIgnoreCaseFlag(flags)
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 
-	operands, err := cli.Parse(flags, args, "QUEUE")
+	operands, err := bulk.parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}

@@ -83,6 +83,9 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return err
 	}
 
+	// A producer may create a queue of any name, and may lack the permission to look it up.
+	newNameCheck(server, args, stderr).warnAmbiguous(queue)
+
 	var target putTarget = httpTarget{server: server, queue: queue}
 	if *followUp {
 		workerTarget, err := newFollowUpTarget(flags, environ, queue)

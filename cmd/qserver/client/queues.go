@@ -44,7 +44,7 @@ attempts and the number of retries.
 
 // queues implements qserver queues, which lists the queues with their counts and problems. An operand such as mail.*
 // selects names by prefix, and any other by substring.
-func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func queues(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, server, asJSON := commonFlags("queues", environ)
 	sort := flags.String("sort", "name", "")
 	limit := 0
@@ -57,6 +57,9 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	rows, summary, err := fetchQueues(ctx, server, queueListQuery(*sort, operands), limit)
 	if err != nil {
 		return err
+	}
+	if len(rows) == 0 && len(operands) == 1 {
+		newNameCheck(server, args, stderr).warnAmbiguous(strings.TrimSuffix(operands[0], "*"))
 	}
 
 	if *asJSON {

@@ -11,6 +11,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/storage/settings"
 )
 
 func redriveCommand() cli.Command {
@@ -53,7 +54,7 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	remove := flags.Bool("delete", false, "")
 	stop := flags.Bool("stop", false, "")
 
-	operands, err := cli.Parse(flags, args, "QUEUE")
+	operands, err := bulk.parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
@@ -64,7 +65,16 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		if err := cli.OnlyFlags(flags, "redrive -stop", allowedFlags); err != nil {
 			return err
 		}
-		return stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout)
+
+		scope := settings.Scope{Name: bulk.queue}
+		if err := bulk.names.refuseAmbiguous(ctx, scope); err != nil {
+			return err
+		}
+		if err := stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout); err != nil {
+			return err
+		}
+		bulk.names.warnUnused(ctx, scope)
+		return nil
 	}
 
 	request.Do = redriveAction(&request, *remove)

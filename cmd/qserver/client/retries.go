@@ -57,7 +57,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	limit := 0
 	flags.Func("n", "", cli.Number(&limit, 0))
 
-	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	operands, err := bulk.parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}

@@ -56,6 +56,7 @@ Limits (when one is reached, set returns NOT_STORED or get returns nothing):
 
 Use "none" to disable a limit or default inherited from a pattern.
 
+` + oneQueueHelp + `
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: set,
@@ -64,7 +65,7 @@ Use "none" to disable a limit or default inherited from a pattern.
 
 // set implements qserver set. Without operands, it lists all explicit settings. Given a queue or pattern, it applies
 // any NAME=VALUE operands to it, and prints the settings that are then in effect.
-func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func set(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, server, asJSON := commonFlags("set", environ)
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
@@ -79,10 +80,20 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		return err
 	}
 
-	raw, err := patchOrGetSettings(ctx, server, scope, operands[1:])
+	assignments := operands[1:]
+	names := newNameCheck(server, args, stderr)
+	if len(assignments) > 0 {
+		if err := names.refuseAmbiguous(ctx, scope); err != nil {
+			return err
+		}
+	}
+
+	raw, err := patchOrGetSettings(ctx, server, scope, assignments)
 	if err != nil {
 		return err
 	}
+	defer names.warnUnused(ctx, scope) // after the output
+
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(raw)
 	}

@@ -1,0 +1,137 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/storage/settings"
+)
+
+const oneQueueHelp = `QUEUE is not a list. A name with a comma is refused unless that queue is in use, or the name
+follows --.
+`
+
+const (
+	maxWarnings    = 10               // of one kind, for one command
+	warningTimeout = 10 * time.Second // for all the requests that only serve these warnings
+)
+
+// nameCheck catches queue names that do not mean what the user thinks. The server accepts "mail,news", "mail*" and a
+// misspelling as the name of a new queue, so a command would succeed without touching the intended one.
+//
+// A name is trusted if its queue is in use. It is not enough that the queue exists, because an earlier mistaken pause
+// creates it.
+type nameCheck struct {
+	server  *remote.Server
+	stderr  io.Writer
+	literal bool // the command line has "--", so no name is refused
+}
+
+func newNameCheck(server *remote.Server, args []string, stderr io.Writer) nameCheck {
+	return nameCheck{server: server, stderr: stderr, literal: slices.Contains(args, "--")}
+}
+
+// ambiguity says how a name that looks like a list or a pattern is read. It returns "" for any other name.
+func ambiguity(scope settings.Scope) string {
+	switch {
+	case strings.Contains(scope.Name, ","):
+		return cli.Quoted(scope.String()) + " is read as one name, not as a list"
+	case strings.Contains(scope.Name, "*"):
+		return cli.Quoted(scope.String()) + " is read as one name, not as a pattern"
+	}
+	return ""
+}
+
+// refuseAmbiguous returns an error for an ambiguous name that is not in use. Call it before a change. Other names cost
+// no request.
+func (c nameCheck) refuseAmbiguous(ctx context.Context, scopes ...settings.Scope) error {
+	for _, scope := range scopes {
+		if c.literal || ambiguity(scope) == "" {
+			continue
+		}
+
+		used, err := c.inUse(ctx, scope)
+		switch {
+		case refusedWith(err, http.StatusForbidden): // the change itself may be permitted
+			c.warnAmbiguous(scope.Name)
+		case err != nil:
+			return err
+		case !used:
+			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s, and no such queue is in use, so nothing was changed: "+
+				"name one queue at a time or, if you mean this name, add -- after the flags", ambiguity(scope)))
+		}
+	}
+	return nil
+}
+
+// warnAmbiguous warns of an ambiguous name without asking the server.
+func (c nameCheck) warnAmbiguous(name string) {
+	if text := ambiguity(settings.Scope{Name: name}); text != "" && !c.literal {
+		warn(c.stderr, "%s; if you mean this name, add -- after the flags", text)
+	}
+}
+
+// warnUnused warns of names and patterns that match no queue in use. Call it after the command has done its work, so
+// that it delays no change. It is silent if the server does not tell.
+func (c nameCheck) warnUnused(ctx context.Context, scopes ...settings.Scope) {
+	ctx, cancel := context.WithTimeout(ctx, warningTimeout)
+	defer cancel()
+
+	warnings := 0
+	for _, scope := range scopes {
+		used, err := c.inUse(ctx, scope)
+		if err != nil {
+			return
+		}
+		if used {
+			continue
+		}
+
+		if warnings == maxWarnings {
+			warn(c.stderr, "more names match no queue in use; qserver queues lists the queues")
+			return
+		}
+		warnings++
+
+		if text := ambiguity(scope); text != "" {
+			warn(c.stderr, "%s, and no such queue is in use", text)
+		} else {
+			warn(c.stderr, "no queue in use matches %s; unless it is new or idle, check the name",
+				cli.Quoted(scope.String()))
+		}
+	}
+}
+
+// inUse reports whether a queue has had a message or has a worker, or whether a pattern matches any queue.
+func (c nameCheck) inUse(ctx context.Context, scope settings.Scope) (bool, error) {
+	if scope.Name == "" { // all queues
+		return true, nil
+	}
+
+	if scope.Prefix {
+		var page struct{ Queues []apitypes.Queue }
+		uri := withQuery("/api/v1/queues", url.Values{"prefix": {scope.Name}, "limit": {"1"}})
+		err := c.server.Send(ctx, http.MethodGet, uri, nil, &page)
+		return len(page.Queues) > 0, err
+	}
+
+	var queue apitypes.Queue
+	err := c.server.Send(ctx, http.MethodGet, queuePath(scope.Name, ""), nil, &queue)
+	if refusedWith(err, http.StatusNotFound) {
+		return false, nil
+	}
+	return queue.EnqueuedTotal > 0 || queue.Items > 0 || queue.Dead > 0 || queue.Waiters > 0, err
+}
+
+func warn(stderr io.Writer, format string, args ...any) {
+	fmt.Fprintln(stderr, "qserver: warning:", fmt.Sprintf(format, args...))
+}
