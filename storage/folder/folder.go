@@ -55,9 +55,12 @@ func Classify(err error) error {
 // process ID. The operating system releases it when the process exits or crashes.
 type Lock struct{ f *os.File }
 
+// LockPath returns the path of dir's lock file, which is modified whenever the lock is acquired.
+func LockPath(dir string) string { return filepath.Join(dir, lockFile) }
+
 // Acquire locks dir without waiting. If the directory is in use, the error wraps ErrInUse and names the process.
 func Acquire(dir string) (*Lock, error) {
-	path := filepath.Join(dir, lockFile)
+	path := LockPath(dir)
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, Classify(err)

@@ -49,6 +49,8 @@ The second command installs the bundle in /etc/qserver, checks it, and starts th
   -update               give an installed node the bundle's users, CA and settings.yaml, all or
                         nothing, and reload it. It says if the node needs a restart, keeps the
                         node's own settings, and refuses an older bundle or another cluster's
+  -dry-run              with -update: check and report the update, but change nothing
+  -json                 with -update: print JSON, with the fields "changed" and "needs_restart"
 
 Without -update, neither command replaces a secret or an edited file. Data is never replaced.
 See docs/production.md and docs/init.md.
@@ -77,6 +79,9 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	node := flags.String("node", "", "")
 	root := flags.String("root", "", "")
 	isUpdate := flags.Bool("update", false, "")
+	var options updateOptions
+	flags.BoolVar(&options.dryRun, "dry-run", false, "")
+	flags.BoolVar(&options.asJSON, "json", false, "")
 
 	hosts, err := cli.ParseOperands(flags, args)
 	if err != nil {
@@ -88,9 +93,12 @@ func run(ctx context.Context, args []string, stdin *os.File, out reporter) error
 	if err := checkUsage(flags, given, hosts); err != nil {
 		return err
 	}
+	if (options.dryRun || options.asJSON) && !*isUpdate {
+		return cli.UsageError("init: -dry-run and -json need -node and -update; nothing was changed")
+	}
 
 	if given["node"] {
-		err = runOnNode(ctx, *node, *root, *isUpdate, stdin, out)
+		err = runOnNode(ctx, *node, *root, *isUpdate, options, stdin, out)
 	} else {
 		change := planChange{
 			hosts:          hosts,
@@ -125,7 +133,7 @@ func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) erro
 	switch {
 	case given["node"] && describesCluster:
 		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, " +
-			"and takes only -root and -update (qserver init -help)")
+			"and takes only -root, -update, -dry-run and -json (qserver init -help)")
 	case given["root"] && !given["node"]:
 		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
 	case given["update"] && !given["node"]:
@@ -146,7 +154,9 @@ func isBoolean(word string) bool {
 // install under, or "" for a system-wide installation. isUpdate is the flag -update.
 //
 // stdin supplies the bundle: the list of hosts and their secrets, written by an earlier qserver init.
-func runOnNode(ctx context.Context, node, root string, isUpdate bool, stdin *os.File, out reporter) error {
+func runOnNode(
+	ctx context.Context, node, root string, isUpdate bool, options updateOptions, stdin *os.File, out reporter,
+) error {
 	if term.IsTerminal(int(stdin.Fd())) {
 		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
 	}
@@ -181,7 +191,7 @@ func runOnNode(ctx context.Context, node, root string, isUpdate bool, stdin *os.
 	defer unlock()
 
 	if isUpdate {
-		return update(ctx, setupBundle, node, localMachine, out)
+		return update(ctx, setupBundle, node, localMachine, options, out)
 	}
 	return install(ctx, setupBundle, node, localMachine, out)
 }

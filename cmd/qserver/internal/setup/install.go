@@ -38,7 +38,7 @@ func install(ctx context.Context, setupBundle *bundle, node string, target *mach
 	if keepConfig {
 		err = checkKeptConfiguration(ctx, target, existing.config, missingSettings, setupBundle.Settings, out)
 	} else {
-		err = replaceConfiguration(ctx, target, existing.config, newConfig)
+		err = replaceConfiguration(ctx, target, existing.config, newConfig, out)
 	}
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func checkKeptConfiguration(
 	ctx context.Context, target *machine, kept installedConfiguration, missing, shared []string, out reporter,
 ) error {
 	path := target.configPath(configFile)
-	if err := target.checkConfig(ctx, path); err != nil {
+	if err := target.checkConfig(ctx, path, out); err != nil {
 		return err
 	}
 
@@ -268,7 +268,9 @@ func (f installedFiles) checkNodeAndRevision(setupBundle *bundle, node string, k
 }
 
 // replaceConfiguration makes text the machine's configuration, but only after qserver config has accepted it.
-func replaceConfiguration(ctx context.Context, target *machine, old installedConfiguration, text string) error {
+func replaceConfiguration(
+	ctx context.Context, target *machine, old installedConfiguration, text string, out reporter,
+) error {
 	candidate := target.configPath(candidateFile)
 	if err := writeFile(candidate, []byte(text), 0o644, ownGroup); err != nil {
 		return err
@@ -278,7 +280,7 @@ func replaceConfiguration(ctx context.Context, target *machine, old installedCon
 	if err := old.changeTo(text).markRestart(candidate); err != nil {
 		return err
 	}
-	if err := target.checkConfig(ctx, candidate); err != nil {
+	if err := target.checkConfig(ctx, candidate, out); err != nil {
 		return err
 	}
 

@@ -187,10 +187,13 @@ func (m *machine) write(name string, content []byte) error {
 	return writeFile(m.configPath(name), content, mode, group)
 }
 
-// checkConfig runs qserver config as the service's user, without the caller's environment. flags override the file.
-func (m *machine) checkConfig(ctx context.Context, file string, flags ...string) error {
+// checkConfig runs qserver config as the service's user, without the caller's environment, and then in the service's
+// sandbox. flags override the file.
+func (m *machine) checkConfig(ctx context.Context, file string, out reporter, flags ...string) error {
+	args := append([]string{"config", file}, flags...)
+
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, m.program, append([]string{"config", file}, flags...)...)
+	cmd := exec.CommandContext(ctx, m.program, args...)
 	cmd.Dir = "/"
 	cmd.Env = []string{}
 	cmd.Stderr = &stderr
@@ -198,7 +201,7 @@ func (m *machine) checkConfig(ctx context.Context, file string, flags ...string)
 
 	err := cmd.Run()
 	if err == nil {
-		return nil
+		return m.checkInSandbox(ctx, args, out)
 	}
 
 	status := cli.ExitConfig

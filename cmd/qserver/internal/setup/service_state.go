@@ -2,33 +2,40 @@ package setup
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"qserver/storage/folder"
 )
 
-type servicePhase int
+type servicePhase string
 
 const (
-	serviceUnmanaged servicePhase = iota // there is no systemd service, so nothing is known of the server
-	serviceStopped
-	serviceStarting
-	serviceRunning
+	serviceUnmanaged servicePhase = "unmanaged" // there is no systemd service
+	serviceStopped   servicePhase = "stopped"
+	serviceStarting  servicePhase = "starting"
+	serviceRunning   servicePhase = "running"
 )
 
 // serviceState is what systemd knows of the server.
 type serviceState struct {
 	phase   servicePhase
-	started time.Time // when the process of a running server started
+	started time.Time // when a running server started, or an unmanaged one last did; otherwise zero
 }
 
 // serviceState asks systemd whether the server runs, and since when.
 func (m *machine) serviceState(ctx context.Context) (serviceState, error) {
 	if !m.systemd {
-		return serviceState{phase: serviceUnmanaged}, nil
+		started, err := m.lastStart()
+		return serviceState{phase: serviceUnmanaged, started: started}, err
 	}
 
 	output, err := systemctlOutput(ctx, "show", "--property=ActiveState,MainPID,ExecMainStartTimestampMonotonic")
@@ -54,6 +61,32 @@ func (m *machine) serviceState(ctx context.Context) (serviceState, error) {
 		return serviceState{}, fmt.Errorf("read the service's start time: %w", err)
 	}
 	return serviceState{phase: serviceRunning, started: started}, nil
+}
+
+// lastStart returns when a server last locked the configured data directory, or zero if none has.
+func (m *machine) lastStart() (time.Time, error) {
+	installed, err := readConfiguration(m.configPath(configFile))
+	if err != nil {
+		return time.Time{}, err
+	}
+
+	values, _ := parseValues(configFile, installed.ownText) // planUpdate has checked it
+	data := values["data"]
+	if !filepath.IsAbs(data) {
+		data = m.configPath(data)
+	}
+
+	// A cluster node may reopen its store while it runs, but locks its own subdirectory only once.
+	for _, dir := range []string{filepath.Join(data, folder.ClusterName), data} {
+		info, err := os.Stat(folder.LockPath(dir))
+		if err == nil {
+			return info.ModTime(), nil
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			return time.Time{}, err
+		}
+	}
+	return time.Time{}, nil
 }
 
 // parseMonotonicTime converts microseconds on the monotonic clock to a time. systemd's other timestamps have only whole

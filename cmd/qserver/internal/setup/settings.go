@@ -63,6 +63,19 @@ func checkSharedKey(key string) error {
 	return nil
 }
 
+// unsharedSettings returns the settings of a valid configuration file that could be shared, but whose keys are not
+// among the shared ones. Each is a line for the settingsFile.
+func unsharedSettings(text string, shared []string) (lines []string) {
+	entries, _ := config.ParseEntries(configFile, []byte(text))
+	for _, entry := range entries {
+		isShared := slices.ContainsFunc(shared, func(setting string) bool { return keyOf(setting) == entry.Key })
+		if !isShared && entry.Value != "" && checkSharedKey(entry.Key) == nil {
+			lines = append(lines, entry.Line)
+		}
+	}
+	return lines
+}
+
 // joinLines returns the lines as text, each with its line end.
 func joinLines(lines []string) string {
 	if len(lines) == 0 {

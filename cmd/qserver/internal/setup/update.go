@@ -2,19 +2,30 @@ package setup
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"slices"
-	"strings"
 
 	"qserver/cmd/qserver/cli"
 )
 
+// updateOptions are the flags -dry-run and -json.
+type updateOptions struct{ dryRun, asJSON bool }
+
 // update implements qserver init -node -update. It gives an installed node the bundle's users, CA and settings, and
 // reloads it. It keeps no record of what remains to be done: each run reloads, and looks whether a restart is due.
-func update(ctx context.Context, setupBundle *bundle, node string, target *machine, out reporter) error {
+func update(
+	ctx context.Context, setupBundle *bundle, node string, target *machine, options updateOptions, out reporter,
+) error {
+	stdout := out.stdout
+	if options.asJSON {
+		out.stdout = io.Discard
+	}
+
 	existing, err := compareInstalled(setupBundle, target)
 	if err != nil {
 		return err
@@ -25,25 +36,77 @@ func update(ctx context.Context, setupBundle *bundle, node string, target *machi
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
+	// A dry run stages the files too, so that it meets the same refusals.
 	files := &transaction{dir: target.configPath("")}
-	if err := change.stage(ctx, files, target); err != nil {
+	if err := change.stage(ctx, files, target, out); err != nil {
 		return errors.Join(fmt.Errorf("nothing was changed, because %w", err), files.finish())
 	}
 
-	state, err := commitAndReload(ctx, files, target, out)
-	if err != nil {
-		return errors.Join(err, files.finish())
+	var report updateReport
+	if options.dryRun {
+		report, err = change.discard(ctx, files, target)
+	} else {
+		report, err = change.apply(ctx, files, target, out)
 	}
-	if err := files.finish(); err != nil {
-		return fmt.Errorf("the update is installed, but repeat the command to clean up: %w", err)
+	if err != nil {
+		return err
 	}
 
-	change.print(node, setupBundle.Plan.Revision, out)
-	return reportService(target, state, change.config.needsRestart, out)
+	report.printChanges(out)
+	for _, warning := range change.warnings {
+		out.warn("%s", warning)
+	}
+
+	switch {
+	case report.Service == serviceStarting && options.dryRun:
+		return cli.WithCode(cli.ExitNotDone, errors.New("the service is still starting: repeat the command once it runs"))
+	case report.Service == serviceStarting:
+		return cli.WithCode(cli.ExitNotDone, errors.New("the update is installed, but the service is still starting, "+
+			"and may have read the previous files: repeat the command once it runs"))
+	case options.asJSON:
+		return json.NewEncoder(stdout).Encode(report)
+	}
+	report.printService(out)
+	return nil
+}
+
+// apply installs the staged files, and reloads the service.
+func (u *nodeUpdate) apply(
+	ctx context.Context, files *transaction, target *machine, out reporter,
+) (report updateReport, err error) {
+	state, err := commitAndReload(ctx, files, target, out)
+	if err != nil {
+		return report, errors.Join(err, files.finish())
+	}
+	if err := files.finish(); err != nil {
+		return report, fmt.Errorf("the update is installed, but repeat the command to clean up: %w", err)
+	}
+
+	report, err = u.report(target, state)
+	if err != nil {
+		err = fmt.Errorf("the update is installed, but repeat the command to see whether it needs a restart: %w", err)
+	}
+	return report, err
+}
+
+// discard removes the staged files, and predicts the result of apply.
+func (u *nodeUpdate) discard(ctx context.Context, files *transaction, target *machine) (updateReport, error) {
+	if err := files.finish(); err != nil {
+		return updateReport{}, err
+	}
+
+	state, err := target.serviceState(ctx)
+	if err != nil {
+		return updateReport{}, err
+	}
+
+	report, err := u.report(target, state)
+	report.DryRun = true
+	return report, err
 }
 
 // stage adds the changed files to the transaction, and checks that the server could start with them.
-func (u *nodeUpdate) stage(ctx context.Context, files *transaction, target *machine) error {
+func (u *nodeUpdate) stage(ctx context.Context, files *transaction, target *machine, out reporter) error {
 	if err := target.removeLeftovers(); err != nil {
 		return err
 	}
@@ -64,7 +127,7 @@ func (u *nodeUpdate) stage(ctx context.Context, files *transaction, target *mach
 	}
 
 	if _, changed := u.files[configFile]; !changed {
-		return target.checkConfig(ctx, target.configPath(configFile), flags...)
+		return target.checkConfig(ctx, target.configPath(configFile), out, flags...)
 	}
 
 	// Relative paths start at the configuration's directory, so the new one is checked under a second name there.
@@ -77,7 +140,7 @@ func (u *nodeUpdate) stage(ctx context.Context, files *transaction, target *mach
 	if err := u.config.markRestart(candidate); err != nil {
 		return err
 	}
-	return target.checkConfig(ctx, candidate, flags...)
+	return target.checkConfig(ctx, candidate, out, flags...)
 }
 
 // refuseLink returns an error if path is a symbolic link, which means that another tool manages the file.
@@ -128,51 +191,4 @@ func rollBack(files *transaction, cause error) error {
 			cause, err)
 	}
 	return fmt.Errorf("the node keeps its previous users, CA and settings, because %w", cause)
-}
-
-// print tells the operator what the update has changed, and what it has left alone.
-func (u *nodeUpdate) print(node string, revision int64, out reporter) {
-	changed := slices.Sorted(maps.Keys(u.files))
-	changed = slices.DeleteFunc(changed, func(name string) bool { return name == revisionFile })
-	if len(changed) == 0 {
-		out.printLine("%s needed no change for the bundle %s. "+
-			"If you have edited the setup directory since, run qserver init there first.",
-			node, describeRevision(revision))
-	} else {
-		out.printLine("Updated %s to the bundle %s: %s.", node, describeRevision(revision), strings.Join(changed, ", "))
-	}
-
-	for _, line := range slices.Concat(u.users, u.config.differences) {
-		out.printLine("  %s", line)
-	}
-	for _, warning := range u.warnings {
-		out.warn("%s", warning)
-	}
-}
-
-// reportService prints whether the server uses the installed files, or needs a restart. settingsChanged is true if this
-// run has changed settings that need one.
-func reportService(target *machine, state serviceState, settingsChanged bool, out reporter) error {
-	info, err := os.Stat(target.configPath(configFile))
-	if err != nil {
-		return fmt.Errorf("the update is installed, but repeat the command to see whether it needs a restart: %w", err)
-	}
-	changedAt := info.ModTime() // see markRestart
-
-	switch {
-	case state.phase == serviceUnmanaged:
-		out.printLine("No systemd service runs it. If the server is running, send it SIGHUP. "+
-			"Restart it if it started before %s, when its settings last changed.", formatTime(changedAt))
-	case state.phase == serviceStopped:
-		out.printLine("The service is not running. It will use the update when you start it: systemctl start qserver")
-	case state.phase == serviceStarting:
-		return cli.WithCode(cli.ExitNotDone, errors.New("the update is installed, but the service is still starting, "+
-			"and may have read the previous files: repeat the command once it runs"))
-	case settingsChanged || changedAt.After(state.started):
-		out.printLine("The service has reloaded its users and CA, but needs a restart for its settings. " +
-			"Restart it, one node at a time: systemctl restart qserver")
-	default:
-		out.printLine("The service has reloaded its users and CA, and needs no restart.")
-	}
-	return nil
 }

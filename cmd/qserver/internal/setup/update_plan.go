@@ -11,9 +11,13 @@ import (
 
 // nodeUpdate is what an update will do on a node.
 type nodeUpdate struct {
+	node     string
+	revision int64 // of the bundle
+
 	files    map[string][]byte // the new content of the files that change
 	config   configurationChange
 	users    []string // how the users change, such as "user ann: removed"
+	unshared []string // the node's own settings that could be in the bundle, but are not
 	warnings []string // about the node's own settings that stand in the bundle's way
 }
 
@@ -26,7 +30,7 @@ func planUpdate(setupBundle *bundle, node string, existing installedFiles, targe
 		return nil, err
 	}
 
-	change := &nodeUpdate{files: make(map[string][]byte)}
+	change := &nodeUpdate{node: node, revision: setupBundle.Plan.Revision, files: make(map[string][]byte)}
 	own, err := change.planConfiguration(setupBundle, node, existing.config, target)
 	if err != nil {
 		return nil, err
@@ -101,6 +105,13 @@ func (u *nodeUpdate) planConfiguration(
 		u.warn("%s has its own %q, which overrides %q in %s; "+
 			"to share the setting, delete that line and repeat the command",
 			path, key+": "+own[key], setting, settingsFile)
+	}
+
+	u.unshared = unsharedSettings(ownText, setupBundle.Settings)
+	if len(u.unshared) > 0 {
+		u.warn("%s has settings that the bundle lacks, so a replaced or rebuilt node would lack them too; "+
+			"unless they are only for this node, move these lines to %s in the setup directory, and run qserver init:\n  %s",
+			path, settingsFile, strings.Join(u.unshared, "\n  "))
 	}
 
 	if lacking := lackingHostSettings(own, generated); len(lacking) > 0 {

@@ -3,6 +3,7 @@ package setup
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -17,7 +18,7 @@ import (
 	"qserver/cmd/qserver/cli"
 )
 
-// testNode is the host q1 with its setup directory. Scripts stand in for qserver config and systemctl.
+// testNode is the host q1 with its setup directory. Scripts stand in for qserver config and systemd.
 type testNode struct {
 	t *testing.T
 	*machine
@@ -29,9 +30,24 @@ type testNode struct {
 const fakeSystemctl = `#!/bin/sh
 cd "$(dirname "$0")"
 case $1 in
-show) cat state ;;
+show)
+	case $2 in
+	*ReadWritePaths*) printf 'ReadWritePaths=/a /b\nReadOnlyPaths=\nRuntimeDirectory=qserver\n' ;;
+	*) cat state ;;
+	esac ;;
 reload) cat ../etc/qserver/users >loaded; [ ! -e refuse-reload ] ;;
 esac
+`
+
+// fakeSystemdRun records its arguments. If the file sandbox-error exists, the unit prints it and fails.
+const fakeSystemdRun = `#!/bin/sh
+cd "${0%/*}"
+echo "$@" >sandbox
+[ -e sandbox-error ] || exit 0
+for arg; do
+	case $arg in *StandardError=file:*) cat sandbox-error >"${arg#*file:}" ;; esac
+done
+exit 1
 `
 
 // fakeConfigCheck also fails unless it leads a process group, as it does in a session of its own.
@@ -50,6 +66,8 @@ func newTestNode(t *testing.T) *testNode {
 	n.must(n.makeDirectories())
 	n.must(os.WriteFile(n.program, []byte(fakeConfigCheck), 0o700))
 	n.must(os.WriteFile(filepath.Join(n.bin, "systemctl"), []byte(fakeSystemctl), 0o700))
+	n.must(os.WriteFile(filepath.Join(n.bin, "systemd-run"), []byte(fakeSystemdRun), 0o700))
+	n.must(os.Mkdir(filepath.Join(root, "run"), 0o700))
 	t.Setenv("PATH", n.bin+":"+os.Getenv("PATH"))
 	return n
 }
@@ -117,8 +135,16 @@ func (n *testNode) mustInstall(b *bundle) string {
 
 func (n *testNode) updateAs(node string, b *bundle) (string, error) {
 	var printed bytes.Buffer
-	err := update(n.t.Context(), b, node, n.machine, reporter{&printed, &printed})
+	err := update(n.t.Context(), b, node, n.machine, updateOptions{}, reporter{&printed, &printed})
 	return printed.String(), err
+}
+
+// updateJSON runs an update with -json, and returns its standard output.
+func (n *testNode) updateJSON(b *bundle, dryRun bool) (string, error) {
+	var stdout bytes.Buffer
+	options := updateOptions{dryRun: dryRun, asJSON: true}
+	err := update(n.t.Context(), b, "q1", n.machine, options, reporter{&stdout, io.Discard})
+	return stdout.String(), err
 }
 
 // mustUpdate updates the node from its setup directory, and checks that the output contains want.
@@ -197,6 +223,71 @@ func TestUpdateRemembersRestart(t *testing.T) {
 	wantText(t, "an update during the start", fmt.Sprint(err), "repeat the command once it runs")
 }
 
+func TestDryRunPredictsUpdate(t *testing.T) {
+	n := runningNode(t)
+	loaded := filepath.Join(n.bin, "loaded")
+	check := func(want string) {
+		t.Helper()
+		setupBundle := n.prepare()
+		before := n.files()
+		n.save(loaded, "")
+
+		predicted, err := n.updateJSON(setupBundle, true /* dryRun */)
+		n.must(err)
+		if after := n.files(); !maps.Equal(after, before) {
+			t.Errorf("the dry run left the files %q, want %q", after, before)
+		}
+		if read(t, loaded) != "" {
+			t.Error("the dry run reloaded the service")
+		}
+
+		got, err := n.updateJSON(setupBundle, false /* dryRun */)
+		n.must(err)
+		for dryRun, output := range map[bool]string{true: predicted, false: got} {
+			want := fmt.Sprintf(`{"node":"q1","dry_run":%t,%s,"unshared_settings":[]}`+"\n", dryRun, want)
+			if output != want {
+				t.Errorf("the update prints\n%swant\n%s", output, want)
+			}
+		}
+	}
+
+	n.addUser("ann")
+	check(`"changed":true,"needs_restart":false,"service":"running","files":["users"],"changes":["user ann: added"]`)
+
+	n.save(n.setup.path(settingsFile), "sync: always\n")
+	check(`"changed":true,"needs_restart":true,"service":"running","files":["qserver.yaml"],` +
+		`"changes":["sync: always (was the default)"]`)
+	check(`"changed":false,"needs_restart":true,"service":"running","files":[],"changes":[]`)
+
+	n.setState("ActiveState=inactive MainPID=0")
+	check(`"changed":false,"needs_restart":false,"service":"stopped","files":[],"changes":[]`)
+
+	n.restart()
+	check(`"changed":false,"needs_restart":false,"service":"running","files":[],"changes":[]`)
+}
+
+func TestUpdateNamesUnsharedSettings(t *testing.T) {
+	n := runningNode(t)
+	n.appendTo(n.configPath(configFile), "Sync: always # safer\njob-log-mask:\n  - iban\nsid: 2\nlog:\ndrain: 1s\n")
+	n.save(n.setup.path(settingsFile), "drain: 2s\nwait: 1s\n")
+
+	n.mustUpdate("run qserver init:\n  sync: always\n  job-log-mask: [iban]\nThe service")
+}
+
+func TestInstallationIsCheckedInSandbox(t *testing.T) {
+	n := newTestNode(t)
+	failure := filepath.Join(n.bin, "sandbox-error")
+	n.save(failure, "qserver: -log is read-only\n")
+
+	_, err := n.install(n.prepare())
+	wantText(t, "the installation", fmt.Sprint(err), "sandbox: -log is read-only")
+	wantText(t, "systemd-run", read(t, filepath.Join(n.bin, "sandbox")),
+		"--property=ReadWritePaths=/a /b --property=ReadWritePaths=-/run/qserver "+n.program+" config ")
+
+	n.save(failure, "")
+	wantText(t, "a check that cannot run", n.mustInstall(n.prepare()), "were not checked in the service's sandbox")
+}
+
 func TestUpdateKeepsOwnSettings(t *testing.T) {
 	n := runningNode(t)
 	path := n.configPath(configFile)
@@ -233,6 +324,9 @@ func TestRefusedUpdateChangesNothing(t *testing.T) {
 		"cannot be appended":       func(n *testNode, _ *bundle) { n.appendTo(n.configPath(configFile), "...\n") },
 		"could not start":          func(n *testNode, _ *bundle) { n.save(n.program+"-refuses", "") },
 		"did not reload":           func(n *testNode, _ *bundle) { n.save(filepath.Join(n.bin, "refuse-reload"), "") },
+		"sandbox: -log is read-only": func(n *testNode, _ *bundle) {
+			n.save(filepath.Join(n.bin, "sandbox-error"), "qserver: -log is read-only\n")
+		},
 		"is a symbolic link": func(n *testNode, _ *bundle) {
 			n.must(os.Rename(n.configPath(usersFile), n.configPath("managed")))
 			n.must(os.Symlink("managed", n.configPath(usersFile)))
@@ -247,8 +341,13 @@ func TestRefusedUpdateChangesNothing(t *testing.T) {
 			breakUpdate(n, setupBundle)
 			before := n.files()
 
+			stdout, dryErr := n.updateJSON(setupBundle, true /* dryRun */)
 			_, err := n.updateAs("q1", setupBundle)
 
+			isPredictable := want != "did not reload"
+			if isPredictable && (stdout != "" || fmt.Sprint(dryErr) != fmt.Sprint(err)) {
+				t.Errorf("the dry run prints %q with the error %v, want only the error %v", stdout, dryErr, err)
+			}
 			wantText(t, "the update", fmt.Sprint(err), want)
 			if after := n.files(); !maps.Equal(after, before) {
 				t.Errorf("the files are %q, want %q", after, before)
