@@ -1346,6 +1346,16 @@ components:
               value: {type: string, description: "the member's value; only for a setting"}
               leader_value: {type: string, description: "the leader's value; only for a setting"}
               text: {type: string, description: "the difference, in words"}
+        pending_restarts:
+          type: array
+          description: "reachable members whose configuration file has settings that they do not use yet; it does not affect their state. Nodes that run 1.7 or older report none"
+          items:
+            type: object
+            additionalProperties: false
+            required: [address, settings]
+            properties:
+              address: {type: string}
+              settings: {type: array, items: {type: string}, description: "the flags that a restart would change"}
         members:
           type: array
           items:

@@ -53,6 +53,8 @@ type Info struct {
 
 	Shared sharedReport `json:"shared,omitzero"` // older releases send none
 
+	PendingSettings []string `json:"pending_settings,omitempty"` // they await a restart; older releases send none
+
 	LostJobs LostJobs `json:"lost_jobs,omitzero"` // older releases send none
 
 	// SlowSyncMS is Node.SlowSync. It is not a Problem, which every release takes to mean that the node is faulty.
@@ -84,6 +86,9 @@ func (n *Node) info() Info {
 	n.checkHealthInto(&info, store, server)
 	info.Clock = n.reportClock()
 	info.Shared = n.key.reportShared(server.Shared)
+	if server.PendingSettings != nil {
+		info.PendingSettings = server.PendingSettings()
+	}
 	if n.stopping.Load() {
 		info.setProblem(errors.New(shuttingDown))
 	}

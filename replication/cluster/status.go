@@ -37,6 +37,8 @@ type Status struct {
 	TimeoutMS int64 `json:"timeout_ms,omitempty"` // this node's election timeout
 
 	Differences []Difference `json:"differences,omitempty"` // they do not count against the cluster's health
+
+	PendingRestarts []PendingRestart `json:"pending_restarts,omitempty"` // nor do these
 }
 
 // MemberStatus is the current state of one member.
@@ -108,6 +110,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	status.adviseOnUnheardLeader(peers)
 	status.addLags(&leader, peers)
 	status.addDifferences(&leader, peers)
+	status.addPendingRestarts(peers)
 	n.adviseOnForeign(&status, peers) // on members that now belong to another cluster
 
 	// A wrong clock, or an attempt to start a copy of a member's data directory, yields advice but no Error: the member

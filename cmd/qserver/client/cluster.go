@@ -267,6 +267,7 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 		fmt.Fprintln(w, "\nWith fewer than three servers, stopping any of them stops the cluster.")
 	}
 	writeNodeDifferences(w, status)
+	writePendingRestarts(w, status)
 }
 
 // writeNodeDifferences prints a warning for each node that differs from the leader, and then the remedy.

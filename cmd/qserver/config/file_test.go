@@ -61,7 +61,7 @@ func TestFileMeansTheSameAsFlags(t *testing.T) {
 			t.Fatal(err)
 		}
 		want.File = path
-		if got, err := Parse([]string{"-config", path}, nil); !reflect.DeepEqual(got, want) {
+		if got, err := Parse([]string{"-config", path}, nil); err != nil || !sameSettings(*got, *want) {
 			t.Errorf("%q: got %+v (%v), want %+v", text, got, err, want)
 		}
 	}
@@ -155,8 +155,14 @@ func TestDescriptionReadsBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		want.File = writeFile(t, out.String())
-		if got, err := Parse([]string{"-config", want.File}, nil); !reflect.DeepEqual(got, want) {
+		if got, err := Parse([]string{"-config", want.File}, nil); err != nil || !sameSettings(*got, *want) {
 			t.Errorf("got %+v (%v), want %+v from\n%s", got, err, want, &out)
 		}
 	}
+}
+
+// sameSettings reports whether a and b are equal, wherever they were loaded from.
+func sameSettings(a, b Config) bool {
+	a.origin = b.origin
+	return reflect.DeepEqual(a, b)
 }

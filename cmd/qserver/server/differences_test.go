@@ -17,10 +17,13 @@ func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
 	must(t, os.WriteFile(secret, []byte(strings.Repeat("secret", 8)), 0o600))
 	peers := []string{harness.FreeAddress(t), harness.FreeAddress(t)}
 
+	configFile := filepath.Join(t.TempDir(), "qserver.yaml")
+	must(t, os.WriteFile(configFile, nil, 0o600))
+
 	var nodes []*servertest.Server
 	for i, flags := range [][]string{{"-sync", "always", "-max-item-size", "1MiB"}, {"-max-item-size", "1024KiB"}} {
 		flags = append(flags, "-cluster", strings.Join(peers, ","), "-cluster-listen", peers[i],
-			"-cluster-secret-file", secret, "-cluster-timeout", "3s")
+			"-cluster-secret-file", secret, "-cluster-timeout", "3s", "-config", configFile)
 		nodes = append(nodes, servertest.Start(t, flags...))
 	}
 	awaitWritable(t, nodes)
@@ -42,4 +45,20 @@ func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
 	if got := metric(t, leader, series); got != 1 {
 		t.Errorf("%s is %v, want 1", series, got)
 	}
+
+	t.Run("pending restart", func(t *testing.T) {
+		// The first node's flag overrides the file's sync.
+		must(t, os.WriteFile(configFile, []byte("sync: always\n"), 0o600))
+		pending := `"pending_restarts":[{"address":"` + peers[1] + `","settings":["sync"]}]`
+		awaitText(t, nodes[0], "/api/v1/cluster", pending)
+
+		const warning = " needs a restart to apply its changed settings: sync\n"
+		wantOutput(t, nodes[0], "cluster", "WARNING: "+peers[1]+warning)
+		wantOutput(t, nodes[0], "cluster -json", `"pending_restarts".*"healthy":true`)
+		wantOutput(t, nodes[1], "status", "this server"+warning)
+
+		must(t, os.WriteFile(configFile, nil, 0o600))
+		must(t, nodes[1].Reload())
+		wantOutput(t, nodes[0], "cluster -json", `on the leader"}\],"healthy":true`) // nothing follows the differences
+	})
 }

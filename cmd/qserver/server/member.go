@@ -124,7 +124,9 @@ func (s *instance) joinCluster() error {
 		Accepts:       s.memcached.Accepts,
 		ScanJobLog:    s.scanJobLogForPeer,
 		ReloadFailure: s.publicReloadFailure,
-		Shared:        s.currentShared,
+
+		PendingSettings: s.pendingSettings,
+		Shared:          s.currentShared,
 		RoleChanged: func(leads bool) {
 			if leads {
 				s.markElection() // on the dashboard's charts

@@ -5,6 +5,7 @@ package wording
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
@@ -160,4 +161,9 @@ func describeFailing(problem *api.Problem) string {
 		text += ", failure rate " + Percent(problem.FailureRate)
 	}
 	return text
+}
+
+// PendingRestart says that a server's configuration file has new values for these flags.
+func PendingRestart(server string, flags []string) string {
+	return server + " needs a restart to apply its changed settings: " + strings.Join(flags, ", ")
 }
