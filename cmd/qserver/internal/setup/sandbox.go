@@ -62,7 +62,7 @@ func (m *machine) runInSandbox(ctx context.Context, args []string) (refusal stri
 	defer os.Remove(stderr.Name())
 	defer stderr.Close()
 
-	cmd := exec.CommandContext(ctx, "systemd-run", "--quiet", "--collect", "--property=Type=oneshot",
+	cmd := exec.CommandContext(ctx, "systemd-run", "--collect", "--property=Type=oneshot",
 		"--property=TimeoutStartSec=90", "--property=StandardOutput=null", "--property=StandardError=file:"+stderr.Name())
 	cmd.Args = append(cmd.Args, sandboxOptions(properties)...)
 	cmd.Args = append(cmd.Args, m.program)
