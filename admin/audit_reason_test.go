@@ -15,3 +15,12 @@ func TestAuditLogHasTheReasonOfAPurge(t *testing.T) {
 		{"GET", "/api/v1/audit?limit=1", "", 200, `.*"0 ready, 0 delayed, 0 reserved: spam".*`},
 	})
 }
+
+func TestAuditLogNamesARefusedRecurringJob(t *testing.T) {
+	s := &admin.Server{}
+	s.Attach(openStore(t))
+	talk(t, s, []request{
+		{"PUT", "/api/v1/cron/nightly", `{}`, 400, `.*`},
+		{"GET", "/api/v1/audit?limit=1", "", 200, `.*"do":"cron set".*"text":"nightly.*`},
+	})
+}

@@ -293,7 +293,7 @@ func (r *request) audit(do string, err error) {
 	r.handler.Audit.add(r.auditEntry, localOnly)
 }
 
-// completeChange sets the sender and result of r.auditEntry, and its action and queue unless the handler has done so.
+// completeChange sets the sender and result of r.auditEntry, and any other field that the handler has left empty.
 func (r *request) completeChange(do string, err error) {
 	change := &r.auditEntry
 	change.Who = r.user.Name
@@ -305,6 +305,9 @@ func (r *request) completeChange(do string, err error) {
 	}
 	if change.Queue == "" {
 		change.Queue = r.scope.String()
+	}
+	if change.Text == "" {
+		change.Text = r.id // the recurring job or bulk action of a request that was refused early
 	}
 
 	change.Result = "ok"
@@ -331,7 +334,8 @@ func (r *request) mayRead(change *Change) bool {
 func (c *Change) Matches(filter string) bool {
 	pattern := settings.ParseScope(c.Queue)
 	coversQueue := pattern.Prefix && strings.HasPrefix(filter, pattern.Name)
-	if coversQueue {
+	inQuery := strings.Contains(c.Text, url.QueryEscape(filter)) // as q4:7001 is in address=q4%3A7001
+	if coversQueue || inQuery {
 		return true
 	}
 
@@ -423,7 +427,7 @@ func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 		}
 
 		denied := response.status == http.StatusUnauthorized || response.status == http.StatusForbidden
-		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}
+		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: auditQuery(r), Result: result}
 		a.add(change, denied) // a denial is not replicated
 	})
 }
@@ -434,9 +438,21 @@ func (a *Audit) Denied(do, who string, r *http.Request, why string) {
 		return
 	}
 
-	change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}
+	change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: auditQuery(r), Result: why}
 	localOnly := who == "" // anyone can cause an anonymous denial, so it is not replicated
 	a.add(change, localOnly)
+}
+
+// auditQuery returns a request's parameters for the audit log, as a query string. Adding and removing a member differ
+// only in their method, so it adds the parameter "action" to those.
+func auditQuery(r *http.Request) string {
+	switch r.Method + " " + r.URL.Path {
+	case "POST /api/v1/cluster/members":
+		return "action=add&" + r.URL.RawQuery
+	case "DELETE /api/v1/cluster/members":
+		return "action=remove&" + r.URL.RawQuery
+	}
+	return r.URL.RawQuery
 }
 
 // statusWriter records the status code of a response.

@@ -64,6 +64,16 @@ func (c *auditEntry) who() string {
 	return c.From + " (says " + cli.Printable(claim) + ")"
 }
 
+// details returns the entry's text. It decodes the query strings that name a node.
+func (c *auditEntry) details() string {
+	namesNode := c.Do == "change members" || c.Do == "change leader" || c.Do == "follow"
+	decoded, err := url.QueryUnescape(strings.ReplaceAll(c.Text, "&", " "))
+	if !namesNode || err != nil {
+		return c.Text
+	}
+	return decoded
+}
+
 // audit implements qserver audit, which prints the latest entries of the server's audit log. With -f, it then prints
 // new entries as they arrive, until it is interrupted.
 func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
@@ -183,7 +193,7 @@ func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 			words = append(words, cli.Quoted(entry.Queue))
 		}
 		if entry.Text != "" {
-			words = append(words, cli.Printable(entry.Text))
+			words = append(words, cli.Printable(entry.details()))
 		}
 		if entry.Result != "ok" {
 			words = append(words, "- "+cli.Printable(entry.Result))
