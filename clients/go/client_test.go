@@ -204,3 +204,36 @@ func TestRevokedPasswordIsReportedAfterAnIdleConnectionFails(t *testing.T) {
 	_, err := c.Counts(t.Context(), "q")
 	wantError(t, err, ErrAuth)
 }
+
+func TestRefusedLoginIsNamedWhileAnotherHostIsDown(t *testing.T) {
+	t.Parallel()
+	users := filepath.Join(t.TempDir(), "users")
+	harness.WriteAccounts(t, users, "ann", "right")
+	refusing := servertest.Start(t, "-auth-file", users).Addr()
+	c := connect(t, "qserver://ann:wrong@"+harness.FreeAddress(t)+","+refusing+"?timeout=60")
+	use := func(*conn) error { return nil }
+	refusal := ErrAuth.Error()
+
+	// A worker logs what onOutage receives. This call ends as soon as that includes the refusal.
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	c.onOutage = func(err error) {
+		if locksOut(err) {
+			cancel()
+		}
+	}
+	err := c.retry(ctx, use)
+	wantError(t, err, context.Canceled)
+	if !strings.Contains(err.Error(), refusal) {
+		t.Errorf("a canceled call: got %v, want %q", err, refusal)
+	}
+
+	// The last round ends at its first failure, and the next call starts with the other host.
+	for range 2 {
+		err := c.retryFor(t.Context(), 50*time.Millisecond, use)
+		wantError(t, err, ErrUnavailable)
+		if strings.Count(err.Error(), refusal) != 1 {
+			t.Errorf("got %v, want %q once", err, refusal)
+		}
+	}
+}

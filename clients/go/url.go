@@ -118,8 +118,8 @@ func (c *config) parseAuthority(authority string) error {
 		hosts = hosts[at+1:]
 	}
 
-	for host := range strings.SplitSeq(hosts, ",") {
-		if err := c.addHost(unescape(host)); err != nil {
+	for host := range strings.SplitSeq(strings.TrimSuffix(strings.TrimSpace(hosts), ","), ",") {
+		if err := c.addHost(unescape(strings.TrimSpace(host))); err != nil {
 			return err
 		}
 	}

@@ -68,7 +68,7 @@ function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
   if (!parts) throw invalid('expected qserver[s]://[USER:PASSWORD@]HOST[:PORT][,HOST...][?OPTIONS]');
   const [, scheme, user, password, hosts, query] = parts;
   const config = {
-    hosts: hosts.split(',').map(parseHost),
+    hosts: hosts.replace(/,\s*$/, '').split(',').map((host) => parseHost(host.trim())),
     user: user ? decode(user) : null,
     password: user ? decode(password) : null,
     tls: scheme === 'qservers',

@@ -7,6 +7,7 @@ namespace Qserver;
 use InvalidArgumentException;
 use Qserver\Internal\Command;
 use Qserver\Internal\Host;
+use Qserver\Internal\HostList;
 
 /** Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][?option=value&...] */
 final class Url
@@ -140,7 +141,7 @@ final class Url
     private static function hosts(#[\SensitiveParameter] string $list): array
     {
         $hosts = [];
-        foreach (array_map(rawurldecode(...), explode(',', $list)) as $host) {
+        foreach (array_map(rawurldecode(...), HostList::split($list)) as $host) {
             if (str_starts_with($host, '/')) {
                 $hosts[] = $host;
                 continue;

@@ -7,6 +7,7 @@ namespace Qserver\Tests;
 use InvalidArgumentException;
 use Memcached;
 use Qserver\{Client, Exception, Job, MemcachedValue, Message, Url};
+use Qserver\Internal\{Address, Clock, Rounds};
 use UnexpectedValueException;
 
 final class ClientTest extends TestCase
@@ -29,6 +30,18 @@ final class ClientTest extends TestCase
             self::same(str_contains("$error", 's3cret'), false);
             self::same(str_contains($error->getMessage(), $vector['says'] ?? ''), true);
         }
+    }
+
+    public function testRefusedLoginIsNamedWhileAnotherHostIsDown(): void
+    {
+        $url = Url::parse('127.0.0.1:1,127.0.0.1:2'); // never connected to
+        $deadline = Clock::now() + 0.1;
+        $rounds = new Rounds($url, $url->hosts, $deadline);
+
+        iterator_to_array($rounds->reach(fn (Address $address) => throw $address->index === 0
+            ? new Exception\ConnectionException('down')
+            : new Exception\AuthenticationException('wrong password')));
+        self::same(str_contains($rounds->error()->getMessage(), 'wrong password'), true);
     }
 
     public function testPrefix(): void

@@ -182,14 +182,15 @@ class Pool:
                 if not slots.acquire(call, max(retry, limits.timeout)):
                     return [Unavailable(_BUSY)] * len(call.commands)
 
-            self._round(call, self._take_idle(), math.inf)
+            refused: dict[int, Error] = {}
+            self._round(call, self._take_idle(), math.inf, refused)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
             while call.pending and (left := deadline - time.monotonic()) > 0:
                 pause = next(delays, None)
                 if pause is None:
                     break
                 time.sleep(min(pause, left))
-                self._round(call, self._take_idle(), deadline)
+                self._round(call, self._take_idle(), deadline, refused)
         finally:
             slots.release(call)
 
@@ -197,8 +198,11 @@ class Pool:
             call.fail(Unavailable(f"{NOT_SENT}: {call.replies[0]}"))
         return list(call.replies.values())
 
-    def _round(self, call: _Call, idle: Connection | None, deadline: float) -> None:
-        """Tries each server until no command is pending. After the deadline, the first failure ends the round."""
+    def _round(self, call: _Call, idle: Connection | None, deadline: float, refused: dict[int, Error]) -> None:
+        """Tries each server until no command is pending. After the deadline, the first failure ends the round.
+
+        refused collects the refusals of all the call's rounds, because the last may not reach the host that refuses.
+        """
         tried = None
         if idle:
             was_open = self._send_by_leader(call, idle, set())
@@ -234,13 +238,14 @@ class Pool:
             if time.monotonic() >= deadline:
                 break
 
+        refused.update(refusals)
         self.locked_out = not reached and len(refusals) == len(self.url.hosts)
         if self.locked_out:
             self._refusals.forget()  # the caller may call again once the servers are corrected
             call.fail(refusals.popitem()[1])
-        elif refusals and not reached:
+        elif refused and not reached:
             # The host may only have missed a change of password, and one that is unavailable now may still accept.
-            host, refusal = refusals.popitem()
+            host, refusal = next(reversed(refused.items()))
             call.fail(Unavailable(f"{format_address(self.url.hosts[host])}: {refusal}; no other host is available"))
 
     def _connect(self, server: Server, limits: Limits, hurried: bool) -> Connection | None:

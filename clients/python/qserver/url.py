@@ -52,7 +52,7 @@ class URL(NamedTuple):
 
         tls = scheme == "qservers" or "ca" in options or "cert" in options
         prefix = options.pop("prefix", "")
-        addresses = tuple(map(_address, hosts.split(",")))
+        addresses = tuple(_address(host.strip()) for host in hosts.rstrip().removesuffix(",").split(","))
         url = cls(addresses, user and unquote(user), password and unquote(password), tls, **options)
         return _Prefixed.of(url, prefix) if prefix else url
 

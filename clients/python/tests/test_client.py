@@ -8,6 +8,7 @@ import threading
 import time
 from datetime import timedelta
 from pathlib import Path
+from unittest import mock
 
 import qserver
 from qserver.cli import load_handler
@@ -28,6 +29,15 @@ class Client(Case):
                 qserver.URL.parse(vector["url"])
             self.assertNotIn("s3cret", str(caught.exception))
             self.assertIn(vector.get("says", ""), str(caught.exception))
+
+    def test_refused_login_is_named_while_another_host_is_down(self):
+        def connect(server, *_):
+            raise qserver.AuthenticationFailed("wrong password") if "127.0.0.2" in str(server) else OSError("down")
+
+        for hosts in "127.0.0.1:1,127.0.0.2:1", "127.0.0.2:1,127.0.0.1:1":
+            with mock.patch("qserver._pool.Pool._connect", side_effect=connect):
+                with self.assertRaisesRegex(qserver.Unavailable, "wrong password"):
+                    qserver.Client(f"qserver://{hosts}?retry=0.1").enqueue("q", b"")
 
     def test_copies_of_a_url_keep_the_prefix(self):
         plain, url = qserver.URL.parse("a"), qserver.URL.parse("a?prefix=shop.")

@@ -648,7 +648,7 @@ class RecurringTest < FilesCase
     assert_equal "https://q1:1978", servers.call("qservers://q1")
     assert_equal "http://a,https://b:1978,https://c/qserver", servers.call("q1", "a:80,https://b,https://c/qserver/")
     assert_equal "http://q1:1,http://q1:2,http://q1:3", servers.call("q1:11311", ":1,0.0.0.0:2,[::]:3")
-    assert_equal "https://a:1978,https://[::1]:1978", servers.call("q1", "https://a, [::1]")
+    assert_equal "https://a:1978,https://[::1]:1978", servers.call("q1", "https://a/, [::1], ")
     assert_equal "http://127.0.0.1:1", servers.call("/run/qserver.sock", ":1")
     %w[q1 q1:70000 q1:1/a http:// ftp://q1].each { |address| assert_refused("expected HOST:PORT") { servers.call("q1", address) } }
     assert_refused("set QSERVER_ADMIN") { servers.call("q1:11311") }

@@ -45,7 +45,7 @@ final class HttpAddress
     {
         $scheme = '';
         $addresses = [];
-        foreach (array_map(trim(...), explode(',', $list)) as $address) {
+        foreach (HostList::split($list) as $address) {
             $scheme = preg_match('~^https?://~', $address, $match) ? $match[0] : $scheme;
             $addresses[] = preg_match('~^([\w.-]+|\[[\w:.%]+\])$~D', $address) ? $scheme . $address : $address;
         }

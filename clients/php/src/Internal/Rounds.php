@@ -26,6 +26,8 @@ final class Rounds
     /** @var array<int, ConnectionException> each host's most informative error in this round; the latest is last */
     private array $errors = [];
     private bool $certificatesRefused = false;
+    /** The previous round's refusal of the login. The last round may end before it reaches that host. */
+    private ?AuthenticationException $earlierRefusal = null;
 
     /**
      * @param non-empty-list<string> $hosts
@@ -52,6 +54,7 @@ final class Rounds
     public function reach(Closure $open): Generator
     {
         for ($round = 1;; $round++) {
+            $this->earlierRefusal = $this->loginRefusal();
             $this->errors = [];
             yield from $this->round($open, $round === 1 ? INF : $this->deadline);
             if (Clock::now() >= $this->deadline) {
@@ -77,7 +80,7 @@ final class Rounds
     public function error(): ConnectionException
     {
         $last = $this->errors[array_key_last($this->errors)];
-        $refusal = $this->loginRefusal();
+        $refusal = $this->loginRefusal() ?? $this->earlierRefusal;
         return $refusal === null || $last->getCode() === Socket::BAD_LOGIN
             ? $last
             : new ConnectionException("{$last->getMessage()}; {$refusal->getMessage()}", $last->getCode(), $last);

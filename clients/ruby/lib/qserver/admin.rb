@@ -23,7 +23,7 @@ module Qserver
     def initialize(url, addresses = nil, ca: nil) # rubocop:disable Naming/MethodParameterName
       @url = url
       @ca = setting(ca, "QSERVER_ADMIN_CA") || url[:ca]
-      addresses = setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses
+      addresses = setting(addresses, "QSERVER_ADMIN")&.split(/,\s*/) || default_addresses
       @uris = with_inherited_schemes(addresses.map(&:strip)).flat_map { |address| parse(address) }
       @servers = Servers.new(@uris.map { |uri| [uri.hostname, uri.port, uri] }, url[:timeout])
       @pool = Pool.new(url.with(retry: 0))

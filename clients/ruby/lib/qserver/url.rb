@@ -93,7 +93,7 @@ module Qserver
       match = SYNTAX.match(text) or invalid("expected qserver://[user:password@]host[:port][,...][?option=value]")
 
       @tls = match[:scheme].to_s.casecmp?("qservers")
-      @hosts = match[:hosts].split(",", -1).map { |host| parse_host(decode(host)) }
+      @hosts = match[:hosts].sub(/(?<=.),\s*\z/, "").split(",", -1).map { |host| parse_host(decode(host.strip)) }
 
       user, password = match[:login]&.split(":", 2)&.map { |part| decode(part) }
       invalid("expected user:password") if match[:login] && [user, password].any? { |part| part.to_s.empty? }

@@ -32,7 +32,7 @@ $addresses = fn (?string $list, string $url = 'q1', bool $tls = false): string =
 $same($addresses(null, 'q1,[::1]:11211'), 'q1:1978 [::1]:1978');
 $same($addresses('q1:80, http://q2,https://q3/', tls: true), 'tls:q1:80 q2:1978 tls:q3:1978');
 $same($addresses('https://ops/a/b/,http://ops/a'), 'tls:ops:443/a/b ops:80/a');
-$same($addresses('https://q1, q2,[::1]'), 'tls:q1:1978 tls:q2:1978 tls:[::1]:1978');
+$same($addresses('https://q1/, q2,[::1], '), 'tls:q1:1978 tls:q2:1978 tls:[::1]:1978');
 // A listener's address means the server's host, which is not the application's.
 $same($addresses(':2978', 'q1:21211,[::1]'), 'q1:2978 [::1]:2978');
 $same($addresses('https://0.0.0.0,[::]:2978'), 'tls:q1:1978 q1:2978');
