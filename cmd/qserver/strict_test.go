@@ -166,7 +166,7 @@ func TestUnambiguousCommandLinesAreAccepted(t *testing.T) {
 		"cron add j @daily -queue q -body EMPTY",
 		"cluster remove ADDRESS -look=false -json",
 		"cluster -server EMPTY",
-		"cron list -admin http://ADDRESS/other -admin ADDRESS",
+		"cron list -server EMPTY",
 		"retries q -delete=false -server EMPTY",
 		"set -server EMPTY",
 		"set q -server EMPTY",

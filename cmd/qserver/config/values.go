@@ -91,7 +91,7 @@ func Address(dest *string) func(string) error {
 func addresses(dest *[]string) func(string) error {
 	return func(input string) error {
 		var list []string
-		for item := range strings.SplitSeq(input, ",") {
+		for _, item := range value.SplitList(input) {
 			var address string
 			parseAddress := Address(&address)
 			if err := parseAddress(item); err != nil {

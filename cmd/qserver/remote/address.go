@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/config"
+	"qserver/internal/value"
 )
 
 const defaultHTTPPort = "1978"
@@ -44,17 +45,18 @@ func (r *Server) setAdmin(text string) error {
 // "https://q1,q2" is two URLs. In a list without URLs, a host without a port gets the default one.
 func splitList(text string) (items []string) {
 	if !strings.Contains(text, ",") {
-		return []string{text}
+		return []string{strings.TrimSpace(text)}
 	}
 
 	var previous string
-	for item := range strings.SplitSeq(text, ",") {
+	for _, item := range value.SplitList(text) {
 		scheme, location, followsURL := strings.Cut(previous, "://")
-		item = strings.TrimSpace(item)
+		insidePath := strings.Contains(location, "/") && !strings.HasSuffix(location, "/")
+		insideURL := insidePath || strings.ContainsAny(location, "?#")
 
 		switch {
 		case item == "" || strings.Contains(item, "://"):
-		case followsURL && strings.ContainsAny(location, "/?#"): // the comma is part of that URL's path
+		case insideURL: // the comma is part of the previous URL
 			item = previous + "," + item
 			items = items[:len(items)-1]
 		case followsURL:
@@ -91,6 +93,9 @@ func parseURL(text string) (endpoint, error) {
 	isHTTP := err == nil && (parsed.Scheme == "http" || parsed.Scheme == "https")
 	if !isHTTP || parsed.User != nil || parsed.Host == "" {
 		return endpoint{}, errNotURL
+	}
+	if strings.Contains(parsed.RawQuery+parsed.Fragment, ",") { // both are ignored, and any host in them would be too
+		return endpoint{}, errors.New("a comma after ? or # is ambiguous: remove that part of the URL")
 	}
 
 	result := endpoint{tls: parsed.Scheme == "https", prefix: strings.TrimRight(parsed.EscapedPath(), "/")}

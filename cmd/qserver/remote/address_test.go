@@ -38,7 +38,16 @@ func TestLists(t *testing.T) {
 		"https://q1,http://q2":          "",
 		"q1:1978,https://q2":            "",
 		"https://ops:12,34@q1":          "",
-		"q1:1978,":                      "",
+		"q1:1978,":                      "q1:1978",
+		" q1:5 ":                        "q1:5",
+		"q1 , q2, ":                     "q1:1978 q2:1978",
+		"http://q1/,q2:5/,q3":           "q1:1978 q2:5 q3:1978",
+		"http://proxy/a/,q2":            "proxy:80/a q2:1978",
+		"http://q1/#/queues,q2":         "",
+		"http://q1?a=b,q2":              "",
+		",q2":                           "",
+		"q1,,q3":                        "",
+		",":                             "",
 	} {
 		nodes, err := serverList(list).Nodes()
 
@@ -51,6 +60,38 @@ func TestLists(t *testing.T) {
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("%s: got %q (%v), want %q", list, got, err, want)
+		}
+	}
+}
+
+func TestSavedListWithSpaces(t *testing.T) {
+	for _, entry := range []string{"http://q1/, q2", "http://q1 , q2, ca=", "http://q1 ,http://q2, # q3"} {
+		server := NewServer(cli.NewFlags("queues"), nil)
+		if err := server.applySavedEntry("servers", splitEntry(entry)); err != nil {
+			t.Fatalf("%s: %v", entry, err)
+		}
+		if nodes, err := server.Nodes(); len(nodes) != 2 || nodes[1].Address != "q2:1978" {
+			t.Errorf("%s: got %+v (%v), want q1 and q2", entry, nodes, err)
+		}
+	}
+}
+
+func TestFlagsDropNoServer(t *testing.T) {
+	for line, accepted := range map[string]bool{
+		"-admin q1:5 -admin q1:5": true,
+		"-admin q1:5 -admin q2:5": false,
+		"-server q1 -server q2":   false,
+		"-server q1 -server=":     false,
+		"-server= -server q1":     true,
+		"mail -admin q1,q2,":      true,
+		"-admin q1:5, mail":       true,
+		"mail -admin q1, q2":      false,
+		"mail -admin q1:5, q2:5":  false,
+	} {
+		flags := cli.NewFlags("put")
+		NewServer(flags, nil)
+		if _, err := cli.ParseOperands(flags, strings.Fields(line)); (err == nil) != accepted {
+			t.Errorf("put %s: got %v, want accepted = %v", line, err, accepted)
 		}
 	}
 }

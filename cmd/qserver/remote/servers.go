@@ -143,10 +143,12 @@ func (r *Server) applySavedEntry(path string, words []string) error {
 	if len(words) == 0 {
 		return errors.New("the address is missing")
 	}
-	if !strings.Contains(splitList(words[0])[0], "://") {
+
+	addresses, rest := cutAddresses(words)
+	if !strings.Contains(splitList(addresses)[0], "://") {
 		return errNotURL
 	}
-	if err := r.setAdmin(words[0]); err != nil {
+	if err := r.setAdmin(addresses); err != nil {
 		return err
 	}
 
@@ -154,7 +156,7 @@ func (r *Server) applySavedEntry(path string, words []string) error {
 	r.login = ""
 	r.adminCA = ""
 
-	options, err := parseEntryOptions(words[1:])
+	options, err := parseEntryOptions(rest)
 	if err != nil {
 		return err
 	}
@@ -163,6 +165,23 @@ func (r *Server) applySavedEntry(path string, words []string) error {
 	}
 
 	return r.setLogin(path, options)
+}
+
+// cutAddresses splits one or more words into the list of addresses at their start, which may have spaces around its
+// commas, and the rest.
+func cutAddresses(words []string) (list string, rest []string) {
+	list, rest = words[0], words[1:]
+	for len(rest) > 0 {
+		atComma := strings.HasSuffix(list, ",") || strings.HasPrefix(rest[0], ",")
+		isOptionOrComment := strings.ContainsAny(rest[0], "=#")
+		if !atComma || isOptionOrComment {
+			break
+		}
+
+		list += rest[0]
+		rest = rest[1:]
+	}
+	return list, rest
 }
 
 // parseEntryOptions parses the KEY=VALUE words that follow a saved server's address, up to any comment.
