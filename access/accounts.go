@@ -23,7 +23,8 @@ type User struct {
 	Name   string
 	Rights *Rights
 
-	hash string // of the password or token with which it logged in
+	hash  string       // of the password or token with which it logged in
+	usage *usageRecord // nil unless it came from Accounts
 }
 
 // Secret is the Name of a client that has no account and authenticated with the server's secret.
@@ -43,6 +44,8 @@ type Accounts struct {
 	hashSlots chan struct{} // semaphore that limits concurrent password hashing
 	key       []byte        // random HMAC key for verifiedLogins
 
+	secretUsage usageRecord // see SecretUser
+
 	mu             sync.Mutex                   // guards verifiedLogins; only Remembers and remember take it
 	verifiedLogins map[string][sha256.Size]byte // HMAC of each user's last successful login, so that the next needs no bcrypt
 }
@@ -57,6 +60,7 @@ func Open(path string) (*Accounts, error) {
 		verifiedLogins: make(map[string][sha256.Size]byte),
 	}
 	accounts.checker.Passwords = passwords{Accounts: accounts}
+	accounts.secretUsage.since = time.Now()
 	rand.Read(accounts.key)
 
 	return accounts, accounts.Reload()
@@ -78,6 +82,7 @@ func (a *Accounts) Reload() error {
 			a.path, shell.Quote(a.path))
 	}
 
+	file.inheritUsage(a.file.Load())
 	a.file.Store(file)
 	return nil
 }

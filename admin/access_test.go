@@ -38,6 +38,7 @@ var accessSpec = []struct {
 		GET ~/queues/q/groups, GET ~/queues/q/keys?key=k, GET ~/queues/q/retries, GET ~/retries, GET /retries, GET ~/queues/q/failures, GET ~/failures, GET /failures,
 		GET ~/queues/q/backlog, GET ~/queues/q/classes, GET ~/classes, GET ~/search?search=x`},
 	{"messages", "see", "node", `GET ~/job-log`},
+	{"messages", "manage", "node", `GET ~/logins`},
 	{"messages", "manage", "leader", `GET ~/audit, GET /log, POST ~/backup`},
 	{"change", "put", "leader", `POST ~/queues/q/messages, DELETE ~/queues/q/keys?key=k, POST ~/marks`},
 	{"change", "take", "leader", `POST ~/queues/q/take, POST ~/queues/q/ack, POST ~/queues/q/requeue, POST ~/queues/q/fail`},

@@ -146,7 +146,15 @@ func (s *Server) authenticateSecret(w http.ResponseWriter, r *http.Request) (fro
 	}
 
 	w.Header().Del("WWW-Authenticate")
-	return sender{User: access.User{Name: access.Secret}, secret: true}, true
+	return sender{User: s.secretUser(), secret: true}, true
+}
+
+// secretUser returns the user of a request with the server's secret. Its logins are recorded if Accounts supports that.
+func (s *Server) secretUser() access.User {
+	if accounts, ok := s.Accounts.(interface{ SecretUser() access.User }); ok {
+		return accounts.SecretUser()
+	}
+	return access.User{Name: access.Secret}
 }
 
 const (

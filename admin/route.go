@@ -27,6 +27,8 @@ func (s *Server) routeTo(
 	}
 
 	if from, ok := s.authenticate(w, r, route.Flags); ok {
+		from.BeginUse(r.RemoteAddr)
+		defer from.EndUse()
 		serve(w, r, route, from)
 	}
 }

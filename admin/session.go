@@ -309,6 +309,9 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	user.BeginUse(r.RemoteAddr)
+	defer user.EndUse()
+
 	cookie := s.sessions.begin(s.Accounts, r, user)
 	http.SetCookie(w, cookie)
 	seeOther(w, dashboard.Back(next))

@@ -391,6 +391,13 @@ paths:
       summary: "List audit log entries, newest first (requires manage)"
       parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}, description: "substring of an entry; a queue name also matches changes to patterns that cover it"}]
       responses: {"200": {$ref: "#/components/responses/Audit"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/logins:
+    get:
+      summary: "List each user's last login on any node (requires manage on all queues)"
+      description: The node asks the others, and waits up to five seconds. The list is complete only if `missing` is empty.
+      responses:
+        "200": {description: the users, content: {application/json: {schema: {$ref: "#/components/schemas/Logins"}}}}
+        default: {$ref: "#/components/responses/Error"}
   /api/v1/events:
     get:
       summary: "Stream server-sent events (requires count)"
@@ -1012,6 +1019,34 @@ components:
         succeeded: {type: integer}
         failed: {type: integer}
         run_mean_ms: {type: number, description: "of the successful attempts; 0 without any"}
+    Logins:
+      type: object
+      additionalProperties: false
+      required: [users, missing]
+      properties:
+        users:
+          type: array
+          items:
+            type: object
+            additionalProperties: false
+            required: [user, open, known_since_ms]
+            properties:
+              user: {type: string, description: "(secret) stands for the shared secret and the server token"}
+              open: {type: integer, description: "memcached connections and running HTTP requests"}
+              last_login_ms: {type: integer, description: "Unix ms; omitted if the user was not seen"}
+              from: {type: string, description: "the client's address at the last login"}
+              last_use_ms: {type: integer, description: "the last time at which a connection or request was open"}
+              known_since_ms: {type: integer, description: "a node may have forgotten any earlier use"}
+        missing:
+          type: array
+          description: the servers whose logins are not included
+          items:
+            type: object
+            additionalProperties: false
+            required: [server, reason]
+            properties:
+              server: {type: string}
+              reason: {type: string}
     JobHistory:
       type: object
       additionalProperties: false

@@ -18,8 +18,8 @@ import (
 
 // harmlessCommands delete and move nothing. Every other command needs a line in destructiveLines.
 var harmlessCommands = strings.Fields(`
-	audit backup check classes completion config dead defrag demo failures health history init man mark pause peek put
-	queue queues restore resume status top ulog version workers`)
+	audit backup check classes completion config dead defrag demo failures health history init logins man mark pause peek
+	put queue queues restore resume status top ulog version workers`)
 
 // destructiveLines has valid arguments for each command that deletes, moves or changes membership.
 var destructiveLines = map[string]string{

@@ -19,7 +19,7 @@ var withoutTarget = strings.Fields(`check completion config defrag demo man pass
 
 // nodeCommandsWithoutRow take a node but no queue.
 var nodeCommandsWithoutRow = strings.Fields(`
-	audit backup cluster follow health init mark promote rejoin status top ulog workers`)
+	audit backup cluster follow health init logins mark promote rejoin status top ulog workers`)
 
 // targetRow tries one place in which a command takes a queue or a node.
 type targetRow struct {

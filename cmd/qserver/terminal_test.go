@@ -179,6 +179,7 @@ func TestCommandsInTerminal(t *testing.T) {
 		{"apply <(echo 'queues: {}')", "", "nothing was changed yet"},
 		{"cron list", "", "there are no recurring jobs"},
 		{"workers", "", "no workers are connected"},
+		{"logins", "", "the server has no users"},
 		{"audit", "", ": purge mail"},
 		{"cluster", "", "This server is not in a cluster"},
 		{"health", "", "ready"},

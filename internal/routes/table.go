@@ -119,6 +119,7 @@ var Table = []Route{
 	{get, "/api/v1/connections", API, access.Count, Leader, ""},
 	{post, "/api/v1/backup", Backup, access.Manage, ShowsMessages | Leader, "backup"},
 	{post, "/api/v1/backup/confirm", ConfirmBackup, access.Manage, Mutates | Leader, ""},
+	{get, "/api/v1/logins", Mounted, access.Manage, ShowsMessages, ""}, // any node asks the others
 	{get, "/api/v1/audit", API, access.Manage, ShowsMessages | Leader, ""},
 
 	{get, "/api/v1/cron", API, access.See, ShowsMessages | Leader, ""},

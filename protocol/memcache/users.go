@@ -27,7 +27,13 @@ func (s *Server) assignUser(c *conn, user access.User) bool {
 	defer s.mu.Unlock()
 
 	c.user = user
-	return s.renewLocked(c)
+	if !s.renewLocked(c) {
+		c.user = access.User{}
+		return false
+	}
+
+	user.BeginUse(c.peer) // until Server.forget
+	return true
 }
 
 // renewLocked loads the current permissions of c's user. It returns false if the login is no longer valid. The caller

@@ -18,24 +18,25 @@ const jobLogPath = clusterPathPrefix + "job-log"
 // OtherJobLogs returns a handle for searching the job log of each other member. Until this node knows the members, it
 // uses Options.Peers. A search goes directly to its node, so it works without a leader.
 func (n *Node) OtherJobLogs() (logs []joblog.Node) {
-	addresses := addressesOf(n.members())
-	if len(addresses) == 0 {
-		addresses = slices.Clone(n.Peers)
-	}
-	slices.Sort(addresses)
-	addresses = slices.Compact(addresses)
-
-	for _, address := range addresses {
-		if address == n.Address {
-			continue
-		}
-
+	for _, address := range n.otherAddresses() {
 		scan := func(ctx context.Context, request joblog.Request) (joblog.Result, error) {
 			return n.scanJobLogAt(ctx, address, request)
 		}
 		logs = append(logs, joblog.Node{Name: address, Scan: scan})
 	}
 	return logs
+}
+
+// otherAddresses returns the sorted addresses of the other members or, until they are known, of the other peers.
+func (n *Node) otherAddresses() []string {
+	addresses := addressesOf(n.members())
+	if len(addresses) == 0 {
+		addresses = slices.Clone(n.Peers)
+	}
+
+	slices.Sort(addresses)
+	addresses = slices.Compact(addresses)
+	return slices.DeleteFunc(addresses, func(address string) bool { return address == n.Address })
 }
 
 // scanJobLogAt searches the job log of the node at address.

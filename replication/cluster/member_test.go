@@ -148,7 +148,7 @@ func (m *member) serve() error {
 			return errors.Join(err, node.Close())
 		}
 		if err := node.Attach(cluster.Server{Store: store, ServeClient: m.forwarded.serve, FollowerLost: m.forwarded.lose, API: &m.forwarded,
-			Accepts: m.accepts}); err != nil {
+			Accepts: m.accepts, Logins: echoLogin}); err != nil {
 			return errors.Join(err, store.Close(), node.Close())
 		}
 		m.set(node, store)

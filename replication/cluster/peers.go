@@ -43,6 +43,7 @@ func (n *Node) handler() http.Handler {
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
 	mux.HandleFunc("GET "+processIDPath, n.serveProcessID)
 	mux.HandleFunc("GET "+jobLogPath, n.serveJobLog)
+	mux.HandleFunc("GET "+loginsPath, n.serveLogins)
 
 	// The prober lets the API check that the follower which has forwarded a request is still alive.
 	followerProber := &relay.Prober{Alive: n.memberAlive}

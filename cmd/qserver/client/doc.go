@@ -13,7 +13,7 @@ import "qserver/cmd/qserver/cli"
 func Commands() []cli.Command {
 	return cli.Escaping(
 		topCommand(), statusCommand(), queuesCommand(), queueCommand(),
-		classesCommand(), historyCommand(), workersCommand(), auditCommand(),
+		classesCommand(), historyCommand(), workersCommand(), auditCommand(), loginsCommand(),
 		peekCommand(), putCommand(), takeCommand(),
 		retriesCommand(), failuresCommand(), deadCommand(),
 		redriveCommand(), moveCommand(), cancelCommand(), purgeCommand(),

@@ -123,6 +123,7 @@ func (s *instance) joinCluster() error {
 		FollowerLost:  s.memcached.FollowerLost,
 		Accepts:       s.memcached.Accepts,
 		ScanJobLog:    s.scanJobLogForPeer,
+		Logins:        s.loginsForPeer,
 		ReloadFailure: s.publicReloadFailure,
 
 		PendingSettings: s.pendingSettings,
