@@ -496,5 +496,5 @@ func stopAction(r *request) error {
 	if err := asFullStore(r.store).CancelAction(r.id); err != nil {
 		return err
 	}
-	return showAction(r)
+	return afterChange(showAction(r))
 }

@@ -229,7 +229,7 @@ func putJob(r *request) error {
 	if err := r.store.SetSchedule(job); err != nil {
 		return err
 	}
-	return showJob(r)
+	return afterChange(showJob(r))
 }
 
 // removeJob deletes the recurring job named in the path.
@@ -276,7 +276,7 @@ func setJobPaused(r *request, paused bool) error {
 	if err := r.store.PauseSchedule(r.id, paused); err != nil {
 		return err
 	}
-	return showJob(r)
+	return afterChange(showJob(r))
 }
 
 // listJobs responds with a page of the recurring jobs that the user may see, sorted by name.

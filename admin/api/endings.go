@@ -138,7 +138,7 @@ func (r *request) endDeliveries(
 		}
 		if err != nil {
 			if count > 0 {
-				err = interrupted{err}
+				err = afterChange(err)
 			}
 			commitErr := session.Commit() // for the deliveries that have already ended
 			return 0, errors.Join(err, commitErr)

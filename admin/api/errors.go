@@ -30,6 +30,14 @@ type interrupted struct{ error }
 
 func (e interrupted) Unwrap() error { return e.error }
 
+// afterChange marks an error that has followed a change, so that it does not pass for a refusal. err may be nil.
+func afterChange(err error) error {
+	if err == nil {
+		return nil
+	}
+	return interrupted{err}
+}
+
 var errNoAction = notFound{errors.New("no such action, or the server has restarted since it began")}
 
 // alreadyResponded is the error of an endpoint that has already written its response. Handler.ServeHTTP only audits it.

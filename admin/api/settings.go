@@ -58,7 +58,7 @@ func changeSettings(r *request) error {
 	if err := r.store.ChangeSettings(r.scope, change); err != nil {
 		return err
 	}
-	return showSettings(r)
+	return afterChange(showSettings(r))
 }
 
 // assignSettings applies body to values in the order of the names, and returns each assignment as NAME=VALUE.
@@ -353,7 +353,7 @@ func changePause(r *request, pause settings.Pause) error {
 	}
 
 	if isPattern := r.scope.Prefix; !isPattern {
-		return showQueue(r)
+		return afterChange(showQueue(r))
 	}
 
 	type patternJSON struct {

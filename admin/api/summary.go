@@ -63,6 +63,7 @@ type Problem struct {
 	Job      uint64 `json:"job,omitempty"`      // ID of a job that keeps failing and is retried without a delay
 	Attempts int64  `json:"attempts,omitempty"` // of Job
 
+	Cause   string `json:"cause,omitempty"` // a code that refines Kind
 	Advice  string `json:"advice,omitempty"`
 	Command string `json:"command,omitempty"` // fixes the problem or shows its cause; for a POSIX shell
 

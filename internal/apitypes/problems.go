@@ -43,3 +43,11 @@ const (
 
 // WorkersCheckAdvice accompanies a fault that fails plain /readyz, but lets workers continue.
 const WorkersCheckAdvice = "a load balancer for workers must check /readyz?for=workers, so that they can drain the queues"
+
+// The causes of a problem, for the kinds whose remedy depends on it.
+const (
+	CauseFilesRemoved = "files_removed" // ProblemDisk: the server may have the only copy of its messages
+	CauseUnwritable   = "unwritable"    // ProblemDisk: the store refuses writes for another reason
+	CauseSnapshot     = "snapshot"      // ProblemFollower: its leader or master cannot create a snapshot for it
+	CauseFaulty       = "faulty"        // ProblemFollower: that server responds, but does not work
+)

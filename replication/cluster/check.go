@@ -262,4 +262,4 @@ func (n *Node) awaitLeaderLSN(ctx context.Context, leaderLSN uint64) error {
 // must not count on it.
 func (n *Node) AnnounceStop() { n.stopping.Store(true) }
 
-const shuttingDown = "it is shutting down"
+var errShuttingDown = errors.New("it is shutting down") // releases before 1.8 compare this text

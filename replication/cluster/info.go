@@ -90,7 +90,7 @@ func (n *Node) info() Info {
 		info.PendingSettings = server.PendingSettings()
 	}
 	if n.stopping.Load() {
-		info.setProblem(errors.New(shuttingDown))
+		info.setProblem(errShuttingDown)
 	}
 
 	info.HasLeader = new(n.HasLeader())

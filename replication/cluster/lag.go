@@ -189,6 +189,7 @@ func (m *MemberStatus) addLag(report lag, leader string) {
 	switch {
 	case report.SnapshotFailure != "":
 		m.State = StateStalled
+		m.SnapshotFailed = true
 		m.Error = fmt.Sprintf("the leader %s cannot create a snapshot for it: %s", leader, report.SnapshotFailure)
 		m.Advice = "check the free space, disk and log of " + leader + "; do not stop another node meanwhile"
 	case report.Idle > stalledAfter:

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 
 	"qserver/storage"
@@ -10,6 +11,7 @@ import (
 const (
 	problemOpening  = "opening" // the store is being opened
 	problemDiskFull = "disk_full"
+	problemStopping = "stopping"
 	problemOther    = "other" // no node acts on its kind
 )
 
@@ -22,13 +24,19 @@ func (i *Info) setProblem(err error) {
 		i.ProblemCode = problemOpening
 	case errors.Is(err, storage.ErrDiskFull):
 		i.ProblemCode = problemDiskFull
+	case errors.Is(err, errShuttingDown):
+		i.ProblemCode = problemStopping
 	default:
 		i.ProblemCode = problemOther
 	}
 }
 
-// problem returns the code of the node's problem, or "" if it has none. Releases up to 1.3.0 send only a sentence.
+// problem returns the code of the node's problem, or "" if it has none. Releases up to 1.3.0 send only a sentence,
+// and those before 1.8 send problemOther for problemStopping.
 func (i *Info) problem() string {
+	if i.Problem == "it is shutting down" && cmp.Or(i.ProblemCode, problemOther) == problemOther {
+		return problemStopping
+	}
 	if i.ProblemCode != "" || i.Problem == "" {
 		return i.ProblemCode
 	}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"encoding/json"
 	"errors"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -15,7 +16,9 @@ func TestProblemsOfAllReleases(t *testing.T) {
 		{`{"problem":"its store is being opened"}`, problemOpening, StateCatchingUp},
 		{`{"problem":"its store is still opening"}`, problemOpening, StateCatchingUp},
 		{`{"problem":"disk full"}`, problemDiskFull, StateFaulty},
-		{`{"problem":"it is shutting down"}`, problemOther, StateFaulty},
+		{`{"problem":"it is shutting down"}`, problemStopping, StateFaulty},
+		{`{"problem":"it is shutting down","problem_code":"other"}`, problemStopping, StateFaulty},
+		{`{"problem":"reworded","problem_code":"stopping"}`, problemStopping, StateFaulty},
 		{`{"problem":"reworded","problem_code":"opening"}`, problemOpening, StateCatchingUp},
 		{`{"problem":"reworded","problem_code":"disk_full"}`, problemDiskFull, StateFaulty},
 		{`{"problem":"of a later release","problem_code":"new"}`, "new", StateFaulty},
@@ -45,5 +48,23 @@ func TestSentencesThatOlderNodesCompare(t *testing.T) {
 	}
 	if got := classifyChangeError(errors.New("lost")).Error(); !strings.HasPrefix(got, "outcome unknown") {
 		t.Errorf("%q does not begin with: outcome unknown", got)
+	}
+}
+
+func TestRelayedErrorKeepsItsCodeAndOutcome(t *testing.T) {
+	for _, tt := range []struct {
+		status     int
+		sent, want string
+	}{
+		{421, `{"error":"x","code":"wrong_server","applied":"no"}`, `"code":"wrong_server","applied":"no"`},
+		{409, `{"error":"x","code":"new","applied":"later"}`, `"code":"new","applied":"unknown"`},
+		{409, `{"error":"outcome unknown is not a member"}`, `"code":"conflict","applied":"no"`},
+		{504, `{"error":"outcome unknown: leadership lost"}`, `"code":"failed","applied":"unknown"`},
+	} {
+		w := httptest.NewRecorder()
+		respond(w, responseError("leader:1", tt.status, []byte(tt.sent)))
+		if !strings.Contains(w.Body.String(), tt.want) {
+			t.Errorf("%d %s is relayed as %s, want %s", tt.status, tt.sent, w.Body, tt.want)
+		}
 	}
 }

@@ -155,6 +155,9 @@ func TestStatusNamesLeaderThatCannotCreateSnapshot(t *testing.T) {
 				if !strings.HasPrefix(got.Error, want) || !strings.Contains(got.Error, cause.Error()) {
 					t.Errorf("the follower has the error %q, want %q because of %q", got.Error, want, cause)
 				}
+				if !got.SnapshotFailed {
+					t.Error("the follower does not have SnapshotFailed")
+				}
 				if !strings.Contains(got.Advice, leader.at) {
 					t.Errorf("the advice is %q, want it to name %s", got.Advice, leader.at)
 				}

@@ -62,6 +62,8 @@ type MemberStatus struct {
 
 	LostJobs LostJobs `json:"-"` // the API reports them as a problem
 
+	SnapshotFailed bool `json:"-"` // it is stalled because the leader cannot create a snapshot for it
+
 	// SlowSyncMS is about how long its fsyncs take if its disk is slow. That does not count against the cluster's health.
 	SlowSyncMS int64 `json:"slow_sync_ms,omitempty"`
 }
@@ -208,7 +210,7 @@ func (s *Status) addLags(leader *Info, peers []Peer) {
 		}
 
 		info := &peers[i].Info
-		lacksStore := member.LSN == 0 && (info.problem() == problemOpening || info.Problem == shuttingDown)
+		lacksStore := member.LSN == 0 && (info.problem() == problemOpening || info.problem() == problemStopping)
 		if member.Reachable && !lacksStore {
 			member.Lag = leader.LSN - member.LSN // in records
 		}

@@ -36,8 +36,9 @@ async function respond(url, options) {
   if (r.ok) return r;
 
   const answer = await r.json().catch(() => ({}));
+  const { count, code, permission } = answer;
   // 502 to 504: it starts, has too much to do, or its leader does not answer
-  throw Object.assign(Error(answer.error || r.statusText), { status: r.status, away: r.status >= 502, count: answer.count });
+  throw Object.assign(Error(answer.error || r.statusText), { status: r.status, away: r.status >= 502, count, code, permission });
 }
 
 /** Returns the response's JSON, and fails as respond does. */
