@@ -144,6 +144,15 @@ paths:
       description: "Acknowledge each message with its receipt; otherwise it is redelivered when its lease expires."
       requestBody: {content: {application/json: {schema: {$ref: "#/components/schemas/Take"}}}}
       responses: {"200": {$ref: "#/components/responses/Taken"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/import-check:
+    parameters: [{$ref: "#/components/parameters/name"}]
+    post:
+      summary: "Find out which messages of a backup the queue lacks (requires put)"
+      description: "qserver import sends this before it enqueues. It changes nothing, but a server that takes no enqueues refuses it."
+      requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/ImportCheck"}}}}
+      responses:
+        "200": {description: "one result for each message", content: {application/json: {schema: {$ref: "#/components/schemas/ImportChecked"}}}}
+        default: {$ref: "#/components/responses/Error"}
   /api/v1/queues/{name}/ack:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
@@ -847,6 +856,43 @@ components:
         group_limit: {type: [integer, string], description: "how many messages of the group may be reserved at once: a number, ordered or none; by default, the queue's setting"}
         key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key; needs data format 4"}
         unique: {type: boolean, description: "with key: store nothing, and return the ID 0, while a ready, delayed or reserved message has the key"}
+        imported:
+          type: object
+          additionalProperties: false
+          description: "marks the copy of a stored message, and replaces delay, ttl and trace. The queue's defaults do not apply, and dedup is remembered for at least 7 days"
+          properties:
+            due_ms: {type: integer, description: "Unix time; by default, the message is ready"}
+            expires_ms: {type: integer, description: "Unix time; by default, never"}
+            trace_base64: {type: string}
+            audit: {type: string, description: "records the request in the audit log, with this text"}
+    ImportCheck:
+      type: object
+      additionalProperties: false
+      properties:
+        messages:
+          type: array
+          description: "at most 2,000 messages, as their source has them"
+          items:
+            type: object
+            additionalProperties: false
+            properties:
+              id: {type: integer}
+              enqueued_ms: {type: integer}
+              priority: {type: integer}
+              group: {type: string}
+              key: {type: string}
+              expires_ms: {type: integer}
+              crc32: {type: integer, description: "of the body, with the IEEE polynomial"}
+              dedup: {type: string, description: "the dedup ID with which it would be enqueued"}
+    ImportChecked:
+      type: object
+      additionalProperties: false
+      required: [results]
+      properties:
+        results:
+          type: array
+          description: "present: the queue still has the message; repeated: its dedup ID is known; replaced: the queue has it with another body, or another message with its key"
+          items: {type: string, enum: [missing, present, repeated, expired, replaced]}
     Take:
       type: object
       additionalProperties: false

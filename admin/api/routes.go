@@ -40,6 +40,7 @@ var handlers = map[string]func(*request) error{
 	"POST /queues/{name}/requeue":           requeue,
 	"POST /queues/{name}/fail":              failJobs,
 	"GET /queues/{name}/groups":             listMessageGroups,
+	"POST /queues/{name}/import-check":      checkImport,
 	"GET /queues/{name}/keys":               showKeyedJob,
 	"DELETE /queues/{name}/keys":            cancelKeyedJob,
 	"GET /queues/{name}/backlog":            showBacklog,

@@ -65,7 +65,11 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 		req.Expire = now.Add(lifetime)
 	}
 	req.Unset = m.unsetFields()
-	return req, nil
+
+	if m.Imported != nil {
+		err = m.copyImported(&req, now)
+	}
+	return req, err
 }
 
 // unsetFields returns the fields that m leaves out, for which the store applies the queue's defaults.
@@ -90,7 +94,7 @@ func enqueue(r *request) error {
 		return err
 	}
 
-	// Only browsers send this header. Their enqueues are manual, and are the only ones that are audited.
+	// Only browsers send this header. Their enqueues are manual, so they are audited.
 	if r.Header.Get("Sec-Fetch-Site") != "" {
 		r.auditEntry.Do = "enqueue"
 	}
@@ -221,6 +225,11 @@ func (r *request) enqueueMessage(session *storage.Session, msg *newMessage) (id 
 	put, err := msg.toPutRequest(session.Now())
 	if err != nil {
 		return 0, 0, err
+	}
+
+	if msg.Imported != nil && msg.Imported.Audit != "" {
+		r.auditEntry.Do = "import"
+		r.auditEntry.Text = msg.Imported.Audit
 	}
 
 	id, err = session.Enqueue([]byte(r.scope.Name), put)

@@ -28,6 +28,7 @@ var destructiveLines = map[string]string{
 	"cluster": "remove ADDRESS",
 	"cron":    "add j @daily -body x",
 	"follow":  "ADDRESS",
+	"import":  "PATH -yes",
 	"move":    "q r -yes",
 	"passwd":  "PATH ann -token",
 	"promote": "",

@@ -69,6 +69,8 @@ type NewMessage struct {
 	GroupLimit json.RawMessage `json:"group_limit,omitempty"` // a number or a string, like a setting
 	Key        *string         `json:"key,omitempty"`
 	Unique     bool            `json:"unique,omitempty"` // if a message has this key, keep it instead of replacing it
+
+	Imported *Imported `json:"imported,omitempty"`
 }
 
 // MaxItemSizeHeader states the server's -max-item-size, in bytes, in the response to a stream of messages.

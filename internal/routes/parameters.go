@@ -37,6 +37,7 @@ var inputs = map[string]string{
 	"GET /queues/{name}/classes":            "after class limit",
 	"GET /queues/{name}/messages/{id}":      "group",
 	"GET /queues/{name}/messages/{id}/body": "group",
+	"POST /queues/{name}/import-check":      jsonBody,
 	"POST /queues/{name}/take":              jsonBody,
 	"POST /queues/{name}/ack":               jsonBody,
 	"POST /queues/{name}/requeue":           jsonBody,

@@ -78,6 +78,7 @@ var Table = []Route{
 	{post, "/api/v1/queues/{name}/resume", API, access.Maintain, Mutates | Leader, "resume"},
 	{get, "/api/v1/queues/{name}/messages", API, access.See, ShowsMessages | Leader, ""},
 	{post, "/api/v1/queues/{name}/messages", API, access.Put, Mutates | Leader, ""},
+	{post, "/api/v1/queues/{name}/import-check", API, access.Put, Mutates | Leader, ""}, // refused wherever an enqueue is
 	{get, "/api/v1/queues/{name}/count", API, access.Count, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/messages/{id}", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/messages/{id}/body", API, access.See, ShowsMessages | Leader, ""},

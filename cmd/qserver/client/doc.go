@@ -18,6 +18,6 @@ func Commands() []cli.Command {
 		retriesCommand(), failuresCommand(), deadCommand(),
 		redriveCommand(), moveCommand(), cancelCommand(), purgeCommand(),
 		pauseCommand(), resumeCommand(), setCommand(), applyCommand(), cronCommand(), markCommand(),
-		backupCommand(), clusterCommand(), promoteCommand(), followCommand(),
+		backupCommand(), importCommand(), clusterCommand(), promoteCommand(), followCommand(),
 	)
 }

@@ -1,0 +1,156 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
+	"qserver/storage/queue"
+)
+
+var importWindowText = fmt.Sprintf("For %d days, repeating this import stores no job twice.",
+	apitypes.ImportWindow/(24*time.Hour))
+
+// importCounts counts the jobs of an import. docs/import.md describes the fields.
+type importCounts struct {
+	Selected int64 `json:"selected"` // the sum of the next five, which are the values of apitypes.ImportResult
+	Missing  int64 `json:"missing"`
+	Present  int64 `json:"present"`
+	Repeated int64 `json:"repeated"`
+	Expired  int64 `json:"expired"`
+	Replaced int64 `json:"replaced"`
+
+	// These are parts of Missing.
+	Dead        int64 `json:"dead"`
+	Imported    int64 `json:"imported"`
+	SkippedLate int64 `json:"skipped_late"` // no longer missing when they were sent
+
+	// These are not selected.
+	DeadLeftOut int64 `json:"dead_left_out"`
+	Unread      int64 `json:"unread"`
+	Corrupt     int64 `json:"corrupt"`
+}
+
+// done returns for how many of the missing jobs the server has responded.
+func (c importCounts) done() int64 { return c.Imported + c.SkippedLate }
+
+// incompleteError returns an error if the source cannot supply what was asked for.
+func (c importCounts) incompleteError() error {
+	if c.Corrupt > 0 {
+		return cli.WithCode(cli.ExitData, fmt.Errorf("it is corrupt in %s, whose jobs are left out; see qserver check",
+			countOf(c.Corrupt, "place")))
+	}
+	if c.Selected == 0 {
+		return cli.WithCode(cli.ExitNotDone, errors.New("none of its jobs is selected"))
+	}
+	return nil
+}
+
+// total adds up the counts of all queues.
+func (im *importer) total() (sum importCounts) {
+	for _, plan := range im.plans {
+		sum.Selected += plan.Selected
+		sum.Missing += plan.Missing
+		sum.Present += plan.Present
+		sum.Repeated += plan.Repeated
+		sum.Expired += plan.Expired
+		sum.Replaced += plan.Replaced
+		sum.Dead += plan.Dead
+		sum.Imported += plan.Imported
+		sum.SkippedLate += plan.SkippedLate
+		sum.DeadLeftOut += plan.DeadLeftOut
+		sum.Unread += plan.Unread
+		sum.Corrupt += plan.Corrupt
+	}
+	return sum
+}
+
+// countOf returns a text such as "2 jobs".
+func countOf(count int64, noun string) string {
+	return fmt.Sprint(count, " ", cli.Plural(int(count), noun))
+}
+
+const maxImportSamples = 5
+
+// appendSample adds row to the samples of a preview, unless there are enough.
+func appendSample(samples []apitypes.Message, row *queue.Row) []apitypes.Message {
+	if len(samples) == maxImportSamples {
+		return samples
+	}
+
+	state := "ready"
+	if row.Died != 0 {
+		state = "dead"
+	} else if row.Due > time.Now().UnixMilli() {
+		state = "delayed"
+	}
+
+	const previewBytes = 200
+	return append(samples, apitypes.Message{
+		ID:      row.ID,
+		State:   state,
+		Key:     fieldsOf(row).Key,
+		Job:     jobinfo.Describe(row.Body),
+		Preview: string(row.Body[:min(len(row.Body), previewBytes)]),
+	})
+}
+
+// writePreview prints what the import would do, and what it leaves out. description is that of the source.
+func (im *importer) writePreview(w io.Writer, description string) {
+	screen := cli.NewScreen(w, nil)
+	fmt.Fprintf(w, "%s: %s", cli.Printable(im.source), description)
+
+	var samples []apitypes.Message
+	table := cli.NewTable("queue", ">selected", ">to import")
+	for _, plan := range im.plans {
+		table.Row(cli.Printable(plan.Queue), fmt.Sprint(plan.Selected), fmt.Sprint(plan.Missing))
+		samples = firstRows(append(samples, plan.samples...), maxImportSamples)
+	}
+	table.Write(screen)
+
+	total := im.total()
+	if len(samples) > 0 && im.showsSamples() {
+		sampleTable(samples, screen.Width).Write(screen)
+		if more := total.Missing - int64(len(samples)); more > 0 {
+			fmt.Fprintf(w, "and %d more\n", more)
+		}
+	}
+
+	note := func(count int64, noun, text string) {
+		if count > 0 {
+			fmt.Fprintln(w, fold(countOf(count, noun)+" "+text, screen.Width))
+		}
+	}
+	note(total.Present, "job", "skipped: still in the queue, or among its dead letters")
+	note(total.Repeated, "job", "skipped: imported before; after another purge, pass -again with a new label")
+	note(total.Expired, "job", "skipped: expired")
+	note(total.Replaced, "job", "skipped: the queue has another version, or another job with the same key")
+	im.writeReplaced(w)
+	note(total.Unread, "job", "left out: -search cannot read the whole body")
+	note(total.DeadLeftOut, "dead letter", "left out; -dead imports dead letters as ready jobs")
+	note(total.Dead, "dead letter", "will become ready")
+
+	if total.Missing > 0 {
+		fmt.Fprintln(w, "Jobs that have run since this data was saved will run again.")
+		fmt.Fprintln(w, "Queue settings and recurring jobs are not imported.")
+		fmt.Fprintln(w, importWindowText)
+	}
+}
+
+// writeReplaced names the first jobs of each queue that give way to another version. The operator has to judge them,
+// because nothing records which version is newer.
+func (im *importer) writeReplaced(w io.Writer) {
+	for _, plan := range im.plans {
+		for _, msg := range plan.replacedSamples {
+			fmt.Fprintf(w, "  message %d in %s", msg.ID, cli.Quoted(plan.Queue))
+			if msg.Key != "" && im.showsSamples() {
+				fmt.Fprintf(w, ", key %s", cli.Quoted(msg.Key))
+			}
+			fmt.Fprintln(w)
+		}
+	}
+}

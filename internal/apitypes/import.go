@@ -1,0 +1,52 @@
+package apitypes
+
+import "time"
+
+// ImportWindow is how long a server remembers the dedup ID of an imported message.
+const ImportWindow = 7 * 24 * time.Hour
+
+// Imported marks a NewMessage as the copy of a stored one. The queue's defaults and dedup window do not apply to it.
+type Imported struct {
+	DueMS     int64  `json:"due_ms,omitempty"`     // Unix ms; 0: ready
+	ExpiresMS int64  `json:"expires_ms,omitempty"` // Unix ms; 0: never
+	Trace     []byte `json:"trace_base64,omitempty"`
+	Audit     string `json:"audit,omitempty"` // if set, the request gets an entry with this text in the audit log
+}
+
+// ImportCheck asks which messages of a backup a queue lacks.
+type ImportCheck struct {
+	Messages []ImportCandidate `json:"messages"`
+}
+
+// MaxImportCandidates limits the messages of an ImportCheck.
+const MaxImportCandidates = 2000
+
+// ImportCandidate identifies a message of a backup. Its ID alone does not, because other servers use the same IDs, as
+// does its own after a restore.
+type ImportCandidate struct {
+	ID         uint64 `json:"id"`
+	EnqueuedMS int64  `json:"enqueued_ms"`
+	Priority   uint32 `json:"priority"`
+	Group      string `json:"group,omitempty"`
+	Key        string `json:"key,omitempty"`
+	ExpiresMS  int64  `json:"expires_ms,omitempty"`
+	Checksum   uint32 `json:"crc32"` // of the body, with the IEEE polynomial
+	Dedup      string `json:"dedup"` // the ID with which it would be enqueued
+}
+
+// ImportChecked is the response to an ImportCheck, with one result for each message.
+type ImportChecked struct {
+	Results []ImportResult `json:"results"`
+}
+
+// ImportResult says whether a message needs to be imported, or why not.
+type ImportResult string
+
+// The values of ImportResult.
+const (
+	ImportMissing  ImportResult = "missing"
+	ImportPresent  ImportResult = "present"  // the queue still has it, in any state
+	ImportRepeated ImportResult = "repeated" // its dedup ID is known
+	ImportExpired  ImportResult = "expired"
+	ImportReplaced ImportResult = "replaced" // the queue has it with another body, or has another message with its key
+)
