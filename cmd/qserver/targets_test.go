@@ -11,15 +11,11 @@ import (
 
 // targetRows is the table of TestTargets.
 func targetRows() []targetRow {
-	return slices.Concat(queueTargets())
+	return slices.Concat(queueTargets(), nodeTargets())
 }
 
 // withoutTarget are the commands that take neither a queue nor a node. Every other command needs a row.
 var withoutTarget = strings.Fields(`check completion config defrag demo man passwd repair restore version`)
-
-// nodeCommandsWithoutRow take a node but no queue.
-var nodeCommandsWithoutRow = strings.Fields(`
-	audit backup cluster follow health init logins mark promote rejoin status top ulog workers`)
 
 // targetRow tries one place in which a command takes a queue or a node.
 type targetRow struct {
@@ -66,7 +62,7 @@ func runTarget(t *testing.T, line string, environ ...string) targetResult {
 // its effect or fail. Where a release has promised success, it must warn instead.
 func TestTargets(t *testing.T) {
 	t.Parallel()
-	listed := slices.Concat(withoutTarget, nodeCommandsWithoutRow)
+	listed := slices.Clone(withoutTarget)
 	for _, row := range targetRows() {
 		listed = append(listed, strings.Fields(row.line)[0])
 		t.Run(row.line, row.test)
