@@ -17,6 +17,7 @@ import (
 	"qserver/admin/api"
 	"qserver/internal/apitypes"
 	"qserver/internal/backupfile"
+	"qserver/internal/routes"
 	"qserver/storage"
 )
 
@@ -76,6 +77,10 @@ func (s *Server) respondWithBackup(
 ) (complete bool) {
 	source := &salvageWatcher{snapshotter: store}
 	sent, err := s.sendAuditedBackup(w, r, source, audit, action)
+	if _, revoked := errors.AsType[routes.Revoked](err); revoked && sent == 0 {
+		writeError(w, r, http.StatusForbidden, err.Error())
+		return false
+	}
 	if err != nil && sent == 0 {
 		refuse(w, r, http.StatusInternalServerError, apitypes.CodeFailed, "backup failed: "+err.Error())
 		return false
@@ -159,13 +164,16 @@ func (s *Server) sendBackup(
 
 	const chunkSize = 256 << 10
 	out := flushingWriter{w: streamingWriter{w}}
-	sent, err = io.CopyBuffer(out, buffer, make([]byte, chunkSize))
+	sent, err = io.CopyBuffer(revocableWriter{out, ctx}, buffer, make([]byte, chunkSize))
 
 	// Stop the spooling in case the copy ended early, and wait for it. If it failed, the copy has returned its error.
 	// The status may be sent already, so the client learns the reason from a trailer at the end of the body.
 	// Its checksum continues from the last frame, so it would look corrupt to a client that lacks some of the spool.
 	cancel()
 	errorTrailer := <-spoolDone
+	if revoked := routes.Revocation(ctx); revoked != nil && err != nil {
+		return sent, revoked
+	}
 	if errorTrailer != nil && buffer.drained() {
 		_, _ = out.Write(errorTrailer) // the client may be gone
 	}

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"strings"
@@ -68,9 +67,8 @@ var countOnly, _ = access.Parse("count=*")
 // serve handles an authenticated request. It forwards the request to the leader if the route requires that.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, caller sender) {
 	caller.Rights = s.effectiveRights(r, route, caller)
-	ctx, release := caller.requestContext(r.Context())
+	r, release := s.watchSender(w, r, route.Match, caller)
 	defer release()
-	r = r.WithContext(ctx)
 
 	handler := s.handlerOf(route)
 	if handler == nil {
@@ -83,7 +81,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 		if ok := s.checkForwardedSession(w, r, caller); !ok {
 			return
 		}
-		if responded := s.forwardToLeader(w, r, route.Flags, caller); responded {
+		if responded := s.forwardToLeader(w, r, route.Match, caller); responded {
 			return
 		}
 	}
@@ -99,22 +97,6 @@ func (s *Server) effectiveRights(r *http.Request, route endpoint, caller sender)
 		return countOnly
 	}
 	return caller.Rights
-}
-
-// requestContext returns a context that carries the sender's user and ends with its session, so that a logout ends its
-// event streams. Call release when the request is done.
-func (from sender) requestContext(parent context.Context) (ctx context.Context, release func()) {
-	ctx = access.WithUser(parent, from.User)
-	if from.session == nil {
-		return ctx, func() {}
-	}
-
-	ctx, cancel := context.WithCancel(ctx)
-	stopWatching := context.AfterFunc(from.session, cancel)
-	return ctx, func() {
-		stopWatching()
-		cancel()
-	}
 }
 
 // serveLocally checks the permission and calls handler, with auditing where the route requires it.

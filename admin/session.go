@@ -223,13 +223,15 @@ func (s *Sessions) adoptLocked(accounts Accounts, value string) (session, bool) 
 	return s.openLocked(signed), true
 }
 
-// RenewUsers revokes the browser sessions that the auth file no longer allows, such as those of removed users. Call it
-// after each reload of that file, so that a later file with the same names does not revive those sessions.
+// RenewUsers ends the running requests and the browser sessions that the auth file no longer allows, such as those of
+// removed users. Call it after each reload of that file, so that a later file with the same names does not revive them.
 func (s *Server) RenewUsers() {
 	s.init()
 	if s.Accounts == nil {
 		return
 	}
+
+	s.running.recheck(s.Accounts)
 
 	s.sessions.mu.Lock()
 	defer s.sessions.mu.Unlock()

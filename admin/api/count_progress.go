@@ -28,6 +28,7 @@ func (p *countProgress) update(searched, total, matches int64) {
 func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 	result, err := p.reportWhile(count)
 	if err != nil {
+		err = p.req.explainRevocation(err)
 		if !p.started {
 			return err
 		}

@@ -124,7 +124,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	err := serve(req)
+	err := req.explainRevocation(serve(req))
 	if req.needsAudit(match, err) {
 		req.audit(match.Audit, err)
 	}
@@ -165,29 +165,30 @@ func writeNoRoute(w http.ResponseWriter, match routes.Match) {
 // authorize returns an error if the sender lacks the endpoint's permission for the queue or pattern in the path. If the
 // path names neither, having the permission for any queue is sufficient.
 func (r *request) authorize(match routes.Match) error {
-	if match.Permission == 0 {
-		return nil // the endpoint requires none
-	}
-
-	rights := r.user.Rights
-	var allowed bool
-	var queues string // for the error message
 	switch {
+	case match.Permits(r.user.Rights):
+		return nil
 	case r.scope.Prefix: // the path names a pattern
-		allowed = rights.MayAll(match.Permission, r.scope.Name)
-		queues = "all queues " + validUTF8(r.scope.String())
+		return r.forbidden(match.Permission, "all queues "+validUTF8(r.scope.String()))
 	case match.Scoped: // the path names one queue
-		allowed = rights.May(match.Permission, r.scope.Name)
-		queues = "queue " + validUTF8(r.scope.Name)
-	default:
-		allowed = rights.MaySome(match.Permission)
-		queues = "any queue"
+		return r.forbidden(match.Permission, "queue "+validUTF8(r.scope.Name))
+	}
+	return r.forbidden(match.Permission, "any queue")
+}
+
+// explainRevocation returns the request's revocation if that has caused err, and otherwise err.
+func (r *request) explainRevocation(err error) error {
+	if err == nil || hasErrorType[alreadyResponded](err) {
+		return err
 	}
 
-	if !allowed {
-		return r.forbidden(match.Permission, queues)
+	revoked := routes.Revocation(r.Context())
+	if revoked == nil || !isAnyError(err, revoked, context.Canceled, errDisconnected) {
+		return err
 	}
-	return nil
+
+	r.w.Header().Set("Connection", "close") // or net/http would wait for the rest of the body before it responds
+	return permissionDenied{revoked}
 }
 
 // forbidden returns the error for a missing permission. queues says what it was needed for, such as "queue mail".

@@ -115,7 +115,7 @@ func enqueue(r *request) error {
 		if len(ids) == 0 {
 			return err
 		}
-		return r.writePartialEnqueue(ids, line, err)
+		return r.writePartialEnqueue(ids, line, r.explainRevocation(err))
 	}
 
 	WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
@@ -435,7 +435,9 @@ func (r *request) awaitDelivery(
 	case <-arrived:
 	case <-time.After(wait):
 	case <-r.Context().Done():
-		return storage.Delivery{}, false, r.Context().Err()
+	}
+	if err := r.Context().Err(); err != nil { // even if a message has arrived too
+		return storage.Delivery{}, false, err
 	}
 
 	_, delivery, ok, err := waiter.Take()
