@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -203,6 +204,9 @@ func TestDescription(t *testing.T) {
 	for _, path := range []string{"", "/groups", "/messages?group=order7", "/keys?key=paid"} {
 		ask(200, "GET /api/v1/queues/hooks"+path, "")
 	}
+	paid := ask(200, "GET /api/v1/queues/hooks/keys?key=paid", "")["id"]
+	ask(200, fmt.Sprint("GET /api/v1/queues/hooks/messages/", paid), "")
+	ask(409, "POST /api/v1/queues/hooks/messages", fmt.Sprintf(`{"key": "paid", "replaces": "%v-0"}`, paid))
 	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid", "")
 	ask(200, "POST /api/v1/queues/hooks/import-check", `{"messages": [{"id": 1, "enqueued_ms": 1, "priority": 1,
 		"group": "g", "key": "k", "expires_ms": 1, "crc32": 1, "dedup": "d"}]}`)

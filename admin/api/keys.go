@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 
+	"qserver/access"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -64,4 +65,18 @@ func cancelKeyedJob(r *request) error {
 		r.auditEntry.Text = fmt.Sprintf("key %q, %d canceled", key, count)
 		return apitypes.Canceled{Canceled: count}, err
 	})
+}
+
+// replaceVersion enqueues put if the job with its key has this version. That reads the job, so the sender must be
+// allowed to see it.
+func (r *request) replaceVersion(session *storage.Session, version string, put storage.PutRequest) (uint64, error) {
+	if err := r.checkPermission(access.See, r.scope.Name); err != nil {
+		return 0, err
+	}
+
+	id, err := session.ReplaceVersion([]byte(r.scope.Name), version, put)
+	if errors.Is(err, storage.ErrVersionChanged) {
+		return 0, conflict{err}
+	}
+	return id, err
 }

@@ -305,6 +305,7 @@ func showMessage(r *request) error {
 	}
 
 	response := messageToJSON(msg, r.handler.now())
+	response.Version = msg.Version()
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }

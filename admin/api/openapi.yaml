@@ -798,6 +798,7 @@ components:
         error: {type: string, description: why the last delivery failed}
         died: {type: string, description: "when the message became a dead letter"}
         last_worker: {type: string, description: "the name of the worker that held a dead letter last, if it had one"}
+        version: {type: string, description: "identifies the content, for replaces; only when one message is requested, and it has a job key and at most 64 KiB"}
         queue: {type: string, description: "only in /search"}
         queue_escaped: {type: string}
         holder: {$ref: "#/components/schemas/Holder"}
@@ -893,6 +894,7 @@ components:
           type: array
           description: "present: the queue still has the message; repeated: its dedup ID is known; replaced: the queue has it with another body, or another message with its key"
           items: {type: string, enum: [missing, present, repeated, expired, replaced]}
+        replaces: {type: string, description: "with key, and the job's own group: store nothing, and respond with 409, unless the job with the key is waiting and has this version; needs the see permission too"}
     Take:
       type: object
       additionalProperties: false

@@ -232,7 +232,11 @@ func (r *request) enqueueMessage(session *storage.Session, msg *newMessage) (id 
 		r.auditEntry.Text = msg.Imported.Audit
 	}
 
-	id, err = session.Enqueue([]byte(r.scope.Name), put)
+	if msg.Replaces == nil {
+		id, err = session.Enqueue([]byte(r.scope.Name), put)
+	} else {
+		id, err = r.replaceVersion(session, *msg.Replaces, put)
+	}
 	if err != nil && !errors.Is(err, storage.ErrKeyExists) {
 		return 0, 0, err
 	}

@@ -4,6 +4,7 @@ package dashboard
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -104,16 +105,60 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 		}
 	}
 
-	// A newer job that takes the key while the dialog is open must survive.
+	// A newer job survives until the operator has seen it.
+	const replaced = "a newer job has replaced this one"
+	replace := func(body string) { // in place, so the ID stays
+		s.API(t, "POST queues/keyed/messages", object{"body": body, "key": "k", "delay": "0s", "priority": 1024})
+	}
+	wantShownAndKept := func(state, body string) {
+		t.Helper()
+		b.until(`document.querySelector('#newer pre')?.textContent === '` + body + `'`)
+		if got := list("keyed", state); len(got) != 1 || got[0].(object)["body"] != body {
+			t.Errorf("the %s jobs are %v, want only %q", state, got, body)
+		}
+	}
+
 	edit("keyed", "ready", "keeps its job key")
-	s.API(t, "POST queues/keyed/messages", object{"body": "newer", "key": "k"})
-	confirm("the job with this key has changed")
+	replace("during the confirmation")
+	confirm(replaced)
+	wantShownAndKept("ready", "during the confirmation")
 	b.click("Cancel")
+
+	replace("before a delete")
+	b.click("Delete…")
+	wantShownAndKept("ready", "before a delete")
+	b.click("Cancel")
+
+	// Only the server can refuse this one, which arrives after the page's last check.
+	b.click("Enqueue as a new message")
+	b.reads("keeps its job key")
+	b.until(`(real => window.fetch = async (url, options) => {
+		if (options?.method === 'POST') {
+			window.fetch = real;
+			await real(url, {...options, body: '{"body": "at the last moment", "key": "k", "delay": "0s", "priority": 1024}'});
+		}
+		return real(url, options);
+	})(window.fetch) && true`)
+	confirm(replaced)
+	wantShownAndKept("ready", "at the last moment")
+	b.click("Cancel")
+
+	s.API(t, "POST queues/keyed/messages", object{"body": "newer", "key": "k"}) // delayed, so it has another ID
+	b.click("Enqueue as a new message")
+	wantShownAndKept("delayed", "newer")
+
+	// The operator's text is still there, and can be enqueued beside the newer job.
+	b.until(`(document.querySelector('#drop').checked = false, true)`)
 	b.click("Enqueue as a new message")
 	b.reads("It has no job key")
 	confirm("Enqueued as message")
-	if got := list("keyed", "delayed"); len(got) != 1 || got[0].(object)["body"] != "newer" {
-		t.Errorf("the delayed jobs are %v, want only the newer one", got)
+	var bodies []string
+	for _, job := range list("keyed", "delayed") {
+		bodies = append(bodies, job.(object)["body"].(string))
+	}
+	slices.Sort(bodies)
+	if want := []string{"new", "newer"}; !slices.Equal(bodies, want) {
+		t.Errorf("the delayed jobs are %q, want %q", bodies, want)
 	}
 
 	// The copy of a dead letter takes the free key, and neither waits nor expires as a new job would.

@@ -33,6 +33,8 @@ type Message struct {
 	Body       string    `json:"body,omitempty"`
 	Base64     []byte    `json:"body_base64"`
 
+	Version string `json:"version,omitempty"` // see NewMessage.Replaces; not in lists
+
 	Queue        string `json:"queue,omitempty"` // in a search of all queues
 	QueueEscaped string `json:"queue_escaped,omitempty"`
 }
@@ -71,6 +73,8 @@ type NewMessage struct {
 	Unique     bool            `json:"unique,omitempty"` // if a message has this key, keep it instead of replacing it
 
 	Imported *Imported `json:"imported,omitempty"`
+
+	Replaces *string `json:"replaces,omitempty"` // the Message.Version that the job with the key must have
 }
 
 // MaxItemSizeHeader states the server's -max-item-size, in bytes, in the response to a stream of messages.

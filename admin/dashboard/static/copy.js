@@ -3,10 +3,11 @@
 import { t, when } from './base.js';
 import { get, of, send } from './api.js';
 import { byID } from './lists.js';
+import { find, refuseIfReplaced } from './newer.js';
 
 /**
  * @typedef {{id: number, state: string, flags: number, priority: number, due?: string, expires?: string, lease_ms?: number,
- *   trace?: string, group?: string, group_limit?: string, key?: string}} Original
+ *   trace?: string, group?: string, group_limit?: string, key?: string, version?: string}} Original
  * @typedef {'none' | 'free' | 'replace' | 'taken'} KeyUse
  */
 
@@ -19,7 +20,7 @@ const LONGEST_TTL = '36500d';
 async function keyUseOf(name, m, drops) {
   if (!m.key) return 'none';
 
-  const holder = await get(of(name, '/keys'), { key: m.key }).catch(e => (e.status === 404 ? null : Promise.reject(e)));
+  const holder = await find(of(name, '/keys'), { key: m.key });
   if (!holder) return 'free';
   return drops && holder.id === m.id && holder.state !== 'reserved' ? 'replace' : 'taken';
 }
@@ -44,6 +45,8 @@ function timesOf(m, now, queueHasTTL) {
  * @param {boolean} drops whether the original is to be removed
  */
 export async function planCopy(name, m, body, drops) {
+  if (drops) await refuseIfReplaced(name, m);
+
   const [summary, settings, keyUse] = await Promise.all([get('summary'), get(of(name, '/settings')), keyUseOf(name, m, drops)]);
   const clockOffset = summary.now_ms - Date.now();
   const queueHasTTL = /^[\d.]*[1-9]/.test(settings.ttl?.value ?? '');
@@ -57,7 +60,7 @@ export async function planCopy(name, m, body, drops) {
     group_limit: m.group_limit,
     ...timesOf(m, Date.now() + clockOffset, queueHasTTL),
     ...(m.lease_ms && { lease: `${m.lease_ms}ms` }),
-    ...(keyUse === 'replace' && { key: m.key }),
+    ...(keyUse === 'replace' && { key: m.key, replaces: m.version }), // A leader before 1.8 gives no version.
     ...(keyUse === 'free' && { key: m.key, unique: true }),
   });
 
@@ -66,9 +69,13 @@ export async function planCopy(name, m, body, drops) {
     if (copy.ttl === '0ms') throw Error(t('run.expired'));
 
     // While the dialog was open, a producer may have enqueued a newer job with the key, which must not be replaced.
+    if (drops) await refuseIfReplaced(name, m);
     if ((await keyUseOf(name, m, drops)) !== keyUse) throw Error(t('run.keychanged'));
 
-    const response = await send(method, path, copy);
+    const response = await send(method, path, copy).catch(async e => {
+      if (drops && e.status === 409) await refuseIfReplaced(name, m);
+      throw e;
+    });
     if (response.ids?.[0] === 0) throw Error(t('run.keychanged')); // nothing was stored, so the original must stay
     return response;
   };
