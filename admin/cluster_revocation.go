@@ -14,7 +14,6 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
-	"qserver/internal/httpjson"
 	"qserver/internal/routes"
 )
 
@@ -87,7 +86,12 @@ func forwardEnqueue(proxy http.Handler, w http.ResponseWriter, r *http.Request) 
 	}
 
 	why := fmt.Sprintf("%v; messages stored: %d", routes.Revocation(r.Context()), len(stored.IDs))
-	httpjson.Write(w, http.StatusForbidden, apitypes.Error{Error: why, IDs: stored.IDs})
+	refusal := apitypes.Refusal(apitypes.CodeForbidden, why)
+	if len(stored.IDs) > 0 {
+		refusal.IDs = stored.IDs
+		refusal.Applied = apitypes.AppliedPartly
+	}
+	writeErrorBody(w, r, http.StatusForbidden, refusal)
 }
 
 // truncatingBody is a request body that ends normally when the request is revoked.

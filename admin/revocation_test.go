@@ -156,6 +156,9 @@ func TestRevocationEndsRequests(t *testing.T) {
 					t.Errorf("ann got %d %q with %d IDs, want 403 %q with %d",
 						got.status, got.Error.Error, len(got.IDs), tt.want, ids)
 				}
+				if ids > 0 && got.Applied != apitypes.AppliedPartly {
+					t.Errorf("ann's enqueue: applied is %q, want partly", got.Applied)
+				}
 			}
 			awaitQueue(t, store, "ann.in", stored, 0)
 			awaitQueue(t, store, "ann.out", 0, 0)

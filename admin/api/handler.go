@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 
@@ -178,8 +179,8 @@ func (r *request) authorize(match routes.Match) error {
 
 // explainRevocation returns the request's revocation if that has caused err, and otherwise err.
 func (r *request) explainRevocation(err error) error {
-	if err == nil || hasErrorType[alreadyResponded](err) {
-		return err
+	if err == nil || hasErrorType[interrupted](err) || errors.Is(err, storage.ErrUnknownOutcome) {
+		return err // a refusal would promise that nothing has changed
 	}
 
 	revoked := routes.Revocation(r.Context())
@@ -188,7 +189,7 @@ func (r *request) explainRevocation(err error) error {
 	}
 
 	r.w.Header().Set("Connection", "close") // or net/http would wait for the rest of the body before it responds
-	return permissionDenied{revoked}
+	return permissionDenied{error: revoked}
 }
 
 // forbidden returns the error for a missing permission. queues says what it was needed for, such as "queue mail".
