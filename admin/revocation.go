@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,6 +32,7 @@ type runningRequest struct {
 
 	mu      sync.Mutex // guards the fields below
 	reading bool       // a read of body is in progress
+	cutOff  bool       // a read has failed with revoked
 	revoked error
 }
 
@@ -62,6 +64,7 @@ func (s *Server) watchSender(
 	return watched, func() {
 		stopWatchingSession()
 		s.running.remove(request)
+		request.lingerIfCutOff()
 		cancel(nil)
 	}
 }
@@ -150,7 +153,22 @@ func (r *runningRequest) setReading(reading bool) (revoked error) {
 	defer r.mu.Unlock()
 
 	r.reading = reading
+	r.cutOff = r.revoked != nil
 	return r.revoked
+}
+
+// lingerIfCutOff gives a client that is still sending time to read the response, before its connection is reset. A read
+// that is in progress belongs to the proxy, and means that the leader has ended the request.
+func (r *runningRequest) lingerIfCutOff() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.cutOff && !r.reading {
+		return
+	}
+
+	// Exceeding the limit of a MaxBytesReader is the only way to ask net/http for a lingering close.
+	oneByte := io.NopCloser(strings.NewReader("x"))
+	io.Copy(io.Discard, http.MaxBytesReader(r.w, oneByte, 0))
 }
 
 // revocableWriter fails once the request of ctx is revoked.

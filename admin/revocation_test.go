@@ -108,6 +108,7 @@ func TestRevocationEndsRequests(t *testing.T) {
 		{"restricted on the follower", "ann:OLD:see=*", "lost the right", "follower", "follower", `{"bo`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel() // a connection that is cut off lingers for half a second
 			listen := func(handler http.Handler) string {
 				server := httptest.NewServer(handler)
 				t.Cleanup(server.Close)
