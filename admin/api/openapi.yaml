@@ -857,6 +857,7 @@ components:
         group_limit: {type: [integer, string], description: "how many messages of the group may be reserved at once: a number, ordered or none; by default, the queue's setting"}
         key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key; needs data format 4"}
         unique: {type: boolean, description: "with key: store nothing, and return the ID 0, while a ready, delayed or reserved message has the key"}
+        replaces: {type: string, description: "with key, and the job's own group: store nothing, and respond with 409, unless the job with the key is waiting and has this version; needs the see permission too"}
         imported:
           type: object
           additionalProperties: false
@@ -894,7 +895,6 @@ components:
           type: array
           description: "present: the queue still has the message; repeated: its dedup ID is known; replaced: the queue has it with another body, or another message with its key"
           items: {type: string, enum: [missing, present, repeated, expired, replaced]}
-        replaces: {type: string, description: "with key, and the job's own group: store nothing, and respond with 409, unless the job with the key is waiting and has this version; needs the see permission too"}
     Take:
       type: object
       additionalProperties: false
