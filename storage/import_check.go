@@ -7,89 +7,101 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/bulk"
+	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
-	"qserver/storage/tree"
 )
 
 // CheckImport reports which of the messages from a backup the named queue lacks. It changes nothing, and may wait for
 // the disk. Call Commit before replying to the client. Errors: ErrBadOption, ErrOldFormat, ErrReadOnly, ErrDiskFull,
-// ErrClosed, ErrFailed.
+// ErrDamaged, ErrClosed, ErrFailed.
 func (sess *Session) CheckImport(
 	ctx context.Context, name []byte, candidates []apitypes.ImportCandidate,
 ) ([]apitypes.ImportResult, error) {
-	// After a checkpoint, the tree has a row for every message, even a reserved one.
-	queueNum, err := sess.store.checkpointForSearch(name, queue.LaneDelayed)
-	if err != nil && !errors.Is(err, ErrNotFound) {
+	results, err := sess.store.findOriginals(name, candidates)
+	if err != nil {
 		return nil, err
 	}
-	defer sess.store.checkpointer.file.DropPages()
 
-	results := make([]apitypes.ImportResult, len(candidates))
 	for i := range candidates {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		if results[i], err = sess.checkCandidate(name, queueNum, &candidates[i]); err != nil {
+		if results[i] != apitypes.ImportMissing {
+			continue
+		}
+		if results[i], err = sess.predictImport(name, &candidates[i]); err != nil {
 			return nil, err
 		}
+	}
+
+	// A slave, or a leader that has been replaced, may know nothing of a purge.
+	sess.store.lockIndex()
+	defer sess.store.unlockIndex()
+	sess.confirmReadOnCommitLocked()
+	return results, sess.store.checkAcceptsChangesLocked()
+}
+
+// findOriginals looks for the messages of which candidates are copies. A corrupt one counts as missing, because it
+// cannot be delivered.
+func (s *Store) findOriginals(name []byte, candidates []apitypes.ImportCandidate) ([]apitypes.ImportResult, error) {
+	results := make([]apitypes.ImportResult, len(candidates))
+	wanted := make([]checkpoint.Place, len(candidates))
+	for i, candidate := range candidates {
+		results[i] = apitypes.ImportMissing
+		order := queue.OrderOf(queue.HashGroup(candidate.Group), candidate.Priority)
+		wanted[i] = checkpoint.Place{Order: order, ID: candidate.ID}
+	}
+
+	// After this checkpoint, the tree has a row for every message, even a reserved one.
+	queueNum, err := s.checkpointForSearch(name, queue.LaneDelayed)
+	if errors.Is(err, ErrNotFound) {
+		return results, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	err = s.checkpointer.file.Lookup(queueNum, wanted, func(i int, row *queue.Row) error {
+		switch {
+		case row.Enqueued != candidates[i].EnqueuedMS: // another message with the same ID
+		case bulk.UpdateCRC(0, crc32.IEEETable, row.Body) == candidates[i].Checksum:
+			results[i] = apitypes.ImportPresent
+		default:
+			results[i] = apitypes.ImportReplaced
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, s.noteFailedRead(err)
 	}
 	return results, nil
 }
 
-// checkCandidate returns the result for one message. queueNum is 0 if the queue does not exist.
-func (sess *Session) checkCandidate(
-	name []byte, queueNum uint32, candidate *apitypes.ImportCandidate,
-) (apitypes.ImportResult, error) {
+// predictImport returns why an enqueue of candidate would store nothing, or else ImportMissing.
+func (sess *Session) predictImport(name []byte, candidate *apitypes.ImportCandidate) (apitypes.ImportResult, error) {
 	s := sess.store
 	lock := func() (int64, error) {
 		now := s.lockIndex()
-		return now, s.unlockOnError(s.checkAcceptsChangesLocked())
+		return now, s.unlockOnError(s.checkOpenLocked())
 	}
 	now, repeated, err := sess.lockAndLookUpDedup(name, &PutRequest{Dedup: []byte(candidate.Dedup)}, lock)
 	if err != nil {
 		return "", err
 	}
 	expired := candidate.ExpiresMS != 0 && candidate.ExpiresMS <= now && !s.ix.ExpirySuspended()
-	sess.confirmReadOnCommitLocked()
 	s.unlockIndex()
 
-	if repeated {
+	switch {
+	case repeated:
 		return apitypes.ImportRepeated, nil
-	}
-	if result, err := s.findOriginal(queueNum, candidate); err != nil || result != apitypes.ImportMissing {
-		return result, err
-	}
-	if expired {
+	case expired:
 		return apitypes.ImportExpired, nil
+	case candidate.Key == "":
+		return apitypes.ImportMissing, nil
 	}
 
-	if candidate.Key != "" {
-		if _, err := sess.KeyInfo(name, candidate.Key); !errors.Is(err, ErrNotFound) {
-			return apitypes.ImportReplaced, err
-		}
+	if _, err := sess.KeyInfo(name, candidate.Key); !errors.Is(err, ErrNotFound) {
+		return apitypes.ImportReplaced, err
 	}
 	return apitypes.ImportMissing, nil
-}
-
-// findOriginal looks in the tree for the message of which candidate is a copy. A corrupt one counts as missing, because
-// it cannot be delivered.
-func (s *Store) findOriginal(queueNum uint32, candidate *apitypes.ImportCandidate) (apitypes.ImportResult, error) {
-	result := apitypes.ImportMissing
-	order := queue.OrderOf(queue.HashGroup(candidate.Group), candidate.Priority)
-
-	err := s.checkpointer.file.Lookup(queueNum, order, candidate.ID, func(row *queue.Row) {
-		switch {
-		case row.Enqueued != candidate.EnqueuedMS:
-		case bulk.UpdateCRC(0, crc32.IEEETable, row.Body) == candidate.Checksum:
-			result = apitypes.ImportPresent
-		default:
-			result = apitypes.ImportReplaced
-		}
-	})
-	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
-		s.damage.Note(err)
-	} else if err != nil {
-		return "", s.noteFailedRead(err)
-	}
-	return result, nil
 }

@@ -39,7 +39,7 @@ func (l *latencies) measure(b *testing.B, s *harness.Process, during func()) {
 	l.recent = nil
 	body := strings.Repeat("x", 100)
 	for i := range 4 {
-		c := harness.MustDial(b, s.Addr)
+		c := s.Connect(b)
 		wg.Go(func() {
 			defer c.Close()
 			for ok := true; ok && ctx.Err() == nil; time.Sleep(time.Millisecond) {

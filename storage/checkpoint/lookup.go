@@ -6,51 +6,61 @@ import (
 	"qserver/storage/tree"
 )
 
-// Lookup calls use with the message that has this ID and order (see queue.OrderOf), unless it is absent or purged.
-// row.Body is valid only during the call. Unlike FindIn, it needs no search, and reports corruption as an error. It
-// needs no lock.
-func (f *File) Lookup(queueNum uint32, order, id uint64, use func(row *queue.Row)) error {
-	return f.View(func(view *tree.View) error {
-		key, err := f.keyByID(view, queueNum, id)
-		if err != nil {
-			return err
-		}
-		if key == nil {
-			key = schema.MessageKey(queueNum, queue.LaneReady, order, id)
-		}
+// Lookup finds messages of a queue by their ID and order (see queue.OrderOf), whatever their state. Unlike FindIn, it
+// needs no search. It calls use with each one's index in wanted, unless the message is absent, purged or corrupt.
+// row.Body is valid only during the call. It stops at the first error of use, and needs no lock.
+func (f *File) Lookup(queueNum uint32, wanted []Place, use func(i int, row *queue.Row) error) error {
+	defer f.DropPages()
 
-		value, found, err := view.Get(schema.Messages, key)
+	return f.View(func(view *tree.View) error {
+		key := schema.QueueKey(queueNum)
+		value, found, err := view.Get(schema.Queues, key)
 		if err != nil || !found {
 			return err
 		}
-		row, err := schema.DecodeMessage(key, value)
+		q, err := schema.DecodeQueue(key, value)
 		if err != nil {
-			return f.corruptError("message row", err)
+			return f.corruptError("queue row", err)
 		}
 
-		if purged, err := f.isPurged(view, &row); err != nil || purged {
-			return err
-		}
-		if err := f.attachBody(view, &row); err != nil {
-			return err
-		}
+		for i, place := range wanted {
+			row, found, err := f.lookupOne(view, &q, place)
+			if err := f.ignoreCorruption(err); err != nil {
+				return err
+			}
+			if !found {
+				continue
+			}
 
-		use(&row)
+			if err := use(i, &row); err != nil {
+				return err
+			}
+		}
 		return nil
 	})
 }
 
-// isPurged reports whether row only waits to be swept.
-func (f *File) isPurged(view *tree.View, row *queue.Row) (bool, error) {
-	key := schema.QueueKey(row.Queue)
-	value, _, err := view.Get(schema.Queues, key)
+// lookupOne reads a message with its body. found is false if it is absent or purged, and after an error.
+func (f *File) lookupOne(view *tree.View, q *schema.Queue, place Place) (row queue.Row, found bool, err error) {
+	key, err := f.keyByID(view, q.Num, place.ID)
 	if err != nil {
-		return false, err
+		return row, false, err
+	}
+	if key == nil {
+		key = schema.MessageKey(q.Num, queue.LaneReady, place.Order, place.ID)
 	}
 
-	q, err := schema.DecodeQueue(key, value)
-	if err != nil {
-		return false, f.corruptError("queue row", err)
+	value, found, err := view.Get(schema.Messages, key)
+	if err != nil || !found {
+		return row, false, err
 	}
-	return row.Died == 0 && row.Stamp() <= q.PurgedID, nil
+	if row, err = schema.DecodeMessage(key, value); err != nil {
+		return row, false, f.corruptError("message row", err)
+	}
+	if row.Died == 0 && row.Stamp() <= q.PurgedID {
+		return row, false, nil
+	}
+
+	err = f.attachBody(view, &row)
+	return row, err == nil, err
 }

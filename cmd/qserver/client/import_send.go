@@ -11,6 +11,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
+	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 	"qserver/storage/queue"
 )
@@ -68,22 +69,29 @@ func (im *importer) sendQueue(ctx context.Context, plan *importPlan) error {
 
 // encodeBatch fills batch with the plan's next jobs, as NDJSON.
 func (im *importer) encodeBatch(batch *bytes.Buffer, plan *importPlan) error {
-	defer im.file.DropPages()
+	const maxJobs = 5000
+	jobs := firstRows(plan.jobs[plan.done():], maxJobs)
+	wanted := make([]checkpoint.Place, len(jobs))
+	for i, job := range jobs {
+		wanted[i] = checkpoint.Place{Order: job.order, ID: job.id}
+	}
+
 	batch.Reset()
 	encoder := json.NewEncoder(batch)
-
-	for _, job := range plan.jobs[plan.done():] {
-		encodeErr := folder.ErrDamaged // if the message is not found
-		err := im.file.Lookup(plan.source.Num, job.order, job.id, func(row *queue.Row) {
-			encodeErr = encoder.Encode(im.copyOf(row, job, plan))
-		})
-		if err := errors.Join(err, encodeErr); err != nil {
-			return fmt.Errorf("read message %d: %w", job.id, err)
+	encoded := 0
+	err := im.file.Lookup(plan.source.Num, wanted, func(i int, row *queue.Row) error {
+		if i != encoded || batch.Len() >= importBatchBytes { // one is unreadable, or the batch is full
+			return errEnough
 		}
 
-		if batch.Len() >= importBatchBytes {
-			break
-		}
+		encoded++
+		return encoder.Encode(im.copyOf(row, jobs[i], plan))
+	})
+	if err != nil && err != errEnough {
+		return folder.Classify(err)
+	}
+	if encoded == 0 {
+		return fmt.Errorf("%w: cannot read message %d; see qserver check", folder.ErrDamaged, jobs[0].id)
 	}
 	return nil
 }
