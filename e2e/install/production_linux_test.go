@@ -39,6 +39,7 @@ func TestProductionPage(t *testing.T) {
 		{"worker", p.startWorker},
 		{"monitoring and backup", p.monitorAndBackUp},
 		{"producer", p.startProducer},
+		{"undo a purge", p.undoPurge},
 		{"renewal", p.renewCertificates},
 		{"failed reload", p.failReload},
 		{"change without a node", p.changeWithoutFirstNode},
@@ -49,6 +50,7 @@ func TestProductionPage(t *testing.T) {
 		{"rebuild", p.rebuild},
 		{"no job is lost", p.checkJobs},
 		{"backup without a node", p.backUpWithoutFirstNode},
+		{"restore and import", p.recoverSetAside},
 	} {
 		if !t.Run(step.name, step.run) {
 			return
@@ -102,6 +104,7 @@ func (p *production) startWorker(t *testing.T) {
 
 func (p *production) monitorAndBackUp(t *testing.T) {
 	p.run(t, "ops", blockWith(t, filepath.Join(checkout, "docs/monitoring.md"), "install -y prometheus"))
+	p.putInvoices(t, 1, 92) // for undoPurge
 	p.follow(t, "qserver-backup.timer")
 	contains(t, p.follow(t, "qserver check"), "no problem found")
 	contains(t, p.run(t, "ops", "systemctl list-timers qserver-backup.timer"), "03:00:00", "qserver-backup.service")
