@@ -74,6 +74,9 @@ func queueTargets() []targetRow {
 	}
 	add("redrive -stop TARGET", noList, noPattern, warns("typo", unused, ""))
 
+	add("import BACKUP -yes -json -queue TARGET", does("mail,news", "mail: ready=2; news: ready=2"),
+		does("ma*", "mail: ready=2"), fails("mail,typo", "has no queue typo"))
+
 	// A queue may be paused and configured before it exists.
 	add("pause -json TARGET", noList, does("ma*", "ma*: paused; mail: ready=1 blocked"),
 		warns("typo", unused, "typo: blocked paused"),
@@ -108,7 +111,7 @@ func queueTargets() []targetRow {
 }
 
 // startQueues starts a server whose queues mail and news have one job each, with the key k. In a command line, DOWN is
-// an address without a server, and FILE:NAME is a file that sets rate=5 for NAME.
+// an address without a server, FILE:NAME is a file that sets rate=5 for NAME, and BACKUP has another job for each queue.
 func startQueues(t *testing.T) targetWorld {
 	server := servertest.Start(t, "-sync", "never", "-job-log", "64MiB")
 	environ := []string{"QSERVER_ADMIN=" + server.AdminAddr(), "QSERVER_URL=" + server.Addr()}
@@ -118,6 +121,12 @@ func startQueues(t *testing.T) targetWorld {
 		for i, arg := range args {
 			if arg == "DOWN" {
 				args[i] = harness.FreeAddress(t)
+			}
+			if arg == "BACKUP" {
+				other := startImportServer(t)
+				other.set("mail", "saved")
+				other.set("news", "saved")
+				args[i] = other.backup()
 			}
 			if name, ok := strings.CutPrefix(arg, "FILE:"); ok {
 				args[i] = filepath.Join(server.Dir, "..", "queues.yaml")

@@ -83,7 +83,7 @@ func (im *importer) check(ctx context.Context, plan *importPlan, rows []queue.Ro
 	err := im.outlastFailover(ctx, func() error {
 		return im.server.Send(ctx, http.MethodPost, queuePath(plan.Queue, "import-check"), request, &checked)
 	})
-	if refusedWith(err, http.StatusNotFound) || refusedWith(err, http.StatusMethodNotAllowed) {
+	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
 		return tooOldError("import jobs")
 	}
 	if err != nil {

@@ -7,9 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
@@ -142,7 +144,7 @@ func (im *importer) outlastFailover(ctx context.Context, request func() error) e
 			im.serverResponded = true
 			return nil
 		}
-		if cli.ExitCode(err) != cli.ExitUnavailable || !im.serverResponded || repeats == maxRepeats {
+		if !mayPass(err) || !im.serverResponded || repeats == maxRepeats {
 			return err
 		}
 
@@ -153,4 +155,17 @@ func (im *importer) outlastFailover(ctx context.Context, request func() error) e
 		case <-time.After(time.Duration(repeats) * time.Second):
 		}
 	}
+}
+
+// mayPass reports whether a failover or a restart can cause err.
+func mayPass(err error) bool {
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	if !ok {
+		return cli.ExitCode(err) == cli.ExitUnavailable
+	}
+
+	return refused.Applied == apitypes.AppliedUnknown || slices.Contains([]string{
+		apitypes.CodeUnavailable, apitypes.CodeRecovering, apitypes.CodeWrongServer,
+		apitypes.CodeLeaderChanging, apitypes.CodeNoLeader,
+	}, refused.Code)
 }
