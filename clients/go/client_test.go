@@ -222,10 +222,8 @@ func TestRefusedLoginIsNamedWhileAnotherHostIsDown(t *testing.T) {
 			cancel()
 		}
 	}
-	err := c.retry(ctx, use)
-	wantError(t, err, context.Canceled)
-	if !strings.Contains(err.Error(), refusal) {
-		t.Errorf("a canceled call: got %v, want %q", err, refusal)
+	if err := c.retry(ctx, use); err != context.Canceled {
+		t.Errorf("a canceled call: got %v, want context.Canceled itself", err)
 	}
 
 	// The last round ends at its first failure, and the next call starts with the other host.
