@@ -32,6 +32,8 @@ type Change struct {
 	Queue  string `json:"queue,omitempty"`
 	Text   string `json:"text,omitempty"`
 	Result string `json:"result"` // "ok", or the error
+
+	Action string `json:"action,omitempty"` // "add" or "remove", if Do is "change members"
 }
 
 const (
@@ -126,8 +128,12 @@ func (a *Audit) add(change Change, local bool) {
 	}
 
 	if a.log != nil {
-		a.log.Info("change", "who", change.Who, "from", change.From, "via", change.Via,
-			"do", change.Do, "queue", change.Queue, "what", change.Text, "result", change.Result)
+		attrs := []any{"who", change.Who, "from", change.From, "via", change.Via,
+			"do", change.Do, "queue", change.Queue, "what", change.Text, "result", change.Result}
+		if change.Action != "" {
+			attrs = append(attrs, "action", change.Action)
+		}
+		a.log.Info("change", attrs...)
 	}
 
 	nonce := []byte(rand.Text()) // tells apart the entries of one millisecond
@@ -427,7 +433,8 @@ func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 		}
 
 		denied := response.status == http.StatusUnauthorized || response.status == http.StatusForbidden
-		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: auditQuery(r), Result: result}
+		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}
+		change.Action = memberAction(r)
 		a.add(change, denied) // a denial is not replicated
 	})
 }
@@ -438,21 +445,21 @@ func (a *Audit) Denied(do, who string, r *http.Request, why string) {
 		return
 	}
 
-	change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: auditQuery(r), Result: why}
+	change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}
+	change.Action = memberAction(r)
 	localOnly := who == "" // anyone can cause an anonymous denial, so it is not replicated
 	a.add(change, localOnly)
 }
 
-// auditQuery returns a request's parameters for the audit log, as a query string. Adding and removing a member differ
-// only in their method, so it adds the parameter "action" to those.
-func auditQuery(r *http.Request) string {
+// memberAction returns Change.Action for a request. Adding and removing a member differ only in their method.
+func memberAction(r *http.Request) string {
 	switch r.Method + " " + r.URL.Path {
 	case "POST /api/v1/cluster/members":
-		return "action=add&" + r.URL.RawQuery
+		return "add"
 	case "DELETE /api/v1/cluster/members":
-		return "action=remove&" + r.URL.RawQuery
+		return "remove"
 	}
-	return r.URL.RawQuery
+	return ""
 }
 
 // statusWriter records the status code of a response.

@@ -1503,6 +1503,7 @@ components:
         from: {type: string, description: "client address"}
         via: {type: string, description: "the client's User-Agent"}
         do: {type: string, description: "pause, redrive, set, …"}
+        action: {type: string, description: "add or remove, if do is \"change members\"; servers before 1.8 omit it"}
         queue: {type: string}
         text: {type: string, description: "details of the change"}
         result: {type: string, description: "ok, or the error"}

@@ -324,7 +324,9 @@ var plainPages = map[string]plainPage{
 			textColumn("l.who", "who"),
 			textColumn("l.what", "do"),
 			queueLinkColumn("queue", "", ""),
-			textColumn("l.what", "text"),
+			{label: "l.what", show: func(entry row) (text, link string) {
+				return strings.TrimSpace(entry.text("action") + " " + entry.text("text")), ""
+			}},
 			textColumn("l.from", "from"),
 		},
 	},

@@ -29,3 +29,13 @@ func TestPlainRecurringHeadingsDiffer(t *testing.T) {
 		seen[c.label] = true
 	}
 }
+
+func TestPlainLogShowsTheAction(t *testing.T) {
+	w := httptest.NewRecorder()
+	ServePlain(w, httptest.NewRequest(http.MethodGet, "/log?plain=1", nil), func(_ string, answer any) error {
+		return json.Unmarshal([]byte(`{"audit": [{"action": "remove", "text": "address=q4"}]}`), answer)
+	})
+	if want := "remove address=q4"; !strings.Contains(w.Body.String(), want) {
+		t.Errorf("got %s, want %q", w.Body, want)
+	}
+}

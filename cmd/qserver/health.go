@@ -54,6 +54,7 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
+	target.PrintWarnings(ctx)
 
 	path, state := healthEndpoint(*live, *workers)
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)

@@ -161,9 +161,9 @@ const serversHelp = `Save servers in the file qserver/servers under your configu
   qserver queues -server prod
 
 An address can list the nodes of one cluster, or a master and its slaves. A command uses the first
-that is ready, and never repeats a change that may have taken effect. status, health, promote and
-follow concern one node, and use only the first. qserver init saves a list for each host, and
-updates it unless you edit it.
+that is ready, and never repeats a change that may have taken effect. health, promote and follow
+use only the first. So does status, if the saved name is that of the first host. qserver init saves
+such a list for each host, and updates it unless you edit it.
 
 Paths are relative to the file's directory; put double quotes around one with spaces. You can also
 write password=… or token=… inline. Every file that contains either must be private (chmod 600).

@@ -109,6 +109,7 @@ func TestDestructiveCommandsDropNoSelector(t *testing.T) {
 
 		line := c.Name + " " + args
 		d.wantRefused(line+" EMPTY", "an argument is empty")
+		d.wantRefused(line+" —", "not a hyphen")
 		d.wantRefused(line+" -no-such-flag", "not defined")
 		for _, match := range flagWithValue.FindAllStringSubmatch(c.Help, -1) {
 			name := match[1]
@@ -167,7 +168,10 @@ func TestUnambiguousCommandLinesAreAccepted(t *testing.T) {
 		"cron add j @daily -queue q -body EMPTY",
 		"cluster remove ADDRESS -look=false -json",
 		"cluster -server EMPTY",
-		"cron list -server EMPTY",
+		"cron list -admin http://ADDRESS/other -admin ADDRESS",
+		"move q -yes -- —",
+		"move q —Ann -yes",
+		"put q —",
 		"retries q -delete=false -server EMPTY",
 		"set -server EMPTY",
 		"set q -server EMPTY",

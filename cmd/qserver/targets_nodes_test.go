@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -27,9 +28,13 @@ func nodeTargets() []targetRow {
 		return targetCase{target: target, exit: exit, says: says}
 	}
 
-	// byFlag is for a command whose node is selected by flags. The saved server q1 lists DOWN and then MASTER.
+	// byFlag is for a command whose node is selected by flags. The saved servers jobs and 127.0.0.1 both list DOWN and
+	// then MASTER.
 	byFlag := func(command string, exitIfDown int, list targetCase, more ...targetCase) targetRow {
-		twice := fails("-admin SLAVE -admin MASTER", cli.ExitUsage, "only once")
+		twice := fails("-admin MASTER -admin DOWN", exitIfDown, "only the last -admin applies")
+		if name := strings.Fields(command)[0]; name == "promote" || name == "follow" {
+			twice = fails("-admin SLAVE -admin MASTER", cli.ExitUsage, "only once")
+		}
 		return targetRow{
 			line: command + " TARGET", start: startMasterAndSlave,
 			list:    list,
@@ -40,7 +45,7 @@ func nodeTargets() []targetRow {
 		}
 	}
 	oneNode := func(command string, exitIfDown int, firstIsUp targetCase) targetRow {
-		return byFlag(command, exitIfDown, fails("-server q1", exitIfDown, "refused"), firstIsUp)
+		return byFlag(command, exitIfDown, fails("-server jobs", exitIfDown, "refused"), firstIsUp)
 	}
 	anyNode := func(command, prints string) targetRow {
 		list := targetCase{target: "-admin http://DOWN/,MASTER,", says: "instead of", prints: prints}
@@ -57,7 +62,11 @@ func nodeTargets() []targetRow {
 	}
 
 	return []targetRow{
-		oneNode("status", cli.ExitUnavailable, targetCase{target: "-admin SLAVE,MASTER", prints: "not ready"}),
+		byFlag("status", cli.ExitUnavailable,
+			targetCase{target: "-server jobs", says: "instead of", prints: "This is the status of"},
+			targetCase{target: "-admin DOWN,MASTER", says: "instead of", prints: "This is the status of"},
+			targetCase{target: "-admin http://MASTER/?a=1,2", prints: "ready"},
+			fails("-server 127.0.0.1", cli.ExitUnavailable, "only the node that -server names")),
 		oneNode("health", cli.ExitNotDone, fails("-admin SLAVE,MASTER", cli.ExitNotDone, "is not ready")),
 		oneNode("promote -force", cli.ExitUnavailable,
 			targetCase{target: "-admin SLAVE,MASTER", effect: "SLAVE: master"}),
@@ -66,7 +75,7 @@ func nodeTargets() []targetRow {
 
 		anyNode("audit", "pause mail"),
 		byFlag("backup HOME/backup.qbak", cli.ExitUnavailable,
-			targetCase{target: "-server q1", says: "instead of", effect: "backup: saved"}),
+			targetCase{target: "-server jobs", says: "instead of", effect: "backup: saved"}),
 		anyNode("cluster", "not in a cluster"),
 		byFlag("logins", cli.ExitUnavailable, targetCase{ // a master lacks the logins of its slave
 			target: "-admin DOWN,MASTER", exit: cli.ExitNotDone, says: "instead of", prints: "no users",
@@ -101,7 +110,7 @@ func startMasterAndSlave(t *testing.T) targetWorld {
 	names := strings.NewReplacer(
 		"MASTER", master, "SLAVE", slave.AdminAddr(), "DOWN", harness.FreeAddress(t), "HOME", home)
 	writeTargetFile(t, filepath.Join(home, userConfigDir, "qserver", "servers"),
-		names.Replace("q1 http://DOWN,http://MASTER # qserver init 01234567\n"))
+		names.Replace("jobs http://DOWN,MASTER\n127.0.0.1 http://DOWN,http://MASTER # qserver init 01234567\n"))
 
 	runLine := func(line string) targetResult {
 		if strings.Contains(line, "-server") {
@@ -246,9 +255,15 @@ func TestAuditLogTellsAddingFromRemoving(t *testing.T) {
 	for _, action := range []string{"add", "remove"} {
 		world.run("cluster " + action + " " + address)
 
-		want := "change members action=" + action + " address=" + address
+		want := "change members " + action + " address=" + address
 		if got := world.run("audit " + address); !strings.Contains(got.stdout, want) {
 			t.Errorf("after cluster %s: got %+v, want %q", action, got, want)
+		}
+
+		var entry struct{ Do, Action, Text string }
+		decodeTarget(t, world.run("audit -json -n 1"), &entry)
+		if entry.Do != "change members" || entry.Action != action || entry.Text != "address="+url.QueryEscape(address) {
+			t.Errorf("after cluster %s: got %+v, want the action in its own field only", action, entry)
 		}
 	}
 }

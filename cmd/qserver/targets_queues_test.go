@@ -32,6 +32,7 @@ func queueTargets() []targetRow {
 		return targetCase{target: target, says: says, effect: effect}
 	}
 	does := func(target, effect string) targetCase { return targetCase{target: target, effect: effect} }
+	prints := func(target, text string) targetCase { return targetCase{target: target, prints: text} }
 	after := func(lines string, c targetCase) targetCase {
 		c.before = strings.Split(lines, "; ")
 		return c
@@ -50,29 +51,35 @@ func queueTargets() []targetRow {
 	for _, command := range []string{"queue", "classes", "peek", "retries", "failures", "dead"} {
 		add(command+" TARGET", fails("mail,news", noQueue), fails("ma*", noQueue), fails("typo", noQueue))
 	}
-	add("queues TARGET", warns("mail,news", notList, ""),
-		targetCase{target: "ma*", prints: "1 queue"}, targetCase{target: "typo", prints: "0 queues"})
-	add("history TARGET", warns("mail,news", notList, ""), warns("ma*", notPattern, ""), warns("typo", unused, ""))
+
+	// A command that has its full effect warns only on a terminal: see TestCommandsInTerminal.
+	add("queues TARGET", prints("mail,news", "0 queues"), prints("ma*", "1 queue"), prints("typo", "0 queues"))
+	noHistory := func(target string) targetCase { return targetCase{target: target, prints: "no ", says: "qserver peek"} }
+	add("history TARGET", noHistory("mail,news"), noHistory("ma*"), noHistory("typo"))
 
 	// The first message creates a queue of any name.
-	add("put TARGET x", warns("mail,news", notList, "mail,news: ready=1"), warns("ma*", notPattern, "ma*: ready=1"),
-		does("typo", "typo: ready=1"), does("-- a,b", "a,b: ready=1"))
+	add("put TARGET x", does("mail,news", "mail,news: ready=1"), does("ma*", "ma*: ready=1"),
+		does("typo", "typo: ready=1"))
 	add("take TARGET", noList, noPattern, fails("typo", "no ready message"), does("mail", "mail: gone"))
 	add("cancel TARGET k", fails("mail,news", "mail,news"), fails("ma*", "ma*"), fails("typo", "typo"),
 		does("mail", "mail: gone"))
-	add("cron add j @yearly -body x -queue TARGET", noList, noPattern, does("typo", "typo: cron"))
+	add("cron add j @yearly -body x -queue TARGET", does("mail,news", "mail,news: cron"), does("ma*", "ma*: cron"),
+		does("typo", "typo: cron"))
 
 	add("purge -yes -json TARGET", noList, noPattern, fails("typo", noQueue),
-		after("pause -- mail,news", noList), after("pause *", noPattern),
+		after("pause -- mail,news", warns("mail,news", notList, "")), after("pause *", noPattern),
 		after("put a,b x", does("a,b", "a,b: gone")))
 	for _, line := range []string{"move TARGET b", "redrive TARGET -state ready -delete", "retries TARGET -now"} {
 		add(line+" -yes", noList, noPattern, fails("typo", noQueue))
 	}
 	for _, line := range []string{"move mail -yes TARGET", "redrive mail -state ready -to TARGET"} {
-		add(line, noList, targetCase{target: "ne*", exit: cli.ExitUsage, says: "single destination"},
-			warns("typo", "does not exist yet", "mail: gone; typo: ready=1"))
+		add(line, warns("b,news", notList, "b,news: ready=1; mail: gone"),
+			targetCase{target: "ne*", exit: cli.ExitUsage, says: "single destination"},
+			warns("typo", "does not exist yet", "mail: gone; typo: ready=1"),
+			does("b,news -json", "b,news: ready=1; mail: gone"))
 	}
-	add("redrive -stop TARGET", noList, noPattern, warns("typo", unused, ""))
+	add("redrive -stop TARGET", warns("mail,news", notList, ""), warns("ma*", notPattern, ""),
+		warns("typo", unused, ""))
 
 	add("import BACKUP -yes -json -queue TARGET", does("mail,news", "mail: ready=2; news: ready=2"),
 		does("ma*", "mail: ready=2"), fails("mail,typo", "has no queue typo"))
@@ -82,8 +89,10 @@ func queueTargets() []targetRow {
 		warns("typo", unused, "typo: blocked paused"),
 		fails("mail,ne*", notList),
 		warns("ty*", unused, "ty*: paused"),
-		warns("-- a,b", notList, "a,b: blocked paused"),
-		after("pause -- mail,news", noList),
+		fails("typo,news", notList),
+		after("pause * -what enqueue", noList),
+		warns("a,b", notList, "a,b: blocked paused"),
+		after("set -- mail,news rate=5", warns("mail,news", notList, "mail,news: blocked paused rate=5")),
 		after("put a,b x", does("a,b", "a,b: ready=1 blocked paused")))
 	add("resume TARGET", after("pause mail", noList),
 		after("pause ma*; pause news", does("ma*", "ma*: gone; mail: ready=1")),
@@ -92,12 +101,13 @@ func queueTargets() []targetRow {
 		after("pause mail", warns("*", "mail stays paused", "")),
 		after("pause ma* -what enqueue; pause *", warns("* -json", "ma* stays paused", "*: gone; news: ready=1")),
 		after("pause mail; pause * -what enqueue", fails("mail", "paused by the pattern *")),
-		after("pause -- mail,news", warns("-- mail,news", notList, "mail,news: gone")))
-	for _, line := range []string{"set TARGET rate=5", "apply -yes FILE:TARGET"} {
-		add(line, noList, does("ma*", "ma*: rate=5"), warns("typo", unused, "typo: rate=5"))
-	}
-	add("set TARGET", warns("mail,news", notList, ""), targetCase{target: "ma*", prints: "default"},
-		warns("typo", unused, ""))
+		after("pause -- p,q*", warns("p,q*", notList, "p,q*: gone")),
+		after("pause -- mail,news", warns("mail,news", notList, "mail,news: gone")))
+	add("set TARGET rate=5", noList, does("ma*", "ma*: rate=5"), warns("typo", unused, "typo: rate=5"),
+		fails("a,b*", notList), warns("a,b", notList, "a,b: rate=5"), does("fresh -json", "fresh: rate=5"))
+	add("apply -yes FILE:TARGET", does("mail,news", "mail,news: rate=5"), does("ma*", "ma*: rate=5"),
+		does("typo", "typo: rate=5"))
+	add("set TARGET", prints("mail,news", "default"), prints("ma*", "default"), prints("typo", "default"))
 
 	// A worker waits for its queues and its server.
 	return append(rows, targetRow{

@@ -48,8 +48,26 @@ func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
 		return nil, errors.New("an argument is empty")
 	case mistake != nil:
 		return operands, mistake
+	case err != nil:
+		return operands, err
 	}
-	return operands, err
+	return operands, checkPastedSeparator(args, operands)
+}
+
+// checkPastedSeparator refuses an operand such as an em dash, which an editor may have made of "--". Otherwise
+// "move mail — -yes" would move jobs to a queue of that name. The operands after a real "--" are exempt.
+func checkPastedSeparator(args, operands []string) error {
+	if separator := slices.Index(args, "--"); separator >= 0 {
+		exempt := len(args[separator+1:])
+		operands = operands[:max(0, len(operands)-exempt)]
+	}
+
+	for _, operand := range operands {
+		if plain := value.PlainDashes(operand); plain != operand && strings.Trim(plain, "-") == "" {
+			return fmt.Errorf("%q has a dash that is not a hyphen: retype it as --, or put it after --", operand)
+		}
+	}
+	return nil
 }
 
 // onlyLists reports whether a parsed command line is a form of a strict command that changes nothing.

@@ -94,10 +94,14 @@ func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 		return err
 	}
 
-	err := c.names.refuseAmbiguous(ctx, settings.Scope{Name: c.queue}, settings.Scope{Name: request.To})
-	if err != nil {
+	if err := c.names.refuseAmbiguous(ctx, settings.Scope{Name: c.queue}); err != nil {
 		return err
 	}
+	c.names.warnAmbiguousUnused(ctx, c.queue)
+
+	destination := c.names
+	destination.stderr = c.commentary() // the jobs do move, so this is only a hint
+	destination.warnAmbiguousUnused(ctx, request.To)
 
 	if err := checkGroupFilter(ctx, c.server, request.Filter.Group); err != nil {
 		return err

@@ -189,6 +189,9 @@ func writeAuditEntries(w io.Writer, rows []json.RawMessage) error {
 
 	for _, entry := range entries {
 		words := []string{wording.Moment(entry.AtMS), entry.who() + ":", entry.Do}
+		if entry.Action != "" {
+			words = append(words, cli.Printable(entry.Action))
+		}
 		if entry.Queue != "" {
 			words = append(words, cli.Quoted(entry.Queue))
 		}

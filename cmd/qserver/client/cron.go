@@ -18,7 +18,6 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/internal/textfile"
 	"qserver/internal/value"
-	"qserver/storage/settings"
 )
 
 const cronPath = "/api/v1/cron"
@@ -80,10 +79,8 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			return err
 		}
 
-		queue := settings.Scope{Name: flags.Lookup("queue").Value.String()}
-		if err := newNameCheck(server, args, stderr).refuseAmbiguous(ctx, queue); err != nil {
-			return err
-		}
+		queue := flags.Lookup("queue").Value.String()
+		newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(queue)
 		return changeSchedule(ctx, server, action, name, schedule, *asJSON, stdout)
 	case "remove", "run", "pause", "resume":
 		operands, err := cli.Parse(flags, args, "NAME")

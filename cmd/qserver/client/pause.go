@@ -85,7 +85,7 @@ func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		return cli.UsageError("pause: %w", err)
 	}
 	names := newNameCheck(server, args, stderr)
-	if err := names.refuseAmbiguous(ctx, scope); err != nil {
+	if err := names.refuseList(ctx, scope); err != nil {
 		return err
 	}
 

@@ -25,7 +25,8 @@ qserver redrive QUEUE -delete.
 
 With -class, -search or -group, only ready and delayed messages are deleted: running jobs continue.
 
-` + oneQueueHelp + `
+QUEUE is one existing queue, not a list or a pattern.
+
 ` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
   -yes             skip confirmation
 ` + dryRunHelp + serverHelp + `  -json            print JSON, as in /api/v1

@@ -84,7 +84,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	}
 
 	// A producer may create a queue of any name, and may lack the permission to look it up.
-	newNameCheck(server, args, stderr).warnAmbiguous(queue)
+	newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(queue)
 
 	var target putTarget = httpTarget{server: server, queue: queue}
 	if *followUp {

@@ -13,11 +13,13 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/terminal"
+	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
-const oneQueueHelp = `QUEUE is not a list. A name with a comma is refused unless that queue is in use, or the name
-follows --.
+const oneQueueHelp = `QUEUE is not a list. A new name with a comma is refused if a part of it is an existing queue or a
+pattern, unless the name follows --.
 `
 
 const (
@@ -28,8 +30,8 @@ const (
 // nameCheck catches queue names that do not mean what the user thinks. The server accepts "mail,news", "mail*" and a
 // misspelling as the name of a new queue, so a command would succeed without touching the intended one.
 //
-// A name is trusted if its queue is in use. It is not enough that the queue exists, because an earlier mistaken pause
-// creates it.
+// A name that exists is never refused. It still gets a warning unless its queue is in use, because an earlier mistaken
+// pause may have created it.
 type nameCheck struct {
 	server  *remote.Server
 	stderr  io.Writer
@@ -38,6 +40,15 @@ type nameCheck struct {
 
 func newNameCheck(server *remote.Server, args []string, stderr io.Writer) nameCheck {
 	return nameCheck{server: server, stderr: stderr, literal: slices.Contains(args, "--")}
+}
+
+// onTerminalOnly returns c for a command that has its full effect with any name. In a script, its warnings would cause
+// mail from cron, or be mixed with JSON.
+func (c nameCheck) onTerminalOnly() nameCheck {
+	if terminal.File(c.stderr) == nil {
+		c.stderr = io.Discard
+	}
+	return c
 }
 
 // ambiguity says how a name that looks like a list or a pattern is read. It returns "" for any other name.
@@ -51,26 +62,62 @@ func ambiguity(scope settings.Scope) string {
 	return ""
 }
 
-// refuseAmbiguous returns an error for an ambiguous name that is not in use. Call it before a change. Other names cost
-// no request.
-func (c nameCheck) refuseAmbiguous(ctx context.Context, scopes ...settings.Scope) error {
-	for _, scope := range scopes {
-		if c.literal || ambiguity(scope) == "" {
-			continue
+// refuseAmbiguous returns an error for an ambiguous name that does not exist. Call it before a change that needs an
+// existing queue. Other names cost no request.
+func (c nameCheck) refuseAmbiguous(ctx context.Context, scope settings.Scope) error {
+	return c.refuseIf(scope, func() (bool, error) {
+		exists, err := c.exists(ctx, scope)
+		return !exists, err
+	})
+}
+
+// refuseList is refuseAmbiguous for a change that may precede its queue. It refuses a new name only if one of its
+// comma-separated parts is a pattern or an existing queue.
+func (c nameCheck) refuseList(ctx context.Context, scope settings.Scope) error {
+	return c.refuseIf(scope, func() (bool, error) {
+		if exists, err := c.exists(ctx, scope); exists || err != nil {
+			return false, err
+		}
+		if scope.Prefix {
+			return true, nil
 		}
 
-		used, err := c.inUse(ctx, scope)
-		switch {
-		case refusedWith(err, http.StatusForbidden): // the change itself may be permitted
-			c.warnAmbiguous(scope.Name)
-		case err != nil:
-			return err
-		case !used:
-			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s, and no such queue is in use, so nothing was changed: "+
-				"name one queue at a time or, if you mean this name, add -- after the flags", ambiguity(scope)))
+		for _, part := range value.SplitList(scope.Name) {
+			if part == "" {
+				continue
+			}
+			if exists, err := c.exists(ctx, settings.Scope{Name: part}); exists || err != nil {
+				return exists, err
+			}
 		}
+		return false, nil
+	})
+}
+
+// refuseIf returns an error if scope is ambiguous, and isMistake confirms the suspicion.
+func (c nameCheck) refuseIf(scope settings.Scope, isMistake func() (bool, error)) error {
+	if c.literal || ambiguity(scope) == "" {
+		return nil
+	}
+
+	mistake, err := isMistake()
+	switch {
+	case refusedWith(err, http.StatusForbidden): // the change itself may be permitted
+		c.warnAmbiguous(scope.Name)
+	case err != nil:
+		return err
+	case mistake:
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s, and there is no such queue, so nothing was changed: "+
+			"name one queue at a time or, if you mean this name, add -- after the flags", ambiguity(scope)))
 	}
 	return nil
+}
+
+// warnAmbiguousUnused is warnUnused for an ambiguous name. Other names cost no request.
+func (c nameCheck) warnAmbiguousUnused(ctx context.Context, name string) {
+	if scope := (settings.Scope{Name: name}); ambiguity(scope) != "" && !c.literal {
+		c.warnUnused(ctx, scope)
+	}
 }
 
 // warnAmbiguous warns of an ambiguous name without asking the server.
@@ -83,6 +130,10 @@ func (c nameCheck) warnAmbiguous(name string) {
 // warnUnused warns of names and patterns that match no queue in use. Call it after the command has done its work, so
 // that it delays no change. It is silent if the server does not tell.
 func (c nameCheck) warnUnused(ctx context.Context, scopes ...settings.Scope) {
+	if c.stderr == io.Discard {
+		return
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, warningTimeout)
 	defer cancel()
 
@@ -109,6 +160,32 @@ func (c nameCheck) warnUnused(ctx context.Context, scopes ...settings.Scope) {
 				cli.Quoted(scope.String()))
 		}
 	}
+}
+
+// exists reports whether the server knows a queue, if only by its settings or pause. A pattern exists if it matches a
+// queue, or has settings or a pause.
+func (c nameCheck) exists(ctx context.Context, scope settings.Scope) (bool, error) {
+	if !scope.Prefix {
+		var queue apitypes.Queue
+		err := c.server.Send(ctx, http.MethodGet, queuePath(scope.Name, ""), nil, &queue)
+		if refusedWith(err, http.StatusNotFound) {
+			return false, nil
+		}
+
+		pausedByPattern := queue.Paused != nil && queue.Paused.Pattern != "" // the server then describes any name
+		if !pausedByPattern {
+			return err == nil, err
+		}
+	}
+
+	if used, err := c.inUse(ctx, scope); used || err != nil {
+		return used, err
+	}
+	entries, err := fetchList[apitypes.OwnSettings](ctx, c.server, "/api/v1/settings", "settings")
+	return slices.ContainsFunc(entries, func(entry apitypes.OwnSettings) bool {
+		name, _ := url.PathUnescape(entry.NameEscaped)
+		return name == scope.String()
+	}), err
 }
 
 // inUse reports whether a queue has had a message or has a worker, or whether a pattern matches any queue.

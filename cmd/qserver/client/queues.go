@@ -59,7 +59,7 @@ func queues(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return err
 	}
 	if len(rows) == 0 && len(operands) == 1 {
-		newNameCheck(server, args, stderr).warnAmbiguous(strings.TrimSuffix(operands[0], "*"))
+		newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(strings.TrimSuffix(operands[0], "*"))
 	}
 
 	if *asJSON {

@@ -66,14 +66,10 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 			return err
 		}
 
-		scope := settings.Scope{Name: bulk.queue}
-		if err := bulk.names.refuseAmbiguous(ctx, scope); err != nil {
-			return err
-		}
 		if err := stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout); err != nil {
 			return err
 		}
-		bulk.names.warnUnused(ctx, scope)
+		bulk.names.warnUnused(ctx, settings.Scope{Name: bulk.queue})
 		return nil
 	}
 

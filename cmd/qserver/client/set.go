@@ -82,8 +82,11 @@ func set(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 
 	assignments := operands[1:]
 	names := newNameCheck(server, args, stderr)
+	if len(assignments) == 0 || *asJSON {
+		names = names.onTerminalOnly()
+	}
 	if len(assignments) > 0 {
-		if err := names.refuseAmbiguous(ctx, scope); err != nil {
+		if err := names.refuseList(ctx, scope); err != nil {
 			return err
 		}
 	}

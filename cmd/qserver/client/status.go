@@ -26,10 +26,13 @@ func statusCommand() cli.Command {
 		Help: `Prints the status of a running server, with the state and lag of its master or slaves, followed by
 the output of qserver queues. For the nodes of a cluster, use qserver cluster.
 
-Of a list of nodes, it asks only the first, and fails if that one is down. To wait until a node is
-ready, use qserver health.
+Given a list, it describes the first node that is ready, and names it if an earlier one was
+skipped. With -json, the field "node" always does. To check one node, use qserver health.
 
-` + oneServerHelp + `  -json            print JSON: {"status": {…}, "queues": […], "replication": {…}}, as in /api/v1
+If -server names the first host of its saved list, as with the entries of qserver init, only that
+host is asked, and status fails if it is down.
+
+` + serverHelp + `  -json            print JSON: {"status": {…}, "queues": […], "replication": {…}}, as in /api/v1
 `,
 		Run: status,
 	}
@@ -60,27 +63,33 @@ type statusReport struct {
 	Queues       []json.RawMessage `json:"queues"`
 	Replication  json.RawMessage   `json:"replication,omitempty"`
 	Node         string            `json:"node,omitempty"` // the node of a list that Status describes
+	firstNode    string            // of that list
 	queueSummary apitypes.QueueList
 }
 
 // fetchStatus requests the server's status, its replication state and, unless it is still recovering, all queues. With
-// an error, it also returns the responses that it has received so far. Of a list, it asks only the first node.
+// an error, it also returns the responses that it has received so far.
 func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, error) {
 	report := statusReport{Queues: []json.RawMessage{}}
 	nodes, err := server.Nodes()
 	if err != nil {
 		return report, err
 	}
-	if len(nodes) > 1 {
-		report.Node = nodes[0].Address + nodes[0].Prefix
+	if server.NamesFirstNode() { // a rolling restart may be waiting for that very node
+		server.UseFirstNodeOnly()
 	}
 
-	server.UseFirstNodeOnly()
 	if err := server.Send(ctx, http.MethodGet, "/api/v1/status", nil, &report.Status); err != nil {
-		if len(nodes) > 1 {
-			err = fmt.Errorf("%w (status asks only the first node of a list; queues and cluster use any)", err)
+		if server.NamesFirstNode() && len(nodes) > 1 {
+			err = fmt.Errorf("%w (status asks only the node that -server names; queues and cluster use any)", err)
 		}
 		return report, err
+	}
+
+	node := server.CurrentNode()
+	if len(nodes) > 1 {
+		report.Node = node.Address + node.Prefix
+		report.firstNode = nodes[0].Address + nodes[0].Prefix
 	}
 
 	var state apitypes.Status
@@ -88,7 +97,8 @@ func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, erro
 		return report, err
 	}
 
-	err = server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &report.Replication)
+	// The master and slaves must be those of the same node.
+	err = remote.Ask(ctx, node, http.MethodGet, replication.StatusPath, nil, &report.Replication)
 	_, refused := errors.AsType[*remote.RefusedError](err)
 	if err != nil && !refused { // not every server has this endpoint
 		return report, err
@@ -110,6 +120,10 @@ func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
 	var status apitypes.Status
 	if err := json.Unmarshal(report.Status, &status); err != nil {
 		return err
+	}
+
+	if report.Node != report.firstNode {
+		fmt.Fprintf(screen, "This is the status of %s, not of %s.\n\n", report.Node, report.firstNode)
 	}
 
 	writeStatusHeadline(screen, &status)

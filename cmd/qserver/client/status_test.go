@@ -35,7 +35,7 @@ func TestStatusOutput(t *testing.T) {
 }
 
 func TestStatusOfAListDescribesOneNode(t *testing.T) {
-	// The first node is recovering, and only the second is ready.
+	// Neither a recovering master nor its slave is ready.
 	startNode := func(responses map[string]string) string {
 		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			response, ok := responses[r.URL.Path]
@@ -49,7 +49,7 @@ func TestStatusOfAListDescribesOneNode(t *testing.T) {
 		return node.Listener.Addr().String()
 	}
 	master := startNode(map[string]string{"/api/v1/status": "{}"})
-	slave := startNode(map[string]string{"/readyz": "{}", "/api/v1/status": "{}", "/api/v1/replication": `{"master":{}}`})
+	slave := startNode(map[string]string{"/api/v1/replication": `{"master":{}}`})
 
 	server := remote.NewServer(cli.NewFlags("status"), []string{"QSERVER_ADMIN=" + master + "," + slave})
 	report, err := fetchStatus(t.Context(), server)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/url"
+	"regexp"
 	"strings"
 
 	"qserver/cmd/qserver/config"
@@ -20,6 +21,9 @@ type endpoint struct {
 	tls     bool
 }
 
+// hostInQuery matches a URL whose query or fragment has a comma before what may be a host. A number is not one.
+var hostInQuery = regexp.MustCompile(`[?#].*,\d*[^\d,=&][^,=&]*(,|$)`)
+
 // setAdmin parses the value of -admin: host:port or a URL, or several separated by commas.
 func (r *Server) setAdmin(text string) error {
 	var endpoints []endpoint
@@ -34,6 +38,11 @@ func (r *Server) setAdmin(text string) error {
 			return errors.New("expected https:// for all addresses of the list, or for none")
 		}
 		endpoints = append(endpoints, parsed)
+
+		if hostInQuery.MatchString(item) {
+			r.warn("the text after ? or # in the URL of %s is ignored, including any host after a comma; "+
+				"to list nodes, remove that part", parsed.address)
+		}
 	}
 
 	r.list = &nodeList{endpoints: endpoints}
@@ -93,9 +102,6 @@ func parseURL(text string) (endpoint, error) {
 	isHTTP := err == nil && (parsed.Scheme == "http" || parsed.Scheme == "https")
 	if !isHTTP || parsed.User != nil || parsed.Host == "" {
 		return endpoint{}, errNotURL
-	}
-	if strings.Contains(parsed.RawQuery+parsed.Fragment, ",") { // both are ignored, and any host in them would be too
-		return endpoint{}, errors.New("a comma after ? or # is ambiguous: remove that part of the URL")
 	}
 
 	result := endpoint{tls: parsed.Scheme == "https", prefix: strings.TrimRight(parsed.EscapedPath(), "/")}

@@ -1,6 +1,9 @@
 package remote
 
 import (
+	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -43,8 +46,8 @@ func TestLists(t *testing.T) {
 		"q1 , q2, ":                     "q1:1978 q2:1978",
 		"http://q1/,q2:5/,q3":           "q1:1978 q2:5 q3:1978",
 		"http://proxy/a/,q2":            "proxy:80/a q2:1978",
-		"http://q1/#/queues,q2":         "",
-		"http://q1?a=b,q2":              "",
+		"http://q1/#/queues,q2":         "q1:1978",
+		"http://q1?a=b,q2":              "q1:1978",
 		",q2":                           "",
 		"q1,,q3":                        "",
 		",":                             "",
@@ -78,20 +81,77 @@ func TestSavedListWithSpaces(t *testing.T) {
 
 func TestFlagsDropNoServer(t *testing.T) {
 	for line, accepted := range map[string]bool{
-		"-admin q1:5 -admin q1:5": true,
-		"-admin q1:5 -admin q2:5": false,
-		"-server q1 -server q2":   false,
-		"-server q1 -server=":     false,
-		"-server= -server q1":     true,
-		"mail -admin q1,q2,":      true,
-		"-admin q1:5, mail":       true,
-		"mail -admin q1, q2":      false,
-		"mail -admin q1:5, q2:5":  false,
+		"mail -admin q1,q2,":     true,
+		"-admin q1:5, mail":      true,
+		"mail -admin q1, q2":     false,
+		"mail -admin q1:5, q2:5": false,
 	} {
 		flags := cli.NewFlags("put")
 		NewServer(flags, nil)
 		if _, err := cli.ParseOperands(flags, strings.Fields(line)); (err == nil) != accepted {
 			t.Errorf("put %s: got %v, want accepted = %v", line, err, accepted)
+		}
+	}
+}
+
+func TestWarningsOfIgnoredAddresses(t *testing.T) {
+	for line, want := range map[string]string{
+		"-admin q1:5 -admin q1:5":                 "",
+		"-admin q1:5 -admin q2:5":                 "-admin q1:5 is ignored",
+		"-admin http://q1?key=secret -admin q2:5": "-admin http://q1 is ignored",
+		"-server q1 -server q2":                   "-server q1 is ignored",
+		"-server q1 -server=":                     "as in -admin q1,q2,q3",
+		"-server= -server q1":                     "",
+		"-admin http://q1/?a=1,2":                 "",
+		"-admin http://q1/?a=1,http://q2":         "",
+		"-admin http://q1/?a=1,10.0.0.2:5":        "any host after a comma",
+		"-admin http://q1/#/queues,q2":            "any host after a comma",
+	} {
+		flags := cli.NewFlags("put")
+		server := NewServer(flags, nil)
+		if _, err := cli.Parse(flags, strings.Fields(line)); err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+
+		var notes strings.Builder
+		for range 2 {
+			server.PrintWarnings(WithNotes(t.Context(), &notes))
+		}
+		if got := notes.String(); got != want && strings.Count(got, want) != 1 {
+			t.Errorf("%s: got %q, want %q once", line, got, want)
+		}
+	}
+}
+
+func TestNamesFirstNode(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	for _, tt := range []struct {
+		name, firstHost string
+		want            bool
+	}{
+		{"q1", "q1", true},
+		{"q1.example.com", "q1.example.com", true},
+		{"10.0.0.1", "10.0.0.1", true},
+		{"fd00::1", "fd00::1", true},
+		{"jobs", "jobs.example.com", false},
+		{"q2", "q1", false},
+	} {
+		list := "https://" + net.JoinHostPort(tt.firstHost, "1978") + ",https://q2:1978"
+		password := filepath.Join(t.TempDir(), "password")
+		if err := os.WriteFile(password, []byte("secret"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := SaveServer(tt.name, list, "ops", password, "ca.pem"); err != nil {
+			t.Fatal(err)
+		}
+
+		server := NewServer(cli.NewFlags("status"), nil)
+		if err := server.loadSavedServer(tt.name); err != nil {
+			t.Fatal(err)
+		}
+		if got := server.NamesFirstNode(); got != tt.want {
+			t.Errorf("%s %s: got %v, want %v", tt.name, list, got, tt.want)
 		}
 	}
 }

@@ -34,6 +34,8 @@ func (r *Server) tryNodes(ctx context.Context, read bool, send func(replication.
 	if err != nil {
 		return err
 	}
+	r.PrintWarnings(ctx)
+
 	if len(nodes) == 1 {
 		return send(nodes[0])
 	}

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -90,7 +91,15 @@ func (r *Server) loadSavedServer(name string) error {
 	if err := r.applySavedEntry(path, words[1:]); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
 	}
+	r.list.savedName = name
 	return nil
+}
+
+// NamesFirstNode reports whether the value of -server is also the first host of its list, as in the entries that qserver
+// init saves. Call it only after Nodes has succeeded.
+func (r *Server) NamesFirstNode() bool {
+	host, _, _ := net.SplitHostPort(r.list.endpoints[0].address)
+	return host != "" && strings.EqualFold(host, r.list.savedName)
 }
 
 // conflictingFlag returns the name of a flag that is set and cannot be combined with -server, or "".
