@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"context"
 	"encoding/json"
 	"net/http/httptest"
 	"strings"
@@ -35,12 +36,18 @@ func TestOperatorsReleaseCountsNoAttempt(t *testing.T) {
 }
 
 func TestForwardedTakeCountsOnlyIfItsFollowerSurvives(t *testing.T) {
-	for survives, dead := range map[bool]int64{false: 0, true: 1} {
+	for follower, dead := range map[string]int64{"dies": 0, "cancels": 0, "survives": 1} {
 		runScenario(t, func(s *scenario) {
 			s.call("PATCH", "settings", `{"max_deliveries": 1}`)
 			s.must(s.put(storage.PutRequest{}))
-			p := &relay.Prober{Alive: func(string) bool { return survives }}
-			r := httptest.NewRequestWithContext(p.With(s.Context(), "follower"), "POST", "/api/v1/queues/q/take", strings.NewReader(`{"lease": "1s"}`))
+			p := &relay.Prober{Alive: func(string) bool { return follower != "dies" }}
+			ctx, cancel := context.WithCancel(p.With(s.Context(), "follower"))
+			defer cancel()
+			if follower == "cancels" {
+				cancel()
+			}
+
+			r := httptest.NewRequestWithContext(ctx, "POST", "/api/v1/queues/q/take", strings.NewReader(`{"lease": "1s"}`))
 			r.Header.Set("Qserver-Rights", "take=q")
 			w := httptest.NewRecorder()
 			if s.server.Trusted().ServeHTTP(w, r); !strings.Contains(w.Body.String(), "receipt") {

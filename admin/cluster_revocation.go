@@ -33,7 +33,7 @@ func (s *Server) forwardRevocably(proxy http.Handler, w http.ResponseWriter, r *
 	}
 
 	// The proxy reports a canceled request as a failure of the leader. That must stand for a change, which may have
-	// taken effect. A take that shows no messages has no lasting one.
+	// taken effect. A take is refused instead, because its reservations expire.
 	isChange := route.Has(routes.Mutates) && !route.Has(routes.ShowsMessages)
 	response := &withholdingWriter{ResponseWriter: w, withholds: func(status int) bool {
 		return status == http.StatusBadGateway && !isChange && routes.Revocation(r.Context()) != nil
@@ -43,9 +43,14 @@ func (s *Server) forwardRevocably(proxy http.Handler, w http.ResponseWriter, r *
 		return
 	}
 
-	if why := routes.Revocation(r.Context()).Error(); why == sessionExpired {
+	switch why := routes.Revocation(r.Context()).Error(); {
+	case route.Has(routes.Mutates):
+		refusal := apitypes.NewError(http.StatusForbidden, why)
+		refusal.Applied = apitypes.AppliedUnknown
+		writeErrorBody(w, r, http.StatusForbidden, refusal)
+	case why == sessionExpired:
 		s.writeUnauthorized(w, r, why)
-	} else {
+	default:
 		writeError(w, r, http.StatusForbidden, why)
 	}
 }
@@ -64,18 +69,24 @@ func forwardEnqueue(proxy http.Handler, w http.ResponseWriter, r *http.Request) 
 	})
 	defer stop()
 
-	body := &truncatingBody{ReadCloser: r.Body}
+	mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	body := &truncatingBody{ReadCloser: r.Body, isStream: mediaType == "application/x-ndjson"}
 	forwarded := r.WithContext(ctx)
-	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType == "application/x-ndjson" {
-		forwarded.Body = body
+	forwarded.Body = body
+	if body.isStream {
 		forwarded.ContentLength = -1
 	}
 
 	response := &withholdingWriter{ResponseWriter: w, withholds: func(status int) bool {
-		return body.truncated.Load() && (status == http.StatusOK || status == http.StatusBadRequest)
+		return body.truncated.Load() && (!body.isStream || status == http.StatusOK || status == http.StatusBadRequest)
 	}}
 	proxy.ServeHTTP(response, forwarded)
 	if response.withheld == nil {
+		return
+	}
+
+	if !body.isStream { // the leader has not received the end of the only message
+		writeError(w, r, http.StatusForbidden, routes.Revocation(r.Context()).Error())
 		return
 	}
 
@@ -94,9 +105,10 @@ func forwardEnqueue(proxy http.Handler, w http.ResponseWriter, r *http.Request) 
 	writeErrorBody(w, r, http.StatusForbidden, refusal)
 }
 
-// truncatingBody is a request body that ends normally when the request is revoked.
+// truncatingBody is a request body that notes when a revocation cuts it off. A stream then ends normally.
 type truncatingBody struct {
 	io.ReadCloser
+	isStream  bool
 	truncated atomic.Bool
 }
 
@@ -104,7 +116,9 @@ func (b *truncatingBody) Read(buf []byte) (int, error) {
 	bytesRead, err := b.ReadCloser.Read(buf)
 	if _, revoked := errors.AsType[routes.Revoked](err); revoked {
 		b.truncated.Store(true)
-		return bytesRead, io.EOF
+		if b.isStream {
+			return bytesRead, io.EOF
+		}
 	}
 	return bytesRead, err
 }

@@ -157,18 +157,20 @@ func (r *runningRequest) setReading(reading bool) (revoked error) {
 	return r.revoked
 }
 
-// lingerIfCutOff gives a client that is still sending time to read the response, before its connection is reset. A read
-// that is in progress belongs to the proxy, and means that the leader has ended the request.
+// lingerIfCutOff gives a client that is still sending time to read the response, before its connection is reset.
 func (r *runningRequest) lingerIfCutOff() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.cutOff && !r.reading {
-		return
+	if r.cutOff {
+		lingerOnClose(r.w)
 	}
+}
 
+// lingerOnClose makes net/http close the connection a moment after the response.
+func lingerOnClose(w http.ResponseWriter) {
 	// Exceeding the limit of a MaxBytesReader is the only way to ask net/http for a lingering close.
 	oneByte := io.NopCloser(strings.NewReader("x"))
-	io.Copy(io.Discard, http.MaxBytesReader(r.w, oneByte, 0))
+	io.Copy(io.Discard, http.MaxBytesReader(w, oneByte, 0))
 }
 
 // revocableWriter fails once the request of ctx is revoked.

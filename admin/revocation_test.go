@@ -1,9 +1,11 @@
 package admin_test
 
 import (
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -160,6 +162,9 @@ func TestRevocationEndsRequests(t *testing.T) {
 				if ids > 0 && got.Applied != apitypes.AppliedPartly {
 					t.Errorf("ann's enqueue: applied is %q, want partly", got.Applied)
 				}
+				if ids == 0 && (got.Applied == apitypes.AppliedUnknown) != (tt.reloaded == "follower") {
+					t.Errorf("ann's take: applied is %q, want unknown only if the follower has ended it", got.Applied)
+				}
 			}
 			awaitQueue(t, store, "ann.in", stored, 0)
 			awaitQueue(t, store, "ann.out", 0, 0)
@@ -175,6 +180,61 @@ func TestRevocationEndsRequests(t *testing.T) {
 			if got := <-bobTake; len(got.Messages) != 1 {
 				t.Errorf("bob's take got %+v, want one message", got)
 			}
+		})
+	}
+}
+
+func TestRevocationDisconnectsStalledUpload(t *testing.T) {
+	for _, tt := range []struct {
+		reloaded, mediaType, applied string
+		stored                       int
+	}{
+		{"leader", "application/x-ndjson", "partly", 1},
+		{"follower", "application/json", "no", 0},
+	} {
+		t.Run(tt.reloaded, func(t *testing.T) {
+			t.Parallel()
+			store := openStore(t)
+			leader, reload := serverWithUsers(t)
+			leader.Attach(store)
+			arrived := make(chan struct{})
+			leaderServer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				close(arrived)
+				leader.Trusted().ServeHTTP(w, r)
+			}))
+			defer leaderServer.Close()
+
+			follower, reloadFollower := serverWithUsers(t)
+			leaderURL, _ := url.Parse(leaderServer.URL)
+			follower.Cluster = &fakeCluster{httputil.NewSingleHostReverseProxy(leaderURL)}
+			followerServer := httptest.NewServer(follower.Handler())
+			defer followerServer.Close()
+			if tt.reloaded == "follower" {
+				reload = reloadFollower
+			}
+
+			conn, err := net.Dial("tcp", followerServer.Listener.Addr().String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+
+			fmt.Fprintf(conn, "POST /api/v1/queues/q/messages HTTP/1.1\r\nHost: localhost\r\n"+
+				"Authorization: Basic %s\r\nContent-Type: %s\r\nContent-Length: 100\r\n\r\n{}\n",
+				base64.StdEncoding.EncodeToString([]byte("ann:pw")), tt.mediaType)
+			<-arrived
+			awaitQueue(t, store, "q", tt.stored, 0)
+			reload("bob:OLD")
+
+			conn.SetReadDeadline(time.Now().Add(40 * time.Second))
+			response, err := io.ReadAll(conn)
+			want := `"code":"forbidden","applied":"` + tt.applied
+			if err != nil || !strings.Contains(string(response), want) {
+				t.Errorf("got %q (%v), want %s and a closed connection", response, err, want)
+			}
+
+			leaderServer.Close() // waits for the request
+			awaitQueue(t, store, "q", tt.stored, 0)
 		})
 	}
 }

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -274,19 +275,26 @@ func reserve(r *request) error {
 		return err
 	}
 
+	abandoned := false
 	if follower, ok := relay.From(r.Context()); ok && len(batch.deliveries) > 0 {
 		// The follower that forwarded this request may die before it passes the response on, so that no worker gets the
 		// messages. Stop counting their expired leases as attempts until the follower is known to have survived.
 		resumeCountingAttempts := session.Excuse(batch.deliveries)
 
 		// The check must start after the response is written. It runs in the background, and does not block.
-		defer follower.IfSurvives(resumeCountingAttempts)
+		defer func() {
+			if !abandoned {
+				follower.IfSurvives(resumeCountingAttempts)
+			}
+		}()
 	}
 
 	if err := session.Commit(); err != nil {
 		return err
 	}
 
+	// No worker gets the response to a request that the follower has canceled, as it does for a revoked user.
+	abandoned = errors.Is(context.Cause(r.Context()), context.Canceled)
 	r.writeReservedBatch(batch)
 	return nil
 }
