@@ -79,7 +79,8 @@ func (s *Store) reserveActionCapacity() error {
 			break
 		}
 	}
-	return fmt.Errorf("%d actions are running: wait for one to finish, or stop one; the oldest is %s", active, oldest)
+	err := fmt.Errorf("%d actions are running: wait for one to finish, or stop one; the oldest is %s", active, oldest)
+	return markRefused(err)
 }
 
 // saveAndLaunchAction saves a bulk action whose messages have been counted, and starts it in the background. It returns

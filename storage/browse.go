@@ -188,12 +188,12 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 	}
 
 	if err := s.checkpointer.catchUpTo(neededLSN); err != nil {
-		return num, err
+		return num, markRefused(err)
 	}
 
 	// Messages that have come due are ready, but the tree may still store them among the delayed ones.
 	if lane == queue.LaneReady {
-		return num, s.checkpointer.moveDueRowsToReady()
+		return num, markRefused(s.checkpointer.moveDueRowsToReady())
 	}
 	return num, nil
 }

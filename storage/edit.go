@@ -14,13 +14,13 @@ import (
 // ErrVersionChanged is returned by ReplaceVersion if the job is no longer as its caller has read it.
 var ErrVersionChanged = errors.New("the job with this key has changed, or no longer waits: read it again")
 
-// maxVersionedBody is the size of the largest body that has a version.
-const maxVersionedBody = 64 << 10
+// MaxVersionedBody is the size of the largest body that has a version.
+const MaxVersionedBody = 64 << 10
 
 // Version identifies the content of a message for Session.ReplaceVersion. The ID alone does not, because a replacement
 // may keep it. The result is "" for a message without a job key, or whose body is truncated or exceeds 64 KiB.
 func (m *Message) Version() string {
-	if m.Key == "" || m.Size != len(m.Body) || m.Size > maxVersionedBody {
+	if m.Key == "" || m.Size != len(m.Body) || m.Size > MaxVersionedBody {
 		return ""
 	}
 
@@ -57,9 +57,9 @@ func (sess *Session) ReplaceVersion(name []byte, version string, req PutRequest)
 
 	var old Message
 	if req.Group == "" {
-		old, err = s.Message(name, oldID, maxVersionedBody)
+		old, err = s.Message(name, oldID, MaxVersionedBody)
 	} else {
-		old, err = s.MessageInGroup(name, req.Group, oldID, maxVersionedBody)
+		old, err = s.MessageInGroup(name, req.Group, oldID, MaxVersionedBody)
 	}
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return 0, err

@@ -113,7 +113,7 @@ func (cm *committer) noteFailedRead(err error) error {
 	if shouldLog {
 		cm.log.Error("the disk cannot read stored data: "+repairAdvice, "err", err)
 	}
-	return err
+	return markRefused(err)
 }
 
 // failUnlessCorrupt is noteFailedRead for a caller that skips what it cannot read. Any system error therefore fails the

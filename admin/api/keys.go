@@ -63,6 +63,9 @@ func cancelKeyedJob(r *request) error {
 	return r.withKey("waiting message", func(session *storage.Session, key string) (any, error) {
 		count, err := session.Cancel([]byte(r.scope.Name), key)
 		r.auditEntry.Text = fmt.Sprintf("key %q, %d canceled", key, count)
+		if count > 0 {
+			err = afterChange(err)
+		}
 		return apitypes.Canceled{Canceled: count}, err
 	})
 }

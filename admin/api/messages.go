@@ -264,8 +264,8 @@ func parseIDs(list string) (ids []uint64, err error) {
 	return ids, nil
 }
 
-// shownBytes is how much of a body the JSON of a single message includes.
-const shownBytes = 64 << 10
+// shownBytes is how much of a body the JSON of a single message includes. A message's version needs all of it.
+const shownBytes = storage.MaxVersionedBody
 
 // readMessage returns the message named in the path, with at most maxBytes of its body.
 func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
