@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,8 +11,11 @@ import (
 	"qserver/storage"
 )
 
-// echoLogin reports only the user who asks.
+// echoLogin reports only the user who asks, or a crowd.
 func echoLogin(user string) (apitypes.Logins, error) {
+	if user == "crowd" {
+		return apitypes.Logins{Users: slices.Repeat([]apitypes.Login{{User: strings.Repeat("x", 150)}}, 10_000)}, nil
+	}
 	return apitypes.Logins{Users: []apitypes.Login{{User: user}}}, nil
 }
 
@@ -38,6 +42,15 @@ func TestLoginsNameAFrozenNode(t *testing.T) {
 		}
 		if len(got.Missing) != 1 || got.Missing[0].Server != frozen.at {
 			t.Errorf("%v are missing, want only %s", got.Missing, frozen.at)
+		}
+	})
+}
+
+func TestLoginsOfManyUsers(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, _ []*member) {
+		report := leader.running().OtherLogins(g.t.Context(), "crowd")[0]
+		if len(report.Users) != 10_000 {
+			g.t.Errorf("got %d users (missing: %v), want 10000", len(report.Users), report.Missing)
 		}
 	})
 }

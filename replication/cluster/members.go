@@ -79,7 +79,15 @@ func (n *Node) admit(member Member) error {
 	}
 
 	// A replacement was added beside the old member with the same address, which can go now.
-	return n.removeReplaced()
+	n.tryRemoveReplaced()
+	return nil
+}
+
+// tryRemoveReplaced only logs a failure, because maintainMembers tries again.
+func (n *Node) tryRemoveReplaced() {
+	if err := n.removeReplaced(); err != nil {
+		n.Log.Warn("a replaced member was not removed; retrying", "error", err)
+	}
 }
 
 // admitReplacement adds member, whose ID is new, provided that it has the address of one of the members.
@@ -232,10 +240,7 @@ func (n *Node) maintainMembers() {
 		}
 	}
 
-	if err := n.removeReplaced(); err != nil {
-		n.Log.Warn("a replaced member was not removed; retrying", "error", err)
-	}
-
+	n.tryRemoveReplaced()
 	n.promoteMembers()
 }
 

@@ -310,3 +310,26 @@ func TestOneSnapshotAfterUncommittedTail(t *testing.T) {
 		}
 	})
 }
+
+func TestAdmissionSucceedsIfTheReplacedMemberRemains(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, _ *member, followers []*member) {
+		const accepted = "the leader is adding this server"
+		before := g.logged(accepted)
+
+		// The slow link leaves time to lose the majority between the admission and the removal.
+		defer g.heal()
+		followers[0].slowLinks(100_000)
+		followers[0].restartEmpty()
+		for begin := time.Now(); g.logged("a member has lost its data") == 0; time.Sleep(100 * time.Microsecond) {
+			if time.Since(begin) > time.Minute {
+				g.t.Fatal("the empty node was not admitted")
+			}
+		}
+		followers[1].freeze()
+		time.Sleep(10 * time.Second)
+
+		if g.logged(accepted) == before {
+			g.t.Error("the admitted node got a refusal")
+		}
+	})
+}

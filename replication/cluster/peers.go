@@ -119,8 +119,9 @@ func respond(w http.ResponseWriter, err error) {
 	httpjson.Write(w, status, response)
 }
 
-// maxPeerJSONBytes limits the size of a request or response from another node.
-const maxPeerJSONBytes = 1 << 20
+// maxPeerJSONBytes limits the size of a request or response from another node. The largest is a report of logins, with
+// about 150 bytes per user.
+const maxPeerJSONBytes = 64 << 20
 
 // callPeer sends request as JSON to the node at address, and decodes the response into result. If the response to a
 // POST is lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
