@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// configCheckInterval is how often the server looks for changes in its configuration file. A status request does not
-// read the file, so that a file system that hangs cannot make the node look unreachable.
+// configCheckInterval is how often the server looks for changes in its configuration file. Nothing else reads the file,
+// so that a file system that hangs can neither make the node look unreachable nor block a reload.
 const configCheckInterval = 2 * time.Second
 
 // runtimeFlags are changed on a running server, by qserver cluster, promote and follow. The file only catches up.
@@ -32,9 +32,6 @@ func (s *Server) watchConfigFile(ctx context.Context) {
 // checkConfigFile records which settings a restart would change. An unreadable or invalid file has none, because the
 // server would not start with it.
 func (s *Server) checkConfigFile() {
-	s.checkingConfig.Lock()
-	defer s.checkingConfig.Unlock()
-
 	names, _ := s.config.ChangedFlags()
 	names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(runtimeFlags, name) })
 	s.pending.Store(&names)
