@@ -41,6 +41,24 @@ class JobLookupTest < Minitest::Test
     assert_equal({ reserved: 1 }, counts)
   end
 
+  # Cancels a new job, and answers the first requests for an action with these errors.
+  def cancel_despite(*errors)
+    admin = Qserver::Admin.new(client.url)
+    admin.define_singleton_method(:call) do |method, *rest|
+      next super(method, *rest) unless method == "POST" && errors.any?
+
+      body = JSON.generate(errors.shift)
+      Net::HTTPServiceUnavailable.new("1.1", "503", "").tap { _1.define_singleton_method(:body) { body } }
+    end
+    Qserver::JobLookup.new(client.url, admin, client.enqueue(queue, "job")).cancel(queue)
+  end
+
+  def test_only_a_refused_action_is_repeated
+    text = "16 actions are running"
+    assert cancel_despite({ error: "busy", code: "unavailable", applied: "no" }, { error: text })
+    assert_raises(Qserver::UnavailableError) { cancel_despite({ error: text, code: "unavailable", applied: "unknown" }) }
+  end
+
   def test_concurrent_cancellations
     ids = client.enqueue_all([{ queue: queue, body: "job" }] * 30)
     results = (ids * 2).map { |id| Thread.new { client.cancel_job(id, queue: queue) } }.map(&:value)

@@ -29,9 +29,11 @@ module Qserver
       @pool = Pool.new(url.with(retry: 0))
     end
 
-    # Returns the parsed response. Deleting what does not exist is no error.
+    # Returns the parsed response. Deleting what does not exist is no error. If the server has changed nothing and may
+    # accept the request later, this yields before it raises.
     def request(method, path, body = nil)
       response = call(method, path, body)
+      yield if block_given? && busy?(response)
       method == "DELETE" && missing?(response) ? decode(response.body) : result(@server, response)
     end
 
@@ -183,6 +185,12 @@ module Qserver
     end
 
     def missing?(response) = response.code == "404" && !decode(response.body).nil?
+
+    # Servers before 1.8 send no code.
+    def busy?(response)
+      code, applied, text = decode(response.body)&.values_at("code", "applied", "error")
+      code ? code == "unavailable" && applied == "no" : response.code == "503" && /actions are running/.match?(text)
+    end
 
     def result(server, response)
       data = decode(response.body) if response.is_a?(Net::HTTPSuccess)

@@ -93,15 +93,14 @@ module Qserver
     def read(name) = @admin.find(path(name, "messages/#{@id}"))
 
     def delete(name, state, backoff)
-      action = @admin.request("POST", path(name, "actions"), { "do" => "delete", "state" => state, "ids" => [@id] })
+      action = @admin.request("POST", path(name, "actions"), { "do" => "delete", "state" => state, "ids" => [@id] }) do
+        return false if backoff.elapsed < @url[:timeout] # for example, too many actions are running
+      end
       until action["ended"]
         action = @admin.find("actions/#{action["id"]}") or interrupted("the server has forgotten it")
         pause(backoff) unless action["ended"]
       end
       action["error"] ? interrupted(action["error"]) : action["done"].positive?
-    rescue UnavailableError => e
-      # The server limits the number of actions, and has not started this one.
-      e.message.include?("actions are running") ? false : raise
     end
 
     def pause(backoff)
