@@ -62,6 +62,17 @@ func (p *production) updateFirstNode(t *testing.T) {
 	p.awaitFlow(t)
 }
 
+// refuseLogOutsideSandbox tries a directory that the service's user can write, but the service cannot.
+func (p *production) refuseLogOutsideSandbox(t *testing.T) {
+	p.run(t, "q1", "sudo install -d -o qserver /srv/logs")
+	out := p.run(t, "ops", `mkdir trial; cp -a qserver-setup trial; cd trial
+echo 'log: /srv/logs/q.log' >>qserver-setup/settings.yaml
+qserver init
+ssh q1 sudo qserver init -node q1 -update -dry-run <qserver-setup/bundle || echo "exit status $?"
+cd; rm -r trial`)
+	contains(t, out, "could not start in the service's sandbox", "/srv/logs", "exit status 78")
+}
+
 // restart restarts a node of a healthy cluster, and waits until it has caught up.
 func (p *production) restart(t *testing.T, node string) {
 	t.Helper()

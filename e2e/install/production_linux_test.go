@@ -44,6 +44,7 @@ func TestProductionPage(t *testing.T) {
 		{"failed reload", p.failReload},
 		{"change without a node", p.changeWithoutFirstNode},
 		{"update of that node", p.updateFirstNode},
+		{"log outside the sandbox", p.refuseLogOutsideSandbox},
 		{"reboot", p.rebootLeader},
 		{"upgrade", p.upgrade},
 		{"replacement", p.replaceLeader},
