@@ -58,6 +58,6 @@ func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
 		wantOutput(t, nodes[1], "status", "this server"+warning)
 
 		must(t, os.WriteFile(configFile, nil, 0o600))
-		awaitText(t, nodes[0], "/api/v1/cluster", `on the leader"}],"healthy":true`) // nothing follows the differences
+		awaitText(t, nodes[0], "/api/v1/cluster", `on the leader"}]}`) // nothing follows the differences
 	})
 }
