@@ -208,8 +208,7 @@ func TestDescription(t *testing.T) {
 	ask(200, fmt.Sprint("GET /api/v1/queues/hooks/messages/", paid), "")
 	ask(409, "POST /api/v1/queues/hooks/messages", fmt.Sprintf(`{"key": "paid", "replaces": "%v-0"}`, paid))
 	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid", "")
-	ask(200, "POST /api/v1/queues/hooks/import-check", `{"messages": [{"id": 1, "enqueued_ms": 1, "priority": 1,
-		"group": "g", "key": "k", "expires_ms": 1, "crc32": 1, "dedup": "d"}]}`)
+	ask(200, "POST /api/v1/queues/hooks/import-check", `{"id": 1, "enqueued_ms": 1, "priority": 1, "crc32": 1, "dedup": "d"}`)
 	ask(200, "POST /api/v1/queues/hooks/messages",
 		`{"body": "x", "imported": {"due_ms": 1, "expires_ms": 1, "trace_base64": "eA==", "audit": "from a backup"}}`)
 	ask(200, "POST /api/v1/marks", `{"text": "shop 2026.51.3"}`)

@@ -53,7 +53,8 @@ func TestNoRouteIgnoresADryRunOrARepeatedField(t *testing.T) {
 		} else {
 			check(request, `{"dry_run": "true"}`, "dry_run")
 		}
-		if route.TakesBody() && !strings.HasSuffix(route.Path, "/messages") {
+		takesLines := strings.HasSuffix(route.Path, "/messages") || strings.HasSuffix(route.Path, "/import-check")
+		if route.TakesBody() && !takesLines {
 			check(request, `{"x": 1, "x": 2}`, "several values")
 		}
 	}

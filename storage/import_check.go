@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"hash/crc32"
 
 	"qserver/internal/apitypes"
@@ -17,7 +18,7 @@ import (
 func (sess *Session) CheckImport(
 	ctx context.Context, name []byte, candidates []apitypes.ImportCandidate,
 ) ([]apitypes.ImportResult, error) {
-	results, err := sess.store.findOriginals(name, candidates)
+	results, err := sess.store.findOriginals(ctx, name, candidates)
 	if err != nil {
 		return nil, err
 	}
@@ -38,12 +39,26 @@ func (sess *Session) CheckImport(
 	sess.store.lockIndex()
 	defer sess.store.unlockIndex()
 	sess.confirmReadOnCommitLocked()
-	return results, sess.store.checkAcceptsChangesLocked()
+	return results, sess.store.checkAcceptsImportsLocked()
+}
+
+// checkAcceptsImportsLocked returns why the store takes no imported messages. Before format 3, their dedup IDs would
+// fill the memory.
+func (s *Store) checkAcceptsImportsLocked() error {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
+		return err
+	}
+	if err := s.checkFormatLocked(queue.Format3); err != nil {
+		return fmt.Errorf("import is %w", err) // the text of err completes the sentence
+	}
+	return nil
 }
 
 // findOriginals looks for the messages of which candidates are copies. A corrupt one counts as missing, because it
 // cannot be delivered.
-func (s *Store) findOriginals(name []byte, candidates []apitypes.ImportCandidate) ([]apitypes.ImportResult, error) {
+func (s *Store) findOriginals(
+	ctx context.Context, name []byte, candidates []apitypes.ImportCandidate,
+) ([]apitypes.ImportResult, error) {
 	results := make([]apitypes.ImportResult, len(candidates))
 	wanted := make([]checkpoint.Place, len(candidates))
 	for i, candidate := range candidates {
@@ -69,12 +84,12 @@ func (s *Store) findOriginals(name []byte, candidates []apitypes.ImportCandidate
 		default:
 			results[i] = apitypes.ImportReplaced
 		}
-		return nil
+		return ctx.Err()
 	})
-	if err != nil {
+	if err != nil && !errors.Is(err, ctx.Err()) {
 		return nil, s.noteFailedRead(err)
 	}
-	return results, nil
+	return results, err
 }
 
 // predictImport returns why an enqueue of candidate would store nothing, or else ImportMissing.

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -16,23 +18,16 @@ func checkImport(r *request) error {
 		return err
 	}
 
-	const maxCandidateJSON = 2 << 10 // with every byte of its group and key escaped
-	var body apitypes.ImportCheck
-	if err := r.readJSON(apitypes.MaxImportCandidates*maxCandidateJSON, &body); err != nil {
+	candidates, err := r.readCandidates()
+	if err != nil {
 		return err
-	}
-	if len(body.Messages) > apitypes.MaxImportCandidates {
-		return badRequest{fmt.Errorf("a request may have at most %d messages", apitypes.MaxImportCandidates)}
 	}
 
 	session := r.store.NewSession()
 	defer session.Close()
 
-	var checked apitypes.ImportChecked
-	err := r.runThrottled(r.handler.searchThrottle, func() (err error) {
-		checked.Results, err = session.CheckImport(r.Context(), []byte(r.scope.Name), body.Messages)
-		return err
-	})
+	results, err := session.CheckImport(r.Context(), []byte(r.scope.Name), candidates)
+	r.resetWriteDeadline()
 	if err != nil {
 		return err
 	}
@@ -40,8 +35,36 @@ func checkImport(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, checked)
+	WriteJSON(r.w, http.StatusOK, apitypes.ImportChecked{MaxItemSize: r.handler.MaxItemSize, Results: results})
 	return nil
+}
+
+// readCandidates decodes the request's NDJSON. It counts as a large request until it ends.
+func (r *request) readCandidates() (candidates []apitypes.ImportCandidate, err error) {
+	if err := r.acquire(r.handler.largeRequestSlots); err != nil {
+		return nil, err
+	}
+	r.extendStreamDeadlines()
+
+	const maxLine = 2 << 10 // with every byte of the group and the key escaped
+	lines := bufio.NewScanner(bufio.NewReaderSize(r.Body, smallBody))
+	lines.Buffer(nil, maxLine)
+	for lines.Scan() {
+		if len(candidates) == apitypes.MaxImportCandidates {
+			return nil, badRequest{fmt.Errorf("a request may have at most %d lines", apitypes.MaxImportCandidates)}
+		}
+
+		var candidate apitypes.ImportCandidate
+		if err := decodeStrict(lines.Bytes(), &candidate); err != nil {
+			return nil, badRequest{fmt.Errorf("line %d: %w", len(candidates)+1, cmp.Or(lines.Err(), err))}
+		}
+		candidates = append(candidates, candidate)
+	}
+
+	if err := lines.Err(); err != nil {
+		return nil, badRequest{fmt.Errorf("invalid body: %w", err)}
+	}
+	return candidates, nil
 }
 
 // copyImported validates m.Imported, and copies it to put in place of the queue's defaults.
@@ -57,7 +80,7 @@ func (m *newMessage) copyImported(put *storage.PutRequest, now time.Time) error 
 	}
 
 	put.Unset = 0
-	put.DedupWindow = apitypes.ImportWindow
+	put.Imported = true
 	put.Trace = imported.Trace
 	put.DueMS = imported.DueMS
 	if imported.ExpiresMS != 0 {

@@ -149,7 +149,7 @@ paths:
     post:
       summary: "Find out which messages of a backup the queue lacks (requires put)"
       description: "qserver import sends this before it enqueues. It changes nothing, but a server that takes no enqueues refuses it."
-      requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/ImportCheck"}}}}
+      requestBody: {required: true, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/ImportCheck"}}}}
       responses:
         "200": {description: "one result for each message", content: {application/json: {schema: {$ref: "#/components/schemas/ImportChecked"}}}}
         default: {$ref: "#/components/responses/Error"}
@@ -870,27 +870,22 @@ components:
     ImportCheck:
       type: object
       additionalProperties: false
+      description: "a message as its source has it; a request has at most 10,000 such lines"
       properties:
-        messages:
-          type: array
-          description: "at most 2,000 messages, as their source has them"
-          items:
-            type: object
-            additionalProperties: false
-            properties:
-              id: {type: integer}
-              enqueued_ms: {type: integer}
-              priority: {type: integer}
-              group: {type: string}
-              key: {type: string}
-              expires_ms: {type: integer}
-              crc32: {type: integer, description: "of the body, with the IEEE polynomial"}
-              dedup: {type: string, description: "the dedup ID with which it would be enqueued"}
+        id: {type: integer}
+        enqueued_ms: {type: integer}
+        priority: {type: integer}
+        group: {type: string}
+        key: {type: string}
+        expires_ms: {type: integer}
+        crc32: {type: integer, description: "of the body, with the IEEE polynomial"}
+        dedup: {type: string, description: "the dedup ID with which it would be enqueued"}
     ImportChecked:
       type: object
       additionalProperties: false
       required: [results]
       properties:
+        max_item_size: {type: integer, description: "the largest body that the server accepts"}
         results:
           type: array
           description: "present: the queue still has the message; repeated: its dedup ID is known; replaced: the queue has it with another body, or another message with its key"

@@ -131,7 +131,8 @@ func (s *importServer) intercept(handle func(w http.ResponseWriter, r *http.Requ
 
 func TestImportKeepsEveryField(t *testing.T) {
 	t.Parallel()
-	from, to := startImportServer(t, "-max-item-size", "4MiB"), startImportServer(t, "-max-item-size", "4MiB")
+	from := startImportServer(t, "-max-item-size", "4MiB")
+	to := startImportServer(t, "-max-item-size", "4MiB", "-ttl=off")
 	large := strings.Repeat("\x00\xff\r\n", 700_000)
 	from.set("large", large)
 	from.set("q", "", "plain\xff")
@@ -204,6 +205,8 @@ func TestImportSkipsJobsInEveryState(t *testing.T) {
 func TestImportReplacesNoJob(t *testing.T) {
 	t.Parallel()
 	s := startImportServer(t)
+	s.set("q/key=twice", "dead")
+	s.fail("q", "dead", "bury")
 	s.set("q/key=twice", "running")
 	harness.MustDial(t, s.Addr()).WantTaken("q", "running")
 	s.set("q/key=twice", "newest")
@@ -213,6 +216,7 @@ func TestImportReplacesNoJob(t *testing.T) {
 	file := s.backup()
 
 	s.do("purge q -yes")
+	s.do("redrive q -delete -yes")
 	s.set("q/key=taken", "taken")
 	s.set("updated/key=k", "new")
 	s.intercept(func(w http.ResponseWriter, r *http.Request, server http.Handler) {
@@ -225,9 +229,9 @@ func TestImportReplacesNoJob(t *testing.T) {
 		server.ServeHTTP(w, r)
 	})
 
-	s.wantImport(file, 0, "imported=2 replaced=2 skipped_late=1")
+	s.wantImport(file+" -dead", 0, "imported=2 replaced=3 skipped_late=1")
 	s.set("q/key=twice", "replacement")
-	s.wantDrained("q", "taken raced running replacement")
+	s.wantDrained("q", "taken raced dead replacement")
 	s.wantDrained("updated", "new")
 }
 
@@ -236,7 +240,6 @@ func TestImportKeepsTheOrderOfAGroup(t *testing.T) {
 	from, to := startImportServer(t), startImportServer(t)
 	from.set("held/group=g/group_limit=ordered", "paid", "shipped")
 	from.fail("held", "paid", "delay=3600")
-	from.set("held/group=other", "free")
 	from.set("moved/group=g", "back", "first")
 	from.fail("moved", "back", "delay=0/position=back")
 	from.set("moved/group=g", "last")
@@ -248,12 +251,11 @@ func TestImportKeepsTheOrderOfAGroup(t *testing.T) {
 	from.Stop()
 	time.Sleep(300 * time.Millisecond)
 
-	to.wantImport(from.Dir, 0, "imported=8 skipped_late=0")
+	to.wantImport(from.Dir, 0, "imported=7 early=1 skipped_late=0")
 	to.wantDrained("due", "paid shipped")
 	to.wantDrained("moved", "first back last")
-	to.wantDrained("held", "free")
-	to.do("redrive held -state delayed -yes")
-	to.wantDrained("held", "paid shipped")
+	to.set("held/group=g/group_limit=ordered", "delivered")
+	to.wantDrained("held", "paid shipped delivered")
 }
 
 func TestImportSelects(t *testing.T) {
@@ -271,7 +273,7 @@ func TestImportSelects(t *testing.T) {
 	} {
 		to.wantImport(file+" -dry-run "+flags, 0, fmt.Sprint("imported=0 missing=", selected))
 	}
-	for _, flags := range []string{"-queue mail,nwes", "-queue x*", "-queue ,", "-search ann"} {
+	for _, flags := range []string{"-queue mail,nwes", "-queue x*", "-queue mail,,news", "-search ann"} {
 		to.wantImport(file+" "+flags, cli.ExitNotDone, "")
 	}
 
@@ -283,8 +285,8 @@ func TestImportSelects(t *testing.T) {
 func TestImportStopsAndResumes(t *testing.T) {
 	t.Parallel()
 	from := startImportServer(t)
-	for i := range 6 { // two fill a request
-		from.set("q/group=g", fmt.Sprint(i, strings.Repeat(" ", 900_000)))
+	for i := range 9 { // four fill a request
+		from.set("q/group=g", fmt.Sprint(i, strings.Repeat(" ", 800_000)))
 	}
 	file := from.backup()
 
@@ -294,17 +296,17 @@ func TestImportStopsAndResumes(t *testing.T) {
 		maxItems, wantError, wantOutput string
 		fault                           fault
 	}{
-		"full queue": {"3", "after 3 of 6 jobs", "3 jobs imported", nil},
-		"refused login": {"none", "after 2 of 6 jobs", "2 jobs imported",
+		"full queue": {"5", "after 5 of 9 jobs", "5 jobs imported", nil},
+		"refused login": {"none", "after 4 of 9 jobs", "4 jobs imported",
 			func(w http.ResponseWriter, _ func(http.ResponseWriter), _ func()) {
 				http.Error(w, `{"error": "wrong password"}`, http.StatusUnauthorized)
 			}},
-		"signal": {"none", "after 4 of 6 jobs", "4 jobs imported",
+		"signal": {"none", "after 8 of 9 jobs", "8 jobs imported",
 			func(w http.ResponseWriter, forward func(http.ResponseWriter), interrupt func()) {
 				interrupt()
 				forward(w)
 			}},
-		"lost response": {"none", "", "4 jobs imported; 2 more were already stored",
+		"lost response": {"none", "", "5 jobs imported; 4 more were already stored",
 			func(_ http.ResponseWriter, forward func(http.ResponseWriter), _ func()) {
 				forward(httptest.NewRecorder())
 				panic(http.ErrAbortHandler)
@@ -339,7 +341,7 @@ func TestImportStopsAndResumes(t *testing.T) {
 			to.do("take q")
 			to.do("set q max_items=none")
 			to.wantImport(file, 0, "")
-			to.wantDrained("q", "1 2 3 4 5")
+			to.wantDrained("q", "1 2 3 4 5 6 7 8")
 		})
 	}
 }
@@ -403,4 +405,19 @@ func TestImportRefusesABadSource(t *testing.T) {
 	if left, _ := os.ReadDir(temp); len(left) > 0 {
 		t.Errorf("TMPDIR has %v, want it empty", left)
 	}
+}
+
+func TestImportIntoALimitedServer(t *testing.T) {
+	t.Parallel()
+	from := startImportServer(t)
+	from.set("q", "first", strings.Repeat("x", 5000), "last")
+	file := from.backup()
+
+	small := startImportServer(t, "-max-item-size", "4KiB")
+	small.wantImport(file, cli.ExitNotDone, "imported=2 too_large=1")
+	small.wantDrained("q", "first last")
+
+	// In this format, a week's dedup IDs would stay in memory.
+	old := startImportServer(t, "-max-format", "2")
+	old.wantImport(file+" -dry-run", cli.ExitNotDone, "")
 }

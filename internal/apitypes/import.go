@@ -13,13 +13,8 @@ type Imported struct {
 	Audit     string `json:"audit,omitempty"` // if set, the request gets an entry with this text in the audit log
 }
 
-// ImportCheck asks which messages of a backup a queue lacks.
-type ImportCheck struct {
-	Messages []ImportCandidate `json:"messages"`
-}
-
-// MaxImportCandidates limits the messages of an ImportCheck.
-const MaxImportCandidates = 2000
+// MaxImportCandidates limits the lines of a request that asks which messages of a backup a queue lacks.
+const MaxImportCandidates = 10_000
 
 // ImportCandidate identifies a message of a backup. Its ID alone does not, because other servers use the same IDs, as
 // does its own after a restore.
@@ -34,9 +29,10 @@ type ImportCandidate struct {
 	Dedup      string `json:"dedup"` // the ID with which it would be enqueued
 }
 
-// ImportChecked is the response to an ImportCheck, with one result for each message.
+// ImportChecked has one result for each ImportCandidate of a request.
 type ImportChecked struct {
-	Results []ImportResult `json:"results"`
+	MaxItemSize int64          `json:"max_item_size"` // 0: unknown
+	Results     []ImportResult `json:"results"`
 }
 
 // ImportResult says whether a message needs to be imported, or why not.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/maintenance"
@@ -26,13 +27,13 @@ It never changes its source, and needs space in TMPDIR for a copy of the data.
   sudo qserver import /var/lib/qserver.old -dry-run
 
 Jobs that have run since the backup run again. A job is skipped if it is still in its queue, or
-if another job has its key. For 7 days, you can repeat the command without storing a job twice.
+if another job has its key. ` + importWindowText + `
 
   -queue NAME      only this queue, a list such as mail,news, or a pattern such as 'mail.*'
 ` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
   -dead            also import dead letters; they become ready, and so run again
-  -again LABEL     also import jobs that an earlier import has stored, as after a second purge;
-                   to resume, pass the same LABEL
+  -again LABEL     ignore earlier imports, even if their jobs are still in the queue, as after
+                   a second purge; to resume, pass the same LABEL
   -yes             skip confirmation
 ` + dryRunHelp + serverHelp + `  -json            print the counts of each queue as JSON
 `,
@@ -40,8 +41,8 @@ if another job has its key. For 7 days, you can repeat the command without stori
 	}
 }
 
-// importer is one run of qserver import. It reads its source twice: plan asks the server which of the selected jobs it
-// lacks, and send enqueues those.
+// importer is one run of qserver import. Its method plan asks the server which of the selected jobs it lacks, and
+// send enqueues those.
 type importer struct {
 	*bulkCommand
 	source   string
@@ -127,7 +128,7 @@ func (im *importer) run(ctx context.Context) error {
 
 // openSource sets im.file, and returns a description of the source. A signal ends it without leaving files behind.
 func (im *importer) openSource(ctx context.Context) (description string, err error) {
-	ctx, stop := cli.Interruptible(ctx)
+	ctx, stop := cli.Stoppable(ctx)
 	defer stop()
 
 	im.file, description, err = maintenance.OpenPrivateCopy(ctx, im.source, im.progress.Report)
@@ -147,7 +148,7 @@ func (im *importer) writeResult(description string) error {
 			Source string `json:"source"`
 			importCounts
 			Queues []*importPlan `json:"queues"`
-		}{im.dryRun, im.serverName(), description, total, im.plans})
+		}{im.dryRun, im.serverName(), strings.TrimSpace(description), total, im.plans})
 	}
 
 	result := countOf(total.Imported, "job") + " imported"

@@ -1,17 +1,20 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"hash/crc32"
-	"hash/maphash"
-	"net/http"
+	"math"
 	"slices"
+	"time"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 )
@@ -21,15 +24,11 @@ type importPlan struct {
 	Queue string `json:"queue"`
 	importCounts
 
-	source   schema.Queue
-	examined int64
-	jobs     []plannedJob // the missing ones, in the order in which they are enqueued
+	source schema.Queue
+	keys   keyOwners
+	jobs   []plannedJob // the missing ones, in the order in which they are enqueued
 
-	// heldUntil has the due time of the retry for which an ordered group waits, by the group's name. An enqueue cannot
-	// hold a group, so the jobs behind the retry are delayed as long.
-	heldUntil map[string]int64
-
-	samples, replacedSamples []apitypes.Message
+	samples, replacedSamples, tooLargeSamples []apitypes.Message
 }
 
 // plannedJob refers to a message of the source.
@@ -37,10 +36,7 @@ type plannedJob struct {
 	id    uint64
 	order uint64 // its group and priority; see queue.OrderOf
 	place uint64 // its rank among the messages of that order
-	key   uint64 // a hash of its job key, or 0 to enqueue it without one
 }
-
-var jobKeySeed = maphash.MakeSeed()
 
 // plan finds out which of the selected jobs the server lacks.
 func (im *importer) plan(ctx context.Context) error {
@@ -51,15 +47,11 @@ func (im *importer) plan(ctx context.Context) error {
 
 	im.plans = []*importPlan{}
 	for _, source := range queues {
-		plan := &importPlan{Queue: source.Name, source: source, heldUntil: make(map[string]int64)}
-		for _, lane := range []queue.TreeLane{queue.LaneReady, queue.LaneDelayed, queue.LaneDead} {
-			err := im.readSelected(plan, lane, func(rows []queue.Row) error { return im.check(ctx, plan, rows) })
-			if err != nil {
-				return fmt.Errorf("queue %s: %w", cli.Quoted(source.Name), err)
-			}
+		plan := &importPlan{Queue: source.Name, source: source, keys: keyOwners{}}
+		if err := im.planQueue(ctx, plan); err != nil {
+			return fmt.Errorf("queue %s: %w", cli.Quoted(source.Name), err)
 		}
 
-		plan.arrange()
 		if plan.importCounts != (importCounts{}) || im.queues != nil {
 			im.plans = append(im.plans, plan)
 		}
@@ -67,21 +59,57 @@ func (im *importer) plan(ctx context.Context) error {
 	return nil
 }
 
+// planQueue fills in the plan of one queue.
+func (im *importer) planQueue(ctx context.Context, plan *importPlan) error {
+	var examined int64
+	showProgress := func(found checkpoint.Found) error {
+		const passes = 2
+		examined += found.Searched
+		totals := plan.source.Totals
+		im.progress.Report("comparing "+cli.Quoted(plan.Queue), examined, passes*(totals.Live+totals.Dead))
+		return context.Cause(ctx)
+	}
+
+	noteKey := func(row *queue.Row) bool {
+		plan.keys.add(row)
+		return false
+	}
+	if err := im.scan(&plan.source, noteKey, showProgress); err != nil {
+		return err
+	}
+
+	err := im.scan(&plan.source, im.matcher(plan), func(found checkpoint.Found) error {
+		plan.Corrupt += found.Corrupt
+		if err := im.check(ctx, plan, found.Rows); err != nil {
+			return err
+		}
+		return showProgress(found)
+	})
+
+	// This is the order in which each group would deliver its jobs if all were due.
+	slices.SortFunc(plan.jobs, func(a, b plannedJob) int {
+		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.place, b.place))
+	})
+	return err
+}
+
 // check asks the server about rows, and adds its answers to plan.
 func (im *importer) check(ctx context.Context, plan *importPlan, rows []queue.Row) error {
-	im.progress.Report("comparing "+cli.Quoted(plan.Queue), plan.examined, plan.source.Totals.Live+plan.source.Totals.Dead)
 	if len(rows) == 0 {
 		return nil
 	}
 
-	request := apitypes.ImportCheck{Messages: make([]apitypes.ImportCandidate, len(rows))}
+	var lines bytes.Buffer
+	encoder := json.NewEncoder(&lines)
 	for i := range rows {
-		request.Messages[i] = im.candidate(&rows[i])
+		if err := encoder.Encode(im.candidate(&rows[i], plan)); err != nil {
+			return err
+		}
 	}
 
 	var checked apitypes.ImportChecked
-	err := im.outlastFailover(ctx, func() error {
-		return im.server.Send(ctx, http.MethodPost, queuePath(plan.Queue, "import-check"), request, &checked)
+	err := im.outlastFailover(ctx, func(ctx context.Context) error {
+		return postLines(ctx, im.server, queuePath(plan.Queue, "import-check"), lines.Bytes(), &checked)
 	})
 	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
 		return tooOldError("import jobs")
@@ -95,7 +123,7 @@ func (im *importer) check(ctx context.Context, plan *importPlan, rows []queue.Ro
 	}
 
 	for i, result := range checked.Results {
-		if err := plan.add(&rows[i], result); err != nil {
+		if err := plan.add(&rows[i], result, cmp.Or(checked.MaxItemSize, math.MaxInt64)); err != nil {
 			return err
 		}
 	}
@@ -103,20 +131,19 @@ func (im *importer) check(ctx context.Context, plan *importPlan, rows []queue.Ro
 }
 
 // candidate returns what identifies row to the server. The dedup ID is the same in every backup that has the job.
-func (im *importer) candidate(row *queue.Row) apitypes.ImportCandidate {
+func (im *importer) candidate(row *queue.Row, plan *importPlan) *apitypes.ImportCandidate {
 	checksum := crc32.ChecksumIEEE(row.Body)
 	dedup := fmt.Sprintf("import-%x-%x-%x", row.ID, row.Enqueued, checksum)
 	if im.again != nil {
 		dedup += fmt.Sprintf("-%x", crc32.ChecksumIEEE([]byte(*im.again)))
 	}
 
-	fields := fieldsOf(row)
-	return apitypes.ImportCandidate{
+	return &apitypes.ImportCandidate{
 		ID:         row.ID,
 		EnqueuedMS: row.Enqueued,
 		Priority:   row.Pri,
-		Group:      fields.GroupName,
-		Key:        fields.Key,
+		Group:      fieldsOf(row).GroupName,
+		Key:        plan.keys.keyOf(row),
 		ExpiresMS:  row.Expire,
 		Checksum:   checksum,
 		Dedup:      dedup,
@@ -124,15 +151,17 @@ func (im *importer) candidate(row *queue.Row) apitypes.ImportCandidate {
 }
 
 // add counts row under the server's result, and plans its import if it is missing.
-func (p *importPlan) add(row *queue.Row, result apitypes.ImportResult) error {
+func (p *importPlan) add(row *queue.Row, result apitypes.ImportResult, maxItemSize int64) error {
+	if result == apitypes.ImportMissing && p.keys.isSuperseded(row) {
+		result = apitypes.ImportReplaced
+	}
+
 	p.Selected++
 	switch result {
 	case apitypes.ImportMissing:
-		p.addMissing(row)
-		p.noteHold(row)
+		p.addMissing(row, maxItemSize)
 	case apitypes.ImportRepeated:
 		p.Repeated++
-		p.noteHold(row)
 	case apitypes.ImportPresent:
 		p.Present++
 	case apitypes.ImportExpired:
@@ -146,40 +175,22 @@ func (p *importPlan) add(row *queue.Row, result apitypes.ImportResult) error {
 	return nil
 }
 
-func (p *importPlan) addMissing(row *queue.Row) {
+// addMissing plans the import of row, unless the server would refuse it, and so stop every attempt at that job.
+func (p *importPlan) addMissing(row *queue.Row, maxItemSize int64) {
+	if int64(len(row.Body)) > maxItemSize {
+		p.TooLarge++
+		p.tooLargeSamples = appendSample(p.tooLargeSamples, row)
+		return
+	}
+
 	p.Missing++
 	if row.Died != 0 {
 		p.Dead++
 	}
+	if fieldsOf(row).Holds && row.Due > time.Now().UnixMilli() {
+		p.Early++
+	}
+
 	p.samples = appendSample(p.samples, row)
-
-	job := plannedJob{id: row.ID, order: row.Order(), place: cmp.Or(row.Position(), row.ID)}
-	if key := fieldsOf(row).Key; key != "" {
-		job.key = maphash.String(jobKeySeed, key) | 1
-	}
-	p.jobs = append(p.jobs, job)
-}
-
-// noteHold notes until when row, whose copy the server has or will get, holds its group.
-func (p *importPlan) noteHold(row *queue.Row) {
-	if fields := fieldsOf(row); fields.Holds && row.Died == 0 && row.Due != 0 {
-		p.heldUntil[fields.GroupName] = max(p.heldUntil[fields.GroupName], row.Due)
-	}
-}
-
-// arrange sorts the jobs as their queue would deliver them if all were due. Of several with one key, only the newest
-// keeps it, because the server would refuse the others.
-func (p *importPlan) arrange() {
-	slices.SortFunc(p.jobs, func(a, b plannedJob) int {
-		return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.id, b.id))
-	})
-	for i := 1; i < len(p.jobs); i++ {
-		if p.jobs[i-1].key == p.jobs[i].key {
-			p.jobs[i-1].key = 0
-		}
-	}
-
-	slices.SortFunc(p.jobs, func(a, b plannedJob) int {
-		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.place, b.place))
-	})
+	p.jobs = append(p.jobs, plannedJob{id: row.ID, order: row.Order(), place: cmp.Or(row.Position(), row.ID)})
 }

@@ -17,15 +17,17 @@ var importWindowText = fmt.Sprintf("For %d days, repeating this import stores no
 
 // importCounts counts the jobs of an import. docs/import.md describes the fields.
 type importCounts struct {
-	Selected int64 `json:"selected"` // the sum of the next five, which are the values of apitypes.ImportResult
+	Selected int64 `json:"selected"` // the sum of the next six
 	Missing  int64 `json:"missing"`
 	Present  int64 `json:"present"`
 	Repeated int64 `json:"repeated"`
 	Expired  int64 `json:"expired"`
 	Replaced int64 `json:"replaced"`
+	TooLarge int64 `json:"too_large"`
 
 	// These are parts of Missing.
 	Dead        int64 `json:"dead"`
+	Early       int64 `json:"early"`
 	Imported    int64 `json:"imported"`
 	SkippedLate int64 `json:"skipped_late"` // no longer missing when they were sent
 
@@ -38,11 +40,15 @@ type importCounts struct {
 // done returns for how many of the missing jobs the server has responded.
 func (c importCounts) done() int64 { return c.Imported + c.SkippedLate }
 
-// incompleteError returns an error if the source cannot supply what was asked for.
+// incompleteError returns an error if the import cannot do all that was asked for.
 func (c importCounts) incompleteError() error {
 	if c.Corrupt > 0 {
 		return cli.WithCode(cli.ExitData, fmt.Errorf("it is corrupt in %s, whose jobs are left out; see qserver check",
 			countOf(c.Corrupt, "place")))
+	}
+	if c.TooLarge > 0 {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s left out: raise the server's -max-item-size, and repeat",
+			countOf(c.TooLarge, "job")))
 	}
 	if c.Selected == 0 {
 		return cli.WithCode(cli.ExitNotDone, errors.New("none of its jobs is selected"))
@@ -59,7 +65,9 @@ func (im *importer) total() (sum importCounts) {
 		sum.Repeated += plan.Repeated
 		sum.Expired += plan.Expired
 		sum.Replaced += plan.Replaced
+		sum.TooLarge += plan.TooLarge
 		sum.Dead += plan.Dead
+		sum.Early += plan.Early
 		sum.Imported += plan.Imported
 		sum.SkippedLate += plan.SkippedLate
 		sum.DeadLeftOut += plan.DeadLeftOut
@@ -128,29 +136,37 @@ func (im *importer) writePreview(w io.Writer, description string) {
 	note(total.Present, "job", "skipped: still in the queue, or among its dead letters")
 	note(total.Repeated, "job", "skipped: imported before; after another purge, pass -again with a new label")
 	note(total.Expired, "job", "skipped: expired")
-	note(total.Replaced, "job", "skipped: the queue has another version, or another job with the same key")
-	im.writeReplaced(w)
+	note(total.Replaced, "job", "skipped: replaced by another version, or by another job with the same key")
+	for _, plan := range im.plans {
+		im.writeIDs(w, plan, plan.replacedSamples)
+	}
+	note(total.TooLarge, "job", "left out: larger than the server's -max-item-size")
+	for _, plan := range im.plans {
+		im.writeIDs(w, plan, plan.tooLargeSamples)
+	}
 	note(total.Unread, "job", "left out: -search cannot read the whole body")
 	note(total.DeadLeftOut, "dead letter", "left out; -dead imports dead letters as ready jobs")
 	note(total.Dead, "dead letter", "will become ready")
+	note(total.Early, "job", "will be retried at once, to stay first in an ordered group")
 
+	if total.Missing > 0 && im.again != nil {
+		fmt.Fprintln(w, "With -again, jobs that an earlier import has left in the queue will be there twice.")
+	}
 	if total.Missing > 0 {
 		fmt.Fprintln(w, "Jobs that have run since this data was saved will run again.")
+		fmt.Fprintln(w, "So will jobs that were canceled, or replaced by a job that has finished.")
 		fmt.Fprintln(w, "Queue settings and recurring jobs are not imported.")
 		fmt.Fprintln(w, importWindowText)
 	}
 }
 
-// writeReplaced names the first jobs of each queue that give way to another version. The operator has to judge them,
-// because nothing records which version is newer.
-func (im *importer) writeReplaced(w io.Writer) {
-	for _, plan := range im.plans {
-		for _, msg := range plan.replacedSamples {
-			fmt.Fprintf(w, "  message %d in %s", msg.ID, cli.Quoted(plan.Queue))
-			if msg.Key != "" && im.showsSamples() {
-				fmt.Fprintf(w, ", key %s", cli.Quoted(msg.Key))
-			}
-			fmt.Fprintln(w)
+// writeIDs names messages of the plan's queue that the operator may have to look at.
+func (im *importer) writeIDs(w io.Writer, plan *importPlan, messages []apitypes.Message) {
+	for _, msg := range messages {
+		fmt.Fprintf(w, "  message %d in %s", msg.ID, cli.Quoted(plan.Queue))
+		if msg.Key != "" && im.showsSamples() {
+			fmt.Fprintf(w, ", key %s", cli.Quoted(msg.Key))
 		}
+		fmt.Fprintln(w)
 	}
 }

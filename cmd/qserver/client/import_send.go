@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -20,7 +21,7 @@ import (
 
 // send enqueues the planned jobs. It stops at the first that is refused, so that a repeated import keeps their order.
 func (im *importer) send(ctx context.Context) error {
-	ctx, stop := cli.Interruptible(ctx)
+	ctx, stop := cli.Stoppable(ctx)
 	defer stop()
 
 	for _, plan := range im.plans {
@@ -33,35 +34,27 @@ func (im *importer) send(ctx context.Context) error {
 	return nil
 }
 
-// sendQueue enqueues the jobs of one plan in batches. If ctx ends, it finishes the batch, so that its count is exact.
+// importBatch is the body of one request.
+type importBatch struct {
+	lines []byte // NDJSON
+	jobs  int64
+	err   error // why it could not be read
+}
+
+// sendQueue enqueues the jobs of one plan in batches. It reads the next batch while the server stores one.
 func (im *importer) sendQueue(ctx context.Context, plan *importPlan) error {
-	target := httpTarget{server: im.server, queue: plan.Queue}
-	var batch bytes.Buffer
-
-	sendBatch := func() error {
-		if err := im.encodeBatch(&batch, plan); err != nil {
-			return err
-		}
-
-		enqueued, err := target.enqueueBatch(context.WithoutCancel(ctx), batch.Bytes())
-		for _, id := range enqueued.IDs {
-			if id == 0 {
-				plan.SkippedLate++
-			} else {
-				plan.Imported++
-			}
-		}
-		if err == nil && len(enqueued.IDs) == 0 {
-			return cli.WithCode(cli.ExitNotDone, errors.New("the server has confirmed no job"))
-		}
-		return err
-	}
-
+	batch := im.readBatch(plan, 0)
 	for plan.done() < plan.Missing {
-		if err := context.Cause(ctx); err != nil {
+		if err := cmp.Or(batch.err, context.Cause(ctx)); err != nil {
 			return err
 		}
-		if err := im.outlastFailover(ctx, sendBatch); err != nil {
+
+		next := make(chan importBatch)
+		go func(first int64) { next <- im.readBatch(plan, first) }(plan.done() + batch.jobs)
+
+		err := im.outlastFailover(ctx, func(ctx context.Context) error { return im.sendBatch(ctx, plan, &batch) })
+		batch = <-next
+		if err != nil {
 			return err
 		}
 		im.progress.Report("importing into "+cli.Quoted(plan.Queue), plan.done(), plan.Missing)
@@ -69,77 +62,110 @@ func (im *importer) sendQueue(ctx context.Context, plan *importPlan) error {
 	return nil
 }
 
-// encodeBatch fills batch with the plan's next jobs, as NDJSON.
-func (im *importer) encodeBatch(batch *bytes.Buffer, plan *importPlan) error {
-	const maxJobs = 5000
-	jobs := firstRows(plan.jobs[plan.done():], maxJobs)
-	wanted := make([]checkpoint.Place, len(jobs))
-	for i, job := range jobs {
-		wanted[i] = checkpoint.Place{Order: job.order, ID: job.id}
+// sendBatch enqueues batch. It counts the jobs that the server confirms, and removes them from the batch.
+func (im *importer) sendBatch(ctx context.Context, plan *importPlan, batch *importBatch) error {
+	enqueued, err := httpTarget{server: im.server, queue: plan.Queue}.enqueueBatch(ctx, batch.lines)
+	for _, id := range enqueued.IDs {
+		if id == 0 {
+			plan.SkippedLate++
+		} else {
+			plan.Imported++
+		}
+
+		_, batch.lines, _ = bytes.Cut(batch.lines, []byte("\n"))
+		batch.jobs--
 	}
 
-	batch.Reset()
-	encoder := json.NewEncoder(batch)
-	encoded := 0
+	if err == nil && batch.jobs != 0 {
+		return cli.WithCode(cli.ExitNotDone, errors.New("the server has not confirmed every job of a request"))
+	}
+	return err
+}
+
+// readBatch returns a batch that begins with plan.jobs[first].
+func (im *importer) readBatch(plan *importPlan, first int64) (batch importBatch) {
+	const maxJobs, maxBytes = 5000, 4 << 20
+	var wanted []checkpoint.Place
+	for _, job := range firstRows(plan.jobs[first:], maxJobs) {
+		wanted = append(wanted, checkpoint.Place{Order: job.order, ID: job.id})
+	}
+	if len(wanted) == 0 {
+		return batch
+	}
+
+	const usualLineBytes = 1 << 10
+	lines := bytes.NewBuffer(make([]byte, 0, len(wanted)*usualLineBytes))
+	encoder := json.NewEncoder(lines)
 	err := im.file.Lookup(plan.source.Num, wanted, func(i int, row *queue.Row) error {
-		if i != encoded || batch.Len() >= importBatchBytes { // one is unreadable, or the batch is full
+		if int64(i) != batch.jobs || lines.Len() >= maxBytes { // one is unreadable, or the batch is full
 			return errEnough
 		}
 
-		encoded++
-		return encoder.Encode(im.copyOf(row, jobs[i], plan))
+		batch.jobs++
+		return encoder.Encode(im.copyOf(row, plan))
 	})
+	batch.lines = lines.Bytes()
+
 	if err != nil && err != errEnough {
-		return folder.Classify(err)
+		batch.err = folder.Classify(err)
+	} else if batch.jobs == 0 {
+		batch.err = fmt.Errorf("%w: cannot read message %d; see qserver check", folder.ErrDamaged, wanted[0].ID)
 	}
-	if encoded == 0 {
-		return fmt.Errorf("%w: cannot read message %d; see qserver check", folder.ErrDamaged, jobs[0].id)
-	}
-	return nil
+	return batch
 }
 
 // copyOf returns the request that enqueues a copy of row. It shares the row's body.
-func (im *importer) copyOf(row *queue.Row, job plannedJob, plan *importPlan) *apitypes.NewMessage {
+func (im *importer) copyOf(row *queue.Row, plan *importPlan) *apitypes.NewMessage {
 	fields := fieldsOf(row)
+	identity := im.candidate(row, plan)
 	msg := &apitypes.NewMessage{
 		Base64:   row.Body,
 		Flags:    row.Flags,
 		Priority: &row.Pri,
-		Dedup:    im.candidate(row).Dedup,
-		Imported: &apitypes.Imported{
-			DueMS:     max(row.Due, plan.heldUntil[fields.GroupName]),
-			ExpiresMS: row.Expire,
-			Trace:     fields.Trace,
-		},
+		Dedup:    identity.Dedup,
+		Imported: &apitypes.Imported{DueMS: row.Due, ExpiresMS: row.Expire, Trace: fields.Trace},
+	}
+
+	// An enqueue cannot make an ordered group wait for a retry. If the job stayed delayed, the others would overtake it.
+	if fields.Holds {
+		msg.Imported.DueMS = 0
 	}
 
 	if fields.Lease != 0 {
-		const shortestMS = 1000 // that the HTTP API accepts
+		const shortestMS = 1000 // only the Go API accepts less
 		msg.Lease = fmt.Sprintf("%dms", max(fields.Lease, shortestMS))
 	}
-	if fields.GroupName != "" {
-		msg.Group = &fields.GroupName
+	if identity.Group != "" {
+		msg.Group = &identity.Group
 	}
 	if fields.GroupLimit != 0 {
 		msg.GroupLimit = fmt.Appendf(nil, "%q", fields.GroupLimit)
 	}
-	if job.key != 0 {
-		msg.Key = &fields.Key
+	if identity.Key != "" {
+		msg.Key = &identity.Key
 		msg.Unique = true
 	}
 
-	if job == plan.jobs[0] {
+	if row.ID == plan.jobs[0].id {
 		msg.Imported.Audit = fmt.Sprintf("up to %s from %s", countOf(plan.Missing, "job"), filepath.Base(im.source))
 	}
 	return msg
 }
 
 // outlastFailover calls request, and repeats it for a while if a server that has responded before becomes unavailable.
-// That is safe whatever the outcome was, because each job has a dedup ID.
-func (im *importer) outlastFailover(ctx context.Context, request func() error) error {
+// That is safe whatever the outcome was, because each job has a dedup ID. The end of ctx lets a request finish, so that
+// the count of imported jobs is exact.
+func (im *importer) outlastFailover(ctx context.Context, request func(context.Context) error) error {
 	const maxRepeats = 5
 	for repeats := 0; ; repeats++ {
-		err := request()
+		timeout := remote.ChangeTimeout
+		if im.serverResponded { // leave a frozen node soon, but give a slow one more time at each repeat
+			timeout = 10 * time.Second << repeats
+		}
+
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+		err := request(attempt)
+		cancel()
 		if err == nil {
 			im.serverResponded = true
 			return nil

@@ -9,15 +9,13 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
 	"qserver/internal/jobinfo"
+	"qserver/internal/value"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 )
-
-// importBatchBytes is about the size of the bodies that an import reads, checks or sends at once.
-const importBatchBytes = 2 << 20
 
 // selectQueues returns the source's queues that -queue selects, sorted by name. It fails if a part of -queue selects
 // none. A queue that has exactly the given name comes before a list or a pattern.
@@ -32,7 +30,7 @@ func (im *importer) selectQueues() ([]schema.Queue, error) {
 	}
 	names := []string{*im.queues}
 	if !isQueue(*im.queues) {
-		names = strings.FieldsFunc(*im.queues, func(char rune) bool { return char == ',' || char == ' ' })
+		names = value.SplitList(*im.queues)
 	}
 
 	selected := make(map[string]bool)
@@ -71,32 +69,35 @@ func storedQueues(file *checkpoint.File) (queues []schema.Queue, err error) {
 	return queues, folder.Classify(err)
 }
 
-// readSelected passes the selected messages in one lane of the plan's queue to use, in batches, which may be empty.
-func (im *importer) readSelected(plan *importPlan, lane queue.TreeLane, use func([]queue.Row) error) error {
-	query := checkpoint.LaneRange{
-		Queue: plan.source.Num,
-		Lane:  lane,
-		Until: math.MaxUint64,
-		Match: im.matcher(plan),
-		Rows:  apitypes.MaxImportCandidates,
-		Bytes: importBatchBytes,
-		Cut:   math.MaxInt,
-	}
-
-	for {
-		found, err := im.file.Search(query)
-		if err != nil {
-			return folder.Classify(err)
+// scan reads the messages of a queue in steps, and passes what each step has found to use. It returns only the messages
+// that match accepts, and never offers it a purged one.
+func (im *importer) scan(q *schema.Queue, match func(*queue.Row) bool, use func(checkpoint.Found) error) error {
+	const stepBytes = 8 << 20
+	for _, lane := range []queue.TreeLane{queue.LaneReady, queue.LaneDelayed, queue.LaneDead} {
+		query := checkpoint.LaneRange{
+			Queue: q.Num,
+			Lane:  lane,
+			Until: math.MaxUint64,
+			Match: func(row *queue.Row) bool { return (row.Died != 0 || row.Stamp() > q.PurgedID) && match(row) },
+			Rows:  apitypes.MaxImportCandidates,
+			Bytes: stepBytes,
+			Cut:   math.MaxInt,
 		}
-		im.file.DropPages()
-		plan.Corrupt += found.Corrupt
-		plan.examined += found.Searched
 
-		if err := use(found.Rows); err != nil || found.Done {
-			return err
+		for done := false; !done; {
+			found, err := im.file.Search(query)
+			if err != nil {
+				return folder.Classify(err)
+			}
+			im.file.DropPages()
+
+			if err := use(found); err != nil {
+				return err
+			}
+			query.From, done = found.Next, found.Done
 		}
-		query.From = found.Next
 	}
+	return nil
 }
 
 // matcher returns a predicate for the messages of the plan's queue that the flags select. It counts those that it
@@ -110,8 +111,6 @@ func (im *importer) matcher(plan *importPlan) func(*queue.Row) bool {
 
 	return func(row *queue.Row) bool {
 		switch {
-		case row.Died == 0 && row.Stamp() <= plan.source.PurgedID:
-			return false
 		case filter.Group != nil && fieldsOf(row).GroupName != *filter.Group:
 			return false
 		case filter.Class != nil && string(jobinfo.AppendClass(nil, row.Body)) != *filter.Class:

@@ -155,19 +155,25 @@ func (t httpTarget) enqueue(ctx context.Context, message newMessage) (enqueued p
 }
 
 func (t httpTarget) enqueueBatch(ctx context.Context, batch []byte) (enqueued apitypes.Enqueued, err error) {
-	response, err := t.server.Open(ctx, http.MethodPost, queuePath(t.queue, "messages"), "application/x-ndjson", batch)
+	err = postLines(ctx, t.server, queuePath(t.queue, "messages"), batch, &enqueued)
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
 		enqueued.IDs = refused.IDs // the lines before the refused one were stored
 	}
+	return enqueued, err
+}
+
+// postLines sends NDJSON to the server, and decodes the response into answer.
+func postLines(ctx context.Context, server *remote.Server, uri string, lines []byte, answer any) error {
+	response, err := server.Open(ctx, http.MethodPost, uri, "application/x-ndjson", lines)
 	if err != nil {
-		return enqueued, err
+		return err
 	}
 	defer response.Body.Close()
 
-	if err := json.NewDecoder(response.Body).Decode(&enqueued); err != nil {
-		return enqueued, cli.WithCode(cli.ExitUnavailable, fmt.Errorf("cannot read the server's response: %w", err))
+	if err := json.NewDecoder(response.Body).Decode(answer); err != nil {
+		return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("cannot read the server's response: %w", err))
 	}
-	return enqueued, nil
+	return nil
 }
 
 func (t httpTarget) bodyLimit(ctx context.Context) bodyLimit {
