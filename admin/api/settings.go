@@ -353,7 +353,11 @@ func changePause(r *request, pause settings.Pause) error {
 	}
 
 	if isPattern := r.scope.Prefix; !isPattern {
-		return afterChange(showQueue(r))
+		err := showQueue(r)
+		if statusOf(err) == http.StatusNotFound { // a queue that does not exist was resumed
+			return err
+		}
+		return afterChange(err)
 	}
 
 	type patternJSON struct {
