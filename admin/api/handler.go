@@ -73,6 +73,7 @@ type Handler struct {
 	listSlots          semaphore    // limits list responses, each of which may hold megabytes
 	largeResponseSlots semaphore    // limits responses with large message bodies
 	largeRequestSlots  semaphore    // limits large request bodies that are being read
+	importCheckSlots   semaphore    // limits checks for imports, which may wait long for a checkpoint
 	scanThrottle       *turns.Turns // serializes scans of many queues or audit entries
 	readThrottle       *turns.Turns // serializes reads of messages, which may wait for the disk
 	searchThrottle     *turns.Turns // serializes text searches, so that no other listing waits for them
@@ -93,6 +94,7 @@ func New(opts Options) *Handler {
 		listSlots:          make(semaphore, 32),
 		largeResponseSlots: make(semaphore, 2),
 		largeRequestSlots:  make(semaphore, 4),
+		importCheckSlots:   make(semaphore, 2),
 		scanThrottle:       turns.New(),
 		readThrottle:       turns.New(),
 		searchThrottle:     turns.New(),

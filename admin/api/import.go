@@ -39,9 +39,9 @@ func checkImport(r *request) error {
 	return nil
 }
 
-// readCandidates decodes the request's NDJSON. It counts as a large request until it ends.
+// readCandidates decodes the request's NDJSON. To bound their memory, only a few such requests run at once.
 func (r *request) readCandidates() (candidates []apitypes.ImportCandidate, err error) {
-	if err := r.acquire(r.handler.largeRequestSlots); err != nil {
+	if err := r.acquire(r.handler.importCheckSlots); err != nil {
 		return nil, err
 	}
 	r.extendStreamDeadlines()
