@@ -26,7 +26,7 @@ func inferCode(status int, body apitypes.Error) string {
 			return apitypes.CodeUnsupported // a later release has added it
 		}
 	case http.StatusNotFound:
-		if begins("no such endpoint") {
+		if begins("no such endpoint") || begins("no such address") {
 			return apitypes.CodeUnsupported
 		}
 	case http.StatusConflict: // "not promoted:" proves nothing here, because a master declines in the same words
