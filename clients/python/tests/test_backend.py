@@ -113,6 +113,7 @@ class Outage(Case):
             with bulk():
                 for _ in range(3):
                     self.send("untracked", "runs")
+            self.eventually(self.log.read_text, "runs\n")  # a probe for the previous outage may be refused earlier
             self.await_refusal()
             self.eventually(lambda: "the result backend does not accept writes" in self.output.read_text(), True)
             worker.send_signal(stop)
