@@ -31,7 +31,7 @@ const (
 	CodeFailed            = "failed"
 )
 
-// The values of Error.Applied, which says whether a failed request has changed anything. Any other value counts as
+// The values of Error.Applied, which reports whether a failed request changed anything. Treat any other value as
 // AppliedUnknown.
 const (
 	AppliedNo      = "no"

@@ -35,7 +35,7 @@ type ImportChecked struct {
 	Results     []ImportResult `json:"results"`
 }
 
-// ImportResult says whether a message needs to be imported, or why not.
+// ImportResult is ImportMissing for a message to import, and otherwise the reason to skip it.
 type ImportResult string
 
 // The values of ImportResult.
