@@ -57,7 +57,7 @@ func (s *Store) FormatHeldBy() string {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	if s.ix.Format() == queue.NewestFormat {
+	if s.ix.Format() >= queue.AutomaticFormat {
 		return ""
 	}
 
@@ -84,9 +84,28 @@ func (cm *committer) checkFormatLocked(format int) error {
 	return nil
 }
 
-// UpgradeFormat activates the newest format that this server and its slaves accept, if it is the master. Outside a
-// cluster, Open arranges for it to be called. In a cluster, the caller must first check all other nodes.
-func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.NewestFormat) }
+// activateFormat activates format for a request that needs it, unless it is active already. It may block, and the index
+// must not be locked. An ErrOldFormat names what holds the format back.
+func (s *Store) activateFormat(format int) error {
+	if s.Format() >= format {
+		return nil
+	}
+	if err := s.UpgradeFormatTo(format); err != nil {
+		return err
+	}
+
+	s.indexMu.Lock()
+	defer s.indexMu.Unlock()
+	if err := s.checkAcceptsChangesLocked(); err != nil {
+		return err
+	}
+	return s.checkFormatLocked(format)
+}
+
+// UpgradeFormat activates the newest format up to queue.AutomaticFormat that this server and its slaves accept, if it
+// is the master. Outside a cluster, Open arranges for it to be called. In a cluster, the caller must first check all
+// other nodes.
+func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.AutomaticFormat) }
 
 // UpgradeFormatTo activates the newest data format that this server and its slaves can read, up to the given one. It
 // does nothing and returns nil if that format is not newer, if the store accepts no changes, or if the disk is full.
@@ -117,7 +136,7 @@ func (s *Store) formatLoop(ctx context.Context) {
 		return // a cluster upgrades only after it has checked all nodes
 	}
 
-	for s.Format() < s.opts.MaxFormat {
+	for s.Format() < min(s.opts.MaxFormat, queue.AutomaticFormat) {
 		// While a slave holds the format back, this does nothing and returns nil. An error is a failed write.
 		if err := s.UpgradeFormat(); err != nil {
 			return

@@ -173,7 +173,7 @@ func TestChainedSlaveHoldsBackTheFormat(t *testing.T) {
 	middle.awaitOutput(t, "status", "2, held back by slave 3")
 
 	last.restart(binary)
-	awaitFormat(t, queue.NewestFormat, master, middle, last)
+	awaitFormat(t, queue.AutomaticFormat, master, middle, last)
 	master.awaitLog("data format upgraded")
 	last.stop(syscall.SIGKILL)
 	oldReleaseRefuses(t, last)
@@ -209,7 +209,7 @@ func TestOldNodeJoinsOnlyBeforeActivation(t *testing.T) {
 	must(t, os.CopyFS(backup, os.DirFS(last.Dir)))
 
 	last.start(binary)
-	awaitFormat(t, queue.NewestFormat, nodes...)
+	awaitFormat(t, queue.AutomaticFormat, nodes...)
 	last.stop(syscall.SIGTERM)
 	oldReleaseRefuses(t, last)
 	keptOwnData(t, dir)

@@ -131,7 +131,7 @@ func TestRollingUpgradeOfCluster(t *testing.T) {
 			awaitLeader(t, binary, nodes)
 			lead(i)
 		}
-		awaitFormat(t, queue.NewestFormat, nodes...)
+		awaitFormat(t, queue.AutomaticFormat, nodes...)
 		l.finish(nodes[0])
 		consume(t, nodes[0], release)
 		awaitSameRecords(t, nodes...)
@@ -161,7 +161,7 @@ func TestRollingUpgradeOfPair(t *testing.T) {
 		switchOver(a, b)
 		awaitFormat(t, newestFormat(release), b)
 		l.upgrade(a)
-		awaitFormat(t, queue.NewestFormat, a, b)
+		awaitFormat(t, queue.AutomaticFormat, a, b)
 		switchOver(b, a)
 		l.finish(a)
 		consume(t, a, release)

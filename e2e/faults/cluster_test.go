@@ -67,7 +67,7 @@ func (c trio) awaitHealthy() (leader *server) {
 			isUnwell := func(m cluster.MemberStatus) bool {
 				return !m.Voter || !m.Reachable || m.Error != "" || m.LSN == 0
 			}
-			isComplete := len(status.Members) == len(c.nodes) && status.Format == queue.NewestFormat
+			isComplete := len(status.Members) == len(c.nodes) && status.Format == queue.AutomaticFormat
 			if !isComplete || slices.ContainsFunc(status.Members, isUnwell) {
 				return fmt.Errorf("%s reports %+v", node.host, status)
 			}

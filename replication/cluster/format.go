@@ -17,12 +17,12 @@ import (
 // while one is unreachable, because that one may return with an older binary.
 func (n *Node) upgradeFormat() {
 	store := n.attachedStore()
-	if store == nil || store.Format() >= store.Reads() { // Reads is the newest format that a node accepts
+	if store == nil || store.Format() >= min(store.Reads(), records.AutomaticFormat) {
 		return
 	}
 
 	members, peers := n.queryMembers(n.ctx)
-	commonFormat := records.NewestFormat
+	commonFormat := records.AutomaticFormat
 	for i, peer := range peers {
 		if peer.Err != nil || peer.Info.ID != members[i].ID {
 			return // this member's format is unknown
@@ -60,7 +60,7 @@ func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
 		switch {
 		case peer.Err != nil || peer.Info.ID != members[i].ID:
 			reason = "unreachable"
-		case maxReadableFormat >= records.NewestFormat:
+		case maxReadableFormat >= records.AutomaticFormat:
 			continue
 		case reason == "":
 			reason = "older version"

@@ -67,7 +67,7 @@ func TestRecoveredClusterKeepsLeasesAndReusesNoReceipt(t *testing.T) {
 		if err := c.Ack(name, storage.Pick{Receipt: lost}); err == nil {
 			t.Errorf("the lost leader's receipt %d has acked another delivery", lost)
 		}
-		if err := c.Ack(name, storage.Pick{Receipt: kept}); err != nil || s.Format() != queue.NewestFormat {
+		if err := c.Ack(name, storage.Pick{Receipt: kept}); err != nil || s.Format() != queue.AutomaticFormat {
 			t.Errorf("ack of the logged lease: %v, in format %d", err, s.Format())
 		}
 	})

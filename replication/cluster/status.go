@@ -101,7 +101,7 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	members, peers := n.queryMembers(ctx)
 	status.Format = n.format()
-	if status.Format < records.NewestFormat {
+	if status.Format < records.AutomaticFormat {
 		status.FormatHeldBy = strings.Join(formatUpgradeBlockers(members, peers), ", ")
 	}
 

@@ -127,14 +127,14 @@ func (p *Production) Start(serverFlags ...string) {
 	}
 
 	// A new cluster starts with an old data format, which lacks some features, and then upgrades itself.
-	p.awaitNewestFormat(p.Leader())
+	p.awaitAutomaticFormat(p.Leader())
 
 	p.Follower().MustRun(p.t, "apply", "-yes", p.File("queues.yaml"))
 
 	// A follower offers features such as shared logins and -group only once it has learned of the upgrade. The write
 	// above tells it at once, which could otherwise take two election timeouts.
 	for _, node := range p.Nodes {
-		p.awaitNewestFormat(node)
+		p.awaitAutomaticFormat(node)
 	}
 }
 
@@ -148,8 +148,8 @@ func (p *Production) logIfFailed() {
 	}
 }
 
-// awaitNewestFormat waits until the node reports that its cluster has upgraded to the newest data format.
-func (p *Production) awaitNewestFormat(node *Process) {
+// awaitAutomaticFormat waits until the node reports that its cluster has upgraded its data format.
+func (p *Production) awaitAutomaticFormat(node *Process) {
 	p.t.Helper()
 
 	Await(p.t, "the newest data format", func() error {
@@ -158,7 +158,7 @@ func (p *Production) awaitNewestFormat(node *Process) {
 			return err
 		}
 
-		if status.Format != queue.NewestFormat {
+		if status.Format != queue.AutomaticFormat {
 			return fmt.Errorf("%s reports %+v", node.HTTP, status)
 		}
 		return nil
