@@ -111,7 +111,35 @@ const cancelsPerCommit = 1024
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
 // waits, ErrBadOption, ErrOldFormat, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
 func (sess *Session) Cancel(name []byte, key string) (removed int, err error) {
-	search := newKeySearch(key, queue.KeyToRemove)
+	return sess.cancelAll(name, newKeySearch(key, queue.KeyToRemove))
+}
+
+// CancelLive is Cancel that also removes reserved messages. Their key and group slot are free at once, and their
+// workers' next touch, ack or release finds nothing. A message whose ack is already staged is not counted.
+func (sess *Session) CancelLive(name []byte, key string) (removed int, err error) {
+	return sess.cancelAll(name, newKeySearch(key, queue.KeyToRemoveLive))
+}
+
+// CancelReserved removes the reserved message with this ID, as CancelLive does. It returns ErrNotFound if the named
+// queue has no such message, or if it is in another state.
+func (sess *Session) CancelReserved(name []byte, id uint64) error {
+	if _, err := sess.lockIndexForCancel(); err != nil {
+		return err
+	}
+	defer sess.store.unlockIndex()
+
+	reservation := sess.store.ix.HeldMessage(sess.store.ix.Lookup(name), id)
+	if reservation == nil {
+		sess.confirmReadOnCommitLocked()
+		return ErrNotFound
+	}
+
+	sess.cancelLocked(queue.Keyed{Message: reservation.Msg})
+	return nil
+}
+
+// cancelAll removes every message that search finds, and returns their number or ErrNotFound.
+func (sess *Session) cancelAll(name []byte, search keySearch) (removed int, err error) {
 	for {
 		isFirst := removed == 0
 		found, err := sess.cancelNext(name, &search, isFirst)
@@ -136,7 +164,7 @@ func (sess *Session) Cancel(name []byte, key string) (removed int, err error) {
 	return removed, nil
 }
 
-// cancelNext removes the newest waiting message that search finds, and reports whether there was one. isFirst says that
+// cancelNext removes the newest message that search finds, and reports whether there was one. isFirst says that
 // the request has removed none so far. It takes and releases the index lock.
 func (sess *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (found bool, err error) {
 	match, err := sess.lockAndFindKey(name, search, sess.lockIndexForCancel)
@@ -180,7 +208,7 @@ func (sess *Session) commitCancels() error {
 	return nil
 }
 
-// cancelLocked stages the removal of a waiting message, and makes Commit wait until it is as durable as an enqueue.
+// cancelLocked stages the removal of a message, and makes Commit wait until it is as durable as an enqueue.
 // Unlike a lost ack, a lost cancellation would run a job that must not run.
 func (sess *Session) cancelLocked(msg queue.Keyed) {
 	op := sess.store.ix.ProposeCancel(msg)

@@ -53,15 +53,20 @@ func checkReplace(key *wire.Key) error {
 	return key.Refuse(key.Options, "needs key= in a replace") // jobs/delay=5 gets an error that names the option
 }
 
-// cancel handles `delete QUEUE/key=K`, which cancels the waiting job with that key. If it returns false, it has replied
-// with the error.
+// cancel handles `delete QUEUE/key=K`, which cancels the waiting job with that key, or with the option running
+// any job. If it returns false, it has replied with the error.
 func (c *conn) cancel() bool {
 	if err := c.checkPermission(access.Put); err != nil {
 		c.rejectCommand(err)
 		return false
 	}
 
-	if _, err := c.session.Cancel(c.cmd.Key.Name, c.cmd.Key.JobKey()); err != nil {
+	cancel := c.session.Cancel
+	if c.cmd.Key.CancelsRunning() {
+		cancel = c.session.CancelLive
+	}
+
+	if _, err := cancel(c.cmd.Key.Name, c.cmd.Key.JobKey()); err != nil {
 		c.counts[deleteMisses]++
 		c.replyStoreError(err)
 		return false

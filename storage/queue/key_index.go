@@ -91,8 +91,8 @@ func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64
 	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
 		matches := item.msg.Expire == 0 || item.msg.Expire > now
 		if item.msg.state == Reserved {
-			// A running job still occupies its key and can be shown, but it cannot be updated or removed by key.
-			matches = search.Use == KeyToAdd || search.Use == KeyToShow
+			// A running job still occupies its key, even beyond its expiry.
+			matches = search.Use == KeyToAdd || search.Use == KeyToShow || search.Use == KeyToRemoveLive
 		}
 
 		if matches {

@@ -119,3 +119,18 @@ func (k *Key) checkJobOptions(allowed OptionSet) error {
 	}
 	return nil
 }
+
+// CancelsRunning reports whether the key has the option running, with which a delete also cancels reserved jobs.
+func (k *Key) CancelsRunning() bool { return k.allOptions()&optRunning != 0 }
+
+// checkRunning accepts the option running only in `delete QUEUE/key=K/running`.
+func (k *Key) checkRunning(allowed OptionSet) error {
+	isDelete := allowed&OptRelease != 0
+	switch {
+	case !isDelete:
+		return k.misplacedOptionError(optRunning)
+	case !k.hasAny(OptKey):
+		return k.refuse("running needs key=")
+	}
+	return k.conflict(OptKey, ^optRunning)
+}
