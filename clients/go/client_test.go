@@ -39,7 +39,9 @@ func TestJobLifecycle(t *testing.T) {
 			wantError(t, err, ErrLeaseLost)
 		}
 		got := take(t, c, "empty", queue)
-		if want := (&Job{m.Body, queue, id, got.Receipt, 2, m.Trace, strings.Repeat("仕", 1365), "", "", 0}); !reflect.DeepEqual(got, want) {
+		want := &Job{Body: m.Body, Queue: queue, ID: id, Receipt: got.Receipt, Attempt: 2, Trace: m.Trace,
+			PreviousError: strings.Repeat("仕", 1365)}
+		if !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 		wantError(t, c.Fail(ctx, take(t, c, queue), "later", time.Hour), nil)

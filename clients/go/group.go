@@ -97,11 +97,22 @@ func (c *Client) AddMany(ctx context.Context, messages []Message) ([]bool, error
 // Cancel deletes the waiting message that has this key, and reports whether there was one. It is never repeated once it
 // may have taken effect, because that could delete a newer message.
 func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
+	return c.cancel(ctx, queue, key)
+}
+
+// CancelRunning is like [Client.Cancel], but also deletes a running job that has the key. It does not wait for the
+// handler, whose context ends within a third of its worker's lease.
+func (c *Client) CancelRunning(ctx context.Context, queue, key string) (bool, error) {
+	return c.cancel(ctx, queue, key, "running")
+}
+
+func (c *Client) cancel(ctx context.Context, queue, key string, options ...string) (bool, error) {
 	if key == "" || !utf8.ValidString(key) {
 		return false, invalid("key %q: expected UTF-8 text of at least one character", key)
 	}
 
-	req, err := c.config.newRequest(verbDelete, queue, noFlags, nil, "key="+encodeName(key))
+	options = append([]string{"key=" + encodeName(key)}, options...)
+	req, err := c.config.newRequest(verbDelete, queue, noFlags, nil, options...)
 	if err != nil {
 		return false, err
 	}

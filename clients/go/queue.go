@@ -62,9 +62,7 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 	var reply response
 	var unknownOutcome error
 	err := c.retryAsProducer(ctx, func(cn *conn) (err error) {
-		// Test the connection first, because a stale one would make the outcome unknown.
-		ping := request{line: "stats qserver"}
-		if _, err := cn.roundTrip(ctx, ping); err != nil {
+		if err := cn.ping(ctx); err != nil {
 			return err
 		}
 
@@ -73,9 +71,7 @@ func (c *Client) roundTripOnce(ctx context.Context, req request) (response, erro
 			return err
 		}
 
-		errorText := reply.rest
-		notExecuted := strings.HasPrefix(errorText, "no leader") || strings.HasPrefix(errorText, "read-only")
-		if notExecuted { // safe to retry
+		if reply.notExecuted() { // safe to retry
 			return err
 		}
 
