@@ -111,12 +111,13 @@ func (nameError) Is(target error) bool { return target == settings.ErrName }
 // queues and schedules are refused. At the default Memory, 200,000 queues with names of 64 bytes must fit.
 func (s *Store) catalogFullLocked() bool { return s.catalogBytesLocked() >= s.opts.maxCatalogBytes() }
 
-// catalogBytesLocked returns the memory that queues, settings and recurring jobs use, out of maxCatalogBytes.
+// catalogBytesLocked returns the memory that queues, settings, recurring jobs and batches use, out of maxCatalogBytes.
 func (s *Store) catalogBytesLocked() int64 {
-	// An older version or a larger Memory may have accepted more recurring jobs than their limit now allows. Leave
-	// out the excess, so that it does not take the room of queues.
+	// An older version or a larger Memory may have accepted more recurring jobs or batches than their limits now allow.
+	// Leave out the excess, so that it does not take the room of queues.
 	excessScheduleBytes := max(0, s.ix.ScheduleBytes()-s.opts.maxScheduleBytes())
-	return s.ix.CatalogBytes() - excessScheduleBytes
+	excessBatchBytes := max(0, s.ix.BatchBytes()-s.opts.maxBatchBytes())
+	return s.ix.CatalogBytes() - excessScheduleBytes - excessBatchBytes
 }
 
 // maxScheduleBytes returns the memory limit for recurring jobs: half of what they share with queues and settings.

@@ -256,6 +256,9 @@ func (b *batch) encode(row *queue.Row) []byte {
 		maxSize += binary.MaxVarintLen64 + len(optional.Worker)
 		maxSize += binary.MaxVarintLen64 + len(optional.GroupName)
 		maxSize += binary.MaxVarintLen64 + len(optional.Key)
+		if result := optional.BatchResult; result != nil {
+			maxSize += 9*binary.MaxVarintLen64 + len(result.Queue) + len(result.Name)
+		}
 	}
 
 	slab := b.reserveSlab(maxSize)

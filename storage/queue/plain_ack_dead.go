@@ -32,6 +32,7 @@ const MaxErrorGroups = 256
 // provisionalDeadLetter has what the record that removes a dead letter needs, so that the tree need not be read.
 type provisionalDeadLetter struct {
 	queue         *Queue
+	batch         *Batch // of its message, or nil: see Index.awaitProof
 	unproven      *attempts.Unproven
 	id            uint64
 	lsn           uint64 // of the record that makes it a dead letter
@@ -109,6 +110,7 @@ func (ix *Index) burySkipped(reservation *Reservation, stage func(*Op)) {
 		stage(&op)
 	} else {
 		letter := ix.provisionalDead.add(msg, &op, stage)
+		ix.awaitProof(op.Batch, letter)
 		deliveries.skippedLetters = append(deliveries.skippedLetters, letter)
 	}
 
@@ -121,6 +123,7 @@ func (ix *Index) buryAfterLateAck(reservation *Reservation, stage func(*Op)) {
 	list := reservation.holder.listFor(reservation.Msg.queue)
 	op := ix.proposeBuryUnfinished(reservation, parkedError)
 	letter := ix.provisionalDead.add(reservation.Msg, &op, stage)
+	ix.awaitProof(op.Batch, letter)
 	ix.park(list, reservation, letter)
 }
 
@@ -231,7 +234,12 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 
 	letter.ackStaged = true
 	ix.recorder.Prove(letter.unproven, ix.now) // records the delivery's outcome, which was unknown until now
-	return ix.proposeDiscardDead(letter.queue, letter.id, letter.lsn, letter.group, Acked), true
+
+	op = ix.proposeDiscardDead(letter.queue, letter.id, letter.lsn, letter.group, Acked)
+	if letter.batch != nil {
+		op.Batch = letter.batch.ID
+	}
+	return op, true
 }
 
 // noteBuried updates the counters once message id has become a dead letter. It does nothing unless the dead letter is
@@ -281,6 +289,9 @@ func (all *provisionalDeadLetters) countAsOrdinary(letter *provisionalDeadLetter
 	}
 
 	letter.revealed = true
+	if letter.batch != nil {
+		letter.batch.provisional--
+	}
 	if !letter.ackStaged {
 		all.stats.countDeath(letter.queue)
 	}

@@ -12,6 +12,7 @@ type pendingPurges struct {
 func (ix *Index) applyPurge(q *Queue, op *Op) {
 	// Note the work for endPurges. Each message has at most one timer.
 	ix.purges.timers += q.totals.Live
+	ix.batches.notePurge(q.Num)
 	if q.reserved > 0 {
 		ix.purges.reserved = append(ix.purges.reserved, q)
 	}
@@ -45,8 +46,8 @@ func (ix *Index) dropPurgedLanes(q *Queue) {
 	q.leaving = 0 // the purge also covers the messages whose removal was pending
 }
 
-// endPurges drops the timers and reservations of the queues that were just purged. It may have to scan those of all
-// queues, so it runs only once for consecutive purges.
+// endPurges drops the timers and reservations of the queues that were just purged, and updates their batches. It may
+// have to scan those of all queues, so it runs only once for consecutive purges.
 func (ix *Index) endPurges() {
 	pending := &ix.purges
 
@@ -60,6 +61,7 @@ func (ix *Index) endPurges() {
 
 	ix.purgeReserved(pending.reserved)
 	pending.reserved = nil
+	ix.batches.endPurges(ix.lsn)
 }
 
 // isPurged reports whether a purge of q removes the message with this stamp (see Row.Stamp). A purge counts as soon as

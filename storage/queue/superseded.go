@@ -95,6 +95,7 @@ func (ix *Index) proposeSuperseded(dying Dying) Op {
 	op := ix.ProposeRemove(dying.msg, Deleted)
 	if dying.error != nil {
 		op.Reason = Failed
+		op.BatchRole = BatchSuperseded
 		op.More = &Fields{Died: ix.now, Error: dying.error}
 	}
 	return op
