@@ -18,10 +18,39 @@ export interface EnqueueOptions {
   groupLimit?: number | 'ordered' | 'none';
   /** Identifies the job. An enqueue replaces the waiting message that has this key. */
   key?: string | number;
+  /** The batch to join, from openBatch or job.batch. It applies to the whole call. A member with a key needs add. */
+  batch?: string;
 }
 
-export interface Message extends EnqueueOptions {
+export interface Message extends Omit<EnqueueOptions, 'batch'> {
   body: Body;
+}
+
+/** The priority and trace are the callback's. */
+export interface BatchOptions extends Pick<EnqueueOptions, 'priority' | 'trace'> {
+  /** Up to 128 bytes without colons, slashes or commas. Default: random. */
+  name?: string;
+  /** The server aborts the open batch if no job joins for this long. Default: 3600. */
+  idle?: number;
+}
+
+export interface BatchStatus {
+  /** The reference, QUEUE:NAME. */
+  batch: string;
+  /** Never reused, unlike the name. */
+  id: number;
+  state: 'open' | 'closed' | 'aborted';
+  /** The sum of the next four. */
+  total: number;
+  pending: number;
+  done: number;
+  dead: number;
+  /** Expired, purged, deleted, replaced or canceled. */
+  removed: number;
+  /** Whether the batch is closed, and every member was acked. */
+  succeeded: boolean;
+  /** Unix time in milliseconds. */
+  openedMs: number;
 }
 
 /** One delivery of a message. */
@@ -42,6 +71,15 @@ export interface Job extends Reservation {
   readonly flags: number;
   readonly group?: string;
   readonly key?: string;
+  /** The reference of the batch of which the job is a member. */
+  readonly batch?: string;
+  /** The final counts, if the job is a batch's callback. */
+  readonly batchResult?: BatchStatus;
+  /**
+   * Aborted once the worker learns that the job was canceled or has lost its lease. The job is then neither acked nor
+   * failed. Every job of a Worker has a signal, but those from reserve and copies such as { ...job } do not.
+   */
+  readonly signal?: AbortSignal;
 }
 
 /** Where a failed message goes: behind the other messages of its priority, or to its old position. */
@@ -66,8 +104,22 @@ export class Client {
   add(queue: string, body: Body, options: EnqueueOptions & { key: string | number }): Promise<boolean>;
   /** Like enqueueMany, but returns what add would for each message. */
   addMany(queue: string, messages: Iterable<Message & { key: string | number }>, options?: Omit<EnqueueOptions, 'dedup' | 'key'>): Promise<boolean[]>;
-  /** Deletes the waiting message that has this key, and returns whether there was one. It is never repeated. */
-  cancel(queue: string, key: string | number): Promise<boolean>;
+  /**
+   * Deletes the waiting message that has this key, and returns whether there was one. It is never repeated.
+   * With running, it also deletes a running job, without waiting for its handler. See {@link Job.signal}.
+   */
+  cancel(queue: string, key: string | number, options?: { running?: boolean }): Promise<boolean>;
+  /** Opens a batch whose callback has this queue and body (up to 64 KiB), and returns its reference, QUEUE:NAME. */
+  openBatch(queue: string, body: Body, options?: BatchOptions): Promise<string>;
+  /**
+   * Says that all members have been added. It first waits for this client's unfinished enqueues to the batch.
+   * If one of them fails, it rejects with that cause, and leaves the batch open.
+   */
+  closeBatch(batch: string): Promise<void>;
+  /** Says that the producer has failed, after waiting like closeBatch. The members and then the callback still run. */
+  abortBatch(batch: string): Promise<void>;
+  /** Returns null if the batch has finished, or was never opened. */
+  batchInfo(batch: string): Promise<BatchStatus | null>;
   /** Reserves from the first queue that has a message. Defaults: no wait, and a lease of 30. */
   reserve(queues: string | readonly string[], options?: { wait?: number; lease?: number }): Promise<Job | null>;
   ack(job: Reservation): Promise<boolean>;
@@ -134,3 +186,9 @@ export class TooLargeError extends RefusedError {}
 export class PermissionError extends RefusedError {}
 /** The credentials or a TLS certificate were rejected. */
 export class AuthenticationError extends RefusedError {}
+/** An unfinished batch of the queue has this name. */
+export class BatchExistsError extends RefusedError {}
+/** The batch has finished, or was never opened. */
+export class NoBatchError extends RefusedError {}
+/** The batch cannot be closed, because it was aborted. */
+export class BatchAbortedError extends RefusedError {}

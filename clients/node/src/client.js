@@ -1,6 +1,8 @@
 // @ts-check
 'use strict';
-const { UnavailableError, hadNoEffect } = require('./errors');
+const { randomBytes } = require('node:crypto');
+const { BatchExistsError, NoBatchError, QserverError, UnavailableError, hadNoEffect } = require('./errors');
+const { Joins } = require('./joins');
 const { LeaderFinder } = require('./leader');
 const { refuseUnknown } = require('./options');
 const { Pool } = require('./pool');
@@ -13,6 +15,8 @@ const { parseUrl } = require('./url');
 
 const CHUNK_MESSAGES = 1000;
 const CHUNK_BYTES = 1 << 20;
+/** Finds a live host, and needs no permission. */
+const PING = { line: 'stats qserver' };
 
 let lastBulk = 0;
 
@@ -22,15 +26,16 @@ let lastBulk = 0;
  * @param {Iterable<api.Body | api.Message>} messages
  * @param {api.EnqueueOptions} options
  * @param {boolean} unique
+ * @param {protocol.StoredBatch} [batch]
  */
-function* chunks(queue, messages, options, unique) {
+function* chunks(queue, messages, options, unique, batch) {
   /** @type {Map<number, protocol.Command>} */
   let chunk = new Map();
   let [index, bytes] = [0, 0];
   const bulk = ++lastBulk;
   for (const item of messages) {
     const message = typeof item === 'string' || ArrayBuffer.isView(item) ? { body: item } : item;
-    const command = protocol.enqueue(queue, { ...options, ...message }, unique, bulk);
+    const command = protocol.enqueue(queue, { ...options, ...message }, unique, bulk, batch);
     chunk.set(index++, command);
     bytes += command.body?.length ?? 0;
     if (chunk.size === CHUNK_MESSAGES || bytes >= CHUNK_BYTES) {
@@ -48,6 +53,7 @@ class Client {
   #pool;
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
+  #joins = new Joins();
 
   /**
    * @param {string} [url]
@@ -63,22 +69,24 @@ class Client {
 
   /** @type {api.Client['enqueue']} */
   async enqueue(queue, body, options) {
-    return (await this.enqueueMany(queue, [{ ...options, body }]))[0];
+    const { batch, ...message } = { ...options, body };
+    return (await this.enqueueMany(queue, [message], { batch }))[0];
   }
 
   /** @type {api.Client['enqueueMany']} */
   async enqueueMany(queue, messages, options = {}) {
-    return (await this.#storeAll(queue, messages, options, false)).map((id) => id ?? null);
+    return (await this.#enqueueAll(queue, messages, options, false)).map((id) => id ?? null);
   }
 
   /** @type {api.Client['add']} */
   async add(queue, body, options) {
-    return (await this.addMany(queue, [{ ...options, body }]))[0];
+    const { batch, ...message } = { ...options, body };
+    return (await this.addMany(queue, [message], { batch }))[0];
   }
 
   /** @type {api.Client['addMany']} */
   async addMany(queue, messages, options = {}) {
-    return (await this.#storeAll(queue, messages, options, true)).map((id) => id !== undefined);
+    return (await this.#enqueueAll(queue, messages, options, true)).map((id) => id !== undefined);
   }
 
   /** @type {api.Client['reserve']} */
@@ -140,9 +148,37 @@ class Client {
   }
 
   /** @type {api.Client['cancel']} */
-  async cancel(queue, key) {
-    const command = protocol.cancel(this.#storedName(queue), key);
-    return (await this.#sendOnce({ line: 'stats qserver' }, command)).status === 'HD'; // a producer may not count
+  async cancel(queue, key, { running = false, ...rest } = {}) {
+    refuseUnknown(rest);
+    const command = protocol.cancel(this.#storedName(queue), key, running);
+    return (await this.#sendOnce(PING, command)).status === 'HD'; // a producer may not count
+  }
+
+  /** @type {api.Client['openBatch']} */
+  async openBatch(queue, body, options = {}) {
+    const name = options.name ?? randomBytes(16).toString('hex');
+    const batch = `${queue}:${name}`;
+
+    const response = await this.#send(protocol.openBatch(this.#storedName(queue), body, { ...options, name }));
+    if (response.status === 'EX') throw new BatchExistsError(`batch ${batch} exists, and has not finished`);
+    protocol.parseId(queue, response); // throws if it is not stored
+    return batch;
+  }
+
+  /** @type {api.Client['closeBatch']} */
+  async closeBatch(batch) {
+    await this.#track(() => this.#endBatch(batch, 'close'));
+  }
+
+  /** @type {api.Client['abortBatch']} */
+  async abortBatch(batch) {
+    await this.#track(() => this.#endBatch(batch, 'abort'));
+  }
+
+  /** @type {api.Client['batchInfo']} */
+  async batchInfo(batch) {
+    const { status, body } = await this.#send(protocol.batchInfo(this.#storedBatch(batch)));
+    return status === 'VA' ? protocol.parseBatchStatus(this.#config.prefix, JSON.parse(body.toString())) : null;
   }
 
   async close() {
@@ -152,13 +188,51 @@ class Client {
   }
 
   /**
-   * Returns each message's ID, null for a duplicate, or undefined for a unique message whose key is taken.
+   * After a lost response, a missing batch is no error, because the earlier attempt may have let it finish.
+   * @param {string} batch
+   * @param {'close' | 'abort'} action
+   */
+  async #endBatch(batch, action) {
+    const command = protocol.endBatch(this.#storedBatch(batch), action);
+
+    const errors = await this.#joins.settle(batch);
+    if (action === 'close' && errors.length > 0) { // the batch would succeed without those members
+      const message = `batch ${batch} was not closed, because an enqueue failed; add the missing jobs, or abort it`;
+      throw new QserverError(message, { cause: errors[0] });
+    }
+
+    let maybeApplied = false;
+    const { status } = await this.#session.retrying(async (round) => {
+      await this.#session.moveAndSend(round, PING); // a stale connection would count as a lost response
+      return this.#session.moveAndSend(round, command).catch((error) => {
+        maybeApplied ||= !hadNoEffect(error);
+        throw error;
+      });
+    });
+    if (status !== 'HD' && !maybeApplied) throw new NoBatchError(`batch ${batch} has finished, or was never opened`);
+  }
+
+  /**
+   * Calls #storeAll, and makes the end of the messages' batch wait for it.
    * @param {string} queue
    * @param {Iterable<api.Body | api.Message>} messages
    * @param {api.EnqueueOptions} options
    * @param {boolean} unique
    */
-  #storeAll(queue, messages, options, unique) {
+  #enqueueAll(queue, messages, { batch, ...options }, unique) {
+    if (batch == null) return this.#storeAll(queue, messages, options, unique);
+    return this.#joins.track(batch, this.#storeAll(queue, messages, options, unique, this.#storedBatch(batch)));
+  }
+
+  /**
+   * Returns each message's ID, null for a duplicate, or undefined for a unique message whose key is taken.
+   * @param {string} queue
+   * @param {Iterable<api.Body | api.Message>} messages
+   * @param {api.EnqueueOptions} options
+   * @param {boolean} unique
+   * @param {protocol.StoredBatch} [batch]
+   */
+  async #storeAll(queue, messages, options, unique, batch) {
     if (typeof messages === 'string') throw new TypeError('messages must be a list, not a string');
     if (options.dedup != null) throw new TypeError('a shared dedup ID would discard all messages but one; set it per message');
     if (options.key != null) throw new TypeError('a shared key would keep only one message; set it per message');
@@ -167,7 +241,7 @@ class Client {
     return this.#track(async () => {
       let length = 0;
       try {
-        for (const chunk of chunks(this.#storedName(queue), messages, options, unique)) {
+        for (const chunk of chunks(this.#storedName(queue), messages, options, unique, batch)) {
           length += chunk.size;
           await this.#store(queue, chunk, stored);
         }
@@ -211,6 +285,11 @@ class Client {
   /** @param {string} queue */
   #storedName(queue) {
     return protocol.storedName(this.#config.prefix, queue);
+  }
+
+  /** @param {string} batch */
+  #storedBatch(batch) {
+    return protocol.storedBatch(this.#config.prefix, batch);
   }
 
   /** @param {api.Reservation} job */

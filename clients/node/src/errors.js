@@ -23,6 +23,11 @@ class NotStoredError extends RefusedError {}
 class TooLargeError extends RefusedError {}
 class PermissionError extends RefusedError {}
 class AuthenticationError extends RefusedError {}
+class BatchExistsError extends RefusedError {}
+class NoBatchError extends RefusedError {}
+class BatchAbortedError extends RefusedError {}
+
+const NEEDS_UPGRADE = 'features such as groups, job keys, batches and canceling running jobs require a newer server';
 
 /**
  * Reports whether the server's release does not have one of a command's options.
@@ -40,7 +45,9 @@ const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR 
 function responseError(line) {
   if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
   if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the maintain permission');
-  if (lacksOption(line)) return new RefusedError(`${line}; groups and job keys require a newer server`);
+  if (lacksOption(line)) return new RefusedError(`${line}; ${NEEDS_UPGRADE}`);
+  if (line.startsWith('CLIENT_ERROR no such batch')) return new NoBatchError(line);
+  if (line.startsWith('CLIENT_ERROR batch aborted')) return new BatchAbortedError(line);
   if (line === 'ERROR') return new RefusedError('the server is not qserver; a cache such as memcached would lose the jobs');
   if (/^CLIENT_ERROR .*(lacks the right|not allowed|allow-flush-all)/.test(line)) return new PermissionError(line);
   if (line.startsWith('SERVER_ERROR object too large')) return new TooLargeError(line);
@@ -62,5 +69,5 @@ function describe(error) {
 
 module.exports = {
   QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
-  hadNoEffect, lacksOption, responseError, describe,
+  BatchExistsError, NoBatchError, BatchAbortedError, hadNoEffect, lacksOption, responseError, describe,
 };

@@ -93,6 +93,11 @@ class HandlerProcess {
     return this.#outcome().finally(() => clearTimeout(timer));
   }
 
+  /** Aborts the running job's signal. */
+  signalLoss() {
+    this.#child?.send('lost', () => {});
+  }
+
   async close() {
     await this.run('exit', EXIT_TIMEOUT);
   }

@@ -7,13 +7,16 @@ const { describe } = require('./errors');
  * Runs a job, including the promises that the handler returns in an array.
  * @param {import('../index').Handler} handler
  * @param {import('../index').Job} job from another thread or process, which turns its body into a plain Uint8Array
+ * @param {AbortController} controller of job.signal
  * @returns {Promise<import('./consumer').Outcome>}
  */
-async function runHandler(handler, job) {
+async function runHandler(handler, job, controller) {
   try {
-    // The bodies of a batch share their memory. A handler that transferred it to a thread would empty the others.
+    // Bodies that arrive together share memory. A handler that transferred it to a thread would empty the others.
     const body = Buffer.from(new Uint8Array(job.body).buffer);
-    const result = await handler({ ...job, body });
+
+    // Node creates the signal on first use, which is slow. It is not enumerable, so that the job can be serialized.
+    const result = await handler(Object.defineProperty({ ...job, body }, 'signal', { get: () => controller.signal }));
     for (const part of await Promise.allSettled([result].flat())) {
       if (part.status === 'rejected') throw part.reason;
       if (isGeneratorObject(part.value)) throw new TypeError('the handler returned unfinished work: a generator');
@@ -24,4 +27,9 @@ async function runHandler(handler, job) {
   }
 }
 
-module.exports = { runHandler };
+/** @param {AbortController} [controller] of the running job, if there is one */
+function signalLoss(controller) {
+  controller?.abort(new DOMException('the job was canceled, or has lost its lease', 'AbortError'));
+}
+
+module.exports = { runHandler, signalLoss };

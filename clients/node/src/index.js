@@ -1,8 +1,15 @@
 // @ts-check
 'use strict';
 const { Client } = require('./client');
-const { QserverError, UnavailableError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError } = require('./errors');
+const {
+  QserverError, UnavailableError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
+  BatchExistsError, NoBatchError, BatchAbortedError,
+} = require('./errors');
 const { Worker } = require('./worker');
 
 // Node derives the named exports for `import` from this literal.
-module.exports = { Client, Worker, QserverError, UnavailableError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError };
+module.exports = {
+  Client, Worker,
+  QserverError, UnavailableError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
+  BatchExistsError, NoBatchError, BatchAbortedError,
+};

@@ -7,6 +7,7 @@ import net from 'node:net';
 import { createInterface } from 'node:readline';
 import test from 'node:test';
 import { Client, Worker } from 'qserver';
+import { work as cancelable } from './cancelable.mjs';
 import { startServer, temporaryDirectory } from './server.mjs';
 
 const { address } = await startServer();
@@ -55,22 +56,50 @@ test('a job whose lease is lost while its process starts does not run', patient,
     while (fs.existsSync(__dirname + '/hold')) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
     module.exports = (job) => {
       if (job.queue === 'lost') return fs.writeFileSync(__dirname + '/ran', '');
+      if (job.queue === 'next') throw new Error('the slot has moved on');
       fs.writeFileSync(__dirname + '/hold', '');
       process.exit();
     };`);
   await client.enqueue('crash', 'x');
   let enqueued;
   const log = (line) => {
-    if (/ExitError/.test(line)) enqueued ??= client.enqueue('lost', 'x');
+    if (/ExitError/.test(line)) enqueued ??= client.enqueue('lost', 'x').then(() => client.enqueue('next', 'x'));
     if (/^queue lost.*lease lost while/.test(line)) rmSync(`${directory}/hold`, { force: true });
-    if (/^queue lost.*lease lost;/.test(line)) worker.stop();
+    if (/^queue next/.test(line)) worker.stop();
   };
   const forgetful = await proxy(t, (commands) => commands.replace(/^mg lost T\d+ (Lid=\d+)/m, 'md lost q $1\r\n$&'));
-  const worker = new Worker(`${directory}/handler.js`, { url: forgetful, queues: ['lost', 'crash'], lease: 3, backoff: 600, log });
+  const queues = ['lost', 'next', 'crash'];
+  const worker = new Worker(`${directory}/handler.js`, { url: forgetful, queues, lease: 3, backoff: 600, log });
   t.after(() => worker.stop());
   await worker.run();
   assert.equal(existsSync(`${directory}/ran`), false);
 });
+
+for (const handler of [cancelable, new URL('cancelable.mjs', import.meta.url)]) {
+  const queue = handler === cancelable ? 'canceled-function' : 'canceled-module';
+  test(`${queue}: only that job's signal is aborted, and it is no failure`, patient, async (t) => {
+    await client.enqueueMany(queue, [{ body: url, key: 'k' }, url, url]);
+    const logged = [];
+    const log = (line) => logged.push(line);
+
+    // The worker extends often, but no lease expires on a slow machine.
+    const lenient = await proxy(t, (commands) => commands.replace(/(?<=lease=| T)\d+(ms)?/g, '600'));
+    const worker = new Worker(handler, { url: lenient, queues: queue, concurrency: 2, lease: 3, log });
+    t.after(() => worker.stop());
+    const running = worker.run();
+    for (const job of ['beside it', 'after it']) {
+      assert.equal(String((await client.reserve(`${queue}-aborted`, { wait: 60 })).body), 'false', job);
+    }
+    worker.stop();
+    await running;
+
+    const aboutJobs = logged.filter((line) => line.startsWith('queue '));
+    assert.equal(aboutJobs.length, 2, logged.join('\n'));
+    assert.match(aboutJobs[0], /unless the job was canceled/);
+    assert.match(aboutJobs[1], /stopped after losing its lease: AbortError/);
+    assert.deepEqual(await client.counts(queue), { ready: 0, reserved: 0, delayed: 0, dead: 0 });
+  });
+}
 
 test('the functions of all workers name the same process', patient, async (t) => {
   const tokens = new Set();
