@@ -25,6 +25,8 @@ var errTwoBodies = errors.New("give one body or body_base64, not several")
 // not be buffered whole. For example, given `{"body":"hello`, it adds "hell" to b.pieces and returns `{"body":"o`. The
 // last character stays, because it may be incomplete. text is modified in place.
 func (b *bodyPieces) extract(text []byte) ([]byte, error) {
+	text = b.extractPlainBase64(text)
+
 	start, isBase64, err := findBody(text)
 	if err != nil {
 		return text, err
@@ -47,6 +49,31 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	}
 
 	return slices.Replace(text, start, end, escapeUnquoted(base64Tail)...), nil
+}
+
+// base64First begins a message whose first field is body_base64, such as those of qserver import.
+const base64First = `{"body_base64":"`
+
+// extractPlainBase64 is a shortcut for extract that keeps the body from package json, which would scan it several
+// times. It returns text unchanged unless that begins with base64First, followed by base64 without escapes.
+func (b *bodyPieces) extractPlainBase64(text []byte) []byte {
+	rest, ok := bytes.CutPrefix(text, []byte(base64First))
+	if !ok {
+		return text
+	}
+	encoded, _, _ := bytes.Cut(rest, []byte{'"'})
+	encoded = encoded[:lastBase64Group(len(encoded))]
+
+	piece := make([]byte, base64.RawStdEncoding.DecodedLen(len(encoded)))
+	size, err := base64.RawStdEncoding.Decode(piece, encoded)
+	hasLineBreaks := size != len(piece) // which Decode skips, and JSON forbids
+	if err != nil || hasLineBreaks {
+		return text
+	}
+
+	b.pieces = append(b.pieces, piece)
+	b.size += int64(size)
+	return append(text[:len(base64First)], rest[len(encoded):]...)
 }
 
 // decodeOpenString decodes a JSON string that lacks its closing quote.
@@ -223,11 +250,14 @@ func cutBase64(text string) (decoded []byte, rest string, err error) {
 	text = strings.ReplaceAll(text, "\r", "")
 	text = strings.ReplaceAll(text, "\n", "")
 
-	// For example, if text has 5 to 8 characters, its last group starts at index 4.
-	const groupLen = 4
-	lastIndex := max(0, len(text)-1)
-	lastGroupStart := lastIndex - lastIndex%groupLen
-
+	lastGroupStart := lastBase64Group(len(text))
 	decoded, err = base64.RawStdEncoding.DecodeString(text[:lastGroupStart])
 	return decoded, text[lastGroupStart:], err
+}
+
+// lastBase64Group returns where the last group starts in base64 of the given length, such as 4 for a length of 5 to 8.
+func lastBase64Group(length int) int {
+	const groupLen = 4
+	lastIndex := max(0, length-1)
+	return lastIndex - lastIndex%groupLen
 }

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 )
@@ -18,6 +19,9 @@ func decodeInPieces(text string, cuts ...int) (body []byte, extracted int64, err
 		from = cut
 	}
 	buffer = append(buffer, text[from:]...)
+	if b.size > 0 {
+		buffer = b.extractPlainBase64(buffer)
+	}
 	var m newMessage
 	if err := decodeStrict(buffer, &m); err != nil {
 		return nil, 0, err
@@ -38,6 +42,10 @@ func TestBodyPiecesAgreeWithPackageJSON(t *testing.T) {
 		`{"body_base64":"YQ==YWJjYWJj"}`,
 		`{"body_base64":"YWJjéYWJj"}`,
 		`{"body_base64":"YWJjY"}`,
+		`{"body_base64":"YWJjZGVm\/\/\/+YWJj\r\nZw==","flags":2}`,
+		`{"body_base64":"YWJjZGVm\"YWJj"}`,
+		`{"body_base64":"YWJjZGVm","body":"abc"}`,
+		`{"body_base64":"YWJj` + "\r\n\r\n" + `ZGVmZw=="}`,
 		`{"body":"abc","body_base64":"YWJj"}`,
 		`{"body":"abc\x\u12"}`,
 		"{\"body\":\"abc\xffdef\"}",
@@ -69,6 +77,16 @@ func TestBodyPiecesNeverMixTwoBodies(t *testing.T) {
 	for _, text := range []string{`{"body":"first","body":"second"}`, `{"body":"first","body":null}`} {
 		if got, _, err := decodeInPieces(text, 12); err == nil {
 			t.Errorf("%s: got %q", text, got)
+		}
+	}
+}
+
+func BenchmarkLargeBase64Body(b *testing.B) {
+	text := `{"body_base64":"` + strings.Repeat("YWJj", 1_000_000) + `","flags":2}`
+	b.SetBytes(int64(len(text)))
+	for b.Loop() {
+		if _, _, err := decodeInPieces(text, maxMessageJSON); err != nil {
+			b.Fatal(err)
 		}
 	}
 }

@@ -158,12 +158,11 @@ func (im *importer) copyOf(row *queue.Row, plan *importPlan) *apitypes.NewMessag
 func (im *importer) outlastFailover(ctx context.Context, request func(context.Context) error) error {
 	const maxRepeats = 5
 	for repeats := 0; ; repeats++ {
-		timeout := remote.ChangeTimeout
-		if im.serverResponded { // leave a frozen node soon, but give a slow one more time at each repeat
-			timeout = 10 * time.Second << repeats
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), remote.ChangeTimeout)
+		if im.serverResponded {
+			attempt = remote.Repeatable(attempt)
 		}
 
-		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		err := request(attempt)
 		cancel()
 		if err == nil {

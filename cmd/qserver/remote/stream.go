@@ -12,20 +12,33 @@ import (
 	"qserver/replication"
 )
 
-var errUnresponsive = fmt.Errorf("has not responded for %v", ChangeTimeout)
+var errUnresponsive = errors.New("has not responded")
+
+type repeatableKey struct{}
+
+// Repeatable returns a context for requests that the caller repeats after a failure. Open gives them up within seconds
+// if their server stops responding to probes, but waits for one that is only slow.
+func Repeatable(ctx context.Context) context.Context {
+	return context.WithValue(ctx, repeatableKey{}, true)
+}
 
 // Open sends a request to a server's HTTP port, and returns the response. The caller must close its body. If ctx has no
-// deadline, Open probes the server in the background, and cancels the request if a probe times out.
+// deadline or is Repeatable, Open probes the server in the background, and cancels the request if a probe times out.
 func Open(
 	ctx context.Context, client replication.Client, method, uri, contentType string, request []byte,
 ) (*http.Response, error) {
-	if _, ok := ctx.Deadline(); ok {
+	repeatable := ctx.Value(repeatableKey{}) != nil
+	if _, ok := ctx.Deadline(); ok && !repeatable {
 		return openAtLeader(ctx, client, method, uri, contentType, request)
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	watched := &stream{ctx: ctx, cancel: cancel}
-	go watched.cancelIfUnresponsive(client)
+	if repeatable {
+		go watched.cancelIfUnresponsive(client, headStart, getTimeout)
+	} else {
+		go watched.cancelIfUnresponsive(client, getTimeout, ChangeTimeout)
+	}
 
 	response, err := openAtLeader(ctx, client, method, uri, contentType, request)
 	if err != nil {
@@ -41,7 +54,7 @@ func Open(
 	return response, nil
 }
 
-// stream wraps the response body of a request without a deadline, so that a read fails if the server freezes.
+// stream wraps a response body, so that a read fails if the server freezes.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -50,10 +63,7 @@ type stream struct {
 
 // cancelIfUnresponsive cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe
 // that times out counts: other failures, such as those of DNS, say nothing about an open connection.
-func (s *stream) cancelIfUnresponsive(client replication.Client) {
-	const probeInterval = getTimeout
-	const probeTimeout = ChangeTimeout
-
+func (s *stream) cancelIfUnresponsive(client replication.Client, probeInterval, probeTimeout time.Duration) {
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -62,7 +72,7 @@ func (s *stream) cancelIfUnresponsive(client replication.Client) {
 		}
 
 		if probe(s.ctx, client, probeTimeout) == context.DeadlineExceeded {
-			cause := fmt.Errorf("%s %w", client.Address, errUnresponsive)
+			cause := fmt.Errorf("%s %w for %v", client.Address, errUnresponsive, probeTimeout)
 			s.cancel(cli.WithCode(cli.ExitUnavailable, cause))
 			return
 		}
