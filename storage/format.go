@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -51,28 +53,45 @@ func (cm *committer) readableFormatLocked() int {
 	return max(active, acceptedByAll)
 }
 
-// FormatHeldBy returns a human-readable list of what keeps this server from accepting the newest format. It is empty if
+// FormatHeldBy returns a human-readable list of what prevents the automatic upgrade of the format. It is empty if
 // nothing does.
-func (s *Store) FormatHeldBy() string {
+func (s *Store) FormatHeldBy() string { return s.FormatBlockers(queue.AutomaticFormat) }
+
+// FormatBlockers returns a human-readable list of what keeps this server from accepting format. It is empty if nothing
+// does.
+func (s *Store) FormatBlockers(format int) string {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	if s.ix.Format() >= queue.AutomaticFormat {
+	if s.ix.Format() >= format {
 		return ""
 	}
 
 	var blockers []string
-	if s.opts.MaxFormat < queue.NewestFormat {
+	if s.opts.MaxFormat < format {
 		blockers = append(blockers, fmt.Sprint("-max-format ", s.opts.MaxFormat))
 	}
-	for _, name := range s.retention.Outdated() {
-		if name == replica.UnnamedMaster {
-			blockers = append(blockers, "the former master")
-		} else {
-			blockers = append(blockers, "slave "+name)
+
+	accepted := s.retention.OutdatedFormats()
+	for _, name := range slices.Sorted(maps.Keys(accepted)) {
+		if accepted[name] < format {
+			blockers = append(blockers, s.describeOutdatedSlave(name, format))
 		}
 	}
 	return strings.Join(blockers, ", ")
+}
+
+// describeOutdatedSlave names a slave that is not known to accept format.
+func (s *Store) describeOutdatedSlave(name string, format int) string {
+	switch {
+	case name == replica.UnnamedMaster:
+		return "the former master"
+	case format <= queue.AutomaticFormat: // the status has the slave's details
+		return "slave " + name
+	case slices.Contains(s.retention.Connected(), name):
+		return "slave " + name + " (it or one of its slaves has an older version or -max-format)"
+	}
+	return "slave " + name + " (disconnected)"
 }
 
 // checkFormatLocked returns ErrOldFormat if records of this format must not be written yet.
@@ -84,22 +103,62 @@ func (cm *committer) checkFormatLocked(format int) error {
 	return nil
 }
 
+// FormatConsensus is a Consensus whose other members may not accept every format.
+type FormatConsensus interface {
+	Consensus
+	// ActivateFormat asks all members whether they accept format, and if so, calls Store.UpgradeFormatTo. Otherwise it
+	// returns a human-readable list of those that do not.
+	ActivateFormat(format int) (blockers string, err error)
+}
+
 // activateFormat activates format for a request that needs it, unless it is active already. It may block, and the index
 // must not be locked. An ErrOldFormat names what holds the format back.
 func (s *Store) activateFormat(format int) error {
-	if s.Format() >= format {
-		return nil
+	for s.Format() < format {
+		if err := s.checkCanActivate(); err != nil {
+			return err
+		}
+
+		blockers, err := s.tryActivateFormat(format)
+		if err != nil {
+			return err
+		}
+		if blockers != "" {
+			return fmt.Errorf("%w: it needs data format %d, which is held back by %s", ErrOldFormat, format, blockers)
+		}
+
+		if err := s.flush(); err != nil { // another request may have staged the record
+			return err
+		}
 	}
-	if err := s.UpgradeFormatTo(format); err != nil {
-		return err
+	return nil
+}
+
+// tryActivateFormat activates format, or returns what holds it back. It may do neither if a replica joins meanwhile, or
+// if checkCanActivate begins to fail.
+func (s *Store) tryActivateFormat(format int) (blockers string, err error) {
+	if cluster, ok := s.opts.Consensus.(FormatConsensus); ok {
+		return cluster.ActivateFormat(format)
 	}
 
+	if blockers := s.FormatBlockers(format); blockers != "" {
+		return blockers, nil
+	}
+	return "", s.UpgradeFormatTo(format)
+}
+
+// checkCanActivate returns an error if the store cannot write the record that activates a format.
+func (s *Store) checkCanActivate() error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
+
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
-	return s.checkFormatLocked(format)
+	if s.admission.diskFull.Load() {
+		return ErrDiskFull
+	}
+	return nil
 }
 
 // UpgradeFormat activates the newest format up to queue.AutomaticFormat that this server and its slaves accept, if it
@@ -127,7 +186,7 @@ func (s *Store) UpgradeFormatTo(format int) error {
 	return s.flush()
 }
 
-// formatLoop activates the newest format once the last slave is upgraded.
+// formatLoop activates queue.AutomaticFormat once the last slave is upgraded.
 func (s *Store) formatLoop(ctx context.Context) {
 	if format := s.Format(); format > s.opts.MaxFormat {
 		s.log.Warn("-max-format has no effect: the data directory already has a newer format", "format", format)

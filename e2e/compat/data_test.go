@@ -16,6 +16,7 @@ import (
 
 	"qserver/internal/testsupport/golden"
 	"qserver/internal/testsupport/harness"
+	"qserver/storage/queue"
 )
 
 // backupFlags gives a server the command "backup", which restores its snapshot into dir.
@@ -207,6 +208,9 @@ func TestRepairKeepsBackupWhole(t *testing.T) {
 
 // maxFormat returns the flags that keep this version's data readable for a release.
 func maxFormat(release string) []string {
+	if newestFormat(release) >= queue.AutomaticFormat {
+		return nil
+	}
 	return []string{"-max-format", strconv.Itoa(newestFormat(release))}
 }
 

@@ -4,16 +4,19 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
+	"qserver/storage"
 	records "qserver/storage/queue"
 )
 
-// upgradeFormat and addPeer take n.formatMu, so that no node is added while a format is activated.
+// upgradeFormatOf and addPeer take n.formatMu, so that no node is added while a format is activated.
 
 // The leader activates a new record format once every member, with or without a vote, responds that it and its slaves
 // accept that format. Nothing is remembered about a member that is down, because it may come back with an older binary.
 
-// upgradeFormat switches the leader's store to the newest record format that all members can read. It does nothing
+// upgradeFormat switches the leader's store to the newest automatic format that all members can read. It does nothing
 // while one is unreachable, because that one may return with an older binary.
 func (n *Node) upgradeFormat() {
 	store := n.attachedStore()
@@ -30,16 +33,69 @@ func (n *Node) upgradeFormat() {
 		commonFormat = min(commonFormat, peer.Info.Reads)
 	}
 
-	// No member can be added while this lock is held.
-	n.formatMu.Lock()
-	defer n.formatMu.Unlock()
-	if !slices.Equal(members, n.members()) {
-		return // the membership has changed during the query
-	}
-
-	if err := store.UpgradeFormatTo(commonFormat); err != nil {
+	if err := n.upgradeFormatOf(members, store, commonFormat); err != nil {
 		n.Log.Warn("cannot upgrade the data format", "error", err)
 	}
+}
+
+// upgradeFormatOf activates a format that members have accepted. It does nothing if the membership has changed since.
+func (n *Node) upgradeFormatOf(members []Member, store *storage.Store, format int) error {
+	n.formatMu.Lock()
+	defer n.formatMu.Unlock()
+
+	if !slices.Equal(members, n.members()) {
+		return nil
+	}
+	return store.UpgradeFormatTo(format)
+}
+
+// activationTimeout is how long a request that needs a new format waits for the members' responses. It exceeds
+// queryTimeout, because a late response makes the request fail.
+const activationTimeout = 3 * time.Second
+
+// formatActivation is an attempt to activate a format, which concurrent requests share.
+type formatActivation struct {
+	format   int
+	done     chan struct{} // closed once the result is set
+	blockers string
+	err      error
+}
+
+var _ storage.FormatConsensus = (*Node)(nil)
+
+// ActivateFormat implements storage.FormatConsensus. It holds no lock while it waits for the members.
+func (n *Node) ActivateFormat(format int) (blockers string, err error) {
+	own := &formatActivation{format: format, done: make(chan struct{})}
+	for !n.activation.CompareAndSwap(nil, own) {
+		if running := n.activation.Load(); running != nil {
+			<-running.done
+			if running.format == format {
+				return running.blockers, running.err
+			}
+		}
+	}
+
+	own.blockers, own.err = n.activateIfAccepted(format)
+	n.activation.Store(nil)
+	close(own.done)
+	return own.blockers, own.err
+}
+
+// activateIfAccepted queries the members, and either activates format or returns those that hold it back.
+func (n *Node) activateIfAccepted(format int) (blockers string, err error) {
+	members := n.members()
+	peers := n.queryWithin(n.ctx, activationTimeout, addressesOf(members), n.Address)
+
+	// A leader that is cut off must send its clients to the next one, and not blame the other members.
+	store := n.attachedStore()
+	if store == nil || n.AwaitConfirmed() != nil {
+		return "", &storage.ReadOnlyError{}
+	}
+
+	if blockers := formatBlockers(format, members, peers); blockers != "" {
+		return blockers, nil
+	}
+	return "", n.upgradeFormatOf(members, store, format)
 }
 
 // formatLoop calls upgradeFormat at every tick while this node leads.
@@ -51,16 +107,17 @@ func (n *Node) formatLoop() {
 	}
 }
 
-// formatUpgradeBlockers lists the members that prevent an upgrade to the newest record format, each as "ADDRESS
-// (REASON)". peers[i] is the response of members[i].
-func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
+// formatBlockers lists the members that prevent an upgrade to format, each as "ADDRESS (REASON)". peers[i] is the
+// response of members[i].
+func formatBlockers(format int, members []Member, peers []Peer) string {
+	var blockers []string
 	for i, peer := range peers {
 		maxReadableFormat := peer.Info.Reads
 		reason := peer.Info.FormatHeldBy // the member's own explanation, if it has one
 		switch {
 		case peer.Err != nil || peer.Info.ID != members[i].ID:
 			reason = "unreachable"
-		case maxReadableFormat >= records.AutomaticFormat:
+		case maxReadableFormat >= format:
 			continue
 		case reason == "":
 			reason = "older version"
@@ -68,7 +125,7 @@ func formatUpgradeBlockers(members []Member, peers []Peer) (blockers []string) {
 
 		blockers = append(blockers, fmt.Sprintf("%s (%s)", peer.Address, reason))
 	}
-	return blockers
+	return strings.Join(blockers, ", ")
 }
 
 // format returns the record format that the cluster uses. While the store is being reopened, it asks the previous

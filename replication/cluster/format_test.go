@@ -1,7 +1,10 @@
 package cluster_test
 
 import (
+	"errors"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,7 +13,7 @@ import (
 	"qserver/storage"
 )
 
-func TestNewClusterStartsInNewestFormat(t *testing.T) {
+func TestNewClusterStartsInAutomaticFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if _, store := newGroup(t, 3, storage.SyncAlways, *seed).leader().now(); store.Format() != 4 {
 			t.Errorf("the first leader serves clients in format %d", store.Format())
@@ -102,6 +105,80 @@ func TestNonVoterHoldsBackTheFormat(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		if store.Format() != 4 {
 			t.Errorf("format %d after its removal, want 4", store.Format())
+		}
+	})
+}
+
+func TestFormat5NeedsEveryMemberAtThatMoment(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 3, storage.SyncAlways, *seed)
+		g.agree()
+		leader := g.leader()
+		node, store := leader.now()
+		follower := g.all[slices.IndexFunc(g.all, func(m *member) bool { return m != leader })]
+		restartFollower := func(maxFormat int) {
+			follower.end(false)
+			follower.maxFormat = maxFormat
+			follower.start()
+			time.Sleep(5 * time.Second)
+		}
+		wantRefused := func(reason string) {
+			t.Helper()
+			want := follower.at + " (" + reason + ")"
+			if got, err := node.ActivateFormat(5); got != want || err != nil {
+				t.Errorf("got %q and %v, want %q", got, err, want)
+			}
+		}
+
+		_, followerStore := follower.now()
+		followerStore.NoteReader("7", 4)
+		wantRefused("slave 7 (disconnected)")
+		restartFollower(4)
+		wantRefused("-max-format 4")
+		if s := node.Status(t.Context()); s.FormatHeldBy != "" {
+			t.Errorf("the status says that %s holds the format back", s.FormatHeldBy)
+		}
+		restartFollower(5)
+
+		// Two requests share one wait for a frozen member, and other clients do not wait.
+		thaw := follower.freeze()
+		start := time.Now()
+		var requests sync.WaitGroup
+		for range 2 {
+			requests.Go(func() { wantRefused("unreachable") })
+			time.Sleep(time.Second)
+		}
+		g.require(store.SetSchedule(storage.Schedule{Name: "bystander", Queue: "q", Line: "@yearly"}))
+		bystander := time.Since(start)
+		requests.Wait()
+		if all := time.Since(start); bystander >= all || all > 3500*time.Millisecond {
+			t.Errorf("the bystander finished after %v and the requests after %v, want about 2s and 3s", bystander, all)
+		}
+
+		thaw()
+		g.agree()
+		if node, store = g.leader().now(); store.Format() != 4 {
+			t.Fatalf("format %d after the refusals, want 4", store.Format())
+		}
+		if blockers, err := node.ActivateFormat(5); blockers != "" || err != nil || store.Format() != 5 {
+			t.Errorf("got format %d, %q and %v, want format 5", store.Format(), blockers, err)
+		}
+	})
+}
+
+func TestCutOffLeaderBlamesNoMemberForTheFormat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 3, storage.SyncAlways, *seed)
+		g.agree()
+		leader := g.leader()
+		for _, m := range g.all {
+			if m != leader {
+				defer m.freeze()()
+			}
+		}
+
+		if blockers, err := leader.running().ActivateFormat(5); !errors.Is(err, storage.ErrReadOnly) {
+			t.Errorf("got %q and %v, want ErrReadOnly", blockers, err)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	records "qserver/storage/queue"
 )
 
 // Info is the state that a node reports to other nodes.
@@ -154,7 +155,7 @@ func (i *Info) setFormat(store *storage.Store) {
 	}
 
 	i.Reads = store.Reads()
-	i.FormatHeldBy = store.FormatHeldBy()
+	i.FormatHeldBy = cmp.Or(store.FormatHeldBy(), store.FormatBlockers(records.NewestFormat))
 }
 
 // failureText returns the text of the error from check, or "" if check is nil or passes.

@@ -242,7 +242,12 @@ func (n *Node) queryOne(ctx context.Context, address string) Peer {
 // queryExcept requests the Info of the nodes at addresses concurrently, and returns each response or error in the same
 // order. For ownAddress, it uses this node's Info instead of sending a request.
 func (n *Node) queryExcept(ctx context.Context, addresses []string, ownAddress string) []Peer {
-	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	return n.queryWithin(ctx, queryTimeout, addresses, ownAddress)
+}
+
+// queryWithin is queryExcept with another time limit than queryTimeout.
+func (n *Node) queryWithin(ctx context.Context, limit time.Duration, addresses []string, ownAddress string) []Peer {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 
 	peers := make([]Peer, len(addresses))

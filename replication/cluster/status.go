@@ -102,7 +102,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	members, peers := n.queryMembers(ctx)
 	status.Format = n.format()
 	if status.Format < records.AutomaticFormat {
-		status.FormatHeldBy = strings.Join(formatUpgradeBlockers(members, peers), ", ")
+		status.FormatHeldBy = formatBlockers(records.AutomaticFormat, members, peers)
 	}
 
 	status.Members = n.memberStatuses(ctx, members, peers, status.Leader)

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -89,15 +90,13 @@ func (r *Retention) eachOutdatedSlaveLocked(yield func(name string, format int) 
 }
 
 // Outdated returns the sorted names of the slaves that do not accept the newest format.
-func (r *Retention) Outdated() (names []string) {
+func (r *Retention) Outdated() (names []string) { return slices.Sorted(maps.Keys(r.OutdatedFormats())) }
+
+// OutdatedFormats returns the format that each of the Outdated slaves accepts, by name.
+func (r *Retention) OutdatedFormats() map[string]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-
-	for name := range r.eachOutdatedSlaveLocked {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
+	return maps.Collect(r.eachOutdatedSlaveLocked)
 }
 
 // CommonFormat returns the newest record format that all slaves accept.
