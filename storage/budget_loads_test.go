@@ -53,6 +53,21 @@ var loads = []load{
 	{"dedup IDs", ofMessages, nil, func(w *loadClient) {
 		w.enqueue(smallJobs, func(i int) storage.PutRequest { return storage.PutRequest{Dedup: distinct(i, 250)} })
 	}},
+	{"members of a batch", ofMessages, nil, func(w *loadClient) {
+		w.must(0, w.c.OpenBatch(importBatch, storage.PutRequest{}, 0))
+		w.enqueue(smallJobs/2, func(int) storage.PutRequest { return storage.PutRequest{Join: importBatch} })
+	}},
+	{"batches", ofQueues, nil, func(w *loadClient) {
+		for i := 0; ; i++ {
+			name := storage.BatchName{Queue: "callbacks", Name: fmt.Sprintf("%0128d", i)}
+			err := w.c.OpenBatch(name, storage.PutRequest{Body: distinct(i, 100)}, 0)
+			if errors.Is(err, storage.ErrNoMemory) {
+				return
+			}
+			w.must(i, err)
+			w.enqueue(1, func(int) storage.PutRequest { return storage.PutRequest{Join: name} })
+		}
+	}},
 	{"hints of waiting workers", ofMessages, nil, func(w *loadClient) {
 		for i := range smallJobs {
 			if i%100 == 0 {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"iter"
+	"maps"
 	"slices"
 
 	"qserver/storage"
@@ -17,6 +18,9 @@ type history struct {
 	live   map[uint64]message // as of the last event, and
 	dead   map[uint64]message // the dead letters
 	events []event
+
+	batchOf  map[uint64]storage.BatchName // by message
+	batchLSN map[storage.BatchName]uint64 // of its last event in this life
 }
 
 type message struct {
@@ -27,7 +31,8 @@ type message struct {
 	dedup string
 	group string
 	key   string
-	died  uint64 // LSN of the record that made it a dead letter; 0: it is none
+	batch storage.BatchName // only for history.enqueue
+	died  uint64            // LSN of the record that made it a dead letter; 0: it is none
 }
 
 // event is the state behind one record: numbers only, so that a long history stays small.
@@ -37,6 +42,8 @@ type event struct {
 	digest uint64 // of the live messages and the dead letters, in any order
 	dedup  string // a key that is taken from here on, and its queue
 	queue  string
+
+	batches map[storage.BatchName]storage.BatchStatus // the unfinished ones
 }
 
 type totals struct{ Enqueued, Acked, Purged, Live, Dead, Bytes int64 }
@@ -52,13 +59,15 @@ func (m *message) hash() uint64 {
 }
 
 func newHistory() *history {
-	return &history{live: make(map[uint64]message), dead: make(map[uint64]message), events: []event{{}}}
+	return &history{live: make(map[uint64]message), dead: make(map[uint64]message), events: []event{{}},
+		batchOf: make(map[uint64]storage.BatchName), batchLSN: make(map[storage.BatchName]uint64)}
 }
 
 // clone returns a history that goes on independently from its first n events on.
 func (h *history) clone(n int, found []message) *history {
 	c := newHistory()
 	c.events = h.events[:n:n]
+	c.batchOf = maps.Clone(h.batchOf)
 	for _, m := range found {
 		if m.died != 0 {
 			c.dead[m.id] = m
@@ -86,6 +95,8 @@ func (h *history) enqueue(lsn uint64, m message) {
 		e.digest += m.hash()
 		e.dedup, e.queue = m.dedup, m.queue
 	})
+	h.batchOf[m.id] = m.batch
+	h.changeBatch(h.batchOf[m.id], func(b *storage.BatchStatus) { b.Total++; b.Pending++ })
 }
 
 func (h *history) ack(lsn, id uint64) {
@@ -97,6 +108,7 @@ func (h *history) ack(lsn, id uint64) {
 		e.totals.Bytes -= int64(len(m.body))
 		e.digest -= m.hash()
 	})
+	h.changeBatch(h.batchOf[id], func(b *storage.BatchStatus) { b.Pending--; b.Done++ })
 }
 
 func (h *history) replace(lsn, id uint64, body string) {
@@ -122,6 +134,7 @@ func (h *history) bury(lsn, id uint64) {
 		e.totals.Bytes -= int64(len(m.body))
 		e.digest += n.hash() - m.hash()
 	})
+	h.changeBatch(h.batchOf[id], func(b *storage.BatchStatus) { b.Pending--; b.Dead++ })
 }
 
 // deadOf returns the dead letters of a queue in the order in which they died.
@@ -159,6 +172,9 @@ func (h *history) undie(lsn uint64, m message, queue string) {
 		e.totals.Bytes += int64(len(m.body))
 		e.digest += n.hash()
 	})
+	if queue != "" {
+		h.changeBatch(h.batchOf[m.id], func(b *storage.BatchStatus) { b.Dead--; b.Pending++ })
+	}
 }
 
 // move moves a live message to another queue, or removes it if there is none.
@@ -180,6 +196,9 @@ func (h *history) move(lsn, id uint64, queue string) {
 		e.totals.Live--
 		e.totals.Bytes -= int64(len(m.body))
 	})
+	if queue == "" {
+		h.changeBatch(h.batchOf[id], func(b *storage.BatchStatus) { b.Pending--; b.Removed++ })
+	}
 }
 
 func (h *history) purge(lsn uint64, queue string) {
@@ -198,6 +217,9 @@ func (h *history) purge(lsn uint64, queue string) {
 			e.digest -= gone[i].hash()
 		}
 	})
+	for _, m := range gone {
+		h.changeBatch(h.batchOf[m.id], func(b *storage.BatchStatus) { b.Pending--; b.Removed++ })
+	}
 }
 
 // upTo is how many events there are up to the record lsn.
@@ -210,8 +232,9 @@ func totalsOf(st storage.QueueStats) totals {
 	return totals{st.TotalItems, st.TotalAcked, st.TotalPurged, st.Items, st.Dead, st.Bytes}
 }
 
-// match finds a state that the found messages and totals are, among those behind the events from, …, len(events).
-func (h *history) match(from int, found []message, st storage.QueueStats) (n int, err error) {
+// match finds a state that the found messages, totals and batches are, among those behind the events from, …, len(events).
+func (h *history) match(from int, found []message, s *storage.Store) (n int, err error) {
+	st, batches := s.Stats().QueueStats, batchStatuses(s)
 	got := totalsOf(st)
 	var digest uint64
 	for i := range found {
@@ -221,12 +244,12 @@ func (h *history) match(from int, found []message, st storage.QueueStats) (n int
 		return 0, fmt.Errorf("%d messages and %d dead letters are counted, %d can be had", st.Items, st.Dead, len(found))
 	}
 	for n = len(h.events); n >= max(from, 1); n-- {
-		if e := &h.events[n-1]; e.totals == got && e.digest == digest {
+		if e := &h.events[n-1]; e.totals == got && e.digest == digest && maps.Equal(e.batches, batches) {
 			return n, nil
 		}
 	}
 	for n = len(h.events); n > 0; n-- {
-		if e := &h.events[n-1]; e.totals == got && e.digest == digest {
+		if e := &h.events[n-1]; e.totals == got && e.digest == digest && maps.Equal(e.batches, batches) {
 			return 0, fmt.Errorf("lost: the state is that behind event %d, and %d of %d were promised", n, from, len(h.events))
 		}
 	}

@@ -88,7 +88,7 @@ func (m *model) replace(q string, old *modelMessage, id uint64, p storage.PutReq
 	}
 	displaced := old != nil && m.bulk.noteUpdate(old.id) && id != old.id
 	isNewest := old != nil && !displaced && old == some[len(some)-1]
-	keepsPlace := isNewest && p.Delay == 0 && old.pri == x.pri && old.group == x.group
+	keepsPlace := isNewest && !old.joined && p.Delay == 0 && old.pri == x.pri && old.group == x.group
 	if keepsPlace && old.state(time.Now()) == "ready" {
 		if id != old.id {
 			return fmt.Errorf("got message %d, want an update of %d", id, old.id)
@@ -108,6 +108,7 @@ func (m *model) replace(q string, old *modelMessage, id uint64, p storage.PutReq
 		m.stats(q).TotalPurged++
 	}
 	m.queues[q], m.lastID = append(m.queues[q], x), id
+	m.join(x, p)
 	m.stats(q).TotalItems++
 	return nil
 }

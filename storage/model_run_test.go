@@ -102,7 +102,7 @@ func runModel(r *modelRun, dir string, ops []modelOp) (err error) {
 			return fmt.Errorf("replica's step %d %+v: %w", i, op, err)
 		}
 		synctest.Wait()
-		if err := errors.Join(r.settle(), r.compare(), r.compareKeys(), r.compareReplica(), r.checkJobLog()); err != nil {
+		if err := errors.Join(r.settle(), r.compare(), r.compareKeys(), r.compareReplica(), r.compareBatches(), r.checkJobLog()); err != nil {
 			return fmt.Errorf("after step %d %+v: %w", i, op, err)
 		}
 	}
@@ -161,6 +161,8 @@ func (r *modelRun) step(op modelOp) error {
 		return r.enqueue(op)
 	case "cancel":
 		return errors.Join(r.cancel(op), c.Commit())
+	case "openbatch", "closebatch", "abortbatch", "deletebatch":
+		return r.stepBatch(op)
 	case "skip":
 		return r.skip(op)
 	case "prove":
@@ -178,6 +180,7 @@ func (r *modelRun) step(op modelOp) error {
 			m.leave(op.Queue, want.receipt)
 			m.remove(op.Queue, want)
 			m.stats(op.Queue).TotalAcked++
+			want.acked = true
 		}
 		if op.Verb == "ackfailed" {
 			if want != nil {
@@ -201,6 +204,7 @@ func (r *modelRun) step(op modelOp) error {
 		m.leave(op.Queue, receipt)
 		m.remove(op.Queue, want)
 		m.stats(op.Queue).TotalAcked++
+		want.acked = true
 		return errors.Join(r.same(c.Ack(q, storage.Pick{Receipt: receipt}), true), r.awaitAck(op.Queue, want))
 	case "release", "releaselater", "touch", "cas", "fail", "faillater", "requeue", "bury":
 		return r.change(op)
@@ -360,6 +364,9 @@ func (r *modelRun) enqueue(op modelOp) error {
 	body = modelJob(m.stats(op.Queue).TotalItems, body)
 	p.Body = []byte(body)
 	c := r.sessions[op.Session]
+	if name := modelBatchName(op); m.batches[name] != nil && (op.Key == "" || op.Verb == "add") {
+		p.Join = name
+	}
 	if op.Key != "" {
 		return errors.Join(r.enqueueKeyed(op, p), c.Commit())
 	}
@@ -375,6 +382,7 @@ func (r *modelRun) enqueue(op modelOp) error {
 		x.due = now.Add(p.Delay)
 	}
 	x.expire, m.lastID = p.Expire, id
+	m.join(x, p)
 	m.queues[op.Queue] = append(m.queues[op.Queue], x)
 	m.stats(op.Queue).TotalItems++
 	return c.Commit()

@@ -59,7 +59,10 @@ func (r *modelRun) prove(op modelOp) error {
 		return nil
 	}
 	m.stats(q).TotalAcked += m.provisional(q)
-	m.dead[q] = slices.DeleteFunc(m.dead[q], func(x *modelMessage) bool { return x.provisional == m.owners[skippingSession] })
+	for _, x := range m.dead[q] {
+		x.acked = x.provisional == m.owners[skippingSession]
+	}
+	m.dead[q] = slices.DeleteFunc(m.dead[q], func(x *modelMessage) bool { return x.acked })
 	return r.step(modelOp{Verb: "ack", Queue: q, Session: skippingSession})
 }
 

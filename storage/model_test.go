@@ -52,6 +52,8 @@ type modelMessage struct {
 
 	provisional *modelOwner // that has skipped it, if it is a dead letter
 	parkedAs    uint64      // the receipt of its placeholder, if it was parked
+
+	joined, acked, buried bool // see modelBatch
 }
 
 // compare orders ready messages.
@@ -71,7 +73,8 @@ func (m *modelMessage) state(now time.Time) string {
 }
 
 type model struct {
-	bulk modelBulk
+	bulk    modelBulk
+	batches map[storage.BatchName]*modelBatch
 
 	queues map[string][]*modelMessage
 	lists  []map[string][]uint64 // per session and queue: receipts in order
@@ -91,7 +94,7 @@ const modelSessions = 3
 
 func newModel() *model {
 	m := &model{queues: map[string][]*modelMessage{}, dedup: map[string]time.Time{}, counts: map[string]*storage.QueueStats{},
-		dead: map[string][]*modelMessage{}, limits: map[string]uint32{}, toBack: map[string]bool{},
+		dead: map[string][]*modelMessage{}, limits: map[string]uint32{}, toBack: map[string]bool{}, batches: map[storage.BatchName]*modelBatch{},
 		groups: map[string]*modelGroups{"a": newModelGroups(), "b": newModelGroups()}}
 	for range modelSessions + 2 {
 		m.lists = append(m.lists, map[string][]uint64{})
@@ -185,6 +188,7 @@ func (m *model) die(q string, x *modelMessage, why string) {
 	m.remove(q, x)
 	x.due, x.expire, x.err = time.Time{}, time.Time{}, cmp.Or(x.err, why)
 	m.dead[q], x.provisional = append(m.dead[q], x), nil
+	x.buried = true
 }
 
 // kick makes up to n dead letters of a queue ready in another, or its delayed messages, and returns how many.

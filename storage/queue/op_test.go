@@ -75,7 +75,19 @@ var opCases = []struct {
 		OldSize: 300, OldExpire: 1, Expire: 2, Dedup: []byte("k"), DedupUntil: 1700000120000, More: &queue.Fields{Stamp: 9, Lease: 60000, Position: 300,
 			Trace: []byte("t1"), GroupName: "tenant", GroupHash: tenant, GroupLimit: settings.GroupOrdered, Key: "user9"}}},
 	{"remove canceled", queue.Op{Kind: queue.KindRemove, Reason: queue.Deleted, Queue: 7, ID: 3, Pri: 1, Size: 200}},
+
+	{"batch open", queue.Op{Kind: queue.KindBatch, Batch: 300, Value: queue.AppendBatch(nil, &queue.Batch{BatchName: importBatch, ID: 300,
+		Opened: 1700000000000, Idle: 3600000, State: queue.BatchClosed, Live: map[uint32]int64{7: 1, 8: 2}, Acked: 3, Dead: 4, Removed: 5, Retries: 6,
+		Callback: queue.Callback{Body: []byte("finish"), Trace: []byte("t1"), Dedup: []byte("k"), Flags: 4, Pri: 9, HasPri: true}})}},
+	{"batch abort", queue.Op{Kind: queue.KindBatch, Batch: 300, BatchState: queue.BatchAborted}},
+	{"batch delete", queue.Op{Kind: queue.KindBatch, Batch: 300, BatchRole: queue.BatchEnd}},
+	{"enqueue retry", queue.Op{Kind: queue.KindEnqueue, Batch: 300, BatchRole: queue.BatchRetry, Queue: 7, ID: 1, Size: 3, More: &queue.Fields{Batch: 300}}},
+	{"remove member", queue.Op{Kind: queue.KindRemove, Batch: 300, BatchRole: queue.BatchSuperseded, Queue: 7, ID: 3, Position: 9, Size: 200}},
+	{"enqueue callback", queue.Op{Kind: queue.KindEnqueue, Batch: 300, BatchRole: queue.BatchEnd, Queue: 7, ID: 1, Size: 3, More: &queue.Fields{
+		BatchResult: &queue.BatchStatus{BatchName: importBatch, ID: 300, State: queue.BatchClosed, Opened: 5, Total: 6, Done: 1, Dead: 2, Removed: 3}}}},
 }
+
+var importBatch = queue.BatchName{Queue: "reports", Name: "import7"}
 
 var tenant = queue.HashGroup("tenant")
 

@@ -1,0 +1,157 @@
+package storage_test
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/internal/testsupport/testmode"
+	"qserver/storage"
+	"qserver/storage/queue"
+)
+
+// modelBatch lists its members, and looks at what has become of each. The store only counts.
+type modelBatch struct {
+	state   queue.BatchState
+	members []*modelMessage
+	dueBy   time.Time // zero: it is not drained
+}
+
+func modelBatchName(op modelOp) storage.BatchName {
+	return storage.BatchName{Queue: "callbacks", Name: fmt.Sprint("b", op.Records%2)}
+}
+
+func (m *model) batchStatus(name storage.BatchName) storage.BatchStatus {
+	b := m.batches[name]
+	status := storage.BatchStatus{BatchName: name, State: b.state, Total: int64(len(b.members))}
+	for _, x := range b.members {
+		switch {
+		case slices.Contains(m.queues["a"], x) || slices.Contains(m.queues["b"], x):
+			x.buried = false
+			status.Pending++
+		case x.acked:
+			status.Done++
+		case x.buried:
+			status.Dead++
+		default:
+			status.Removed++
+		}
+	}
+	return status
+}
+
+// join makes x a member of the batch that p names, if any.
+func (m *model) join(x *modelMessage, p storage.PutRequest) {
+	if b := m.batches[p.Join]; b != nil {
+		x.joined = true
+		b.members = append(b.members, x)
+	}
+}
+
+func (r *modelRun) stepBatch(op modelOp) error {
+	c, name := r.sessions[op.Session], modelBatchName(op)
+	b := r.m.batches[name]
+	var got, want error
+	switch {
+	case op.Verb == "openbatch":
+		got = c.OpenBatch(name, storage.PutRequest{Body: []byte(name.Name)}, 1000*time.Hour)
+		if b != nil {
+			want = storage.ErrBatchExists
+		} else {
+			r.m.batches[name] = new(modelBatch)
+		}
+	case b == nil:
+		got, want = c.CloseBatch(name), storage.ErrNotFound
+	case op.Verb == "deletebatch":
+		got = c.DeleteBatch(name)
+		delete(r.m.batches, name)
+	case op.Verb == "abortbatch":
+		got, b.state = c.AbortBatch(name), queue.BatchAborted
+	case b.state == queue.BatchAborted:
+		got, want = c.CloseBatch(name), storage.ErrBatchAborted
+	default:
+		got, b.state = c.CloseBatch(name), queue.BatchClosed
+	}
+	if got != want {
+		return fmt.Errorf("got %v, want %v", got, want)
+	}
+	return c.Commit()
+}
+
+// compareBatches takes the callbacks, and holds them and the unfinished batches of both stores against the model.
+func (r *modelRun) compareBatches() error {
+	if r.s.Format() < queue.Format5 {
+		return nil
+	}
+	if err := storage.Flush(r.s); err != nil {
+		return err
+	}
+	synctest.Wait()
+	if got, want := batchStatuses(r.replica.s), batchStatuses(r.s); r.replica.s.Position() == r.s.Position() && !reflect.DeepEqual(got, want) {
+		return fmt.Errorf("the replica has the batches %+v, want %+v", got, want)
+	}
+
+	results, err := takeCallbacks(r.s)
+	for _, got := range results {
+		if r.m.batches[got.BatchName] == nil {
+			return fmt.Errorf("got the callback %+v, want none", got)
+		}
+		if want := r.m.batchStatus(got.BatchName); got != want || want.State == queue.BatchOpen {
+			return fmt.Errorf("got the callback %#v of the batch %#v", got, want)
+		}
+		delete(r.m.batches, got.BatchName)
+	}
+
+	want := map[storage.BatchName]storage.BatchStatus{}
+	for name, b := range r.m.batches {
+		want[name] = r.m.batchStatus(name)
+		switch {
+		case b.state == queue.BatchOpen, want[name].Pending > 0, r.m.provisional("a")+r.m.provisional("b") > 0:
+			b.dueBy = time.Time{}
+		case b.dueBy.IsZero():
+			b.dueBy = time.Now().Add(time.Second)
+		case time.Now().After(b.dueBy):
+			return fmt.Errorf("got no callback of %#v", want[name])
+		}
+	}
+	if got := batchStatuses(r.s); !reflect.DeepEqual(got, want) {
+		return fmt.Errorf("batches:\n got %#v\nwant %#v", got, want)
+	}
+	return errors.Join(err, storage.Flush(r.s))
+}
+
+// genBatchOps adds steps that open and end batches. Any enqueue joins the batch of its step, if that exists.
+func genBatchOps(seed uint64, ops []modelOp) []modelOp {
+	rng := rand.New(rand.NewPCG(seed, 4))
+	verbs := strings.Fields("openbatch openbatch openbatch openbatch openbatch closebatch closebatch closebatch abortbatch deletebatch add add ttl")
+	all := []modelOp{{Verb: "openbatch"}, {Verb: "openbatch", Records: 1}}
+	for _, op := range ops {
+		all = append(all, op)
+		if rng.IntN(4) == 0 {
+			op.Verb = verbs[rng.IntN(len(verbs))]
+			all = append(all, op)
+		}
+	}
+	return append(all, modelOp{Verb: "closebatch"}, modelOp{Verb: "closebatch", Records: 1})
+}
+
+func TestModelOfBatches(t *testing.T) {
+	for name, cluster := range map[string]*fakeConsensus{"with a slave": nil, "in a cluster": {}} {
+		t.Run(name, func(t *testing.T) {
+			setup, first := modelRun{variant: modelVariant{keyed: true, window: 1}, cluster: cluster}, testmode.Seed(t)
+			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 20, 6, 1)) {
+				if ops := genBatchOps(first+i, genKeyOps(first+i, genModelOps(first+i))); playModel(t, setup, ops) != nil {
+					ops, err := shrinkModel(t, setup, ops)
+					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)
+				}
+			}
+		})
+	}
+}
