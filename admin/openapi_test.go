@@ -239,6 +239,21 @@ func TestDescription(t *testing.T) {
 	ask(200, "GET /api/v1/actions", "")
 	ask(202, "POST"+q+"/actions", `{"do": "purge"}`)
 
+	const imports = " /api/v1/queues/imports"
+	for _, body := range []string{`{"callback": "a", "idle": "1h"}`, `{"callback": "b"}`, `{"join": "imports:a"}`} {
+		ask(200, "POST"+imports+"/messages", body)
+	}
+	ask(200, "GET /api/v1/batches?limit=1&callbacks=true", "")
+	for _, path := range []string{"/batches", "/batches/a", "/messages?batch=imports:a", "/count?batch=imports:a"} {
+		ask(200, "GET"+imports+path, "")
+	}
+	ask(200, "POST"+imports+"/take", `{"lease": "1h"}`)
+	ask(200, "POST"+imports+"/batches/a/abort", "")
+	ask(200, "DELETE"+imports+"/batches/a", "")
+	ask(200, "POST"+imports+"/batches/b/close", "")
+	ask(200, "POST"+imports+"/take", `{"lease": "1h", "wait": "30s"}`) // the callback
+	ask(200, "GET"+imports+"/messages?state=reserved", "")
+
 	ask(200, "PUT /api/v1/cron/daily", `{"queue": "reports", "line": "0 6 * * *", "body": "x", "ttl_ms": 1000}`)
 	ask(200, "POST /api/v1/cron/daily/run", "")
 	ask(200, "GET /api/v1/cron/daily", "")
@@ -285,7 +300,7 @@ var parts = []string{"/api/v1/replication", "/api/v1/promote", "/api/v1/follow",
 
 // elsewhere are properties that other tests show, or that only requests have.
 var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_total", "schemas/Schedule/legacy_days", "schemas/Status/format_held_by",
-	"schemas/Logins/",
+	"schemas/Logins/", "schemas/Batch/refusal",
 	"schemas/Health/advice", "schemas/Queue/problem_text", "schemas/Class/other", "schemas/Class/failing_since_ms",
 	"schemas/ErrorGroup/classes_partial", "schemas/RetryGroup/classes_partial", "schemas/Count/classes_partial", "schemas/Backlog/classes_partial",
 	"schemas/Queue/problem_job", "schemas/Queue/problem_attempts", "schemas/Queue/problem_advice", "schemas/Queue/problem_command", "schemas/Status/warnings",

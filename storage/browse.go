@@ -327,6 +327,11 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		// These describe the message group, which the producer has chosen.
 		msg.GroupName = optional.GroupName
 		msg.GroupLimit = optional.GroupLimit
+
+		msg.BatchID = optional.Batch
+		if optional.BatchResult != nil {
+			msg.BatchResult = new(*optional.BatchResult) // the caller must not change the index's copy
+		}
 	}
 	return msg
 }

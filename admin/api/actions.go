@@ -26,7 +26,7 @@ func (a *actionRequest) filtersContent() bool {
 	filter := &a.Filter
 	byFailure := filter.Error != nil || filter.FailedUntil != 0
 	byTextOrClass := filter.Text != "" || filter.Class != nil || filter.Search != nil
-	return byFailure || byTextOrClass
+	return byFailure || byTextOrClass || filter.Batch != nil
 }
 
 // countedFirst reports whether the request carries the result of an earlier count: its number or its token.
@@ -143,6 +143,9 @@ func (a *actionRequest) toStoreRequest(
 	if filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
 		return request, err
 	}
+	if filter.BatchID, err = resolveBatch(store, a.Filter.Batch); err != nil {
+		return request, err
+	}
 	if err := addJobFilter(store, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &filter); err != nil {
 		return request, err
 	}
@@ -251,6 +254,9 @@ func (a *actionRequest) String() string {
 
 	if a.Filter.Group != nil {
 		fmt.Fprintf(&text, " of group %q", *a.Filter.Group)
+	}
+	if a.Filter.Batch != nil {
+		fmt.Fprintf(&text, " of batch %q", *a.Filter.Batch)
 	}
 	if a.Filter.Class != nil {
 		fmt.Fprintf(&text, " of class %s", quoteKeepingBackslashes(*a.Filter.Class))

@@ -24,7 +24,7 @@ type previewStore interface {
 var _ previewStore = (*storage.Store)(nil)
 
 // revealingSelectors need the permission see, because even their counts tell what the messages contain.
-var revealingSelectors = []string{"class", "error", "failed_until_ms", "filter", "group", "id", "search"}
+var revealingSelectors = []string{"batch", "class", "error", "failed_until_ms", "filter", "group", "id", "search"}
 
 // countOptions is what a count returns besides the number.
 type countOptions struct {
@@ -112,6 +112,7 @@ func (r *request) count(query url.Values, options countOptions) (count apitypes.
 	count.Class = query.Get("class")
 	count.Search = query.Get("search")
 	count.IgnoreCase = searchIgnoresCase(query)
+	count.Batch = query.Get("batch")
 	return count, nil
 }
 
@@ -141,7 +142,7 @@ func (r *request) previewToJSON(preview *storage.Preview, options countOptions) 
 	}
 
 	for i := range preview.Samples {
-		sample := messageToJSON(&preview.Samples[i], r.handler.now())
+		sample := r.messageToJSON(&preview.Samples[i])
 		count.Samples = append(count.Samples, sample)
 	}
 	return count

@@ -47,7 +47,7 @@ type alreadyResponded struct{ error }
 func writeError(w http.ResponseWriter, method string, err error) {
 	response := errorToJSON(method, err)
 	if errors.Is(err, storage.ErrNoMemory) {
-		response.Error += ": remove unused queues, settings or recurring jobs, or raise the server's -memory"
+		response.Error += ": remove unused queues, settings, batches or recurring jobs, or raise the server's -memory"
 	}
 
 	WriteJSON(w, statusOf(err), response)
@@ -63,8 +63,16 @@ func errorToJSON(method string, err error) apitypes.Error {
 	if changed, ok := errors.AsType[*storage.ChangedError](err); ok {
 		response.Count = &changed.Now
 	}
-	if response.Count != nil || errors.Is(err, storage.ErrSelectionExpired) {
+
+	switch {
+	case response.Count != nil, errors.Is(err, storage.ErrSelectionExpired):
 		response.Code = apitypes.CodeSelectionOutdated
+	case errors.Is(err, storage.ErrBatchExists):
+		response.Code = apitypes.CodeBatchExists
+	case errors.Is(err, storage.ErrNoBatch):
+		response.Code = apitypes.CodeNoBatch
+	case errors.Is(err, storage.ErrBatchAborted):
+		response.Code = apitypes.CodeBatchAborted
 	}
 
 	switch {
@@ -95,7 +103,7 @@ func statusOf(err error) int {
 	case hasErrorType[notFound](err), errors.Is(err, storage.ErrNotFound):
 		return http.StatusNotFound
 	case hasErrorType[conflict](err), hasErrorType[*storage.ChangedError](err),
-		isAnyError(err, storage.ErrOldFormat, storage.ErrNotStored):
+		isAnyError(err, storage.ErrOldFormat, storage.ErrNotStored, storage.ErrNoBatch, storage.ErrBatchAborted):
 		return http.StatusConflict
 	case errors.Is(err, storage.ErrReadOnly):
 		return http.StatusMisdirectedRequest

@@ -19,7 +19,7 @@ import (
 )
 
 // messageToJSON converts a message to its JSON form. If it is reserved, that includes the worker that holds it.
-func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
+func (r *request) messageToJSON(msg *storage.Message) apitypes.Message {
 	result := apitypes.Message{
 		ID:         msg.ID,
 		State:      msg.State.String(),
@@ -45,6 +45,10 @@ func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
 		Preview:    preview(msg.Body),
 		Body:       bodyText(msg.Body),
 		Base64:     nonNil(msg.Body),
+
+		Batch:       r.unfinishedBatch(msg.BatchID),
+		BatchID:     msg.BatchID,
+		BatchResult: batchStatusToJSON(msg.BatchResult),
 	}
 
 	if holder := msg.Holder; holder != nil {
@@ -52,7 +56,7 @@ func messageToJSON(msg *storage.Message, now time.Time) apitypes.Message {
 			Address: validUTF8(holder.Address),
 			User:    validUTF8(holder.User),
 			Name:    validUTF8(holder.Name),
-			HeldMS:  now.Sub(holder.Since).Milliseconds(),
+			HeldMS:  r.handler.now().Sub(holder.Since).Milliseconds(),
 			LeaseMS: holder.Lease.Milliseconds(),
 			Receipt: holder.Receipt,
 		}
@@ -129,13 +133,14 @@ func (r *request) writeMessagePage(query url.Values, page storage.MessagePage) {
 		nextURL = r.nextPageURL(query, page.Next)
 	}
 
-	toJSON := func(msg *storage.Message) any { return messageToJSON(msg, r.handler.now()) }
+	toJSON := func(msg *storage.Message) any { return r.messageToJSON(msg) }
 	searchFields := apitypes.MessageList{
 		Searched:   page.Searched,
 		Unread:     r.unreadField(query.Get("search"), page.Unread),
 		Class:      query.Get("class"),
 		Search:     query.Get("search"),
 		IgnoreCase: searchIgnoresCase(query),
+		Batch:      query.Get("batch"),
 	}
 	writeList(r.w, "messages", page.Messages, toJSON, nextURL, searchFields)
 }
@@ -184,7 +189,8 @@ func (r *request) scanMatching(
 }
 
 // parseMessageSelection returns the message state and the filter that query asks for. With ?error=, the filter is
-// incomplete: the caller must look that error up in the store, with addErrorFilter.
+// incomplete: the caller must look that error up in the store, with addErrorFilter. See pinBatch for how it changes
+// query.
 func (r *request) parseMessageSelection(
 	query url.Values,
 ) (state storage.MessageState, filter storage.MessageFilter, err error) {
@@ -206,6 +212,9 @@ func (r *request) parseMessageSelection(
 		return state, filter, badRequest{err}
 	}
 	if filter.GroupName, err = nameFromQuery(query, "group"); err != nil {
+		return state, filter, err
+	}
+	if filter.BatchID, err = r.pinBatch(query); err != nil {
 		return state, filter, err
 	}
 	if filter.Until, err = parseFailedUntil(query, state); err != nil {
@@ -232,7 +241,7 @@ func parseFailedUntil(query url.Values, state storage.MessageState) (time.Time, 
 	}
 
 	isSet := func(name string) bool { return query.Get(name) != "" }
-	selectors := []string{"class", "filter", "group", "id", "search"}
+	selectors := []string{"batch", "class", "filter", "group", "id", "search"}
 	hasOtherSelector := slices.ContainsFunc(selectors, isSet) || query.Has("error") // an empty error selects too
 	if hasOtherSelector && query.Get("failed_until_ms") == "0" {
 		return time.Time{}, nil
@@ -304,7 +313,7 @@ func showMessage(r *request) error {
 		return err
 	}
 
-	response := messageToJSON(msg, r.handler.now())
+	response := r.messageToJSON(msg)
 	response.Version = msg.Version()
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil

@@ -96,6 +96,7 @@ paths:
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/failedUntil"}
         - {$ref: "#/components/parameters/group"}
+        - {$ref: "#/components/parameters/batchFilter"}
       responses: {"200": {$ref: "#/components/responses/Messages"}, default: {$ref: "#/components/responses/Error"}}
     post:
       summary: "Enqueue a message or a stream of messages (requires put)"
@@ -124,6 +125,7 @@ paths:
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/failedUntil"}
         - {$ref: "#/components/parameters/group"}
+        - {$ref: "#/components/parameters/batchFilter"}
         - {name: classes, in: query, description: "true: also count each job class", schema: {type: boolean}}
         - {name: select, in: query, description: "true: also return a selection for an action", schema: {type: boolean}}
         - {name: preview, in: query, description: "true: also return states and samples", schema: {type: boolean}}
@@ -360,6 +362,37 @@ paths:
   /api/v1/cluster/leader:
     parameters: [{$ref: "#/components/parameters/address"}]
     post: {summary: "Transfer leadership (requires manage or the server secret)", responses: {"200": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/batches:
+    get:
+      summary: "List the unfinished batches, oldest first (requires count on the callback's queue)"
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/callbacks"}]
+      responses: {"200": {$ref: "#/components/responses/Batches"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/batches:
+    parameters: [{$ref: "#/components/parameters/name"}]
+    get:
+      summary: "List the unfinished batches whose callbacks go to a queue, which need not exist (requires count)"
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/callbacks"}]
+      responses: {"200": {$ref: "#/components/responses/Batches"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/batches/{batch}:
+    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/batch"}]
+    get:
+      summary: "Get an unfinished batch (requires put)"
+      responses: {"200": {$ref: "#/components/responses/Batch"}, default: {$ref: "#/components/responses/Error"}}
+    delete:
+      summary: "Delete a batch and its callback, but not its members (requires maintain)"
+      parameters: [{$ref: "#/components/parameters/batchID"}]
+      responses: {"200": {$ref: "#/components/responses/BatchID"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/batches/{batch}/close:
+    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/batch"}, {$ref: "#/components/parameters/batchID"}]
+    post:
+      summary: "Close a batch, once all members have been added (requires put)"
+      description: "A repeat succeeds too, but gets 404 once the batch has finished."
+      responses: {"200": {$ref: "#/components/responses/BatchID"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/batches/{batch}/abort:
+    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/batch"}, {$ref: "#/components/parameters/batchID"}]
+    post:
+      summary: "Abort a batch, so that its callback reports a failure once its members have ended (requires put)"
+      responses: {"200": {$ref: "#/components/responses/BatchID"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/cron:
     get:
       summary: "List recurring jobs (requires see)"
@@ -437,6 +470,10 @@ components:
     errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only error classes with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
     group: {name: group, in: query, schema: {type: string}, description: "only messages of this message group; it also spares a search by ID from looking into every group"}
+    batch: {name: batch, in: path, required: true, schema: {type: string}, description: "name of a batch, without its queue, percent-encoded"}
+    batchID: {name: id, in: query, schema: {type: integer}, description: "respond with 409 if the batch with this name has another ID"}
+    batchFilter: {name: batch, in: query, schema: {type: string}, description: "only members of this batch: QUEUE:NAME while it is unfinished, or its ID"}
+    callbacks: {name: callbacks, in: query, schema: {type: boolean}, description: "true: also return the callbacks that the user may see"}
     range: {name: range, in: query, schema: {enum: [hour, day, week], default: hour}}
   requestBodies:
     Settings:
@@ -496,13 +533,14 @@ components:
               class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
               search: {type: string, description: likewise}
               ignore_case: {type: boolean, description: likewise}
+              batch: {type: string, description: "likewise, but always as an ID"}
               next: {$ref: "#/components/schemas/Next"}
     Count: {description: "the number of matching messages", content: {application/json: {schema: {$ref: "#/components/schemas/Count"}}, application/x-ndjson: {schema: {oneOf: [{$ref: "#/components/schemas/CountProgress"}, {$ref: "#/components/schemas/Count"}, {$ref: "#/components/schemas/Error"}]}}}}
     Backlog: {description: "messages by job class", content: {application/json: {schema: {$ref: "#/components/schemas/Backlog"}}}}
     Classes: {description: "a page of job classes, by queue and name", content: {application/json: {schema: {$ref: "#/components/schemas/Classes"}}}}
     JobHistory: {description: "a page of jobs", content: {application/json: {schema: {$ref: "#/components/schemas/JobHistory"}}}}
     Message: {description: a message, content: {application/json: {schema: {$ref: "#/components/schemas/Message"}}}}
-    IDs: {description: "message IDs, in request order", content: {application/json: {schema: {type: object, additionalProperties: false, required: [ids], properties: {ids: {type: array, items: {type: integer}}}}}}}
+    IDs: {description: "message IDs, in request order; 0 for a duplicate, and for a callback, which is not a message yet", content: {application/json: {schema: {type: object, additionalProperties: false, required: [ids], properties: {ids: {type: array, items: {type: integer}}}}}}}
     ID: {description: "the message's id", content: {application/json: {schema: {type: object, additionalProperties: false, required: [id], properties: {id: {type: integer}}}}}}
     Taken: {description: "messages; none if the queue is empty", content: {application/json: {schema: {type: object, additionalProperties: false, required: [messages], properties: {messages: {type: array, items: {$ref: "#/components/schemas/TakenMessage"}}}}}}}
     Acked: {description: "the number of messages acknowledged, excluding stale receipts", content: {application/json: {schema: {type: object, additionalProperties: false, required: [acked], properties: {acked: {type: integer}}}}}}
@@ -545,6 +583,9 @@ components:
     Cluster: {description: leader and members, content: {application/json: {schema: {$ref: "#/components/schemas/Cluster"}}}}
     Done: {description: "success", content: {application/json: {schema: {type: object, additionalProperties: false}}}}
     Schedule: {description: a recurring job, content: {application/json: {schema: {$ref: "#/components/schemas/Schedule"}}}}
+    Batch: {description: a batch, content: {application/json: {schema: {$ref: "#/components/schemas/Batch"}}}}
+    BatchID: {description: "the batch's ID", content: {application/json: {schema: {type: object, additionalProperties: false, required: [id], properties: {id: {type: integer}}}}}}
+    Batches: {description: a page of batches, content: {application/json: {schema: {type: object, additionalProperties: false, required: [batches], properties: {batches: {type: array, items: {$ref: "#/components/schemas/Batch"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Schedules: {description: a page of recurring jobs, content: {application/json: {schema: {type: object, additionalProperties: false, required: [schedules], properties: {schedules: {type: array, items: {$ref: "#/components/schemas/Schedule"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Audit: {description: a page of changes, content: {application/json: {schema: {type: object, additionalProperties: false, required: [audit], properties: {audit: {type: array, items: {$ref: "#/components/schemas/Change"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
   schemas:
@@ -568,6 +609,9 @@ components:
             - `not_found`: the queue, message or other object does not exist
             - `conflict`: the current state does not allow the request, as when a queue is full
             - `selection_outdated`: an action's `selection` or `expect` no longer holds; count the messages again
+            - `batch_exists`: an unfinished batch of the queue has this name
+            - `no_batch`: the batch to join has finished, or was never opened
+            - `batch_aborted`: the batch cannot be closed, because it was aborted
             - `wrong_server`: this server is a slave, is not the leader, or does not accept the host name
             - `recovering`: the server has not opened its data yet
             - `leader_changing`: the request was forwarded to a node that does not lead yet, or no longer does
@@ -794,6 +838,9 @@ components:
         group: {type: string, description: "the message group"}
         group_limit: {type: string, description: "the message's own limit: a number, ordered or none; omitted if the queue's setting applies"}
         key: {type: string, description: "the job key"}
+        batch: {type: string, description: "the reference of a member's batch, while that is unfinished"}
+        batch_result: {$ref: "#/components/schemas/BatchResult"}
+        batch_id: {type: integer, description: "the ID of a member's batch, even if that has finished"}
         lease_ms: {type: integer, description: "the lease that the message was enqueued with; omitted if it has none of its own"}
         error: {type: string, description: why the last delivery failed}
         died: {type: string, description: "when the message became a dead letter"}
@@ -840,6 +887,49 @@ components:
         held_ms: {type: integer}
         lease_ms: {type: integer, description: "remaining lease time; omitted if the message is held until the connection closes"}
         receipt: {type: integer}
+    BatchResult:
+      type: object
+      additionalProperties: false
+      description: "the final counts, which a callback carries"
+      required: [batch, id, state, total, pending, done, dead, removed, succeeded, opened_ms]
+      properties:
+        batch: {type: string, description: "the reference QUEUE:NAME, where QUEUE is the callback's queue"}
+        id: {type: integer, description: "never reused, unlike the name"}
+        state: {enum: [open, closed, aborted]}
+        total: {type: integer, description: "the number of members, and the sum of the next four"}
+        pending: {type: integer, description: "ready, delayed or reserved"}
+        done: {type: integer}
+        dead: {type: integer}
+        removed: {type: integer, description: "expired, purged, deleted, replaced or canceled"}
+        succeeded: {type: boolean, description: "the batch is closed, and every member was acked"}
+        opened_ms: {type: integer, description: "Unix ms"}
+    Batch:
+      type: object
+      additionalProperties: false
+      description: "an unfinished batch, with the fields of BatchResult and what it waits for"
+      required: [batch, id, state, total, pending, done, dead, removed, succeeded, opened_ms, name, queue, queue_escaped, age_ms]
+      properties:
+        batch: {type: string}
+        id: {type: integer}
+        state: {enum: [open, closed, aborted]}
+        total: {type: integer}
+        pending: {type: integer}
+        done: {type: integer}
+        dead: {type: integer}
+        removed: {type: integer}
+        succeeded: {type: boolean}
+        opened_ms: {type: integer}
+        name: {type: string}
+        queue: {type: string, description: "the callback's queue"}
+        queue_escaped: {type: string}
+        age_ms: {type: integer}
+        aborts_in_ms: {type: integer, description: "while it is open: the time until it is aborted, unless a job joins"}
+        pending_in:
+          description: "the ten queues with the most pending members, among those for which the user has the endpoint's permission"
+          type: array
+          items: {type: object, additionalProperties: false, required: [queue, queue_escaped, count], properties: {queue: {type: string}, queue_escaped: {type: string}, count: {type: integer}}}
+        refusal: {type: string, description: "why the callback could not be enqueued; the server tries again each second"}
+        callback: {type: object, additionalProperties: false, required: [body_base64, flags], properties: {body_base64: {type: string}, flags: {type: integer}}}
     NewMessage:
       type: object
       additionalProperties: false
@@ -858,6 +948,10 @@ components:
         key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key; needs data format 4"}
         unique: {type: boolean, description: "with key: store nothing, and return the ID 0, while a ready, delayed or reserved message has the key"}
         replaces: {type: string, description: "with key, and the job's own group: store nothing, and respond with 409, unless the job with the key is waiting and has this version; needs the see permission too"}
+        callback: {type: string, description: "opens a batch of this name, and enqueues the message when it finishes. The name has 1 to 128 bytes without spaces, colons, slashes or commas. The body may have 64 KiB; only flags, priority, trace, dedup and idle may accompany it. Activates data format 5"}
+        idle: {type: string, description: "with callback: abort the open batch if no job joins it for this long; 1h by default"}
+        join: {type: string, description: "adds the message to a batch: QUEUE:NAME, or NAME in the same queue. Needs put on that queue too. A key needs unique"}
+        retry: {type: boolean, description: "with join: the message is the next attempt of a running member, which the sender then acks; the counts show one job"}
         imported:
           type: object
           additionalProperties: false
@@ -912,6 +1006,8 @@ components:
         group: {type: string}
         group_limit: {type: string, description: "the limit that applies: a number, ordered or none"}
         key: {type: string}
+        batch: {type: string, description: "the reference of a member's batch, while that is unfinished"}
+        batch_result: {$ref: "#/components/schemas/BatchResult"}
         size: {type: integer}
         body: {type: string, description: "present if the body is valid UTF-8"}
         body_base64: {type: string}
@@ -983,6 +1079,7 @@ components:
         class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
         search: {type: string, description: "likewise"}
         ignore_case: {type: boolean, description: "likewise"}
+        batch: {type: string, description: "likewise, but always as an ID"}
     CountProgress:
       type: object
       additionalProperties: false
@@ -1208,6 +1305,7 @@ components:
             class: {type: string, minLength: 1, description: "a job class, exactly as listed"}
             search: {type: string, minLength: 1, description: "as the parameter of /messages"}
             ignore_case: {type: boolean, description: "likewise"}
+            batch: {type: string, description: "as the parameter of /messages; a reference is resolved once, when the action starts"}
             failed_until_ms: {type: integer, description: "only messages that died at or before this time, Unix ms"}
             group: {type: string, description: "only messages of this message group; the only condition that may accompany ids"}
         ids: {type: array, items: {type: integer}}

@@ -74,6 +74,13 @@ var handlers = map[string]func(*request) error{
 	"GET /connections":     listConnections,
 	"GET /audit":           listChanges,
 
+	"GET /batches":                              listBatches,
+	"GET /queues/{name}/batches":                listBatches,
+	"GET /queues/{name}/batches/{batch}":        showBatch,
+	"DELETE /queues/{name}/batches/{batch}":     deleteBatch,
+	"POST /queues/{name}/batches/{batch}/close": closeBatch,
+	"POST /queues/{name}/batches/{batch}/abort": abortBatch,
+
 	"GET /cron":               listJobs,
 	"GET /cron/{job}":         showJob,
 	"PUT /cron/{job}":         putJob,
@@ -107,7 +114,7 @@ func showUnescapedQueue(r *request) error {
 // names holds the values of a path's variables.
 type names struct {
 	scope settings.Scope // the queue or pattern
-	id    string         // of a message, an action or a recurring job
+	id    string         // of a message, an action, a batch or a recurring job
 }
 
 // Sensitive reports whether a request makes a change or reveals the contents of messages. Such a request may need

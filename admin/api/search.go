@@ -176,7 +176,7 @@ func (p *searchPage) write(query url.Values) {
 	}
 
 	toJSON := func(found *keyed[storage.Message]) any {
-		row := messageToJSON(&found.row, p.req.handler.now())
+		row := p.req.messageToJSON(&found.row)
 		queue := found.key
 		row.Queue = validUTF8(queue)
 		row.QueueEscaped = escapeName(queue)

@@ -55,6 +55,9 @@ func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err er
 		return req, err
 	}
 
+	if err := m.checkBatchFields(); err != nil {
+		return req, err
+	}
 	if err := m.copyGroupAndKey(&req); err != nil {
 		return req, err
 	}
@@ -95,8 +98,7 @@ func enqueue(r *request) error {
 		return err
 	}
 
-	// Only browsers send this header. Their enqueues are manual, so they are audited.
-	if r.Header.Get("Sec-Fetch-Site") != "" {
+	if r.fromBrowser() {
 		r.auditEntry.Do = "enqueue"
 	}
 
@@ -122,6 +124,9 @@ func enqueue(r *request) error {
 	WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
 	return nil
 }
+
+// fromBrowser reports whether r has a header that only browsers send. Their requests are manual, so they are audited.
+func (r *request) fromBrowser() bool { return r.Header.Get("Sec-Fetch-Site") != "" }
 
 // writePartialEnqueue responds that a stream failed at line after ids were stored, and returns the error to audit.
 func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
@@ -210,7 +215,7 @@ func (r *request) enqueueBatch(
 
 // explainEnqueueError adds advice or an HTTP status to the store's refusal of a message.
 func explainEnqueueError(err error) error {
-	if errors.Is(err, storage.ErrNotStored) {
+	if errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrBatchExists) {
 		err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; "+
 			"resume it, raise the limit or try again later", err)
 	}
@@ -221,11 +226,22 @@ func explainEnqueueError(err error) error {
 }
 
 // enqueueMessage enqueues msg without committing it, and returns its ID and the size of its body. A duplicate, whose
-// unique key or dedup ID is already in use, gets the ID 0 and no error, so that a stream goes on.
+// unique key or dedup ID is already in use, gets the ID 0 and no error, so that a stream goes on. So does a callback,
+// which becomes a message only when its batch finishes.
 func (r *request) enqueueMessage(session *storage.Session, msg *newMessage) (id uint64, size int, err error) {
 	put, err := msg.toPutRequest(session.Now())
 	if err != nil {
 		return 0, 0, err
+	}
+
+	if msg.Callback != nil {
+		return 0, len(put.Body), r.openBatch(session, msg, put)
+	}
+	if msg.Join != nil {
+		put.Retry = msg.Retry
+		if put.Join, err = r.batchToJoin(*msg.Join); err != nil {
+			return 0, 0, err
+		}
 	}
 
 	if msg.Imported != nil && msg.Imported.Audit != "" {
@@ -422,6 +438,9 @@ func deliveryToJSON(delivery *storage.Delivery, info storage.Info) apitypes.Take
 		Size:       len(delivery.Body),
 		Body:       bodyText(delivery.Body),
 		Base64:     nonNil(delivery.Body),
+
+		Batch:       batchReference(info.Batch),
+		BatchResult: batchStatusToJSON(info.BatchResult),
 	}
 }
 

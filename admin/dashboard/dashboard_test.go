@@ -39,7 +39,7 @@ const browser = "text/html,application/xhtml+xml,*/*;q=0.8"
 // Each page names files that are there, and runs under a policy without inline scripts and other hosts.
 func TestPages(t *testing.T) {
 	for _, path := range []string{"/", "/queues", "/queue?name=a", "/message?name=a&id=1", "/retries", "/failures", "/dead", "/recurring", "/workers", "/servers", "/log", "/login",
-		"/classes", "/class?name=a&class=B", "/search", "/job-log"} {
+		"/classes", "/class?name=a&class=B", "/search", "/job-log", "/batches"} {
 		page := get(t, path, browser)
 		if page == nil {
 			t.Errorf("no page %s", path)

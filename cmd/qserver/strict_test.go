@@ -24,6 +24,7 @@ var harmlessCommands = strings.Fields(`
 // destructiveLines has valid arguments for each command that deletes, moves or changes membership.
 var destructiveLines = map[string]string{
 	"apply":   "PATH -yes",
+	"batches": "q b -delete -yes",
 	"cancel":  "q k",
 	"cluster": "remove ADDRESS",
 	"cron":    "add j @daily -body x",

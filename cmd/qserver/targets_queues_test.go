@@ -57,6 +57,9 @@ func queueTargets() []targetRow {
 	noHistory := func(target string) targetCase { return targetCase{target: target, prints: "no ", says: "qserver peek"} }
 	add("history TARGET", noHistory("mail,news"), noHistory("ma*"), noHistory("typo"))
 
+	noBatches := func(target string) targetCase { return prints(target, "no unfinished batches with a callback in") }
+	add("batches TARGET", noBatches("mail,news"), noBatches("ma*"), noBatches("typo"))
+
 	// The first message creates a queue of any name.
 	add("put TARGET x", does("mail,news", "mail,news: ready=1"), does("ma*", "ma*: ready=1"),
 		does("typo", "typo: ready=1"))

@@ -26,7 +26,8 @@ func workCommand() cli.Command {
 		Short: "run a command for each job",
 		Help: `Runs COMMAND once for each job, without a shell, and passes its output through. The job's body is
 its standard input. Its environment has QSERVER_JOB_QUEUE, QSERVER_JOB_ID, QSERVER_JOB_ATTEMPT,
-QSERVER_JOB_FLAGS, QSERVER_JOB_TRACE, QSERVER_JOB_GROUP and QSERVER_JOB_KEY.
+QSERVER_JOB_FLAGS, QSERVER_JOB_TRACE, QSERVER_JOB_GROUP, QSERVER_JOB_KEY, QSERVER_JOB_BATCH and,
+as JSON for the callback of a batch, QSERVER_JOB_BATCH_RESULT.
 Separate several queues with commas, the most urgent first.
 
   qserver work mail -- ./send-mail

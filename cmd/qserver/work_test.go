@@ -252,7 +252,8 @@ func (w *workTrial) newline() {
 }
 
 func (w *workTrial) variables() {
-	w.startWith("--", "sh", "-c", `echo "<$QSERVER_JOB_FLAGS|$QSERVER_JOB_TRACE|$QSERVER_JOB_GROUP|$QSERVER_JOB_KEY>"`)
+	w.startWith("--", "sh", "-c", `echo "<$QSERVER_JOB_FLAGS|$QSERVER_JOB_TRACE|$QSERVER_JOB_GROUP|$QSERVER_JOB_KEY>"
+		echo "<$QSERVER_JOB_BATCH|$QSERVER_JOB_BATCH_RESULT>"`)
 	producer := memcache.New(w.server.Addr)
 	producer.Timeout = time.Minute
 	defer producer.Close()
@@ -267,6 +268,17 @@ func (w *workTrial) variables() {
 		}
 		w.awaitOutput(want)
 	}
+
+	for _, option := range []string{"/callback=b", "/join=b"} {
+		if err := producer.Set(&memcache.Item{Key: w.queue + option}); err != nil {
+			w.Fatalf("set %s: %v", option, err)
+		}
+	}
+	if err := producer.Delete(w.queue + "/callback=b/close"); err != nil {
+		w.Fatal("close: ", err)
+	}
+	w.awaitOutput("<" + w.queue + ":b|>")
+	w.awaitOutput(`<|{"batch":"` + w.queue + `:b",`)
 }
 
 func (w *workTrial) emptyScript() {

@@ -22,6 +22,9 @@ const (
 	CodeNotFound          = "not_found"
 	CodeConflict          = "conflict"
 	CodeSelectionOutdated = "selection_outdated" // an action's preview or expected count no longer holds
+	CodeBatchExists       = "batch_exists"       // an unfinished batch has the name
+	CodeNoBatch           = "no_batch"           // the batch to join has finished, or was never opened
+	CodeBatchAborted      = "batch_aborted"      // the batch to close was aborted
 	CodeWrongServer       = "wrong_server"       // another server may accept the request
 	CodeRecovering        = "recovering"
 	CodeLeaderChanging    = "leader_changing" // the supposed leader does not lead yet, or no longer does

@@ -16,6 +16,7 @@ type MessageList struct {
 	Class      string `json:"class,omitempty"`
 	Search     string `json:"search,omitempty"`
 	IgnoreCase bool   `json:"ignore_case,omitempty"`
+	Batch      string `json:"batch,omitempty"` // always as an ID
 }
 
 // Count is the number of messages that match a filter.
@@ -37,6 +38,7 @@ type Count struct {
 	Class      string `json:"class,omitempty"` // as in MessageList
 	Search     string `json:"search,omitempty"`
 	IgnoreCase bool   `json:"ignore_case,omitempty"`
+	Batch      string `json:"batch,omitempty"`
 }
 
 // FieldCount is the number of messages in which a search has found its text in one field.

@@ -33,6 +33,10 @@ type Message struct {
 	Body       string    `json:"body,omitempty"`
 	Base64     []byte    `json:"body_base64"`
 
+	Batch       string       `json:"batch,omitempty"`        // of a member, while the batch is unfinished
+	BatchID     uint64       `json:"batch_id,omitempty"`     // of a member, even afterwards
+	BatchResult *BatchStatus `json:"batch_result,omitempty"` // of a callback
+
 	Version string `json:"version,omitempty"` // see NewMessage.Replaces; not in lists
 
 	Queue        string `json:"queue,omitempty"` // in a search of all queues
@@ -71,6 +75,11 @@ type NewMessage struct {
 	GroupLimit json.RawMessage `json:"group_limit,omitempty"` // a number or a string, like a setting
 	Key        *string         `json:"key,omitempty"`
 	Unique     bool            `json:"unique,omitempty"` // if a message has this key, keep it instead of replacing it
+
+	Callback *string `json:"callback,omitempty"` // opens a batch of this name, whose callback the message is
+	Idle     string  `json:"idle,omitempty"`     // with Callback
+	Join     *string `json:"join,omitempty"`     // the reference of a batch
+	Retry    bool    `json:"retry,omitempty"`    // with Join: the message is the next attempt of a running member
 
 	Imported *Imported `json:"imported,omitempty"`
 
@@ -143,6 +152,9 @@ type TakenMessage struct {
 	Size       int    `json:"size"`
 	Body       string `json:"body,omitempty"`
 	Base64     []byte `json:"body_base64"`
+
+	Batch       string       `json:"batch,omitempty"` // as in Message
+	BatchResult *BatchStatus `json:"batch_result,omitempty"`
 }
 
 // ErrorGroup counts the dead letters whose errors are the same apart from numbers, IDs and paths.
@@ -176,6 +188,7 @@ type ActionRequest struct {
 		Text        string  `json:"text,omitempty"`            // a part of the body, the error or the trace
 		FailedUntil int64   `json:"failed_until_ms,omitempty"` // dead letters that died at or before this time
 		Group       *string `json:"group,omitempty"`           // their message group
+		Batch       *string `json:"batch,omitempty"`           // the reference or ID of their batch
 		Class       *string `json:"class,omitempty"`           // their job class, exactly
 		Search      *string `json:"search,omitempty"`          // whole words of the job
 		IgnoreCase  bool    `json:"ignore_case,omitempty"`     // of Search

@@ -2,6 +2,7 @@ package jobcommand
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -98,6 +99,11 @@ func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 	cmd := exec.Command(r.Command[0], r.Command[1:]...)
 	cmd.Stdout = r.Stdout
 
+	var batchResult []byte
+	if job.BatchResult != nil {
+		batchResult, _ = json.Marshal(job.BatchResult) // numbers and strings cannot fail
+	}
+
 	jobVariables := []string{
 		"QSERVER_JOB_QUEUE=" + job.Queue,
 		fmt.Sprint("QSERVER_JOB_ID=", job.ID),
@@ -106,6 +112,8 @@ func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 		"QSERVER_JOB_TRACE=" + escapeNUL(job.Trace),
 		"QSERVER_JOB_GROUP=" + escapeNUL(job.Group),
 		"QSERVER_JOB_KEY=" + escapeNUL(job.Key),
+		"QSERVER_JOB_BATCH=" + escapeNUL(job.Batch),
+		"QSERVER_JOB_BATCH_RESULT=" + string(batchResult),
 	}
 	cmd.Env = slices.Concat(r.Environ, jobVariables)
 	return cmd

@@ -14,11 +14,11 @@ import (
 )
 
 // selectors are the parameters that select queues or messages. A list that ignored one would return the wrong rows.
-var selectors = strings.Fields("error filter group id key prefix queue state")
+var selectors = strings.Fields("batch error filter group id key prefix queue state")
 
 // instructions are the names that say what a write does: as a parameter, a JSON field, a key option or a queue setting.
 var instructions = slices.Concat(selectors, settings.Names(), strings.Fields(`
-	ack address batch body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags ids lease limit
+	ack address body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags ids join lease limit
 	line master missed or paused peek position pri priority queue_escaped rate receipts release requeue selection text to to_escaped trace
 	ttl ttl_ms unique until wait what worker`))
 
@@ -30,9 +30,9 @@ var inputs = map[string]string{
 	"GET /queues":                           "after counted filter limit order prefix sort",
 	"PATCH /queues/{name}/settings":         jsonBody,
 	"POST /queues/{name}/pause":             jsonBody,
-	"GET /queues/{name}/messages":           "after class error failed_until_ms filter group id ignore_case limit search state",
+	"GET /queues/{name}/messages":           "after batch class error failed_until_ms filter group id ignore_case limit search state",
 	"POST /queues/{name}/messages":          jsonBody,
-	"GET /queues/{name}/count":              "class classes error failed_until_ms filter group id ignore_case preview progress search select state",
+	"GET /queues/{name}/count":              "batch class classes error failed_until_ms filter group id ignore_case preview progress search select state",
 	"GET /queues/{name}/backlog":            "state",
 	"GET /queues/{name}/classes":            "after class limit",
 	"GET /queues/{name}/messages/{id}":      "group",
@@ -52,6 +52,12 @@ var inputs = map[string]string{
 	"GET /queues/{name}/history":            "range",
 	"PATCH /patterns/{pattern}/settings":    jsonBody,
 	"POST /patterns/{pattern}/pause":        jsonBody,
+
+	"GET /batches":                              "after callbacks limit",
+	"GET /queues/{name}/batches":                "after callbacks limit",
+	"DELETE /queues/{name}/batches/{batch}":     "id",
+	"POST /queues/{name}/batches/{batch}/close": "id",
+	"POST /queues/{name}/batches/{batch}/abort": "id",
 
 	"GET /settings":           "after limit",
 	"GET /retries":            "after class filter limit",
@@ -281,7 +287,7 @@ func (m Match) couldNarrowList(name string) bool {
 		return false // a list that does not take a state implies it
 	}
 
-	isList := m.takesParameter("filter") || m.listsJobs()
+	isList := m.takesParameter("filter") || m.listsJobs() || strings.HasSuffix(m.Path, "/batches")
 	return isList && slices.Contains(selectors, name)
 }
 

@@ -36,6 +36,7 @@ var Table = []Route{
 	{get, "/retries", Dashboard, 0, Public, ""},
 	{get, "/failures", Dashboard, 0, Public, ""},
 	{get, "/dead", Dashboard, 0, Public, ""},
+	{get, "/batches", Dashboard, 0, Public, ""},
 	{get, "/recurring", Dashboard, 0, Public, ""},
 	{get, "/workers", Dashboard, 0, Public, ""},
 	{get, "/servers", Dashboard, 0, Public, ""},
@@ -95,6 +96,11 @@ var Table = []Route{
 	{get, "/api/v1/queues/{name}/backlog", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/classes", API, access.See, ShowsMessages | Leader, ""},
 	{post, "/api/v1/queues/{name}/actions", API, access.Maintain, Mutates | Leader, "act"},
+	{get, "/api/v1/queues/{name}/batches", API, access.Count, ShowsMessages | Leader, ""},
+	{get, "/api/v1/queues/{name}/batches/{batch}", API, access.Put, ShowsMessages | Leader, ""},
+	{remove, "/api/v1/queues/{name}/batches/{batch}", API, access.Maintain, Mutates | Leader, "batch delete"},
+	{post, "/api/v1/queues/{name}/batches/{batch}/close", API, access.Put, Mutates | Leader, ""},
+	{post, "/api/v1/queues/{name}/batches/{batch}/abort", API, access.Put, Mutates | Leader, "batch abort"},
 	{get, "/api/v1/queues/{name}/history", API, access.Count, Leader, ""},
 	{get, "/api/v1/queues/{name}/times", API, access.Count, Leader, ""},
 	{get, "/api/v1/queues/{name...}", API, access.Count, Leader, ""}, // a name with unescaped slashes
@@ -110,6 +116,7 @@ var Table = []Route{
 	{get, "/api/v1/search", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/classes", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/job-log", API, access.See, ShowsMessages, ""}, // any node asks the others, so it works without a leader
+	{get, "/api/v1/batches", API, access.Count, ShowsMessages | Leader, ""},
 	{get, "/api/v1/actions", API, access.Count, Leader, ""},
 	{get, "/api/v1/actions/{id}", API, access.Count, Leader, ""},
 	{remove, "/api/v1/actions/{id}", API, access.Maintain, Mutates | Leader, "stop"},

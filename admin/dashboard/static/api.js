@@ -55,6 +55,7 @@ export const getNew = (path, query) => get(path, query).catch(e => Promise.rejec
 /** An older leader ignores selectors that it does not know, and would select other messages, so the response must echo them. */
 function checkSelectors(query, answer) {
   if (['class', 'search'].some(selector => query[selector] && !answer[selector])) throw olderServer();
+  if (query.batch && !answer.batch) throw Object.assign(Error(t('b.older')), { status: 400 });
   if (query.ignore_case && !answer.ignore_case) throw Object.assign(Error(t('x.older.case')), { status: 400 });
   return answer;
 }

@@ -7,11 +7,18 @@ import { find, refuseIfReplaced } from './newer.js';
 
 /**
  * @typedef {{id: number, state: string, flags: number, priority: number, due?: string, expires?: string, lease_ms?: number,
- *   trace?: string, group?: string, group_limit?: string, key?: string, version?: string}} Original
+ *   trace?: string, group?: string, group_limit?: string, key?: string, version?: string, batch?: string,
+ *   batch_result?: object}} Original
  * @typedef {'none' | 'free' | 'replace' | 'taken'} KeyUse
  */
 
 const LONGEST_TTL = '36500d';
+
+/**
+ * A copy cannot carry a batch's result. It could join a batch, but that would count the original as removed, and fail.
+ * @type {(m: Original) => boolean}
+ */
+export const canCopy = m => !m.batch && !m.batch_result;
 
 /**
  * Finds out what becomes of the job key. An enqueue with a key replaces the job that has it, which may only be the original.
@@ -45,6 +52,7 @@ function timesOf(m, now, queueHasTTL) {
  * @param {boolean} drops whether the original is to be removed
  */
 export async function planCopy(name, m, body, drops) {
+  if (!canCopy(m)) throw Error(t('b.noedit'));
   if (drops) await refuseIfReplaced(name, m);
 
   const [summary, settings, keyUse] = await Promise.all([get('summary'), get(of(name, '/settings')), keyUseOf(name, m, drops)]);

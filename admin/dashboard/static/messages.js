@@ -11,7 +11,7 @@ import { widenHint, wordSelectors, wordsNotice } from './words.js';
 
 /** @typedef {'ready' | 'reserved' | 'delayed' | 'dead'} State */
 /** @typedef {{name: string, name_escaped: string} & Record<State, number>} Queue */
-/** @typedef {{name: string, show?: State, filter?: string, search?: string, case?: string, class?: string, group?: string, after?: string}} Query */
+/** @typedef {{name: string, show?: State, filter?: string, search?: string, case?: string, class?: string, group?: string, batch?: string, after?: string}} Query */
 /** @typedef {{messages: unknown[], searched: number, unread?: number, next?: string, error?: string, backlog?: Parameters<typeof backlogTable>[0]}} Listing */
 
 /** @type {State[]} */
@@ -21,7 +21,7 @@ const STATES = ['ready', 'reserved', 'delayed', 'dead'];
  * The selectors that are set. filter matches bytes of the body, and search whole words of the job.
  * @type {(query: Query) => Record<string, string | boolean | undefined>}
  */
-const selectorsOf = query => Object.fromEntries(Object.entries({ ...wordSelectors(query), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
+const selectorsOf = query => Object.fromEntries(Object.entries({ ...wordSelectors(query), filter: query.filter, class: query.class, group: query.group, batch: query.batch }).filter(([, value]) => value));
 
 /**
  * Whether the user has narrowed the page by a selector, or by the tab of another state.
@@ -72,7 +72,7 @@ function actions(queue, list, query, part, ids, kind) {
     queue: queue.name,
     state,
     all: queue[state],
-    filter: [query.group && [t('g.group'), query.group], ...described].filter(Boolean),
+    filter: [query.group && [t('g.group'), query.group], query.batch && [t('b.batch'), query.batch], ...described].filter(Boolean),
     searches: !!others.search,
     chosenFrom: ids && list,
     send: ids ? byID(ids, query.group) : Object.keys(selectors).length ? { filter: { text, ...others } } : undefined,
@@ -96,7 +96,7 @@ export function messageSection(queue, list, query) {
   const state = query.show || 'ready',
     matching = { state, ...selectorsOf(query) },
     [selected] = Object.values(selectorsOf(query)),
-    scans = query.filter || query.search || query.class;
+    scans = query.filter || query.search || query.class || query.batch;
   const tabs = STATES.map(s =>
     h('a', { id: `s-${s}`, href: link(null, { show: s === 'ready' ? null : s, after: null }), 'aria-current': s === state ? 'true' : null }, t(`st.${s}`), ' ', !selected && h('b', num(queue[s]))),
   );
@@ -123,6 +123,7 @@ export function messageSection(queue, list, query) {
       query.filter ? search(t('q.search')) : search(t('find.field'), 'search'),
     ),
     query.group && h('p.under.name', h('b', t('g.only', query)), ' ', h('a', { id: 'ungroup', href: link(null, { group: null, after: null }) }, t('g.all'))),
+    query.batch && h('p.under.name', h('b', t('b.only', query)), ' ', a(null, { batch: null, after: null }, t('g.all'))),
     classNotice(query.class),
     searchNotice(query),
     'search' in matching && !list.error && unreadNotice(list.unread),

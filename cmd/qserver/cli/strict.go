@@ -14,7 +14,8 @@ import (
 // strictCommands can delete or move jobs, or change the servers or users. They treat each flag with a value as a
 // selector, unless it is one of plainOptions.
 var strictCommands = strings.Fields(`
-	apply cancel cluster cron follow import move passwd promote purge redrive rejoin repair retries set take work`)
+	apply batches cancel cluster cron follow import move passwd promote purge redrive rejoin repair retries set take
+	work`)
 
 // plainOptions select neither jobs nor a server. Their last value applies, so that a user can override a wrapper
 // script's default.
@@ -77,6 +78,9 @@ func onlyLists(flags *flag.FlagSet, operands []string) bool {
 	switch flags.Name() {
 	case "cluster", "cron": // every action of cron except list has an operand
 		return len(operands) == 0
+	case "batches":
+		changesBatch := isOn("close") || isOn("abort") || isOn("delete")
+		return !changesBatch && !slices.Contains(operands, "")
 	case "set":
 		return len(operands) <= 1
 	case "retries":

@@ -32,7 +32,7 @@ const selectionHelp = `  -error TEXT      only dead letters with this complete e
                    use -filter to match part of an error
 ` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
-  -id ID,ID…       only these messages
+` + batchHelp + `  -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
 `
 
@@ -53,6 +53,7 @@ func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
 		return nil
 	})
 
+	b.registerBatchFlag(flags)
 	flags.Func("group", "", nameFlag(&b.Filter.Group))
 	flags.Func("id", "", messageIDsFlag(&b.IDs))
 	flags.Func("rate", "", value.Rate(&b.Rate))
@@ -93,6 +94,9 @@ func (b *bulkRequest) describeCount(queue string, count int64) string {
 	text := fmt.Sprintf("%d %s %s", count, b.State, noun) + ofClassText(b.Filter.Class)
 	if b.Filter.Group != nil {
 		text += " of group " + cli.Quoted(*b.Filter.Group)
+	}
+	if b.Filter.Batch != nil {
+		text += " of batch " + cli.Quoted(*b.Filter.Batch)
 	}
 	return text + " in " + cli.Quoted(queue)
 }

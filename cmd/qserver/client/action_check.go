@@ -97,11 +97,15 @@ func (b *bulkRequest) checkDestination(sourceQueue string) error {
 	return nil
 }
 
-// checkOptions returns a usage error if -id is combined with -error or -filter, or if -rate is out of range.
+// checkOptions returns a usage error if -id is combined with a filter, or if -rate is out of range.
 func (b *bulkRequest) checkOptions() error {
 	hasFilter := b.Filter.Error != nil || b.Filter.Text != ""
 	if b.IDs != nil && hasFilter {
 		return cli.UsageError("-id cannot be combined with -error or -filter: omit one of them")
+	}
+
+	if b.IDs != nil && b.Filter.Batch != nil {
+		return cli.UsageError("-id cannot be combined with -batch: omit one of them")
 	}
 
 	rateOutOfRange := b.Rate < 0.001 || b.Rate > 1e6

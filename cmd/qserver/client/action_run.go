@@ -106,6 +106,9 @@ func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	if err := checkGroupFilter(ctx, c.server, request.Filter.Group); err != nil {
 		return err
 	}
+	if err := request.resolveBatchFilter(ctx, c.server, c.queue, c.commentary()); err != nil {
+		return err
+	}
 	if err := request.resolveErrorFilter(ctx, c.server, c.queue); err != nil {
 		return err
 	}

@@ -44,7 +44,9 @@ func requestCount(
 	}
 
 	// The response repeats the filters that were applied. An older server ignores those that it does not know.
-	applied := apitypes.MessageList{Class: count.Class, Search: count.Search, IgnoreCase: count.IgnoreCase}
+	applied := apitypes.MessageList{
+		Class: count.Class, Search: count.Search, IgnoreCase: count.IgnoreCase, Batch: count.Batch,
+	}
 	return count, checkApplied(query, applied)
 }
 

@@ -30,7 +30,7 @@ Use qserver redrive QUEUE to retry them.
   -messages        print messages instead of error classes
   -error TEXT      only messages with this complete error, as sent by the worker or as listed
 ` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
-  -id ID,ID…       only these messages
+` + batchHelp + `  -id ID,ID…       only these messages
   -n NUMBER        maximum number of errors or messages; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1; messages are printed one per line
 `,
@@ -49,6 +49,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		selected.Filter.Error = &text
 		return nil
 	})
+	selected.registerBatchFlag(flags)
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 	flags.Func("id", "", messageIDsFlag(&selected.IDs))
 	limit := 0
@@ -63,7 +64,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if *listMessages || selected.hasPerMessageFilter() {
 		if len(operands) != 1 {
 			return cli.UsageError(
-				"dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
+				"dead: expected one QUEUE with -messages, -error, -search, -group, -batch or -id (qserver dead -help)")
 		}
 		return selected.listDeadMessages(ctx, server, operands[0], limit, *asJSON, stdout, stderr)
 	}

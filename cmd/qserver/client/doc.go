@@ -14,7 +14,7 @@ func Commands() []cli.Command {
 	return cli.Escaping(
 		topCommand(), statusCommand(), queuesCommand(), queueCommand(),
 		classesCommand(), historyCommand(), workersCommand(), auditCommand(), loginsCommand(),
-		peekCommand(), putCommand(), takeCommand(),
+		peekCommand(), putCommand(), takeCommand(), batchesCommand(),
 		retriesCommand(), failuresCommand(), deadCommand(),
 		redriveCommand(), moveCommand(), cancelCommand(), purgeCommand(),
 		pauseCommand(), resumeCommand(), setCommand(), applyCommand(), cronCommand(), markCommand(),

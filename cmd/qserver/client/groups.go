@@ -105,7 +105,7 @@ func groupStateText(group *apitypes.MessageGroup) string {
 // nothing for other actions.
 func (b *bulkRequest) warnOfDelayed(ctx context.Context, server *remote.Server, queue string, stderr io.Writer) error {
 	movesReady := b.Do == "move" && b.State == "ready"
-	hasOtherFilter := b.Filter.Text != "" || b.IDs != nil || b.hasJobFilter()
+	hasOtherFilter := b.Filter.Text != "" || b.IDs != nil || b.hasJobFilter() || b.Filter.Batch != nil
 	selectsWholeGroup := b.Filter.Group != nil && !hasOtherFilter
 	if !movesReady || !selectsWholeGroup {
 		return nil

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -78,6 +79,7 @@ func (c *bulkCommand) hintRemainingMatches(ctx context.Context, request *bulkReq
 		c.hintMatchesInState(ctx, request, state)
 	}
 	request.hintRecurringMatches(ctx, c.server, c.stderr)
+	request.hintCallbackMatches(ctx, c.server, c.stderr)
 
 	if deleted > 0 {
 		fmt.Fprintln(c.commentary(), "the text may remain in other queues, in logs and on disk; see docs/erasure.md")
@@ -143,5 +145,32 @@ func (b *bulkRequest) hintRecurringMatches(ctx context.Context, server *remote.S
 			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n",
 				cli.Quoted(schedule.Name))
 		}
+	}
+}
+
+// hintCallbackMatches names the batches, of any queue, whose callbacks would enqueue the text of -search again.
+func (b *bulkRequest) hintCallbackMatches(ctx context.Context, server *remote.Server, stderr io.Writer) {
+	search := b.search()
+	err := server.Pages(ctx, batchesPath+"?callbacks=true", "batches", func(rows []json.RawMessage) error {
+		page, err := remote.Decode[apitypes.Batch](rows)
+		for _, batch := range page {
+			if batch.Callback == nil {
+				continue // the user may not see its queue
+			}
+
+			result := search.Check(batch.Callback.Base64, batch.Callback.Flags)
+			if result.Matched {
+				fmt.Fprintf(stderr, "the text remains in the callback of batch %s: qserver batches -delete -- %s %s\n",
+					cli.Quoted(batch.Batch), shell.Quote(batch.Queue), shell.Quote(batch.Name))
+			} else if result.Unread {
+				fmt.Fprintf(stderr, "the text may remain in the callback of batch %s, which the search could not read\n",
+					cli.Quoted(batch.Batch))
+			}
+		}
+		return err
+	})
+
+	if err != nil && !remote.RefusedAs(err, apitypes.CodeUnsupported) { // an older server has no batches
+		fmt.Fprintf(stderr, "cannot search the callbacks of batches: %s\n", cli.Printable(err.Error()))
 	}
 }

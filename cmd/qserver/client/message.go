@@ -136,6 +136,7 @@ func writeMessage(w io.Writer, msg *apitypes.Message) error {
 	row := func(name, value string) { fmt.Fprintf(&attributes, "%-12s%s\n", name, value) }
 
 	writeIdentityRows(msg, row)
+	writeBatchRows(msg, row)
 	writeDeliveryRows(msg, row)
 
 	body, size := describeBody(msg)

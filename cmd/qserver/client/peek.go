@@ -33,7 +33,7 @@ func peekCommand() cli.Command {
                    select messages in this state (ready)
 ` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
-  -key KEY         instead of ID: the newest live message with this job key
+` + batchHelp + `  -key KEY         instead of ID: the newest live message with this job key
   -n NUMBER        maximum number of messages per state; 0 for all (10)
   -raw             print only the exact body; without ID, use the first match
 ` + serverHelp + `  -json            print JSON, one message per line, as in /api/v1
@@ -74,6 +74,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if err := command.checkSelectors(ctx, hasKey, hasID); err != nil {
 		return err
 	}
+	if err := command.selected.resolveBatchFilter(ctx, command.server, command.queue, io.Discard); err != nil {
+		return err
+	}
 
 	switch {
 	case hasKey:
@@ -92,6 +95,9 @@ func (p *peeker) checkSelectors(ctx context.Context, hasKey, hasID bool) error {
 	selectsOneMessage := hasKey || hasID
 	if selectsOneMessage && p.selected.hasJobFilter() {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
+	}
+	if selectsOneMessage && p.selected.Filter.Batch != nil {
+		return cli.UsageError("peek: -batch cannot be combined with ID or -key")
 	}
 
 	// An older server would silently ignore -group.
@@ -125,6 +131,7 @@ func (p *peeker) registerFlags(flags *flag.FlagSet) {
 	flags.StringVar(&p.selected.Filter.Text, "filter", "", "")
 	p.selected.registerJobFlags(flags)
 	p.selected.registerIgnoreCaseFlag(flags)
+	p.selected.registerBatchFlag(flags)
 	flags.Func("group", "", nameFlag(&p.selected.Filter.Group))
 	flags.Func("n", "", cli.Number(&p.limit, 0))
 }
@@ -197,7 +204,7 @@ func (p *peeker) printMatches(ctx context.Context) error {
 
 	// qserver purge takes the same filters, but also deletes delayed messages. Warn a user who may take this list for
 	// its preview.
-	selectsLikePurge := p.selected.hasJobFilter() || p.selected.Filter.Group != nil
+	selectsLikePurge := p.selected.hasJobFilter() || p.selected.Filter.Group != nil || p.selected.Filter.Batch != nil
 	if selectsLikePurge && !p.stateGiven {
 		fmt.Fprintln(p.stderr, "only ready messages are listed; "+
 			"add -state all for the others, or preview a purge with qserver purge -dry-run")

@@ -23,12 +23,13 @@ qserver redrive QUEUE -delete.
   qserver purge mail -group tenant42
   qserver purge mail -search ann@example.com -dry-run
 
-With -class, -search or -group, only ready and delayed messages are deleted: running jobs continue.
+With -class, -search, -group or -batch, only ready and delayed messages are deleted: running jobs
+continue.
 
 QUEUE is one existing queue, not a list or a pattern.
 
 ` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
-  -yes             skip confirmation
+` + batchHelp + `  -yes             skip confirmation
 ` + dryRunHelp + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: purge,
@@ -42,6 +43,7 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	var selected bulkRequest
 	selected.registerJobFlags(flags)
 	selected.registerIgnoreCaseFlag(flags)
+	selected.registerBatchFlag(flags)
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 
 	operands, err := bulk.parse(flags, args, "QUEUE")
@@ -50,16 +52,17 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	}
 
 	bulk.queue = operands[0]
-	if selected.Filter.Group != nil || selected.hasJobFilter() {
+	if selected.Filter.Group != nil || selected.Filter.Batch != nil || selected.hasJobFilter() {
 		return bulk.purgeSelected(ctx, selected)
 	}
 	return bulk.run(ctx, &bulkRequest{Do: "purge"})
 }
 
-// purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
-// server is too old to select both states at once, it runs one action for each.
+// purgeSelected deletes the ready and delayed messages that match a filter. If the server is too old to select
+// both states at once, it runs one action for each.
 func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
-	err := c.run(ctx, &bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter})
+	request := bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter}
+	err := c.run(ctx, &request)
 	if lacksOption(err) {
 		return c.purgeEachState(ctx, selected)
 	}
@@ -69,7 +72,7 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) e
 
 	// Report what the purge has left. For a search, run has already done so.
 	if !c.dryRun && selected.Filter.Search == nil {
-		c.hintUnpurged(ctx, selected)
+		c.hintUnpurged(ctx, request)
 	}
 	return nil
 }
@@ -95,7 +98,7 @@ func (c *bulkCommand) purgeEachState(ctx context.Context, selected bulkRequest) 
 // hintUnpurged prints how many live messages still match after a purge, if any do.
 func (c *bulkCommand) hintUnpurged(ctx context.Context, selected bulkRequest) {
 	noun := "group"
-	if selected.hasJobFilter() {
+	if selected.hasJobFilter() || selected.Filter.Batch != nil {
 		noun = "selection"
 	}
 

@@ -38,7 +38,7 @@ In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
   qserver put mail -follow-up -dedup "welcome-$QSERVER_JOB_ID" ann@example.com
 
   -follow-up       use the hosts, login, CA and prefix of QSERVER_URL instead of the HTTP port;
-                   cannot be combined with -lease, -flags or the flags that select a server
+                   cannot be combined with -lease, -flags, -callback or flags that select a server
   -lines           enqueue each line of standard input, without its LF or CRLF; strips a byte
                    order mark and converts UTF-16 to UTF-8; refuses CR-only line ends and a
                    pretty-printed JSON array
@@ -55,6 +55,10 @@ In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
                    how many of the group's messages may be reserved at once
   -key KEY         job key: replace the waiting message that has it, if any
   -unique          with -key: enqueue nothing while a waiting or running message has the key
+  -callback NAME   open a batch, and enqueue this message when it finishes; see qserver help batches
+  -idle DURATION   with -callback: abort the open batch if no job joins it for this long (1h)
+  -join QUEUE:NAME
+                   add the message to this batch, whose callback goes to QUEUE
   -flags NUMBER    memcached client flags, which describe the body's encoding
 ` + serverHelp + `  -json            print JSON: {"ids": [17]}; with -lines, one object per batch
 `,
@@ -151,7 +155,7 @@ type httpTarget struct {
 
 func (t httpTarget) enqueue(ctx context.Context, message newMessage) (enqueued putResult, err error) {
 	err = t.server.Send(ctx, http.MethodPost, queuePath(t.queue, "messages"), message, &enqueued)
-	return enqueued, err
+	return enqueued, explainNoBatchFields(err)
 }
 
 func (t httpTarget) enqueueBatch(ctx context.Context, batch []byte) (enqueued apitypes.Enqueued, err error) {
@@ -159,7 +163,15 @@ func (t httpTarget) enqueueBatch(ctx context.Context, batch []byte) (enqueued ap
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
 		enqueued.IDs = refused.IDs // the lines before the refused one were stored
 	}
-	return enqueued, err
+	return enqueued, explainNoBatchFields(err)
+}
+
+// explainNoBatchFields rewords an older server's refusal of -callback or -join, and returns any other error as it is.
+func explainNoBatchFields(err error) error {
+	if lacksOption(err) {
+		return errNoBatches
+	}
+	return err
 }
 
 // postLines sends NDJSON to the server, and decodes the response into answer.
@@ -191,6 +203,14 @@ func checkPutFlags(message *newMessage, lines, hasBody bool) error {
 		return cli.UsageError("put: -key with -lines would keep only one line")
 	case message.Unique && message.Key == nil:
 		return cli.UsageError("put: -unique needs -key")
+	case lines && message.Callback != nil:
+		return cli.UsageError("put: a batch has one callback; use -lines with -join to add its members")
+	case message.Callback != nil && message.Join != nil:
+		return cli.UsageError("put: give -callback or -join, not both")
+	case message.Idle != "" && message.Callback == nil:
+		return cli.UsageError("put: -idle needs -callback")
+	case message.Join != nil && message.Key != nil && !message.Unique:
+		return cli.UsageError("put: -join with -key needs -unique, because a member cannot replace a job")
 	}
 	return nil
 }
@@ -227,6 +247,10 @@ func (m *newMessage) describeOutcome(queue string, response putResult) string {
 	enqueued := len(response.IDs) == 1 && response.IDs[0] != 0
 
 	switch {
+	case m.Callback != nil && m.Dedup != "":
+		return "batch " + cli.Quoted(queue+":"+*m.Callback) + " opened, now or earlier with this -dedup ID"
+	case m.Callback != nil:
+		return "batch " + cli.Quoted(queue+":"+*m.Callback) + " opened"
 	case enqueued:
 		return fmt.Sprintf("message %d enqueued in %s", response.IDs[0], name)
 	case response.storedWithoutID && m.Dedup != "":

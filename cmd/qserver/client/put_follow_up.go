@@ -32,7 +32,7 @@ func newFollowUpTarget(flags *flag.FlagSet, environ []string, queue string) (tar
 			return target, cli.UsageError("put: give -follow-up or -%s, not both: QSERVER_URL selects the server", name)
 		}
 	}
-	for _, name := range []string{"lease", "flags"} {
+	for _, name := range []string{"lease", "flags", "callback"} {
 		if isFlagSet(flags, name) {
 			return target, cli.UsageError("put: -follow-up cannot set -%s; omit it, or use -admin instead", name)
 		}
@@ -119,6 +119,12 @@ func (m *newMessage) forClient(queue string) qserver.Message {
 	}
 	if m.Key != nil {
 		converted.Key = *m.Key
+	}
+	if m.Join != nil {
+		converted.Batch = *m.Join
+		if !strings.Contains(*m.Join, ":") {
+			converted.Batch = queue + ":" + *m.Join
+		}
 	}
 	return converted
 }

@@ -17,6 +17,7 @@ import (
 const (
 	maxDelayOrTTL = 100 * 365 * 24 * time.Hour
 	maxLease      = 30 * 24 * time.Hour
+	maxIdle       = 30 * 24 * time.Hour
 	maxDedupBytes = 8 << 10
 )
 
@@ -36,6 +37,16 @@ func (m *newMessage) registerFlags(flags *flag.FlagSet) {
 	flags.Func("delay", "", optionalDuration(&m.Delay, 0, maxDelayOrTTL))
 	flags.Func("ttl", "", optionalDuration(&m.TTL, time.Millisecond, maxDelayOrTTL))
 	flags.Func("lease", "", optionalDuration(&m.Lease, time.Second, maxLease))
+
+	flags.Func("callback", "", nameFlag(&m.Callback))
+	flags.Func("idle", "", optionalDuration(&m.Idle, time.Second, maxIdle))
+	flags.Func("join", "", func(text string) error {
+		m.Join = &text
+		if text == "" || !utf8.ValidString(text) {
+			return errors.New("expected a batch as QUEUE:NAME, in UTF-8")
+		}
+		return nil
+	})
 
 	flags.Func("trace", "", boundedText(&m.Trace, queue.MaxTrace))
 	flags.Func("dedup", "", boundedText(&m.Dedup, maxDedupBytes))

@@ -33,7 +33,7 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
                    a listed [CLASS] before it also selects that job class
 ` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
-  -id ID,ID…       only these messages
+` + batchHelp + `  -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
   -n NUMBER        maximum number of errors or messages to list; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1; messages are printed one per line

@@ -84,7 +84,7 @@ func (b *bulkRequest) hasPerMessageFilter() bool {
 	searches := filter.Search != nil || filter.IgnoreCase
 	byContent := filter.Error != nil || filter.Text != ""
 	byGroupOrID := filter.Group != nil || b.IDs != nil
-	return searches || byContent || byGroupOrID
+	return searches || byContent || byGroupOrID || filter.Batch != nil
 }
 
 // query returns the selectors of b as the URL parameters of a list or count request.
@@ -93,6 +93,7 @@ func (b *bulkRequest) query() url.Values {
 	filters := map[string]*string{
 		"error":  b.Filter.Error,
 		"group":  b.Filter.Group,
+		"batch":  b.Filter.Batch,
 		"class":  b.Filter.Class,
 		"search": b.Filter.Search,
 	}
@@ -147,9 +148,9 @@ func getAndCheckFilters(ctx context.Context, server *remote.Server, uri string, 
 	return json.Unmarshal(response, result)
 }
 
-// checkApplied returns an error if the server has ignored the class, search or ignore_case parameter of query, as an
-// older one does. A server that applies them echoes them in its response. Check every response, because the leader can
-// change between two requests.
+// checkApplied returns an error if the server has ignored the batch, class, search or ignore_case parameter of query,
+// as an older one does. A server that applies them echoes them in its response. Check every response, because the
+// leader can change between two requests.
 func checkApplied(query url.Values, echo apitypes.MessageList) error {
 	classIgnored := query.Has("class") && echo.Class == ""
 	searchIgnored := query.Has("search") && echo.Search == ""
@@ -157,6 +158,9 @@ func checkApplied(query url.Values, echo apitypes.MessageList) error {
 		return errOlderServer
 	}
 
+	if query.Has("batch") && echo.Batch == "" {
+		return errNoBatches
+	}
 	if query.Has("ignore_case") && !echo.IgnoreCase {
 		return tooOldError("search with -ignore-case")
 	}
@@ -282,6 +286,9 @@ func (b *bulkRequest) writeSelected(
 
 	// If -error was pasted from a listing, convert it to the text that the server stores.
 	if err := b.resolveErrorFilter(ctx, server, queue); err != nil {
+		return 0, err
+	}
+	if err := b.resolveBatchFilter(ctx, server, queue, io.Discard); err != nil {
 		return 0, err
 	}
 

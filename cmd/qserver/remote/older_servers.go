@@ -24,6 +24,8 @@ func inferCode(status int, body apitypes.Error) string {
 			return apitypes.CodeSelectionOutdated
 		case begins("unknown state"), begins("query parameter") && strings.Contains(body.Error, "would be ignored"):
 			return apitypes.CodeUnsupported // a later release has added it
+		case strings.Contains(body.Error, `unknown field "callback"`), strings.Contains(body.Error, `unknown field "join"`):
+			return apitypes.CodeUnsupported
 		}
 	case http.StatusNotFound:
 		if begins("no such endpoint") || begins("no such address") {

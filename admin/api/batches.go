@@ -1,0 +1,214 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"qserver/access"
+	"qserver/internal/apitypes"
+	"qserver/storage"
+)
+
+// batchStore is a Store that has batches.
+type batchStore interface {
+	Batches() iter.Seq[storage.BatchInfo]
+	BatchID(name storage.BatchName) (uint64, bool)
+	BatchNameOf(id uint64) (storage.BatchName, bool)
+}
+
+var _ batchStore = (*storage.Store)(nil)
+
+var errNoBatchStore = badRequest{errors.New("this store does not support batches")}
+
+// batchNotFound returns the error for a batch that is not among the unfinished ones.
+func batchNotFound(name storage.BatchName) error {
+	return notFound{fmt.Errorf("there is no batch %q: it has finished, or was never opened", name.String())}
+}
+
+// batchStatusToJSON converts the counts of a batch. It returns nil for nil.
+func batchStatusToJSON(status *storage.BatchStatus) *apitypes.BatchStatus {
+	if status == nil {
+		return nil
+	}
+
+	return &apitypes.BatchStatus{
+		Batch:     batchReference(status.BatchName),
+		ID:        status.ID,
+		State:     status.State.String(),
+		Total:     status.Total,
+		Pending:   status.Pending,
+		Done:      status.Done,
+		Dead:      status.Dead,
+		Removed:   status.Removed,
+		Succeeded: status.Succeeded(),
+		OpenedMS:  status.Opened,
+	}
+}
+
+// batchReference formats name as QUEUE:NAME, or returns "" if it is zero.
+func batchReference(name storage.BatchName) string {
+	if name.Name == "" {
+		return ""
+	}
+	return validUTF8(name.String())
+}
+
+// batchToJSON converts an unfinished batch, without its callback.
+func (r *request) batchToJSON(info *storage.BatchInfo) apitypes.Batch {
+	return apitypes.Batch{
+		BatchStatus:  *batchStatusToJSON(&info.BatchStatus),
+		Name:         info.Name,
+		Queue:        validUTF8(info.Queue),
+		QueueEscaped: escapeName(info.Queue),
+		AgeMS:        max(0, r.handler.now().UnixMilli()-info.Opened),
+		AbortsInMS:   info.AbortsIn.Milliseconds(),
+		PendingIn:    r.pendingToJSON(info.PendingIn),
+		Refusal:      validUTF8(info.Refusal),
+	}
+}
+
+// pendingToJSON lists the queues with the most pending members, among those that the sender may list.
+func (r *request) pendingToJSON(counts map[string]int64) (list []apitypes.PendingMembers) {
+	const maxQueues = 10
+	mostFirst := func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) }
+
+	for _, queue := range slices.SortedFunc(maps.Keys(counts), mostFirst) {
+		if len(list) < maxQueues && r.mayListQueue(queue) {
+			list = append(list, apitypes.PendingMembers{
+				Queue: validUTF8(queue), QueueEscaped: escapeName(queue), Count: counts[queue],
+			})
+		}
+	}
+	return list
+}
+
+// listBatches responds with a page of the unfinished batches, oldest first. If the path names a queue, which need not
+// exist, it lists only those whose callbacks go there.
+func listBatches(r *request) error {
+	store, ok := r.store.(batchStore)
+	if !ok {
+		return errNoBatchStore
+	}
+	query, limit, err := r.beginList()
+	if err != nil {
+		return err
+	}
+	after, err := strconv.ParseUint(cmp.Or(query.Get("after"), "0"), 10, 64)
+	if err != nil {
+		return storage.ErrBadPage
+	}
+
+	var page []apitypes.Batch
+	nextURL := ""
+	err = r.runThrottled(r.handler.scanThrottle, func() error {
+		for info := range store.Batches() {
+			inScope := r.scope.Name == "" || r.scope.Name == info.Queue
+			if info.ID <= after || !inScope || !r.mayListQueue(info.Queue) {
+				continue
+			}
+			if len(page) == limit {
+				nextURL = r.nextPageURL(query, strconv.FormatUint(page[limit-1].ID, 10))
+				break
+			}
+
+			row := r.batchToJSON(&info)
+			if query.Get("callbacks") == "true" && r.user.Rights.May(access.See, info.Queue) {
+				row.Callback = &apitypes.Callback{Base64: nonNil(info.Body), Flags: info.Flags}
+			}
+			page = append(page, row)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	writeList(r.w, "batches", page, rowAsIs, nextURL)
+	return nil
+}
+
+// showBatch responds with the batch named in the path.
+func showBatch(r *request) error {
+	return r.withBatch(func(_ *storage.Session, info *storage.BatchInfo) (any, error) {
+		return r.batchToJSON(info), nil
+	})
+}
+
+// closeBatch says that all members have joined. Like an enqueue, that is routine unless it comes from a browser.
+func closeBatch(r *request) error {
+	if r.fromBrowser() {
+		r.auditEntry.Do = "batch close"
+	}
+	return r.changeBatch((*storage.Session).CloseBatch)
+}
+
+func abortBatch(r *request) error  { return r.changeBatch((*storage.Session).AbortBatch) }
+func deleteBatch(r *request) error { return r.changeBatch((*storage.Session).DeleteBatch) }
+
+// changeBatch applies change to the batch named in the path, and responds with its ID.
+func (r *request) changeBatch(change func(*storage.Session, storage.BatchName) error) error {
+	r.auditEntry.Text = validUTF8(r.id)
+	if err := r.store.Writable(); errors.Is(err, storage.ErrReadOnly) {
+		return err // a slave may not have received the batch yet
+	}
+
+	return r.withBatch(func(session *storage.Session, info *storage.BatchInfo) (any, error) {
+		// A name can be reused while an operator reads a confirmation.
+		if id := optionalParameter(r.URL.Query(), "id"); id != nil && *id != strconv.FormatUint(info.ID, 10) {
+			return nil, conflict{fmt.Errorf("the batch with this name now has the ID %d, not %q", info.ID, *id)}
+		}
+
+		r.auditEntry.Text += fmt.Sprintf(" (ID %d), %d of %d pending", info.ID, info.Pending, info.Total)
+		return map[string]uint64{"id": info.ID}, change(session, info.BatchName)
+	})
+}
+
+// withBatch calls do in a new session for the batch named in the path, commits, and responds with do's result as JSON.
+func (r *request) withBatch(do func(*storage.Session, *storage.BatchInfo) (any, error)) error {
+	name, err := r.ownBatchName(r.id)
+	if err != nil {
+		return err
+	}
+
+	session := r.store.NewSession()
+	defer session.Close()
+
+	var response any
+	info, err := session.Batch(name)
+	if err == nil {
+		response, err = do(session, &info)
+	}
+
+	// A refusal, too, may rest on changes that are not durable yet.
+	if err := session.Commit(); err != nil {
+		return err
+	}
+	if errors.Is(err, storage.ErrNotFound) {
+		return batchNotFound(name)
+	}
+	if err != nil {
+		return err
+	}
+
+	WriteJSON(r.w, http.StatusOK, response)
+	return nil
+}
+
+// ownBatchName validates the name of a batch whose callback goes to the queue in the path. It refuses a reference,
+// because the sender's permission has been checked only for that queue.
+func (r *request) ownBatchName(text string) (storage.BatchName, error) {
+	name, err := storage.ParseBatchName(text, r.scope.Name)
+	if err != nil {
+		return name, badRequest{err}
+	}
+	if name.Name != text {
+		return name, badRequest{fmt.Errorf("the batch name %q has a colon: give the name without its queue", text)}
+	}
+	return name, nil
+}

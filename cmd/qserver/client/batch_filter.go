@@ -1,0 +1,55 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+)
+
+// batchHelp explains the flag of bulkRequest.registerBatchFlag.
+const batchHelp = `  -batch BATCH     only members of this batch: QUEUE:NAME while it is unfinished, or its ID
+`
+
+func (b *bulkRequest) registerBatchFlag(flags *flag.FlagSet) {
+	flags.Func("batch", "", func(text string) error {
+		b.Filter.Batch = &text
+
+		// A name without its queue could be mistaken for an ID.
+		id, _ := strconv.ParseUint(text, 10, 64)
+		if id == 0 && !strings.Contains(text, ":") {
+			return errors.New("expected QUEUE:NAME or the ID of a batch, as qserver batches lists them")
+		}
+		return nil
+	})
+}
+
+// resolveBatchFilter replaces the reference of -batch with the batch's ID, and says so on notes. All requests of the
+// command then select the same batch, even if it finishes or its name is reused. It fails if the server is too old.
+func (b *bulkRequest) resolveBatchFilter(
+	ctx context.Context, server *remote.Server, queue string, notes io.Writer,
+) error {
+	if b.Filter.Batch == nil {
+		return nil
+	}
+
+	var echo apitypes.MessageList
+	query := url.Values{"batch": {*b.Filter.Batch}, "limit": {"1"}, "state": {"reserved"}} // the cheapest state
+	if err := getAndCheckFilters(ctx, server, withQuery(queuePath(queue, "messages"), query), query, &echo); err != nil {
+		return err
+	}
+
+	if echo.Batch != *b.Filter.Batch {
+		fmt.Fprintf(notes, "%s is batch %s\n", cli.Quoted(*b.Filter.Batch), cli.Printable(echo.Batch))
+	}
+	b.Filter.Batch = &echo.Batch
+	return nil
+}

@@ -1,0 +1,45 @@
+//go:build e2e
+
+package dashboard
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestDashboardBatches closes a batch whose queue does not exist yet, deletes its member, and reads the result.
+func TestDashboardBatches(t *testing.T) {
+	t.Parallel()
+	s := startFollower(t)
+	s.API(t, "POST queues/reports/messages", map[string]any{"body": "finish", "callback": "<b>7&"})
+	s.API(t, "POST queues/rows/messages", map[string]any{"body": "member", "join": "reports:<b>7&"})
+	s.API(t, "POST queues/rows/messages", map[string]any{"body": "bystander"})
+
+	b := openBrowser(t, s)
+	b.open("message?name=rows&id=1")
+	b.reads("reports:<b>7&")
+	b.reads("cannot be edited")
+
+	b.open("batches")
+	b.reads("0 of 1 done")
+	b.reads("1 member in rows")
+	for _, fault := range b.faults() {
+		t.Error(fault)
+	}
+	b.click("Close…")
+	b.click("Close")
+	b.click("Done")
+	b.reads("closed")
+
+	b.click("rows")
+	b.reads("Only members of batch")
+	if page := b.text("main"); strings.Contains(page, "bystander") || strings.Contains(page, "Purge") {
+		t.Errorf("the members' page has a job outside the batch, or offers a whole purge: %s", page)
+	}
+
+	s.API(t, "POST queues/rows/actions", map[string]any{"do": "delete", "state": "ready", "ids": []int{1}})
+	s.API(t, "POST queues/reports/take", map[string]any{"wait": "30s", "lease": "1h"})
+	b.open("message?name=reports&id=3")
+	b.reads("0 of 1 done, 0 dead, 1 removed")
+	b.reads("cannot be edited")
+}
