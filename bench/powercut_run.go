@@ -17,9 +17,9 @@ import (
 )
 
 // The goroutine of cutCase.cut owns the powerCutRun; disksMu guards r.disks only while the nodes start.
-// The goroutines in r.clients share r.tally, which does its own locking. r.order, r.expectedKeys and r.groupCounts have
-// no lock: each field of them has one writer among the clients, and the owner uses them only after kill has waited for
-// the clients.
+// The goroutines in r.clients share r.tally, which does its own locking. r.order, r.expectedKeys, r.groupCounts and
+// r.batches have no lock: each field of them has one writer among the clients, and the owner uses them only after kill
+// has waited for the clients.
 
 const (
 	cutQueue           = "jobs"
@@ -42,6 +42,7 @@ type powerCutRun struct {
 	order        tally.Order
 	expectedKeys [numJobKeys]tally.Key
 	groupCounts  groupCounts
+	batches      cutBatches // nil if the load has none
 
 	disksMu sync.Mutex // the nodes of a cluster start concurrently
 	disks   []*loopfs.Disk
@@ -67,6 +68,9 @@ func (c *cutCase) cut(ctx context.Context, e *env, random *rand.Rand) (err error
 		random:    rand.New(rand.NewPCG(seed, 0)),
 		stopLoad:  func() {},
 		hasGroups: c.hasGroups(),
+	}
+	if c.hasGroups() && fsyncs(c.target) {
+		trial.batches = make(cutBatches)
 	}
 
 	maxLoadDuration := e.window
@@ -268,6 +272,9 @@ func (r *powerCutRun) startLoad(ctx context.Context) {
 		repeat(r.members[1%len(r.members)], r.orderedProducer())
 		repeat(r.members[2%len(r.members)], r.keyProducer())
 	}
+	if r.batches != nil {
+		repeat(r.members[0], r.batches.runNext)
+	}
 
 	repeat(r.members[0], r.newWorker())
 }
@@ -390,6 +397,11 @@ func (r *powerCutRun) recover(ctx context.Context) error {
 	}
 	if r.hasGroups {
 		if err := r.checkKeys(ctx); err != nil {
+			return err
+		}
+	}
+	if r.batches != nil {
+		if err := r.checkBatches(ctx); err != nil {
 			return err
 		}
 	}

@@ -25,12 +25,14 @@ const (
 	groupsFeature Feature = "deliveries under a group limit"
 	orderedJobs   Feature = "deliveries in ordered groups"
 	keyChanges    Feature = "commands on job keys"
+	batches       Feature = "finished batches"
 	bulkJobs      Feature = "backlog jobs enqueued as NDJSON"
 )
 
 // Features lists them for reports.
 var Features = append([]Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
-	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, bulkJobs}, scriptFeatures()...)
+	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, batches, bulkJobs},
+	scriptFeatures()...)
 
 // scriptFeatures returns the feature that each script exercises.
 func scriptFeatures() (features []Feature) {

@@ -50,6 +50,7 @@ type Workload struct {
 	restartEpoch atomic.Int64 // odd during Disturb
 	misordered   int          // written only by runGroups
 	pastKeys     []keyModel   // by round; used only by runKey
+	callbackIDs  []uint64     // of the messages, by round; used only by runBatch
 
 	stopProducing, stopWorking context.CancelFunc
 	producers, workers         sync.WaitGroup
@@ -104,6 +105,7 @@ func (w *Workload) startProducers(ctx context.Context) {
 	w.producers.Go(func() { w.keepBacklog(ctx, producing) })
 	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runGroups) })
 	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runKey) })
+	w.producers.Go(func() { w.repeatRounds(ctx, producing, w.runBatch) })
 
 	w.producers.Go(func() {
 		w.everyNJobs(producing, jobsPerBackup, func(int) {

@@ -23,7 +23,7 @@ type trio struct {
 	peers []string
 }
 
-// startTrio forms a cluster with some jobs.
+// startTrio forms a cluster with some jobs. The first ack finishes a batch.
 func startTrio(tr *trial, exposed bool, flags ...string) trio {
 	tr.watch("node1")
 	shared := harness.Cluster{
@@ -40,7 +40,9 @@ func startTrio(tr *trial, exposed bool, flags ...string) trio {
 		c.nodes = append(c.nodes, node)
 	}
 
-	c.enqueue(c.awaitHealthy(), 10, smallJob)
+	leader := c.awaitHealthy()
+	tr.await(leader.host+" stores a batch", func() error { return leader.enqueueBatch(1, smallJob) })
+	c.enqueue(leader, 9, smallJob)
 	return c
 }
 
@@ -67,7 +69,7 @@ func (c trio) awaitHealthy() (leader *server) {
 			isUnwell := func(m cluster.MemberStatus) bool {
 				return !m.Voter || !m.Reachable || m.Error != "" || m.LSN == 0
 			}
-			isComplete := len(status.Members) == len(c.nodes) && status.Format == queue.AutomaticFormat
+			isComplete := len(status.Members) == len(c.nodes) && status.Format >= queue.AutomaticFormat
 			if !isComplete || slices.ContainsFunc(status.Members, isUnwell) {
 				return fmt.Errorf("%s reports %+v", node.host, status)
 			}
@@ -193,7 +195,7 @@ func loadLeader(tr *trial) {
 
 	tr.inject(func() {
 		for range 2 {
-			leader.enqueue(4, mediumJob)
+			leader.enqueueBatch(4, mediumJob)
 			leader.work(1)
 		}
 		leader.checkpoint()

@@ -43,6 +43,7 @@ func (tr *trial) load(f *fixture) {
 
 func (s state) clone() state {
 	s.jobs = slices.Clone(s.jobs)
+	s.batches = slices.Clone(s.batches)
 	return s
 }
 
@@ -101,13 +102,17 @@ func (f savedFile) create(dir string) error {
 	return errors.Join(err, file.Truncate(f.size), file.Close())
 }
 
-// stoppedStore is the data of the host "master" after a clean stop, with all jobs in the tree.
+// stoppedStore is the data of the host "master" after a clean stop, with all jobs in the tree. Its first batch has
+// finished, and the next two acks finish the second.
 var stoppedStore = &fixture{build: func(tr *trial) {
 	s := tr.newServer("master")
 	s.start(false)
-	tr.must(s.enqueue(30, smallJob))
-	tr.must(s.enqueue(1, largeJob))
+	tr.must(s.enqueueBatch(4, smallJob))
+	tr.must(s.enqueueBatch(2, smallJob))
+	tr.must(s.enqueue(24, smallJob))
+	tr.must(s.enqueueBatch(1, largeJob))
 	tr.must(s.work(4))
+	s.awaitCallbacks(1)
 	tr.await("a checkpoint", s.checkpoint)
 	s.stop()
 }}
@@ -118,7 +123,8 @@ var crashedStore = &fixture{build: func(tr *trial) {
 	s := tr.newServer("master")
 	s.start(false)
 	tr.must(s.work(2))
-	tr.must(s.enqueue(6, smallJob))
+	s.awaitCallbacks(2)
+	tr.must(s.enqueueBatch(6, smallJob))
 	s.crash()
 }}
 

@@ -33,6 +33,7 @@ const (
 // A job's number is its index in state.jobs, and starts its body.
 type job struct {
 	queue, body string
+	batch       string // the reference of the batch that it joins, if any
 	fate        fate
 }
 
@@ -99,10 +100,21 @@ func (s *server) enqueue(count, size int) error {
 	}
 	defer conn.Close()
 
+	return s.sendJobs(conn, count, size, "")
+}
+
+// sendJobs is like enqueue, but the jobs join a batch unless its reference is empty.
+func (s *server) sendJobs(conn *harness.Conn, count, size int, batch string) error {
 	for range count {
 		number := s.tr.newJob(size)
 		j := &s.tr.jobs[number]
-		if err := ask(conn, fmt.Sprintf("set %s 0 0 %d\r\n%s", j.queue, len(j.body), j.body), "STORED"); err != nil {
+		j.batch = batch
+
+		key := j.queue
+		if batch != "" {
+			key += "/join=" + batch
+		}
+		if err := ask(conn, fmt.Sprintf("set %s 0 0 %d\r\n%s", key, len(j.body), j.body), "STORED"); err != nil {
 			return err
 		}
 		j.fate = stored
@@ -159,16 +171,18 @@ func (s *server) work(count int) error {
 }
 
 // verifyJobs checks that the server delivers every confirmed job with its body, has none twice, and has none that was
-// acked. It leaves the jobs reserved, so that the next run has them again.
+// acked. Its batches must fit those jobs. It leaves the jobs reserved, so that the next run has them again.
 func (s *server) verifyJobs() {
 	s.T.Helper()
 
 	run := s.Cmd
 	delivered := make(map[int]bool)
+	results := make(map[string]batchStatus)
 	s.tr.await(s.host+" delivers every job once", func() error {
 		if s.Cmd != run {
 			run = s.Cmd
 			clear(delivered)
+			clear(results)
 		}
 
 		// Each attempt needs its own connection, because one that holds a suspect gets no other job.
@@ -183,7 +197,10 @@ func (s *server) verifyJobs() {
 				return err
 			}
 		}
-		return s.compareJobs(conn, delivered)
+		if err := s.compareJobs(conn, delivered); err != nil {
+			return err
+		}
+		return s.compareBatches(conn, delivered, results)
 	})
 }
 

@@ -146,7 +146,7 @@ func promote(tr *trial) {
 	tr.watch("slave")
 	p := tr.newPair()
 	p.start("slave")
-	tr.must(p.master.enqueue(4, smallJob))
+	tr.must(p.master.enqueueBatch(4, smallJob))
 	p.slave.awaitFollowing(p.master)
 	p.master.crash()
 

@@ -134,7 +134,7 @@ func rollOver(tr *trial) {
 
 	tr.inject(func() {
 		for range 3 {
-			tr.tolerate(s.enqueue(4, mediumJob))
+			tr.tolerate(s.enqueueBatch(4, mediumJob))
 			tr.tolerate(s.work(1))
 		}
 		s.checkpoint() // this only waits for the background work

@@ -42,6 +42,7 @@ type trial struct {
 // state is what a trial knows about the files in its root.
 type state struct {
 	jobs    []job
+	batches []batch
 	corrupt bool // they were corrupted on purpose
 }
 
