@@ -95,15 +95,10 @@ func (g *groupCheck) updateHoldSums(queueNum uint32, update func(*holdSums)) {
 func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
 	found := slices.Clone(g.misplaced)
 	for _, queueNum := range slices.Sorted(maps.Keys(g.holds)) {
-		name := fmt.Sprint("number ", queueNum)
-		if q := queues[queueNum]; q != nil {
-			name = fmt.Sprintf("%q", q.Name)
-		}
-
 		sums := g.holds[queueNum]
 		if sums.want != sums.have {
 			what := fmt.Sprintf("queue %s: its %d retries that hold an ordered group do not match its %d holds",
-				name, sums.want.rows, sums.have.rows)
+				describeQueue(queues, queueNum), sums.want.rows, sums.have.rows)
 			found = append(found, what)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"qserver/storage/folder"
+	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/ulog"
 )
@@ -28,7 +29,7 @@ func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) e
 		return err
 	}
 
-	receipts, err := receiptsInLog(logDir, staged, base)
+	receipts, err := scan.readLog(logDir, staged)
 	if err != nil {
 		return err
 	}
@@ -48,8 +49,33 @@ func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) e
 		}
 	}
 
+	// A cluster node gets the end of its log back, and must keep the same batches as the others.
+	hasHole := scan.isRebuilt() || len(result.Missing) > 0
+	hasLoss := hasHole || (len(r.Missing) > 0 && !r.isClusterNode)
+	if err := r.repairBatches(dir, scan, hasLoss); err != nil {
+		return err
+	}
+
 	r.Intact += intactRecords(&result, base.Position.LSN)
 	return r.installLog(dir, staged, result.Dropped)
+}
+
+// readLog adds the records that the log in dir has after the checkpoint to s.batches. It returns the end of the receipts
+// that they set aside, or 0.
+func (s *treeScan) readLog(dir string, disk ulog.FS) (receipts uint64, err error) {
+	_, err = ulog.Check(dir, disk, s.base.Position, s.base.Place, func(record *ulog.Record) error {
+		var op queue.Op
+		if record.Gap > 0 || schema.DecodeOp(record, &op) != nil {
+			return nil
+		}
+
+		s.batches.addRecord(&op)
+		if op.Kind == queue.KindReceipts {
+			receipts = max(receipts, op.ID)
+		}
+		return nil
+	})
+	return receipts, err
 }
 
 // installLog carries out the staged renames, and replaces the other segments that have unreadable blocks, which the

@@ -5,26 +5,12 @@ import (
 	"log/slog"
 
 	"qserver/storage/checkpoint"
-	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
-	"qserver/storage/ulog"
 )
 
 // lostReceiptsBound exceeds the number of receipts that the deliveries of lost records can have used.
 const lostReceiptsBound = 1 << 32
-
-// receiptsInLog returns the end of the receipts that the log in dir has set aside after the checkpoint base, or 0.
-func receiptsInLog(dir string, disk ulog.FS, base *schema.Base) (end uint64, err error) {
-	_, err = ulog.Check(dir, disk, base.Position, base.Place, func(record *ulog.Record) error {
-		var op queue.Op
-		if record.Gap == 0 && schema.DecodeOp(record, &op) == nil && op.Kind == queue.KindReceipts {
-			end = max(end, op.ID)
-		}
-		return nil
-	})
-	return end, err
-}
 
 // skipReceipts advances the receipts of the tree at path far beyond both its own and inLog. It creates a missing tree.
 //

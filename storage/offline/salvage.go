@@ -72,6 +72,12 @@ func (s *salvage) copyMessage(key, value []byte) error {
 		return nil
 	}
 
+	if row.More != nil && !s.keepsBatch(row.More.Batch) {
+		row.More.Batch = 0
+		row.More = queue.KeptFields(row.More)
+		value = schema.AppendMessage(nil, &row)
+	}
+
 	// Index the message by its due and expiry times, by its job key, and by the group that it blocks, if any.
 	s.rebuildTimeRows(key, &row)
 	s.rebuildJobKeyRow(&row)
@@ -86,6 +92,12 @@ func (s *salvage) keepsRow(table int, key, value []byte) bool {
 	switch table {
 	case schema.Bodies:
 		return s.bodies.keepsBody(key, value)
+	case schema.Admin:
+		if !schema.IsBatch(key) {
+			return true
+		}
+		stored, err := decodeBatchRow(key, value)
+		return err == nil && s.keepsBatch(stored.ID)
 	case schema.Times:
 		return !s.rebuildsTimes()
 	case schema.IDs:
