@@ -421,3 +421,21 @@ func TestImportIntoALimitedServer(t *testing.T) {
 	old := startImportServer(t, "-max-format", "2")
 	old.wantImport(file+" -dry-run", cli.ExitNotDone, "")
 }
+
+func TestImportLeavesBatchesBehind(t *testing.T) {
+	source := startImportServer(t)
+	source.set("reports/callback=empty", "finished")
+	source.conn.Do("delete reports/callback=empty/close\r\n", "DELETED")
+	harness.Eventually(t, "the callback", func() bool { return len(source.list("reports", "ready")) == 1 })
+	source.set("reports/callback=rows", "unfinished")
+	source.set("rows/join=reports:rows", "a", "b")
+	source.set("mail", "plain")
+	file := source.backup()
+
+	target := startImportServer(t)
+	target.wantImport(file+" -queue mail", 0, "imported=1 batch_members=0 batch_callbacks=0 batches_left_out=0")
+	target.wantImport(file+" -queue rows", 0, "imported=2 batch_members=2 batch_callbacks=0 batches_left_out=1")
+	target.wantImport(file, 0, "imported=1 batch_members=0 batch_callbacks=1 batches_left_out=1")
+	target.wantDrained("rows", "a b")
+	target.wantDrained("reports", "finished")
+}

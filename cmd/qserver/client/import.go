@@ -54,6 +54,7 @@ type importer struct {
 	file            *checkpoint.File // a copy of the source
 	progress        *cli.Progress
 	plans           []*importPlan
+	batchesLeftOut  int64
 	serverResponded bool
 }
 
@@ -147,8 +148,9 @@ func (im *importer) writeResult(description string) error {
 			Server string `json:"server"`
 			Source string `json:"source"`
 			importCounts
-			Queues []*importPlan `json:"queues"`
-		}{im.dryRun, im.serverName(), strings.TrimSpace(description), total, im.plans})
+			BatchesLeftOut int64         `json:"batches_left_out"`
+			Queues         []*importPlan `json:"queues"`
+		}{im.dryRun, im.serverName(), strings.TrimSpace(description), total, im.batchesLeftOut, im.plans})
 	}
 
 	result := countOf(total.Imported, "job") + " imported"

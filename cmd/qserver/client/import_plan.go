@@ -15,6 +15,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/checkpoint"
+	"qserver/storage/folder"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 )
@@ -24,9 +25,10 @@ type importPlan struct {
 	Queue string `json:"queue"`
 	importCounts
 
-	source schema.Queue
-	keys   keyOwners
-	jobs   []plannedJob // the missing ones, in the order in which they are enqueued
+	source  schema.Queue
+	keys    keyOwners
+	batches map[uint64]*queue.Batch // the unfinished ones of the source, by ID
+	jobs    []plannedJob            // the missing ones, in the order in which they are enqueued
 
 	samples, replacedSamples, tooLargeSamples []apitypes.Message
 }
@@ -45,9 +47,15 @@ func (im *importer) plan(ctx context.Context) error {
 		return err
 	}
 
+	batches, err := im.file.JobBatches()
+	if err != nil {
+		return folder.Classify(err)
+	}
+	im.batchesLeftOut = im.countSelectedBatches(batches, queues)
+
 	im.plans = []*importPlan{}
 	for _, source := range queues {
-		plan := &importPlan{Queue: source.Name, source: source, keys: keyOwners{}}
+		plan := &importPlan{Queue: source.Name, source: source, keys: keyOwners{}, batches: batches}
 		if err := im.planQueue(ctx, plan); err != nil {
 			return fmt.Errorf("queue %s: %w", cli.Quoted(source.Name), err)
 		}
@@ -189,6 +197,12 @@ func (p *importPlan) addMissing(row *queue.Row, maxItemSize int64) {
 	}
 	if fieldsOf(row).Holds && row.Due > time.Now().UnixMilli() {
 		p.Early++
+	}
+	if p.batches[fieldsOf(row).Batch] != nil {
+		p.Members++
+	}
+	if fieldsOf(row).BatchResult != nil {
+		p.Callbacks++
 	}
 
 	p.samples = appendSample(p.samples, row)

@@ -28,6 +28,8 @@ type importCounts struct {
 	// These are parts of Missing.
 	Dead        int64 `json:"dead"`
 	Early       int64 `json:"early"`
+	Members     int64 `json:"batch_members"`
+	Callbacks   int64 `json:"batch_callbacks"`
 	Imported    int64 `json:"imported"`
 	SkippedLate int64 `json:"skipped_late"` // no longer missing when they were sent
 
@@ -68,6 +70,8 @@ func (im *importer) total() (sum importCounts) {
 		sum.TooLarge += plan.TooLarge
 		sum.Dead += plan.Dead
 		sum.Early += plan.Early
+		sum.Members += plan.Members
+		sum.Callbacks += plan.Callbacks
 		sum.Imported += plan.Imported
 		sum.SkippedLate += plan.SkippedLate
 		sum.DeadLeftOut += plan.DeadLeftOut
@@ -148,6 +152,9 @@ func (im *importer) writePreview(w io.Writer, description string) {
 	note(total.DeadLeftOut, "dead letter", "left out; -dead imports dead letters as ready jobs")
 	note(total.Dead, "dead letter", "will become ready")
 	note(total.Early, "job", "will be retried at once, to stay first in an ordered group")
+	note(total.Members, "batch member", "will be enqueued outside any batch")
+	note(total.Callbacks, "callback", "will be enqueued without a batch's result")
+	note(im.batchesLeftOut, "callback", "left out: unfinished batches are not imported")
 
 	if total.Missing > 0 && im.again != nil {
 		fmt.Fprintln(w, "With -again, jobs that an earlier import has left in the queue will be there twice.")

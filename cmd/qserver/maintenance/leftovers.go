@@ -38,6 +38,7 @@ type leftovers struct {
 	updates        map[uint64]*leftover           // by id: the last update since then
 	groupLimits    map[uint64]settings.GroupLimit // by id: a group limit that was corrected after both of those
 	due            map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
+	batches        droppedBatches
 }
 
 // findLeftovers works out which messages in a file saved by qserver rejoin remain to be enqueued. Reading the whole
@@ -52,10 +53,12 @@ func findLeftovers(path string) (*leftovers, error) {
 		updates:       map[uint64]*leftover{},
 		groupLimits:   map[uint64]settings.GroupLimit{},
 		due:           map[uint64]int64{},
+		batches:       droppedBatches{unfinished: map[uint64]string{}},
 	}
 
 	err := messages.eachRecord(func(rec *offline.LogRecord) error {
 		messages.track(rec)
+		messages.batches.track(&rec.Op)
 		return nil
 	})
 	return messages, err
