@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -16,9 +17,12 @@ type Setting struct {
 	From        string // "queue", "pattern mail.*" or "default"
 }
 
-// Settings returns the effective settings of a queue or a prefix, and where each value comes from.
+// Settings returns the effective settings of a queue or a prefix, and where each value comes from. It omits
+// group_rate until its data format is active: a script that copies the list must neither activate that format nor fail
+// on an older server.
 func (s *Store) Settings(scope settings.Scope) []Setting {
 	s.indexMu.Lock()
+	format := s.ix.Format()
 	scopes := s.ix.Scopes(scope)
 	explicit := make([]settings.Values, len(scopes))
 	for i := range scopes {
@@ -36,6 +40,9 @@ func (s *Store) Settings(scope settings.Scope) []Setting {
 	var effective []Setting
 	for _, name := range settings.Names() {
 		setting, found := firstExplicitSetting(name, scopes, explicit)
+		if !found && name == "group_rate" && format < queue.Format5 {
+			continue
+		}
 		if !found {
 			setting = Setting{Name: name, Value: defaults.Text(name), From: "default"}
 		}
@@ -145,6 +152,9 @@ func (s *Store) ChangeSettings(scope settings.Scope, change func(*settings.Value
 		}
 
 		stored, err := sess.storeSettings(scope, old, updated)
+		if errors.Is(err, errNeedsFormat5) {
+			err = s.activateGroupRate() // the next round stores the settings
+		}
 		if err != nil {
 			return err
 		}
@@ -152,6 +162,19 @@ func (s *Store) ChangeSettings(scope settings.Scope, change func(*settings.Value
 			return sess.Commit()
 		}
 	}
+}
+
+// errNeedsFormat5 says that nothing but the data format keeps storeSettings from succeeding. An activation cannot be
+// undone, so it comes after all other checks.
+var errNeedsFormat5 = errors.New("the settings need data format 5")
+
+// activateGroupRate activates the data format of group_rate. An ErrOldFormat names the setting.
+func (s *Store) activateGroupRate() error {
+	err := s.activateFormat(queue.Format5)
+	if errors.Is(err, ErrOldFormat) {
+		return fmt.Errorf("group_rate is %w", err)
+	}
+	return err
 }
 
 // checkSettingsScope returns an error if a scope is invalid, or names a new queue that may not be created.
@@ -213,6 +236,8 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 		return true, nil
 	case isNewScope && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory
+	case updated.Has&settings.HasGroupRate != 0 && s.checkFormatLocked(queue.Format5) != nil:
+		return false, errNeedsFormat5
 	}
 
 	// Settings for a single queue create it if it is missing.

@@ -129,6 +129,30 @@ func (c *checker) checkQueue(q *Queue) {
 	c.checkCount("reserved messages", int(q.reserved), c.reserved[q]) // recounted by checkReserved
 	if q.groups != nil {
 		c.checkGroups(q.groups)
+		c.checkRests(q)
+	}
+}
+
+// checkRests verifies that the rest of each of q's groups will end, in the right order.
+func (c *checker) checkRests(q *Queue) {
+	gs := q.groups
+	listed := make(map[*group]bool)
+	for i, grp := range gs.rests.groups {
+		if listed[grp] || gs.byHash[grp.hash] != grp || gs.rests.groups.Less(i, (i-1)/2) {
+			c.fail("the rest of group %x is repeated, orphaned or out of order", grp.hash)
+		}
+		listed[grp] = true
+	}
+
+	for hash, grp := range gs.byHash {
+		awaitsRate := grp.isResting && grp.hasReadyMessages() && !gs.atLimit(grp)
+		if grp.isResting != listed[grp] || grp.awaitsRate != awaitsRate {
+			c.fail("the rest of group %x is out of date", hash)
+		}
+	}
+
+	if _, ok := c.ix.restingQueues[q]; !ok && len(listed) > 0 {
+		c.fail("housekeeping does not know the rests of queue %q", q.Name)
 	}
 }
 
@@ -149,12 +173,13 @@ func (c *checker) checkGroups(gs *groupScheduler) {
 		c.checkCount("holds of a group", int(grp.blockingRetries), int(wantByGroup[grp].blockingRetries))
 		c.checkAge(gs, &want, grp, hash) // also fills the age heaps of want
 
-		if !gs.atLimit(grp) && grp.hasReadyMessages() {
+		if !gs.atLimit(grp) && grp.hasReadyMessages() && !grp.isResting {
 			deliverable++
 			c.checkGetsTurn(gs, grp, hash)
 		}
 	}
 	c.checkCount("groups that can deliver", gs.deliverableGroups(), deliverable)
+	c.checkCount("groups that await their rate", gs.rests.backlogged, want.rests.backlogged)
 
 	// These two heaps sort groups by the age of their oldest ready message, with one entry per group.
 	c.checkCount("ages of held groups", len(gs.blockedAges), len(want.blockedAges))

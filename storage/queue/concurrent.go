@@ -111,7 +111,7 @@ func (q *Queue) searchUnsuspected() searchResult {
 		return searchResult{readUngrouped: true}
 	}
 
-	if q.groups == nil {
+	if q.groups == nil || q.groups.rests.full {
 		return searchResult{message: ungrouped}
 	}
 

@@ -84,6 +84,10 @@ func TestGroupBytesAreWhatGroupsTake(t *testing.T) {
 		"a hold": func(ix *Index, i uint64) {
 			ix.RestoreHold(Hold{ID: i, Stamp: 1, GroupHash: FirstGroupHash + i, Due: 1, Queue: 1})
 		},
+		"a rest": func(ix *Index, i uint64) {
+			ix.allGroups.ensureScheduler(ix.catalog.byNumber[1], ix.rules)
+			ix.beginRest(ix.catalog.byNumber[1], FirstGroupHash+i)
+		},
 		"a ring": func(ix *Index, i uint64) { grouped(ix, uint32(i+1), 0, i) },
 	} {
 		ix := NewIndex()

@@ -103,6 +103,10 @@ type Health struct {
 	GroupsFull bool          // see Index.GroupsFull
 	HeldGroups int64         // retries that hold an ordered group
 	HeldAge    time.Duration // of the oldest ready message behind a retry that holds its group
+
+	RestingGroups    int64 // groups that group_rate allows no delivery now
+	GroupRateLimited bool  // GroupsFull is true, and the end of a rest will change that
+	GroupsResumedAt  int64 // Unix ms at which GroupRateLimited last ended, or 0
 }
 
 // HealthOf describes the work that q is not getting done: blocked message groups, unreadable messages, pending retries
@@ -110,7 +114,10 @@ type Health struct {
 func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	health := Health{Unreadable: q.unreadable}
 	if q.groups != nil {
-		health.GroupsFull = ix.GroupsFull(q) // all ready messages wait behind their groups' concurrency limits
+		health.GroupsFull = ix.GroupsFull(q) // all ready messages wait behind their groups' limits or rates
+		health.RestingGroups = q.groups.restingCount()
+		health.GroupRateLimited = health.GroupsFull && q.awaitsGroupRate()
+		health.GroupsResumedAt = q.groups.rests.resumedAt
 
 		// A group is held while it waits for the retry of one of its messages.
 		health.HeldGroups = q.groups.blockingRetries

@@ -8,7 +8,8 @@ const maxQueuesPerScan = 5000
 // ProposeForget returns up to limit Ops that clean up. They delete empty queues that have not been used since cutoff,
 // in Unix ms. They also delete settings whose only content is a pause that had expired by then.
 //
-// A queue is kept if it is paused, or has waiters or other settings. Each call continues where the last one stopped.
+// A queue is kept if it is paused, or has waiters, resting groups or other settings. Each call continues where the last
+// one stopped.
 func (ix *Index) ProposeForget(cutoff int64, limit int) []Op {
 	// Begin with the settings for prefixes of queue names, and leave at least half of the limit to the queues.
 	var ops []Op
@@ -46,7 +47,7 @@ func (ix *Index) proposeDeleteSettings(scope settings.Scope) Op {
 // setting is an expired pause, the record deletes that instead, and a later call deletes q. ok is false if q must stay.
 func (ix *Index) proposeForgetQueue(q *Queue, cutoffMS int64) (op Op, ok bool) {
 	isEmpty := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0
-	inUse := q.unappliedOps != 0 || q.HasWaiters() || q.lastUsed > cutoffMS
+	inUse := q.unappliedOps != 0 || q.HasWaiters() || q.lastUsed > cutoffMS || q.groups.restingCount() > 0
 	if !isEmpty || inUse {
 		return Op{}, false
 	}

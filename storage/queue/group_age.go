@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// A group at its limit gets no turns, so its messages can grow old unseen. The groups that have slots and ready
-// messages are therefore kept in order of age: in groupScheduler.blockedAges if a retry blocks them, and otherwise in
-// groupScheduler.runningAges.
+// A group at its limit gets no turns, so its messages can grow old unseen. The groups that have ready messages and
+// slots or a rest are therefore kept in order of age: in groupScheduler.blockedAges if a retry blocks them, and
+// otherwise in groupScheduler.runningAges.
 
 // groupAges is a heap of groups, oldest first.
 type groupAges []groupAge
@@ -27,7 +27,7 @@ func (gs *groupScheduler) ageHeapOf(grp *group) *groupAges {
 
 // updateAgeHeap adds, moves or removes grp in the heaps that sort groups by their oldest ready message. Monitoring uses
 // them to find messages that have waited long behind another job of their group. A group is listed only while it has
-// both a ready message and a running job or blocking retry.
+// both a ready message and a running job, blocking retry or rest.
 func (gs *groupScheduler) updateAgeHeap(grp *group) {
 	oldestReady := grp.waitingBehindSlotsSince()
 
@@ -46,9 +46,9 @@ func (gs *groupScheduler) updateAgeHeap(grp *group) {
 }
 
 // waitingBehindSlotsSince returns since when, in Unix ms, g's oldest ready message has been deliverable. It returns 0
-// if there is none, or if g has no running job or blocking retry (g.slots) for it to wait behind.
+// if there is none, or if g has no rest, running job or blocking retry (g.slots) for it to wait behind.
 func (g *group) waitingBehindSlotsSince() int64 {
-	if g.slots <= 0 {
+	if g.slots <= 0 && !g.isResting {
 		return 0
 	}
 
@@ -93,7 +93,7 @@ func (g *group) oldest(includeCold bool) int64 {
 // oldest returns since when the oldest ready message of any group has waited, in Unix ms, or 0 if there is none. With
 // many idle groups, the result is an estimate. See group.oldest for includeCold.
 func (gs *groupScheduler) oldest(includeCold bool) int64 {
-	// Groups with a running job or a blocking retry are already sorted by age.
+	// Groups with a running job, a blocking retry or a rest are already sorted by age.
 	since := earlier(gs.blockedAges.oldest(includeCold), gs.runningAges.oldest(includeCold))
 
 	// Idle groups are not, and may be too many to visit. Sample those that will be served next.
@@ -144,8 +144,8 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	// One row gives a group's age, but rows of removed messages may still precede it on disk.
 	const rowsPerGroup = 64
 
-	// Only busy groups, which have a running job or wait for a retry, need this. The others are read in their turn.
-	hasBusyGroups := ix.allGroups.slots != 0
+	// Only busy groups, which run a job, rest or wait for a retry, need this. The others are read in their turn.
+	hasBusyGroups := ix.allGroups.slots != 0 || ix.allGroups.resting != 0
 	if !hasBusyGroups {
 		return nil, nil
 	}

@@ -260,9 +260,9 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, fromGroupScan bool) {
 	gs := q.groups
 	hash := read.groupHash()
 
-	// A group at its concurrency limit cannot deliver, so its messages stay on disk. Monitoring still needs their age.
+	// A full or resting group cannot deliver, so its messages stay on disk. Monitoring still needs their age.
 	existing := gs.byHash[hash]
-	if existing != nil && gs.atLimit(existing) {
+	if existing != nil && (gs.atLimit(existing) || existing.isResting) {
 		gs.noteColdAge(existing, read.Rows)
 		return
 	}

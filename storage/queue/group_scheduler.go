@@ -5,6 +5,7 @@ import (
 	"container/heap"
 	"maps"
 	"slices"
+	"time"
 
 	"qserver/storage/settings"
 )
@@ -24,6 +25,7 @@ type groupScheduler struct {
 	slots  map[uint64]slot // by message ID
 	idle   sortedMap[uint64, *group]
 	busy   busyGroups
+	rests  groupRests
 
 	blockedAges, runningAges groupAges
 
@@ -41,7 +43,7 @@ type groupScheduler struct {
 	undiscoveredSince int64               // like Queue.coldSince, for the groups outside the range
 
 	messages        int // ready messages in memory
-	bareGroups      int // groups with neither slots nor messages in memory
+	bareGroups      int // groups without slots, a rest or messages in memory
 	coldGroups      int // groups that may have cold messages
 	blockingRetries int64
 	peakEntries     int // of groups and slots together, since they were made
@@ -57,7 +59,8 @@ type group struct {
 	ready     lane
 	coldFrom  laneKey // none of its cold messages comes before this key; noCold: it has none
 	coldSince int64
-	turn      uint64 // of its latest delivery
+	turn      uint64        // of its latest delivery
+	restTime  time.Duration // monotonic: when its rest began if isResting, or else when the last one ended
 
 	slots           int32
 	blockingRetries int32               // slots that retries keep
@@ -66,6 +69,8 @@ type group struct {
 	ageHeapPos      int32               // its index in groupScheduler.blockedAges or groupScheduler.runningAges, plus one
 	isIdle          bool
 	isBlocked       bool
+	isResting       bool
+	awaitsRate      bool  // only its rest keeps it from delivering
 	ageUnsure       bool  // coldSince may be that of a removed message
 	fruitlessReads  uint8 // reads in a row that found only rows which are out of date
 }
@@ -75,13 +80,14 @@ type allGroups struct {
 	readyBytes             int64 // of groups with messages in memory
 	bare, maxBare          int64
 	slots, blockingRetries int64
+	resting                int64
 	schedulers             int64
 }
 
 // Costs in bytes, including the entries in the scheduler.
 const (
-	schedulerCost    = 760 // with its first slot
-	messageGroupCost = 176
+	schedulerCost    = 824 // with its first slot
+	messageGroupCost = 192
 	laneCost         = 200 // of a lane with several messages
 	slotCost         = 72 + messageGroupCost
 )
@@ -179,7 +185,9 @@ func (gs *groupScheduler) beginUpdate(hash uint64) *group {
 // deliver, it is listed as busy or idle, depending on whether any of its messages count against its limit (grp.slots).
 func (gs *groupScheduler) endUpdate(grp *group) {
 	forget := gs.shouldForget(grp)
-	canDeliver := !forget && grp.hasReadyMessages() && !gs.atLimit(grp)
+	hasWork := !forget && grp.hasReadyMessages() && !gs.atLimit(grp)
+	grp.awaitsRate = hasWork && grp.isResting
+	canDeliver := hasWork && !grp.isResting
 	gs.setIdle(grp, canDeliver && grp.slots == 0)
 	gs.setBusy(grp, canDeliver && grp.slots > 0)
 	gs.updateAgeHeap(grp)
@@ -196,10 +204,10 @@ func (gs *groupScheduler) endUpdate(grp *group) {
 }
 
 // shouldForget reports whether to drop grp to save memory. Only a bare group can go: one that has no running job, no
-// blocking retry and no message in memory. If it may have cold messages, it stays until there are too many bare groups,
-// because finding it again takes a read.
+// blocking retry, no rest and no message in memory. If it may have cold messages, it stays until there are too many
+// bare groups, because finding it again takes a read.
 func (gs *groupScheduler) shouldForget(grp *group) bool {
-	isBare := grp.slots == 0 && grp.ready.head == nil
+	isBare := grp.slots == 0 && grp.ready.head == nil && !grp.isResting
 	if !isBare {
 		return false
 	}
@@ -256,6 +264,7 @@ func (gs *groupScheduler) compactIfSparse() {
 	gs.byHash = maps.Collect(maps.All(gs.byHash))
 	gs.slots = maps.Collect(maps.All(gs.slots))
 	gs.busy = append(busyGroups(nil), gs.busy...)
+	gs.rests.groups = append(restingGroups(nil), gs.rests.groups...)
 	gs.blockedAges = append(groupAges(nil), gs.blockedAges...)
 	gs.runningAges = append(groupAges(nil), gs.runningAges...)
 	gs.peakEntries = entries
@@ -296,14 +305,20 @@ func (gs *groupScheduler) addToCounters(grp *group, sign int) {
 	if grp.mayHaveCold() {
 		gs.coldGroups += sign
 	}
+	if grp.isResting {
+		gs.all.resting += int64(sign)
+	}
+	if grp.awaitsRate {
+		gs.rests.backlogged += sign
+	}
 
-	// A group that has only running jobs or retries (slots) needs no case, because slotCost includes its memory.
+	// A group that has only slots or a rest needs no case, because slotCost and restCost include its memory.
 	switch {
 	case grp.ready.rest != nil: // it has allocated room for several ready messages
 		gs.all.readyBytes += int64(sign * (messageGroupCost + laneCost))
 	case grp.ready.head != nil: // it has one ready message in memory
 		gs.all.readyBytes += int64(sign * messageGroupCost)
-	case grp.slots == 0: // it has nothing in memory
+	case grp.slots == 0 && !grp.isResting: // it has nothing in memory
 		gs.bareGroups += sign
 		gs.all.bare += int64(sign)
 	}
@@ -370,6 +385,10 @@ func (gs *groupScheduler) blockedTurnCost() uint32 {
 // order. Busy ones, which have jobs in progress but are below their limit, follow. discoverGroups means that the caller
 // must first look for further groups on disk.
 func (gs *groupScheduler) nextGroup() (grp *group, discoverGroups bool) {
+	if gs.rests.full {
+		return nil, false
+	}
+
 	// A turn can deliver nothing, for example if the group's messages have expired. A get gives up once such turns have
 	// cost maxSkipCost. Halfway there, try a busy group, which might otherwise never be reached.
 	if gs.skipCost >= idleGroupBudget {

@@ -431,7 +431,7 @@ func (b *BusyGroup) noteBlockingRetry(id uint64) {
 	}
 }
 
-// GroupsFull reports whether q has ready messages, but all of them are in groups that are at their concurrency limit.
+// GroupsFull reports whether q has ready messages, but all of them are in groups that rest or are at their limit.
 func (ix *Index) GroupsFull(q *Queue) bool {
 	if q.groups == nil {
 		return false
@@ -442,8 +442,7 @@ func (ix *Index) GroupsFull(q *Queue) bool {
 		return false
 	}
 
-	// Refresh the cached setting, and then see whether any message could be delivered.
-	q.groups.syncDefaultLimit(ix.rules.settingsOf(q).GroupLimit)
+	ix.syncGroups(q)
 	msg, needsDiskRead := q.firstReady()
 	return msg == nil && !needsDiskRead
 }

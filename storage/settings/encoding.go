@@ -12,7 +12,7 @@ import (
 //
 //	tag u8, then an unsigned varint (tags below 0x20) or a length-prefixed byte string
 //
-// in the order of the tags. Durations are in ms, and the rate is the bits of a float64. Unset settings are omitted.
+// in the order of definitions. Durations are in ms, and a rate is the bits of a float64. Unset settings are omitted.
 func Append(buf []byte, values *Values) []byte {
 	for i := range definitions {
 		if !values.isSet(i) {

@@ -88,7 +88,7 @@ func TestValuesOver(t *testing.T) {
 
 func TestAppendDecode(t *testing.T) {
 	v := values(t, "lease=30s", "wait=none", "delay=1s", "ttl=24h", "priority=0", "max_items=100000", "max_bytes=1GiB", "max_deliveries=3",
-		"dedup_window=1h", "dead_ttl=720h", "max_reserved=8", "rate=0.1", "backoff=double:10s..1h")
+		"dedup_window=1h", "dead_ttl=720h", "max_reserved=8", "rate=0.1", "backoff=double:10s..1h", "group_rate=5")
 	v.Has |= HasPause
 	v.Pause = Pause{Enqueue: true, Reason: "deploy", By: "ann", Since: 1700000000000, Until: 1700000060000}
 	b := Append(nil, &v)
