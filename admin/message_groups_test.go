@@ -9,6 +9,7 @@ import (
 
 	"qserver/admin"
 	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -107,6 +108,30 @@ func TestStuckQueueBlamesItsGroups(t *testing.T) {
 		s.get("summary", &summary)
 		if p := summary.Problems; len(p) != 1 || p[0].Kind != "stuck" || !p[0].GroupsFull || p[0].HeldGroups != 1 {
 			s.Errorf("the problems are %+v", p)
+		}
+	})
+}
+
+func TestRestingGroupsAreNoProblem(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.want("PATCH settings", `{"group_rate": 0.001}`, 200, `"group_rate":{"value":0.001,"from":"queue"}`)
+		for range 2 {
+			s.call("POST", "messages", `{"group": "a"}`)
+		}
+		s.want("POST take", `{"ack": true}`, 200, `"id":1,`)
+
+		began := time.Now()
+		for _, want := range []struct {
+			after   time.Duration
+			resting int64
+			problem string
+		}{{990 * time.Second, 1, ""}, {1010 * time.Second, 0, ""}, {1400 * time.Second, 0, "no_worker"}} {
+			time.Sleep(want.after - time.Since(began))
+			var q apitypes.Queue
+			s.get("queues/q", &q)
+			if q.RestingGroups != want.resting || q.Problem != want.problem || q.OldestMS != want.after.Milliseconds() {
+				s.Errorf("got %+v, want %+v", q, want)
+			}
 		}
 	})
 }

@@ -196,6 +196,7 @@ func TestDescription(t *testing.T) {
 	for _, list := range []string{"retries", "errors", "failures?limit=1", "queues/rails/failures"} {
 		ask(200, "GET /api/v1/"+list, "")
 	}
+	ask(200, "PATCH /api/v1/queues/hooks/settings", `{"group_rate": 0.0001}`)
 	for _, key := range []string{"paid", "sent"} {
 		ask(200, "POST /api/v1/queues/hooks/messages", `{"group": "order7", "group_limit": "ordered", "key": "`+key+`"}`)
 	}

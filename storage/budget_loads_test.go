@@ -191,6 +191,19 @@ var loads = []load{
 	{"groups with leases", ofReservations, groups(smallJobs/2, 2), func(w *loadClient) {
 		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
 	}},
+	{"resting groups", ofReservations, groups(smallJobs*2/3, 1), func(w *loadClient) {
+		w.set("q", "group_rate", "0.001")
+		for i := 0; w.s.Stats().LastRestLimit.IsZero(); i++ {
+			if i == smallJobs {
+				w.t.Fatal("the rests have no limit")
+			}
+			_, ok, err := w.c.Reserve(q, storage.ReserveOptions{})
+			if ok {
+				err = w.c.Ack(q, storage.Pick{})
+			}
+			w.must(i, err)
+		}
+	}},
 	{"groups with holds", ofReservations, groups(smallJobs/2, 2), func(w *loadClient) {
 		for i := 0; w.s.Stats().LastReservationLimit.IsZero(); i++ {
 			_, ok, err := w.c.Reserve(q, storage.ReserveOptions{})

@@ -122,6 +122,9 @@ func (m *model) states(q string) map[*modelMessage]string {
 	states := map[*modelMessage]string{}
 	for _, x := range m.queues[q] {
 		states[x] = x.state(time.Now())
+		if mayRest, _ := m.groups[q].resting(x.group); mayRest && states[x] == "ready" {
+			states[x] = "resting"
+		}
 	}
 	return states
 }
@@ -223,6 +226,25 @@ func genGroupOps(seed uint64) []modelOp {
 	return append(ops, modelOp{Verb: "pause", Queue: "a"}, modelOp{Verb: "pause", Queue: "b"})
 }
 
+// withGroupRates adds changes of group_rate to every other run, and naps in which rests end.
+func withGroupRates(seed uint64, plain []modelOp) (ops []modelOp) {
+	if seed%2 == 0 {
+		return plain
+	}
+
+	rng := rand.New(rand.NewPCG(seed, 1))
+	for i, op := range plain {
+		if i%20 == 0 {
+			ops = append(ops, modelOp{Verb: "grouprate", Queue: "a", N: rng.IntN(6)})
+		}
+		if rng.IntN(10) == 0 {
+			ops = append(ops, modelOp{Verb: "nap", Queue: "a", N: rng.IntN(3)})
+		}
+		ops = append(ops, op)
+	}
+	return append(ops, modelOp{Verb: "grouprate", Queue: "a"})
+}
+
 func TestModelOfGroups(t *testing.T) {
 	for name, setup := range map[string]modelRun{
 		"remembered":     {variant: modelVariant{longSkips: true}},
@@ -235,7 +257,8 @@ func TestModelOfGroups(t *testing.T) {
 			setup.variant.grouped = true
 			first, own := testmode.Seed(t), 1000*uint64(len(name))
 			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 24, 6, 1)) {
-				if ops := genGroupOps(first + i + own); playModel(t, setup, ops) != nil {
+				seed := first + i + own
+				if ops := withGroupRates(seed, genGroupOps(seed)); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)
 				}

@@ -155,6 +155,8 @@ func (r *modelRun) step(op modelOp) error {
 	switch op.Verb {
 	case "wait":
 		return r.wait(op)
+	case "grouprate":
+		return r.changeGroupRate(op)
 	case "grouplimit", "backoff", "pause", "maxreserved":
 		return r.set(op)
 	case "put", "putpri", "putbig", "add", "replace", "delay", "ttl", "dedup":
@@ -240,6 +242,7 @@ func (r *modelRun) step(op modelOp) error {
 		}
 		m.stats(op.Queue).TotalPurged += n
 		m.queues[op.Queue] = nil
+		m.groups[op.Queue].mayLoseRests()
 		return err
 	case "peek":
 		d, ok, err := c.Peek(q)

@@ -21,6 +21,8 @@ type modelGroups struct {
 	backoff     time.Duration
 	paused      bool
 	maxReserved int
+	restLength  time.Duration
+	rests       map[string]modelRest
 
 	options  map[string][]settings.GroupLimit // by group: the option of its latest delivery; several if a restart has lost it
 	passedBy map[string][]string              // by idle group: those that had a turn while it was waiting for its own
@@ -28,13 +30,16 @@ type modelGroups struct {
 }
 
 func newModelGroups() *modelGroups {
-	return &modelGroups{options: map[string][]settings.GroupLimit{}, passedBy: map[string][]string{}}
+	return &modelGroups{
+		options: map[string][]settings.GroupLimit{}, passedBy: map[string][]string{}, rests: map[string]modelRest{},
+	}
 }
 
 // restart forgets the turns. Leases and holds are all that is left of a group's latest delivery.
 func (g *modelGroups) restart(all []*modelMessage) {
 	clear(g.passedBy)
 	g.owed = ""
+	g.mayLoseRests()
 	for name := range g.options {
 		g.options[name] = append(g.options[name], 0, settings.GroupOrdered)
 	}
@@ -93,6 +98,8 @@ func (m *model) turn(q string, skips bool) modelTurn {
 	fewest, stopped := math.MaxInt, map[string]bool{}
 	for _, x := range m.inState(q, storage.Ready, now) {
 		maybe, surely := g.room(x.group, t.slots[x.group])
+		mayRest, rests := g.resting(x.group)
+		maybe, surely = maybe && !rests, surely && !mayRest
 		switch {
 		case !maybe || t.heads[x.group] != nil || stopped[x.group]:
 		case skips && x.suspect:
@@ -108,7 +115,10 @@ func (m *model) turn(q string, skips bool) modelTurn {
 	t.mayMiss = !ungrouped && (!t.waiting || t.unfair)
 
 	// A group that has stopped waiting has no claim.
-	maps.DeleteFunc(g.passedBy, func(name string, _ []string) bool { return t.heads[name] == nil || t.slots[name] > 0 })
+	maps.DeleteFunc(g.passedBy, func(name string, _ []string) bool {
+		mayRest, _ := g.resting(name)
+		return t.heads[name] == nil || t.slots[name] > 0 || mayRest
+	})
 	if g.owed == "grouped" && !t.waiting {
 		g.owed = ""
 	}
@@ -146,6 +156,7 @@ func (g *modelGroups) served(t modelTurn, x *modelMessage) {
 			}
 		}
 		delete(g.passedBy, x.group)
+		g.rests[x.group] = modelRest{since: time.Now()}
 	} else if !t.waiting || t.unfair {
 		g.owed = ""
 	}

@@ -769,8 +769,9 @@ components:
         problem: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, unreadable, growing, expired_early, expired, overdue, held, paused, dead], description: "the first problem reported by /summary, if any"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         retrying_partial: {type: boolean, description: "retrying is a lower bound, as just after a start or with very many retries"}
-        groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
+        groups_full: {type: boolean, description: "all ready messages wait behind the limits or rates of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
+        resting_groups: {type: integer, description: "groups that group_rate allows no delivery now; omitted if 0"}
         store_wait: {$ref: "#/components/schemas/StoreWait"}
         problem_text: {type: string, description: "for unsafe_acks and refused enqueues with noreply: what the client did; for unreadable: the error"}
         problem_job: {type: integer, description: "job, as in Problem"}

@@ -60,7 +60,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
-		if !hasBacklog {
+		if !hasBacklog || q.GroupRateLimited {
 			return false
 		}
 		idleFor := now.Sub(problemSince(q, kind, now))
@@ -96,9 +96,10 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 
 // lacksWorkers reports whether q has no worker, and its messages have waited untouched for longer than noWorkerFor.
 func lacksWorkers(q *storage.QueueStats, now time.Time) bool {
-	// If every message group is at its limit of running jobs, workers that poll get nothing, and only seem absent.
+	// If every message group rests or is at its limit, workers that poll get nothing, and only seem absent.
 	workersAbsent := !q.GroupsFull && q.Waiters+q.Working == 0
-	messagesUntouched := q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
+	untouchedSince := later(q.LastTaken, time.UnixMilli(q.GroupsResumedAt))
+	messagesUntouched := q.Age > noWorkerFor && now.Sub(untouchedSince) > noWorkerFor
 	return workersAbsent && messagesUntouched
 }
 
@@ -116,7 +117,8 @@ func hiddenByPause(q *storage.QueueStats, kind string) bool {
 func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 	switch kind {
 	case apitypes.ProblemNoWorker, apitypes.ProblemStuck: // a stray get that was released does not end a stall
-		return later(now.Add(-q.Age), q.LastAcked)
+		deliverableSince := later(now.Add(-q.Age), time.UnixMilli(q.GroupsResumedAt))
+		return later(deliverableSince, q.LastAcked)
 	case apitypes.ProblemUnreadable:
 		return q.StoppedAt
 	case apitypes.ProblemFailing:
@@ -196,6 +198,12 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 	if isRecent(getRefusedAt) && getRefusedAt.After(refusedForHoldsAt) {
 		text := fmt.Sprintf("gets refused because too many messages are reserved (%d now): "+
 			"ack or release them, or raise -memory", stats.Reserved)
+		problems = append(problems, memoryWarning(text))
+	}
+
+	if isRecent(stats.LastRestLimit) {
+		text := fmt.Sprintf("grouped jobs wait because too many groups are resting (%d now): "+
+			"raise group_rate or -memory", stats.Rests)
 		problems = append(problems, memoryWarning(text))
 	}
 

@@ -81,6 +81,7 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		HandledPerS:      roundRate(recent.Handled), // jobs that failed but were acked
 		GroupsFull:       q.GroupsFull,
 		HeldGroups:       q.HeldGroups,
+		RestingGroups:    q.RestingGroups,
 		StoreWait:        storeWaitToJSON(state.storeWaits[q.Name]),
 	}
 

@@ -67,6 +67,8 @@ var queueFamilies = []family[storage.QueueStats]{
 		gauge, "", one(func(q *storage.QueueStats) float64 { return q.HeldAge.Seconds() })},
 	{"qserver_queue_groups_full", "1 while all ready messages wait behind the limits of their groups.",
 		gauge, "", one(func(q *storage.QueueStats) float64 { return boolToFloat(q.GroupsFull) })},
+	{"qserver_queue_group_rate_limited", "1 while the queue can deliver nothing until group_rate allows it.",
+		gauge, "", one(func(q *storage.QueueStats) float64 { return boolToFloat(q.GroupRateLimited) })},
 	{"qserver_queue_enqueued_total", "Messages enqueued. Its rate is the queue's load.",
 		counter, "", one(func(q *storage.QueueStats) float64 { return float64(q.TotalItems) })},
 	{"qserver_queue_delivered_total", "Deliveries, including redeliveries.",

@@ -33,6 +33,7 @@ type Queue struct {
 	RetryingPartial  bool    `json:"retrying_partial,omitempty"` // Retrying is a lower bound
 	GroupsFull       bool    `json:"groups_full,omitempty"`      // all ready messages are blocked by their group limits
 	HeldGroups       int64   `json:"held_groups,omitempty"`
+	RestingGroups    int64   `json:"resting_groups,omitempty"`
 	Paused           *Paused `json:"paused,omitempty"`
 	Problem          string  `json:"problem,omitempty"` // the kind of a Problem
 	ProblemSinceMS   int64   `json:"problem_since_ms,omitempty"`

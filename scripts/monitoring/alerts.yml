@@ -28,6 +28,7 @@ groups:
             unless ignoring (state) qserver_queue_groups_full == 1
             unless ignoring (state) increase(qserver_queue_delivered_total[5m]) > 0
             unless ignoring (state) max_over_time(qserver_queue_paused[5m]) == 1
+            unless ignoring (state) max_over_time(qserver_queue_group_rate_limited[5m]) == 1
             and ignoring (state) qserver_queue_oldest_age_seconds > 300
             and ignoring (state) qserver_queue_delivered_total offset 5m
         for: 1m
@@ -52,6 +53,7 @@ groups:
             )
             unless ignoring (state) increase(qserver_queue_acked_total[15m]) > 0
             unless ignoring (state) max_over_time(qserver_queue_paused[15m]) == 1
+            unless ignoring (state) max_over_time(qserver_queue_group_rate_limited[15m]) == 1
             and ignoring (state) qserver_queue_oldest_age_seconds > 900
             and ignoring (state) qserver_queue_acked_total offset 15m
         for: 1m

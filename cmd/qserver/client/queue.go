@@ -202,6 +202,9 @@ func writeQueueBacklog(row rowWriter, q *apitypes.Queue) {
 	if q.GroupsFull {
 		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
 	}
+	if q.RestingGroups > 0 {
+		row("resting", "%d %s, because of group_rate", q.RestingGroups, cli.Plural(int(q.RestingGroups), "group"))
+	}
 	if q.Retrying > 0 {
 		row("retries", "%s of the delayed messages; qserver retries lists their errors", retriesText(q))
 	}

@@ -53,6 +53,7 @@ Limits (when one is reached, set returns NOT_STORED or get returns nothing):
   max_reserved=10      concurrent reservations
   group_limit=3        concurrent reservations in each message group; also ordered
   rate=50              deliveries per second
+  group_rate=5         deliveries per second in each message group
 
 Use "none" to disable a limit or default inherited from a pattern.
 
