@@ -181,3 +181,22 @@ func TestOnlyAValidGroupRateActivatesFormat5(t *testing.T) {
 		t.Error("the refused setting has created its queue")
 	}
 }
+
+func TestRestWakesAWorkerThatSkipsSuspects(t *testing.T) {
+	withGroupRate(t, "5", func(t *testing.T, s *storage.Store, crashing *storage.Session) {
+		configure(t, s, "max_deliveries", "5")
+		for range 2 {
+			putReq(t, crashing, "q", inGroup("", 0, "suspect"))
+			reserve(t, crashing, storage.ReserveOptions{})
+		}
+		crashing.Close()
+
+		c := s.NewSession()
+		c.SetConcurrent()
+		for i := range 2 {
+			putReq(t, c, "q", inGroup("a", 0, fmt.Sprint("a", i)))
+		}
+		wantReserved(t, c, 4, "a0 suspect")
+		wantAfter(t, c, 200*time.Millisecond, "a1")
+	})
+}
