@@ -46,7 +46,7 @@ var accessSpec = []struct {
 	{"change", "take", "leader", `POST ~/queues/q/take, POST ~/queues/q/ack, POST ~/queues/q/requeue, POST ~/queues/q/fail`},
 	{"change", "maintain", "leader", `PATCH ~/queues/q/settings, POST ~/queues/q/pause, POST ~/queues/q/resume, POST ~/queues/q/actions,
 		PATCH ~/patterns/q*/settings, POST ~/patterns/q*/pause, POST ~/patterns/q*/resume, DELETE ~/actions/1, PUT ~/cron/j, DELETE ~/cron/j,
-		POST ~/cron/j/run, POST ~/cron/j/pause, POST ~/cron/j/resume, DELETE ~/queues/q/batches/b`},
+		POST ~/cron/j/run, POST ~/cron/j/pause, POST ~/cron/j/resume, DELETE ~/queues/q/batches/b, DELETE ~/queues/q/running/1`},
 	{"change", "manage", "leader", `POST ~/backup/confirm, GET /rpc/clear, POST /rpc/clear, POST /rpc/%63lear`},
 	{"change", "manage", "node", `POST /rpc/synchronize?DB=9, POST /rpc/ulog_remove`},
 	{"role", "manage", "node", `POST ~/promote, POST ~/follow, POST ~/cluster/members, DELETE ~/cluster/members, POST ~/cluster/leader`},

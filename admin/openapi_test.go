@@ -208,7 +208,12 @@ func TestDescription(t *testing.T) {
 	paid := ask(200, "GET /api/v1/queues/hooks/keys?key=paid", "")["id"]
 	ask(200, fmt.Sprint("GET /api/v1/queues/hooks/messages/", paid), "")
 	ask(409, "POST /api/v1/queues/hooks/messages", fmt.Sprintf(`{"key": "paid", "replaces": "%v-0"}`, paid))
-	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid", "")
+	ask(400, "DELETE /api/v1/queues/hooks/keys?key=paid&running=maybe", "")
+	ask(400, "DELETE /api/v1/queues/hooks/keys?key=paid", `{"running": true}`)
+	ask(404, fmt.Sprint("DELETE /api/v1/queues/hooks/running/", paid), "")
+	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid&running=true", "")
+	sent := ask(200, "POST /api/v1/queues/hooks/take", "")["messages"].([]any)[0].(map[string]any)["id"]
+	ask(200, fmt.Sprint("DELETE /api/v1/queues/hooks/running/", sent), "")
 	ask(200, "POST /api/v1/queues/hooks/import-check", `{"id": 1, "enqueued_ms": 1, "priority": 1, "crc32": 1, "dedup": "d"}`)
 	ask(200, "POST /api/v1/queues/hooks/messages",
 		`{"body": "x", "imported": {"due_ms": 1, "expires_ms": 1, "trace_base64": "eA==", "audit": "from a backup"}}`)

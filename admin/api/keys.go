@@ -1,12 +1,14 @@
 package api
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/storage"
 )
 
@@ -58,16 +60,57 @@ func showKeyedJob(r *request) error {
 	})
 }
 
-// cancelKeyedJob removes the waiting messages whose key is in ?key=, and responds with their number.
+// cancelKeyedJob removes the waiting messages whose key is in ?key=, or with ?running=true also the reserved
+// ones, and responds with their number.
 func cancelKeyedJob(r *request) error {
-	return r.withKey("waiting message", func(session *storage.Session, key string) (any, error) {
-		count, err := session.Cancel([]byte(r.scope.Name), key)
+	running, err := value.ParseBool(cmp.Or(r.URL.Query().Get("running"), "false"))
+	if err != nil {
+		return badRequest{fmt.Errorf("running: %w", err)}
+	}
+
+	noun, cancel := "waiting message", (*storage.Session).Cancel
+	if running {
+		noun, cancel = "waiting or running message", (*storage.Session).CancelLive
+	}
+
+	return r.withKey(noun, func(session *storage.Session, key string) (any, error) {
+		count, err := cancel(session, []byte(r.scope.Name), key)
 		r.auditEntry.Text = fmt.Sprintf("key %q, %d canceled", key, count)
+		if running {
+			r.auditEntry.Text += " (waiting or running)"
+		}
+
 		if count > 0 {
 			err = afterChange(err)
 		}
-		return apitypes.Canceled{Canceled: count}, err
+		return apitypes.Canceled{Canceled: count, Running: running}, err
 	})
+}
+
+// cancelRunningJob removes the reserved message whose ID is in the path.
+func cancelRunningJob(r *request) error {
+	id, err := r.messageID()
+	if err != nil {
+		return err
+	}
+	r.auditEntry.Text = fmt.Sprintf("running message %d", id)
+
+	session := r.store.NewSession()
+	defer session.Close()
+	cancelErr := session.CancelReserved([]byte(r.scope.Name), id)
+	if err := session.Commit(); err != nil { // even "not found" may rest on an ack that is not durable yet
+		return err
+	}
+
+	if errors.Is(cancelErr, storage.ErrNotFound) {
+		return notFound{fmt.Errorf("message %d is not running in queue %q, so nothing was canceled", id, r.scope.Name)}
+	}
+	if cancelErr != nil {
+		return cancelErr
+	}
+
+	WriteJSON(r.w, http.StatusOK, apitypes.Canceled{Canceled: 1, Running: true})
+	return nil
 }
 
 // replaceVersion enqueues put if the job with its key has this version. That reads the job, so the sender must be

@@ -276,11 +276,20 @@ func parseIDs(list string) (ids []uint64, err error) {
 // shownBytes is how much of a body the JSON of a single message includes. A message's version needs all of it.
 const shownBytes = storage.MaxVersionedBody
 
-// readMessage returns the message named in the path, with at most maxBytes of its body.
-func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
+// messageID returns the message ID in the path.
+func (r *request) messageID() (uint64, error) {
 	id, err := strconv.ParseUint(r.id, 10, 64)
 	if err != nil {
-		return nil, badRequest{errors.New("the message ID must be a number")}
+		return 0, badRequest{errors.New("the message ID must be a number")}
+	}
+	return id, nil
+}
+
+// readMessage returns the message named in the path, with at most maxBytes of its body.
+func (r *request) readMessage(maxBytes int) (*storage.Message, error) {
+	id, err := r.messageID()
+	if err != nil {
+		return nil, err
 	}
 	group, err := nameFromQuery(r.URL.Query(), "group")
 	if err != nil {

@@ -186,8 +186,15 @@ paths:
     parameters: [{$ref: "#/components/parameters/name"}, {name: key, in: query, required: true, schema: {type: string}, description: "a job key"}]
     get: {summary: "Get the newest live message with a job key (requires see)", responses: {"200": {$ref: "#/components/responses/KeyedJob"}, default: {$ref: "#/components/responses/Error"}}}
     delete:
-      summary: "Cancel the ready and delayed messages with a job key (requires put)"
-      description: "A running job is never canceled. The status is 404 if no message with the key is waiting."
+      summary: "Cancel the messages with a job key (requires put)"
+      description: "Deletes the ready and delayed messages. The status is 404 if nothing was canceled."
+      parameters: [{name: running, in: query, schema: {type: boolean}, description: "also delete reserved messages; servers before 1.8 ignore it, and omit running from the response"}]
+      responses: {"200": {$ref: "#/components/responses/Canceled"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/running/{id}:
+    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}]
+    delete:
+      summary: "Cancel a running job by its message ID (requires maintain)"
+      description: "Deletes the message, so that its worker's next lease extension fails. The status is 404 unless it is reserved."
       responses: {"200": {$ref: "#/components/responses/Canceled"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/retries:
     parameters: [{$ref: "#/components/parameters/name"}]
@@ -566,7 +573,7 @@ components:
             additionalProperties: false
             required: [id, state, deliveries]
             properties: {id: {type: integer}, state: {enum: [ready, delayed, reserved]}, deliveries: {type: integer}, due: {type: string, description: "of a delayed message"}}
-    Canceled: {description: "the number of messages removed", content: {application/json: {schema: {type: object, additionalProperties: false, required: [canceled], properties: {canceled: {type: integer}}}}}}
+    Canceled: {description: "the number of messages removed", content: {application/json: {schema: {type: object, additionalProperties: false, required: [canceled], properties: {canceled: {type: integer}, running: {type: boolean, description: "the request covered running jobs"}}}}}}
     Retries: {description: "a page of error classes, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [retries], properties: {retries: {type: array, items: {$ref: "#/components/schemas/RetryGroup"}}, partial: {type: boolean, description: "not all retries were counted, as just after a start, so even an empty list may omit error classes"}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Failures: {description: "a page of error classes, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [failures], properties: {failures: {type: array, items: {$ref: "#/components/schemas/FailureGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Errors: {description: a page of errors, content: {application/json: {schema: {type: object, additionalProperties: false, required: [errors], properties: {errors: {type: array, items: {$ref: "#/components/schemas/ErrorGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}

@@ -43,6 +43,7 @@ var handlers = map[string]func(*request) error{
 	"POST /queues/{name}/import-check":      checkImport,
 	"GET /queues/{name}/keys":               showKeyedJob,
 	"DELETE /queues/{name}/keys":            cancelKeyedJob,
+	"DELETE /queues/{name}/running/{id}":    cancelRunningJob,
 	"GET /queues/{name}/backlog":            showBacklog,
 	"GET /queues/{name}/classes":            listClasses,
 	"GET /queues/{name}/errors":             listErrors,

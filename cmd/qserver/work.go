@@ -37,7 +37,8 @@ Separate several queues with commas, the most urgent first.
 Exit status 0 acknowledges the job, and 65 makes it a dead letter. After any other status, a signal
 or a timeout, the job is retried with backoff. The end of standard error becomes the job's error.
 
-SIGTERM or Ctrl-C lets the running jobs finish. A second Ctrl-C kills them.
+SIGTERM or Ctrl-C lets the running jobs finish. A second Ctrl-C kills them. If a job is canceled or
+loses its lease, its command is stopped as after a timeout.
 
   -url URL         the server's memcached port, such as qserver://q1,q2,q3 for a cluster
                    (QSERVER_URL, or 127.0.0.1:11211)

@@ -35,7 +35,8 @@ type KeyedJob struct {
 	Due        time.Time `json:"due,omitzero"`
 }
 
-// Canceled is the response to the cancellation of a job key.
+// Canceled is the response to the cancellation of a job.
 type Canceled struct {
-	Canceled int `json:"canceled"`
+	Canceled int  `json:"canceled"`
+	Running  bool `json:"running,omitempty"` // the request covered running jobs; an older server ignores that option
 }

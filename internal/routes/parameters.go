@@ -44,7 +44,7 @@ var inputs = map[string]string{
 	"POST /queues/{name}/fail":              jsonBody,
 	"GET /queues/{name}/groups":             "limit",
 	"GET /queues/{name}/keys":               "key",
-	"DELETE /queues/{name}/keys":            "key",
+	"DELETE /queues/{name}/keys":            "key running",
 	"GET /queues/{name}/retries":            "after class filter limit",
 	"GET /queues/{name}/failures":           "after class filter limit",
 	"GET /queues/{name}/errors":             "after class filter limit",
@@ -276,6 +276,8 @@ func (m Match) couldAlterWrite(name string) bool {
 		return false // a client may send the object that it deletes
 	case pausesJob:
 		return name == "until"
+	case name == "running":
+		return m.takesParameter(name) // such as in the body of a cancellation; elsewhere the word has no meaning
 	}
 
 	return IsInstruction(name)

@@ -90,6 +90,7 @@ var Table = []Route{
 	{get, "/api/v1/queues/{name}/groups", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/keys", API, access.See, ShowsMessages | Leader, ""},
 	{remove, "/api/v1/queues/{name}/keys", API, access.Put, Mutates | Leader, "cancel"},
+	{remove, "/api/v1/queues/{name}/running/{id}", API, access.Maintain, Mutates | Leader, "cancel"},
 	{get, "/api/v1/queues/{name}/retries", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/failures", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/errors", API, access.See, ShowsMessages | Leader, ""},

@@ -9,6 +9,7 @@ import (
 	"net/url"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -16,50 +17,114 @@ func cancelCommand() cli.Command {
 	return cli.Command{
 		Name:  "cancel",
 		Usage: "QUEUE KEY [flags]",
-		Short: "delete the waiting message with a job key",
-		Help: `Deletes the ready and delayed messages that were enqueued with a job key. A running job continues.
-Fails if no message with the key is waiting.
+		Short: "delete a job by its key or ID, even while it runs",
+		Help: `Deletes the ready and delayed messages that were enqueued with a job key. A running job continues
+unless you pass -running. Fails if nothing was canceled.
 
   qserver put sync '{"user": 9}' -key user9 -delay 30s
   qserver cancel sync user9
+  qserver cancel sync user9 -running
+  qserver cancel sync -id 17
 
+A worker learns of the cancellation when it next extends the job's lease. The job's key and group
+slot are free at once, although its handler may still be running.
+
+  -running         also cancel a running job
+  -id ID           instead of KEY: cancel this message, whether it is waiting or running; needs the
+                   permission maintain
 ` + serverHelp + `  -json            print JSON: {"canceled": 1}
 `,
 		Run: cancelJob,
 	}
 }
 
-// cancelJob implements qserver cancel, which deletes a queue's ready and delayed messages that have a given job key.
+// cancelJob implements qserver cancel, which deletes a queue's messages that have a given job key or ID.
 func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, server, asJSON := commonFlags("cancel", environ)
-	operands, err := cli.Parse(flags, args, "QUEUE", "KEY")
+	running := flags.Bool("running", false, "")
+	var ids []uint64
+	flags.Func("id", "", messageIDsFlag(&ids))
+
+	operands, err := cli.Parse(flags, args, "QUEUE", "[KEY]")
 	if err != nil {
 		return err
-	}
-
-	// Validate KEY with the parser that other commands use for -key.
-	var key *string
-	if err := nameFlag(&key)(operands[1]); err != nil {
-		return cli.UsageError("cancel: KEY: %w", err)
 	}
 
 	queue := operands[0]
-	raw, err := requestJSON(ctx, server, http.MethodDelete, keyPath(queue, *key), nil)
+	hasKey := len(operands) > 1
+	var answer apitypes.Canceled
+	switch {
+	case ids == nil && !hasKey:
+		return cli.UsageError("cancel: KEY is missing (qserver cancel -help)")
+	case ids == nil:
+		answer, err = cancelByKey(ctx, server, queue, operands[1], *running)
+	case hasKey || len(ids) > 1:
+		return cli.UsageError("cancel: give either KEY or one -id (qserver cancel -help)")
+	default:
+		answer, err = cancelByID(ctx, server, queue, ids[0])
+	}
 	if err != nil {
 		return err
 	}
+
 	if *asJSON {
-		return json.NewEncoder(stdout).Encode(raw)
+		return json.NewEncoder(stdout).Encode(answer)
 	}
-
-	var answer apitypes.Canceled
-	if err := json.Unmarshal(raw, &answer); err != nil {
-		return err
-	}
-
 	noun := cli.Plural(answer.Canceled, "message")
 	_, err = fmt.Fprintf(stdout, "%d %s canceled in %s\n", answer.Canceled, noun, cli.Quoted(queue))
 	return err
+}
+
+// cancelByKey cancels the jobs with a key. An older server ignores running and cancels only the waiting ones, which is
+// reported as an error.
+func cancelByKey(
+	ctx context.Context, server *remote.Server, queue, key string, running bool,
+) (answer apitypes.Canceled, err error) {
+	// Validate KEY with the parser that other commands use for -key.
+	if err := nameFlag(new(*string))(key); err != nil {
+		return answer, cli.UsageError("cancel: KEY: %w", err)
+	}
+
+	uri := keyPath(queue, key)
+	if running {
+		uri = withQuery(uri, url.Values{"running": {"true"}})
+	}
+	err = server.Send(ctx, http.MethodDelete, uri, nil, &answer)
+
+	onlyWaiting := (err == nil && !answer.Running) || remote.FoundNoWaitingJob(err)
+	if running && onlyWaiting {
+		return answer, fmt.Errorf("%d waiting %s canceled, but %w",
+			answer.Canceled, cli.Plural(answer.Canceled, "message"), tooOldError("cancel a running job"))
+	}
+	return answer, err
+}
+
+// cancelByID cancels a running or waiting message.
+func cancelByID(
+	ctx context.Context, server *remote.Server, queue string, id uint64,
+) (answer apitypes.Canceled, err error) {
+	err = server.Send(ctx, http.MethodDelete, queuePath(queue, fmt.Sprint("running/", id)), nil, &answer)
+	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
+		return answer, tooOldError("cancel a job by its ID")
+	}
+	if !remote.RefusedAs(err, apitypes.CodeNotFound) {
+		return answer, err
+	}
+
+	// A waiting message may be only on disk, where it takes a bulk action to find it.
+	request := bulkRequest{Do: "delete", State: apitypes.Live, IDs: []uint64{id}}
+	action, err := runAction(ctx, server, queuePath(queue, "actions"), &request, cli.NewProgress(io.Discard))
+	switch {
+	case err != nil:
+		return answer, err
+	case action.Done > 0:
+		return apitypes.Canceled{Canceled: 1, Running: true}, nil
+	case action.Error != "" || action.Failed > 0:
+		return answer, request.incompleteError(queue, action)
+	}
+
+	err = fmt.Errorf("there is no waiting or running message %d in %s", id, cli.Quoted(queue))
+	return answer, cli.WithCode(cli.ExitNotDone, err)
 }
 
 // keyPath returns the API path and query that address the messages with a job key in queue.

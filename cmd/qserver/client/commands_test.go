@@ -193,6 +193,10 @@ func TestCommands(t *testing.T) {
 		{"cancel", "hooks", "k 1"},
 		{"cancel", "hooks", "gone"},
 		{"cancel", "hooks", ""},
+		{"cancel", "hooks", "old", "-running"},
+		{"cancel", "hooks"},
+		{"cancel", "hooks", "k", "-id", "7"},
+		{"cancel", "hooks", "-id", "7", "-id", "8"},
 		{"top"},
 		{"top", "-json"},
 	} {

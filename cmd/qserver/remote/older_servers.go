@@ -76,3 +76,9 @@ func inferApplied(uri string, status int, body apitypes.Error) string {
 	}
 	return apitypes.AppliedNo
 }
+
+// FoundNoWaitingJob reports whether err is from a cancellation that has searched only the waiting jobs, as a server
+// before 1.8 does whatever the request says.
+func FoundNoWaitingJob(err error) bool {
+	return RefusedAs(err, apitypes.CodeNotFound) && strings.Contains(err.Error(), "there is no waiting message with")
+}

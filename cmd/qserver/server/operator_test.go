@@ -73,6 +73,27 @@ func TestOperatorCommandsAreAudited(t *testing.T) {
 	wantOutput(t, s, "audit jobs", `redrive .*1 dead`)
 }
 
+func TestCancelRunningJobs(t *testing.T) {
+	t.Parallel()
+	s := servertest.Start(t)
+	worker := connect(t, s)
+	for _, args := range []string{"a -key user9", "b", "bystander"} {
+		wantOutput(t, s, "put jobs "+args, "")
+		_, err := worker.Get("jobs")
+		must(t, err)
+	}
+	wantOutput(t, s, "put jobs waiting -delay 1h", "message 4 ")
+
+	for _, args := range []string{"user9 -running", "-id 2", "-id 4"} {
+		wantOutput(t, s, "cancel jobs "+args, "1 message canceled")
+	}
+
+	wantOutput(t, s, "queue jobs -json", `"items":1,`)
+	wantOutput(t, s, "peek jobs -state reserved", "bystander")
+	wantOutput(t, s, "audit jobs", `key "user9", 1 canceled \(waiting or running\)`)
+	wantOutput(t, s, "audit jobs", `cancel .*running message 2`)
+}
+
 func TestExpiringCertificateIsReported(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
