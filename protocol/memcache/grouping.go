@@ -45,7 +45,9 @@ func (c *conn) clientResendsInOrder() bool {
 // to replace.
 func checkReplace(key *wire.Key) error {
 	switch {
-	case key.Options == 0, key.Options&wire.OptKey != 0: // jobs, or jobs/key=a
+	case key.NamesCallback(), key.Joins():
+		return wire.OptionError("replace cannot open or join a batch; use add or set")
+	case !key.HasOptions(), key.Options&wire.OptKey != 0: // jobs, or jobs/key=a
 		return nil
 	case key.Options&wire.JobOptions != 0: // jobs/group=g gets a fixed error text
 		return wire.ErrReplace

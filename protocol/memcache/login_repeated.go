@@ -40,7 +40,7 @@ func (s *Server) hashLogin(body []byte) uint64 {
 // answerRepeatedLogin reports whether the current text command, which has this body, is a login. If so, it has replied.
 // It may block. The connection keeps its user in any case.
 func (c *conn) answerRepeatedLogin(body []byte) bool {
-	isPlainSet := c.cmd.Verb == wire.VerbSet && c.cmd.Key.Options == 0
+	isPlainSet := c.cmd.Verb == wire.VerbSet && !c.cmd.Key.HasOptions()
 	if c.srv.Accounts == nil || !isPlainSet || len(body) > maxLogin {
 		return false
 	}

@@ -81,8 +81,8 @@ func (c *conn) permissionToGet() access.Right {
 	}
 
 	// `get QUEUE/key=K/info` returns a job's state but not its body, so either See or Put suffices. Require Put only of
-	// a user who lacks See.
-	if c.cmd.Key.Options&wire.OptKey != 0 {
+	// a user who lacks See. The same goes for a batch's status.
+	if c.cmd.Key.Options&wire.OptKey != 0 || c.cmd.Key.NamesCallback() {
 		if c.checkPermission(access.See) == nil {
 			return access.See
 		}

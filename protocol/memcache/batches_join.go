@@ -1,0 +1,78 @@
+package memcache
+
+import (
+	"cmp"
+	"errors"
+
+	"qserver/access"
+	"qserver/protocol/memcache/wire"
+	"qserver/storage"
+)
+
+// joinState is what a connection remembers about the option join=.
+type joinState struct {
+	batch          storage.BatchName // the latest valid one; further members reuse its strings
+	abortIfRefused bool              // the current command is a quiet enqueue into batch
+}
+
+// checkJoin must follow the parsing of each storage command, whose error so far is refusal. It notes the batch that the
+// command joins, if any. It returns refusal, or else an error if the batch's name is invalid or the user may not join.
+func (c *conn) checkJoin(refusal error) error {
+	mayHaveUnparsedJoin := refusal != nil && !c.srv.NoKeyOptions
+	if !c.cmd.Key.Joins() && !mayHaveUnparsedJoin {
+		return refusal
+	}
+
+	var buf [256]byte
+	queue, name := c.cmd.Key.Join(buf[:0], c.srv.NoKeyOptions)
+	if refusal != nil && len(name) == 0 {
+		return refusal
+	}
+
+	join := &c.ensureProtocolState().join
+	isKnown := len(name) > 0 && string(name) == join.batch.Name && string(queue) == join.batch.Queue
+	if !isKnown {
+		batch, err := storage.ParseBatchName(string(queue)+":"+string(name), "" /* defaultQueue */)
+		if err != nil {
+			return cmp.Or(refusal, wire.OptionError(oneLine(err)))
+		}
+		join.batch = batch
+	}
+
+	// A member can hold the callback back, so joining needs the permission for that queue too.
+	if !c.rights.Load().May(access.Put, join.batch.Queue) {
+		return cmp.Or[error](refusal, &permissionError{user: c.user.Name, right: access.Put, queue: join.batch.Queue})
+	}
+
+	join.abortIfRefused = c.enqueuesQuietly()
+	return refusal
+}
+
+// endStore counts a storage command. If that was a quiet enqueue of a batch's member and has failed, it aborts the
+// batch. The producer may not learn of the loss, and its close would otherwise let the batch succeed.
+func (c *conn) endStore(stored bool) {
+	c.countSet(stored)
+	if c.protoState == nil {
+		return
+	}
+
+	join := &c.protoState.join
+	if join.abortIfRefused && !stored {
+		c.abortIncompleteBatch(join.batch)
+	}
+	join.abortIfRefused = false
+}
+
+// abortIncompleteBatch aborts a batch that has lost a member. If it cannot, it closes the connection, so that a close
+// later in the pipeline does not run.
+func (c *conn) abortIncompleteBatch(batch storage.BatchName) {
+	err := c.session.AbortBatch(batch)
+	switch {
+	case err == nil:
+		c.srv.warnRateLimited(noSubject, "aborted a batch, because a quiet enqueue of a member was refused",
+			"batch", batch.String(), "peer", c.peer)
+	case errors.Is(err, storage.ErrNotFound), errors.Is(err, storage.ErrOldFormat): // there is no such batch
+	default:
+		c.end(drainAndClose)
+	}
+}
