@@ -118,7 +118,7 @@ func TestRestingGroupsAreNoProblem(t *testing.T) {
 		for range 2 {
 			s.call("POST", "messages", `{"group": "a"}`)
 		}
-		s.want("POST take", `{"ack": true}`, 200, `"id":1,`)
+		s.succeed(1)
 
 		began := time.Now()
 		for _, want := range []struct {

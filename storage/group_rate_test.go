@@ -24,6 +24,7 @@ func withGroupRate(t *testing.T, rate string, test func(t *testing.T, s *storage
 		s := open(t, t.TempDir(), storage.Options{Sync: storage.SyncNever})
 		noErrors(t, setGroupRate(s, "*", rate))
 		test(t, s, s.NewSession())
+		noErrors(t, storage.CheckIndex(s))
 	})
 }
 

@@ -232,6 +232,7 @@ func withGroupRates(seed uint64, plain []modelOp) (ops []modelOp) {
 		return plain
 	}
 
+	ops = []modelOp{{Verb: "grouprate", Queue: "a", N: 1}} // activates format 5, which a former master would hold back
 	rng := rand.New(rand.NewPCG(seed, 1))
 	for i, op := range plain {
 		if i%20 == 0 {

@@ -11,7 +11,7 @@ import (
 // A rest ends lazily: when a get looks at its queue, when the gate opens for a waiting get, or in housekeeping.
 
 const (
-	restCost         = 48 + messageGroupCost // bytes, including the group
+	restCost         = 16 + messageGroupCost // bytes, including the group
 	maxRestsEnded    = 1024                  // at once, so that the owner's lock is held briefly
 	restWakeInterval = time.Millisecond      // wake-ups are rounded up to this, so that groups share them
 )
