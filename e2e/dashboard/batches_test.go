@@ -5,12 +5,14 @@ package dashboard
 import (
 	"strings"
 	"testing"
+
+	"qserver/internal/testsupport/harness"
 )
 
 // TestDashboardBatches closes a batch whose queue does not exist yet, deletes its member, and reads the result.
 func TestDashboardBatches(t *testing.T) {
 	t.Parallel()
-	s := startFollower(t)
+	s := harness.StartProgram(t, harness.Binary(t))
 	s.API(t, "POST queues/reports/messages", map[string]any{"body": "finish", "callback": "<b>7&"})
 	s.API(t, "POST queues/rows/messages", map[string]any{"body": "member", "join": "reports:<b>7&"})
 	s.API(t, "POST queues/rows/messages", map[string]any{"body": "bystander"})
