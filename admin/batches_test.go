@@ -110,6 +110,24 @@ func TestBatchFilterOutlivesTheName(t *testing.T) {
 	})
 }
 
+func TestDeadMembersOfAFinishedBatchAreFoundByID(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.want("PATCH settings", `{"max_deliveries": 1}`, 200)
+		s.want("POST messages", `{"body": "bystander"}`, 200)
+		id := s.openBatch("b", 1)
+		s.want("POST batches/b/close", "", 200)
+		s.want("POST take", `{"count": 2}`, 200)
+		s.want("GET count?state=reserved&batch=q:b", "", 200, `"count":1`)
+		s.want("POST fail", `{"receipts": [1, 2]}`, 200, `"failed":2`)
+		awaitCallbacks()
+
+		s.want(fmt.Sprint("GET count?batch=", id), "", 200, `"count":0`) // the callback is no member
+		s.want("POST actions", `{"do": "redrive", "filter": {"batch": "q:b"}}`, 404)
+		s.want("POST actions", fmt.Sprintf(`{"do": "redrive", "filter": {"batch": "%d"}, "expect": 1}`, id), 202)
+		s.want("GET messages?state=dead", "", 200, "bystander", `"searched":1`)
+	})
+}
+
 func TestBatchPermissions(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		first := s.openBatch("b", 0)

@@ -18,6 +18,7 @@ func TestDashboardBatches(t *testing.T) {
 	s.API(t, "POST queues/rows/messages", map[string]any{"body": "bystander"})
 
 	b := openBrowser(t, s)
+	b.as(look{"en", "light", false})
 	b.open("message?name=rows&id=1")
 	b.reads("reports:<b>7&")
 	b.reads("cannot be edited")

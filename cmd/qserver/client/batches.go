@@ -72,7 +72,11 @@ func batches(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	case len(operands) == 2:
 		err = run.show(ctx, operands[0], operands[1])
 	case len(operands) == 1:
-		err = run.list(ctx, queuePath(operands[0], "batches"), " with a callback in the queue "+cli.Quoted(operands[0]))
+		scope := " with a callback in the queue " + cli.Quoted(operands[0])
+		if strings.Contains(operands[0], ":") {
+			scope += "; for one batch, give QUEUE and NAME as two arguments"
+		}
+		err = run.list(ctx, queuePath(operands[0], "batches"), scope)
 	default:
 		err = run.list(ctx, batchesPath, "")
 	}
