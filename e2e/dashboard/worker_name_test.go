@@ -36,6 +36,21 @@ func TestDashboardShowsWorkers(t *testing.T) {
 	b.reads("3 of 10 workers are busy")
 
 	showsStoreWaits(t, s, b)
+	cancelsRunningJob(t, s, b)
+}
+
+// cancelsRunningJob cancels message 2, which is the only reserved one in the queue mail.
+func cancelsRunningJob(t *testing.T, s *harness.Process, b *browser) {
+	b.open("message?name=mail&id=2")
+	b.click("Cancel job")
+	b.reads("Cancel the running job 2 in mail?")
+	b.click("Cancel job")
+	b.until("document.querySelector('dialog [role=status]')?.textContent")
+
+	const want = "ready=0 reserved=0 delayed=0 dead=1"
+	if got := s.Talk(t, "me mail\r\nquit\r\n"); !strings.Contains(got, want) {
+		t.Errorf("after the cancellation: got %q, want %q", got, want)
+	}
 }
 
 // showsStoreWaits checks that each page says why a worker waits.

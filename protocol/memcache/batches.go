@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"qserver/access"
+	"qserver/internal/apitypes"
 	"qserver/protocol/memcache/wire"
 	"qserver/storage"
 )
@@ -62,27 +63,13 @@ func (c *conn) showBatch(key *wire.Key) (reply storage.Delivery, found bool, err
 	return reply, err == nil, err
 }
 
-// batchDescription is a batch's status in JSON.
-type batchDescription struct {
-	Batch     string `json:"batch"`
-	ID        uint64 `json:"id"`
-	State     string `json:"state"`
-	Total     int64  `json:"total"`
-	Pending   int64  `json:"pending"`
-	Done      int64  `json:"done"`
-	Dead      int64  `json:"dead"`
-	Removed   int64  `json:"removed"`
-	Succeeded bool   `json:"succeeded"`
-	Opened    int64  `json:"opened_ms"`
-}
-
-// describeBatch returns nil if status is nil.
-func describeBatch(status *storage.BatchStatus) *batchDescription {
+// describeBatch returns the JSON form of status, or nil if status is nil.
+func describeBatch(status *storage.BatchStatus) *apitypes.BatchStatus {
 	if status == nil {
 		return nil
 	}
 
-	return &batchDescription{
+	return &apitypes.BatchStatus{
 		Batch:     status.BatchName.String(),
 		ID:        status.ID,
 		State:     status.State.String(),
@@ -92,6 +79,6 @@ func describeBatch(status *storage.BatchStatus) *batchDescription {
 		Dead:      status.Dead,
 		Removed:   status.Removed,
 		Succeeded: status.Succeeded(),
-		Opened:    status.Opened,
+		OpenedMS:  status.Opened,
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"qserver/access"
 	"qserver/protocol/memcache/wire"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // joinState is what a connection remembers about the option join=.
@@ -24,15 +25,15 @@ func (c *conn) checkJoin(refusal error) error {
 	}
 
 	var buf [256]byte
-	queue, name := c.cmd.Key.Join(buf[:0], c.srv.NoKeyOptions)
+	queueName, name := c.cmd.Key.Join(buf[:0], c.srv.NoKeyOptions)
 	if refusal != nil && len(name) == 0 {
 		return refusal
 	}
 
 	join := &c.ensureProtocolState().join
-	isKnown := len(name) > 0 && string(name) == join.batch.Name && string(queue) == join.batch.Queue
+	isKnown := len(name) > 0 && string(name) == join.batch.Name && string(queueName) == join.batch.Queue
 	if !isKnown {
-		batch, err := storage.ParseBatchName(string(queue)+":"+string(name), "" /* defaultQueue */)
+		batch, err := storage.ParseBatchName(string(queueName)+":"+string(name), "" /* defaultQueue */)
 		if err != nil {
 			return cmp.Or(refusal, wire.OptionError(oneLine(err)))
 		}
@@ -66,12 +67,17 @@ func (c *conn) endStore(stored bool) {
 // abortIncompleteBatch aborts a batch that has lost a member. If it cannot, it closes the connection, so that a close
 // later in the pipeline does not run.
 func (c *conn) abortIncompleteBatch(batch storage.BatchName) {
-	err := c.session.AbortBatch(batch)
+	info, err := c.session.Batch(batch)
+	if err == nil && info.State == queue.BatchAborted {
+		return // a stream of refusals must not fill the log
+	}
+
+	err = c.session.AbortBatch(batch)
 	switch {
 	case err == nil:
 		c.srv.warnRateLimited(noSubject, "aborted a batch, because a quiet enqueue of a member was refused",
 			"batch", batch.String(), "peer", c.peer)
-	case errors.Is(err, storage.ErrNotFound), errors.Is(err, storage.ErrOldFormat): // there is no such batch
+	case errors.Is(err, storage.ErrNotFound):
 	default:
 		c.end(drainAndClose)
 	}

@@ -94,6 +94,8 @@ func FuzzStream(f *testing.F) {
 		"cas q 0 0 1 5\r\nx\r\n", "flush_all\r\nstats\r\n", "GET / HTTP/1.1\r\n\r\n",
 		"set q/lease=5/trace=T 0 0 3\r\nabc\r\nget q q/info\r\nset q/fail/bury 0 0 3\r\nabc\r\nincr q/kick 5\r\n",
 		"add q/group=%41%/group_limit=ordered/key=k 0 0 1\r\na\r\nms q 1 MR Lkey=k,delay=1\r\nb\r\nget q/key=k/info\r\ndelete q/key=k\r\n",
+		"add r/callback=b/idle=9 0 0 1\r\na\r\nms r 1 q Ljoin={r}:%62,retry\r\nb\r\nget r/callback=b/info\r\nmd r Lcallback=b,close\r\n",
+		"set r/key=k 0 0 1\r\na\r\nget r\r\ndelete r/key=k/running\r\nset /join=: 0 0 1 noreply\r\na\r\n",
 	} {
 		f.Add([]byte(s), byte(3))
 		f.Add([]byte(s), byte(4))

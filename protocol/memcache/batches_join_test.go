@@ -1,0 +1,80 @@
+package memcache_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"qserver/access"
+	"qserver/protocol/memcache"
+	"qserver/storage"
+)
+
+// openWithMember opens the batch r:NAME, with a member in q that keeps it unfinished.
+func openWithMember(c *client, name string) {
+	c.do(fmt.Sprintf("ms r 1 Lcallback=%s\r\nx\r\nms q 1 Ljoin=r:%[1]s\r\nx\r\n", name), "HD\r\nHD\r\n")
+}
+
+func TestRefusedQuietMemberAbortsItsBatch(t *testing.T) {
+	smallItems := func(s *memcache.Server, _ *storage.Options) { s.MaxItemSize = 10 }
+	bubble(t, smallItems, func(t *testing.T, s *server) {
+		c := s.dial()
+		openWithMember(c, "bystander")
+		aborted := "CLIENT_ERROR " + storage.ErrBatchAborted.Error() + "\r\n"
+
+		for i, refusal := range []struct{ command, reply string }{
+			{"add q/join=r:NAME 0 0 1 noreply\r\nx\r\n", ""},
+			{"set q/join=r:NAME 0 0 70000 noreply\r\n" + strings.Repeat("x", 70000) + "\r\n", ""},
+			{"set {r}/typo/join=NAME 0 0 1 noreply\r\nx\r\n", ""},
+			{"set q/join=r:NAME/dedup=" + strings.Repeat("x", 250) + " 0 0 1 noreply\r\nx\r\n", ""},
+			{"append q/join=r:NAME 0 0 1 noreply\r\nx\r\n", ""},
+			{"ms q 1 ME q Ljoin=r:NAME\r\nx\r\n", "NS\r\n"},
+			{"ms q 1 q Ljoin=r:NAME Tx\r\nx\r\n", "CLIENT_ERROR bad token in command line format\r\n"},
+		} {
+			name := fmt.Sprint("b", i)
+			openWithMember(c, name)
+			command := strings.Replace(refusal.command, "NAME", name, 1)
+			c.do(command+"delete r/callback="+name+"/close\r\n", refusal.reply+aborted)
+
+			before := s.store.Stats().LSN
+			c.do(command+"mn\r\n", refusal.reply+"MN\r\n")
+			if written := s.store.Stats().LSN - before; written != 0 {
+				t.Errorf("%.40q: a second refusal wrote %d records, want none", command, written)
+			}
+		}
+
+		// Neither a reported refusal nor that of an unrelated job aborts a batch.
+		c.do("add q/join=r:bystander 0 0 1\r\nx\r\nadd q 0 0 1 noreply\r\nx\r\n", "NOT_STORED\r\n")
+		c.do("delete r/callback=bystander/close\r\n", "DELETED\r\n")
+	})
+}
+
+// A server that cannot abort the batch now might accept its close a moment later.
+func TestQuietMemberEndsThePipelineOnASlave(t *testing.T) {
+	asSlave := func(_ *memcache.Server, o *storage.Options) { o.Master = "127.0.0.1:0" }
+	bubble(t, asSlave, func(_ *testing.T, s *server) {
+		c := s.dial()
+		c.do("set q 0 0 1 noreply\r\nx\r\nget r/callback=b/info\r\n", "END\r\n")
+		c.send("set q/join=r:b 0 0 1 noreply\r\nx\r\ndelete r/callback=b/close\r\n")
+		c.wantEnd()
+	})
+}
+
+func TestJoiningNeedsPutOnBothQueues(t *testing.T) {
+	users := newAccounts()
+	users.allow("user", "put=q")
+	bubble(t, func(s *memcache.Server, _ *storage.Options) { s.Accounts = users }, func(_ *testing.T, s *server) {
+		owner, stranger := s.dial(), s.dial()
+		owner.do(loginLine("other", users.users["other"]), "STORED\r\n")
+		stranger.do(loginLine("user", "pass"), "STORED\r\n")
+		openWithMember(owner, "b")
+
+		denied := "CLIENT_ERROR " + refused(access.Put, "queue r") + "\r\n"
+		stranger.do("set q/join=r:b 0 0 1\r\nx\r\n", denied)
+		stranger.do("ms q 1 q Ljoin={r}:b\r\nx\r\n", denied)
+		stranger.do("set r/join=q:b 0 0 1\r\nx\r\n", denied)
+		stranger.do("get r/callback=b/info\r\n", denied)
+		stranger.do("get q/callback=b/info\r\n", "END\r\n")
+		owner.do("delete r/callback=b/close\r\n", "DELETED\r\n") // the quiet refusal has not aborted it
+	})
+}
