@@ -37,6 +37,12 @@ class OldFormatTest < Minitest::Test
     assert run.enqueue.provider_job_id
   end
 
+  def test_batch_is_refused_with_its_jobs
+    error = assert_raises(Qserver::RefusedError) { Qserver::Batch.enqueue { job(PlainJob).enqueue } }
+    assert_match(/format 5|newer server/, error.message)
+    assert_empty counts
+  end
+
   def test_other_groups_are_refused
     [LimitedJob, TenantJob].each do |type|
       assert_match(/format 4|newer server/, assert_raises(Qserver::RefusedError) { job(type).enqueue }.message)

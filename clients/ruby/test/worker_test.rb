@@ -141,6 +141,25 @@ class WorkerTest < Minitest::Test
     assert_equal 1, log.string.scan("lease lost").size, log.string
   end
 
+  def test_handler_learns_of_a_cancellation
+    client.enqueue(queue, "job", key: "export")
+    seen = nil
+    work(lease: 1.5) do |job|
+      seen = [client.cancel(queue, "export", running: true), await("the loss") { job.lost? }]
+    end
+    assert_equal [[true, true], {}], [seen, counts]
+  end
+
+  def test_job_that_has_stopped_for_a_mistaken_loss_is_not_acked
+    client.enqueue(queue, "job")
+    seen = []
+    work(lease: 600) do |job|
+      job.reservation.lose if seen.empty?
+      seen << job.lost?
+    end
+    assert_equal [true, false], seen
+  end
+
   def test_handled_error
     client.enqueue(queue, "job")
     work { raise Qserver::HandledError }

@@ -15,7 +15,8 @@ module Qserver
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
-                           :trigger, :on_start, :stores, :excuse_id, :started_at, :checked_error, :delay)
+                           :trigger, :on_start, :stores, :excuse_id, :started_at, :checked_error, :delay,
+                           :copies, :batch_link)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
@@ -46,7 +47,7 @@ module Qserver
 
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
       if defined?(::JobIteration::InterruptionAdapters)
-        ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? })
+        ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? || JobCopies.original_lost? })
       end
       subscription = ActiveSupport::Notifications.subscribe(EVENTS) do |event, _start, _finish, _id, payload|
         observe(event, payload)
@@ -74,6 +75,11 @@ module Qserver
       log("a database pool of #{size} is too small for a concurrency of #{@concurrency}") if size && size < @concurrency
     end
 
+    def consume(client, slot)
+      Thread.current.thread_variable_set(:qserver_client, client)
+      super
+    end
+
     def execute(job)
       data = decode(job.body)
       excuse_id = (data["job_id"] unless data["job_class"] == TRIGGER) || job.id # a task's triggers share a job ID
@@ -92,6 +98,8 @@ module Qserver
       execution.stores = @stores
       execution.excuse_id = excuse_id
       execution.started_at = Backoff.now
+      execution.copies = JobCopies.new(job, Thread.current.thread_variable_get(:qserver_client), @lease)
+      execution.batch_link = BatchLink.extract(data, job)
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
       result = ActiveJob::Base.execute(data)
@@ -100,7 +108,16 @@ module Qserver
       Thread.current.thread_variable_set(:qserver_execution, execution) # not the previous job's
       execution&.exhausted ? raise(PermanentError) : raise
     else
+      check_member(execution, result) if job.batch && !job.reservation.abandoned?
       interpret(result)
+    end
+
+    # An ack counts as a success in a batch. A member therefore becomes a dead letter if the block of retry_on has ended
+    # its attempts, or if an enqueue callback or a rollback has dropped its retry.
+    def check_member(execution, result)
+      return if execution.copies.stored? || !(execution.exhausted || execution.copies.attempted?)
+
+      raise PermanentError, "the job's retry was not enqueued", cause: (result if Exception === result)
     end
 
     # Every exception that a worker records uses an attempt, so a first attempt with one means that an operator has
@@ -254,6 +271,7 @@ module Qserver
       if event == "retry_stopped.active_job"
         execution.exhausted ||= job.job_id == execution.job_id
       elsif job.executions.positive? # a retry, which is lost if its enqueue fails and this message is acked
+        execution.copies.note_attempt if job.job_id == execution.job_id
         observe_retry(execution, payload)
       end
     end

@@ -1,7 +1,9 @@
 # frozen_string_literal: true
 
 require "json"
+require_relative "batch_commands"
 require_relative "pool"
+require_relative "reservation"
 require_relative "url"
 
 module Qserver
@@ -12,6 +14,15 @@ module Qserver
     attr_accessor :group_limit
     # The Unix time in milliseconds at which the server stored the message. It is for RecurringRun.
     attr_accessor :enqueued_ms # :nodoc:
+    # The reference of the unfinished batch of which the job is a member, or nil.
+    attr_accessor :batch
+    # The final BatchStatus if the job is a batch's callback, and otherwise nil.
+    attr_accessor :batch_result
+    attr_accessor :reservation # :nodoc:
+
+    # Reports whether the server has refused to extend the lease, because the job was canceled or the lease had ended.
+    # The handler should then return. It sends no request.
+    def lost? = !!reservation&.check_lost
   end
 
   # A message as Client#find_job saw it. Its state is :ready, :delayed, :reserved or :dead.
@@ -20,6 +31,8 @@ module Qserver
   # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in
   # seconds.
   class Client
+    include BatchCommands
+
     BATCH_MESSAGES = 1000
     BATCH_BYTES = 1 << 20
     RECEIPT_CODES = %w[HD NF NS EX EN].freeze
@@ -53,12 +66,13 @@ module Qserver
     def drop_connection_limit = @pool.drop_limit # :nodoc:
 
     # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace,
-    # group, group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is
-    # instead false, and nothing is stored, while any unfinished message has the key.
+    # group, group_limit, key, unique, batch. A key replaces the waiting message that has it. With unique, the result
+    # is instead false, and nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
       name = stored_name(queue)
       priority = options[:priority] if options.size == 1
       command = Protocol.plain_enqueue(name, body, priority, Protocol.random_id) if priority
+      options[:batch] &&= stored_batch(options[:batch])
       command ||= Protocol.enqueue(queue: name, body: body, **options)
 
       results = []
@@ -173,7 +187,9 @@ module Qserver
     # Restarts the lease, rounded up to whole seconds.
     def extend_lease(job, lease)
       touch = job_command("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
-      request(job.queue, touch, RECEIPT_CODES).first == "HD"
+      extended = request(job.queue, touch, RECEIPT_CODES).first == "HD"
+      job.reservation&.lose unless extended
+      extended
     end
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
@@ -204,9 +220,10 @@ module Qserver
     def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), %w[VA NF]).last.to_i
 
     # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never
-    # resent.
-    def cancel(queue, key)
-      once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), %w[HD NF]).first == "HD"
+    # resent. With running, it also removes a reserved one, whose handler then sees Job#lost?.
+    def cancel(queue, key, running: false)
+      options = [Protocol.name_option("key", key), *("running" if running)]
+      once("cancellation", queue, command("md", queue, options), %w[HD NF]).first == "HD"
     end
 
     # Returns the state of the unfinished message that has this key, or nil. It is for RunCoalescing.
@@ -274,10 +291,12 @@ module Qserver
         sent = true
         connection.write(command)
         response = connection.read
-        sent = false if response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
+        sent = false if without_effect?(response)
         check(response, queue, codes)
       end || raise(UnavailableError, "queue #{queue}: the #{action} was interrupted, outcome unknown")
     end
+
+    def without_effect?(response) = response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
 
     # Returns [queue, command, order] for each message. Those with the same order must not overtake each other.
     # Numbering one random ID is cheaper than drawing one for each message.
@@ -294,7 +313,8 @@ module Qserver
         dedup = message[:dedup] || "#{random}#{index}"
         group_or_key = message[:group] || message[:key]
         order = [name, message[:group].nil?, group_or_key.to_s] if group_or_key
-        [queue, Protocol.enqueue(**message, queue: name, dedup: dedup, bulk: order && random), order]
+        batch = stored_batch(message[:batch]) if message[:batch]
+        [queue, Protocol.enqueue(**message, queue: name, dedup: dedup, bulk: order && random, batch: batch), order]
       end
     end
 
@@ -399,6 +419,9 @@ module Qserver
       job.key = presence(info["key"])
       job.group_limit = info["group_limit"]
       job.enqueued_ms = info["enqueued_ms"]
+      job.reservation = Reservation.new
+      job.batch = unprefixed_batch(info["batch"]) if info["batch"]
+      job.batch_result = batch_status(info["batch_result"]) if info["batch_result"]
       job
     end
 

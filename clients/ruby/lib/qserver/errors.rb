@@ -22,6 +22,15 @@ module Qserver
   # The credentials or TLS settings are missing or wrong.
   class AuthenticationError < RefusedError; end
 
+  # An unfinished batch of that queue already has the name.
+  class BatchExistsError < RefusedError; end
+
+  # The batch has finished, or was never opened.
+  class NoBatchError < RefusedError; end
+
+  # The batch cannot be closed, because it has been aborted.
+  class BatchAbortedError < RefusedError; end
+
   # Some messages of a bulk enqueue failed.
   class BulkError < Error
     # For each message in order: its ID, nil for a duplicate, false if its key was taken, or its Error.

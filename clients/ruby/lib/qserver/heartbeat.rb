@@ -14,8 +14,9 @@ module Qserver
       @descriptors = lifeline ? { 3 => lifeline } : {}
       @interval = [lease / 6, 1].min
       @on_error = on_error
-      @mutex = Mutex.new # guards @leases and @pipe
+      @mutex = Mutex.new # guards @leases, @jobs and @pipe
       @leases = {} # the last line of each slot
+      @jobs = {} # by slot
       @ready = false
       @deaths = 0 # since the last report
 
@@ -29,7 +30,7 @@ module Qserver
     # Has the job's lease extended instead of the slot's previous one. The job may be nil.
     def hold(slot, job)
       line = job ? "#{slot} #{job.receipt} #{job.queue}\n" : "#{slot}\n"
-      sleep 0.005 until send_lease(slot, line)
+      sleep 0.005 until send_lease(slot, job, line)
     rescue Errno::EPIPE
       nil # the next process gets all leases
     end
@@ -44,9 +45,10 @@ module Qserver
 
     # Returns false if the pipe is full. IO#write would pass the global VM lock to another thread, which costs more
     # than the write. A line this short is never split.
-    def send_lease(slot, line)
+    def send_lease(slot, job, line)
       @mutex.synchronize do
         @leases[slot] = line
+        @jobs[slot] = job
         @pipe.write_nonblock(line, exception: false) != :wait_writable
       end
     end
@@ -72,9 +74,18 @@ module Qserver
 
         line = @reports.gets or break
         state, message = Protocol.utf8(line).chomp.split(" ", 2)
+        next lose(message) if state == "lost"
+
         @deaths = 0
         @ready = state == "ready"
         @on_error.call(Object.const_get(state).new(message), false) unless @ready
+      end
+    end
+
+    # The report may be about a job that has finished meanwhile.
+    def lose(lease)
+      @mutex.synchronize do
+        @jobs.each_value { |job| job.reservation&.lose if job && lease == "#{job.receipt} #{job.queue}" }
       end
     end
 

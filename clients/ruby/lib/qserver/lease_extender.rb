@@ -31,6 +31,7 @@ module Qserver
       @backoff = backoff
       @worker_pid = worker_pid
       @leases = leases
+      @lost = [] # the jobs whose loss has been reported
       @reports = IO.for_fd(4, "wb").tap { |io| io.sync = true }
       return unless supervised
 
@@ -58,6 +59,16 @@ module Qserver
     def report(state, message = "")
       @reports.write("#{state} #{message.tr("\n", " ")}\n") unless state == @state
       @state = state
+    rescue Errno::EPIPE
+      nil # the worker has exited
+    end
+
+    # Reports each job only once, because a worker that is stuck in native code does not empty the pipe.
+    def report_loss(job)
+      return if job.equal?(@probe) || @lost.include?(job)
+
+      @lost = (@lost & jobs) << job
+      @reports.write("lost #{job.receipt} #{job.queue}\n")
     rescue Errno::EPIPE
       nil # the worker has exited
     end
@@ -134,7 +145,7 @@ module Qserver
     def extend_leases(held)
       refusal = nil
       held.each do |job|
-        @client.extend_lease(job, @lease)
+        report_loss(job) unless @client.extend_lease(job, @lease)
       rescue PermissionError => e
         refusal = e unless job.equal?(@probe) # a wildcard can lose one queue and keep the others
       end

@@ -20,13 +20,15 @@ module Qserver
       /\ASERVER_ERROR out of memory/ => QueueFullError,
       /\ACLIENT_ERROR (unauthenticated|bad authentication|this port speaks TLS)/ => AuthenticationError,
       /\ACLIENT_ERROR (user .* lacks|flush_all not allowed)/ => PermissionError,
+      /\ACLIENT_ERROR no such batch/ => NoBatchError,
+      /\ACLIENT_ERROR batch aborted/ => BatchAbortedError,
       /\A(CLIENT_)?ERROR/ => RefusedError
     }.freeze
     HINTS = {
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
       /\ACLIENT_ERROR flush_all/ =>
         "a purge requires -allow-flush-all or, on a server with users, the maintain permission",
-      UNKNOWN_OPTION => "groups and job keys require a newer server",
+      UNKNOWN_OPTION => "groups, job keys, batches and canceling a running job require a newer server",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"
     }.freeze
@@ -53,12 +55,15 @@ module Qserver
       end
 
       # Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one.
+      # batch_retry marks a framework's copy of a running member, which the batch does not count as another job.
       def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil, group: nil,
-                  group_limit: nil, key: nil, unique: false, bulk: nil)
+                  group_limit: nil, key: nil, unique: false, bulk: nil, batch: nil, batch_retry: false)
         raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
         raise ArgumentError, "a unique message has no key: expected a key that identifies its job" if unique && key.nil?
 
         options = []
+        options << join_option(batch) unless batch.nil?
+        options << "retry" if batch_retry
         options << name_option("group", group) unless group.nil?
         options << name_option("key", key) unless key.nil?
         options << option("trace", trace) if trace
@@ -101,6 +106,23 @@ module Qserver
 
         text = "#{text[0, NAME_PREFIX]}~#{Digest::SHA256.hexdigest(text)[0, 32]}" if text.bytesize > MAX_NAME
         "#{name}=#{text.b.gsub(/[^A-Za-z0-9_.~-]/) { |byte| format("%%%02X", byte.ord) }}"
+      end
+
+      # Splits QUEUE:NAME. A queue's name may contain colons.
+      def split_batch(reference)
+        queue, _, name = reference.to_s.rpartition(":")
+        raise ArgumentError, "expected a batch's reference, QUEUE:NAME, not #{reference.inspect}" if queue.empty?
+
+        [queue, name]
+      end
+
+      # Validates and encodes a batch's name. It is never shortened, because the server returns it in references.
+      def batch_name(name)
+        unless name.to_s.bytesize.between?(1, MAX_NAME) && !name.to_s.b.match?(%r{[ :/,]})
+          raise ArgumentError, "batch #{name.inspect}: expected 1 to #{MAX_NAME} bytes without space, colon, / or comma"
+        end
+
+        name_option("name", name).delete_prefix("name=")
       end
 
       def queue_name(queue)
@@ -166,6 +188,11 @@ module Qserver
 
       def enqueue_flags(expiry, unique, bulk)
         "c#{" T#{expiry}" if expiry}#{" ME" if unique}#{" Pbulk=#{bulk}" if bulk}"
+      end
+
+      def join_option(reference)
+        queue, name = split_batch(reference)
+        "join=#{queue}:#{batch_name(name)}"
       end
 
       def limit_option(limit)

@@ -43,7 +43,9 @@ module Qserver
         active_job = File.dirname(ActiveJob.method(:gem_version).source_location.first)
         # In Rails 6.1, the filter of a block is only its ID.
         callbacks = job._enqueue_callbacks.map { |callback| callback.try(:raw_filter) || callback.filter }
-        files = [job.method(:enqueue), *callbacks].map { |hook| hook.try(:source_location)&.first.to_s }
+        enqueue = job.method(:enqueue)
+        enqueue = enqueue.super_method if enqueue.owner.name == "Qserver::BatchBlock::Enqueue"
+        files = [enqueue, *callbacks].map { |hook| hook.try(:source_location)&.first.to_s }
         !files.all? { |file| file.start_with?(active_job) || file.end_with?(*TRACERS) }
       end
     end

@@ -8,8 +8,8 @@ module Qserver
   # An entry of Solid Queue's config/recurring.yml.
   class RecurringTask
     KEYS = %i[schedule class command args kwargs queue priority description].freeze
-    # Rails generates this task. qserver keeps no finished jobs.
-    CLEANUP = /\A\s*(::)?SolidQueue::Job\.clear_finished_in_batches(\([^;\n]*\))?\s*\z/
+    # Rails generates this task. qserver keeps no finished jobs or batches.
+    CLEANUP = /\A\s*(::)?SolidQueue::(Job|Batch)\.clear_finished_in_batches(\([^;\n]*\))?\s*\z/
     private_constant :KEYS, :CLEANUP
 
     attr_reader :key

@@ -205,6 +205,9 @@ module Qserver
     # Reports a job's result. Returns the next job if it has reserved one.
     def conclude(client, slot, job, error)
       @supervised&.job_finished
+      # A handler that has seen lost? may have left its work unfinished, so not even another server may get an ack.
+      removes = error.nil? || error.is_a?(HandledError)
+      return settle(job) { client.requeue(job) } if removes && job.reservation&.abandoned?
       return ack(client, slot, job) unless error
 
       report_failure(client, job, error)
@@ -266,7 +269,7 @@ module Qserver
 
     def settle(job, &request)
       case retrying("cannot report its result", job, grace: @lease, &request)
-      when false then log("#{label(job)}: lease lost, the job may run again")
+      when false then log("#{label(job)}: lease lost: the job was canceled, or may run again")
       when nil then log("#{label(job)}: stopping without having reported its result, the job may run again")
       end
       nil

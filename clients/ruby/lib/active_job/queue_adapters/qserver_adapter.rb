@@ -2,9 +2,11 @@
 
 require "active_job"
 require_relative "../../qserver/argument_masking"
+require_relative "../../qserver/batch_link"
 require_relative "../../qserver/client"
 require_relative "../../qserver/commit_hook"
 require_relative "../../qserver/error_report"
+require_relative "../../qserver/job_copies"
 require_relative "../../qserver/job_grouping"
 require_relative "../../qserver/recurring_run"
 require_relative "../../qserver/run_coalescing"
@@ -14,6 +16,10 @@ require_relative "../../qserver/sidekiq_options"
 %i[RecurringJob RecurringCommandJob].each do |name|
   Qserver.autoload(name, File.expand_path("../../qserver/recurring_job", __dir__))
 end
+Qserver.autoload(:BatchCallbackJob, File.expand_path("../../qserver/batch_callback_job", __dir__))
+
+# This hooks into every enqueue, which an application without batches is spared.
+Qserver.autoload(:Batch, File.expand_path("../../qserver/batch", __dir__))
 
 module ActiveJob
   module QueueAdapters
@@ -22,7 +28,7 @@ module ActiveJob
       Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca,
                           :recurring_runs, :wait_for_stores, keyword_init: true)
       # A job as it was when the application enqueued it. due is a Unix time or nil.
-      Snapshot = Struct.new(:job, :queue, :body, :priority, :due, :grouping)
+      Snapshot = Struct.new(:job, :queue, :body, :priority, :due, :grouping, :batching)
       DEFAULT_PRIORITY = 1024
       PRIORITIES = (0..0xffff_ffff)
       MAX_GROUP_PRIORITY = 0xffff
@@ -53,21 +59,17 @@ module ActiveJob
       def enqueue_after_transaction_commit? = false
 
       # Tells continuable jobs to save their progress and return.
-      def stopping?(_job = nil) = !!(stopping || QserverAdapter.worker&.stopping?)
+      def stopping?(_job = nil) = !!(stopping || QserverAdapter.worker&.stopping? || Qserver::JobCopies.original_lost?)
 
       def enqueue(job) = enqueue_at(job, nil)
 
       def enqueue_at(job, timestamp)
-        return defer([job], [timestamp], bulk: false) if Qserver::CommitHook.defers?(job)
-
-        identify(job, store(snapshot(job, timestamp)))
-      rescue Qserver::Error => e
-        log_failure(job, e) if quiet?(e) # ActiveJob reports nothing if it has waited for a commit itself
-        raise translate(e)
+        enqueue_one(job, timestamp) unless divert(job, timestamp)
       end
 
       # Returns the number of stored or deferred jobs. Each job records its own result, even if this raises.
       def enqueue_all(jobs)
+        diverted, jobs = jobs.partition { |job| divert(job, job.scheduled_at) }
         defers = jobs.uniq(&:class).to_h { |job| [job.class, Qserver::CommitHook.defers?(job)] }
         deferred, immediate = jobs.partition { |job| defers[job.class] }
         masking = Qserver::ArgumentMasking.new
@@ -78,7 +80,14 @@ module ActiveJob
         stored = record(immediate, results)
         raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) }
 
-        stored + deferred.size
+        stored + deferred.size + diverted.size
+      end
+
+      # Stores the jobs that a BatchBlock has collected. It always raises on a refusal.
+      def store_members(snapshots) # :nodoc:
+        results = store_all(snapshots)
+        record(snapshots.map(&:job), results)
+        raise Qserver::BulkError, results if results.any?(Qserver::Error)
       end
 
       # Stores a job that another backend has serialized, unchanged and without callbacks. Repeating the call with the
@@ -108,6 +117,24 @@ module ActiveJob
                                      **{ admin: config.admin, admin_ca: config.admin_ca }.merge(@options))
         client.leader_finder = Qserver::Pool::LeaderFinder.shared(client.url)
         client
+      end
+
+      # Hands the job to the block of its batch, or drops it if it is the copy of a lost job. Returns false otherwise.
+      def divert(job, timestamp)
+        return true if Qserver::JobCopies.of(job)&.drop?(job)
+
+        block = Qserver::BatchLink.of(job)&.block or return false
+        block.add(job) { |masking| snapshot(job, timestamp, masking: masking) }
+        true
+      end
+
+      def enqueue_one(job, timestamp)
+        return defer([job], [timestamp], bulk: false) if Qserver::CommitHook.defers?(job)
+
+        identify(job, store(snapshot(job, timestamp)))
+      rescue Qserver::Error => e
+        log_failure(job, e) if quiet?(e) # ActiveJob reports nothing if it has waited for a commit itself
+        raise translate(e)
       end
 
       # A worker could otherwise start a job before its records are visible.
@@ -201,6 +228,10 @@ module ActiveJob
         delayed = !due.nil? && due > Time.now.to_f
         data ||= job.serialize # first, as in Solid Queue: it may add arguments that the concurrency key reads
         grouping = Qserver::JobGrouping.options(job, delayed: delayed)
+        link = Qserver::BatchLink.of(job)
+        data = link.embed(data) if link
+        # A member may only add a key, and a retry's key is still taken by its original.
+        grouping = grouping.except(:key) if link&.member && !grouping[:unique]
         unless grouping.empty?
           grouping = grouping.transform_values(&:dup)
           data = data.merge(Qserver::JobGrouping::FIELD => grouping)
@@ -210,11 +241,13 @@ module ActiveJob
         if Qserver::RunCoalescing.name_of(job) && !delayed
           grouping = grouping.merge(Qserver::RunCoalescing.options(job, client))
         end
-        Snapshot.new(job, queue(job), masking.generate(data, job.class), server_priority(job), due, grouping)
+        Snapshot.new(job, queue(job), masking.generate(data, job.class), server_priority(job), due, grouping,
+                     link&.options(job))
       end
 
       def message(snapshot)
         fields = { queue: snapshot.queue, body: snapshot.body, priority: snapshot.priority }
+        fields.update(snapshot.batching) if snapshot.batching
         return fields if snapshot.due.nil? && snapshot.grouping.empty?
 
         delay = snapshot.due ? snapshot.due - Time.now.to_f : 0
@@ -224,7 +257,7 @@ module ActiveJob
       end
 
       def identify(job, id)
-        log_duplicate(job) if id == false
+        id == false ? log_duplicate(job) : Qserver::JobCopies.of(job)&.note_stored
         job.provider_job_id = (id.to_s if id)
       end
 

@@ -1,0 +1,221 @@
+# frozen_string_literal: true
+
+require "active_support/core_ext/hash/indifferent_access"
+require "active_support/json"
+require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "batch_block"
+require_relative "batch_opening"
+
+module Qserver
+  # A set of ActiveJob jobs, with callbacks that run once all have ended. It has the API of SolidQueue::Batch, except
+  # for the methods of Active Record.
+  class Batch
+    # Jobs were added to a batch that has finished.
+    class AlreadyFinished < StandardError; end
+
+    # The call needs something that Solid Queue's batches have, and qserver's do not.
+    class Unsupported < StandardError; end
+
+    Adapter = ActiveJob::QueueAdapters::QserverAdapter
+    # Members carry a description and metadata up to this size, so that their workers need no permission to read the
+    # batch's callback.
+    MAX_CARRIED_BYTES = 1024
+    QUERIES = %i[all where exists? count first last order pluck find_each create create! destroy_all delete_all
+                 finished unfinished succeeded failed enqueued].freeze
+    RECORD_METHODS = %i[jobs enqueued_at update update! save save! destroy destroy!].freeze
+    private_constant :Adapter, :MAX_CARRIED_BYTES, :QUERIES, :RECORD_METHODS
+
+    class << self
+      private :new
+
+      # Returns a new batch of the jobs that the block enqueues. A callback is a job class or a job. Further keywords
+      # are metadata. It raises BatchExistsError if an unfinished batch has the same name and callback queue.
+      def enqueue(name: nil, description: nil, on_success: nil, on_failure: nil, on_finish: nil, metadata: nil, **more,
+                  &block)
+        raise Unsupported, "batches require Rails 7.2 or later" if ActiveJob.gem_version < Gem::Version.new("7.2")
+
+        callbacks = { "on_finish" => on_finish, "on_success" => on_success, "on_failure" => on_failure }.compact_blank
+        metadata = metadata.to_h.merge(more, { name: name }.compact) # in Solid Queue, name is metadata
+        batch = new(nil, { "description" => description, "metadata" => metadata }.as_json.compact_blank)
+        batch.prepare(name, callbacks.transform_values { |job| job.is_a?(Class) ? job.new : job })
+        batch.enqueue(&block)
+      end
+
+      # Returns the unfinished batch with this ID, or raises NoBatchError.
+      def find(id) = find_by(id: id) || raise(NoBatchError, "batch #{id}: it has finished, or was never opened")
+
+      # Like find, but returns nil.
+      def find_by(id: nil, **others)
+        raise Unsupported, "a batch can be found only by its ID, not by #{others.keys.join(", ")}" if others.any?
+        return if id.nil?
+
+        batch = new(id, nil)
+        batch unless batch.finished?
+      end
+
+      def current_batch_id = BatchBlock.current&.batch&.id
+
+      QUERIES.each do |name|
+        define_method(name) { |*| raise Unsupported, "#{self}.#{name}: batches are not records; use enqueue or find" }
+      end
+
+      # Returns the batch of a reserved message, whose body has these fields.
+      def delivered(fields, message) # :nodoc:
+        return new(message.batch, fields["details"]) if message.batch
+
+        result = message.batch_result || (BatchStatus.from_json(fields["result"]) if fields["result"])
+        finished_ms = message.batch_result ? message.enqueued_ms : fields["finished_ms"]
+        new(fields["id"], fields["details"], finished: true, result: result, finished_ms: finished_ms)
+      end
+
+      # Returns the adapter for the application's servers.
+      def adapter # :nodoc:
+        default = ActiveJob::Base.queue_adapter
+        default.is_a?(Adapter) ? default : (@adapter ||= Adapter.new)
+      end
+
+      def check_adapter(job) # :nodoc:
+        ours = adapter.client.url
+        theirs = job.queue_adapter.client.url if job.queue_adapter.is_a?(Adapter)
+        return if theirs && theirs.hosts == ours.hosts && theirs.prefix == ours.prefix
+
+        raise Unsupported, "#{job.class} cannot take part in a batch: its queue adapter must be qserver at #{ours}"
+      end
+    end
+
+    # details has the description and metadata, or is nil if they must be read from the server.
+    def initialize(id, details, finished: false, result: nil, finished_ms: nil)
+      @id = id
+      @details = details
+      @finished = finished
+      @result = result
+      @finished_ms = finished_ms
+    end
+
+    # Adds the jobs that the block enqueues, and returns the batch. With ActiveJob's test adapter, it only yields.
+    def enqueue
+      return tap { yield self if block_given? } if testing?
+
+      opening = @opening if @opening&.hold
+      raise AlreadyFinished, "batch #{id} has finished, so no job can join it" if !opening && reload.finished?
+
+      BatchBlock.new(self, opening).run { yield self if block_given? }
+      self
+    end
+
+    # Returns the batch's reference, QUEUE:NAME.
+    def id = @id || place(BatchCallbackJob.new.queue_name)
+
+    def description = details["description"]
+    def metadata = details.fetch("metadata", {}).with_indifferent_access
+
+    # Makes the next call read the status and counts again.
+    def reload = tap { @info = nil }
+
+    def finished? = info.nil?
+    def enqueued? = finished? || info.state != :open
+    def succeeded? = finished? && counts.succeeded?
+    def failed? = finished? && !counts.succeeded?
+
+    def status
+      return succeeded? ? :completed : :failed if finished?
+
+      enqueued? ? :enqueued : :pending
+    end
+
+    def total_jobs = counts.total
+    def completed_jobs = counts.done
+    def failed_jobs = counts.dead + counts.removed
+    def pending_jobs = finished? ? 0 : counts.pending
+
+    def progress_percentage
+      return 100.0 if finished? && !@result
+
+      total_jobs.zero? ? 0 : (100 * (completed_jobs + failed_jobs)).fdiv(total_jobs).round(2)
+    end
+
+    def created_at = time(counts.opened_ms)
+    def finished_at = (time(@finished_ms || forgotten) if finished?)
+    def failed_at = (finished_at if failed?)
+
+    RECORD_METHODS.each do |name|
+      define_method(name) { |*| raise Unsupported, "#{self.class}##{name}: batches are not records" }
+    end
+
+    def inspect = "#<#{self.class} #{@id}>"
+
+    # Sets up a new batch. The gem's job takes the queue and priority of a callback, which some worker must serve.
+    def prepare(name, callbacks) # :nodoc:
+      @name = name || SecureRandom.hex(12)
+      Protocol.batch_name(@name)
+      callbacks.each_value { |callback| Batch.check_adapter(callback) } unless testing?
+
+      job = BatchCallbackJob.new(*description)
+      job.callback_jobs = callbacks.transform_values(&:serialize)
+      model = callbacks.values.first || job
+      job.priority = model.priority
+      place(model.queue_name) if name || callbacks.any?
+      @opening = BatchOpening.new(self) { open_with(job) }
+    end
+
+    # Chooses the batch's queue unless it has one, and returns its ID. Without callbacks, the first member decides.
+    def place(queue) # :nodoc:
+      @id = "#{queue}:#{@name}" if @id.nil?
+      @id
+    end
+
+    # Returns what a job's body says about the batch.
+    def fields(member:) # :nodoc:
+      @details_bytes ||= JSON.generate(@details).bytesize if @details
+      carried = @details unless member && @details_bytes.to_i > MAX_CARRIED_BYTES
+      { "id" => id, "details" => carried, "result" => @result&.to_h, "finished_ms" => @finished_ms }
+    end
+
+    # Does not raise, which would hide the reason for the abort. The server aborts an idle open batch itself.
+    def abort # :nodoc:
+      ActiveJob::Base.logger&.warn("qserver: aborting batch #{id}, because some of its jobs were not enqueued")
+      client.abort_batch(id)
+    rescue Error => e
+      ActiveJob::Base.logger&.error("qserver: cannot abort batch #{id}: #{e.message}")
+    end
+
+    private
+
+    def client = Batch.adapter.client
+    def testing? = ActiveJob::Base.queue_adapter.is_a?(ActiveJob::QueueAdapters::TestAdapter)
+    def time(unix_ms) = unix_ms && (Time.zone || Time).at(Rational(unix_ms, 1000))
+    def counts = info || @result || forgotten
+
+    def forgotten
+      raise Unsupported, "batch #{id} has finished, and the server has forgotten it: read its result in a callback"
+    end
+
+    def open_with(job)
+      job.queue_name = Protocol.split_batch(id).first
+      body = JSON.generate(BatchLink.new(self, member: false).embed(job.serialize))
+      client.open_batch(job.queue_name, body, name: @name, priority: Batch.adapter.server_priority(job))
+      @number = client.batch_info(id)&.id
+    end
+
+    # Returns the BatchStatus, or nil if the batch has finished. A later batch with the same name has another number.
+    def info
+      return if @finished
+      return BatchStatus.new(state: :open, total: 0, pending: 0, done: 0, dead: 0, removed: 0) if @opening&.unsent?
+
+      current = @info ||= client.batch_info(id)
+      @number ||= current&.id
+      @finished = current.nil? || current.id != @number
+      current unless @finished
+    end
+
+    def details
+      @details ||= begin
+        body = client.batch_body(id) unless @finished
+        data = JSON.parse(body || forgotten)
+        (data.dig(BatchLink::FIELD, "details") if data.is_a?(Hash)) || {}
+      rescue JSON::ParserError
+        {} # another program has opened the batch
+      end
+    end
+  end
+end

@@ -1,0 +1,322 @@
+# Batches and cancellation, with a prefix and a user who can only put and take. The tests share one worker.
+require_relative "test_helper"
+TOKENS = { "app" => %w[-rights put,take=shop.*], "operator" => [] }.to_h do |user, rights|
+  [user, IO.popen([TestServer::PROGRAM, "passwd", "-token", *rights, "#{SCRATCH}/users", user], &:read).strip]
+end
+server = TestServer.start("-max-item-size", "100000", "-auth-file", "#{SCRATCH}/users")
+ENV["QSERVER_URL"] = "#{server.url.sub("//", "//app:#{TOKENS["app"]}@")}&prefix=shop."
+ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
+require_relative "small_application"
+require_relative "support"
+require "minitest/mock"
+require "qserver/active_job_worker"
+
+ActiveRecord::Base.with_connection { |connection| connection.create_table(:orders) }
+class Order < ActiveRecord::Base; end
+
+class BrokenOrder < Order
+  after_commit { raise KeyError }
+end
+
+class Transient < StandardError; end
+class GivenUp < StandardError; end
+class Obsolete < StandardError; end
+
+class RowJob < ActiveJob::Base
+  queue_as :rows
+  retry_on Transient, wait: 0, attempts: 3
+  retry_on(GivenUp, wait: 0, attempts: 2) { nil }
+  discard_on Obsolete
+  cattr_accessor :action
+
+  def perform(argument = nil) = action&.call(self, argument)
+end
+
+class UniqueJob < RowJob
+  limits_concurrency key: :sync, on_conflict: :discard
+end
+
+class PostponedJob < RowJob
+  self.enqueue_after_transaction_commit = :always
+end
+
+class LockedJob < RowJob
+  before_enqueue { throw :abort if executions.positive? }
+end
+
+class ForeignJob < RowJob
+  self.queue_adapter = :inline
+end
+
+class ReportJob < ActiveJob::Base
+  queue_as :reports
+  retry_on Transient, wait: 0
+  cattr_accessor :reports
+
+  def perform(event)
+    raise Transient if executions == 1 # its retry must keep the result
+
+    reports << [event, batch]
+  end
+end
+
+worker = Qserver::ActiveJobWorker.new(%w[reports rows], lease: 600, logger: Rails.logger)
+thread = Thread.new { worker.run(signals: []) }
+Minitest.after_run { worker.stop && thread.join }
+
+class BatchTest < Minitest::Test
+  include Support
+  Batch = Qserver::Batch
+
+  def setup
+    ReportJob.reports = []
+    RowJob.action = nil
+  end
+
+  def operator = Qserver::Client.new(user: "operator", password: TOKENS["operator"])
+  def in_jobs(&action) = RowJob.action = action
+  def unserved(type = RowJob) = type.set(queue: queue)
+  def waiting = operator.counts(queue)[:ready]
+
+  def enqueue(**options, &block)
+    Batch.enqueue(**%i[on_success on_failure on_finish].to_h { [_1, ReportJob.new(_1)] }, **options, &block)
+  end
+
+  # Returns the batch as the callbacks saw it.
+  def assert_outcome(event, completed:, failed: 0)
+    await("the callbacks") { ReportJob.reports.assoc(:on_finish) }
+    events, (batch,) = ReportJob.reports.slice!(0..).transpose
+    assert_equal [event, :on_finish], events
+    assert_equal [completed + failed, completed, failed], [batch.total_jobs, batch.completed_jobs, batch.failed_jobs]
+    batch
+  end
+
+  def test_client
+    reference = client.open_batch("a:b", "finish", name: "día=7%", idle: 600, priority: 3, trace: "t")
+    assert_equal "a:b:día=7%", reference
+    assert_raises(Qserver::BatchExistsError) { client.open_batch("a:b", "", name: "día=7%") }
+    client.enqueue(queue, "one", batch: reference)
+    client.enqueue_all([{ queue: queue, body: "two", batch: reference }])
+    client.close_batch(reference)
+    assert_equal [reference, :closed, 2], client.batch_info(reference).to_h.values_at(:batch, :state, :pending)
+
+    2.times { assert_equal reference, client.reserve(queue, lease: 600).tap { client.ack(_1) }.batch }
+    callback = client.reserve("a:b", wait: 120)
+    assert_equal ["finish", "t", nil], [callback.body, callback.trace, callback.batch]
+    assert_equal [reference, 2, true], callback.batch_result.to_h.values_at(:batch, :done, :succeeded)
+
+    assert_nil client.batch_info(reference)
+    assert_raises(Qserver::NoBatchError) { client.enqueue(queue, "late", batch: reference) }
+    assert_raises(Qserver::NoBatchError) { client.close_batch(reference) }
+    ["name", "queue:", "queue:a/b"].each { |bad| assert_raises(ArgumentError) { client.close_batch(bad) } }
+  end
+
+  def test_aborted_batch_cannot_be_closed
+    reference = client.open_batch(queue, "")
+    client.enqueue(queue, "", batch: reference)
+    client.abort_batch(reference)
+    assert_raises(Qserver::BatchAbortedError) { client.close_batch(reference) }
+  end
+
+  def test_lost_responses
+    lose_response = lambda do |&before_resend|
+      client.instance_variable_get(:@pool).with do |connection|
+        connection.define_singleton_method(:read) { super().then { before_resend.call.then { raise EOFError } } }
+      end
+    end
+    lose_response.call { nil }
+    reference = client.open_batch(queue, "")
+    lose_response.call { await("the callback") { waiting == 1 } }
+    client.close_batch(reference)
+    assert_equal 1, waiting
+  end
+
+  def test_copies_stay_in_the_batch
+    ended = []
+    in_jobs do |job, how|
+      next ended << job.batch.metadata[:user] if job.executions == 3
+
+      how == :continue ? job.retry_job : raise(Transient)
+    end
+    enqueue(description: "Import", metadata: { file: "a" }, user: 7) do
+      2.times { UniqueJob.perform_later }
+      ActiveJob.perform_all_later(RowJob.new(:continue), RowJob.new.set(wait: 0.01))
+    end
+
+    batch = assert_outcome(:on_success, completed: 3)
+    assert_equal [7, 7, 7], ended
+    assert_equal ["Import", { "file" => "a", "user" => 7 }], [batch.description, batch.metadata]
+    assert_equal [:completed, 100, nil], [batch.status, batch.progress_percentage, batch.failed_at]
+    assert_operator batch.created_at, :<=, batch.finished_at
+  end
+
+  def test_jobs_that_finally_fail_are_not_completed
+    in_jobs { |_, error| raise error }
+    enqueue do
+      [Transient, GivenUp, Obsolete].each { |error| RowJob.perform_later(error) }
+      LockedJob.perform_later(Transient)
+    end
+    assert_equal :failed, assert_outcome(:on_failure, completed: 1, failed: 3).status
+  end
+
+  def test_redelivered_member_has_one_retry
+    runs = []
+    in_jobs do |job|
+      runs << job.executions
+      job.retry_job if job.executions == 1
+      client.requeue(Qserver::JobCopies.of(job).original) if runs.one?
+    end
+    enqueue { RowJob.perform_later }
+    assert_outcome(:on_success, completed: 1)
+    assert_equal [1, 1, 2], runs
+  end
+
+  def test_member_adds_jobs_only_through_its_batch
+    in_jobs do |job, parent|
+      unserved.perform_later
+      Thread.new { job.batch.enqueue { RowJob.perform_later } }.join if parent
+    end
+    batch = enqueue { RowJob.perform_later(true) }
+    assert_outcome(:on_success, completed: 2)
+    assert_raises(Batch::AlreadyFinished) { batch.enqueue { flunk } }
+  end
+
+  def test_unfinished_batch
+    batch = enqueue(name: "daily", user: 7) do |own|
+      assert_equal [:pending, "reports:daily"], [own.status, Batch.current_batch_id]
+      own.enqueue { unserved.perform_later }
+      unserved.perform_later
+    end
+    client.ack(client.reserve(queue, lease: 600))
+    found = Batch.find(batch.id)
+    assert_equal [:enqueued, 1, 50], [found.status, found.pending_jobs, found.progress_percentage]
+    assert_raises(Qserver::PermissionError) { found.metadata }
+    Batch.adapter.stub(:client, operator) { assert_equal 7, found.metadata[:user] }
+    assert_raises(Qserver::BatchExistsError) { enqueue(name: "daily") { unserved.perform_later } }
+
+    client.ack(client.reserve(queue, lease: 600))
+    assert_outcome(:on_success, completed: 2)
+    assert_nil Batch.find_by(id: batch.id)
+    enqueue(name: "daily") { unserved.perform_later }
+    assert_predicate batch.reload, :finished?
+    assert_raises(Batch::Unsupported) { batch.succeeded? }
+  end
+
+  def test_empty_batch_and_batch_without_callbacks
+    enqueue
+    assert_outcome(:on_success, completed: 0)
+    assert_match(/\Arows:/, Batch.enqueue { RowJob.perform_later }.tap { |b| await("it") { b.reload.finished? } }.id)
+  end
+
+  def test_repeated_callback_enqueues_nothing
+    Batch.enqueue(on_success: ReportJob.new(:on_success).set(queue: queue))
+    message = client.reserve(queue, wait: 120, lease: 600)
+    data = JSON.parse(message.body)
+    link = Qserver::BatchLink.extract(data, message)
+    2.times { ActiveJob::Base.deserialize(data).tap { link.attach(_1) }.perform_now }
+    assert_equal 1, waiting
+  end
+
+  def test_block_that_raises
+    assert_raises(KeyError) { enqueue(name: queue) { unserved.perform_later && raise(KeyError) } }
+    assert_equal [0, nil], [waiting, Batch.find_by(id: "reports:#{queue}")]
+
+    assert_raises(KeyError) { enqueue { 1001.times { RowJob.perform_later } && raise(KeyError) } }
+    assert_outcome(:on_failure, completed: 1000)
+  end
+
+  def test_refused_member
+    Rails.application.config.qserver.raise_on_refusal = false
+    assert_raises(Qserver::BulkError) { enqueue { ["", "x" * 100_000].each { RowJob.perform_later(_1) } } }
+    assert_outcome(:on_failure, completed: 1)
+
+    enqueue { refute RowJob.set(queue: "bad name").perform_later }
+    assert_outcome(:on_failure, completed: 0)
+  ensure
+    Rails.application.config.qserver.raise_on_refusal = true
+  end
+
+  def test_batch_waits_for_the_commit
+    [RowJob, PostponedJob].each do |type|
+      job = type.new(order = Order.new)
+      Order.transaction do
+        batch = enqueue { job.enqueue }
+        batch.enqueue { ActiveJob.perform_all_later(type.new) }
+        order.save!
+        assert_nil client.batch_info(batch.id)
+      end
+      assert_outcome(:on_success, completed: 2)
+      assert job.provider_job_id
+    end
+  end
+
+  def test_batch_survives_a_commit_callback_that_raises
+    assert_raises(KeyError) { Order.transaction { enqueue { RowJob.perform_later(BrokenOrder.create!) } } }
+    assert_outcome(:on_success, completed: 1)
+  end
+
+  def test_rollback
+    [RowJob, PostponedJob].each do |type|
+      Order.transaction { enqueue { unserved(type).perform_later } && raise(ActiveRecord::Rollback) }
+      enqueue do
+        Order.transaction { type.perform_later }
+        Order.transaction { unserved(type).perform_later && raise(ActiveRecord::Rollback) }
+      end
+      assert_outcome(:on_failure, completed: 1)
+      assert_equal 0, waiting
+    end
+  end
+
+  def test_unsupported_calls
+    assert_raises(Batch::Unsupported) { enqueue { ForeignJob.perform_later } }
+    assert_raises(Batch::Unsupported) { enqueue { ActiveJob.perform_all_later([ForeignJob.new]) } }
+    assert_raises(Batch::Unsupported) { enqueue(on_finish: ForeignJob) }
+    assert_raises(Batch::Unsupported) { enqueue(&:jobs) }
+    assert_raises(Batch::Unsupported) { Batch.where(description: "Import") }
+    assert_raises(Batch::Unsupported) { Batch.find_by(description: "Import") }
+    assert Qserver::RecurringRun.direct?(RowJob.new), "the hook of batches must not count as an enqueue callback"
+  end
+
+  def test_test_adapter
+    adapter = ActiveJob::Base.queue_adapter
+    ActiveJob::Base.queue_adapter = :test
+    enqueue { RowJob.perform_later }
+    assert_equal [RowJob], ActiveJob::Base.queue_adapter.enqueued_jobs.map { _1[:job] }
+  ensure
+    ActiveJob::Base.queue_adapter = adapter
+  end
+
+  def test_retry_does_not_revive_a_canceled_job
+    seen = []
+    in_jobs do |job|
+      next seen << job.queue_adapter.stopping? unless job.is_a?(UniqueJob)
+
+      client.cancel("rows", job.concurrency_key, running: true)
+      job.retry_job(queue: queue)
+      seen << job.queue_adapter.stopping?
+    end
+    [UniqueJob, RowJob].each(&:perform_later)
+    await("both jobs") { seen.size == 2 }
+    assert_equal [[true, false], 0], [seen, waiting]
+  end
+
+  def test_job_with_an_ended_lease_runs_again_instead_of_its_retry
+    runs = []
+    in_jobs do |job|
+      runs << job.executions
+      client.requeue(Qserver::JobCopies.of(job).original) && raise(Transient) if runs.one?
+    end
+    enqueue { RowJob.perform_later }
+    assert_outcome(:on_success, completed: 1)
+    assert_equal [1, 1], runs
+  end
+
+  def test_retry_is_sent_if_the_lease_cannot_be_checked
+    in_jobs do |job|
+      own = Thread.current.thread_variable_get(:qserver_client)
+      own.stub(:extend_lease, ->(*) { raise Qserver::UnavailableError }) { job.retry_job(queue: queue) }
+    end
+    job = RowJob.perform_later
+    assert_equal job.job_id, JSON.parse(client.reserve(queue, wait: 120).body)["job_id"]
+  end
+end
