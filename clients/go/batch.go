@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -20,7 +21,7 @@ type Batch struct {
 	Priority *uint32
 	Trace    string
 
-	Name string        // up to 128 bytes without colons, slashes or commas; the default is random
+	Name string        // up to 128 bytes without spaces, colons, slashes or commas; the default is random
 	Idle time.Duration // the server aborts the open batch if no job joins for this long; the default is an hour
 }
 
@@ -175,7 +176,7 @@ func (c *config) joinOption(reference string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return "join=" + queue + ":" + encodeName(name), nil
+	return "join=" + url.PathEscape(queue+":"+name), nil
 }
 
 // splitReference splits QUEUE:NAME at its last colon, because the queue's name may contain others.
@@ -190,8 +191,9 @@ func splitReference(reference string) (queue, name string, err error) {
 }
 
 func checkBatchName(name string) error {
-	if name == "" || len(name) > maxName || !utf8.ValidString(name) || strings.ContainsAny(name, ":/,") {
-		return invalid("batch name %q: expected 1 to %d bytes of UTF-8 without colons, slashes or commas",
+	hasSeparator := strings.ContainsFunc(name, isSeparator) || strings.ContainsAny(name, ":,")
+	if name == "" || len(name) > maxName || !utf8.ValidString(name) || hasSeparator {
+		return invalid("batch name %q: expected 1 to %d bytes of UTF-8 without spaces, colons, slashes or commas",
 			name, maxName)
 	}
 	return nil

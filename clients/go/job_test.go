@@ -15,7 +15,8 @@ import (
 
 // oldServer forwards to target, but misspells the options that d15a7e8 lacks, and counts them.
 func oldServer(t *testing.T, target string, rejected *atomic.Int32) string {
-	misspell := strings.NewReplacer("position=", "unknown=", ",ack,", ",unknown,")
+	misspell := strings.NewReplacer("position=", "unknown=", ",ack,", ",unknown,",
+		"callback=", "unknown=", "join=", "unknown=", ",running", ",unknown")
 	return listen(t, func(client net.Conn) {
 		server, err := net.Dial("tcp", target)
 		if err != nil {

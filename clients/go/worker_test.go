@@ -56,9 +56,10 @@ func TestJobThatArrivesAfterTheStopIsRequeued(t *testing.T) {
 	}
 }
 
-// wantRepeatLogged stops a worker as its only job starts. The worker must warn that the job may run again.
-func wantRepeatLogged(t *testing.T, c *Client, handler Handler) {
-	id := put(t, c, Message{Queue: "q"})
+// wantRepeatLogged stops a worker as its only job starts. The worker must warn that the job may run again. It
+// returns the log.
+func wantRepeatLogged(t *testing.T, c *Client, handler Handler) string {
+	id := put(t, c, Message{Queue: "q", Key: "k"})
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var log strings.Builder
@@ -71,18 +72,27 @@ func wantRepeatLogged(t *testing.T, c *Client, handler Handler) {
 	if want := fmt.Sprintf(`may run again" queue=q id=%d`, id); !strings.Contains(log.String(), want) {
 		t.Errorf("got the log %q, want %q", log.String(), want)
 	}
+	return log.String()
 }
 
-func TestLostLeaseCancelsTheHandler(t *testing.T) {
-	c := connect(t, servertest.Start(t, "-allow-flush-all").Addr()+patient)
+func TestCancelRunningStopsTheHandler(t *testing.T) {
+	c := connect(t, servertest.Start(t).Addr()+patient)
 	var cause error
-	wantRepeatLogged(t, c, func(ctx context.Context, job *Job) error {
-		must(c.Purge(t.Context(), job.Queue))
+	log := wantRepeatLogged(t, c, func(ctx context.Context, job *Job) error {
+		if !must(c.CancelRunning(t.Context(), job.Queue, job.Key)) {
+			t.Error("CancelRunning found no job")
+			return nil
+		}
 		<-ctx.Done()
 		cause = context.Cause(ctx)
-		return nil
+		return ctx.Err()
 	})
+
 	wantError(t, cause, ErrLeaseLost)
+	wantCounts(t, c, "q", Counts{})
+	if !strings.Contains(log, "unless it was canceled") || strings.Contains(log, "job failed") {
+		t.Errorf("got the log %q, want a possible cancellation and no failure", log)
+	}
 }
 
 func TestStoppedWorkerGivesUpOnAnUnreachableServer(t *testing.T) {

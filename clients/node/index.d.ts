@@ -28,7 +28,7 @@ export interface Message extends Omit<EnqueueOptions, 'batch'> {
 
 /** The priority and trace are the callback's. */
 export interface BatchOptions extends Pick<EnqueueOptions, 'priority' | 'trace'> {
-  /** Up to 128 bytes without colons, slashes or commas. Default: random. */
+  /** Up to 128 bytes without spaces, colons, slashes or commas. Default: random. */
   name?: string;
   /** The server aborts the open batch if no job joins for this long. Default: 3600. */
   idle?: number;
