@@ -85,7 +85,7 @@ func TestLaravel(t *testing.T) {
 			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups",
 			"group limits", "delete in a group", "groups in format 3", "totals", "listing", "horizon", "horizon balance", "horizon in an outage",
 			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over",
-			"unknown counts", "store outage"} {
+			"unknown counts", "store outage", "cancellation"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()

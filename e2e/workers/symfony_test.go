@@ -223,11 +223,27 @@ func TestSymfony(t *testing.T) {
 			"a message that lost its lease while waiting does not start": func(a symfonyApp) {
 				a.want(a.loseLeases("jobs", 1).Output(), "was not started: lease lost")
 			},
-			"a message that a listener has already acked still runs": func(a symfonyApp) {
+			"a message that a listener has already acked still runs, and is retried": func(a symfonyApp) {
 				a.dispatch("jobs", "at most once", "")
-				a.run("messenger:consume jobs --limit=1", "")
-				a.wantOrder("at most once")
+				a.dispatch("jobs", "fail at most once", "")
+				a.run("messenger:consume jobs --limit=3", "")
+				a.wantOrder("at most once", "fail at most once", "fail at most once")
 				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=0")
+			},
+			"a canceled message stops, and leaves no copy": func(a symfonyApp) {
+				for _, job := range []string{"fail when canceled", "canceled for good", "stop when canceled"} {
+					a.dispatch("json", job, fmt.Sprintf(`"key": %q`, job))
+				}
+				a.want(a.run("messenger:consume json --limit=2", ""), "not sending a copy")
+				a.want(a.counts("json"), "ready=1 reserved=0 delayed=0 dead=0")
+				if got := a.counts("failed"); got != "EN\r\n" {
+					a.Errorf("the failure transport has %q, want no queue", got)
+				}
+
+				cmd := a.command("messenger:consume json --limit=1")
+				cmd.Env = append(cmd.Env, "LEASE=3")
+				phpRun(a.T, cmd, 0)
+				a.wantOrder("fail when canceled", "stop when canceled")
 			},
 			"a batch that lost a lease does not start": func(a symfonyApp) {
 				a.dispatch("batch", "pending", "")

@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace Qserver;
 
+use Qserver\Internal\LeaseWatch;
+
 /** One delivery of a message. The ID identifies the message, and the receipt this delivery. */
 final class Job
 {
@@ -12,6 +14,8 @@ final class Job
      * @param int $flags the producer's memcached flags; see MemcachedValue
      * @param ?string $groupLimit the one that applies to its group: a number, "ordered" or "none"
      * @param bool $lastAttempt the queue's max_deliveries allows no further one; older servers do not tell
+     * @param ?string $batch the reference of the unfinished batch that it belongs to
+     * @param ?BatchStatus $batchResult the final status of the batch whose callback it is
      */
     public function __construct(
         public readonly string $body,
@@ -26,6 +30,17 @@ final class Job
         public readonly ?string $key = null,
         public readonly ?string $groupLimit = null,
         public readonly bool $lastAttempt = false,
+        public readonly ?string $batch = null,
+        public readonly ?BatchStatus $batchResult = null,
     ) {
+    }
+
+    /**
+     * Reports whether a job of a Worker or Consumer was canceled or has lost its lease. It asks the server at most
+     * three times per lease. After true the job is not acked, so the handler can simply return.
+     */
+    public function isLost(): bool
+    {
+        return LeaseWatch::isLost($this);
     }
 }

@@ -16,6 +16,7 @@ final class Message
      * @param string|int|null $group shares the workers fairly with the queue's other groups
      * @param int|string|null $groupLimit the group's jobs that may run at once: a number, "ordered" or "none"
      * @param string|int|null $key identifies the job; an enqueue replaces the waiting message that has it
+     * @param ?string $batch the batch to join, as Client::openBatch() returns it
      */
     public function __construct(
         public readonly string $queue,
@@ -28,6 +29,7 @@ final class Message
         public readonly string|int|null $group = null,
         public readonly int|string|null $groupLimit = null,
         public readonly string|int|null $key = null,
+        public readonly ?string $batch = null,
     ) {
     }
 }

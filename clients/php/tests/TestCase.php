@@ -53,6 +53,23 @@ abstract class TestCase extends \PHPUnit\Framework\TestCase
         return 'eval(' . var_export($function, true) . ');';
     }
 
+    /** Returns code after which setting $lose to a function loses the next reply, and calls it before the resend. */
+    protected static function simulateLostReplies(): string
+    {
+        $function = 'namespace Qserver\Internal; function fwrite($stream, string $data): int|false {
+            $written = \fwrite($stream, $data);
+            if (preg_match("/^m[sd] /", $data) && $meanwhile = $GLOBALS["lose"] ?? null) {
+                $GLOBALS["lose"] = null;
+                stream_set_timeout($stream, 60);
+                \fgets($stream);
+                stream_socket_shutdown($stream, STREAM_SHUT_RDWR);
+                $meanwhile();
+            }
+            return $written;
+        }';
+        return 'eval(' . var_export($function, true) . ');';
+    }
+
     /** Compares strictly, but objects by value. */
     protected static function same(mixed $got, mixed $want): void
     {

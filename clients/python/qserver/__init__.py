@@ -2,13 +2,15 @@
 
 from .client import Client
 from .errors import (
-    AuthenticationFailed, BulkError, Error, NotStored, OutcomeUnknown, PermissionDenied, Refused, TooLarge, Unavailable,
+    AuthenticationFailed, BatchAborted, BatchExists, BatchNotFound, BulkError, Error, NotStored, OutcomeUnknown,
+    PermissionDenied, Refused, TooLarge, Unavailable,
 )
-from .records import Counts, GroupedMessage, Job, Message
+from .records import BatchStatus, Counts, GroupedMessage, Job, Message
 from .url import URL
 from .worker import Worker
 
 __all__ = [
-    "URL", "AuthenticationFailed", "BulkError", "Client", "Counts", "Error", "GroupedMessage", "Job", "Message",
-    "NotStored", "OutcomeUnknown", "PermissionDenied", "Refused", "TooLarge", "Unavailable", "Worker",
+    "URL", "AuthenticationFailed", "BatchAborted", "BatchExists", "BatchNotFound", "BatchStatus", "BulkError", "Client",
+    "Counts", "Error", "GroupedMessage", "Job", "Message", "NotStored", "OutcomeUnknown", "PermissionDenied", "Refused",
+    "TooLarge", "Unavailable", "Worker",
 ]

@@ -97,7 +97,7 @@ def _seconds(span: float | timedelta | None) -> float:
     return span.total_seconds() if isinstance(span, timedelta) else span or 0
 
 
-def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -> bytes:
+def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "", extra: Sequence[str] = ()) -> bytes:
     """Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one."""
     if unique and message.key is None:
         raise ValueError("a unique message has no key: expected a key that identifies its job")
@@ -105,7 +105,7 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -
     if not isinstance(body, (bytes, bytearray)):
         raise TypeError(f"the body must be bytes or str, not {type(body).__name__}")
 
-    options = _group_options(message)
+    options = [*_group_options(message), *extra]
     if message.trace:
         options.append("trace=" + word("trace", message.trace, 128))
     dedup = os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096)
@@ -132,8 +132,33 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -
     return b"%b\r\n%b\r\n" % (f"ms {key} {len(body)} c{flags}".encode(), body)
 
 
-def cancel(queue: str, key: str | int) -> bytes:
-    target, flags = _target(queue, [_name_option("key", key)])
+def join_option(queue: str, name: str) -> str:
+    return f"join={quote(queue, safe='')}:{quote(name, safe='')}"
+
+
+def open_batch(queue: str, name: str, callback: GroupedMessage, idle: float | timedelta | None) -> bytes:
+    options = [_name_option("callback", name)]
+    if idle is not None:
+        options.append("idle=" + duration("idle", _seconds(idle)))
+    return enqueue(queue, callback, unique=False, extra=options)
+
+
+def end_batch(queue: str, name: str, action: str) -> bytes:
+    """action is "close" or "abort"."""
+    return _delete(queue, [_name_option("callback", name), action])
+
+
+def batch_info(queue: str, name: str) -> bytes:
+    return _get([queue], _name_option("callback", name), "info")
+
+
+def cancel(queue: str, key: str | int, running: bool = False) -> bytes:
+    option = _name_option("key", key)
+    return _delete(queue, [option, "running"] if running else [option])
+
+
+def _delete(queue: str, options: list[str]) -> bytes:
+    target, flags = _target(queue, options)
     return f"md {target}{flags}\r\n".encode()
 
 

@@ -12,7 +12,9 @@ from typing import NamedTuple
 from ._commands import Command, Versioned
 from ._servers import Server
 from ._stream import Stream
-from .errors import AuthenticationFailed, Error, PermissionDenied, Refused, TooLarge, Unavailable
+from .errors import (
+    AuthenticationFailed, BatchAborted, BatchNotFound, Error, PermissionDenied, Refused, TooLarge, Unavailable,
+)
 from .url import URL
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
@@ -154,7 +156,11 @@ def _error(line: str) -> Error:
     if text.startswith("flush_all not allowed"):
         return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the maintain permission")
     if lacks_option(Refused(text)):
-        return Refused(f"{text}: groups and job keys require a newer server")
+        return Refused(f"{text}: batches, canceling running jobs, groups and job keys require a newer server")
+    if text.startswith("no such batch"):
+        return BatchNotFound(text)
+    if text.startswith("batch aborted"):
+        return BatchAborted(text)
     if text.startswith(("unauthenticated", "bad authentication")):
         return AuthenticationFailed("authentication failed: the user name or password is wrong or missing")
     if "lacks the right" in text or "not allowed" in text:

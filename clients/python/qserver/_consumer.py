@@ -40,6 +40,7 @@ class Consumer:
         self.pool = Pool(url, commands.set_name(url.stored_name(queue), name or default_name()), finder=finder)
         self._keeper = Keeper(url, queue, self._lease, fail)
         self.settle = self._keeper.settle
+        self.known_lost = self._keeper.known_lost
         self._started = False
         self._logged: set[str] = set()
         self._pauses = pauses()

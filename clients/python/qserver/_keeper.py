@@ -17,7 +17,7 @@ from contextlib import suppress
 
 from ._commands import Command
 from ._forks import resume
-from ._keeper_process import Connected, Extended, Fatal, Key, LeaseLost, LogLine, Report, Update, frame, unframe
+from ._keeper_process import Connected, Extended, Failed, Fatal, Key, LeaseLost, LogLine, Report, Update, frame, unframe
 from .records import Job
 from .url import URL
 
@@ -32,6 +32,7 @@ class Keeper:
         self._url, self._queue, self._lease, self._on_failure = url, queue, lease, fail
         self._held: dict[Key, float] = {}  # since when, on the monotonic clock, which the processes share
         self._extended = 0.0
+        self._failed = 0.0
         self._lock = threading.RLock()
         self._closed = False
         self.error: Exception | None = None
@@ -55,8 +56,15 @@ class Keeper:
         """Reports whether another worker may have the job: the server has said so, or has confirmed nothing for a whole
         lease.
         """
+        return self._lost_by(job, time.monotonic())
+
+    def known_lost(self, job: Job) -> bool:
+        """Like lease_lost, but only failed requests count as silence: reports wait while a handler holds the GIL."""
+        return self._lost_by(job, self._failed)
+
+    def _lost_by(self, job: Job, moment: float) -> bool:
         since = self._held.get((job.queue, job.receipt, job.id))
-        return since is None or time.monotonic() > max(since, self._extended) + self._lease
+        return since is None or moment > max(since, self._extended) + self._lease
 
     def settle(self, job: Job, command: Command) -> None:
         """Sends the job's outcome in the background, even if the worker dies meanwhile."""
@@ -142,6 +150,8 @@ class Keeper:
                 log.warning("%s", text)
             case Extended(began):
                 self._extended = began
+            case Failed(at):
+                self._failed = at
             case LeaseLost(key):
                 self._held.pop(key, None)
             case _ if self.error:  # the first error is final

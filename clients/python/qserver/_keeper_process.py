@@ -36,6 +36,12 @@ class Extended(NamedTuple):
     began: float  # on the monotonic clock
 
 
+class Failed(NamedTuple):
+    """A request of the keeper has failed."""
+
+    at: float  # on the monotonic clock
+
+
 class LeaseLost(NamedTuple):
     """The server no longer has the job's reservation."""
 
@@ -54,7 +60,7 @@ class Fatal(NamedTuple):
     error: Exception
 
 
-Report = Connected | Extended | LeaseLost | LogLine | Fatal
+Report = Connected | Extended | Failed | LeaseLost | LogLine | Fatal
 
 
 def frame(value: object) -> bytes:
@@ -105,9 +111,7 @@ class _Leases:
                 self._extensions = {key: commands.extend(key[0], key[1], self._lease) for key in self._held}
             self._send(self._extensions)
             if began and not self._extensions:
-                # A worker reads nothing while a handler holds the GIL.
-                if self._held and select.select([], [0], [], 0)[1]:
-                    _report(Extended(began))
+                self._report_progress(Extended(began))
                 began = None
 
             self._send(self._outcomes)
@@ -162,7 +166,7 @@ class _Leases:
                 self._due = -math.inf  # a crash may have lost the other leases too, whose jobs must not start
                 self._held.discard(key)
                 _report(LeaseLost(key))
-                _warn(key, f"the lease of message {key[2]} was lost or already settled; the job may run again")
+                _warn(key, f"the lease of message {key[2]} was lost or settled; it may run again, unless canceled")
             del pending[key]
 
         if failure:
@@ -184,7 +188,13 @@ class _Leases:
         elif not self._outcomes and not self._extensions:
             self._pauses = None
 
+    def _report_progress(self, report: Extended | Failed) -> None:
+        # A worker reads nothing while a handler holds the GIL.
+        if self._held and select.select([], [0], [], 0)[1]:
+            _report(report)
+
     def _back_off(self, failure: Error) -> None:
+        self._report_progress(Failed(time.monotonic()))
         if self._pool.locked_out:
             _report(Fatal(failure))
         elif not self._pauses:

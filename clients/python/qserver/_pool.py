@@ -103,6 +103,7 @@ class _Call:
         self.replies: dict[int, Reply | Error] = {}
         self.pending = list(range(len(commands)))
         self.connected = False  # it has had a connection, so a server may have received the commands
+        self.interrupted = False  # a try has ended without telling whether a command was executed
 
     def record(self, replies: Sequence[Reply | Error]) -> None:
         """Takes a reply for each pending command."""
@@ -156,6 +157,12 @@ class Pool:
 
     def call(self, command: Command) -> Reply:
         return checked(*self.retrying([command]))
+
+    def call_noting_resend(self, command: Command) -> tuple[Reply, bool]:
+        """Like call, but also reports whether an earlier try may have executed the command."""
+        call = _Call([command], 0, Resend.UNANSWERED, call_limits.get() or self.limits, 0)
+        reply = checked(*self._run(call))
+        return reply, call.interrupted
 
     def close(self) -> None:
         """Closes the idle connections. The pool remains usable."""
@@ -324,6 +331,7 @@ class Pool:
             self._servers.worked(connection.server)
             self._idle.append(connection)
         else:
+            call.interrupted |= any(isinstance(_unless_executed(reply), OutcomeUnknown) for reply in replies)
             self._servers.failed(connection.server)
             self.finder.failed(connection.server)
             self.close()

@@ -4,6 +4,7 @@ import json
 import time
 from collections.abc import Sequence
 
+from . import _batches as batches
 from . import _commands as commands
 from ._connection import checked
 from ._pool import Pool, Resend
@@ -77,5 +78,9 @@ def _pipeline(
             job.names = info.get("group", ""), info.get("key", "")
             job.ordered = info.get("group_limit") == "ordered"
             job.enqueued_ms, job.probed = info["enqueued_ms"], probed
+            if "batch" in info:
+                job.member_of = info["batch"].removeprefix(pool.url.prefix)
+            if "batch_result" in info:
+                job.callback_of = batches.status(pool.url, info["batch_result"])
             jobs.append(job)
     return jobs

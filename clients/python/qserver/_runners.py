@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import mmap
 import multiprocessing
 import os
 import signal
@@ -16,10 +17,12 @@ from multiprocessing.process import BaseProcess
 
 from ._commands import describe
 from ._forks import STOP_SIGNALS, call_job, resume, stop_handler
+from ._loss import watch_of, watching
 from .records import Job
 
 Handler = Callable[[Job], object]
 Run = Callable[[Job], str | None]
+_LOSS_POLL = 0.1  # seconds until a job's process learns what the worker knows
 
 
 def _timed_out(timeout: float | None) -> str:
@@ -94,6 +97,7 @@ class Subprocess:
     def __init__(self, handler: Handler, timeout: float) -> None:
         self._handler, self._timeout = handler, timeout
         self._process: BaseProcess | None = None
+        self._lost = mmap.mmap(-1, 1)  # a flag that the process shares
 
     def __call__(self, job: Job) -> str | None:
         if not self._process or not self._process.is_alive():
@@ -101,10 +105,17 @@ class Subprocess:
         elif self._process.pid:
             resume(self._process.pid, "a job's process")
 
+        loss = watch_of(job)
+        self._lost[0] = False
         try:
             self._pipe.send(job)
-            if self._pipe.poll(self._timeout):
-                reason: str | None = self._pipe.recv()
+            deadline = time.monotonic() + self._timeout
+            while not self._pipe.poll(min(self._timeout, _LOSS_POLL)) and time.monotonic() < deadline:
+                self._lost[0] = loss.check()
+
+            if self._pipe.poll():
+                reason: str | None
+                reason, loss.seen = self._pipe.recv()
                 return reason
         except (EOFError, ConnectionError):
             return f"WorkerLost: the job's process exited with status {self.close()}"
@@ -149,6 +160,8 @@ class Subprocess:
         asyncio.set_event_loop(None)  # the inherited loop shares its selector with the worker
         with in_thread(self._handler) as run:
             while True:
-                reason = run(pipe.recv())
+                job = pipe.recv()
+                with watching(job, lambda: bool(self._lost[0])) as loss:
+                    reason = run(job)
                 sys.stdout.flush()
-                pipe.send(reason)
+                pipe.send((reason, loss.seen))

@@ -1,16 +1,18 @@
 """The client. Times are in seconds."""
 
+import json
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Self
 
+from . import _batches as batches
 from . import _commands as commands
 from ._connection import Reply, checked
 from ._pool import MAX_PIPELINE, NOT_SENT, Pool, Resend
 from ._reserve import reserve_batch
-from .errors import BulkError, Error, NotStored, OutcomeUnknown, Unavailable
-from .records import Counts, GroupedMessage, Job, Message, public
+from .errors import BatchExists, BatchNotFound, BulkError, Error, NotStored, OutcomeUnknown, TooLarge, Unavailable
+from .records import BatchStatus, Counts, GroupedMessage, Job, Message, public
 from .url import URL
 
 _CHUNK_BYTES = 1 << 20
@@ -30,13 +32,14 @@ class Client:
         self, queue: str, body: bytes | str, *, delay: float | timedelta | None = None, priority: int | None = None,
         ttl: float | timedelta | None = None, dedup: str | int | None = None, trace: str | None = None,
         group: str | int | None = None, group_limit: int | str | None = None, key: str | int | None = None,
+        batch: str | None = None,
     ) -> int | None:
         """Returns the message ID, or None if the message was already stored, possibly by an earlier try of this call.
 
-        A message with a key replaces the waiting one that has it.
+        A message with a key replaces the waiting one that has it. batch is a reference from open_batch.
         """
         message = GroupedMessage(
-            queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key,
+            queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key, batch=batch,
         )
         [reply] = self._pool.retrying([self._enqueue_command(message)])
         return _message_id(queue, reply)
@@ -112,11 +115,45 @@ class Client:
         command = f"ma {self.url.stored_name(queue)} v Lpurge\r\n".encode()
         return int(self._once(command, f"purging {queue}")[1] or 0)
 
-    def cancel(self, queue: str, key: str | int) -> bool:
-        """Deletes the waiting message that has this key, and returns whether there was one. It is never repeated."""
-        command = commands.cancel(self.url.stored_name(queue), key)
+    def cancel(self, queue: str, key: str | int, *, running: bool = False) -> bool:
+        """Deletes the waiting message that has this key, and returns whether there was one. It is never repeated.
+
+        running includes the jobs that are reserved.
+        """
+        command = commands.cancel(self.url.stored_name(queue), key, running)
         words, _ = self._once(command, f"canceling {key!r} in {queue}")
         return words[0] == b"HD"
+
+    def open_batch(
+        self, queue: str, body: bytes | str, *, name: str | None = None, idle: float | timedelta | None = None,
+        priority: int | None = None, trace: str | None = None,
+    ) -> str:
+        """Opens a batch whose callback is this message, and returns its reference. Raises BatchExists for a taken name.
+
+        The server aborts an open batch that no job has joined for idle seconds, by default an hour.
+        """
+        name = os.urandom(16).hex() if name is None else batches.checked_name(name)
+        callback = GroupedMessage(queue, body, priority=priority, trace=trace)
+        [reply] = self._pool.retrying([commands.open_batch(self.url.stored_name(queue), name, callback, idle)])
+        if _is_taken(reply):
+            raise BatchExists(f"batch {queue}:{name} already exists: wait until it finishes, or use another name")
+        if isinstance(reply, TooLarge):
+            raise TooLarge("the callback exceeds 64 KiB or the server's -max-item-size")
+        _message_id(queue, reply)
+        return f"{queue}:{name}"
+
+    def close_batch(self, batch: str) -> None:
+        """Declares that all members have been added. Raises BatchAborted or BatchNotFound."""
+        self._end_batch(batch, "close")
+
+    def abort_batch(self, batch: str) -> None:
+        """Declares that the producer has failed. The members still run, and then the callback. Raises BatchNotFound."""
+        self._end_batch(batch, "abort")
+
+    def batch_info(self, batch: str) -> BatchStatus | None:
+        """Returns None if the batch has finished, or was never opened."""
+        words, body = self._pool.call(commands.batch_info(*batches.locate(self.url, batch)))
+        return batches.status(self.url, json.loads(body)) if words[0] == b"VA" else None
 
     def ping(self) -> None:
         """Raises unless a server accepts the connection and the credentials."""
@@ -135,7 +172,14 @@ class Client:
     def _enqueue_command(self, message: Message | GroupedMessage, unique: bool = False, bulk: str = "") -> bytes:
         if not isinstance(message, GroupedMessage):
             message = GroupedMessage(*message)
-        return commands.enqueue(self.url.stored_name(message.queue), message, unique, bulk)
+        join = [] if message.batch is None else [commands.join_option(*batches.locate(self.url, message.batch))]
+        return commands.enqueue(self.url.stored_name(message.queue), message, unique, bulk, join)
+
+    def _end_batch(self, batch: str, action: str) -> None:
+        command = commands.end_batch(*batches.locate(self.url, batch), action)
+        (words, _), resent = self._pool.call_noting_resend(command)
+        if words[0] != b"HD" and not resent:  # an earlier try may have let the batch finish
+            raise BatchNotFound(f"no such batch: {batch} has finished, or was never opened")
 
     def _store(self, entries: Sequence[tuple[Message | GroupedMessage, bool]]) -> dict[int, int | None]:
         """Pipelines messages, each with whether it is unique. Returns the IDs of the stored ones by position."""

@@ -24,6 +24,18 @@ class NotStored(Refused):
     """The queue is full or paused."""
 
 
+class BatchExists(Refused):
+    """An unfinished batch has the name."""
+
+
+class BatchNotFound(Refused):
+    """The batch has finished, or was never opened."""
+
+
+class BatchAborted(Refused):
+    """The batch cannot be closed, because it was aborted."""
+
+
 class TooLarge(Refused):
     """The body exceeds the server's -max-item-size."""
 

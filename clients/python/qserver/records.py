@@ -4,6 +4,8 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
 from typing import Any, NamedTuple
 
+from . import _loss
+
 
 class Message(NamedTuple):
     """A message to enqueue. A str body is encoded as UTF-8."""
@@ -19,7 +21,7 @@ class Message(NamedTuple):
 
 @dataclass(frozen=True)
 class GroupedMessage:
-    """A Message with a group, a key or both. group_limit is a number, "ordered" or "none"."""
+    """A Message with a group, a key or a batch. group_limit is a number, "ordered" or "none"."""
 
     queue: str
     body: bytes | str
@@ -32,6 +34,23 @@ class GroupedMessage:
     group: str | int | None = None
     group_limit: int | str | None = None
     key: str | int | None = None
+    batch: str | None = None
+
+
+@dataclass(frozen=True)
+class BatchStatus:
+    """A batch's progress or result. total is the sum of pending, done, dead and removed."""
+
+    batch: str  # its reference
+    id: int
+    state: str  # "open", "closed" or "aborted"
+    total: int
+    pending: int
+    done: int
+    dead: int
+    removed: int
+    succeeded: bool
+    opened_ms: int  # Unix time
 
 
 class Job(NamedTuple):
@@ -56,11 +75,30 @@ class Job(NamedTuple):
         """The job's key, or an empty string."""
         return self.names[1] if isinstance(self, Reserved) else ""
 
+    @property
+    def batch(self) -> str | None:
+        """The reference of the unfinished batch that the job belongs to."""
+        return self.member_of if isinstance(self, Reserved) else None
+
+    @property
+    def batch_result(self) -> BatchStatus | None:
+        """The final status of the batch whose callback this job is."""
+        return self.callback_of if isinstance(self, Reserved) else None
+
+    def is_lost(self) -> bool:
+        """Tells a Worker's handler whether its job was canceled or has lost its lease. It sends no request.
+
+        After True the job is not acked, so the handler can simply return.
+        """
+        return _loss.is_lost(self)
+
 
 class Reserved(Job):
     """A job with the details that are not among its fields."""
 
     names = "", ""  # group and key
+    member_of: str | None = None
+    callback_of: BatchStatus | None = None
     ordered = False  # by its own group_limit, or its queue's
     enqueued_ms = 0  # Unix time, by the server's clock
     probed: Any = None  # the reply to reserve_batch's probe
@@ -68,8 +106,8 @@ class Reserved(Job):
 
 
 def public(job: Job) -> Job:
-    """Returns the job as applications get it: a plain Job, unless it has a group or key."""
-    return job if job.group or job.key else Job(*job)
+    """Returns the job as applications get it: a plain Job, unless it has a group, key or batch."""
+    return job if job.group or job.key or job.batch or job.batch_result else Job(*job)
 
 
 class Counts(NamedTuple):

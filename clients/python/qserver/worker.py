@@ -5,11 +5,13 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
+from functools import partial
 
 from . import _commands as commands
 from ._consumer import Consumer
 from ._forks import STOP_SIGNALS, stop_handler
 from ._keeper import log
+from ._loss import watching
 from ._pool import check_login, refuses_login
 from .client import queue_tuple
 from .records import Job, public
@@ -116,8 +118,11 @@ class Worker:
                     if self._stopping or self._consumer.lease_lost(job):
                         self._consumer.settle(job, commands.requeue(job))
                     else:
-                        failure = run(job)
-                        self._consumer.settle(job, self._outcome(job, failure))
+                        with watching(job, partial(self._consumer.known_lost, job)) as loss:
+                            failure = run(job)
+                        # A server that was down has kept the lease, so an ack could delete an unfinished job.
+                        gave_up = loss.seen and failure is None
+                        self._consumer.settle(job, commands.requeue(job) if gave_up else self._outcome(job, failure))
         except BaseException as error:
             self._fail(error)
 

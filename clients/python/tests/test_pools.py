@@ -44,6 +44,32 @@ class Pool:
         job = self.client.reserve(self.queue, wait=50)
         self.assertEqual((job.group, job.key, json.loads(job.body)["headers"]["qserver_group_limit"]), ("g", "", "2"))
 
+    @only("prefork", "threads", reason="one pool of each kind is enough")
+    def test_retry_after_the_reservation_has_ended(self):
+        def cancel():
+            self.assertTrue(self.client.cancel(self.queue, "k", running=True))
+
+        def redeliver():  # the running task takes over the new delivery, and the worker lets go of the old one
+            [message] = self.api("messages?state=reserved")["messages"]
+            self.api("actions", "POST", {"do": "release"})
+            self.eventually(lambda: f"message {message['id']} was lost" in (self.dir / "output").read_text(), True)
+
+        self.api("settings", "PATCH", {"max_deliveries": None})
+        self.start("-f", self.dir / "output", TEST_OPTIONS='{"lease": 600}')
+        for name, task, end, want in (
+            ("canceled", tasks.retries_late, cancel, [1, 0]),
+            ("redelivered", tasks.retries_late, redeliver, [2, 1]),
+            ("early", tasks.retries_early, self.wait_counts, [1, 1]),
+            ("acked", tasks.retries_acked, self.wait_counts, [1, 1]),
+        ):
+            self.send(task, name, f"wait {self.dir}/{name}", qserver_key="k")
+            self.eventually(lambda: self.runs(f"{name} 0"), 1)
+            end()
+            (self.dir / name).touch()
+            self.eventually(lambda: self.runs(f"{name} retried"), want[0])
+            self.wait_counts()
+            self.eventually(lambda: (name, [self.runs(f"{name} {retries}") for retries in (0, 1)]), (name, want))
+
     def test_outcomes_and_shutdown(self):
         for body in "fail boom", "exit":
             self.send(tasks.perform, body)

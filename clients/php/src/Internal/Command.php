@@ -66,14 +66,25 @@ final class Command
     /**
      * Returns an enqueue that is safe to repeat, because it always has a dedup ID. Among the commands with one bulk ID,
      * the server lets no job of a group or key overtake a refused one.
+     *
+     * @param list<string> $extra further options
      */
-    public static function enqueue(Url $url, Message $message, bool $unique = false, ?string $bulk = null): self
-    {
+    public static function enqueue(
+        Url $url,
+        Message $message,
+        bool $unique = false,
+        ?string $bulk = null,
+        array $extra = [],
+    ): self {
         if ($unique && $message->key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
         }
 
-        $options = self::groupOptions($message);
+        $options = [...self::groupOptions($message), ...$extra];
+        if (isset($message->batch)) {
+            [$callbackQueue, $name] = Batches::locate($url, $message->batch);
+            $options[] = 'join=' . rawurlencode($callbackQueue) . ':' . rawurlencode($name);
+        }
         if ($message->trace !== null) {
             $options[] = 'trace=' . self::word('trace', $message->trace);
         }

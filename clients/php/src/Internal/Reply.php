@@ -59,6 +59,8 @@ final class Reply
         $message = "$subject: $this->line";
         return match (true) {
             $this->code === 'NS' => new Exception\NotStoredException("$subject: the queue is full or paused"),
+            str_contains($this->line, 'ERROR no such batch') => new Exception\BatchNotFoundException($message),
+            str_contains($this->line, 'ERROR batch aborted') => new Exception\BatchAbortedException($message),
             str_contains($this->line, 'too large') => new Exception\TooLargeException($message),
             $this->line === 'ERROR' => new Exception\RefusedException(
                 "$subject: the server is not qserver; a cache such as memcached would lose the jobs",
@@ -67,7 +69,7 @@ final class Reply
                 "$message; is this qserver's memcached port?",
             ),
             self::lacksOption($this->line) => new Exception\RefusedException(
-                "$message; groups and job keys require a newer server",
+                "$message; batches, canceling running jobs, groups and job keys require a newer server",
             ),
             str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(
                 "$subject: a purge requires -allow-flush-all or, on a server with users, the maintain permission",

@@ -20,6 +20,9 @@ use Qserver\Url;
  */
 final class Session
 {
+    /** The number of attempts that have ended without telling whether their commands were executed. */
+    public int $interruptions = 0;
+
     /**
      * The idle connection, by process ID. A forked child neither uses nor closes its parent's, which would end the TLS
      * session. A call removes the connection while using it, so a call from a signal handler opens another.
@@ -326,7 +329,12 @@ final class Session
             return null;
         } catch (ConnectionException $error) {
             $this->discard($connection);
-            return $repeatable || str_contains($error->getMessage(), 'SERVER_ERROR read-only')
+            if (str_contains($error->getMessage(), 'SERVER_ERROR read-only')) {
+                return $error;
+            }
+
+            $this->interruptions++;
+            return $repeatable
                 ? $error
                 : throw new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error);
         }

@@ -16,6 +16,7 @@ use Illuminate\Queue\TimeoutExceededException;
 use Qserver\Consumer;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\LeaseKeeper;
+use Qserver\Internal\LeaseWatch;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Outage\Store;
 use Qserver\Job as Delivery;
@@ -101,6 +102,18 @@ final class QserverJob extends Job implements JobContract
         return $this->excused ? null : parent::maxExceptions();
     }
 
+    /** Reports whether the job was canceled or has lost its lease. After true, the handler can simply return. */
+    public function isLost(): bool
+    {
+        return $this->delivery->isLost();
+    }
+
+    /** A job that has stopped early must neither continue its chain nor count as a success of its batch. */
+    public function isReleased(): bool
+    {
+        return parent::isReleased() || $this->hasGivenUp();
+    }
+
     public function fire(): void
     {
         if ($this->shouldFailOnTimeout() && $this->wasKilledByTimeout()) {
@@ -118,6 +131,9 @@ final class QserverJob extends Job implements JobContract
             } finally {
                 $this->running = false;
                 $this->sendDeferredAck(); // before a deferred signal can end the process
+                if ($this->hasGivenUp()) {
+                    $this->release();
+                }
             }
         };
 
@@ -356,6 +372,11 @@ final class QserverJob extends Job implements JobContract
         }
     }
 
+    private function hasGivenUp(): bool
+    {
+        return !$this->settled && LeaseWatch::foundLost($this->delivery);
+    }
+
     private function giveBack(): void
     {
         $this->settle(fn (): bool => $this->consumer->requeue($this->delivery, $this->returnDelay), $this->returnDelay);
@@ -431,6 +452,10 @@ final class QserverJob extends Job implements JobContract
     /** As on Redis, releasing a deleted job brings it back. Its message is gone, so a new one replaces it. */
     private function enqueueCopy(mixed $delay): void
     {
+        if ($this->consumer->dropsCopy($this->delivery)) {
+            return;
+        }
+
         if ($this->delivery->groupLimit === 'ordered') {
             $effect = 'so it loses its place in an ordered group';
             $this->connection->warnOnce("{$this->resolveName()} was released after it had ended, $effect");
@@ -515,6 +540,7 @@ final class QserverJob extends Job implements JobContract
         if ($this->settled) {
             return;
         }
+        $this->released = $this->isReleased();
         $this->settled = true;
         self::withoutAlarm(function () use ($request, $delay): void {
             $request();

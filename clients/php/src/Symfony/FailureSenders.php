@@ -38,6 +38,10 @@ final class FailureSenders implements ContainerInterface
             public function send(Envelope $envelope): Envelope
             {
                 $delivery = $envelope->last(DeliveryStamp::class);
+                if ($delivery?->consumer->dropsCopy($delivery->job)) { // the transport may be of another kind
+                    return $envelope;
+                }
+
                 try {
                     $sent = $this->senders->get($this->id)->send($envelope); // even creating it may connect
                 } catch (Throwable $error) { // the failure transport may be the first to need the database

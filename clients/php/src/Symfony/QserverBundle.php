@@ -31,6 +31,7 @@ final class QserverBundle extends Bundle
             ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))
             ->addTag('kernel.event_subscriber')
             ->addTag('monolog.logger', ['channel' => 'messenger']);
+        $container->register(RunningJobs::class)->addTag('kernel.event_subscriber');
         $container->register(TransportFactory::class)
             ->addArgument(new Reference(WorkerListener::class))
             ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))

@@ -12,6 +12,7 @@ from .._pool import pauses
 from .._reserve import Queues
 from ..errors import Error, PermissionDenied
 from ..records import Job
+from ._copies import ledger
 from ._order import QueueOrder
 from ._redeliveries import Redeliveries
 from ._revocations import Revocations
@@ -31,6 +32,7 @@ class Prefetcher:
         self._revocations, self._paused = revocations, paused
         self._held: dict[tuple[str, int], Job] = {}  # as first delivered
         self._redeliveries = Redeliveries()  # guarded by _changed
+        self._claims: dict[tuple[str, int], tuple[int, int] | None] = {}  # in the ledger; guarded by _changed
         self._limit = 0
         self._wanted = 1
         self._closed = False
@@ -79,11 +81,25 @@ class Prefetcher:
         """Is false for a job that was acked early, which nobody else would run."""
         return self.holds(job) and (self._paused() or self._consumer.lease_lost(self._redeliveries.latest(job)))
 
+    def claim(self, job: Job) -> tuple[int, int] | None:
+        """Enters an unsettled job in the ledger of dropped copies."""
+        key = job.queue, job.receipt
+        with self._changed:
+            if key in self._held and key not in self._claims:
+                self._claims[key] = ledger().claim()
+            return self._claims.get(key)
+
     def settle(self, job: Job, command: commands.Command, is_ack: bool = False) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts."""
         with self._changed:
             if not self._held.pop((job.queue, job.receipt), None):
                 return
+
+            if claim := self._claims.pop((job.queue, job.receipt), None):
+                dropped_copy = ledger().release(*claim)
+                if dropped_copy and is_ack:
+                    command = commands.requeue(job)
+                    is_ack = False
 
             latest = self._redeliveries.settle(job, command if is_ack else None, self._limit)
             self._consumer.settle(latest, command if latest is job else commands.with_receipt(command, latest.receipt))

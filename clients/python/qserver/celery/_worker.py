@@ -16,6 +16,7 @@ from .._commands import describe
 from .._forks import call_job, resume
 from .._keeper import log
 from ..errors import Error
+from . import _copies as copies
 from ._backend import surviving
 from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_batches
 from ._channel import Channel, Delivery
@@ -85,6 +86,7 @@ class Consumer(consumer.Consumer):
             adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
             watch_batches(task)
         self._outage = Outage(self.app, _stopping)
+        copies.ledger()
 
         if type(self.pool).__module__ in _IN_PROCESS_POOLS:
             self.pool.on_apply = _guarded(self.pool.on_apply)
@@ -98,7 +100,10 @@ class Consumer(consumer.Consumer):
     def _send_to_pool(self, send: Callable[[Any], object], request: Any) -> None:
         # A task can lose its lease while it waits for a rate limit or an ETA, and then runs on another worker.
         if not drop_if_lost(request):
-            self._outage.label(request.id, request.request_dict["properties"])
+            message = request.message
+            properties = request.request_dict["properties"]
+            self._outage.label(request.id, properties)
+            properties[copies.PROPERTY] = message.channel.lease_label(message.job) if request.task.acks_late else None
             send(request)
 
     @staticmethod

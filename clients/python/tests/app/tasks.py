@@ -57,6 +57,26 @@ def superseded(self, body):
     raise self.retry(countdown=3600, headers={}, qserver_key="k", qserver_group="other")
 
 
+def retry_after_a_wait(self, name, wait):
+    """It raises nothing, so the worker sees a success."""
+    handler.perform(f"{name} {self.request.retries}".encode())
+    if not self.request.retries:
+        handler.perform(wait.encode())
+        self.retry(countdown=0, throw=False)
+        handler.perform(f"{name} retried".encode())
+
+
+class AckingRequest(Request):
+    def on_accepted(self, *args, **kwargs):
+        super().on_accepted(*args, **kwargs)
+        self.acknowledge()
+
+
+retries_late = app.task(bind=True, name="late")(retry_after_a_wait)
+retries_early = app.task(bind=True, name="early", acks_late=False)(retry_after_a_wait)
+retries_acked = app.task(bind=True, name="acked", Request=AckingRequest)(retry_after_a_wait)
+
+
 class LoggedRequest(Request):
     """Logs a start once the main process knows of it. Until then, a cold shutdown would wait for the task."""
 

@@ -30,6 +30,22 @@ $tests['refused release after delete'] = function (): void {
     same([1, 'failed'], [DB::table('failed_jobs')->count(), notes()]);
 };
 
+$tests['cancellation'] = function (): void {
+    createTables();
+    noteWarnings();
+    foreach (['$this->release();', '$this->delete(); $this->release();', '$this->fail(); $this->release();'] as $end) {
+        Queue::push(new Script("cancelRunningJobs(); $end"));
+        Queue::pop()->fire();
+        same([$end, 0], [$end, Queue::size()]);
+    }
+
+    $job = new Script('cancelRunningJobs(); await($this->job->isLost(...)); note("stopped");', tries: 0);
+    Queue::push($job->chain([new Script('note("next");')]));
+    work('custom', ['LEASE' => '3']);
+    matches('not sending a copy.* stopped$', notes());
+    same([0, 0], [Queue::size(), DB::table('failed_jobs')->count()]);
+};
+
 $tests['releases at max_deliveries'] = function (): void {
     createTables();
     api('queues/default/settings', 'PATCH', ['max_deliveries' => 2]);

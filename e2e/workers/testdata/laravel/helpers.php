@@ -76,6 +76,12 @@ function api(string $path, string $method = 'GET', array $body = []): array
     return json_decode(file_get_contents($start . getenv('QSERVER_HTTP') . "/api/v1/$path", context: $context), true);
 }
 
+function cancelRunningJobs(): void
+{
+    api('queues/default/actions', 'POST', ['do' => 'delete', 'state' => 'live']);
+    await(fn (): bool => messages('reserved') === []);
+}
+
 /** Returns a field of the default queue's messages in one state. */
 function messages(string $state, string $field = 'error'): array
 {

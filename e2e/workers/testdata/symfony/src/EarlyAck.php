@@ -6,7 +6,7 @@ use Psr\Container\ContainerInterface;
 use Symfony\Component\EventDispatcher\Attribute\AsEventListener;
 use Symfony\Component\Messenger\Event\WorkerMessageReceivedEvent;
 
-/** Acks the message "at most once" before its handler runs. */
+/** Acks a message that ends in "at most once" before its handler runs. */
 #[AsEventListener]
 final class EarlyAck
 {
@@ -16,7 +16,7 @@ final class EarlyAck
 
     public function __invoke(WorkerMessageReceivedEvent $event): void
     {
-        if (($event->getEnvelope()->getMessage()->text ?? null) === 'at most once') {
+        if (str_ends_with($event->getEnvelope()->getMessage()->text ?? '', 'at most once')) {
             $this->receivers->get($event->getReceiverName())->ack($event->getEnvelope());
         }
     }

@@ -2,15 +2,31 @@
 
 namespace App;
 
+use Qserver\Client;
 use Qserver\Signals;
+use Qserver\Symfony\RunningJobs;
 use Symfony\Component\Messenger\Attribute\AsMessageHandler;
 use Symfony\Component\Messenger\Exception\UnrecoverableMessageHandlingException;
 
 #[AsMessageHandler]
 final class TaskHandler
 {
+    public function __construct(private readonly RunningJobs $jobs)
+    {
+    }
+
     public function __invoke(Task $task): void
     {
+        if (str_contains($task->text, 'canceled')) {
+            (new Client())->cancel('json', $task->text, running: true);
+        }
+        while ($task->text === 'stop when canceled' && !$this->jobs->isLost($task)) {
+            usleep(10_000);
+        }
+        if ($task->text === 'canceled for good') {
+            throw new UnrecoverableMessageHandlingException();
+        }
+
         if (getenv('BROKEN')) {
             throw new UnrecoverableMessageHandlingException('broken: ' . substr($task->text, 0, 20));
         }

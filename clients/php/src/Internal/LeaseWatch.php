@@ -1,0 +1,85 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use Closure;
+use Qserver\Exception\QserverException;
+use Qserver\Job;
+use WeakMap;
+
+/**
+ * Answers Job::isLost(). It is kept apart from the job, so that jobs can be serialized.
+ *
+ * It asks the server itself, because the helper process may be missing, stopped or dead.
+ *
+ * @internal
+ */
+final class LeaseWatch
+{
+    /** @var ?WeakMap<Job, self> */
+    private static ?WeakMap $watches = null;
+
+    private bool $lost = false;
+    private float $nextCheck;
+    private float $failingSince = INF;
+    private readonly int $pid;
+
+    /** @param ?Closure(Job): bool $extend null once the worker has settled the job, which is no loss */
+    private function __construct(private ?Closure $extend, private readonly int $lease)
+    {
+        $this->nextCheck = Clock::now() + $lease / 3;
+        $this->pid = Host::pid();
+    }
+
+    /** @param Closure(Job): bool $extend */
+    public static function start(Job $job, Closure $extend, int $lease): void
+    {
+        self::$watches ??= new WeakMap();
+        self::$watches[$job] = new self($extend, $lease);
+    }
+
+    /** @param bool $lost the server has said that the reservation had ended. Only the first call counts */
+    public static function stop(Job $job, bool $lost = false): void
+    {
+        $watch = self::$watches[$job] ?? null;
+        if ($watch?->extend !== null) {
+            $watch->extend = null;
+            $watch->lost = $lost;
+        }
+    }
+
+    /** Reports a loss that is already known. */
+    public static function foundLost(Job $job): bool
+    {
+        return self::$watches[$job]->lost ?? false;
+    }
+
+    public static function isLost(Job $job): bool
+    {
+        $watch = self::$watches[$job] ?? null;
+        if ($watch?->extend !== null && Clock::now() >= $watch->nextCheck) {
+            $watch->check($job);
+        }
+        return $watch->lost ?? false;
+    }
+
+    private function check(Job $job): void
+    {
+        $start = Clock::now();
+        try {
+            $lost = !($this->extend)($job);
+            $this->failingSince = INF;
+        } catch (QserverException) {
+            $this->failingSince = min($this->failingSince, $start);
+            // A forked child must not presume a loss: its parent would not know, and would ack the unfinished job.
+            $lost = Clock::now() - $this->failingSince >= $this->lease && $this->pid === Host::pid();
+        }
+
+        $this->nextCheck = Clock::now() + $this->lease / 3;
+        if ($lost) {
+            self::stop($job, lost: true);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Tests;
+
+final class LeaseWatchTest extends TestCase
+{
+    /** Reserves $job. Its worker's clock is $skip seconds ahead, and cannot reach the server while $down is set. */
+    private const RESERVE = <<<'PHP'
+        eval('namespace Qserver\Internal;
+            function hrtime(): int {
+                return \hrtime(true) + ($GLOBALS["skip"] ?? 0) * 10 ** 9;
+            }
+            function fgets($stream, ...$rest): string|false {
+                return empty($GLOBALS["down"])
+                    ? \fgets($stream, ...$rest)
+                    : throw new \Qserver\Exception\ConnectionException("down");
+            }');
+        $client->enqueue('jobs', '', key: 'k');
+        $consumer = new Qserver\Consumer($client, 3000, log: fn () => null);
+        $job = $consumer->reserve('jobs');
+        PHP;
+
+    /** @return array<string, array{string, string}> code, and the JSON of what it adds to $got */
+    public static function situations(): array
+    {
+        $cancel = '$client->cancel("jobs", "k", running: true);';
+        $ask = '$got[] = $job->isLost();';
+        $later = '$skip = ($skip ?? 0) + 1000;' . $ask;
+        $ack = '$consumer->ack($job);';
+        $drops = '$got[] = $consumer->dropsCopy($job);';
+        $ready = '$got[] = $client->counts("jobs")->ready;';
+        return [
+            'canceled' => ["$later $cancel $ask $later", '[false,false,true]'],
+            'canceled before a copy' => ["$drops $cancel $drops", '[false,true]'],
+            'canceled before its ack' => ["$cancel $ack $drops", '[true]'],
+            'acked twice' => ["$ack $ack $later $drops", '[false,false]'],
+            'acked ahead' => ['$consumer->ackAhead($job);' . "$later $drops", '[false,false]'],
+            'acked with a lost reply' => ['$lose = fn () => print "lost";' . "$ack $drops", 'lost[false]'],
+            'short outage' => ["\$down = true; $later \$down = false; $ack $ready", '[false,0]'],
+            'long outage that the lease survives' => [
+                "\$down = true; $later $later $later $later \$down = false; $ack $ready",
+                '[false,false,false,true,1]',
+            ],
+        ];
+    }
+
+    /** @dataProvider situations */
+    public function testLoss(string $code, string $want): void
+    {
+        $this->serve();
+        $program = $this->php(self::simulateLostReplies() . self::RESERVE . $code . 'echo json_encode($got);');
+        self::same($program->finish(), $want);
+    }
+}
