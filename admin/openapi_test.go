@@ -212,6 +212,7 @@ func TestDescription(t *testing.T) {
 	ask(400, "DELETE /api/v1/queues/hooks/keys?key=paid", `{"running": true}`)
 	ask(404, fmt.Sprint("DELETE /api/v1/queues/hooks/running/", paid), "")
 	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid&running=true", "")
+	ask(200, "POST /api/v1/queues/hooks/messages", `{"body": "without a group"}`)
 	sent := ask(200, "POST /api/v1/queues/hooks/take", "")["messages"].([]any)[0].(map[string]any)["id"]
 	ask(200, fmt.Sprint("DELETE /api/v1/queues/hooks/running/", sent), "")
 	ask(200, "POST /api/v1/queues/hooks/import-check", `{"id": 1, "enqueued_ms": 1, "priority": 1, "crc32": 1, "dedup": "d"}`)
