@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -255,7 +256,9 @@ func (w observedResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter
 func TestRevocationEndsBackup(t *testing.T) {
 	s, reload := serverWithUsers(t)
 	s.Attach(openStore(t))
-	as(t, s, "ann", "POST /api/v1/queues/mail/messages", `{"body": "`+strings.Repeat("x", 600_000)+`"}`)
+	body := make([]byte, 300_000) // random, so that the compressed backup takes more than one write
+	rand.Read(body)
+	as(t, s, "ann", "POST /api/v1/queues/mail/messages", `{"body_base64":"`+base64.StdEncoding.EncodeToString(body)+`"}`)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.Handler().ServeHTTP(observedResponse{w, func() { reload("bob:OLD") }}, r)
 	}))
