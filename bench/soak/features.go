@@ -31,8 +31,8 @@ const (
 
 // Features lists them for reports.
 var Features = append([]Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
-	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, batches, bulkJobs},
-	scriptFeatures()...)
+	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupsFeature, orderedJobs, keyChanges, batches,
+	bulkJobs}, scriptFeatures()...)
 
 // scriptFeatures returns the feature that each script exercises.
 func scriptFeatures() (features []Feature) {

@@ -83,7 +83,7 @@ func (s *batchStore) purge(name string) {
 
 func (s *batchStore) image() testdisk.Image { return testdisk.ReadImage(s.t, s.dir) }
 
-// finish acks all members, and returns the results of the callbacks, as in "a closed 2/3" for two acks of three members.
+// finish acks all members, and returns the callbacks' results, as in "a closed 2/3" for two acks of three members.
 func (s *batchStore) finish() string {
 	s.t.Helper()
 	for _, name := range []string{"a", "b"} {

@@ -60,8 +60,8 @@ func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) e
 	return r.installLog(dir, staged, result.Dropped)
 }
 
-// readLog adds the records that the log in dir has after the checkpoint to s.batches. It returns the end of the receipts
-// that they set aside, or 0.
+// readLog adds the records that the log in dir has after the checkpoint to s.batches. It returns the end of the
+// receipts that they set aside, or 0.
 func (s *treeScan) readLog(dir string, disk ulog.FS) (receipts uint64, err error) {
 	_, err = ulog.Check(dir, disk, s.base.Position, s.base.Place, func(record *ulog.Record) error {
 		var op queue.Op

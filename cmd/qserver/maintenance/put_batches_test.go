@@ -20,7 +20,8 @@ func batchesFile(t *testing.T) string {
 			return batch
 		}
 		enqueue := func(id, batch uint64, role queue.BatchRole, fields queue.Fields) {
-			write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: id, Batch: batch, BatchRole: role, More: &fields}, "x")
+			op := queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: id, Batch: batch, BatchRole: role, More: &fields}
+			write(op, "x")
 		}
 
 		finished := open(1, "first")
