@@ -140,14 +140,7 @@ func showBatch(r *request) error {
 	})
 }
 
-// closeBatch says that all members have joined. Like an enqueue, that is routine unless it comes from a browser.
-func closeBatch(r *request) error {
-	if r.fromBrowser() {
-		r.auditEntry.Do = "batch close"
-	}
-	return r.changeBatch((*storage.Session).CloseBatch)
-}
-
+func closeBatch(r *request) error  { return r.changeBatch((*storage.Session).CloseBatch) }
 func abortBatch(r *request) error  { return r.changeBatch((*storage.Session).AbortBatch) }
 func deleteBatch(r *request) error { return r.changeBatch((*storage.Session).DeleteBatch) }
 

@@ -98,7 +98,8 @@ func enqueue(r *request) error {
 		return err
 	}
 
-	if r.fromBrowser() {
+	// Only browsers send this header. Their enqueues are manual, so they are audited.
+	if r.Header.Get("Sec-Fetch-Site") != "" {
 		r.auditEntry.Do = "enqueue"
 	}
 
@@ -124,9 +125,6 @@ func enqueue(r *request) error {
 	WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
 	return nil
 }
-
-// fromBrowser reports whether r has a header that only browsers send. Their requests are manual, so they are audited.
-func (r *request) fromBrowser() bool { return r.Header.Get("Sec-Fetch-Site") != "" }
 
 // writePartialEnqueue responds that a stream failed at line after ids were stored, and returns the error to audit.
 func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {

@@ -100,7 +100,7 @@ var Table = []Route{
 	{get, "/api/v1/queues/{name}/batches", API, access.Count, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/batches/{batch}", API, access.Put, ShowsMessages | Leader, ""},
 	{remove, "/api/v1/queues/{name}/batches/{batch}", API, access.Maintain, Mutates | Leader, "batch delete"},
-	{post, "/api/v1/queues/{name}/batches/{batch}/close", API, access.Put, Mutates | Leader, ""},
+	{post, "/api/v1/queues/{name}/batches/{batch}/close", API, access.Put, Mutates | Leader, "batch close"},
 	{post, "/api/v1/queues/{name}/batches/{batch}/abort", API, access.Put, Mutates | Leader, "batch abort"},
 	{get, "/api/v1/queues/{name}/history", API, access.Count, Leader, ""},
 	{get, "/api/v1/queues/{name}/times", API, access.Count, Leader, ""},
