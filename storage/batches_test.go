@@ -3,6 +3,7 @@ package storage_test
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -186,6 +187,10 @@ func TestBatchWaitsForUncommittedMember(t *testing.T) {
 			w.Fatalf("got %+v, %v, want a refused callback", info, err)
 		}
 
+		if refused := w.s.Stats().Refused; refused != 0 {
+			w.Errorf("a callback that only waits counts as %d refused jobs", refused)
+		}
+
 		bystander := storage.BatchName{Queue: "other", Name: "b"}
 		w.do(errors.Join(w.c.OpenBatch(bystander, storage.PutRequest{}, 0), w.c.CloseBatch(bystander)))
 		synctest.Wait()
@@ -302,5 +307,38 @@ func TestTooManyBatchesStopNothingElse(t *testing.T) {
 		w.do(w.c.Ack(q, w.take()))
 		w.wantCallbacks(oneDone)
 		w.do(w.c.OpenBatch(importBatch, storage.PutRequest{}, 0))
+	})
+}
+
+func TestBatchFinishesAlthoughNewQueuesAreRefused(t *testing.T) {
+	withBatch(t, func(w *batchWorld) {
+		var err error
+		for i := 0; err == nil; i++ {
+			_, err = w.c.Enqueue(fmt.Appendf(nil, "%0200d", i), storage.PutRequest{})
+		}
+		w.do(w.c.CloseBatch(importBatch))
+		w.wantCallbacks("closed done=0 dead=0 removed=0 true")
+	})
+}
+
+func TestCorruptBatchStopsNoCheckpoint(t *testing.T) {
+	withBatch(t, func(w *batchWorld) {
+		corrupt := storage.BatchName{Queue: "callbacks", Name: "corrupt"}
+		w.do(w.c.OpenBatch(corrupt, storage.PutRequest{Body: []byte("the corrupt callback, with bytes for flip to change")}, 0))
+		w.join(storage.PutRequest{})
+		w.do(w.s.Checkpoint(w.Context()))
+		synctest.Wait()
+		flip(w.T, filepath.Join(w.dir, "tree"), "the corrupt callback")
+
+		w.do(w.enqueue(storage.PutRequest{Join: corrupt}))
+		_, err := w.s.Purge(q)
+		w.do(errors.Join(err, w.s.Checkpoint(w.Context())))
+		if !w.s.Damaged() {
+			w.Error("the corruption is not reported")
+		}
+
+		w.do(errors.Join(w.c.CloseBatch(corrupt), w.c.CloseBatch(importBatch)))
+		w.wantCallbacks(oneRemoved, oneRemoved)
+		w.do(w.s.Checkpoint(w.Context()))
 	})
 }

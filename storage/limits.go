@@ -180,7 +180,14 @@ func (sess *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
 		return nil, s.admission.refuseForMemory() // queues can't leave memory
 	}
 
-	q, create, _ := s.ix.ProposeCreate(name)
-	sess.stageLocked(&create, nil)
-	return q, nil
+	return sess.createQueueLocked(name), nil
+}
+
+// createQueueLocked is ensureQueueLocked without the limit on memory.
+func (sess *Session) createQueueLocked(name []byte) *queue.Queue {
+	q, create, isNew := sess.store.ix.ProposeCreate(name)
+	if isNew {
+		sess.stageLocked(&create, nil)
+	}
+	return q
 }
