@@ -19,13 +19,16 @@ type joinState struct {
 // checkJoin must follow the parsing of each storage command, whose error so far is refusal. It notes the batch that the
 // command joins, if any. It returns refusal, or else an error if the batch's name is invalid or the user may not join.
 func (c *conn) checkJoin(refusal error) error {
-	mayHaveUnparsedJoin := refusal != nil && !c.srv.NoKeyOptions
-	if !c.cmd.Key.Joins() && !mayHaveUnparsedJoin {
-		return refusal
+	key := &c.cmd.Key
+	if !key.Joins() {
+		if refusal == nil || !c.enqueuesQuietly() {
+			return refusal
+		}
+		key = &wire.Key{Raw: c.cmd.IntendedKey(c.srv.NoKeyOptions)}
 	}
 
 	var buf [256]byte
-	queueName, name := c.cmd.Key.Join(buf[:0], c.srv.NoKeyOptions)
+	queueName, name := key.Join(buf[:0], c.srv.NoKeyOptions)
 	if refusal != nil && len(name) == 0 {
 		return refusal
 	}
@@ -49,10 +52,32 @@ func (c *conn) checkJoin(refusal error) error {
 	return refusal
 }
 
-// endStore counts a storage command. If that was a quiet enqueue of a batch's member and has failed, it aborts the
-// batch. The producer may not learn of the loss, and its close would otherwise let the batch succeed.
+// discardMalformedFrame discards the body of a refused binary request whose key is still unread. If that is a quiet
+// enqueue of a member, it aborts the batch.
+func (c *conn) discardMalformedFrame(frame *wire.Frame) {
+	if c.enqueuesQuietly() && frame.ValueLength >= 0 {
+		keyEnd := min(frame.ExtrasLength+frame.KeyLength, maxLine)
+		if !c.awaitBytes(keyEnd) {
+			return
+		}
+
+		c.cmd.Key.Raw = c.in.buffered()[frame.ExtrasLength:keyEnd]
+		c.checkJoin(wire.ErrFormat)
+		c.endJoin(false /* stored */)
+	}
+
+	c.discard(frame.BodyLength())
+}
+
+// endStore must follow each storage command.
 func (c *conn) endStore(stored bool) {
 	c.countSet(stored)
+	c.endJoin(stored)
+}
+
+// endJoin aborts the batch if the current command was a quiet enqueue of a member and has failed. The producer may not
+// learn of the loss, and its close would otherwise let the batch succeed.
+func (c *conn) endJoin(stored bool) {
 	if c.protoState == nil {
 		return
 	}

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"qserver/access"
 	"qserver/protocol/memcache"
+	"qserver/protocol/memcache/wire"
 	"qserver/storage"
 )
 
@@ -21,6 +23,7 @@ func TestRefusedQuietMemberAbortsItsBatch(t *testing.T) {
 		c := s.dial()
 		openWithMember(c, "bystander")
 		aborted := "CLIENT_ERROR " + storage.ErrBatchAborted.Error() + "\r\n"
+		badToken := "CLIENT_ERROR bad token in command line format\r\n"
 
 		for i, refusal := range []struct{ command, reply string }{
 			{"add q/join=r:NAME 0 0 1 noreply\r\nx\r\n", ""},
@@ -29,7 +32,11 @@ func TestRefusedQuietMemberAbortsItsBatch(t *testing.T) {
 			{"set q/join=r:NAME/dedup=" + strings.Repeat("x", 250) + " 0 0 1 noreply\r\nx\r\n", ""},
 			{"append q/join=r:NAME 0 0 1 noreply\r\nx\r\n", ""},
 			{"ms q 1 ME q Ljoin=r:NAME\r\nx\r\n", "NS\r\n"},
-			{"ms q 1 q Ljoin=r:NAME Tx\r\nx\r\n", "CLIENT_ERROR bad token in command line format\r\n"},
+			{"ms q 1 q Ljoin=r:NAME Tx\r\nx\r\n", badToken},
+			{"set q/join=r:NAME x 0 1 noreply\r\nx\r\n", ""},
+			{"ms q 1 Tx Ljoin=r:NAME q\r\nx\r\n", badToken},
+			{"ms q 1 q Lgroup=Acme Corp,join=r:NAME\r\nx\r\n", badToken},
+			{"ms " + strings.Repeat("q", 251) + " 1 q Ljoin=r:NAME\r\nx\r\n", wire.ErrFormat.Error() + "\r\n"},
 		} {
 			name := fmt.Sprint("b", i)
 			openWithMember(c, name)
@@ -46,6 +53,50 @@ func TestRefusedQuietMemberAbortsItsBatch(t *testing.T) {
 		// Neither a reported refusal nor that of an unrelated job aborts a batch.
 		c.do("add q/join=r:bystander 0 0 1\r\nx\r\nadd q 0 0 1 noreply\r\nx\r\n", "NOT_STORED\r\n")
 		c.do("delete r/callback=bystander/close\r\n", "DELETED\r\n")
+	})
+}
+
+// Clients reconnect without telling the producer, whose close then arrives on a new connection.
+func TestQuietMemberThatEndsTheConnectionAbortsItsBatch(t *testing.T) {
+	for name, command := range map[string]string{
+		"space after join":  "set q/join=r:b/group=Acme Inc 0 0 1 noreply\r\nx\r\n",
+		"space before join": "set r/group=Acme Inc/join=b 0 0 1 noreply\r\nx\r\n",
+		"bad length":        "set q/join=r:b 0 0 -1 noreply\r\nx\r\n",
+		"bad chunk":         "set q/join=r:b 0 0 1 noreply\r\nxyz\r\n",
+		"meta":              "ms q/join=r:b/group=Acme Inc 1 q\r\nx\r\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(*memcache.Server, *storage.Options) {}, func(_ *testing.T, s *server) {
+				c := s.dial()
+				openWithMember(c, "b")
+				c.send(command)
+				synctest.Wait()
+				s.dial().do("delete r/callback=b/close\r\n", "CLIENT_ERROR "+storage.ErrBatchAborted.Error()+"\r\n")
+			})
+		})
+	}
+}
+
+func TestResentQuietMemberAbortsNothing(t *testing.T) {
+	bubble(t, func(*memcache.Server, *storage.Options) {}, func(_ *testing.T, s *server) {
+		c := s.dial()
+		openWithMember(c, "b")
+		c.send(strings.Repeat("add q/join=r:b/dedup=r1 0 0 1 noreply\r\nx\r\n", 2))
+		c.do("ms q 1 ME q Ljoin=r:b,dedup=r1\r\nx\r\n", "NS\r\n")
+		c.do("delete r/callback=b/close\r\n", "DELETED\r\n")
+	})
+}
+
+func TestRefusedQuietMemberWithoutKeyOptions(t *testing.T) {
+	bubble(t, func(s *memcache.Server, _ *storage.Options) { s.NoKeyOptions = true }, func(_ *testing.T, s *server) {
+		c := s.dial()
+		openWithMember(c, "b")
+		openWithMember(c, "bystander")
+		c.send("set q/join=r:bystander x 0 1 noreply\r\nx\r\n") // only a queue's name
+		c.do("ms q 1 q Lgroup=Acme Inc,join=r:b\r\nx\r\n", wire.ErrFlag.Error()+"\r\n")
+
+		c.do("md r Lcallback=bystander,close\r\n", "HD\r\n")
+		c.do("md r Lcallback=b,close\r\n", "CLIENT_ERROR "+storage.ErrBatchAborted.Error()+"\r\n")
 	})
 }
 

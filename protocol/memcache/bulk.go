@@ -83,6 +83,11 @@ func (r *refusedBulk) blocks(queue []byte, req *storage.PutRequest) bool {
 
 // isOutOfSpace reports whether an enqueue failed because the queue, the disk or the memory is full.
 func isOutOfSpace(err error) bool {
-	queueFull := errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrKeyExists)
+	queueFull := errors.Is(err, storage.ErrNotStored) && !isDuplicate(err)
 	return queueFull || errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory)
+}
+
+// isDuplicate reports whether err says that the job was enqueued before.
+func isDuplicate(err error) bool {
+	return errors.Is(err, storage.ErrKeyExists) || errors.Is(err, storage.ErrMemberResent)
 }

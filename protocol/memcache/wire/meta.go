@@ -79,6 +79,7 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 		length, m.flagWords = CutWord(m.flagWords)
 		m.Length, ok = parseLength(length)
 		if !ok {
+			m.parseFlags(verb) // only to find q
 			return ErrLength
 		}
 	} else if len(m.Key) == 0 {
@@ -88,27 +89,31 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 	return m.parseFlags(verb)
 }
 
-// parseFlags parses m.flagWords, and refuses a flag that is repeated or that verb does not take.
-func (m *Meta) parseFlags(verb Verb) error {
+// parseFlags parses m.flagWords, and refuses a flag that is repeated or that verb does not take. It continues after an
+// error, because q applies even to a malformed line.
+func (m *Meta) parseFlags(verb Verb) (firstErr error) {
 	for word, rest := CutWord(m.flagWords); len(word) > 0; word, rest = CutWord(rest) {
 		flag := word[0]
-		value := word[1:]
-
 		bit := letter(flag)
-		if allowed := metaFlags[verb]; allowed&bit == 0 {
-			return ErrFlag
-		}
-		if m.givenFlags&bit != 0 {
-			return ErrDuplicateFlag
+
+		var err error
+		switch {
+		case metaFlags[verb]&bit == 0:
+			err = ErrFlag
+		case m.givenFlags&bit != 0:
+			err = ErrDuplicateFlag
+		default:
+			err = m.parseFlag(verb, flag, word[1:])
 		}
 
-		m.givenFlags |= bit
-		if err := m.parseFlag(verb, flag, value); err != nil {
-			return err
+		if err == nil {
+			m.givenFlags |= bit
+		} else if firstErr == nil {
+			firstErr = err
 		}
 	}
 
-	return nil
+	return firstErr
 }
 
 // parseFlag validates the value of one flag of a meta command, such as the 60 of T60, and stores it in m.
