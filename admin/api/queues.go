@@ -239,14 +239,12 @@ func listQueues(r *request) error {
 	}
 
 	nextURL := ""
-	state := r.handler.currentState() // the server's role and failing job classes, to find each queue's problem
 	if hasMore {
 		nextURL = list.urlAfter(r, query, &rows[len(rows)-1])
 	}
 
-	toJSON := func(q *rankedQueue) any { return r.handler.listedQueueToJSON(&q.queue, state) }
 	totals := apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: list.total, Matching: list.matching}
-	writeList(r.w, "queues", rows, toJSON, nextURL, totals)
+	writeList(r.w, "queues", r.handler.listedQueues(rows), (*listedQueue).toJSON, nextURL, totals)
 	return nil
 }
 
@@ -272,13 +270,34 @@ func (h *Handler) parseQueueList(query url.Values, limit int) (*queueList, error
 	return list, nil
 }
 
-// listedQueueToJSON returns a queue's row in the list of queues. If a pattern pauses the queue, the row names it.
-func (h *Handler) listedQueueToJSON(q *storage.QueueStats, state serverState) apitypes.Queue {
-	row := h.queueToJSON(q, state)
-	if row.Paused != nil {
-		h.setPausingPattern(row.Paused, q.Name)
-	}
+// listedQueue is a row of the list of queues that has yet to be sent. A stalled client keeps a page of them in memory,
+// so it has only what the response needs.
+type listedQueue struct {
+	name string
+	row  apitypes.Queue // without the encoded names, which can be three times as long
+}
+
+func (q *listedQueue) toJSON() any {
+	row := q.row
+	row.Name, row.NameEscaped = validUTF8(q.name), escapeName(q.name)
 	return row
+}
+
+// listedQueues returns the rows for a page of queues. If a pattern pauses a queue, its row names the pattern.
+func (h *Handler) listedQueues(page []rankedQueue) []listedQueue {
+	state := h.currentState() // the server's role and failing job classes, to find each queue's problem
+	listed := make([]listedQueue, len(page))
+	for i := range page {
+		q := &page[i].queue
+		row := h.queueToJSON(q, state)
+		if row.Paused != nil {
+			h.setPausingPattern(row.Paused, q.Name)
+		}
+
+		row.Name, row.NameEscaped = "", ""
+		listed[i] = listedQueue{name: q.Name, row: row}
+	}
+	return listed
 }
 
 // queueList reads one page of a sorted list of queues. There may be very many, so it keeps only those that can be on
@@ -463,8 +482,6 @@ func (l *queueList) trimToPage() (rows []rankedQueue, hasMore bool) {
 	if hasMore {
 		l.candidates = l.candidates[:l.limit]
 	}
-
-	l.candidates = slices.Clone(l.candidates) // a slow client would keep the spare capacity alive
 	return l.candidates, hasMore
 }
 
