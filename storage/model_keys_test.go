@@ -113,16 +113,37 @@ func (m *model) replace(q string, old *modelMessage, id uint64, p storage.PutReq
 	return nil
 }
 
-// cancel does not commit.
+// cancel removes the waiting messages with a key, and for the verb "cancellive" the reserved ones too. It does not commit.
 func (r *modelRun) cancel(op modelOp) error {
-	want := r.m.withKey(op.Queue, op.Key, true)
+	cancel, onlyWaiting := r.sessions[op.Session].Cancel, true
+	if op.Verb == "cancellive" {
+		cancel, onlyWaiting = r.sessions[op.Session].CancelLive, false
+	}
+
+	want := r.m.withKey(op.Queue, op.Key, onlyWaiting)
 	for _, x := range want {
 		r.m.remove(op.Queue, x)
 		r.m.stats(op.Queue).TotalPurged++
 	}
-	n, err := r.sessions[op.Session].Cancel([]byte(op.Queue), op.Key)
+	n, err := cancel([]byte(op.Queue), op.Key)
 	if n != len(want) || (n == 0) != (err != nil) || err != nil && err != storage.ErrNotFound {
 		return fmt.Errorf("canceled %d, %v, want %d", n, err, len(want))
+	}
+	return nil
+}
+
+// cancelByID cancels a reserved message. If there is none, it tries the newest ID in vain. It does not commit.
+func (r *modelRun) cancelByID(op modelOp) error {
+	id, want := r.m.lastID, storage.ErrNotFound
+	if reserved := r.m.inState(op.Queue, storage.Reserved, time.Now()); len(reserved) > 0 {
+		x := reserved[op.N%len(reserved)]
+		r.m.remove(op.Queue, x)
+		r.m.stats(op.Queue).TotalPurged++
+		id, want = x.id, nil
+	}
+
+	if err := r.sessions[op.Session].CancelReserved([]byte(op.Queue), id); err != want {
+		return fmt.Errorf("canceling message %d: got %v, want %v", id, err, want)
 	}
 	return nil
 }
@@ -183,7 +204,7 @@ func (r *modelRun) compareKeys() error {
 // genKeyOps gives keys to most enqueues of ops, and adds steps that use them.
 func genKeyOps(seed uint64, ops []modelOp) (keyed []modelOp) {
 	rng := rand.New(rand.NewPCG(seed, 1))
-	verbs := strings.Fields("put put put put add add replace delay ttl dedup dedup cancel burst burst")
+	verbs := strings.Fields("put put put put add add replace delay ttl dedup dedup cancel cancellive cancelid burst burst")
 	for _, op := range ops {
 		op.Key = modelKeys[rng.IntN(len(modelKeys))]
 		if rng.IntN(3) == 0 {
@@ -226,7 +247,8 @@ func TestModelOfKeys(t *testing.T) {
 // TestModelOfSuccessors sets the keys of running jobs far more often than the other models.
 func TestModelOfSuccessors(t *testing.T) {
 	verbs := strings.Fields("put put put put put put delay ttl lease lease lease lease get get get ack fail faillater release requeue cas bury " +
-		"close giveback return cancel kick redrive limit backoff sleep checkpoint restart crash handover switchover failover")
+		"close giveback return cancel cancellive cancelid kick redrive limit backoff sleep " +
+		"checkpoint restart crash handover switchover failover")
 	setup, first := modelRun{variant: modelVariant{keyed: true, grouped: true, longSkips: true, window: 1}}, testmode.Seed(t)
 	for i := range cmp.Or(*modelRuns, testmode.Size[uint64](10, 1)) {
 		rng, ops := rand.New(rand.NewPCG(first+i, 3)), genGroupOps(first+i)

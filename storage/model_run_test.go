@@ -161,7 +161,9 @@ func (r *modelRun) step(op modelOp) error {
 		return r.set(op)
 	case "put", "putpri", "putbig", "add", "replace", "delay", "ttl", "dedup":
 		return r.enqueue(op)
-	case "cancel":
+	case "cancelid":
+		return errors.Join(r.cancelByID(op), c.Commit())
+	case "cancel", "cancellive":
 		return errors.Join(r.cancel(op), c.Commit())
 	case "openbatch", "closebatch", "abortbatch", "deletebatch":
 		return r.stepBatch(op)
