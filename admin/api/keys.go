@@ -98,7 +98,7 @@ func cancelRunningJob(r *request) error {
 	session := r.store.NewSession()
 	defer session.Close()
 	cancelErr := session.CancelReserved([]byte(r.scope.Name), id)
-	if err := session.Commit(); err != nil { // even "not found" may rest on an ack that is not durable yet
+	if err := session.Commit(); err != nil { // even "not found" may rest on a removal that is not durable yet
 		return err
 	}
 

@@ -103,7 +103,8 @@ func cancelByKey(
 func cancelByID(
 	ctx context.Context, server *remote.Server, queue string, id uint64,
 ) (answer apitypes.Canceled, err error) {
-	err = server.Send(ctx, http.MethodDelete, queuePath(queue, fmt.Sprint("running/", id)), nil, &answer)
+	runningPath := queuePath(queue, fmt.Sprint("running/", id))
+	err = server.Send(ctx, http.MethodDelete, runningPath, nil, &answer)
 	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
 		return answer, tooOldError("cancel a job by its ID")
 	}
@@ -118,13 +119,23 @@ func cancelByID(
 	case err != nil:
 		return answer, err
 	case action.Done > 0:
-		return apitypes.Canceled{Canceled: 1, Running: true}, nil
+		return apitypes.Canceled{Canceled: 1, Running: true}, confirmDeletion(ctx, server, runningPath)
 	case action.Error != "" || action.Failed > 0:
 		return answer, request.incompleteError(queue, action)
 	}
 
 	err = fmt.Errorf("there is no waiting or running message %d in %s", id, cli.Quoted(queue))
 	return answer, cli.WithCode(cli.ExitNotDone, err)
+}
+
+// confirmDeletion waits until a message's deletion by an action is as durable as an enqueue. An action reports its
+// progress before the fsync, and does not wait for slaves. A cancellation waits for both, even if it finds nothing.
+func confirmDeletion(ctx context.Context, server *remote.Server, runningPath string) error {
+	err := server.Send(ctx, http.MethodDelete, runningPath, nil, new(apitypes.Canceled))
+	if err == nil || remote.RefusedAs(err, apitypes.CodeNotFound) {
+		return nil
+	}
+	return fmt.Errorf("the message was deleted, but may return after a crash or failover: %w", err)
 }
 
 // keyPath returns the API path and query that address the messages with a job key in queue.
