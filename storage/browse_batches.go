@@ -1,5 +1,7 @@
 package storage
 
+import "qserver/internal/apitypes"
+
 // BatchID returns the ID of the unfinished batch with this name, for MessageFilter.BatchID.
 func (s *Store) BatchID(name BatchName) (id uint64, ok bool) {
 	s.indexMu.Lock()
@@ -20,4 +22,24 @@ func (s *Store) BatchNameOf(id uint64) (name BatchName, ok bool) {
 		return batch.BatchName, true
 	}
 	return BatchName{}, false
+}
+
+// BatchStatusToJSON returns status as every protocol sends it, or nil if status is nil.
+func BatchStatusToJSON(status *BatchStatus) *apitypes.BatchStatus {
+	if status == nil {
+		return nil
+	}
+
+	return &apitypes.BatchStatus{
+		Batch:     status.BatchName.String(),
+		ID:        status.ID,
+		State:     status.State.String(),
+		Total:     status.Total,
+		Pending:   status.Pending,
+		Done:      status.Done,
+		Dead:      status.Dead,
+		Removed:   status.Removed,
+		Succeeded: status.Succeeded(),
+		OpenedMS:  status.Opened,
+	}
 }

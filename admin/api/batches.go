@@ -31,26 +31,6 @@ func batchNotFound(name storage.BatchName) error {
 	return notFound{fmt.Errorf("there is no batch %q: it has finished, or was never opened", name.String())}
 }
 
-// batchStatusToJSON converts the counts of a batch. It returns nil for nil.
-func batchStatusToJSON(status *storage.BatchStatus) *apitypes.BatchStatus {
-	if status == nil {
-		return nil
-	}
-
-	return &apitypes.BatchStatus{
-		Batch:     batchReference(status.BatchName),
-		ID:        status.ID,
-		State:     status.State.String(),
-		Total:     status.Total,
-		Pending:   status.Pending,
-		Done:      status.Done,
-		Dead:      status.Dead,
-		Removed:   status.Removed,
-		Succeeded: status.Succeeded(),
-		OpenedMS:  status.Opened,
-	}
-}
-
 // batchReference formats name as QUEUE:NAME, or returns "" if it is zero.
 func batchReference(name storage.BatchName) string {
 	if name.Name == "" {
@@ -62,7 +42,7 @@ func batchReference(name storage.BatchName) string {
 // batchToJSON converts an unfinished batch, without its callback.
 func (r *request) batchToJSON(info *storage.BatchInfo) apitypes.Batch {
 	return apitypes.Batch{
-		BatchStatus:  *batchStatusToJSON(&info.BatchStatus),
+		BatchStatus:  *storage.BatchStatusToJSON(&info.BatchStatus),
 		Name:         info.Name,
 		Queue:        validUTF8(info.Queue),
 		QueueEscaped: escapeName(info.Queue),

@@ -48,7 +48,7 @@ func (r *request) messageToJSON(msg *storage.Message) apitypes.Message {
 
 		Batch:       r.unfinishedBatch(msg.BatchID),
 		BatchID:     msg.BatchID,
-		BatchResult: batchStatusToJSON(msg.BatchResult),
+		BatchResult: storage.BatchStatusToJSON(msg.BatchResult),
 	}
 
 	if holder := msg.Holder; holder != nil {

@@ -438,7 +438,7 @@ func deliveryToJSON(delivery *storage.Delivery, info storage.Info) apitypes.Take
 		Base64:     nonNil(delivery.Body),
 
 		Batch:       batchReference(info.Batch),
-		BatchResult: batchStatusToJSON(info.BatchResult),
+		BatchResult: storage.BatchStatusToJSON(info.BatchResult),
 	}
 }
 

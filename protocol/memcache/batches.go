@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"qserver/access"
-	"qserver/internal/apitypes"
 	"qserver/protocol/memcache/wire"
 	"qserver/storage"
 )
@@ -59,26 +58,6 @@ func (c *conn) showBatch(key *wire.Key) (reply storage.Delivery, found bool, err
 	if key.Options&wire.OptPeek != 0 {
 		return storage.Delivery{Body: info.Body, Flags: info.Flags}, true, nil
 	}
-	reply.Body, err = json.Marshal(describeBatch(&info.BatchStatus))
+	reply.Body, err = json.Marshal(storage.BatchStatusToJSON(&info.BatchStatus))
 	return reply, err == nil, err
-}
-
-// describeBatch returns the JSON form of status, or nil if status is nil.
-func describeBatch(status *storage.BatchStatus) *apitypes.BatchStatus {
-	if status == nil {
-		return nil
-	}
-
-	return &apitypes.BatchStatus{
-		Batch:     status.BatchName.String(),
-		ID:        status.ID,
-		State:     status.State.String(),
-		Total:     status.Total,
-		Pending:   status.Pending,
-		Done:      status.Done,
-		Dead:      status.Dead,
-		Removed:   status.Removed,
-		Succeeded: status.Succeeded(),
-		OpenedMS:  status.Opened,
-	}
 }
