@@ -105,8 +105,12 @@ func (sess *Session) finishBatches(drained []*queue.Batch) error {
 	}
 
 	uncommittedBytes := 0
+	warned := false
 	for _, b := range drained {
-		sess.enqueueCallback(b)
+		if refusal := sess.enqueueCallback(b); refusal != "" && !warned {
+			s.log.Warn("a batch's callback is refused and will be retried", "batch", b.String(), "reason", refusal)
+			warned = true
+		}
 
 		uncommittedBytes += len(b.Callback.Body) + messageOverheadBytes
 		if uncommittedBytes >= maxCommitBytes {
@@ -119,8 +123,9 @@ func (sess *Session) finishBatches(drained []*queue.Batch) error {
 	return s.commit(&sess.pending)
 }
 
-// enqueueCallback stages the record that swaps b for its callback, or notes in b why that is refused.
-func (sess *Session) enqueueCallback(b *queue.Batch) {
+// enqueueCallback stages the record that swaps b for its callback, or notes in b why that is refused. It returns the
+// reason only if that is new.
+func (sess *Session) enqueueCallback(b *queue.Batch) (newRefusal string) {
 	req := PutRequest{
 		Body:     b.Callback.Body,
 		Flags:    b.Callback.Flags,
@@ -136,15 +141,21 @@ func (sess *Session) enqueueCallback(b *queue.Batch) {
 	_, err := sess.Enqueue([]byte(b.Queue), req)
 	sess.skipWaitForSlaves() // no client awaits a response
 	if err == nil || errors.Is(err, errBatchNotDue) {
-		return
+		return ""
+	}
+
+	refusal := err.Error()
+	if errors.Is(err, ErrNotStored) {
+		refusal = "its queue is paused or full"
 	}
 
 	sess.store.indexMu.Lock()
 	defer sess.store.indexMu.Unlock()
-	b.Refusal = err.Error()
-	if errors.Is(err, ErrNotStored) {
-		b.Refusal = "its queue is paused or full"
+	if refusal == b.Refusal || !sess.store.isActiveMasterLocked() {
+		return ""
 	}
+	b.Refusal = refusal
+	return refusal
 }
 
 // checkBatchDueLocked returns errBatchNotDue unless b's callback may be enqueued now. A staged record may add a member,

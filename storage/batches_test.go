@@ -264,8 +264,15 @@ func TestCallbackKeepsItsResult(t *testing.T) {
 	})
 }
 
+func createQueuesUntilRefused(c *storage.Session) {
+	var err error
+	for i := 0; err == nil; i++ {
+		_, err = c.Enqueue(fmt.Appendf(nil, "%0200d", i), storage.PutRequest{})
+	}
+}
+
 func TestBatchRefusals(t *testing.T) {
-	s := open(t, t.TempDir(), storage.Options{})
+	s := open(t, t.TempDir(), storage.Options{Memory: 1 << 20})
 	c := s.NewSession()
 	defer c.Close()
 	for _, p := range []storage.PutRequest{{Delay: 1}, {Lease: 1}, {Expire: time.Now()}, {Key: "k"}, {Group: "g"}, {Join: importBatch}} {
@@ -285,6 +292,10 @@ func TestBatchRefusals(t *testing.T) {
 		if _, err := storage.ParseBatchName(text, "q"); !errors.Is(err, storage.ErrBadOption) {
 			t.Errorf("the name %q: got %v, want ErrBadOption", text, err)
 		}
+	}
+	createQueuesUntilRefused(c)
+	if err := c.OpenBatch(importBatch, storage.PutRequest{}, 0); !errors.Is(err, storage.ErrNoMemory) {
+		t.Errorf("with too many queues: got %v, want ErrNoMemory", err)
 	}
 	if got := s.Format(); got != queue.Format4 {
 		t.Errorf("refused requests have activated format %d", got)
@@ -312,10 +323,7 @@ func TestTooManyBatchesStopNothingElse(t *testing.T) {
 
 func TestBatchFinishesAlthoughNewQueuesAreRefused(t *testing.T) {
 	withBatch(t, func(w *batchWorld) {
-		var err error
-		for i := 0; err == nil; i++ {
-			_, err = w.c.Enqueue(fmt.Appendf(nil, "%0200d", i), storage.PutRequest{})
-		}
+		createQueuesUntilRefused(w.c)
 		w.do(w.c.CloseBatch(importBatch))
 		w.wantCallbacks("closed done=0 dead=0 removed=0 true")
 	})

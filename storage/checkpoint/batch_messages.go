@@ -37,7 +37,11 @@ func (b *batch) applyEnqueue(op *queue.Op) error {
 // addNewRow adds the row of an enqueue record to b.newRows.
 func (b *batch) addNewRow(op *queue.Op) {
 	b.memoryBytes += int64(len(op.Body))
-	optionalFields := queue.KeptFields(op.More) // without those that only describe the log record
+	optionalFields := op.More
+	if optionalFields != nil && len(optionalFields.Schedule) > 0 {
+		optionalFields = queue.KeptFields(op.More) // the schedule describes only the log record
+	}
+
 	row := newRow{Row: queue.Row{
 		ID:       op.ID,
 		Queue:    op.Queue,

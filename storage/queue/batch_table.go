@@ -16,6 +16,8 @@ type batchTable struct {
 	drained map[uint64]*Batch    // for TakeDrainedBatches
 	purged  map[uint32]bool      // queues, for endPurges
 	bytes   int64
+
+	memberFields *Fields // see Index.Join
 }
 
 func newBatchTable() batchTable {
@@ -181,12 +183,18 @@ func (ix *Index) BatchOpStaged(op *Op) {
 	}
 }
 
-// Join makes m a member of b before it is enqueued. Call it after SetFields.
-func (m *Message) Join(b *Batch) {
-	if m.fields == nil {
-		m.fields = new(Fields)
+// Join makes msg a member of b before it is enqueued. Set its other fields first: members without any share one Fields,
+// which saves the largest allocation of an enqueue.
+func (ix *Index) Join(msg *Message, b *Batch) {
+	if msg.fields != nil {
+		msg.fields.Batch = b.ID
+		return
 	}
-	m.fields.Batch = b.ID
+
+	if ix.batches.memberFields.batch() != b.ID {
+		ix.batches.memberFields = &Fields{Batch: b.ID}
+	}
+	msg.fields = ix.batches.memberFields
 }
 
 // SetBatchResult gives m, the callback of b, the final counts before it is enqueued. Call it after SetFields.
