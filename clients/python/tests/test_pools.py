@@ -58,7 +58,8 @@ class Pool:
         self.start("-f", self.dir / "output", TEST_OPTIONS='{"lease": 600}')
         for name, task, end, want in (
             ("canceled", tasks.retries_late, cancel, [1, 0]),
-            ("redelivered", tasks.retries_late, redeliver, [2, 1]),
+            ("redelivered", tasks.retries_late, redeliver, [1, 1]),
+            ("both", tasks.retries_late, lambda: (redeliver(), cancel()), [1, 0]),
             ("early", tasks.retries_early, self.wait_counts, [1, 1]),
             ("acked", tasks.retries_acked, self.wait_counts, [1, 1]),
         ):

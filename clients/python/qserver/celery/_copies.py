@@ -6,7 +6,8 @@ then either canceled or returned to its queue. Two rules keep that from losing a
 - If the worker itself has settled the message, the copy is all that remains, and is sent.
 - After a dropped copy, the worker must not ack. Redeliveries would apply that ack to the message's next delivery.
 
-The task may run in a child process, and may swallow any exception, so both facts travel through shared memory.
+The task may run in a child process, and may swallow any exception, so both facts travel through shared memory. So
+does the receipt, which changes when the running task takes over a new delivery.
 """
 
 import itertools
@@ -32,17 +33,27 @@ class Ledger:
     def __init__(self) -> None:
         self._unsettled = memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("Q")  # the serial number, or 0
         self._dropped = memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("Q")  # that of the last use that dropped a copy
+        self._receipts = memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("Q")  # that of the latest delivery
         self._serials = itertools.count(1)
         self._unused = itertools.count()
         self._freed: list[int] = []
 
-    def claim(self) -> tuple[int, int] | None:
+    def claim(self, receipt: int) -> tuple[int, int] | None:
         """Returns a slot and its serial number, unless all are taken."""
         slot = self._freed.pop() if self._freed else next(self._unused)
         if slot >= _SLOTS:
             return None
         self._unsettled[slot] = serial = next(self._serials)
+        self.set_receipt(slot, receipt)
         return slot, serial
+
+    def set_receipt(self, slot: int, receipt: int) -> None:
+        self._receipts[slot] = receipt
+
+    def receipt(self, slot: int, serial: int) -> int | None:
+        """Returns None if the worker has settled the task."""
+        receipt = self._receipts[slot]
+        return receipt if self._unsettled[slot] == serial else None
 
     def release(self, slot: int, serial: int) -> bool:
         """Reports whether the task has dropped a copy. Call it before the task's outcome is sent."""
@@ -66,7 +77,7 @@ def ledger() -> Ledger:
 
 def label(url: URL, job: Job, lease: float, claim: tuple[int, int]) -> tuple[Any, ...]:
     """Returns what drop_copy must know, as plain values: applications log and serialize a task's request."""
-    return _server(url), job.queue, job.id, job.receipt, lease, claim
+    return _server(url), job.queue, job.id, lease, claim
 
 
 def drop_copy(client: Client, message: dict[str, Any]) -> bool:
@@ -75,15 +86,18 @@ def drop_copy(client: Client, message: dict[str, Any]) -> bool:
     if not task or not (details := (task.request.properties or {}).get(PROPERTY)):
         return False
 
-    server, queue, message_id, receipt, lease, claim = details
+    server, queue, message_id, lease, claim = details
     has_headers = task.app.conf.task_protocol != 1
     task_id = message["headers"].get("id") if has_headers else message["properties"].get("correlation_id")
     if task_id != task.request.id or server != _server(client.url):  # another server would not know the receipt
         return False
 
     try:
-        if client.extend(Job(queue, b"", message_id, receipt, 1, "", ""), lease):
-            return False
+        ended = None
+        while (receipt := ledger().receipt(*claim)) != ended:  # it can change while extend waits for a failover
+            if receipt is None or client.extend(Job(queue, b"", message_id, receipt, 1, "", ""), lease):
+                return False
+            ended = receipt
     except Refused:  # the login for publishing may lack the permission
         return False
 

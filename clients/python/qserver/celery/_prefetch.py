@@ -32,7 +32,7 @@ class Prefetcher:
         self._revocations, self._paused = revocations, paused
         self._held: dict[tuple[str, int], Job] = {}  # as first delivered
         self._redeliveries = Redeliveries()  # guarded by _changed
-        self._claims: dict[tuple[str, int], tuple[int, int] | None] = {}  # in the ledger; guarded by _changed
+        self._claims: dict[tuple[str, int], tuple[int, int] | None] = {}  # by latest delivery; guarded by _changed
         self._limit = 0
         self._wanted = 1
         self._closed = False
@@ -65,6 +65,10 @@ class Prefetcher:
                 self._held[job.queue, job.receipt] = job
                 return True
 
+            if superseded and (claim := self._claims.pop((job.queue, superseded.receipt), None)):
+                self._claims[job.queue, job.receipt] = claim
+                ledger().set_receipt(claim[0], job.receipt)
+
         if ack:
             self._consumer.settle(job, commands.with_receipt(ack, job.receipt))
         elif superseded:
@@ -83,11 +87,14 @@ class Prefetcher:
 
     def claim(self, job: Job) -> tuple[int, int] | None:
         """Enters an unsettled job in the ledger of dropped copies."""
-        key = job.queue, job.receipt
         with self._changed:
-            if key in self._held and key not in self._claims:
-                self._claims[key] = ledger().claim()
-            return self._claims.get(key)
+            if not self.holds(job):
+                return None
+
+            receipt = self._redeliveries.latest(job).receipt
+            if (key := (job.queue, receipt)) not in self._claims:
+                self._claims[key] = ledger().claim(receipt)
+            return self._claims[key]
 
     def settle(self, job: Job, command: commands.Command, is_ack: bool = False) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts."""
@@ -95,7 +102,7 @@ class Prefetcher:
             if not self._held.pop((job.queue, job.receipt), None):
                 return
 
-            if claim := self._claims.pop((job.queue, job.receipt), None):
+            if claim := self._claims.pop((job.queue, self._redeliveries.latest(job).receipt), None):
                 dropped_copy = ledger().release(*claim)
                 if dropped_copy and is_ack:
                     command = commands.requeue(job)
