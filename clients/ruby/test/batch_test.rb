@@ -60,7 +60,17 @@ class ReportJob < ActiveJob::Base
   end
 end
 
-worker = Qserver::ActiveJobWorker.new(%w[reports rows], lease: 600, logger: Rails.logger)
+class FlakyReportJob < ReportJob
+  cattr_accessor :tries, :failures
+  before_enqueue do
+    next if executions.positive?
+
+    tries << ActiveJob::Arguments.deserialize(serialize["arguments"]).first
+    raise KeyError if failures.first == tries.last && failures.shift
+  end
+end
+
+worker = Qserver::ActiveJobWorker.new(%w[reports rows], lease: 600, backoff: 0.01, logger: Rails.logger)
 thread = Thread.new { worker.run(signals: []) }
 Minitest.after_run { worker.stop && thread.join }
 
@@ -251,8 +261,60 @@ class BatchTest < Minitest::Test
   end
 
   def test_batch_survives_a_commit_callback_that_raises
-    assert_raises(KeyError) { Order.transaction { enqueue { RowJob.perform_later(BrokenOrder.create!) } } }
+    [RowJob, PostponedJob].each do |type|
+      job = type.new
+      assert_raises(KeyError) { Order.transaction { enqueue { BrokenOrder.create! && job.enqueue } } }
+      assert job.provider_job_id
+      assert_outcome(:on_success, completed: 1)
+    end
+    assert_equal :always, PostponedJob.enqueue_after_transaction_commit
+  end
+
+  def test_commit_callback_that_raises_inside_the_block
+    enqueue { assert_raises(KeyError) { Order.transaction { PostponedJob.perform_later(BrokenOrder.create!) } } }
     assert_outcome(:on_success, completed: 1)
+  end
+
+  def test_rollback_in_a_members_block
+    in_jobs { |job| job.batch.enqueue { Order.transaction { unserved.perform_later && raise(ActiveRecord::Rollback) } } }
+    enqueue { RowJob.perform_later }
+    assert_outcome(:on_failure, completed: 1)
+  end
+
+  def test_refusal_in_a_members_block_fails_the_batch_only_if_a_job_was_stored
+    in_jobs do |job, sizes|
+      job.batch.enqueue { sizes.each { RowJob.perform_later("x" * _1) } } if sizes.is_a?(Array) && job.executions == 1
+    rescue Qserver::BulkError
+      raise Transient
+    end
+    enqueue { RowJob.perform_later([100_000]) }
+    assert_outcome(:on_success, completed: 1)
+    enqueue { RowJob.perform_later([1, 100_000]) }
+    assert_outcome(:on_failure, completed: 2)
+  end
+
+  def enqueue_flaky_callbacks(*failures)
+    FlakyReportJob.tries = []
+    FlakyReportJob.failures = failures
+    enqueue(on_success: FlakyReportJob.new(:on_success), on_finish: FlakyReportJob.new(:on_finish))
+    await("the callbacks") { ReportJob.reports.size == 2 }
+    assert(ReportJob.reports.slice!(0..).all? { |_, batch| batch.succeeded? })
+    FlakyReportJob.tries
+  end
+
+  def test_only_the_failed_callback_is_enqueued_again
+    %i[on_success on_finish].each do |event|
+      assert_equal [:on_success, :on_finish, event, event], enqueue_flaky_callbacks(event, event)
+    end
+  end
+
+  def test_callback_is_not_repeated_while_the_batchs_queue_is_full
+    store = Batch.adapter.client.method(:enqueue)
+    refuse = lambda do |queue, body, **options|
+      body.include?("BatchCallbackJob") ? raise(Qserver::QueueFullError) : store.call(queue, body, **options)
+    end
+    tries = Batch.adapter.client.stub(:enqueue, refuse) { enqueue_flaky_callbacks(:on_finish, :on_finish) }
+    assert_equal %i[on_success on_finish on_finish on_finish], tries
   end
 
   def test_rollback
@@ -291,13 +353,68 @@ class BatchTest < Minitest::Test
     in_jobs do |job|
       next seen << job.queue_adapter.stopping? unless job.is_a?(UniqueJob)
 
-      client.cancel("rows", job.concurrency_key, running: true)
+      cancel(job)
       job.retry_job(queue: queue)
       seen << job.queue_adapter.stopping?
+      RowJob.perform_later
     end
-    [UniqueJob, RowJob].each(&:perform_later)
+    UniqueJob.perform_later
     await("both jobs") { seen.size == 2 }
     assert_equal [[true, false], 0], [seen, waiting]
+  end
+
+  def cancel(job) = client.cancel("rows", job.concurrency_key, running: true)
+
+  # Runs the block in a job, and waits until the worker has settled that job.
+  def run_unique_job
+    settled = false
+    in_jobs do |job|
+      next settled = true unless job.is_a?(UniqueJob)
+
+      yield job
+      RowJob.perform_later
+    end
+    UniqueJob.perform_later
+    await("the next job") { settled }
+  end
+
+  def test_retry_on_another_thread_does_not_revive_a_canceled_job
+    run_unique_job { |job| cancel(job) && Thread.new { job.retry_job(queue: queue) }.join }
+    assert_equal 0, waiting
+  end
+
+  def test_retry_is_dropped_if_the_job_is_canceled_before_the_commit
+    run_unique_job { |job| Order.transaction { job.retry_job(queue: queue) && cancel(job) } }
+    assert_equal 0, waiting
+  end
+
+  def test_retry_after_the_ack_is_sent
+    acked = nil
+    run_unique_job { |job| acked = job }
+    acked.retry_job(queue: queue)
+    assert_equal 1, waiting
+  end
+
+  def test_canceled_member_leaves_a_later_batch_with_its_name_alone
+    %i[before inside].each do |moment|
+      error = nil
+      in_jobs do |job|
+        replace = lambda do
+          cancel(job)
+          await("the batch's end") { client.batch_info(job.batch_id).nil? }
+          client.open_batch("reports", "", name: moment)
+        end
+        replace.call if moment == :before
+        job.batch.enqueue { unserved.perform_later && moment == :inside && replace.call }
+      rescue Batch::AlreadyFinished => e
+        error = e
+      end
+      batch = enqueue(name: moment) { UniqueJob.perform_later }
+
+      assert_outcome(:on_failure, completed: 0, failed: 1)
+      assert_equal [:open, 0], client.batch_info(batch.id).to_h.values_at(:state, :total)
+      assert error
+    end
   end
 
   def test_job_with_an_ended_lease_runs_again_instead_of_its_retry

@@ -99,7 +99,7 @@ module Qserver
       execution.excuse_id = excuse_id
       execution.started_at = Backoff.now
       execution.copies = JobCopies.new(job, Thread.current.thread_variable_get(:qserver_client), @lease)
-      execution.batch_link = BatchLink.extract(data, job)
+      execution.batch_link = BatchLink.extract(data, job, execution.copies)
       Thread.current.thread_variable_set(:qserver_execution, execution)
 
       result = ActiveJob::Base.execute(data)
@@ -110,6 +110,8 @@ module Qserver
     else
       check_member(execution, result) if job.batch && !job.reservation.abandoned?
       interpret(result)
+    ensure
+      execution&.copies&.detach
     end
 
     # An ack counts as a success in a batch. A member therefore becomes a dead letter if the block of retry_on has ended

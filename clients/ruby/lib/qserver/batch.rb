@@ -59,9 +59,9 @@ module Qserver
         define_method(name) { |*| raise Unsupported, "#{self}.#{name}: batches are not records; use enqueue or find" }
       end
 
-      # Returns the batch of a reserved message, whose body has these fields.
-      def delivered(fields, message) # :nodoc:
-        return new(message.batch, fields["details"]) if message.batch
+      # Returns the batch of a reserved message, whose body has these fields. copies is its JobCopies.
+      def delivered(fields, message, copies) # :nodoc:
+        return new(message.batch, fields["details"], member: copies) if message.batch
 
         result = message.batch_result || (BatchStatus.from_json(fields["result"]) if fields["result"])
         finished_ms = message.batch_result ? message.enqueued_ms : fields["finished_ms"]
@@ -84,9 +84,11 @@ module Qserver
     end
 
     # details has the description and metadata, or is nil if they must be read from the server.
-    def initialize(id, details, finished: false, result: nil, finished_ms: nil)
+    # member is the JobCopies of the running member to which this object belongs.
+    def initialize(id, details, member: nil, finished: false, result: nil, finished_ms: nil)
       @id = id
       @details = details
+      @member = member
       @finished = finished
       @result = result
       @finished_ms = finished_ms
@@ -97,7 +99,7 @@ module Qserver
       return tap { yield self if block_given? } if testing?
 
       opening = @opening if @opening&.hold
-      raise AlreadyFinished, "batch #{id} has finished, so no job can join it" if !opening && reload.finished?
+      check_joinable unless opening
 
       BatchBlock.new(self, opening).run { yield self if block_given? }
       self
@@ -171,8 +173,18 @@ module Qserver
       { "id" => id, "details" => carried, "result" => @result&.to_h, "finished_ms" => @finished_ms }
     end
 
+    # Once a member has lost its reservation, its batch may finish, and a later one may take the name.
+    def check_joinable # :nodoc:
+      raise AlreadyFinished, "batch #{id} has finished, so no job can join it" if reload.finished?
+      return unless @member&.lost?
+
+      raise AlreadyFinished, "this job cannot add to batch #{id}: it was canceled, or its lease has ended"
+    end
+
     # Does not raise, which would hide the reason for the abort. The server aborts an idle open batch itself.
     def abort # :nodoc:
+      return if @finished || @member&.lost?
+
       ActiveJob::Base.logger&.warn("qserver: aborting batch #{id}, because some of its jobs were not enqueued")
       client.abort_batch(id)
     rescue Error => e

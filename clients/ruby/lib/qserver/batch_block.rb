@@ -9,7 +9,7 @@ module Qserver
     Entry = Struct.new(:job, :snapshot, :serialize)
     private_constant :SIZE, :Entry
 
-    # Jobs are claimed before they reach the adapter, because Rails may postpone that until the block has ended.
+    # Jobs are claimed before they reach the adapter, because they may have another one, or Rails may postpone them.
     module Enqueue
       def enqueue(...)
         BatchBlock.claim(self)
@@ -22,6 +22,17 @@ module Qserver
       def perform_all_later(*jobs)
         jobs.flatten.each { |job| BatchBlock.claim(job) }
         super
+      end
+    end
+
+    # Keeps Rails from postponing a class's jobs within a block, which waits for the commit itself. Rails would lose
+    # them if a commit callback raised.
+    module NoPostponement
+      SETTINGS = [true, :always].freeze
+
+      def enqueue_after_transaction_commit
+        setting = super
+        setting unless BatchBlock.current && SETTINGS.include?(setting)
       end
     end
 
@@ -45,8 +56,7 @@ module Qserver
       @entries = []
       @rolled_back = {}.compare_by_identity # jobs
       @incomplete = false
-      @sent = false
-      @rails_defers = false
+      @stored = false # or possibly stored
       @ended = false
 
       # By now, Rails has added its own wrappers, which must be inside these.
@@ -62,10 +72,10 @@ module Qserver
         returned = true
       ensure
         ActiveSupport::IsolatedExecutionState[:qserver_batch_block] = outer
-        conclude(complete: false) unless returned
+        conclude(failed: true) unless returned
       end
 
-      transactions.empty? ? finish : finish_after_commit
+      transactions.empty? ? finish : CommitHook.new(on_rollback: -> { conclude(failed: true) }) { finish }
     end
 
     # Makes the adapter pass the job to add. The running job's own retry stays where that job is.
@@ -76,10 +86,9 @@ module Qserver
       @batch.place(job.queue_name)
       @link.attach(job)
 
-      transactions.each do |transaction|
-        @rails_defers ||= [true, :always].include?(job.class.enqueue_after_transaction_commit)
-        transaction.after_rollback { @incomplete = @rolled_back[job] = true }
-      end
+      postponed = NoPostponement::SETTINGS.include?(job.class.enqueue_after_transaction_commit)
+      job.class.singleton_class.prepend(NoPostponement) if postponed
+      transactions.each { |transaction| transaction.after_rollback { @incomplete = @rolled_back[job] = true } }
     end
 
     # The block receives an ArgumentMasking, and returns the job's snapshot.
@@ -118,16 +127,11 @@ module Qserver
       raise unless transactions.any? && e.cause.is_a?(URI::GID::MissingModelIdError)
     end
 
-    # A CommitHook runs even after a commit callback has raised, but before the enqueues that Rails has postponed.
-    def finish_after_commit
-      CommitHook.new(on_rollback: -> { conclude(complete: false) }) { finish unless @rails_defers }
-      ::ActiveRecord.after_all_transactions_commit { finish } if @rails_defers
-    end
-
     def finish
-      noting_failure { flush }
+      flush
+      returned = true
     ensure
-      conclude(complete: !@incomplete)
+      conclude(failed: !returned)
     end
 
     def flush
@@ -140,22 +144,26 @@ module Qserver
     end
 
     def store(entries)
-      @sent = true
+      @batch.check_joinable unless @opening
+      stored_before = @stored
+      @stored = true
       Batch.adapter.store_members(entries.map(&:snapshot))
     rescue BulkError => e
+      @stored = stored_before if e.results.all? { |result| result == false || result.is_a?(RefusedError) }
       raise unless e.results.any?(NoBatchError)
 
       raise Batch::AlreadyFinished, "batch #{@batch.id} has finished, so no job can join it"
     end
 
-    def conclude(complete:)
+    # failed means that the caller sees an error or a rollback. If nothing was stored, it can repeat the whole call.
+    def conclude(failed:)
       return if @ended
 
       @ended = true
       @entries.each { |entry| drop(entry.job) }.clear
       if @opening
-        @opening.release(complete: complete)
-      elsif @sent && !complete
+        @opening.release(complete: !failed && !@incomplete)
+      elsif failed ? @stored : @incomplete
         @batch.abort
       end
       @batch.reload

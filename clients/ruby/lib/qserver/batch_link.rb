@@ -35,12 +35,12 @@ module Qserver
 
       # Undoes embed in data, and returns the link of a delivered message, or nil. Only the server knows whether the
       # message is still a member: a dead letter can be redriven after its batch has finished.
-      def extract(data, message)
+      def extract(data, message, copies = nil)
         fields = data.delete(FIELD)
         return unless fields || message.batch
 
         data["scheduled_at"] = fields["scheduled_at"] if fields
-        new(Batch.delivered(fields || {}, message), member: !message.batch.nil?)
+        new(Batch.delivered(fields || {}, message, copies), member: !message.batch.nil?)
       end
 
       def detach(job) = job.instance_variable_set(:@qserver_batch_link, nil)

@@ -1,14 +1,22 @@
 # frozen_string_literal: true
 
+require "concurrent/map"
 require_relative "errors"
 
 module Qserver
   # Follows the copies of itself that a running ActiveJob job enqueues: its retries and continuations.
   class JobCopies
-    # Returns nil unless the job is the one that this thread runs, or a copy of it.
+    # By job ID and token. A job holds only the token, which survives dup and does not keep it from being marshaled.
+    RUNNING = Concurrent::Map.new
+    private_constant :RUNNING
+
+    # Returns nil unless the job is running in this process, or is a copy of such a job.
     def self.of(job)
       execution = Thread.current.thread_variable_get(:qserver_execution)
-      execution.copies if execution && execution.job_id == job.job_id
+      return execution.copies if execution && execution.job_id == job.job_id
+
+      token = job.instance_variable_get(:@qserver_token)
+      RUNNING[[job.job_id, token]] if token
     end
 
     # Reports whether this thread runs a job that has lost its reservation.
@@ -23,18 +31,35 @@ module Qserver
       @lease = lease
     end
 
-    # Asks the server whether the reservation has ended. If so, the original is canceled, waiting again or a dead
-    # letter, and a copy would revive or duplicate it. Without an answer, the copy must be sent.
+    def attach(job)
+      @key ||= [job.job_id, Object.new]
+      job.instance_variable_set(:@qserver_token, @key.last)
+      RUNNING[@key] = self
+    end
+
+    # Must be called when the job has returned.
+    def detach
+      @returned = true
+      RUNNING.delete(@key)
+    end
+
+    # Asks the server whether the reservation has ended. It is false without an answer, and once the job has returned,
+    # because the worker then ends the reservation itself.
+    def lost?
+      @client.extend_lease(original, @lease) unless @returned || original.lost?
+      original.lost? && !@returned
+    rescue Error
+      false
+    end
+
+    # A lost original is canceled, waiting again or a dead letter, so a copy would revive or duplicate it.
     def drop?(copy)
       note_attempt
-      @client.extend_lease(original, @lease) unless original.lost?
-      return false unless original.lost?
+      return false unless lost?
 
       copy.logger&.warn("qserver: #{copy.class} #{copy.job_id} was not enqueued again: " \
                         "it was canceled, or its lease has ended")
       true
-    rescue Error
-      false
     end
 
     # Returns a dedup ID that the next delivery repeats, in case this one ends between the copy and the ack.

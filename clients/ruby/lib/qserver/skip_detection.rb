@@ -12,7 +12,8 @@ module Qserver
       execution.on_start&.call(self)
       return super unless execution.job_id == job_id
 
-      execution.batch_link&.attach(self) # for the threads that the job starts
+      execution.copies&.attach(self) # for the threads that the job starts
+      execution.batch_link&.attach(self)
       execution.skipped = true
       super do
         execution.skipped = false

@@ -148,11 +148,14 @@ module ActiveJob
         jobs.each { |job| job.successfully_enqueued = true }
 
         Qserver::CommitHook.new(on_rollback: -> { drop(jobs) }) do |outages|
-          results = attempt(jobs.size, outages) do
-            complete = snapshots.zip(jobs, timestamps).map { |taken, job, timestamp| taken || snapshot(job, timestamp) }
+          kept = jobs.zip(snapshots, timestamps).reject { |job, _| Qserver::JobCopies.of(job)&.drop?(job) }
+          next if kept.empty?
+
+          results = attempt(kept.size, outages) do
+            complete = kept.map { |job, taken, timestamp| taken || snapshot(job, timestamp) }
             bulk ? store_all(complete) : [store(complete.first)]
           end
-          conclude(jobs, results, bulk: bulk)
+          conclude(kept.map(&:first), results, bulk: bulk)
         end
       end
 
