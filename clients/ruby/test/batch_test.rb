@@ -121,6 +121,12 @@ class BatchTest < Minitest::Test
     ["name", "queue:", "queue:a/b"].each { |bad| assert_raises(ArgumentError) { client.close_batch(bad) } }
   end
 
+  def test_queue_that_looks_percent_encoded
+    reference = client.open_batch("a%41", "", name: "b%42")
+    client.enqueue(queue, "", batch: reference)
+    assert_equal ["a%41:b%42", 1], client.batch_info(reference).to_h.values_at(:batch, :pending)
+  end
+
   def test_aborted_batch_cannot_be_closed
     reference = client.open_batch(queue, "")
     client.enqueue(queue, "", batch: reference)

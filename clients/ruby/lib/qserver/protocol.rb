@@ -105,7 +105,7 @@ module Qserver
         end
 
         text = "#{text[0, NAME_PREFIX]}~#{Digest::SHA256.hexdigest(text)[0, 32]}" if text.bytesize > MAX_NAME
-        "#{name}=#{text.b.gsub(/[^A-Za-z0-9_.~-]/) { |byte| format("%%%02X", byte.ord) }}"
+        "#{name}=#{percent_encode(text)}"
       end
 
       # Splits QUEUE:NAME. A queue's name may contain colons.
@@ -192,8 +192,10 @@ module Qserver
 
       def join_option(reference)
         queue, name = split_batch(reference)
-        "join=#{queue}:#{batch_name(name)}"
+        "join=#{percent_encode(queue)}:#{batch_name(name)}"
       end
+
+      def percent_encode(text) = text.b.gsub(/[^A-Za-z0-9_.~-]/) { |byte| format("%%%02X", byte.ord) }
 
       def limit_option(limit)
         return "group_limit=#{limit}" if limit.to_s.match?(/\A([1-9]\d*|ordered|none)\z/)
