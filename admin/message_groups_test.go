@@ -136,6 +136,53 @@ func TestRestingGroupsAreNoProblem(t *testing.T) {
 	})
 }
 
+func TestRestsDoNotHideStuckWorkers(t *testing.T) {
+	for _, test := range []struct {
+		name       string
+		rate       string
+		takes      int
+		hangs      bool
+		step, wait time.Duration // between the takes, and after the last
+		want       string
+	}{
+		{"workers hang", "0.01", 8, true, 101 * time.Second, time.Second, "stuck"},
+		{"a worker hangs in a long rest", "0.001", 1, true, 0, 400 * time.Second, "stuck"},
+		{"workers give up", "0.0025", 4, false, 401 * time.Second, time.Second, "stuck"},
+		{"one failure before a long rest", "0.001", 1, false, 0, 1010 * time.Second, ""},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			runScenario(t, func(s *scenario) {
+				s.succeed(50)
+				s.call("PATCH", "settings", `{"group_rate": `+test.rate+`}`)
+				for range 10 {
+					s.call("POST", "messages", `{"group": "a"}`)
+				}
+
+				for i := range test.takes {
+					if i > 0 {
+						time.Sleep(test.step)
+					}
+					if test.hangs {
+						s.take(storage.ReserveOptions{Lease: time.Hour})
+					} else {
+						s.fail(1, "boom", time.Hour)
+					}
+				}
+
+				time.Sleep(test.wait)
+				if got := s.problems(); got != test.want {
+					s.Errorf("the problems are %q, want %q", got, test.want)
+				}
+				s.succeed(1)
+				time.Sleep(10 * time.Second) // the summary is cached
+				if got := s.problems(); strings.Contains(got, "stuck") {
+					s.Errorf("after an ack, the problems are %q", got)
+				}
+			})
+		})
+	}
+}
+
 func TestHeldGroupInAWorkingQueue(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.succeed(50)

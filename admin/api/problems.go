@@ -60,7 +60,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
-		if !hasBacklog || q.GroupRateLimited {
+		if !hasBacklog {
 			return false
 		}
 		idleFor := now.Sub(problemSince(q, kind, now))
@@ -117,7 +117,8 @@ func hiddenByPause(q *storage.QueueStats, kind string) bool {
 func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 	switch kind {
 	case apitypes.ProblemNoWorker, apitypes.ProblemStuck: // a stray get that was released does not end a stall
-		deliverableSince := later(now.Add(-q.Age), time.UnixMilli(q.GroupsResumedAt))
+		sinceRest := max(now.Sub(time.UnixMilli(q.GroupsResumedAt)), q.OldestReserved) // no rest holds up a running job
+		deliverableSince := now.Add(-min(q.Age, sinceRest))
 		return later(deliverableSince, q.LastAcked)
 	case apitypes.ProblemUnreadable:
 		return q.StoppedAt

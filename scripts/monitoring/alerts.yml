@@ -43,6 +43,7 @@ groups:
           runbook: docs/alerts.md#qservernoworker
 
       # A worker that polls and returns each job at once shows only in the deliveries. One that polls full groups does not show at all.
+      # Rests of group_rate explain the lack of acks, unless workers have kept a job or have kept taking jobs.
       - alert: QserverStuck
         expr: |
           qserver_queue_messages{state="ready"} > 0
@@ -53,7 +54,14 @@ groups:
             )
             unless ignoring (state) increase(qserver_queue_acked_total[15m]) > 0
             unless ignoring (state) max_over_time(qserver_queue_paused[15m]) == 1
-            unless ignoring (state) max_over_time(qserver_queue_group_rate_limited[15m]) == 1
+            unless ignoring (state) (
+              max_over_time(qserver_queue_group_rate_limited[15m]) == 1
+              unless ignoring (state) min_over_time(qserver_queue_messages{state="reserved"}[15m]) > 0
+              unless (
+                increase(qserver_queue_delivered_total[5m] offset 10m) > 0
+                and increase(qserver_queue_delivered_total[10m]) > 0
+              )
+            )
             and ignoring (state) qserver_queue_oldest_age_seconds > 900
             and ignoring (state) qserver_queue_acked_total offset 15m
         for: 1m

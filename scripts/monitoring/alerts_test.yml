@@ -297,6 +297,54 @@ tests:
           - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
             exp_annotations: {summary: 'Queue mail has 5 messages and no worker', runbook: 'docs/alerts.md#qservernoworker'}
 
+  - name: resting groups whose workers take jobs but ack none
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="ready"}', values: '5x30'}
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="reserved"}', values: '0x30'}
+      - {series: 'qserver_queue_groups_full{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_group_rate_limited{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_delivered_total{instance="a", job="qserver", queue="mail"}', values: '0+1x30'}
+      - {series: 'qserver_queue_acked_total{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_oldest_age_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QserverStuck
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages, but its workers ack none', runbook: 'docs/alerts.md#qserverstuck'}
+
+  - name: a worker that hangs during a long rest
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="ready"}', values: '5x30'}
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="reserved"}', values: '1x30'}
+      - {series: 'qserver_queue_groups_full{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_group_rate_limited{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_delivered_total{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_acked_total{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_oldest_age_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QserverStuck
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages, but its workers ack none', runbook: 'docs/alerts.md#qserverstuck'}
+
+  - name: one slow job between long rests
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="ready"}', values: '5x30'}
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="reserved"}', values: '0x16 1x13'}
+      - {series: 'qserver_queue_groups_full{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_group_rate_limited{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_delivered_total{instance="a", job="qserver", queue="mail"}', values: '0x16 1x13'}
+      - {series: 'qserver_queue_acked_total{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_oldest_age_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x30'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: QserverStuck}
+      - {eval_time: 29m, alertname: QserverStuck}
+
   - name: a held group whose retry runs and fails again
     interval: 1m
     input_series:

@@ -106,7 +106,7 @@ type Health struct {
 
 	RestingGroups    int64 // groups that group_rate allows no delivery now
 	GroupRateLimited bool  // GroupsFull is true, and the end of a rest will change that
-	GroupsResumedAt  int64 // Unix ms at which GroupRateLimited last ended, or 0
+	GroupsResumedAt  int64 // Unix ms up to which rests explain a lack of acks, or 0
 }
 
 // HealthOf describes the work that q is not getting done: blocked message groups, unreadable messages, pending retries
@@ -118,6 +118,9 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.RestingGroups = q.groups.restingCount()
 		health.GroupRateLimited = health.GroupsFull && q.awaitsGroupRate()
 		health.GroupsResumedAt = q.groups.rests.resumedAt
+		if health.GroupRateLimited && q.unackedRests() < maxUnackedRests {
+			health.GroupsResumedAt = now
+		}
 
 		// A group is held while it waits for the retry of one of its messages.
 		health.HeldGroups = q.groups.blockingRetries

@@ -14,6 +14,7 @@ const (
 	restCost         = 16 + messageGroupCost // bytes, including the group
 	maxRestsEnded    = 1024                  // at once, so that the owner's lock is held briefly
 	restWakeInterval = time.Millisecond      // wake-ups are rounded up to this, so that groups share them
+	maxUnackedRests  = 2                     // in a row; further ones do not explain why a queue gets nothing done
 )
 
 // groupRests is the part of a groupScheduler that enforces group_rate.
@@ -22,6 +23,7 @@ type groupRests struct {
 	length     time.Duration // of every rest, by the setting that syncGroups last saw
 	backlogged int           // groups with awaitsRate
 	resumedAt  int64         // Unix ms at which the end of a rest last gave the queue something to deliver
+	unacked    uint8         // how often resumedAt was set without an ack in between, up to maxUnackedRests
 	full       bool          // the limit on reservations allows no further rest, so no group may deliver
 }
 
@@ -65,9 +67,26 @@ func (ix *Index) syncGroups(q *Queue) (restsEnded int) {
 	restsEnded = gs.endRests(ix.monotonicNow)
 	gs.rests.full = ix.tooManyRests(q)
 	if wasLimited && !q.awaitsGroupRate() {
-		gs.rests.resumedAt = ix.now
+		q.noteGroupsResumed(ix.now)
 	}
 	return restsEnded
+}
+
+// noteGroupsResumed records that the end of a rest has given q something to deliver. It stops doing so while workers
+// take jobs but ack none, or each rest would restart the time after which q counts as stuck.
+func (q *Queue) noteGroupsResumed(now int64) {
+	if unacked := q.unackedRests(); unacked < maxUnackedRests {
+		q.groups.rests.unacked = unacked + 1
+		q.groups.rests.resumedAt = now
+	}
+}
+
+// unackedRests returns how often q has resumed after a rest since its last ack, up to maxUnackedRests.
+func (q *Queue) unackedRests() uint8 {
+	if q.consumers != nil && q.consumers.LastAcked >= q.groups.rests.resumedAt {
+		return 0
+	}
+	return q.groups.rests.unacked
 }
 
 // endRests ends up to maxRestsEnded of the rests that are over at the monotonic time now, and returns their number.
