@@ -299,6 +299,20 @@ class BatchTest < Minitest::Test
     assert_outcome(:on_failure, completed: 2)
   end
 
+  def test_producer_does_not_raise_if_the_batch_is_aborted_before_the_close
+    enqueue do |batch|
+      batch.enqueue { unserved.perform_later }
+      client.abort_batch(batch.id)
+    end
+    client.ack(client.reserve(queue, lease: 600))
+    assert_outcome(:on_failure, completed: 1)
+
+    enqueue do |batch|
+      client.abort_batch(batch.enqueue.id)
+      assert_outcome(:on_failure, completed: 0)
+    end
+  end
+
   def enqueue_flaky_callbacks(*failures)
     FlakyReportJob.tries = []
     FlakyReportJob.failures = failures

@@ -41,8 +41,17 @@ module Qserver
         @ended = @blocks.zero?
         next unless @ended && @opened
 
-        @failed ? @batch.abort : Batch.adapter.client.close_batch(@batch.id)
+        @failed ? @batch.abort : close
       end
+    end
+
+    private
+
+    # A member may have aborted the batch already. An error would make the caller repeat jobs that are all stored.
+    def close
+      Batch.adapter.client.close_batch(@batch.id)
+    rescue BatchAbortedError, NoBatchError => e
+      ActiveJob::Base.logger&.warn("qserver: cannot close batch #{@batch.id}: #{e.message}")
     end
   end
 end
