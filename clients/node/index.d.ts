@@ -79,7 +79,7 @@ export interface Job extends Reservation {
    * Aborted once the worker learns that the job was canceled or has lost its lease. The job is then neither acked nor
    * failed. Every job of a Worker has a signal, but those from reserve and copies such as { ...job } do not.
    */
-  readonly signal?: AbortSignal;
+  signal?: AbortSignal;
 }
 
 /** Where a failed message goes: behind the other messages of its priority, or to its old position. */
@@ -109,6 +109,8 @@ export class Client {
    * With running, it also deletes a running job, without waiting for its handler. See {@link Job.signal}.
    */
   cancel(queue: string, key: string | number, options?: { running?: boolean }): Promise<boolean>;
+  // This overload comes last, so that a bound cancel fits as a callback of map.
+  cancel(queue: string, key: string | number): Promise<boolean>;
   /** Opens a batch whose callback has this queue and body (up to 64 KiB), and returns its reference, QUEUE:NAME. */
   openBatch(queue: string, body: Body, options?: BatchOptions): Promise<string>;
   /**

@@ -147,9 +147,12 @@ class Client {
     return Number(body.toString());
   }
 
-  /** @type {api.Client['cancel']} */
-  async cancel(queue, key, { running = false, ...rest } = {}) {
+  /** @type {(queue: string, key: string | number, options?: { running?: boolean }) => Promise<boolean>} */
+  async cancel(queue, key, options = {}) {
+    // As a callback of map or forEach, this method gets an index or a key in place of the options.
+    const { running = false, ...rest } = options && typeof options === 'object' ? options : {};
     refuseUnknown(rest);
+
     const command = protocol.cancel(this.#storedName(queue), key, running);
     return (await this.#sendOnce(PING, command)).status === 'HD'; // a producer may not count
   }

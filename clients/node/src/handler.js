@@ -15,8 +15,7 @@ async function runHandler(handler, job, controller) {
     // Bodies that arrive together share memory. A handler that transferred it to a thread would empty the others.
     const body = Buffer.from(new Uint8Array(job.body).buffer);
 
-    // Node creates the signal on first use, which is slow. It is not enumerable, so that the job can be serialized.
-    const result = await handler(Object.defineProperty({ ...job, body }, 'signal', { get: () => controller.signal }));
+    const result = await handler(withSignal({ ...job, body }, controller));
     for (const part of await Promise.allSettled([result].flat())) {
       if (part.status === 'rejected') throw part.reason;
       if (isGeneratorObject(part.value)) throw new TypeError('the handler returned unfinished work: a generator');
@@ -25,6 +24,22 @@ async function runHandler(handler, job, controller) {
   } catch (error) {
     return { reason: describe(error) };
   }
+}
+
+/**
+ * Adds job.signal as a getter, because Node creates the signal on first use, which is slow. It is not enumerable, so
+ * that the job can be serialized. A handler may replace it with a property of its own.
+ * @param {import('../index').Job} job
+ * @param {AbortController} controller
+ */
+function withSignal(job, controller) {
+  return Object.defineProperty(job, 'signal', {
+    configurable: true,
+    get: () => controller.signal,
+    set(value) {
+      Object.defineProperty(this, 'signal', { value, configurable: true, enumerable: true, writable: true });
+    },
+  });
 }
 
 /** @param {AbortController} [controller] of the running job, if there is one */

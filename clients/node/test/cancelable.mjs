@@ -8,7 +8,9 @@ export async function work(job) {
   const client = new Client(String(job.body));
 
   if (job.key) {
-    assert.equal(await client.cancel(job.queue, job.key), false);
+    for (const noOptions of [undefined, null, 0, 'k']) {
+      assert.equal(await client.cancel(job.queue, job.key, noOptions), false);
+    }
     assert.equal(await client.cancel(job.queue, job.key, { running: true }), true);
     await sleep(600_000, null, { signal: job.signal });
   }
@@ -17,4 +19,7 @@ export async function work(job) {
   await client.enqueue(`${job.queue}-started`, '');
   while ((await client.counts(`${job.queue}-started`)).ready < 2) await sleep(10);
   await client.enqueue(`${job.queue}-aborted`, String(job.signal.aborted));
+
+  job.signal = 'its own';
+  assert.equal({ ...job }.signal, 'its own');
 }

@@ -7,6 +7,8 @@ export async function example(client: Client): Promise<number | null | undefined
   await client.enqueue('mail', { to: 'ann' });
   // @ts-expect-error add requires a key.
   await client.add('mail', 'a', { group: 7, groupLimit: 'ordered' });
+  await Promise.all(['a'].map(client.cancel.bind(client, 'mail')));
+  await client.cancel('mail', 'a', { running: true });
   const batch = await client.openBatch('reports', 'finish', { idle: 60 });
   // @ts-expect-error The batch is a shared option.
   await client.enqueueMany('rows', [{ body: 'a', batch }]);
