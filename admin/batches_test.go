@@ -76,11 +76,19 @@ func TestBatchRefusals(t *testing.T) {
 			s.want("POST actions", `{"do": "delete", "state": "ready", "filter": {"batch": "`+filter+`"}}`, 400)
 		}
 		s.want("POST messages?join=b", `{}`, 400, "would be ignored")
+		s.want("POST actions?batch=q:b", `{"do": "purge"}`, 400, "would be ignored")
+		s.want("POST actions?batch=", `{"do": "purge"}`, 400, "would be ignored")
+		s.want("GET retries?batch=q:b", "", 400, "would be ignored")
+		s.want("POST pause?join=1", `{}`, 200)
+		s.want("POST resume?batch=1", "", 200)
+		if got := ask(s, s.server, "GET", "/api/v1/queues?batch=100"); got.Code != 200 {
+			s.Errorf("the list of queues must ignore batch, got %s", got.Body)
+		}
 		s.want("POST actions", `{"do": "purge", "filter": {"batch": "q:b"}}`, 400)
 		s.want("GET count?batch=q:typo", "", 404)
 
 		s.want("POST messages", `{"callback": "b"}`, 409, `"code":"batch_exists","applied":"no"`)
-		s.want("POST messages", `{"join": "typo"}`, 409, `"code":"no_batch","applied":"no"`)
+		s.want("POST messages", `{"join": "typo"}`, 409, `"code":"no_batch","applied":"no"`, "q:typo")
 		s.want("POST batches/b/abort", "", 200)
 		s.want("POST batches/b/close", "", 409, `"code":"batch_aborted","applied":"no"`)
 		s.want("DELETE batches/b", "", 200)

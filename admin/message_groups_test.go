@@ -127,6 +127,12 @@ func TestRestingGroupsAreNoProblem(t *testing.T) {
 			problem string
 		}{{990 * time.Second, 1, ""}, {1010 * time.Second, 0, ""}, {1400 * time.Second, 0, "no_worker"}} {
 			time.Sleep(want.after - time.Since(began))
+			var list struct{ Groups []apitypes.MessageGroup }
+			s.get("queues/q/groups", &list)
+			if len(list.Groups) != 1 || list.Groups[0].Resting != (want.resting > 0) {
+				s.Errorf("got the groups %+v, want %+v", list.Groups, want)
+			}
+
 			var q apitypes.Queue
 			s.get("queues/q", &q)
 			if q.RestingGroups != want.resting || q.Problem != want.problem || q.OldestMS != want.after.Milliseconds() {

@@ -20,6 +20,7 @@ type MessageGroup struct {
 	Reserved int64
 	Full     bool     // its limit allows no further delivery
 	HeldBy   *Message // the retry that holds an ordered group, without its body; nil: none
+	Resting  bool     // group_rate allows no delivery now
 }
 
 const (
@@ -76,10 +77,20 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 
 		// The name is read from one of the group's messages, so it is empty if the last has just been removed.
 		if group.Name != "" {
+			group.Resting = s.groupRests(name, group.hash)
 			groups = append(groups, group.MessageGroup)
 		}
 	}
 	return groups, complete, nil
+}
+
+// groupRests takes the index lock, and reports whether group_rate allows a group no delivery now.
+func (s *Store) groupRests(queueName []byte, hash uint64) bool {
+	s.lockIndex()
+	defer s.unlockIndex()
+
+	q := s.existingQueueLocked(queueName)
+	return q != nil && q.GroupRests(hash)
 }
 
 // entriesForHeldGroups returns how many of limit entries, up to half, are set aside for the ordered groups that wait

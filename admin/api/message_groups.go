@@ -58,6 +58,7 @@ func messageGroupToJSON(group storage.MessageGroup) apitypes.MessageGroup {
 		Partial:    group.Partial,
 		Reserved:   group.Reserved,
 		Full:       group.Full,
+		Resting:    group.Resting,
 	}
 
 	if retry := group.HeldBy; retry != nil { // the group waits for this job to run again

@@ -1266,6 +1266,7 @@ components:
         partial: {type: boolean, description: "ready is a lower bound"}
         reserved: {type: integer}
         full: {type: boolean, description: "the limit allows no further delivery"}
+        resting: {type: boolean, description: "group_rate allows no delivery now"}
         held_by:
           description: "the retry that holds an ordered group until it is due or removed"
           type: object

@@ -252,6 +252,9 @@ func (r *request) enqueueMessage(session *storage.Session, msg *newMessage) (id 
 	} else {
 		id, err = r.replaceVersion(session, *msg.Replaces, put)
 	}
+	if errors.Is(err, storage.ErrNoBatch) {
+		err = fmt.Errorf("%w (looked for %q)", err, put.Join)
+	}
 	if err != nil && !errors.Is(err, storage.ErrKeyExists) {
 		return 0, 0, err
 	}

@@ -29,18 +29,22 @@ func TestDashboardBatches(t *testing.T) {
 	for _, fault := range b.faults() {
 		t.Error(fault)
 	}
-	b.click("Close…")
-	b.click("Close")
+	b.click("Close batch…")
+	b.click("Close batch")
 	b.click("Done")
 	b.reads("closed")
 
+	s.API(t, "POST queues/rows/take", map[string]any{"lease": "1h"})
 	b.click("rows")
 	b.reads("Only members of batch")
+	b.until("document.querySelector('#s-reserved[aria-current]')")
+	b.click("Ready")
+	b.reads("No members found in this state")
 	if page := b.text("main"); strings.Contains(page, "bystander") || strings.Contains(page, "Purge") {
 		t.Errorf("the members' page has a job outside the batch, or offers a whole purge: %s", page)
 	}
 
-	s.API(t, "POST queues/rows/actions", map[string]any{"do": "delete", "state": "ready", "ids": []int{1}})
+	s.API(t, "DELETE queues/rows/running/1", nil)
 	s.API(t, "POST queues/reports/take", map[string]any{"wait": "30s", "lease": "1h"})
 	b.open("message?name=reports&id=3")
 	b.reads("0 of 1 done, 0 dead, 1 removed")

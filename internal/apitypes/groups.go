@@ -16,6 +16,7 @@ type MessageGroup struct {
 	Partial    bool   `json:"partial,omitempty"` // Ready is a lower bound
 	Reserved   int64  `json:"reserved"`
 	Full       bool   `json:"full,omitempty"`
+	Resting    bool   `json:"resting,omitempty"`
 	HeldBy     *Hold  `json:"held_by,omitempty"`
 }
 

@@ -14,11 +14,11 @@ import (
 )
 
 // selectors are the parameters that select queues or messages. A list that ignored one would return the wrong rows.
-var selectors = strings.Fields("batch error filter group id key prefix queue state")
+var selectors = strings.Fields("error filter group id key prefix queue state")
 
 // instructions are the names that say what a write does: as a parameter, a JSON field, a key option or a queue setting.
 var instructions = slices.Concat(selectors, settings.Names(), strings.Fields(`
-	ack address body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags ids join lease limit
+	ack address batch body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags ids lease limit
 	line master missed or paused peek position pri priority queue_escaped rate receipts release requeue selection text to to_escaped trace
 	ttl ttl_ms unique until wait what worker`))
 
@@ -166,6 +166,9 @@ func (r Route) takesParameter(name string) bool {
 // listsJobs reports whether the endpoint lists or counts jobs, which shows in its taking a class or a state.
 func (r Route) listsJobs() bool { return r.takesParameter("class") || r.takesParameter("state") }
 
+// listsBatches reports whether the endpoint lists batches.
+func (r Route) listsBatches() bool { return strings.HasSuffix(r.Path, "/batches") }
+
 // enqueues reports whether the endpoint adds messages. A webhook's sender may give it any parameters of its own.
 func (r Route) enqueues() bool { return r.Has(Mutates) && strings.HasSuffix(r.Path, "/messages") }
 
@@ -229,7 +232,7 @@ func (m Match) isUnsafeToIgnore(name, value string) bool {
 	if value == "" {
 		// This is harmless, except when starting a bulk action: ?id=$UNSET must not select every message.
 		startsBulkAction := m.isBulkActionPath() && m.Has(Mutates)
-		return startsBulkAction && IsSelector(name)
+		return startsBulkAction && (IsSelector(name) || name == "batch")
 	}
 	if m.repeatsPath(name, value) { // as in /queues/mail?queue=mail
 		return false
@@ -248,6 +251,9 @@ func (m Match) couldAffectResult(name, value string) bool {
 	case name == "class", name == "search":
 		// These select jobs, which has no meaning for other requests, such as an enqueue or an ack.
 		return m.listsJobs() || (m.changesQueue() && !m.takesReceipts())
+	case name == "batch" && !m.Has(Mutates):
+		// In other lists, such as that of the queues, it may be a page size.
+		return m.listsJobs() || m.listsBatches()
 	case name == "ignore_case":
 		// The action would miss the messages that differ in case.
 		return m.isBulkActionPath() && value != "false"
@@ -276,6 +282,8 @@ func (m Match) couldAlterWrite(name string) bool {
 		return false // a client may send the object that it deletes
 	case pausesJob:
 		return name == "until"
+	case name == "join":
+		return m.enqueues()
 	case name == "running":
 		return m.takesParameter(name) // such as in the body of a cancellation; elsewhere the word has no meaning
 	}
@@ -289,7 +297,7 @@ func (m Match) couldNarrowList(name string) bool {
 		return false // a list that does not take a state implies it
 	}
 
-	isList := m.takesParameter("filter") || m.listsJobs() || strings.HasSuffix(m.Path, "/batches")
+	isList := m.takesParameter("filter") || m.listsJobs() || m.listsBatches()
 	return isList && slices.Contains(selectors, name)
 }
 

@@ -146,6 +146,16 @@ func (q *Queue) awaitsGroupRate() bool {
 	return msg == nil && !needsDiskRead
 }
 
+// GroupRests reports whether the group with this hash is resting.
+func (q *Queue) GroupRests(hash uint64) bool {
+	if q.groups == nil {
+		return false
+	}
+
+	grp := q.groups.byHash[hash]
+	return grp != nil && grp.isResting
+}
+
 // restingCount returns the number of resting groups. gs may be nil.
 func (gs *groupScheduler) restingCount() int64 {
 	if gs == nil {

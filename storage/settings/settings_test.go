@@ -39,7 +39,8 @@ func TestValuesParse(t *testing.T) {
 		{"max_bytes", "0", "", "max_bytes=0: expected a size over 0, or none"},
 		{"max_reserved", "4294967296", "", "max_reserved=4294967296: expected a number from 1 to 4294967295, or none"},
 		{"rate", "0.5", "0.5", ""},
-		{"rate", "NaN", "", "rate=NaN: expected deliveries per second, such as 100 or 0.5, or none"},
+		{"rate", "NaN", "", "rate=NaN: expected deliveries per second, such as 100 or 0.5, or none; " +
+			"the range is 0.000001 to 1000000"},
 		{"backoff", "none", "none", ""},
 		{"backoff", "fixed:10s", "fixed:10s", ""},
 		{"backoff", "double:10s..1h", "double:10s..1h", ""},

@@ -6,11 +6,11 @@ import { table } from './table.js';
 import { limitText } from './lists.js';
 
 /** @typedef {{id: number, due: string, error?: string}} Hold */
-/** @typedef {{group: string, group_limit: string, ready: number, partial?: boolean, reserved: number, full?: boolean, held_by?: Hold}} Group */
+/** @typedef {{group: string, group_limit: string, ready: number, partial?: boolean, reserved: number, full?: boolean, resting?: boolean, held_by?: Hold}} Group */
 
 /** @type {(name: string, group: Group) => unknown} */
-function state(name, { full, held_by: hold }) {
-  if (!hold) return full && h('span.badge.plain', t('g.full'));
+function state(name, { full, resting, held_by: hold }) {
+  if (!hold) return (full || resting) && h('span.badge.plain', t(full ? 'g.full' : 'g.rests'));
   return [
     h('span.badge.wait', t('g.held')),
     ' ',

@@ -43,8 +43,27 @@ function backlogIfQuick(name, state) {
   return Promise.race([scanned, new Promise(resolve => setTimeout(resolve, 2000, scan.backlog))]);
 }
 
+/**
+ * The first state in which the query finds a member of its batch. Errors are left to the listing that follows.
+ * @type {(query: Query) => Promise<State>}
+ */
+async function stateOfMembers(query) {
+  for (const state of STATES) {
+    const list = await recentMessages(query.name, { state, ...selectorsOf(query), limit: 20 }).catch(() => null);
+    if (list?.messages.length) return state;
+  }
+  return 'ready';
+}
+
 /** @type {(query: Query) => Promise<Listing | false>} */
-export function loadMessages(query) {
+export async function loadMessages(query) {
+  if (query.batch && !query.show) {
+    // Keep the tab in the URL, so that neither a refresh nor the next page changes it.
+    const opened = location.href;
+    query.show = await stateOfMembers(query);
+    if (location.href === opened) history.replaceState(history.state, '', link(null, { show: query.show }));
+  }
+
   const state = query.show || 'ready',
     selectors = selectorsOf(query),
     whole = !Object.keys(selectors).length && STATES.includes(state);
@@ -98,7 +117,7 @@ export function messageSection(queue, list, query) {
     [selected] = Object.values(selectorsOf(query)),
     scans = query.filter || query.search || query.class || query.batch;
   const tabs = STATES.map(s =>
-    h('a', { id: `s-${s}`, href: link(null, { show: s === 'ready' ? null : s, after: null }), 'aria-current': s === state ? 'true' : null }, t(`st.${s}`), ' ', !selected && h('b', num(queue[s]))),
+    h('a', { id: `s-${s}`, href: link(null, { show: s === 'ready' && !query.batch ? null : s, after: null }), 'aria-current': s === state ? 'true' : null }, t(`st.${s}`), ' ', !selected && h('b', num(queue[s]))),
   );
   /** @type {(ids: string[] | null, n: number) => unknown} */
   const act = (ids, n) => actions(queue, list, query, { count: n }, ids);
@@ -112,7 +131,7 @@ export function messageSection(queue, list, query) {
         messageTable(queue, state, list, act, count),
       ];
     if (!scans && !list.next) return h('p.none', t('q.nothing'));
-    return h('p.none.name', t('q.nohit', { filter: selected, n: list.searched }), list.next ? [' ', h('a', { id: 'next', href: link(null, { after: list.next }) }, t('q.goon'))] : query.search && widenHint(query));
+    return h('p.none.name', t(query.batch && selected === query.batch ? 'b.nohit' : 'q.nohit', { filter: selected, n: list.searched }), list.next ? [' ', h('a', { id: 'next', href: link(null, { after: list.next }) }, t('q.goon'))] : query.search && widenHint(query));
   };
   return h(
     'section',

@@ -96,6 +96,9 @@ func cancelByKey(
 		return answer, fmt.Errorf("%d waiting %s canceled, but %w",
 			answer.Canceled, cli.Plural(answer.Canceled, "message"), tooOldError("cancel a running job"))
 	}
+	if remote.FoundNoWaitingJob(err) {
+		return answer, fmt.Errorf("%w; if the job is running, add -running", err)
+	}
 	return answer, err
 }
 

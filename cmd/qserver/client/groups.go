@@ -98,6 +98,9 @@ func groupStateText(group *apitypes.MessageGroup) string {
 	if group.Full {
 		return "at its limit"
 	}
+	if group.Resting {
+		return "resting"
+	}
 	return ""
 }
 

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"fmt"
 	"strconv"
 	"strings"
 	"time"
@@ -61,6 +62,9 @@ func (t followUpTarget) enqueue(ctx context.Context, message newMessage) (result
 	} else {
 		id, err = t.client.Enqueue(ctx, message.forClient(t.queue))
 		result.storedWithoutID = id == 0 && message.Dedup == "" // it was resent after a lost response
+	}
+	if errors.Is(err, qserver.ErrNoBatch) {
+		err = fmt.Errorf("%w (looked for %q)", err, message.forClient(t.queue).Batch)
 	}
 
 	result.IDs = []uint64{id}

@@ -200,7 +200,11 @@ func writeQueueBacklog(row rowWriter, q *apitypes.Queue) {
 		q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
 
 	if q.GroupsFull {
-		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
+		cause := wording.GroupsFull(q.HeldGroups)
+		if q.RestingGroups > 0 && q.HeldGroups == 0 {
+			cause += " or group_rate"
+		}
+		row("groups", "%d ready, %s", q.Ready, cause)
 	}
 	if q.RestingGroups > 0 {
 		row("resting", "%d %s, because of group_rate", q.RestingGroups, cli.Plural(int(q.RestingGroups), "group"))
