@@ -138,6 +138,20 @@ func (sess *Session) CancelReserved(name []byte, id uint64) error {
 	return nil
 }
 
+// WasCanceled reports whether CancelLive, CancelReserved or a bulk deletion has ended the reservation with this
+// receipt. The store remembers only the latest few thousand, and none from before a restart or failover. Call Commit,
+// which waits for the removal, before replying to the client.
+func (sess *Session) WasCanceled(receipt uint64) bool {
+	sess.store.lockIndex()
+	defer sess.store.unlockIndex()
+
+	canceled := sess.store.isActiveMasterLocked() && sess.store.ix.WasCanceled(receipt)
+	if canceled {
+		sess.confirmReadOnCommitLocked()
+	}
+	return canceled
+}
+
 // cancelAll removes every message that search finds, and returns their number or ErrNotFound.
 func (sess *Session) cancelAll(name []byte, search keySearch) (removed int, err error) {
 	for {

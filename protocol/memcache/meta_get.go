@@ -45,7 +45,7 @@ func (c *conn) metaTouch(meta *wire.Meta) {
 	err = c.renew(lease)
 	if errors.Is(err, storage.ErrNotFound) {
 		c.counts[touchMisses]++
-		c.replyMetaMiss(meta)
+		c.replyTouchMiss(meta)
 		return
 	}
 	if err != nil {
@@ -55,6 +55,19 @@ func (c *conn) metaTouch(meta *wire.Meta) {
 
 	c.counts[touchHits]++
 	c.replyMeta("HD", &wire.Item{Lease: lease}) // success, which even a quiet mg reports
+}
+
+// replyTouchMiss replies to a touch that found no reservation. It echoes the hint Pcanceled if the job was canceled.
+func (c *conn) replyTouchMiss(meta *wire.Meta) {
+	_, asked := c.listedHint("canceled")
+	if !asked || meta.Has(flagQuiet) || !c.session.WasCanceled(c.cmd.Key.Receipt) {
+		c.replyMetaMiss(meta)
+		return
+	}
+
+	buf := meta.AppendReply(c.out.begin(), "EN", nil)
+	buf = bytes.TrimSuffix(buf, []byte("\r\n"))
+	c.out.finish(append(buf, " Pcanceled\r\n"...))
 }
 
 // parseMetaTouch parses the key of a touch into c.cmd.Key, checks the flags and the permission, and returns the lease.

@@ -40,6 +40,10 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 // ProposeDelete withdraws msg, a result of LoadLive, and returns the log record that removes it. If a worker has
 // reserved msg, its ack will find nothing, as after a purge.
 func (ix *Index) ProposeDelete(msg *Message) Op {
+	if msg.state == Reserved {
+		ix.canceled.add(msg.reservation.Receipt)
+	}
+
 	ix.detach(msg)
 	ix.memory.markPendingRemoval(msg)
 	return ix.ProposeRemove(msg, Deleted)

@@ -1,0 +1,31 @@
+package queue
+
+import "slices"
+
+// maxCanceled is how many canceled reservations the index remembers.
+const maxCanceled = 4096
+
+// canceledReceipts has the receipts of the latest reservations whose messages an operator has deleted. A worker drops
+// such a job's retry, so a missing entry runs a job, but a wrong one loses it.
+//
+// Only the master that canceled them knows them: in the log, a superseded job's removal looks the same.
+type canceledReceipts struct {
+	ring   []uint64
+	oldest int
+}
+
+func (c *canceledReceipts) add(receipt uint64) {
+	if len(c.ring) < maxCanceled {
+		c.ring = append(c.ring, receipt)
+		return
+	}
+
+	c.ring[c.oldest] = receipt
+	c.oldest = (c.oldest + 1) % maxCanceled
+}
+
+func (c *canceledReceipts) bytes() int64 { return int64(cap(c.ring)) * 8 }
+
+// WasCanceled reports whether the reservation with this receipt is known to have been canceled. The record of that
+// removal may only be staged.
+func (ix *Index) WasCanceled(receipt uint64) bool { return slices.Contains(ix.canceled.ring, receipt) }
