@@ -245,6 +245,11 @@ func TestSymfony(t *testing.T) {
 				phpRun(a.T, cmd, 0)
 				a.wantOrder("fail when canceled", "stop when canceled")
 			},
+			"a message that is gone without a cancellation is retried": func(a symfonyApp) {
+				a.dispatch("json", "fail when gone", "")
+				a.want(a.run("messenger:consume json --limit=1", ""), "lease lost")
+				a.await("the retry", func() bool { return a.trial.counts("json").Ready == 1 })
+			},
 			"a batch that lost a lease does not start": func(a symfonyApp) {
 				a.dispatch("batch", "pending", "")
 				a.want(a.loseLeases("batch", 2).Output(), "lost its lease in a pending batch")
@@ -290,7 +295,7 @@ func TestSymfony(t *testing.T) {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				c := newTrial(t, subject{})
-				c.server = harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB")
+				c.server = harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB", "-allow-flush-all")
 				test(symfonyApp{c, env})
 			})
 		}

@@ -26,6 +26,7 @@ final class LeaseWatchTest extends TestCase
     public static function situations(): array
     {
         $cancel = '$client->cancel("jobs", "k", running: true);';
+        $endLease = '$client->bury($job, "lease expired");';
         $ask = '$got[] = $job->isLost();';
         $later = '$skip = ($skip ?? 0) + 1000;' . $ask;
         $ack = '$consumer->ack($job);';
@@ -35,6 +36,9 @@ final class LeaseWatchTest extends TestCase
             'canceled' => ["$later $cancel $ask $later", '[false,false,true]'],
             'canceled before a copy' => ["$drops $cancel $drops", '[false,true]'],
             'canceled before its ack' => ["$cancel $ack $drops", '[true]'],
+            'canceled and known to be lost' => ["$cancel $later $drops", '[true,true]'],
+            'lease ended before a copy' => ["$endLease $drops $later $drops", '[false,true,false]'],
+            'lease ended before its ack' => ["$endLease $ack $drops", '[false]'],
             'acked twice' => ["$ack $ack $later $drops", '[false,false]'],
             'acked ahead' => ['$consumer->ackAhead($job);' . "$later $drops", '[false,false]'],
             'acked with a lost reply' => ['$lose = fn () => print "lost";' . "$ack $drops", 'lost[false]'],

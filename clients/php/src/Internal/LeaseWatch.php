@@ -40,13 +40,10 @@ final class LeaseWatch
         self::$watches[$job] = new self($extend, $lease);
     }
 
-    /** @param bool $lost the server has said that the reservation had ended. Only the first call counts */
-    public static function stop(Job $job, bool $lost = false): void
+    public static function stop(Job $job): void
     {
-        $watch = self::$watches[$job] ?? null;
-        if ($watch?->extend !== null) {
-            $watch->extend = null;
-            $watch->lost = $lost;
+        if (isset(self::$watches[$job])) {
+            self::$watches[$job]->extend = null;
         }
     }
 
@@ -78,8 +75,9 @@ final class LeaseWatch
         }
 
         $this->nextCheck = Clock::now() + $this->lease / 3;
-        if ($lost) {
-            self::stop($job, lost: true);
+        if ($lost && $this->extend !== null) { // a signal handler may have settled the job meanwhile
+            $this->lost = true;
+            $this->extend = null;
         }
     }
 }

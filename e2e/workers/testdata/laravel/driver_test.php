@@ -44,6 +44,14 @@ $tests['cancellation'] = function (): void {
     work('custom', ['LEASE' => '3']);
     matches('not sending a copy.* stopped$', notes());
     same([0, 0], [Queue::size(), DB::table('failed_jobs')->count()]);
+
+    // A job that has only lost its lease still sends its copy.
+    Queue::push(new Script('$this->delete(); $this->release();'));
+    $job = Queue::pop();
+    api('queues/default/actions', 'POST', ['do' => 'release']);
+    await(fn (): bool => messages('reserved') === []);
+    $job->fire();
+    same(2, Queue::size());
 };
 
 $tests['releases at max_deliveries'] = function (): void {

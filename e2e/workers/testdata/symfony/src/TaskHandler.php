@@ -20,6 +20,9 @@ final class TaskHandler
         if (str_contains($task->text, 'canceled')) {
             (new Client())->cancel('json', $task->text, running: true);
         }
+        if ($task->text === 'fail when gone') {
+            (new Client())->purge('json');
+        }
         while ($task->text === 'stop when canceled' && !$this->jobs->isLost($task)) {
             usleep(10_000);
         }
