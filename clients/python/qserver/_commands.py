@@ -252,6 +252,11 @@ def extend(queue: str, receipt: int, lease: float) -> bytes:
     return f"mg {queue} T{lease_seconds(lease)} Lid={receipt}\r\n".encode()
 
 
+def ask_canceled(queue: str, receipt: int, lease: float) -> bytes:
+    """Extends a lease. The reply echoes Pcanceled if the job was canceled."""
+    return f"mg {queue} T{lease_seconds(lease)} Lid={receipt} Pcanceled\r\n".encode()
+
+
 def backoff(seconds: float | None) -> str:
     return "defaultbackoff=5" if seconds is None else "backoff=" + duration("backoff", seconds)
 

@@ -49,6 +49,9 @@ class Pool:
         def cancel():
             self.assertTrue(self.client.cancel(self.queue, "k", running=True))
 
+        def lose():  # as when a promoted slave lacks the task
+            self.assertEqual(self.client.purge(self.queue), 1)
+
         def redeliver():  # the running task takes over the new delivery, and the worker lets go of the old one
             [message] = self.api("messages?state=reserved")["messages"]
             self.api("actions", "POST", {"do": "release"})
@@ -58,6 +61,7 @@ class Pool:
         self.start("-f", self.dir / "output", TEST_OPTIONS='{"lease": 600}')
         for name, task, end, want in (
             ("canceled", tasks.retries_late, cancel, [1, 0]),
+            ("lost", tasks.retries_late, lose, [1, 1]),
             ("redelivered", tasks.retries_late, redeliver, [1, 1]),
             ("both", tasks.retries_late, lambda: (redeliver(), cancel()), [1, 0]),
             ("early", tasks.retries_early, self.wait_counts, [1, 1]),

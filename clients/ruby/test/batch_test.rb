@@ -437,7 +437,35 @@ class BatchTest < Minitest::Test
     end
   end
 
-  def test_job_with_an_ended_lease_runs_again_instead_of_its_retry
+  def test_job_with_an_ended_lease_still_sends_its_retry
+    run_unique_job do |job|
+      client.bury(Qserver::JobCopies.of(job).original, "lease expired")
+      job.retry_job(queue: queue)
+    end
+    assert_equal 1, waiting
+  end
+
+  def test_application_keeps_its_own_batch_methods
+    helper = Class.new do
+      prepend Qserver::BatchLink::Accessors
+      def batch(rows, size:, &block) = rows.each_slice(size).map(&block)
+    end
+    assert_equal [3, 3], helper.new.batch([1, 2, 3], size: 2, &:sum)
+
+    delegator = Class.new(RowJob) do
+      delegate_missing_to :record
+      def record = Struct.new(:batch, :batch_id).new(1, 2)
+    end
+    assert_equal [[1, 2], [nil, nil]], [delegator.new, RowJob.new].map { [_1.batch, _1.batch_id] }
+  end
+
+  def test_extend_lease_accepts_a_job_without_a_reservation
+    job = Qserver::Job.new(queue: queue, receipt: 5)
+    job.singleton_class.undef_method(:reservation)
+    refute client.extend_lease(job, 5)
+  end
+
+  def test_member_with_an_ended_lease_runs_again_instead_of_its_retry
     runs = []
     in_jobs do |job|
       runs << job.executions
@@ -451,7 +479,7 @@ class BatchTest < Minitest::Test
   def test_retry_is_sent_if_the_lease_cannot_be_checked
     in_jobs do |job|
       own = Thread.current.thread_variable_get(:qserver_client)
-      own.stub(:extend_lease, ->(*) { raise Qserver::UnavailableError }) { job.retry_job(queue: queue) }
+      own.stub(:canceled?, ->(*) { raise Qserver::UnavailableError }) { job.retry_job(queue: queue) }
     end
     job = RowJob.perform_later
     assert_equal job.job_id, JSON.parse(client.reserve(queue, wait: 120).body)["job_id"]

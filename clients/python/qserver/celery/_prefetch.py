@@ -86,7 +86,7 @@ class Prefetcher:
         return self.holds(job) and (self._paused() or self._consumer.lease_lost(self._redeliveries.latest(job)))
 
     def claim(self, job: Job) -> tuple[int, int] | None:
-        """Enters an unsettled job in the ledger of dropped copies."""
+        """Enters an unsettled job in the ledger of receipts."""
         with self._changed:
             if not self.holds(job):
                 return None
@@ -103,10 +103,7 @@ class Prefetcher:
                 return
 
             if claim := self._claims.pop((job.queue, self._redeliveries.latest(job).receipt), None):
-                dropped_copy = ledger().release(*claim)
-                if dropped_copy and is_ack:
-                    command = commands.requeue(job)
-                    is_ack = False
+                ledger().release(claim[0])
 
             latest = self._redeliveries.settle(job, command if is_ack else None, self._limit)
             self._consumer.settle(latest, command if latest is job else commands.with_receipt(command, latest.receipt))

@@ -12,15 +12,22 @@ module Qserver
     GUARD = "the job belongs to a batch, so its worker needs version 0.7 of the qserver gem"
     private_constant :GUARD
 
-    # The methods of every job. The Solid Queue gem defines them too, for its own jobs.
+    # The methods of every job. The Solid Queue gem or the application may define or delegate them too, and then gets
+    # every call that has arguments or a block, or whose job is outside a batch.
     module Accessors
-      def batch = BatchLink.of(self)&.batch || (super if defined?(super))
+      def batch(*arguments, **options)
+        return super if block_given? || !(arguments.empty? && options.empty?)
 
-      def batch_id
+        BatchLink.of(self)&.batch || (super if defined?(super) || respond_to_missing?(:batch, true))
+      end
+
+      def batch_id(*arguments, **options)
+        return super if block_given? || !(arguments.empty? && options.empty?)
+
         link = BatchLink.of(self)
         return link.batch.id if link&.member
 
-        super if defined?(super)
+        super if defined?(super) || respond_to_missing?(:batch_id, true)
       end
     end
 

@@ -185,12 +185,10 @@ module Qserver
     end
 
     # Restarts the lease, rounded up to whole seconds.
-    def extend_lease(job, lease)
-      touch = job_command("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
-      extended = request(job.queue, touch, RECEIPT_CODES).first == "HD"
-      job.reservation&.lose unless extended
-      extended
-    end
+    def extend_lease(job, lease) = touch(job, lease) == "HD"
+
+    # Reports whether the server says that the job was canceled. If the job is still reserved, it gets this lease.
+    def canceled?(job, lease) = touch(job, lease, " Pcanceled") == "EN Pcanceled" # :nodoc:
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
     def counts(queue)
@@ -430,6 +428,14 @@ module Qserver
 
     def job_command(verb, job, *options, **rest)
       command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
+    end
+
+    # Restarts the lease, and returns the response line.
+    def touch(job, lease, hint = "")
+      flags = "T#{Protocol.seconds("lease", lease, positive: true).ceil}#{hint}"
+      line = request(job.queue, job_command("mg", job, flags: flags), RECEIPT_CODES).first
+      job.reservation&.lose if line != "HD" && job.respond_to?(:reservation)
+      line
     end
 
     # Ends the job's delivery, and returns whether its lease was still running.

@@ -52,13 +52,21 @@ module Qserver
       false
     end
 
-    # A lost original is canceled, waiting again or a dead letter, so a copy would revive or duplicate it.
+    # Asks the server whether the job was canceled. It is false without an answer.
+    def canceled?
+      @client.canceled?(original, @lease)
+    rescue Error
+      false
+    end
+
+    # If the reservation is merely missing, the copy may be all that remains of the job. A batch, however, accounts for
+    # the original, so a member's copy would count twice or join a later batch.
     def drop?(copy)
       note_attempt
-      return false unless lost?
+      return false unless original.batch ? lost? : canceled?
 
-      copy.logger&.warn("qserver: #{copy.class} #{copy.job_id} was not enqueued again: " \
-                        "it was canceled, or its lease has ended")
+      reason = original.batch ? "it was canceled, or its lease has ended" : "it was canceled"
+      copy.logger&.warn("qserver: #{copy.class} #{copy.job_id} was not enqueued again: #{reason}")
       true
     end
 
