@@ -86,6 +86,8 @@ func runSampleJobs(t *testing.T, s *harness.Process) {
 
 	for _, name := range []string{"kept", "removed"} {
 		s.API(t, "PUT cron/"+name, json.RawMessage(sampleBodies["{job}"]))
+		put("q/callback=" + name)
+		put("q/delay=3600/join=" + name)
 	}
 }
 
@@ -125,9 +127,16 @@ func callRoute(t *testing.T, s *harness.Process, route routes.Route) []string {
 		noError(t, json.Unmarshal(s.Fetch(t, "/api/v1/actions"), &list))
 		id = list.Actions[0].ID
 	}
+	queue := "q"
+	if strings.HasSuffix(route.Path, "/running/{id}") {
+		queue = "busy"
+		ids := s.API(t, "POST queues/busy/messages", json.RawMessage(sampleBodies["messages"]))["ids"]
+		id = fmt.Sprint(ids.([]any)[0])
+		s.API(t, "POST queues/busy/take", json.RawMessage(sampleBodies["take"]))
+	}
 
-	target := strings.NewReplacer("{name}", "q", "{name...}", "q", "{id}", id, "{pattern}", "q*", "{job}", job,
-		"{profile}", "goroutine").Replace(route.Path)
+	target := strings.NewReplacer("{name}", queue, "{name...}", "q", "{id}", id, "{pattern}", "q*", "{job}", job,
+		"{batch}", job, "{profile}", "goroutine").Replace(route.Path)
 	last := path.Base(route.Path)
 	body := ""
 	if route.TakesBody() {
