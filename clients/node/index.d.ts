@@ -22,7 +22,7 @@ export interface EnqueueOptions {
   batch?: string;
 }
 
-export interface Message extends Omit<EnqueueOptions, 'batch'> {
+export interface Message extends EnqueueOptions {
   body: Body;
 }
 

@@ -10,8 +10,6 @@ export async function example(client: Client): Promise<number | null | undefined
   await Promise.all(['a'].map(client.cancel.bind(client, 'mail')));
   await client.cancel('mail', 'a', { running: true });
   const batch = await client.openBatch('reports', 'finish', { idle: 60 });
-  // @ts-expect-error The batch is a shared option.
-  await client.enqueueMany('rows', [{ body: 'a', batch }]);
   try {
     return (await client.enqueueMany('mail', ['a', { body: Buffer.of(1), dedup: 'b' }]))[0];
   } catch (error) {
