@@ -170,6 +170,8 @@ func TestCommandsInTerminal(t *testing.T) {
 		{"purge mail", "remove 1 message from mail: 1 ready, 0 delayed, 0 reserved?", "1 message removed from mail"},
 		{"put mail remind -key cart5", "", "enqueued in mail"},
 		{"cancel mail cart5", "", "canceled"},
+		{"put reports finish -callback import7", "", "reports:import7"},
+		{"batches reports import7 -delete", "with 0 of 0 members pending?", "deleted"},
 		{"dead", "", "no dead messages"},
 		{"retries mail", "", "no retries found"},
 		{"failures mail", "", "no handled failures"},
