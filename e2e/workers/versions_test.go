@@ -67,6 +67,10 @@ func TestNewestRuby(t *testing.T) {
 			testmode.Divide(t, !slices.Contains(basicRubyTests, name))
 			t.Parallel()
 			cmd := exec.Command(ruby, file) // from the gem's directory, the path is the same
+			if strings.Contains(string(source), `require "minitest/mock"`) {
+				// Ruby's own minitest has no mocks, and Debian's would load a plugin of Rails.
+				cmd = exec.Command(ruby, "-e", `gem "minitest", "< 6"; load ARGV.shift`, file, "--no-plugins")
+			}
 			// The final colon adds Ruby's own gems.
 			cmd.Dir, cmd.Env = rubyPackage, append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t), "GEM_PATH="+gems+":")
 			runMinitest(t, cmd)
