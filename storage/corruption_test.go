@@ -187,9 +187,9 @@ func injure(t *testing.T, rng *rand.Rand, path string) injury {
 	return x
 }
 
-// TestDamage damages one file of a folder in one place: it is refused or cut or does not matter, never served as if
+// TestDamageMatrix damages one file of a folder in one place: it is refused or cut or does not matter, never served as if
 // it were right; Check finds it; after Repair the folder opens, and what lay elsewhere is there.
-func TestDamage(t *testing.T) {
+func TestDamageMatrix(t *testing.T) {
 	rounds := *damageRounds
 	if rounds == 0 {
 		rounds = testmode.Simulation(t, 200, 60, 8)

@@ -142,7 +142,7 @@ func genBatchOps(seed uint64, ops []modelOp) []modelOp {
 	return append(all, modelOp{Verb: "closebatch"}, modelOp{Verb: "closebatch", Records: 1})
 }
 
-func TestModelOfBatches(t *testing.T) {
+func TestModelOfBatchesMatrix(t *testing.T) {
 	for name, cluster := range map[string]*fakeConsensus{"with a slave": nil, "in a cluster": {}} {
 		t.Run(name, func(t *testing.T) {
 			setup, first := modelRun{variant: modelVariant{keyed: true, window: 1}, cluster: cluster}, testmode.Seed(t)

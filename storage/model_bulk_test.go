@@ -203,7 +203,7 @@ func genBulkOps(seed uint64, ops []modelOp) (all []modelOp) {
 	return all
 }
 
-func TestModelOfBulkActions(t *testing.T) {
+func TestModelOfBulkActionsMatrix(t *testing.T) {
 	for name, gen := range map[string]func(uint64) []modelOp{"plain": genModelOps, "with groups": genGroupOps} {
 		t.Run(name, func(t *testing.T) {
 			setup, first := modelRun{variant: modelVariant{keyed: true, grouped: name != "plain"}}, testmode.Seed(t)

@@ -246,7 +246,7 @@ func withGroupRates(seed uint64, plain []modelOp) (ops []modelOp) {
 	return append(ops, modelOp{Verb: "grouprate", Queue: "a"})
 }
 
-func TestModelOfGroups(t *testing.T) {
+func TestModelOfGroupsMatrix(t *testing.T) {
 	for name, setup := range map[string]modelRun{
 		"remembered":     {variant: modelVariant{longSkips: true}},
 		"window of 1":    {variant: modelVariant{longSkips: true, window: 1, groupBytes: -1}},

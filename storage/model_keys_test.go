@@ -220,7 +220,7 @@ func genKeyOps(seed uint64, ops []modelOp) (keyed []modelOp) {
 	return keyed
 }
 
-func TestModelOfKeys(t *testing.T) {
+func TestModelOfKeysMatrix(t *testing.T) {
 	for name, setup := range map[string]modelRun{
 		"plain":        {},
 		"window of 1":  {variant: modelVariant{window: 1}, sync: storage.SyncNever},

@@ -225,9 +225,9 @@ func (r *modelRun) compareReplica() error {
 	return nil
 }
 
-// TestModelOfColdMessages sends every kind of record to a message that only one store has in memory, then a second record, then promotes
+// TestModelOfColdMessagesMatrix sends every kind of record to a message that only one store has in memory, then a second record, then promotes
 // the replica. The random model reaches these cases too, but rarely.
-func TestModelOfColdMessages(t *testing.T) {
+func TestModelOfColdMessagesMatrix(t *testing.T) {
 	op := func(verb string, n int, replica string) modelOp {
 		return modelOp{Verb: verb, Queue: "a", N: n, Replica: replica, Records: 1}
 	}

@@ -323,7 +323,7 @@ func genModelOps(seed uint64) []modelOp {
 	return ops
 }
 
-func TestModel(t *testing.T) { testModel(t, modelRun{}) }
+func TestModelMatrix(t *testing.T) { testModel(t, modelRun{}) }
 
 func testModel(t *testing.T, setup modelRun) {
 	first := testmode.Seed(t)

@@ -25,11 +25,11 @@ const (
 	steadyClasses = 20
 )
 
-// TestFiveYears runs short-lived queues, classes, errors, pauses and recurring jobs beside a steady queue, on a server
+// TestFiveYearsMatrix runs short-lived queues, classes, errors, pauses and recurring jobs beside a steady queue, on a server
 // that never restarts. For the last rounds, a new server runs only the steady queue, and both must then answer alike.
 //
 // A round is one busy minute. The servers are suspended between rounds, because their timers tick every second.
-func TestFiveYears(t *testing.T) {
+func TestFiveYearsMatrix(t *testing.T) {
 	const sharedRounds = 3
 	weeksPerRound := testmode.Simulation(t, 1, 10, 10)
 	allRounds := 5 * 52 / weeksPerRound

@@ -17,9 +17,9 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// TestGomemcache runs testContract with gomemcache, in this process. It shows neither version nor stats, and its map of what
+// TestGomemcacheSmoke runs testContract with gomemcache, in this process. It shows neither version nor stats, and its map of what
 // several keys answered can't hold a list.
-func TestGomemcache(t *testing.T) {
+func TestGomemcacheSmoke(t *testing.T) {
 	t.Parallel()
 	c := clientCase{
 		name: "gomemcache", lease: true, noBatch: true, flags: 1<<32 - 1,

@@ -37,7 +37,7 @@ func TestReleasedBackupFilesRestore(t *testing.T) {
 	})
 }
 
-func TestReleasesRestoreNewBackupFiles(t *testing.T) {
+func TestReleasesRestoreNewBackupFilesMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, file, s := releaseBinary(t, release), backUp(t, harness.Binary(t), release), newServer(t, t.TempDir())

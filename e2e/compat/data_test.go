@@ -68,7 +68,7 @@ func startsWhole(t *testing.T, s *server, release string) {
 	mustRun(t, binary, "check", dir)
 }
 
-func TestDataOpensWhole(t *testing.T) {
+func TestDataOpensWholeSmoke(t *testing.T) {
 	parallel(t)
 	forEach(t, releases, func(t *testing.T, release string) {
 		if *golden.Update {
@@ -214,7 +214,7 @@ func maxFormat(release string) []string {
 	return []string{"-max-format", strconv.Itoa(newestFormat(release))}
 }
 
-func TestReleasesOpenNewData(t *testing.T) {
+func TestReleasesOpenNewDataMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
 		old := releaseBinary(t, release)

@@ -12,7 +12,7 @@ import (
 )
 
 // An upgraded node waits for acks, both as the follower of an old leader and as the leader of old followers.
-func TestDrainInMixedCluster(t *testing.T) {
+func TestDrainInMixedClusterMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)

@@ -14,7 +14,7 @@ import (
 
 // 19dd4a1a never writes a group limit into a count record, but must apply it to cold and fresh messages. In CI, the
 // previous release stands in for it.
-func TestOldSlaveFollowsGroupLimitChange(t *testing.T) {
+func TestOldSlaveFollowsGroupLimitChangeMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, []string{"19dd4a1a", harness.PreviousRelease()}, oldSlaveFollowsGroupLimitChange)
 }

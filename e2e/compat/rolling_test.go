@@ -108,7 +108,7 @@ func (l *load) upgrade(s *server) {
 	s.start(harness.Binary(l.t))
 }
 
-func TestRollingUpgradeOfCluster(t *testing.T) {
+func TestRollingUpgradeOfClusterMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
 		old, binary, dir := releaseBinary(t, release), harness.Binary(t), t.TempDir()
@@ -139,7 +139,7 @@ func TestRollingUpgradeOfCluster(t *testing.T) {
 	})
 }
 
-func TestRollingUpgradeOfPair(t *testing.T) {
+func TestRollingUpgradeOfPairMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)

@@ -49,7 +49,7 @@ func (b backlog) consume(t *testing.T, s *server) {
 
 const beforeDowngrade, afterDowngrade backlog = "before", "after"
 
-func TestRoundTrip(t *testing.T) {
+func TestRoundTripMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
@@ -85,7 +85,7 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-func TestRoundTripOfPair(t *testing.T) {
+func TestRoundTripOfPairMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
@@ -114,7 +114,7 @@ func TestRoundTripOfPair(t *testing.T) {
 	})
 }
 
-func TestRoundTripOfCluster(t *testing.T) {
+func TestRoundTripOfClusterMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, binary, dir := releaseBinary(t, release), harness.Binary(t), t.TempDir()

@@ -26,7 +26,7 @@ func classJob(class string) string {
 }
 
 // These releases ignore the parameters class and search, so they would list and count every message.
-func TestJobSelectorsOnOlderServers(t *testing.T) {
+func TestJobSelectorsOnOlderServersMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[1:5], func(t *testing.T, release string) {
 		s := newServer(t, t.TempDir()).start(releaseBinary(t, release))
@@ -61,7 +61,7 @@ func TestJobSelectorsOnOlderServers(t *testing.T) {
 }
 
 // These releases resume stored actions, and would drop an unknown selector from one.
-func TestOlderServersDoNotResumeJobSelectors(t *testing.T) {
+func TestOlderServersDoNotResumeJobSelectorsMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[2:5], func(t *testing.T, release string) {
 		forEach(t, []string{"class", "search"}, func(t *testing.T, selector string) {
@@ -85,7 +85,7 @@ func TestOlderServersDoNotResumeJobSelectors(t *testing.T) {
 }
 
 // An action on dead letters stores no IDs, and these releases would find other jobs with its search.
-func TestOlderServersDoNotResumeSearchOfDeadLetters(t *testing.T) {
+func TestOlderServersDoNotResumeSearchOfDeadLettersMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[2:7], func(t *testing.T, release string) {
 		format := newestFormat(release)

@@ -17,7 +17,7 @@ import (
 const firstInitRelease = "64f2fe7a"
 
 // After the manual's steps for a downgrade, a release runs with the files of qserver init, and reads its server list.
-func TestDowngradeOfSetup(t *testing.T) {
+func TestDowngradeOfSetupMatrix(t *testing.T) {
 	parallel(t)
 	forEachBinary(t, releases[slices.Index(releases, firstInitRelease):], func(t *testing.T, release string) {
 		home := t.TempDir()

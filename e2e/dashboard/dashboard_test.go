@@ -37,8 +37,8 @@ var (
 	}
 )
 
-// TestDashboardPages looks at each page in both languages, light and dark, on a desktop and a phone, with messages that try to break out.
-func TestDashboardPages(t *testing.T) {
+// TestDashboardPagesMatrix looks at each page in both languages, light and dark, on a desktop and a phone, with messages that try to break out.
+func TestDashboardPagesMatrix(t *testing.T) {
 	t.Parallel()
 	t.Run("each language and screen", func(t *testing.T) {
 		testmode.Divide(t, false)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestBystandersOfCelery(t *testing.T) {
+func TestBystandersOfCeleryMatrix(t *testing.T) {
 	const addTenant = "CREATE DATABASE tenant OWNER app;"
 
 	// The worker only builds reports from a replica, and one task writes by mistake.

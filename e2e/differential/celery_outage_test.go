@@ -11,7 +11,7 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-func TestOutagesOfCelery(t *testing.T) {
+func TestOutagesOfCeleryMatrix(t *testing.T) {
 	redisBackend := celeryOutage("Redis backend", "redis", "prefork", redisStore)
 	redisBackend.ciFault = "read-only"
 

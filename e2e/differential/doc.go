@@ -40,7 +40,7 @@
 //
 // Add it to the framework's table without the field want, and play it on Redis:
 //
-//	QSERVER_TEST_MATRIX=1 go test -v -tags e2e -count=1 ./e2e/differential -run TestRails/SIGTERM
+//	QSERVER_TEST_MATRIX=1 go test -v -tags e2e -count=1 ./e2e/differential -run TestRailsMatrix/SIGTERM
 //
 // The test fails and prints the outcome. Check that, and copy it into want. The same command without the variable then plays the
 // scenario on qserver.

@@ -11,7 +11,7 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-func TestLaravel(t *testing.T) {
+func TestLaravelMatrix(t *testing.T) {
 	compare(t, "laravel.md", slices.Concat(laravelJobScenarios, laravelWorkerScenarios, laravelNeighbourScenarios))
 }
 

@@ -115,7 +115,7 @@ func phpDemoteRedis(o *outage) {
 	o.redisCLI("REPLICAOF", "127.0.0.1", harness.PortOf(harness.FreeAddress(o.T)))
 }
 
-func TestBystandersOfLaravel(t *testing.T) {
+func TestBystandersOfLaravelMatrix(t *testing.T) {
 	f := phpLaravel
 	login := func(user string) string {
 		return `config(["database.connections.pgsql.username" => "` + user + `"]); DB::purge(); ` + f.query
@@ -145,7 +145,7 @@ func TestBystandersOfLaravel(t *testing.T) {
 		replica("write to a replica", `app("redis")->set("key", 1);`, true /* foolsCheck */))...)
 }
 
-func TestBystandersOfSymfony(t *testing.T) {
+func TestBystandersOfSymfonyMatrix(t *testing.T) {
 	f := phpSymfony
 	alarms := f.sharedAlarms()
 	alarms[0].inCI = true
@@ -164,7 +164,7 @@ func TestBystandersOfSymfony(t *testing.T) {
 
 // Three jobs in an earlier queue write to a replica. From the third pause on, one of them is always ready. A single process
 // must get past them, because a service manager gives up on a worker that keeps exiting.
-func TestPHPBadJobsInAnEarlierQueue(t *testing.T) {
+func TestPHPBadJobsInAnEarlierQueueMatrix(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*outage) *harness.Process{
 		"Laravel": func(o *outage) *harness.Process {
@@ -199,7 +199,7 @@ func TestPHPBadJobsInAnEarlierQueue(t *testing.T) {
 }
 
 // A deploy must be able to replace a worker that waits with an old password.
-func TestPHPPausedWorkerExits(t *testing.T) {
+func TestPHPPausedWorkerExitsMatrix(t *testing.T) {
 	t.Parallel()
 	laravel := func(cache string, options ...string) func(*outage) *exec.Cmd {
 		return func(o *outage) *exec.Cmd {

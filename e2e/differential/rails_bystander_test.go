@@ -15,7 +15,7 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-func TestBystandersOfRails(t *testing.T) {
+func TestBystandersOfRailsMatrix(t *testing.T) {
 	tenant := railsFalseAlarm("dropped tenant database", "DroppedTenantJob", 1, "")
 	tenant.inCI = true
 
@@ -68,8 +68,8 @@ func railsDeployPassword(o *outage) {
 	o.await("recovered", 1)
 }
 
-// TestRailsWithSentinel plays a failover in an application that names its master in REDIS_URL, and has no Sidekiq.
-func TestRailsWithSentinel(t *testing.T) {
+// TestRailsWithSentinelMatrix plays a failover in an application that names its master in REDIS_URL, and has no Sidekiq.
+func TestRailsWithSentinelMatrix(t *testing.T) {
 	testmode.Divide(t, true /* isRepetition */)
 	t.Parallel()
 	o := newOutage(t, qserver, redisStore)

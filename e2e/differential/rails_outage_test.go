@@ -17,8 +17,8 @@ const railsOutageTables = `CREATE TABLE orders (id serial PRIMARY KEY);
 		handler text, last_error text, run_at timestamp, locked_at timestamp, failed_at timestamp, locked_by text,
 		queue text);`
 
-// TestOutagesOfRails has Delayed Job and Sidekiq as its controls.
-func TestOutagesOfRails(t *testing.T) {
+// TestOutagesOfRailsMatrix has Delayed Job and Sidekiq as its controls.
+func TestOutagesOfRailsMatrix(t *testing.T) {
 	discarding := railsOnPostgres("discard_on", "DiscardingJob")
 	discarding.ciFault = "stopped"
 
@@ -34,9 +34,9 @@ func TestOutagesOfRails(t *testing.T) {
 	})
 }
 
-// TestRailsWithoutOutage checks failures that resemble an outage of PostgreSQL. They must neither stop the worker nor be
+// TestRailsWithoutOutageMatrix checks failures that resemble an outage of PostgreSQL. They must neither stop the worker nor be
 // repeated forever.
-func TestRailsWithoutOutage(t *testing.T) {
+func TestRailsWithoutOutageMatrix(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name, job, role  string

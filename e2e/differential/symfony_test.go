@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-func TestSymfony(t *testing.T) {
+func TestSymfonyMatrix(t *testing.T) {
 	compare(t, "symfony.md", slices.Concat(symfonyScenarios, symfonyNeighbourScenarios))
 }
 

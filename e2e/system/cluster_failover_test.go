@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// TestClusterFailovers kills and pauses the leader many times while 50 workers wait for messages, and measures how long a client is not served that
+// TestClusterFailoversSmoke kills and pauses the leader many times while 50 workers wait for messages, and measures how long a client is not served that
 // only knows a follower.
-func TestClusterFailovers(t *testing.T) {
+func TestClusterFailoversSmoke(t *testing.T) {
 	t.Parallel()
 	testClusterFailovers(t)
 }

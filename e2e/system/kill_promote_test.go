@@ -17,10 +17,10 @@ import (
 	"qserver/storage/queue"
 )
 
-// TestKillAndPromote kills a master under load at a random moment, its slave too now and then, promotes the slave, and lets the
+// TestKillAndPromoteSmoke kills a master under load at a random moment, its slave too now and then, promotes the slave, and lets the
 // old master rejoin. What the slave had acked is in the new master's log, which is the old one's up to the promotion, record
 // for record, so the order of each queue is the master's; the counts of both folders hold.
-func TestKillAndPromote(t *testing.T) {
+func TestKillAndPromoteSmoke(t *testing.T) {
 	t.Parallel()
 	testKillAndPromote(t)
 }

@@ -36,10 +36,10 @@ func killCount(rounds, short int) int {
 	return cmp.Or(*killRounds, requested, rounds)
 }
 
-// TestKill kills the real program by SIGKILL while 8 clients enqueue, reserve and ack, starts it again, and compares what it
+// TestKillSmoke kills the real program by SIGKILL while 8 clients enqueue, reserve and ack, starts it again, and compares what it
 // has with what the clients were told: each message that was STORED and not acked is there exactly once, and none that was
 // DELETED comes back.
-func TestKill(t *testing.T) {
+func TestKillSmoke(t *testing.T) {
 	t.Parallel()
 	rounds := killCount(30, 5)
 	k := newKiller(t)

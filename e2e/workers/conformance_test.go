@@ -109,7 +109,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
 }, partScenarios(), serverScenarios())
 
-func TestConformance(t *testing.T) {
+func TestConformanceMatrix(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {

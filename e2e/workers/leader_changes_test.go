@@ -12,9 +12,9 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestLeaderChanges runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
+// TestLeaderChangesMatrix runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
 // The scenario "leader: found and followed" covers the details; this adds real elections, TLS and a login.
-func TestLeaderChanges(t *testing.T) {
+func TestLeaderChangesMatrix(t *testing.T) {
 	t.Parallel()
 	t.Run("one change for each language", func(t *testing.T) {
 		testmode.Divide(t, false)

@@ -10,9 +10,9 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestLeaderFrozenUnderAllPackages repeats the scenario "leader: frozen" on the production set-up, with one SIGSTOP for
+// TestLeaderFrozenUnderAllPackagesMatrix repeats the scenario "leader: frozen" on the production set-up, with one SIGSTOP for
 // all languages. It logs how long after the election each program resumes.
-func TestLeaderFrozenUnderAllPackages(t *testing.T) {
+func TestLeaderFrozenUnderAllPackagesMatrix(t *testing.T) {
 	testmode.Divide(t, true)
 	prod := harness.StartProduction(t, "-drain", "0s")
 	applications := startClusterApplications(t, prod.Nodes, isLanguageClient)

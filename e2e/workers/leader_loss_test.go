@@ -12,8 +12,8 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestLeaderKilledAndFrozen repeats the scenarios of outages on the production set-up, with workers at full speed.
-func TestLeaderKilledAndFrozen(t *testing.T) {
+// TestLeaderKilledAndFrozenMatrix repeats the scenarios of outages on the production set-up, with workers at full speed.
+func TestLeaderKilledAndFrozenMatrix(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		if _, lacks := s.lacks[concurrency]; lacks || !runsTransport(s) {

@@ -36,8 +36,8 @@ var maintenanceChecks = map[string]func(c *trial, appURL string) (command func(u
 	"symfony": (*trial).maintenanceInSymfony,
 }
 
-// TestDocumentedPermissions runs each framework on the production set-up, as the user that its page creates and as app.
-func TestDocumentedPermissions(t *testing.T) {
+// TestDocumentedPermissionsMatrix runs each framework on the production set-up, as the user that its page creates and as app.
+func TestDocumentedPermissionsMatrix(t *testing.T) {
 	t.Parallel()
 	production := harness.StartProduction(t)
 	var turn sync.Mutex // frameworks share queue names, and AddUser must not overlap

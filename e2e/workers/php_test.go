@@ -94,7 +94,7 @@ func phpUnit(t *testing.T, args ...string) {
 	}
 }
 
-// TestPHPClient is the part of those tests that TestAcrossReleases repeats. Releases up to 19dd4a1a have it in testdata.
+// TestPHPClient is the part of those tests that TestAcrossReleasesMatrix repeats. Releases up to 19dd4a1a have it in testdata.
 func TestPHPClient(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"settling", "bulk"} {

@@ -100,8 +100,8 @@ qserver.Client(sys.argv[1]).enqueue("jobs", "")`
 	runUnittest(t, pythonCommand(t, harness.Stable, url, "-c", producer, urlFor(s.Addr+","+lenient.Addr, -time.Hour)))
 }
 
-// TestPython runs each module of the package's unit tests against the installed wheel.
-func TestPython(t *testing.T) {
+// TestPythonMatrix runs each module of the package's unit tests against the installed wheel.
+func TestPythonMatrix(t *testing.T) {
 	t.Parallel()
 	modules, _ := filepath.Glob("../../clients/python/tests/test_*.py")
 	if len(modules) == 0 {
@@ -179,7 +179,7 @@ func requireListedClasses(t *testing.T, module, name string) {
 	}
 }
 
-// releasedPythonClient serves TestAcrossReleases. Up to 19dd4a1a, the unit tests are in testdata, and start no server.
+// releasedPythonClient serves TestAcrossReleasesMatrix. Up to 19dd4a1a, the unit tests are in testdata, and start no server.
 func releasedPythonClient(t *testing.T) {
 	urls, err := filepath.Abs("../../clients/testdata/urls.json")
 	if err != nil {

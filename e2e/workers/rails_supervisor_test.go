@@ -12,8 +12,8 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestRailsSupervisor forks an application that has used its database and the adapter, and stops it in a transaction.
-func TestRailsSupervisor(t *testing.T) {
+// TestRailsSupervisorMatrix forks an application that has used its database and the adapter, and stops it in a transaction.
+func TestRailsSupervisorMatrix(t *testing.T) {
 	t.Parallel()
 	for _, env := range railsEnvironments {
 		t.Run(string(env), func(t *testing.T) {

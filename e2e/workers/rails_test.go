@@ -16,8 +16,8 @@ import (
 
 const rubyPackage = "../../clients/ruby"
 
-// TestRails runs workers and web servers in the generated application.
-func TestRails(t *testing.T) {
+// TestRailsMatrix runs workers and web servers in the generated application.
+func TestRailsMatrix(t *testing.T) {
 	t.Parallel()
 	for _, env := range railsEnvironments {
 		t.Run(string(env), func(t *testing.T) {
@@ -33,8 +33,8 @@ func TestRails(t *testing.T) {
 
 var bootsRails = regexp.MustCompile(`small_application|files_case`)
 
-// TestRubyPackage runs the gem's own tests. Those that boot Rails run with each version of it.
-func TestRubyPackage(t *testing.T) {
+// TestRubyPackageMatrix runs the gem's own tests. Those that boot Rails run with each version of it.
+func TestRubyPackageMatrix(t *testing.T) {
 	t.Parallel()
 	files, _ := filepath.Glob(rubyPackage + "/test/*_test.rb")
 	if len(files) == 0 {

@@ -82,7 +82,7 @@ func forEachFramework(t *testing.T, test func(t *testing.T, s subject, framework
 	}
 }
 
-func TestRefusedRetry(t *testing.T) {
+func TestRefusedRetryMatrix(t *testing.T) {
 	t.Parallel()
 	forEachFramework(t, func(t *testing.T, s subject, framework string) {
 		body := retriedJobBody(t, s)

@@ -22,26 +22,26 @@ const firstWithPackages = "d15a7e8"
 // acrossReleases selects the tests that run with packages and a server of different versions. Together they send every command
 // that the first packages have. They must use no feature that firstWithPackages lacks.
 var acrossReleases = []string{
-	"TestConformance/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
-	"TestConformance/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
+	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
+	"TestConformanceMatrix/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
 	"TestNodePackage/^api$",
 	"TestPHPClient/^(settling|bulk)$",
-	"TestPython/^stable$/^client$",
+	"TestPythonMatrix/^stable$/^client$",
 	"TestRubyClient",
 }
 
 // sinceGroups selects further tests for the releases after firstWithPackages, which have groups and job keys. Scenarios that
 // need the current server, such as "no key options", belong in neither list.
 var sinceGroups = []string{
-	"TestConformance/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
+	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
 }
 
 // fallbacks selects further tests for the current packages, which must do without a feature that older servers lack.
 var fallbacks = []string{
-	"TestConformance/^node-function$/^concurrency$", // shared connections
+	"TestConformanceMatrix/^node-function$/^concurrency$", // shared connections
 }
 
-func TestAcrossReleases(t *testing.T) {
+func TestAcrossReleasesMatrix(t *testing.T) {
 	t.Parallel()
 	for _, release := range harness.Releases[slices.Index(harness.Releases, firstWithPackages):] {
 		selection := acrossReleases

@@ -14,9 +14,9 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// TestBystandersOfSuspects plays the table against the binary, with release 1.6 as the control. CI plays it with a fake
+// TestBystandersOfSuspectsMatrix plays the table against the binary, with release 1.6 as the control. CI plays it with a fake
 // clock, in protocol/memcache.
-func TestBystandersOfSuspects(t *testing.T) {
+func TestBystandersOfSuspectsMatrix(t *testing.T) {
 	const control = "64f2fe7a"
 
 	t.Parallel()

@@ -43,8 +43,8 @@ func TestNodeVersions(t *testing.T) {
 // basicRubyTests are the files of the gem's tests that CI runs with every version of Ruby.
 var basicRubyTests = []string{"client", "url", "worker"}
 
-// TestNewestRuby runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
-func TestNewestRuby(t *testing.T) {
+// TestNewestRubyMatrix runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
+func TestNewestRubyMatrix(t *testing.T) {
 	t.Parallel()
 	ruby := needRuntime(t, "ruby-4", "ruby")
 	harness.Stable.Argv(t, "ruby") // skips the test if the environment is missing

@@ -166,8 +166,8 @@ func (g *group) follower() *member {
 	}
 }
 
-// TestFaults has clients at work while something happens to their cluster, and checks that what they were told is true.
-func TestFaults(t *testing.T) {
+// TestFaultsMatrix has clients at work while something happens to their cluster, and checks that what they were told is true.
+func TestFaultsMatrix(t *testing.T) {
 	for i, f := range faults {
 		mode, name := storage.SyncEnqueue, "enqueue"
 		if (uint64(i)+*seed)%2 == 0 {

@@ -77,7 +77,7 @@ func (g *group) wantService(want bool, members ...*member) {
 	g.store("job")
 }
 
-func TestSlowOrSilentNode(t *testing.T) {
+func TestSlowOrSilentNodeMatrix(t *testing.T) {
 	firewall := func(f filter, in, out bool) func(*member) {
 		return func(m *member) { m.g.wires.filter(f, m.links(in, out)...) }
 	}
