@@ -123,7 +123,7 @@ func (c idiom) prepareQueues(conn *harness.Conn) {
 }
 
 var (
-	httpAddress = regexp.MustCompile(`\b(127\.0\.0\.1|q\d):(1978|10001)\b`)
+	httpAddress = regexp.MustCompile(`\b(127\.0\.0\.1|q\d):(1978|10001|10002)\b`)
 	// productionOnly matches what a local server without TLS or users does not need.
 	productionOnly = regexp.MustCompile(`ExecStart=/usr/bin/|kubectl exec \S+ -- | -server \S+| --cacert \S+|/var/lib/qserver/|qserver-setup/`)
 	// leavesTest matches what could reach another server, or the machine's own files.

@@ -32,14 +32,15 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// TestReadme runs the README's examples. Those after the command lines of the master and the slave run when the master has stopped.
+// TestReadme runs the README's examples. All use one server, except those from the master's start to its defrag.
 func TestReadme(t *testing.T) {
 	t.Parallel()
-	needPHP(t) // the counts include the PHP example's failed job
+	needPHP(t)
 	dir, blocks := t.TempDir(), harness.CodeBlocks(t, "../../README.md")
-	pair := blockIndex(t, blocks, "-mhost")
+	pair, defrag := blockIndex(t, blocks, "-mhost"), blockIndex(t, blocks, "qserver defrag")
 	languages := []string{"console", "php"} // the Ruby block is a Rails setting, not a program
-	runBlocks(t, harness.StartProgram(t, harness.Binary(t), "-sync", "never"), dir, blocks[:pair], languages)
+	single := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+	runBlocks(t, single, dir, slices.Concat(blocks[:pair], blocks[defrag+1:]), languages)
 
 	var ports []string
 	for _, port := range []string{"11311", "11312", "10001", "10002"} {
@@ -56,10 +57,13 @@ func TestReadme(t *testing.T) {
 	}
 	first, second, _ := strings.Cut(rewrite(t, blocks[pair].Text, ports...), "\n")
 	master, slave := start(first), start(second)
-	enqueueAll(t, master, "mail", 0, "hello")
+
+	onSlave, promote := blockIndex(t, blocks, "10002/api"), blockIndex(t, blocks, "qserver promote")
+	runBlocks(t, master, dir, blocks[pair+1:onSlave], languages, ports...)
 	waitCounts(t, slave, "mail", counts{ready: 1})
+	runBlocks(t, slave, dir, blocks[onSlave:promote], languages, ports...)
 	master.Stop()
-	runBlocks(t, slave, dir, blocks[pair+1:], languages, ports...)
+	runBlocks(t, slave, dir, blocks[promote:defrag+1], languages, ports...)
 
 	// The old master now follows the new one, with the flags that the README gives in its text.
 	const flags = "-mhost 127.0.0.1 -mport 10002"
