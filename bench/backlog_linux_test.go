@@ -6,12 +6,12 @@ import (
 	"bytes"
 	"strings"
 	"testing"
+
+	"qserver/internal/testsupport/testmode"
 )
 
 func TestDead(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it starts a real server: run it without -short")
-	}
+	testmode.SkipIfShort(t, "it starts a real server")
 	var out, progress bytes.Buffer
 	if err := run(t.Context(), []string{"dead", "-n", "451", "-connections", "3", "-idle-check", "0", "-dir", t.TempDir()}, &out, &progress); err != nil {
 		t.Fatal(err)

@@ -76,9 +76,7 @@ func TestAnswers(t *testing.T) {
 
 // TestCluster measures real clusters for a moment.
 func TestCluster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds the server and starts clusters: run it without -short")
-	}
+	testmode.SkipIfShort(t, "it builds the server and starts clusters")
 	t.Setenv(actAsServer, "")
 	for _, tt := range []struct {
 		args []string

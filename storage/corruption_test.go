@@ -224,7 +224,7 @@ type damaged struct {
 
 func (d *damaged) fatal(format string, args ...any) {
 	d.t.Helper()
-	d.t.Fatalf("%s, %s, bytes %d to %d: %s\nseed %d; again: go test ./storage -run '%s' -damage.seed=%d", filepath.Base(d.x.file), d.x.what,
+	d.t.Fatalf("%s, %s, bytes %d to %d: %s\nseed %d; again: QSERVER_TEST_LEVEL=all go test ./storage -run '%s' -damage.seed=%d", filepath.Base(d.x.file), d.x.what,
 		d.x.from, d.x.to, fmt.Sprintf(format, args...), d.seed, d.t.Name(), d.seed)
 }
 

@@ -86,8 +86,8 @@ func testFullLog(t testing.TB) {
 func TestFullDisk(t *testing.T) {
 	for _, size := range []int{200, 5000, 100 << 10} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			if testing.Short() && size < 100<<10 || testmode.Reduced() && size < 5000 {
-				t.Skip("small messages take seconds to fill a disk: run without -short and -race")
+			if testmode.Reduced() && size < 5000 {
+				t.Skip("left out: small messages take seconds to fill a disk: run without -race")
 			}
 			disk, _ := testdisk.Small(t, 24<<20)
 			dir := filepath.Join(disk, "data")

@@ -3,6 +3,7 @@ package storage_test
 import (
 	"testing"
 
+	"qserver/internal/testsupport/testmode"
 	"qserver/internal/testsupport/testshape"
 )
 
@@ -33,9 +34,7 @@ func TestJobShapes(t *testing.T) {
 }
 
 func TestJobShapesOfSlowTests(t *testing.T) {
-	if testing.Short() {
-		t.Skip("run without -short")
-	}
+	testmode.SkipIfShort(t, "it is slow")
 	testshape.Run(t, []testshape.Shape{testshape.Grouped, testshape.Many},
 		TestReadsBehindExpiredMessages, TestDueBacklogStaysOnDisk,
 		TestLeasesSurvive, TestKilledWhileHeld, TestRestartKeepsOrderAndReserved, TestPromotedBeforeItsCheckpoint,

@@ -40,7 +40,7 @@ func TestSelectionOfWaitingSparesJobThatWasRunning(t *testing.T) {
 
 func TestSelectionTooLargeToStoreSparesUncountedAfterFailover(t *testing.T) {
 	if testmode.Reduced() {
-		t.Skip("needs 50,001 messages: run without -short and -race")
+		t.Skip("left out: it needs 50,001 messages: set QSERVER_TEST_LEVEL=all, and run without -race")
 	}
 	withKeys(t, func(k *keyTest) {
 		const n = 50_001

@@ -20,7 +20,7 @@ import (
 
 var (
 	_          = testmode.SeedFlag("stress.seed")
-	stressTime = flag.Duration("stress.time", 0, "how long the stress test works; 0: 3 s, or 300 ms with -short")
+	stressTime = flag.Duration("stress.time", 0, "how long the stress test works; 0: 3 s, or 300 ms in a short run")
 )
 
 // stress is a store that many goroutines use in every way at once, and what must hold of its messages. Queue "a" and
@@ -71,7 +71,7 @@ func TestStress(t *testing.T) {
 	length := *stressTime
 	if length == 0 {
 		length = 3 * time.Second
-		if testing.Short() {
+		if testmode.Short() {
 			length = 300 * time.Millisecond
 		}
 	}

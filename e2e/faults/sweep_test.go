@@ -90,7 +90,7 @@ func TestFound(t *testing.T) {
 // TestSweep runs the trials that -sweep selects. It prints its progress, which go test shows with -v.
 func TestSweep(t *testing.T) {
 	if *selection == "" {
-		t.Skip("not applicable: scripts/test sweep runs the whole sweep")
+		t.Skip("left out: scripts/test sweep runs the whole sweep")
 	}
 	failcall.Need(t)
 

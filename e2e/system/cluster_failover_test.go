@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestClusterFailoversSmoke kills and pauses the leader many times while 50 workers wait for messages, and measures how long a client is not served that
@@ -30,7 +32,7 @@ func testClusterFailovers(t testing.TB) {
 			rounds := tt.rounds
 			if *killRounds > 0 {
 				rounds = *killRounds
-			} else if testing.Short() {
+			} else if testmode.Short() {
 				rounds = 1
 			}
 			c := startMembers(t)

@@ -48,7 +48,7 @@ type member struct {
 	conns  sync.Map    // clients' connections to it
 }
 
-// size selects a short round, or the full one if QSERVER_TEST_CLUSTER is set, as by scripts/test cluster.
+// size selects a short round, or the full one if QSERVER_TEST_CLUSTER is set.
 func size(short, full int) int {
 	if os.Getenv("QSERVER_TEST_CLUSTER") == "" {
 		return short

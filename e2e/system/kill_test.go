@@ -29,7 +29,7 @@ var (
 
 // killCount returns the number of rounds: the requested one, or else the test's default.
 func killCount(rounds, short int) int {
-	if testing.Short() {
+	if testmode.Short() {
 		rounds = short
 	}
 	requested, _ := strconv.Atoi(os.Getenv("QSERVER_KILL_ROUNDS"))
@@ -59,7 +59,7 @@ func TestKillAtCall(t *testing.T) {
 	k := newKiller(t)
 	calls := strings.Fields("fdatasync pwrite64 rename renameat ftruncate fallocate unlinkat")
 	rounds := 2 * len(calls)
-	if testing.Short() {
+	if testmode.Short() {
 		rounds = 2
 	}
 	hits := 0
@@ -71,7 +71,7 @@ func TestKillAtCall(t *testing.T) {
 			hits++
 		}
 	}
-	if hits == 0 && !testing.Short() {
+	if hits == 0 && !testmode.Short() {
 		t.Error("strace killed the server at none of the calls")
 	}
 	k.t.Logf("%d rounds, %d of them ended by the call: %s", rounds, hits, k.l.summary())

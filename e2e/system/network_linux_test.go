@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // farPair is a master and a slave, real programs, in two networks with a cable between them, and clients of the master on its
@@ -359,9 +360,7 @@ func TestNetwork(t *testing.T) {
 // long is for what waits until a silent connection is given up, after ten seconds.
 func long(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("it waits for ten seconds: run it without -short")
-	}
+	testmode.SkipIfShort(t, "it waits for ten seconds")
 	t.Parallel()
 }
 

@@ -20,7 +20,7 @@ import (
 // Many clients do whatever clients do, at random moments: every command gets its right answer in time, and nothing is left over at the end.
 func TestRandomClients(t *testing.T) {
 	length := 4 * time.Second
-	if testing.Short() {
+	if testmode.Short() {
 		length = time.Second
 	}
 	seed := testmode.Seed(t)

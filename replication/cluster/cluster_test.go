@@ -173,7 +173,7 @@ func TestFaultsMatrix(t *testing.T) {
 		if (uint64(i)+*seed)%2 == 0 {
 			mode, name = storage.SyncAlways, "always"
 		}
-		if testing.Short() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
+		if testmode.Short() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
 			continue
 		}
 		t.Run(f.name+"/"+name, func(t *testing.T) {

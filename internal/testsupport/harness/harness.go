@@ -124,13 +124,10 @@ func runOnce(cache *sync.Map, key any, run func() error) error {
 var probes sync.Map
 
 // Need returns the first of programs for which the command "program flag check" succeeds, as in python3 -c 'import
-// celery'. It skips the test if there is none, or with -short. what names the dependency in messages.
+// celery'. It skips the integration test if there is none. what names the dependency in messages.
 func Need(t testing.TB, what, flag, check string, programs ...string) string {
 	t.Helper()
 	testmode.Integration(t, what)
-	if testing.Short() {
-		t.Skipf("it runs %s: run it without -short", what)
-	}
 
 	for _, program := range programs {
 		probe := exec.Command(program, flag, check)

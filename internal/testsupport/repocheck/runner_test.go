@@ -2,32 +2,26 @@ package repocheck
 
 import (
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
 
-// stubGo records each run of tests, leaves a file behind, and reports $EVENTS as the result of the run under the race detector,
-// or with -short. Like go test, it exits with 1 after a failure. $STATUS is its exit status otherwise. staticcheck reports $FINDING.
+// stubGo records each run of tests, leaves a file behind, reports $EVENTS, and exits with $STATUS. staticcheck reports $FINDING.
 const stubGo = `#!/bin/sh
-case "$1 $2 $3" in
-'env GOCACHE '*) echo "$PWD/cache" ;;
-'list ./... ') printf 'qserver/%s\n' admin storage/queue ;;
-'run honnef.co/go/tools/cmd/staticcheck '*) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
-'run gotest.tools/gotestsum --format')
-	echo "${QSERVER_TEST_MATRIX:+matrix }go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ run .* -timeout [0-9]*m//' >>calls
+case "$1 $2" in
+'env CGO_ENABLED') echo "${CGO_ENABLED:-1}" ;;
+'list -tags') printf 'qserver/e2e/%s\n' clients system workers ;;
+*/staticcheck) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
+*/gotestsum)
+	echo "$TMPDIR ${QSERVER_TEST_MATRIX:+matrix }$QSERVER_TEST_LEVEL $*" | sed 's/ run .* -timeout 35m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
-	case "$*" in *-race* | *-short*' ./...')
-		printf %s "$EVENTS" >"$2"
-		echo 'output of go test' >&2
-		case $EVENTS in *'"Action":"fail"'*) exit 1 ;; *) exit "${STATUS:-0}" ;; esac
-	esac ;;
+	printf %s "$EVENTS" >"$2"
+	exit "${STATUS:-0}"
 esac`
 
 // stubInstaller lacks $ABSENT, and cannot install it.
@@ -42,10 +36,10 @@ func runStubbed(t *testing.T, command string, env ...string) (output, calls stri
 	dir, tmp := t.TempDir(), t.TempDir()
 	files := map[string]string{
 		"bin/go": stubGo, "bin/gofmt": "#!/bin/sh\n", "scripts/lint/run": "#!/bin/sh\n", "scripts/install-test-tools": stubInstaller, "calls": "",
-		"scripts/integration-tests":   "# comment\nstorage TestA TestB\n\ne2e/workers *\n",
-		"scripts/matrix-tests":        "# comment\nsimulations storage TestModel\nreleases e2e/compat TestOld TestOlder\n",
-		"scripts/sequential-packages": "# comment\nstorage/queue\n",
-		"e2e/workers/a_test.go":       "func TestMain(\nfunc TestW(\n",
+		"replication/a_test.go": "func TestStream(\ntestdisk.Small(\n",
+		"storage/a_test.go":     "func TestModelMatrix(\nfunc TestPut(\n",
+		"storage/b_test.go":     "func TestStress(\n\tgo work()\nfunc FuzzLog(\n",
+		"e2e/system/a_test.go":  "func TestKillSmoke(\nfunc TestOldMatrix(\nfunc TestOther(\n",
 	}
 	for _, name := range []string{".ci/run", "scripts/test", "scripts/test-env", "scripts/test-summary.awk"} {
 		files[name] = read(t, name)
@@ -72,6 +66,9 @@ func runStubbed(t *testing.T, command string, env ...string) (output, calls stri
 	for _, entry := range left {
 		if !strings.HasSuffix(string(out), "exit 1\n") || !strings.Contains(string(out), "Full output: "+filepath.Join(tmp, entry.Name())) {
 			t.Errorf("%s left %s behind", command, entry.Name())
+		}
+		if kept, err := os.ReadFile(filepath.Join(tmp, entry.Name(), "output.txt")); !strings.Contains(string(kept), "\nFAIL  ") {
+			t.Errorf("%s kept the output %q, %v; want its failure", command, kept, err)
 		}
 	}
 	recorded, err := os.ReadFile(filepath.Join(dir, "calls"))
@@ -100,181 +97,78 @@ func wantParts(t *testing.T, text string, parts ...string) {
 	}
 }
 
-func TestRunnerDefaultsToReducedTests(t *testing.T) {
-	out, calls := runStubbed(t, "scripts/test", "CI=true", "ABSENT=php", events("skip", "a_test.go:1: it is slow: run without -short"))
-	wantParts(t, calls, "go-only=1 -skip ^(TestA|TestB)$ -short", "|TestKill|", "-tags e2e -short")
-	wantParts(t, out, "(scripts/test all)", " 0 failed, 1 skipped\nexit 0")
-	if strings.Count(calls, "\n") != 2 || strings.Contains(calls, "-race") {
-		t.Errorf("want two runs without the race detector, got:\n%s", calls)
-	}
-	for _, command := range []string{"scripts/test", "scripts/test all"} {
-		out, _ = runStubbed(t, command, "CI=true", events("skip", "a_test.go:1: no git history"))
-		wantParts(t, out, " 1 failed, 0 skipped\nexit 1")
-	}
-}
+func TestRunnerSelectsTests(t *testing.T) {
+	const race = `all -run \^\(FuzzLog\|TestStream\|TestStress\)\$ -race .* ./replication ./storage`
+	const short, smoke = `short -p \d+ [^-]* \./\.\.\.`, `all -run \^\(TestKillSmoke\)\$ .* -short .* ./e2e/system`
+	matrix := []string{`integration -tags portable .*`, `matrix integration -run \^\(TestModelMatrix\)\$ .* ./storage`,
+		`matrix integration -run \^\(TestOldMatrix\)\$ .* ./e2e/system`}
 
-func TestRunnerArguments(t *testing.T) {
-	for _, tt := range []struct{ args, output, calls string }{
-		{"-short", "ok    staticcheck", " -short "},
-		{"-short e2e", "SKIP  e2e: run without -short", ""},
-		{"tests", "exit 0", " -race "},
-		{"all e2e", "exit 0", " ./e2e/..."},
-		{"smoke", "exit 0", " ./e2e/system"},
-		{"portable", "exit 0", "-run ^(TestA|TestB)$ -tags portable"},
-		{"matrix simulations", "exit 0", "matrix go-only= -run ^(TestModel)$ "},
-		{"matrix releases", "exit 0", "matrix go-only= -run ^(TestOld|TestOlder)$ -tags e2e"},
-		{"matrix vet", "vet is not a part of the matrix", ""},
-		{"all matrix", "exit 64", ""},
-		{"-help", "exit 0", ""},
-		{"all integration", "exit 64", ""},
-		{"-short integration", "exit 64", ""},
-		{"everything", "exit 64", ""},
+	for command, runs := range map[string][]string{
+		"scripts/test":     {short, smoke},
+		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .*/e2e/clients`},
+		"scripts/test release": append([]string{`integration .* ./e2e/install`, `integration -race .* \./\.\.\.`,
+			`all .* \./e2e/\.\.\.`}, matrix...),
+		"scripts/test matrix redis outages": matrix,
+		"QSERVER_TEST_MATRIX=1 .ci/run": {short, smoke, race, `integration -shuffle.* \./\.\.\.`, `integration -tags portable .*`,
+			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
+			`integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
 	} {
-		out, calls := runStubbed(t, "scripts/test "+tt.args)
-		wantParts(t, out, tt.output)
-		wantParts(t, calls, tt.calls)
-	}
-}
-
-// go test passes if its pattern matches nothing, so a renamed test would silently leave the smoke layer.
-func TestSmokeTestsExist(t *testing.T) {
-	_, list, _ := strings.Cut(read(t, "scripts/test"), "smoke_tests='")
-	list, _, _ = strings.Cut(list, "'")
-	tests := testsByPackage(t)
-	for line := range strings.SplitSeq(list, "\n") {
-		if pkg, name, _ := strings.Cut(strings.TrimPrefix(line, "./"), " "); !slices.Contains(tests[pkg], name) {
-			t.Errorf("%q is not a test: update smoke_tests in scripts/test", line)
+		out, calls := runStubbed(t, command)
+		wantParts(t, out, " 0 failed, 0 skipped\nexit 0")
+		want := `^\S+ ` + strings.Join(runs, "\n\\S+ ") + "\n$"
+		if !regexp.MustCompile(want).MatchString(strings.ReplaceAll("\n"+calls, "\ninstall\n", "\n")[1:]) {
+			t.Errorf("%s ran:\n%s\nwant:\n%s", command, calls, want)
 		}
 	}
 }
 
-// The test disks are exempt, because the portable layer needs them.
-func TestPortableTagSelectsEveryOtherFile(t *testing.T) {
-	err := fs.WalkDir(repo, ".", func(name string, _ fs.DirEntry, err error) error {
-		exempt := strings.Contains(name, "/testdisk/") || strings.Contains(name, "/loopfs/")
-		if strings.HasSuffix(name, "_other.go") && !exempt && !strings.HasPrefix(read(t, name), "//go:build !linux || portable\n") {
-			t.Errorf("no test executes %s: give it the constraint !linux || portable", name)
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
+func TestRunnerKeepsTheTestCacheValid(t *testing.T) {
+	_, calls := runStubbed(t, "scripts/test short; scripts/test short")
+	if first, second, _ := strings.Cut(calls, "\n"); first+"\n" != second {
+		t.Errorf("the runs differ in TMPDIR or their flags:\n%s", calls)
 	}
 }
 
-func TestRunnerSplitsTheTests(t *testing.T) {
-	out, calls := runStubbed(t, "scripts/test all", "CI=true", "ABSENT=php", events("pass", "testmode: reduced TestModel"))
-	wantParts(t, calls, "go-only=1 -skip ^(TestA|TestB)$ -race", "-run ^(TestModel)$ -shuffle=on -p 3 ./storage\n", "go-only=1 -skip ^(TestW)$ -tags e2e")
-	wantParts(t, out, "3 tests that need other programs or root: run scripts/test integration\n", " 0 failed, 0 skipped\nexit 0")
-	if !regexp.MustCompile(`(?m)-race .* \./admin$`).MatchString(calls) || !strings.Contains(calls, "$ -shuffle=on ./storage/queue\n") {
-		t.Errorf("want the race detector for every package except the sequential one, got:\n%s", calls)
+func TestRunnerVerdicts(t *testing.T) {
+	const skips, fails = "0 failed, 1 skipped\nexit 0", "1 failed, 0 skipped\nexit 1"
+	skip := func(reason string) string {
+		return events("skip", "  a.go:1: seed 1", "  a.go:2: "+reason, "--- SKIP: TestA")
 	}
-	if strings.Contains(calls, "install") {
-		t.Error("scripts/test all installs tools")
-	}
-	_, calls = runStubbed(t, "scripts/test integration", events("pass", "testmode: reduced Test.*"))
-	wantParts(t, calls, "go-only= -run ^(TestA|TestB)$ -race", "-run ^(TestA|TestB)$ ./storage\n", "go-only= -run ^(TestW)$ -tags e2e", " ./e2e/workers\n")
-}
 
-func TestRunnerReportsBackgroundLayers(t *testing.T) {
-	out, _ := runStubbed(t, "scripts/test all", "FINDING=a.go:1: unused")
-	wantParts(t, out, "a.go:1: unused\nFAIL  staticcheck\n", "ok    vet for ", " 1 failed, 0 skipped\nexit 1")
-	if !regexp.MustCompile(`(?m)^time  staticcheck +\d+ s, CPU +\d+ s, in the background$`).MatchString(out) {
-		t.Errorf("the time of staticcheck is missing:\n%s", out)
+	for _, tt := range []struct{ command, env, line, end string }{
+		{"scripts/test tests", skip(`"php" is missing`), `SKIP  qserver/storage: "php" is missing`, skips},
+		{"CI=true scripts/test tests", skip("root is needed"), "FAIL  skipped: qserver/storage: root is needed", fails},
+		{"scripts/test release files", skip("the stable environment is not installed"), "FAIL  skipped: ", fails},
+		{"CI=true scripts/test tests", skip("the newest environment is not installed: run it"), "SKIP  ", skips},
+		{"CI=true scripts/test tests", skip("symfony lacks bulk enqueue: it sends one at a time"), "", skips},
+		{"CI=true scripts/test tests", skip("left out: it is slow"), "", skips},
+		{"CI=true scripts/test tests", events("skip"), "FAIL  skipped: ", fails},
+		{"CI=true scripts/test race", "CGO_ENABLED=0", "needs a C compiler", fails},
+		{"CI=true scripts/test lint", "ABSENT=php environment:newest", "FAIL  skipped: php", "1 failed, 1 skipped\nexit 1"},
+		{"scripts/test tests", events("pass", "RETRY: TestA: an election"), "RETRY qserver/storage TestA: an election\n", "exit 0"},
+		{"scripts/test tests", events("fail"), "FAIL  qserver/storage TestA\n", fails},
+		{"scripts/test tests", "STATUS=2", "FAIL  go test in the step tests", fails},
+		{"scripts/test static", "FINDING=a.go:1: unused", "a.go:1: unused\nFAIL  staticcheck\n", fails},
+		{"scripts/test sweep", skip("not applicable: no seccomp"), "FAIL  the sweep did not run", "exit 1"},
+		{"rm e2e/system/*; scripts/test smoke", "", "FAIL  the step smoke selects no test", fails},
+		{"echo 'kill -9 $PPID' >>scripts/lint/run; scripts/test lint", "", "FAIL  the step lint ended without a result", fails},
+		{".ci/run", events("fail"), "time  e2e: ", " 8 failed, 0 skipped\nexit 1"},
+		{"echo 'exit 2' >scripts/test; .ci/run", "", "FAIL  integration: the command ended", "3 failed, 0 skipped\nexit 1"},
+		{"scripts/test all integration", "", "integration is not a step", "exit 64"},
+		{"scripts/test -short", "", "ok    staticcheck", "exit 0"},
+		{"scripts/test 2>&1 | true", "", "", "exit 0"}, // runStubbed checks that it cleans up
+	} {
+		out, _ := runStubbed(t, tt.command, tt.env)
+		wantParts(t, out, tt.line, tt.end)
 	}
-}
-
-func TestRunnerFailsIfALayerIsKilled(t *testing.T) {
-	out, _ := runStubbed(t, `echo 'kill -9 $PPID' >>scripts/lint/run; scripts/test integration`)
-	wantParts(t, out, "FAIL  lint: the layer ended without a result", " 1 failed, 0 skipped\nexit 1")
 }
 
 func TestRunnerInstallsOnlyWithConsent(t *testing.T) {
-	for _, tt := range []struct {
-		ci, absent, want string
-		installs         bool
-	}{
-		{"", "php", "0 failed, 1 skipped\nexit 0", false},
-		{"true", "php environment:newest", "1 failed, 1 skipped\nexit 1", true},
-		{"true", "environment:stable", "1 failed, 0 skipped\nexit 1", true},
-		{"true", "environment:newest environment:experimental", "0 failed, 2 skipped\nexit 0", true},
+	for command, want := range map[string]bool{
+		"yes | scripts/test lint": false, "CI=true scripts/test all": false, "CI=true scripts/test lint": true,
 	} {
-		out, calls := runStubbed(t, "yes | scripts/test integration clients", "CI="+tt.ci, "ABSENT="+tt.absent)
-		wantParts(t, out, "not installed: "+tt.absent, "Did not run:\n", tt.want)
-		if strings.Contains(calls, "install") != tt.installs {
-			t.Errorf("CI=%s: the calls are %q", tt.ci, calls)
+		if _, calls := runStubbed(t, command, "ABSENT=php"); strings.HasPrefix(calls, "install") != want {
+			t.Errorf("%s: the calls are %q; want an installation: %v", command, calls, want)
 		}
 	}
-}
-
-func TestRunnerReportsSkipsAndRetries(t *testing.T) {
-	const passes, fails = "0 failed, 1 skipped\nexit 0", "1 failed, 0 skipped\nexit 1"
-	for _, tt := range []struct{ ci, reason, line, end string }{
-		{"", `"php" is not installed`, `storage: "php" is not installed`, passes},
-		{"true", "root is needed to mount", "FAIL  storage: root is needed to mount", fails},
-		{"true", "the stable environment is not installed", "FAIL  storage: the stable", fails},
-		{"true", "the newest environment is not installed: run it", "      storage: the newest", passes},
-		{"true", "symfony-stable lacks bulk enqueue: it sends one message at a time", "Skipped by design: 1", passes},
-		{"true", "it is slow: run without -short and -race", "Skipped by design: 1", passes},
-	} {
-		skip := events("skip", "RETRY: TestA: an election", "    a_test.go:1: seed 1", "    a_test.go:2: "+tt.reason, "--- SKIP: TestA (0.00s)")
-		out, _ := runStubbed(t, "scripts/test integration tests", "CI="+tt.ci, skip)
-		wantParts(t, out, "RETRY storage TestA: an election\n", tt.line, tt.end)
-	}
-}
-
-func TestRunnerLeavesOnlyListedRepetitionsToTheMatrix(t *testing.T) {
-	skip := events("skip", "    a_test.go:1: a repetition: set QSERVER_TEST_MATRIX=1 to run it")
-	out, _ := runStubbed(t, "scripts/test short", "CI=true", skip)
-	wantParts(t, out, "FAIL  storage TestA has repetitions: add it to scripts/matrix-tests", " 1 failed, 1 skipped\nexit 1")
-	out, _ = runStubbed(t, "echo simulations storage TestA >>scripts/matrix-tests; scripts/test short", "CI=true", skip)
-	wantParts(t, out, "1 repetitions: run scripts/test matrix", " 0 failed, 1 skipped\nexit 0")
-}
-
-func TestRunnerInCIRunsAndCountsAllCommands(t *testing.T) {
-	out, _ := runStubbed(t, ".ci/run", events("fail"))
-	wantParts(t, out, "\n4 passed, 1 failed", "10 passed, 1 failed", "12 passed, 1 failed", "\n26 passed, 3 failed, 0 skipped\nexit 1")
-	if !regexp.MustCompile(`--- all commands\n(FAIL  storage TestA .*\nFull output: .*\n){3}.*\nexit 1\n$`).MatchString(out) {
-		t.Errorf("the run does not end with its failures:\n%s", out)
-	}
-	for _, layer := range []string{"default +short", "all +tests", "integration +e2e"} {
-		if !regexp.MustCompile(`(?m)^` + layer + ` +\d+ s, CPU +\d+ s$`).MatchString(out) {
-			t.Errorf("the time of %s is missing:\n%s", layer, out)
-		}
-	}
-	out, _ = runStubbed(t, "echo 'exit 2' >scripts/test; .ci/run")
-	wantParts(t, out, "FAIL  integration: the command ended without a result\n0 passed, 3 failed, 0 skipped\nexit 1")
-}
-
-// Each file in testdata/failures is the output of go test -json, shortened, for a module whose tests fail in that way.
-func TestRunnerNamesEachFailureOnce(t *testing.T) {
-	for name, failures := range map[string][]string{
-		"subtests":  {"subtests TestA/x/y", "subtests TestA/z", "subtests TestAB"},
-		"panic":     {"panic TestA/x"},
-		"goroutine": {"goroutine TestA/x: panic: oops"},
-		"timeout":   {"timeout TestA", "timeout TestB: panic: test timed out after 2s"},
-		"exit":      {"exit: the test program failed"},
-		"build":     {"build: build failed"},
-		"nothing":   {"go test: exit status 2"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			recorded := read(t, "internal/testsupport/repocheck/testdata/failures/"+name+".jsonl")
-			out, _ := runStubbed(t, "scripts/test short", "EVENTS="+recorded, "STATUS=2")
-			lines := "\nFAIL  " + strings.Join(failures, " [short]\nFAIL  ") + " [short]\n"
-			end := fmt.Sprintf(`%sFull output: (.*)\n\d+ passed, %d failed, 0 skipped\nexit 1\n$`, regexp.QuoteMeta(lines), len(failures))
-			match := regexp.MustCompile(end).FindStringSubmatch(out)
-			if match == nil {
-				t.Fatalf("the output does not end with %s:\n%s", end, out)
-			}
-			for file, want := range map[string]string{"output.txt": strings.TrimSuffix(out, "exit 1\n"), "tests.json": recorded} {
-				if got, err := os.ReadFile(filepath.Join(filepath.Dir(match[1]), file)); err != nil || string(got) != want {
-					t.Errorf("%s: %v\n%s\nwant:\n%s", file, err, got, want)
-				}
-			}
-		})
-	}
-}
-
-func TestRunnerCleansUpWhenItsReaderIsGone(t *testing.T) {
-	runStubbed(t, "scripts/test 2>&1 | true")
 }

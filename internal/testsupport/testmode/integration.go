@@ -3,18 +3,15 @@ package testmode
 import (
 	"os"
 	"os/exec"
-	"strings"
 	"testing"
 )
 
-// Integration declares that a test needs more than Go, git and the system's basic commands, for example "root". Such a test
-// must be listed in scripts/integration-tests. scripts/test runs the unlisted ones with QSERVER_TEST_GO_ONLY set, so a missing
-// entry fails there, even on a machine that has everything.
+// Integration declares that a test needs more than Go, git and the system's basic commands, for example "root". It skips
+// the test unless integration tests were asked for, even on a machine that has everything.
 func Integration(t testing.TB, needs string) {
 	t.Helper()
-	if os.Getenv("QSERVER_TEST_GO_ONLY") != "" {
-		test, _, _ := strings.Cut(t.Name(), "/")
-		t.Fatalf("%s needs %s, so it is an integration test: add it to scripts/integration-tests", test, needs)
+	if level() != levelIntegration {
+		t.Skipf("left out: it needs %s: set %s=%s to run it", needs, levelVariable, levelIntegration)
 	}
 }
 

@@ -33,6 +33,7 @@ func parseSeed(text string) (uint64, error) {
 // the test, which go test prints if the test fails. scripts/explore finds the randomized tests by that line.
 func Seed(tb testing.TB) uint64 {
 	tb.Helper()
+	os.LookupEnv(seedVariable) // Go's test cache notices only the variables that a running test reads
 	if seedErr != nil {
 		tb.Fatal(seedErr)
 	}
@@ -41,7 +42,7 @@ func Seed(tb testing.TB) uint64 {
 	}
 
 	build, _ := debug.ReadBuildInfo()
-	command := repeatCommand(build, tb.Name(), seed, testing.Short())
+	command := repeatCommand(build, tb.Name(), seed, level())
 	if Matrix() {
 		command = MatrixVariable + "=1 " + command
 	}
@@ -63,17 +64,14 @@ func SeedFlag(name string) *uint64 {
 	return &seed
 }
 
-// repeatCommand returns the shell command that reruns one test with the same seed. It includes -race and -short,
+// repeatCommand returns the shell command that reruns one test with the same seed. It includes -race and the level,
 // because they change the size of a simulation and so its course.
-func repeatCommand(build *debug.BuildInfo, test string, seed uint64, short bool) string {
-	words := []string{fmt.Sprintf("%s=%d go test -count=1", seedVariable, seed)}
+func repeatCommand(build *debug.BuildInfo, test string, seed uint64, level string) string {
+	words := []string{fmt.Sprintf("%s=%d %s=%s go test -count=1", seedVariable, seed, levelVariable, level)}
 	for _, setting := range build.Settings {
 		if setting.Key == "-race" || setting.Key == "-tags" {
 			words = append(words, setting.Key+"="+setting.Value)
 		}
-	}
-	if short {
-		words = append(words, "-short")
 	}
 
 	// -run matches each level of a subtest separately, so A/b becomes ^A$/^b$.

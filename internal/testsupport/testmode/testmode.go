@@ -1,71 +1,75 @@
 // Package testmode adapts a test to the way it is run. [Size] scales a simulation, [Seed] makes it repeatable,
-// [Integration] declares external dependencies, and [Divide] assigns a subtest to CI or to scripts/test matrix.
+// [Integration] declares external dependencies, and [Divide] assigns a subtest to CI or to the matrix.
 package testmode
 
 import (
+	"flag"
 	"fmt"
-	"regexp"
-	"runtime"
+	"os"
+	"runtime/debug"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 )
 
-// Reduced reports whether simulations should run fewer rounds on less data: with -short, under the race detector,
-// and in a test that has called [Shrink].
-//
-// Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test all
-// repeats those tests at normal size.
-func Reduced() bool {
-	if forceReduced.Load() {
-		return true
+// The levels say how much of the tests runs. They are the values of levelVariable.
+const (
+	levelVariable = "QSERVER_TEST_LEVEL"
+
+	levelShort       = "short"       // the tests that need only Go, at reduced size
+	levelAll         = "all"         // those at normal size
+	levelIntegration = "integration" // also the tests that need root or another program
+)
+
+// level returns the level of this run. The default is levelShort, except for end-to-end tests, benchmarks and the
+// matrix, which run only on request. Go's test cache notices the variable only because each call reads it.
+func level() string {
+	if testing.Short() {
+		return levelShort
 	}
 
-	if Race && testing.Verbose() {
-		test := callingTest()
-		if _, alreadyReported := reported.LoadOrStore(test, true); !alreadyReported {
-			fmt.Println("testmode: reduced", test)
+	switch value := os.Getenv(levelVariable); value {
+	case levelShort, levelAll, levelIntegration:
+		return value
+	case "":
+		if isEndToEnd() || Matrix() || flag.Lookup("test.bench").Value.String() != "" {
+			return levelIntegration
 		}
+		return levelShort
+	default:
+		panic(fmt.Sprintf("%s is %q: set it to short, all or integration, or unset it", levelVariable, value))
 	}
-
-	return Race || testing.Short()
 }
 
-// Shrink gives simulations the sizes of -short until t ends. No other test may run meanwhile.
+var isEndToEnd = sync.OnceValue(func() bool {
+	build, _ := debug.ReadBuildInfo()
+	return strings.HasPrefix(build.Path, "qserver/e2e/")
+})
+
+// Short is like [testing.Short], but is also true in a plain "go test".
+func Short() bool { return level() == levelShort }
+
+// SkipIfShort skips a test that is too slow for a [Short] run.
+func SkipIfShort(t testing.TB, reason string) {
+	t.Helper()
+	if Short() {
+		t.Skipf("left out: %s: set %s=%s to run it", reason, levelVariable, levelAll)
+	}
+}
+
+// Reduced reports whether simulations should run fewer rounds on less data: in a [Short] run, under the race detector,
+// and in a test that has called [Shrink].
+func Reduced() bool { return Short() || Race || forceReduced.Load() }
+
+// Shrink gives simulations their reduced size until t ends. No other test may run meanwhile.
 func Shrink(t *testing.T) {
 	forceReduced.Store(true)
 	t.Cleanup(func() { forceReduced.Store(false) })
 }
 
-var (
-	forceReduced atomic.Bool
-	reported     sync.Map
-	testFunction = regexp.MustCompile(`^[^.]+\.((?:Test|Fuzz)\w+)`)
-)
-
-// callingTest returns the name of the top-level test on the stack. If there is none, as in a goroutine that a helper function
-// started, it returns a pattern that matches every test.
-func callingTest() string {
-	const maxDepth = 100
-	callers := make([]uintptr, maxDepth)
-	depth := runtime.Callers(0, callers)
-	frames := runtime.CallersFrames(callers[:depth])
-
-	// The outermost test function comes last, and wins.
-	test := "Test.*"
-	for {
-		frame, more := frames.Next()
-		match := testFunction.FindStringSubmatch(frame.Function)
-		if match != nil && match[1] != "TestMain" {
-			test = match[1]
-		}
-
-		if !more {
-			return test
-		}
-	}
-}
+var forceReduced atomic.Bool
 
 // Size returns reduced if [Reduced] is true, and normal otherwise.
 func Size[T any](normal, reduced T) T {
