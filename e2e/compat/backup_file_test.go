@@ -39,7 +39,7 @@ func TestReleasedBackupFilesRestore(t *testing.T) {
 
 func TestReleasesRestoreNewBackupFilesMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format3Release), func(t *testing.T, release string) {
 		old, file, s := releaseBinary(t, release), backUp(t, harness.Binary(t), release), newServer(t, t.TempDir())
 		mustRun(t, old, "check", file)
 		mustRun(t, old, "restore", file, s.Dir)

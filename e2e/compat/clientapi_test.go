@@ -93,20 +93,16 @@ func (n names) breaks(recording string) (changes []string) {
 	return changes
 }
 
-// renamedDistribution is the one intended break: that name is taken on PyPI. docs/upgrading-older.md has the step that it requires.
-const renamedDistribution = "pyproject.toml has lost name:qserver"
-
 func TestClientAPIsAreCompatible(t *testing.T) {
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	release := harness.PreviousRelease()
+	t.Run(release, func(t *testing.T) {
 		forEach(t, slices.Sorted(maps.Keys(clientLanguages)), func(t *testing.T, language string) {
 			file := "api-" + language + ".txt"
 			if *golden.Update {
 				record(t, release, file, describeClient(t, releaseSource(t, release), language).text())
 			}
 			for _, change := range describeClient(t, moduleRoot, language).breaks(string(recorded(t, release, file))) {
-				if change != renamedDistribution {
-					t.Error(change)
-				}
+				t.Error(change)
 			}
 		})
 	})

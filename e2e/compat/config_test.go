@@ -31,6 +31,8 @@ func parseConfig(text string) map[string]setting {
 // Every key of a release keeps its default, and can still be set in a file and in the environment.
 func TestConfigurationStillWorks(t *testing.T) {
 	parallel(t)
+	defaults := parseConfig(mustRun(t, harness.Binary(t), "config", os.DevNull))
+	var checks checklist
 	forEach(t, recentReleases, func(t *testing.T, release string) {
 		if *golden.Update {
 			text := mustRun(t, releaseBinary(t, release), "config", os.DevNull)
@@ -41,7 +43,6 @@ func TestConfigurationStillWorks(t *testing.T) {
 		if len(want) == 0 {
 			t.Fatal("the recording has no keys")
 		}
-		defaults := parseConfig(mustRun(t, harness.Binary(t), "config", os.DevNull))
 		fromFile := parseConfig(mustRun(t, harness.Binary(t), "config", tempFile(t, "qserver.yaml", text)))
 		for key, w := range want {
 			if got, ok := defaults[key]; !ok || got.value != w.value && !slices.Contains(varyingDefaults, key) {
@@ -54,6 +55,9 @@ func TestConfigurationStillWorks(t *testing.T) {
 				t.Errorf("%s from the file is %+v, want %q", key, got, w.value)
 			}
 			variable := "QSERVER_" + strings.ToUpper(strings.ReplaceAll(key, "-", "_"))
+			if !checks.claim(variable + "=" + w.value) {
+				continue
+			}
 			out, err := harness.Command{Args: []string{"config", os.DevNull}, Env: []string{variable + "=" + w.value}}.Run(t)
 			if got := parseConfig(out)[key]; got.source != variable {
 				t.Errorf("%s from %s is %+v: %v", key, variable, got, err)

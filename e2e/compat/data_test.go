@@ -82,6 +82,12 @@ func TestDataOpensWholeSmoke(t *testing.T) {
 			mustRun(t, harness.Binary(t), "defrag", dir)
 			opensWhole(t, dir, release)
 		})
+		t.Run("log printed", func(t *testing.T) {
+			out := mustRun(t, harness.Binary(t), "ulog", "-json", recordedDir(t, release, "killed"))
+			if !strings.Contains(out, "log.saved") {
+				t.Errorf("qserver ulog shows no record of the queue log.saved: %.1000s", out)
+			}
+		})
 		t.Run("backup", func(t *testing.T) { backupOpensWhole(t, recordedDir(t, release, "backup"), release, fromSnapshot) })
 		t.Run("slave promoted", func(t *testing.T) {
 			lostMaster := newServer(t, t.TempDir())
@@ -216,7 +222,7 @@ func maxFormat(release string) []string {
 
 func TestReleasesOpenNewDataMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
 		old := releaseBinary(t, release)
 		for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 			s := newServer(t, t.TempDir(), maxFormat(release)...).start(harness.Binary(t))

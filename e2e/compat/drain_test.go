@@ -14,7 +14,7 @@ import (
 // An upgraded node waits for acks, both as the follower of an old leader and as the leader of old followers.
 func TestDrainInMixedClusterMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
 		addresses := harness.NewCluster(t, 3).Peers
 		nodes := newCluster(t, t.TempDir(), addresses)

@@ -33,6 +33,7 @@ func documentedFlags(t *testing.T, binary string) []byte {
 
 func TestFlagsStillExist(t *testing.T) {
 	parallel(t)
+	var checks checklist
 	forEach(t, releases, func(t *testing.T, release string) {
 		if *golden.Update {
 			record(t, release, "flags.txt", documentedFlags(t, releaseBinary(t, release)))
@@ -45,15 +46,18 @@ func TestFlagsStillExist(t *testing.T) {
 				out, _ := run(t, harness.Binary(t), append(args, flag+"=1", "-help")...)
 				return !strings.Contains(out, "not defined")
 			}
-			mustRun(t, harness.Binary(t), append([]string{"help"}, args...)...)
+			isNewCommand := checks.claim(command)
+			if isNewCommand {
+				mustRun(t, harness.Binary(t), append([]string{"help"}, args...)...)
+			}
 			if command == "qserver cron" {
 				args = append(args, "add") // its flags follow a verb
 			}
-			if defined("-no-such-flag") {
+			if isNewCommand && defined("-no-such-flag") {
 				t.Errorf("%s: an unknown flag is not detected", command)
 			}
 			for flag := range strings.FieldsSeq(flags) {
-				if !defined(flag) {
+				if checks.claim(command+" "+flag) && !defined(flag) {
 					t.Errorf("%s has lost %s", command, flag)
 				}
 			}

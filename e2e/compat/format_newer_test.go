@@ -65,7 +65,7 @@ func TestNewerFormatIsRefused(t *testing.T) {
 		}, []string{"repair"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			forEach(t, releases[1:], func(t *testing.T, release string) {
+			forEach(t, lastOfEachFormat()[1:], func(t *testing.T, release string) {
 				dir := recordedDir(t, release, "killed")
 				c.change(t, filepath.Join(dir, c.file))
 				refused(t, newer, newServer(t, dir).Flags()...)
@@ -88,7 +88,7 @@ func TestNewerClusterFormatIsRefused(t *testing.T) {
 		},
 	} {
 		t.Run(file, func(t *testing.T) {
-			forEach(t, releases[1:], func(t *testing.T, release string) {
+			forEach(t, lastOfEachFormat()[1:], func(t *testing.T, release string) {
 				dir := recordedDir(t, release, "cluster")
 				change(t, filepath.Join(dir, "0", file))
 				refused(t, newer, newCluster(t, dir, recordedAddresses(t))[0].Flags()...)

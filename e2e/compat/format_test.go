@@ -34,6 +34,16 @@ func newestFormat(release string) int {
 	}[release]
 }
 
+// lastOfEachFormat returns the latest release of each data format, oldest first.
+func lastOfEachFormat() (last []string) {
+	for i, release := range releases {
+		if release == harness.PreviousRelease() || newestFormat(release) != newestFormat(releases[i+1]) {
+			last = append(last, release)
+		}
+	}
+	return last
+}
+
 func awaitFormat(t *testing.T, format int, servers ...*server) {
 	t.Helper()
 	for _, s := range servers {

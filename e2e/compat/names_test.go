@@ -293,19 +293,29 @@ func (n names) text() (text []byte) {
 	return text
 }
 
+// Releases of one format have the same content, so one observation of this version serves all their recordings.
 func TestNamesStillExist(t *testing.T) {
 	parallel(t)
-	forEach(t, releases, func(t *testing.T, release string) {
+	forEach(t, lastOfEachFormat(), func(t *testing.T, last string) {
 		if *golden.Update {
-			record(t, release, "names.txt", observe(t, releaseBinary(t, release), release).text())
+			record(t, last, "names.txt", observe(t, releaseBinary(t, last), last).text())
 		}
-		got := observe(t, harness.Binary(t), release)
-		for line := range strings.Lines(string(recorded(t, release, "names.txt"))) {
-			source, want, _ := strings.Cut(line, "\t")
-			lost := slices.DeleteFunc(strings.Fields(want), func(name string) bool { return slices.Contains(got[source], name) })
-			if len(lost) > 0 {
-				t.Errorf("%s has lost %s", source, lost)
+
+		got := observe(t, harness.Binary(t), last)
+		for _, release := range releases {
+			if newestFormat(release) == newestFormat(last) {
+				keepsNames(t, got, release)
 			}
 		}
 	})
+}
+
+func keepsNames(t *testing.T, got names, release string) {
+	for line := range strings.Lines(string(recorded(t, release, "names.txt"))) {
+		source, want, _ := strings.Cut(line, "\t")
+		isKept := func(name string) bool { return slices.Contains(got[source], name) }
+		if lost := slices.DeleteFunc(strings.Fields(want), isKept); len(lost) > 0 {
+			t.Errorf("%s has lost %s of release %s", source, lost, release)
+		}
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 
 	"qserver/internal/testsupport/golden"
@@ -26,13 +27,12 @@ var (
 // recentReleases have data format 3 or later, backup files, a configuration file and client packages.
 var recentReleases = releases[2:]
 
-// firstRelease has no cluster, settings, dead letters or recurring jobs. It does not replicate with later releases, and its Go API
-// is only partly kept.
+// firstRelease has no cluster, settings, dead letters or recurring jobs. It does not replicate with later releases.
 const firstRelease = "ae20f92"
 
 const moduleRoot = "../.."
 
-// scratch is a directory for what the tests share.
+// scratch is the home directory of the commands that the tests run.
 var scratch string
 
 func TestMain(m *testing.M) {
@@ -90,13 +90,13 @@ func tool(t *testing.T, dir, name string, args ...string) []byte {
 	return out
 }
 
-// once returns the path of name in scratch, after calling create if it does not exist.
-func once(name string, create func(path string)) string {
-	path := filepath.Join(scratch, name)
-	if _, err := os.Stat(path); err != nil {
-		create(path)
-	}
-	return path
+// checklist lets parallel subtests check only once what several recordings have in common.
+type checklist struct{ claimed sync.Map }
+
+// claim reports whether the caller is the first to ask for an item, and must therefore check it.
+func (c *checklist) claim(item string) bool {
+	_, taken := c.claimed.LoadOrStore(item, true)
+	return !taken
 }
 
 func unzip(t *testing.T, archive []byte, dir string) {

@@ -110,7 +110,7 @@ func (l *load) upgrade(s *server) {
 
 func TestRollingUpgradeOfClusterMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
 		old, binary, dir := releaseBinary(t, release), harness.Binary(t), t.TempDir()
 		addresses := harness.NewCluster(t, 3).Peers
 		nodes := startCluster(t, old, dir, addresses)
@@ -141,7 +141,7 @@ func TestRollingUpgradeOfClusterMatrix(t *testing.T) {
 
 func TestRollingUpgradeOfPairMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
 		a := newServer(t, t.TempDir(), "-sid", "1").start(old)
 		b := newSlave(t, t.TempDir(), a).start(old)

@@ -51,7 +51,7 @@ const beforeDowngrade, afterDowngrade backlog = "before", "after"
 
 func TestRoundTripMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format3Release), func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
 		for _, tt := range []struct {
 			name     string
@@ -87,7 +87,7 @@ func TestRoundTripMatrix(t *testing.T) {
 
 func TestRoundTripOfPairMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format3Release), func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
 		master := newServer(t, t.TempDir(), append(maxFormat(release), "-sid", "1")...).start(binary)
 		slave := newSlave(t, t.TempDir(), master).start(binary)
@@ -116,7 +116,7 @@ func TestRoundTripOfPairMatrix(t *testing.T) {
 
 func TestRoundTripOfClusterMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, harness.ReleasesToRun(format3Release), func(t *testing.T, release string) {
 		old, binary, dir := releaseBinary(t, release), harness.Binary(t), t.TempDir()
 		nodes := newCluster(t, dir, harness.NewCluster(t, 3).Peers)
 		run := func(binary string) (leader *server) {

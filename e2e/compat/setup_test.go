@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -19,7 +18,7 @@ const firstInitRelease = "64f2fe7a"
 // After the manual's steps for a downgrade, a release runs with the files of qserver init, and reads its server list.
 func TestDowngradeOfSetupMatrix(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, releases[slices.Index(releases, firstInitRelease):], func(t *testing.T, release string) {
+	forEachBinary(t, []string{firstInitRelease, harness.PreviousRelease()}, func(t *testing.T, release string) {
 		home := t.TempDir()
 		must(t, os.Symlink(harness.Binary(t), filepath.Join(home, "qserver")))
 		must(t, os.Symlink(releaseBinary(t, release), filepath.Join(home, "old-qserver")))

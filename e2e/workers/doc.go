@@ -1,6 +1,7 @@
 // Package workers tests the packages under clients/, installed into applications outside the checkout. TestConformanceMatrix
 // runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
-// TestAcrossReleasesMatrix repeats some tests with the packages, and with the server, of each release. The tests need the build tag e2e.
+// TestAcrossReleasesMatrix repeats some tests with the packages, and with the server, of [harness.ReleasesToRun].
+// The tests need the build tag e2e.
 // Older releases, most scenarios in a second environment, and most network faults of a subject that shares its language's
 // worker, are repetitions: they run only if QSERVER_TEST_MATRIX is set.
 //

@@ -43,7 +43,7 @@ var fallbacks = []string{
 
 func TestAcrossReleasesMatrix(t *testing.T) {
 	t.Parallel()
-	for _, release := range harness.Releases[slices.Index(harness.Releases, firstWithPackages):] {
+	for _, release := range harness.ReleasesToRun(firstWithPackages) {
 		selection := acrossReleases
 		if release != firstWithPackages {
 			selection = slices.Concat(acrossReleases, sinceGroups)

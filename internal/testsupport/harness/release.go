@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +17,21 @@ var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d",
 
 // PreviousRelease returns the commit of the latest release.
 func PreviousRelease() string { return Releases[len(Releases)-1] }
+
+// firstOfEachFormat lists the releases that introduced data formats 1 to 4, and the files of the job log.
+var firstOfEachFormat = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "7c9ebe70"}
+
+// ReleasesToRun returns the releases, from oldest on, whose binaries and packages the tests run: the first of each
+// format, and the previous release. A test of what is particular to some release names that release instead.
+func ReleasesToRun(oldest string) []string {
+	var selected []string
+	for _, release := range Releases[slices.Index(Releases, oldest):] {
+		if slices.Contains(firstOfEachFormat, release) || release == PreviousRelease() {
+			selected = append(selected, release)
+		}
+	}
+	return selected
+}
 
 var released struct {
 	mu  sync.Mutex // guards dir and the files in it
