@@ -8,11 +8,9 @@ import (
 	"io/fs"
 )
 
-// The same files as in packaging/copy-manual.
+// Besides docs, these are the pages and examples that it sends users to. All of them add to the size of the binary.
 //
-//go:embed README.md CHANGELOG.md CONTRIBUTING.md docs bench/*.md bench/charts/*.svg clients/*/README.md
-//go:embed admin/api/openapi.yaml scripts/clients/*.*
-//go:embed scripts/monitoring/alerts.yml scripts/monitoring/grafana.json scripts/monitoring/prometheus.yml
+//go:embed docs README.md CHANGELOG.md bench/RESULTS.md bench/charts/*.svg clients/*/README.md scripts/clients/*.*
 //go:embed packaging/container.yaml packaging/kubernetes.yaml packaging/qserver.service
 var manual embed.FS
 

@@ -21,7 +21,7 @@ var accessSpec = []struct {
 	requests                    string // "~" stands for /api/v1
 }{
 	{"public", "", "node", `GET /healthz, GET /readyz, GET /, GET /queues, GET /queue, GET /message, GET /dead, GET /recurring, GET /workers,
-		GET /classes, GET /class, GET /search, GET /job-log, GET /batches,
+		GET /classes, GET /class, GET /search, GET /job-log, GET /batches, GET /docs, GET /docs/alerts,
 		GET /servers, GET /log, GET /static/0/style.css, GET /login, POST /login, GET /logout, POST /logout`},
 	{"tycoon", "count", "node", `GET /rpc/void, POST /rpc/void, GET /rpc/echo, POST /rpc/echo, GET /rpc/report, POST /rpc/report,
 		GET /rpc/ulog_list, POST /rpc/ulog_list`},
@@ -77,6 +77,7 @@ var noContent = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { 
 func accessServer(t *testing.T, options string) *admin.Server {
 	s := &admin.Server{Public: strings.Contains(options, "exposed"), Insecure: strings.Contains(options, "insecure"),
 		LoginToChange: strings.Contains(options, "tls-ca"), Pprof: true, Metrics: noContent, Endpoints: map[string]http.Handler{},
+		Manual: noContent,
 		Authorize: func(w http.ResponseWriter, r *http.Request) bool {
 			ok := r.Header.Get("Authorization") == "Digest good"
 			if !ok {

@@ -141,6 +141,8 @@ func (s *Server) handlerOf(route endpoint) http.Handler {
 		return s.kyoto
 	case routes.Metrics:
 		return s.Metrics
+	case routes.Manual:
+		return s.Manual
 	case routes.Mounted:
 		return route.mounted
 	case routes.Pprof:

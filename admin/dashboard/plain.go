@@ -436,7 +436,7 @@ func navigationLinks(currentPath string, params url.Values, translate func(strin
 			Here: path == currentPath,
 		})
 	}
-	return links
+	return append(links, cell{Text: translate("nav.manual"), Link: "./docs"})
 }
 
 // hiddenFormFields returns the parameters that the filter form preserves.

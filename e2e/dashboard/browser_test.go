@@ -76,7 +76,8 @@ func newChromium(t testing.TB, more ...chromedp.ExecAllocatorOption) context.Con
 	t.Helper()
 	path := findChromium(t)
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.WSURLReadTimeout(pageTimeout),
-		chromedp.Flag("host-resolver-rules", "MAP "+browserHost+" 127.0.0.1"), chromedp.Flag("no-proxy-server", true))
+		chromedp.Flag("host-resolver-rules", "MAP "+browserHost+" 127.0.0.1"), chromedp.Flag("no-proxy-server", true),
+		chromedp.Flag("disable-lcd-text", true)) // colored edges would enlarge the pictures of the manual
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // root has none
 	}

@@ -7,14 +7,10 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/chromedp/chromedp"
-
-	"qserver/internal/testsupport/golden"
 	"qserver/internal/testsupport/harness"
 )
 
@@ -96,20 +92,5 @@ func TestDemo(t *testing.T) {
 			t.Errorf("%s: %s", tt.file, fault)
 		}
 		b.updatePicture(tt.file)
-	}
-}
-
-// updatePicture saves a screenshot for the manual, if the tests run with -update.
-func (b *browser) updatePicture(name string) {
-	b.t.Helper()
-	if !*golden.Update {
-		return
-	}
-	picture, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join("../../docs/pictures", name+".png"), picture, 0o644); err != nil {
-		b.t.Fatal(err)
 	}
 }

@@ -44,6 +44,7 @@ func TestProductionOffersAllOfASingleServer(t *testing.T) {
 		switch {
 		case route.Has(routes.SecretOnly | routes.NeverAnonymous): // these concern the topology, which differs
 		case slices.Contains([]string{"/login", "/logout", "/static/{file...}"}, route.Path): // see e2e/dashboard
+		case route.Handler == routes.Manual: // it has no data
 		case route.Path == "/rpc/clear":
 			purges = append(purges, route)
 		case route.Has(routes.Mutates):

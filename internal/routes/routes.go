@@ -41,6 +41,7 @@ const (
 	Health
 	Ready
 	Dashboard
+	Manual
 	Status
 	Metrics
 	Pprof

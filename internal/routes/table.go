@@ -45,6 +45,10 @@ var Table = []Route{
 	{getOrPost, "/login", Dashboard, 0, Public, ""},
 	{getOrPost, "/logout", Dashboard, 0, Public, ""},
 
+	// The manual contains no data either, and is needed most when logins or the leader fail.
+	{get, "/docs", Manual, 0, Public, ""},
+	{get, "/docs/{page...}", Manual, 0, Public, ""},
+
 	{getOrPost, "/rpc/void", RPC, access.Count, OpenLocally, ""},
 	{getOrPost, "/rpc/echo", RPC, access.Count, OpenLocally, ""},
 	{getOrPost, "/rpc/report", RPC, access.Count, OpenLocally, ""},

@@ -1,0 +1,173 @@
+package manual
+
+import (
+	"context"
+	"fmt"
+	"html"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"path"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+	"time"
+
+	"qserver"
+	"qserver/admin/dashboard"
+)
+
+var sample = fstest.MapFS{
+	"docs/README.md": {Data: []byte("# Contents\n## Start\n- [first](a.md)\n")},
+	"docs/a.md": {Data: []byte("# Alpha\n## The `-sync` _flag_, v1.8\n## Again\n## Again\n<a id=\"old\"></a>\n\n" +
+		"[code](../x/y.go) [top](../README.md#top) [site](https://example.com/a.md)\n\n| n |\n| --: |\n| `a\\|b` |\n")},
+	"docs/b.md": {Data: []byte("# Beta\nThe size of an item has a max.\n" +
+		"## While\n- ERROR: hello `<b>` (HandsOn) app:setTimeout concurrent\\_checks\n" +
+		"## Flags\n| flag |\n| - |\n| `-max-item-size` |\n## Code\n```\nqueue_retries_total\n```\n")},
+	"README.md": {Data: []byte("# Top\n")},
+}
+
+func get(h http.Handler, target string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
+	return w
+}
+
+// TestCrawl follows every link, anchor and picture of the real manual, behind a proxy with a path prefix.
+func TestCrawl(t *testing.T) {
+	mux := http.NewServeMux()
+	mux.Handle("/docs", Handler(qserver.Manual()))
+	mux.Handle("/docs/", Handler(qserver.Manual()))
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		if !dashboard.Serve(w, r) {
+			http.NotFound(w, r)
+		}
+	})
+
+	responses := make(map[string]*httptest.ResponseRecorder)
+	var visit func(from, to *url.URL)
+	visit = func(from, to *url.URL) {
+		w := responses[to.Path]
+		if w == nil {
+			w = get(http.StripPrefix("/prefix", mux), to.Path)
+			responses[to.Path] = w
+			for _, link := range localLinks(t, to, w) {
+				visit(to, link)
+			}
+		}
+		if w.Code != http.StatusOK || to.Fragment != "" && !strings.Contains(w.Body.String(), `id="`+to.Fragment+`"`) {
+			t.Errorf("%v: dead link to %s (status %d)", from, to, w.Code)
+		}
+	}
+
+	visit(nil, &url.URL{Path: "/prefix/docs/"})
+	fs.WalkDir(qserver.Manual(), ".", func(name string, _ fs.DirEntry, err error) error {
+		if path.Ext(name) != "" && name != "." {
+			visit(nil, &url.URL{Path: "/prefix/" + addressOf(name)})
+		}
+		return err
+	})
+}
+
+// localLinks returns the links of an HTML page to the same site. It also reports what the page could not display.
+func localLinks(t *testing.T, page *url.URL, w *httptest.ResponseRecorder) (links []*url.URL) {
+	if w.Code != http.StatusOK || !strings.HasPrefix(w.Header().Get("Content-Type"), "text/html") {
+		return nil
+	}
+	body := w.Body.String()
+	for _, unsupported := range []string{` style="`, "<style", "<script", "language-mermaid"} {
+		if strings.Contains(body, unsupported) {
+			t.Errorf("%s contains %s", page, unsupported)
+		}
+	}
+
+	for _, attribute := range []string{` href="`, ` src="`, ` action="`} {
+		for _, rest := range strings.Split(body, attribute)[1:] {
+			value, _, _ := strings.Cut(rest, `"`)
+			link, err := page.Parse(html.UnescapeString(value))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if link.Scheme == "" {
+				links = append(links, link)
+			}
+		}
+	}
+	return links
+}
+
+func TestResponses(t *testing.T) {
+	for _, tt := range []struct {
+		target string
+		status int
+		want   string
+	}{
+		{"/docs/a", 200, `<h2 id="the--sync-flag-v18">`},
+		{"/docs/a.md", 200, `<h2 id="again-1">`},
+		{"/docs/a", 200, `<a id="old">`},
+		{"/docs/a", 200, `code (<code>x/y.go</code>)`},
+		{"/docs/a", 200, `"./../docs/repository/README#top"`},
+		{"/docs/a", 200, `"https://example.com/a.md"`},
+		{"/docs/a", 200, `<td align="right"><code>a|b</code>`},
+		{"/docs/a/", 200, `"./../../docs/a" aria-current="page">Alpha`},
+		{"/docs/no/such", 404, `"./../../docs/a"`},
+		{"/docs/no%2Fsuch", 404, `"./../docs/a"`},
+		{"/docs/../README.md", 404, "Page not found"},
+		{"/docs?q=hello", 200, `"./docs/b#while">Beta › While`},
+		{"/docs?q=hello", 200, `ERROR: <mark>hello</mark> &lt;b&gt;`},
+		{"/docs?q=%22%3E%3Ci", 200, `value="&#34;&gt;&lt;i"`},
+		{"/docs?q=%FF*(", 200, "No page has these words"},
+		{"/docs?q=+", 200, `<h1 id="contents">`},
+	} {
+		w := get(Handler(sample), tt.target)
+		if w.Code != tt.status || !strings.Contains(w.Body.String(), tt.want) {
+			t.Errorf("%s: want %d with %s, got %d with\n%s", tt.target, tt.status, tt.want, w.Code, w.Body)
+		}
+	}
+}
+
+func TestSearchFindsTheSection(t *testing.T) {
+	for anchor, queries := range map[string][]string{
+		"while": {"while", "ERROR: hello", "12:00 error: hello /tmp/7", "handson", "setTimeout", "concurrent_checks"},
+		"flags": {"-max-item-size", "--max-item-size=5", "QSERVER_MAX_ITEM_SIZE"},
+		"code":  {`queue_retries_total{x="y"}`, "queue_", "retry"},
+	} {
+		for _, query := range queries {
+			if got := search(sample, query); len(got) != 1 || got[0].Address != "docs/b#"+anchor {
+				t.Errorf("%q finds %v, want only #%s", query, got, anchor)
+			}
+		}
+	}
+}
+
+func TestLongQueryIsCut(t *testing.T) {
+	var filler strings.Builder
+	for i := range maxTerms {
+		fmt.Fprintf(&filler, " w%d ", i)
+	}
+	if got := search(sample, "hello"+filler.String()+"alpha"); len(got) != 1 || got[0].Page != "Beta" {
+		t.Errorf("got %v, want only the page with the first word", got)
+	}
+}
+
+func TestOnlySearchesWaitForASearch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, start := Handler(sample), time.Now()
+		get(h, "/docs?q=hello")
+
+		gone, cancel := context.WithCancel(t.Context())
+		cancel()
+		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(gone, "GET", "/docs?q=hello", nil))
+		get(h, "/docs/a")
+		if waited := time.Since(start); waited != 0 {
+			t.Errorf("a page and an abandoned search waited %v", waited)
+		}
+
+		w := get(h, "/docs?q=hello")
+		if waited := time.Since(start); waited != searchPause || !strings.Contains(w.Body.String(), "<mark>") {
+			t.Errorf("the second search waited %v, want %v and a result:\n%s", waited, searchPause, w.Body)
+		}
+	})
+}

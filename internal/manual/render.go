@@ -1,0 +1,60 @@
+package manual
+
+import (
+	"html/template"
+	"io/fs"
+	"strings"
+
+	"github.com/yuin/goldmark/ast"
+)
+
+// render returns the page as HTML whose links begin with root. It changes the tree, so call it only once.
+func (p *page) render(files fs.FS, root string) template.HTML {
+	for heading, anchor := range p.anchors {
+		heading.SetAttributeString("id", []byte(anchor))
+	}
+	for _, link := range findAll[*ast.Link](p.tree) {
+		p.rewriteLink(files, root, link)
+	}
+	for _, image := range findAll[*ast.Image](p.tree) {
+		p.rewriteImage(root, image)
+	}
+
+	var body strings.Builder
+	newMarkdown().Renderer().Render(&body, p.source, p.tree) // a Builder cannot fail
+	return template.HTML(body.String())
+}
+
+// rewriteLink points a link at its file's address. A link to source code, which is not embedded, becomes a plain path.
+func (p *page) rewriteLink(files fs.FS, root string, link *ast.Link) {
+	name, fragment := linkTarget(p.name, string(link.Destination))
+	if name == "" {
+		return
+	}
+	if _, err := fs.Stat(files, name); err == nil {
+		link.Destination = []byte(root + addressOf(name) + fragment)
+		return
+	}
+
+	markup := "<code>" + template.HTMLEscapeString(name) + "</code>"
+	if label := p.text(link); strings.TrimSuffix(label, "/") != name {
+		markup = template.HTMLEscapeString(label) + " (" + markup + ")"
+	}
+	plain := ast.NewString([]byte(markup))
+	plain.SetCode(true) // written without escaping
+	replace(link, plain)
+}
+
+// rewriteImage points an image at its file's address, and links to it, because a phone shows it too small to read.
+func (p *page) rewriteImage(root string, image *ast.Image) {
+	name, _ := linkTarget(p.name, string(image.Destination))
+	image.Destination = []byte(root + addressOf(name))
+
+	link := ast.NewLink()
+	link.Destination = image.Destination
+	link.Title = []byte("Open in full size")
+	replace(image, link)
+	link.AppendChild(link, image)
+}
+
+func replace(old, with ast.Node) { old.Parent().ReplaceChild(old.Parent(), old, with) }
