@@ -1,6 +1,9 @@
 package jobinfo
 
-import "regexp"
+import (
+	"regexp"
+	"sync"
+)
 
 // A mail address stays visible under a name such as password_reset_email. Both the name and the value must say that it
 // is an address, because a password can look like one.
@@ -9,11 +12,16 @@ const addressPattern = `[\pL\pN][\pL\pN._+'-]*@[\pL\pN-]+(?:\.[\pL\pN-]+)+`
 
 var (
 	addressName = regexp.MustCompile(`(?:(?i:mails?|address(?:es)?|recipients?|sender|(?:\b|_)to)|[a-z]To)\W*$`)
-	address     = regexp.MustCompile(`^` + addressPattern + `$`)
+	address     = compileOnUse(`^` + addressPattern + `$`)
 
 	// addressInText also accepts a serialized PHP string.
-	addressInText = regexp.MustCompile(`^(?:s:\d+:")?` + addressPattern + `(?:";|[)}])?$`)
+	addressInText = compileOnUse(`^(?:s:\d+:")?` + addressPattern + `(?:";|[)}])?$`)
 )
+
+// compileOnUse keeps a pattern with large Unicode classes from costing time and memory at startup.
+func compileOnUse(pattern string) func() *regexp.Regexp {
+	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
+}
 
 // isOperatorSecret reports whether name contains one of the names that the operator has added. Those hide addresses too.
 func (m *Masker) isOperatorSecret(name string) bool { return m.extra != nil && m.extra.isSecret(name) }
@@ -48,11 +56,11 @@ func (m *Masker) keepsAddress(member field) bool {
 // that ends with the value's name.
 func (m *Masker) keepsAddressInText(before, value string) bool {
 	_, name, _ := cutName(before)
-	return m.isAddressFieldName(name) && addressInText.MatchString(value)
+	return m.isAddressFieldName(name) && addressInText().MatchString(value)
 }
 
 // isAddress reports whether n is a short, complete string that holds only a mail address.
 func isAddress(n *node) bool {
 	text := n.strIfComplete()
-	return len(text) <= shortTextLen && address.MatchString(text)
+	return len(text) <= shortTextLen && address().MatchString(text)
 }
