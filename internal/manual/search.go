@@ -3,7 +3,6 @@ package manual
 import (
 	"cmp"
 	"io/fs"
-	"math"
 	"slices"
 	"strings"
 )
@@ -20,7 +19,7 @@ type result struct {
 type candidate struct {
 	section
 	inPassage [][]int
-	inSection []int
+	inSection tally
 
 	score float64
 	best  string // the passage with the highest score
@@ -30,13 +29,16 @@ type candidate struct {
 func search(files fs.FS, text string) (results []result) {
 	q := parseQuery(text)
 	var candidates []*candidate
+	pages := make(map[string]tally)
 	for _, s := range allSections(files) {
-		candidates = append(candidates, newCandidate(s, q))
+		c := newCandidate(s, q)
+		candidates = append(candidates, c)
+		pages[s.file] = pages[s.file].plus(c.inSection)
 	}
 
 	weights := weighTerms(q, candidates)
 	for _, c := range candidates {
-		c.rate(q, weights)
+		c.rate(q, weights, pages[c.file])
 	}
 	slices.SortStableFunc(candidates, func(a, b *candidate) int { return cmp.Compare(b.score, a.score) })
 
@@ -57,17 +59,19 @@ func search(files fs.FS, text string) (results []result) {
 }
 
 func newCandidate(s section, q query) *candidate {
-	c := &candidate{section: s, inSection: q.matches(s.heading)}
+	c := &candidate{section: s, inSection: tally{q.matches(s.heading), len(s.heading)}}
 	for _, passage := range s.passages {
 		found := q.matches(passage)
 		c.inPassage = append(c.inPassage, found)
-		c.inSection = append(c.inSection, found...)
+		c.inSection = c.inSection.plus(tally{found, len(passage)})
 	}
 	return c
 }
 
-// rate scores the terms in the section. They count again if they share a passage, or are in the heading or the title.
-func (c *candidate) rate(q query, weights termWeights) {
+// rate scores the terms in the section and its page. They count again if they share a passage or a heading.
+func (c *candidate) rate(q query, weights termWeights, page tally) {
+	const usualHeading, usualSection, usualPage = 20, 800, 8000 // bytes
+
 	bestScore := 0.0
 	for i, found := range c.inPassage {
 		if score := weights.sum(found); score > bestScore || c.best == "" {
@@ -75,14 +79,14 @@ func (c *candidate) rate(q query, weights termWeights) {
 		}
 	}
 
-	// A table's entry is like a minor heading.
-	headingScore := weights.sum(q.matches(c.heading))
+	// A table's entry is like a heading.
+	headingScore := weights.bm25(tally{q.matches(c.heading), len(c.heading)}, usualHeading)
 	for _, entry := range c.entries {
-		headingScore = max(headingScore, weights.sum(q.matches(entry))/2)
+		headingScore = max(headingScore, weights.sum(q.matches(entry)))
 	}
 
-	c.score = bestScore + headingScore
-	c.score += (weights.sum(c.inSection) + weights.sum(q.matches(c.title))) / 2
+	c.score = bestScore + headingScore + weights.bm25(tally{q.matches(c.title), len(c.title)}, usualHeading)/2
+	c.score += weights.bm25(c.inSection, usualSection)/2 + weights.bm25(page, usualPage)
 
 	// The guides come before history, benchmarks and notes for developers.
 	isGuide := strings.HasPrefix(c.file, "docs/") || strings.HasPrefix(c.file, "clients/")
@@ -90,32 +94,3 @@ func (c *candidate) rate(q query, weights termWeights) {
 		c.score *= 0.6
 	}
 }
-
-// termWeights has the weight of each term of a query.
-type termWeights []float64
-
-// weighTerms returns the inverse document frequencies: the fewer sections have a term, the more it weighs.
-func weighTerms(q query, candidates []*candidate) termWeights {
-	sections := make([]float64, len(q))
-	for _, c := range candidates {
-		for _, number := range distinct(c.inSection) {
-			sections[number]++
-		}
-	}
-
-	weights := make(termWeights, len(q))
-	for number, count := range sections {
-		weights[number] = math.Log(float64(len(candidates)+1) / (count + 0.5))
-	}
-	return weights
-}
-
-// sum counts each term once.
-func (w termWeights) sum(terms []int) (total float64) {
-	for _, number := range distinct(terms) {
-		total += w[number]
-	}
-	return total
-}
-
-func distinct(terms []int) []int { return slices.Compact(slices.Sorted(slices.Values(terms))) }
