@@ -14,14 +14,13 @@ import (
 	"time"
 
 	"qserver/admin/dashboard"
-	"qserver/admin/turns"
 )
 
 //go:embed page.html
 var layout string
 
 // searchPause follows every search. It limits the CPU time that clients without a login can use.
-const searchPause = 100 * time.Millisecond
+const searchPause = 250 * time.Millisecond
 
 // Handler returns the handler of /docs and the paths below it. files has the paths of the repository.
 func Handler(files fs.FS) http.Handler {
@@ -73,8 +72,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	template.Must(template.New("page").Parse(layout)).Execute(w, v)
 }
 
-// searchInTurn runs one search at a time, at low priority. It gives up if ctx ends while it waits.
-func (h *handler) searchInTurn(ctx context.Context, query string) (results []result) {
+// searchInTurn runs one search at a time. It gives up if ctx ends while it waits.
+func (h *handler) searchInTurn(ctx context.Context, query string) []result {
 	select {
 	case h.searching <- struct{}{}:
 		defer func() { time.AfterFunc(searchPause, func() { <-h.searching }) }()
@@ -82,8 +81,7 @@ func (h *handler) searchInTurn(ctx context.Context, query string) (results []res
 		return nil
 	}
 
-	turns.Aside(func() { results = search(h.files, query) })
-	return results
+	return search(h.files, query)
 }
 
 // serveFile serves a picture, or an example as plain text.

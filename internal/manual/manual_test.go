@@ -25,7 +25,7 @@ var sample = fstest.MapFS{
 		"[code](../x/y.go) [top](../README.md#top) [site](https://example.com/a.md)\n\n| n |\n| --: |\n| `a\\|b` |\n")},
 	"docs/b.md": {Data: []byte("# Beta\nThe size of an item has a max.\n" +
 		"## While\n- ERROR: hello `<b>` (HandsOn) app:setTimeout concurrent\\_checks\n" +
-		"## Flags\n| flag |\n| - |\n| `-max-item-size` |\n## Code\n```\nqueue_retries_total\n```\n")},
+		"## Flags\n| flag |\n| - |\n| `-max-item-size N` |\n| `-code N` |\n## Code\n```\nqueue_retries_total\n```\n")},
 	"README.md": {Data: []byte("# Top\n")},
 }
 
@@ -131,7 +131,7 @@ func TestResponses(t *testing.T) {
 func TestSearchFindsTheSection(t *testing.T) {
 	for anchor, queries := range map[string][]string{
 		"while": {"while", "ERROR: hello", "12:00 error: hello /tmp/7", "handson", "setTimeout", "concurrent_checks"},
-		"flags": {"-max-item-size", "--max-item-size=5", "QSERVER_MAX_ITEM_SIZE"},
+		"flags": {"-max-item-size", "--max-item-size=5", "QSERVER_MAX_ITEM_SIZE", "-code"},
 		"code":  {`queue_retries_total{x="y"}`, "queue_", "retry"},
 	} {
 		for _, query := range queries {

@@ -47,6 +47,20 @@ func (q query) matches(text string) (found []int) {
 	return found
 }
 
+// quotedWords returns the number of words in text if the query has all of them in that order, and otherwise 0.
+func (q query) quotedWords(text string) (count int) {
+	previous := ""
+	for _, word := range words(text) {
+		word = stem(word)
+		if _, ok := q[term{previous, word}]; !ok {
+			return 0
+		}
+		previous = word
+		count++
+	}
+	return count
+}
+
 // words yields each run of letters and digits with its offset.
 func words(text string) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {

@@ -37,8 +37,12 @@ func search(files fs.FS, text string) (results []result) {
 	}
 
 	weights := weighTerms(q, candidates)
+	described := descriptions(files)
 	for _, c := range candidates {
-		c.rate(q, weights, pages[c.file])
+		c.rate(q, weights, pages[c.file], described[c.file])
+		if strings.HasPrefix(text, "-") && slices.Contains(c.entries, withoutOperand(text)) {
+			c.score *= 2 // terms alone cannot tell the flag -memory from the word
+		}
 	}
 	slices.SortStableFunc(candidates, func(a, b *candidate) int { return cmp.Compare(b.score, a.score) })
 
@@ -69,7 +73,7 @@ func newCandidate(s section, q query) *candidate {
 }
 
 // rate scores the terms in the section and its page. They count again if they share a passage or a heading.
-func (c *candidate) rate(q query, weights termWeights, page tally) {
+func (c *candidate) rate(q query, weights termWeights, page tally, descriptions []string) {
 	const usualHeading, usualSection, usualPage = 20, 800, 8000 // bytes
 
 	bestScore := 0.0
@@ -79,18 +83,20 @@ func (c *candidate) rate(q query, weights termWeights, page tally) {
 		}
 	}
 
-	// A table's entry is like a heading.
+	// A table's entry counts as a heading if the query quotes all of it, and up to three times if it is long.
 	headingScore := weights.bm25(tally{q.matches(c.heading), len(c.heading)}, usualHeading)
 	for _, entry := range c.entries {
-		headingScore = max(headingScore, weights.sum(q.matches(entry)))
+		headingScore = max(headingScore, weights.sum(q.matches(entry))*min(float64(q.quotedWords(entry)), 3))
 	}
 
-	c.score = bestScore + headingScore + weights.bm25(tally{q.matches(c.title), len(c.title)}, usualHeading)/2
+	titleScore := weights.sum(q.matches(c.file + " " + c.title + " " + strings.Join(descriptions, " ")))
+
+	c.score = bestScore + headingScore + titleScore
 	c.score += weights.bm25(c.inSection, usualSection)/2 + weights.bm25(page, usualPage)
 
-	// The guides come before history, benchmarks and notes for developers.
+	// The guides come before the contents, history, benchmarks and notes for developers.
 	isGuide := strings.HasPrefix(c.file, "docs/") || strings.HasPrefix(c.file, "clients/")
-	if !isGuide || strings.HasPrefix(c.file, "docs/decisions/") {
+	if !isGuide || c.file == contentsPage || strings.HasPrefix(c.file, "docs/decisions/") {
 		c.score *= 0.6
 	}
 }

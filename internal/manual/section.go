@@ -14,7 +14,7 @@ type section struct {
 	file, title     string // of its page
 	heading, anchor string
 	passages        []string // paragraphs, table rows and code blocks
-	entries         []string // the first cell of each row: the flag, metric or message that it explains
+	entries         []string // the flags, metrics and messages that its tables explain, from their first column
 }
 
 // allSections returns the sections of every page.
@@ -26,6 +26,21 @@ func allSections(files fs.FS) (sections []section) {
 		return err
 	})
 	return sections
+}
+
+// descriptions returns, for each file, the list items and table rows of the contents page that link to it.
+func descriptions(files fs.FS) map[string][]string {
+	found := make(map[string][]string)
+	contents := readPage(files, contentsPage)
+	for _, link := range findAll[*ast.Link](contents.tree) {
+		name, _ := linkTarget(contentsPage, string(link.Destination))
+		description := link.Parent()
+		if description.Kind() == table.KindTableCell {
+			description = description.Parent().FirstChild()
+		}
+		found[name] = append(found[name], contents.text(description))
+	}
+	return found
 }
 
 func (p *page) sections(title string) (sections []section) {
@@ -47,8 +62,18 @@ func (p *page) sections(title string) (sections []section) {
 				}
 			}
 			current.passages = append(current.passages, strings.Join(cells, " · "))
-			current.entries = append(current.entries, p.text(node.FirstChild()))
+			for _, code := range findAll[*ast.CodeSpan](node.FirstChild()) {
+				current.entries = append(current.entries, withoutOperand(p.text(code)))
+			}
 		}
 	}
 	return append(sections, current)
+}
+
+// withoutOperand turns "-sync MODE" into "-sync", and leaves anything but a flag as it is.
+func withoutOperand(entry string) string {
+	if strings.HasPrefix(entry, "-") {
+		entry, _, _ = strings.Cut(entry, " ")
+	}
+	return entry
 }
