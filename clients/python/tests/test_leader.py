@@ -245,6 +245,8 @@ class Late(Base):
             self.eventually(lambda: new.probes > 2, True)
         self.assertEqual(new.commands, 0)
 
+        # If the new leader's reply were late too, the client would connect to the old one to ask about it.
+        self.enterContext(mock.patch("qserver._stream._LATE", 600))
         new.role, new.leader = "leader", "second"
         self.assertTrue(enqueued.result(120))
         self.assertEqual(old.accepted, 1)
