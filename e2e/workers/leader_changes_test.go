@@ -15,7 +15,11 @@ import (
 // TestLeaderChangesMatrix runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
 // The scenario "leader: found and followed" covers the details; this adds real elections, TLS and a login.
 func TestLeaderChangesMatrix(t *testing.T) {
-	t.Parallel()
+	// In the matrix, its many programs and three nodes take nearly all CPU time, so a framework beside them cannot boot.
+	if !testmode.Matrix() {
+		t.Parallel()
+	}
+
 	t.Run("one change for each language", func(t *testing.T) {
 		testmode.Divide(t, false)
 		runLeaderChanges(t, 1, isLanguageClient)
