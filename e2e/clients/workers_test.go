@@ -36,7 +36,7 @@ type worker struct {
 func startWorker(t *testing.T, s *harness.Process, log string, command []string, variables ...string) *worker {
 	t.Helper()
 	w := &worker{cmd: exec.Command(command[0], command[1:]...), ended: make(chan struct{}), log: log}
-	w.cmd.Env = append(os.Environ(), "SERVER="+s.Addr, "LEASE=30", "BACKOFF=1", "LOG="+log)
+	w.cmd.Env = append(harness.Environ(), "SERVER="+s.Addr, "LEASE=30", "BACKOFF=1", "LOG="+log)
 	w.cmd.Env = append(w.cmd.Env, variables...)
 	w.cmd.Stdout, w.cmd.Stderr = &w.output, &w.output
 	w.cmd.WaitDelay = time.Second // a killed worker's children may still have its output open

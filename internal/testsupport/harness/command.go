@@ -61,11 +61,17 @@ func (c Command) MustRun(t testing.TB) string {
 	return out
 }
 
-// Environ returns the test's environment without the variables that configure qserver. It also lets Python cache
-// bytecode: an [Environment] comes with none, and compiling Celery takes most of each start.
+// slowVariables slow down each start of an interpreter.
+var slowVariables = []string{
+	"PYTHONDONTWRITEBYTECODE", // an Environment comes without bytecode, so Python would compile Celery each time
+	"NODE_EXTRA_CA_CERTS",     // Node would parse these and all built-in certificates, even if it uses no TLS
+}
+
+// Environ returns the test's environment without the variables that configure qserver or slow down an interpreter.
 func Environ() []string {
 	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
-		return strings.HasPrefix(variable, "QSERVER_") || strings.HasPrefix(variable, "PYTHONDONTWRITEBYTECODE=")
+		name, _, _ := strings.Cut(variable, "=")
+		return strings.HasPrefix(name, "QSERVER_") || slices.Contains(slowVariables, name)
 	})
 }
 
