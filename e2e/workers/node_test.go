@@ -78,7 +78,7 @@ func nodeCommand(t testing.TB, program string, args ...string) *exec.Cmd {
 		t.Fatal(nodeInstall.err)
 	}
 	cmd := exec.Command(program, args...)
-	cmd.Dir = dir
+	cmd.Dir, cmd.Env = dir, harness.Environ()
 	return cmd
 }
 
@@ -98,23 +98,31 @@ func TestNodePackage(t *testing.T) {
 		t.Run("api", func(t *testing.T) { nodeRun(t, nodeCommand(t, "node", "api.mjs", s.Addr)) })
 		return
 	}
-	runNodeTests(t, node)
+	for name, file := range nodeTestFiles(t) {
+		t.Run(name, func(t *testing.T) { runNodeTest(t, node, file) })
+	}
 }
 
-func runNodeTests(t *testing.T, node string) {
+// nodeTestFiles returns the paths of the package's test files, by their names without extensions.
+func nodeTestFiles(t *testing.T) map[string]string {
 	files, _ := filepath.Glob("../../clients/node/test/*.test.*js")
 	if len(files) == 0 {
 		t.Fatal("the package has no tests")
 	}
+
+	byName := map[string]string{}
 	for _, file := range files {
 		name, _, _ := strings.Cut(filepath.Base(file), ".")
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			cmd := exec.Command(node, file) // from the package's directory, the path is the same
-			cmd.Dir, cmd.Env = "../../clients/node", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
-			nodeRun(t, cmd)
-		})
+		byName[name] = file
 	}
+	return byName
+}
+
+func runNodeTest(t *testing.T, node, file string) {
+	t.Parallel()
+	cmd := exec.Command(node, file) // from the package's directory, the path is the same
+	cmd.Dir, cmd.Env = "../../clients/node", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
+	nodeRun(t, cmd)
 }
 
 func TestNodeTypes(t *testing.T) {

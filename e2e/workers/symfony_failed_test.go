@@ -15,6 +15,7 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // symfonyOperator runs the messenger:failed commands on the transport "failed".
@@ -114,7 +115,7 @@ const symfonyQuestion = "Please select an action"
 // symfonyInProduction is the case that uses the production set-up, because it needs every permission and both ports.
 const symfonyInProduction = "retry by ID runs only those messages, with a prefix"
 
-func TestSymfonyFailedMessages(t *testing.T) {
+func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 	t.Parallel()
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
 		for name, test := range map[string]func(symfonyOperator){
@@ -318,6 +319,7 @@ func TestSymfonyFailedMessages(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
+				testmode.Divide(t, repeatsSymfony(env))
 				t.Parallel()
 				c := newTrial(t, subject{})
 				if env == harness.Stable && name == symfonyInProduction {

@@ -16,6 +16,7 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 func init() {
@@ -128,7 +129,7 @@ func (a symfonyApp) loseLeases(queue string, messages int) *harness.Process {
 	return worker
 }
 
-func TestSymfony(t *testing.T) {
+func TestSymfonyMatrix(t *testing.T) {
 	t.Parallel()
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
 		for name, test := range map[string]func(symfonyApp){
@@ -293,6 +294,7 @@ func TestSymfony(t *testing.T) {
 			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
+				testmode.Divide(t, repeatsSymfony(env))
 				t.Parallel()
 				c := newTrial(t, subject{})
 				c.server = harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB", "-allow-flush-all")
@@ -300,4 +302,9 @@ func TestSymfony(t *testing.T) {
 			})
 		}
 	}
+}
+
+// repeatsSymfony reports whether CI runs both an older and a newer Symfony than that of env.
+func repeatsSymfony(env harness.Environment) bool {
+	return env.Repeats(harness.Stable) && env.Repeats(harness.Experimental)
 }

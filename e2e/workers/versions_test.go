@@ -29,13 +29,23 @@ func needRuntime(t *testing.T, name, program string) string {
 	return harness.Need(t, name+" (which needs micromamba)", "-e", "0", toolPath(t, "runtimes/"+name+"/bin/"+program))
 }
 
-// TestNodeVersions runs the package's own tests on the oldest supported Node and the newest.
-func TestNodeVersions(t *testing.T) {
+// basicNodeTests are the files of the package's tests that CI runs with every version of Node.
+// One test of certificates needs the newest.
+var basicNodeTests = []string{"api", "certificates", "worker"}
+
+// TestNodeVersionsMatrix runs the package's own tests on the oldest supported Node and the newest.
+func TestNodeVersionsMatrix(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"nodejs-18", "nodejs-26"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			runNodeTests(t, needRuntime(t, name, "node"))
+			node := needRuntime(t, name, "node")
+			for test, file := range nodeTestFiles(t) {
+				t.Run(test, func(t *testing.T) {
+					testmode.Divide(t, !slices.Contains(basicNodeTests, test))
+					runNodeTest(t, node, file)
+				})
+			}
 		})
 	}
 }
