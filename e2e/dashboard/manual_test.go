@@ -87,7 +87,7 @@ func checkManualSearch(b *browser) {
 
 // checkManualOnPhone opens pages with diagrams, screenshots, wide tables, long names and code.
 func checkManualOnPhone(b *browser) {
-	pages := []string{"concepts.md", "dashboard", "metrics", "repository/README", "?q=qserver_queue", "decisions/"}
+	pages := []string{"concepts.md", "dashboard", "metrics", "repository/clients/go", "?q=qserver_queue", "decisions/"}
 	for i, page := range pages {
 		b.as(look{"en", []string{"light", "dark"}[i%2], true})
 		b.open("docs/" + page)
