@@ -16,6 +16,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/replication"
+	"qserver/storage"
 )
 
 func statusCommand() cli.Command {
@@ -126,7 +127,7 @@ func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
 		fmt.Fprintf(screen, "This is the status of %s, not of %s.\n\n", report.Node, report.firstNode)
 	}
 
-	writeStatusHeadline(screen, &status)
+	writeStatusHeadline(screen, &status, report.Replication)
 	replicationErr := writeReplication(screen, report.Replication)
 	recovering := status.Log == nil || status.Tree == nil || status.Memory == nil
 	if !recovering {
@@ -152,17 +153,33 @@ func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
 }
 
 // writeStatusHeadline prints the server's version, process ID, uptime and readiness, followed by its warnings.
-func writeStatusHeadline(w io.Writer, status *apitypes.Status) {
-	state := "ready"
-	if !status.Ready {
-		state = "not ready: " + status.Reason
+func writeStatusHeadline(w io.Writer, status *apitypes.Status, peers json.RawMessage) {
+	state := "not ready: " + status.Reason
+	switch {
+	case status.Ready:
+		state = "ready"
+	case isHealthySlave(status, peers):
+		state = status.Reason
 	}
+
 	uptime := wording.Duration(status.UptimeMS)
 	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", status.Version, status.PID, uptime, state)
 
 	for _, warning := range status.Warnings {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(warning))
 	}
+}
+
+// isHealthySlave reports whether a server follows a master, and has no other reason to refuse writes. response is that
+// of /api/v1/replication.
+func isHealthySlave(status *apitypes.Status, response json.RawMessage) bool {
+	var peers struct{ Master peer }
+	if err := json.Unmarshal(response, &peers); err != nil {
+		return false
+	}
+
+	readOnly := storage.ReadOnlyError{Master: peers.Master.Address}
+	return peers.Master.State == "following" && peers.Master.Error == "" && status.Reason == readOnly.Error()
 }
 
 // writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"qserver/cmd/qserver/cli"
@@ -32,6 +33,28 @@ func TestStatusOutput(t *testing.T) {
 		}
 	}
 	golden.Equal(t, "status.txt", text.Bytes())
+}
+
+func TestStatusHeadlineOfASlave(t *testing.T) {
+	const readOnly = "read-only: this is a slave of m:1"
+	for _, tt := range []struct{ state, reason, want string }{
+		{"following", readOnly, readOnly},
+		{"connecting", readOnly, "not ready: " + readOnly},
+		{"following", "shutdown", "not ready: shutdown"},
+	} {
+		report := statusReport{
+			Status:      json.RawMessage(`{"uptime_ms":900,"reason":"` + tt.reason + `"}`),
+			Replication: json.RawMessage(`{"master":{"address":"m:1","state":"` + tt.state + `"}}`),
+		}
+
+		var text strings.Builder
+		if err := writeStatus(cli.Screen{Writer: &text}, report, nil); err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(text.String(), "up 900ms, "+tt.want+"\n") {
+			t.Errorf("%s, %s: got %q, want the state %q", tt.state, tt.reason, &text, tt.want)
+		}
+	}
 }
 
 func TestStatusOfAListDescribesOneNode(t *testing.T) {

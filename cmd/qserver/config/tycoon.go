@@ -291,6 +291,8 @@ func (t *tycoon) applyQueueWait() {
 		t.config.Wait = t.queueWait
 	case t.config.Wait == 0:
 		t.config.Wait = 10 * time.Second // Kyoto Tycoon's default
+		t.note("a get waits 10s on an empty queue, but PHP's Memcached times out after 5s: " +
+			"to wait 1s, add qtout=1 to -plex (docs/kyoto-tycoon.md)")
 	}
 }
 

@@ -31,6 +31,8 @@ func TestBlogMaster(t *testing.T) {
 	want.TycoonExptime = true
 	want.Notes = []string{
 		"without host it listens on loopback only (Kyoto Tycoon: on all addresses)",
+		"a get waits 10s on an empty queue, but PHP's Memcached times out after 5s: " +
+			"to wait 1s, add qtout=1 to -plex (docs/kyoto-tycoon.md)",
 		"ignored: -th (connections do not need a thread each), -ulog (the update log is in the data directory)," +
 			" -plsv (memcached's protocol is built in)",
 	}
@@ -135,8 +137,8 @@ func TestTycoonWithout(t *testing.T) {
 		{"-host h -mport 5 -rts f -riv 0.04 -sid 65535", "-rts (a slave's position is stored in its data directory), -mport (-mhost is not set), -riv (-mhost is not set)"},
 		{"-host h -uasi 5", "-asi, -uasi (-sync enqueue is at least as durable)"},
 		{"-host h db#opts=s#bnum=1#msiz=2g#pccap=2g", "#opts, #bnum, #msiz, #pccap"},
-		{"-host h -plex opts=q#host=h#th=3#x=y", "-plex th, -plex x"},
-		{"-host h -plsv other.so -plex host=h#opts=q", "-plsv (there are no plug-ins, memcached's protocol is built in)"},
+		{"-host h -plex opts=q#host=h#th=3#x=y#qtout=10", "-plex th, -plex x"},
+		{"-host h -plsv other.so -plex host=h#opts=q -wait 10s", "-plsv (there are no plug-ins, memcached's protocol is built in)"},
 	} {
 		c, err := Parse(strings.Fields(tt.args), nil)
 		if err != nil {
