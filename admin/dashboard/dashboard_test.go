@@ -165,3 +165,25 @@ func TestTexts(t *testing.T) {
 		}
 	}
 }
+
+// TestPrintedLinks checks that the runbooks exist.
+func TestEachProblemHasARunbook(t *testing.T) {
+	constants, err := os.ReadFile("../../internal/apitypes/problems.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runbooks, err := os.ReadFile("static/runbooks.js")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	kinds := regexp.MustCompile(`\bProblem\w+ += "(\w+)"`).FindAllStringSubmatch(string(constants), -1)
+	if len(kinds) == 0 {
+		t.Fatal("found no kinds of problems; have they moved?")
+	}
+	for _, kind := range kinds {
+		if !regexp.MustCompile(`\n  ` + kind[1] + `: 'docs/[\w-]+\.md#[\w-]+',`).Match(runbooks) {
+			t.Errorf("the problem %s has no section of the manual in runbooks.js", kind[1])
+		}
+	}
+}

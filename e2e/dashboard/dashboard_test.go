@@ -135,6 +135,18 @@ func TestDashboardActions(t *testing.T) {
 	b.click("Done")
 	count("mail", "dead", 1)
 
+	// A scheduled job is run, not redriven.
+	s.Talk(t, "set later/delay=3600 0 0 1\r\nx\r\nquit\r\n")
+	b.open("queue?name=later&show=delayed")
+	b.click(fmt.Sprint("Select ", s.First(t, "later", "delayed")))
+	b.reads("Run 1…")
+	b.open(fmt.Sprint("message?name=later&id=", s.First(t, "later", "delayed")))
+	b.click("Run now…")
+	b.shows("dialog", "Run the only delayed message in later?", "keep their attempt counts")
+	b.click("Run 1 message")
+	b.reads("1 of 1 done.")
+	count("later", "ready", 1)
+
 	// Some messages are chosen, all others stay.
 	b.open("queue?name=mail")
 	b.click("Select these 3")

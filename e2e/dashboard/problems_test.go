@@ -3,6 +3,7 @@
 package dashboard
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -36,6 +37,55 @@ func TestDashboardNamesSpinningJob(t *testing.T) {
 		b.reads(want[1])
 		b.until(`+document.querySelector('#rail [aria-current] b').textContent === document.querySelectorAll('[data-live=problems] .lamp').length`)
 	}
+
+	b.open("queues")
+	b.setProblems(`[{kind: 'failing', queue: 'a', more: 2}, {kind: 'stuck', queue: 'b'},
+		{kind: 'unreadable', queue: 'c'}, {kind: 'unreadable'}]`)
+	b.reads("2 stalled, 3 failing, 0 paused")
+
+	checkRunbooks(b)
+}
+
+// setProblems makes the open page show the problems in a JavaScript array. It hides the page to end its live updates.
+func (b *browser) setProblems(problems string) {
+	b.t.Helper()
+	b.until(`!!import(new URL('shell.js', document.querySelector('script[type=module][src]').src)).then(shell => {
+		Object.defineProperty(document, 'hidden', {value: true, configurable: true});
+		document.dispatchEvent(new Event('visibilitychange'));
+		shell.summary.problems = ` + problems + `;
+		document.dispatchEvent(new Event('anew'));
+	})`)
+}
+
+// checkRunbooks expects links to the manual from each problem and from the server's texts, but not from users' texts.
+func checkRunbooks(b *browser) {
+	links := func(want ...string) {
+		b.t.Helper()
+		const found = `[...document.querySelectorAll('main a[href^=docs]')].map(a => a.pathname + a.hash).join()`
+		b.until(fmt.Sprintf("%s === %q", found, strings.Join(want, ",")))
+	}
+
+	b.open("")
+	b.setProblems(`[
+		{kind: 'follower', server: 'b:1',
+			text: '/srv/docs/a.md: See "Diverged records" in docs/cluster.md (docs/init.md#start-over).'},
+		{kind: 'follower', server: 'c:1', disconnected: true},
+		{kind: 'disk', free_bytes: 5},
+		{kind: 'unreadable'}]`)
+	links("/docs/cluster#diverged-records", "/docs/init#start-over", "/docs/alerts#qserverreplicadelayed",
+		"/docs/alerts#qserverreplicagone", "/docs/alerts#qserverdiskfull", "/docs/alerts#qserverdamaged")
+
+	b.setProblems(`[
+		{kind: 'unreadable', queue: 'docs/init.md', text: 'docs/init.md: stopped', error: 'see docs/init.md'}]`)
+	links("/docs/alerts#qserverqueuestopped")
+
+	b.open("queue?name=sms")
+	b.alter("/queues/sms", `r.problem = 'of_a_newer_leader'; return Response.json(r, response)`) // keeps a 404
+	links("/docs/alerts#problems")
+
+	b.open("servers")
+	b.alter("/cluster", `r.members = [{id: 'a', address: 'a:1', error: 'down', advice: 'see docs/cluster.md'}]`)
+	links("/docs/alerts#qservernotwritable", "/docs/cluster", "/docs/alerts#qserverreplicagone")
 }
 
 // checkDiskProblems expects the sentence of a problem to name the server whose disk is at fault.

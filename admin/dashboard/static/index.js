@@ -4,6 +4,7 @@ import { page, ranges, facts, lamp, sentence, catchUp, copies, now, summary, can
 import { FLOW, failureRate, present, strips } from './chart.js';
 import { queueTable, stands } from './lists.js';
 import { resume } from './action.js';
+import { runbook, withManualLinks } from './runbooks.js';
 import { storeWait } from './store_wait.js';
 
 /** One way on from a problem */
@@ -31,11 +32,19 @@ function storeWaits(problems) {
   if (summary.more_store_waits) sentences.push(t('say.store_waits', { n: summary.more_store_waits }));
   return sentences;
 }
-const storeWaitItem = text => h('li', lamp('warn'), h('span', text), a('workers', {}, t('nav.workers')));
+const storeWaitItem = text =>
+  h('li', lamp('warn'), h('span', text, ' ', runbook({ kind: 'store_wait' })), a('workers', {}, t('nav.workers')));
+/** The text of a queue's problem gets no links, because it has names that users chose */
+const textOf = p => (p.queue == null ? withManualLinks(p.text) : p.text);
 function top(problems) {
   const [p, ...others] = problems;
   const waits = storeWaits(problems);
-  if (!p && waits.length) return [h('h1.say', lamp('warn'), waits[0]), waits.length > 1 && h('ul.also', waits.slice(1).map(storeWaitItem))];
+  if (!p && waits.length)
+    return [
+      h('h1.say', lamp('warn'), waits[0]),
+      h('p.after', runbook({ kind: 'store_wait' })),
+      waits.length > 1 && h('ul.also', waits.slice(1).map(storeWaitItem)),
+    ];
   if (!p)
     return summary.queues
       ? [h('h1.say', lamp('go'), t('say.well')), h('p.under', t('say.well.more', { n: summary.queues, time: dur(summary.oldest_ms) }))]
@@ -43,7 +52,7 @@ function top(problems) {
   const grows = (p.in_per_s || 0) - (stands(p.kind) ? 0 : (p.out_per_s || 0) + (p.handled_per_s || 0));
   return [
     h('h1.say', lamp(p.level), sentence(p)),
-    p.text && p.kind !== 'class_failing' && h('p.under', p.text),
+    p.text && p.kind !== 'class_failing' && h('p.under', textOf(p)),
     waitBehind(p) && h('p.under.name', a('workers', {}, waitBehind(p))),
     p.kind === 'differs' && h('p.under', t('c.differs.fix')),
     p.error && h('p.under.error', errorOf(p)),
@@ -60,10 +69,13 @@ function top(problems) {
           p.kind !== 'failing' && !p.groups_full && catchUp(p) && [t('fact.catch'), catchUp(p)],
         ])
       : h('p.after', onward(p), p.mark && [' ', h('small', t('d.after', { time: dur(p.since_ms - p.mark.at_ms, 1), mark: p.mark.text }))]),
+    h('p.after', runbook(p)),
     others.length + waits.length
       ? h(
           'ul.also',
-          others.map(o => h('li', lamp(o.level), h('span', sentence(o), details(o), spinning(o)), onward(o))),
+          others.map(o =>
+            h('li', lamp(o.level), h('span', sentence(o), ' ', runbook(o), details(o), spinning(o)), onward(o)),
+          ),
           waits.map(storeWaitItem),
         )
       : null,

@@ -96,7 +96,9 @@ function actions(queue, list, query, part, ids, kind) {
     chosenFrom: ids && list,
     send: ids ? byID(ids, query.group) : Object.keys(selectors).length ? { filter: { text, ...others } } : undefined,
   };
-  return can('maintain', queue.name) && partButtons(state === 'reserved' ? ['release'] : state === 'ready' ? ['move', 'delete'] : ['redrive', 'move', 'delete'], target, part, kind);
+  const run = state === 'dead' ? 'redrive' : 'rundelayed';
+  const verbs = state === 'reserved' ? ['release'] : state === 'ready' ? ['move', 'delete'] : [run, 'move', 'delete'];
+  return can('maintain', queue.name) && partButtons(verbs, target, part, kind);
 }
 
 /**
