@@ -127,7 +127,7 @@ func choicesFor(ctx context.Context, before []string, word string, environ []str
 	case len(before) == 0:
 		return append(commandNames(), "help")
 	case before[0] == "help":
-		return append(commandNames(), "servers")
+		return helpArguments()
 	}
 
 	command, ok := findCommand(before[0])

@@ -43,6 +43,10 @@ Exit codes: 0 clean shutdown, 64 usage error, 65 corrupt data, 66 no such direct
 75 directory in use, 77 non-loopback address without authentication or -insecure,
 78 invalid configuration file, auth file or certificate. See docs/troubleshooting.md.
 
+To read a page or section that a message names, pass it to qserver help, as in
+qserver help docs/init.md#rename-the-hosts. A server also shows the manual at /docs on its
+HTTP port.
+
 The manual (docs/) and the alert rules (scripts/monitoring/) are in ` + manualDir + ` if you
 installed a package, in manual/ of a release archive, and in the source repository.
 `
@@ -50,23 +54,28 @@ installed a package, in manual/ of a release archive, and in the source reposito
 // manualDir is where the system packages install the manual.
 const manualDir = "/usr/share/doc/qserver"
 
-// help implements qserver help [COMMAND].
+// help implements qserver help [COMMAND | TOPIC]. A command takes precedence over a page of the same name.
 func help(args []string, stdout io.Writer) error {
 	if len(args) == 0 {
 		return writeHelp(stdout)
 	}
 
-	topic := args[0]
-	if topic == "servers" {
+	topic := strings.Join(args, " ")
+	word := strings.ToLower(strings.TrimRight(args[0], ".,;:)"))
+	command, isCommand := findCommand(word)
+
+	switch {
+	case strings.Contains(topic, " in docs/"): // follows a heading, which may begin like a command
+		return writeTopic(stdout, topic)
+	case isCommand:
+		return writeCommandHelp(stdout, command)
+	case word == "servers":
 		_, err := io.WriteString(stdout, serversHelp)
 		return err
+	case word == "topics":
+		return writeTopics(stdout)
 	}
-
-	command, ok := findCommand(topic)
-	if !ok {
-		return cli.UsageError("unknown command %q (qserver -help lists the commands)", topic)
-	}
-	return writeCommandHelp(stdout, command)
+	return writeTopic(stdout, topic)
 }
 
 // writeHelp prints the text of qserver -help: the commands, an example and the server's flags.
@@ -82,6 +91,8 @@ func writeHelp(w io.Writer) error {
 		}
 	}
 	text.WriteString("  qserver help COMMAND                    show help for a command\n")
+	text.WriteString("  qserver help TOPIC                      print a page of the manual, such as docs/backup.md\n")
+	text.WriteString("  qserver help topics                     list the pages of the manual\n")
 	text.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
 
 	text.WriteString(helpExample)
@@ -127,7 +138,7 @@ func writeServerFlags(out *strings.Builder) {
 // writeCommandHelp prints a subcommand's usage line and help text.
 func writeCommandHelp(w io.Writer, command cli.Command) error {
 	usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
-	_, err := fmt.Fprintf(w, "usage: %s\n\n%s", usage, command.Help)
+	_, err := fmt.Fprintf(w, "usage: %s\n\n%s%s", usage, command.Help, pagePointer(command.Name))
 	return err
 }
 

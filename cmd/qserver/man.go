@@ -32,7 +32,7 @@ func manPage() string {
 	var page manWriter
 	fmt.Fprintf(&page, ".TH QSERVER 1 \"\" \"qserver %s\"\n", server.Version())
 	page.WriteString(".SH NAME\nqserver \\- durable message queue for memcached clients\n.SH SYNOPSIS\n")
-	page.verbatim("qserver [flags]\nqserver COMMAND [arguments]")
+	page.verbatim("qserver [flags]\nqserver COMMAND [arguments]\nqserver help COMMAND|TOPIC|topics")
 
 	page.macro("SH", "DESCRIPTION")
 	description, _, _ := strings.Cut(helpHead, "\n\n")

@@ -8,6 +8,9 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"qserver"
+	"qserver/internal/manual"
 )
 
 // printedLink matches docs/PAGE.md, docs/PAGE.md#ANCHOR and "HEADING" in docs/PAGE.md.
@@ -26,7 +29,12 @@ func TestPrintedLinks(t *testing.T) {
 		if strings.HasSuffix(name, "_test.go") {
 			continue
 		}
-		found += len(printedLink.FindAllString(source, -1))
+		for _, link := range printedLink.FindAllString(source, -1) {
+			found++
+			if _, err := manual.Read(qserver.Manual(), link); err != nil {
+				t.Errorf("%s: qserver help %s: %v", name, link, err)
+			}
+		}
 		for _, link := range brokenPrintedLinks(repo, source) {
 			t.Errorf("%s: broken link %s", name, link)
 		}
