@@ -38,6 +38,7 @@ func TestDashboardNamesSpinningJob(t *testing.T) {
 		b.until(`+document.querySelector('#rail [aria-current] b').textContent === document.querySelectorAll('[data-live=problems] .lamp').length`)
 	}
 
+	b.as(look{"en", "light", false})
 	b.open("queues")
 	b.setProblems(`[{kind: 'failing', queue: 'a', more: 2}, {kind: 'stuck', queue: 'b'},
 		{kind: 'unreadable', queue: 'c'}, {kind: 'unreadable'}]`)
@@ -80,7 +81,7 @@ func checkRunbooks(b *browser) {
 	links("/docs/alerts#qserverqueuestopped")
 
 	b.open("queue?name=sms")
-	b.alter("/queues/sms", `r.problem = 'of_a_newer_leader'; return Response.json(r, response)`) // keeps a 404
+	b.alter("/queues/sms", `if (r.name === 'sms') r.problem = 'of_a_newer_leader'`)
 	links("/docs/alerts#problems")
 
 	b.open("servers")

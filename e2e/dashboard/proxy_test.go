@@ -54,6 +54,11 @@ func TestDashboardByHostName(t *testing.T) {
 				harness.Eventually(t, "the pause of "+queue, func() bool { return s.API(t, "GET queue?name="+queue, nil)["paused"] != nil })
 			}
 
+			b.open("queue?name=..")
+			b.click("What to do")
+			b.until(fmt.Sprintf(`location.href === %q`, b.base+"docs/alerts#qserverpaused"))
+			b.shows(":target", "QserverPaused")
+
 			b.open("queues")
 			b.until(`fetch('api/v1/queues?limit=1').then(r => r.json()).then(p => fetch(p.next)).then(r => r.json()).then(p => window.second = p)`)
 			b.until(`window.second?.queues[0].name === 'a/b'`)
