@@ -21,7 +21,7 @@ var manualSearches = []struct{ query, page string }{
 	{"SERVER_ERROR out of memory storing object (disk full)", "troubleshooting"},
 	{"CLIENT_ERROR bad data chunk", "troubleshooting"},
 	{`level=WARN msg="TLS handshake failed" remote=10.0.0.7:51234 error=EOF`, "troubleshooting"},
-	{"/srv/q/cluster/log: written by a newer qserver (cluster format 3; this version reads up to 2)", "troubleshooting"},
+	{"/srv/cluster/log: written by a newer qserver (cluster format 3; this version reads up to 2)", "troubleshooting"},
 	{"no majority has confirmed this server's clock: nothing expires until one does", "clocks"},
 	{"this server does not accept the host name in the request: add it to -admin-hosts", "security"},
 	{"the backup omits corrupt messages: stop the server and run qserver check", "backup"},

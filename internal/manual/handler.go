@@ -1,4 +1,5 @@
-// Package manual serves the manual as web pages under /docs. Start reading at Handler.
+// Package manual serves the manual as web pages under /docs, and finds its topics for qserver help.
+// Start reading at Handler.
 //
 // Every request parses the Markdown that it needs, so the package has no cache or index to keep in memory.
 package manual

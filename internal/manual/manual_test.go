@@ -22,7 +22,8 @@ import (
 var sample = fstest.MapFS{
 	"docs/README.md": {Data: []byte("# Contents\n## Start\n- [first](a.md)\n")},
 	"docs/a.md": {Data: []byte("# Alpha\n## The `-sync` _flag_, v1.8\n## Again\n## Again\n<a id=\"old\"></a>\n\n" +
-		"[source](../x/y.go) [top](../README.md#top) [site](https://example.com/a.md)\n\n| n |\n| --: |\n| `a\\|b` |\n")},
+		"[source](../x/y.go) [top](../README.md#top) [site](https://example.com/a.md)\n\n" +
+		"| n |\n| --: |\n| `a\\|b` |\n")},
 	"docs/b.md": {Data: []byte("# Beta\nThe size of an item has a max.\n" +
 		"## While\n- ERROR: hello `<b>` (HandsOn) app:setTimeout concurrent\\_checks\n" +
 		"## Flags\n| flag |\n| - |\n| `-max-item-size N` |\n| `-code N` |\n## Code\n```\nqueue_retries_total\n```\n")},

@@ -94,7 +94,7 @@ func (c *candidate) rate(q query, weights termWeights, page tally, descriptions 
 	c.score = bestScore + headingScore + titleScore
 	c.score += weights.bm25(c.inSection, usualSection)/2 + weights.bm25(page, usualPage)
 
-	// The guides come before the contents, history, benchmarks and notes for developers.
+	// The guides come before the contents, benchmarks and notes for developers.
 	isGuide := strings.HasPrefix(c.file, "docs/") || strings.HasPrefix(c.file, "clients/")
 	if !isGuide || c.file == contentsPage || strings.HasPrefix(c.file, "docs/decisions/") {
 		c.score *= 0.6
