@@ -25,6 +25,7 @@ function skip(package, reason, intended, optional, required) {
 	if (sub(/^[^ ]+\.go:[0-9]+: /, "", line)) logged[package, test] = line
 	if (sub(/^RETRY: /, "", line)) print "RETRY " package " " line
 
+	if (test == "" && action == "fail") print "FAIL  " package # the only trace of a crash, a timeout or a failed build
 	if (test == "") next
 	if (action == "run") logged[package, test] = "no reason given"
 	if (action == "pass") passed++

@@ -113,6 +113,9 @@ func nodeTestFiles(t *testing.T) map[string]string {
 	byName := map[string]string{}
 	for _, file := range files {
 		name, _, _ := strings.Cut(filepath.Base(file), ".")
+		if byName[name] != "" {
+			t.Fatalf("%s and %s have the same name: rename one", byName[name], file)
+		}
 		byName[name] = file
 	}
 	return byName

@@ -42,6 +42,7 @@ var fallbacks = []string{
 }
 
 func TestAcrossReleasesMatrix(t *testing.T) {
+	testmode.Integration(t, "the client packages")
 	t.Parallel()
 	for _, release := range harness.ReleasesToRun(firstWithPackages) {
 		selection := acrossReleases

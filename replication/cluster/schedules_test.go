@@ -28,7 +28,7 @@ func TestScheduler(t *testing.T) {
 	}
 	for seed := first; seed < first+count; seed++ {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runSchedule(t, seed, steps) }) }) {
-			t.Logf("to replay: QSERVER_TEST_SEED=%d QSERVER_TEST_LEVEL=all go test ./replication/cluster -short=%v "+
+			t.Logf("to replay: QSERVER_TEST_SEED=%d go test ./replication/cluster -short=%v "+
 				"-run '^TestScheduler$' -cluster.schedules 1 -count 50 -failfast",
 				seed, testmode.Reduced())
 		}

@@ -98,17 +98,16 @@ func wantParts(t *testing.T, text string, parts ...string) {
 }
 
 func TestRunnerSelectsTests(t *testing.T) {
-	const race = `all -run \^\(FuzzLog\|TestStream\|TestStress\)\$ -race .* ./replication ./storage`
+	const race = `all -race .* ./replication/... .*\n\S+ all -run \^\(FuzzLog\|TestStress\)\$ -race .* ./storage`
 	const short, smoke = `short -p \d+ [^-]* \./\.\.\.`, `all -run \^\(TestKillSmoke\)\$ .* -short .* ./e2e/system`
-	matrix := []string{`integration -tags portable .*`, `matrix integration -run \^\(TestModelMatrix\)\$ .* ./storage`,
-		`matrix integration -run \^\(TestOldMatrix\)\$ .* ./e2e/system`}
+	const matrix = `integration -tags portable .*\n\S+ matrix integration -run `
 
 	for command, runs := range map[string][]string{
 		"scripts/test":     {short, smoke},
 		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .*/e2e/clients`},
-		"scripts/test release": append([]string{`integration .* ./e2e/install`, `integration -race .* \./\.\.\.`,
-			`all .* \./e2e/\.\.\.`}, matrix...),
-		"scripts/test matrix redis outages": matrix,
+		"scripts/test release": {`integration .* ./e2e/install`, `integration -race .* \./\.\.\.`, `all .* \./e2e/\.\.\.`,
+			matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`},
+		"scripts/test matrix simulations redis": {matrix + `\^\(TestModelMatrix\)\$ .* ./storage`},
 		"QSERVER_TEST_MATRIX=1 .ci/run": {short, smoke, race, `integration -shuffle.* \./\.\.\.`, `integration -tags portable .*`,
 			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
 			`integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
@@ -152,7 +151,7 @@ func TestRunnerVerdicts(t *testing.T) {
 		{"scripts/test sweep", skip("not applicable: no seccomp"), "FAIL  the sweep did not run", "exit 1"},
 		{"rm e2e/system/*; scripts/test smoke", "", "FAIL  the step smoke selects no test", fails},
 		{"echo 'kill -9 $PPID' >>scripts/lint/run; scripts/test lint", "", "FAIL  the step lint ended without a result", fails},
-		{".ci/run", events("fail"), "time  e2e: ", " 8 failed, 0 skipped\nexit 1"},
+		{".ci/run", events("fail"), "time  e2e: ", " 9 failed, 0 skipped\nexit 1"},
 		{"echo 'exit 2' >scripts/test; .ci/run", "", "FAIL  integration: the command ended", "3 failed, 0 skipped\nexit 1"},
 		{"scripts/test all integration", "", "integration is not a step", "exit 64"},
 		{"scripts/test -short", "", "ok    staticcheck", "exit 0"},

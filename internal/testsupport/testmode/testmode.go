@@ -37,6 +37,9 @@ func level() string {
 		if isEndToEnd() || Matrix() || flag.Lookup("test.bench").Value.String() != "" {
 			return levelIntegration
 		}
+		if os.Getenv(seedVariable) != "" { // at another size, the seed would take another course
+			return levelAll
+		}
 		return levelShort
 	default:
 		panic(fmt.Sprintf("%s is %q: set it to short, all or integration, or unset it", levelVariable, value))

@@ -44,18 +44,20 @@ func TestLevels(t *testing.T) {
 	}
 
 	for _, tt := range []struct {
-		level, matrix, shortFlag, benchFlag string
-		short, integration                  bool
+		level, matrix, seed, shortFlag, benchFlag string
+		short, integration                        bool
 	}{
-		{"", "", "false", "", true, false},
-		{"all", "", "false", "", false, false},
-		{"integration", "", "false", "", false, true},
-		{"integration", "", "true", "", true, false},
-		{"", "1", "false", "", false, true},
-		{"", "", "false", "Target", false, true},
+		{"", "", "", "false", "", true, false},
+		{"", "", "117", "false", "", false, false},
+		{"all", "", "", "false", "", false, false},
+		{"integration", "", "", "false", "", false, true},
+		{"integration", "", "", "true", "", true, false},
+		{"", "1", "", "false", "", false, true},
+		{"", "", "", "false", "Target", false, true},
 	} {
 		t.Setenv(levelVariable, tt.level)
 		t.Setenv(MatrixVariable, tt.matrix)
+		t.Setenv(seedVariable, tt.seed)
 		flag.Set("test.short", tt.shortFlag)
 		flag.Set("test.bench", tt.benchFlag)
 
