@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -179,7 +180,7 @@ func (c *config) addHost(host string) error {
 	return nil
 }
 
-var prefixPattern = regexp.MustCompile(`^[A-Za-z0-9._:-]{1,100}$`)
+var prefixPattern = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[A-Za-z0-9._:-]{1,100}$`) })
 
 // setOption validates and applies one option of the URL's query, such as timeout=5.
 func (c *config) setOption(name, value string) error {
@@ -202,7 +203,7 @@ func (c *config) setOption(name, value string) error {
 
 // setPrefix validates and sets the text that precedes every queue name on the server.
 func (c *config) setPrefix(value string) error {
-	if !prefixPattern.MatchString(value) {
+	if !prefixPattern().MatchString(value) {
 		return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . : _ -")
 	}
 	c.prefix = value

@@ -50,6 +50,7 @@ func helpArguments() []string {
 }
 
 // unknownTopic returns a usage error that suggests the commands and pages whose names resemble or contain topic.
+// If there are none, it suggests the results of a search.
 func unknownTopic(topic string) error {
 	word, _ := manual.SplitTopic(topic)
 	names := helpArguments()
@@ -65,6 +66,9 @@ func unknownTopic(topic string) error {
 		if stem == nearest || (len(word) > 2 && strings.Contains(stem, word)) {
 			similar = append(similar, names[i])
 		}
+	}
+	if len(similar) == 0 {
+		similar = manual.Suggest(qserver.Manual(), topic)
 	}
 
 	const maxSuggestions = 4

@@ -26,6 +26,7 @@ func TestHelpChoosesCommandOrPage(t *testing.T) {
 		"init.md":                             "# `qserver init`\n",
 		"docs/init.md#rename-the-hosts":       "# Rename the hosts\n",
 		"Diverged records in docs/cluster.md": "# Diverged records\n",
+		"init.md#replace-the-ca":              "# Replace the CA\n",
 		"Restore in docs/backup.md":           "# Restore\n",
 	} {
 		line, _, _ := strings.Cut(helpOutput(t, strings.Fields(args)...), "\n")
@@ -37,6 +38,13 @@ func TestHelpChoosesCommandOrPage(t *testing.T) {
 	err := run(t.Context(), []string{"help", "init#nothing"}, nil, io.Discard, io.Discard)
 	if got := cli.ExitCode(err); got != cli.ExitUsage {
 		t.Errorf("an unknown section exits with %d, want %d", got, cli.ExitUsage)
+	}
+}
+
+func TestHelpSuggestsSections(t *testing.T) {
+	err := run(t.Context(), []string{"help", "dead letters"}, nil, io.Discard, io.Discard)
+	if cli.ExitCode(err) != cli.ExitUsage || !strings.Contains(err.Error(), "; try retries.md#dead-letters or ") {
+		t.Errorf("got %v, want a usage error that suggests the section", err)
 	}
 }
 

@@ -64,7 +64,7 @@ func TestHelp(t *testing.T) {
 func TestHelpErrors(t *testing.T) {
 	const lists = " (qserver -help and qserver help topics list them)"
 	for _, tt := range []struct{ args, err string }{
-		{"help nothing", `unknown command or topic "nothing"` + lists},
+		{"help xyzzy", `unknown command or topic "xyzzy"` + lists},
 		{"help docs/bakup.md#x", `unknown command or topic "docs/bakup.md#x"; try backup or backup.md` + lists},
 		{"help tycoon", `unknown command or topic "tycoon"; try kyoto-tycoon.md` + lists},
 		{"check", "check: DIR is missing (qserver check -help)"},

@@ -55,6 +55,7 @@ func TestManual(t *testing.T) {
 	b.check()
 	b.refused = []string{"401"}
 	b.click("Dashboard")
+	b.until(`document.querySelector('.login a[href=docs]')?.textContent === 'Manual'`)
 	b.login("ann", "secret of ann")
 	b.click("More")
 	b.click("Manual")

@@ -44,7 +44,13 @@ func TestDashboardNamesSpinningJob(t *testing.T) {
 		{kind: 'unreadable', queue: 'c'}, {kind: 'unreadable'}]`)
 	b.reads("2 stalled, 3 failing, 0 paused")
 
+	b.open("")
+	b.setProblems(`[{kind: 'paused', queue: 'a', paused: {}}, {kind: 'paused', queue: 'b', paused: {reason: 'why'}}]`)
+	b.reads("b is paused indefinitely: why")
+	b.until(`/a is paused indefinitely$/m.test(document.body.innerText)`)
+
 	checkRunbooks(b)
+	checkOutageRunbooks(b)
 }
 
 // setProblems makes the open page show the problems in a JavaScript array. It hides the page to end its live updates.
@@ -86,7 +92,21 @@ func checkRunbooks(b *browser) {
 
 	b.open("servers")
 	b.alter("/cluster", `r.members = [{id: 'a', address: 'a:1', error: 'down', advice: 'see docs/cluster.md'}]`)
-	links("/docs/alerts#qservernotwritable", "/docs/cluster", "/docs/alerts#qserverreplicagone")
+	links("/docs/recovery#cluster-failures", "/docs/cluster", "/docs/alerts#qserverreplicagone")
+}
+
+// checkOutageRunbooks expects links beside "Disconnected", and on a page that cannot load.
+func checkOutageRunbooks(b *browser) {
+	b.open("queues")
+	b.until(`!!(window.fetch = async () => Response.json({error: 'no leader', code: 'no_leader'}, {status: 503}))`)
+	b.until(`!!(now => Date.now = () => now() + 60e3)(Date.now)`) // makes an update due
+	b.until(`document.querySelector('.live.off a')?.hash === '#cluster-failures'`)
+
+	b.until(`document.dispatchEvent(new Event('anew'))`)
+	b.until(`document.querySelector('.blank a')?.hash === '#cluster-failures'`)
+
+	b.until(`(window.fetch = () => Promise.reject(Error())) && document.dispatchEvent(new Event('anew'))`)
+	b.until(`document.querySelector('.blank a')?.hash === '#qserverdown'`)
 }
 
 // checkDiskProblems expects the sentence of a problem to name the server whose disk is at fault.

@@ -70,7 +70,7 @@ var truncatedWordPattern = regexp.MustCompile(`[^\s'(\[{]+\.\.\.`)
 
 // neutralSyntax matches what the listings of other frameworks write differently from Python. Release 1.5 listed the values of a
 // Celery body that way too, so scripts may search for id: 7 rather than 'id': 7.
-var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|false)\b`)
+var neutralSyntax = compileOnUse(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|false)\b`)
 
 // findInNeutralSyntax searches a Celery task with its values written as other frameworks' are, such as id: 7 instead of
 // Python's 'id': 7.

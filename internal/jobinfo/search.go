@@ -58,7 +58,7 @@ func NewSearch(text string) Search {
 	// placeholder ·, an encoding such as \n or i:18;, and non-Python syntax such as {cc: null}.
 	search.hasUnprintable = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
 	search.queryLooksEncoded = search.hasUnprintable || encodingSyntax.MatchString(text)
-	search.hasNeutralSyntax = neutralSyntax.MatchString(text)
+	search.hasNeutralSyntax = neutralSyntax().MatchString(text)
 	return search.compile()
 }
 

@@ -5,7 +5,7 @@
 package manual
 
 import (
-	"context"
+	"bytes"
 	_ "embed"
 	"html/template"
 	"io/fs"
@@ -20,17 +20,24 @@ import (
 //go:embed page.html
 var layout string
 
-// searchPause follows every search. It limits the CPU time that clients without a login can use.
-const searchPause = 250 * time.Millisecond
+const (
+	maxWaitingPages    = 128
+	maxWaitingSearches = 16
+	searchPause        = 250 * time.Millisecond // follows every search
+)
 
 // Handler returns the handler of /docs and the paths below it. files has the paths of the repository.
 func Handler(files fs.FS) http.Handler {
-	return &handler{files: files, searching: make(chan struct{}, 1)}
+	return &handler{
+		files:    files,
+		pages:    newTurns(maxWaitingPages, 0),
+		searches: newTurns(maxWaitingSearches, searchPause),
+	}
 }
 
 type handler struct {
-	files     fs.FS
-	searching chan struct{} // full during a search and its pause
+	files           fs.FS
+	pages, searches *turns // separate, so that searches cannot keep a reader waiting
 }
 
 // view is the data of page.html.
@@ -48,41 +55,49 @@ type view struct {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	v := view{
 		Root:  "./" + strings.Repeat("../", strings.Count(r.URL.EscapedPath(), "/")-1),
-		Query: strings.TrimSpace(r.URL.Query().Get("q")),
+		Query: strings.TrimSpace(strings.ToValidUTF8(r.URL.Query().Get("q"), "\uFFFD")),
 	}
 	name := fileAt(h.files, r.URL.Path)
-	status := http.StatusOK
 
-	var current *page
+	queue, status := h.pages, http.StatusOK
 	switch {
 	case v.Query != "":
-		v.Title, v.Results = "Search results", h.searchInTurn(r.Context(), v.Query)
+		queue = h.searches
 	case name == "":
-		v.Title, status = "Page not found", http.StatusNotFound
-	case isPage(h.files, name):
-		current = readPage(h.files, name)
-		v.Title, v.Body = titleOf(h.files, name), current.render(h.files, v.Root)
-	default:
+		status = http.StatusNotFound
+	case !isPage(h.files, name):
 		h.serveFile(w, name)
 		return
 	}
 
-	v.Sidebar = sidebar(h.files, current)
 	v.Static = dashboard.BeginPage(w)
-	w.WriteHeader(status)
-	template.Must(template.New("page").Parse(layout)).Execute(w, v)
-}
-
-// searchInTurn runs one search at a time. It gives up if ctx ends while it waits.
-func (h *handler) searchInTurn(ctx context.Context, query string) []result {
-	select {
-	case h.searching <- struct{}{}:
-		defer func() { time.AfterFunc(searchPause, func() { <-h.searching }) }()
-	case <-ctx.Done():
-		return nil
+	var body bytes.Buffer // so that a slow client does not prolong its turn
+	if !queue.run(r.Context(), func() { h.render(&body, name, v) }) {
+		w.Header().Set("Retry-After", "5")
+		http.Error(w, "Too many requests are waiting for the manual. Try again in a few seconds, or run: qserver help",
+			http.StatusServiceUnavailable)
+		return
 	}
 
-	return search(h.files, query)
+	w.WriteHeader(status)
+	w.Write(body.Bytes())
+}
+
+// render writes the results of v.Query if there is one, and otherwise the named page.
+func (h *handler) render(body *bytes.Buffer, name string, v view) {
+	var current *page
+	switch {
+	case v.Query != "":
+		v.Title, v.Results = "Search results", search(h.files, v.Query)
+	case name == "":
+		v.Title = "Page not found"
+	default:
+		current = readPage(h.files, name)
+		v.Title, v.Body = titleOf(h.files, name), current.render(h.files, v.Root)
+	}
+
+	v.Sidebar = sidebar(h.files, current)
+	template.Must(template.New("page").Parse(layout)).Execute(body, v)
 }
 
 // serveFile serves a picture, or an example as plain text.

@@ -120,6 +120,7 @@ func TestResponses(t *testing.T) {
 		{"/docs?q=hello", 200, `ERROR: <mark>hello</mark> &lt;b&gt;`},
 		{"/docs?q=%22%3E%3Ci", 200, `value="&#34;&gt;&lt;i"`},
 		{"/docs?q=%FF*(", 200, "No page has these words"},
+		{"/docs?q=%FF%00", 200, "value=\"\uFFFD\uFFFD\""},
 		{"/docs?q=+", 200, `<h1 id="contents">`},
 	} {
 		w := get(Handler(sample), tt.target)
@@ -139,6 +140,19 @@ func TestSearchFindsTheSection(t *testing.T) {
 			if got := search(sample, query); len(got) != 1 || got[0].Address != "docs/b#"+anchor {
 				t.Errorf("%q finds %v, want only #%s", query, got, anchor)
 			}
+		}
+	}
+}
+
+func TestSuggestedTopicsCanBeRead(t *testing.T) {
+	for query, want := range map[string]string{
+		"hello":             "## While\n",
+		"../README.md":      "# Top\n",
+		"(docs/b.md#code).": "## Code\n",
+	} {
+		topic := Suggest(sample, query)[0]
+		if got, err := Read(sample, topic); !strings.HasPrefix(string(got), want) {
+			t.Errorf("%s suggests %s: got %q, %v, want %q", query, topic, got, err, want)
 		}
 	}
 }
@@ -169,6 +183,64 @@ func TestOnlySearchesWaitForASearch(t *testing.T) {
 		w := get(h, "/docs?q=hello")
 		if waited := time.Since(start); waited != searchPause || !strings.Contains(w.Body.String(), "<mark>") {
 			t.Errorf("the second search waited %v, want %v and a result:\n%s", waited, searchPause, w.Body)
+		}
+	})
+}
+
+func TestFloodIsRefusedBesideAnotherReader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := Handler(sample).(*handler)
+		for _, tt := range []struct {
+			queue            *turns
+			flood, bystander string
+		}{
+			{h.searches, "/docs?q=hello", "/docs/a"},
+			{h.pages, "/docs/a", "/docs?q=hello"},
+		} {
+			wantServed := func(target string) {
+				if w := get(h, target); w.Code != http.StatusOK {
+					t.Errorf("%s in a flood of %s: status %d", target, tt.flood, w.Code)
+				}
+			}
+
+			tt.queue.running <- struct{}{}
+			for range cap(tt.queue.waiting) {
+				go wantServed(tt.flood)
+			}
+			time.Sleep(time.Hour) // a slow turn refuses nobody who waits
+
+			w := get(h, tt.flood)
+			if w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" {
+				t.Errorf("one %s too many: got %d with %v", tt.flood, w.Code, w.Header())
+			}
+			wantServed(tt.bystander)
+
+			<-tt.queue.running
+			time.Sleep(time.Hour)
+			wantServed(tt.flood)
+		}
+	})
+}
+
+// stalledClient reads nothing until ctx ends.
+type stalledClient struct {
+	http.ResponseWriter
+	ctx context.Context
+}
+
+func (c stalledClient) Write([]byte) (int, error) {
+	<-c.ctx.Done()
+	return 0, c.ctx.Err()
+}
+
+func TestStalledClientHoldsNoTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := Handler(sample)
+		go h.ServeHTTP(stalledClient{httptest.NewRecorder(), t.Context()}, httptest.NewRequest("GET", "/docs/a", nil))
+		synctest.Wait()
+
+		if w := get(h, "/docs/a"); w.Code != http.StatusOK {
+			t.Errorf("the next reader got status %d", w.Code)
 		}
 	})
 }

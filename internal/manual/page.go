@@ -24,7 +24,7 @@ type page struct {
 }
 
 func newMarkdown() goldmark.Markdown {
-	// The content policy forbids style attributes. Raw HTML is trusted: the pages use it for additional anchors.
+	// The content policy forbids style attributes. Raw HTML is trusted, because the pages are embedded.
 	tables := extension.NewTable(extension.WithTableCellAlignMethod(extension.TableCellAlignAttribute))
 	return goldmark.New(goldmark.WithExtensions(tables), goldmark.WithRendererOptions(html.WithUnsafe()))
 }

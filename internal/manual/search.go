@@ -3,6 +3,7 @@ package manual
 import (
 	"cmp"
 	"io/fs"
+	"math"
 	"slices"
 	"strings"
 )
@@ -13,6 +14,8 @@ const maxResults = 15
 type result struct {
 	Page, Section, Address string
 	Excerpt                []span
+
+	topic string // for Read
 }
 
 // candidate is a section with the terms of a query that occur in it.
@@ -38,10 +41,14 @@ func search(files fs.FS, text string) (results []result) {
 
 	weights := weighTerms(q, candidates)
 	described := descriptions(files)
+	hintedFile, hintedAnchor := parseHint(files, text)
 	for _, c := range candidates {
-		c.rate(q, weights, pages[c.file], described[c.file])
+		c.rate(q, weights, pages[c.file], described)
 		if strings.HasPrefix(text, "-") && slices.Contains(c.entries, withoutOperand(text)) {
 			c.score *= 2 // terms alone cannot tell the flag -memory from the word
+		}
+		if c.file == hintedFile && c.anchor == hintedAnchor {
+			c.score = math.Inf(1)
 		}
 	}
 	slices.SortStableFunc(candidates, func(a, b *candidate) int { return cmp.Compare(b.score, a.score) })
@@ -54,12 +61,23 @@ func search(files fs.FS, text string) (results []result) {
 		listed[c.file] = true
 
 		r := result{Page: c.title, Address: addressOf(c.file), Excerpt: excerpt(c.best, q, weights)}
+		r.topic = strings.TrimPrefix("../"+c.file, "../docs/")
 		if c.anchor != "" {
 			r.Section, r.Address = c.heading, r.Address+"#"+c.anchor
+			r.topic += "#" + c.anchor
 		}
 		results = append(results, r)
 	}
 	return results
+}
+
+// parseHint returns the section that text names if it is a hint such as "docs/init.md#start-over".
+func parseHint(files fs.FS, text string) (file, anchor string) {
+	if !strings.Contains(text, ".md") {
+		return "", ""
+	}
+	name, anchor := SplitTopic(text)
+	return findPage(files, name), anchor
 }
 
 func newCandidate(s section, q query) *candidate {
@@ -73,7 +91,7 @@ func newCandidate(s section, q query) *candidate {
 }
 
 // rate scores the terms in the section and its page. They count again if they share a passage or a heading.
-func (c *candidate) rate(q query, weights termWeights, page tally, descriptions []string) {
+func (c *candidate) rate(q query, weights termWeights, page tally, described map[string][]string) {
 	const usualHeading, usualSection, usualPage = 20, 800, 8000 // bytes
 
 	bestScore := 0.0
@@ -89,9 +107,11 @@ func (c *candidate) rate(q query, weights termWeights, page tally, descriptions 
 		headingScore = max(headingScore, weights.sum(q.matches(entry))*min(float64(q.quotedWords(entry)), 3))
 	}
 
-	titleScore := weights.sum(q.matches(c.file + " " + c.title + " " + strings.Join(descriptions, " ")))
+	// The contents page names the tasks that lead to this section in a reader's words.
+	taskScore := weights.sum(q.matches(strings.Join(described[c.file+"#"+c.anchor], " ")))
+	titleScore := weights.sum(q.matches(c.file + " " + c.title + " " + strings.Join(described[c.file], " ")))
 
-	c.score = bestScore + headingScore + titleScore
+	c.score = bestScore + headingScore + taskScore + titleScore
 	c.score += weights.bm25(c.inSection, usualSection)/2 + weights.bm25(page, usualPage)
 
 	// The guides come before the contents, benchmarks and notes for developers.

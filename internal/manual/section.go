@@ -29,16 +29,20 @@ func allSections(files fs.FS) (sections []section) {
 }
 
 // descriptions returns, for each file, the list items and table rows of the contents page that link to it.
+// Those that link to a section are also under "FILE#ANCHOR".
 func descriptions(files fs.FS) map[string][]string {
 	found := make(map[string][]string)
 	contents := readPage(files, contentsPage)
 	for _, link := range findAll[*ast.Link](contents.tree) {
-		name, _ := linkTarget(contentsPage, string(link.Destination))
+		name, fragment := linkTarget(contentsPage, string(link.Destination))
 		description := link.Parent()
 		if description.Kind() == table.KindTableCell {
 			description = description.Parent().FirstChild()
 		}
 		found[name] = append(found[name], contents.text(description))
+		if fragment != "" {
+			found[name+fragment] = append(found[name+fragment], contents.text(description))
+		}
 	}
 	return found
 }

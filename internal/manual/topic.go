@@ -1,7 +1,6 @@
 package manual
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -29,6 +28,14 @@ func Topics(files fs.FS) (topics []Topic) {
 	return topics
 }
 
+// Suggest searches for text, and returns the best sections first, as topics that Read accepts.
+func Suggest(files fs.FS, text string) (topics []string) {
+	for _, r := range search(files, text) {
+		topics = append(topics, r.topic)
+	}
+	return topics
+}
+
 // Read returns the Markdown of a page, or of one section with its subsections. It accepts a topic as a hint or a link
 // has it, in any case and with any punctuation around it:
 //
@@ -43,8 +50,7 @@ func Read(files fs.FS, topic string) ([]byte, error) {
 	}
 
 	p := readPage(files, file)
-	hasMoved := bytes.Contains(p.source, []byte(`<a id="`+anchor+`">`)) // an older release prints this anchor
-	if anchor == "" || hasMoved {
+	if anchor == "" {
 		return p.source, nil
 	}
 	return p.sectionSource(anchor)

@@ -10,7 +10,7 @@ func TestReadTopic(t *testing.T) {
 	const (
 		first  = "## Log in `now`\n\n```sh\n# no heading\n```\n\n### Detail\n\n"
 		second = "## Log in now\n\nAgain.\n"
-		whole  = "# Title\n\n<a id=\"moved\"></a>\n\n" + first + second
+		whole  = "# Title\n\n" + first + second
 	)
 	files := fstest.MapFS{
 		"docs/job-log.md":          {Data: []byte(whole)},
@@ -23,7 +23,7 @@ func TestReadTopic(t *testing.T) {
 
 	for want, topics := range map[string][]string{
 		whole: {"job-log", "Job log", "JOB-LOG.MD", "(docs/job-log.md):", "./docs/job-log.md.", "../job-log.md",
-			"/usr/share/doc/qserver/docs/job-log.md", "job-log#", "job-log#title", "job-log#moved"},
+			"/usr/share/doc/qserver/docs/job-log.md", "job-log#", "job-log#title"},
 		first: {"docs/job-log.md#log-in-now", "`job-log#Log-in-now`).", "job-log#Log in now",
 			`"Log in now" in docs/job-log.md.`},
 		second:           {"job-log#log-in-now-1"},

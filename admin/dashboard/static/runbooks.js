@@ -29,7 +29,7 @@ const RUNBOOKS = {
   growing: 'docs/alerts.md#qserveroldmessages',
   held: 'docs/alerts.md#qservergroupsheld',
   memory: 'docs/capacity.md#memory',
-  no_leader: 'docs/alerts.md#qservernotwritable',
+  no_leader: 'docs/recovery.md#cluster-failures',
   no_worker: 'docs/alerts.md#qservernoworker',
   out_of_memory: 'docs/capacity.md#memory',
   overdue: 'docs/alerts.md#qserverstuck',
@@ -39,6 +39,7 @@ const RUNBOOKS = {
   slow_disk: 'docs/alerts.md#qserverdiskslow',
   store_wait: 'docs/alerts.md#workers-that-wait-for-a-store',
   stuck: 'docs/alerts.md#qserverstuck',
+  unreachable: 'docs/alerts.md#qserverdown',
   unreadable: 'docs/alerts.md#qserverqueuestopped',
   unsafe_acks: 'docs/alerts.md#qserverunsafeacks',
 };
@@ -63,6 +64,13 @@ const addressOf = reference => {
 
 /** @type {(problem: Problem) => Node} */
 export const runbook = problem => h('a.runbook', { href: addressOf(runbookOf(problem)) }, t('go.runbook'));
+
+/**
+ * The runbook for a request that failed because the server or its leader is unavailable
+ * @type {(error: {code?: string}) => Node}
+ */
+export const outageRunbook = ({ code }) =>
+  runbook({ kind: code === 'no_leader' || code === 'leader_changing' ? 'no_leader' : 'unreachable' });
 
 /** Matches a file of the manual, with an anchor after it or a quoted heading before it */
 const MENTION = /(?<![^\s(])(?:"([\w ]+)" in )?(docs\/[\w/-]+\.md(?:#[\w-]+)?)/g;

@@ -6,7 +6,7 @@ import (
 )
 
 // releasedLinks are the pages and anchors that any release shows to its users: in help texts, errors, client packages, scripts and monitoring
-// files. Installed copies cannot be corrected, so never remove an entry. If its subject moves, leave a pointer in the old place.
+// files. Installed copies cannot be corrected, so never remove an entry. If its subject moves, leave its heading with a link.
 var releasedLinks = map[string][]string{
 	"clients/php/README.md": nil,
 	"docs/README.md":        nil,
@@ -74,8 +74,7 @@ func TestReleasedLinksExist(t *testing.T) {
 			t.Errorf("a release names %s, which does not exist", page)
 		}
 		for _, anchor := range names {
-			isPointer := strings.Contains(read(t, page), `<a id="`+anchor+`">`)
-			if !isPointer && !exists(repo, page, anchor) {
+			if !exists(repo, page, anchor) {
 				t.Errorf("a release links to %s#%s, which does not exist", page, anchor)
 			}
 		}
