@@ -49,8 +49,8 @@ func helpArguments() []string {
 	return names
 }
 
-// unknownTopic returns a usage error that suggests the commands and pages whose names resemble or contain topic.
-// If there are none, it suggests the results of a search.
+// unknownTopic returns a usage error that suggests the commands and pages whose names resemble topic.
+// If there are none, or topic has several words, it suggests the results of a search.
 func unknownTopic(topic string) error {
 	word, _ := manual.SplitTopic(topic)
 	names := helpArguments()
@@ -63,15 +63,15 @@ func unknownTopic(topic string) error {
 
 	var similar []string
 	for i, stem := range stems {
-		if stem == nearest || (len(word) > 2 && strings.Contains(stem, word)) {
+		if stem == nearest {
 			similar = append(similar, names[i])
 		}
 	}
-	if len(similar) == 0 {
+	if len(similar) == 0 || strings.Contains(topic, " ") {
 		similar = manual.Suggest(qserver.Manual(), topic)
 	}
 
-	const maxSuggestions = 4
+	const maxSuggestions = 3
 	suggestion := ""
 	if len(similar) > 0 {
 		suggestion = "; try " + strings.Join(similar[:min(len(similar), maxSuggestions)], " or ")

@@ -42,9 +42,16 @@ func TestHelpChoosesCommandOrPage(t *testing.T) {
 }
 
 func TestHelpSuggestsSections(t *testing.T) {
-	err := run(t.Context(), []string{"help", "dead letters"}, nil, io.Discard, io.Discard)
-	if cli.ExitCode(err) != cli.ExitUsage || !strings.Contains(err.Error(), "; try retries.md#dead-letters or ") {
-		t.Errorf("got %v, want a usage error that suggests the section", err)
+	for topic, want := range map[string]string{
+		"tycoon":                 "kyoto-tycoon.md",
+		"dead letters":           "retries.md#dead-letters",
+		"-key-options":           "flags.md#queues",
+		"address already in use": "troubleshooting.md#startup-errors",
+	} {
+		err := run(t.Context(), []string{"help", topic}, nil, io.Discard, io.Discard)
+		if cli.ExitCode(err) != cli.ExitUsage || !strings.Contains(err.Error(), "; try "+want) {
+			t.Errorf("%s: got %v, want a usage error that suggests %s", topic, err, want)
+		}
 	}
 }
 

@@ -66,7 +66,6 @@ func TestHelpErrors(t *testing.T) {
 	for _, tt := range []struct{ args, err string }{
 		{"help xyzzy", `unknown command or topic "xyzzy"` + lists},
 		{"help docs/bakup.md#x", `unknown command or topic "docs/bakup.md#x"; try backup or backup.md` + lists},
-		{"help tycoon", `unknown command or topic "tycoon"; try kyoto-tycoon.md` + lists},
 		{"check", "check: DIR is missing (qserver check -help)"},
 		{"check a b", `check: unexpected argument "b" (qserver check -help)`},
 		{"check -jsn a", "check: flag provided but not defined: -jsn; the closest match is -json (qserver check -help)"},
