@@ -2,7 +2,9 @@ package manual
 
 import (
 	"iter"
+	"regexp"
 	"strings"
+	"sync"
 	"unicode"
 )
 
@@ -16,7 +18,17 @@ type term struct{ previous, word string }
 // query numbers its terms from zero. It has no operators, so any text can be pasted.
 type query map[term]int
 
+// incidental matches the parts of a pasted message that would only find the manual's examples: the frame of a log line,
+// an IP address, and the extension of a page.
+var incidental = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`\b(time|level)=\S+|\bmsg=|\b\d+(\.\d+){3}(:\d+)?|\.md\b`)
+})
+
 func parseQuery(text string) query {
+	if rest := incidental().ReplaceAllString(text, " "); strings.ContainsFunc(rest, isWordRune) {
+		text = rest
+	}
+
 	q := make(query)
 	previous := ""
 	for _, word := range words(text) {

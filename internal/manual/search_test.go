@@ -29,12 +29,29 @@ func TestSearchesOfANewUser(t *testing.T) {
 			"stop it or choose another with -listen", "troubleshooting.md"},
 		{"qserver: cannot reach a server at 127.0.0.1:29106: dial tcp 127.0.0.1:29106: connect: connection refused; " +
 			"check that it is running, and that this is its HTTP (-admin) address", "troubleshooting.md"},
+		{"127.0.0.2:27202: no leader: qserver cluster shows why", "recovery.md#cluster-failures"},
+		{"SERVER_ERROR read-only: this is a slave of 127.0.0.1:27112", "troubleshooting.md"},
+		{"CLIENT_ERROR invalid value for queue option lease", "troubleshooting.md#the-command-is-invalid"},
+		{"Client sent an HTTP request to an HTTPS server.", "troubleshooting.md#connections"},
+		{`time=2027-01-03T08:46:42.355Z level=WARN msg="flush_all refused" peer=127.0.0.1:54932`, "troubleshooting.md"},
+		{"0.0.0.0", "security.md"},
 	} {
 		got := Suggest(qserver.Manual(), tt.query)
 		got = got[:min(len(got), 3)]
 		if !slices.ContainsFunc(got, func(topic string) bool { return strings.HasPrefix(topic, tt.want) }) {
 			t.Errorf("%q finds %v, want %s", tt.query, got, tt.want)
 		}
+	}
+}
+
+// A reader without a leader may be on the only node that has the data, so the excerpt must not advise discarding it.
+func TestExcerptForLostQuorum(t *testing.T) {
+	var text strings.Builder
+	for _, span := range search(qserver.Manual(), "no leader: qserver cluster shows why")[0].Excerpt {
+		text.WriteString(span.Text)
+	}
+	if want := "Bring the nodes or the network back"; !strings.Contains(text.String(), want) {
+		t.Errorf("got %q, want %q", &text, want)
 	}
 }
 

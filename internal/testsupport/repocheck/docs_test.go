@@ -148,6 +148,7 @@ func callPathNames(source string) (names []string) {
 func TestOperationsNamesMessages(t *testing.T) {
 	var source strings.Builder
 	source.WriteString("flag provided but not defined, flag needs an argument, invalid value, permission denied") // Go's own
+	source.WriteString("Client sent an HTTP request to an HTTPS server")                                          // net/http's
 	for name, text := range goFiles(t) {
 		if !strings.HasSuffix(name, "_test.go") && !within(name, testSupport...) {
 			source.WriteString(text)
