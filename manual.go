@@ -10,7 +10,7 @@ import (
 
 // Besides docs, these are the pages and examples that it sends users to. All of them add to the size of the binary.
 //
-//go:embed docs README.md bench/RESULTS.md bench/charts/*.svg clients/*/README.md scripts/clients/*.*
+//go:embed docs README.md bench/RESULTS.md bench/charts/*.svg clients/*/README.md scripts/clients/[a-z]*.*
 //go:embed packaging/container.yaml packaging/kubernetes.yaml packaging/qserver.service
 var manual embed.FS
 

@@ -112,6 +112,7 @@ func TestResponses(t *testing.T) {
 		{"/docs/a", 200, `"./../docs/repository/README#top"`},
 		{"/docs/a", 200, `"https://example.com/a.md"`},
 		{"/docs/a", 200, `<td align="right"><code>a|b</code>`},
+		{"/docs/b", 200, `<code class="unbroken">-code N</code>`},
 		{"/docs/a/", 200, `"./../../docs/a" aria-current="page">Alpha`},
 		{"/docs/no/such", 404, `"./../../docs/a"`},
 		{"/docs/no%2Fsuch", 404, `"./../docs/a"`},

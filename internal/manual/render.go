@@ -19,6 +19,12 @@ func (p *page) render(files fs.FS, root string) template.HTML {
 	for _, image := range findAll[*ast.Image](p.tree) {
 		p.rewriteImage(root, image)
 	}
+	for _, code := range findAll[*ast.CodeSpan](p.tree) {
+		// A browser would break the line after a flag's leading hyphen. Longer code must wrap to fit a phone.
+		if text := p.text(code); strings.HasPrefix(text, "-") && len(text) <= 30 {
+			code.SetAttributeString("class", []byte("unbroken"))
+		}
+	}
 
 	var body strings.Builder
 	newMarkdown().Renderer().Render(&body, p.source, p.tree) // a Builder cannot fail
