@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"slices"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
@@ -56,7 +57,7 @@ const manualDir = "/usr/share/doc/qserver"
 
 // help implements qserver help [COMMAND | TOPIC]. A command takes precedence over a page of the same name.
 func help(args []string, stdout io.Writer) error {
-	if len(args) == 0 {
+	if len(args) == 0 || slices.Contains([]string{"-h", "-help", "--help"}, args[0]) {
 		return writeHelp(stdout)
 	}
 

@@ -89,7 +89,7 @@ func pagePointer(command string) string {
 	return "\nTo read more in the manual, run: qserver help " + page + "\n"
 }
 
-var manualHint = regexp.MustCompile(`(?:^|[ (])(docs/[\w/-]+\.md(?:#[\w-]+)?)`)
+var manualHint = regexp.MustCompile(`(?:^|[ (])((?:"[\w ]+" in )?docs/[\w/-]+\.md(?:#[\w-]+)?)`)
 
 // explainHints prints the command that opens each part of the manual to which message refers.
 func explainHints(w io.Writer, message string) {

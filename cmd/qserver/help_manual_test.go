@@ -21,6 +21,7 @@ func helpOutput(t *testing.T, args ...string) string {
 func TestHelpChoosesCommandOrPage(t *testing.T) {
 	for args, want := range map[string]string{
 		"init":                                "usage: qserver init ",
+		"-h":                                  "qserver is a durable",
 		"Status.":                             "usage: qserver status",
 		"cron add":                            "usage: qserver cron ",
 		"init.md":                             "# `qserver init`\n",
@@ -45,6 +46,7 @@ func TestHelpSuggestsSections(t *testing.T) {
 	for topic, want := range map[string]string{
 		"tycoon":                 "kyoto-tycoon.md",
 		"dead letters":           "retries.md#dead-letters",
+		"CHANGELOG.md":           "upgrading.md",
 		"-key-options":           "flags.md#queues",
 		"address already in use": "troubleshooting.md#startup-errors",
 	} {
@@ -76,6 +78,7 @@ func TestHelpListsAndCompletesTopics(t *testing.T) {
 func TestHelpIsOfferedForHints(t *testing.T) {
 	for message, want := range map[string]string{
 		"failed (docs/init.md#start-over):": "To read it, run: qserver help 'docs/init.md#start-over'\n",
+		`see "Restore" in docs/backup.md`:   `To read it, run: qserver help '"Restore" in docs/backup.md'` + "\n",
 		"open docs/mine.md: no such file":   "",
 		"open /srv/docs/init.md: denied":    "",
 	} {

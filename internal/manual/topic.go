@@ -36,8 +36,8 @@ func Suggest(files fs.FS, text string) (topics []string) {
 	return topics
 }
 
-// Read returns the Markdown of a page, or of one section with its subsections. It accepts a topic as a hint or a link
-// has it, in any case and with any punctuation around it:
+// Read returns the text of a page, of one section with its subsections, or of an example. It accepts a topic as a hint
+// or a link has it, in any case and with any punctuation around it:
 //
 //	init
 //	(docs/init.md#start-over).
@@ -87,8 +87,12 @@ func findPage(files fs.FS, name string) string {
 		return err
 	})
 
+	suffixes := []string{".md", "/readme.md"}
+	if extension := path.Ext(name); extension != "" && extension != ".png" {
+		suffixes = append(suffixes, "") // an example
+	}
 	for _, directory := range []string{"docs", ".", "docs/decisions"} {
-		for _, suffix := range []string{".md", "/readme.md"} {
+		for _, suffix := range suffixes {
 			if file, ok := byLowerCase[path.Join(directory, name+suffix)]; ok {
 				return file
 			}

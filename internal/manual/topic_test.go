@@ -19,6 +19,7 @@ func TestReadTopic(t *testing.T) {
 		"docs/pictures/a.png":      {},
 		"README.md":                {Data: []byte("front page")},
 		"clients/go/README.md":     {Data: []byte("client")},
+		"scripts/worker.py":        {Data: []byte("example")},
 	}
 
 	for want, topics := range map[string][]string{
@@ -32,6 +33,7 @@ func TestReadTopic(t *testing.T) {
 		"front page":     {"../README.md"},
 		"decision":       {"docs/decisions/0001-a.md", "decisions/0001-a", "0001-a.md"},
 		"client":         {"../clients/go/README.md", "clients/go"},
+		"example":        {"scripts/worker.py", "(../scripts/worker.py)."},
 	} {
 		for _, topic := range topics {
 			if got, err := Read(files, topic); err != nil || string(got) != want {
