@@ -159,7 +159,7 @@ func writeStatusHeadline(w io.Writer, status *apitypes.Status, peers json.RawMes
 	case status.Ready:
 		state = "ready"
 	case isHealthySlave(status, peers):
-		state = status.Reason + " (not ready for writes)" // scripts look for "not ready"
+		state = "healthy slave, " + state // scripts match the rest, which earlier releases printed alone
 	}
 
 	uptime := wording.Duration(status.UptimeMS)

@@ -38,7 +38,7 @@ func TestStatusOutput(t *testing.T) {
 func TestStatusHeadlineOfASlave(t *testing.T) {
 	const readOnly = "read-only: this is a slave of m:1"
 	for _, tt := range []struct{ state, reason, want string }{
-		{"following", readOnly, readOnly + " (not ready for writes)"},
+		{"following", readOnly, "healthy slave, not ready: " + readOnly},
 		{"connecting", readOnly, "not ready: " + readOnly},
 		{"following", "shutdown", "not ready: shutdown"},
 	} {
