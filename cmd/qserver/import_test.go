@@ -107,7 +107,8 @@ func (s *importServer) wantDrained(queue, want string) {
 func (s *importServer) list(queue, state string) []apitypes.Message {
 	var page struct{ Messages []apitypes.Message }
 	process := harness.Process{HTTP: s.AdminAddr()}
-	if err := process.GetJSON("/api/v1/queues/"+queue+"/messages?state="+state, &page); err != nil {
+	listing, _ := json.Marshal(process.API(s.t, "GET queues/"+queue+"/messages?state="+state, nil))
+	if err := json.Unmarshal(listing, &page); err != nil {
 		s.t.Fatal(err)
 	}
 
