@@ -47,9 +47,9 @@ func clientMatrix(t *testing.T) map[string][]string {
 	return rows
 }
 
-// TestClientMatrix compares the matrix of docs/clients.md with what testContract finds: a library has a row, with a call for each of
+// TestClientTable compares the matrix of docs/clients.md with what testContract finds: a library has a row, with a call for each of
 // the columns, and — or the want of receipts where its case says so.
-func TestClientMatrix(t *testing.T) {
+func TestClientTable(t *testing.T) {
 	t.Parallel()
 	rows := clientMatrix(t)
 	for _, c := range slices.Concat(phpClients(), perlClients(), pythonClients()) {

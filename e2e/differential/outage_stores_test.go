@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // storeKind is a store in which an application's old queue could have lived. It is also the control's TEST_BACKEND.
@@ -103,6 +104,7 @@ func redisSetting(name, faulty, normal string) func(*outage) func() {
 // startPostgres starts a PostgreSQL with the database app, which belongs to the ordinary user app.
 func (r *run) startPostgres() *harness.Postgres {
 	r.Helper()
+	testmode.Integration(r.T, "PostgreSQL")
 	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(programs) == 0 {
 		r.Skip("PostgreSQL is not installed: scripts/install-test-tools installs it")
