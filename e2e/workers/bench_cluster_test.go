@@ -129,10 +129,7 @@ func clusterProgram(b *testing.B, file string) string {
 }
 
 func newClusterBuild(b *testing.B, name, server, program string) *clusterBuild {
-	prod := harness.NewProduction(b)
-	for _, node := range prod.Nodes {
-		node.Program = []string{server}
-	}
+	prod := harness.NewProductionOf(b, server)
 	prod.Start()
 	return &clusterBuild{b: b, name: name, program: program, hosts: len(prod.Nodes), prod: prod}
 }

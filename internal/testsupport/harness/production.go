@@ -30,6 +30,7 @@ type Production struct {
 	TLS   *tls.Config // trusts only the CA
 
 	t              testing.TB
+	program        string
 	dir            string   // the operator's home; it also holds each host's root directory
 	peers          []string // the cluster addresses of Nodes, in ascending order
 	plainMemcached bool
@@ -46,9 +47,16 @@ func StartProduction(t testing.TB, serverFlags ...string) *Production {
 // NewProduction runs qserver init with these flags, and installs its bundle for each node. It starts nothing.
 func NewProduction(t testing.TB, initFlags ...string) *Production {
 	t.Helper()
+	return NewProductionOf(t, Binary(t), initFlags...)
+}
+
+// NewProductionOf is [NewProduction] for another build, which may not accept the files that this one writes.
+func NewProductionOf(t testing.TB, program string, initFlags ...string) *Production {
+	t.Helper()
 
 	production := &Production{
 		t:              t,
+		program:        program,
 		dir:            DataDir(t),
 		plainMemcached: slices.Contains(initFlags, "-plain-memcached"),
 	}
@@ -77,9 +85,10 @@ func NewProduction(t testing.TB, initFlags ...string) *Production {
 func (p *Production) runInit(stdin string, args ...string) {
 	p.t.Helper()
 	Command{
-		Args:  append([]string{"init"}, args...),
-		Env:   []string{"HOME=" + p.dir, "XDG_CONFIG_HOME=" + filepath.Join(p.dir, ".config")},
-		Stdin: stdin,
+		Program: p.program,
+		Args:    append([]string{"init"}, args...),
+		Env:     []string{"HOME=" + p.dir, "XDG_CONFIG_HOME=" + filepath.Join(p.dir, ".config")},
+		Stdin:   stdin,
 	}.MustRun(p.t)
 }
 
@@ -94,7 +103,7 @@ func (p *Production) install(host, self string) *Process {
 	admin := FreeAddress(p.t)
 	return &Process{
 		T:          p.t,
-		Program:    []string{Binary(p.t)},
+		Program:    []string{p.program},
 		Dir:        filepath.Join(root, "var/lib/qserver"),
 		Addr:       FreeAddress(p.t),
 		HTTP:       admin,
