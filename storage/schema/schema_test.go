@@ -125,6 +125,8 @@ func FuzzDecodeRows(f *testing.F) {
 		f.Add(schema.AppendMessageKey(nil, &m.row), schema.AppendMessage(nil, &m.row))
 	}
 	f.Add(schema.ErrorGroupKey(7, 1), schema.AppendErrorGroup(nil, &group))
+	// The key has a position, which the value's empty block of fields lacks.
+	f.Add(schema.AppendReadyKey(nil, 7, 0, 300, 3), []byte("\x00\x80\x80\x80\x80\x10\x00\x00\x00\x00\x00body"))
 	f.Fuzz(func(t *testing.T, key, value []byte) {
 		_, _ = schema.DecodeErrorGroup(key, value)
 		_, _ = schema.DecodeTime(key, value)
@@ -138,7 +140,7 @@ func FuzzDecodeRows(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := schema.DecodeMessage(key, schema.AppendMessage(nil, &row))
+		again, err := schema.DecodeMessage(schema.AppendMessageKey(nil, &row), schema.AppendMessage(nil, &row))
 		if row.More != nil && reflect.DeepEqual(*row.More, queue.Fields{}) { // a block of fields without any
 			row.More, again.More = nil, nil
 		}
