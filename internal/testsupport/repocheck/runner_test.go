@@ -14,6 +14,8 @@ import (
 const stubGo = `#!/bin/sh
 case "$1 $2" in
 'env CGO_ENABLED') echo "${CGO_ENABLED:-1}" ;;
+'list ./storage') printf 'qserver/%s\n' storage replication admin ;;
+'list ./replication/...') echo qserver/replication ;;
 'list -tags') printf 'qserver/e2e/%s\n' clients system workers ;;
 */staticcheck) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
 */gotestsum)
@@ -36,10 +38,11 @@ func runStubbed(t *testing.T, command string, env ...string) (output, calls stri
 	dir, tmp := t.TempDir(), t.TempDir()
 	files := map[string]string{
 		"bin/go": stubGo, "bin/gofmt": "#!/bin/sh\n", "scripts/lint/run": "#!/bin/sh\n", "scripts/install-test-tools": stubInstaller, "calls": "",
-		"replication/a_test.go": "func TestStream(\ntestdisk.Small(\n",
-		"storage/a_test.go":     "func TestModelMatrix(\nfunc TestPut(\n",
-		"storage/b_test.go":     "func TestStress(\n\tgo work()\nfunc FuzzLog(\n",
-		"e2e/system/a_test.go":  "func TestKillSmoke(\nfunc TestOldMatrix(\nfunc TestOther(\n",
+		"replication/a_test.go":        "func TestStream(\ntestdisk.Small(\n",
+		"cmd/qserver/server/a_test.go": "",
+		"storage/a_test.go":            "func TestModelMatrix(\nfunc TestPut(\n",
+		"storage/b_test.go":            "func TestStress(\n\tgo work()\nfunc FuzzLog(\n",
+		"e2e/system/a_test.go":         "func TestKillSmoke(\nfunc TestOldMatrix(\nfunc TestOther(\n",
 	}
 	for _, name := range []string{".ci/run", "scripts/test", "scripts/test-env", "scripts/test-summary.awk"} {
 		files[name] = read(t, name)
@@ -105,8 +108,9 @@ func TestRunnerSelectsTests(t *testing.T) {
 	for command, runs := range map[string][]string{
 		"scripts/test":     {short, smoke},
 		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .*/e2e/clients`},
-		"scripts/test release": {`integration .* ./e2e/install`, `integration -race .* \./\.\.\.`, `all .* \./e2e/\.\.\.`,
-			matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`},
+		"scripts/test release": {`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
+			`all .* \./e2e/\.\.\.`, matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`,
+			`integration .* ./e2e/install`},
 		"scripts/test matrix simulations redis": {matrix + `\^\(TestModelMatrix\)\$ .* ./storage`},
 		"QSERVER_TEST_MATRIX=1 .ci/run": {short, smoke, race, `integration -shuffle.* \./\.\.\.`, `integration -tags portable .*`,
 			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
