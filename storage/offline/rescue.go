@@ -243,7 +243,7 @@ func (f *rescueFile) readsFirstBlock() bool {
 }
 
 // retryAfterIOError runs step again if it fails with an I/O error that may have passed. It is for steps that read the
-// mapped tree, where a single read cannot be repeated.
+// mapped tree, where a single read cannot be repeated. A step that writes must write and fsync everything again.
 func retryAfterIOError(step func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := step()
