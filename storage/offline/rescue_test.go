@@ -381,3 +381,15 @@ func TestRepairReportsLossesBeforeItReplacesFiles(t *testing.T) {
 		}
 	}
 }
+
+// unsyncableDir fails each fsync of a directory.
+type unsyncableDir struct{ ulog.OS }
+
+func (unsyncableDir) SyncDir(string) error { return syscall.EIO }
+
+// The data looks intact if an earlier repair has renamed its new tree, and was killed or failed before the fsync.
+func TestRepairOfIntactDataSyncsTheDirectory(t *testing.T) {
+	if _, err := repairOn(unsyncableDir{}, storeImage(t, true).Write(t), false, nil); !errors.Is(err, syscall.EIO) {
+		t.Errorf("got %v, want the error of the fsync", err)
+	}
+}
