@@ -4,12 +4,15 @@ package system
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/storage/checkpoint"
+	"qserver/storage/folder"
 )
 
 // TestClusterDamage damages files of followers that are off. The others have the same messages, so each starts again, and follows with a copy.
@@ -45,6 +48,10 @@ func TestClusterDamage(t *testing.T) {
 			c.follows(m)
 		}
 		m.Kill()
+		if tt.files == "ulog/*.ulog" && replayOffset(t, m.Dir) >= int64(tt.at+tt.size) {
+			tt.copy = false // a light load, as on a slow machine, has let a checkpoint move those records to the tree
+		}
+
 		files, err := filepath.Glob(filepath.Join(m.Dir, tt.files))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("no file %s: %v", tt.files, err)
@@ -78,4 +85,12 @@ func TestClusterDamage(t *testing.T) {
 	}
 	c.works(50)
 	c.verify()
+}
+
+// replayOffset returns the offset in a segment of the update log at which a stopped server will start to read.
+func replayOffset(t *testing.T, dir string) int64 {
+	file, err := checkpoint.Open(folder.TreePath(dir), slog.New(slog.DiscardHandler))
+	noError(t, err)
+	defer file.Close()
+	return file.Base().Place.Offset
 }
