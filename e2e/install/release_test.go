@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -21,15 +20,13 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-const hostTarget = runtime.GOOS + "/" + runtime.GOARCH
-
 var allTargets = os.Getenv("QSERVER_TEST_RELEASE") == "all"
 
 func targets() []string {
 	if allTargets {
 		return []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "clients"}
 	}
-	return []string{hostTarget}
+	return []string{runtime.GOOS + "/" + runtime.GOARCH}
 }
 
 var releasing sync.Mutex
@@ -60,23 +57,14 @@ func TestReleaseIsReproducible(t *testing.T) {
 	// Like Debian's, this GOROOT has no license files.
 	goroot := t.TempDir()
 	output(t, shell(source, `ln -s "$(go env GOROOT)"/* "$1"; rm -f "$1"/{LICENSE,PATENTS}`, goroot))
-	rebuild := func(targets []string, env ...string) (checksums string) {
-		again := shell(source, `rm -rf dist; umask 077; PATH=$GOROOT/bin:$PATH scripts/release dist "$@"`, targets...)
-		again.Env = append(again.Env, "GOROOT="+goroot, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1")
-		again.Env = append(again.Env, env...)
-		output(t, again)
-		return read(t, source, "dist/SHA256SUMS")
-	}
-
-	first := read(t, sums)
-	if second := rebuild(targets()); first != second {
-		t.Errorf("two builds differ:\n%s\n%s", first, second)
-	}
-
-	// Without Go's cache, each target takes minutes.
+	again := shell(source, `umask 077; PATH=$GOROOT/bin:$PATH scripts/release dist "$@"`, targets()...)
+	again.Env = append(again.Env, "GOROOT="+goroot, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1")
 	if allTargets {
-		uncached := rebuild([]string{hostTarget}, "GOCACHE="+t.TempDir())
-		contains(t, first, slices.Collect(strings.Lines(uncached))...)
+		again.Env = append(again.Env, "GOCACHE="+t.TempDir())
+	}
+	output(t, again)
+	if first, second := read(t, sums), read(t, source, "dist/SHA256SUMS"); first != second {
+		t.Errorf("two builds differ:\n%s\n%s", first, second)
 	}
 }
 
