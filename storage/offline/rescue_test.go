@@ -382,14 +382,25 @@ func TestRepairReportsLossesBeforeItReplacesFiles(t *testing.T) {
 	}
 }
 
-// unsyncableDir fails each fsync of a directory.
-type unsyncableDir struct{ ulog.OS }
+// unsyncableDir fails each fsync of one directory.
+type unsyncableDir struct {
+	ulog.OS
+	path string
+}
 
-func (unsyncableDir) SyncDir(string) error { return syscall.EIO }
+func (d unsyncableDir) SyncDir(path string) error {
+	if path == d.path {
+		return syscall.EIO
+	}
+	return d.OS.SyncDir(path)
+}
 
-// The data looks intact if an earlier repair has renamed its new tree, and was killed or failed before the fsync.
-func TestRepairOfIntactDataSyncsTheDirectory(t *testing.T) {
-	if _, err := repairOn(unsyncableDir{}, storeImage(t, true).Write(t), false, nil); !errors.Is(err, syscall.EIO) {
-		t.Errorf("got %v, want the error of the fsync", err)
+// The data looks intact if an earlier repair has renamed a new tree or segment, and was killed or failed before the fsync.
+func TestRepairOfIntactDataSyncsTheDirectories(t *testing.T) {
+	dir := storeImage(t, true).Write(t)
+	for _, path := range []string{dir, folder.LogPath(dir)} {
+		if _, err := repairOn(unsyncableDir{path: path}, dir, false, nil); !errors.Is(err, syscall.EIO) {
+			t.Errorf("%s: got %v, want the error of the fsync", path, err)
+		}
 	}
 }
