@@ -36,7 +36,7 @@ func TestPumaPlugin(t *testing.T) {
 			s := &pumaSite{trial: newTrial(t, subject{}), address: harness.FreeAddress(t)}
 			s.serve()
 			argv := strings.Fields(tt.command)
-			s.cmd = railsCommand(t, tt.env, patientURL(s.server.Addr), argv[0], argv[1:]...)
+			s.cmd = withLazyLoading(railsCommand(t, tt.env, patientURL(s.server.Addr), argv[0], argv[1:]...))
 			s.install(tt.config)
 			tt.run(s)
 		})
