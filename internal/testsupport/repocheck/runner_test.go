@@ -16,7 +16,7 @@ case "$1 $2" in
 'env CGO_ENABLED') echo "${CGO_ENABLED:-1}" ;;
 'list ./storage') printf 'qserver/%s\n' storage replication admin ;;
 'list ./replication/...') echo qserver/replication ;;
-'list -tags') printf 'qserver/e2e/%s\n' clients system workers ;;
+'list -tags') printf 'qserver/e2e/%s\n' clients dashboard system workers ;;
 */staticcheck) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
 */gotestsum)
 	echo "$TMPDIR ${QSERVER_TEST_MATRIX:+matrix }$QSERVER_TEST_LEVEL $*" | sed 's/ run .* -timeout 35m//' >>calls
@@ -106,15 +106,16 @@ func TestRunnerSelectsTests(t *testing.T) {
 	const matrix = `integration -tags portable .*\n\S+ matrix integration -run `
 
 	for command, runs := range map[string][]string{
-		"scripts/test":     {short, smoke},
-		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .*/e2e/clients`},
-		"scripts/test release": {`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
-			`all .* \./e2e/\.\.\.`, matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`,
+		"scripts/test": {short, smoke},
+		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .* 6 ./e2e/dashboard`,
+			`all .*/e2e/clients`},
+		"scripts/test release": {matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`, `all .* \./e2e/\.\.\.`,
+			`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
 			`integration .* ./e2e/install`},
 		"scripts/test matrix simulations redis": {matrix + `\^\(TestModelMatrix\)\$ .* ./storage`},
 		"QSERVER_TEST_MATRIX=1 .ci/run": {short, smoke, race, `integration -shuffle.* \./\.\.\.`, `integration -tags portable .*`,
 			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
-			`integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
+			`integration .* 6 ./e2e/dashboard`, `integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
 	} {
 		out, calls := runStubbed(t, command)
 		wantParts(t, out, " 0 failed, 0 skipped\nexit 0")
@@ -155,7 +156,7 @@ func TestRunnerVerdicts(t *testing.T) {
 		{"scripts/test sweep", skip("not applicable: no seccomp"), "FAIL  the sweep did not run", "exit 1"},
 		{"rm e2e/system/*; scripts/test smoke", "", "FAIL  the step smoke selects no test", fails},
 		{"echo 'kill -9 $PPID' >>scripts/lint/run; scripts/test lint", "", "FAIL  the step lint ended without a result", fails},
-		{".ci/run", events("fail"), "time  e2e: ", " 9 failed, 0 skipped\nexit 1"},
+		{".ci/run", events("fail"), "time  e2e: ", " 10 failed, 0 skipped\nexit 1"},
 		{"echo 'exit 2' >scripts/test; .ci/run", "", "FAIL  integration: the command ended", "3 failed, 0 skipped\nexit 1"},
 		{"scripts/test all integration", "", "integration is not a step", "exit 64"},
 		{"scripts/test -short", "", "ok    staticcheck", "exit 0"},
