@@ -15,7 +15,7 @@ import (
 // TestLeaderChangesMatrix runs many subjects at once on the production set-up. After each change of leader, all must find the new one.
 // The scenario "leader: found and followed" covers the details; this adds real elections, TLS and a login.
 func TestLeaderChangesMatrix(t *testing.T) {
-	// In the matrix, its many programs and three nodes take nearly all CPU time, so a framework beside them cannot boot.
+	// In the matrix, it boots all frameworks at once, and its clients must not be starved during ten searches.
 	if !testmode.Matrix() {
 		t.Parallel()
 	}
@@ -47,11 +47,7 @@ func runLeaderChanges(t *testing.T, changes int, include func(subject) bool, oth
 			previous := (slices.Index(nodes, leader) + len(nodes) - 1) % len(nodes)
 			prod.TransferLeadership(t, nodes[previous])
 		}
-
-		// The applications go on meanwhile, so only the first of these waits is long.
-		for _, a := range applications {
-			a.awaitLeader(change)
-		}
+		awaitLeaderOfAll(applications, change)
 	}
 	finishClusterApplications(applications)
 }
@@ -69,8 +65,11 @@ func startClusterApplications(
 	for _, a := range applications {
 		a.awaitEvent("end", "job 0", 1)
 	}
+
+	// Together they get about 50 jobs a second. On a saturated machine, a client gives up on the leader's slow TLS handshake,
+	// and then pauses its search for up to a minute.
 	for _, a := range applications {
-		a.flow()
+		a.flow(max(1, len(applications)/2))
 	}
 	return applications
 }
@@ -124,31 +123,49 @@ func (a *clusterApplication) allWrites() (n int64) {
 	return n
 }
 
-// flow starts a steady stream of jobs. Each takes at least two writes, so the stream slows down if the programs do.
-func (a *clusterApplication) flow() {
+// flow sends a job every so many jobIntervals. Each takes at least two writes, so the stream slows down if the programs do.
+func (a *clusterApplication) flow(intervals int) {
 	var due int64
+	var calls int
 	a.stream.keepBacklog(func() int64 {
-		due = min(due+1, a.allWrites()/2)
+		if calls++; calls%intervals == 0 {
+			due = min(due+1, a.allWrites()/2)
+		}
 		return due
 	})
 }
 
-// awaitLeader waits for a run of writes of which nine tenths go to the leader.
-func (a *clusterApplication) awaitLeader(change int) {
-	a.Helper()
-	const run = 20
-	leader := a.server.Production.Leader()
-	allBefore, leaderBefore := a.allWrites(), a.writes[leader].Load()
-	a.await(fmt.Sprintf("%s to find the leader after change %d", a.subject.name, change), func() bool {
-		all, atLeader := a.allWrites()-allBefore, a.writes[leader].Load()-leaderBefore
-		if all < run {
-			return false
-		}
+// awaitLeaderOfAll waits until each application has found the leader. It watches them all at once, so their runs overlap.
+func awaitLeaderOfAll(applications []*clusterApplication, change int) {
+	var hasFound []func() bool
+	for _, a := range applications {
+		hasFound = append(hasFound, a.watchForLeader())
+	}
 
-		leader = a.server.Production.Leader() // a loaded machine can cause another election
-		allBefore, leaderBefore = a.allWrites(), a.writes[leader].Load()
-		return 10*atLeader >= 9*all
-	})
+	for i, a := range applications {
+		a.await(fmt.Sprintf("%s to find the leader after change %d", a.subject.name, change), func() bool {
+			for _, later := range hasFound[i+1:] {
+				later()
+			}
+			return hasFound[i]()
+		})
+	}
+}
+
+// watchForLeader returns a function that reports whether it has seen a run of writes of which nine tenths went to the leader.
+func (a *clusterApplication) watchForLeader() func() bool {
+	const run = 20
+	leader, found := a.server.Production.Leader(), false
+	allBefore, leaderBefore := a.allWrites(), a.writes[leader].Load()
+	return func() bool {
+		all, atLeader := a.allWrites()-allBefore, a.writes[leader].Load()-leaderBefore
+		if !found && all >= run {
+			found = 10*atLeader >= 9*all
+			leader = a.server.Production.Leader() // a loaded machine can cause another election
+			allBefore, leaderBefore = a.allWrites(), a.writes[leader].Load()
+		}
+		return found
+	}
 }
 
 // wantNoJobLost allows a job to run again, because an election can lose its lease or its ack.

@@ -16,9 +16,7 @@ func TestLeaderFrozenUnderAllPackagesMatrix(t *testing.T) {
 	testmode.Divide(t, true)
 	prod := harness.StartProduction(t, "-drain", "0s")
 	applications := startClusterApplications(t, prod.Nodes, isLanguageClient)
-	for _, a := range applications {
-		a.awaitLeader(0)
-	}
+	awaitLeaderOfAll(applications, 0)
 
 	leader, followers := prod.Leader(), prod.Followers()
 	before := elections(followers...)
