@@ -304,6 +304,26 @@ func TestManyReservedMessages(t *testing.T) {
 	}
 }
 
+// A listing runs a checkpoint on its own goroutine. A failed store closes without a last one, which would wait for that.
+func TestFilesOutlastARunningCheckpoint(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	finishCheckpoint := storage.HoldCheckpoints(s)
+	defer finishCheckpoint()
+
+	closed := make(chan error, 1)
+	go func() { closed <- storage.Abandon(s) }()
+	select {
+	case <-closed:
+		t.Fatal("the files were closed during a checkpoint")
+	case <-time.After(100 * time.Millisecond):
+	}
+
+	finishCheckpoint()
+	if err := <-closed; err != nil {
+		t.Error(err)
+	}
+}
+
 // A look at messages that the end of the store interrupts is no damage.
 func TestLookAtClosedStore(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
