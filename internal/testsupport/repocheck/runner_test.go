@@ -16,7 +16,7 @@ case "$1 $2" in
 'env CGO_ENABLED') echo "${CGO_ENABLED:-1}" ;;
 'list ./storage') printf 'qserver/%s\n' storage replication admin ;;
 'list ./replication/...') echo qserver/replication ;;
-'list -tags') printf 'qserver/e2e/%s\n' clients dashboard system workers ;;
+'list -tags') printf 'qserver/e2e/%s\n' clients dashboard install system workers ;;
 */staticcheck) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
 */gotestsum)
 	echo "$TMPDIR ${QSERVER_TEST_MATRIX:+matrix }$QSERVER_TEST_LEVEL $*" | sed 's/ run .* -timeout 35m//' >>calls
@@ -107,7 +107,7 @@ func TestRunnerSelectsTests(t *testing.T) {
 
 	for command, runs := range map[string][]string{
 		"scripts/test": {short, smoke},
-		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .* 6 ./e2e/dashboard`,
+		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .* -p 1 ./e2e/dashboard ./e2e/install`,
 			`all .*/e2e/clients`},
 		"scripts/test release": {matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`, `all .* \./e2e/\.\.\.`,
 			`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
@@ -115,7 +115,7 @@ func TestRunnerSelectsTests(t *testing.T) {
 		"scripts/test matrix simulations redis": {matrix + `\^\(TestModelMatrix\)\$ .* ./storage`},
 		"QSERVER_TEST_MATRIX=1 .ci/run": {short, smoke, race, `integration -shuffle.* \./\.\.\.`, `integration -tags portable .*`,
 			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
-			`integration .* 6 ./e2e/dashboard`, `integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
+			`integration .* -p 1 ./e2e/dashboard ./e2e/install`, `integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
 	} {
 		out, calls := runStubbed(t, command)
 		wantParts(t, out, " 0 failed, 0 skipped\nexit 0")
