@@ -304,7 +304,8 @@ func TestManyReservedMessages(t *testing.T) {
 	}
 }
 
-// A listing runs a checkpoint on its own goroutine. A failed store closes without a last one, which would wait for that.
+// A listing can be running a checkpoint when the store fails. Abandon closes the files as a failed store does: without a last
+// checkpoint, which would have waited for the running one.
 func TestFilesOutlastARunningCheckpoint(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
 	finishCheckpoint := storage.HoldCheckpoints(s)
