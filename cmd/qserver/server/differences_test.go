@@ -26,6 +26,7 @@ func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {
 			"-cluster-secret-file", secret, "-cluster-timeout", "3s", "-config", configFile)
 		nodes = append(nodes, servertest.Start(t, flags...))
 	}
+	awaitFormed(t, nodes, "")
 	awaitWritable(t, nodes)
 
 	leader, followers := byRole(t, nodes)

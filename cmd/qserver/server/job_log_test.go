@@ -137,12 +137,10 @@ func TestJobLogAfterFailover(t *testing.T) {
 	start := func(i int, more ...string) {
 		nodes[i] = servertest.Start(t, append(c.Flags(c.Peers[i], "-job-log", "1MiB", "-cluster-timeout", "1s"), more...)...)
 	}
-	var processes []*harness.Process
 	for i := range nodes {
 		start(i)
-		processes = append(processes, &harness.Process{HTTP: nodes[i].AdminAddr()})
 	}
-	harness.AwaitLeader(t, processes...)
+	awaitFormed(t, nodes, "")
 	runJob(t, nodes[0], mailJob)
 	var jobs []apitypes.LoggedJob
 	harness.Eventually(t, "the job is logged", func() bool { jobs = searchLog(t, nodes[0], "", "", 200).Jobs; return len(jobs) > 0 })

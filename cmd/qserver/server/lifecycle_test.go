@@ -37,7 +37,7 @@ func TestReloadBeforeReady(t *testing.T) {
 	must(t, s.Run(ctx))
 }
 
-// startCluster waits until three nodes have a leader. It returns them and the first node's flags.
+// startCluster waits until three nodes have formed a cluster. It returns them and the first node's flags.
 func startCluster(t *testing.T) ([]*servertest.Server, []string) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	must(t, os.WriteFile(secret, []byte(strings.Repeat("secret", 8)), 0o600))
@@ -49,8 +49,20 @@ func startCluster(t *testing.T) ([]*servertest.Server, []string) {
 	for i := range peers {
 		nodes = append(nodes, servertest.Start(t, flags(i)...))
 	}
+	awaitFormed(t, nodes, "")
 	awaitWritable(t, nodes)
 	return nodes, flags(0)
+}
+
+// awaitFormed waits until every follower has installed its first snapshot, which closes its client connections.
+// The login is empty or "user:password@".
+func awaitFormed(t *testing.T, nodes []*servertest.Server, login string) {
+	t.Helper()
+	var processes []*harness.Process
+	for _, node := range nodes {
+		processes = append(processes, &harness.Process{HTTP: login + node.AdminAddr()})
+	}
+	harness.AwaitLeader(t, processes...)
 }
 
 func awaitWritable(t *testing.T, nodes []*servertest.Server) {

@@ -154,6 +154,7 @@ func TestLoginsOfACluster(t *testing.T) {
 		lastStart = time.Now()
 		nodes = append(nodes, servertest.Start(t, c.Flags(peer, "-auth-file", path, "-cluster-timeout", "3s")...))
 	}
+	awaitFormed(t, nodes, "boss:pw@")
 
 	// Two of these connections are forwarded to the leader, and must count only once.
 	var workers []*harness.Conn
