@@ -127,6 +127,8 @@ func FuzzDecodeRows(f *testing.F) {
 	f.Add(schema.ErrorGroupKey(7, 1), schema.AppendErrorGroup(nil, &group))
 	// The key has a position, which the value's empty block of fields lacks.
 	f.Add(schema.AppendReadyKey(nil, 7, 0, 300, 3), []byte("\x00\x80\x80\x80\x80\x10\x00\x00\x00\x00\x00body"))
+	// The fields name a message group, but the priority needs more bits than a group leaves.
+	f.Add(schema.AppendReadyKey(nil, 7, 0, 0, 3), []byte("\x80\x88\xbc\xe9\x01\x80\x80\x80\x80\x10\x00\x00\x00\x00\x08\x26\x06tenantbody"))
 	f.Fuzz(func(t *testing.T, key, value []byte) {
 		_, _ = schema.DecodeErrorGroup(key, value)
 		_, _ = schema.DecodeTime(key, value)
@@ -139,6 +141,9 @@ func FuzzDecodeRows(f *testing.F) {
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
 			return
+		}
+		if row.More != nil && row.More.GroupName != "" && row.Pri > queue.MaxGroupPriority {
+			return // the store refuses such a message, and the format cannot hold it
 		}
 		again, err := schema.DecodeMessage(schema.AppendMessageKey(nil, &row), schema.AppendMessage(nil, &row))
 		if row.More != nil && reflect.DeepEqual(*row.More, queue.Fields{}) { // a block of fields without any
