@@ -51,6 +51,11 @@ func protectMapped(t testing.TB, path string, from, to int64, protection uintptr
 		if first >= last {
 			continue
 		}
+		// A mapping that began after the failure needs no healing, and its owner may unmap it at any moment.
+		if protection == syscall.PROT_READ && strings.HasPrefix(permissions, "r") {
+			continue
+		}
+
 		_, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, uintptr(first), uintptr(last-first), protection)
 		if errno != 0 {
 			t.Fatalf("protect %s: %v", path, errno)
