@@ -65,7 +65,7 @@ func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (jo
 // burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
 func (sess *Session) burySkippedAsFailedLocked(reservation *queue.Reservation, reason []byte) {
 	const failed = true
-	keptReason := sess.store.truncateErrorLocked(reason)
+	keptReason := shortened(reason, sess.store.errorLimitLocked(reason))
 	sess.store.ix.CountUnloggedFailure(reservation.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
 
 	sess.burySkippedLocked(reservation, failed, keptReason)
@@ -93,7 +93,7 @@ func (sess *Session) ackFailedWithClass(name []byte, receipt uint64, reason, cla
 	}
 
 	// Add the run time to the statistics. The job log shows a failure that was handled outside the server.
-	loggedReason := s.truncateErrorLocked(reason)
+	loggedReason := shortened(reason, s.errorLimitLocked(reason))
 	s.ix.CountWork(reservation)
 	s.ix.Record(reservation, apitypes.OutcomeHandled, failed, loggedReason)
 

@@ -322,7 +322,9 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		msg.Error = optional.Error
 		msg.Died = timeFromUnixMilli(optional.Died)
 		msg.Group = optional.Group
-		msg.LastWorker = string(optional.Worker)
+		if state == Dead {
+			msg.LastWorker = string(optional.Worker)
+		}
 
 		// These describe the message group, which the producer has chosen.
 		msg.GroupName = optional.GroupName

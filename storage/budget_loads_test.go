@@ -94,6 +94,11 @@ var loads = []load{
 	{"errors of requeued messages", ofMessages, failedBacklog, func(w *loadClient) {
 		w.each(jobs, func(_ int, p storage.Pick) error { return w.c.Requeue(q, p, time.Hour) })
 	}},
+	{"errors of give-backs", ofMessages, backlog(jobs), func(w *loadClient) {
+		w.each(jobs, func(i int, p storage.Pick) error {
+			return w.c.End(q, p, queue.Report{Cause: queue.CauseRequeued, Delay: time.Hour, Error: stackTrace(i)})
+		})
+	}},
 	{"errors of abandoned messages", ofMessages + 0.3, failedBacklog, func(w *loadClient) {
 		w.set("q", "backoff", "fixed:1h")
 		for range jobs / 20 {

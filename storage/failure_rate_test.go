@@ -28,6 +28,8 @@ func TestFailureRateSurvivesPromotion(t *testing.T) {
 		{name: "dead letter", reports: []report{{Retry: queue.RetryNever}}, failures: 1},
 		{name: "expected", reports: []report{{Expected: true}}},
 		{name: "requeue", reports: []report{{Cause: queue.CauseRequeued, Delay: time.Hour}}},
+		{name: "give-back", reports: []report{{Cause: queue.CauseRequeued, Error: boom}, {Cause: queue.CauseRequeued, Delay: time.Hour, Error: boom}}},
+		{name: "error after a give-back", reports: []report{{Cause: queue.CauseRequeued, Error: boom}, {Error: boom}}, failures: 1},
 		{name: "crash", crashes: true, failures: 1},
 		{name: "crash after an error", reports: []report{{Retry: queue.RetryAfterDelay, Error: boom}}, crashes: true, failures: 2},
 		{name: "suspects", crashes: true, together: true},

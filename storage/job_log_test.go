@@ -85,6 +85,7 @@ func TestEachEndingIsRecordedOnce(t *testing.T) {
 		"bury":        {0, func(k test) { k.end(queue.Report{Retry: queue.RetryNever, Error: no}) }, "dead", "no"},
 		"release":     {0, func(k test) { k.end(storage.ReleaseAfter(0)) }, "released", ""},
 		"requeue":     {0, func(k test) { k.ok(k.c.Requeue(q, k.pick, time.Hour)) }, "released", ""},
+		"give-back":   {0, func(k test) { k.end(queue.Report{Cause: queue.CauseRequeued, Error: no}) }, "released", "no"},
 		"save":        {0, func(k test) { k.ok(k.c.ReplaceBody(q, k.pick.Receipt, no, 0, time.Time{})) }, "released", ""},
 		"superseded":  {0, func(k test) { k.set("key", "new"); k.end(storage.ReleaseAfter(0)) }, "removed", ""},
 		"open":        {0, func(k test) { k.c.ReleaseUnleased(q) }, "abandoned", ""},

@@ -15,6 +15,7 @@ func TestJobShapes(t *testing.T) {
 		TestDelayedMessageServesWaiter, TestBackoff, TestDueMessageStaysReady, TestCrashWaitsForBackoff,
 		TestEnqueueReserveAck, TestLateAck, TestServedWaiterHangsUp, TestClosedWaitersEatNothing,
 		TestFailUntilDead, TestRequeueCountsNoAttempt, TestSavingProgressIsNoAttempt, TestConfirmedReleaseCountsOverACrash,
+		TestGiveBackIsListedAsRetry,
 		TestKickBringsBackWhatDiedFirst, TestKickMakesDelayedMessagesReady, TestDeadLettersAndTheirGroups, TestActionsRedriveAndDelete,
 		TestDedupIDInReusedBuffer, TestFullQueue, TestPausedForEnqueue, TestMaxReservedInAPipeline,
 		TestPurgeExpected, TestPurgeSparesWhatComesBackLater, TestPurgeTakesWhatHasComeBack,

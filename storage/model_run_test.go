@@ -495,6 +495,7 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			m.count(want)
+			want.forgetExcuse("buried")
 			m.die(op.Queue, want, "buried")
 		}
 		return r.same(c.Fail(q, pick, storage.Failure{How: storage.Bury}), want != nil)
@@ -517,12 +518,14 @@ func (r *modelRun) change(op modelOp) error {
 		}
 		return end(queue.Report{Cause: queue.CauseFailed, Error: []byte(text), Retry: queue.RetryAfterDelay, Delay: delay})
 	case "requeue":
+		text := []string{"", "waiting"}[op.N%2]
 		if want != nil {
+			want.err, want.excused = cmp.Or(text, want.err), want.excused || text != ""
 			m.leave(op.Queue, want.receipt)
 			m.interrupt(op.Queue, want)
 			m.retry(op.Queue, want, now.Add(modelDelay(op.N)))
 		}
-		return end(queue.Report{Cause: queue.CauseRequeued, Delay: modelDelay(op.N)})
+		return end(queue.Report{Cause: queue.CauseRequeued, Error: []byte(text), Delay: modelDelay(op.N)})
 	case "touch":
 		if want != nil {
 			want.lease(time.Duration(op.N+1) * time.Second)

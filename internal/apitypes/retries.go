@@ -2,7 +2,7 @@ package apitypes
 
 import "time"
 
-// Retrying selects, in place of a state, the delayed messages that have a failed attempt.
+// Retrying selects, in place of a state, the delayed messages that have a failed attempt or were given back.
 const Retrying = "retrying"
 
 // RetryGroup counts the messages of a queue that wait for another attempt after the same error.

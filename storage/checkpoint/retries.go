@@ -20,9 +20,7 @@ func (q *changedQueue) trackLastRetryDue(op *queue.Op) {
 		q.RetriesBounded = true
 	}
 
-	deliveries := op.Count
-	isRetry := op.Kind == queue.KindRelease && deliveries > 0
-	if isRetry {
+	if op.IsRetry() {
 		q.LastRetry = max(q.LastRetry, op.NewDue)
 	}
 }

@@ -56,7 +56,7 @@ func (ix *Index) markFailure(op *Op, reason string) {
 // is empty if the job did not fail. Replicas and recovery use it to count the failures that the master has seen.
 func releaseFailure(op *Op) []byte {
 	fields := op.More
-	if fields == nil {
+	if fields == nil || fields.givenBack() {
 		return nil
 	}
 

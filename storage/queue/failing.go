@@ -88,7 +88,7 @@ func (ix *Index) hasSpinningJob(period *streak) bool {
 
 // Health describes work that a queue is not getting done.
 type Health struct {
-	Retrying     int64  // delayed messages with a failed attempt
+	Retrying     int64  // delayed messages that have a failed attempt or were given back
 	Unreadable   int64  // corrupt messages, which are also counted as reserved
 	FailingSince int64  // Unix ms; 0 unless the queue is failing
 	Failures     int64  // failed attempts that this server has seen since FailingSince
