@@ -25,11 +25,17 @@ func (s *Server) routeTo(
 		s.waitWhileOnHold(r.Context())
 	}
 
-	if from, ok := s.authenticate(w, r, route.Flags); ok {
-		from.BeginUse(r.RemoteAddr)
-		defer from.EndUse()
-		serve(w, r, route, from)
+	from, ok := s.authenticate(w, r, route.Flags)
+	if !ok {
+		return
 	}
+	if ok := s.checkURLLength(w, r, route, from); !ok {
+		return
+	}
+
+	from.BeginUse(r.RemoteAddr)
+	defer from.EndUse()
+	serve(w, r, route, from)
 }
 
 // serveChecked calls serve, unless the request has a parameter that the endpoint would silently ignore.

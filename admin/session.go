@@ -300,6 +300,9 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) {
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxHeaderBytes)
 	next := r.PostFormValue("next")
+	if len(next) > maxAnonymousURL { // no page has such a URL
+		next = ""
+	}
 
 	user, err := s.checkPassword(r, r.PostFormValue("user"), r.PostFormValue("password"))
 	if err != nil {

@@ -24,6 +24,8 @@ const (
 	maxWaitingPages    = 128
 	maxWaitingSearches = 16
 	searchPause        = 250 * time.Millisecond // follows every search
+
+	maxDepth = 8 // directories in the path of a URL; each makes every link of the page longer
 )
 
 // Handler returns the handler of /docs and the paths below it. files has the paths of the repository.
@@ -53,8 +55,14 @@ type view struct {
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	depth := strings.Count(r.URL.EscapedPath(), "/") - 1
+	if depth > maxDepth {
+		http.NotFound(w, r)
+		return
+	}
+
 	v := view{
-		Root:  "./" + strings.Repeat("../", strings.Count(r.URL.EscapedPath(), "/")-1),
+		Root:  "./" + strings.Repeat("../", depth),
 		Query: strings.TrimSpace(strings.ToValidUTF8(r.URL.Query().Get("q"), "\uFFFD")),
 	}
 	name := fileAt(h.files, r.URL.Path)

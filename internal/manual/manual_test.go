@@ -131,6 +131,21 @@ func TestResponses(t *testing.T) {
 	}
 }
 
+// Each link of a page has a "../" for each slash of its path.
+func TestDeepPathGetsShortReply(t *testing.T) {
+	slashes := strings.Repeat("/", 1000)
+	for _, target := range []string{
+		"/docs" + slashes,
+		"/docs/a" + slashes,
+		"/docs" + slashes + "?q=hello",
+		"/docs" + strings.Repeat("/x", 1000),
+	} {
+		if w := get(Handler(sample), target); w.Code != http.StatusNotFound || w.Body.Len() > 100 {
+			t.Errorf("%.20s…: got %d with %d bytes, want a short 404", target, w.Code, w.Body.Len())
+		}
+	}
+}
+
 func TestSearchFindsTheSection(t *testing.T) {
 	for anchor, queries := range map[string][]string{
 		"while": {"while", "ERROR: hello", "12:00 error: hello /tmp/7", "handson", "setTimeout", "concurrent_checks"},
