@@ -74,6 +74,11 @@ namespace Qserver\Internal\Outage;
 
 use Qserver\Tests\Simulation;
 
+function time(): int
+{
+    return (int) (Simulation::$current->now ?? \time());
+}
+
 function usleep(int $microseconds): void
 {
     if (Simulation::$current === null) {

@@ -100,11 +100,11 @@ final class KeeperProcess
         $this->startTimeout($job, $this->watchdog->timeout);
     }
 
-    public function startTimeout(Job $job, ?float $seconds): void
+    public function startTimeout(Job $job, ?float $seconds, ?float $delay = null): void
     {
         if ($seconds !== null) {
             $this->timed[$job->receipt] = true;
-            $this->send('time', $job, "$seconds");
+            $this->send('time', $job, "$seconds $delay");
         }
     }
 

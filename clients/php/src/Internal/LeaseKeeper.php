@@ -46,7 +46,7 @@ final class LeaseKeeper
     private array $acks = [];
     /** @var array<float> the time of each job's next extension */
     private array $extensions = [];
-    /** @var array<array{float, float}> when each running job's timeout started, and its length */
+    /** @var array<array{float, float, ?float}> when each job's timeout started, its length, and the retry's delay */
     private array $timeouts = [];
     /** @var array<true> the jobs whose subprocesses were killed */
     private array $unblocked = [];
@@ -102,13 +102,13 @@ final class LeaseKeeper
      */
     private function enforceTimeouts(): bool
     {
-        foreach ($this->timeouts as $receipt => [$start, $seconds]) {
+        foreach ($this->timeouts as $receipt => [$start, $seconds, $delay]) {
             $overdue = Clock::now() - $start - $seconds;
             // Process 1 ignores the kill, so it keeps its job, which would otherwise be retried while still running.
             if ($overdue >= ($this->watchdog->alarm ? self::KILL_AFTER : 0) && $this->worker !== 1) {
                 Process::killTree($this->worker);
                 $reason = self::TIMED_OUT . " $seconds s";
-                $this->fail($this->jobs[$receipt], $reason, $this->watchdog->backoff);
+                $this->fail($this->jobs[$receipt], $reason, $this->watchdog->backoff, delay: $delay);
                 return true;
             }
 
@@ -141,7 +141,8 @@ final class LeaseKeeper
                 $this->jobs[$receipt] = new Job('', $queue, (int) $id, $receipt, (int) $attempt);
                 $this->extensions[$receipt] = (float) $time + $this->lease / 3;
             } elseif ($event === 'time' && isset($this->jobs[$receipt])) {
-                $this->timeouts[$receipt] = [(float) $time, (float) $fields[3]];
+                [, , , $seconds, $delay] = $fields;
+                $this->timeouts[$receipt] = [(float) $time, (float) $seconds, $delay === '' ? null : (float) $delay];
             } elseif ($event === 'ack' && isset($this->jobs[$receipt])) {
                 $this->acks[$receipt] = [$this->jobs[$receipt], (float) $time + self::ACK_SECONDS];
                 unset($this->jobs[$receipt], $this->extensions[$receipt]);
@@ -247,12 +248,17 @@ final class LeaseKeeper
         }
     }
 
-    private function fail(Job $job, string $reason, ?float $backoff, bool $keepPosition = false): void
-    {
+    private function fail(
+        Job $job,
+        string $reason,
+        ?float $backoff,
+        bool $keepPosition = false,
+        ?float $delay = null,
+    ): void {
         $deadline = Clock::now() + min($this->url->retry, $this->lease);
         for ($failures = 1;; Clock::backOff($failures++)) {
             try {
-                $this->client->fail($job, $reason, backoff: $backoff, keepPosition: $keepPosition);
+                $this->client->fail($job, $reason, $delay, $backoff, $keepPosition);
                 break;
             } catch (QserverException $error) {
                 if (!$error instanceof ConnectionException || Clock::now() >= $deadline) {

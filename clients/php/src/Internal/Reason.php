@@ -16,12 +16,16 @@ final class Reason
     private const MAX_BYTES = 4096;
     private const FATAL = E_ERROR | E_PARSE | E_CORE_ERROR | E_COMPILE_ERROR | E_USER_ERROR;
 
-    /** Formats a reason, and truncates it on a UTF-8 character boundary. */
-    public static function of(Throwable|string $reason): string
+    /**
+     * Formats a reason, and truncates it on a UTF-8 character boundary.
+     *
+     * @param int $reserve the bytes that must still fit after it
+     */
+    public static function of(Throwable|string $reason, int $reserve = 0): string
     {
         $text = is_string($reason) ? $reason : self::describe($reason);
-        $end = self::MAX_BYTES;
-        while ($end > self::MAX_BYTES - 3 && (ord($text[$end] ?? ' ') & 0xc0) === 0x80) {
+        $end = $limit = self::MAX_BYTES - $reserve;
+        while ($end > $limit - 3 && (ord($text[$end] ?? ' ') & 0xc0) === 0x80) {
             $end--;
         }
         return substr($text, 0, $end);

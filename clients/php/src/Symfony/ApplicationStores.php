@@ -5,9 +5,11 @@ declare(strict_types=1);
 namespace Qserver\Symfony;
 
 use Closure;
+use Error;
 use Qserver\Internal\Outage\Store;
 use Symfony\Component\Cache\Adapter\RedisAdapter;
 use Symfony\Component\Lock\Store\RedisStore;
+use Throwable;
 
 /**
  * Doctrine's default connection, and the lock stores that are in Redis. The checks use new copies of these services,
@@ -19,6 +21,10 @@ final class ApplicationStores
 {
     /** DoctrineBundle's alias of the default connection. */
     public const DATABASE = 'database_connection';
+
+    /** The parameters that tell which database a connection is for, and those that an application may renew. */
+    private const ADDRESS = ['host' => 0, 'port' => 0, 'unix_socket' => 0, 'dbname' => 0];
+    private const LOGIN = ['user' => 0, 'password' => 0];
 
     /** @var array<string, Store> by service ID */
     private array $stores = [];
@@ -38,20 +44,29 @@ final class ApplicationStores
         if (is_object($source)) {
             return $source;
         }
+        if (!preg_match('/^(redis|valkey)s?:/', $source)) {
+            throw new Error('the lock store is not in Redis'); // its health is then unknown
+        }
         return RedisAdapter::createConnection(preg_replace('/(?<=[?&])persistent(_id)?=[^&]*/', '', $source));
     }
 
-    /** @return array<string, Store> without SQLite, which has no server that could be down */
-    public function all(): array
+    /**
+     * @param ?string $kind includes the stores of this kind that the application has not used yet
+     * @return array<string, Store> without SQLite, which has no server that could be down
+     */
+    public function all(?string $kind = null): array
     {
-        foreach ($this->services as $id => $service) {
-            if ($service instanceof RedisStore) {
-                $this->stores[$id] ??= Store::redis(static fn (): ?bool => null, $this->copies[$id]);
-            } elseif ($id === self::DATABASE && !isset($this->stores[$id])) {
-                $driver = $service->getParams()['driver'] ?? $service->getParams()['primary']['driver'] ?? '';
-                if (!str_contains($driver, 'sqlite')) {
-                    $this->stores[$id] = Store::database($driver, $service->isConnected(...), $this->connect(...));
+        $services = iterator_to_array($this->services);
+        foreach (array_diff_key([...$this->copies], $this->stores) as $id => $copy) {
+            $service = $services[$id] ?? null;
+            if ($id !== self::DATABASE) {
+                if ($service === null ? $kind === Store::REDIS : $service instanceof RedisStore) {
+                    $this->stores[$id] = Store::redis(static fn (): ?bool => null, $copy);
                 }
+            } elseif ($service === null ? $kind === Store::DATABASE : !str_contains(self::driver($service), 'sqlite')) {
+                $isOpen = fn (): bool => $this->database()?->isConnected() ?? false;
+                $driver = fn (): string => self::driver($this->database() ?? $copy());
+                $this->stores[$id] = Store::database($driver, $isOpen, $this->connect(...));
             }
         }
         return $this->stores;
@@ -61,22 +76,53 @@ final class ApplicationStores
     public function disconnect(WorkerListener $worker, string $kind): void
     {
         $health = array_column(array_diff_key($this->all(), [self::DATABASE => null]), 'health');
-        if ($kind === Store::REDIS && array_diff($health, ['writable', 'unknown', null]) === []) {
+        $isRedis = static fn (object $service): bool => $service instanceof RedisStore;
+        $hasClient = array_filter(iterator_to_array($this->services), $isRedis) !== [];
+        if ($kind === Store::REDIS && $hasClient && array_diff($health, ['writable', 'unknown', null]) === []) {
             $worker->stop();
         } elseif ($kind === Store::DATABASE && isset($this->stores[self::DATABASE])) {
-            iterator_to_array($this->services)[self::DATABASE]->close();
+            $this->database()?->close();
         }
+    }
+
+    /** Returns Doctrine's default connection, if the container has created it. */
+    private function database(): ?object
+    {
+        return iterator_to_array($this->services)[self::DATABASE] ?? null;
+    }
+
+    private static function driver(object $connection): string
+    {
+        return $connection->getParams()['driver'] ?? $connection->getParams()['primary']['driver'] ?? '';
+    }
+
+    /** @return array<string, mixed> */
+    private static function params(object $connection): array
+    {
+        return $connection->getParams()['primary'] ?? $connection->getParams();
     }
 
     private function connect(): Closure
     {
         $copy = $this->copies[self::DATABASE]();
-        $params = ['persistent' => false] + ($copy->getParams()['primary'] ?? $copy->getParams());
-        if (str_starts_with($params['driver'] ?? $copy->getParams()['driver'] ?? '', 'pdo_')) {
+        $params = ['persistent' => false] + self::params($copy);
+        if (str_starts_with($params['driver'] ?? self::driver($copy), 'pdo_')) {
             unset($params['driverOptions'][\PDO::ATTR_PERSISTENT]);
         }
 
-        $connection = $copy->getDriver()->connect($params);
+        // The application may have renewed its login. But the new one may also be a tenant's, which can be disabled.
+        $current = self::params($this->database() ?? $copy);
+        $isSameDatabase = array_intersect_key($current, self::ADDRESS) == array_intersect_key($params, self::ADDRESS);
+        $renewed = $isSameDatabase ? array_replace($params, array_intersect_key($current, self::LOGIN)) : $params;
+        try {
+            $connection = $copy->getDriver()->connect($renewed);
+        } catch (Throwable $error) {
+            try {
+                $connection = $renewed === $params ? throw $error : $copy->getDriver()->connect($params);
+            } catch (Throwable) {
+                throw $error;
+            }
+        }
         return static fn (string $sql): mixed => $connection->query($sql)->fetchOne();
     }
 }

@@ -7,13 +7,16 @@ namespace Qserver\Symfony;
 use Psr\Log\LoggerInterface;
 use Qserver\Consumer;
 use Qserver\Internal\Host;
+use Qserver\Internal\Outage\GiveBack;
 use Qserver\Internal\Outage\Guard;
+use Qserver\Internal\Outage\Store;
+use Qserver\Job;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
+use Symfony\Component\Messenger\Stamp\DelayStamp;
 use Symfony\Component\Messenger\Stamp\HandledStamp;
-use Symfony\Component\Messenger\Stamp\TransportMessageIdStamp;
 use Throwable;
 
 /**
@@ -25,7 +28,7 @@ final class OutageListener implements EventSubscriberInterface
 {
     private const BEFORE_RETRY = 2048;
 
-    public readonly Guard $guard;
+    private readonly Guard $guard;
 
     public function __construct(
         ApplicationStores $stores,
@@ -41,9 +44,15 @@ final class OutageListener implements EventSubscriberInterface
     public static function getSubscribedEvents(): array
     {
         return [
+            Event\WorkerStartedEvent::class => 'onStarted',
             Event\WorkerMessageHandledEvent::class => 'onHandled',
             Event\WorkerMessageFailedEvent::class => ['onFailed', self::BEFORE_RETRY],
         ];
+    }
+
+    /** The container creates this listener for its first event, which must come before the first message. */
+    public function onStarted(): void
+    {
     }
 
     public function onHandled(Event\WorkerMessageHandledEvent $event): void
@@ -56,13 +65,20 @@ final class OutageListener implements EventSubscriberInterface
 
     public function onFailed(Event\WorkerMessageFailedEvent $event): void
     {
-        if (!self::applies($event->getEnvelope()->last(DeliveryStamp::class))) {
+        $envelope = $event->getEnvelope();
+        $delivery = $envelope->last(DeliveryStamp::class);
+        if (!self::applies($delivery)) {
             return;
         }
 
-        if (self::hasPartlySucceeded($event)) { // only Messenger's own retry skips the handlers that have run
-            $this->withoutTimeouts(fn (): bool => $this->guard->findOutage($event->getThrowable()));
-        } elseif ($this->giveBack($event->getEnvelope(), $event->getThrowable())) {
+        $error = $event->getThrowable();
+        if ($error instanceof HandlerFailedException) {
+            $hasNewStamps = count($envelope->all(HandledStamp::class)) > $delivery->handledBefore;
+            $delivery->remainder = $hasNewStamps ? $envelope->withoutAll(DeliveryStamp::class) : null;
+            $error = current(array_filter($error->getWrappedExceptions(), Store::kindsIn(...))) ?: $delivery->error;
+        }
+
+        if ($this->giveBack($envelope, $error)) {
             $event->setForRetry(); // so that later listeners do not take the failure as final
         }
     }
@@ -75,35 +91,39 @@ final class OutageListener implements EventSubscriberInterface
             return false;
         }
 
-        $firstId = ($envelope->all(TransportMessageIdStamp::class)[0] ?? null)?->getId();
-        $delay = $this->withoutTimeouts(fn (): ?int => $this->guard->excuse($delivery->job, $error, $firstId));
-        if ($delay === null || $delivery->settled) {
+        $excuse = fn (): ?GiveBack => $this->guard->excuse($delivery->job, $error, $delivery->retried);
+        $giveBack = $this->withoutTimeouts($excuse);
+        if ($giveBack === null || $delivery->settled) {
             return false;
         }
 
-        $this->worker->close($delivery);
+        // The original would repeat the handlers that have succeeded. Each copy skips more, so their number is bounded.
+        $remainder = $delivery->remainder;
+        if ($remainder !== null && $delivery->transport->countSkippedHandlers($remainder) > $delivery->handledBefore) {
+            $delivery->replaced = true;
+            $delivery->transport->send($remainder->with($delivery, new DelayStamp(1000 * $giveBack->delay)));
+        }
+
         $delivery->givenBack = true;
-        $delivery->consumer->requeue($delivery->job, $delay);
+        if ($this->worker->close($delivery)) {
+            $delivery->replaced
+                ? $delivery->consumer->ackReporting($delivery->job, skipped: true, reason: 'released')
+                : $delivery->consumer->giveBack($delivery->job, $giveBack);
+        }
         return true;
+    }
+
+    /** Requeues a job that is still waiting for its store, and reports whether it did. */
+    public function passOver(Consumer $consumer, Job $job): bool
+    {
+        $passOver = fn (): bool => $this->guard->passOver($consumer, $job);
+        return GiveBack::last($job) === null ? $passOver() : $this->withoutTimeouts($passOver);
     }
 
     /** An operator who runs messenger:failed:retry wants to see the failure. */
     private static function applies(?DeliveryStamp $delivery): bool
     {
         return $delivery !== null && $delivery->waitsForStores && $delivery->checkLease === null;
-    }
-
-    /** A batch handler adds its stamp when it accepts the message, so it may have both a stamp and an exception. */
-    private static function hasPartlySucceeded(Event\WorkerMessageFailedEvent $event): bool
-    {
-        $error = $event->getThrowable();
-        $failed = $error instanceof HandlerFailedException ? $error->getWrappedExceptions() : [];
-        foreach ($event->getEnvelope()->all(HandledStamp::class) as $stamp) {
-            if (!isset($failed[$stamp->getHandlerName()])) {
-                return true;
-            }
-        }
-        return false;
     }
 
     /** Reports whether the transport that reads these queues must take no message. */

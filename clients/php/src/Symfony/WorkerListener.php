@@ -32,7 +32,7 @@ final class WorkerListener implements EventSubscriberInterface
     private const FIRST = 4096;
     private const LAST = -4096;
 
-    /** Null until the first message has ended. */
+    /** Null until a worker starts. */
     public ?OutageListener $outages = null;
 
     private ?Worker $worker = null;

@@ -7,6 +7,7 @@ namespace Qserver\Internal\Outage;
 use Closure;
 use Qserver\Consumer;
 use Qserver\Internal\Clock;
+use Qserver\Internal\Reason;
 use Qserver\Job;
 use Throwable;
 
@@ -18,8 +19,6 @@ use Throwable;
  */
 final class Guard
 {
-    private const DELAYS = [1 => 4, 20, 100, 500, 2500];
-    private const MAX_JOBS = 10_000;
     private const MINUTE = 60;
 
     /** The store that is down. It stays so after the pause, until a check passes. */
@@ -27,25 +26,26 @@ final class Guard
     /** @var list<string> the kinds of store whose connections recover() will drop */
     public array $broken = [];
 
-    /** The store that is being checked has refused a job's write. */
+    /** A job needs the store that is down to accept writes. */
     private bool $needsWrites = false;
     private int $pauseSeconds = 1;
     private float $pausedUntil = 0;
     private float $nextCheck = 0;
     private float $nextReminder = 0;
-    /** @var array<string, int> each job's counted give-backs, oldest first */
-    private array $counts = [];
-    /** @var array<string, float> the jobs that have failed since a success, and $pausedUntil when passed over */
-    private array $failed = [];
-    /** The latest delivery that had no give-back left. A framework may ask about it again. */
-    private ?Job $refused = null;
+    /** When a job last succeeded, in Unix seconds. */
+    private int $succeededAt = 0;
+    /** @var array<string, int> when an outage of each kind of store was last seen to end, in Unix seconds */
+    private array $recoveredAt = [];
+    /** The store that was down when the latest job started. */
+    private ?Store $downAtStart = null;
     /** @var array<string, float> until when each kind of error is known to occur with healthy stores */
     private array $ordinary = [];
     /** @var array<int, Consumer> those that the server shows as waiting */
     private array $waiting = [];
 
     /**
-     * @param Closure(): array<Store> $stores returns the same object for a store each time
+     * @param Closure(?string=): array<Store> $stores returns the same object for a store each time. Given a kind, it
+     *     includes those of that kind which the application has not used yet
      * @param Closure(string, bool): mixed $disconnect drops the connections to a kind of store. With true, a job may
      *     still be running
      */
@@ -58,42 +58,54 @@ final class Guard
     }
 
     /**
-     * Returns the delay with which to give a failed job back, or null if the failure uses an attempt.
+     * Returns the give-back for a failed job, or null if the failure uses an attempt.
      *
-     * @param int|string|null $firstId the ID of the job's first message, if a retry is a new one
+     * @param bool $retried the framework counts a used attempt, even if the server does not
      */
-    public function excuse(Job $job, ?Throwable $error, int|string|null $firstId = null): ?int
+    public function excuse(Job $job, ?Throwable $error, bool $retried = false): ?GiveBack
     {
-        if (!$this->findOutage($error) || $job === $this->refused) {
-            return null;
-        }
+        // An outage that has just ended may still have hit the job, or have broken its connection.
+        $recent = [$this->down?->kind, GiveBack::last($job)?->store];
+        $lost = array_intersect(Store::kindsIn($error, Store::LOST_CONNECTION), $recent);
+        $kind = $this->findOutage($error) ? $this->down->kind : $this->downAtStart?->kind ?? array_shift($lost);
 
-        $key = "$job->queue/" . ($firstId ?? $job->id);
-        $isCounted = !isset($this->counts[$key], $this->failed[$key]);
-        $count = $this->counts[$key] = ($this->counts[$key] ?? 0) + (int) $isCounted;
-        $this->counts = array_slice($this->counts, -self::MAX_JOBS);
-        $this->failed[$key] = $this->failed["$job->queue/$job->id"] = 0;
-
-        $this->refused = $isCounted && $count > count(self::DELAYS) ? $job : null;
-        return $this->refused === null ? self::DELAYS[min($count, count(self::DELAYS))] : null;
+        $reason = Reason::of($error ?? 'the job has failed without an exception');
+        return $kind === null ? null : GiveBack::next($job, $retried, $kind, $reason);
     }
 
-    /** Requeues a job that was given back, once after each pause, so that the jobs that it outranks are tried too. */
+    /** Requeues a job that is still waiting for its store, and reports whether it did. Otherwise the job may start. */
     public function passOver(Consumer $consumer, Job $job): bool
     {
-        if ($this->down === null || ($this->failed["$job->queue/$job->id"] ?? INF) >= $this->pausedUntil) {
-            return false;
+        $last = GiveBack::last($job);
+        if ($last?->holdsBack($this->succeededAt)) {
+            $consumer->cancelTimeout($job);
+            if ($this->findOutageOf($last)) {
+                $consumer->requeue($job, $last->delay);
+                if ($this->succeededAt <= $last->time) {
+                    $this->hint($consumer, $last->store, [$job->queue]);
+                }
+                return true;
+            }
+
+            $this->dropBrokenConnections();
+            if (($this->stopping)()) {
+                $consumer->requeue($job);
+                return true;
+            }
         }
 
-        $this->failed["$job->queue/$job->id"] = $this->pausedUntil;
-        $consumer->requeue($job, self::DELAYS[1]);
-        return true;
+        $this->downAtStart = $this->down?->isFresh() ? $this->down : null;
+        return false;
     }
 
     /** Reports whether a job has failed during an outage, and then pauses the worker. */
     public function findOutage(?Throwable $error): bool
     {
         $this->broken = array_unique([...$this->broken, ...Store::kindsIn($error, Store::LOST_CONNECTION)]);
+        if ($this->down?->isFresh() === false) {
+            $this->recheck(Store::CHECK_SECONDS);
+        }
+
         $this->down ??= $this->check($error);
         $this->pause();
         return $this->down !== null;
@@ -101,7 +113,7 @@ final class Guard
 
     public function noteSuccess(): void
     {
-        $this->failed = [];
+        $this->succeededAt = time();
         $this->pauseSeconds = 1;
         $this->withdrawHints();
         if ($this->down?->wasWritable === false) { // it may never work, and must not excuse unrelated failures
@@ -124,18 +136,13 @@ final class Guard
         $this->nextCheck = Clock::now() + 1; // first, so that even the shortest pause includes a check
         $this->pausedUntil = Clock::now() + $this->pauseSeconds;
         $this->pauseSeconds = min(2 * $this->pauseSeconds, self::MINUTE);
-        if (Clock::now() >= $this->nextReminder) {
-            $this->nextReminder = Clock::now() + self::MINUTE;
-            ($this->log)("{$this->down->name} does not accept writes ({$this->down->health}), "
-                . 'so the worker pauses between jobs until it does');
-        }
+        $this->remind($this->down);
     }
 
     /** Tells the server of the pause. If it $maySleep, it returns when recover() is due, or a signal arrives. */
     public function wait(Consumer $consumer, array $queues, bool $maySleep = true): void
     {
-        $this->waiting[spl_object_id($consumer)] = $consumer;
-        $consumer->reportWaiting($this->down->kind, $queues);
+        $this->hint($consumer, $this->down->kind, $queues);
         if ($maySleep) {
             $seconds = min($this->nextCheck, $this->pausedUntil) - Clock::now();
             usleep(max(0, (int) ceil($seconds * 1e6)));
@@ -146,20 +153,9 @@ final class Guard
     public function recover(): void
     {
         if ($this->down !== null && Clock::now() >= $this->nextCheck) {
-            $seconds = min(Store::CHECK_SECONDS, max(2, $this->pausedUntil - Clock::now()));
-            if (!$this->isDown($this->down, $seconds, $this->stopping)) {
-                ($this->log)("{$this->down->name} accepts writes again");
-                $this->withdrawHints();
-                $this->broken[] = $this->down->kind;
-                $this->down = null;
-                $this->pausedUntil = $this->nextReminder = 0;
-            }
-            $this->nextCheck = Clock::now() + ($this->isPaused() ? 1 : self::MINUTE);
+            $this->recheck(min(Store::CHECK_SECONDS, max(2, $this->pausedUntil - Clock::now())), $this->stopping);
         }
-
-        foreach (array_unique(array_splice($this->broken, 0)) as $kind) {
-            ($this->disconnect)($kind, false);
-        }
+        $this->dropBrokenConnections();
 
         // One check of each new store tells whether it exists, and whether it is read-only by design.
         foreach (($this->stores)() as $store) {
@@ -184,7 +180,7 @@ final class Guard
         foreach (($this->stores)() as $store) {
             $isInUse = $store->wasReachable || ($store->isOpen)() || in_array($store->kind, Store::kindsIn($error));
             $this->needsWrites = in_array($store->kind, Store::kindsIn($error, Store::REFUSED_WRITE));
-            if ($isInUse && $this->isDown($store, Store::CHECK_SECONDS)) {
+            if ($isInUse && $this->probe($store, Store::CHECK_SECONDS)->isDown($this->needsWrites)) {
                 $this->ordinary = [];
                 return $store;
             }
@@ -196,8 +192,53 @@ final class Guard
         return null;
     }
 
-    /** A store may be read-only by design, unless it has accepted writes or a job needs them. */
-    private function isDown(Store $store, float $seconds, ?Closure $cancelled = null): bool
+    /** Reports whether the store that a job waits for is down. Unlike findOutage(), it begins no pause. */
+    private function findOutageOf(GiveBack $giveBack): bool
+    {
+        if ($this->down?->kind === $giveBack->store && !$this->down->isFresh()) {
+            $this->recheck(Store::CHECK_SECONDS, $this->stopping);
+        }
+
+        // Only a process that has seen this outage end can tell that a store is unused, or read-only by design.
+        $hasSeenEnd = ($this->recoveredAt[$giveBack->store] ?? 0) >= $giveBack->time;
+        foreach (($this->stores)($giveBack->store) as $store) {
+            if ($store->kind !== $giveBack->store || ($hasSeenEnd && !$store->wasReachable)) {
+                continue;
+            }
+
+            if (!$store->isFresh()) {
+                $this->probe($store, Store::CHECK_SECONDS, $this->stopping);
+            }
+            if ($store === $this->down || $store->isDown(needsWrites: !$hasSeenEnd)) {
+                if ($this->down === null) {
+                    $this->down = $store;
+                    $this->needsWrites = !$hasSeenEnd;
+                    $this->ordinary = [];
+                    $this->nextCheck = Clock::now() + self::MINUTE;
+                }
+                $this->remind($store);
+                return true;
+            }
+        }
+        return false;
+    }
+
+    /** Checks the store that is down, and ends the outage if it works. */
+    private function recheck(float $seconds, ?Closure $cancelled = null): void
+    {
+        if (!$this->probe($this->down, $seconds, $cancelled)->isDown($this->needsWrites)) {
+            ($this->log)("{$this->down->name} accepts writes again");
+            $this->withdrawHints();
+            $this->broken[] = $this->down->kind;
+            $this->recoveredAt[$this->down->kind] = time();
+            $this->down = null;
+            $this->pausedUntil = $this->nextReminder = 0;
+        }
+        $this->nextCheck = Clock::now() + ($this->isPaused() ? 1 : self::MINUTE);
+    }
+
+    /** Updates the store's health, and returns the store. */
+    private function probe(Store $store, float $seconds, ?Closure $cancelled = null): Store
     {
         $isReachable = $store->check($seconds, $cancelled);
 
@@ -206,9 +247,32 @@ final class Guard
         if ($mayBeFull && $store->kind === Store::DATABASE && ($store->isOpen)()) {
             ($this->disconnect)(Store::DATABASE, true);
             usleep(100_000); // the database takes a moment to notice
-            $isReachable = $store->check($seconds, $cancelled);
+            $store->check($seconds, $cancelled);
         }
-        return $store->health === 'read-only' ? $this->needsWrites || $store->wasWritable : !$isReachable;
+        return $store;
+    }
+
+    private function dropBrokenConnections(): void
+    {
+        foreach (array_unique(array_splice($this->broken, 0)) as $kind) {
+            ($this->disconnect)($kind, false);
+        }
+    }
+
+    private function remind(Store $store): void
+    {
+        if (Clock::now() >= $this->nextReminder) {
+            $this->nextReminder = Clock::now() + self::MINUTE;
+            ($this->log)("$store->name does not accept writes ($store->health), "
+                . 'so the worker pauses between jobs until it does');
+        }
+    }
+
+    /** @param array<string> $queues */
+    private function hint(Consumer $consumer, string $kind, array $queues): void
+    {
+        $this->waiting[spl_object_id($consumer)] = $consumer;
+        $consumer->reportWaiting($kind, $queues);
     }
 
     private function withdrawHints(): void

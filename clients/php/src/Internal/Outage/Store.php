@@ -50,6 +50,8 @@ final class Store
     public bool $wasReachable = false;
     public bool $wasWritable = false;
 
+    private float $freshUntil = 0;
+
     /** @param Closure(): ?bool $isOpen tells whether the application is connected, or null if that is unknown */
     private function __construct(
         public readonly string $kind,
@@ -60,14 +62,15 @@ final class Store
     }
 
     /**
-     * @param string $driver the framework's name for it, such as pdo_pgsql
+     * @param string|Closure(): string $driver the framework's name for it, such as pdo_pgsql
      * @param Closure(): (Closure(string): mixed) $connect returns a function that gives a query's first value. It must
      *     hold the only reference to a new connection, which then closes in a way that MySQL does not count as aborted
      */
-    public static function database(string $driver, Closure $isOpen, Closure $connect): self
+    public static function database(string|Closure $driver, Closure $isOpen, Closure $connect): self
     {
         return new self(self::DATABASE, 'the database', $isOpen, static function () use ($driver, $connect): string {
             $query = $connect();
+            $driver = is_string($driver) ? $driver : $driver();
             return match (true) {
                 str_contains($driver, 'pgsql') => $query(self::POSTGRESQL),
                 str_contains($driver, 'mysql'), $driver === 'mariadb'
@@ -112,6 +115,18 @@ final class Store
         return $kinds;
     }
 
+    /** Judges the latest check. A store may be read-only by design, unless it was writable or a job needs writes. */
+    public function isDown(bool $needsWrites): bool
+    {
+        return $this->health === 'read-only' ? $needsWrites || $this->wasWritable : !$this->isReachable();
+    }
+
+    /** Reports whether the latest check is recent enough to stand in for another. */
+    public function isFresh(): bool
+    {
+        return Clock::now() < $this->freshUntil;
+    }
+
     /** Asks the store in this process, and returns its health. It blocks if the store hangs. */
     public function ask(): string
     {
@@ -133,6 +148,7 @@ final class Store
      */
     public function check(float $seconds, ?Closure $cancelled): bool
     {
+        $start = Clock::now();
         try {
             [$child, $channel] = Process::canFork() ? Process::fork() : [null, null];
         } catch (QserverException) {
@@ -143,7 +159,7 @@ final class Store
         }
 
         try {
-            $this->health = $child ? self::await($channel, Clock::now() + $seconds, $cancelled) : $this->ask();
+            $this->health = $child ? self::await($channel, $start + $seconds, $cancelled) : $this->ask();
         } finally {
             if ($child && pcntl_waitpid($child, $status, WNOHANG) === 0) { // the application may have reaped it
                 Process::signal($child, SIGKILL);
@@ -151,10 +167,16 @@ final class Store
             }
         }
 
-        $isReachable = in_array($this->health, ['writable', 'read-only', 'unknown'], true);
-        $this->wasReachable = $this->wasReachable || $isReachable;
+        // A slow check stands for longer, to leave time for jobs. With a give-back's delay, that is under 30 seconds.
+        $this->freshUntil = Clock::now() + max(2, min(Clock::now() - $start, 4));
+        $this->wasReachable = $this->wasReachable || $this->isReachable();
         $this->wasWritable = $this->wasWritable || $this->health === 'writable';
-        return $isReachable;
+        return $this->isReachable();
+    }
+
+    private function isReachable(): bool
+    {
+        return in_array($this->health, ['writable', 'read-only', 'unknown'], true);
     }
 
     /**
