@@ -12,6 +12,8 @@ final class FakeNode
 {
     /** @var list<string> the first word of each request, or "hello" for the check that starts a connection */
     public array $received = [];
+    /** @var list<string> each request in full */
+    public array $requests = [];
     /** @var array<string, float> the seconds before it answers such a request. The key "*" stands for any other */
     public array $delays = [];
     /** @var array<string, string> */
@@ -27,6 +29,7 @@ final class FakeNode
     /** @return array{string, float} the reply and its delay */
     public function answer(string $request): array
     {
+        $this->requests[] = $request;
         $this->received[] = $verb = $request === "stats qserver\r\n" ? 'hello' : strtok($request, " \r");
         return ["{$this->replies[$verb]}\r\n", $this->delays[$verb] ?? $this->delays['*'] ?? 0];
     }

@@ -8,6 +8,7 @@ use Closure;
 use PDOException;
 use Qserver\Client;
 use Qserver\Consumer;
+use Qserver\Internal\Outage\GiveBack;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Outage\Store;
 use Qserver\Job;
@@ -22,12 +23,14 @@ final class OutageTest extends TestCase
     private Simulation $world;
     private Guard $guard;
     private Consumer $consumer;
+    private FakeNode $node;
     /** The database's health, or the error of its client. */
     private string $answer = 'writable';
     private bool $isOpen = true;
     /** If set, the database's answer once the worker has closed its connection. */
     private ?string $answerWhenClosed = null;
     private int $checks = 0;
+    private float $checkSeconds = 0;
     /** @var list<string> */
     private array $log = [];
 
@@ -35,24 +38,16 @@ final class OutageTest extends TestCase
     {
         $this->world = Simulation::$current = new Simulation();
         $this->world->disabledFunctions = ['pcntl_fork'];
-        $this->consumer = new Consumer(new Client('qserver://%2Fnonexistent%2Fsocket'));
-
-        $query = function (): string {
-            $this->checks++;
-            return str_contains($this->answer, ' ') ? throw new PDOException($this->answer) : $this->answer;
-        };
-        $store = Store::database('pgsql', fn (): bool => $this->isOpen, static fn (): Closure => $query);
-        $disconnect = function (): void {
-            $this->isOpen = false;
-            $this->answer = $this->answerWhenClosed ?? $this->answer;
-        };
-        $log = fn (string $line): string => $this->log[] = $line;
-        $this->guard = new Guard(static fn (): array => [$store], $disconnect, static fn (): bool => false, $log);
+        $this->node = $this->world->nodes['127.0.0.1:1'] = new FakeNode();
+        stream_wrapper_register('fake', FakeStream::class);
+        $this->consumer = new Consumer(new Client('qserver://127.0.0.1:1'));
+        $this->startProcess();
     }
 
     protected function tearDown(): void
     {
         Simulation::$current = null;
+        stream_wrapper_unregister('fake');
         parent::tearDown();
     }
 
@@ -63,10 +58,10 @@ final class OutageTest extends TestCase
         $refusal = new RuntimeException('wrapped', 0, new PDOException('SQLSTATE[25006]: Read only sql transaction'));
         return [
             'healthy' => ['writable', 'writable', $refusal, null],
-            'unreachable' => ['writable', self::DOWN, $bug, 4],
-            'no longer writable' => ['writable', 'read-only', $bug, 4],
+            'unreachable' => ['writable', self::DOWN, $bug, 5],
+            'no longer writable' => ['writable', 'read-only', $bug, 5],
             'read-only by design' => ['read-only', 'read-only', $bug, null],
-            'read-only since before the start' => ['read-only', 'read-only', $refusal, 4],
+            'read-only since before the start' => ['read-only', 'read-only', $refusal, 5],
             'another service is read-only' => ['read-only', 'read-only', new RuntimeException('read-only mode'), null],
             'declared read-only' => ['unknown', 'unknown', $refusal, null],
             'check not permitted' => ['writable', 'SQLSTATE[42501]: Insufficient', $bug, null],
@@ -83,12 +78,12 @@ final class OutageTest extends TestCase
         self::assertSame($want, $this->failJob(1, $error));
     }
 
-    public function testLongOutageWithThreeJobs(): void
+    public function testPausesOfALongOutage(): void
     {
         $this->beginOutage();
         $pauses = [];
         for ($end = $this->world->now + 3 * 3600, $run = 0; $this->world->now < $end; $run++) {
-            self::assertSame(4, $this->failJob($run % 3), "run $run");
+            self::assertSame(5, $this->failJob($run), "run $run");
             $pauses[] = $this->sitOutPause();
         }
         self::assertSame([1, 2, 4, 8, 16, 32, 60, 60], array_slice($pauses, 0, 8));
@@ -99,60 +94,146 @@ final class OutageTest extends TestCase
         self::assertSame(1, $this->sitOutPause(), 'the pause after a success');
     }
 
-    public function testTenMinutesInWhichHalfTheJobsSucceed(): void
+    /**
+     * @testWith [140, false, false, 6]
+     *           [150, false, true, 6]
+     *           [140, true, false, 6]
+     *           [660, true, false, 9]
+     *           [18000, true, false, 15]
+     *           [43200, false, false, 15]
+     *           [43200, true, true, 15]
+     */
+    public function testOutageWithThreeJobs(int $seconds, bool $trickle, bool $processPerJob, int $wantRuns): void
     {
         $this->beginOutage();
-        $due = array_fill(0, 20, 0);
-        for ($end = $this->world->now + 600; $this->world->now < $end;) {
-            $this->guard->noteSuccess();
+        $recovery = $this->world->now + $seconds;
+        $jobs = array_map(self::job(...), [0, 1, 2]);
+        $due = [0, 0, 0];
+        $runs = 0;
+        while (min($due) < $recovery) {
             $id = array_search(min($due), $due, true);
             $this->world->now = max($this->world->now, $due[$id]);
-            if ($this->world->now < $end) {
-                $due[$id] = $this->world->now + ($this->failJob($id) ?? self::fail("job $id has used an attempt"));
-                $this->sitOutPause();
+            if ($trickle) {
+                $this->guard->noteSuccess();
             }
+            if ($processPerJob) {
+                $this->startProcess();
+            }
+
+            $delay = $this->passOver($jobs[$id]);
+            if ($delay === null) {
+                $runs++;
+                $jobs[$id] = $this->giveBack($jobs[$id]) ?? self::fail("job $id has used an attempt in run $runs");
+                $delay = GiveBack::last($jobs[$id])->delay;
+            }
+            $due[$id] = $this->world->now + $delay;
+            $this->sitOutPause();
         }
-        self::assertGreaterThan($end, min($due));
+        self::assertSame($wantRuns, $runs);
+        self::assertLessThan(30, max($due) - $recovery, 'the seconds from the recovery until all jobs are ready');
+
+        $this->answer = 'writable';
+        $this->world->now = max($this->world->now + 2, ...$due);
+        self::assertSame([null, null, null], array_map($this->passOver(...), $jobs));
+    }
+
+    /**
+     * @testWith [1, false, 6]
+     *           [2, false, 2]
+     *           [1, true, 2]
+     */
+    public function testJobThatCrashesTheStore(int $attempt, bool $retried, int $wantRuns): void
+    {
+        $job = new Job('', 'jobs', 1, '1', $attempt);
+        for ($runs = 0; $job !== null && $runs < 100; $runs++) {
+            $this->startProcess();
+            $this->answer = 'writable';
+            self::assertNull($this->passOver($job));
+
+            $this->world->now += 0.1;
+            $this->answer = self::DOWN;
+            $job = $this->giveBack($job, $retried);
+        }
+        self::assertSame($wantRuns, $runs);
     }
 
     public function testJobThatFailsAmongHealthyOnes(): void
     {
         $this->beginOutage();
-        $delays = [];
-        while (count($delays) < 6) {
+        $job = $this->giveBack(self::job(1));
+        foreach (GiveBack::WAITS as $count => $wait) {
+            $this->world->now += $wait - 1;
             $this->guard->noteSuccess();
-            $job = self::job(count($delays)); // a new message each time, as after a retry
-            $delays[] = $this->guard->excuse($job, null, firstId: 0);
-            $this->sitOutPause();
+            self::assertSame(GiveBack::DELAYS[$count], $this->passOver($job), "before the end of wait $count");
+            self::assertFalse($this->guard->isPaused());
+
+            $this->world->now += 1;
+            self::assertNull($this->passOver($job), "after wait $count");
+            $job = $this->giveBack($job);
         }
-        self::assertSame([4, 20, 100, 500, 2500, null], $delays);
-        self::assertNull($this->guard->excuse($job, null, firstId: 0), 'the same delivery');
-        self::assertSame(2500, $this->failJob(0), 'no job has succeeded since');
+        self::assertNull($job);
     }
 
-    public function testGivenBackJobIsPassedOverOnceAfterEachPause(): void
+    /**
+     * @testWith [0, 31]
+     *           [5, 7]
+     */
+    public function testPassingOverMakesFewChecks(int $checkSeconds, int $maxChecks): void
     {
-        Simulation::$current = null;
-        $client = $this->serve();
-        $client->enqueue('jobs', 'bad');
-        $job = $client->reserve('jobs');
-        $consumer = new Consumer($client, log: static fn (): bool => true);
-        Simulation::$current = $this->world;
-
-        $this->beginOutage();
-        $passOver = fn (): bool => $this->guard->passOver($consumer, $job);
-        self::assertFalse($passOver(), 'a new job');
-        foreach ([1, 2, 4] as $pause) {
-            self::assertSame(4, $this->guard->excuse($job, null, firstId: 'an earlier message'));
-            self::assertSame($pause, $this->sitOutPause());
-            self::assertFalse($this->guard->passOver($consumer, self::job(99)), 'another job');
-            self::assertSame([true, false], [$passOver(), $passOver()]);
+        $this->answer = self::DOWN;
+        $this->isOpen = false;
+        $this->checkSeconds = $checkSeconds;
+        $job = self::givenBack(5);
+        for ($end = $this->world->now + 60; $this->world->now < $end; $this->world->now += 0.05) {
+            self::assertSame(25, $this->passOver($job));
         }
-        self::assertSame(1, $client->counts('jobs')->delayed);
+        self::assertLessThanOrEqual($maxChecks, $this->checks);
 
-        $this->guard->excuse($job, null);
-        $this->guard->noteSuccess();
-        self::assertFalse($passOver(), 'after a success');
+        $this->answer = 'writable';
+        $this->world->now += 4;
+        self::assertNull($this->passOver($job), 'a stale verdict');
+    }
+
+    public function testNewProcessExpectsWrites(): void
+    {
+        $this->answer = 'read-only';
+        $this->guard->recover();
+        self::assertNull($this->passOver(self::job(1)), 'a job without a note');
+        self::assertNull($this->passOver(self::givenBack(1, Store::REDIS)), 'a job that waits for another store');
+        self::assertSame(5, $this->passOver(self::givenBack(1)));
+        self::assertStringContainsString('Pwaiting=database', end($this->node->requests));
+
+        $this->answer = 'writable';
+        $this->world->now += 5;
+        self::assertNull($this->passOver(self::givenBack(1)));
+        self::assertFalse($this->isOpen, 'the connection from before the recovery');
+    }
+
+    public function testOwnFailureAfterAShortOutage(): void
+    {
+        $this->beginOutage();
+        $this->failJob(1);
+        $this->sitOutPause();
+
+        $this->answer = 'writable';
+        $this->world->now += 10;
+        $this->guard->recover();
+        self::assertNull($this->passOver(self::job(2)));
+        self::assertNull($this->failJob(2, new RuntimeException('a bug')));
+    }
+
+    public function testConnectionThatAnOutageHasBroken(): void
+    {
+        $lost = new PDOException('server closed the connection unexpectedly');
+        self::assertNull($this->failJob(1, $lost), 'no outage is known');
+        self::assertSame(2, $this->guard->excuse(self::givenBack(1), $lost)?->count, 'another worker has seen it');
+
+        $this->world->now += 10;
+        $this->answer = self::DOWN;
+        $this->failJob(2);
+        $this->answer = 'writable';
+        $this->world->now += 10;
+        self::assertSame(5, $this->failJob(3, $lost), 'this worker has not noticed its end');
     }
 
     public function testFailuresOfOneBatchShareAPause(): void
@@ -172,15 +253,30 @@ final class OutageTest extends TestCase
             $this->sitOutPause();
         }
 
+        $this->passOver(self::job(6));
         $this->answer = 'writable';
-        self::assertSame(4, $this->failJob(6));
+        self::assertSame(5, $this->failJob(6));
         self::assertSame(1, $this->sitOutPause(), 'the pause ends early');
         self::assertSame('the database accepts writes again', end($this->log));
+        $this->passOver(self::job(7));
         self::assertNull($this->failJob(7));
 
         $this->answer = self::DOWN;
         $this->failJob(8, new PDOException(self::DOWN));
         self::assertStringContainsString('does not accept writes', end($this->log), 'the next outage');
+    }
+
+    public function testOutageThatEndsDuringALongJob(): void
+    {
+        $this->beginOutage();
+        $this->failJob(1);
+        $this->sitOutPause();
+
+        $this->passOver(self::job(2));
+        $this->answer = 'writable';
+        $this->world->now += 10;
+        self::assertSame(5, $this->failJob(2));
+        self::assertFalse($this->guard->isPaused());
     }
 
     public function testOrdinaryFailuresMakeFewChecks(): void
@@ -193,7 +289,7 @@ final class OutageTest extends TestCase
 
         $this->failJob(300, new RuntimeException('a bug'));
         $this->answer = self::DOWN;
-        self::assertSame(4, $this->failJob(301, new RuntimeException('a bug', 0, new PDOException(self::DOWN))));
+        self::assertSame(5, $this->failJob(301, new RuntimeException('a bug', 0, new PDOException(self::DOWN))));
     }
 
     public function testSuccessMakesNoCheck(): void
@@ -211,7 +307,7 @@ final class OutageTest extends TestCase
         $this->answer = self::DOWN;
         $this->isOpen = false;
         self::assertNull($this->failJob(1, new RuntimeException('a bug')));
-        self::assertSame(4, $this->failJob(2, new PDOException(self::DOWN)));
+        self::assertSame(5, $this->failJob(2, new PDOException(self::DOWN)));
 
         $this->sitOutPause();
         $this->guard->noteSuccess();
@@ -236,11 +332,12 @@ final class OutageTest extends TestCase
     public function testRestartOfDatabaseThatIsReadOnlyByDesign(): void
     {
         $this->answer = self::DOWN;
-        self::assertSame(4, $this->failJob(1, new PDOException(self::DOWN)));
+        $job = $this->giveBack(self::job(1));
 
         $this->answer = 'read-only';
         $this->sitOutPause();
         self::assertSame('the database accepts writes again', $this->log[1]);
+        self::assertNull($this->passOver($job));
     }
 
     /**
@@ -282,13 +379,15 @@ final class OutageTest extends TestCase
 
     public function testHintToAnUnreachableServer(): void
     {
+        $this->world->nodes = [];
         $start = $this->world->now;
-        $this->consumer->reportWaiting(Store::REDIS, ['mail']);
+        (new Consumer(new Client('qserver://%2Fnonexistent%2Fsocket')))->reportWaiting(Store::REDIS, ['mail']);
         self::assertLessThan(1, $this->world->now - $start);
     }
 
     public function testHintLastsUntilASuccess(): void
     {
+        $this->world->nodes = [];
         $consumer = new Consumer($this->serve());
         $stat = function (string $name): int {
             $address = str_replace('qserver:', 'unix:', urldecode(strtok($this->server->url, '?')));
@@ -307,16 +406,21 @@ final class OutageTest extends TestCase
         self::assertTrue(self::poll(static fn (): bool => $stat('curr_connections') === 1));
     }
 
-    public function testGiveBackKeepsTheOrderOfAGroup(): void
+    /** Replaces the worker with one that has no memory. */
+    private function startProcess(): void
     {
-        Simulation::$current = null;
-        $client = $this->serve();
-        $client->enqueue('jobs', 'first', group: 'g', groupLimit: 'ordered');
-        $client->enqueue('jobs', 'second', group: 'g', groupLimit: 'ordered');
-
-        $client->requeue($client->reserve('jobs'), 0.1);
-        $job = $client->reserve('jobs', 30);
-        self::assertSame(['first', 1], [$job->body, $job->attempt]);
+        $query = function (): string {
+            $this->checks++;
+            $this->world->now += $this->checkSeconds;
+            return str_contains($this->answer, ' ') ? throw new PDOException($this->answer) : $this->answer;
+        };
+        $store = Store::database('pgsql', fn (): bool => $this->isOpen, static fn (): Closure => $query);
+        $disconnect = function (): void {
+            $this->isOpen = false;
+            $this->answer = $this->answerWhenClosed ?? $this->answer;
+        };
+        $log = fn (string $line): string => $this->log[] = $line;
+        $this->guard = new Guard(static fn (): array => [$store], $disconnect, static fn (): bool => false, $log);
     }
 
     private function beginOutage(): void
@@ -328,7 +432,25 @@ final class OutageTest extends TestCase
     /** Returns the delay of the give-back, if there is one. */
     private function failJob(int $id, ?Throwable $error = null): ?int
     {
-        return $this->guard->excuse(self::job($id), $error);
+        return $this->guard->excuse(self::job($id), $error)?->delay;
+    }
+
+    /** Fails the job on the database, and returns its next delivery, or null if it has used an attempt. */
+    private function giveBack(Job $job, bool $retried = false): ?Job
+    {
+        $error = $this->guard->excuse($job, new PDOException(self::DOWN), $retried)?->errorOf($job);
+        return $error === null ? null : new Job('', 'jobs', $job->id, '1', $job->attempt, previousError: $error);
+    }
+
+    /** Returns the delay with which the job is released, or null if it may run. */
+    private function passOver(Job $job): ?int
+    {
+        $this->node->requests = [];
+        if (!$this->guard->passOver($this->consumer, $job)) {
+            return null;
+        }
+        preg_match('/^md jobs Lrequeue=(\d+),position=back,/m', implode($this->node->requests), $match);
+        return (int) $match[1];
     }
 
     /** Returns the length of the pause, in seconds. */
@@ -345,5 +467,11 @@ final class OutageTest extends TestCase
     private static function job(int $id): Job
     {
         return new Job('', 'jobs', $id, 'receipt');
+    }
+
+    private static function givenBack(int $count, string $store = Store::DATABASE): Job
+    {
+        $note = new GiveBack($store, $count, (int) Simulation::$current->now, 'refused');
+        return new Job('', 'jobs', 1, '1', previousError: $note->errorOf(self::job(1)));
     }
 }
