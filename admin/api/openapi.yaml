@@ -678,7 +678,7 @@ components:
         reserved: {type: integer}
         delayed: {type: integer}
         dead: {type: integer}
-        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0. A lower bound if a queue has retrying_partial"}
+        retrying: {type: integer, description: "delayed messages with a failed attempt or a give-back; omitted if 0. A lower bound if a queue has retrying_partial"}
         workers: {type: integer, description: "connections that hold or wait for a message, or took one in the last minute; shared connections count their slots instead"}
         in_per_s: {type: number}
         out_per_s: {type: number}
@@ -733,7 +733,7 @@ components:
         held_ms: {type: integer, description: "age of the oldest reservation in a stuck queue"}
         groups_full: {type: boolean, description: "of a stuck queue, as in Queue"}
         held_groups: {type: integer, description: "of a stuck or held queue, as in Queue; of all queues if they cause a memory problem"}
-        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0. A lower bound if a queue has retrying_partial"}
+        retrying: {type: integer, description: "delayed messages with a failed attempt or a give-back; omitted if 0. A lower bound if a queue has retrying_partial"}
         failure_rate: {type: number, description: "of a failing queue, as in Queue"}
         handled_per_s: {type: number}
         handled_failures_total: {type: integer, description: "of a failing queue, as in Queue"}
@@ -774,7 +774,7 @@ components:
         bytes: {type: integer, description: "total body size of live messages"}
         paused: {$ref: "#/components/schemas/Paused"}
         problem: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, unreadable, growing, expired_early, expired, overdue, held, paused, dead], description: "the first problem reported by /summary, if any"}
-        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
+        retrying: {type: integer, description: "delayed messages with a failed attempt or a give-back; omitted if 0"}
         retrying_partial: {type: boolean, description: "retrying is a lower bound, as just after a start or with very many retries"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits or rates of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
@@ -1301,7 +1301,7 @@ components:
         do:
           enum: [redrive, move, delete, release, bury, purge]
           description: "redrive makes dead or delayed messages ready; move transfers messages to the queue `to`, preserving due times; release requeues reserved messages; bury makes delayed messages dead letters"
-        state: {enum: [ready, delayed, retrying, waiting, live, reserved, dead], description: "retrying selects delayed messages with a failed attempt. waiting selects ready and delayed ones, for delete only. live adds reserved ones, for delete and for a change of group_limit in place. Defaults to dead, to reserved for release, and to retrying for bury"}
+        state: {enum: [ready, delayed, retrying, waiting, live, reserved, dead], description: "retrying selects delayed messages with a failed attempt or a give-back. waiting selects ready and delayed ones, for delete only. live adds reserved ones, for delete and for a change of group_limit in place. Defaults to dead, to reserved for release, and to retrying for bury"}
         to: {type: string, description: "destination queue"}
         to_escaped: {type: string, description: "percent-encoded alternative to `to`, for names with arbitrary bytes"}
         filter:

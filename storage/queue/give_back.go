@@ -1,6 +1,9 @@
 package queue
 
-import "cmp"
+import (
+	"bytes"
+	"cmp"
+)
 
 // A give-back is a requeue with an error, as a worker sends during an outage of its database. It uses no attempt and is
 // no failure, but the job keeps the error, and is listed among the retries while it is delayed.
@@ -29,3 +32,26 @@ func (r *Row) IsRetry() bool { return r.Deliveries > 0 || r.More.givenBack() }
 
 // IsRetry reports whether op delays a message that has used an attempt or was given back.
 func (op *Op) IsRetry() bool { return op.Kind == KindRelease && (op.Count > 0 || op.More.givenBack()) }
+
+// GiveBackNote returns the two lines that the client packages append to a job's error when they give it back, as in
+// "waiting for redis: refused\ngive-back 2 at 1799067217". count begins with the line break. Both are nil if errorText
+// has no such note.
+func GiveBackNote(errorText []byte) (reason, count []byte) {
+	const maxCountLen = 40
+
+	end := bytes.LastIndexByte(errorText, '\n')
+	if end < 0 || len(errorText)-end > maxCountLen || !bytes.HasPrefix(errorText[end:], []byte("\ngive-back ")) {
+		return nil, nil
+	}
+
+	start := bytes.LastIndexByte(errorText[:end], '\n') + 1
+	return errorText[start:end], errorText[end:]
+}
+
+// RetryGroupOf is GroupOf for a retry. A job that was given back is listed under that reason, not an earlier error.
+func RetryGroupOf(errorText []byte) (text []byte, group uint64) {
+	if reason, _ := GiveBackNote(errorText); reason != nil {
+		return GroupOf(reason)
+	}
+	return GroupOf(errorText)
+}

@@ -16,8 +16,9 @@ func retriesCommand() cli.Command {
 		Name:  "retries",
 		Usage: "[QUEUE] [flags]",
 		Short: "list and manage jobs that wait for another attempt",
-		Help: `Groups the messages that are waiting out a backoff by error, most frequent first. Each row shows the
-highest upcoming attempt and the next due time. A count that ends in + is a lower bound.
+		Help: `Groups the messages that are waiting out a backoff or an outage by error, most frequent first.
+Each row shows the highest upcoming attempt and the next due time. A count that ends in + is a
+lower bound.
 
   qserver retries                                errors in all queues
   qserver retries mail -messages                 each message, with its error and due time
