@@ -15,6 +15,9 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
+const railsDisableLogin = `CREATE FUNCTION disable_login() RETURNS void SECURITY DEFINER LANGUAGE sql
+	AS 'ALTER ROLE app NOLOGIN'`
+
 func TestBystandersOfRailsMatrix(t *testing.T) {
 	tenant := railsFalseAlarm("dropped tenant database", "DroppedTenantJob", 1, "")
 	tenant.inCI = true
@@ -24,8 +27,8 @@ func TestBystandersOfRailsMatrix(t *testing.T) {
 		railsFalseAlarm("removed pool", "RemovedPoolJob", 1, ""),
 		railsFalseAlarm("computing threads", "ComputingJob", 4, ""),
 		railsFalseAlarm("no spare connection", "BystanderJob", 1, "ALTER ROLE app CONNECTION LIMIT 1"),
-		railsFalseAlarm("disabled login", "DisabledLoginJob", 1,
-			"CREATE FUNCTION disable_login() RETURNS void SECURITY DEFINER LANGUAGE sql AS 'ALTER ROLE app NOLOGIN'"),
+		railsFalseAlarm("disabled login", "DisabledLoginJob", 1, railsDisableLogin),
+		railsFalseAlarm("renewed login", "RenewedLoginJob", 1, "CREATE ROLE renewed LOGIN IN ROLE app; "+railsDisableLogin),
 		falseAlarm{
 			name: "full cache", store: redisStore, queue: "default",
 			produce: func(o *outage) { o.redisCLI("CONFIG", "SET", "maxmemory", "1") },

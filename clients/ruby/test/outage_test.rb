@@ -4,7 +4,6 @@ TestServer.start
 ENV["TEST_DATABASE"] = DATABASE = "#{SCRATCH}/shop.db"
 require_relative "small_application"
 require_relative "support"
-require "active_support/testing/constant_stubbing"
 require "minitest/mock"
 require "qserver/active_job_worker"
 
@@ -25,23 +24,36 @@ end
 module FakeDatabase
   mattr_accessor :read_only, :on_connect, :answers
 
-  def connect = super.tap { FakeDatabase.on_connect&.call }
+  def connect = super.tap { FakeDatabase.on_connect&.call(@config.configuration_hash) }
   def read_only?(_) = FakeDatabase.read_only.tap { |answer| FakeDatabase.answers << answer }
 
   Qserver.const_get(:DatabaseStore).prepend(self)
 end
 
-# Notes the delays of the jobs that are given back, and skips them.
+# Notes the delays of the jobs that are given back or passed over, and multiplies them by scale. With refusal, the
+# server replies that to each note.
 module ShortDelays
-  mattr_accessor :delays
+  mattr_accessor :delays, :passes, :scale, :refusal
 
   def requeue(job, delay: 0)
-    ShortDelays.delays << delay if delay.positive?
-    super(job, delay: delay / 100.0)
+    ShortDelays.passes << delay if delay.positive?
+    super(job, delay: delay * ShortDelays.scale)
+  end
+
+  private
+
+  def requeue_with_error(job, error, delay)
+    raise Qserver::Protocol.error(ShortDelays.refusal, "queue #{job.queue}") if ShortDelays.refusal
+
+    ShortDelays.delays << delay
+    super(job, error, delay * ShortDelays.scale)
   end
 
   Qserver::Client.prepend(self)
 end
+
+# Shortens the time between probes.
+Qserver.const_get(:StoreWatch).define_method(:rand) { |_| 0.05 }
 
 module PG
   class ReadOnlySqlTransaction < StandardError; end
@@ -88,6 +100,10 @@ class OutageTest < Minitest::Test
     FakeDatabase.read_only = FakeDatabase.on_connect = nil
     FakeDatabase.answers = []
     ShortDelays.delays = []
+    ShortDelays.passes = []
+    ShortDelays.scale = 0.002
+    ShortDelays.refusal = nil
+    @booted = ActiveRecord::Base.connection_db_config
     @runs = []
     @order = Order.create!
     configure(max_deliveries: 1)
@@ -98,6 +114,7 @@ class OutageTest < Minitest::Test
     enqueue # ends the worker's wait for a job
     stop
     restore_database
+    ActiveRecord::Base.establish_connection(@booted)
     CONFIG.wait_for_stores = true
     ENV.delete("REDIS_URL")
     Qserver.const_get(:RedisStore)::USED.clear # a later test's worker must not check the default address
@@ -125,6 +142,16 @@ class OutageTest < Minitest::Test
   end
 
   def enqueue(*arguments) = StoreJob.set(queue: queue).perform_later(*arguments)
+  def last_error = (messages("delayed") + messages("ready") + messages("dead")).dig(0, "error")
+
+  # Stores a job as if another process had given it back, by default just now.
+  def forge_note(number, *arguments, store: "database", age: 0, earlier: nil, **options)
+    client.enqueue(queue, JSON.generate(StoreJob.new(*arguments).serialize), **options)
+    note = [*earlier, "waiting for #{store}: refused", "give-back #{number} at #{Time.now.to_i - age}"].join("\n")
+    client.send(:requeue_with_error, client.reserve(queue), note, 1)
+    ShortDelays.delays.clear
+  end
+
   def await_log(text) = await(text) { @log.string.include?(text) }
   def await_wait = await_log("does not accept writes") && await("the release") { !counts[:reserved] }
 
@@ -161,6 +188,27 @@ class OutageTest < Minitest::Test
     await_wait
     stop
     assert_includes [{ ready: 1 }, { delayed: 1 }], counts
+  end
+
+  def test_retry_that_times_out_has_only_the_last_give_back
+    StoreJob.action = ->(_) { sleep }
+    client.enqueue(queue, JSON.generate(StoreJob.new.serialize.merge("executions" => 1)))
+    FakeDatabase.on_connect = proc { raise "connection refused" }
+    ActiveRecord::Base.connection_pool.stub(:with_connection, proc { raise "connection refused" }) do
+      start(timeout: 0.1)
+      await("the give-back") { ShortDelays.delays.any? }
+    end
+    assert_equal [25], ShortDelays.delays
+  end
+
+  def test_slow_check_does_not_count_toward_the_timeout_of_a_waiting_job
+    StoreJob.action = ->(_) { @runs << :ran }
+    forge_note(5)
+    FakeDatabase.on_connect = proc { sleep(0.3) && raise("no answer") }
+    start(timeout: 0.1)
+    await("the job") { ShortDelays.passes.any? || counts[:dead] }
+    assert_equal [25], ShortDelays.passes.uniq
+    assert_empty @runs
   end
 
   def test_job_that_fails_after_the_outage_has_ended
@@ -249,7 +297,7 @@ class OutageTest < Minitest::Test
 
   def test_worker_that_holds_the_last_connection
     ActiveRecord::Base.connection_pool.disconnect!
-    FakeDatabase.on_connect = -> { raise "too many connections" if Order.connection_pool.connections.any? }
+    FakeDatabase.on_connect = proc { raise "too many connections" if Order.connection_pool.connections.any? }
     StoreJob.action = ->(_) { raise IOError if Order.first }
     enqueue
     start
@@ -257,13 +305,24 @@ class OutageTest < Minitest::Test
   end
 
   def test_new_password_leaves_the_open_connections_alone
-    FakeDatabase.on_connect = -> { raise "password authentication failed" }
+    FakeDatabase.on_connect = proc { raise "password authentication failed" }
     connections = Order.connection_pool.tap(&:release_connection).connections
     StoreJob.action = ->(_) { raise IOError if Order.first }
     enqueue
     start
     assert_dead_without_a_wait
     assert_empty connections - Order.connection_pool.connections
+  end
+
+  def test_login_that_is_renewed_in_the_running_worker
+    StoreJob.action = lambda do |job|
+      ActiveRecord::Base.establish_connection(@booted.configuration_hash.merge(username: "renewed"))
+      FakeDatabase.on_connect = ->(settings) { raise "no such role" unless settings[:username] == "renewed" }
+      raise job.arguments.first.constantize
+    end
+    %w[IOError ActiveRecord::ConnectionTimeoutError].each { |error| enqueue(error) }
+    start
+    assert_dead_without_a_wait(2)
   end
 
   def test_error_of_the_application_whose_code_raises
@@ -275,7 +334,7 @@ class OutageTest < Minitest::Test
   end
 
   def test_driver_that_the_check_does_not_suit
-    FakeDatabase.on_connect = -> { raise NoMethodError }
+    FakeDatabase.on_connect = proc { raise NoMethodError }
     StoreJob.action = ->(_) { raise IOError }
     enqueue
     start
@@ -284,24 +343,97 @@ class OutageTest < Minitest::Test
 
   # The check fails from now on, although jobs can use the database. The worker pauses only while the block is true.
   def fool_the_check(queues = queue, &paused)
-    FakeDatabase.on_connect = -> { raise "too many connections" }
+    FakeDatabase.on_connect = proc { raise "too many connections" }
     start(queues)
     await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { paused&.call }
   end
 
-  def test_job_that_keeps_failing_among_healthy_ones
-    StoreJob.action = lambda do |job|
-      next if job.arguments.empty?
-
-      enqueue
+  def test_job_that_crashes_the_database_runs_six_times_across_processes
+    StoreJob.action = lambda do |_|
+      @runs << :crashed
+      @worker.stop
+      FakeDatabase.on_connect = proc { raise "the database system is in recovery mode" }
       raise ActiveRecord::ConnectionNotEstablished
     end
-    stub_const(:DELAYS, [1, 2, 3, 4, 5]) do
-      enqueue(1)
-      fool_the_check
-      await("the dead letter") { counts == { dead: 1 } }
+    enqueue
+    until counts[:dead] || @runs.size > 6
+      FakeDatabase.on_connect = nil
+      start.join
     end
-    assert_equal [1, 2, 3, 4, 5], ShortDelays.delays
+    assert_equal 6, @runs.size
+    assert_equal [5, 10, 15, 20, 25], ShortDelays.delays
+  end
+
+  def test_new_process_passes_a_job_over_until_the_database_accepts_writes
+    ActiveRecord::Base.connection_pool.disconnect!
+    FakeDatabase.read_only = true
+    StoreJob.action = ->(job) { job.arguments.empty? ? @runs << :ran : raise(IOError) }
+    forge_note(2)
+    note = await("the note") { last_error }
+    events = []
+    ActiveSupport::Notifications.subscribed(->(name, *) { events << name }, /active_job/) do
+      start
+      await("the passes") { ShortDelays.passes.size >= 3 || @runs.any? }
+    end
+    assert_equal [[10], [], []], [ShortDelays.passes.uniq, @runs, events]
+    assert_equal note, await("the note") { last_error }
+
+    # Other jobs do not need the database to accept writes.
+    Order.first
+    enqueue("bad")
+    await("the bad job") { counts[:dead] || ShortDelays.delays.any? }
+    assert_empty ShortDelays.delays
+
+    FakeDatabase.read_only = false
+    await("the job") { counts == { dead: 1 } }
+    assert_equal [:ran], @runs
+  end
+
+  def test_job_that_runs_in_spite_of_the_check_keeps_its_earlier_error
+    ActiveRecord::Base.connection_pool.disconnect!
+    FakeDatabase.read_only = true
+    StoreJob.action = ->(_) { raise IOError, "closed\nstream" } # nothing but its note points to the database
+    forge_note(1, age: 60, earlier: "KeyError: id\njob.rb:3")
+    start
+    assert_given_back
+    stop
+    assert_match(/\AKeyError: id\njob.rb:3\nwaiting for database: IOError: closed\ngive-back 2 at \d+\z/, last_error)
+  end
+
+  def test_last_run_needs_a_success_and_reaches_the_handlers
+    StoreJob.action = ->(job) { raise RangeError, cause: ActiveRecord::ConnectionNotEstablished.new if job.arguments.any? }
+    forge_note(5, "bad", age: 18_000)
+    fool_the_check
+    await("the passes") { ShortDelays.passes.size >= 2 }
+    assert_empty StoreJob.hooks
+
+    enqueue
+    await("the jobs") { counts.empty? }
+    assert_equal [:discarded], StoreJob.hooks
+  end
+
+  def test_retry_has_only_the_last_give_back
+    StoreJob.action = lambda do |job|
+      raise KeyError if job.executions == 1
+
+      FakeDatabase.on_connect = proc { raise "connection refused" }
+      raise ActiveRecord::ConnectionNotEstablished
+    end
+    enqueue
+    start
+    await("the give-back") { ShortDelays.delays.any? }
+    assert_equal [25], ShortDelays.delays
+  end
+
+  def test_job_that_has_enqueued_its_continuation_is_not_given_back
+    StoreJob.action = lambda do |job|
+      job.retry_job(wait: 600)
+      raise ActiveRecord::ConnectionNotEstablished
+    end
+    enqueue
+    fool_the_check
+    await("the job") { counts[:dead] || ShortDelays.delays.any? }
+    assert_equal({ delayed: 1, dead: 1 }, counts)
   end
 
   def test_bad_jobs_in_an_earlier_queue_are_passed_over
@@ -315,30 +447,41 @@ class OutageTest < Minitest::Test
     await("the return of the bad jobs") { ShortDelays.delays.size >= 3 && client.counts(urgent)[:ready] == 3 }
 
     enqueue("healthy")
-    stub_const(:DELAYS, [60_000]) do
-      @resumed = true
-      await("the healthy job") { counts.empty? }
-    end
+    ShortDelays.scale = 100
+    @resumed = true
+    await("the healthy job") { counts.empty? }
     assert_equal %w[bad bad bad healthy], @runs
   end
 
   def test_job_whose_arguments_never_load_is_not_discarded
     StoreJob.action = ->(_) {}
-    test = self
-    Order.define_singleton_method(:find) { |_| test.enqueue && raise(ActiveRecord::ConnectionNotEstablished) }
-    stub_const(:DELAYS, [1]) do
-      enqueue(@order)
-      fool_the_check
-      await("the job") { counts.keys.all?(:dead) }
-    end
+    Order.define_singleton_method(:find) { |_| raise ActiveRecord::ConnectionNotEstablished }
+    forge_note(5, @order, age: 18_000)
+    enqueue
+    fool_the_check
+    await("the job") { counts.keys.all?(:dead) }
     assert_equal({ dead: 1 }, counts)
     assert_empty StoreJob.hooks
   ensure
     Order.singleton_class.remove_method(:find)
   end
 
-  def stub_const(name, value, &block)
-    Object.new.extend(ActiveSupport::Testing::ConstantStubbing).stub_const(Qserver.const_get(:StoreWatch), name, value, &block)
+  def test_ordered_group_resumes_with_the_recovery_although_other_jobs_have_succeeded
+    StoreJob.action = ->(job) { @runs << job.arguments.first }
+    forge_note(4, 1, group: "shop", group_limit: :ordered)
+    [2, 3].each do |number|
+      client.enqueue(queue, JSON.generate(StoreJob.new(number).serialize), group: "shop", group_limit: :ordered)
+    end
+    fool_the_check
+    await("the first pass") { ShortDelays.passes.any? }
+    enqueue("trickle")
+    passes = await("the trickle") { ShortDelays.passes.size if @runs.any? }
+    await("another pass") { ShortDelays.passes.size > passes }
+
+    FakeDatabase.on_connect = nil
+    await("the jobs") { counts.empty? }
+    assert_equal ["trickle", 1, 2, 3], @runs
+    assert_equal [20], ShortDelays.passes.uniq
   end
 
   def test_job_that_is_given_back_keeps_its_place_in_an_ordered_group
@@ -349,15 +492,56 @@ class OutageTest < Minitest::Test
     [1, 2, 3].each do |number|
       client.enqueue(queue, JSON.generate(StoreJob.new(number).serialize), group: "shop", group_limit: :ordered)
     end
-    stub_const(:DELAYS, [50]) do
-      fool_the_check
-      await("the jobs") { counts.empty? }
-    end
+    fool_the_check
+    await("a pass") { ShortDelays.passes.any? }
+    FakeDatabase.on_connect = nil
+    await("the jobs") { counts.empty? }
     assert_equal [1, 1, 2, 3], @runs
   end
 
+  def test_batch_waits_for_a_member_that_is_given_back
+    StoreJob.action = ->(_) { raise ActiveRecord::ConnectionNotEstablished if (@runs << :ran).one? }
+    Qserver::Batch.enqueue(on_finish: StoreJob.new.set(queue: "#{queue}_done")) { enqueue }
+    fool_the_check
+    await("a pass") { ShortDelays.passes.any? }
+    FakeDatabase.on_connect = nil
+    callback = await("the callback") { client.reserve("#{queue}_done") }
+    assert_predicate callback.batch_result, :succeeded?
+    assert_equal %i[ran ran], @runs
+  end
+
+  def test_server_that_refuses_the_note
+    # This is the reply of version 1.8.
+    ShortDelays.refusal = "CLIENT_ERROR unknown queue option (see -key-options): requeue does not apply to this command"
+    StoreJob.action = lambda do |_|
+      @runs << :ran
+      ShortDelays.refusal = "SERVER_ERROR object too large for cache" if @runs.size == 3
+      ShortDelays.refusal = nil if @runs.size == 4
+      raise ActiveRecord::ConnectionNotEstablished
+    end
+    enqueue
+    fool_the_check
+    await("the note") { ShortDelays.delays.any? || counts[:dead] }
+
+    assert_equal [[60, 60, 60], [5]], [ShortDelays.passes.first(3), ShortDelays.delays]
+    assert_equal 1, @log.string.scan("the server is too old to bound a job's repeats").size
+    assert_equal 1, @log.string.scan(/refused its note: .*too large/).size
+    assert_equal 0, failed_attempts
+  end
+
+  def test_job_that_is_canceled_while_it_runs_is_not_brought_back
+    StoreJob.action = lambda do |_|
+      client.cancel(queue, "report", running: true)
+      raise ActiveRecord::ConnectionNotEstablished
+    end
+    client.enqueue(queue, JSON.generate(StoreJob.new.serialize), key: "report")
+    fool_the_check
+    await_log("lease lost")
+    assert_empty counts
+    refute_includes @log.string, "too old"
+  end
+
   def test_dropped_database_of_a_tenant
-    booted = ActiveRecord::Base.connection_db_config
     StoreJob.action = lambda do |_|
       ActiveRecord::Base.establish_connection(adapter: "sqlite3", database: SCRATCH)
       Order.first
@@ -365,8 +549,29 @@ class OutageTest < Minitest::Test
     enqueue
     start
     assert_dead_without_a_wait
-  ensure
-    ActiveRecord::Base.establish_connection(booted)
+  end
+
+  # The error does not point to the database, as when its server shuts down during a query.
+  def fail_for_tenant(**settings)
+    StoreJob.action = lambda do |_|
+      ActiveRecord::Base.establish_connection(adapter: "sqlite3", database: "#{SCRATCH}/tenant.db", **settings)
+      ActiveRecord::Base.lease_connection.verify!
+      ActiveRecord::Base.connection_pool.define_singleton_method(:with_connection) { |**| raise "shutting down" }
+      raise IOError
+    end
+    enqueue
+    break_database
+    start
+  end
+
+  def test_tenant_on_the_same_server
+    fail_for_tenant
+    assert_given_back
+  end
+
+  def test_tenant_on_another_server
+    fail_for_tenant(host: "tenants")
+    assert_dead_without_a_wait
   end
 
   def test_hint_names_each_queue_of_a_wildcard
@@ -448,6 +653,65 @@ class OutageTest < Minitest::Test
     await("the job") { counts.empty? }
     assert_equal ["OK"], @runs
     assert_equal [%w[SET lock 1], %w[SET qserver-probe 1 XX]], redis.writes.uniq
+  end
+
+  def test_new_process_passes_a_job_over_until_redis_accepts_writes
+    redis = fake_redis
+    redis.reply = "-OOM command not allowed"
+    StoreJob.action = ->(_) { @runs << :ran }
+    forge_note(1, store: "redis")
+    start
+    await("a pass") { ShortDelays.passes.any? || @runs.any? }
+    assert_empty @runs
+    assert_empty Qserver.const_get(:RedisStore)::USED.keys
+
+    redis.reply = "+OK"
+    await("the job") { counts.empty? }
+  end
+
+  def test_job_that_waits_for_the_database_runs_while_redis_is_down
+    fake_redis.reply = "-READONLY You can't write against a read only replica."
+    StoreJob.action = ->(job) { @runs << job.arguments.first }
+    forge_note(1, "database")
+    await("the first job") { counts[:ready] }
+    held = client.reserve(queue)
+    forge_note(1, "redis", store: "redis")
+    start
+    await("a pass") { ShortDelays.passes.any? }
+    client.requeue(held)
+    await("the job") { @runs.any? }
+    assert_equal ["database"], @runs
+  end
+
+  def test_url_that_lacks_the_settings_of_the_application
+    redis = fake_redis
+    refusal = -> { Thread.new { Qserver.const_get(:RedisStore).needed.first.refusal rescue $! }.value }
+    redis.reply = "-NOAUTH Authentication required."
+    assert_nil refusal.call
+
+    failing = lambda do |url, cause|
+      ENV["REDIS_URL"] = url
+      RedisClient.stub(:new, proc { raise RedisClient::CannotConnectError, "failed", cause: cause }) { refusal.call }
+    end
+    assert_nil failing.call(redis.url, OpenSSL::SSL::SSLError.new)
+    assert_nil failing.call("redis://mymaster/0", SocketError.new)
+    refute_nil failing.call("redis://stopped:6379/0", SocketError.new)
+    refute_nil failing.call("redis://stopped/0", Errno::ECONNREFUSED.new)
+  end
+
+  def test_verdict_on_a_full_redis_does_not_excuse_another_failure
+    redis = fake_redis
+    redis.reply = "-OOM command not allowed"
+    StoreJob.action = lambda do |job|
+      raise IOError if job.arguments.any?
+
+      RedisClient.new(url: redis.url, protocol: 2, timeout: 50).call("SET", "lock", "1")
+    end
+    enqueue
+    enqueue("bad")
+    start
+    await("the bad job") { counts[:dead] || @log.string.include?("attempt: IOError") }
+    assert_equal 1, counts[:dead]
   end
 
   # Runs a job whose error has no error of Redis as its cause.

@@ -144,6 +144,18 @@ class RecurringTest < FilesCase
     assert_equal 10, @log.string.scan("skipped a run of the task piled up").size
   end
 
+  def test_run_that_was_given_back_has_not_failed
+    CONFIG.recurring_runs = :latest
+    update(given_back: task)
+    trigger(:given_back)
+    note = "waiting for database: refused\ngive-back 1 at 1"
+    client.send(:requeue_with_error, client.reserve(queue), note, 0.001)
+    await("its return") { counts == { ready: 1 } }
+    trigger(:given_back)
+    work { counts.empty? }
+    assert_equal 1, ReportJob.runs.size
+  end
+
   def first_arguments = ReportJob.runs.map { |run| run[:first] }
 
   # The task comes due five times during each job of another queue, whose backlog lasts until the task has run, or for 40 jobs.

@@ -1,8 +1,11 @@
 # The rule for outages, with a fake clock and a fake database. outage_test.rb has the worker and the stores.
 require_relative "test_helper"
 require "active_support"
+require "active_support/core_ext/object/blank"
 require "active_support/core_ext/object/try"
+require "json"
 require "minitest/mock"
+require "qserver/give_back"
 require "qserver/store_watch"
 require "qserver/queue_selection"
 require "qserver/url"
@@ -11,12 +14,55 @@ require "qserver/waiting_hint"
 # An application that lacks the gem redis-client may use its name.
 module RedisClient; end
 
+GiveBack = Qserver.const_get(:GiveBack)
+
+class GiveBackTest < Minitest::Test
+  CASES = JSON.parse(File.read("#{__dir__}/../../testdata/give-backs.json"))
+
+  def at(time, &block) = Time.stub(:now, Time.at(time), &block)
+
+  def test_shared_cases
+    CASES.fetch("jobs").each do |job|
+      error, number, time = job.values_at("error", "next", "time")
+      give_back = GiveBack.new(error, retried: job["retried"])
+      assert_equal job.values_at("earlier", "store"), [give_back.earlier_error, give_back.store], job
+      assert_equal [number && CASES["delays"][number - 1]], [give_back.next_delay], job
+      assert_equal !time.nil?, at(time.to_i) { give_back.waits?(0) }, job
+      next unless number
+
+      wanted = [*job["earlier"].presence, "waiting for redis: IOError: closed", "give-back #{number} at 77"].join("\n")
+      assert_equal wanted, at(77) { give_back.next_error("redis", "IOError: closed\njob.rb:3") }, job
+    end
+  end
+
+  def test_each_give_back_has_its_delay_and_its_wait
+    CASES["waits"].zip(CASES["delays"]).each.with_index(1) do |(wait, delay), number|
+      give_back = GiveBack.new("waiting for database: refused\ngive-back #{number} at 1000")
+      assert_equal delay, give_back.delay
+      assert at(999 + wait) { give_back.waits?(1001) }, "give-back #{number}, just before #{wait} s"
+      refute at(1000 + wait) { give_back.waits?(1001) }, "give-back #{number}, after #{wait} s"
+      assert_equal number == 5, at(1_000_000) { give_back.waits?(999) }, "give-back #{number}, without a success"
+    end
+  end
+
+  def test_note_survives_long_and_invalid_errors
+    earlier = "KeyError: \xFF#{"€" * 2000}"
+    error = GiveBack.new(earlier).next_error("database", "\xFF#{"😀" * 200}".b)
+    stored = GiveBack.new(Qserver::Protocol.reason(error))
+
+    assert_equal ["database", 10], [stored.store, stored.next_delay]
+    assert_match(/\AKeyError: \uFFFD€+\z/, stored.earlier_error)
+    assert_includes error, "waiting for database: \uFFFD#{"😀" * 99}\n"
+  end
+end
+
 class StoreWatchTest < Minitest::Test
   class Database
     attr_accessor :reason, :checks
 
     def name = "the database"
     def word = "database"
+    def needed = self
     def in_use?(causes = nil) = !causes.nil? # never for the check in the background
     def offer_connection(_causes) = false
     def drop_idle_connections = nil
@@ -30,7 +76,7 @@ class StoreWatchTest < Minitest::Test
     def withdraw = @word = nil
   end
 
-  def run = Qserver::Backoff.stub(:now, -> { @now }) { super }
+  def run = Qserver::Backoff.stub(:now, -> { @now }) { Time.stub(:now, -> { Time.at(1_000_000 + @now) }) { super } }
 
   def setup
     @now = 0.0
@@ -39,19 +85,49 @@ class StoreWatchTest < Minitest::Test
     @database = Database.new
     @database.checks = 0
     @database.reason = "connection refused"
-    @watch = Qserver.const_get(:DatabaseStore).stub(:configured, @database) do
-      Qserver.const_get(:StoreWatch).new(@hint) { |line| @log << line }
-    end
+    @errors = {} # by job, as the server keeps them
+    start_process
   end
 
   def teardown = @watch.close
 
+  def start_process
+    @watch&.close
+    @watch = Qserver.const_get(:DatabaseStore).stub(:configured, @database) do
+      Qserver.const_get(:StoreWatch).new(@hint) { |line| @log << line }
+    end
+    @watch.define_singleton_method(:rand) { |_| 0.01 } # the seconds between probes
+  end
+
   def await = Timeout.timeout(120) { sleep 0.01 until yield }
+  def await_verdicts = await { @watch.instance_variable_get(:@outages).empty? }
 
   # Runs a job that fails. Returns its delay, or nil if it uses an attempt.
   def fail_job(id, error = IOError.new)
     @now += 0.001
-    @watch.excuse(id) if @watch.outage?(error, @now)
+    give_back = GiveBack.new(@errors.delete(id))
+    store = @watch.outage(error, @now, give_back.store)
+    return unless store && give_back.next_delay
+
+    @errors[id] = give_back.next_error(store, error.message)
+    give_back.next_delay
+  end
+
+  def pass_over?(id) = @watch.pass_over?(GiveBack.new(@errors[id]))
+
+  # Delivers a failing job until it uses an attempt, or the time is over. It yields before each delivery, and returns
+  # the times of the runs.
+  def deliver_for(seconds)
+    runs = []
+    while @now < seconds
+      yield if block_given?
+      next @now += GiveBack.new(@errors[1]).delay if pass_over?(1)
+
+      runs << @now.round
+      delay = fail_job(1) or break
+      @now += delay
+    end
+    runs
   end
 
   # Returns the seconds that the pause has lasted.
@@ -62,7 +138,7 @@ class StoreWatchTest < Minitest::Test
   end
 
   def test_pause_doubles_up_to_a_minute_and_a_success_resets_it
-    assert_equal [1, 2, 4, 8, 16, 32, 60, 60], Array.new(8) { fail_job(1) && sit_out_pause }
+    assert_equal [1, 2, 4, 8, 16, 32, 60, 60], Array.new(8) { |id| fail_job(id) && sit_out_pause }
 
     @watch.succeeded
     assert_equal [1, 2], Array.new(2) { fail_job(1) && sit_out_pause }
@@ -70,59 +146,78 @@ class StoreWatchTest < Minitest::Test
 
   def test_jobs_that_were_running_do_not_lengthen_the_pause
     fail_job(1)
-    assert @watch.outage?(IOError.new, 0)
+    assert @watch.outage(IOError.new, 0)
     assert_equal 1, sit_out_pause
 
-    assert @watch.outage?(IOError.new, 0)
+    assert @watch.outage(IOError.new, 0)
     assert_equal 1, sit_out_pause
   end
 
-  def test_hours_without_a_success_cost_three_jobs_no_attempt
-    delays = []
-    while @now < 10_000
-      delays << fail_job(delays.size % 3)
-      sit_out_pause
-    end
-    assert_equal [4], delays.uniq
+  def test_half_a_day_without_a_success_costs_no_attempt
+    assert_equal [0, 60, 300, 1260, 5100], deliver_for(43_200)
     assert_operator @log.size, :<=, (@now / 60) + 1
   end
 
-  def test_ten_minutes_in_which_half_the_jobs_succeed_cost_no_attempt
-    while @now < 600
-      delay = fail_job(1)
-      refute_nil delay, "the job used an attempt after #{@now} s"
-      @watch.succeeded
-      @now += delay
-    end
+  def test_five_hours_among_successes_cost_no_attempt
+    assert_equal [0, 60, 300, 1260, 5100, 23_100], deliver_for(43_200) { @watch.succeeded }
+    assert_empty @errors
   end
 
-  def test_only_failures_among_successes_count
-    delays = Array.new(7) do
-      pair = [fail_job(1), fail_job(1)]
-      @watch.succeeded
-      pair
-    end
-    assert_equal [[4, 4], [20, 20], [100, 100], [500, 500], [2500, 2500], [nil, 2500], [nil, 2500]], delays
+  def test_process_for_each_delivery_repeats_no_more
+    assert_equal [0, 60], deliver_for(150) { start_process }
   end
 
-  def test_job_that_was_given_back_is_passed_over_once_after_each_pause
-    2.times do
-      fail_job(1) && sit_out_pause
-      assert @watch.pass_over(1)
-      refute @watch.pass_over(1)
-      refute @watch.pass_over(2)
-    end
+  def test_job_is_ready_soon_after_a_recovery_among_successes
+    deliver_for(6000) { @watch.succeeded }
+    assert pass_over?(1)
 
-    fail_job(2) && sit_out_pause
-    @watch.succeeded
-    refute @watch.pass_over(1)
-    assert_equal 20, fail_job(1)
+    @database.reason = nil
+    await_verdicts
+    refute pass_over?(1)
+    assert_equal 25, GiveBack.new(@errors[1]).delay
+    assert_nil fail_job(2), "an ordinary failure after the recovery"
   end
 
-  def test_oldest_jobs_are_forgotten_first
-    10_001.times { |id| @watch.excuse(id) }
-    @watch.succeeded
-    assert_equal [20, 4], [@watch.excuse(1), @watch.excuse(0)]
+  def test_passing_over_does_not_pause_and_keeps_the_verdict_without_further_checks
+    fail_job(1)
+    start_process
+    checked_by = []
+    @watch.define_singleton_method(:ask) { |&check| (checked_by << Thread.current) && super(&check) }
+    5000.times do
+      @now += 0.01
+      assert pass_over?(1)
+    end
+
+    refute_predicate @watch, :paused?
+    assert_nil @hint.word
+    assert_equal 1, checked_by.count(Thread.current)
+    assert_match(/connection refused\), so the jobs that need it wait until it does/, @log.last)
+  end
+
+  def test_waiting_jobs_make_one_check_a_second_after_the_recovery
+    fail_job(1)
+    @database.reason = nil
+    await_verdicts
+    @database.checks = 0
+    300.times do
+      @now += 0.009
+      refute pass_over?(1)
+    end
+    assert_equal 3, @database.checks
+  end
+
+  def test_job_waits_only_for_its_own_store
+    fail_job(1)
+    @errors[2] = @errors[1].sub("database", "search")
+    assert pass_over?(1)
+    refute pass_over?(2)
+  end
+
+  def test_job_that_fails_just_before_the_worker_notices_the_recovery
+    @watch.define_singleton_method(:rand) { |_| 600 }
+    fail_job(1) && sit_out_pause
+    @database.reason = nil
+    assert_equal 5, fail_job(2)
   end
 
   def test_ordinary_failures_make_one_check_a_second
@@ -141,7 +236,7 @@ class StoreWatchTest < Minitest::Test
     assert_nil fail_job(1, error.new("1062"))
 
     @database.reason = "it is read-only"
-    assert_equal 4, fail_job(2, error.new("1290"))
+    assert_equal 5, fail_job(2, error.new("1290"))
   end
 
   def test_recovery_ends_the_pause_and_excuses_only_jobs_that_began_before_it
@@ -152,7 +247,7 @@ class StoreWatchTest < Minitest::Test
     @database.reason = nil
     await { !@watch.paused? }
     assert_nil @hint.word
-    assert @watch.outage?(IOError.new, trial_began - 0.0001)
+    assert @watch.outage(IOError.new, trial_began - 0.0001)
     assert_nil fail_job(2)
     assert_equal ["the database does not accept writes (connection refused), so the worker pauses between jobs until it does",
                   "the database accepts writes again"], @log
@@ -165,7 +260,7 @@ class StoreWatchTest < Minitest::Test
     await { @hint.word.nil? }
 
     @now += 62
-    @watch.instance_variable_get(:@waiter).join
+    await_verdicts
     @database.reason = nil
     assert_nil fail_job(2)
   end

@@ -2,6 +2,7 @@
 
 require "concurrent/map"
 require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "give_back"
 require_relative "outage_detection"
 require_relative "refused_retry"
 require_relative "skip_detection"
@@ -15,16 +16,18 @@ module Qserver
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
-                           :trigger, :on_start, :stores, :excuse_id, :started_at, :checked_error, :delay,
-                           :copies, :batch_link)
+                           :trigger, :on_start, :stores, :give_back, :started_at, :checked_error, :waits_for,
+                           :copies, :batch_link) do
+      # A job that has enqueued its own retry or continuation would enqueue another one after each give-back.
+      def can_give_back? = !give_back.next_delay.nil? && !copies&.stored?
+    end
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     SIDEKIQ_BACKOFF = 15 # seconds before its first retry
     TRIGGER = "Qserver::RecurringJob"
     # A body that is not an ActiveJob job.
     class ForeignMessage < PermanentError; end
-    class PassedOver < StandardError; end
-    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :SIDEKIQ_BACKOFF, :TRIGGER, :ForeignMessage, :PassedOver
+    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :SIDEKIQ_BACKOFF, :TRIGGER, :ForeignMessage
 
     def initialize(queues, url: nil, **options)
       Adapter.config.url = url if url # retries must reach the same servers
@@ -80,11 +83,19 @@ module Qserver
       super
     end
 
+    # This is not part of execute, because the check must not count toward the job's timeout.
+    def pass_over(client, job)
+      return false unless @stores && job.previous_error && taking_jobs?
+
+      give_back = GiveBack.new(job.previous_error)
+      return false unless @stores.pass_over?(give_back)
+
+      settle(job) { client.requeue(job, delay: give_back.delay) }
+      true
+    end
+
     def execute(job)
       data = decode(job.body)
-      excuse_id = (data["job_id"] unless data["job_class"] == TRIGGER) || job.id # a task's triggers share a job ID
-      raise PassedOver if @stores&.pass_over(excuse_id) || @stores&.pass_over(job.id) # a timeout has only the latter
-
       data["provider_job_id"] = job.id.to_s
       data = resolve_trigger(data, job) if data["job_class"] == TRIGGER
       return skip_trigger unless data
@@ -96,7 +107,7 @@ module Qserver
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
       execution.stores = @stores
-      execution.excuse_id = excuse_id
+      execution.give_back = give_back_of(job, data)
       execution.started_at = Backoff.now
       execution.copies = JobCopies.new(job, Thread.current.thread_variable_get(:qserver_client), @lease)
       execution.batch_link = BatchLink.extract(data, job, execution.copies)
@@ -167,28 +178,58 @@ module Qserver
     def conclude(client, slot, job, error)
       @stores&.succeeded unless error || skipped?
       return super unless error && @stores
-      return settle(job) { client.requeue(job, delay: StoreWatch::DELAYS.first) } if error.is_a?(PassedOver)
 
-      delay = excuse(job, error)
+      execution = Thread.current.thread_variable_get(:qserver_execution) || unseen_execution(job)
+      store = awaited_store(execution, error)
       @stores.drop_stale_connections(error)
-      return super unless delay
+      return super unless store
 
+      delay = execution.give_back.next_delay
       log("#{label(job)} failed during an outage, and returns in #{delay} s without using an attempt: " \
           "#{describe(error, 1)}")
-      settle(job) { client.requeue(job, delay: delay) }
+      note = execution.give_back.next_error(store, describe(error))
+      settle(job) { give_back(client, job, note, delay) }
     end
 
-    # Returns the delay with which to give the job back, or nil. OutageDetection has judged most errors already. It does
-    # not see timeouts, or errors from outside perform_now.
-    def excuse(job, error)
+    # Stands in for the Execution of a job that failed before it had one, or whose thread a timeout has ended.
+    def unseen_execution(job)
+      execution = Execution.new
+      execution.started_at = Backoff.now - @timeout.to_f
+      execution.give_back = give_back_of(job, job?(job.body) ? decode(job.body) : {})
+      execution
+    end
+
+    # A retry of ActiveJob is a new message, so only its body shows that the job has used an attempt.
+    def give_back_of(job, data)
+      first = [0, nil].include?(data["executions"]) || redriven?(job)
+      GiveBack.new(job.previous_error, retried: job.attempt > 1 || !first)
+    end
+
+    # Returns the word of the store for which to give the job back, or nil. OutageDetection has judged most errors
+    # already. It does not see timeouts, or errors from outside perform_now.
+    def awaited_store(execution, error)
       return if error.is_a?(HandledError) || error.is_a?(ForeignMessage)
 
-      execution = Thread.current.thread_variable_get(:qserver_execution)
-      checked = execution&.checked_error
-      return execution.delay if checked && (checked.equal?(error) || checked.equal?(error.cause))
+      checked = execution.checked_error
+      return execution.waits_for if checked && (checked.equal?(error) || checked.equal?(error.cause))
 
-      started_at = execution&.started_at || (Backoff.now - @timeout.to_f) # a timeout ends the job's thread
-      @stores.excuse(execution&.excuse_id || job.id) if @stores.outage?(error, started_at)
+      store = @stores.outage(error, execution.started_at, execution.give_back.store)
+      store if execution.can_give_back?
+    end
+
+    # It tries the note each time, because the server may have been upgraded.
+    def give_back(client, job, note, delay)
+      client.send(:requeue_with_error, job, note, delay)
+    rescue RefusedError => e
+      fallback = "returns in #{GiveBack::DELAY_WITHOUT_NOTE} s instead"
+      if !Protocol.lacks_option?(e.message)
+        log("#{label(job)} #{fallback}, because the server has refused its note: #{e.message}")
+      elsif !@warned_of_old_server
+        @warned_of_old_server = true
+        log("the server is too old to bound a job's repeats during an outage, so each such job #{fallback}: " \
+            "upgrade it to 1.9 or later")
+      end
+      client.requeue(job, delay: GiveBack::DELAY_WITHOUT_NOTE)
     end
 
     def report_failure(client, job, error)

@@ -445,6 +445,12 @@ module Qserver
       response.first == "HD"
     end
 
+    # Like requeue with a delay, but also stores the job's error. A server before 1.9 refuses that. It is for
+    # ActiveJobWorker.
+    def requeue_with_error(job, error, delay)
+      by_receipt("ms", job, "fail", Protocol.duration("requeue", delay), "position=back", body: Protocol.reason(error))
+    end
+
     def release(position, verb, job, *options, **rest)
       raise ArgumentError, "position must be :back or :keep" unless %i[back keep].include?(position)
 

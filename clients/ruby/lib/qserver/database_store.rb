@@ -1,8 +1,10 @@
 # frozen_string_literal: true
 
 module Qserver
-  # Active Record's primary database as it was configured at boot, as a store of StoreWatch.
+  # Active Record's primary database as it was configured at boot, as a store of StoreWatch. Its login may change.
   class DatabaseStore
+    WORD = "database"
+    SERVER = %i[adapter host hostaddr port socket].freeze # the settings that tell servers apart
     CONNECT_TIMEOUT = 3 # seconds, plus one for each thread that competes for the global VM lock
     READ_ONLY_CODES = ["PG::ReadOnlySqlTransaction", 1290, 1792, 1836].freeze
     MYSQL_QUERY = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only')"
@@ -26,16 +28,21 @@ module Qserver
       name&.start_with?("Mysql2::", "Trilogy::") ? error.try(:error_number) || error.try(:error_code) : name
     end
 
-    def initialize(config)
+    def initialize(config, written: false)
       @config = config
+      @written = written
     end
 
     def name = "the database"
-    def word = "database"
+    def word = WORD
 
-    # Returns whether the process has used the database, or a job's error and its causes suggest that it tried.
+    # Returns the store for a job that is waiting for it. Other jobs may not need it to accept writes.
+    def needed = DatabaseStore.new(config, written: true)
+
+    # Returns whether the process has used any database of its server, such as a tenant's, or a job's error and its
+    # causes suggest that it tried.
     def in_use?(causes = [])
-      @used ||= pooled?
+      @used ||= pools.any? { |pool| connected?(pool) }
       @written = true if refused_write?(causes)
       @used || blamed?(causes)
     end
@@ -53,7 +60,7 @@ module Qserver
     # A database that is at its limit of connections, or has a new password, can still serve those that the jobs have.
     # Returns whether pooled_refusal can overrule refusal. If so, it frees the current thread's connection for that.
     def offer_connection(causes)
-      return false if blamed?(causes) || !pooled?
+      return false if blamed?(causes) || !connected?(DatabaseStore.pool)
 
       DatabaseStore.pool.release_connection unless DatabaseStore.pool.active_connection?&.transaction_open?
       true
@@ -70,9 +77,16 @@ module Qserver
         causes.any?(::ActiveRecord::ConnectionNotEstablished) || causes.any?(::ActiveRecord::NoDatabaseError)
     end
 
-    def pooled?
-      pool = DatabaseStore.pool
-      pool&.db_config&.configuration_hash == @config.configuration_hash && pool.connections&.any?
+    def pools(base = ::ActiveRecord::Base) = base.connection_handler.connection_pool_list(base.default_role)
+    def connected?(pool) = pool && same_server?(pool.db_config) && pool.connections&.any?
+    def same_server?(other) = server(other) == server(@config)
+    def server(config) = config.configuration_hash.values_at(*SERVER).map(&:to_s)
+
+    # Follows the primary pool while that has the boot's database, because the application may have renewed its login.
+    def config
+      current = DatabaseStore.pool&.db_config
+      @config = current if current && same_server?(current) && current.database == @config.database
+      @config
     end
 
     # A database that was never known to be written may be read-only by design.
@@ -85,7 +99,7 @@ module Qserver
 
     def connect
       timeout = CONNECT_TIMEOUT + Thread.list.count { |thread| thread.status == "run" }
-      settings = @config.configuration_hash.merge(connect_timeout: timeout)
+      settings = config.configuration_hash.merge(connect_timeout: timeout)
       return @config.adapter_class.new(settings) if @config.respond_to?(:adapter_class)
 
       ::ActiveRecord::Base.public_send(@config.adapter_method, settings) # before Rails 7.2

@@ -1,5 +1,7 @@
 # frozen_string_literal: true
 
+require_relative "database_store"
+
 module Qserver
   # Keeps an error that an outage has caused from reaching retry_on, discard_on, rescue_from and after_discard, so that
   # ActiveJobWorker can give the job back as it was. ActiveJob calls this method only after a job has raised.
@@ -8,15 +10,16 @@ module Qserver
       execution = Thread.current.thread_variable_get(:qserver_execution)
       return super unless execution&.stores
       # The error may have passed through a job that this one ran with perform_now.
-      return execution.delay ? raise(error) : super if error.equal?(execution.checked_error)
+      return execution.waits_for ? raise(error) : super if error.equal?(execution.checked_error)
 
       unloaded = job_id == execution.job_id && ActiveJob::DeserializationError === error
-      outage = execution.stores.outage?(error, execution.started_at) || (unloaded && OutageDetection.loads_now?(self))
-      execution.delay = (execution.stores.excuse(execution.excuse_id) if outage)
+      store = execution.stores.outage(error, execution.started_at, execution.give_back.store)
+      store ||= DatabaseStore::WORD if unloaded && OutageDetection.loads_now?(self)
+      execution.waits_for = (store if execution.can_give_back?)
       execution.checked_error = error
 
-      # A job that an outage kept from starting can run out of excuses, but must not be discarded for that.
-      execution.delay || (outage && unloaded) ? raise(error) : super
+      # A job that an outage kept from starting can run out of give-backs, but must not be discarded for that.
+      execution.waits_for || (store && unloaded) ? raise(error) : super
     end
 
     # An outage can be too short for any check to see. Applications discard a job whose arguments do not load, so these

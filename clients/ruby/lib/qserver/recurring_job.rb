@@ -2,6 +2,7 @@
 
 require "active_job"
 require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "give_back"
 require_relative "recurring_backlog"
 require_relative "recurring_task"
 
@@ -70,7 +71,7 @@ module Qserver
     # Returns nil if the run is skipped. A run that has failed before is never skipped.
     def resolve(data, message) # :nodoc:
       key = data.fetch("arguments").first
-      @failed_before = message.attempt > 1 || !message.previous_error.nil?
+      @failed_before = message.attempt > 1 || !GiveBack.new(message.previous_error).earlier_error.empty?
       job = job_for(key)
       if !@failed_before && skip?(job)
         logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one")

@@ -6,6 +6,7 @@ module Qserver
   # The Redis that Sidekiq is configured for, or that of REDIS_URL, as a store of StoreWatch. It counts once the process
   # has used it through the gem redis-client, on which Sidekiq 7 and redis 5 are built. Any other Redis may be optional.
   class RedisStore
+    WORD = "redis"
     # Replies by which a Redis that may well be healthy rejects the check itself.
     UNSUPPORTED = /\A(NOPERM|MOVED|ASK|ERR unknown command)/
     USED = Concurrent::Map.new # by address: the settings of the first connection, which a URL may not fully give
@@ -13,6 +14,8 @@ module Qserver
     # A middleware of redis-client. It takes no part in commands.
     module Tracking
       def connect(config)
+        return super if Thread.current[:qserver_checks_redis] # a check is no use, and may lack a job's settings
+
         RedisStore.note_attempt(config)
         super.tap { USED.put_if_absent(RedisStore.address(config), config) }
       end
@@ -23,18 +26,25 @@ module Qserver
       def code(error) = (error.message.b[/\A[A-Z]+ /] if error.class.name&.start_with?("RedisClient::"))
 
       # Action Cable and Sidekiq try the default address even in an application that has no Redis at all.
-      def note_attempt(config)
-        USED.put_if_absent(address(config), config) if address(config) != ["localhost", 6379] || ENV.key?("REDIS_URL")
+      def chosen?(config) = address(config) != ["localhost", 6379] || ENV.key?("REDIS_URL")
+      def note_attempt(config) = (USED.put_if_absent(address(config), config) if chosen?(config))
+
+      # Returns nil without Sidekiq. It does not connect, and asks the pool only once, because jobs can exhaust that.
+      def sidekiq_config
+        return unless defined?(::Sidekiq.default_configuration)
+
+        @sidekiq_config ||= ::Sidekiq.default_configuration.redis_pool.with(&:config)
       end
+
+      def url_config = ::RedisClient.config(url: ENV.fetch("REDIS_URL", nil), protocol: 2)
 
       # Also starts to note connections. Returns nil without the gem.
       def configured_addresses
         return unless defined?(::RedisClient.register)
 
         ::RedisClient.register(Tracking)
-        sidekiq = ::Sidekiq.default_configuration if defined?(::Sidekiq.default_configuration)
-        addresses = sidekiq ? [address(sidekiq.redis_pool.with(&:config))] : [] # this does not connect
-        url = ::RedisClient.config(url: ENV.fetch("REDIS_URL", nil))
+        addresses = [sidekiq_config].compact.map { |config| address(config) }
+        url = url_config
         addresses | [address(url), url.host] # with Sentinel, the host is the master's name, as in redis://mymaster/0
       rescue StandardError
         addresses # a setting is invalid
@@ -52,27 +62,62 @@ module Qserver
           new(config, blamed) if config
         end
       end
+
+      # Returns the stores to check for a job that is waiting for Redis. Its note does not tell which of them it needs.
+      def needed
+        require "redis-client" # the application may load it only in that job
+        sidekiq = sidekiq_config
+        url = url_config
+        configs = [sidekiq, url].compact.uniq { |config| address(config) }
+        configs.delete(url) if sidekiq&.sentinel? && sidekiq.name == url.host
+        configs.select! { |config| chosen?(config) || USED.key?(address(config)) } if configs.any? { chosen?(_1) }
+
+        configs.map do |config|
+          used = USED[address(config)] || (USED[url.host] if config.equal?(url))
+          new(used || config, true, from_url: !used && config.equal?(url))
+        end
+      rescue StandardError, LoadError
+        [] # this process lacks the gem, or a setting is invalid
+      end
     end
 
-    def initialize(config, blamed)
+    # With from_url, config has only what REDIS_URL gives, and no job has shown that this is enough.
+    def initialize(config, blamed, from_url: false)
       @config = config
       @blamed = blamed
+      @from_url = from_url
     end
 
     def name = "Redis"
-    def word = "redis"
+    def word = WORD
 
-    # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write.
+    # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write. Call this on a
+    # thread of its own.
     def refusal
+      Thread.current[:qserver_checks_redis] = true
       client = ::RedisClient.new(@config)
       client.call_once("SET", "qserver-probe", "1", "XX")
       nil
     rescue ::RedisClient::ReadOnlyError
       raise unless @config.sentinel? # such a client verifies the role as it connects, so it has asked for a replica
     rescue ::RedisClient::CommandError => e
-      raise if @blamed && !UNSUPPORTED.match?(e.message) # an application can live with a full cache
+      # An application can live with a full cache.
+      raise if @blamed && !UNSUPPORTED.match?(e.message) && !lacks_setting?(e)
+    rescue StandardError => e
+      raise unless lacks_setting?(e)
     ensure
       client&.close
+    end
+
+    private
+
+    # Returns whether the error may only mean that the application adds to the URL: a password, settings of TLS, or the
+    # Sentinels of a master's name, which has no port.
+    def lacks_setting?(error)
+      return false unless @from_url
+      return URI(ENV.fetch("REDIS_URL", "")).port.nil? if error.cause.is_a?(SocketError)
+
+      error.message.start_with?("NOAUTH") || [error, error.cause].any?(::OpenSSL::SSL::SSLError)
     end
   end
   private_constant :RedisStore

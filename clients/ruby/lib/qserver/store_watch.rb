@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require "concurrent/map"
 require_relative "backoff"
 require_relative "database_store"
 require_relative "redis_store"
@@ -7,25 +8,28 @@ require_relative "redis_store"
 module Qserver
   # Decides whether an outage has failed a job, and pauses the worker if so. An application's old queue stopped together
   # with the store in which it lived. qserver keeps delivering, which would use up the backlog. Any check can be wrong,
-  # so every pause ends, and a job that keeps failing among healthy ones runs out of excuses.
+  # so every pause ends, and GiveBack limits how long a job waits.
   #
-  # A store's method refusal returns why it does not accept writes, or nil, and may also raise the reason.
+  # A store's method refusal returns why it does not accept writes, or nil, and may also raise the reason. Its word
+  # names it in hints and in the notes of jobs.
   class StoreWatch
     TIMEOUT = 5 # seconds for one check
     MINUTE = 60
-    DELAYS = [4, 20, 100, 500, 2500].freeze # seconds until a job returns, by the number of its excuses
-    MAX_JOBS = 10_000 # whose excuses are counted
+    # A store that has refused. Its waiter, a thread, keeps that verdict fresh until it lapses.
+    Outage = Struct.new(:store, :lapses_at, :waiter)
 
     # hint is a WaitingHint. The block receives the lines for the log.
     def initialize(hint, &log)
       @hint = hint
       @log = log
-      @mutex = Mutex.new # guards all but what succeeded changes
-      @refusing = nil # the store, during a known outage
-      @pause = @successes = 0
-      @checked_at = @paused_at = @resume_at = @ended_at = @logged_at = -Float::INFINITY
+      @mutex = Mutex.new # is held during a check, so neither a success nor a known outage waits for it
+      @outages = Concurrent::Map.new # by word
+      @ended_at = Concurrent::Map.new # by word: when its last outage ended
+      @passed_at = Hash.new(-Float::INFINITY) # by word: when the store last passed a check for a job that waits
+      @paused_for = nil # a word
+      @pause = @succeeded_at = 0
+      @checked_at = @paused_at = @resume_at = @logged_at = -Float::INFINITY
       @harmless = {} # by kind of error: when a check last found no outage after it
-      @excuses = {} # by job: their number, @successes at its last failure, and @paused_at when it was passed over
       @redis_addresses = RedisStore.configured_addresses
       @database = DatabaseStore.configured or return
 
@@ -36,39 +40,31 @@ module Qserver
       end
     end
 
-    def paused? = !@refusing.nil? && Backoff.now < @resume_at
+    def paused? = @outages.key?(@paused_for) && Backoff.now < @resume_at
 
     def succeeded
-      @successes += 1
+      @succeeded_at = Time.now.to_i
       @pause = 0
     end
 
-    # Returns whether a job that has raised the error has met an outage, even one that is over by now.
-    def outage?(error, started_at)
+    # Returns the word of the store whose outage a job has met, even if that is over by now, or else nil. noted is the
+    # word in the job's note, if it has one.
+    def outage(error, started_at, noted = nil)
       @mutex.synchronize do
-        check(causes(error), started_at) unless paused?
-        !@refusing.nil? || @ended_at > started_at
+        next @paused_for if paused?
+
+        check(causes(error), started_at, noted) || @ended_at.keys.find { |word| @ended_at[word] > started_at }
       end
     end
 
-    # Returns the seconds after which a job that has met an outage is to return, or nil if it must use an attempt.
-    def excuse(id)
-      @mutex.synchronize do
-        count, successes = @excuses.delete(id)
-        counts = successes != @successes
-        count = count.to_i + 1 if counts
-        @excuses[id] = [count, @successes]
-        @excuses.shift if @excuses.size > MAX_JOBS
+    # Returns whether to release the job of this GiveBack without running it.
+    def pass_over?(give_back)
+      return false unless give_back.waits?(@succeeded_at)
 
-        DELAYS.fetch(count - 1) { DELAYS.last unless counts }
-      end
-    end
-
-    # Returns nil, except once after each pause for a job that has been given back since the last success. Otherwise a
-    # few such jobs in an earlier queue would be the only ones tried. It takes no lock, because a check may hold that.
-    def pass_over(id)
-      record = @refusing && @excuses[id]
-      record[2] = @paused_at if record && record[1] == @successes && record[2] != @paused_at
+      word = give_back.store
+      outage = @outages[word] || @mutex.synchronize { @outages[word] || check_needed(word) }
+      outage&.lapses_at = [outage.lapses_at, Backoff.now + MINUTE].max
+      !outage.nil?
     end
 
     # After a failover, new connections reach the new primary, while the old ones would fail every job. Call this once
@@ -78,7 +74,7 @@ module Qserver
     end
 
     def close
-      [@first_check, @waiter].compact.each(&:kill)
+      [@first_check, *@outages.values.map(&:waiter)].compact.each(&:kill)
       @hint.withdraw
     end
 
@@ -86,22 +82,53 @@ module Qserver
 
     def causes(error) = Enumerator.produce(error, &:cause).take_while(&:itself)
 
-    # A recent check stands only for errors that have proved harmless. Otherwise it could hide the start of an outage.
-    def check(causes, started_at)
-      kind = [causes.last.class, RedisStore.code(causes.last) || DatabaseStore.code(causes.last)]
+    # Returns the word of a store that is down or has just recovered, or nil. A recent check stands only for errors that
+    # have proved harmless. Otherwise it could hide the start of an outage.
+    def check(causes, started_at, noted)
+      kind = [causes.last.class, RedisStore.code(causes.last) || DatabaseStore.code(causes.last), noted]
       @harmless.delete_if { |_, time| Backoff.now - time > MINUTE }
       return if Backoff.now - @checked_at < 1 && @harmless.key?(kind)
 
-      @redis_addresses ||= RedisStore.configured_addresses # the application may load the gem late
-      stores = @redis_addresses ? RedisStore.in_use(causes, @redis_addresses) : []
-      stores.unshift(@database) if @database&.in_use?(causes)
+      stores = in_use(causes) + needed(noted)
       stores.each do |store|
         reason = ask { store.refusal } or next
-        next if store.equal?(@database) && store.offer_connection(causes) && !ask { store.pooled_refusal }
+        next if store.word == DatabaseStore::WORD && store.offer_connection(causes) && !ask { store.pooled_refusal }
 
-        return pause(store, reason, started_at)
+        pause(store, reason, started_at)
+        return store.word
       end
-      @harmless[kind] = @checked_at = Backoff.now
+
+      # A known outage has either just ended, or it does not affect this job, as when Redis is merely full.
+      ended = stores.filter_map { |store| @outages[store.word]&.store }.find { |store| !ask { store.refusal } }
+      @harmless[kind] = @checked_at = Backoff.now unless ended
+      ended&.word
+    end
+
+    # Returns the Outage of the store that a job is waiting for, or nil if that store works.
+    def check_needed(word)
+      return if Backoff.now - @passed_at[word] < 1
+
+      needed(word).each do |store|
+        reason = ask { store.refusal } or next
+        return watch(store, reason, "the jobs that need it wait")
+      end
+      @passed_at[word] = Backoff.now
+      nil
+    end
+
+    def in_use(causes)
+      @redis_addresses ||= RedisStore.configured_addresses # the application may load the gem late
+      stores = @redis_addresses ? RedisStore.in_use(causes, @redis_addresses) : []
+      @database&.in_use?(causes) ? [@database, *stores] : stores
+    end
+
+    # Returns the stores that a note's word stands for. They must accept writes, even if this process has not used them.
+    def needed(word)
+      case word
+      when DatabaseStore::WORD then [@database&.needed].compact
+      when RedisStore::WORD then RedisStore.needed
+      else []
+      end
     end
 
     # The drivers' own timeouts do not cover every step, so the check runs in a thread that can be abandoned. While jobs
@@ -123,33 +150,40 @@ module Qserver
       @pause = (started_at > @paused_at ? @pause * 2 : @pause).clamp(1, MINUTE)
       @paused_at = Backoff.now
       @resume_at = @paused_at + @pause
-      @harmless.clear
-
-      begins = @refusing.nil?
-      @refusing = store
-      @waiter = Thread.new { wait } if begins
-      return if @paused_at - @logged_at < MINUTE
-
-      @logged_at = @paused_at
-      @log.call("#{store.name} does not accept writes (#{reason}), so the worker pauses between jobs until it does")
+      @paused_for = store.word
+      watch(store, reason, "the worker pauses between jobs").lapses_at = @resume_at + MINUTE
     end
 
-    # Probes the store until it works. The verdict may be wrong, so it also lapses a minute after the last pause.
-    def wait
+    # Records that the store has refused, and returns its Outage.
+    def watch(store, reason, consequence)
+      @harmless.clear
+      outage = @outages.compute_if_absent(store.word) { Outage.new(store, Backoff.now + MINUTE) }
+      outage.store = store
+      outage.waiter ||= Thread.new { wait(outage) }
+
+      if Backoff.now - @logged_at >= MINUTE
+        @logged_at = Backoff.now
+        @log.call("#{store.name} does not accept writes (#{reason}), so #{consequence} until it does")
+      end
+      outage
+    end
+
+    # Probes the store until it works. The verdict may be wrong, so it also lapses a minute after its last use.
+    def wait(outage)
+      word = outage.store.word
       works = false
-      until works || Backoff.now > @resume_at + MINUTE
-        @pause.zero? ? @hint.withdraw : @hint.announce(@refusing.word)
+      until works || Backoff.now > outage.lapses_at
+        (@pause.zero? ? @hint.withdraw : @hint.announce(word)) if word == @paused_for
         sleep rand(0.5..1.0)
-        works = ask { @refusing.refusal }.nil?
+        works = ask { outage.store.refusal }.nil?
       end
 
-      @hint.withdraw
-      ask { @database.drop_idle_connections } if works && @refusing.equal?(@database) # Redis clients reconnect
-      @mutex.synchronize do
-        @log.call("#{@refusing.name} accepts writes again") if works && @logged_at > @ended_at
-        @refusing = nil
-        @ended_at = Backoff.now
-      end
+      @hint.withdraw if word == @paused_for
+      ask { @database.drop_idle_connections } if works && word == DatabaseStore::WORD # Redis clients reconnect
+      logged = @logged_at > @ended_at.fetch(word, -Float::INFINITY)
+      @ended_at[word] = Backoff.now
+      @log.call("#{outage.store.name} accepts writes again") if works && logged
+      @outages.delete(word)
     end
   end
   private_constant :StoreWatch

@@ -156,6 +156,7 @@ module Qserver
         while job
           @heartbeat.hold(slot, job)
           break unless leased?(client, job, asked_at)
+          break if pass_over(client, job)
           break settle(job) { client.requeue(job) } unless taking_jobs?
 
           error = @runners[slot].perform(job)
@@ -175,6 +176,9 @@ module Qserver
       log("#{label(job)}: lease lost, so the job does not start here")
       false
     end
+
+    # A framework's worker may release a job that cannot run yet. It then returns true.
+    def pass_over(_client, _job) = false
 
     def taking_jobs? = !stopping? && @heartbeat.ready?
 

@@ -92,6 +92,14 @@ class DisabledLoginJob < BystanderJob
   end
 end
 
+# The application switches to a new login, and the boot's is revoked.
+class RenewedLoginJob < DisabledLoginJob
+  def misbehave
+    ActiveRecord::Base.establish_connection(database_url("app").sub("user=app", "user=renewed"))
+    super
+  end
+end
+
 # Fails while three other jobs compete for the global VM lock.
 class ComputingJob < BystanderJob
   cattr_accessor :discarded
