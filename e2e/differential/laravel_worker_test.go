@@ -95,9 +95,11 @@ var laravelWorkerScenarios = []scenario{
 		play: func(r *run) {
 			laravelRun(r, `
 				$block = 'posix_mkfifo($fifo = getenv("TEST_DIR") . "/fifo", 0600); fread(fopen($fifo, "r+"), 1);';
-				dispatch(new Job('stuck', $block, timeout: 3));
+				dispatch(new Job('stuck', $block, timeout: 3, backoff: 0));
 				backlog();`)
-			phpShortenBackoff(r, "default")
+			if r.backend == qserver { // the job's own backoff must override this
+				r.server.API(r.T, "PATCH queues/default/settings", map[string]string{"backoff": "fixed:2h"})
+			}
 			laravelWork(r, "", "RETRY_AFTER=1")
 			r.await("stuck", 1)
 			laravelDrain(r, "")

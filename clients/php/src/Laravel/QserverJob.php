@@ -15,8 +15,10 @@ use Illuminate\Queue\MaxAttemptsExceededException;
 use Illuminate\Queue\TimeoutExceededException;
 use Qserver\Consumer;
 use Qserver\Exception\QserverException;
+use Qserver\Internal\Clock;
 use Qserver\Internal\LeaseKeeper;
 use Qserver\Internal\LeaseWatch;
+use Qserver\Internal\Outage\GiveBack;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Outage\Store;
 use Qserver\Job as Delivery;
@@ -48,8 +50,12 @@ final class QserverJob extends Job implements JobContract
     private Throwable|false|null $checkedFailure = false;
     /** The job has failed while a store was down. It counts as released, and returns to its queue once it has ended. */
     private bool $excused = false;
-    /** The delay with which an excused job returns, in seconds. */
-    private ?int $returnDelay = null;
+    /** The note and the delay with which an excused job returns. */
+    private ?GiveBack $giveBack = null;
+    /** The --backoff of the worker that has popped the job. */
+    private string $workerBackoff = '';
+    /** When the worker's alarm is due. */
+    private float $timesOutAt = INF;
 
     /** @internal */
     public function __construct(
@@ -96,10 +102,12 @@ final class QserverJob extends Job implements JobContract
         return $this->decoded['backoff'] ?? null;
     }
 
-    /** The worker must not count the exception of an excused job. */
+    /** The worker must not count the exception of an excused job. It counts a timeout before it reports one. */
     public function maxExceptions(): mixed
     {
-        return $this->excused ? null : parent::maxExceptions();
+        $hasTimedOut = $this->running && !$this->settled && Clock::now() >= $this->timesOutAt;
+        $isExcused = $hasTimedOut ? $this->isExcusedFor(null) : $this->excused;
+        return $isExcused ? null : parent::maxExceptions();
     }
 
     /** Reports whether the job was canceled or has lost its lease. After true, the handler can simply return. */
@@ -251,8 +259,9 @@ final class QserverJob extends Job implements JobContract
     }
 
     /** @internal */
-    public function notePopByWorker(): void
+    public function notePopByWorker(string $backoff): void
     {
+        $this->workerBackoff = $backoff;
         $this->poppedByWorker = true;
         $this->awaitsStart = true;
         $this->guard = $this->connection->guard();
@@ -293,11 +302,43 @@ final class QserverJob extends Job implements JobContract
         }
 
         $this->checkedFailure = $error;
-        $this->returnDelay = $this->withoutTimeout(fn (): ?int => $this->guard->excuse($this->delivery, $error));
-        if ($this->returnDelay !== null && !$this->settled && !$this->isDeleted()) {
+        $this->giveBack = $this->withoutTimeout(
+            fn (): ?GiveBack => $this->guard->excuse($this->delivery, $error, retried: $this->attempts() > 1),
+        );
+        if ($this->giveBack !== null && !$this->settled && !$this->isDeleted()) {
             $this->excused = $this->released = true;
         }
         return $this->excused;
+    }
+
+    /**
+     * Acks a job whose handler has returned, and enqueues its follow-ups, if an outage has caused the error. After
+     * false, the error is the job's like any other.
+     *
+     * @param array<FollowUp> $followUps
+     * @internal
+     */
+    public function finishWith(array $followUps, Throwable $error): bool
+    {
+        if ($this->guard === null || $this->hasFailed() || $this->isReleased()) {
+            return false;
+        }
+
+        $isDown = $this->withoutTimeout(fn (): bool => $this->guard->findOutage($error));
+        if (!$isDown && Store::kindsIn($error, Store::LOST_CONNECTION) === []) {
+            $this->checkedFailure = $error;
+            return false;
+        }
+
+        try {
+            $this->withoutTimeout(fn () => $this->connection->enqueueFollowUps($followUps, $this->queue));
+        } catch (QserverException $refusal) {
+            $this->connection->warnOnce("{$this->resolveName()} must run again, because its follow-up was refused: "
+                . $refusal->getMessage());
+            return false;
+        }
+        $this->delete();
+        return true;
     }
 
     /**
@@ -331,7 +372,8 @@ final class QserverJob extends Job implements JobContract
     public function abandon(string $reason): void
     {
         $this->sendDeferredAck();
-        $this->settle(fn (): bool => $this->consumer->fail($this->delivery, $reason));
+        $delay = $this->retryDelay();
+        $this->settle(fn (): bool => $this->consumer->fail($this->delivery, $reason, $delay), $delay ?? 0);
     }
 
     /**
@@ -379,7 +421,16 @@ final class QserverJob extends Job implements JobContract
 
     private function giveBack(): void
     {
-        $this->settle(fn (): bool => $this->consumer->requeue($this->delivery, $this->returnDelay), $this->returnDelay);
+        $giveBack = $this->giveBack;
+        $this->settle(fn (): int => $this->consumer->giveBack($this->delivery, $giveBack), $giveBack->delay);
+    }
+
+    /** Returns the delay that the worker would choose after an exception, or null if the queue's backoff applies. */
+    private function retryDelay(): ?int
+    {
+        $delays = explode(',', (string) ($this->backoff() ?? $this->workerBackoff));
+        $seconds = max(0, (int) ($delays[$this->attempts() - 1] ?? end($delays)));
+        return $seconds > 0 || $this->backoff() !== null ? $seconds : null;
     }
 
     /** Runs a step while neither the worker's alarm nor the helper process can time the job out. */
@@ -401,8 +452,9 @@ final class QserverJob extends Job implements JobContract
     {
         $seconds = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
         if ($seconds > 0) {
+            $this->timesOutAt = Clock::now() + $seconds;
             pcntl_alarm($seconds);
-            $this->consumer->startTimeout($this->delivery, $seconds);
+            $this->consumer->startTimeout($this->delivery, $seconds, $this->retryDelay());
         }
     }
 
@@ -523,8 +575,9 @@ final class QserverJob extends Job implements JobContract
     /** After a crash, Laravel reports only that the job was attempted too often. The server knows why. */
     private function addLastFailure(MaxAttemptsExceededException $error): void
     {
-        if ($this->delivery->previousError !== null && $error->getPrevious() === null) {
-            $cause = new QserverException("the last recorded failure was {$this->delivery->previousError}");
+        $lastFailure = GiveBack::earlierError($this->delivery);
+        if ($lastFailure !== null && $error->getPrevious() === null) {
+            $cause = new QserverException("the last recorded failure was $lastFailure");
             (new ReflectionProperty(Exception::class, 'previous'))->setValue($error, $cause);
         }
     }
@@ -532,7 +585,7 @@ final class QserverJob extends Job implements JobContract
     /**
      * Suspends the job's timeout meanwhile, so that waiting out an outage does not repeat a finished job.
      *
-     * @param Closure(): bool $request
+     * @param Closure(): mixed $request
      * @param int $delay of a release, in seconds
      */
     private function settle(Closure $request, int $delay = 0): void

@@ -16,6 +16,7 @@ use Qserver\Consumer;
 use Qserver\Exception\BulkException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Admin;
+use Qserver\Internal\Clock;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Reply;
 use Qserver\Internal\Watchdog;
@@ -101,6 +102,19 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return $id === null ? null : (string) $id;
     }
 
+    /**
+     * Waits for no commit, and raises none of Laravel's events, whose listeners may need the store that is down.
+     *
+     * @param array<FollowUp> $followUps
+     * @internal
+     */
+    public function enqueueFollowUps(array $followUps, string $queue): void
+    {
+        foreach ($followUps as $followUp) {
+            $this->enqueue($this->payloadOf($followUp, $queue, '', null), $queue, null);
+        }
+    }
+
     /** Enqueues the jobs in one pipeline, and those that wait for a commit in another. */
     public function bulk(mixed $jobs, mixed $data = '', mixed $queue = null): void
     {
@@ -140,9 +154,16 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $this->consumer ??= $this->newConsumer();
         $name = $this->getQueue($queue);
         $round = $this->worker->popping($name);
+        $passingSince = null;
 
         while ($delivery = $this->nextDelivery($this->consumer, $name, $round)) {
             if ($this->worker->isPopping() && $this->guard()?->passOver($this->consumer, $delivery)) {
+                // Such jobs may keep returning, so the pop waits for no further one.
+                $round = null;
+                $passingSince ??= Clock::now();
+                if (Clock::now() > $passingSince + 1 && !$this->worker->mayProlongPop()) {
+                    return null;
+                }
                 continue;
             }
 

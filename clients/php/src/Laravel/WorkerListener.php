@@ -50,6 +50,8 @@ final class WorkerListener
     public array $queues = [];
     /** When the worker's --max-time is over. */
     private float $deadline = INF;
+    /** The worker's --backoff. */
+    private string $backoff = '';
 
     public function __construct(private readonly Container $app)
     {
@@ -118,7 +120,21 @@ final class WorkerListener
 
         $manager = $this->app->make('queue');
         $pausable = self::polls('pausable') && method_exists($manager, 'isPaused');
-        return !$pausable || !$manager->isPaused($this->connection, $queue);
+        return !$pausable || !$manager->isPaused(connection: $this->connection, queue: $queue); // 14 swaps them
+    }
+
+    /**
+     * Reports whether a pop that has spent a while passing jobs over may go on, with the checks of mayStart(). If it
+     * returns instead, the worker tries its other queues, and then takes them all for empty.
+     */
+    public function mayProlongPop(): bool
+    {
+        if (count($this->queues) > 1 || Clock::now() >= $this->deadline) {
+            return false;
+        }
+
+        $this->beforeWait();
+        return true;
     }
 
     public function isPopping(): bool
@@ -218,6 +234,7 @@ final class WorkerListener
         if (in_array($event->command, ['queue:work', 'horizon:work'], true)) {
             $this->queues = array_filter(explode(',', (string) $event->input->getParameterOption('--queue')));
             $this->deadline = Clock::now() + ((float) $event->input->getParameterOption('--max-time') ?: INF);
+            $this->backoff = (string) $event->input->getParameterOption('--backoff');
         }
     }
 
@@ -283,7 +300,7 @@ final class WorkerListener
             $this->waited = false;
         }
         if ($event->job instanceof QserverJob) {
-            $event->job->notePopByWorker();
+            $event->job->notePopByWorker($this->backoff);
             $this->jobs[] = $event->job;
         }
     }

@@ -113,11 +113,17 @@ $tests['dead letters'] = function (): void {
 $tests['crashes'] = function (): void {
     createTables();
     Queue::push(new Script('beginLostTransaction(); app("db")->beginTransaction(); sleep(100);', timeout: 1));
-    Queue::push(new Script('sleep(100);', tries: 2, timeout: 1));
-    same(['killed', 'killed'], [work(), work()]);
+    $timeOut = 'posix_kill(getmypid(), SIGALRM); sleep(100);';
+    Queue::push(new Script($timeOut, tries: 2, backoff: 3600));
+    Queue::push(new Script($timeOut, tries: 2));
+    Queue::push(new Script($timeOut, tries: 2));
+    api('queues/default/settings', 'PATCH', ['backoff' => 'fixed:3h']);
+    same(['killed', 'killed', 'killed', 'killed'], [work(), work('--backoff=9'), work('--backoff=7200,9'), work()]);
+    same([1, 2, 3], delays());
     matches('TimeoutExceededException', DB::table('failed_jobs')->sole()->exception);
     same([], messages('dead'));
-    same('Timeout: App\Script has timed out', implode(messages('delayed') ?: messages('ready')));
+    same(array_fill(0, 3, 'Timeout: App\Script has timed out'), messages('delayed'));
+    api('queues/default/settings', 'PATCH', ['backoff' => 'fixed:1ms']);
     DB::table('failed_jobs')->delete();
     Queue::clear('default');
 
@@ -216,6 +222,17 @@ $tests['several queues'] = function (): void {
 
     Queue::bulk([new Script(), new Script()], queue: 'resumed'); // only the first round waits too early
     same(['resumed', 'resumed'], [$round('high,low,resumed', 'qserver'), $round('high,low,resumed')]);
+
+    // Laravel 14 takes the arguments in this order.
+    app()->instance('queue', new class {
+        public function isPaused(string $queue, ?string $connection = null): bool
+        {
+            return [$connection, $queue] === ['custom', 'low'];
+        }
+    });
+    $worker = app(Qserver\Laravel\WorkerListener::class);
+    $worker->beforeWait();
+    same([true, false], [$worker->mayStart('high'), $worker->mayStart('low')]);
 };
 
 $tests['idle worker'] = function (): void {
@@ -445,6 +462,7 @@ $tests['groups in format 3'] = function (): void {
 };
 
 require __DIR__ . '/tools_test.php';
+require __DIR__ . '/outage_test.php';
 
 $tests[$case]();
 echo "passed\n";

@@ -130,3 +130,15 @@ function beginLostTransaction(): void
         }
     })->beginTransaction();
 }
+
+function refuseWrites(bool $refuse): void
+{
+    app('redis')->config('SET', 'min-replicas-to-write', $refuse ? '1' : '0');
+}
+
+/** Makes the default queue's delayed jobs ready. */
+function releaseRetries(): void
+{
+    api('queues/default/actions', 'POST', ['do' => 'redrive', 'state' => 'delayed']);
+    await(fn (): bool => messages('delayed') === []);
+}

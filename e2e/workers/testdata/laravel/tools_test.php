@@ -62,25 +62,6 @@ $tests['unknown counts'] = function () use ($connect): void {
     $running->delete();
 };
 
-// The worker's warning ends the outage. The job's timeout must be suspended until then.
-$tests['store outage'] = function (): void {
-    Queue::push(new Script('
-        if (notes() === "") {
-            app("redis")->config("SET", "min-replicas-to-write", "1");
-            app("events")->listen(function (Illuminate\Log\Events\MessageLogged $event): void {
-                if (str_contains($event->message, "does not accept writes")) {
-                    app("redis")->config("SET", "min-replicas-to-write", "0");
-                } elseif (str_contains($event->message, "accepts writes again")) {
-                    note("alarm:" . pcntl_alarm(0));
-                }
-            });
-        }
-        note("attempt:{$this->attempts()}");
-        app("redis")->set("key", 1);', 'note("failed");', tries: 1, timeout: 100));
-    artisan('queue:work --sleep=0 --max-jobs=2');
-    same('attempt:1 alarm:0 attempt:1', notes());
-};
-
 $tests['listing'] = function () use ($connect): void {
     if (!class_exists(InspectedJob::class)) {
         matches('version of Laravel cannot list jobs', raised(fn () => Queue::pendingJobs()));

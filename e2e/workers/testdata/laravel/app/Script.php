@@ -20,6 +20,7 @@ class Script implements ShouldQueue
         public ?int $tries = null,
         public ?int $backoff = null,
         public ?int $timeout = null,
+        public ?int $maxExceptions = null,
     ) {
     }
 
