@@ -159,7 +159,11 @@ func TestBystandersOfSymfonyMatrix(t *testing.T) {
 		`$this->database->executeStatement("SET default_transaction_read_only = on");
 		try { $this->database->executeStatement("CREATE TABLE t (n int)"); } finally { $this->database->close(); }`, f.query)
 
-	bystanderTable(t, append(alarms, reaped, reader)...)
+	login := func(user string) string { return `$this->database->switchTo(["user" => "` + user + `"]); ` + f.query }
+	renewed := f.alarm("renewed login", "CREATE USER renewed; ALTER ROLE app NOLOGIN", login("renewed")+phpBug, f.query)
+	disabled := f.alarm("disabled tenant", "CREATE USER gone NOLOGIN; CREATE USER other", login("gone"), login("other"))
+
+	bystanderTable(t, append(alarms, reaped, reader, renewed, disabled)...)
 }
 
 // Three jobs in an earlier queue write to a replica. From the third pause on, one of them is always ready. A single process

@@ -219,9 +219,7 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		$this->send(new BatchTask('batch', '$name = "batch"; `+phpBreakRedis+`' . $write), 'plain');
 		$this->send(new BatchTask('batch', $write), 'plain');
 		$this->send(new Task('impatient', $write), 'impatient');
-		$this->send(new Task('partly', "try { $write } finally { throw new Errors\UnrecoverableMessageHandlingException; }"), 'high',
-			new Symfony\Component\Messenger\Stamp\HandledStamp(null, 'another handler'));
-		$this->send(new Task('bad', 'throw new Errors\UnrecoverableMessageHandlingException;'));`)
+		$this->send(new Event('bad', 'throw new Errors\UnrecoverableMessageHandlingException;'));`)
 
 	worker := o.start(symfonyWorker(o.run, "plain --limit=3")) // it flushes the batch as it stops
 	o.awaitExit(worker)
@@ -230,14 +228,9 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 		t.Errorf("got %+v, want the batch's 2 messages and 1 dead letter", state)
 	}
 
-	// Giving this message back could repeat the handler that has succeeded.
-	worker = o.start(symfonyWorker(o.run, "high"))
-	phpAwaitWait(o, worker, 1)
-	phpStopWaitingWorker(o, worker)
-
 	o.finish(symfonyWorker(o.run, "impatient --limit=1"))
 	phpWantEvents(o, "bug", "bug given up after attempt 1", "batch", "batch", "batch retried after attempt 1", "batch retried after attempt 1",
-		"partly", "partly given up after attempt 1", "impatient", "impatient given up after attempt 1")
+		"impatient", "impatient given up after attempt 1")
 
 	worker = o.start(phpWithEnv(symfonyWorker(o.run, "async"), "DSN_failed=doctrine://default"))
 	phpAwaitWait(o, worker, 1)
@@ -245,6 +238,61 @@ func TestSymfonyWaitsForStores(t *testing.T) {
 	if state := o.server.State(t, "async"); state.Ready+state.Delayed != 1 {
 		t.Errorf("got %+v after the failure transport was down, want 1 waiting message", state)
 	}
+	if body := o.server.MustRun(t, "peek", "async", "-state", "all", "-json"); !strings.Contains(body, "Script::mail") {
+		t.Errorf("the waiting message would repeat the handler that has succeeded: %s", body)
+	}
+}
+
+// symfonyLock is PHP code that writes to the lock store.
+const symfonyLock = `$this->locks->createLock(uniqid(), autoRelease: false)->acquire();`
+
+// Each worker handles one message. The application cannot reach its database, and at first cannot write to Redis.
+func TestSymfonyMessageRemembersItsStore(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "LOCK_DSN="+o.redis.url(), "TEST_POSTGRES="+t.TempDir())
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "1")
+	symfonyRun(o.run, `$this->send(new Task('query', '`+phpSymfony.query+`'), 'plain');
+		$this->send(new Task('lock', '`+symfonyLock+`'), 'plain');
+		$this->send(new Task('other'), 'plain', new Qserver\Symfony\QserverStamp(priority: 100_000));`)
+
+	work := func() {
+		o.finish(symfonyWorker(o.run, "plain --limit=1"))
+		o.server.MustRun(t, "retries", "plain", "-now")
+	}
+	for range 3 {
+		work()
+	}
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")
+	work()
+
+	phpWantEvents(o, "query", "query retried after attempt 1", "lock", "lock retried after attempt 1", "other", "lock")
+}
+
+// The transport allows no retry, and only the event's second handler needs the store.
+func TestSymfonyEventWithTwoHandlers(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "LOCK_DSN="+o.redis.url())
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "1")
+	symfonyRun(o.run, `$this->send(new Event('event', '`+symfonyLock+`'), 'plain');`)
+
+	o.finish(symfonyWorker(o.run, "plain --limit=1"))
+	if state := o.server.State(t, "plain"); state.Ready+state.Delayed != 1 {
+		t.Fatalf("got %+v after the first run, want 1 waiting message", state)
+	}
+	o.server.API(t, "POST queues/plain/actions", map[string]string{"do": "redrive", "state": "delayed"})
+	o.finish(symfonyWorker(o.run, "plain --limit=1"))
+
+	// A copy has only the last give-back, or each handler could add six runs.
+	if waiting := o.server.MustRun(t, "peek", "plain", "-state", "all", "-json"); !strings.Contains(waiting, "give-back 5 at") {
+		t.Errorf("got the waiting message %s, want the fifth give-back", waiting)
+	}
+
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")
+	o.server.MustRun(t, "retries", "plain", "-now")
+	o.finish(symfonyWorker(o.run, "plain --limit=1"))
+	phpWantEvents(o, "event mailed", "event", "event retried after attempt 1", "event", "event retried after attempt 1", "event")
 }
 
 // Each job has a queue of its own. It is given back, and its worker then exits.

@@ -68,9 +68,14 @@ final class Guard
         $recent = [$this->down?->kind, GiveBack::last($job)?->store];
         $lost = array_intersect(Store::kindsIn($error, Store::LOST_CONNECTION), $recent);
         $kind = $this->findOutage($error) ? $this->down->kind : $this->downAtStart?->kind ?? array_shift($lost);
+        if ($kind === null) {
+            return null;
+        }
 
-        $reason = Reason::of($error ?? 'the job has failed without an exception');
-        return $kind === null ? null : GiveBack::next($job, $retried, $kind, $reason);
+        // If two stores are down, the job must wait for the one on which it has failed.
+        $blamed = Store::kindsIn($error);
+        $kind = in_array($kind, $blamed, true) ? $kind : array_pop($blamed) ?? $kind;
+        return GiveBack::next($job, $retried, $kind, Reason::of($error ?? 'the job has failed without an exception'));
     }
 
     /** Requeues a job that is still waiting for its store, and reports whether it did. Otherwise the job may start. */

@@ -32,9 +32,21 @@ final class Script
         $this->run($task->code);
     }
 
+    #[AsMessageHandler]
+    public function mail(Event $event): void
+    {
+        note("$event->name mailed");
+    }
+
+    #[AsMessageHandler]
+    public function record(Event $event): void
+    {
+        $this(new Task($event->name, $event->code));
+    }
+
     public function run(string $code): void
     {
-        eval('use App\{BatchTask, Task}; use Symfony\Component\Messenger\{Exception as Errors, Stamp}; ' . $code);
+        eval('use App\{BatchTask, Event, Task}; use Symfony\Component\Messenger\{Exception as Errors, Stamp}; ' . $code);
     }
 
     private function send(object $message, string $transport = 'async', StampInterface ...$stamps): void
