@@ -142,3 +142,10 @@ function releaseRetries(): void
     api('queues/default/actions', 'POST', ['do' => 'redrive', 'state' => 'delayed']);
     await(fn (): bool => messages('delayed') === []);
 }
+
+/** Returns the errors of the default queue's waiting jobs, of which one may become ready meanwhile. */
+function errors(): array
+{
+    $list = fn (string $state): array => api("queues/default/messages?state=$state")['messages'];
+    return array_values(array_column([...$list('delayed'), ...$list('ready')], 'error', 'id'));
+}

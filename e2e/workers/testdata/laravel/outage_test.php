@@ -45,7 +45,7 @@ $tests['give-backs'] = function () use ($runWorker): void {
 
     // The timeout must not count as an exception. The worker's cache outlasts it.
     $env = ['STORAGE_PATH' => dirname(getenv('TEST_LOG'))];
-    $slow = new Script('app("redis")->get("key"); sleep(100);', tries: 5, timeout: 1, maxExceptions: 2);
+    $slow = new Script('app("redis")->get("key"); sleep(100);', tries: 5, timeout: 2, maxExceptions: 2);
     Queue::pushOn('slow', $slow);
     same('killed', work('--queue=slow', $env));
     same([1, []], [Queue::size('slow'), glob("$env[STORAGE_PATH]/cache/*/*/*")]);
@@ -61,7 +61,7 @@ $tests['give-backs'] = function () use ($runWorker): void {
     };
     $runWorker('--max-jobs=1');
     same('HorizonReserved Popped Processing HorizonReleased ExceptionOccurred', $seen());
-    matches('^waiting for redis: RedisException: NOREPLICAS.*\ngive-back 1 at \d+$', messages('delayed')[0]);
+    matches('^waiting for redis: RedisException: NOREPLICAS.*\ngive-back 1 at \d+$', implode(errors()));
 
     // The job keeps its lock. Passing it over is not the worker's one job.
     releaseRetries();
@@ -128,7 +128,7 @@ $tests['follow-ups'] = function () use ($runWorker): void {
     dispatch(new LockedScript('refuseWrites(true);'));
     api('queues/default/settings', 'PATCH', ['max_items' => 2]);
     $runWorker('--max-jobs=2');
-    same(2, count(preg_grep('/give-back 1/', [...messages('ready'), ...messages('delayed')])));
+    same(2, count(preg_grep('/give-back 1/', errors())));
 };
 
 // Each pass takes half a second by the fake clock, so ten jobs stand for thousands.
