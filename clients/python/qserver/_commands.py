@@ -25,6 +25,8 @@ PING = b"version\r\n"
 _MAX_LIST = 8000  # bytes of queue names and separators; a line has at most 8 KiB
 _MAX_NAME = 128  # bytes of a group name or job key
 _NAME_PREFIX = 23  # characters that a longer one keeps
+_UNNOTED_DELAY = 60  # seconds. Nothing else limits the repeats of a job that is given back without its note
+_GIVE_BACK = re.compile(rb"ms (\S+) \d+ Lfail,id=(\d+),requeue=\S+([^\r]*)")
 _WORD = re.compile(r"[^\x00-\x20\x7f/]+")
 
 
@@ -246,6 +248,24 @@ def requeue(job: Job, delay: float = 0) -> Command:
     """A job that is put off goes to the back. Otherwise it has not started, and keeps its position."""
     line = f"md {job.queue} C{job.receipt} Lrequeue={duration('delay', delay)}"
     return Versioned(f"{line},position=back\r\n".encode(), f"{line}\r\n".encode()) if delay else f"{line}\r\n".encode()
+
+
+def give_back(job: Job, error: str, delay: float) -> bytes:
+    """Like requeue with a delay, but also replaces the job's error. A server before 1.9 refuses it.
+
+    It is not Versioned, because such a server does know the options of all other commands, and may be upgraded.
+    """
+    return _failure(job.queue, job.receipt, error, f"requeue={duration('delay', delay)},position=back")
+
+
+def without_note(command: Command) -> Versioned | None:
+    """Returns the requeue that replaces a refused give_back, or None for any other command."""
+    if not isinstance(command, bytes) or not (match := _GIVE_BACK.match(command)):
+        return None
+
+    queue, receipt, flags = match.groups()
+    line = b"md %b C%b Lrequeue=%d" % (queue, receipt, _UNNOTED_DELAY)
+    return Versioned(b"%b,position=back%b\r\n" % (line, flags), line + b"\r\n")
 
 
 def extend(queue: str, receipt: int, lease: float) -> bytes:

@@ -14,8 +14,9 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from . import _commands as commands
+from ._connection import lacks_option
 from ._pool import MAX_PIPELINE, Pool, pauses
-from .errors import Error, PermissionDenied
+from .errors import Error, PermissionDenied, Refused
 from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
@@ -96,6 +97,7 @@ class _Leases:
         self._input = bytearray()
         self._pauses: Iterator[float] | None = None  # set while requests fail
         self._connected = False
+        self._reported_old_server = False
         self._due = -math.inf  # when to extend the leases
 
     def run(self) -> None:
@@ -159,6 +161,10 @@ class _Leases:
             if isinstance(reply, PermissionDenied):
                 _warn(key, f"message {key[2]} will run again when its lease expires: {reply}")
                 _report(Fatal(reply))
+            elif isinstance(reply, Refused) and (requeue := commands.without_note(pending[key])):
+                pending[key] = requeue
+                self._report_refused_note(key, reply)
+                continue
             elif isinstance(reply, Error):
                 failure = reply
                 continue
@@ -174,6 +180,16 @@ class _Leases:
             self._back_off(failure)
         else:
             self._pauses = None
+
+    def _report_refused_note(self, key: Key, refusal: Refused) -> None:
+        if not lacks_option(refusal):
+            _warn(key, f"message {key[2]} returns in a minute, and its give-back is not counted: {refusal}")
+        elif not self._reported_old_server:
+            self._reported_old_server = True
+            _report(LogLine(
+                "the server is too old to bound the repeats of jobs that fail in an outage, so they return every "
+                "minute: upgrade it to 1.9 or later"
+            ))
 
     def _check_connection(self) -> None:
         """Connects before a job depends on it: a password that is valid now may not be valid later."""

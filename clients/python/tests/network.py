@@ -40,6 +40,7 @@ class Proxy(Port):
         super().__init__()
         self.state, self.delay, self.accepted, self.ignored = state, delay, 0, 0
         self.forwarded = []
+        self.rewrite = lambda data: data
         self.listener.listen(1000)
         threading.Thread(target=self._accept, args=(server.address.split(":"),), daemon=True).start()
 
@@ -64,7 +65,7 @@ class Proxy(Port):
                     self.ignored += not data.startswith(b"stats")
                 else:
                     self.forwarded.append(data)
-                    sink.sendall(data)
+                    sink.sendall(self.rewrite(data))
         hang_up(source)
         hang_up(sink)
 

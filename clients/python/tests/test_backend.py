@@ -1,9 +1,11 @@
 """A result backend that fails, in an application that names the transport only in its broker URL."""
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock
@@ -11,7 +13,7 @@ from unittest import mock
 from celery import Celery
 from kombu import Exchange, Queue
 from kombu.transport.virtual.base import queue_declare_ok_t
-from qserver import Client, PermissionDenied
+from qserver import Client, PermissionDenied, _commands
 from qserver.celery import _outage, bulk
 
 from .network import Proxy
@@ -53,7 +55,7 @@ class Backend(Case):
         self.outage("-P", "solo")
 
 
-class Outage(Case):
+class OutageCase(Case):
     """The queue allows one delivery, so a task that used an attempt would be a dead letter."""
 
     broker = BROKER
@@ -83,6 +85,8 @@ class Outage(Case):
         """Waits until the worker has found the backend down."""
         self.eventually((self.dir / "log.refused").exists, True)
 
+
+class Outage(OutageCase):
     def play(self, pool: str, stop: signal.Signals, *cases: str, **settings: object) -> None:
         """Starts an outage for each of the cases, and one more in which the worker is stopped."""
         worker = self.start(pool, **settings)
@@ -175,6 +179,105 @@ class Outage(Case):
 
     def test_gevent(self) -> None:
         self.play("gevent", signal.SIGTERM, "result")
+
+
+class GiveBacks(OutageCase):
+    def send_noted(self, name: str, *args: object, count: int, **options: object) -> None:
+        """Sends a task that another worker has given back."""
+        self.send(name, *args, **options)
+        job = self.client.reserve(self.queue)
+        note = f"waiting for results: OSError: earlier\ngive-back {count} at {int(time.time())}"
+        self.client._pool.call(_commands.give_back(job, note, 0.001))
+
+    def errors(self) -> str:
+        lists = (self.api(f"messages?state={state}")["messages"] for state in ("ready", "reserved", "delayed"))
+        return "".join(message.get("error", "") for messages in lists for message in messages)
+
+    def test_task_that_crashes_the_store(self) -> None:
+        self.send_noted("crashing", count=4, ignore_result=True)
+        self.start("prefork")
+        note = r"^waiting for results: ConnectionError: the database is down\ngive-back 5 at \d+"
+        self.eventually(lambda: bool(re.match(note, self.errors())), True)
+
+        for suffix in "down", "unreadable":
+            (self.dir / f"log.{suffix}").unlink()
+        self.assert_dead("ConnectionError: the database is down")
+        self.assertEqual(self.log.read_text(), "crashed\n" * 2)
+
+    def test_new_worker_passes_over_until_the_recovery(self) -> None:
+        """A retry gets the last give-back. The group keeps its order, and the task that expires has time to run."""
+        self.api("settings", "PATCH", {"group_limit": "ordered"})
+        with self.outage():
+            options = {"qserver_group": "g", "ignore_result": True}
+            self.send_noted("unstored", "first", count=4, task_id="first", expires=300, **options)
+            self.send("unstored", "second", **options)
+            self.start("threads")
+            self.eventually(lambda: "does not accept writes" in self.output.read_text(), True)
+
+            self.send("dependent", "retry", retries=1, ignore_result=True)
+            self.send("unstored", "healthy", ignore_result=True)
+            self.eventually(lambda: "give-back 5" in self.errors(), True)
+            self.eventually(self.log.read_text, "healthy\n")
+            self.assertNotIn("[first] received", self.output.read_text())
+
+        self.wait_counts()
+        events = self.log.read_text().splitlines()
+        self.assertCountEqual(events, ["healthy", "first", "second", "retry written"])
+        self.assertLess(events.index("first"), events.index("second"))
+
+    def test_prefetched_task_that_fails_after_the_outage(self) -> None:
+        self.start("prefork")
+        self.eventually((self.dir / "log.read").exists, True)
+        self.send("slow", ignore_result=True)
+        self.send("faulty", task_id="faulty")
+        self.eventually(lambda: "[faulty] received" in self.output.read_text(), True)
+
+        with self.outage():
+            self.send("untracked", "runs", expires=0.001)  # the main process finds that it cannot store its state
+            self.eventually(lambda: "does not accept writes" in self.output.read_text(), True)
+        self.eventually(lambda: "accepts writes again" in self.output.read_text(), True)
+        time.sleep(0.2)  # the verdict is that precise
+
+        (self.dir / "log.gate").touch()
+        self.assert_dead("KeyError")
+        self.assertEqual(self.log.read_text().count("faulty runs"), 1)
+
+    def test_early_acks(self) -> None:
+        """The one that finds the outage is lost, as after any failure."""
+        self.start("prefork")
+        self.eventually((self.dir / "log.read").exists, True)
+        with self.outage():
+            with bulk():
+                for name in "abcd":
+                    self.send("early", name, task_id=name, ignore_result=True)
+                self.send("unstored", "healthy", ignore_result=True)
+            self.eventually(lambda: "healthy" in self.log.read_text(), True)
+            self.assertEqual(self.log.read_text(), "a started\nhealthy\n")
+
+        self.wait_counts()
+        self.eventually(lambda: self.log.read_text().count("written"), 3)
+        self.assertEqual(self.log.read_text().count("started"), 4)
+        self.assertIn("task a failed in an outage, and cannot return to its queue", self.output.read_text())
+
+
+class Spawning(Case):
+    def start(self, pool: str) -> subprocess.Popen[bytes]:
+        """billiard 4.3 has this default on macOS."""
+        Celery(broker=BROKER, set_as_current=False).send_task("unstored", ["the task runs"], queue=self.queue)
+        code = "import billiard, celery.__main__; billiard.set_start_method('spawn'); celery.__main__.main()"
+        flags = "-P", pool, "-c1", "-Q", self.queue, "--logfile", self.log
+        return self.spawn("-c", code, "-A", "plain", "worker", *flags, CELERY_BROKER_URL=BROKER)
+
+    def test_prefork_is_refused(self) -> None:
+        worker = self.start("prefork")
+        self.eventually(lambda: worker.poll() is not None or not self.client.counts(self.queue).ready, True)
+        self.assertEqual(worker.poll(), 1)
+        self.assertIn('Call billiard.set_start_method("fork", force=True)', self.log.read_text())
+        self.wait_counts(ready=1)
+
+    def test_threads_work(self) -> None:
+        self.start("threads")
+        self.eventually(lambda: "the task runs" in self.log.read_text(), True)
 
 
 class Stores(Case):

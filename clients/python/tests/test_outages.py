@@ -11,6 +11,7 @@ from unittest import mock
 import qserver.celery
 from celery import Celery
 from kombu.exceptions import OperationalError
+from qserver import _commands
 from qserver._consumer import Consumer
 from qserver._pool import Pool
 
@@ -131,6 +132,28 @@ class Client(Base):
             proxy.state = "down"
             self.eventually(lambda: consumer.lease_lost(jobs[1]), True)
             proxy.state = "up"
+
+    def test_give_back_with_an_old_server(self) -> None:
+        def give_back() -> None:
+            self.client.enqueue(self.queue, "")
+            while not (jobs := consumer.reserve([(self.queue,)])):
+                pass
+            consumer.settle(jobs[0], _commands.reporting(_commands.give_back(jobs[0], "the note", 3600), 1, None))
+            self.eventually(lambda: self.client.counts(self.queue).reserved, 0)
+
+        proxy = self.proxy()
+        proxy.rewrite = lambda data: data.replace(b",requeue=", b",unknown=")
+        with self.assertLogs("qserver") as logs:
+            with closing(Consumer(qserver.URL.parse(proxy.url), self.queue, 120, None, True, print)) as consumer:
+                give_back()
+                give_back()
+                proxy.rewrite = lambda data: data  # an upgrade
+                give_back()
+
+        self.assertEqual(["too old to bound the repeats" in line for line in logs.output], [True])
+        self.assertEqual(b"".join(proxy.forwarded).count(b" Lrequeue=60,position=back Prun_us=1000000\r\n"), 2)
+        errors = [message.get("error", "") for message in self.api("messages?state=delayed")["messages"]]
+        self.assertEqual(errors, ["", "", "the note"])
 
 
 class Producer(Base):

@@ -1,13 +1,17 @@
 """The rule for outages, on a fake clock."""
+import json
+import os
+import sys
 import unittest
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
 from celery import Celery, signals
 from celery.backends.base import BaseBackend
-from qserver.celery import _backend, _outage, _stores
+from qserver.celery import _backend, _give_backs, _outage, _stores
 
 
 class Clock:
@@ -19,17 +23,30 @@ class Clock:
         self.now += 1e-6
         return self.now
 
+    def time(self) -> float:
+        return 1_800_000_000 + self.now
+
     def sleep(self, seconds: float) -> None:
         self.now += seconds
         self.on_sleep()
 
 
+class SimpleTask:
+    def __init__(self, request: SimpleNamespace) -> None:
+        self.request = request
+
+
 class Base(unittest.TestCase):
     def setUp(self) -> None:
         self.clock = Clock()
-        for module in _backend, _outage, _stores:
+        for module in _backend, _give_backs, _outage, _stores:
             self.enterContext(mock.patch.object(module, "time", self.clock))
 
+        self.errors: dict[str, str] = {}  # by task, as the server keeps them
+        self.boot()
+
+    def boot(self) -> None:
+        """Replaces the worker with a new one, whose probe fails."""
         self.store = _stores.Store(None)
         self.probe = self.store._probe = mock.Mock(side_effect=ConnectionError("refused"))
         self.app = Celery(set_as_current=False)
@@ -37,16 +54,23 @@ class Base(unittest.TestCase):
             self.outage = _outage.Outage(self.app, bool)
         self.store.status.used = True
 
+    def pass_over(self, task_id: str, acks_late: bool = True) -> float:
+        return self.outage.pass_over(self.errors.get(task_id, ""), acks_late)
+
     def start(self, task_id: str) -> SimpleNamespace:
-        request = SimpleNamespace(id=task_id, properties={})
-        self.outage.label(task_id, request.properties)
+        give_backs = _give_backs.GiveBacks(self.errors.get(task_id))
+        request = SimpleNamespace(id=task_id, give_backs=give_backs, properties={_outage.SPENT: not give_backs.next})
+        signals.task_prerun.send(sender=SimpleTask(request))
         return request
 
     def finish(self, request: SimpleNamespace, error: Exception = OSError()) -> float | None:
         """Fails a task, and returns its delay, or None if it has used an attempt."""
-        excused = self.outage.excuses(request, error)
-        delay = self.outage.count_failure(request.id, excused)
-        return delay if excused else None
+        if not self.outage.excuses(request, error):
+            self.errors[request.id] = repr(error)
+            return None
+
+        self.errors[request.id] = request.give_backs.next_error(self.outage.last_refusing().hint, repr(error))
+        return _give_backs.DELAYS[request.give_backs.next - 1]
 
     def attempt(self, task_id: str, error: Exception = OSError()) -> float | None:
         return self.finish(self.start(task_id), error)
@@ -61,6 +85,11 @@ class Base(unittest.TestCase):
             self.clock.now += 0.1
         return round(self.clock.now - began)
 
+    def recover(self) -> None:
+        self.probe.side_effect = None
+        with self.assertLogs("qserver"):
+            self.watch(1)
+
     def watch(self, seconds: float, *events: tuple[float, Callable[[], object]]) -> list[tuple[int, str | None]]:
         """Runs the watcher, and each event at its second. Returns the hints, with their seconds."""
         began, due, hints = self.clock.now, [*events, (seconds, self.outage.stop)], []
@@ -69,7 +98,7 @@ class Base(unittest.TestCase):
             if due and self.clock.now - began >= due[0][0]:
                 due.pop(0)[1]()
 
-        self.clock.on_sleep = on_sleep
+        self.clock.on_sleep, self.outage._progress.stopped = on_sleep, False
         self.outage._watch(lambda word: hints.append((int(self.clock.now - began), word)))
         return hints
 
@@ -115,74 +144,144 @@ class Pauses(Base):
         self.assertIn(self.probe.call_count, range(70, 82))
 
 
+class Notes(Base):
+    def test_shared_cases(self) -> None:
+        cases = json.loads((Path(__file__).parents[2] / "testdata" / "give-backs.json").read_text())
+        self.assertEqual(list(_give_backs.WAITS), cases["waits"])
+        self.assertEqual(list(_give_backs.DELAYS), cases["delays"])
+
+        for job in cases["jobs"]:
+            with self.subTest(job):
+                read = _give_backs.GiveBacks(job["error"], job["retried"])
+                self.assertEqual(read.earlier_error, job["earlier"])
+                self.assertEqual(read.store, job["store"])
+                self.assertEqual(read.time or None, job["time"])
+                self.assertEqual(read.next, job["next"])
+
+    def test_text(self) -> None:
+        first = _give_backs.GiveBacks("KeyError: id\n  at 3").next_error("results", "OSError: one")
+        second = _give_backs.GiveBacks(first).next_error("database", "OSError: two\nframes")
+        self.assertEqual(second, "KeyError: id\n  at 3\nwaiting for database: OSError: two\ngive-back 2 at 1800001000")
+
+    def test_long_and_invalid_errors(self) -> None:
+        for padding in range(3):
+            error = _give_backs.GiveBacks("x" * padding + "✗" * 2000).next_error("database", "\udcff" + "✗" * 2000)
+            self.assertLessEqual(len(error.encode()), 4096)
+            self.assertTrue(error.endswith(f"✗\nwaiting for database: ?{'✗' * 99}\ngive-back 1 at 1800001000"), error)
+
+
 class GiveBacks(Base):
-    def test_long_outage_costs_no_attempt(self) -> None:
-        for _ in range(100):
-            for task_id in "abc":
-                self.assertEqual(self.attempt(task_id), 4)
-                self.sit_out()
-
-    def test_task_is_passed_over_once_after_each_pause(self) -> None:
-        for task_id in "abc":
-            self.attempt(task_id)
-            self.sit_out()
-
-        for _ in range(6):
-            self.assertEqual(list(map(self.outage.pass_over, "abcd")), [4, 4, 4, 0])
-            self.assertFalse(self.outage.paused())
-            self.assertEqual(self.outage.pass_over("a"), 0, "nothing else was waiting")
-            self.assertEqual(self.attempt("a"), 4)
-            self.sit_out()
-
-        self.succeed()
-        self.assertEqual(self.outage.pass_over("a"), 0)
-        self.attempt("b")
-        self.assertEqual(list(map(self.outage.pass_over, "ab")), [0, 4])
-
-    def test_ten_minutes_in_which_half_the_tasks_succeed(self) -> None:
-        end = self.clock.now + 600
-        while self.clock.now < end:
-            delay = self.attempt("a")
-            self.assertIsNotNone(delay)
+    def play(self, seconds: float, between: Callable[[], object]) -> list[int]:
+        """Delivers a failing task whenever it is due, until it uses an attempt. Returns the seconds of its runs."""
+        began, runs = self.clock.now, []
+        while self.clock.now < began + seconds:
+            if not (delay := self.pass_over("a")):
+                runs.append(int(self.clock.now - began))
+                if not (delay := self.attempt("a")):
+                    break
             self.clock.now += delay
-            self.succeed()
+            between()
+        return runs
+
+    def test_long_outage_costs_no_attempt(self) -> None:
+        self.succeed()
+        self.assertEqual(self.play(12 * 3600, lambda: None), [0, 60, 300, 1260, 5100])
+        self.assertIn("give-back 5", self.errors["a"])
 
     def test_task_that_fails_among_healthy_ones(self) -> None:
+        self.assertEqual(self.play(12 * 3600, self.succeed), [0, 60, 300, 1260, 5100, 23100])
+        self.assertEqual(self.errors["a"], "OSError()")
+
+    def test_task_that_crashes_the_store_in_each_new_worker(self) -> None:
         delays = []
         for _ in range(6):
-            delays.append(self.attempt("bad"))
-            self.sit_out()
-            self.succeed()
-        self.assertEqual(delays, [4, 20, 100, 500, 2500, None])
-        self.assertIsNone(self.attempt("bad"))
-        self.assertEqual(self.attempt("bad"), 2500, "nothing has succeeded since its last failure")
+            self.boot()
+            self.probe.side_effect = None
+            self.assertEqual(self.pass_over("a"), 0)
+            self.probe.side_effect = ConnectionError
+            delays.append(self.attempt("a"))
+        self.assertEqual(delays, [5, 10, 15, 20, 25, None])
 
-    def test_oldest_task_is_forgotten(self) -> None:
-        with mock.patch.object(_outage, "_MAX_TASKS", 2):
-            for task_id in "abc":
-                self.attempt(task_id)
+    def test_new_worker_checks_the_named_store_for_writes(self) -> None:
+        self.attempt("a")
+        self.boot()
+        self.store.status.used = self.store.status.takes_writes = False
+        self.probe.side_effect = _stores.Doubtful("it is read-only")
+        self.assertIsNone(self.store.ask())
+
+        self.assertEqual(self.pass_over("a"), 5)
+        self.assertFalse(self.outage.paused())
+        self.errors["b"] = self.errors["a"].replace("results", "redis")
+        self.assertEqual(self.pass_over("b"), 0, "this worker has no such store")
+
+    def test_ready_after_the_recovery_although_others_succeed(self) -> None:
+        self.play(2000, self.succeed)
+        delays = []
+        self.watch(
+            20, (1, lambda: delays.append(self.pass_over("a"))), (2, self.succeed),
+            (10, lambda: self.probe.reset_mock(side_effect=True)), (11.2, lambda: delays.append(self.pass_over("a"))),
+        )
+        self.assertEqual(delays, [20, 0])
+
+    def test_thousands_of_tasks_share_a_slow_check(self) -> None:
+        def probe(error: type[Exception] | None) -> None:
+            self.clock.now += 3
+            if error:
+                raise error
+
+        self.attempt("a")
+        for error, delay in (TimeoutError, 5), (None, 0):
+            self.boot()
+            self.probe.side_effect = partial(probe, error)
+            for _ in range(1000):
+                self.assertEqual(self.pass_over("a"), delay)
+                self.clock.now += 0.0005
+                self.succeed()
+            self.assertEqual(self.probe.call_count, 1, error)
+
+    def test_early_acks_wait_for_a_quarter_of_an_hour(self) -> None:
+        self.assertEqual(self.pass_over("b", acks_late=False), 0)
+        self.probe.assert_not_called()
+
+        self.attempt("a")
+        began = self.clock.now
+        while self.pass_over("b", acks_late=False):
+            self.clock.now += 5
             self.succeed()
-            self.assertEqual([self.attempt("c"), self.attempt("a")], [20, 4])
+        self.assertAlmostEqual(self.clock.now - began, 900, delta=5)
+
+        self.attempt("a")
+        self.assertEqual(self.pass_over("b", acks_late=False), 0, "a wrong check must hold them up only once")
+
+    def test_early_acks_wait_in_the_next_outage_too(self) -> None:
+        self.attempt("a")
+        self.succeed()
+        self.clock.now += 2
+        self.probe.side_effect = None
+        self.watch(70)
+
+        self.clock.now += 3600
+        self.probe.side_effect = ConnectionError
+        self.attempt("b")
+        self.assertEqual(self.pass_over("c", acks_late=False), 5)
+        self.recover()
+        self.assertEqual(self.pass_over("c", acks_late=False), 0)
 
     def test_task_that_fails_just_after_the_outage(self) -> None:
         self.attempt("a")
         self.sit_out()
         trial = self.start("b")
-        self.probe.side_effect = None
-        with self.assertLogs("qserver"):
-            self.watch(1)
-        self.assertEqual(self.finish(trial), 4)
+        self.recover()
+        self.assertEqual(self.finish(trial), 5)
         self.assertIsNone(self.attempt("c"))
 
     def test_connection_that_is_older_than_the_outage(self) -> None:
         opened_at = self.clock.now
         self.attempt("a")
-        self.probe.side_effect = None
-        with self.assertLogs("qserver"):
-            self.watch(1)
+        self.recover()
 
         self.store.note_failure, self.store.disconnect = lambda _: opened_at, mock.Mock()
-        self.assertEqual(self.attempt("b"), 4)
+        self.assertEqual(self.attempt("b"), 5)
         self.store.disconnect.assert_called_once()
 
 
@@ -197,7 +296,7 @@ class Checks(Base):
         self.attempt("a", OSError(1, "harmless"))
         self.probe.side_effect = ConnectionError
         self.assertIsNone(self.attempt("b", OSError(1, "harmless")))
-        self.assertEqual(self.attempt("c", OSError(5, "another kind")), 4)
+        self.assertEqual(self.attempt("c", OSError(5, "another kind")), 5)
 
     def test_own_connection_is_the_last_one(self) -> None:
         self.store.disconnect = lambda _: self.probe.reset_mock(side_effect=True)
@@ -246,6 +345,89 @@ class Checks(Base):
         backend = DatabaseBackend(url="sqlite://", app=self.app)
         backend.session_manager = Manager(engine_callback=print)
         self.assertIsNone(_stores.SQLAlchemy(backend).ask())
+
+
+class Django(unittest.TestCase):
+    """A stand-in for Django, whose server accepts the pairs of database and user in self.accepted."""
+
+    def setUp(self) -> None:
+        test, receivers = self, []
+
+        class Connection:
+            vendor, errors_occurred = "other", False
+
+            def __init__(self, settings: dict[str, object], alias: str) -> None:
+                self.settings_dict, self.alias, self.close = settings, alias, mock.Mock()
+
+            def cursor(self) -> None:
+                if (self.settings_dict["NAME"], self.settings_dict["USER"]) not in test.accepted:
+                    self.errors_occurred = True
+                    raise ConnectionError("refused")
+                for receiver in receivers:
+                    receiver(connection=self)
+
+        self.accepted = {("app", "boot")}
+        self.settings = {"HOST": "db", "PORT": 1, "NAME": "app", "USER": "boot", "PASSWORD": "", "OPTIONS": {}}
+        self.connection = Connection(self.settings, "default")
+        self.enterContext(mock.patch.dict(sys.modules, {
+            "django.db": SimpleNamespace(connections={"default": self.connection}),
+            "django.db.backends.signals": mock.Mock(**{"connection_created.connect": receivers.append}),
+        }))
+        self.store = _stores.DefaultDatabase()
+
+    def use(self, **settings: object) -> None:
+        """Runs a task that connects with other settings."""
+        self.settings.update(settings)
+        try:
+            self.connection.cursor()
+        except ConnectionError as error:
+            self.store.note_failure(error)
+
+    def test_renewed_login(self) -> None:
+        self.use()
+        self.accepted = {("app", "renewed")}
+        self.settings["USER"] = "renewed"
+        self.assertIsNone(self.store.ask())
+
+        self.use(HOST="elsewhere", USER="stranger")
+        self.assertIsNone(self.store.ask())
+
+    def test_login_that_a_child_has_renewed(self) -> None:
+        self.accepted = {("app", "renewed")}
+        if not (child := os.fork()):
+            try:
+                self.use(USER="renewed")
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        self.assertIsNone(self.store.ask())
+
+    def test_tenants_on_the_same_server(self) -> None:
+        for configured in {("app", "boot")}, set():  # the second is a placeholder
+            self.setUp()
+            self.use(HOST="elsewhere", NAME="tenant")
+            self.assertFalse(self.store.status.used)
+
+            self.accepted = set()
+            self.use(HOST="db")
+            self.assertTrue(self.store.status.used)
+            self.assertEqual(self.store.ask(), "ConnectionError: refused")
+
+            self.accepted = {("tenant", "boot"), *configured}
+            self.use(NAME="dropped")
+            self.assertIsNone(self.store.ask(), configured)
+
+    def test_tenant_does_not_stand_in_for_a_database_that_exists(self) -> None:
+        self.use()
+        self.accepted = {("tenant", "boot")}
+        self.use(NAME="tenant")
+        self.assertEqual(self.store.ask(), "ConnectionError: refused")
+
+    def test_bad_query_does_not_show_a_stale_connection(self) -> None:
+        self.use()
+        self.connection.errors_occurred = True
+        self.assertLess(self.store.note_failure(ConnectionError()), float("inf"))
+        self.assertEqual(self.store.note_failure(type("ProgrammingError", (Exception,), {})()), float("inf"))
 
 
 class Results(Base):
@@ -321,6 +503,22 @@ class Results(Base):
 
         self.probe.side_effect = ConnectionError
         self.store_result(self.fail_for(10))
+
+    def test_result_that_crashes_the_store(self) -> None:
+        def crash(_: object) -> None:
+            self.probe.side_effect = ConnectionError
+            raise OSError
+
+        def restart() -> None:
+            self.probe.side_effect = None
+            self.store.ask()
+
+        write, request = mock.Mock(side_effect=crash), self.start("a")
+        self.clock.on_sleep = restart
+        with mock.patch.object(_backend, "get_current_task", return_value=SimpleTask(request)):
+            self.assertRaises(OSError, self.store_result, write)
+        self.assertEqual(write.call_count, 6)
+        self.assertIsNone(self.finish(request), "another run would crash it six more times")
 
     def test_wait_ends_if_other_results_are_stored_for_an_hour(self) -> None:
         began = self.clock.now

@@ -11,8 +11,10 @@ from celery import states
 from celery._state import get_current_task
 from celery.exceptions import Reject
 
+from .._commands import describe
 from .._keeper import log
-from ._outage import StoreDown, is_time_limit, outage_of
+from ._give_backs import WAITS
+from ._outage import SPENT, StoreDown, is_time_limit, outage_of
 from ._stores import Redis
 
 _NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
@@ -36,7 +38,8 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
         if not outage or not (store := outage.store_of(backend)):
             return write(backend, *args, **kwargs)
 
-        reconnected, wait = False, 0
+        reconnected = recovered = False
+        wait = relapses = 0
         waited_at = doubted_at = math.inf
         while True:
             began = time.monotonic()
@@ -60,7 +63,13 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                 request = getattr(get_current_task(), "request", None)
                 if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
                     if outage.excuses(request, error):
-                        raise StoreDown(f"{store.name} cannot store the state STARTED", requeue=True) from error
+                        raise StoreDown(describe(error)) from error
+                    raise
+
+                relapses += recovered
+                if relapses == len(WAITS):  # this write takes the store down, and another run would repeat it
+                    if properties := getattr(request, "properties", None):
+                        properties[SPENT] = True
                     raise
                 if store.status.accepted_at > waited_at:  # the fault may be this result's own
                     doubted_at = min(doubted_at, began)
@@ -71,6 +80,7 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                     outage.pause(request)
                 reconnected, wait, waited_at = False, min(2 * wait or 1, _MAX_WAIT), time.monotonic()
                 outage.wait(store, wait)
+                recovered = not outage.refuses(store)
             else:
                 if idempotent:  # for most backends, a chord's update writes nothing
                     store.status.accepted_at = max(store.status.accepted_at, began)

@@ -12,6 +12,8 @@ from typing import Any
 from celery.worker import state
 from celery.worker.request import Request
 
+from ._outage import outage_of
+
 # What celery-batches is passing to the pool.
 _batch: ContextVar[Sequence[Request]] = ContextVar("qserver_batch", default=())
 
@@ -27,15 +29,25 @@ def drop_if_lost(*requests: Request) -> bool:
 
     It stores no state and sends no signal.
     """
-    if not any(request.message.channel.must_not_start(request.message) for request in requests):
+    lost = any(request.message.channel.must_not_start(request.message) for request in requests)
+    delay = 0 if lost else max([0.0, *map(_passing_delay, requests)])
+    if not lost and not delay:
         return False
 
     for request in requests:
-        request.message.channel.requeue(request.message.job)
+        request.message.channel.requeue(request.message.job, delay)
         state.reserved_requests.discard(request)
         if state.requests.get(request.id) is request:  # its redelivery has the same ID
             state.requests.pop(request.id, None)
     return True
+
+
+def _passing_delay(request: Request) -> float:
+    """A store may have gone down since the task arrived. Nobody else would run a task that has been acked."""
+    message, outage = request.message, outage_of(request.app)
+    if not outage or not message.channel.holds(message):
+        return 0
+    return outage.pass_over(message.job.previous_error, request.task.acks_late)
 
 
 class Outbound(deque[Any]):

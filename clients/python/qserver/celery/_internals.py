@@ -31,7 +31,7 @@ _WORKER = {
     "celery.concurrency.base:BasePool": "on_apply _pool",
     "celery.concurrency.asynpool:AsynPool": (
         "_active_writers _flush_writer _join_exited_workers _result_handler _cache _pool _putlock outbound_buffer "
-        "on_hard_timeout"
+        "on_hard_timeout _ctx"
     ),
     "celery.concurrency.asynpool:ResultHandler": "_recv_message fileno_to_outq",
     "billiard.pool:ApplyResult": "_write_to _accepted _accept_callback _timeout discard",

@@ -1,9 +1,8 @@
 """Keeps a worker from using up its backlog while a store of the application does not accept writes.
 
 Whichever process sees a task fail asks the stores. If one refuses, the task is given back and the worker pauses. The
-check can be wrong, so the tasks have the last word: every pause ends, a success refutes the check, and a task that
-keeps failing while others succeed runs out of give-backs. The main process counts those, and tells the child what it
-must know in the properties of the task's message.
+check can be wrong, so the tasks have the last word: every pause ends, a success refutes the check, and a task runs out
+of give-backs. The task's message counts those; see GiveBacks.
 """
 
 import ctypes
@@ -12,7 +11,6 @@ import os
 import sys
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial, wraps
@@ -23,31 +21,36 @@ from celery import Task, signals, states
 from celery.app.trace import TraceInfo
 from celery.exceptions import Reject, Retry, SoftTimeLimitExceeded
 
+from .._commands import describe
 from .._keeper import log
+from ._give_backs import DELAYS, GiveBacks
 from ._options import is_configured
 from ._stored_failures import stored_failure
 from ._stores import (
     DjangoDatabase, OtherBackend, Status, Store, causes, default_database, error_code, shared, store_of_backend,
 )
 
+STARTED_AT = "qserver_started_at"  # a property of a task, on the monotonic clock
+SPENT = "qserver_spent"  # a property of a task: it has no give-back left
 _OUTAGE = "_qserver_outage"  # an attribute of the app
 _GIVE_BACK = "_qserver_give_back"  # an attribute of an exception, because nothing else leaves a child process
 _WITHHELD_RETRY = "_qserver_withheld_retry"  # an attribute of a request: the call that a give-back replaces
-_TRIED_AT = "qserver_tried_at"  # a property of a task: when it went to the pool
-_SPENT_AT = "qserver_spent_at"  # a property of a task that has had all its give-backs: when it last failed
 _POLL = 0.1  # seconds between looks at the memory that the processes share
 _MINUTE = 60
 _HINT_INTERVAL = 5  # seconds, because a new leader knows no hints
-_DELAYS = 4, 20, 100, 500, 2500  # seconds until a task returns, for each give-back that counts
-_MAX_TASKS = 10000  # whose give-backs are remembered
+_EARLY_ACK_WAIT = 15 * _MINUTE  # from the start of an outage, for tasks that a failure would lose
 
 
 class StoreDown(Reject):
     """Takes the place of a task's outcome. The task returns to its queue without using an attempt."""
 
+    def __init__(self, reason: str, requeue: bool = True) -> None:
+        super().__init__(reason.partition("\n")[0], requeue)
 
-def must_give_back(error: object) -> bool:
-    return isinstance(error, StoreDown) or getattr(error, _GIVE_BACK, False)
+
+def reason_to_give_back(error: object) -> str | None:
+    """Returns None unless the task's own process has decided to give it back."""
+    return error.reason if isinstance(error, StoreDown) else getattr(error, _GIVE_BACK, None)
 
 
 def is_time_limit(error: BaseException) -> bool:
@@ -79,12 +82,12 @@ class Outage:
         self._harmless: dict[object, float] = {}  # by kind of error: when a check that passed last followed it
         self._backends: dict[tuple[type, str | None], Store | None] = {}  # each thread has its own instance
         self._stores: list[Store] = []
-        # By task ID: its count, when it last failed, and the start of the pause after which it was last passed over.
-        self._give_backs: OrderedDict[str, tuple[int, float, float]] = OrderedDict()
+        self._needed_at: dict[Store, float] = {}  # when the main process last passed a task over because of it
 
         if app.conf.broker_transport_options.get("wait_for_stores", True):
             self._find_stores(app)
         if self._stores:
+            signals.task_prerun.connect(_note_start)
             signals.task_success.connect(_note_success)
         setattr(app, _OUTAGE, self)
         _watch_tracer()
@@ -114,49 +117,66 @@ class Outage:
         """Returns the stores whose refusal stands. A success refutes it after a second, unless a result waits."""
         refuted_until = min(self._progress.succeeded_at, time.monotonic() - 1)
         return [
-            store for store in self._stores if (status := store.status).refused_at > status.accepted_at
+            store for store in self._stores if (status := store.status).refusing
             and (status.refused_at > refuted_until or status.awaited_at > status.accepted_at)
         ]
+
+    def last_refusing(self) -> Store:
+        return max(self._stores, key=lambda store: store.status.refused_at)
 
     def paused(self) -> bool:
         return time.monotonic() < self._progress.paused_at + (self._progress.pause or 1) and bool(self.down())
 
     def pause(self, request: Any) -> None:
-        """Starts a pause, unless one is under way. It doubles if the failed task was tried after the previous one."""
+        """Starts a pause, unless one is under way. It doubles if the failed task started after the previous one."""
         if not self.paused():
-            factor = 2 if _property(request, _TRIED_AT, 0) > self._progress.paused_at else 1
+            factor = 2 if _property(request, STARTED_AT, 0) > self._progress.paused_at else 1
             self._progress.pause = min(factor * self._progress.pause or 1, _MINUTE)
             self._progress.paused_at = time.monotonic()
 
-    def pass_over(self, task_id: str) -> float:
-        """The main process calls it for each task that arrives. It returns 0, or a delay after which to try it.
+    def pass_over(self, previous_error: str, acks_late: bool) -> float:
+        """The main process calls it before a task starts. It returns 0, or the delay with which to release it unrun."""
+        if previous_error and (give_backs := GiveBacks(previous_error)).waits(self._last_success()):
+            named = [store for store in self._stores if store.hint == give_backs.store]
+            for store in [store for store in named if store.status.used] or named:
+                self._expect_writes(store)
+                if self._still_refuses(store):
+                    return DELAYS[give_backs.count - 1]
 
-        A task that was given back may stay first in line, so it lets the others go ahead once after each pause.
-        """
-        if task_id not in self._give_backs or not self.down():
-            return 0
+        if not acks_late:  # the server deletes it when it starts, so it must not be the one that tests the check
+            for store in self._stores:
+                recent = store.status.refusing and time.monotonic() < store.status.refusing_since + _EARLY_ACK_WAIT
+                if recent and self._still_refuses(store):
+                    return DELAYS[0]
+        return 0
 
-        count, failed_at, passed_at = self._give_backs[task_id]
-        self._give_backs[task_id] = count, failed_at, self._progress.paused_at
-        return _DELAYS[0] if failed_at > self._progress.succeeded_at and passed_at < self._progress.paused_at else 0
+    def _last_success(self) -> float:
+        """Returns its Unix time, or 0."""
+        succeeded_at: float = self._progress.succeeded_at
+        return succeeded_at and time.time() - (time.monotonic() - succeeded_at)
 
-    def label(self, task_id: str, properties: dict[str, Any]) -> None:
-        """The main process calls it for each task that goes to the pool."""
-        properties[_TRIED_AT] = time.monotonic()
-        count, failed_at, _ = self._give_backs.get(task_id, (0, 0, 0))
-        if count == len(_DELAYS):
-            properties[_SPENT_AT] = failed_at
+    def _expect_writes(self, store: Store) -> None:
+        """Takes over what another worker has learned. That may change the verdict."""
+        store.status.used = True
+        if not store.status.takes_writes:
+            store.status.takes_writes = True
+            self.refuses(store)
 
-    def count_failure(self, task_id: str, given_back: bool) -> float:
-        """The main process calls it for each task that fails. It returns the delay of a task that is given back."""
-        count, failed_at, _ = self._give_backs.pop(task_id, (0, -math.inf, 0))
-        if given_back and self._progress.succeeded_at > failed_at:
-            count = min(count + 1, len(_DELAYS))
-        if count:
-            self._give_backs[task_id] = count, time.monotonic(), 0
-        if len(self._give_backs) > _MAX_TASKS:
-            self._give_backs.popitem(last=False)
-        return 0 if self._stopping() else _DELAYS[count - 1]
+    def _still_refuses(self, store: Store) -> bool:
+        """Waits for a probe only if there is no fresh verdict. From then on, _watch keeps a refusal fresh."""
+        just_accepted = not store.status.refusing and time.monotonic() < store.status.asked_at + 1
+        refuses = not just_accepted and (store in self._watched() or self.refuses(store, max_age=1))
+        if refuses:
+            self._needed_at[store] = time.monotonic()
+        return refuses
+
+    def _watched(self) -> list[Store]:
+        """Returns the stores that are probed every second, because the worker or a task waits for them."""
+        down, since = self.down(), time.monotonic() - _MINUTE
+        return [
+            store for store in self._stores
+            if store in down or (store.status.refusing and self._needed_at.get(store, -math.inf) > since)
+        ]
 
     def excuses(self, request: Any, error: BaseException) -> bool:
         """Pauses the worker if a store is down, and reports whether the calling thread's task should be given back."""
@@ -170,10 +190,10 @@ class Outage:
 
         if any(self.refuses(store, max_age, free=self._stores) for store in self._stores if store.status.used):
             self.pause(request)
-        elif not stale and _property(request, _TRIED_AT, math.inf) > self._progress.down_at:  # it met no outage
+        elif not stale and _property(request, STARTED_AT, math.inf) > self._progress.down_at:  # it met no outage
             self._harmless = {key: at for key, at in self._harmless.items() if at > oldest} | {kind: now}
             return False
-        return bool(self._progress.succeeded_at < _property(request, _SPENT_AT, math.inf))
+        return not _property(request, SPENT, False)
 
     def refuses(self, store: Store, max_age: float = 0, free: Sequence[Store] = ()) -> bool:
         """Probes a store, unless it worked within max_age. If it refuses, disconnects from free and probes again."""
@@ -193,6 +213,8 @@ class Outage:
                 reason = store.ask()
 
             if reason:
+                if not store.status.refusing:
+                    store.status.refusing_since = time.monotonic()
                 store.status.reason = reason.encode(errors="replace")[:Status.reason.size]
                 store.status.refused_at = self._progress.down_at = time.monotonic()
             return bool(reason)
@@ -202,7 +224,7 @@ class Outage:
         began = store.status.awaited_at = time.monotonic()
         while time.monotonic() < began + (seconds if store in self.down() else 1):
             if self._stopping() or self._progress.stopped or self._main not in (os.getpid(), os.getppid()):
-                raise StoreDown(f"{store.name} does not accept writes, and the worker is stopping", requeue=True)
+                raise StoreDown(f"{store.name} does not accept writes, and the worker is stopping")
             try:
                 time.sleep(_POLL)
             except BaseException as error:  # the task's time limit does not apply to the wait
@@ -242,13 +264,21 @@ class Outage:
                 hint, hinted_at = wanted, now
                 send_hint(hint)
 
-            if down and now >= probed_at + 1:
+            watched = self._watched()
+            if now >= probed_at + 1:
                 probed_at = now
-                for store in down:
-                    store.ask()
-            if down:
+                for store in self._stores:
+                    # Without a probe now and then, the next outage would count as a part of this one.
+                    if store in watched or (store.status.refusing and now >= store.status.asked_at + _MINUTE):
+                        store.ask()
+            if watched:
                 self._progress.down_at = time.monotonic() + _POLL
             time.sleep(_POLL)
+
+
+def _note_start(sender: Any, **_: object) -> None:
+    if properties := sender.request.properties:
+        properties[STARTED_AT] = time.monotonic()
 
 
 def _note_success(sender: Any, **_: object) -> None:
@@ -299,21 +329,25 @@ def _watch_tracer() -> None:
         failed = isinstance(error, BaseException) and not request.called_directly
         if failed and _explains(task, request, error) and task.acks_late and kwargs.get("throw", True):
             setattr(request, _WITHHELD_RETRY, partial(retry, task, *args, **kwargs))
-            raise StoreDown(f"the task failed with {type(error).__name__} in an outage", requeue=True)
+            raise StoreDown(describe(error))
         return retry(task, *args, **kwargs)
 
     @wraps(handle_error_state)
     def on_error(info: Any, task: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
         error = info.retval
-        if info.state != states.RETRY and _explains(task, request, error) and task.acks_late:
-            info.state = states.REJECTED
-            try:
-                raise StoreDown(f"the task failed with {type(error).__name__} in an outage", requeue=True)
-            except StoreDown:
-                if task.request is not request:  # after an error outside the task's body, Celery ignores our result
-                    raise
-                return ExceptionInfo(internal=True)
-        return handle_error_state(info, task, request, *args, **kwargs)
+        if info.state == states.RETRY or not _explains(task, request, error):
+            return handle_error_state(info, task, request, *args, **kwargs)
+        if not task.acks_late:
+            log.error("task %s failed in an outage, and cannot return to its queue: it has acks_late=False", request.id)
+            return handle_error_state(info, task, request, *args, **kwargs)
+
+        info.state = states.REJECTED
+        try:
+            raise StoreDown(reason_to_give_back(error) or describe(error))
+        except StoreDown:
+            if task.request is not request:  # after an error outside the task's body, Celery ignores our result
+                raise
+            return ExceptionInfo(internal=True)
 
     def watch_discards(handle: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(handle)
@@ -324,7 +358,7 @@ def _watch_tracer() -> None:
             replaced = error.args == ("Replaced by new task",)
             failed = isinstance(error, Reject) or stored_failure(error) or (error.__context__ and not replaced)
             if failed and _explains(task, request, error) and not stored_failure(error):
-                setattr(error, _GIVE_BACK, True)
+                setattr(error, _GIVE_BACK, describe(error.__context__ or error))
             return result
 
         return on_discard

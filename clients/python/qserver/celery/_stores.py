@@ -2,6 +2,7 @@
 
 import copy
 import ctypes
+import json
 import math
 import mmap
 import os
@@ -14,6 +15,8 @@ from typing import Any
 _TIMEOUT = 3  # seconds for a connection or a reply
 _PROBE_ID = "qserver-probe"
 _READ_ONLY = "25006", 1290, 1792, 1836  # the error codes of PostgreSQL and MySQL
+_BAD_QUERY = {"ProgrammingError", "NotSupportedError"}  # every driver has these classes
+_LOGIN = "NAME", "USER", "PASSWORD"  # of Django's settings
 _OPENED_AT = "_qserver_opened_at"  # an attribute of a Django connection
 
 
@@ -28,9 +31,25 @@ class Status(ctypes.Structure):
         ("used", ctypes.c_bool),
         ("takes_writes", ctypes.c_bool),  # it has passed a probe, or a task has tried to write to it
         ("reason", ctypes.c_char * 300),
+        ("asked_at", ctypes.c_double),  # when the last probe ended
+        ("refusing_since", ctypes.c_double),
         ("refused_at", ctypes.c_double),
         ("accepted_at", ctypes.c_double),  # a probe or a result
         ("awaited_at", ctypes.c_double),  # when a task last began to wait, to store its result
+    )
+
+    @property
+    def refusing(self) -> bool:
+        return bool(self.refused_at > self.accepted_at)
+
+
+class _Logins(ctypes.Structure):
+    """The latest _LOGIN settings on a database's server, as JSON. The main process probes with those of a child."""
+
+    _fields_ = (
+        ("exists", ctypes.c_bool),  # the configured database has accepted a connection, so it is no placeholder
+        ("configured", ctypes.c_char * 8192),
+        ("tenant", ctypes.c_char * 8192),
     )
 
 
@@ -71,6 +90,7 @@ class Store:
         thread.join(2 * _TIMEOUT)
 
         reason = answers[0] if answers else "it does not answer"
+        self.status.asked_at = time.monotonic()
         if not reason:
             self.status.accepted_at = max(self.status.accepted_at, began)
         return reason
@@ -127,7 +147,11 @@ class SQLAlchemy(Store):
 
 
 class DjangoDatabase(Store):
-    """A database of Django's, as the result backend. The probe ignores a task's changes of its settings."""
+    """A database of Django's, as the result backend.
+
+    The probe keeps the settings of the worker's start, but follows a renewed login. The configured database may be a
+    placeholder for those of tenants on the same server. Until it has accepted a connection, a tenant's stands in.
+    """
 
     def __init__(self, alias: str) -> None:
         super().__init__(None)
@@ -137,12 +161,50 @@ class DjangoDatabase(Store):
         if self._class.vendor in ("postgresql", "mysql"):
             self._settings["OPTIONS"]["connect_timeout"] = _TIMEOUT
 
+        self._logins: _Logins = shared(_Logins)
+        sys.modules["django.db.backends.signals"].connection_created.connect(self._note_connection)
+
     @property
     def _connection(self) -> Any:
         return sys.modules["django.db"].connections[self.alias]
 
+    def _on_server(self, connection: Any) -> bool:
+        keys = ("NAME",) if self._class.vendor == "sqlite" else ("HOST", "PORT")
+        return all(connection.settings_dict.get(key) == self._settings[key] for key in keys)
+
+    def _note_connection(self, connection: Any, **_: object) -> None:
+        self._share_login(connection, accepted=True)
+
+    def _share_login(self, connection: Any, accepted: bool = False) -> None:
+        """A login that has not been accepted yet counts only if it is renewed, or is the first of a tenant."""
+        if connection.alias != self.alias or not self._on_server(connection):
+            return
+
+        login = {key: connection.settings_dict[key] for key in _LOGIN}
+        text = json.dumps(login, default=str).encode()[:_Logins.tenant.size]
+        if login["NAME"] != self._settings["NAME"]:
+            if accepted or not self._logins.tenant:
+                self._logins.tenant = text
+        elif accepted:
+            self._logins.configured, self._logins.exists = text, True
+        elif any(login[key] != self._settings[key] for key in _LOGIN):
+            self._logins.configured = text
+
+    def note_failure(self, error: BaseException) -> float:
+        self._share_login(self._connection)
+        return math.inf
+
     def _probe(self) -> None:
-        with closing(self._class(dict(self._settings), self.alias)) as connection:
+        self._share_login(self._connection)
+        try:
+            self._probe_with(self._logins.configured)
+        except Exception:
+            if self._logins.exists or not self._logins.tenant:
+                raise
+            self._probe_with(self._logins.tenant)
+
+    def _probe_with(self, login: bytes) -> None:
+        with closing(self._class(self._settings | json.loads(login or "{}"), self.alias)) as connection:
             _probe_sql(connection.vendor, connection.cursor(), self.always_written)
 
     def disconnect(self, backend: Any) -> None:
@@ -155,7 +217,7 @@ class DjangoDatabase(Store):
 
 
 class DefaultDatabase(DjangoDatabase):
-    """Django's default database, once a task has tried to connect to it."""
+    """Django's default database, once a task has tried to connect to its server."""
 
     name = "the database"
     hint = "database"
@@ -163,23 +225,23 @@ class DefaultDatabase(DjangoDatabase):
 
     def __init__(self) -> None:
         super().__init__("default")
-        sys.modules["django.db.backends.signals"].connection_created.connect(self._note_use)
 
-    def _note_use(self, connection: Any, **_: object) -> None:
-        """Ignores a connection that points at a tenant's database, because the configured one may be a placeholder."""
+    def _note_connection(self, connection: Any, **_: object) -> None:
+        super()._note_connection(connection)
         setattr(connection, _OPENED_AT, time.monotonic())
-        if all(connection.settings_dict.get(key) == self._settings[key] for key in ("HOST", "PORT", "NAME")):
+        if self._on_server(connection):
             self.status.used = True
 
     def note_failure(self, error: BaseException) -> float:
+        super().note_failure(error)
         if not self._connection.errors_occurred:
             return math.inf
 
-        opened_at: float = getattr(self._connection, _OPENED_AT, math.inf)
-        self._note_use(self._connection)  # a connection that fails sends no signal
+        if self._on_server(self._connection):  # a connection that fails sends no signal
+            self.status.used = True
         if any(error_code(cause) in _READ_ONLY for cause in causes(error)):
             self.status.takes_writes = True
-        return opened_at
+        return math.inf if _is_bad_query(causes(error)[-1]) else getattr(self._connection, _OPENED_AT, math.inf)
 
 
 class OtherBackend(Store):
@@ -237,11 +299,15 @@ def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> None:
             cursor.execute("SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only')")
             read_only = any(str(value) not in ("OFF", "0") for _name, value in cursor.fetchall())  # TiDB says 0
     except Exception as error:
-        # Every driver has these classes, for a query that is not permitted or not supported.
-        if not {"ProgrammingError", "NotSupportedError"} & {cls.__name__ for cls in type(error).__mro__}:
+        if not _is_bad_query(error):
             raise
     if read_only:
         raise Doubtful("it is read-only")
+
+
+def _is_bad_query(error: BaseException) -> bool:
+    """Reports whether a database has answered that a query is wrong, not permitted or not supported."""
+    return any(cls.__name__ in _BAD_QUERY for cls in type(error).__mro__)
 
 
 def causes(error: BaseException | None) -> list[BaseException]:

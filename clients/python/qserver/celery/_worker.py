@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any
 
 from billiard.einfo import ExceptionInfo
-from celery.exceptions import WorkerLostError
+from billiard.pool import Pool as ProcessPool
+from celery.exceptions import WorkerLostError, WorkerShutdown
 from celery.platforms import EX_FAILURE
 from celery.worker import consumer, state
 from kombu.utils.compat import detect_environment
@@ -22,10 +23,10 @@ from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_bat
 from ._channel import Channel, Delivery
 from ._internals import check_worker
 from ._listener import Control
-from ._outage import Outage, postpone_time_limits
+from ._outage import SPENT, Outage, postpone_time_limits
 from ._results import ResultReads
 from ._signals import defer_shutdown_handlers
-from ._tasks import adapt_task, has_own_strategy, mix_in
+from ._tasks import adapt_task, give_backs_of, has_own_strategy, mix_in
 from ._transport import Transport
 
 _IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread", "gevent", "eventlet")}
@@ -61,6 +62,20 @@ def _exit_with(transport: Transport, error: Exception) -> None:
         reason = describe(error.with_traceback(None) if isinstance(error, Error) else error)
         log.critical("the worker is stopping: %s", reason)
         transport.wake()
+
+
+def _require_fork(pool: Any) -> None:
+    """A child that is not forked lacks the adapted tasks and the shared memory, and would lose or repeat tasks.
+
+    Only a pool that has started knows its method, which Celery, billiard and the application can each choose.
+    """
+    if isinstance(pool, ProcessPool) and (method := pool._ctx.get_start_method()) != "fork":
+        log.critical(
+            "the worker cannot start, because qserver needs a pool that forks its children, and this one uses %r. "
+            'Call billiard.set_start_method("fork", force=True) where you create the app, and leave '
+            'worker_pool_start_method at "fork". Or start the worker with --pool threads', method,
+        )
+        raise WorkerShutdown(EX_FAILURE)
 
 
 class Consumer(consumer.Consumer):
@@ -102,7 +117,7 @@ class Consumer(consumer.Consumer):
         if not drop_if_lost(request):
             message = request.message
             properties = request.request_dict["properties"]
-            self._outage.label(request.id, properties)
+            properties[SPENT] = not give_backs_of(request).next
             properties[copies.PROPERTY] = message.channel.lease_label(message.job) if request.task.acks_late else None
             send(request)
 
@@ -116,6 +131,7 @@ class Consumer(consumer.Consumer):
             defer_shutdown_handlers(self.note_shutdown)
 
         pool: Any = getattr(self.pool, "_pool", None)
+        _require_fork(pool)
         self._result_reads.watch(pool)  # a shutdown must finish a half-read result, or its task runs again
         if hasattr(pool, "outbound_buffer"):  # a task can lose its lease while it waits there for a child
             pool.outbound_buffer = Outbound(pool)
@@ -185,8 +201,8 @@ class Consumer(consumer.Consumer):
                 if task := getattr(message.job, "revoked_id", ""):
                     state.revoked.add(task)
 
-                task_id = message.headers.get("id") or message.properties.get("correlation_id")  # or protocol 1
-                if delay := self._outage.pass_over(task_id):
+                known = self.app.tasks.get(message.headers.get("task"))  # protocol 1 has no such header
+                if delay := self._outage.pass_over(message.job.previous_error, acks_late=not known or known.acks_late):
                     message.channel.requeue(message.job, delay)
                 else:
                     handle(message)

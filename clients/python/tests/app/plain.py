@@ -4,6 +4,7 @@ Its result backend refuses writes while the file TEST_LOG.down exists, and reads
 """
 import json
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -59,6 +60,35 @@ def dependent(event: str, discard: bool = False) -> None:
         if discard:
             raise Ignore
         raise
+
+
+@app.task(name="early", ignore_result=True, acks_late=False)
+def early(event: str) -> None:
+    log(f"{event} started")
+    write(f"{event} written")
+
+
+@app.task(name="crashing", ignore_result=True)
+def crashing() -> None:
+    """Takes the store down."""
+    for suffix in ".down", ".unreadable":
+        Path(os.environ["TEST_LOG"] + suffix).touch()
+    log("crashed")
+    write("survived")
+
+
+@app.task(name="faulty", ignore_result=True)
+def faulty() -> None:
+    log("faulty runs")
+    raise KeyError("its own fault")
+
+
+@app.task(name="slow", ignore_result=True)
+def slow() -> None:
+    """Keeps its slot until the file TEST_LOG.gate exists."""
+    log("slow runs")
+    while not os.path.exists(os.environ["TEST_LOG"] + ".gate"):
+        time.sleep(0.02)
 
 
 @app.task(name="persistent", bind=True, ignore_result=True, autoretry_for=(Exception,), default_retry_delay=0.5)
