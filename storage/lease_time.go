@@ -1,6 +1,9 @@
 package storage
 
-import "time"
+import (
+	"sync/atomic"
+	"time"
+)
 
 const (
 	// stallAfter is how much of a stall counts against leases. Because that much always does, leases expire on the
@@ -8,6 +11,9 @@ const (
 	stallAfter = 3 * leaseLogEvery
 
 	stallLoggedFrom = 5 * time.Second
+
+	// stallAftermath is how long the server may need for the requests that have arrived during a stall.
+	stallAftermath = 2 * time.Second
 )
 
 // leaseTime is the clock on which leases run: monotonic time minus the stalls, during which workers could not extend
@@ -26,6 +32,14 @@ type leaseTime struct {
 	pausesOnStall bool          // leaseLoop is awake; otherwise a gap only means that the store is idle
 
 	writeStallsAt, syncStallsAt time.Duration // monotonic: when the write or fsync in progress becomes a stall; 0: there is none
+
+	aftermathEndsAt atomic.Int64 // monotonic: see Store.StalledRecently, which reads it without the lock
+}
+
+// StalledRecently reports whether the process or its log has stalled within the last two seconds, so that clients may
+// have given up on the requests that are served now. It never blocks.
+func (s *Store) StalledRecently() bool {
+	return time.Since(s.start) < time.Duration(s.leaseClock.aftermathEndsAt.Load())
 }
 
 // stallDeadline returns the monotonic time at which a wait that begins now becomes a stall.
@@ -55,9 +69,15 @@ func (t *leaseTime) advance(mono time.Duration) time.Duration {
 	}
 
 	runUpTo := mono
+	stallsAt := t.runsUntil()
 	if t.pausesOnStall {
-		pausesAt := max(t.lastMono, t.runsUntil())
-		runUpTo = min(mono, pausesAt)
+		runUpTo = min(mono, max(t.lastMono, stallsAt))
+	} else {
+		stallsAt += housekeepEvery // only the timekeeper locks the index of an idle store
+	}
+
+	if mono > stallsAt {
+		t.aftermathEndsAt.Store(int64(mono + stallAftermath))
 	}
 
 	t.now += runUpTo - t.lastMono

@@ -52,6 +52,40 @@ func TestFreezeDoesNotCountAgainstLeases(t *testing.T) {
 	}
 }
 
+func TestStalledRecently(t *testing.T) {
+	for _, tt := range []struct {
+		leased bool
+		frozen time.Duration
+		want   bool
+	}{
+		{leased: true, frozen: 100 * time.Millisecond},
+		{leased: true, frozen: 400 * time.Millisecond, want: true},
+		{frozen: 100 * time.Millisecond},
+		{frozen: 1400 * time.Millisecond, want: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newLeaseWorld(t)
+			put(t, w.c, "q", "job")
+			if tt.leased {
+				w.lease(time.Hour, "")
+			}
+
+			time.Sleep(10 * time.Second)
+			synctest.Wait()
+			storage.Freeze(w.s, tt.frozen, func() {})
+			put(t, w.c, "q", "job")
+			if got := w.s.StalledRecently(); got != tt.want {
+				t.Errorf("%+v: got %t after the freeze", tt, got)
+			}
+
+			time.Sleep(2 * time.Second)
+			if w.s.StalledRecently() {
+				t.Errorf("%+v: got true two seconds later, want false", tt)
+			}
+		})
+	}
+}
+
 // The worker waits for its reply, and can send no extension meanwhile. Other clients keep the store awake.
 func TestStalledCommitDoesNotCountAgainstLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -4,7 +4,9 @@ package system
 
 import (
 	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"qserver/internal/testsupport/harness"
 )
@@ -29,4 +31,30 @@ func TestLeasesSurviveRestart(t *testing.T) {
 	c.Do("delete q/n=job-a\r\n", "DELETED")
 	c.Do(ack, "DELETED")
 	c.Do(ack, "NOT_FOUND")
+}
+
+// A worker sends its ack and its next get together, times out, and hangs up before the server has read either.
+func TestHangUpOnFrozenServerUsesNoAttempt(t *testing.T) {
+	t.Parallel()
+	s := harness.StartNode(t)
+	s.MustRun(t, "set", "q", "max_deliveries=1")
+	c := harness.MustDial(t, s.Addr)
+	for _, body := range []string{"a", "b"} {
+		c.Do("set q 0 0 1\r\n"+body+"\r\n", "STORED")
+	}
+	c.WantTaken("q/lease=600", "a")
+
+	s.Suspend()
+	fmt.Fprint(c, "delete q\r\nget q/t=0/lease=1\r\n")
+	c.Close()
+	time.Sleep(500 * time.Millisecond) // the length of the stall
+	s.Resume()
+
+	harness.Eventually(t, "the get runs", func() bool {
+		return strings.Contains(s.Talk(t, "stats\r\nquit\r\n"), "STAT cmd_get 2\r\n")
+	})
+	harness.Eventually(t, "the lease expires", func() bool { return s.State(t, "q").Reserved == 0 })
+	if state := s.State(t, "q"); state.Ready != 1 {
+		t.Errorf("got %+v, want one ready job", state)
+	}
 }

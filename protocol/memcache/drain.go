@@ -226,10 +226,10 @@ func (c *conn) mayForward() bool {
 	}
 }
 
-// closeSession ends the session. Its deliveries count as attempts only if the client ended the connection. It may
-// block.
+// closeSession ends the session. Its deliveries count as attempts only if the client ended the connection, and not
+// because the server stalled. It may block.
 func (c *conn) closeSession() {
-	if c.mustClose() || c.followerGone() {
+	if c.missedDelivery || c.mustClose() || c.followerGone() {
 		c.session.Interrupt()
 	}
 
