@@ -49,7 +49,10 @@ func readAligned(file ulog.File, start int64) ([]byte, error) {
 		return nil, err
 	}
 
-	block, err := unix.Mmap(-1, 0, rescueBlock, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	// The memory must be resident. Btrfs disables page faults during a direct read, and may then silently read through
+	// the page cache instead, where a bad block also fails its neighbors.
+	const mapFlags = unix.MAP_ANON | unix.MAP_PRIVATE | unix.MAP_POPULATE
+	block, err := unix.Mmap(-1, 0, rescueBlock, unix.PROT_READ|unix.PROT_WRITE, mapFlags)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -20,7 +21,8 @@ import (
 
 const testFolio = 16 * rescueBlock
 
-// folioDisk puts a page cache before a badDisk: without O_DIRECT, a bad block fails its whole folio.
+// folioDisk puts a page cache before a badDisk: without O_DIRECT, a bad block fails its whole folio. As on
+// Btrfs, a direct read into memory that is not resident uses the cache too.
 type folioDisk struct {
 	badDisk
 	refusesDirect bool
@@ -57,7 +59,7 @@ func (f folioFile) ReadAt(buf []byte, offset int64) (int, error) {
 	}
 
 	from, to := offset, offset+int64(len(buf))
-	if flags&unix.O_DIRECT == 0 {
+	if flags&unix.O_DIRECT == 0 || !isResident(buf) {
 		from, to = from/testFolio*testFolio, (to+testFolio-1)/testFolio*testFolio
 	} else if f.disk.refusesDirect || from%rescueBlock != 0 || to%rescueBlock != 0 {
 		return 0, syscall.EINVAL
@@ -69,6 +71,14 @@ func (f folioFile) ReadAt(buf []byte, offset int64) (int, error) {
 		return 0, syscall.EIO
 	}
 	return f.File.ReadAt(buf, offset)
+}
+
+// isResident reports whether the page that begins with buf has been faulted in.
+func isResident(buf []byte) bool {
+	var state byte
+	address := unsafe.Pointer(unsafe.SliceData(buf))
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(address), 1, uintptr(unsafe.Pointer(&state)))
+	return errno == 0 && state&1 != 0
 }
 
 func TestRepairKeepsTheRestOfAFolio(t *testing.T) {
