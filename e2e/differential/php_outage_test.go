@@ -343,6 +343,23 @@ func TestSymfonyLimitsDuringAnOutage(t *testing.T) {
 	}
 }
 
+// The messages come due so often that the worker always has one to pass over.
+func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
+	t.Parallel()
+	r := newRun(t, qserver)
+	r.env = append(r.env, "TEST_POSTGRES="+t.TempDir())
+	symfonyRun(r, `$client = new Qserver\Client(getenv('TEST_URL'));
+		$this->backlog('plain');
+		foreach (array_map(fn () => $client->reserve('plain'), range(1, 20)) as $i => $job) {
+			$client->requeueWithError($job, 0.01 + $i / 2, "waiting for database: refused\ngive-back 2 at " . time());
+		}`)
+
+	r.finish(symfonyWorker(r, "plain --time-limit=1"))
+	if events := r.events(); len(events) > 0 {
+		t.Errorf("got the events %q, want none", events)
+	}
+}
+
 // A container that was cached with package 0.6 creates these services with these arguments, even in cache:clear.
 func TestSymfonyOutdatedContainer(t *testing.T) {
 	t.Parallel()
