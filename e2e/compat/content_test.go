@@ -49,6 +49,9 @@ func fill(t *testing.T, s *server, release string) {
 		if newestFormat(release) >= 4 {
 			fillFormat4(t, s, p)
 		}
+		if newestFormat(release) >= 5 {
+			fillFormat5(t, s, p)
+		}
 		set(p+"優先", "second")
 		set(p+"優先/pri=1", "first")
 		set(p+"later/delay=315360000", "delayed") // ten years, the maximum
@@ -68,6 +71,9 @@ func fill(t *testing.T, s *server, release string) {
 		set(p+"failed/fail/bury", "no paper")
 	}
 	s.mustRequest("POST /rpc/synchronize")
+	if newestFormat(release) >= 4 {
+		awaitFormat(t, newestFormat(release), s) // the content of a release must activate no later format
+	}
 }
 
 // take reserves and acks the next message, which must have this body.
@@ -97,6 +103,9 @@ func consume(t *testing.T, s *server, release string) {
 		}
 		if newestFormat(release) >= 4 {
 			consumeFormat4(t, s, p)
+		}
+		if newestFormat(release) >= 5 {
+			consumeFormat5(t, s, p)
 		}
 		for i := ackedJobs; i < jobs; i++ {
 			if item := take(t, c, p+"jobs", job(i)); item.Flags != uint32(i)<<27 {

@@ -199,7 +199,9 @@ func TestLostLogIsNotABackup(t *testing.T) {
 		refused(t, "is missing", newServer(t, dir).Flags()...)
 		lose()
 		mustRun(t, harness.Binary(t), "repair", dir)
-		opensWhole(t, dir, release)
+		s := newServer(t, dir)
+		s.lostLog = true
+		startsWhole(t, s, release)
 	})
 }
 

@@ -17,7 +17,8 @@
 //
 // To add a release, append its commit to harness.Releases, and to firstOfEachFormat there if it introduces a format.
 // Add its format to newestFormat, raise nextRelease in cmd/qserver/server, and delete its predecessor's files
-// testdata/COMMIT/api*. Then record it. The data directories contain the host name, so record them in a UTS namespace:
+// testdata/COMMIT/api*. A new format also needs its own content and names, as in format5_test.go. Then record the
+// release. The data directories contain the host name, so record them in a UTS namespace:
 //
 //	unshare --map-root-user --uts sh -c "hostname localhost && go test -tags e2e ./e2e/compat -run '/COMMIT' -update"
 //

@@ -10,7 +10,7 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// This file has the part of the recorded content that only releases with format 4 write.
+// This file has the part of the recorded content that only releases with format 4 or later write.
 
 // large returns a body that is stored apart from its row, and that compresses well.
 func large(name string) string { return strings.Repeat(name+" ", 5000)[:5000] }
@@ -64,7 +64,9 @@ func (h half) misses(queue string) {
 }
 
 func fillFormat4(t *testing.T, s *server, p string) {
-	awaitFormat(t, 4, s)
+	if p == halves[0] {
+		awaitFormat(t, 4, s)
+	}
 	h := half{t, harness.MustDial(t, s.Addr), p}
 	defer h.conn.Close()
 

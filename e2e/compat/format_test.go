@@ -31,8 +31,12 @@ func newestFormat(release string) int {
 	return map[string]int{
 		firstRelease: 1, format2Release: 2, format3Release: 3,
 		"19dd4a1a": 4, "aa84459d": 4, "7c9ebe70": 4, "33796251": 4, "64f2fe7a": 4, "3196d80d": 4,
+		"ddae2e30": 5,
 	}[release]
 }
+
+// upgradedFormat returns the format of a release's recorded content once every server runs this version.
+func upgradedFormat(release string) int { return max(newestFormat(release), queue.AutomaticFormat) }
 
 // lastOfEachFormat returns the latest release of each data format, oldest first.
 func lastOfEachFormat() (last []string) {

@@ -87,6 +87,10 @@ func (n names) addMonitoring(role string, s *server) {
 		n.addResponse(role, s, "GET "+path)
 	}
 	n.addMatches(role+" stats", `^STAT (\S+)`, s.talk("stats"))
+	n.addMetrics(s)
+}
+
+func (n names) addMetrics(s *server) {
 	_, metrics := s.request("GET /metrics?queue=.*")
 	for _, m := range regexp.MustCompile(`(?m)^(?:# TYPE )?(qserver_\w+)(.*)`).FindAllStringSubmatch(string(metrics), -1) {
 		n.addMatches("metric "+m[1], `^ ([a-z]+)$`, m[2])
@@ -190,6 +194,7 @@ GET /api/v1/settings
 GET /api/v1/history
 GET /api/v1/workers
 GET /api/v1/connections
+GET /api/v1/logins
 POST /api/v1/queues/web/messages {"body":"hello"}
 POST /api/v1/queues/web/take
 POST /api/v1/queues/web/ack {"receipts":[1]}
@@ -225,6 +230,9 @@ GET /servers
 GET /log
 GET /classes
 GET /job-log
+GET /batches
+GET /docs
+GET /docs/batches
 GET /login
 GET /debug/pprof/cmdline
 GET /rpc/void
@@ -258,6 +266,9 @@ func observe(t *testing.T, binary, release string) names {
 	if slices.Contains(jobLogReleases, release) {
 		n.addJobClasses(t, binary)
 	}
+	if newestFormat(release) >= 5 {
+		n.addFormat5(t, binary, release)
+	}
 	n.addJSON("qserver check", []byte(mustRun(t, binary, "check", "-json", recordedDir(t, release, "killed"))))
 	for line := range strings.Lines(mustRun(t, binary, "ulog", "-json", recordedDir(t, release, "killed"))) {
 		n.addJSON("qserver ulog", []byte(line))
@@ -281,7 +292,8 @@ var unstable = regexp.MustCompile(`/rpc/report sys_|^master GET \S+(/history \.s
 	`^(master|qserver) .*\.((problem(_since_ms)?|groups_full|held_groups|handled_per_s):|hour\[)`)
 
 // redundant matches those that repeat others: the statistics of further queues, and the API's data that dashboard pages serve.
-var redundant = regexp.MustCompile(`^stats queues queue_(log|tree\.[^j])|^master GET /(queues|queue\?\S+|retries|dead|recurring|workers|servers|log) \.`)
+var redundant = regexp.MustCompile(`^stats queues queue_(log|tree\.[^j])|` +
+	`^master GET /(queues|queue\?\S+|retries|dead|recurring|workers|servers|log|batches) \.`)
 
 func (n names) text() (text []byte) {
 	for _, source := range slices.Sorted(maps.Keys(n)) {

@@ -15,7 +15,6 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/internal/testsupport/harness"
-	"qserver/storage/queue"
 )
 
 // load is a producer and a slower worker for each server, so that a backlog crosses every restart.
@@ -131,7 +130,7 @@ func TestRollingUpgradeOfClusterMatrix(t *testing.T) {
 			awaitLeader(t, binary, nodes)
 			lead(i)
 		}
-		awaitFormat(t, queue.AutomaticFormat, nodes...)
+		awaitFormat(t, upgradedFormat(release), nodes...)
 		l.finish(nodes[0])
 		consume(t, nodes[0], release)
 		awaitSameRecords(t, nodes...)
@@ -161,7 +160,7 @@ func TestRollingUpgradeOfPairMatrix(t *testing.T) {
 		switchOver(a, b)
 		awaitFormat(t, newestFormat(release), b)
 		l.upgrade(a)
-		awaitFormat(t, queue.AutomaticFormat, a, b)
+		awaitFormat(t, upgradedFormat(release), a, b)
 		switchOver(b, a)
 		l.finish(a)
 		consume(t, a, release)

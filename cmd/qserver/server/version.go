@@ -6,21 +6,21 @@ import (
 )
 
 // nextRelease is the version number of a build whose commit has no release tag. Raise it after each release.
-const nextRelease = "1.8.0"
+const nextRelease = "1.9.0"
 
 // version identifies this build. The memcached port reports only its X.Y.Z, because clients fail to parse anything
 // else.
 var version = buildVersion(debug.ReadBuildInfo())
 
 // buildVersion returns a semantic version: the release number, then as build metadata the commit and whether the work
-// tree was modified, as in 1.8.0+0123456789ab.dirty. A build without version control information has the number only.
+// tree was modified, as in 1.9.0+0123456789ab.dirty. A build without version control information has the number only.
 func buildVersion(info *debug.BuildInfo, ok bool) string {
 	semver := nextRelease
 	if !ok || info.Main.Path != "qserver" { // embedded: the tag and commit are another program's
 		return semver
 	}
 
-	releaseTag := regexp.MustCompile(`^v(\d+\.\d+\.\d+)(\+|$)`) // v1.8.0 or v1.8.0+dirty, but no pseudo-version
+	releaseTag := regexp.MustCompile(`^v(\d+\.\d+\.\d+)(\+|$)`) // v1.9.0 or v1.9.0+dirty, but no pseudo-version
 	if match := releaseTag.FindStringSubmatch(info.Main.Version); match != nil {
 		semver = match[1]
 	}

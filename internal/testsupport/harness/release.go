@@ -13,13 +13,15 @@ import (
 )
 
 // Releases lists the commits of all releases, oldest first.
-var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d", "7c9ebe70", "33796251", "64f2fe7a", "3196d80d"}
+var Releases = []string{
+	"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d", "7c9ebe70", "33796251", "64f2fe7a", "3196d80d", "ddae2e30",
+}
 
 // PreviousRelease returns the commit of the latest release.
 func PreviousRelease() string { return Releases[len(Releases)-1] }
 
-// firstOfEachFormat lists the releases that introduced data formats 1 to 4, and the files of the job log.
-var firstOfEachFormat = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "7c9ebe70"}
+// firstOfEachFormat lists the releases that introduced data formats 1 to 5, and the files of the job log.
+var firstOfEachFormat = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "7c9ebe70", "ddae2e30"}
 
 // ReleasesToRun returns the releases, from oldest on, whose binaries and packages the tests run: the first of each
 // format, and the previous release. A test of what is particular to some release names that release instead.
