@@ -26,6 +26,7 @@ func TestBystandersOfCeleryMatrix(t *testing.T) {
 		celeryAlarm("placeholder", addTenant+"DROP DATABASE app;"), // only the tenants' databases exist
 		celeryAlarm("last connection", "ALTER ROLE app CONNECTION LIMIT 1"),
 		celeryAlarm("read-only session", ""), // as a pooler can leak it from another client
+		celeryAlarm("renewed login", "CREATE USER renewed IN ROLE app; ALTER ROLE app NOLOGIN;"),
 		replica,
 	)
 }

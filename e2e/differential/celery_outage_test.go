@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 func TestOutagesOfCeleryMatrix(t *testing.T) {
@@ -21,6 +22,24 @@ func TestOutagesOfCeleryMatrix(t *testing.T) {
 		celeryOutage("Django backend", "django-db", "threads", postgresStore),
 		celeryOutage("Django database", "django", "prefork", postgresStore),
 	)
+}
+
+// TestCeleryWithoutDatabaseMatrix repeats two cases of the package's unit tests with a real Django and PostgreSQL.
+func TestCeleryWithoutDatabaseMatrix(t *testing.T) {
+	t.Parallel()
+	stopped := postgresFaults[0]
+
+	for _, use := range []string{"django-tenants", "django-early-acks"} {
+		t.Run(use, func(t *testing.T) {
+			testmode.Divide(t, true /* isRepetition */)
+			t.Parallel()
+
+			app := celeryOutage(use, use, "prefork", postgresStore)
+			o := newOutage(t, qserver, app.store)
+			o.play(app, stopped)
+			o.check(app, stopped)
+		})
+	}
 }
 
 // celeryControlLoses lists the faults in which Celery on its old broker fails or strands the tasks that it has prefetched.
@@ -39,8 +58,12 @@ func celeryOutage(name, use, pool string, store storeKind) outageApp {
 		queue:   "celery",
 		threads: 2,
 		produce: func(o *outage) {
-			if use == "django" {
+			switch use {
+			case "django", "django-early-acks":
 				o.sql("CREATE TABLE runs (number integer)")
+			case "django-tenants": // the configured database is only a placeholder
+				o.sql("CREATE TABLE runs (number integer)")
+				o.postgres.Do("postgres", "ALTER DATABASE app RENAME TO tenant")
 			}
 			o.produceForCelery(python(o, "outage.py"))
 		},

@@ -217,11 +217,15 @@ class GiveBacks(Base):
     def test_ready_after_the_recovery_although_others_succeed(self) -> None:
         self.play(2000, self.succeed)
         delays = []
-        self.watch(
-            20, (1, lambda: delays.append(self.pass_over("a"))), (2, self.succeed),
-            (10, lambda: self.probe.reset_mock(side_effect=True)), (11.2, lambda: delays.append(self.pass_over("a"))),
-        )
+        with self.assertLogs("qserver"):
+            hints = self.watch(
+                20, (1, lambda: delays.append(self.pass_over("a"))), (2, self.succeed),
+                (10, lambda: self.probe.reset_mock(side_effect=True)),
+                (11.3, lambda: delays.append(self.pass_over("a"))),
+            )
         self.assertEqual(delays, [20, 0])
+        self.assertEqual(hints[-1][1], None)
+        self.assertIn(hints[-1][0], (10, 11), "the hint must last while the task waits")
 
     def test_thousands_of_tasks_share_a_slow_check(self) -> None:
         def probe(error: type[Exception] | None) -> None:

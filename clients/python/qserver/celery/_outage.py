@@ -165,18 +165,14 @@ class Outage:
     def _still_refuses(self, store: Store) -> bool:
         """Waits for a probe only if there is no fresh verdict. From then on, _watch keeps a refusal fresh."""
         just_accepted = not store.status.refusing and time.monotonic() < store.status.asked_at + 1
-        refuses = not just_accepted and (store in self._watched() or self.refuses(store, max_age=1))
+        refuses = not just_accepted and (self._needed(store) or self.refuses(store, max_age=1))
         if refuses:
             self._needed_at[store] = time.monotonic()
         return refuses
 
-    def _watched(self) -> list[Store]:
-        """Returns the stores that are probed every second, because the worker or a task waits for them."""
-        down, since = self.down(), time.monotonic() - _MINUTE
-        return [
-            store for store in self._stores
-            if store in down or (store.status.refusing and self._needed_at.get(store, -math.inf) > since)
-        ]
+    def _needed(self, store: Store) -> bool:
+        """Reports whether tasks are being passed over because of a store. _watch then probes it every second."""
+        return store.status.refusing and time.monotonic() < self._needed_at.get(store, -math.inf) + _MINUTE
 
     def excuses(self, request: Any, error: BaseException) -> bool:
         """Pauses the worker if a store is down, and reports whether the calling thread's task should be given back."""
@@ -213,11 +209,14 @@ class Outage:
                 reason = store.ask()
 
             if reason:
-                if not store.status.refusing:
-                    store.status.refusing_since = time.monotonic()
-                store.status.reason = reason.encode(errors="replace")[:Status.reason.size]
-                store.status.refused_at = self._progress.down_at = time.monotonic()
+                self._note_refusal(store, reason)
             return bool(reason)
+
+    def _note_refusal(self, store: Store, reason: str) -> None:
+        if not store.status.refusing:
+            store.status.refusing_since = time.monotonic()
+        store.status.reason = reason.encode(errors="replace")[:Status.reason.size]
+        store.status.refused_at = self._progress.down_at = time.monotonic()
 
     def wait(self, store: Store, seconds: float) -> None:
         """Waits for some seconds, or only one if the store works by then. Raises StoreDown if the worker stops."""
@@ -264,16 +263,21 @@ class Outage:
                 hint, hinted_at = wanted, now
                 send_hint(hint)
 
-            watched = self._watched()
             if now >= probed_at + 1:
                 probed_at = now
-                for store in self._stores:
-                    # Without a probe now and then, the next outage would count as a part of this one.
-                    if store in watched or (store.status.refusing and now >= store.status.asked_at + _MINUTE):
-                        store.ask()
-            if watched:
+                self._probe_again(down)
+            if down:
                 self._progress.down_at = time.monotonic() + _POLL
             time.sleep(_POLL)
+
+    def _probe_again(self, down: list[Store]) -> None:
+        """A refuted refusal is checked once a minute, or else the next outage would count as a part of this one."""
+        for store in self._stores:
+            if self._needed(store):
+                if reason := store.ask():  # no success refutes it, because those tasks are still waiting
+                    self._note_refusal(store, reason)
+            elif store in down or (store.status.refusing and time.monotonic() >= store.status.asked_at + _MINUTE):
+                store.ask()
 
 
 def _note_start(sender: Any, **_: object) -> None:

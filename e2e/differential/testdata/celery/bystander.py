@@ -5,7 +5,7 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "outage_settings"
 
 import django  # noqa: E402
 import qserver.celery  # noqa: E402, F401
-from celery import Celery  # noqa: E402
+from celery import Celery, signals  # noqa: E402
 from django.db import connection  # noqa: E402
 
 ALARM = os.environ["TEST_ALARM"]
@@ -29,6 +29,12 @@ def use_database(name: str) -> None:
     connection.settings_dict["NAME"] = name
 
 
+@signals.task_prerun.connect
+def renew_login(**_: object) -> None:
+    if ALARM == "renewed login":
+        connection.settings_dict["USER"] = "renewed"
+
+
 @app.task(name="bad")
 def bad() -> None:
     log("bad")
@@ -40,7 +46,7 @@ def bad() -> None:
         case "placeholder":
             use_database("tenant")
             run("SELECT 1 / 0")
-        case "last connection":
+        case "last connection" | "renewed login":
             run("SELECT 1 / 0")
         case "read-only session":
             run("SET default_transaction_read_only = on")

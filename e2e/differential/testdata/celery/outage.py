@@ -22,6 +22,9 @@ if STORE.startswith("django"):
 results = {"redis": os.environ.get("TEST_REDIS"), "sqlalchemy": f"db+{POSTGRES}", "django-db": "django-db"}
 broker = f"sqla+{POSTGRES}" if os.environ["TEST_BACKEND"] == "database" else os.environ["TEST_URL"]
 app = Celery("outage", broker=broker, backend=results.get(STORE))
+ACKS_EARLY = STORE == "django-early-acks"
+if ACKS_EARLY:
+    app.conf.task_acks_late = False
 
 
 def log(event: str) -> None:
@@ -36,7 +39,10 @@ def numbered(number: int) -> None:
         while not Path(os.environ["TEST_DIR"], "down").exists():
             time.sleep(0.02)
 
-    if STORE == "django":
+    if STORE == "django-tenants":
+        connection.close()
+        connection.settings_dict["NAME"] = "tenant"
+    if STORE not in results:
         with connection.cursor() as cursor:
             cursor.execute("INSERT INTO runs VALUES (%s)", [number])
     log(f"ran {number}")
@@ -50,7 +56,7 @@ def filler() -> None:
 @signals.task_failure.connect
 @signals.task_internal_error.connect
 def note_failure(args: list[int], **_: object) -> None:
-    if args and not ON_QSERVER:
+    if args and (ACKS_EARLY or not ON_QSERVER):  # otherwise it leaves a dead letter
         log(f"failed {args[0]}")
 
 
