@@ -343,7 +343,7 @@ func TestSymfonyLimitsDuringAnOutage(t *testing.T) {
 	}
 }
 
-// The messages come due so often that the worker always has one to pass over.
+// The messages come due so often that the worker always has one to pass over. After a minute, they would run.
 func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
 	t.Parallel()
 	r := newRun(t, qserver)
@@ -351,7 +351,7 @@ func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
 	symfonyRun(r, `$client = new Qserver\Client(getenv('TEST_URL'));
 		$this->backlog('plain');
 		foreach (array_map(fn () => $client->reserve('plain'), range(1, 20)) as $i => $job) {
-			$client->requeueWithError($job, 0.01 + $i / 2, "waiting for database: refused\ngive-back 2 at " . time());
+			$client->requeueWithError($job, 0.01 + $i / 2, "waiting for database: refused\ngive-back 2 at " . (time() - 180));
 		}`)
 
 	r.finish(symfonyWorker(r, "plain --time-limit=1"))
