@@ -349,8 +349,8 @@ func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
 	r := newRun(t, qserver)
 	r.env = append(r.env, "TEST_POSTGRES="+t.TempDir())
 	symfonyRun(r, `$client = new Qserver\Client(getenv('TEST_URL'));
-		$this->backlog('plain');
-		foreach (array_map(fn () => $client->reserve('plain'), range(1, 20)) as $i => $job) {
+		array_map(fn () => $this->send(new Task('early'), 'plain'), range(1, 60));
+		foreach (array_map(fn () => $client->reserve('plain'), range(1, 60)) as $i => $job) {
 			$client->requeueWithError($job, 0.01 + $i / 2, "waiting for database: refused\ngive-back 2 at " . (time() - 180));
 		}`)
 
