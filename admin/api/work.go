@@ -310,10 +310,30 @@ func reserve(r *request) error {
 		return err
 	}
 
+	if len(batch.deliveries) > 0 && r.hungUpDuringStall() {
+		session.Excuse(batch.deliveries)
+	}
+
 	// No worker gets the response to a request that the follower has canceled, as it does for a revoked user.
 	abandoned = errors.Is(context.Cause(r.Context()), context.Canceled)
 	r.writeReservedBatch(batch)
 	return nil
+}
+
+// hungUpDuringStall reports whether the server has just stalled, and the client has hung up, probably after a timeout.
+func (r *request) hungUpDuringStall() bool {
+	store, ok := r.store.(interface{ StalledRecently() bool })
+	if !ok || !store.StalledRecently() {
+		return false
+	}
+
+	// Package http looks for a hang-up in the background, and only once the request's body has been read.
+	select {
+	case <-r.Context().Done():
+		return true
+	case <-time.After(50 * time.Millisecond):
+		return false
+	}
 }
 
 // awaitLargeResponseSlot takes one of the slots that limit the memory for large bodies, unless r has one. It waits even

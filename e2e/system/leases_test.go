@@ -4,6 +4,7 @@ package system
 
 import (
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -54,6 +55,37 @@ func TestHangUpOnFrozenServerUsesNoAttempt(t *testing.T) {
 		return strings.Contains(s.Talk(t, "stats\r\nquit\r\n"), "STAT cmd_get 2\r\n")
 	})
 	harness.Eventually(t, "the lease expires", func() bool { return s.State(t, "q").Reserved == 0 })
+	if state := s.State(t, "q"); state.Ready != 1 {
+		t.Errorf("got %+v, want one ready job", state)
+	}
+}
+
+func TestHangUpOnFrozenServerUsesNoAttemptOverHTTP(t *testing.T) {
+	t.Parallel()
+	s := harness.StartNode(t)
+	s.MustRun(t, "set", "q", "max_deliveries=1")
+	c := harness.MustDial(t, s.Addr)
+	for _, body := range []string{"a", "b"} {
+		c.Do("set q 0 0 1\r\n"+body+"\r\n", "STORED")
+	}
+	c.WantTaken("q/lease=600", "a")
+
+	const body = `{"lease": "1s"}`
+	worker := harness.MustDial(t, s.HTTP)
+	s.Suspend()
+	fmt.Fprintf(worker, "POST /api/v1/queues/q/take HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n%s", s.HTTP, len(body), body)
+	if err := worker.Conn.(*net.TCPConn).CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(500 * time.Millisecond) // the length of the stall
+	s.Resume()
+
+	// To the server, that looks like a hang-up. The response shows that the request has run.
+	if status, err := worker.R.ReadString('\n'); !strings.Contains(status, " 200 ") {
+		t.Fatalf("got %q (%v), want status 200", status, err)
+	}
+
+	harness.Eventually(t, "the lease expires", func() bool { return s.State(t, "q").Reserved == 1 })
 	if state := s.State(t, "q"); state.Ready != 1 {
 		t.Errorf("got %+v, want one ready job", state)
 	}
