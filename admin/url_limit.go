@@ -14,7 +14,7 @@ const maxAnonymousURL = 4 << 10
 // checkURLLength reports whether the request's URL is short enough for its sender. If not, it has already responded.
 //
 // The limit applies to every request for a public route, whose sender is never identified. On other routes, it spares
-// a local client that has full access without a login.
+// a local client that has full access without a login, and the programs that -insecure has admitted to the API.
 func (s *Server) checkURLLength(w http.ResponseWriter, r *http.Request, route endpoint, from sender) bool {
 	pathLength := len(r.URL.EscapedPath())
 	if len(r.Host)+pathLength+len(r.URL.RawQuery) <= maxAnonymousURL {
@@ -22,7 +22,7 @@ func (s *Server) checkURLLength(w http.ResponseWriter, r *http.Request, route en
 	}
 
 	loggedIn := from.Name != "" || from.secret
-	trusted := loggedIn || !s.mustLogin(r, routes.Mutates)
+	trusted := loggedIn || route.Handler == routes.API || !s.mustLogin(r, routes.Mutates)
 	if trusted && !route.Has(routes.Public) {
 		return true
 	}

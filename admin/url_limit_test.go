@@ -36,6 +36,10 @@ func TestLongURLWithoutLoginGetsShortReply(t *testing.T) {
 		defer s.Close()
 
 		for _, route := range routes.Table {
+			if s.Insecure && strings.HasPrefix(route.Path, "/api/") {
+				continue
+			}
+
 			path := wildcard.ReplaceAllString(route.Path, "1")
 			for _, address := range []string{
 				"localhost" + path + strings.Repeat("/", 16_000),
@@ -63,7 +67,8 @@ func TestLongURLWithoutLoginGetsShortReply(t *testing.T) {
 
 func TestWhoMaySendLongURL(t *testing.T) {
 	withUsers, open := &admin.Server{Accounts: users{"boss": "all=*"}}, &admin.Server{}
-	for _, s := range []*admin.Server{withUsers, open} {
+	insecure := &admin.Server{Public: true, Insecure: true, LoginToChange: true}
+	for _, s := range []*admin.Server{withUsers, open, insecure} {
 		s.Attach(openStore(t))
 		defer s.Close()
 	}
@@ -76,6 +81,7 @@ func TestWhoMaySendLongURL(t *testing.T) {
 	}{
 		{withUsers, "boss", "GET /api/v1/queues?filter=" + long, 200},
 		{open, "", "GET /api/v1/queues?filter=" + long, 200}, // a local client with full access
+		{insecure, "", "GET /api/v1/queues?filter=" + long, 200},
 		{open, "", "GET /queues?plain=1&filter=" + long, 414},
 		{open, "", "GET /queues?plain=1&filter=" + long[:4000], 200},
 		{withUsers, "", "GET /docs" + strings.Repeat("/", 16_000), 404},
