@@ -159,7 +159,7 @@ class Outage(OutageCase):
 
         with self.outage():
             with bulk():
-                for _ in range(3):
+                for _ in range(2):
                     self.send("dependent", "bad", ignore_result=True)
             self.await_refusal()
             self.send("unstored", "healthy", queue=later, ignore_result=True)

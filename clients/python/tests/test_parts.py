@@ -143,7 +143,8 @@ class Parts(Case):
                 for request in requests:
                     super().flush([request])
 
-        ran, requests = [], [mock.Mock(**{"message.channel.must_not_start.return_value": lost}) for lost in (True, False)]
+        ran = []
+        requests = [mock.Mock(app=None, **{"message.channel.must_not_start.return_value": x}) for x in (True, False)]
         watch_batches(task := Splitting())
         task.flush(requests)
         self.assertEqual([request.message.channel.requeue.call_count for request in requests], [1, 0])

@@ -526,6 +526,7 @@ class Results(Base):
 
     def test_wait_ends_if_other_results_are_stored_for_an_hour(self) -> None:
         began = self.clock.now
+        self.enterContext(mock.patch.object(_outage, "_POLL", 20))
         self.clock.on_sleep = lambda: self.store_result(lambda _: None)
         self.assertRaises(OSError, self.store_result, self.fail_for(7200))
         self.assertGreater(self.clock.now - began, 3600)
