@@ -42,7 +42,7 @@ var longOutageApps = []longOutageApp{
 			return laravelArtisan(o.run, "app:run",
 				phpTimedJobs("DB::insert", `dispatch(new Job('job', $code, tries: 1))->onGroup($group);`))
 		},
-		worker: func(o *outage) *exec.Cmd { return laravelArtisan(o.run, "queue:work") },
+		worker: func(o *outage) *exec.Cmd { return laravelArtisan(o.run, "queue:work", "--sleep=0") },
 	},
 	{
 		name: "Symfony", queue: "plain",
