@@ -322,9 +322,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		msg.Error = optional.Error
 		msg.Died = timeFromUnixMilli(optional.Died)
 		msg.Group = optional.Group
-		if state == Dead {
-			msg.LastWorker = string(optional.Worker)
-		}
+		msg.LastWorker = optional.LastWorker()
 
 		// These describe the message group, which the producer has chosen.
 		msg.GroupName = optional.GroupName

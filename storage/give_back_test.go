@@ -140,27 +140,48 @@ func TestRedrivenJobIsNoGiveBack(t *testing.T) {
 	})
 }
 
-func TestErrorOfDeadLetterAfterGiveBack(t *testing.T) {
-	for want, die := range map[string]func(*testing.T, *storage.Store){
-		outageNote: func(t *testing.T, s *storage.Store) { actOnRetries(t, s, storage.MarkDead) },
-		"connection ended": func(t *testing.T, s *storage.Store) {
-			pass(time.Minute)
-			c := s.NewSession()
-			reserve(t, c, storage.ReserveOptions{})
-			c.Close()
-		},
+func TestDeadLetterAfterGiveBack(t *testing.T) {
+	bury := func(t *testing.T, s *storage.Store) { actOnRetries(t, s, storage.MarkDead) }
+	crash := func(t *testing.T, s *storage.Store) {
+		pass(time.Minute)
+		c := s.NewSession()
+		reserve(t, c, storage.ReserveOptions{})
+		c.Close()
+	}
+	failAndCrash := func(t *testing.T, s *storage.Store) {
+		set(t, s, "q", "max_deliveries=2")
+		pass(time.Minute)
+		c := s.NewSession()
+		failNext(t, c, "HTTP 502", time.Second)
+		noError(t, c.Commit())
+		c.Close()
+		crash(t, s)
+	}
+
+	for _, tt := range []struct {
+		errorText string
+		die       func(*testing.T, *storage.Store)
+		want      string
+	}{
+		{outageNote, bury, outageNote},
+		{outageNote, crash, "connection ended"},
+		{"HTTP 500\n" + outageNote, crash, "HTTP 500"},
+		{outageNote, failAndCrash, "HTTP 502"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := open(t, t.TempDir(), storage.Options{})
 			set(t, s, "q", "max_deliveries=1")
 			putMany(t, s, "q", 1, 0)
-			requeueNext(t, s, outageNote)
-			die(t, s)
+			requeueNext(t, s, tt.errorText)
+			tt.die(t, s)
 			synctest.Wait()
 
 			page, err := s.Messages(q, storage.Dead, storage.MessageFilter{}, "", 10)
-			if err != nil || len(page.Messages) != 1 || string(page.Messages[0].Error) != want {
-				t.Errorf("the dead letters are %+v (%v), want one with the error %q", page.Messages, err, want)
+			if err != nil || len(page.Messages) != 1 {
+				t.Fatalf("the dead letters are %+v (%v), want one", page.Messages, err)
+			}
+			if dead := page.Messages[0]; string(dead.Error) != tt.want || dead.LastWorker != "" {
+				t.Errorf("got the error %q and the worker %q, want %q and none", dead.Error, dead.LastWorker, tt.want)
 			}
 		})
 	}

@@ -138,7 +138,6 @@ func (m *model) act(run storage.ActionRequest, x *modelMessage) {
 	m.dead[q] = slices.DeleteFunc(m.dead[q], func(o *modelMessage) bool { return o == x })
 	if run.Do == storage.Redrive {
 		x.deliveries, x.suspect, x.after, x.position, x.holds, x.redriven = 0, false, 0, 0, false, m.lastID
-		x.excused = false
 		if !run.KeepDue || run.State != storage.Delayed {
 			x.due = time.Time{}
 		}

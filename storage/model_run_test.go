@@ -495,7 +495,6 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			m.count(want)
-			want.forgetExcuse("buried")
 			m.die(op.Queue, want, "buried")
 		}
 		return r.same(c.Fail(q, pick, storage.Failure{How: storage.Bury}), want != nil)
@@ -520,7 +519,7 @@ func (r *modelRun) change(op modelOp) error {
 	case "requeue":
 		text := []string{"", "waiting"}[op.N%2]
 		if want != nil {
-			want.err, want.excused = cmp.Or(text, want.err), want.excused || text != ""
+			want.err = cmp.Or(text, want.err)
 			m.leave(op.Queue, want.receipt)
 			m.interrupt(op.Queue, want)
 			m.retry(op.Queue, want, now.Add(modelDelay(op.N)))

@@ -37,7 +37,6 @@ type modelMessage struct {
 	leaseEnd   time.Time
 	restored   bool   // its lease has survived a restart, and was not touched since
 	err        string // why its last delivery failed
-	excused    bool   // it was requeued with an error since its last redrive or move
 
 	owner                     *modelOwner
 	beside                    uint64 // its receipt, if it runs as a suspect beside other messages
@@ -164,19 +163,11 @@ func (m *model) interrupt(q string, x *modelMessage) {
 func (m *model) giveBack(q string, x *modelMessage, why string) (lives bool) {
 	m.count(x)
 	if m.limits[q] > 0 && x.deliveries >= m.limits[q] {
-		x.forgetExcuse(why)
 		m.die(q, x, why)
 		return false
 	}
 	reported, backsOff := why == "" || why == "buried", why != "released" && m.groups[q].backoff > 0
 	return !m.removeSuperseded(q, x, reported || backsOff || x.deliveries > 1)
-}
-
-// forgetExcuse prepares for a death without an error from the worker, which the error of a give-back does not explain.
-func (x *modelMessage) forgetExcuse(why string) {
-	if x.excused && why != "" {
-		x.err = ""
-	}
 }
 
 // retry delays x, whose delivery has just ended.
@@ -207,7 +198,6 @@ func (m *model) kick(q, to string, n int, now time.Time) int {
 		m.dead[q] = slices.Clone(m.dead[q][len(some):])
 		for _, x := range some {
 			x.deliveries, x.suspect, x.after, x.position, x.redriven = 0, false, 0, 0, m.lastID
-			x.excused = false
 			m.queues[to] = append(m.queues[to], x)
 		}
 		return len(some)

@@ -1,19 +1,25 @@
 package queue
 
-import (
-	"bytes"
-	"cmp"
-)
+import "bytes"
 
 // A give-back is a requeue with an error, as a worker sends during an outage of its database. It uses no attempt and is
 // no failure, but the job keeps the error, and is listed among the retries while it is delayed.
 //
-// The error alone cannot mark such a job, because a redriven one has an error and no attempt too. The mark is therefore
-// Fields.Worker, which every release stores, and which a redrive or a move clears. Each later requeue repeats it, so
-// that replicas and checkpoints need only the record. Replicas of 1.8 and older count a give-back as a failure.
+// The error alone cannot mark such a job, because a redriven one has an error and no attempt too. The mark is therefore a
+// value of Fields.Worker, which every release stores, and which a redrive or a move clears. Each later requeue repeats
+// it, so that replicas and checkpoints need only the record. Replicas of 1.8 and older count a give-back as a failure.
+const giveBackMark = "(given back)"
 
-// givenBack reports whether f, the fields of a live message or of a release or count record, have the mark. f may be nil.
-func (f *Fields) givenBack() bool { return f != nil && len(f.Worker) > 0 }
+// givenBack reports whether f, which may be nil, has the mark.
+func (f *Fields) givenBack() bool { return f != nil && string(f.Worker) == giveBackMark }
+
+// LastWorker returns the name of the worker that held a dead letter last, or "" if it had none.
+func (f *Fields) LastWorker() string {
+	if f.givenBack() {
+		return ""
+	}
+	return string(f.Worker)
+}
 
 // markIfGivenBack returns fields, which may be nil, for the record that ends reservation as reported. It adds the mark
 // to the requeue of a job that is or was given back.
@@ -22,9 +28,7 @@ func (ix *Index) markIfGivenBack(fields *Fields, reservation *Reservation, repor
 	if report.Cause != CauseRequeued || !isGivenBack || ix.Format() < Format3 {
 		return fields
 	}
-
-	name := cmp.Or(reservation.Client().Name, "unnamed")
-	return fields.With(&Fields{Worker: []byte(name[:min(len(name), MaxWorkerName)])})
+	return fields.With(&Fields{Worker: []byte(giveBackMark)})
 }
 
 // IsRetry reports whether r, a delayed message, has used an attempt or was given back.
@@ -46,6 +50,15 @@ func GiveBackNote(errorText []byte) (reason, count []byte) {
 
 	start := bytes.LastIndexByte(errorText[:end], '\n') + 1
 	return errorText[start:end], errorText[end:]
+}
+
+// withoutGiveBackNote returns the error that a job had before it was given back.
+func withoutGiveBackNote(errorText []byte) []byte {
+	reason, count := GiveBackNote(errorText)
+	if count == nil {
+		return errorText
+	}
+	return bytes.TrimSuffix(errorText[:len(errorText)-len(reason)-len(count)], []byte("\n"))
 }
 
 // RetryGroupOf is GroupOf for a retry. A job that was given back is listed under that reason, not an earlier error.
