@@ -26,6 +26,7 @@ final class GiveBackTest extends TestCase
                 'time' => GiveBack::last($job)?->time,
                 'next' => GiveBack::next($job, $case['retried'], 'database', '')?->count,
             ]));
+            self::assertSame($case['for_reads'] ?? false, GiveBack::last($job)?->forReads ?? false);
         }
     }
 

@@ -20,7 +20,7 @@ final class GiveBack
     /** The seconds after each give-back, and after each pass, until a worker looks at the job again. */
     public const DELAYS = [1 => 5, 10, 15, 20, 25];
 
-    private const NOTE = '/(?:\A|\n)waiting for (\w+): ([^\n]*)\ngive-back ([1-5]) at (\d+)\z/';
+    private const NOTE = '/(?:\A|\n)waiting for (\w+): ([^\n]*)\ngive-back ([1-5]) at (\d+)( for reads)?\z/';
     /** The bytes of an error that are kept free for the note. */
     private const MAX_NOTE = 512;
 
@@ -30,12 +30,14 @@ final class GiveBack
      * @param string $store the kind of store that was down
      * @param int $count the number of this give-back, from 1
      * @param int $time in Unix seconds
+     * @param bool $forReads no worker that gave the job back had reason to expect writes
      */
     public function __construct(
         public readonly string $store,
         public readonly int $count,
         public readonly int $time,
         private readonly string $error,
+        public readonly bool $forReads = false,
     ) {
         $this->delay = self::DELAYS[$count];
     }
@@ -44,7 +46,7 @@ final class GiveBack
     public static function last(Job $job): ?self
     {
         return preg_match(self::NOTE, $job->previousError ?? '', $match)
-            ? new self($match[1], (int) $match[3], (int) $match[4], $match[2])
+            ? new self($match[1], (int) $match[3], (int) $match[4], $match[2], isset($match[5]))
             : null;
     }
 
@@ -53,12 +55,20 @@ final class GiveBack
      * has only the last, because each attempt could otherwise cause six outages.
      *
      * @param bool $retried the framework counts a used attempt, even if the server does not
+     * @param bool $expectsWrites this worker has reason to expect that the store accepts writes
      */
-    public static function next(Job $job, bool $retried, string $store, string $error): ?self
-    {
+    public static function next(
+        Job $job,
+        bool $retried,
+        string $store,
+        string $error,
+        bool $expectsWrites = true,
+    ): ?self {
+        $last = self::last($job);
         $limit = count(self::WAITS);
-        $used = max(self::last($job)?->count ?? 0, $retried || $job->attempt > 1 ? $limit - 1 : 0);
-        return $used < $limit ? new self($store, $used + 1, time(), $error) : null;
+        $used = max($last?->count ?? 0, $retried || $job->attempt > 1 ? $limit - 1 : 0);
+        $forReads = $store === Store::DATABASE && !$expectsWrites && ($last?->forReads ?? true);
+        return $used < $limit ? new self($store, $used + 1, time(), $error, $forReads) : null;
     }
 
     /** Returns the error of the job's last real failure, if it has one. */
@@ -86,6 +96,7 @@ final class GiveBack
         $text = json_decode(json_encode($this->error, JSON_INVALID_UTF8_SUBSTITUTE));
         preg_match('/^[^\r\n]{0,100}/u', $text, $line);
         $note = "waiting for $this->store: $line[0]\ngive-back $this->count at $this->time";
+        $note .= $this->forReads ? ' for reads' : '';
 
         $earlier = self::earlierError($job);
         return $earlier === null ? $note : Reason::of($earlier, reserve: self::MAX_NOTE) . "\n$note";
