@@ -8,6 +8,7 @@ use Qserver\Client;
 use Qserver\Consumer;
 use Qserver\Internal\Outage\GiveBack;
 use Qserver\Job;
+use ReflectionProperty;
 
 /** The note on a job that was given back, and the command that stores it. */
 final class GiveBackTest extends TestCase
@@ -55,13 +56,14 @@ final class GiveBackTest extends TestCase
     }
 
     /**
-     * @testWith ["CLIENT_ERROR unknown queue option (see -key-options): requeue", 60, 1]
-     *           ["SERVER_ERROR out of memory storing object", 5, 0]
-     *           ["CLIENT_ERROR the user lacks the right", 5, 0]
-     *           ["NF", null, 0]
+     * @testWith ["CLIENT_ERROR unknown queue option (see -key-options): requeue", 60, "older than 1.9"]
+     *           ["SERVER_ERROR out of memory storing object", 60, "out of memory"]
+     *           ["CLIENT_ERROR the user lacks the right", 60, "lacks the right"]
+     *           ["NF", null, ""]
      */
-    public function testRefusedNote(string $reply, ?int $wantDelay, int $wantWarnings): void
+    public function testRefusedNote(string $reply, ?int $wantDelay, string $wantWarning): void
     {
+        (new ReflectionProperty(Consumer::class, 'warnedOfRefusedNote'))->setValue(null, false);
         $world = Simulation::$current = new Simulation();
         $node = $world->nodes['127.0.0.1:1'] = new FakeNode();
         $node->replies['ms'] = $reply;
@@ -84,6 +86,6 @@ final class GiveBackTest extends TestCase
         self::assertCount(2, preg_grep('/^ms jobs \d+ Lfail,requeue=5,position=back,/', $node->requests));
         $requeues = preg_grep("/^md jobs Lrequeue=$delay,position=back,/", $node->requests);
         self::assertCount($wantDelay === null ? 0 : 2, $requeues);
-        self::assertCount($wantWarnings, preg_grep('/too old/', $log));
+        self::assertCount($wantDelay === null ? 0 : 1, preg_grep("/$wantWarning.*every minute/", $log));
     }
 }

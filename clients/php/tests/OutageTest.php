@@ -30,6 +30,7 @@ final class OutageTest extends TestCase
     /** If set, the database's answer once the worker has closed its connection. */
     private ?string $answerWhenClosed = null;
     private int $checks = 0;
+    private float $checkedAt = 0;
     private float $checkSeconds = 0;
     /** @var list<string> */
     private array $log = [];
@@ -175,8 +176,9 @@ final class OutageTest extends TestCase
     }
 
     /**
-     * @testWith [0, 31]
-     *           [5, 7]
+     * @testWith [0, 151]
+     *           [2, 30]
+     *           [5, 12]
      */
     public function testPassingOverMakesFewChecks(int $checkSeconds, int $maxChecks): void
     {
@@ -184,14 +186,97 @@ final class OutageTest extends TestCase
         $this->isOpen = false;
         $this->checkSeconds = $checkSeconds;
         $job = self::givenBack(5);
-        for ($end = $this->world->now + 60; $this->world->now < $end; $this->world->now += 0.05) {
-            self::assertSame(25, $this->passOver($job));
+        $latest = 0;
+        for ($end = $this->world->now + 300; $this->world->now < $end; $this->world->now += 0.25) {
+            $delay = $this->passOver($job) ?? self::fail('the job has run');
+            $latest = max($latest, $this->world->now + $delay - $this->checkedAt);
         }
         self::assertLessThanOrEqual($maxChecks, $this->checks);
+        self::assertLessThan(30, $latest, 'the seconds from the start of a check until the job is ready');
 
         $this->answer = 'writable';
-        $this->world->now += 4;
+        $this->world->now += $delay;
         self::assertNull($this->passOver($job), 'a stale verdict');
+    }
+
+    public function testShortCheckOfASlowStorePassesNoJobOver(): void
+    {
+        Simulation::$current = null;
+        $store = Store::redis(time(...), static fn (): int => sleep(600));
+        $store->check(0.01, null);
+        self::assertSame([Store::NO_ANSWER, 0.0], [$store->health, $store->standsUntil]);
+    }
+
+    public function testWorkerThatOnlyPassesJobsOver(): void
+    {
+        $this->answer = self::DOWN;
+        $job = self::givenBack(5);
+        $this->world->now += 1;
+        $this->guard->noteSuccess();
+        $this->passOver($job);
+
+        $this->answer = 'read-only';
+        foreach (range(1, 3) as $pass) {
+            $this->world->now += 25;
+            $this->passOver($job);
+        }
+        self::assertStringContainsString('Pwaiting=database', end($this->node->requests));
+        $line = 'the database does not accept writes (%s), so the jobs that need it wait until it does';
+        $reminders = array_values(preg_grep('/does not/', $this->log));
+        self::assertSame([sprintf($line, self::DOWN), sprintf($line, 'read-only')], $reminders);
+    }
+
+    /**
+     * @testWith ["read-only"]
+     *           ["no route"]
+     */
+    public function testNoteExcusesNoOtherJob(string $answer): void
+    {
+        $this->answer = $answer;
+        $this->isOpen = false;
+        self::assertSame(5, $this->passOver(self::givenBack(1)));
+
+        self::assertNull($this->passOver(self::job(2)));
+        self::assertNull($this->failJob(2, new RuntimeException('a bug')));
+    }
+
+    /**
+     * @testWith ["read-only", "SQLSTATE[08006]", false, null]
+     *           ["writable", "SQLSTATE[08006]", false, 5]
+     *           ["read-only", "SQLSTATE[25006]", false, 5]
+     *           ["read-only", "SQLSTATE[08006]", true, 10]
+     */
+    public function testReplicaInANewProcess(string $before, string $error, bool $hasNote, ?int $want): void
+    {
+        $this->answer = $before;
+        $this->beginOutage();
+        $job = $hasNote ? self::givenBack(1) : self::job(1);
+        $note = $this->guard->excuse($job, new PDOException($error))->errorOf($job);
+
+        $this->startProcess();
+        $this->answer = 'read-only';
+        self::assertSame($want, $this->passOver(new Job('', 'jobs', 1, '1', previousError: $note)));
+    }
+
+    public function testNoteForReadsInAProcessThatHasWritten(): void
+    {
+        $job = new Job('', 'jobs', 1, '1', previousError: "waiting for database: \ngive-back 1 at 1000 for reads");
+        $this->guard->recover();
+
+        $this->answer = 'read-only';
+        $this->world->now += 5;
+        self::assertSame(5, $this->passOver($job));
+    }
+
+    /**
+     * @testWith ["writable", "redis"]
+     *           ["no route", "database"]
+     */
+    public function testNoteNamesAStoreThatIsDown(string $database, string $want): void
+    {
+        $this->answer = $database;
+        $this->startProcess(Store::redis(time(...), static fn (): never => throw new RuntimeException('refused')));
+        self::assertSame($want, $this->guard->excuse(self::job(1), new PDOException('an error'))->store);
     }
 
     public function testNewProcessExpectsWrites(): void
@@ -321,6 +406,23 @@ final class OutageTest extends TestCase
         self::assertNull($this->failJob(1));
     }
 
+    public function testWorkerHoldsTheLastConnectionBeforeANotedJob(): void
+    {
+        $this->answer = 'too many connections';
+        $this->answerWhenClosed = 'writable';
+        $this->guard->recover();
+        self::assertNull($this->passOver(self::givenBack(5)));
+    }
+
+    public function testWorkerHoldsTheLastConnectionToRedis(): void
+    {
+        $isOpen = fn (): bool => $this->isOpen;
+        $this->startProcess(Store::redis($isOpen, static fn (): never => throw new RuntimeException(
+            $isOpen() ? 'ERR max number of clients reached' : 'NOPERM',
+        )));
+        self::assertNull($this->failJob(1));
+    }
+
     public function testChangedPasswordKeepsTheConnection(): void
     {
         $this->answer = 'password authentication failed';
@@ -407,20 +509,21 @@ final class OutageTest extends TestCase
     }
 
     /** Replaces the worker with one that has no memory. */
-    private function startProcess(): void
+    private function startProcess(Store ...$stores): void
     {
         $query = function (): string {
             $this->checks++;
+            $this->checkedAt = $this->world->now;
             $this->world->now += $this->checkSeconds;
             return str_contains($this->answer, ' ') ? throw new PDOException($this->answer) : $this->answer;
         };
-        $store = Store::database('pgsql', fn (): bool => $this->isOpen, static fn (): Closure => $query);
+        $stores[] = Store::database('pgsql', fn (): bool => $this->isOpen, static fn (): Closure => $query);
         $disconnect = function (): void {
             $this->isOpen = false;
             $this->answer = $this->answerWhenClosed ?? $this->answer;
         };
         $log = fn (string $line): string => $this->log[] = $line;
-        $this->guard = new Guard(static fn (): array => [$store], $disconnect, static fn (): bool => false, $log);
+        $this->guard = new Guard(static fn (): array => $stores, $disconnect, static fn (): bool => false, $log);
     }
 
     private function beginOutage(): void

@@ -20,6 +20,8 @@ use Throwable;
 final class Guard
 {
     private const MINUTE = 60;
+    /** A job that is passed over is ready again within this many seconds of the check that said "down". */
+    private const READY_WITHIN = 29;
 
     /** The store that is down. It stays so after the pause, until a check passes. */
     public ?Store $down = null;
@@ -28,6 +30,8 @@ final class Guard
 
     /** A job needs the store that is down to accept writes. */
     private bool $needsWrites = false;
+    /** The store for which jobs were last passed over, until it accepts writes. It excuses no failure. */
+    private ?Store $awaited = null;
     private int $pauseSeconds = 1;
     private float $pausedUntil = 0;
     private float $nextCheck = 0;
@@ -73,9 +77,24 @@ final class Guard
         }
 
         // If two stores are down, the job must wait for the one on which it has failed.
+        $stores = ($this->stores)();
         $blamed = Store::kindsIn($error);
-        $kind = in_array($kind, $blamed, true) ? $kind : array_pop($blamed) ?? $kind;
-        return GiveBack::next($job, $retried, $kind, Reason::of($error ?? 'the job has failed without an exception'));
+        if ($this->down !== null && !in_array($kind, $blamed, true)) {
+            foreach ($stores as $store) {
+                $needsWrites = in_array($store->kind, Store::kindsIn($error, Store::REFUSED_WRITE), true);
+                $isBlamed = $store->kind !== $kind && in_array($store->kind, $blamed, true);
+                if ($isBlamed && $this->probe($store, Store::CHECK_SECONDS)->isDown($needsWrites)) {
+                    $kind = $store->kind;
+                }
+            }
+        }
+
+        $wasWritable = static fn (Store $store): bool => $store->kind === $kind && $store->wasWritable;
+        $expectsWrites = array_filter($stores, $wasWritable) !== []
+            || ($this->down?->kind === $kind && $this->needsWrites)
+            || in_array($kind, Store::kindsIn($error, Store::REFUSED_WRITE), true);
+        $reason = Reason::of($error ?? 'the job has failed without an exception');
+        return GiveBack::next($job, $retried, $kind, $reason, $expectsWrites);
     }
 
     /** Requeues a job that is still waiting for its store, and reports whether it did. Otherwise the job may start. */
@@ -84,9 +103,12 @@ final class Guard
         $last = GiveBack::last($job);
         if ($last?->holdsBack($this->succeededAt)) {
             $consumer->cancelTimeout($job);
-            if ($this->findOutageOf($last)) {
-                $consumer->requeue($job, $last->delay);
-                if ($this->succeededAt <= $last->time) {
+            $store = $this->findOutageOf($last);
+            if ($store !== null) {
+                $secondsLeft = (int) ($store->checkedAt + self::READY_WITHIN - Clock::now());
+                $consumer->requeue($job, min($last->delay, $secondsLeft));
+                $this->remind($store, 'the jobs that need it wait');
+                if ($this->succeededAt <= max($last->time, time() - self::MINUTE)) {
                     $this->hint($consumer, $last->store, [$job->queue]);
                 }
                 return true;
@@ -141,7 +163,7 @@ final class Guard
         $this->nextCheck = Clock::now() + 1; // first, so that even the shortest pause includes a check
         $this->pausedUntil = Clock::now() + $this->pauseSeconds;
         $this->pauseSeconds = min(2 * $this->pauseSeconds, self::MINUTE);
-        $this->remind($this->down);
+        $this->remind($this->down, 'the worker pauses between jobs');
     }
 
     /** Tells the server of the pause. If it $maySleep, it returns when recover() is due, or a signal arrives. */
@@ -164,8 +186,9 @@ final class Guard
 
         // One check of each new store tells whether it exists, and whether it is read-only by design.
         foreach (($this->stores)() as $store) {
-            if ($store->health === null && ($store->isOpen)() !== false) {
-                $store->check(Store::CHECK_SECONDS, $this->stopping);
+            $isNew = $store->health === null && ($store->isOpen)() !== false;
+            if ($isNew && !$store->check(Store::CHECK_SECONDS, $this->stopping)) {
+                $store->standsUntil = 0; // only probe() can tell an outage from a connection limit
             }
         }
     }
@@ -183,7 +206,7 @@ final class Guard
         }
 
         foreach (($this->stores)() as $store) {
-            $isInUse = $store->wasReachable || ($store->isOpen)() || in_array($store->kind, Store::kindsIn($error));
+            $isInUse = $store->isInUse() || in_array($store->kind, Store::kindsIn($error));
             $this->needsWrites = in_array($store->kind, Store::kindsIn($error, Store::REFUSED_WRITE));
             if ($isInUse && $this->probe($store, Store::CHECK_SECONDS)->isDown($this->needsWrites)) {
                 $this->ordinary = [];
@@ -197,49 +220,64 @@ final class Guard
         return null;
     }
 
-    /** Reports whether the store that a job waits for is down. Unlike findOutage(), it begins no pause. */
-    private function findOutageOf(GiveBack $giveBack): bool
+    /** Returns the store that a job waits for, if it is down. Unlike findOutage(), it begins no pause. */
+    private function findOutageOf(GiveBack $giveBack): ?Store
     {
-        if ($this->down?->kind === $giveBack->store && !$this->down->isFresh()) {
+        if ($this->down?->kind === $giveBack->store && Clock::now() >= $this->down->standsUntil) {
             $this->recheck(Store::CHECK_SECONDS, $this->stopping);
         }
 
-        // Only a process that has seen this outage end can tell that a store is unused, or read-only by design.
-        $hasSeenEnd = ($this->recoveredAt[$giveBack->store] ?? 0) >= $giveBack->time;
+        // Only a process that has seen this outage end can tell that a Redis is unused, or read-only by design.
+        $hasSeenEnd = $giveBack->store === Store::REDIS && ($this->recoveredAt[Store::REDIS] ?? 0) >= $giveBack->time;
         foreach (($this->stores)($giveBack->store) as $store) {
             if ($store->kind !== $giveBack->store || ($hasSeenEnd && !$store->wasReachable)) {
                 continue;
             }
 
-            if (!$store->isFresh()) {
+            if (Clock::now() >= $store->standsUntil) {
                 $this->probe($store, Store::CHECK_SECONDS, $this->stopping);
             }
-            if ($store === $this->down || $store->isDown(needsWrites: !$hasSeenEnd)) {
-                if ($this->down === null) {
-                    $this->down = $store;
-                    $this->needsWrites = !$hasSeenEnd;
-                    $this->ordinary = [];
-                    $this->nextCheck = Clock::now() + self::MINUTE;
-                }
-                $this->remind($store);
-                return true;
+
+            // Other jobs are affected only if their own check would say the same, whatever this note expects.
+            if ($this->down === null && $store->isDown(needsWrites: false) && $store->isInUse()) {
+                $this->down = $store;
+                $this->needsWrites = false;
+                $this->ordinary = [];
+                $this->nextCheck = Clock::now() + self::MINUTE;
+            }
+
+            if ($store === $this->down || $store->isDown(needsWrites: !$giveBack->forReads && !$hasSeenEnd)) {
+                return $this->awaited = $store;
+            }
+            if ($store === $this->awaited && !$store->isDown(needsWrites: true)) {
+                $this->noteRecovery($store);
+                return $this->findOutageOf($giveBack); // now as a process that has seen the end
             }
         }
-        return false;
+        return null;
     }
 
     /** Checks the store that is down, and ends the outage if it works. */
     private function recheck(float $seconds, ?Closure $cancelled = null): void
     {
         if (!$this->probe($this->down, $seconds, $cancelled)->isDown($this->needsWrites)) {
-            ($this->log)("{$this->down->name} accepts writes again");
-            $this->withdrawHints();
-            $this->broken[] = $this->down->kind;
-            $this->recoveredAt[$this->down->kind] = time();
+            $this->noteRecovery($this->down);
             $this->down = null;
-            $this->pausedUntil = $this->nextReminder = 0;
+            $this->pausedUntil = 0;
         }
         $this->nextCheck = Clock::now() + ($this->isPaused() ? 1 : self::MINUTE);
+    }
+
+    private function noteRecovery(Store $store): void
+    {
+        ($this->log)("$store->name accepts writes again");
+        $this->withdrawHints();
+        $this->broken[] = $store->kind;
+        $this->recoveredAt[$store->kind] = time();
+        $this->nextReminder = 0;
+        if ($store === $this->awaited) {
+            $this->awaited = null;
+        }
     }
 
     /** Updates the store's health, and returns the store. */
@@ -248,10 +286,12 @@ final class Guard
         $isReachable = $store->check($seconds, $cancelled);
 
         // The workers may hold all connections that are allowed. After a refused login, jobs still need theirs.
-        $mayBeFull = !$isReachable && !preg_match(Store::REFUSED_LOGIN, $store->health);
-        if ($mayBeFull && $store->kind === Store::DATABASE && ($store->isOpen)()) {
-            ($this->disconnect)(Store::DATABASE, true);
-            usleep(100_000); // the database takes a moment to notice
+        $mayBeFull = $store->kind === Store::DATABASE
+            ? !$isReachable && !preg_match(Store::REFUSED_LOGIN, $store->health)
+            : str_contains($store->health, 'max number of clients');
+        if ($mayBeFull && ($store->isOpen)()) {
+            ($this->disconnect)($store->kind, true);
+            usleep(100_000); // the store takes a moment to notice
             $store->check($seconds, $cancelled);
         }
         return $store;
@@ -264,12 +304,11 @@ final class Guard
         }
     }
 
-    private function remind(Store $store): void
+    private function remind(Store $store, string $consequence): void
     {
         if (Clock::now() >= $this->nextReminder) {
             $this->nextReminder = Clock::now() + self::MINUTE;
-            ($this->log)("$store->name does not accept writes ($store->health), "
-                . 'so the worker pauses between jobs until it does');
+            ($this->log)("$store->name does not accept writes ($store->health), so $consequence until it does");
         }
     }
 

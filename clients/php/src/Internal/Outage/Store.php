@@ -49,6 +49,9 @@ final class Store
     public ?string $health = null;
     public bool $wasReachable = false;
     public bool $wasWritable = false;
+    /** When the latest conclusive check began, and until when jobs are passed over or started on its result. */
+    public float $checkedAt = 0;
+    public float $standsUntil = 0;
 
     private float $freshUntil = 0;
 
@@ -121,7 +124,12 @@ final class Store
         return $this->health === 'read-only' ? $needsWrites || $this->wasWritable : !$this->isReachable();
     }
 
-    /** Reports whether the latest check is recent enough to stand in for another. */
+    public function isInUse(): bool
+    {
+        return $this->wasReachable || ($this->isOpen)();
+    }
+
+    /** Reports whether the latest check is recent enough to judge a failure. */
     public function isFresh(): bool
     {
         return Clock::now() < $this->freshUntil;
@@ -167,8 +175,15 @@ final class Store
             }
         }
 
-        // A slow check stands for longer, to leave time for jobs. With a give-back's delay, that is under 30 seconds.
-        $this->freshUntil = Clock::now() + max(2, min(Clock::now() - $start, 4));
+        // A slow check stands for longer, so that the checks before jobs take only a fifth of the worker's time.
+        $end = Clock::now();
+        $took = min($end - $start, self::CHECK_SECONDS);
+        $this->freshUntil = $end + max(2, min($took, 4));
+        if ($this->health !== self::NO_ANSWER || $seconds >= self::CHECK_SECONDS) { // or the store may just be slow
+            $this->checkedAt = $end - $took;
+            $this->standsUntil = $end + max(2, 4 * $took);
+        }
+
         $this->wasReachable = $this->wasReachable || $this->isReachable();
         $this->wasWritable = $this->wasWritable || $this->health === 'writable';
         return $this->isReachable();
