@@ -295,6 +295,27 @@ func TestSymfonyEventWithTwoHandlers(t *testing.T) {
 	phpWantEvents(o, "event mailed", "event", "event retried after attempt 1", "event", "event retried after attempt 1", "event")
 }
 
+// In each case a copy is impossible, or would add a run. The event itself must then be given back.
+func TestSymfonyEventWithoutACopy(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, qserver, redisStore)
+	o.env = append(o.env, "LOCK_DSN="+o.redis.url())
+	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "1")
+	symfonyRun(o.run, `$client = new Qserver\Client(getenv('TEST_URL'));
+		$this->send(new Event('last', '`+symfonyLock+`'), 'plain');
+		$client->requeueWithError($client->reserve('plain'), 0.01, "waiting for redis: refused\ngive-back 4 at 1");
+		$this->send(new Event('full', '`+symfonyLock+`'), 'high');
+		$this->send(new Event('unencodable', 'Event::$isEncodable = false;`+symfonyLock+`'), 'async');`)
+	o.server.MustRun(t, "set", "high", "max_items=1")
+
+	for queue, want := range map[string]string{"plain": "give-back 5 at", "high": "give-back 1 at", "async": "give-back 1 at"} {
+		o.finish(symfonyWorker(o.run, queue+" --limit=1"))
+		if waiting := o.server.MustRun(t, "peek", queue, "-state", "all", "-json"); !strings.Contains(waiting, want) {
+			t.Errorf("%s: got the waiting message %s, want the note %q", queue, waiting, want)
+		}
+	}
+}
+
 // Each job has a queue of its own. It is given back, and its worker then exits.
 func TestLaravelLimitsDuringAnOutage(t *testing.T) {
 	t.Parallel()

@@ -114,15 +114,16 @@ final class ApplicationStores
         $current = self::params($this->database() ?? $copy);
         $isSameDatabase = array_intersect_key($current, self::ADDRESS) == array_intersect_key($params, self::ADDRESS);
         $renewed = $isSameDatabase ? array_replace($params, array_intersect_key($current, self::LOGIN)) : $params;
-        try {
-            $connection = $copy->getDriver()->connect($renewed);
-        } catch (Throwable $error) {
+
+        $errors = [];
+        foreach ($renewed === $params ? [$params] : [$renewed, $params] as $choice) {
             try {
-                $connection = $renewed === $params ? throw $error : $copy->getDriver()->connect($params);
-            } catch (Throwable) {
-                throw $error;
+                $connection = $copy->getDriver()->connect($choice);
+                return static fn (string $sql): mixed => $connection->query($sql)->fetchOne();
+            } catch (Throwable $error) {
+                $errors[] = $error;
             }
         }
-        return static fn (string $sql): mixed => $connection->query($sql)->fetchOne();
+        throw $errors[0];
     }
 }

@@ -97,8 +97,9 @@ final class OutageListener implements EventSubscriberInterface
             return false;
         }
 
-        // The original would repeat the handlers that have succeeded. Each copy skips more, so their number is bounded.
-        $remainder = $delivery->remainder;
+        // The original would repeat the handlers that have succeeded. A copy has no note, and starts over with the last
+        // give-back, so it would add a run if this were already the last.
+        $remainder = $giveBack->count < count(GiveBack::WAITS) ? $delivery->remainder : null;
         if ($remainder !== null && $delivery->transport->countSkippedHandlers($remainder) > $delivery->handledBefore) {
             $delivery->replaced = true;
             $delivery->transport->send($remainder->with($delivery, new DelayStamp(1000 * $giveBack->delay)));
