@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/hangup"
 	"qserver/internal/relay"
 	"qserver/storage"
 )
@@ -310,12 +311,13 @@ func reserve(r *request) error {
 		return err
 	}
 
+	// No worker gets the response to a request that the follower has canceled, as it does for a revoked user.
+	abandoned = errors.Is(context.Cause(r.Context()), context.Canceled)
 	if len(batch.deliveries) > 0 && r.hungUpDuringStall() {
+		abandoned = true
 		session.Excuse(batch.deliveries)
 	}
 
-	// No worker gets the response to a request that the follower has canceled, as it does for a revoked user.
-	abandoned = errors.Is(context.Cause(r.Context()), context.Canceled)
 	r.writeReservedBatch(batch)
 	return nil
 }
@@ -323,17 +325,7 @@ func reserve(r *request) error {
 // hungUpDuringStall reports whether the server has just stalled, and the client has hung up, probably after a timeout.
 func (r *request) hungUpDuringStall() bool {
 	store, ok := r.store.(interface{ StalledRecently() bool })
-	if !ok || !store.StalledRecently() {
-		return false
-	}
-
-	// Package http looks for a hang-up in the background, and only once the request's body has been read.
-	select {
-	case <-r.Context().Done():
-		return true
-	case <-time.After(50 * time.Millisecond):
-		return false
-	}
+	return ok && store.StalledRecently() && hangup.OfRequest(r.Context())
 }
 
 // awaitLargeResponseSlot takes one of the slots that limit the memory for large bodies, unless r has one. It waits even

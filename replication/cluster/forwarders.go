@@ -1,12 +1,12 @@
 package cluster
 
 import (
-	"context"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
+
+	"qserver/internal/hangup"
 )
 
 // A follower that is frozen or partitioned does not close the connections that it forwards, so their unleased jobs
@@ -33,13 +33,6 @@ func (n *Node) noteForwarder(via string) {
 	}
 }
 
-type connKey struct{}
-
-// withConn stores an HTTP connection in its context, for trackRequests.
-func withConn(ctx context.Context, conn net.Conn) context.Context {
-	return context.WithValue(ctx, connKey{}, conn)
-}
-
 // trackRequests wraps next, and registers each request that a follower forwards while it is served. That lets the
 // leader abort the request if the follower falls silent.
 func (n *Node) trackRequests(next http.Handler) http.Handler {
@@ -49,7 +42,7 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 		fromMember := wellFormed && len(n.membersAt(address)) > 0
 
 		if fromMember {
-			conn := r.Context().Value(connKey{}).(net.Conn)
+			conn := hangup.Conn(r.Context())
 			n.mu.Lock()
 			n.forwardedRequests[conn] = via
 			n.resetForwarderSilenceLocked(via)
