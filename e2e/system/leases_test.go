@@ -5,6 +5,7 @@ package system
 import (
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -70,10 +71,9 @@ func TestHangUpOnFrozenServerUsesNoAttemptOverHTTP(t *testing.T) {
 	}
 	c.WantTaken("q/lease=600", "a")
 
-	const body = `{"lease": "1s"}`
 	worker := harness.MustDial(t, s.HTTP)
 	s.Suspend()
-	fmt.Fprintf(worker, "POST /api/v1/queues/q/take HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n%s", s.HTTP, len(body), body)
+	sendTake(worker, "q", `{"lease": "1s"}`)
 	if err := worker.Conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
@@ -89,4 +89,68 @@ func TestHangUpOnFrozenServerUsesNoAttemptOverHTTP(t *testing.T) {
 	if state := s.State(t, "q"); state.Ready != 1 {
 		t.Errorf("got %+v, want one ready job", state)
 	}
+}
+
+// The leader runs without a stall, and delivers jobs that the follower can no longer pass on.
+func TestHangUpOnFrozenFollowerUsesNoAttempt(t *testing.T) {
+	t.Parallel()
+	shared := harness.NewCluster(t, 3)
+	var nodes []*harness.Process
+	for _, address := range shared.Peers {
+		nodes = append(nodes, harness.StartNode(t, shared.Flags(address, "-cluster-timeout", "1s")...))
+	}
+	leader := harness.AwaitLeader(t, nodes...)
+	follower := nodes[(slices.Index(nodes, leader)+1)%len(nodes)]
+
+	queues := []string{"new", "forwarded", "waiting", "http"}
+	for _, queue := range queues {
+		leader.MustRun(t, "set", queue, "max_deliveries=1")
+	}
+
+	forwarded := harness.MustDial(t, follower.Addr)
+	forwarded.Do("get forwarded\r\n", "END")
+	waiting := harness.MustDial(t, follower.Addr)
+	fmt.Fprint(waiting, "get waiting/t=60000\r\n")
+	overHTTP := harness.MustDial(t, follower.HTTP)
+	sendTake(overHTTP, "http", `{"lease": "2s", "wait": "30s"}`)
+	harness.Eventually(t, "two workers wait", func() bool {
+		return leader.State(t, "waiting").Waiters == 1 && leader.State(t, "http").Waiters == 1
+	})
+
+	follower.Suspend()
+	producer := harness.MustDial(t, leader.Addr)
+	for _, queue := range queues {
+		producer.Do("set "+queue+" 0 0 1\r\nx\r\n", "STORED")
+	}
+
+	// These two close only their sending sides, which looks like a hang-up. Their replies show that the gets have run.
+	halfClosed := map[string]*harness.Conn{"new": harness.MustDial(t, follower.Addr), "forwarded": forwarded}
+	for queue, worker := range halfClosed {
+		fmt.Fprintf(worker, "get %s/lease=2\r\n", queue)
+		if err := worker.Conn.(*net.TCPConn).CloseWrite(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	waiting.Close()
+	overHTTP.Close()
+	time.Sleep(1100 * time.Millisecond) // the length of the stall
+	follower.Resume()
+
+	for queue, worker := range halfClosed {
+		if line, err := worker.R.ReadString('\n'); !strings.HasPrefix(line, "VALUE ") {
+			t.Fatalf("%s: got %q (%v), want a job", queue, line, err)
+		}
+	}
+	for _, queue := range queues {
+		harness.Eventually(t, "the delivery ends", func() bool { return leader.State(t, queue).Reserved == 0 })
+		if state := leader.State(t, queue); state.Ready != 1 {
+			t.Errorf("got %+v, want one ready job", state)
+		}
+	}
+}
+
+// sendTake sends an HTTP request for a job, and does not read the response.
+func sendTake(c *harness.Conn, queue, body string) {
+	const format = "POST /api/v1/queues/%s/take HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s"
+	fmt.Fprintf(c, format, queue, len(body), body)
 }

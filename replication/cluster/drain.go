@@ -32,17 +32,20 @@ var ErrUnsupported = errors.New("the node's release does not support this reques
 func (n *Node) processID() string { return fmt.Sprintf("%s/%d", n.Address, n.startedAt.UnixNano()) }
 
 // serveProcessID responds with the name under which this node forwards clients, or "" while it is closing their
-// connections.
+// connections. It also responds with "" just after a pause, during which clients may have given up on their gets. The
+// leader then counts no attempt for their jobs, as if this node had died.
 func (n *Node) serveProcessID(w http.ResponseWriter, _ *http.Request) {
+	pausedRecently := n.pauses.check()
+
 	via := ""
-	if n.attachedStore() != nil {
+	if n.attachedStore() != nil && !pausedRecently {
 		via = n.processID()
 	}
 	httpjson.Write(w, http.StatusOK, via)
 }
 
-// FollowerAlive reports whether a follower is reachable and has neither stopped nor restarted. via is its process ID
-// from Client.Via, in the form "ADDRESS/START-TIME".
+// FollowerAlive reports whether a follower is reachable, and has not stopped, restarted or just been paused. via is its
+// process ID from Client.Via, in the form "ADDRESS/START-TIME".
 func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
