@@ -101,3 +101,19 @@ func TestFailedLoginDropsLongTarget(t *testing.T) {
 		t.Errorf("got a redirect to %.40s… of %d bytes, want %s", got, len(got), want)
 	}
 }
+
+func TestPlainPageKeepsOnlyKnownLanguage(t *testing.T) {
+	s := &admin.Server{}
+	s.Attach(openStore(t))
+	defer s.Close()
+
+	page := func(lang string) string { return as(t, s, "", "GET /queues?plain=1&lang="+lang, "").Body.String() }
+	long := strings.Repeat("'", 4000)
+	for _, tt := range []struct{ lang, kept string }{{long, ""}, {"ja" + long, "ja"}, {"en-GB", "en"}} {
+		got, want := page(tt.lang), page(tt.kept)
+		if got != want || strings.Contains(got, "?lang="+tt.kept) != (tt.kept != "") {
+			t.Errorf("lang=%.8s: got %d bytes, want the %d of a page whose links keep %q",
+				tt.lang, len(got), len(want), tt.kept)
+		}
+	}
+}

@@ -421,10 +421,20 @@ func nextPageLink(current *url.URL, response map[string]any) string {
 // current page's parameters.
 func plainLink(params url.Values, address string, query url.Values) string {
 	query.Set("plain", "1")
-	if params.Has("lang") {
-		query.Set("lang", params.Get("lang"))
+	if language := knownLanguage(params); language != "" {
+		query.Set("lang", language)
 	}
 	return address + "?" + query.Encode()
+}
+
+// knownLanguage returns the language that params ask for, or "" if the dashboard does not have it.
+func knownLanguage(params url.Values) string {
+	for _, language := range []string{"en", "ja"} {
+		if strings.HasPrefix(params.Get("lang"), language) {
+			return language
+		}
+	}
+	return ""
 }
 
 // navigationLinks returns the links to the main pages.
@@ -442,10 +452,14 @@ func navigationLinks(currentPath string, params url.Values, translate func(strin
 // hiddenFormFields returns the parameters that the filter form preserves.
 func hiddenFormFields(params url.Values) map[string]string {
 	kept := map[string]string{"plain": "1"}
-	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order", "lang"} {
+	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order"} {
 		if params.Has(name) {
 			kept[name] = params.Get(name)
 		}
+	}
+
+	if language := knownLanguage(params); language != "" {
+		kept["lang"] = language
 	}
 	return kept
 }
