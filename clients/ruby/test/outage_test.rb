@@ -22,9 +22,10 @@ end
 
 # Lets the worker's check find in SQLite what only a database server can do.
 module FakeDatabase
-  mattr_accessor :read_only, :on_connect, :answers
+  mattr_accessor :read_only, :on_connect, :answers, :fooled
 
-  def connect = super.tap { FakeDatabase.on_connect&.call(@config.configuration_hash) }
+  def connect(config) = super.tap { FakeDatabase.on_connect&.call(config.configuration_hash) }
+  def pooled_refusal = FakeDatabase.fooled ? "the check is wrong" : super
   def read_only?(_) = FakeDatabase.read_only.tap { |answer| FakeDatabase.answers << answer }
 
   Qserver.const_get(:DatabaseStore).prepend(self)
@@ -97,7 +98,7 @@ class OutageTest < Minitest::Test
   def setup
     ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
     StoreJob.hooks = []
-    FakeDatabase.read_only = FakeDatabase.on_connect = nil
+    FakeDatabase.read_only = FakeDatabase.on_connect = FakeDatabase.fooled = nil
     FakeDatabase.answers = []
     ShortDelays.delays = []
     ShortDelays.passes = []
@@ -117,6 +118,7 @@ class OutageTest < Minitest::Test
     ActiveRecord::Base.establish_connection(@booted)
     CONFIG.wait_for_stores = true
     ENV.delete("REDIS_URL")
+    Qserver.const_get(:RedisStore)::LATEST.clear
     Qserver.const_get(:RedisStore)::USED.clear # a later test's worker must not check the default address
   end
 
@@ -204,6 +206,7 @@ class OutageTest < Minitest::Test
   def test_slow_check_does_not_count_toward_the_timeout_of_a_waiting_job
     StoreJob.action = ->(_) { @runs << :ran }
     forge_note(5)
+    FakeDatabase.fooled = true
     FakeDatabase.on_connect = proc { sleep(0.3) && raise("no answer") }
     start(timeout: 0.1)
     await("the job") { ShortDelays.passes.any? || counts[:dead] }
@@ -325,6 +328,82 @@ class OutageTest < Minitest::Test
     assert_dead_without_a_wait(2)
   end
 
+  def test_job_that_switches_to_a_disabled_login
+    FakeDatabase.on_connect = ->(settings) { raise "not permitted to log in" if settings[:username] == "tenant" }
+    StoreJob.action = lambda do |_|
+      ActiveRecord::Base.establish_connection(@booted.configuration_hash.merge(username: "tenant"))
+      raise ActiveRecord::ConnectionNotEstablished
+    end
+    enqueue
+    start
+    assert_dead_without_a_wait
+  end
+
+  def test_waiting_job_runs_while_the_workers_connections_fill_the_limit
+    FakeDatabase.on_connect = proc { raise "too many connections" }
+    Order.connection_pool.release_connection
+    StoreJob.action = ->(_) { @runs << :ran }
+    forge_note(5)
+    start
+    await("the job") { ShortDelays.passes.any? || @runs.any? }
+    assert_empty ShortDelays.passes
+  end
+
+  # Yields a watch of its own, and a Proc that makes a fresh note.
+  def with_watch
+    watch = Qserver.const_get(:StoreWatch).new(Class.new { def announce(_) = nil; def withdraw = nil }.new) {}
+    yield watch, ->(store, suffix = "") do
+      Qserver.const_get(:GiveBack).new("waiting for #{store}: refused\ngive-back 5 at #{Time.now.to_i}#{suffix}")
+    end
+  ensure
+    watch&.close
+  end
+
+  def test_primary_that_is_only_a_placeholder
+    missing = ActiveRecord::NoDatabaseError.new("database #{DATABASE} does not exist")
+    FakeDatabase.on_connect = ->(settings) { raise missing if settings[:database] == DATABASE }
+    Order.connection_pool.disconnect!
+    handler = ActiveRecord::Base.connection_handler
+    handler.establish_connection({ adapter: "sqlite3", database: "#{SCRATCH}/tenant.db" }, owner_name: "Tenant")
+           .with_connection(&:verify!)
+
+    with_watch do |watch, note|
+      assert_nil watch.outage(IOError.new, Qserver::Backoff.now)
+      refute watch.pass_over?(note.call("database"))
+      assert_equal "database", watch.outage(missing, Qserver::Backoff.now), "a job that asks for the primary"
+    end
+  ensure
+    handler.remove_connection_pool("Tenant")
+  end
+
+  def test_note_that_expects_writes_speaks_only_for_its_job
+    FakeDatabase.read_only = true
+    with_watch do |watch, note|
+      assert watch.pass_over?(note.call("database"))
+      refute watch.pass_over?(note.call("database", " for reads"))
+
+      assert_equal "database", watch.outage(IOError.new, Qserver::Backoff.now, note.call("database"))
+      refute_predicate watch, :paused?
+      assert_nil watch.outage(IOError.new, Qserver::Backoff.now)
+
+      assert_equal "database", watch.outage(PG::ReadOnlySqlTransaction.new, Qserver::Backoff.now)
+      assert watch.pass_over?(note.call("database", " for reads")), "after a refused write"
+    end
+  end
+
+  def test_restart_of_a_database_that_was_always_read_only
+    FakeDatabase.read_only = true
+    StoreJob.action = ->(_) { @runs << Order.first }
+    client.enqueue(queue, JSON.generate(StoreJob.new.serialize.merge("executions" => 1)))
+    break_database
+    start
+    await("a pass") { ShortDelays.passes.any? }
+    assert_match(/\ngive-back 5 at \d+ for reads\z/, await("the note") { last_error })
+
+    restore_database
+    await("the job") { counts.empty? }
+  end
+
   def test_error_of_the_application_whose_code_raises
     error = Class.new(StandardError) { def error_code = raise("there was no response") }
     StoreJob.action = ->(_) { raise error }
@@ -343,6 +422,7 @@ class OutageTest < Minitest::Test
 
   # The check fails from now on, although jobs can use the database. The worker pauses only while the block is true.
   def fool_the_check(queues = queue, &paused)
+    FakeDatabase.fooled = true
     FakeDatabase.on_connect = proc { raise "too many connections" }
     start(queues)
     await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { paused&.call }
@@ -516,16 +596,17 @@ class OutageTest < Minitest::Test
     StoreJob.action = lambda do |_|
       @runs << :ran
       ShortDelays.refusal = "SERVER_ERROR object too large for cache" if @runs.size == 3
-      ShortDelays.refusal = nil if @runs.size == 4
+      ShortDelays.refusal = nil if @runs.size == 5
       raise ActiveRecord::ConnectionNotEstablished
     end
     enqueue
     fool_the_check
     await("the note") { ShortDelays.delays.any? || counts[:dead] }
 
-    assert_equal [[60, 60, 60], [5]], [ShortDelays.passes.first(3), ShortDelays.delays]
-    assert_equal 1, @log.string.scan("the server is too old to bound a job's repeats").size
-    assert_equal 1, @log.string.scan(/refused its note: .*too large/).size
+    assert_equal [[60, 60, 60, 60], [5]], [ShortDelays.passes.first(4), ShortDelays.delays]
+    assert_equal 1, @log.string.scan("the server is older than 1.9 and cannot count give-backs, " \
+                                     "so an outage may repeat a job every minute: upgrade it").size
+    assert_equal 1, @log.string.scan(/refused a job's note .*too large/).size
     assert_equal 0, failed_attempts
   end
 
@@ -538,7 +619,7 @@ class OutageTest < Minitest::Test
     fool_the_check
     await_log("lease lost")
     assert_empty counts
-    refute_includes @log.string, "too old"
+    refute_includes @log.string, "cannot count give-backs"
   end
 
   def test_dropped_database_of_a_tenant
@@ -681,6 +762,34 @@ class OutageTest < Minitest::Test
     client.requeue(held)
     await("the job") { @runs.any? }
     assert_equal ["database"], @runs
+  end
+
+  def test_note_names_the_store_that_the_error_blames
+    redis = fake_redis
+    redis.reply = "-READONLY You can't write against a read only replica."
+    FakeDatabase.fooled = true
+    FakeDatabase.on_connect = proc { raise "connection refused" }
+    errors = { "redis" => Redlock::LockAcquisitionError.new, "database" => ActiveRecord::StatementInvalid.new }
+
+    errors.keys.permutation.each do |words|
+      with_watch do |watch|
+        RedisClient.new(url: redis.url, protocol: 2, timeout: 50).call("PING")
+        assert_equal(words, words.map { |word| watch.outage(errors[word], Qserver::Backoff.now) })
+      end
+    end
+  end
+
+  def test_login_of_redis_that_is_renewed
+    redis = fake_redis
+    with_watch do |watch, note|
+      connect = ->(password) { RedisClient.new(url: redis.url, password: password, protocol: 2, timeout: 50).call("PING") }
+      assert_raises(RedisClient::AuthenticationError) { connect.call("wrong") }
+      connect.call("renewed")
+      refute watch.pass_over?(note.call("redis"))
+
+      redis.reply = "-READONLY You can't write against a read only replica."
+      assert_equal "redis", watch.outage(IOError.new, Qserver::Backoff.now)
+    end
   end
 
   def test_url_that_lacks_the_settings_of_the_application

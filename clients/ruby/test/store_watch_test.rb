@@ -28,10 +28,13 @@ class GiveBackTest < Minitest::Test
       assert_equal job.values_at("earlier", "store"), [give_back.earlier_error, give_back.store], job
       assert_equal [number && CASES["delays"][number - 1]], [give_back.next_delay], job
       assert_equal !time.nil?, at(time.to_i) { give_back.waits?(0) }, job
+      assert_equal !time.nil? && !job["for_reads"], give_back.expects_writes?, job
       next unless number
 
       wanted = [*job["earlier"].presence, "waiting for redis: IOError: closed", "give-back #{number} at 77"].join("\n")
       assert_equal wanted, at(77) { give_back.next_error("redis", "IOError: closed\njob.rb:3") }, job
+      assert_equal time.nil? || job.fetch("for_reads", false),
+                   give_back.next_error("database", "closed", for_reads: true).end_with?(" for reads"), job
     end
   end
 
@@ -58,13 +61,14 @@ end
 
 class StoreWatchTest < Minitest::Test
   class Database
-    attr_accessor :reason, :checks
+    attr_accessor :reason, :checks, :idle
 
     def name = "the database"
     def word = "database"
-    def needed = self
+    def written? = true
     def in_use?(causes = nil) = !causes.nil? # never for the check in the background
-    def offer_connection(_causes) = false
+    def offer_connection(_causes) = idle
+    def pooled_refusal = nil
     def drop_idle_connections = nil
     def refusal = reason.tap { self.checks += 1 }
   end
@@ -106,7 +110,7 @@ class StoreWatchTest < Minitest::Test
   def fail_job(id, error = IOError.new)
     @now += 0.001
     give_back = GiveBack.new(@errors.delete(id))
-    store = @watch.outage(error, @now, give_back.store)
+    store = @watch.outage(error, @now, give_back)
     return unless store && give_back.next_delay
 
     @errors[id] = give_back.next_error(store, error.message)
@@ -189,9 +193,50 @@ class StoreWatchTest < Minitest::Test
     end
 
     refute_predicate @watch, :paused?
-    assert_nil @hint.word
+    await { @hint.word == "database" }
     assert_equal 1, checked_by.count(Thread.current)
     assert_match(/connection refused\), so the jobs that need it wait until it does/, @log.last)
+  end
+
+  def test_passing_over_logs_the_current_reason_once_a_minute
+    fail_job(1)
+    start_process
+    @log.clear
+    assert pass_over?(1)
+
+    @database.reason = "it is read-only"
+    checks = @database.checks
+    await { @database.checks >= checks + 2 }
+    @errors[1] = @errors[1].sub("give-back 1", "give-back 4")
+    14.times { (@now += 5) && pass_over?(1) }
+    assert_equal ["connection refused", "it is read-only"], @log.map { _1[/\((.*)\), so the jobs that need it wait/, 1] }
+  end
+
+  def test_waiter_finds_that_the_jobs_own_connections_fill_the_limit
+    fail_job(1)
+    @database.define_singleton_method(:drop_idle_connections) { self.reason = "dropped" }
+    @database.idle = true
+    await_verdicts
+    refute pass_over?(1)
+    assert_equal "connection refused", @database.reason
+  end
+
+  def test_busy_jobs_leave_the_waiter_no_connection
+    fail_job(1)
+    worker = Thread.current
+    @database.define_singleton_method(:offer_connection) { |_| Thread.current == worker }
+    refute pass_over?(1)
+    await_verdicts
+  end
+
+  def test_frozen_connection_holds_up_passing_over_only_once
+    fail_job(1)
+    worker = Thread.current
+    freeze = -> { (@now += 5) && "no answer" }
+    @database.define_singleton_method(:offer_connection) { |_| Thread.current == worker }
+    @database.define_singleton_method(:pooled_refusal) { freeze.call }
+    40.times { (@now += 1) && assert(pass_over?(1)) }
+    assert_equal 45, @now.round
   end
 
   def test_waiting_jobs_make_one_check_a_second_after_the_recovery

@@ -41,6 +41,7 @@ module Qserver
       end
       check_database_pools
       @checked = Concurrent::Map.new # unlike a Concurrent::Set, it is read without a lock
+      @refused_notes = Concurrent::Map.new # by whether the server was too old: that it has been logged
       @on_start = ->(job) { check_sidekiq_options(job.class) } # a subscription to perform_start would slow every job
     end
 
@@ -187,7 +188,7 @@ module Qserver
       delay = execution.give_back.next_delay
       log("#{label(job)} failed during an outage, and returns in #{delay} s without using an attempt: " \
           "#{describe(error, 1)}")
-      note = execution.give_back.next_error(store, describe(error))
+      note = execution.give_back.next_error(store, describe(error), for_reads: @stores.for_reads?(store))
       settle(job) { give_back(client, job, note, delay) }
     end
 
@@ -213,7 +214,7 @@ module Qserver
       checked = execution.checked_error
       return execution.waits_for if checked && (checked.equal?(error) || checked.equal?(error.cause))
 
-      store = @stores.outage(error, execution.started_at, execution.give_back.store)
+      store = @stores.outage(error, execution.started_at, execution.give_back)
       store if execution.can_give_back?
     end
 
@@ -221,13 +222,11 @@ module Qserver
     def give_back(client, job, note, delay)
       client.send(:requeue_with_error, job, note, delay)
     rescue RefusedError => e
-      fallback = "returns in #{GiveBack::DELAY_WITHOUT_NOTE} s instead"
-      if !Protocol.lacks_option?(e.message)
-        log("#{label(job)} #{fallback}, because the server has refused its note: #{e.message}")
-      elsif !@warned_of_old_server
-        @warned_of_old_server = true
-        log("the server is too old to bound a job's repeats during an outage, so each such job #{fallback}: " \
-            "upgrade it to 1.9 or later")
+      old = Protocol.lacks_option?(e.message)
+      unless @refused_notes.put_if_absent(old, true)
+        problem = old ? "is older than 1.9" : "has refused a job's note (#{e.message})"
+        log("the server #{problem} and cannot count give-backs, so an outage may repeat a job every minute" \
+            "#{": upgrade it" if old}")
       end
       client.requeue(job, delay: GiveBack::DELAY_WITHOUT_NOTE)
     end

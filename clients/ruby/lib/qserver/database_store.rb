@@ -6,6 +6,7 @@ module Qserver
     WORD = "database"
     SERVER = %i[adapter host hostaddr port socket].freeze # the settings that tell servers apart
     CONNECT_TIMEOUT = 3 # seconds, plus one for each thread that competes for the global VM lock
+    ERRORS = /\A(ActiveRecord|PG|Mysql2|Trilogy)::/ # the names of their classes
     READ_ONLY_CODES = ["PG::ReadOnlySqlTransaction", 1290, 1792, 1836].freeze
     MYSQL_QUERY = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only')"
     # A role or a connection that is read-only by its own setting is meant to be.
@@ -28,33 +29,39 @@ module Qserver
       name&.start_with?("Mysql2::", "Trilogy::") ? error.try(:error_number) || error.try(:error_code) : name
     end
 
-    def initialize(config, written: false)
-      @config = config
-      @written = written
+    def initialize(config)
+      @config = @renewed = config
+      @written = false
     end
 
     def name = "the database"
     def word = WORD
 
-    # Returns the store for a job that is waiting for it. Other jobs may not need it to accept writes.
-    def needed = DatabaseStore.new(config, written: true)
+    # Returns whether the database has accepted writes or refused one. If not, it may be read-only by design.
+    def written? = @written
+
+    # Returns a copy for a job whose note expects writes. Other jobs may not need them.
+    def expecting_writes = dup.tap { |copy| copy.written = true }
 
     # Returns whether the process has used any database of its server, such as a tenant's, or a job's error and its
     # causes suggest that it tried.
     def in_use?(causes = [])
       @used ||= pools.any? { |pool| connected?(pool) }
       @written = true if refused_write?(causes)
+      @wanted ||= causes.grep(::ActiveRecord::NoDatabaseError).any? { _1.message.include?(@config.database.to_s) }
       @used || blamed?(causes)
     end
 
     def refused_write?(causes) = causes.any? { |cause| READ_ONLY_CODES.include?(DatabaseStore.code(cause)) }
 
-    # It uses a new connection, because a job can leave its own broken or read-only.
+    # A primary that does not exist, and that no job has asked for, is a placeholder for its server's other databases.
     def refusal
-      connection = connect
-      refusal_on(connection)
-    ensure
-      connection&.disconnect!
+      refusal_by_any(logins).tap { @wanted = true }
+    rescue ::ActiveRecord::NoDatabaseError
+      others = pools.map(&:db_config).select { |config| same_server?(config) && !same_database?(config) }
+      raise if @wanted || others.empty?
+
+      refusal_by_any(others)
     end
 
     # A database that is at its limit of connections, or has a new password, can still serve those that the jobs have.
@@ -63,11 +70,15 @@ module Qserver
       return false if blamed?(causes) || !connected?(DatabaseStore.pool)
 
       DatabaseStore.pool.release_connection unless DatabaseStore.pool.active_connection?&.transaction_open?
-      true
+      DatabaseStore.pool.connections.any? { |connection| !connection.in_use? } # or else the pool would add one
     end
 
     def pooled_refusal = DatabaseStore.pool.with_connection { |connection| refusal_on(connection) }
     def drop_idle_connections = DatabaseStore.pool&.flush(-1)
+
+    protected
+
+    attr_writer :written
 
     private
 
@@ -80,16 +91,31 @@ module Qserver
     def pools(base = ::ActiveRecord::Base) = base.connection_handler.connection_pool_list(base.default_role)
     def connected?(pool) = pool && same_server?(pool.db_config) && pool.connections&.any?
     def same_server?(other) = server(other) == server(@config)
+    def same_database?(other) = same_server?(other) && other.database == @config.database
     def server(config) = config.configuration_hash.values_at(*SERVER).map(&:to_s)
 
-    # Follows the primary pool while that has the boot's database, because the application may have renewed its login.
-    def config
+    # The application may have renewed its login since the boot, but a job may also have switched to a tenant's.
+    def logins
       current = DatabaseStore.pool&.db_config
-      @config = current if current && same_server?(current) && current.database == @config.database
-      @config
+      @renewed = current if current && same_database?(current)
+      [@renewed, @config].uniq(&:configuration_hash)
     end
 
-    # A database that was never known to be written may be read-only by design.
+    # Returns nil if any of the settings works. It connects anew, because a job can leave its own connection broken or
+    # read-only.
+    def refusal_by_any(configs)
+      config, *others = configs
+      reason = begin
+        connection = connect(config)
+        refusal_on(connection) or return
+      rescue StandardError
+        raise if others.empty?
+      ensure
+        connection&.disconnect!
+      end
+      others.empty? ? reason : refusal_by_any(others)
+    end
+
     def refusal_on(connection)
       connection.verify!
       read_only = read_only?(connection)
@@ -97,12 +123,12 @@ module Qserver
       "it is read-only" if read_only && @written && !@config.replica?
     end
 
-    def connect
+    def connect(config)
       timeout = CONNECT_TIMEOUT + Thread.list.count { |thread| thread.status == "run" }
       settings = config.configuration_hash.merge(connect_timeout: timeout)
-      return @config.adapter_class.new(settings) if @config.respond_to?(:adapter_class)
+      return config.adapter_class.new(settings) if config.respond_to?(:adapter_class)
 
-      ::ActiveRecord::Base.public_send(@config.adapter_method, settings) # before Rails 7.2
+      ::ActiveRecord::Base.public_send(config.adapter_method, settings) # before Rails 7.2
     end
 
     # Returns nil if the database cannot tell, or does not permit the question. TiDB says 0 where MySQL says OFF.

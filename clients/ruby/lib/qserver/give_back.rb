@@ -9,7 +9,7 @@ module Qserver
     DELAYS = [5, 10, 15, 20, 25].freeze # seconds after each give-back, until a worker looks at the job again
     WAITS = [60, 240, 960, 3840, 18_000].freeze # seconds after each, until the job runs in spite of the check
     DELAY_WITHOUT_NOTE = 60 # seconds; nothing else limits the repeats of such a job
-    NOTE = /\n?^waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)\z/
+    NOTE = /\n?^waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)( for reads)?\z/
 
     # The job's error without the note. It is empty if no attempt has failed.
     attr_reader :earlier_error
@@ -20,11 +20,14 @@ module Qserver
     def initialize(error, retried: false)
       note = NOTE.match(error&.scrub)
       @earlier_error = note ? note.pre_match : error.to_s.scrub
-      @store, count, time = note&.captures
+      @store, count, time, @for_reads = note&.captures
       @count = count.to_i
       @time = time.to_i
       @used = retried ? [@count, WAITS.size - 1].max : @count
     end
+
+    # Returns whether the job has a note, and that note does not say that reads may be enough.
+    def expects_writes? = !@store.nil? && @for_reads.nil?
 
     # Returns the delay with which to pass the job over.
     def delay = DELAYS[@count - 1]
@@ -41,8 +44,10 @@ module Qserver
     end
 
     # Returns the job's error after the next give-back. An earlier error stays in front, because other code reads it.
-    def next_error(store, reason)
+    # With for_reads, the worker has no reason to expect that the store accepts writes.
+    def next_error(store, reason, for_reads: false)
       note = "waiting for #{store}: #{Protocol.reason(reason)[/.{0,100}/]}\ngive-back #{@used + 1} at #{Time.now.to_i}"
+      note += " for reads" if for_reads && !expects_writes?
       return note if earlier_error.empty?
 
       "#{earlier_error.byteslice(0, Protocol::MAX_REASON - note.bytesize - 1).scrub("")}\n#{note}"

@@ -13,7 +13,7 @@ module Qserver
       return execution.waits_for ? raise(error) : super if error.equal?(execution.checked_error)
 
       unloaded = job_id == execution.job_id && ActiveJob::DeserializationError === error
-      store = execution.stores.outage(error, execution.started_at, execution.give_back.store)
+      store = execution.stores.outage(error, execution.started_at, execution.give_back)
       store ||= DatabaseStore::WORD if unloaded && OutageDetection.loads_now?(self)
       execution.waits_for = (store if execution.can_give_back?)
       execution.checked_error = error

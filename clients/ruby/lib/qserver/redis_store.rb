@@ -9,7 +9,9 @@ module Qserver
     WORD = "redis"
     # Replies by which a Redis that may well be healthy rejects the check itself.
     UNSUPPORTED = /\A(NOPERM|MOVED|ASK|ERR unknown command)/
+    REFUSED_LOGIN = /\A(WRONGPASS|NOAUTH|ERR invalid password)/
     USED = Concurrent::Map.new # by address: the settings of the first connection, which a URL may not fully give
+    LATEST = Concurrent::Map.new # by address: those of the latest connection, whose login may be a renewed one
 
     # A middleware of redis-client. It takes no part in commands.
     module Tracking
@@ -17,6 +19,7 @@ module Qserver
         return super if Thread.current[:qserver_checks_redis] # a check is no use, and may lack a job's settings
 
         RedisStore.note_attempt(config)
+        LATEST[RedisStore.address(config)] = config
         super.tap { USED.put_if_absent(RedisStore.address(config), config) }
       end
     end
@@ -50,16 +53,18 @@ module Qserver
         addresses # a setting is invalid
       end
 
+      # Redlock drops the cause.
+      def blamed?(causes) = causes.any? { |cause| cause.class.name&.start_with?("Redis", "Redlock") }
+
       # Returns the stores to check after a job's error, which may reveal a connection that was opened during the boot.
       def in_use(causes, addresses)
         configs = causes.grep(::RedisClient::Error).map { |error| error.try(:config) }
         configs = configs.grep(::RedisClient::Config::Common).each { |config| note_attempt(config) } # not a cluster's
-        blamed = causes.any? { |cause| cause.class.name&.start_with?("Redis", "Redlock") } # Redlock drops the cause
 
         addresses.filter_map do |wanted|
           # With Sentinel, the first connection may have been to a replica.
           config = configs.find { |candidate| candidate.sentinel? && candidate.name == wanted } || USED[wanted]
-          new(config, blamed) if config
+          new(config, blamed?(causes)) if config
         end
       end
 
@@ -91,12 +96,10 @@ module Qserver
     def name = "Redis"
     def word = WORD
 
-    # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write. Call this on a
-    # thread of its own.
+    # Call this on a thread of its own.
     def refusal
       Thread.current[:qserver_checks_redis] = true
-      client = ::RedisClient.new(@config)
-      client.call_once("SET", "qserver-probe", "1", "XX")
+      probe(@config)
       nil
     rescue ::RedisClient::ReadOnlyError
       raise unless @config.sentinel? # such a client verifies the role as it connects, so it has asked for a replica
@@ -105,11 +108,22 @@ module Qserver
       raise if @blamed && !UNSUPPORTED.match?(e.message) && !lacks_setting?(e)
     rescue StandardError => e
       raise unless lacks_setting?(e)
-    ensure
-      client&.close
     end
 
     private
+
+    # With XX, the command stores nothing, but Redis refuses it whenever it would refuse a write. The latest settings
+    # only replace a refused login, because with Sentinel they may lead to a replica.
+    def probe(config, latest = LATEST[RedisStore.address(config)])
+      client = ::RedisClient.new(config)
+      client.call_once("SET", "qserver-probe", "1", "XX")
+    rescue ::RedisClient::CommandError => e
+      raise if latest.nil? || latest.equal?(config) || !REFUSED_LOGIN.match?(e.message)
+
+      probe(latest, nil)
+    ensure
+      client&.close
+    end
 
     # Returns whether the error may only mean that the application adds to the URL: a password, settings of TLS, or the
     # Sentinels of a master's name, which has no port.
