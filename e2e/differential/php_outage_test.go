@@ -364,7 +364,7 @@ func TestSymfonyLimitsDuringAnOutage(t *testing.T) {
 	}
 }
 
-// The messages come due so often that the worker always has one to pass over. After a minute, they would run.
+// The messages come due so often that the worker always has one to pass over.
 func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
 	t.Parallel()
 	r := newRun(t, qserver)
@@ -375,7 +375,19 @@ func TestSymfonyTimeLimitAmongGivenBackMessages(t *testing.T) {
 			$client->requeueWithError($job, 0.01 + $i / 2, "waiting for database: refused\ngive-back 2 at " . (time() - 180));
 		}`)
 
-	r.finish(symfonyWorker(r, "plain --time-limit=1"))
+	// A message returns only after 10 seconds, so a worker that obeys its limit takes none twice.
+	worker := r.start(symfonyWorker(r, "plain --time-limit=1"))
+	r.until("the worker's exit", func() bool {
+		_, rest, _ := strings.Cut(r.server.Talk(t, "stats\r\nquit\r\n"), "STAT delete_hits ")
+		if n, _ := strconv.Atoi(strings.Fields(rest)[0]); n > 60 {
+			t.Fatalf("the worker has passed over %d messages, want at most 60", n)
+		}
+		return !worker.Running()
+	})
+
+	if status := r.awaitExit(worker); status != 0 {
+		t.Errorf("the worker exited with %d, want 0", status)
+	}
 	if events := r.events(); len(events) > 0 {
 		t.Errorf("got the events %q, want none", events)
 	}
