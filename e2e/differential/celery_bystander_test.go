@@ -27,6 +27,7 @@ func TestBystandersOfCeleryMatrix(t *testing.T) {
 		celeryAlarm("last connection", "ALTER ROLE app CONNECTION LIMIT 1"),
 		celeryAlarm("read-only session", ""), // as a pooler can leak it from another client
 		celeryAlarm("renewed login", "CREATE USER renewed IN ROLE app; ALTER ROLE app NOLOGIN;"),
+		celeryAlarm("disabled login", "CREATE USER disabled NOLOGIN"),
 		replica,
 	)
 }

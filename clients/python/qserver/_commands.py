@@ -26,7 +26,6 @@ _MAX_LIST = 8000  # bytes of queue names and separators; a line has at most 8 Ki
 _MAX_NAME = 128  # bytes of a group name or job key
 _NAME_PREFIX = 23  # characters that a longer one keeps
 _UNNOTED_DELAY = 60  # seconds. Nothing else limits the repeats of a job that is given back without its note
-_GIVE_BACK = re.compile(rb"ms (\S+) \d+ Lfail,id=(\d+),requeue=\S+([^\r]*)")
 _WORD = re.compile(r"[^\x00-\x20\x7f/]+")
 
 
@@ -38,6 +37,16 @@ class Versioned(NamedTuple):
 
 
 Command = bytes | Versioned
+
+
+class GiveBack(NamedTuple):
+    """It is not Versioned, because a server that refuses it may know the options of all other commands."""
+
+    noted: Command
+    fallback: Command  # for a server that refuses the note, as all before 1.9 do
+
+
+Outcome = Command | GiveBack
 
 
 def word(what: str, value: str, limit: int = MAX_KEY) -> str:
@@ -207,11 +216,14 @@ def info(queues: Sequence[str], receipt: int) -> bytes:
     return _get(queues, "info", f"id={receipt}")
 
 
-def addressed(command: Command, queue: str) -> Command:
+def addressed(command: Outcome, queue: str) -> Command:
     """Replaces the queue name in one of the following commands about a job.
 
-    Their options are in flags, so the name is the whole key.
+    Their options are in flags, so the name is the whole key. Of a GiveBack, it returns the command with the note.
     """
+    if isinstance(command, GiveBack):
+        return addressed(command.noted, queue)
+
     def replace(line: bytes) -> bytes:
         verb, _, rest = line.split(b" ", 2)
         return b" ".join((verb, queue.encode(), rest))
@@ -219,8 +231,14 @@ def addressed(command: Command, queue: str) -> Command:
     return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
 
 
-def with_receipt(command: Command, receipt: int) -> Command:
+def with_receipt(command: Outcome, receipt: int) -> Outcome:
     """Makes a job's outcome apply to another delivery of its message."""
+    if isinstance(command, GiveBack):
+        return GiveBack(*(_with_receipt(each, receipt) for each in command))
+    return _with_receipt(command, receipt)
+
+
+def _with_receipt(command: Command, receipt: int) -> Command:
     def replace(line: bytes) -> bytes:
         verb, queue, rest = line.split(b" ", 2)
         return b" ".join((verb, queue, re.sub(rb"(^C|,id=)\d+", rb"\g<1>%d" % receipt, rest, count=1)))
@@ -228,9 +246,15 @@ def with_receipt(command: Command, receipt: int) -> Command:
     return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
 
 
-def reporting(command: Command, seconds: float, skipped: str | None) -> Command:
+def reporting(command: Outcome, seconds: float, skipped: str | None) -> Outcome:
     """Adds to a job's outcome how long it ran, and in one word why it has no result. An older server ignores both."""
     flag = b" Prun_us=%d%b\r\n" % (seconds * 1e6, b",skipped=" + skipped.encode() if skipped else b"")
+    if isinstance(command, GiveBack):
+        return GiveBack(*(_with_flag(each, flag) for each in command))
+    return _with_flag(command, flag)
+
+
+def _with_flag(command: Command, flag: bytes) -> Command:
     if isinstance(command, bytes):
         return command.replace(b"\r\n", flag, 1)
     return Versioned(command.new.replace(b"\r\n", flag, 1), command.old)
@@ -250,22 +274,10 @@ def requeue(job: Job, delay: float = 0) -> Command:
     return Versioned(f"{line},position=back\r\n".encode(), f"{line}\r\n".encode()) if delay else f"{line}\r\n".encode()
 
 
-def give_back(job: Job, error: str, delay: float) -> bytes:
-    """Like requeue with a delay, but also replaces the job's error. A server before 1.9 refuses it.
-
-    It is not Versioned, because such a server does know the options of all other commands, and may be upgraded.
-    """
-    return _failure(job.queue, job.receipt, error, f"requeue={duration('delay', delay)},position=back")
-
-
-def without_note(command: Command) -> Versioned | None:
-    """Returns the requeue that replaces a refused give_back, or None for any other command."""
-    if not isinstance(command, bytes) or not (match := _GIVE_BACK.match(command)):
-        return None
-
-    queue, receipt, flags = match.groups()
-    line = b"md %b C%b Lrequeue=%d" % (queue, receipt, _UNNOTED_DELAY)
-    return Versioned(b"%b,position=back%b\r\n" % (line, flags), line + b"\r\n")
+def give_back(job: Job, error: str, delay: float) -> GiveBack:
+    """Like requeue with a delay, but also replaces the job's error."""
+    noted = _failure(job.queue, job.receipt, error, f"requeue={duration('delay', delay)},position=back")
+    return GiveBack(noted, fallback=requeue(job, _UNNOTED_DELAY))
 
 
 def extend(queue: str, receipt: int, lease: float) -> bytes:

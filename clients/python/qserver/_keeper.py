@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from ._commands import Command
+from ._commands import Outcome
 from ._forks import resume
 from ._keeper_process import Connected, Extended, Failed, Fatal, Key, LeaseLost, LogLine, Report, Update, frame, unframe
 from .records import Job
@@ -66,7 +66,7 @@ class Keeper:
         since = self._held.get((job.queue, job.receipt, job.id))
         return since is None or moment > max(since, self._extended) + self._lease
 
-    def settle(self, job: Job, command: Command) -> None:
+    def settle(self, job: Job, command: Outcome) -> None:
         """Sends the job's outcome in the background, even if the worker dies meanwhile."""
         key = job.queue, job.receipt, job.id
         self._held.pop(key, None)

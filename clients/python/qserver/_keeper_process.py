@@ -20,7 +20,7 @@ from .errors import Error, PermissionDenied, Refused
 from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
-Update = tuple[Key, commands.Command | None]  # the command that settles the job, or None to start extending its lease
+Update = tuple[Key, commands.Outcome | None]  # the command that settles the job, or None to start extending its lease
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
 _UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
 
@@ -92,12 +92,12 @@ class _Leases:
         self._lease, self._worker = lease, worker
         self._probe = commands.extend(url.stored_name(queue), _UNUSED_RECEIPT, lease)  # a slave would answer a ping
         self._held: set[Key] = set()
-        self._extensions: dict[Key, commands.Command] = {}
-        self._outcomes: dict[Key, commands.Command] = {}
+        self._extensions: dict[Key, commands.Outcome] = {}
+        self._outcomes: dict[Key, commands.Outcome] = {}
         self._input = bytearray()
         self._pauses: Iterator[float] | None = None  # set while requests fail
         self._connected = False
-        self._reported_old_server = False
+        self._reported_refused_note = False
         self._due = -math.inf  # when to extend the leases
 
     def run(self) -> None:
@@ -151,7 +151,7 @@ class _Leases:
                     self._outcomes[key] = command
         return bool(data)
 
-    def _send(self, pending: dict[Key, commands.Command]) -> None:
+    def _send(self, pending: dict[Key, commands.Outcome]) -> None:
         if not (keys := list(islice(pending, MAX_PIPELINE))):
             return
 
@@ -161,9 +161,9 @@ class _Leases:
             if isinstance(reply, PermissionDenied):
                 _warn(key, f"message {key[2]} will run again when its lease expires: {reply}")
                 _report(Fatal(reply))
-            elif isinstance(reply, Refused) and (requeue := commands.without_note(pending[key])):
-                pending[key] = requeue
-                self._report_refused_note(key, reply)
+            elif isinstance(reply, Refused) and isinstance(outcome := pending[key], commands.GiveBack):
+                pending[key] = outcome.fallback
+                self._report_refused_note(reply)
                 continue
             elif isinstance(reply, Error):
                 failure = reply
@@ -181,15 +181,19 @@ class _Leases:
         else:
             self._pauses = None
 
-    def _report_refused_note(self, key: Key, refusal: Refused) -> None:
-        if not lacks_option(refusal):
-            _warn(key, f"message {key[2]} returns in a minute, and its give-back is not counted: {refusal}")
-        elif not self._reported_old_server:
-            self._reported_old_server = True
-            _report(LogLine(
-                "the server is too old to bound the repeats of jobs that fail in an outage, so they return every "
-                "minute: upgrade it to 1.9 or later"
-            ))
+    def _report_refused_note(self, refusal: Refused) -> None:
+        if self._reported_refused_note:
+            return
+
+        self._reported_refused_note = True
+        if lacks_option(refusal):
+            text = (
+                "the server is older than 1.9 and cannot count give-backs, so an outage may repeat a job every minute: "
+                "upgrade it"
+            )
+        else:
+            text = f"the server refuses to count a give-back ({refusal}), so an outage may repeat a job every minute"
+        _report(LogLine(text))
 
     def _check_connection(self) -> None:
         """Connects before a job depends on it: a password that is valid now may not be valid later."""

@@ -13,7 +13,7 @@ from unittest import mock
 from celery import Celery
 from kombu import Exchange, Queue
 from kombu.transport.virtual.base import queue_declare_ok_t
-from qserver import Client, PermissionDenied, _commands
+from qserver import Client, Job, PermissionDenied, _commands
 from qserver.celery import _outage, bulk
 
 from .network import Proxy
@@ -182,19 +182,18 @@ class Outage(OutageCase):
 
 
 class GiveBacks(OutageCase):
-    def send_noted(self, name: str, *args: object, count: int, **options: object) -> None:
-        """Sends a task that another worker has given back."""
-        self.send(name, *args, **options)
-        job = self.client.reserve(self.queue)
-        note = f"waiting for results: OSError: earlier\ngive-back {count} at {int(time.time())}"
-        self.client._pool.call(_commands.give_back(job, note, 0.001))
+    def give_back(self, job: Job, count: int, age: int = 0) -> None:
+        """Does what another worker did some seconds ago."""
+        note = f"waiting for results: OSError: earlier\ngive-back {count} at {int(time.time()) - age}"
+        self.client._pool.call(_commands.give_back(job, note, 0.001).noted)
 
     def errors(self) -> str:
         lists = (self.api(f"messages?state={state}")["messages"] for state in ("ready", "reserved", "delayed"))
         return "".join(message.get("error", "") for messages in lists for message in messages)
 
     def test_task_that_crashes_the_store(self) -> None:
-        self.send_noted("crashing", count=4, ignore_result=True)
+        self.send("crashing", ignore_result=True)
+        self.give_back(self.client.reserve(self.queue), count=4)
         self.start("prefork")
         note = r"^waiting for results: ConnectionError: the database is down\ngive-back 5 at \d+"
         self.eventually(lambda: bool(re.match(note, self.errors())), True)
@@ -209,12 +208,16 @@ class GiveBacks(OutageCase):
         self.api("settings", "PATCH", {"group_limit": "ordered"})
         with self.outage():
             options = {"qserver_group": "g", "ignore_result": True}
-            self.send_noted("unstored", "first", count=4, task_id="first", expires=300, **options)
+            self.send("unstored", "first", task_id="first", expires=300, **options)
+            first = self.client.reserve(self.queue)
+            self.send("dependent", "retry", retries=1, ignore_result=True)
+            retry = self.client.reserve(self.queue)
+            self.give_back(first, count=4)
+            self.give_back(retry, count=1, age=60)  # it is due to run in spite of the check
             self.send("unstored", "second", **options)
             self.start("threads")
             self.eventually(lambda: "does not accept writes" in self.output.read_text(), True)
 
-            self.send("dependent", "retry", retries=1, ignore_result=True)
             self.send("unstored", "healthy", ignore_result=True)
             self.eventually(lambda: "give-back 5" in self.errors(), True)
             self.eventually(self.log.read_text, "healthy\n")
@@ -236,7 +239,7 @@ class GiveBacks(OutageCase):
             self.send("untracked", "runs", expires=0.001)  # the main process finds that it cannot store its state
             self.eventually(lambda: "does not accept writes" in self.output.read_text(), True)
         self.eventually(lambda: "accepts writes again" in self.output.read_text(), True)
-        time.sleep(0.2)  # the verdict is that precise
+        time.sleep(0.2)  # a task that starts within _outage._POLL of the recovery counts as having met the outage
 
         (self.dir / "log.gate").touch()
         self.assert_dead("KeyError")

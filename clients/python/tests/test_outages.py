@@ -150,8 +150,8 @@ class Client(Base):
                 proxy.rewrite = lambda data: data  # an upgrade
                 give_back()
 
-        self.assertEqual(["too old to bound the repeats" in line for line in logs.output], [True])
-        self.assertEqual(b"".join(proxy.forwarded).count(b" Lrequeue=60,position=back Prun_us=1000000\r\n"), 2)
+        self.assertEqual(["the server is older than 1.9" in line for line in logs.output], [True])
+        self.assertEqual(b"".join(proxy.forwarded).count(b" Lrequeue=60000ms,position=back Prun_us=1000000\r\n"), 2)
         errors = [message.get("error", "") for message in self.api("messages?state=delayed")["messages"]]
         self.assertEqual(errors, ["", "", "the note"])
 

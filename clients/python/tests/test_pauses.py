@@ -14,6 +14,10 @@ from celery.backends.base import BaseBackend
 from qserver.celery import _backend, _give_backs, _outage, _stores
 
 
+class DatabaseError(Exception):
+    __module__ = "django.db.utils"
+
+
 class Clock:
     def __init__(self) -> None:
         self.now = 1000.0
@@ -50,16 +54,24 @@ class Base(unittest.TestCase):
         self.store = _stores.Store(None)
         self.probe = self.store._probe = mock.Mock(side_effect=ConnectionError("refused"))
         self.app = Celery(set_as_current=False)
-        with mock.patch.object(_outage, "store_of_backend", return_value=self.store):
-            self.outage = _outage.Outage(self.app, bool)
+        self.boot_with(self.store, None)
         self.store.status.used = True
+
+    def boot_with(self, backend: _stores.Store | None, database: _stores.Store | None) -> None:
+        with (
+            mock.patch.object(_outage, "store_of_backend", return_value=backend),
+            mock.patch.object(_outage, "default_database", return_value=database),
+        ):
+            self.outage = _outage.Outage(self.app, bool)
 
     def pass_over(self, task_id: str, acks_late: bool = True) -> float:
         return self.outage.pass_over(self.errors.get(task_id, ""), acks_late)
 
     def start(self, task_id: str) -> SimpleNamespace:
         give_backs = _give_backs.GiveBacks(self.errors.get(task_id))
-        request = SimpleNamespace(id=task_id, give_backs=give_backs, properties={_outage.SPENT: not give_backs.next})
+        writes_to = give_backs.store if give_backs.expects_writes else None
+        properties = {_outage.SPENT: not give_backs.next, _outage.WRITES_TO: writes_to}
+        request = SimpleNamespace(id=task_id, give_backs=give_backs, properties=properties)
         signals.task_prerun.send(sender=SimpleTask(request))
         return request
 
@@ -69,7 +81,7 @@ class Base(unittest.TestCase):
             self.errors[request.id] = repr(error)
             return None
 
-        self.errors[request.id] = request.give_backs.next_error(self.outage.last_refusing().hint, repr(error))
+        self.errors[request.id] = self.outage.next_error(request.give_backs, _outage.StoreDown.after(error))
         return _give_backs.DELAYS[request.give_backs.next - 1]
 
     def attempt(self, task_id: str, error: Exception = OSError()) -> float | None:
@@ -157,6 +169,7 @@ class Notes(Base):
                 self.assertEqual(read.store, job["store"])
                 self.assertEqual(read.time or None, job["time"])
                 self.assertEqual(read.next, job["next"])
+                self.assertEqual(read.expects_writes, bool(job["store"]) and not job.get("for_reads"))
 
     def test_text(self) -> None:
         first = _give_backs.GiveBacks("KeyError: id\n  at 3").next_error("results", "OSError: one")
@@ -351,25 +364,36 @@ class Checks(Base):
         self.assertIsNone(_stores.SQLAlchemy(backend).ask())
 
 
-class Django(unittest.TestCase):
+class DjangoCase(Base):
     """A stand-in for Django, whose server accepts the pairs of database and user in self.accepted."""
 
     def setUp(self) -> None:
+        super().setUp()
         test, receivers = self, []
 
         class Connection:
-            vendor, errors_occurred = "other", False
+            vendor, errors_occurred, in_atomic_block, connection = "postgresql", False, False, None
 
             def __init__(self, settings: dict[str, object], alias: str) -> None:
-                self.settings_dict, self.alias, self.close = settings, alias, mock.Mock()
+                self.settings_dict, self.alias, self.execute_wrappers = settings, alias, []
 
-            def cursor(self) -> None:
+            def close(self) -> None:
+                self.connection = None
+
+            def cursor(self) -> mock.Mock:
                 if (self.settings_dict["NAME"], self.settings_dict["USER"]) not in test.accepted:
                     self.errors_occurred = True
                     raise ConnectionError("refused")
+                if test.full:
+                    self.errors_occurred = True
+                    raise DatabaseError('FATAL:  too many connections for role "boot"')
+
+                self.connection = object()
                 for receiver in receivers:
                     receiver(connection=self)
+                return mock.Mock(**{"fetchall.return_value": [(test.read_only, "off", "default")]})
 
+        self.full, self.read_only = False, "off"
         self.accepted = {("app", "boot")}
         self.settings = {"HOST": "db", "PORT": 1, "NAME": "app", "USER": "boot", "PASSWORD": "", "OPTIONS": {}}
         self.connection = Connection(self.settings, "default")
@@ -386,6 +410,20 @@ class Django(unittest.TestCase):
             self.connection.cursor()
         except ConnectionError as error:
             self.store.note_failure(error)
+
+
+class Django(DjangoCase):
+    def test_disabled_login_of_a_tenant(self) -> None:
+        self.use(USER="disabled")
+        self.assertIsNone(self.store.ask())
+
+        self.accepted = {("app", "renewed")}
+        self.use(USER="renewed")
+        self.use(USER="disabled")
+        self.assertIsNone(self.store.ask(), "the login of the start has expired")
+
+        self.accepted = set()
+        self.assertEqual(self.store.ask(), "ConnectionError: refused")
 
     def test_renewed_login(self) -> None:
         self.use()
@@ -432,6 +470,118 @@ class Django(unittest.TestCase):
         self.connection.errors_occurred = True
         self.assertLess(self.store.note_failure(ConnectionError()), float("inf"))
         self.assertEqual(self.store.note_failure(type("ProgrammingError", (Exception,), {})()), float("inf"))
+
+
+class DjangoOutages(DjangoCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.boot_with(None, self.store)
+
+    def query(self, sql: str = "SELECT 1") -> None:
+        for wrapper in self.connection.execute_wrappers:
+            wrapper(mock.Mock(), sql, None, False, {"connection": self.connection})
+
+    def blip(self, task_id: str) -> None:
+        """Fails a task while the database restarts."""
+        accepted, self.accepted = self.accepted, set()
+        self.use()
+        self.assertTrue(self.attempt(task_id, DatabaseError()))
+        self.accepted, self.connection.errors_occurred = accepted, False
+
+    def test_own_connections_fill_the_limit(self) -> None:
+        self.blip("a")
+        self.use()
+        self.full = True
+        with self.assertLogs("qserver"):
+            self.watch(2)
+
+        self.assertEqual(self.pass_over("a"), 0)
+        self.assertEqual(self.pass_over("b", acks_late=False), 0)
+        self.assertIsNone(self.attempt("c", ValueError()))
+
+    def test_shortage_of_connections(self) -> None:
+        self.use()
+        self.full = True
+        self.assertEqual(self.attempt("a", DatabaseError()), 5, "another child's connection does not help it")
+
+        self.clock.now += 2
+        self.succeed()
+        self.assertEqual(self.pass_over("a"), 5, "that task needed no database")
+
+        self.query()
+        with self.assertLogs("qserver"):
+            self.watch(2)
+        self.assertEqual(self.pass_over("a"), 0, "an old connection has worked")
+
+        self.connection.close()
+        signals.task_postrun.send(sender=mock.Mock(app=self.app))
+        self.clock.now += 2
+        self.assertEqual(self.pass_over("a"), 5, "that connection is closed")
+
+    def test_replica_that_restarts(self) -> None:
+        self.read_only = "on"
+        self.blip("a")
+        self.assertRegex(self.errors["a"], r"give-back 1 at \d+ for reads$")
+
+        with self.assertLogs("qserver"):
+            self.watch(2)
+        self.assertEqual(self.pass_over("a"), 0)
+
+    def test_primary_that_returns_as_a_standby(self) -> None:
+        self.use()
+        self.query("insert into orders default values")
+        self.blip("a")
+        self.read_only = "on"
+        with self.assertLogs("qserver"):
+            self.watch(2)
+        self.assertEqual(self.pass_over("a"), 5)
+
+    def test_note_that_expects_writes_affects_no_other_task(self) -> None:
+        self.read_only = "on"
+        self.use()
+        self.errors["a"] = _give_backs.GiveBacks("").next_error("database", "refused")
+        self.assertEqual(self.pass_over("a"), 5)
+        with self.assertLogs("qserver") as logs:
+            self.assertEqual(self.watch(2), [(0, "database")])
+        self.assertIn("(it is read-only), so the jobs that need it wait until it does", logs.output[0])
+
+        self.assertEqual(self.pass_over("b", acks_late=False), 0)
+        self.assertIsNone(self.attempt("c", ValueError()))
+        self.assertEqual(self.attempt("a", ValueError()), 10)
+        self.assertRegex(self.errors["a"], r"give-back 2 at \d+$")
+        self.assertFalse(self.outage.paused())
+
+    def test_note_of_an_unused_database_affects_no_other_task(self) -> None:
+        self.accepted = set()
+        self.errors["a"] = _give_backs.GiveBacks("").next_error("database", "refused")
+        running = self.start("b")
+        self.assertEqual(self.pass_over("a"), 5)
+        self.assertIsNone(self.finish(running, ValueError()))
+        self.assertEqual(self.pass_over("c", acks_late=False), 0)
+
+        self.accepted = {("app", "boot")}
+        self.assertIsNone(self.store.ask())
+        self.assertFalse(self.store.status.used, "a probe is no use")
+
+    def test_early_acks_wait_only_for_a_database_that_was_writable(self) -> None:
+        for sql, delay in ("SELECT 1", 0), ("UPDATE orders SET paid = true", 5):
+            self.setUp()
+            self.use()
+            self.query(sql)
+            self.read_only, self.connection.errors_occurred = "on", True
+            self.assertEqual(self.attempt("a", DatabaseError(1290, "read-only")), 5)
+            self.assertEqual(self.pass_over("b", acks_late=False), delay, sql)
+
+    def test_note_names_the_store_that_the_error_blames(self) -> None:
+        backend = _stores.Redis(None)
+        backend._probe, backend.status.used = mock.Mock(side_effect=ConnectionError), True
+        self.boot_with(backend, self.store)
+        self.assertTrue(self.outage.refuses(backend))
+
+        self.blip("a")
+        self.assertIn("waiting for database", self.errors["a"])
+        self.attempt("b", type("Refused", (Exception,), {"__module__": "redis.exceptions"})())
+        self.assertIn("waiting for results", self.errors["b"])
 
 
 class Results(Base):

@@ -11,14 +11,13 @@ from celery import states
 from celery._state import get_current_task
 from celery.exceptions import Reject
 
-from .._commands import describe
 from .._keeper import log
-from ._give_backs import WAITS
 from ._outage import SPENT, StoreDown, is_time_limit, outage_of
 from ._stores import Redis
 
 _NOT_STARTED = "_qserver_not_started"  # an attribute of a task's request
 _MAX_WAIT = 60  # seconds between attempts to write
+_MAX_RELAPSES = 5  # times that a repeated write may take the backend down again
 _MAX_DOUBT = 3600  # seconds for which a write is repeated although the backend accepts others
 
 
@@ -63,11 +62,11 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
                 request = getattr(get_current_task(), "request", None)
                 if _is_start(*args, **kwargs):  # result_backend_always_retry would repeat the backend's own error
                     if outage.excuses(request, error):
-                        raise StoreDown(describe(error)) from error
+                        raise StoreDown.after(error) from error
                     raise
 
                 relapses += recovered
-                if relapses == len(WAITS):  # this write takes the store down, and another run would repeat it
+                if relapses == _MAX_RELAPSES:  # this write takes the store down, and another run would repeat it
                     if properties := getattr(request, "properties", None):
                         properties[SPENT] = True
                     raise
@@ -84,6 +83,7 @@ def _waiting(write: Callable[..., Any], idempotent: bool) -> Callable[..., Any]:
             else:
                 if idempotent:  # for most backends, a chord's update writes nothing
                     store.status.accepted_at = max(store.status.accepted_at, began)
+                    store.status.held_at = time.monotonic()
                 return result
 
     return wait_and_write

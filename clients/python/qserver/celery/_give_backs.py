@@ -9,9 +9,9 @@ import time
 from .._commands import MAX_REASON
 
 WAITS = 60, 240, 960, 3840, 18000  # seconds after each give-back, until the task runs in spite of the check
-DELAYS: tuple[float, ...] = 5, 10, 15, 20, 25  # seconds until a worker looks at it again
+DELAYS = 5, 10, 15, 20, 25  # seconds until a worker looks at it again
 _MAX_SUMMARY = 100  # characters
-_NOTE = re.compile(r"(?:\A|\n)waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)\Z", re.ASCII)
+_NOTE = re.compile(r"(?:\A|\n)waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)( for reads)?\Z", re.ASCII)
 
 
 class GiveBacks:
@@ -23,6 +23,7 @@ class GiveBacks:
         self.store = note[1] if note else None  # the hint of the store that it waits for
         self.count = int(note[2]) if note else 0
         self.time = int(note[3]) if note else 0  # Unix time of the last one
+        self.expects_writes = bool(note and not note[4])  # a worker that gave it back had reason to
 
         # A retry has only the last give-back. Otherwise each attempt could cause six outages.
         used = max(self.count, len(WAITS) - 1 if retried else 0)
@@ -40,10 +41,15 @@ class GiveBacks:
         spared = self.count == len(WAITS) and int(succeeded_at) <= self.time
         return spared or time.time() < self.time + WAITS[self.count - 1]
 
-    def next_error(self, store: str, error: str) -> str:
-        """Returns the task's error with the next note. An earlier error stays in front, because other code reads it."""
+    def next_error(self, store: str, error: str, for_reads: bool = False) -> str:
+        """Returns the task's error with the next note. An earlier error stays in front, because other code reads it.
+
+        for_reads says that this worker has no reason to expect that the store takes writes.
+        """
         summary = error.partition("\n")[0][:_MAX_SUMMARY]
-        note = f"waiting for {store}: {summary}\ngive-back {self.next} at {int(time.time())}".encode(errors="replace")
+        suffix = " for reads" if for_reads and not self.expects_writes else ""
+        text = f"waiting for {store}: {summary}\ngive-back {self.next} at {int(time.time())}{suffix}"
+        note = text.encode(errors="replace")
 
         earlier = self.earlier_error.encode(errors="replace")[:MAX_REASON - len(note) - 1]
         return (earlier + b"\n" + note if earlier else note).decode(errors="ignore")

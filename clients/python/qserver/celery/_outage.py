@@ -27,11 +27,13 @@ from ._give_backs import DELAYS, GiveBacks
 from ._options import is_configured
 from ._stored_failures import stored_failure
 from ._stores import (
-    DjangoDatabase, OtherBackend, Status, Store, causes, default_database, error_code, shared, store_of_backend,
+    DefaultDatabase, DjangoDatabase, OtherBackend, Store, causes, default_database, error_code, modules_of, shared,
+    store_of_backend,
 )
 
 STARTED_AT = "qserver_started_at"  # a property of a task, on the monotonic clock
 SPENT = "qserver_spent"  # a property of a task: it has no give-back left
+WRITES_TO = "qserver_writes_to"  # a property of a task: the hint of the store that its note expects to be writable
 _OUTAGE = "_qserver_outage"  # an attribute of the app
 _GIVE_BACK = "_qserver_give_back"  # an attribute of an exception, because nothing else leaves a child process
 _WITHHELD_RETRY = "_qserver_withheld_retry"  # an attribute of a request: the call that a give-back replaces
@@ -46,11 +48,21 @@ class StoreDown(Reject):
 
     def __init__(self, reason: str, requeue: bool = True) -> None:
         super().__init__(reason.partition("\n")[0], requeue)
+        self.modules: set[str] = set()  # those of the error that it replaces
+
+    @classmethod
+    def after(cls, error: BaseException) -> "StoreDown":
+        if isinstance(error, StoreDown):
+            return error
+
+        replacement = cls(describe(error))
+        replacement.modules = modules_of(error)
+        return replacement
 
 
-def reason_to_give_back(error: object) -> str | None:
+def reason_to_give_back(error: object) -> StoreDown | None:
     """Returns None unless the task's own process has decided to give it back."""
-    return error.reason if isinstance(error, StoreDown) else getattr(error, _GIVE_BACK, None)
+    return error if isinstance(error, StoreDown) else getattr(error, _GIVE_BACK, None)
 
 
 def is_time_limit(error: BaseException) -> bool:
@@ -89,6 +101,7 @@ class Outage:
         if self._stores:
             signals.task_prerun.connect(_note_start)
             signals.task_success.connect(_note_success)
+            signals.task_postrun.connect(_note_end)
         setattr(app, _OUTAGE, self)
         _watch_tracer()
 
@@ -117,12 +130,16 @@ class Outage:
         """Returns the stores whose refusal stands. A success refutes it after a second, unless a result waits."""
         refuted_until = min(self._progress.succeeded_at, time.monotonic() - 1)
         return [
-            store for store in self._stores if (status := store.status).refusing
+            store for store in self._stores if (status := store.status).used and status.refusing
             and (status.refused_at > refuted_until or status.awaited_at > status.accepted_at)
         ]
 
-    def last_refusing(self) -> Store:
-        return max(self._stores, key=lambda store: store.status.refused_at)
+    def next_error(self, give_backs: GiveBacks, reason: StoreDown) -> str:
+        """Returns a task's error with its next note. That names a store that is down, if possible the one to blame."""
+        down = self.down() or self._stores
+        store = max(down, key=lambda store: (store.blamed(reason.modules), store.status.refused_at))
+        for_reads = isinstance(store, DefaultDatabase) and not (store.status.takes_writes or store.status.seen_writable)
+        return give_backs.next_error(store.hint, reason.reason, for_reads)
 
     def paused(self) -> bool:
         return time.monotonic() < self._progress.paused_at + (self._progress.pause or 1) and bool(self.down())
@@ -137,42 +154,43 @@ class Outage:
     def pass_over(self, previous_error: str, acks_late: bool) -> float:
         """The main process calls it before a task starts. It returns 0, or the delay with which to release it unrun."""
         if previous_error and (give_backs := GiveBacks(previous_error)).waits(self._last_success()):
-            named = [store for store in self._stores if store.hint == give_backs.store]
-            for store in [store for store in named if store.status.used] or named:
-                self._expect_writes(store)
-                if self._still_refuses(store):
-                    return DELAYS[give_backs.count - 1]
+            if any(self._holds_up(store, give_backs.expects_writes) for store in self._named(give_backs.store)):
+                return DELAYS[give_backs.count - 1]
 
         if not acks_late:  # the server deletes it when it starts, so it must not be the one that tests the check
             for store in self._stores:
-                recent = store.status.refusing and time.monotonic() < store.status.refusing_since + _EARLY_ACK_WAIT
-                if recent and self._still_refuses(store):
+                status = store.status
+                recent = status.used and status.refusing and time.monotonic() < status.refusing_since + _EARLY_ACK_WAIT
+                replica = status.doubtful and not status.seen_writable  # a task has tried to write to it by mistake
+                if recent and not replica and self._holds_up(store):
                     return DELAYS[0]
         return 0
+
+    def _named(self, hint: str | None) -> list[Store]:
+        """Returns the stores that a note can mean."""
+        named = [store for store in self._stores if store.hint == hint]
+        return [store for store in named if store.status.used] or named
 
     def _last_success(self) -> float:
         """Returns its Unix time, or 0."""
         succeeded_at: float = self._progress.succeeded_at
         return succeeded_at and time.time() - (time.monotonic() - succeeded_at)
 
-    def _expect_writes(self, store: Store) -> None:
-        """Takes over what another worker has learned. That may change the verdict."""
-        store.status.used = True
-        if not store.status.takes_writes:
-            store.status.takes_writes = True
-            self.refuses(store)
-
-    def _still_refuses(self, store: Store) -> bool:
+    def _holds_up(self, store: Store, expects_writes: bool = False) -> bool:
         """Waits for a probe only if there is no fresh verdict. From then on, _watch keeps a refusal fresh."""
-        just_accepted = not store.status.refusing and time.monotonic() < store.status.asked_at + 1
-        refuses = not just_accepted and (self._needed(store) or self.refuses(store, max_age=1))
-        if refuses:
+        status = store.status
+        if not self._needed(store) and (status.refusing or time.monotonic() >= status.asked_at + 1):
+            self.refuses(store, max_age=1, allow_full=True)
+
+        holds_up = status.refusing or (expects_writes and status.doubtful)
+        if holds_up:
             self._needed_at[store] = time.monotonic()
-        return refuses
+        return holds_up
 
     def _needed(self, store: Store) -> bool:
         """Reports whether tasks are being passed over because of a store. _watch then probes it every second."""
-        return store.status.refusing and time.monotonic() < self._needed_at.get(store, -math.inf) + _MINUTE
+        recently = time.monotonic() < self._needed_at.get(store, -math.inf) + _MINUTE
+        return recently and (store.status.refusing or store.status.doubtful)
 
     def excuses(self, request: Any, error: BaseException) -> bool:
         """Pauses the worker if a store is down, and reports whether the calling thread's task should be given back."""
@@ -183,16 +201,31 @@ class Outage:
         root, now = causes(error)[-1], time.monotonic()
         kind, oldest = (type(root), error_code(root)), max(now - _MINUTE, self._progress.down_at)
         max_age = 1 if self._harmless.get(kind, 0) > oldest else 0
+        modules = modules_of(error)
 
-        if any(self.refuses(store, max_age, free=self._stores) for store in self._stores if store.status.used):
+        def refuses(store: Store) -> bool:  # other tasks' connections are of no use to one that could not get any
+            return self.refuses(store, max_age, free=self._stores, allow_full=not store.blamed(modules))
+
+        used = [store for store in self._stores if store.status.used]
+        if any(map(refuses, sorted(used, key=lambda store: not store.blamed(modules)))):
             self.pause(request)
+        elif any(refuses(store) or store.status.doubtful for store in self._unproven(request)):
+            pass  # the verdict is this task's alone
         elif not stale and _property(request, STARTED_AT, math.inf) > self._progress.down_at:  # it met no outage
             self._harmless = {key: at for key, at in self._harmless.items() if at > oldest} | {kind: now}
             return False
         return not _property(request, SPENT, False)
 
-    def refuses(self, store: Store, max_age: float = 0, free: Sequence[Store] = ()) -> bool:
-        """Probes a store, unless it worked within max_age. If it refuses, disconnects from free and probes again."""
+    def _unproven(self, request: Any) -> list[Store]:
+        """Returns the stores that a task's note expects to be writable, while this worker has no reason to."""
+        named = self._named(_property(request, WRITES_TO, None))
+        return [store for store in named if not (store.status.used and store.status.takes_writes)]
+
+    def refuses(self, store: Store, max_age: float = 0, free: Sequence[Store] = (), allow_full: bool = False) -> bool:
+        """Probes a store, unless it worked within max_age. If it refuses, disconnects from free and probes again.
+
+        See Store.ask for allow_full.
+        """
         since = time.monotonic() - max_age
 
         # Threads that fail together share a probe, or else they could use up the store's connections.
@@ -202,11 +235,11 @@ class Outage:
             if store.status.accepted_at > since:
                 return False
 
-            if (reason := store.ask()) and free:
+            if (reason := store.ask(allow_full)) and free:
                 for each in free:
                     each.disconnect(each.backend)
                 time.sleep(_POLL)  # a database takes a moment to notice
-                reason = store.ask()
+                reason = store.ask(allow_full)
 
             if reason:
                 self._note_refusal(store, reason)
@@ -215,8 +248,10 @@ class Outage:
     def _note_refusal(self, store: Store, reason: str) -> None:
         if not store.status.refusing:
             store.status.refusing_since = time.monotonic()
-        store.status.reason = reason.encode(errors="replace")[:Status.reason.size]
-        store.status.refused_at = self._progress.down_at = time.monotonic()
+        store.status.note_reason(reason)
+        store.status.refused_at = time.monotonic()
+        if store.status.used:
+            self._progress.down_at = store.status.refused_at
 
     def wait(self, store: Store, seconds: float) -> None:
         """Waits for some seconds, or only one if the store works by then. Raises StoreDown if the worker stops."""
@@ -248,17 +283,20 @@ class Outage:
         hinted_at = logged_at = probed_at = -math.inf
         while not self._progress.stopped:
             now, down = time.monotonic(), self.down()
-            if logged and logged.status.accepted_at > logged.status.refused_at:
+            awaited = down or [store for store in self._stores if self._needed(store)]
+            if logged and not logged.status.refusing and not logged.status.doubtful:
                 log.warning("%s accepts writes again", logged.name)
                 logged = None
-            if down and now >= logged_at + _MINUTE:
-                logged, logged_at = down[0], now
+            if awaited and now >= logged_at + _MINUTE:
+                logged, logged_at = awaited[0], now
+                pauses = down and (self._progress.pause or not self._needed(logged))
                 log.warning(
-                    "%s does not accept writes (%s), so the worker pauses between jobs until it does", logged.name,
+                    "%s does not accept writes (%s), so %s until it does", logged.name,
                     logged.status.reason.decode(errors="ignore"),
+                    "the worker pauses between jobs" if pauses else "the jobs that need it wait",
                 )
 
-            wanted = down[0].hint if down else None
+            wanted = awaited[0].hint if awaited else None
             if wanted != hint or (hint and now >= hinted_at + _HINT_INTERVAL):
                 hint, hinted_at = wanted, now
                 send_hint(hint)
@@ -274,10 +312,10 @@ class Outage:
         """A refuted refusal is checked once a minute, or else the next outage would count as a part of this one."""
         for store in self._stores:
             if self._needed(store):
-                if reason := store.ask():  # no success refutes it, because those tasks are still waiting
+                if reason := store.ask(allow_full=True):  # no success refutes it, because those tasks are still waiting
                     self._note_refusal(store, reason)
             elif store in down or (store.status.refusing and time.monotonic() >= store.status.asked_at + _MINUTE):
-                store.ask()
+                store.ask(allow_full=True)
 
 
 def _note_start(sender: Any, **_: object) -> None:
@@ -293,7 +331,14 @@ def _note_success(sender: Any, **_: object) -> None:
         outage._progress.succeeded_at, outage._progress.pause = time.monotonic(), 0
 
 
-def _property(request: Any, name: str, default: float) -> Any:
+def _note_end(sender: Any, **_: object) -> None:
+    """It runs after Celery's own receiver, which may close Django's connections."""
+    if outage := outage_of(sender.app):
+        for store in outage._stores:
+            store.note_end()
+
+
+def _property(request: Any, name: str, default: float | None) -> Any:
     return (getattr(request, "properties", None) or {}).get(name, default)
 
 
@@ -333,7 +378,7 @@ def _watch_tracer() -> None:
         failed = isinstance(error, BaseException) and not request.called_directly
         if failed and _explains(task, request, error) and task.acks_late and kwargs.get("throw", True):
             setattr(request, _WITHHELD_RETRY, partial(retry, task, *args, **kwargs))
-            raise StoreDown(describe(error))
+            raise StoreDown.after(error)
         return retry(task, *args, **kwargs)
 
     @wraps(handle_error_state)
@@ -347,7 +392,7 @@ def _watch_tracer() -> None:
 
         info.state = states.REJECTED
         try:
-            raise StoreDown(reason_to_give_back(error) or describe(error))
+            raise reason_to_give_back(error) or StoreDown.after(error)
         except StoreDown:
             if task.request is not request:  # after an error outside the task's body, Celery ignores our result
                 raise
@@ -362,7 +407,7 @@ def _watch_tracer() -> None:
             replaced = error.args == ("Replaced by new task",)
             failed = isinstance(error, Reject) or stored_failure(error) or (error.__context__ and not replaced)
             if failed and _explains(task, request, error) and not stored_failure(error):
-                setattr(error, _GIVE_BACK, describe(error.__context__ or error))
+                setattr(error, _GIVE_BACK, StoreDown.after(error.__context__ or error))
             return result
 
         return on_discard

@@ -96,7 +96,7 @@ class Prefetcher:
                 self._claims[key] = ledger().claim(receipt)
             return self._claims[key]
 
-    def settle(self, job: Job, command: commands.Command, is_ack: bool = False) -> None:
+    def settle(self, job: Job, command: commands.Outcome, is_ack: bool = False) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts."""
         with self._changed:
             if not self._held.pop((job.queue, job.receipt), None):

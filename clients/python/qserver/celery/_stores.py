@@ -6,18 +6,28 @@ import json
 import math
 import mmap
 import os
+import re
 import sys
 import threading
 import time
+import weakref
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
 _TIMEOUT = 3  # seconds for a connection or a reply
+_MAX_REASON = 300  # bytes
 _PROBE_ID = "qserver-probe"
 _READ_ONLY = "25006", 1290, 1792, 1836  # the error codes of PostgreSQL and MySQL
 _BAD_QUERY = {"ProgrammingError", "NotSupportedError"}  # every driver has these classes
+_FULL = re.compile(  # an error in connecting has no code in PostgreSQL, its poolers and Redis
+    "too many (connections|clients)|remaining connection slots|max_user_connections|max_client_conn|number of clients",
+    re.IGNORECASE,
+)
+_WRITES = "INSERT", "UPDATE", "DELETE"
 _LOGIN = "NAME", "USER", "PASSWORD"  # of Django's settings
 _OPENED_AT = "_qserver_opened_at"  # an attribute of a Django connection
+_IS_PROBE = "_qserver_is_probe"  # another
 
 
 class Doubtful(Exception):
@@ -30,11 +40,14 @@ class Status(ctypes.Structure):
     _fields_ = (
         ("used", ctypes.c_bool),
         ("takes_writes", ctypes.c_bool),  # it has passed a probe, or a task has tried to write to it
-        ("reason", ctypes.c_char * 300),
+        ("seen_writable", ctypes.c_bool),  # it has passed a probe, or a task has written to it
+        ("reason", ctypes.c_char * _MAX_REASON),
         ("asked_at", ctypes.c_double),  # when the last probe ended
         ("refusing_since", ctypes.c_double),
         ("refused_at", ctypes.c_double),
         ("accepted_at", ctypes.c_double),  # a probe or a result
+        ("doubted_at", ctypes.c_double),  # when the last probe ended, if it raised Doubtful, and otherwise 0
+        ("held_at", ctypes.c_double),  # when a task last used a connection that works, or 0 if it has closed that
         ("awaited_at", ctypes.c_double),  # when a task last began to wait, to store its result
     )
 
@@ -42,13 +55,21 @@ class Status(ctypes.Structure):
     def refusing(self) -> bool:
         return bool(self.refused_at > self.accepted_at)
 
+    @property
+    def doubtful(self) -> bool:
+        """Reports whether it would be refusing if it were known to take writes."""
+        return bool(self.doubted_at > self.accepted_at)
+
+    def note_reason(self, reason: str) -> None:
+        self.reason = reason.encode(errors="replace")[:_MAX_REASON]
+
 
 class _Logins(ctypes.Structure):
     """The latest _LOGIN settings on a database's server, as JSON. The main process probes with those of a child."""
 
     _fields_ = (
-        ("exists", ctypes.c_bool),  # the configured database has accepted a connection, so it is no placeholder
-        ("configured", ctypes.c_char * 8192),
+        ("current", ctypes.c_char * 8192),  # for the configured database. It may be a tenant's that is disabled
+        ("accepted", ctypes.c_char * 8192),  # by the configured database. If there is none, that may be a placeholder
         ("tenant", ctypes.c_char * 8192),
     )
 
@@ -64,35 +85,47 @@ class Store:
     name = "the result backend"
     hint = "results"  # what the server is told that the worker waits for
     always_written = True
+    package = ""  # the one whose errors blame it
 
     def __init__(self, backend: Any) -> None:
         self.backend = backend
         self.status: Status = shared(Status)
-        self.status.takes_writes = self.always_written
+        self.status.takes_writes = self.status.seen_writable = self.always_written
 
-    def ask(self) -> str | None:
-        """Returns why the store does not accept writes, or None. It takes a few seconds at most."""
-        began, answers = time.monotonic(), list[str | None]()
+    def ask(self, allow_full: bool = False) -> str | None:
+        """Returns why the store does not accept writes, or None. It takes a few seconds at most.
+
+        With allow_full, it is enough that the worker's tasks hold a working connection, if the store has no free one.
+        """
+        began, answers = time.monotonic(), list[Exception | None]()
 
         def run() -> None:
             try:
                 with suppress(AttributeError, TypeError):  # a subclass with another kind of client cannot be asked
                     self._probe()
-                self.status.takes_writes = True
+                self.status.takes_writes = self.status.seen_writable = True
                 answers.append(None)
-            except Doubtful as refusal:
-                answers.append(str(refusal) if self.status.takes_writes else None)
             except Exception as error:
-                answers.append(f"{type(error).__name__}: {error}".partition("\n")[0])
+                answers.append(error)
 
         thread = threading.Thread(target=run, name="qserver-probe", daemon=True)  # not every driver has timeouts
         thread.start()
         thread.join(2 * _TIMEOUT)
 
-        reason = answers[0] if answers else "it does not answer"
-        self.status.asked_at = time.monotonic()
+        status, reason = self.status, None
+        error = answers[0] if answers else None
+        if not answers:
+            reason = "it does not answer"
+        elif isinstance(error, Doubtful):
+            status.note_reason(str(error))
+            reason = str(error) if status.takes_writes else None
+        elif error and not (allow_full and _is_full(error) and status.held_at > status.refused_at):
+            reason = f"{type(error).__name__}: {error}".partition("\n")[0]
+
+        status.asked_at = time.monotonic()
+        status.doubted_at = status.asked_at if isinstance(error, Doubtful) else 0
         if not reason:
-            self.status.accepted_at = max(self.status.accepted_at, began)
+            status.accepted_at = max(status.accepted_at, began)
         return reason
 
     def _probe(self) -> None:
@@ -103,6 +136,13 @@ class Store:
         """Learns how the calling thread's task uses the store. If its connection has failed, returns when it opened."""
         return math.inf
 
+    def blamed(self, modules: set[str]) -> bool:
+        """Reports whether an error comes from the store's client. See modules_of."""
+        return any(f"{module}.".startswith(f"{self.package}.") for module in modules)
+
+    def note_end(self) -> None:
+        """Learns whether the calling thread keeps its connection after a task."""
+
     def disconnect(self, backend: Any) -> None:
         """Closes the calling thread's connections, which may be stale, or the last ones that the store allows."""
 
@@ -112,6 +152,8 @@ class Store:
 
 
 class Redis(Store):
+    package = "redis"
+
     def _probe(self) -> None:
         from redis.exceptions import NoPermissionError
 
@@ -129,6 +171,8 @@ class Redis(Store):
 
 
 class SQLAlchemy(Store):
+    package = "sqlalchemy"
+
     def _probe(self) -> None:
         url, options = self.backend.url, dict(self.backend.engine_options)
         driver = sys.modules["sqlalchemy.engine"].make_url(url).get_driver_name()
@@ -149,9 +193,11 @@ class SQLAlchemy(Store):
 class DjangoDatabase(Store):
     """A database of Django's, as the result backend.
 
-    The probe keeps the settings of the worker's start, but follows a renewed login. The configured database may be a
+    The probe keeps the settings of the worker's start, but tries later logins first. The configured database may be a
     placeholder for those of tenants on the same server. Until it has accepted a connection, a tenant's stands in.
     """
+
+    package = "django.db"
 
     def __init__(self, alias: str) -> None:
         super().__init__(None)
@@ -162,6 +208,7 @@ class DjangoDatabase(Store):
             self._settings["OPTIONS"]["connect_timeout"] = _TIMEOUT
 
         self._logins: _Logins = shared(_Logins)
+        self._held: weakref.WeakSet[Any] = weakref.WeakSet()  # the connections that have set held_at
         sys.modules["django.db.backends.signals"].connection_created.connect(self._note_connection)
 
     @property
@@ -174,6 +221,27 @@ class DjangoDatabase(Store):
 
     def _note_connection(self, connection: Any, **_: object) -> None:
         self._share_login(connection, accepted=True)
+        if connection is self._connection:  # not a probe's
+            self._note_use(connection)
+            if self._execute not in connection.execute_wrappers:
+                connection.execute_wrappers.insert(0, self._execute)  # Django removes a temporary one from the end
+
+    def _execute(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
+        result = execute(sql, params, many, context)
+        self._note_use(context["connection"], writes=isinstance(sql, str) and sql[:6].upper() in _WRITES)
+        return result
+
+    def _note_use(self, connection: Any, writes: bool = False) -> None:
+        if self._on_server(connection):
+            self._held.add(connection)
+            self.status.held_at = time.monotonic()
+            if writes:
+                self.status.seen_writable = True
+
+    def note_end(self) -> None:
+        if self._held and self._connection in self._held and not self._connection.connection:
+            self._held.discard(self._connection)
+            self.status.held_at = 0
 
     def _share_login(self, connection: Any, accepted: bool = False) -> None:
         """A login that has not been accepted yet counts only if it is renewed, or is the first of a tenant."""
@@ -186,9 +254,9 @@ class DjangoDatabase(Store):
             if accepted or not self._logins.tenant:
                 self._logins.tenant = text
         elif accepted:
-            self._logins.configured, self._logins.exists = text, True
+            self._logins.accepted = text
         elif any(login[key] != self._settings[key] for key in _LOGIN):
-            self._logins.configured = text
+            self._logins.current = text
 
     def note_failure(self, error: BaseException) -> float:
         self._share_login(self._connection)
@@ -196,16 +264,21 @@ class DjangoDatabase(Store):
 
     def _probe(self) -> None:
         self._share_login(self._connection)
-        try:
-            self._probe_with(self._logins.configured)
-        except Exception:
-            if self._logins.exists or not self._logins.tenant:
-                raise
-            self._probe_with(self._logins.tenant)
+        logins = self._logins
+        texts = logins.current, logins.accepted, b"{}", b"" if logins.accepted else logins.tenant
+        choices = [self._settings | json.loads(text) for text in texts if text]
 
-    def _probe_with(self, login: bytes) -> None:
-        with closing(self._class(self._settings | json.loads(login or "{}"), self.alias)) as connection:
-            _probe_sql(connection.vendor, connection.cursor(), self.always_written)
+        errors = []
+        for index, settings in enumerate(choices):
+            if settings in choices[:index]:
+                continue
+            try:
+                with closing(self._class(settings, self.alias)) as connection:
+                    setattr(connection, _IS_PROBE, True)
+                    return _probe_sql(connection.vendor, connection.cursor(), self.always_written)
+            except Exception as error:
+                errors.append(error)
+        raise max(errors, key=lambda error: (isinstance(error, Doubtful), _is_full(error)))  # of a login that is valid
 
     def disconnect(self, backend: Any) -> None:
         if not self.in_transaction():
@@ -229,7 +302,7 @@ class DefaultDatabase(DjangoDatabase):
     def _note_connection(self, connection: Any, **_: object) -> None:
         super()._note_connection(connection)
         setattr(connection, _OPENED_AT, time.monotonic())
-        if self._on_server(connection):
+        if self._on_server(connection) and not hasattr(connection, _IS_PROBE):
             self.status.used = True
 
     def note_failure(self, error: BaseException) -> float:
@@ -305,6 +378,11 @@ def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> None:
         raise Doubtful("it is read-only")
 
 
+def _is_full(error: BaseException) -> bool:
+    """Reports whether a store has refused a connection because it has no free one."""
+    return bool(_FULL.search(str(error)))
+
+
 def _is_bad_query(error: BaseException) -> bool:
     """Reports whether a database has answered that a query is wrong, not permitted or not supported."""
     return any(cls.__name__ in _BAD_QUERY for cls in type(error).__mro__)
@@ -317,6 +395,11 @@ def causes(error: BaseException | None) -> list[BaseException]:
         chain.append(error)
         error = error.__cause__ or error.__context__
     return chain
+
+
+def modules_of(error: BaseException) -> set[str]:
+    """Returns the modules that define the classes of an error and its causes."""
+    return {cls.__module__ for cause in causes(error) for cls in type(cause).__mro__}
 
 
 def error_code(error: BaseException) -> object:

@@ -23,7 +23,7 @@ from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_bat
 from ._channel import Channel, Delivery
 from ._internals import check_worker
 from ._listener import Control
-from ._outage import SPENT, Outage, postpone_time_limits
+from ._outage import SPENT, WRITES_TO, Outage, postpone_time_limits
 from ._results import ResultReads
 from ._signals import defer_shutdown_handlers
 from ._tasks import adapt_task, give_backs_of, has_own_strategy, mix_in
@@ -117,7 +117,9 @@ class Consumer(consumer.Consumer):
         if not drop_if_lost(request):
             message = request.message
             properties = request.request_dict["properties"]
-            properties[SPENT] = not give_backs_of(request).next
+            give_backs = give_backs_of(request)
+            properties[SPENT] = not give_backs.next
+            properties[WRITES_TO] = give_backs.store if give_backs.expects_writes else None
             properties[copies.PROPERTY] = message.channel.lease_label(message.job) if request.task.acks_late else None
             send(request)
 

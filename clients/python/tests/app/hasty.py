@@ -1,4 +1,4 @@
 """Makes a task that is given back return as soon as the pause allows. Pass it to a worker's --include."""
 from qserver.celery import _give_backs
 
-_give_backs.DELAYS = (0.5,) * len(_give_backs.DELAYS)
+setattr(_give_backs, "DELAYS", (0.5,) * len(_give_backs.DELAYS))

@@ -48,6 +48,10 @@ def bad() -> None:
             run("SELECT 1 / 0")
         case "last connection" | "renewed login":
             run("SELECT 1 / 0")
+        case "disabled login":
+            connection.close()
+            connection.settings_dict["USER"] = "disabled"
+            run("SELECT 1")
         case "read-only session":
             run("SET default_transaction_read_only = on")
             run("CREATE TABLE reports ()")
@@ -59,6 +63,8 @@ def bad() -> None:
 def healthy(number: int) -> None:
     if ALARM in ("dropped tenant", "placeholder"):
         use_database("tenant")
+    if ALARM == "disabled login":
+        connection.settings_dict["USER"] = "app"
     run("SELECT 1")
     log(f"ran {number}")
 
