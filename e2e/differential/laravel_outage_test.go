@@ -61,12 +61,16 @@ func TestLaravelJobsRememberAnOutage(t *testing.T) {
 	workAt(60, 4, "--stop-when-empty")
 	workAt(150, 1, "--once")
 	laravelWantEvents(o, "after 150 s", "mail 1 x6")
+	lastStart := time.Now()
 	workAt(660, 1, "--stop-when-empty")
 	laravelWantEvents(o, "after 11 minutes", "mail 1 x9")
 
 	var list struct{ Messages []struct{ Due time.Time } }
 	if err := json.Unmarshal(o.server.Fetch(t, "/api/v1/queues/default/messages?state=delayed"), &list); err != nil {
 		t.Fatal(err)
+	}
+	if len(list.Messages) != 3 && time.Since(lastStart) < 15*time.Second { // the delay of a third give-back
+		t.Errorf("got %d delayed jobs, want 3", len(list.Messages))
 	}
 	for _, message := range list.Messages {
 		if delay := time.Until(message.Due); delay > 25*time.Second {

@@ -29,7 +29,9 @@ final class ObservedDispatcher
             $this->job->get()?->noteReturn();
             return $result;
         } catch (Throwable $error) {
-            $this->job->get()?->noteHandlerError($error);
+            if (!$command instanceof FollowUp) { // what remains of it may replace it
+                $this->job->get()?->noteHandlerError($error);
+            }
             throw $error;
         }
     }

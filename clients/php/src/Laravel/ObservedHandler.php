@@ -19,11 +19,9 @@ use WeakReference;
 final class ObservedHandler extends CallQueuedHandler
 {
     /** Set once the handler and its middleware have returned. The latter may yet fail to commit the handler's work. */
-    private ?object $finished = null;
-    /** Laravel has not got past the release of the unique lock. */
-    private bool $holdsLock = true;
-    /** @var list<string> the rest of the chain, until Laravel has dispatched it */
-    private array $chained = [];
+    public ?FollowUp $followUp = null;
+    /** The command, as its payload has it. */
+    private string $serialized = '';
 
     /** Returns a substitute for Laravel's own handler, or null for any other. */
     public static function replacing(mixed $handler, QserverJob $job): ?self
@@ -40,19 +38,17 @@ final class ObservedHandler extends CallQueuedHandler
     /** @param array<string, mixed> $data */
     public function call(Job $job, array $data): mixed
     {
+        $this->serialized = $data['command'];
         try {
             return parent::call($job, $data);
         } catch (Throwable $error) {
-            $followUps = $this->finished === null || $this->finished instanceof FollowUp ? [] : array_filter([
-                FollowUp::ofLockAndChain($this->finished, $data['command'], $this->holdsLock, $this->chained),
-                FollowUp::ofBatch($this->finished, (string) $job->uuid()),
-            ]);
-            if ($followUps === [] || !$job instanceof QserverJob || !$job->finishWith($followUps, $error)) {
+            $remains = $this->followUp?->isDone() === false;
+            if (!$remains || !$job instanceof QserverJob || !$job->finishWith($this->followUp, $error)) {
                 throw $error;
             }
             return null;
         } finally {
-            $this->finished = null; // it refers to the job, and a cycle would keep the payload in memory
+            $this->followUp = null;
         }
     }
 
@@ -70,17 +66,27 @@ final class ObservedHandler extends CallQueuedHandler
 
     protected function dispatchThroughMiddleware(Job $job, mixed $command): mixed
     {
+        if ($command instanceof FollowUp) {
+            $this->followUp = $command;
+            return parent::dispatchThroughMiddleware($job, $command);
+        }
+
         $result = parent::dispatchThroughMiddleware($job, $command);
-        $this->finished = $command;
-        $this->chained = method_exists($command, 'dispatchNextJobInChain') ? (array) ($command->chained ?? []) : [];
+        $this->followUp = FollowUp::of($command, $this->serialized, (string) $job->uuid());
         return $result;
     }
 
     protected function ensureNextJobInChainIsDispatched(mixed $command): void
     {
-        $this->holdsLock = false;
-        parent::ensureNextJobInChainIsDispatched($command);
-        $this->chained = [];
+        $this->followUp->lockHolder = null;
+        $this->followUp->continueChain(fn () => parent::ensureNextJobInChainIsDispatched($command));
+    }
+
+    protected function ensureSuccessfulBatchJobIsRecorded(mixed $command): void
+    {
+        $this->followUp->batch === null
+            ? parent::ensureSuccessfulBatchJobIsRecorded($command)
+            : $this->followUp->recordSuccess($command->batch());
     }
 
     /** A model may be missing only because a replica has taken the place of its database. */

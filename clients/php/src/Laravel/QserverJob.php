@@ -30,6 +30,8 @@ use Throwable;
 final class QserverJob extends Job implements JobContract
 {
     private const INTERRUPTIBLE = 'Illuminate\Contracts\Queue\Interruptible';
+    /** The error that replaces the note of a job that has had no other. */
+    private const RELEASED = 'released';
 
     private readonly mixed $decoded;
     private bool $running = false;
@@ -194,7 +196,7 @@ final class QserverJob extends Job implements JobContract
         $seconds = $this->secondsUntil($delay);
         $this->settle(fn (): bool => match (true) {
             $this->exception === null && $this->delivery->lastAttempt => $this->releasePastLimit($seconds),
-            $this->exception === null => $this->consumer->release($this->delivery, $seconds, expected: true),
+            $this->exception === null => $this->releaseWithoutFailure($seconds),
             $seconds > 0 || $this->backoff() !== null
                 => $this->consumer->fail($this->delivery, $this->exception, $seconds),
             default => $this->consumer->fail($this->delivery, $this->exception, backoff: 0), // the queue's, if any
@@ -312,30 +314,41 @@ final class QserverJob extends Job implements JobContract
     }
 
     /**
-     * Acks a job whose handler has returned, and enqueues its follow-ups, if an outage has caused the error. After
+     * Acks a job whose handler has returned, and enqueues its follow-up, if an outage has caused the error. After
      * false, the error is the job's like any other.
      *
-     * @param array<FollowUp> $followUps
      * @internal
      */
-    public function finishWith(array $followUps, Throwable $error): bool
+    public function finishWith(FollowUp $followUp, Throwable $error): bool
     {
         if ($this->guard === null || $this->hasFailed() || $this->isReleased()) {
             return false;
         }
 
+        $isFollowUp = ($this->decoded['data']['commandName'] ?? null) === FollowUp::class;
+        if ($isFollowUp && !$followUp->hasAdvanced) { // it can simply run again
+            return false;
+        }
+
         $isDown = $this->withoutTimeout(fn (): bool => $this->guard->findOutage($error));
-        if (!$isDown && Store::kindsIn($error, Store::LOST_CONNECTION) === []) {
+        if (!$isDown && !$isFollowUp && Store::kindsIn($error, Store::LOST_CONNECTION) === []) {
             $this->checkedFailure = $error;
             return false;
         }
 
         try {
-            $this->withoutTimeout(fn () => $this->connection->enqueueFollowUps($followUps, $this->queue));
+            $this->withoutTimeout(fn () => $this->connection->enqueueFollowUp($followUp, $this->queue));
         } catch (QserverException $refusal) {
-            $this->connection->warnOnce("{$this->resolveName()} must run again, because its follow-up was refused: "
-                . $refusal->getMessage());
-            return false;
+            $cause = "its follow-up was refused: {$refusal->getMessage()}";
+            if (!$followUp->hasAdvanced) {
+                $this->connection->warnOnce("{$this->resolveName()} must run again, because $cause");
+                return false;
+            }
+
+            $reason = "{$this->resolveName()} is a dead letter, because $cause; "
+                . 'retrying it continues its chain again, or counts it twice in its batch';
+            $this->connection->warnOnce($reason);
+            $this->settle(fn (): bool => $this->consumer->bury($this->delivery, "FollowUpRefused: $reason"));
         }
         $this->delete();
         return true;
@@ -421,8 +434,15 @@ final class QserverJob extends Job implements JobContract
 
     private function giveBack(): void
     {
-        $giveBack = $this->giveBack;
-        $this->settle(fn (): int => $this->consumer->giveBack($this->delivery, $giveBack), $giveBack->delay);
+        $this->settle(fn (): int => $this->consumer->giveBack($this->delivery, $this->giveBack));
+    }
+
+    /** A plain release would keep the job's note, whose count would then apply to the next attempt. */
+    private function releaseWithoutFailure(int $delay): bool
+    {
+        return GiveBack::last($this->delivery) === null
+            ? $this->consumer->release($this->delivery, $delay, expected: true)
+            : $this->consumer->fail($this->delivery, GiveBack::earlierError($this->delivery) ?? self::RELEASED, $delay);
     }
 
     /** Returns the delay that the worker would choose after an exception, or null if the queue's backoff applies. */
@@ -576,7 +596,7 @@ final class QserverJob extends Job implements JobContract
     private function addLastFailure(MaxAttemptsExceededException $error): void
     {
         $lastFailure = GiveBack::earlierError($this->delivery);
-        if ($lastFailure !== null && $error->getPrevious() === null) {
+        if ($lastFailure !== null && $lastFailure !== self::RELEASED && $error->getPrevious() === null) {
             $cause = new QserverException("the last recorded failure was $lastFailure");
             (new ReflectionProperty(Exception::class, 'previous'))->setValue($error, $cause);
         }
@@ -585,7 +605,7 @@ final class QserverJob extends Job implements JobContract
     /**
      * Suspends the job's timeout meanwhile, so that waiting out an outage does not repeat a finished job.
      *
-     * @param Closure(): mixed $request
+     * @param Closure(): (bool|int) $request returns the delay if it chooses one itself
      * @param int $delay of a release, in seconds
      */
     private function settle(Closure $request, int $delay = 0): void
@@ -596,8 +616,8 @@ final class QserverJob extends Job implements JobContract
         $this->released = $this->isReleased();
         $this->settled = true;
         self::withoutAlarm(function () use ($request, $delay): void {
-            $request();
-            $this->horizon?->settled($this, $delay);
+            $result = $request();
+            $this->horizon?->settled($this, is_int($result) ? $result : $delay);
         });
     }
 

@@ -105,14 +105,11 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     /**
      * Waits for no commit, and raises none of Laravel's events, whose listeners may need the store that is down.
      *
-     * @param array<FollowUp> $followUps
      * @internal
      */
-    public function enqueueFollowUps(array $followUps, string $queue): void
+    public function enqueueFollowUp(FollowUp $followUp, string $queue): void
     {
-        foreach ($followUps as $followUp) {
-            $this->enqueue($this->payloadOf($followUp, $queue, '', null), $queue, null);
-        }
+        $this->enqueue($this->payloadOf($followUp, $queue, '', null), $queue, null);
     }
 
     /** Enqueues the jobs in one pipeline, and those that wait for a commit in another. */

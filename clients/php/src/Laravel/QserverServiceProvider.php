@@ -7,6 +7,8 @@ namespace Qserver\Laravel;
 use Illuminate\Contracts\Config\Repository;
 use Illuminate\Contracts\Events\Dispatcher;
 use Illuminate\Contracts\Foundation\CachesConfiguration;
+use Illuminate\Database\Events\TransactionCommitting;
+use Illuminate\Queue\Events\JobQueued;
 use Illuminate\Queue\QueueManager;
 use Illuminate\Support\Env;
 use Illuminate\Support\ServiceProvider;
@@ -26,6 +28,12 @@ final class QserverServiceProvider extends ServiceProvider
         $this->callAfterResolving('queue', function (QueueManager $manager): void {
             $manager->addConnector('qserver', fn (): Connector => $this->app->make(Connector::class));
         });
+
+        // This listener must precede the application's, which may throw, and which are added before boot().
+        $this->app->make('events')->listen(
+            [JobQueued::class, TransactionCommitting::class],
+            fn (object $event) => $this->app->make(WorkerListener::class)->observe($event),
+        );
     }
 
     public function boot(Dispatcher $events): void

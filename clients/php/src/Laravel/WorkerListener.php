@@ -7,6 +7,7 @@ namespace Qserver\Laravel;
 use Illuminate\Console\Events\CommandStarting;
 use Illuminate\Contracts\Container\Container;
 use Illuminate\Contracts\Foundation\Application;
+use Illuminate\Database\Events\TransactionCommitting;
 use Illuminate\Queue\Events;
 use Illuminate\Queue\Worker;
 use Qserver\Consumer;
@@ -120,7 +121,8 @@ final class WorkerListener
 
         $manager = $this->app->make('queue');
         $pausable = self::polls('pausable') && method_exists($manager, 'isPaused');
-        return !$pausable || !$manager->isPaused(connection: $this->connection, queue: $queue); // 14 swaps them
+        // The arguments are named, because Laravel 14 changes their order.
+        return !$pausable || !$manager->isPaused(connection: $this->connection, queue: $queue);
     }
 
     /**
@@ -182,6 +184,17 @@ final class WorkerListener
         $worker = $this->worker();
         $name = $worker === null ? null : (new ReflectionProperty(Worker::class, 'name'))->getValue($worker);
         return ($name ?? 'default') === 'default' ? null : "$name " . Host::processName();
+    }
+
+    /** Passes the event to the follow-up of a job that is finishing. */
+    public function observe(Events\JobQueued|TransactionCommitting $event): void
+    {
+        foreach ($this->jobs as $job) {
+            $handler = $job->getResolvedJob();
+            if ($handler instanceof ObservedHandler) {
+                $handler->followUp?->observe($event);
+            }
+        }
     }
 
     private function isRoundComplete(): bool

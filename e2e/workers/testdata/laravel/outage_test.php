@@ -2,9 +2,10 @@
 
 // More tests for driver_test.php, in which the application's Redis refuses writes.
 
-use App\{CommitToRedis, LockedScript, Script, UniqueScript};
+use App\{Callback, CommitToRedis, LockedScript, Script, UniqueScript};
+use Illuminate\Database\Events\TransactionCommitted;
 use Illuminate\Queue\Events;
-use Illuminate\Support\Facades\{Artisan, DB, Event, Queue};
+use Illuminate\Support\Facades\{Artisan, Bus, DB, Event, Queue};
 use Qserver\Internal\Outage\GiveBack;
 
 $runWorker = fn (string $options): int => Artisan::call("queue:work --sleep=0 --timeout=0 --memory=1000 $options");
@@ -92,6 +93,17 @@ $tests['give-backs'] = function () use ($runWorker): void {
     [$first, $second] = DB::table('failed_jobs')->orderBy('id')->pluck('exception')->all();
     matches('^[\w\\\\]+MaxAttemptsExceededException', $first);
     matches('last recorded failure was no paper in /', $second);
+
+    // A release uses an attempt, so the next attempt has a give-back of its own.
+    foreach ([null, 'no paper'] as $failure) {
+        Queue::push(new Script());
+        $failure === null or $consumer->fail($consumer->reserve('default'), $failure, delay: 0);
+        $consumer->giveBack($consumer->reserve('default'), new GiveBack('redis', 5, time(), 'refused'));
+        releaseRetries();
+        Queue::pop()->release(3600);
+        same([[$failure ?? 'released'], [1]], [errors(), delays()]);
+        Queue::clear('default');
+    }
 };
 
 // Each job's handler takes Redis down until the end of that job.
@@ -129,6 +141,81 @@ $tests['follow-ups'] = function () use ($runWorker): void {
     api('queues/default/settings', 'PATCH', ['max_items' => 2]);
     $runWorker('--max-jobs=2');
     same(2, count(preg_grep('/give-back 1/', errors())));
+};
+
+// An outage interrupts a step that has already taken effect.
+$tests['interrupted steps'] = function () use ($runWorker): void {
+    require __DIR__ . '/skip_pauses.php';
+    ini_set('error_log', '/dev/null');
+    createTables();
+    config(['queue.connections.qserver.block_for' => 0]);
+    $drain = function () use ($runWorker): string {
+        refuseWrites(false);
+        do {
+            releaseRetries();
+            Qserver\Internal\Outage\usleep(10_000_000);
+            $runWorker('--stop-when-empty');
+        } while (Queue::size() > 0);
+        $notes = notes();
+        file_put_contents(getenv('TEST_LOG'), '');
+        return $notes;
+    };
+    $job = fn (string $name, string $code = ''): Script => new Script("note('$name'); $code");
+    $batchOf = fn (mixed ...$jobs) => Bus::batch($jobs)
+        ->progress(new Callback('progress'))->then(new Callback('then'))->finally(new Callback('finally'))->dispatch();
+
+    // The next job is stored before a listener throws. The lock of "b" leaves the dispatch of "c" to a follow-up.
+    Event::listen(Events\JobProcessed::class, fn () => refuseWrites(false));
+    dispatch($job('a')->chain([new LockedScript('note("b"); refuseWrites(true);'), $job('c')]));
+    $GLOBALS['onQueued'] = fn () => throw new RedisException('Connection lost');
+    $runWorker('--max-jobs=8 --stop-when-empty');
+    $GLOBALS['onQueued'] = null;
+    same('a b c', $drain());
+
+    // Each of these statements fails once, in this order. A batch is read before the count, and for each callback.
+    $failures = [];
+    DB::beforeExecuting(function (string $query) use (&$failures): void {
+        if ($failures !== [] && str_contains($query, ltrim($failures[0], '+')) && array_shift($failures)[0] !== '+') {
+            throw new PDOException('server closed the connection unexpectedly');
+        }
+    });
+    foreach ([
+        'before the count' => ['"pending_jobs" ='],
+        'after the count' => ['+"pending_jobs" =', 'select'],
+        "after a follow-up's count" => ['select', '+"pending_jobs" =', 'select'],
+    ] as $when => $statements) {
+        $batch = $batchOf($job('a'), $job('b')->delay(3600));
+        $failures = $statements;
+        $runWorker('--stop-when-empty');
+        same([$when, 1], [$when, $batch->fresh()->pendingJobs]);
+        same([$when, 'a progress b progress then finally'], [$when, $drain()]);
+    }
+
+    $batch = $batchOf($job('a'));
+    $failures = ['"finished_at" ='];
+    same('a progress progress then finally', $drain());
+    same([0, true], [$batch->fresh()->pendingJobs, $batch->fresh()->finished()]);
+
+    // The queue has room for one follow-up.
+    $batchOf([new LockedScript('note("a"); refuseWrites(notes() === "a");'), $job('b')->onQueue('other')]);
+    api('queues/default/settings', 'PATCH', ['max_items' => 2]);
+    $runWorker('--max-jobs=1');
+    same(['a progress', 1], [$drain(), Queue::clear('other')]);
+
+    // It has room for none, and a second run would fork the chain.
+    $batchOf([$job('a'), $job('b')]);
+    $failures = ['select'];
+    same('a b progress', $drain());
+    matches('follow-up was refused', implode(messages('dead')));
+
+    // Nobody can tell whether a commit without a reply has taken effect.
+    $batch = $batchOf($job('a'));
+    Event::listen(TransactionCommitted::class, function (): void {
+        Event::forget(TransactionCommitted::class);
+        throw new PDOException('server closed the connection unexpectedly');
+    });
+    same(['a', 0], [$drain(), $batch->fresh()->pendingJobs]);
+    matches("batch $batch->id may not have counted", DB::table('failed_jobs')->sole()->exception);
 };
 
 // Each pass takes half a second by the fake clock, so ten jobs stand for thousands.

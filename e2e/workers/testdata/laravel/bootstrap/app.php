@@ -2,6 +2,7 @@
 
 use Illuminate\Contracts;
 use Illuminate\Foundation;
+use Illuminate\Queue\Events\JobQueued;
 
 require_once 'Illuminate/autoload.php';
 require_once __DIR__ . '/../vendor/autoload.php';
@@ -20,4 +21,8 @@ $app->singleton(Contracts\Debug\ExceptionHandler::class, Foundation\Exceptions\H
 if (method_exists($app, 'dontMergeFrameworkConfiguration')) {
     $app->dontMergeFrameworkConfiguration(); // Debian moves those files
 }
+// This listener is added as early as those that Laravel discovers.
+$app->booting(function () use ($app): void {
+    $app['events']->listen(JobQueued::class, fn () => ($GLOBALS['onQueued'] ?? null)?->__invoke());
+});
 return $app;
