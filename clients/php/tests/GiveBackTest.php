@@ -47,7 +47,7 @@ final class GiveBackTest extends TestCase
 
         $job = $client->reserve('jobs', 30);
         self::assertSame(['first', 2], [$job->body, $job->attempt]);
-        $note = "\nwaiting for redis: \u{fffd}" . str_repeat('😀', 99) . "\ngive-back 2 at 1799067217";
+        $note = "\nwaiting for redis: \u{fffd}" . str_repeat('😀', 169) . "...\ngive-back 2 at 1799067217";
         self::assertSame(GiveBack::earlierError($job) . $note, $job->previousError);
         self::assertMatchesRegularExpression('/\AEarlier: [é\x{fffd}]+\z/u', GiveBack::earlierError($job));
 

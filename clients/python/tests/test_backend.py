@@ -220,6 +220,7 @@ class GiveBacks(OutageCase):
 
             self.send("unstored", "healthy", ignore_result=True)
             self.eventually(lambda: "give-back 5" in self.errors(), True)
+            self.assertIn("failed in an outage, and returns without using an attempt", self.output.read_text())
             self.eventually(self.log.read_text, "healthy\n")
             self.assertNotIn("[first] received", self.output.read_text())
 

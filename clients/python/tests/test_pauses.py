@@ -180,7 +180,8 @@ class Notes(Base):
         for padding in range(3):
             error = _give_backs.GiveBacks("x" * padding + "✗" * 2000).next_error("database", "\udcff" + "✗" * 2000)
             self.assertLessEqual(len(error.encode()), 4096)
-            self.assertTrue(error.endswith(f"✗\nwaiting for database: ?{'✗' * 99}\ngive-back 1 at 1800001000"), error)
+            note = f"waiting for database: ?{'✗' * 169}...\ngive-back 1 at 1800001000"
+            self.assertTrue(error.endswith("✗\n" + note), error)
 
 
 class GiveBacks(Base):

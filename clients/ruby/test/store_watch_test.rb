@@ -55,7 +55,7 @@ class GiveBackTest < Minitest::Test
 
     assert_equal ["database", 10], [stored.store, stored.next_delay]
     assert_match(/\AKeyError: \uFFFD€+\z/, stored.earlier_error)
-    assert_includes error, "waiting for database: \uFFFD#{"😀" * 99}\n"
+    assert_includes error, "waiting for database: \uFFFD#{"😀" * 169}...\n"
   end
 end
 

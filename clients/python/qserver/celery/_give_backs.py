@@ -10,7 +10,7 @@ from .._commands import MAX_REASON
 
 WAITS = 60, 240, 960, 3840, 18000  # seconds after each give-back, until the task runs in spite of the check
 DELAYS = 5, 10, 15, 20, 25  # seconds until a worker looks at it again
-_MAX_SUMMARY = 100  # characters
+_MAX_SUMMARY = 170  # characters
 _NOTE = re.compile(r"(?:\A|\n)waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)( for reads)?\Z", re.ASCII)
 
 
@@ -46,7 +46,10 @@ class GiveBacks:
 
         for_reads says that this worker has no reason to expect that the store takes writes.
         """
-        summary = error.partition("\n")[0][:_MAX_SUMMARY]
+        summary = error.partition("\n")[0]
+        if len(summary) > _MAX_SUMMARY:
+            summary = summary[:_MAX_SUMMARY] + "..."
+
         suffix = " for reads" if for_reads and not self.expects_writes else ""
         text = f"waiting for {store}: {summary}\ngive-back {self.next} at {int(time.time())}{suffix}"
         note = text.encode(errors="replace")

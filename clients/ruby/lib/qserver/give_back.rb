@@ -46,7 +46,8 @@ module Qserver
     # Returns the job's error after the next give-back. An earlier error stays in front, because other code reads it.
     # With for_reads, the worker has no reason to expect that the store accepts writes.
     def next_error(store, reason, for_reads: false)
-      note = "waiting for #{store}: #{Protocol.reason(reason)[/.{0,100}/]}\ngive-back #{@used + 1} at #{Time.now.to_i}"
+      summary = Protocol.reason(reason)[/.*/].sub(/\A(.{170}).+/, '\1...')
+      note = "waiting for #{store}: #{summary}\ngive-back #{@used + 1} at #{Time.now.to_i}"
       note += " for reads" if for_reads && !expects_writes?
       return note if earlier_error.empty?
 

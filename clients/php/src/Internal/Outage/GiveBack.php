@@ -21,8 +21,6 @@ final class GiveBack
     public const DELAYS = [1 => 5, 10, 15, 20, 25];
 
     private const NOTE = '/(?:\A|\n)waiting for (\w+): ([^\n]*)\ngive-back ([1-5]) at (\d+)( for reads)?\z/';
-    /** The bytes of an error that are kept free for the note. */
-    private const MAX_NOTE = 512;
 
     public readonly int $delay;
 
@@ -94,11 +92,12 @@ final class GiveBack
     public function errorOf(Job $job): string
     {
         $text = json_decode(json_encode($this->error, JSON_INVALID_UTF8_SUBSTITUTE));
-        preg_match('/^[^\r\n]{0,100}/u', $text, $line);
-        $note = "waiting for $this->store: $line[0]\ngive-back $this->count at $this->time";
+        preg_match('/^([^\r\n]{0,170})([^\r\n]?)/u', $text, $line);
+        $summary = $line[2] === '' ? $line[1] : "$line[1]...";
+        $note = "waiting for $this->store: $summary\ngive-back $this->count at $this->time";
         $note .= $this->forReads ? ' for reads' : '';
 
         $earlier = self::earlierError($job);
-        return $earlier === null ? $note : Reason::of($earlier, reserve: self::MAX_NOTE) . "\n$note";
+        return $earlier === null ? $note : Reason::of($earlier, reserve: strlen($note) + 1) . "\n$note";
     }
 }
