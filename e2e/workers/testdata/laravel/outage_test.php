@@ -151,11 +151,12 @@ $tests['interrupted steps'] = function () use ($runWorker): void {
     config(['queue.connections.qserver.block_for' => 0]);
     $drain = function () use ($runWorker): string {
         refuseWrites(false);
-        do {
+        for ($round = 0; $round < 5 && Queue::size() > 0; $round++) {
+            app('queue.worker')->shouldQuit = false; // a lost connection stops it
             releaseRetries();
             Qserver\Internal\Outage\usleep(10_000_000);
             $runWorker('--stop-when-empty');
-        } while (Queue::size() > 0);
+        }
         $notes = notes();
         file_put_contents(getenv('TEST_LOG'), '');
         return $notes;
@@ -179,11 +180,12 @@ $tests['interrupted steps'] = function () use ($runWorker): void {
             throw new PDOException('server closed the connection unexpectedly');
         }
     });
-    foreach ([
+    $outages = [
         'before the count' => ['"pending_jobs" ='],
         'after the count' => ['+"pending_jobs" =', 'select'],
         "after a follow-up's count" => ['select', '+"pending_jobs" =', 'select'],
-    ] as $when => $statements) {
+    ];
+    foreach ($outages as $when => $statements) {
         $batch = $batchOf($job('a'), $job('b')->delay(3600));
         $failures = $statements;
         $runWorker('--stop-when-empty');
