@@ -61,7 +61,7 @@ final class FollowUp implements ShouldQueue
 
         $traits = class_uses_recursive($command);
         if (isset($traits[Batchable::class], $traits[InteractsWithQueue::class], $command->batchId)) {
-            $followUp->batch = $command->batchId;
+            $followUp->batch = (string) $command->batchId;
             $followUp->member = $uuid;
         }
         return $followUp;

@@ -67,10 +67,11 @@ module Qserver
     # A database that is at its limit of connections, or has a new password, can still serve those that the jobs have.
     # Returns whether pooled_refusal can overrule refusal. If so, it frees the current thread's connection for that.
     def offer_connection(causes)
-      return false if blamed?(causes) || !connected?(DatabaseStore.pool)
+      pool = DatabaseStore.pool # a job may replace it at any time
+      return false if blamed?(causes) || !connected?(pool)
 
-      DatabaseStore.pool.release_connection unless DatabaseStore.pool.active_connection?&.transaction_open?
-      DatabaseStore.pool.connections.any? { |connection| !connection.in_use? } # or else the pool would add one
+      pool.release_connection unless pool.active_connection?&.transaction_open?
+      pool.connections.to_a.any? { |connection| !connection.in_use? } # or else the pool would add one
     end
 
     def pooled_refusal = DatabaseStore.pool.with_connection { |connection| refusal_on(connection) }

@@ -135,6 +135,11 @@ $tests['follow-ups'] = function () use ($runWorker): void {
     same(false, $isLocked() && version_compare(app()->version(), '12', '>'));
     app('cache.store')->getStore()->locks = [];
 
+    // Laravel accepts any value as the ID of a batch.
+    dispatch(new Script('note("e"); $this->batchId = 42;'));
+    $runWorker('--stop-when-empty');
+    same(['a secret b c d e', [], 0], [notes(), $waiting(), DB::table('failed_jobs')->count()]);
+
     // These two are given back: one may have lost its work, and the other's follow-up finds the queue full.
     dispatch((new Script('refuseWrites(true);'))->through([new CommitToRedis()]));
     dispatch(new LockedScript('refuseWrites(true);'));
