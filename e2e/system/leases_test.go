@@ -97,7 +97,8 @@ func TestHangUpOnFrozenFollowerUsesNoAttempt(t *testing.T) {
 	shared := harness.NewCluster(t, 3)
 	var nodes []*harness.Process
 	for _, address := range shared.Peers {
-		nodes = append(nodes, harness.StartNode(t, shared.Flags(address, "-cluster-timeout", "1s")...))
+		// After a stall beyond this timeout, the follower may forget its leader and disconnect its clients.
+		nodes = append(nodes, harness.StartNode(t, shared.Flags(address, "-cluster-timeout", "5s")...))
 	}
 	leader := harness.AwaitLeader(t, nodes...)
 	follower := nodes[(slices.Index(nodes, leader)+1)%len(nodes)]
