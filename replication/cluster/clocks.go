@@ -404,7 +404,7 @@ func (n *Node) wrongClockLoop() {
 		successor := peers[i].Address
 		n.Log.Warn("transferring leadership to another server",
 			"server", successor, "reason", "this server's clock is wrong")
-		if err := n.HandOver(successor); err != nil {
+		if err := n.giveWay(successor); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)
 		}
 		n.sleep(clockTransferPause)

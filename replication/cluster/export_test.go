@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"time"
 
 	"qserver/internal/peerdial"
 	"qserver/internal/wallclock"
@@ -45,4 +46,13 @@ func (n *Node) CompareWithOlderNodes() (*wallclock.Clock, map[string]wallclock.O
 	restarted.clock.SetDoubted(true)
 	restarted.compareClocks(peers)
 	return restarted.Clock(), restarted.ClockOffsets()
+}
+
+// AgeLeaderChanges moves the known changes of leader into the past, which is cheaper than simulating that time.
+func (n *Node) AgeLeaderChanges(by time.Duration) {
+	changes := n.history.report()
+	for i := range changes {
+		changes[i].Age += by
+	}
+	n.history.merge(changes)
 }

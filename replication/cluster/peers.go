@@ -30,6 +30,7 @@ const (
 	joinPath          = clusterPathPrefix + "join"
 	changePath        = clusterPathPrefix + "change"
 	refusedCopyPath   = clusterPathPrefix + "refusal"
+	diskProbePath     = clusterPathPrefix + "disk-probe"
 )
 
 // handler serves the HTTP requests of other nodes, which the cluster port has authenticated. Paths under
@@ -41,6 +42,7 @@ func (n *Node) handler() http.Handler {
 	mux.HandleFunc("POST "+changePath, n.serveChange)
 	mux.HandleFunc("POST "+refusedCopyPath, n.serveRefusedCopy)
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
+	mux.HandleFunc("POST "+diskProbePath, n.serveDiskProbe)
 	mux.HandleFunc("GET "+processIDPath, n.serveProcessID)
 	mux.HandleFunc("GET "+jobLogPath, n.serveJobLog)
 	mux.HandleFunc("GET "+loginsPath, n.serveLogins)

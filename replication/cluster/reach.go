@@ -322,7 +322,7 @@ func (n *Node) unreachableLoop() {
 		successor := candidates[0]
 		n.Log.Warn("transferring leadership to another server", "server", successor,
 			"reason", "a majority cannot connect to this one")
-		if err := n.HandOver(successor); err != nil {
+		if err := n.giveWay(successor); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)
 		}
 	}

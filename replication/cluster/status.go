@@ -39,6 +39,8 @@ type Status struct {
 	Differences []Difference `json:"differences,omitempty"` // they do not count against the cluster's health
 
 	PendingRestarts []PendingRestart `json:"pending_restarts,omitempty"` // nor do these
+
+	FrequentLeaderChanges int `json:"frequent_leader_changes,omitempty"` // nor these; see LeaderChanges.Frequent
 }
 
 // MemberStatus is the current state of one member.
@@ -113,6 +115,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	status.addLags(&leader, peers)
 	status.addDifferences(&leader, peers)
 	status.addPendingRestarts(peers)
+	status.FrequentLeaderChanges = n.LeaderChanges().Frequent
 	n.adviseOnForeign(&status, peers) // on members that now belong to another cluster
 
 	// A wrong clock, or an attempt to start a copy of a member's data directory, yields advice but no Error: the member
