@@ -710,7 +710,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, unreadable, growing, expired_early, expired, overdue, held, dead, paused, disk, slow_disk, memory, out_of_memory, damaged, connections, follower, certificate, clock, reload, differs]}
+        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, unreadable, growing, expired_early, expired, overdue, held, dead, paused, disk, slow_disk, memory, out_of_memory, damaged, connections, follower, certificate, clock, reload, differs, leader_changes]}
         cause: {type: string, description: "of a disk problem: files_removed or unwritable. Of a follower problem: snapshot (its leader or master cannot create one) or faulty (it responds, but does not work)"}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
@@ -1519,6 +1519,7 @@ components:
         format: {type: integer, description: "the active data format"}
         format_held_by: {type: string, description: "the members that hold back a newer format, and why"}
         timeout_ms: {type: integer, description: "this node's election timeout"}
+        frequent_leader_changes: {type: integer, description: "unplanned changes of leader in the last 30 minutes; omitted if fewer than 3. They affect no member's state"}
         differences:
           type: array
           description: "what reachable members should have in common with the leader, but do not; it does not affect their state"

@@ -59,6 +59,8 @@ type Options struct {
 	Differences func() []Difference // between this server and the other members, if it leads a cluster
 
 	DiskSlow func() bool // this server's fsyncs are persistently slow
+
+	LeaderChanges func() (all, unplanned int64) // since this server started; nil: there is no cluster
 }
 
 // Difference is a setting, or the users or a CA, in which a cluster node differs from the leader.

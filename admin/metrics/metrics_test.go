@@ -92,6 +92,7 @@ func full(t *testing.T) metrics.Options {
 		LastBackup:      func() time.Time { return time.Unix(1e9, 0) },
 		ReloadFailure:   func() error { return nil },
 		DiskSlow:        func() bool { return false },
+		LeaderChanges:   func() (all, unplanned int64) { return 5, 3 },
 		HTTPConnections: func() int64 { return 2 },
 		ClockOffsets:    func() map[string]time.Duration { return map[string]time.Duration{"2": -time.Second} },
 		Certificates:    func() map[string]time.Time { return map[string]time.Time{"tls-cert": time.Unix(2e9, 0)} },

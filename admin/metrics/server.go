@@ -166,6 +166,15 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	if s.JobLog != nil {
 		emit(metrics, jobLogFamilies, new(s.JobLog()))
 	}
+	if s.LeaderChanges != nil {
+		all, unplanned := s.LeaderChanges()
+		metrics.number("qserver_leader_changes_total",
+			"Changes of the cluster's leader, including re-elections. Every node counts them, so do not add them up.",
+			counter, float64(all))
+		metrics.number("qserver_unplanned_leader_changes_total",
+			"Changes of the cluster's leader that a fault caused, rather than a command or a graceful stop.",
+			counter, float64(unplanned))
+	}
 
 	source := s.source()
 	recovering := source == nil

@@ -398,6 +398,25 @@ var drills = map[string]func(*drill){
 		d.Kill()
 		d.Start()
 	},
+	"LeaderChanges": func(d *drill) {
+		d.production()
+		for range 3 {
+			leader := d.Production.Leader()
+			leader.Kill()
+			d.Production.Leader()
+			leader.Start()
+			d.shows("qserver cluster -json", `"healthy":true`)
+		}
+
+		const warning = `the leader has changed unexpectedly \d+ times in 30 minutes`
+		d.check("qserver cluster", "WARNING: "+warning+"\n.*raise -cluster-timeout")
+		d.shows("qserver status", "warning +"+warning)
+		d.shows("qserver top", warning)
+		for _, command := range []string{"qserver cluster", "qserver status", "qserver health"} {
+			d.do(command)
+		}
+		d.fires()
+	},
 	"ReplicaGone": func(d *drill) {
 		slave := d.pair()
 		slave.Kill()

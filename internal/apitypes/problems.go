@@ -32,6 +32,8 @@ const (
 	ProblemClock       = "clock"
 	ProblemReload      = "reload"
 	ProblemDiffers     = "differs"
+
+	ProblemLeaderChanges = "leader_changes"
 )
 
 // The levels of problems.

@@ -194,6 +194,16 @@ groups:
           summary: 'The disk of qserver at {{ $labels.instance }} is slow'
           runbook: docs/alerts.md#qserverdiskslow
 
+      # Every node counts each change, so this takes the highest count. round undoes the extrapolation of increase.
+      - alert: QserverLeaderChanges
+        expr: round(max without (instance) (increase(qserver_unplanned_leader_changes_total[30m]))) >= 3
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The leader of the qserver cluster has changed unexpectedly {{ $value }} times in 30 minutes'
+          description: 'Look for a lack of CPU time, slow disks and gaps in the network, or raise -cluster-timeout.'
+          runbook: docs/alerts.md#qserverleaderchanges
+
       - alert: QserverReplicaGone
         expr: qserver_replica_connected == 0 or qserver_master_connected == 0
         for: 5m

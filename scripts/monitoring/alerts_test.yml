@@ -927,6 +927,26 @@ tests:
               runbook: 'docs/alerts.md#qserverdiskslow'
       - {eval_time: 9m, alertname: QserverDiskSlow}
 
+  - name: one cluster loses its leader three times, and the other twice, besides planned transfers
+    interval: 1m
+    input_series:
+      - {series: 'qserver_unplanned_leader_changes_total{instance="a", job="qserver"}', values: '0 0 1 2 3x40'}
+      - {series: 'qserver_unplanned_leader_changes_total{instance="b", job="qserver"}', values: '7 7 8 9 0x40'}
+      - {series: 'qserver_unplanned_leader_changes_total{instance="c", job="other"}', values: '0 2x43'}
+      - {series: 'qserver_unplanned_leader_changes_total{instance="d", job="other"}', values: '0 2x43'}
+      - {series: 'qserver_leader_changes_total{instance="c", job="other"}', values: '0+2x44'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: QserverLeaderChanges}
+      - eval_time: 20m
+        alertname: QserverLeaderChanges
+        exp_alerts:
+          - exp_labels: {severity: warning, job: qserver}
+            exp_annotations:
+              summary: 'The leader of the qserver cluster has changed unexpectedly 3 times in 30 minutes'
+              description: 'Look for a lack of CPU time, slow disks and gaps in the network, or raise -cluster-timeout.'
+              runbook: 'docs/alerts.md#qserverleaderchanges'
+      - {eval_time: 33m, alertname: QserverLeaderChanges}
+
   - name: a reload fails, and a later one succeeds
     interval: 1m
     input_series:

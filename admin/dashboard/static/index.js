@@ -21,7 +21,7 @@ function onward(p) {
 const waitBehind = p => p.store_wait && p.kind !== 'no_worker' && storeWait(p.store_wait);
 /** The failure rate and the top error of a failing queue, as far as they are known */
 function details(p) {
-  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), waitBehind(p), ['certificate', 'clock', 'reload', 'differs'].includes(p.kind) && p.text].filter(Boolean);
+  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), waitBehind(p), ['certificate', 'clock', 'reload', 'differs', 'leader_changes'].includes(p.kind) && p.text].filter(Boolean);
   return parts.length > 0 && h('small.error', parts.join(' · '));
 }
 /** A sentence for each queue whose workers wait for a store, unless a problem says so */
@@ -55,6 +55,7 @@ function top(problems) {
     p.text && p.kind !== 'class_failing' && h('p.under', textOf(p)),
     waitBehind(p) && h('p.under.name', a('workers', {}, waitBehind(p))),
     p.kind === 'differs' && h('p.under', t('c.differs.fix')),
+    p.kind === 'leader_changes' && h('p.under', t('c.changes.fix')),
     p.error && h('p.under.error', errorOf(p)),
     spinning(p),
     stands(p.kind) || p.kind === 'failing' || p.kind === 'growing'

@@ -28,6 +28,7 @@ const RUNBOOKS = {
   follower: 'docs/alerts.md#qserverreplicadelayed',
   growing: 'docs/alerts.md#qserveroldmessages',
   held: 'docs/alerts.md#qservergroupsheld',
+  leader_changes: 'docs/alerts.md#qserverleaderchanges',
   memory: 'docs/capacity.md#memory',
   no_leader: 'docs/recovery.md#cluster-failures',
   no_worker: 'docs/alerts.md#qservernoworker',

@@ -260,6 +260,10 @@ func writeClusterNotes(w io.Writer, status *cluster.Status) {
 		}
 	}
 
+	if count := status.FrequentLeaderChanges; count > 0 {
+		fmt.Fprintf(w, "\nWARNING: %s\n  %s\n", wording.LeaderChanges(count), wording.LeaderChangesAdvice)
+	}
+
 	if status.FormatHeldBy != "" {
 		fmt.Fprintf(w, "\nThe data format is held at %d by %s.\n", status.Format, status.FormatHeldBy)
 	}

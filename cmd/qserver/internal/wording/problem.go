@@ -26,6 +26,15 @@ func SlowDisk(server string, syncMS int64) string {
 // SlowDiskAdvice accompanies SlowDisk.
 const SlowDiskAdvice = "check whether it is throttled, shared or failing; see docs/alerts.md#qserverdiskslow"
 
+// LeaderChanges describes frequent changes of a cluster's leader.
+func LeaderChanges(count int) string {
+	return fmt.Sprintf("the leader has changed unexpectedly %d times in 30 minutes", count)
+}
+
+// LeaderChangesAdvice accompanies LeaderChanges.
+const LeaderChangesAdvice = "look for a lack of CPU time, slow disks and gaps in the network, " +
+	"or raise -cluster-timeout; see docs/alerts.md#qserverleaderchanges"
+
 // StoreWait describes workers that wait for a store, as in "web-1:42 is waiting for Redis, since 2026-12-31 17:47:43".
 func StoreWait(wait *apitypes.StoreWait) string {
 	return cli.Printable(wait.Text) + ", since " + Moment(wait.SinceMS)
