@@ -106,12 +106,23 @@ func (c *Client) askAnother(late endpoint, turn int) string {
 	ctx, cancel := context.WithTimeout(context.Background(), lateAfter)
 	defer cancel()
 
-	others := slices.Collect(c.addresses(ctx, late, []endpoint{late}))
+	var hosts []int
+	for host := range c.config.hosts {
+		if host != late.host || c.sharesName(late) {
+			hosts = append(hosts, host)
+		}
+	}
+	if len(hosts) == 0 {
+		return ""
+	}
+
+	others := c.candidates(ctx, hosts[turn%len(hosts)], late)
+	others = slices.DeleteFunc(others, func(server endpoint) bool { return server == late })
 	if len(others) == 0 {
 		return ""
 	}
 
-	cn, err := c.connect(ctx, others[turn%len(others)], lateAfter, lateAfter, true)
+	cn, err := c.connect(ctx, others[turn/len(hosts)%len(others)], lateAfter, lateAfter, true)
 	if err != nil {
 		return ""
 	}

@@ -66,9 +66,10 @@ func (n *fakeNode) serve(ctx context.Context, client net.Conn, target string) {
 	}
 }
 
-// openAt gives the client an idle connection to a host, however slow the machine is.
+// openAt gives the client an idle connection to a host that is old enough to search, however slow the machine is.
 func openAt(t *testing.T, c *Client, host int) *conn {
 	cn := must(c.connect(t.Context(), endpoint{host, c.config.hosts[host]}, time.Minute, time.Minute, true))
+	cn.askedAt = cn.askedAt.Add(-minSearchPause)
 	c.pool.keep(cn)
 	return cn
 }
@@ -76,11 +77,15 @@ func openAt(t *testing.T, c *Client, host int) *conn {
 func TestSearchBacksOffUntilTheLeaderChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s searchSchedule
+		claim := func() bool {
+			_, due := s.claim(&conn{role: "follower"})
+			return due
+		}
 		for _, leader := range []string{"first", "second"} {
 			follower := &conn{role: "follower", leader: leader}
 			for _, seconds := range []time.Duration{0, 1, 2, 4, 8, 16, 32, 60, 60} {
 				start, want := time.Now(), seconds*time.Second
-				for s.note(follower); !s.claim(); {
+				for s.note(follower); !claim(); {
 					time.Sleep(50 * time.Millisecond)
 				}
 				if got := time.Since(start); got < want*3/4 || got > want {
@@ -91,11 +96,11 @@ func TestSearchBacksOffUntilTheLeaderChanges(t *testing.T) {
 
 		s.note(&conn{role: "leader", leader: "second"})
 		for range 3 {
-			if !s.claim() {
+			if !claim() {
 				t.Error("a connection may not move to a leader that another has reached")
 			}
 		}
-		if s.noteFailure(); s.claim() {
+		if s.noteFailure(); claim() {
 			t.Error("a search follows a failure at once, want a pause")
 		}
 	})
@@ -141,6 +146,45 @@ func TestFailedSearchKeepsTheConnection(t *testing.T) {
 	if c.pool.idle[0] != cn || c.search.pause != minSearchPause {
 		t.Errorf("the connection is %p and the pause %v, want %p and the first pause", c.pool.idle[0], c.search.pause, cn)
 	}
+}
+
+func TestNewConnectionDoesNotSearch(t *testing.T) {
+	c, nodes := fakeCluster(t, "follower", "leader")
+	put(t, c, Message{Queue: "q"})
+	if got := nodes[1].probes.Load(); got != 0 {
+		t.Errorf("the first call asked the leader %d times, want 0", got)
+	}
+}
+
+func TestSearchWaitsForOneLookupAndRemembersAddresses(t *testing.T) {
+	resolver := net.DefaultResolver
+	defer func() { net.DefaultResolver = resolver }()
+
+	synctest.Test(t, func(t *testing.T) {
+		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}}
+		c := connect(t, "a.test:1,b.test:1,c.test:1")
+		for range c.config.hosts {
+			start := time.Now()
+			c.findLeader(t.Context(), &conn{role: "follower"})
+			if took := time.Since(start); took != quickDialTimeout {
+				t.Errorf("a search took %v, want %v", took, quickDialTimeout)
+			}
+			time.Sleep(maxSearchPause)
+		}
+		if len(c.search.stepsLeft) > 0 {
+			t.Errorf("a search for each host has left %v, want nothing", c.search.stepsLeft)
+		}
+
+		want := []endpoint{{1, "127.0.0.2:1"}}
+		c.ranking.remember(1, want)
+		if got := c.candidates(t.Context(), 1, endpoint{}); !slices.Equal(got, want) {
+			t.Errorf("after a late lookup, the addresses are %v, want %v", got, want)
+		}
+		time.Sleep(time.Minute) // the abandoned lookups end
+	})
 }
 
 func TestJobReservedBeforeAMoveIsAckedAfterIt(t *testing.T) {

@@ -12,6 +12,8 @@ type ranking struct {
 	mu     sync.Mutex // guards the rest
 	first  endpoint   // the last that worked and is no follower or, after its failure, the next host without an address
 	failed []endpoint // with the most recent last
+
+	resolved map[int][]endpoint // the latest successful lookup of each host
 }
 
 // firstHost returns the index of the host that a call should try first.
@@ -19,6 +21,39 @@ func (r *ranking) firstHost() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.first.host
+}
+
+// searchOrder returns the steps of a search for the leader. The preferred server comes first, because it needs no
+// lookup. Each host follows, as an endpoint without an address.
+func (r *ranking) searchOrder(hostCount int) (steps []endpoint) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.first.address != "" && !isSocket(r.first.address) {
+		steps = append(steps, r.first)
+	}
+	for i := range hostCount {
+		steps = append(steps, endpoint{host: (r.first.host + i) % hostCount})
+	}
+	return steps
+}
+
+// remember records the result of a host's lookup.
+func (r *ranking) remember(host int, endpoints []endpoint) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.resolved == nil {
+		r.resolved = map[int][]endpoint{}
+	}
+	r.resolved[host] = slices.Clone(endpoints)
+}
+
+// remembered returns a copy of a host's last known endpoints.
+func (r *ranking) remembered(host int) []endpoint {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.resolved[host])
 }
 
 // sort orders a host's endpoints for connecting: the preferred one comes first, and the latest failure last.

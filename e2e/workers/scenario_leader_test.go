@@ -12,7 +12,7 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// A client asks for a cluster's leader while it connects, and when a reply is late.
+// A client asks for a cluster's leader between two requests, and when a reply is late.
 const (
 	firstPause = time.Second // after which a client that has not found the leader looks again, apart from jitter
 	lateAfter  = time.Second // also the time between two questions about a late reply

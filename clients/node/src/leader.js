@@ -26,6 +26,8 @@ class LeaderFinder {
   #searching = false;
   #pause = 0;
   #pausedUntil = 0;
+  /** @type {(Host | Server)[]} what the last search has left: hosts to look up, and servers to ask */
+  #stepsLeft = [];
 
   /** @param {import('./url').Config} config */
   constructor(config) {
@@ -34,9 +36,13 @@ class LeaderFinder {
     this.#lateReplies = new LateReplies(config, this.hosts);
   }
 
-  /** Whether to search now. Only one call does at a time, so that a dead host delays no other. */
-  get due() {
-    return !this.#searching && performance.now() >= this.#pausedUntil;
+  /**
+   * Whether to search now. Only one call does at a time, so that a dead host delays no other. A new connection does
+   * not, so that a script never pays for a search.
+   * @param {Connection} follower
+   */
+  isDue(follower) {
+    return !this.#searching && performance.now() >= Math.max(this.#pausedUntil, follower.toldAt + MIN_PAUSE_MS);
   }
 
   /** @param {Connection} connection is new, and about to be used */
@@ -48,6 +54,7 @@ class LeaderFinder {
 
     if (role !== 'leader' && leaderName === this.#leaderName) return;
     this.#leaderName = leaderName;
+    this.#stepsLeft = [];
     this.#pause = 0;
     this.#pausedUntil = 0;
   }
@@ -60,7 +67,8 @@ class LeaderFinder {
   }
 
   /**
-   * Returns a new connection to the leader, if it finds one. It never rejects.
+   * Returns a new connection to the leader, if it finds one. It never rejects. No step begins after FIRST_TRY: the next
+   * search takes those that are left.
    * @param {Connection} inUse
    * @param {Set<string>} skipped endpoints
    * @param {Command} [greeting]
@@ -68,10 +76,15 @@ class LeaderFinder {
   async search(inUse, skipped, greeting) {
     this.#searching = true;
     try {
-      for (const host of new Set(new Round(this.hosts).remaining().map((server) => server.host))) {
-        for (const server of await host.currentServers(inUse.server, FIRST_TRY)) {
-          if (skipped.has(server.endpoint)) continue;
-          const found = await this.#connectIfLeader(server, inUse, greeting);
+      const deadline = performance.now() + FIRST_TRY * 1000;
+      const steps = this.#stepsLeft;
+      if (steps.length === 0) steps.push(...new Set(new Round(this.hosts).remaining().map((server) => server.host)));
+
+      for (let step; performance.now() < deadline && (step = steps.shift());) {
+        if (step instanceof Host) {
+          steps.unshift(...await step.currentServers(inUse.server, FIRST_TRY));
+        } else if (!skipped.has(step.endpoint)) {
+          const found = await this.#connectIfLeader(step, inUse, greeting);
           if (found) return found;
         }
       }

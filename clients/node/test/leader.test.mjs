@@ -74,20 +74,46 @@ async function until(t, condition) {
 }
 
 for (const [name, answers, wantAsked, wantUsed] of [
-  ['the leader behind faulty hosts', [SILENT, follows(), 'ERROR', SILENT, leads(), follows()], [1, 1, 1, 1, 1, 0], 4],
-  ['the first follower if no host leads', [follows(), follows()], [1, 1], 0],
-  ['a follower that knows no leader', [LEADERLESS, leads()], [1, 0], 0],
+  ['the leader behind faulty hosts', [SILENT, follows(), 'ERROR', SILENT, leads(), follows()], [2, 2, 1, 1, 1, 0], 4],
+  ['the first follower if no host leads', [follows(), follows()], [2, 1], 0],
   ['a server without a cluster', ['END', leads()], [1, 0], 0],
   ['a server that refuses stats', ['SERVER_ERROR unsupported', leads()], [1, 0], 0],
 ]) {
   test(`a client uses ${name}`, patient, async (t) => {
-    stopClock(t);
+    const advance = stopClock(t);
     const [client, ...nodes] = await fakeCluster(t, ...answers);
+    await client.enqueue('q', '0');
+    advance(1000);
     for (const body of ['1', '2']) await client.enqueue('q', body);
     assert.deepEqual(nodes.map(({ asked }) => asked), wantAsked);
-    assert.deepEqual(nodes[wantUsed].bodies, ['1', '2']);
+    assert.deepEqual(nodes[wantUsed].bodies.slice(-2), ['1', '2']);
   });
 }
+
+test('a connection does not search in its first second', patient, async (t) => {
+  const advance = stopClock(t);
+  const [client, follower, leader] = await fakeCluster(t, follows(), leads());
+  await client.enqueue('q', '1');
+  advance(999);
+  await client.enqueue('q', '2');
+  assert.deepEqual([follower.bodies, leader.sockets.length], [['1', '2'], 0]);
+});
+
+test('a search waits for one lookup, and the next goes on', patient, async (t) => {
+  const advance = stopClock(t);
+  const [, follower, leader] = await fakeCluster(t, follows(), leads());
+  const { mock } = t.mock.method(dns, 'lookup', (name, options, callback) => {
+    advance(200);
+    callback(new Error('timed out'));
+  });
+  const client = new Client(`${follower.address},b.test:1,c.test:1,${leader.address}`);
+  for (const lookups of [0, 1, 2, 2]) {
+    await client.enqueue('q', 'x');
+    assert.equal(mock.callCount(), lookups);
+    advance(60_000);
+  }
+  assert.deepEqual(leader.bodies, ['x']);
+});
 
 test('a name with an address of each family is a single address', patient, async (t) => {
   const [, node] = await fakeCluster(t, follows());
@@ -104,6 +130,8 @@ test('a slow lookup serves the next search, and hosts behind the leader are not 
     if (name === 'gone.test') callback(new Error('no such name'));
   });
   const client = new Client(`${follower.address},${leader.address.replace('127.0.0.1', 'slow.test')},gone.test:1`);
+  await client.enqueue('q', '0');
+  advance(1000);
   await client.enqueue('q', '1');
 
   mock.calls[0].arguments[2](null, [{ address: '127.0.0.1' }]);
@@ -125,8 +153,12 @@ test('a lookup that ends after its timeout does not prolong the round', patient,
 });
 
 test('a dead host delays only one of many connections', patient, async (t) => {
+  const advance = stopClock(t);
   const [client, , dead, leader] = await fakeCluster(t, follows(), SILENT, leads());
-  while (leader.sockets.length < 5) await Promise.all(Array.from({ length: 5 }, () => client.reserve('q')));
+  const reserveFive = () => Promise.all(Array.from({ length: 5 }, () => client.reserve('q')));
+  await reserveFive();
+  advance(1000);
+  while (leader.sockets.length < 5) await reserveFive();
   assert.equal(dead.asked, 1);
 });
 
@@ -139,9 +171,9 @@ test('the pause between searches doubles, and starts over when the leader change
       finder.adopt({ server: finder.hosts[0].servers[0], role: 'follower', leaderName });
       finder.pause();
       advance(pause * 1000 - 1);
-      assert.equal(finder.due, false, `before the end of ${pause} s`);
+      assert.equal(finder.isDue({ toldAt: 0 }), false, `before the end of ${pause} s`);
       advance(1);
-      assert.equal(finder.due, true, `after ${pause} s`);
+      assert.equal(finder.isDue({ toldAt: 0 }), true, `after ${pause} s`);
     }
   }
 });

@@ -5,7 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Tests;
 
 use Qserver\Exception\OutcomeUnknownException;
-use Qserver\Internal\{Cluster, Command, Reply, Reservations, Session};
+use Qserver\Internal\{Address, Cluster, Command, Lookup, Reply, Reservations, Session};
 use Qserver\Url;
 use ReflectionProperty;
 
@@ -18,6 +18,8 @@ final class LeaderTest extends TestCase
     {
         $this->world = Simulation::$current = new Simulation();
         (new ReflectionProperty(Cluster::class, 'shared'))->setValue(null, []);
+        (new ReflectionProperty(Address::class, 'remembered'))->setValue(null, []);
+        (new ReflectionProperty(Lookup::class, 'restsUntil'))->setValue(null, []);
         stream_wrapper_register('fake', FakeStream::class);
     }
 
@@ -29,11 +31,14 @@ final class LeaderTest extends TestCase
         parent::tearDown();
     }
 
-    public function testDeadHostDelaysOneCallOfAProcess(): void
+    public function testNewConnectionDoesNotSearchAndDeadHostDelaysOneCall(): void
     {
         [, $dead] = $this->cluster('follower', 'follower', 'leader');
         $dead->delays = ['*' => INF];
-        self::same($this->call(), [0.2, 'hello stats', 'hello', 'hello stats ms']);
+        self::same($this->call(), [0.0, 'hello stats ms', '', '']);
+        self::same($this->call(after: 0.5), [0.0, 'ms', '', '']);
+        self::same($this->call(after: 0.5), [0.2, 'ms', 'hello', '']);
+        self::same($this->call(after: 1), [0.0, '', '', 'hello stats ms']);
         self::same($this->call(), [0.0, '', '', 'ms']);
 
         $this->connect();
@@ -52,6 +57,7 @@ final class LeaderTest extends TestCase
     {
         [$first, $second] = $this->cluster('follower', 'follower');
         $this->call();
+        $this->call(after: 1);
         foreach ([1, 2, 4, 8, 16, 32, 60, 60] as $pause) {
             self::assertSame([0.0, 'ms', ''], $this->call(after: $pause - 0.25), "within a pause of $pause s");
             self::assertSame([0.0, 'ms', 'hello stats'], $this->call(after: 0.25), "after a pause of $pause s");
@@ -60,7 +66,8 @@ final class LeaderTest extends TestCase
         $first->report('follower', 'new');
         $second->report('leader', 'new');
         $this->session->close();
-        self::same($this->call(), [0.0, 'hello stats', 'hello stats ms']);
+        $this->call();
+        self::same($this->call(after: 1), [0.0, '', 'hello stats ms']);
     }
 
     public function testSearchWaitsForAnElectionAndForJobs(): void
@@ -81,7 +88,8 @@ final class LeaderTest extends TestCase
     {
         [, $leader] = $this->cluster('follower', 'leader');
         $leader->replies['ms'] = 'SERVER_ERROR shutting down';
-        self::same($this->call(), [0.0, 'hello stats ms', 'hello stats ms']);
+        $this->call();
+        self::same($this->call(after: 1), [0.0, 'hello stats ms', 'hello stats ms']);
         self::same($this->call(), [0.0, 'ms', '']);
     }
 
@@ -107,7 +115,9 @@ final class LeaderTest extends TestCase
         $this->connect('one:1');
         self::same($this->call(), [5.0, 'hello ms', '', '']);
         $this->connect('two:1');
-        self::same($this->call(), [0.0, 'hello stats', 'hello stats ms', '']);
+        $follower->delays = [];
+        $this->call();
+        self::same($this->call(after: 1), [0.0, '', 'hello stats ms', '']);
     }
 
     public function testNameWithoutExtSockets(): void
@@ -116,21 +126,55 @@ final class LeaderTest extends TestCase
         $this->world->disabledFunctions = ['socket_addrinfo_lookup'];
         $this->world->dns = ['all' => ['127.0.0.1', '127.0.0.2']];
         $this->connect('all:1');
-        self::same($this->call(), [0.0, 'hello stats', 'hello stats ms']);
+        $this->call();
+        self::same($this->call(after: 1), [0.0, '', 'hello stats ms']);
 
         $leader->delays = ['*' => INF];
         $follower->report('leader', 'new');
         self::same($this->call(), [1.0, 'hello stats hello stats ms', 'ms']);
     }
 
-    public function testUnresolvableNameComesLastAndStallsOnceInTenMinutes(): void
+    public function testSearchWaitsForOneLookupAndTheNextGoesOn(): void
     {
-        [, $other] = $this->cluster('follower', 'follower');
-        $this->connect('127.0.0.1:1,gone:1,127.0.0.2:1');
-        self::same([$this->call()[0], $this->call(after: 590)[0], $this->call(after: 10)[0]], [5.0, 0.0, 5.0]);
+        $this->cluster('follower', 'leader');
+        $this->world->dns = ['c' => ['127.0.0.2']];
+        $this->connect('127.0.0.1:1,gone:1,lost:1,c:1');
+        self::same($this->call(), [0.0, 'hello stats ms', '']);
+        self::same($this->call(after: 1), [0.2, 'ms', '']);
+        self::same($this->call(after: 1), [0.2, 'ms', '']);
+        self::same($this->call(after: 2), [0.0, '', 'hello stats ms']);
+    }
 
-        $other->report('leader', 'old');
-        self::same($this->call(after: 600), [0.0, '', 'hello stats ms']);
+    public function testLateReplyAsksTheLastKnownAddress(): void
+    {
+        [$leader] = $this->cluster('leader', 'follower', 'follower');
+        $leader->delays = ['ms' => 1.6];
+        $this->connect('127.0.0.1:1,b:1');
+        self::same($this->call(), [1.6, 'hello stats ms', '', '']);
+
+        $this->world->dns = ['b' => ['127.0.0.2']];
+        self::same($this->call(), [1.6, 'ms', 'hello stats', '']);
+        $this->world->dns = [];
+        self::same($this->call(), [1.6, 'ms', 'hello stats', '']);
+        $this->world->dns = ['b' => ['127.0.0.3']];
+        self::same($this->call(), [1.6, 'ms', '', 'hello stats']);
+    }
+
+    public function testWithoutGetentASlowLookupIsRare(): void
+    {
+        $this->cluster('follower');
+        $this->world->disabledFunctions = ['proc_open'];
+        $this->connect('127.0.0.1:1,gone:1');
+        $this->call();
+        $waits = array_map(fn (int $pause): float => $this->call(after: $pause)[0], [1, 490, 10]);
+        self::same($waits, [5.0, 0.0, 5.0]);
+    }
+
+    public function testLookupFindsWhatTheResolverFinds(): void
+    {
+        Simulation::$current = null;
+        self::assertContains('127.0.0.1', Lookup::within(600, 'localhost'));
+        self::same(Lookup::within(600, '-i'), []);
     }
 
     public function testSilentLeaderIsLeftDespiteASecondDeadHost(): void
@@ -162,9 +206,9 @@ final class LeaderTest extends TestCase
     {
         [$old, $new] = $this->cluster('leader', 'follower');
         $old->delays = ['ms' => 1.2];
-        $new->delays = ['stats' => 0.5];
+        $new->delays = ['stats' => 0.4];
         $new->report('leader', 'new');
-        self::same($this->call(), [1.5, 'hello stats ms', 'hello stats']);
+        self::same($this->call(), [1.4, 'hello stats ms', 'hello stats']);
     }
 
     public function testWebRequestLeavesOnlyASilentServerThatDoesNotLead(): void

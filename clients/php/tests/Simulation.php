@@ -12,6 +12,8 @@ final class Simulation
     public float $now = 1000;
     /** @var array<string, list<string>> each name's IP addresses. Any other name fails after 5 seconds */
     public array $dns = [];
+    /** Null unless getent has just started. */
+    public ?bool $lookupHangs = null;
     /** @var array<string, FakeNode> by address. If there are any, they replace the network */
     public array $nodes = [];
     /** @var list<string> */
@@ -57,6 +59,29 @@ function stream_get_meta_data(mixed $stream): array
 {
     $data = \stream_get_meta_data($stream);
     return isset($data['wrapper_data']->timedOut) ? ['timed_out' => $data['wrapper_data']->timedOut] : $data;
+}
+
+/** In a simulation, getent takes all the time that it gets for an unknown name. */
+function proc_open(array|string $command, array $streams, mixed &$pipes, mixed ...$options): mixed
+{
+    if (Simulation::$current !== null && $command[1] === 'ahosts') {
+        $ips = Simulation::$current->dns[$command[2]] ?? null;
+        Simulation::$current->lookupHangs = $ips === null;
+        $command = $ips === null ? ['sleep', '600'] : ['printf', '%s STREAM\n', ...$ips];
+    }
+    return \proc_open($command, $streams, $pipes, ...$options);
+}
+
+function stream_select(?array &$read, ?array &$write, ?array &$except, ?int $seconds, ?int $micros = null): int|false
+{
+    $world = Simulation::$current;
+    if ($world?->lookupHangs === null) {
+        return \stream_select($read, $write, $except, $seconds, $micros);
+    }
+
+    [$hangs, $world->lookupHangs] = [$world->lookupHangs, null];
+    $world->now += $hangs ? $micros / 1e6 : 0;
+    return (int) !$hangs;
 }
 
 function gethostbynamel(string $name): array|false

@@ -22,6 +22,7 @@ class LeaderFinder:
 
     def __init__(self) -> None:
         self.leader: Server | None = None  # it may be outdated, so each new connection asks again
+        self.steps_left: list[int | Server] = []  # of the last search: hosts to look up, and servers to ask
         self._name: bytes | None = None  # of the leader, as told to the latest connection
         self._pause = _FIRST_PAUSE
         self._search_at = -math.inf
@@ -46,11 +47,14 @@ class LeaderFinder:
         if self.leader == server:
             self.leader = None
 
-    def begin_search(self) -> bool:
-        """Reports whether a connection to a follower may search now.
+    def begin_search(self, role: Role) -> bool:
+        """Reports whether the connection to a follower that was told role may search now.
 
-        The pause begins with the search, so that only one of several concurrent calls waits for a dead host.
+        A new connection does not, so that a script or a forked child never pays for a search. The pause begins with
+        the search, so that only one of several concurrent calls waits for a dead host.
         """
+        if time.monotonic() < role.told_at + _FIRST_PAUSE:
+            return False
         if time.monotonic() < self._search_at:
             return self.leader is not None
 

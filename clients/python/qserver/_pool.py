@@ -212,7 +212,7 @@ class Pool:
         """
         tried = None
         if idle:
-            was_open = self._send_by_leader(call, idle, set())
+            was_open = self._send_by_leader(call, idle)
             tried = idle.server if was_open else None
         if not call.pending:
             return
@@ -220,12 +220,10 @@ class Pool:
         reached = tried is not None
         slow: list[Server] = []
         refusals: dict[int, Error] = {}  # of the login or a certificate, by host
-        passed = {tried} if tried else set()
         for host, server, hurried in self._servers.round(tried, slow, self.finder.leader):
             try:
                 if isinstance(server, OSError):
                     raise server
-                passed.add(server)
                 if not (connection := self._connect(server, call.limits, hurried)):
                     slow.append(server)
                     continue
@@ -238,7 +236,7 @@ class Pool:
                     reached = reached or isinstance(cause, Error)
             else:
                 reached = True
-                self._send_by_leader(call, connection, passed)
+                self._send(call, connection)
 
             if not call.pending:
                 return
@@ -277,7 +275,7 @@ class Pool:
             self.finder.connected(server, connection.role)
         return connection
 
-    def _send_by_leader(self, call: _Call, connection: Connection, tried: set[Server]) -> bool:
+    def _send_by_leader(self, call: _Call, connection: Connection) -> bool:
         """Like _send, but replaces a connection to a follower if it finds the leader.
 
         The old one closes only once the leader has served the call, because its password or certificate may no longer
@@ -285,13 +283,13 @@ class Pool:
         """
         if not _may_move(connection, call):
             return self._send(call, connection)
-        if not self.finder.begin_search():
+        if not (connection.role and self.finder.begin_search(connection.role)):
             return self._send(call, connection)
 
         with ExitStack() as undo:
             undo.callback(connection.close)
             timeout = min(call.limits.connect_timeout, call.limits.timeout)
-            if leader := self._search.find_leader(connection, tried, timeout):
+            if leader := self._search.find_leader(connection, timeout):
                 self._send(call, leader)
                 if not call.pending:
                     return True

@@ -1,7 +1,6 @@
 """Asks other servers than a connection's own about the leader, in the caller's thread. Their errors are silent."""
 
 import time
-from collections.abc import Set
 from contextlib import closing, suppress
 
 from ._connection import HURRIED, Connection, Role
@@ -19,22 +18,32 @@ class Search:
     def __init__(self, url: URL, finder: LeaderFinder, servers: Servers, refusals: Refusals) -> None:
         self._url, self._finder, self._servers, self._refusals = url, finder, servers, refusals
 
-    def find_leader(self, follower: Connection, tried: Set[Server], timeout: float) -> Connection | None:
+    def find_leader(self, follower: Connection, timeout: float) -> Connection | None:
         """Returns a new connection to the leader, or None if it finds none.
 
-        Unless the call has just tried it, the follower is asked again, because it may have been elected since.
+        It begins no step after HURRIED seconds, and leaves the rest to the next search. The follower is asked again,
+        because it may have been elected since.
         """
-        if follower.server in tried and follower.role and not follower.role.leader:
-            return None
-
+        deadline, timeout = time.monotonic() + HURRIED, min(timeout, HURRIED)
         expected = self._finder.leader
-        asked = {server.address for server in tried}
-        for server in self._servers.search_order(follower.server, expected):
+        steps = [*([expected] if expected else []), *(self._finder.steps_left or self._servers.search_order())]
+        self._finder.steps_left = []
+
+        asked = set()
+        while steps:
+            if time.monotonic() >= deadline:
+                self._finder.steps_left = steps
+                break
+
+            server = steps.pop(0)
+            if isinstance(server, int):
+                steps[:0] = self._servers.candidates(server, follower.server, timeout)
+                continue
             if server.address in asked:
                 continue
             asked.add(server.address)
 
-            if not (connection := self._connect(server, min(timeout, HURRIED))):
+            if not (connection := self._connect(server, timeout)):
                 continue
             if connection.role and connection.role.leads:
                 self._finder.connected(server, connection.role)
@@ -63,10 +72,10 @@ class Search:
 
     def _ask(self, late: Server, turn: int, timeout: float) -> bytes | None:
         deadline = time.monotonic() + timeout
-        if not (server := self._servers.other(late, turn)):
+        step = timeout / 3  # for each of the lookup, TCP, TLS and the first reply
+        if not (server := self._servers.other(late, turn, step)):
             return None
 
-        step = timeout / 3  # for each of TCP, TLS and the first reply
         with (
             suppress(*_FAILURES), self._refusals.guard(server),
             closing(Connection(self._url, server, step, step)) as connection,

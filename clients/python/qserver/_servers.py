@@ -1,12 +1,16 @@
 """The order in which a call tries the servers. Each address of a host name is a server."""
 
+import re
 import socket
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ._lookup import look_up
 from .url import Address
 
 _IP = socket.AF_INET, socket.AF_INET6
+_NUMERIC = re.compile(r":|^[\d.]+$")
 
 
 class Server(NamedTuple):
@@ -21,7 +25,7 @@ class Servers:
         self._first_host = 0
         self._worked: Server | None = None
         self._failed: Server | None = None
-        self._resolved: dict[int, list[Server]] = {}  # the latest lookup of each host
+        self._resolved: dict[int, list[Server]] = {}  # the latest successful lookup of each host
 
     def worked(self, server: Server) -> None:
         self._first_host, self._worked = server.host, server
@@ -36,7 +40,7 @@ class Servers:
         return in_use.family in _IP and (len(set(self._hosts)) > 1 or self._shares_name(in_use))
 
     def _shares_name(self, server: Server) -> bool:
-        return len(_one_family(self._resolved[server.host], server.family)) > 1
+        return len(_one_family(self._resolved.get(server.host, []), server.family)) > 1
 
     def round(
         self, tried: Server | None, slow: list[Server], leader: Server | None,
@@ -62,28 +66,33 @@ class Servers:
         for server in slow:
             yield server.host, server, False
 
-    def search_order(self, follower: Server, leader: Server | None) -> Iterator[Server]:
-        """Resolves a host only when it reaches it, because the lookup of a dead node's name can be slow."""
-        first, failed = leader or follower, self._failed
-        last_host = failed.host if failed else None
-        for host in sorted(range(len(self._hosts)), key=lambda host: (host != first.host, host == last_host)):
-            yield from sorted(self._candidates(host, follower), key=lambda server: (server != first, server == failed))
+    def search_order(self) -> list[int]:
+        """Returns the hosts, starting with the one that worked last, and ending with the one that failed last."""
+        failed = self._failed.host if self._failed else None
+        return sorted(range(len(self._hosts)), key=lambda host: (host != self._first_host, host == failed))
 
-    def other(self, late: Server, turn: int) -> Server | None:
+    def other(self, late: Server, turn: int, timeout: float) -> Server | None:
         """Returns each server but late in turn, or None if the turn's host has none."""
         hosts = [host for host in range(len(self._hosts)) if host != late.host or self._shares_name(late)]
         if not hosts:
             return None
 
         lap, position = divmod(turn, len(hosts))
-        servers = sorted(server for server in self._candidates(hosts[position], late) if server.address != late.address)
+        servers = sorted(each for each in self.candidates(hosts[position], late, timeout) if each.address != late.address)
         return servers[lap % len(servers)] if servers else None
 
-    def _candidates(self, host: int, in_use: Server) -> list[Server]:
-        try:
-            return _one_family(self.resolve(host), in_use.family)
-        except (OSError, UnicodeError):  # the latter is for a malformed name
-            return []
+    def candidates(self, host: int, in_use: Server, timeout: float) -> list[Server]:
+        """Returns a host's servers to ask about the leader. If its lookup fails or is late, they are the remembered ones."""
+        address = self._hosts[host]
+        if isinstance(address, str):
+            return _resolve(host, address)
+
+        name, port = address
+        with suppress(OSError, UnicodeError):  # the latter is for a malformed address
+            ips = [name] if _NUMERIC.search(name) else look_up(name, timeout)
+            if found := [server for ip in dict.fromkeys(ips) for server in _resolve(host, (ip, port))]:
+                self._resolved[host] = found
+        return sorted(_one_family(self._resolved.get(host, []), in_use.family), key=lambda server: server == self._failed)
 
     def resolve(self, host: int) -> list[Server]:
         self._resolved[host] = servers = _resolve(host, self._hosts[host])

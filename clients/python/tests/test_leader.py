@@ -13,6 +13,7 @@ from qserver import _commands as commands
 from qserver._connection import Connection, Role
 from qserver._consumer import Consumer
 from qserver._leader import LeaderFinder
+from qserver._lookup import look_up
 from qserver._servers import Server, Servers, _resolve
 from qserver._stream import Stream
 
@@ -66,13 +67,13 @@ class Schedule(unittest.TestCase):
     def test_pause_doubles_until_another_leader_is_named(self) -> None:
         for name in b"first", b"second":
             self.finder.connected(A, Role(False, name, 0))
-            self.assertTrue(self.finder.begin_search())
+            self.assertTrue(self.finder.begin_search(Role(False, name, -1)))
             for pause in 1, 2, 4, 8, 16, 32, 60, 60:
                 self.clock.return_value += 0.99 * pause
                 self.finder.connected(A, Role(False, name, 0))
-                self.assertFalse(self.finder.begin_search(), pause)
+                self.assertFalse(self.finder.begin_search(Role(False, name, -1)), pause)
                 self.clock.return_value += 0.27 * pause
-                self.assertTrue(self.finder.begin_search(), pause)
+                self.assertTrue(self.finder.begin_search(Role(False, name, -1)), pause)
 
     def test_late_connections_share_one_answer_a_second(self) -> None:
         ask = mock.Mock(side_effect=[b"second", None])
@@ -86,12 +87,13 @@ class Schedule(unittest.TestCase):
         self.clock.return_value = 1
         self.assertFalse(self.finder.changed_since(Role(True, b"first", -1), ask))
 
-    def test_name_counts_in_one_family(self) -> None:
+    def test_name_counts_in_one_family_and_keeps_its_addresses_until_it_has_others(self) -> None:
         def entries(name: str, *_: object) -> list[tuple]:
-            return [(socket.AF_INET6 if ":" in host else socket.AF_INET, 0, 0, "", (host, 1)) for host in names[name]]
+            return [(socket.AF_INET6 if ":" in ip else socket.AF_INET, 0, 0, "", (ip, 1)) for ip in names.get(name, [name])]
 
         names = {"dual": ["::1", "127.0.0.1"], "nodes": ["::1", "127.0.0.2", "127.0.0.1", "127.0.0.3"], "six": ["::2"]}
         self.enterContext(mock.patch("socket.getaddrinfo", entries))
+        lookup = self.enterContext(mock.patch("qserver._servers.look_up"))
         for hosts, others in {
             ("dual",): set(),
             ("nodes",): {"127.0.0.2", "127.0.0.3"},
@@ -102,8 +104,28 @@ class Schedule(unittest.TestCase):
                 servers = Servers([(host, 1) for host in hosts])
                 servers.resolve(0)
                 self.assertEqual(servers.may_have_others(A), bool(others))
-                self.assertEqual({each.address[0] for each in servers.search_order(A, None)}, {"127.0.0.1", *others})
-                self.assertEqual({each.address[0] for turn in range(4) if (each := servers.other(A, turn))}, others)
+                for lookup.side_effect in lambda name, _: names[name], lambda *_: []:
+                    self.assertEqual({each.address[0] for turn in range(4) if (each := servers.other(A, turn, 1))}, others)
+
+                lookup.side_effect = lambda *_: ["127.0.0.9"]
+                self.assertEqual([each.address[0] for each in servers.candidates(0, A, 1)], ["127.0.0.9"])
+
+
+class Lookup(Case):
+    def test_finds_what_the_resolver_finds(self) -> None:
+        self.assertIn("127.0.0.1", look_up("localhost", 600))
+        self.assertEqual(look_up("-i", 600), [])
+
+    def test_late_lookup_is_abandoned(self) -> None:
+        (hanging := self.dir / "getent").write_text("#!/bin/sh\nexec sleep 600\n")
+        hanging.chmod(0o700)
+        with mock.patch("qserver._lookup._GETENT", hanging):
+            self.assertEqual(look_up("localhost", 0.01), [])
+
+    def test_without_getent_a_slow_lookup_is_rare(self) -> None:
+        clock = mock.Mock(monotonic=mock.Mock(side_effect=[0, 10, 599, 600, 600]))
+        with mock.patch.multiple("qserver._lookup", _GETENT=self.dir / "missing", time=clock, _rests_until={}):
+            self.assertEqual(["127.0.0.1" in look_up("localhost", 1) for _ in range(3)], [True, False, True])
 
 
 class Base(Case):
@@ -136,22 +158,29 @@ class Connecting(Base):
         self.enterContext(mock.patch("qserver._stream._LATE", 600))
         self.clock = self.enterContext(mock.patch("qserver._leader.time")).monotonic
         self.clock.return_value = 0
+        for module in "_connection", "_search":
+            self.enterContext(mock.patch(f"qserver.{module}.time", monotonic=self.clock))
 
     def reveal(self, leader: Node) -> None:
         """Lets the next call find a leader."""
         leader.role = "leader"
         self.clock.return_value += 100
 
-    def test_first_call_finds_the_leader_for_later_connections(self) -> None:
+    def test_call_finds_the_leader_after_a_second_for_later_connections(self) -> None:
         follower, _, leader, _ = self.start("follower", None, "leader", "follower")
+        for self.clock.return_value in 0, 0.9:
+            self.assertIs(self.node_of(self.caller.ping), follower)
+        self.assertEqual(self.probes(), [1, 0, 0, 0])
+
+        self.clock.return_value = 1
         with mock.patch("qserver._servers._resolve", wraps=_resolve) as lookup:
             self.assertIs(self.node_of(self.caller.ping), leader)
         self.assertEqual({call.args[0] for call in lookup.call_args_list}, {0, 1, 2})
-        self.eventually(lambda: follower.closed, 1)
+        self.eventually(lambda: follower.closed, 2)
 
         self.caller.close()
         self.assertIs(self.node_of(self.caller.ping), leader)
-        self.assertEqual(self.probes(), [1, 1, 2, 0])
+        self.assertEqual(self.probes(), [2, 1, 2, 0])
 
     def test_server_without_a_cluster_is_used_at_once(self) -> None:
         for role in None, "error":
@@ -164,20 +193,35 @@ class Connecting(Base):
         self.assertEqual(self.probes(), [0])
 
     def test_hosts_with_one_address_cost_one_probe(self) -> None:
-        self.start("follower", "leader")
+        _, leader = self.start("follower", "leader")
         with mock.patch("qserver._servers._resolve", return_value=_resolve(0, self.caller.url.hosts[0])):
             self.caller.ping()
-        self.assertEqual(self.probes(), [1, 0])
+            self.reveal(leader)
+            self.caller.ping()
+        self.assertEqual(self.probes(), [2, 0])
 
-    def test_silent_hosts_are_passed_over_once(self) -> None:
-        def hurry_the_silent(connection: Connection, timeout: float) -> None:
-            ask_role(connection, 0.01 if self.nodes[connection.server.host].role == "silent" else timeout)
+    def test_search_waits_for_one_host_and_the_next_goes_on(self) -> None:
+        def time_out_if_silent(connection: Connection, timeout: float) -> None:
+            silent = connection.server.host in (0, 2)
+            self.clock.return_value += timeout * silent
+            ask_role(connection, 0.01 if silent else timeout)
+
+        def hang(_: str, timeout: float) -> list[str]:
+            self.clock.return_value += timeout
+            return []
 
         ask_role = Connection.ask_role
-        *_, leader = self.start("silent", "follower", "silent", "leader")
-        with mock.patch.object(Connection, "ask_role", hurry_the_silent):
-            self.assertIs(self.node_of(self.caller.ping), leader)
-        self.eventually(self.probes, [1, 1, 1, 1])
+        _, follower, _, leader = self.start("silent", "follower", "silent", "leader")
+        self.enterContext(mock.patch.object(Connection, "ask_role", time_out_if_silent))
+        self.enterContext(mock.patch("qserver._servers.look_up", hang))
+        caller = self.enterContext(qserver.Client(self.url.replace(leader.address, f"hangs.test,{leader.address}")))
+        caller.ping()
+
+        for want in follower, follower, follower, leader:
+            self.reveal(leader)
+            start = self.clock.return_value
+            self.assertIs(self.node_of(caller.ping), want)
+            self.assertLessEqual(self.clock.return_value - start, 600)
 
     def test_follower_that_knows_no_leader_ends_the_search(self) -> None:
         follower, leader = self.start("follower", "leader")
@@ -192,10 +236,12 @@ class Connecting(Base):
         for state in "down", "lossy":
             with self.subTest(state):
                 follower, leader = self.start("follower", "leader")
+                self.caller.ping()
                 leader.state = state
+                self.reveal(leader)
                 for _ in range(3):
                     self.assertIs(self.node_of(self.caller.ping), follower)
-                self.assertEqual([follower.accepted, leader.accepted], [1, 1])
+                self.assertEqual([follower.accepted, leader.accepted], [2, 1])
 
                 leader.state = "up"
                 self.reveal(leader)

@@ -1,10 +1,14 @@
 # How a client finds a cluster's leader, and leaves a silent one. The servers are fakes, and the tests move the clock.
 require_relative "test_helper"
 require_relative "support"
+require "minitest/mock"
+require "tmpdir"
 
 class LeaderFinderTest < Minitest::Test
   include Support
   Finder = Qserver::Pool::LeaderFinder
+  Lookup = Qserver::Servers::Lookup
+  GETENT = Lookup::GETENT
   GETADDRINFO = Addrinfo.method(:getaddrinfo)
   CLOCK = Qserver::Backoff.method(:now)
   # conversations has the command lines of each connection. on_call runs before a meta command's body is read.
@@ -40,6 +44,7 @@ class LeaderFinderTest < Minitest::Test
 
   def teardown
     Qserver::Backoff.define_singleton_method(:now, CLOCK)
+    tune(Lookup, GETENT: GETENT)
     @threads.each(&:kill).each(&:join)
     @sockets.each(&:close)
     Addrinfo.define_singleton_method(:getaddrinfo, GETADDRINFO)
@@ -121,12 +126,17 @@ class LeaderFinderTest < Minitest::Test
 
   def results(calls) = Timeout.timeout(120) { calls.map(&:value) }
 
-  def test_first_call_goes_to_the_leader_and_other_clients_go_straight_there
+  def test_call_moves_to_the_leader_after_a_second_and_other_clients_go_straight_there
     dead = TCPServer.open("127.0.0.1", 0) { |listener| "127.0.0.1:#{listener.addr[1]}" }
     follower = node("follower")
     leader = node("leader")
-    2.times { call(connect(follower.address, dead, leader.address), 3) }
-    assert_equal [["stats qserver", "stats"]], follower.conversations
+    first, second = Array.new(2) { connect(follower.address, dead, leader.address) }
+    call(first, 2)
+    assert_empty leader.conversations
+
+    @now += 1
+    [first, second].each { |client| call(client, 3) }
+    assert_equal [%w[ms ms]], follower.calls
     assert_equal [3, 3], leader.calls.map(&:size)
     assert_equal 2, leader.questions
   end
@@ -135,14 +145,50 @@ class LeaderFinderTest < Minitest::Test
     follower = node("follower")
     silent = node(:silent)
     clients = Array.new(3) { connect(follower.address, silent.address) }
+    clients.each { |client| call(client) }
+    @now += 1
     tune(Qserver::Servers, SHORT_TIMEOUT: 0.05) # only for the search, because the clients exist already
     Timeout.timeout(120) { clients.each { |client| call(client, 2) } }
     await("the search") { silent.conversations.any? }
     assert_equal 1, silent.conversations.size
   end
 
+  def test_search_waits_for_one_lookup_and_the_next_goes_on
+    follower = node("follower")
+    leader = node("leader")
+    client = connect(follower.address, "b.test:1", "c.test:1", "d.test:#{leader.port}")
+    call(client)
+
+    hang = ->(timeout) { (@now += timeout) && [] }
+    Lookup.stub(:call, ->(name, timeout) { name.start_with?("b", "c") ? hang.call(timeout) : ["127.0.0.1"] }) do
+      waits = Array.new(3) { (@now += 60).then { |start| call(client) && (@now - start) } }
+      assert_equal [600, 600, 0], waits
+    end
+    assert_equal [%w[ms]], leader.calls
+  end
+
+  def test_lookup_finds_what_the_resolver_finds_unless_it_is_late
+    assert_includes Lookup.call("localhost", 600.0), "127.0.0.1"
+    assert_empty Lookup.call("-i", 600.0)
+
+    Dir.mktmpdir do |dir|
+      File.write("#{dir}/getent", "#!/bin/sh\nexec sleep 600\n", perm: 0o700)
+      tune(Lookup, GETENT: "#{dir}/getent")
+      assert_empty Timeout.timeout(120) { Lookup.call("localhost", 0.01) }
+    end
+  end
+
+  def test_without_getent_a_slow_lookup_is_rare
+    tune(Lookup, GETENT: "/missing")
+    slow = -> { (@now += 10) && [Addrinfo.ip("127.0.0.1")] }
+    Addrinfo.define_singleton_method(:getaddrinfo) { |*| slow.call }
+    assert_equal [1, 0, 1], ([0, 589, 1].map { |pause| (@now += pause) && Lookup.call("slow.test", 1.0).size })
+  end
+
   def test_pause_doubles_until_the_leader_changes_and_the_follower_stays_connected
     client, follower, other = cluster("follower", "joining")
+    call(client)
+    @now += 1
     call(client)
     [1, 2, 4, 8, 16, 32, 60, 60].each.with_index(1) do |pause, searches|
       { 0.74 => searches, 0.27 => searches + 1 }.each do |part, wanted|
@@ -151,20 +197,21 @@ class LeaderFinderTest < Minitest::Test
         assert_equal wanted, other.questions, "pause of #{pause} s"
       end
     end
-    assert_equal [17], follower.calls.map(&:size)
+    assert_equal [18], follower.calls.map(&:size)
 
     @leader_name = "second"
     client.close
     call(client)
+    @now += 1
+    call(client)
     assert_equal 10, other.questions
   end
 
-  def test_no_search_without_a_cluster_or_a_known_leader
-    @leader_name = nil
-    [nil, :refusing, "follower"].each do |role|
+  def test_no_search_without_a_cluster
+    [nil, :refusing].each do |role|
       client, first, other = cluster(role, "leader")
-      call(client)
-      assert_equal [%w[ms]], first.calls, role.inspect
+      2.times { call(client) && @now += 1 }
+      assert_equal [%w[ms ms]], first.calls, role.inspect
       assert_empty other.conversations, role.inspect
     end
   end
@@ -172,9 +219,11 @@ class LeaderFinderTest < Minitest::Test
   def test_leader_that_fails_leaves_the_call_to_its_follower
     client, follower, leader = cluster("follower", "leader")
     leader.on_call = -> { raise IOError }
+    call(client)
+    @now += 1
     call(client, 2)
-    assert_equal [%w[ms]], leader.calls
-    assert_equal [%w[ms ms]], follower.calls
+    assert_equal [%w[ms]], leader.calls.uniq
+    assert_equal [%w[ms], %w[ms ms]], follower.calls
   end
 
   def test_dual_stack_name_is_a_single_address
@@ -185,17 +234,14 @@ class LeaderFinderTest < Minitest::Test
     assert_equal ["queue.test"], names
   end
 
-  def test_name_with_several_addresses_is_searched_in_the_family_in_use
+  def test_name_is_searched_in_the_family_in_use_and_at_its_remembered_addresses
     follower = node("follower")
     leader = node("leader")
-    names = resolve_to(["127.0.0.1", follower.port], ["::1", leader.port], ["127.0.0.1", leader.port])
-    call(connect("queue.test:1", "gone.test:1"))
+    resolve_to(["127.0.0.1", follower.port], ["::1", leader.port], ["127.0.0.1", leader.port])
+    client = connect("queue.test:1")
+    Lookup.stub(:call, []) { 2.times { call(client) && @now += 1 } }
     assert_equal [%w[ms]], leader.calls
-    refute_includes names, "gone.test"
-
-    in_use = @finder.leader
-    candidates = Qserver::Servers.new([in_use.host], 1.0).candidates(in_use, in_use).to_a
-    assert_equal [leader.address, follower.address], (candidates.map { |server| server.address.join(":") })
+    assert_equal "127.0.0.1", @finder.leader.address.first
   end
 
   def test_finder_is_shared_only_with_the_same_login_and_tls_settings
@@ -268,15 +314,12 @@ class LeaderFinderTest < Minitest::Test
     assert_empty followers.flat_map(&:calls)
   end
 
-  def test_question_resolves_the_late_host_only_if_there_is_no_other
-    names = resolve_to(["127.0.0.1", 1], ["127.0.0.2", 1])
+  def test_question_goes_to_the_last_known_address_of_another_host
     late = Qserver::Servers::Server.new(["late.test", 1], ["127.0.0.1", 1])
-    [late.host, ["other.test", 1]].each do |host|
-      names.clear
-      servers = Qserver::Servers.new([late.host, host], 1.0)
-      3.times { assert_equal ["127.0.0.2", 1], servers.another(late).address }
-      assert_equal [host.first], names.uniq
-    end
+    servers = Qserver::Servers.new([late.host, ["other.test", 1]], 1.0)
+    asked = [["127.0.0.2"], [], ["127.0.0.3"]].map { |ips| Lookup.stub(:call, ips) { servers.another(late, 1.0) } }
+    assert_equal %w[127.0.0.2 127.0.0.2 127.0.0.3], (asked.map { |server| server.address.first })
+    assert_equal [["other.test", 1]], asked.map(&:host).uniq
   end
 
   def test_questions_do_not_extend_the_timeout

@@ -14,6 +14,9 @@ final class Address
     /** Matches an IP address or the path of a Unix socket, which need no DNS. */
     private const NUMERIC = '~^([/[]|[\d.]+:)~';
 
+    /** @var array<string, list<string>> the IP addresses from each name's latest successful lookup */
+    private static array $remembered = [];
+
     /** The next round ends with this server, instead of beginning with it. */
     public bool $failed = false;
 
@@ -33,46 +36,37 @@ final class Address
     ) {
     }
 
-    /** Reports whether resolving the host takes a DNS lookup. */
-    public static function isName(string $host): bool
-    {
-        return !preg_match(self::NUMERIC, $host);
-    }
-
     /** @return list<self> empty if the name cannot be resolved */
     public static function resolve(int $index, string $host): array
     {
         if (preg_match(self::NUMERIC, $host)) {
             return [new self($index, $host, $host)];
         }
-        [$name, $port] = explode(':', $host);
-        $ips = array_values(array_unique(self::lookUp($name)));
-        $ipv6 = count(preg_grep('/^\[/', $ips));
 
-        $addresses = [];
-        foreach ($ips as $ip) {
-            $inFamily = $ip[0] === '[' ? $ipv6 : count($ips) - $ipv6;
-            $addresses[] = new self($index, $host, "$ip:$port", count($ips) === 1, $inFamily === 1);
+        $name = explode(':', $host)[0];
+        $ips = self::lookUp($name);
+        self::remember($name, $ips);
+        if (!function_exists('socket_addrinfo_lookup')) { // only PHP's own lookup finds the IPv6 addresses
+            $ips = count($ips) > 1 ? [...$ips, $name] : [$name];
         }
-        return $addresses;
+        return self::list($index, $host, $ips);
     }
 
     /**
-     * Like resolve(), but returns only addresses to which PHP connects without another lookup.
+     * Returns a host's addresses to ask about the leader, to which PHP connects without another lookup. If its lookup
+     * fails or is late, they are the remembered ones.
      *
      * @return list<self>
      */
-    public static function resolveNumeric(int $index, string $host): array
+    public static function candidates(int $index, string $host, float $timeout): array
     {
-        if (preg_match(self::NUMERIC, $host) || function_exists('socket_addrinfo_lookup')) {
-            $isNumeric = static fn (self $address): bool => $address->isNumeric();
-            return array_values(array_filter(self::resolve($index, $host), $isNumeric));
+        if (preg_match(self::NUMERIC, $host)) {
+            return [new self($index, $host, $host)];
         }
 
-        [$name, $port] = explode(':', $host);
-        $ips = function_exists('gethostbynamel') ? (@gethostbynamel($name) ?: []) : [];
-        $alone = count($ips) === 1;
-        return array_map(static fn (string $ip): self => new self($index, $host, "$ip:$port", $alone, $alone), $ips);
+        $name = explode(':', $host)[0];
+        self::remember($name, Lookup::within($timeout, $name));
+        return self::list($index, $host, self::$remembered[$name] ?? []);
     }
 
     public function isIpv6(): bool
@@ -80,17 +74,11 @@ final class Address
         return $this->target[0] === '[';
     }
 
-    private function isNumeric(): bool
-    {
-        return preg_match(self::NUMERIC, $this->target) === 1;
-    }
-
     /** @return list<string> IP addresses, and the name itself for those that only PHP's own lookup can reach */
-    private static function lookUp(string $name): array
+    public static function lookUp(string $name): array
     {
         if (!function_exists('socket_addrinfo_lookup')) {
-            $ips = function_exists('gethostbynamel') ? (@gethostbynamel($name) ?: []) : []; // finds no IPv6 address
-            return count($ips) > 1 ? [...$ips, $name] : [$name];
+            return function_exists('gethostbynamel') ? (@gethostbynamel($name) ?: []) : []; // finds no IPv6 address
         }
         $ips = [];
         foreach (@socket_addrinfo_lookup($name, null, ['ai_socktype' => SOCK_STREAM]) ?: [] as $info) {
@@ -99,5 +87,31 @@ final class Address
             $ips[] = str_starts_with($ip, '[fe80:') ? $name : $ip; // a link-local address is listed without its zone
         }
         return $ips;
+    }
+
+    /** @param list<string> $ips */
+    private static function remember(string $name, array $ips): void
+    {
+        if ($numeric = array_diff($ips, [$name])) {
+            self::$remembered[$name] = array_values($numeric);
+        }
+    }
+
+    /**
+     * @param list<string> $ips
+     * @return list<self>
+     */
+    private static function list(int $index, string $host, array $ips): array
+    {
+        $port = explode(':', $host)[1];
+        $ips = array_unique($ips);
+        $ipv6 = count(preg_grep('/^\[/', $ips));
+
+        $addresses = [];
+        foreach ($ips as $ip) {
+            $inFamily = $ip[0] === '[' ? $ipv6 : count($ips) - $ipv6;
+            $addresses[] = new self($index, $host, "$ip:$port", count($ips) === 1, $inFamily === 1);
+        }
+        return $addresses;
     }
 }

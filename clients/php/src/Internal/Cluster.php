@@ -5,7 +5,6 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Closure;
-use Generator;
 use Qserver\Exception\QserverException;
 use Qserver\Url;
 
@@ -19,8 +18,8 @@ final class Cluster
 {
     private const FIRST_PAUSE = 1;
     private const MAX_PAUSE = 60;
-    private const LOOKUP_REUSE_FACTOR = 1000;
-    private const MAX_LOOKUP_REUSE = 600;
+    /** Seconds for each step of a question about a late reply, which may lie unread meanwhile. */
+    private const QUESTION_STEP = 0.5;
 
     /** @var array<string, self> */
     private static array $shared = [];
@@ -32,10 +31,8 @@ final class Cluster
     private float $searchAt = 0;
     /** Chooses the address to ask about a late reply. */
     private int $turn;
-    /** @var array<string, true> by target, until it answers again */
-    private array $failed = [];
-    /** @var array<int, array{list<Address>, float}> each host's addresses, and when they expire */
-    private array $lookups = [];
+    /** @var list<int|Address> what the last search has left: hosts to look up, and addresses to ask */
+    private array $stepsLeft = [];
 
     /** @param list<string> $hosts */
     private function __construct(private readonly array $hosts)
@@ -52,7 +49,6 @@ final class Cluster
     /** Notes what a new connection was told. */
     public function noteAnswer(Connection $connection): void
     {
-        unset($this->failed[$connection->address->target]);
         if ($connection->leaderName !== null && $connection->leaderName !== $this->leaderName) {
             $this->leaderName = $connection->leaderName;
             $this->leader = null;
@@ -62,39 +58,49 @@ final class Cluster
         if ($connection->role === Role::LEADER) {
             $this->leader = $connection->address;
             $this->pause = 0;
-        } elseif ($connection->leaderName === null && $this->isSearchDue()) { // there is none to find yet
-            $this->pauseSearches();
         }
     }
 
     public function noteFailure(Address $address): void
     {
-        $this->failed[$address->target] = true;
         if ($address->target === $this->leader?->target) {
             $this->leader = null;
         }
     }
 
-    public function isSearchDue(): bool
+    /** A new connection does not search, so that a script or a forked child never pays for that. */
+    public function isSearchDue(Connection $follower): bool
     {
-        return Clock::now() >= $this->searchAt;
+        return Clock::now() >= max($this->searchAt, $follower->askedAt + self::FIRST_PAUSE);
     }
 
-    /** Returns a logged-in connection to the leader, if that answers promptly. */
+    /**
+     * Returns a logged-in connection to the leader, if that answers promptly. No step begins after the short timeout:
+     * the next search takes those that are left.
+     */
     public function search(Connection $follower, Refusals $refusals): ?Connection
     {
-        // A node that knew no leader may have been elected since.
-        $addresses = $this->addresses($follower->address, includeOwn: $follower->leaderName === null);
+        $deadline = Clock::now() + Socket::SHORT_TIMEOUT;
+        $own = $follower->leaderName === null ? [$follower->address] : []; // it may have been elected since
+        $steps = $this->stepsLeft ?: [...$own, ...$this->otherHosts($follower->address)];
+        $steps = $this->leader === null ? $steps : [clone $this->leader, ...$steps];
+
         $leader = null;
-        foreach ($addresses as $address) {
-            $connection = $this->ask($follower->url, $address, static fn (): float => Socket::SHORT_TIMEOUT, $refusals);
+        while ($leader === null && $steps && Clock::now() < $deadline) {
+            $step = array_shift($steps);
+            if (is_int($step)) {
+                array_unshift($steps, ...$this->others($step, $follower->address, Socket::SHORT_TIMEOUT));
+                continue;
+            }
+
+            $connection = $this->ask($follower->url, $step, static fn (): float => Socket::SHORT_TIMEOUT, $refusals);
             if ($connection?->role === Role::LEADER) {
                 $leader = $connection;
                 $this->noteAnswer($leader);
-                break;
             }
         }
 
+        $this->stepsLeft = $leader === null ? $steps : [];
         $this->pauseSearches(); // also after a success, since the leader may then fail every request
         return $leader;
     }
@@ -102,14 +108,17 @@ final class Cluster
     /** Asks one other address, by $deadline, whether the cluster has gone on without a late connection's server. */
     public function hasLeftBehind(Connection $late, float $deadline): bool
     {
-        $others = [...$this->addresses($late->address)];
+        $remaining = static fn (): float => $deadline - Clock::now();
+        $step = static fn (): float => max(0, min($remaining(), self::QUESTION_STEP));
+        $hosts = $this->otherHosts($late->address);
+        $turn = $this->turn++;
+        $others = $hosts ? $this->others($hosts[$turn % count($hosts)], $late->address, $step()) : [];
         if ($others === []) {
             return false;
         }
 
         usort($others, static fn (Address $a, Address $b): int => $a->target <=> $b->target);
-        $remaining = static fn (): float => $deadline - Clock::now();
-        $other = $this->ask($late->url, $others[$this->turn++ % count($others)], $remaining);
+        $other = $this->ask($late->url, $others[intdiv($turn, count($hosts)) % count($others)], $step);
         if ($late->leaderName !== null) {
             return $other?->leaderName !== null && $other->leaderName !== $late->leaderName;
         }
@@ -145,7 +154,6 @@ final class Cluster
             $connection = new Connection($url, $address, $stream, $step());
             $refusals->guard($address, static fn () => $connection->logIn($step()));
             $connection->askRole($step());
-            unset($this->failed[$address->target]);
             return $connection;
         } catch (QserverException) {
             $this->noteFailure($address);
@@ -165,51 +173,18 @@ final class Cluster
         }
     }
 
-    /**
-     * Yields one address for each server. Those that need no lookup come first, and those that have failed last.
-     *
-     * @return Generator<int, Address>
-     */
-    private function addresses(Address $own, bool $includeOwn = false): Generator
+    /** @return list<int> the positions of the hosts that may have another server than $own */
+    private function otherHosts(Address $own): array
     {
-        $hosts = array_unique($this->hosts);
-        uasort($hosts, static fn (string $a, string $b): int => Address::isName($a) <=> Address::isName($b));
-        $sameFamily = static fn (Address $address): bool => $address->isIpv6() === $own->isIpv6();
-
-        yield from $includeOwn ? [$own] : [];
-        $failed = [];
-        foreach ($hosts as $index => $host) {
-            $addresses = $host === $own->host && $own->aloneInFamily ? [] : $this->lookUp($index);
-            foreach (array_filter($addresses, $sameFamily) ?: $addresses as $address) {
-                if ($address->target === $own->target) {
-                    continue;
-                }
-
-                if (isset($this->failed[$address->target])) {
-                    $failed[] = $address;
-                } else {
-                    yield $address;
-                }
-            }
-        }
-        yield from $failed;
+        return array_keys(array_diff(array_unique($this->hosts), $own->aloneInFamily ? [$own->host] : []));
     }
 
-    /**
-     * PHP cannot limit the time of a DNS lookup. The result, even an empty one, is therefore kept in proportion to its
-     * cost: for a second if it took a millisecond, and for ten minutes at most.
-     *
-     * @return list<Address> copies, which the caller may mark as failed
-     */
-    private function lookUp(int $index): array
+    /** @return list<Address> one for each of a host's servers, except $own */
+    private function others(int $index, Address $own, float $timeout): array
     {
-        $start = Clock::now();
-        [$addresses, $expiry] = $this->lookups[$index] ?? [[], -INF];
-        if ($start >= $expiry) {
-            $addresses = Address::resolveNumeric($index, $this->hosts[$index]);
-            $reuse = min((Clock::now() - $start) * self::LOOKUP_REUSE_FACTOR, self::MAX_LOOKUP_REUSE);
-            $this->lookups[$index] = [$addresses, $start + $reuse];
-        }
-        return array_map(static fn (Address $address): Address => clone $address, $addresses);
+        $addresses = Address::candidates($index, $this->hosts[$index], $timeout);
+        $sameFamily = array_filter($addresses, static fn (Address $each): bool => $each->isIpv6() === $own->isIpv6());
+        $isOther = static fn (Address $each): bool => $each->target !== $own->target;
+        return array_values(array_filter($sameFamily ?: $addresses, $isOther));
     }
 }

@@ -28,6 +28,8 @@ final class Connection
     public string $role = Role::UNASKED;
     /** The leader that the server named at the start. It may be unreachable, so it only serves for comparisons. */
     public ?string $leaderName = null;
+    /** When the server told those two. */
+    public float $askedAt = 0;
     /** Null unless the server is a follower. */
     public ?Reservations $reservations = null;
     public readonly bool $isOnlyAddress;
@@ -105,6 +107,7 @@ final class Connection
             default => Role::FOLLOWER,
         };
         $this->leaderName = $stats['leader'] ?? null;
+        $this->askedAt = Clock::now();
         $this->reservations = $this->role === Role::FOLLOWER ? new Reservations() : null;
     }
 

@@ -129,15 +129,13 @@ final class Session
         $first = $this->cluster()?->leader ?? $this->last;
         $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $first, $this->refusals);
         $open = fn (Address $address, float $limit): Connection => $this->open($address, $limit, $slot);
-        foreach ($rounds->reach($open) as $address => $reached) {
-            foreach (array_filter([$this->findLeader($reached, $commands), $reached]) as $connection) {
-                $error = $this->greet($connection);
-                $sent = $sent || $error === null;
-                $unanswered = array_diff_key($commands, $replies);
-                $error ??= $this->attempt($connection, $unanswered, $replies, $wait, $repeatable);
-                if ($error === null) {
-                    return;
-                }
+        foreach ($rounds->reach($open) as $address => $connection) {
+            $error = $this->greet($connection);
+            $sent = $sent || $error === null;
+            $unanswered = array_diff_key($commands, $replies);
+            $error ??= $this->attempt($connection, $unanswered, $replies, $wait, $repeatable);
+            if ($error === null) {
+                return;
             }
             $rounds->fail($address, $error);
         }
@@ -225,7 +223,7 @@ final class Session
     {
         return $connection->role === Role::FOLLOWER
             && $connection->reservations->count() <= $settling
-            && $this->cluster()?->isSearchDue();
+            && $this->cluster()?->isSearchDue($connection);
     }
 
     /**

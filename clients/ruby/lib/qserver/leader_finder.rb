@@ -27,6 +27,7 @@ module Qserver
       def initialize
         @mutex = Mutex.new # guards all changes
         @pause = @search_at = @check_at = 0
+        @steps_left = [] # of the last search
       end
 
       # Records what a new connection was told. Any news ends the pause.
@@ -40,20 +41,25 @@ module Qserver
         end
       end
 
-      def search_due? = Backoff.now >= @search_at
+      # A new connection does not search, so that a script or a forked child never pays for that.
+      def search_due?(connection) = Backoff.now >= [@search_at, connection.asked_at + PAUSES.begin].max
 
-      # Returns the block's connection to the leader, or nil. The pause begins first, so that one of many threads pays
-      # for a dead host. Kernel#rand would give the same pause to all processes of an application that calls srand.
-      def search
-        @mutex.synchronize do
-          return unless search_due?
-
-          @pause = (@pause * 2).clamp(PAUSES)
-          @search_at = Backoff.now + (@pause * SecureRandom.random_number(0.75..1.0))
+      # Returns a connection to the leader, or nil. It yields each step, which is a host or a server. For a host, the
+      # block returns its servers. For a server, it returns a connection if that leads. No step begins after the short
+      # timeout: the next search takes those that are left.
+      def search(follower, hosts)
+        steps = begin_search(follower, hosts) or return
+        deadline = Backoff.now + Servers::SHORT_TIMEOUT
+        found = nil
+        while !found && Backoff.now < deadline && (step = steps.shift)
+          step.is_a?(Servers::Server) ? found = yield(step) : steps = yield(step) | steps
         end
 
-        found = yield
-        found ? note(found) : @mutex.synchronize { @leader = nil }
+        note(found) if found
+        @mutex.synchronize do
+          @leader = nil unless found
+          @steps_left = found ? [] : steps
+        end
         found
       end
 
@@ -68,6 +74,20 @@ module Qserver
 
         name, asked_at = @answer
         !name.nil? && asked_at > connection.asked_at && name != connection.leader_name
+      end
+
+      private
+
+      # Returns the steps, if a search is due. The pause begins first, so that one of many threads pays for a dead host.
+      # Kernel#rand would give the same pause to all processes of an application that calls srand.
+      def begin_search(follower, hosts)
+        @mutex.synchronize do
+          next unless search_due?(follower)
+
+          @pause = (@pause * 2).clamp(PAUSES)
+          @search_at = Backoff.now + (@pause * SecureRandom.random_number(0.75..1.0))
+          [*[@leader].compact, *(@steps_left.empty? ? hosts : @steps_left)]
+        end
       end
     end
   end

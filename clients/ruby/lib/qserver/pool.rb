@@ -12,7 +12,7 @@ module Qserver
   class Pool
     SIZE = 64
     CHECK_TIMEOUT = 0.5 # seconds for each step of a question about a late response
-    CHECK_STEPS = 5 # connect, TLS, the check for qserver, login and stats
+    CHECK_STEPS = 6 # lookup, connect, TLS, the check for qserver, login and stats
     CLOSED = [EOFError, Errno::ECONNRESET, Errno::EPIPE].freeze
     UNTRUSTED =
       /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
@@ -62,7 +62,7 @@ module Qserver
 
     private
 
-    def move_due?(connection) = @searches && connection.follower? && @leader_finder.search_due?
+    def move_due?(connection) = @searches && connection.follower? && @leader_finder.search_due?(connection)
 
     def with_any(backoff, &block)
       idle = take_idle
@@ -97,16 +97,10 @@ module Qserver
     def with_new(errors, backoff, sent:, &block)
       earlier = nil
       loop do
-        tried = []
         @servers.round(errors, @leader_finder.leader) do |server, short_timeout|
-          tried << server
-          used, error = attempt(server, short_timeout, tried + errors.keys) do |connection|
+          error = attempt(server, short_timeout) do |connection|
             sent = true
             return lend(connection, &block)
-          end
-          unless used == server # the leader has failed, so its follower has not had its turn
-            errors[used] = error
-            redo
           end
           next error if error.is_a?(Servers::Slow)
 
@@ -121,23 +115,20 @@ module Qserver
       end
     end
 
-    # Yields a new connection to the server or its leader, and returns which it was, and the transient error. A refused
-    # login is one, because that server may only have missed a change of password. A server that refuses a command has
-    # worked too.
-    def attempt(server, short_timeout, tried)
+    # Yields a new connection to the server, and returns the transient error. A refused login is one, because that
+    # server may only have missed a change of password. A server that refuses a command has worked too.
+    def attempt(server, short_timeout)
       connection = Connection.new(server, @url[:timeout])
       connected = false
       error = transient_error do
         @refusals.guard(server) { handshake(connection, short_timeout, nil) }
         prepare(connection)
         @leader_finder.note(connection)
-        connection = move(connection, tried) if connection.leader_name
         connected = true
         yield connection
       end
-      [connection.server, error]
     rescue AuthenticationError => e
-      connected ? raise : [server, e]
+      connected ? raise : e
     ensure
       connection&.close unless connected
       @servers.current = connection.server if connected && !error
@@ -145,12 +136,13 @@ module Qserver
 
     # Exchanges a follower's connection for one to the leader, if a search is due and finds it. Until then it stays
     # open, because a new one might be refused.
-    def move(connection, tried)
+    def move(connection)
       return connection unless move_due?(connection)
 
-      found = @leader_finder.search do
-        servers = @servers.candidates(connection.server, @leader_finder.leader).reject { |each| tried.include?(each) }
-        servers.filter_map { |server| probe(server, Servers::SHORT_TIMEOUT, keep_leader: true) }.find(&:leader?)
+      found = @leader_finder.search(connection, @servers.hosts) do |step|
+        next @servers.candidates(step, connection.server, Servers::SHORT_TIMEOUT) unless step.is_a?(Servers::Server)
+
+        probe(step, Servers::SHORT_TIMEOUT, keep_leader: true).then { |asked| asked if asked&.leader? }
       end
       connection.close if found
       found || connection
@@ -173,8 +165,9 @@ module Qserver
 
     def leader_replaced?(connection, seconds_left)
       @leader_finder.replaced?(connection) do
-        server = @servers.another(connection.server)
-        probe(server, [CHECK_TIMEOUT, seconds_left / CHECK_STEPS].min)&.leader_name if server
+        timeout = [CHECK_TIMEOUT, seconds_left / CHECK_STEPS].min
+        server = @servers.another(connection.server, timeout)
+        probe(server, timeout)&.leader_name if server
       end
     end
 
@@ -215,7 +208,7 @@ module Qserver
     # worker as gone.
     def take_idle
       while (connection = @mutex.synchronize { @idle.pop })
-        connection = move(connection, []) unless connection.receipt
+        connection = move(connection) unless connection.receipt
         return connection if connection.reusable? && stays?(connection)
 
         connection.close

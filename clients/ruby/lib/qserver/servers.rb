@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "socket"
+require_relative "lookup"
 
 module Qserver
   # Decides the order in which a call tries the addresses of several hosts. It is safe across threads.
@@ -14,12 +15,13 @@ module Qserver
 
     # The server that last worked. Each round begins with it.
     attr_accessor :current
+    attr_reader :hosts
 
     def initialize(hosts, timeout)
       @hosts = hosts.uniq
       @short_timeout = SHORT_TIMEOUT if timeout > SHORT_TIMEOUT
-      @resolved = [] # the addresses of the host that a round has resolved last
-      @picked = [] # the addresses that have had their turn in another
+      @resolved = {} # the servers from each host's latest successful lookup
+      @turn = Random.new.rand(1 << 16) # chooses the result of another
     end
 
     # Yields each server that is not in errors yet, and records the error that the block returns. On success, the block
@@ -32,7 +34,7 @@ module Qserver
 
       while (host = hosts.shift)
         servers = resolve(host, errors)
-        @resolved = servers if servers.any?
+        @resolved[host] = servers if servers.any?
         servers = servers.rotate(servers.index(first) || 0)
         while (server = (servers -= errors.keys).shift)
           error = yield server, (@short_timeout unless [servers, hosts, slow].all?(&:empty?))
@@ -44,28 +46,30 @@ module Qserver
     end
 
     # Reports whether there may be another address than the one in use. It makes no DNS lookup.
-    def several?(in_use) = @hosts.size > 1 || one_family(@resolved, in_use).size > 1
+    def several?(in_use) = @hosts.size > 1 || shares_name?(in_use)
 
-    # Enumerates the addresses at which to look for a leader, starting with the preferred one.
-    def candidates(in_use, preferred) = [preferred].compact.chain(addresses(@hosts, in_use)).lazy.uniq(&:address)
+    # Returns a host's servers to ask about the leader. If its lookup fails or is late, they are the remembered ones.
+    def candidates(host, in_use, timeout)
+      return [Server.new(host, nil)] if host.size == 1
 
-    # Returns a random address other than the one in use, or nil. Each has a turn before any has its next.
-    def another(in_use)
-      # The name of a silent node is the most likely to be slow to resolve.
-      hosts = @hosts.one? ? @hosts : (@hosts - [in_use.host]).shuffle(random: Random.new)
-      others = addresses(hosts, in_use).reject { |server| server.address == in_use.address }
-      fresh = others.find { |server| !@picked.include?(server) }
-      @picked = fresh ? [*@picked, fresh] : others.first(1)
-      @picked.last
+      found = Lookup.call(host[0], timeout).uniq.map { |ip| Server.new(host, [ip, host[1]]) }
+      @resolved[host] = found if found.any?
+      one_family(@resolved.fetch(host, []), in_use)
+    end
+
+    # Returns each server but the one in use in turn, or nil if the turn's host has none.
+    def another(in_use, timeout)
+      hosts = shares_name?(in_use) ? @hosts : @hosts - [in_use.host]
+      return if hosts.empty?
+
+      lap, position = (@turn += 1).divmod(hosts.size)
+      others = candidates(hosts[position], in_use, timeout).reject { |server| server.address == in_use.address }
+      others.sort_by(&:address).rotate(lap).first
     end
 
     private
 
-    # Resolves a host only when it is reached. The lookup of a dead node's name can be slow, and older Rubies ignore its
-    # timeout.
-    def addresses(hosts, in_use)
-      hosts.lazy.flat_map { |host| one_family(resolve(host, {}, SHORT_TIMEOUT), in_use).shuffle(random: Random.new) }
-    end
+    def shares_name?(server) = one_family(@resolved.fetch(server.host, []), server).size > 1
 
     # A name's IPv4 and IPv6 addresses usually belong to the same machines, so only one family counts.
     def one_family(servers, in_use)
@@ -75,10 +79,10 @@ module Qserver
 
     def ipv6?(server) = !server.address.nil? && server.address.first.include?(":")
 
-    def resolve(host, errors, timeout = nil)
+    def resolve(host, errors)
       return [Server.new(host, nil)] if host.size == 1
 
-      infos = Addrinfo.getaddrinfo(host[0], host[1], nil, :STREAM, timeout: timeout)
+      infos = Addrinfo.getaddrinfo(host[0], host[1], nil, :STREAM)
       infos.map { |info| Server.new(host, info.ip_unpack) }.uniq
     rescue IOError, SocketError, SystemCallError => e
       errors[Server.new(host, nil)] = e
