@@ -399,7 +399,7 @@ var drills = map[string]func(*drill){
 		d.Start()
 	},
 	"LeaderChanges": func(d *drill) {
-		d.production()
+		d.watch(harness.StartProduction(d.t, "-cluster-timeout", "1s").Follower())
 		for range 3 {
 			leader := d.Production.Leader()
 			leader.Kill()
@@ -413,7 +413,10 @@ var drills = map[string]func(*drill){
 		d.shows("qserver status", "warning +"+warning)
 		d.shows("qserver top", warning)
 		for _, command := range []string{"qserver cluster", "qserver status", "qserver health"} {
-			d.do(command)
+			harness.Await(d.t, command+" succeeds", func() error { // a node may be catching up
+				_, err := d.run(command)
+				return err
+			})
 		}
 		d.fires()
 	},

@@ -41,6 +41,7 @@ func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetter(t *testing.T) {
 			t.Run(tt.name+"/"+operation, func(t *testing.T) {
 				settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
 					elections := g.logged(wonElection)
+					g.store("the stores have yet to fsync this")
 					if tt.prepare != nil {
 						tt.prepare(followers[0], followers[1])
 					}

@@ -189,16 +189,19 @@ func (n *Node) leaderChangeLoop() {
 	}
 }
 
-// learnLeaderChanges adds what the other members know, once they have had time to see the latest change.
+// learnLeaderChanges adds what the other members know. It asks at once, before another can crash, and again when they
+// have had time to see the latest change.
 func (n *Node) learnLeaderChanges() {
-	if !n.sleep(tickInterval) {
-		return
-	}
+	for _, delay := range []time.Duration{0, 2 * tickInterval} {
+		if !n.sleep(delay) {
+			return
+		}
 
-	members, peers := n.queryMembers(n.ctx)
-	for i, peer := range peers {
-		if peer.Err == nil && peer.Info.ID == members[i].ID {
-			n.history.merge(peer.Info.LeaderChanges)
+		members, peers := n.queryMembers(n.ctx)
+		for i, peer := range peers {
+			if peer.Err == nil && peer.Info.ID == members[i].ID {
+				n.history.merge(peer.Info.LeaderChanges)
+			}
 		}
 	}
 }
