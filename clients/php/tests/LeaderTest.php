@@ -5,7 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Tests;
 
 use Qserver\Exception\OutcomeUnknownException;
-use Qserver\Internal\{Address, Cluster, Command, Lookup, Reply, Reservations, Session};
+use Qserver\Internal\{Address, Cluster, Command, Lookup, PersistentSlot, Reply, Reservations, Session};
 use Qserver\Url;
 use ReflectionProperty;
 
@@ -168,6 +168,14 @@ final class LeaderTest extends TestCase
         $this->call();
         $waits = array_map(fn (int $pause): float => $this->call(after: $pause)[0], [1, 490, 10]);
         self::same($waits, [5.0, 0.0, 5.0]);
+    }
+
+    public function testPersistentSocketIsSoughtWithoutWaitingForOtherNames(): void
+    {
+        $this->world->dns = ['a' => ['127.0.0.1']];
+        $start = $this->world->now;
+        self::assertNull(PersistentSlot::claim(Url::parse('a:1,gone:1'))->find());
+        self::same(round($this->world->now - $start, 1), 0.2);
     }
 
     public function testLookupFindsWhatTheResolverFinds(): void
