@@ -1,6 +1,6 @@
 // Package bulk copies large message bodies, and runs long computations, without stalling the process.
-// Start reading at [Copy]. [Make] allocates a large buffer, [Yielder] paces a computation, and [PostponeGC] covers a
-// copy that cannot be split.
+// Start reading at [Copy]. [Make] allocates a large buffer, [Yielder] divides a computation, [Pacer] slows down
+// background work, and [PostponeGC] covers a copy that cannot be split.
 //
 // The Go runtime cannot preempt a goroutine inside copy or append. If a garbage collection needs to stop that goroutine, the others wait too.
 // Copying tens of megabytes into pages that are not yet mapped takes hundreds of milliseconds on a busy machine, which is long enough for a cluster

@@ -3,7 +3,7 @@ package tree
 import (
 	"bytes"
 	"errors"
-	"reflect"
+	"os"
 	"syscall"
 	"testing"
 	"time"
@@ -96,8 +96,7 @@ func (t *Tree) BytesWritten() int64 {
 // FailNextMeta makes the next commit fail at its meta page. If the page is written first, bbolt takes the same path as after a failed
 // fdatasync, for which it has no hook.
 func (t *Tree) FailNextMeta(written bool) {
-	field := reflect.ValueOf(t.handle.db).Elem().FieldByName("ops").FieldByName("writeAt")
-	hook := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Interface().(*func([]byte, int64) (int, error))
+	hook := writeHook(t.handle.db)
 	write := *hook
 	*hook = func(b []byte, at int64) (n int, err error) {
 		if at >= 2*int64(t.handle.pageSize) {
@@ -129,4 +128,11 @@ func ObserveAdvice(t *testing.T, f func(mapped []byte, advice int)) {
 		return old(mapped, advice)
 	}
 	t.Cleanup(func() { madvise = old })
+}
+
+// ReplaceWriteBack calls f instead of sync_file_range until the test ends, which must not be parallel.
+func ReplaceWriteBack(t *testing.T, f func() error) {
+	old := writeBack
+	writeBack = func(*os.File) error { return f() }
+	t.Cleanup(func() { writeBack = old })
 }

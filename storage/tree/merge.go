@@ -75,7 +75,7 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		return false, err
 	}
 
-	err = t.Update(func(tx *Tx) error {
+	err = t.UpdatePaced(func(tx *Tx) error {
 		stepBytes := min(maxBytes, t.packing.maxMergeStepBytes)
 		return tx.advanceMerge(next, stepBytes)
 	})

@@ -85,7 +85,7 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 		return false, nil
 	}
 
-	err = t.Update(func(tx *Tx) error {
+	err = t.UpdatePaced(func(tx *Tx) error {
 		packed, err := tx.packed(ranges[0].table)
 		if err != nil {
 			return err
