@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/harness"
 )
 
@@ -180,6 +181,12 @@ func (s *server) checkReady() error {
 func (s *server) checkpoint() error {
 	var listing any
 	return s.GetJSON("/api/v1/queues/"+queues[0]+"/messages?state=ready&limit=1", &listing)
+}
+
+// hasCheckpointed reports whether the running server has written a checkpoint.
+func (s *server) hasCheckpointed() bool {
+	var status apitypes.Status
+	return s.GetJSON("/api/v1/status", &status) == nil && status.Log != nil && status.Log.Checkpoints > 0
 }
 
 // verifyRunning checks that the server does all its work, by itself or after a restart (rule 2): it stores jobs, writes

@@ -118,6 +118,43 @@ func checkpoint(tr *trial) {
 	s.verify()
 }
 
+// pacedCheckpoint lets the server begin a checkpoint that is large, but not urgent. Its first sync of the tree probes
+// for sync_file_range, and the next two are such calls.
+func pacedCheckpoint(tr *trial) {
+	tr.watch("master")
+	s := tr.newServer("master", "-ulim", "2MiB")
+	s.start(true)
+
+	// A checkpoint is due when the log has a segment's worth of records, most of whose jobs are done.
+	tr.must(s.enqueue(110, mediumJob))
+	tr.must(s.work(110))
+	tr.must(s.enqueue(58, mediumJob))
+
+	var requestErr error
+	tr.inject(func() {
+		tr.tolerate(s.enqueue(4, mediumJob))
+		tr.await("a checkpoint, or the fault", func() error { // a request for one would end the pacing
+			if !tr.hasFired() && !s.hasCheckpointed() {
+				return errors.New("neither has happened")
+			}
+			return nil
+		})
+		requestErr = s.checkpoint() // this waits for the background work, and writes what is left
+	})
+
+	// The kernel reports a failed write only once, so no later sync would notice it.
+	isTreeSync := tr.fault.Call == "sync" && tr.fault.Path == "data,tree"
+	if tr.hasFired() && isTreeSync && tr.fault.Errno == syscall.EIO && requestErr == nil {
+		tr.await("a report of the failed sync", func() error {
+			if !strings.Contains(tr.output.String(), syscall.EIO.Error()) {
+				return errors.New("the server has ignored it")
+			}
+			return nil
+		})
+	}
+	s.verify()
+}
+
 // idle leaves a server alone until it has done the work that it saves for a quiet moment.
 func idle(tr *trial) {
 	s := startExposed(tr)

@@ -48,7 +48,8 @@ var scenarios = []scenario{
 	{"job-log", keepJobLog, 2},
 	{"deliver", deliverFromDisk, 2},
 	{"checkpoint", checkpoint, 8},
-	{"idle", idle, 0}, // each trial takes a quarter of a minute
+	{"paced", pacedCheckpoint, 0}, // found.txt has its trials
+	{"idle", idle, 0},             // each trial takes a quarter of a minute
 	{"rollover", rollOver, 8},
 	{"defrag", defrag, 6},
 	{"backup-server", backUp(true), 4},
