@@ -86,6 +86,7 @@ type shapeCase struct {
 	fill, drain     []ratio // µs of CPU time per message, by round
 	restart         []ratio // seconds of CPU time
 	peak            size
+	elapsed         time.Duration // in the fills and drains of all rounds
 	stall           time.Duration
 	slowestGetBatch time.Duration
 	bystander       *latencies  // of all rounds
@@ -263,6 +264,7 @@ func (c *shapeCase) phase(e *env, name string, backlog *backlogLoad, do func() e
 	}
 
 	elapsed := time.Since(began)
+	c.elapsed += elapsed
 	cpuUsed := cpuAfter - cpuBefore
 	fmt.Fprintf(e.stderr, "shapes: %v: %s took %v, CPU %v, peak %v\n",
 		c, name, duration(elapsed), duration(cpuUsed), backlog.proc.peakAnon)

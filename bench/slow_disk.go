@@ -11,6 +11,7 @@ import (
 )
 
 // fsyncDelayWrapper returns the command that runs a program with a delay added to each of its fsyncs; nil for no delay.
+// A write-back (sync_file_range) waits for the disk too, so it gets the same delay.
 //
 // With -D, strace traces from a grandchild and replaces itself with the program. The process that was started is therefore the server
 // itself, and signals, exit codes and /proc refer to it.
@@ -25,8 +26,8 @@ func fsyncDelayWrapper(delay time.Duration) []string {
 	return []string{
 		"strace", "-D", "-f", "-qq", "--seccomp-bpf",
 		"-o", "/dev/null",
-		"-e", "trace=fdatasync,fsync,sigaltstack,set_robust_list",
-		"-e", fmt.Sprintf("inject=fdatasync,fsync:delay_exit=%d", delay.Microseconds()),
+		"-e", "trace=fdatasync,fsync,sync_file_range,sigaltstack,set_robust_list",
+		"-e", fmt.Sprintf("inject=fdatasync,fsync,sync_file_range:delay_exit=%d", delay.Microseconds()),
 	}
 }
 
