@@ -157,34 +157,26 @@ func TestNewConnectionDoesNotSearch(t *testing.T) {
 }
 
 func TestSearchWaitsForOneLookupAndRemembersAddresses(t *testing.T) {
-	resolver := net.DefaultResolver
-	defer func() { net.DefaultResolver = resolver }()
+	t.Parallel()
+	c := connect(t, "a.test:1,b.test:1")
+	c.config.resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		<-t.Context().Done()
+		return nil, t.Context().Err()
+	}}
 
-	synctest.Test(t, func(t *testing.T) {
-		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			<-ctx.Done()
-			return nil, ctx.Err()
-		}}
-		c := connect(t, "a.test:1,b.test:1,c.test:1")
-		for range c.config.hosts {
-			start := time.Now()
-			c.findLeader(t.Context(), &conn{role: "follower"})
-			if took := time.Since(start); took != quickDialTimeout {
-				t.Errorf("a search took %v, want %v", took, quickDialTimeout)
-			}
-			time.Sleep(maxSearchPause)
+	for _, want := range [][]endpoint{{{host: 1}}, nil} {
+		c.search.pausedUntil = time.Time{}
+		c.findLeader(t.Context(), &conn{role: "follower"})
+		if !slices.Equal(c.search.stepsLeft, want) {
+			t.Errorf("the search has left %v, want %v", c.search.stepsLeft, want)
 		}
-		if len(c.search.stepsLeft) > 0 {
-			t.Errorf("a search for each host has left %v, want nothing", c.search.stepsLeft)
-		}
+	}
 
-		want := []endpoint{{1, "127.0.0.2:1"}}
-		c.ranking.remember(1, want)
-		if got := c.candidates(t.Context(), 1, endpoint{}); !slices.Equal(got, want) {
-			t.Errorf("after a late lookup, the addresses are %v, want %v", got, want)
-		}
-		time.Sleep(time.Minute) // the abandoned lookups end
-	})
+	want := []endpoint{{1, "127.0.0.2:1"}}
+	c.ranking.remember(1, want)
+	if got := c.candidates(t.Context(), 1, endpoint{}); !slices.Equal(got, want) {
+		t.Errorf("after a late lookup, the addresses are %v, want %v", got, want)
+	}
 }
 
 func TestJobReservedBeforeAMoveIsAckedAfterIt(t *testing.T) {

@@ -24,6 +24,8 @@ type config struct {
 	ca, cert, key  string
 	timeout, retry time.Duration
 	prefix         string // of every queue name
+
+	resolver *net.Resolver // nil, except in tests
 }
 
 // parseURL parses a URL such as "qserver://user:password@host1,host2:11211?timeout=5", or the path of a Unix socket. It

@@ -22,7 +22,7 @@ def look_up(name: str, timeout: float) -> list[str]:
         result = subprocess.run([_GETENT, "ahosts", name], stdin=subprocess.DEVNULL, capture_output=True, timeout=timeout)
     except subprocess.TimeoutExpired:
         return []
-    except OSError:
+    except (OSError, TypeError):  # gevent raises the latter outside the main thread
         return _look_up_rarely(name)
 
     if result.returncode not in _GETENT_ANSWERS:
