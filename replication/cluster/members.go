@@ -245,7 +245,7 @@ func (n *Node) maintainMembers() {
 }
 
 // checkRemoved reports whether a confirmed leader no longer lists this node as a member. It returns false if no leader
-// responds. A node that has never received the membership does not count as removed, and requests admission again.
+// responds. A node that may never have been added does not count as removed, and requests admission again.
 func (n *Node) checkRemoved() bool {
 	addresses := append(addressesOf(n.members()), n.Peers...)
 	slices.Sort(addresses)
@@ -258,7 +258,7 @@ func (n *Node) checkRemoved() bool {
 		}
 
 		listed := slices.ContainsFunc(peer.Info.Members, func(member Member) bool { return member.ID == n.self.ID })
-		if !listed && len(n.members()) == 0 {
+		if !listed && n.admissionInDoubt() {
 			// The change that added this node was lost with its leader. Like any new node, it replaces a member or
 			// waits for Add.
 			_ = n.requestAdmission(peer.Address)
@@ -268,4 +268,12 @@ func (n *Node) checkRemoved() bool {
 	}
 
 	return false
+}
+
+// admissionInDoubt reports whether the change that added this node may not have been committed: the node has not
+// received it, or is still without a vote and has entries that it does not know to be committed.
+func (n *Node) admissionInDoubt() bool {
+	members, r := n.members(), n.raft.Load()
+	isNew := func(member Member) bool { return member.ID == n.self.ID && !member.Voter }
+	return len(members) == 0 || slices.ContainsFunc(members, isNew) && r.CommitIndex() < r.LastIndex()
 }
