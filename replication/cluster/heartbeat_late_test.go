@@ -23,7 +23,7 @@ func TestLateHeartbeatUndoesNoVote(t *testing.T) {
 }
 
 func lateHeartbeat(t *testing.T, late time.Duration) {
-	g := newGroup(t, 3, storage.SyncAlways, 1)
+	g := newGroup(t, 3, storage.SyncAlways, 1, withTimeout(300*time.Millisecond))
 	g.agree()
 	time.Sleep(11 * time.Second)
 	voter := g.leader()

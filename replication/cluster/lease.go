@@ -9,10 +9,27 @@ import (
 	"qserver/storage"
 )
 
-// The leader holds a lease. A follower elects no other leader until it has heard nothing from this one for
-// Options.Timeout. So if a majority has accepted requests that were sent at time T or later, no other node can lead
-// before T plus Timeout. The lease lasts three quarters of that, to allow for clock drift: with a timeout of 300 ms, it
-// expires at T + 225 ms. Raft has a lease of its own, but checks it only at intervals.
+// The leader delivers and acks only while it holds a lease. Raft has one of its own, but checks it only at intervals.
+//
+// No two nodes hold a lease at once, whatever their releases and timeouts:
+//
+//  1. A follower that accepts a request neither votes for another node nor stands itself until its timeout has passed.
+//     Raft refuses both while it has a leader, and forgets that leader only after the silence limit, which is at least
+//     the timeout. If the follower restarts, it waits for its timeout again (see checkTarget). All releases do this.
+//  2. So if a follower has accepted a request that was sent at T, the leader counts on it until T plus three quarters
+//     of that follower's timeout, or of its own if that is shorter. The last quarter allows for clock drift. The
+//     leader has learned the follower's timeout before it connected (see learnTimeout).
+//  3. The lease lasts while the leader can count on a majority, which includes itself. Any other leader needs the vote
+//     of a node in that majority, and so is elected after the lease has expired.
+//  4. In a leadership transfer, nodes vote at once. But the leader gives up its lease first (see Confirmed).
+//
+// With default settings, the lease is thus 225 ms in every release, and a longer silence limit only adds to the margin.
+//
+// A leader of 1.8 or older skips step 2, and uses its own timeout. Later followers make up for that by waiting at least
+// as long as that timeout, once they have learned it (see checkHeartbeatDeadline). Older nodes among themselves need
+// equal timeouts, as do nodes before 1.7, which report none. And a node that restarts with a shorter timeout cannot
+// know of a lease that relies on its former one. In these cases a leader that is cut off can serve on briefly, and so
+// repeat jobs. It can commit nothing.
 
 // contact is what the leader knows of a follower.
 type contact struct {
@@ -115,22 +132,18 @@ func (n *Node) noteContact(id raft.ServerID, term uint64, sentAt time.Duration, 
 // renewLeaseLocked extends the leader's lease, during which no other node can be elected. It counts from the last
 // contact with a majority of voters. All times are relative to n.startedAt. The caller holds n.mu.
 func (n *Node) renewLeaseLocked(voters []raft.Server) {
-	var contactTimes []time.Duration
+	var expiries []time.Duration // until when this node can count on each follower
 	for _, voter := range voters {
 		if string(voter.ID) != n.self.ID {
-			contactTimes = append(contactTimes, n.contacts[voter.ID].lastAckedSend)
+			timeout := min(n.Timeout, n.timeoutOfLocked(voter.ID))
+			expiries = append(expiries, n.contacts[voter.ID].lastAckedSend+timeout*3/4)
 		}
 	}
-	slices.Sort(contactTimes)
-
-	// A follower elects no other leader for n.Timeout after a contact. Leave a quarter of that for clock drift.
-	leaseDuration := n.Timeout * 3 / 4
+	slices.Sort(expiries)
 
 	followersNeeded := len(voters) / 2 // with this server they are a majority
-	if followersNeeded > 0 && followersNeeded <= len(contactTimes) {
-		mostRecent := contactTimes[len(contactTimes)-followersNeeded:]
-		majorityContact := mostRecent[0]
-		n.leaseExpiry.Store(int64(majorityContact + leaseDuration))
+	if followersNeeded > 0 && followersNeeded <= len(expiries) {
+		n.leaseExpiry.Store(int64(expiries[len(expiries)-followersNeeded]))
 	}
 }
 

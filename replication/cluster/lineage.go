@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"qserver/internal/httpjson"
 	records "qserver/storage/queue"
 )
@@ -37,6 +39,8 @@ type lineage struct {
 	Reads    int      `json:"reads"` // newest record format of its version
 
 	LeaderAt string `json:"leader_at,omitempty"` // the address of its leader
+
+	Timeout time.Duration `json:"timeout,omitempty"` // see learnTimeout; older releases send none
 }
 
 // epoch is the part of a history that one leader has written, from LSN on.
@@ -105,6 +109,7 @@ func (n *Node) lineage() lineage {
 		Leader:   n.Confirmed(), // whether this node leads, confirmed by a majority
 		LeaderAt: n.leaderAddress(),
 		Reads:    records.NewestFormat, // the newest record format that it can read
+		Timeout:  n.Timeout,
 	}
 
 	if hasClusterData {
@@ -151,8 +156,8 @@ func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, e
 }
 
 // checkConnectable returns an error if Raft must not connect to a node: it does not respond or is starting, its records
-// have forked from this node's, or it cannot read the active data format.
-func (n *Node) checkConnectable(ctx context.Context, address string) error {
+// have forked from this node's, or it cannot read the active data format. Otherwise it learns that node's timeout.
+func (n *Node) checkConnectable(ctx context.Context, id raft.ServerID, address string) error {
 	theirs, err := n.lineageOf(ctx, address)
 	if err != nil {
 		return err
@@ -160,8 +165,11 @@ func (n *Node) checkConnectable(ctx context.Context, address string) error {
 	if theirs.forked(n.lineage()) {
 		return fmt.Errorf("the records of %s have diverged from this server's", address)
 	}
+	if err := n.checkAcceptsFormat(address, theirs.Reads, ""); err != nil {
+		return err
+	}
 
-	return n.checkAcceptsFormat(address, theirs.Reads, "")
+	return n.learnTimeout(ctx, id, address, theirs)
 }
 
 // checkOverwritable returns an error if a snapshot of this node's store would destroy records of another node. Records

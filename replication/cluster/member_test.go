@@ -58,6 +58,7 @@ type member struct {
 	forwarded  forwarded
 	keepLog    int64
 	accepts    func() error
+	shared     func() cluster.Shared
 	dns        *dns        // nil: addresses need no lookup
 	supervisor *supervisor // nil outside TestScheduler
 
@@ -148,7 +149,7 @@ func (m *member) serve() error {
 			return errors.Join(err, node.Close())
 		}
 		if err := node.Attach(cluster.Server{Store: store, ServeClient: m.forwarded.serve, FollowerLost: m.forwarded.lose, API: &m.forwarded,
-			Accepts: m.accepts, Logins: echoLogin}); err != nil {
+			Accepts: m.accepts, Logins: echoLogin, Shared: m.shared}); err != nil {
 			return errors.Join(err, store.Close(), node.Close())
 		}
 		m.set(node, store)

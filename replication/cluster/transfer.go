@@ -18,8 +18,8 @@ import (
 // Raft also rejects all entries until the goroutine of a transfer returns, and that of a second transfer in one term
 // can block forever (hashicorp/raft issue 696).
 
-// transferTimeout returns the time limit for each step of a leadership transfer. It equals Raft's own limit, the
-// leader's election timeout.
+// transferTimeout returns the time limit for each step of a leadership transfer. It is at most Raft's own
+// limit, the leader's election timeout.
 func (n *Node) transferTimeout() time.Duration { return 2 * n.Timeout }
 
 // otherVotersByProgress returns the voters other than this server, the most advanced first, and among equals the

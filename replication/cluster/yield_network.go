@@ -110,8 +110,6 @@ func (n *Node) sendLargeRequest(ctx context.Context, address string) error {
 	return err
 }
 
-var errSteppedAside = errors.New("this node does not stand for election, because it has just failed to lead")
-
 // stepAside ends this node's leadership in term. With the longest log, it could win the next election, so it leaves
 // that one to the others. It still votes.
 func (n *Node) stepAside(term uint64, cause error) {

@@ -28,11 +28,12 @@ type loader struct {
 	config   *Config
 	specs    []Spec
 	settings map[string]setting
+	pasted   map[string]string // by flag: the source of a value that its file marks as the default, as Describe does
 }
 
 // newLoader returns a loader in which every flag has its default value.
 func newLoader() (*loader, error) {
-	loaded := &loader{config: new(Config), settings: make(map[string]setting)}
+	loaded := &loader{config: new(Config), settings: make(map[string]setting), pasted: make(map[string]string)}
 	loaded.specs = loaded.config.specs()
 
 	for _, spec := range loaded.specs {
@@ -55,6 +56,11 @@ func (l *loader) set(spec Spec, text, source string) error {
 
 // isExplicit reports whether the flag's value comes from any source other than its default.
 func (l *loader) isExplicit(name string) bool { return l.settings[name].source != defaultSource }
+
+// isChosen is isExplicit, except for a default in the saved output of Describe, which must not change what a server does.
+func (l *loader) isChosen(name string) bool {
+	return l.isExplicit(name) && l.pasted[name] != l.settings[name].source
+}
 
 // load reads the defaults, the configuration file, the environment and the command line.
 func load(containerMemory int64, args, environ []string) (*loader, error) {

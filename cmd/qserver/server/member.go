@@ -25,7 +25,7 @@ func (s *Server) clusterOptions() cluster.Options {
 		Address: cfg.ClusterListen,
 		Peers:   cfg.Cluster,
 		Secret:  s.clusterSecret,
-		Timeout: cfg.ClusterTimeout,
+		Timeout: cfg.ExplicitClusterTimeout(),
 		Wait:    cfg.ClusterWait,
 		KeepLog: min(cfg.LogKeep, maxRaftLogBytes),
 		Version: version,
