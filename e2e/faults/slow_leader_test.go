@@ -22,7 +22,7 @@ import (
 
 var (
 	steadyPhase     = flag.Duration("leader.phase", 2*time.Minute, "length of each of BenchmarkTargetSteadyLeader's five phases")
-	electionTimeout = flag.Duration("leader.timeout", 300*time.Millisecond, "-cluster-timeout in the benchmarks of the leader")
+	electionTimeout = flag.Duration("leader.timeout", 0, "-cluster-timeout in the benchmarks of the leader; 0: none")
 )
 
 // busyCluster is the secure cluster with a steady producer and a worker, on disks that can be slowed.
@@ -39,13 +39,20 @@ type busyCluster struct {
 	unfinished sync.Map // the bodies of the jobs that are or may become confirmed, and have not run
 }
 
-func startBusyCluster(t testing.TB) *busyCluster {
-	c := &busyCluster{Production: harness.NewProduction(t), t: t, disks: make(map[*harness.Process]*failcall.Injector)}
+func startBusyCluster(t testing.TB) *busyCluster { return startBusyClusterOf(t, harness.Binary(t)) }
+
+func startBusyClusterOf(t testing.TB, program string) *busyCluster {
+	c := &busyCluster{Production: harness.NewProductionOf(t, program), t: t, disks: make(map[*harness.Process]*failcall.Injector)}
 	for _, node := range c.Nodes {
 		c.disks[node] = failcall.New(t, t.TempDir())
 		node.Program = c.disks[node].Command(node.Program...)
 	}
-	c.Start("-cluster-timeout", electionTimeout.String())
+	if *electionTimeout == 0 {
+		c.UseDefaultTimeout()
+		c.Start()
+	} else {
+		c.Start("-cluster-timeout", electionTimeout.String())
+	}
 
 	var err error
 	if c.client, err = qserver.NewClient(c.URL("app")); err != nil {

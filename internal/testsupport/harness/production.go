@@ -118,6 +118,14 @@ func (p *Production) install(host, self string) *Process {
 	}
 }
 
+// UseDefaultTimeout makes the nodes start without -cluster-timeout.
+func (p *Production) UseDefaultTimeout() {
+	for _, node := range p.Nodes {
+		flag := slices.Index(node.defaults, "-cluster-timeout")
+		node.defaults = slices.Delete(node.defaults, flag, flag+2)
+	}
+}
+
 // Start starts the nodes with further flags, waits until the cluster offers all features, and applies queues.yaml
 // through a follower. The nodes are killed at the end of the test.
 func (p *Production) Start(serverFlags ...string) {
