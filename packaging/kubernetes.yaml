@@ -70,7 +70,6 @@ spec:
             - -cluster=qserver-0.qserver-nodes:7001,qserver-1.qserver-nodes:7001,qserver-2.qserver-nodes:7001
             - -cluster-listen=$(POD_NAME).qserver-nodes:7001
             - -cluster-secret-file=/etc/qserver/secrets/cluster-secret
-            - -cluster-timeout=1s
             - -auth-file=/etc/qserver/secrets/users
             - -admin-hosts=qserver,qserver.$(NAMESPACE),qserver.$(NAMESPACE).svc,qserver.$(NAMESPACE).svc.cluster.local
           env:

@@ -1518,7 +1518,7 @@ components:
         advice: {type: string, description: what to do if there is no leader}
         format: {type: integer, description: "the active data format"}
         format_held_by: {type: string, description: "the members that hold back a newer format, and why"}
-        timeout_ms: {type: integer, description: "this node's election timeout"}
+        timeout_ms: {type: integer, description: "this node's -cluster-timeout"}
         frequent_leader_changes: {type: integer, description: "unplanned changes of leader in the last 30 minutes; omitted if fewer than 3. They affect no member's state"}
         differences:
           type: array

@@ -138,6 +138,13 @@ var faults = []struct {
 		time.Sleep(8 * time.Second) // until it has stepped down
 		return func() { g.wires.setMTU(0, links...) }
 	}},
+	{"all disks stall", func(g *group) func() {
+		for _, m := range g.all {
+			stalls["write"](m, 5*time.Second)
+		}
+		time.Sleep(10 * time.Second) // until the last stalled write has returned
+		return func() {}
+	}},
 }
 
 // full leaves a server no room for another segment of its logs.

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"qserver/internal/testsupport/testmode"
 	"qserver/replication/cluster"
 )
 
@@ -21,7 +22,7 @@ var stalls = map[string]func(m *member, period time.Duration){
 	},
 }
 
-func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetter(t *testing.T) {
+func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetterMatrix(t *testing.T) {
 	const s, never = time.Second, 0
 	for _, tt := range []struct {
 		name         string
@@ -39,6 +40,7 @@ func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetter(t *testing.T) {
 	} {
 		for operation, stall := range stalls {
 			t.Run(tt.name+"/"+operation, func(t *testing.T) {
+				testmode.Divide(t, operation == "write" && tt.name != "all disks stall" && tt.name != "only its disk stalls")
 				settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
 					elections := g.logged(wonElection)
 					g.store("the stores have yet to fsync this")

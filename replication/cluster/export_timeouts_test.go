@@ -19,5 +19,3 @@ func (n *Node) TimeoutOfOlder(other *Node) (time.Duration, error) {
 	err := n.learnTimeout(n.ctx, id, other.Address, lineage{})
 	return n.timeoutOf(id), err
 }
-
-func (n *Node) RaftTerm() uint64 { return n.raft.Load().CurrentTerm() }

@@ -58,7 +58,7 @@ type Info struct {
 
 	LostJobs LostJobs `json:"lost_jobs,omitzero"` // older releases send none
 
-	LeaderChanges []leaderChange `json:"leader_changes,omitempty"` // the recent ones; older releases send none
+	RecentChanges []leaderChange `json:"leader_changes,omitempty"` // the recent ones; older releases send none
 
 	// SlowSyncMS is Node.SlowSync. It is not a Problem, which every release takes to mean that the node is faulty.
 	SlowSyncMS int64 `json:"slow_sync_ms,omitempty"`
@@ -98,7 +98,7 @@ func (n *Node) info() Info {
 
 	info.HasLeader = new(n.HasLeader())
 	info.Lags = n.lagsIfLeading()
-	info.LeaderChanges = n.history.report()
+	info.RecentChanges = n.history.report()
 	info.ForwardedClients = new(n.forwardedClients())
 	if store != nil {
 		info.setStoreState(store)

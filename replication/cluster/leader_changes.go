@@ -200,7 +200,7 @@ func (n *Node) learnLeaderChanges() {
 		members, peers := n.queryMembers(n.ctx)
 		for i, peer := range peers {
 			if peer.Err == nil && peer.Info.ID == members[i].ID {
-				n.history.merge(peer.Info.LeaderChanges)
+				n.history.merge(peer.Info.RecentChanges)
 			}
 		}
 	}

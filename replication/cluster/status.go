@@ -34,7 +34,7 @@ type Status struct {
 	Format       int    `json:"format,omitempty"`         // the active data format
 	FormatHeldBy string `json:"format_held_by,omitempty"` // the members that hold back a newer one, and why
 
-	TimeoutMS int64 `json:"timeout_ms,omitempty"` // this node's election timeout
+	TimeoutMS int64 `json:"timeout_ms,omitempty"` // this node's Options.Timeout
 
 	Differences []Difference `json:"differences,omitempty"` // they do not count against the cluster's health
 

@@ -81,6 +81,11 @@ func (n *Node) learnTimeout(ctx context.Context, id raft.ServerID, address strin
 
 // timeout returns the reporting node's timeout, or 0 if it has reported none.
 func (i *Info) timeout() time.Duration {
-	timeout, _ := time.ParseDuration(i.Shared.Settings["cluster-timeout"].Value)
+	setting := i.Shared.Settings["cluster-timeout"]
+	if setting.Default {
+		return defaultTimeout
+	}
+
+	timeout, _ := time.ParseDuration(setting.Value)
 	return timeout
 }

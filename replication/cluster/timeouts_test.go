@@ -22,13 +22,13 @@ func withTimeout(timeouts ...time.Duration) func(*member) {
 // reportTimeout makes a node report its timeout as the servers of 1.7 and later do.
 func reportTimeout(m *member) {
 	m.shared = func() cluster.Shared {
-		return cluster.Shared{Settings: map[string]cluster.Setting{"cluster-timeout": {Value: m.timeout.String()}}}
+		setting := cluster.Setting{Value: m.timeout.String(), Default: m.timeout == 0}
+		return cluster.Shared{Settings: map[string]cluster.Setting{"cluster-timeout": setting}}
 	}
 }
 
 func (m *member) raftTerm() uint64 {
-	node, _ := m.now()
-	return node.RaftTerm()
+	return m.running().CurrentTerm()
 }
 
 func (m *member) holdsLease() bool {
@@ -45,8 +45,7 @@ func (g *group) settle() {
 // makeLeader transfers leadership to m.
 func (g *group) makeLeader(m *member) {
 	if leader := g.leader(); leader != m {
-		node, _ := leader.now()
-		g.require(node.HandOver(m.at))
+		g.require(leader.running().HandOver(m.at))
 	}
 	g.agree()
 }
@@ -164,7 +163,7 @@ func TestRestartedClusterFormsQuickly(t *testing.T) {
 
 // The first node leads. It must stay the leader, and lose its lease before another is elected. A node with an explicit
 // timeout follows as one of an older release does.
-func TestMixedTimeouts(t *testing.T) {
+func TestMixedTimeoutsMatrix(t *testing.T) {
 	for _, tt := range []struct {
 		timeouts    []time.Duration
 		olderLeader bool
@@ -178,7 +177,8 @@ func TestMixedTimeouts(t *testing.T) {
 		{timeouts: []time.Duration{300 * ms, 0, 0}, olderLeader: true},
 		{timeouts: []time.Duration{5 * time.Second, 0, 100 * ms}, olderLeader: true},
 	} {
-		t.Run(fmt.Sprint(tt), func(t *testing.T) {
+		t.Run(fmt.Sprint(tt.timeouts, tt.olderLeader), func(t *testing.T) {
+			testmode.Divide(t, len(tt.timeouts) == 5)
 			synctest.Test(t, func(t *testing.T) {
 				// Only an older leader reports its timeout to its followers here, so that each safeguard is tested alone.
 				g := newGroup(t, len(tt.timeouts), storage.SyncEnqueue, *seed, withTimeout(tt.timeouts...), func(m *member) {
@@ -189,9 +189,12 @@ func TestMixedTimeouts(t *testing.T) {
 				leader := g.all[0]
 				g.settle()
 				g.makeLeader(leader)
+				for _, follower := range g.all[1:] {
+					follower.running().ForgetTimeouts() // it may have learned them as a candidate
+				}
 				time.Sleep(11 * time.Second) // all have queried each other, and the leader has all its connections
-				if node, _ := leader.now(); tt.olderLeader {
-					node.ForgetTimeouts()
+				if tt.olderLeader {
+					leader.running().ForgetTimeouts()
 					time.Sleep(2 * time.Second) // until its next heartbeat, which renews the lease for longer
 				}
 
@@ -236,15 +239,15 @@ func TestLeaderAdaptsToRestartedFollowers(t *testing.T) {
 
 func TestTimeoutOfOlderRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, storage.SyncEnqueue, *seed, withTimeout(time.Second, 400*ms, 200*ms), func(m *member) {
-			if m == m.g.all[1] {
+		g := newGroup(t, 4, storage.SyncEnqueue, *seed, withTimeout(time.Second, 400*ms, 0, 200*ms), func(m *member) {
+			if m != m.g.all[3] {
 				reportTimeout(m)
 			}
 		})
 		g.settle()
 
 		node, _ := g.all[0].now()
-		for m, want := range map[*member]time.Duration{g.all[1]: 400 * ms, g.all[2]: time.Second} { // the last reports none
+		for m, want := range map[*member]time.Duration{g.all[1]: 400 * ms, g.all[2]: 300 * ms, g.all[3]: time.Second} { // the last reports none
 			other, _ := m.now()
 			if got, err := node.TimeoutOfOlder(other); got != want || err != nil {
 				t.Errorf("%s: got %v, %v; want %v", m.at, got, err, want)

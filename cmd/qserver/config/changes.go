@@ -35,8 +35,12 @@ func (c *Config) ChangedFlags() ([]string, error) {
 			names = append(names, name)
 		}
 	}
+	if current.config.clusterTimeoutIsSet != c.clusterTimeoutIsSet {
+		names = append(names, "cluster-timeout")
+	}
+
 	slices.Sort(names)
-	return names, nil
+	return slices.Compact(names), nil
 }
 
 // withOnly returns a Config in which only one flag is set. text is empty, or has been accepted for that flag before.

@@ -28,6 +28,8 @@ func TestChangedFlags(t *testing.T) {
 		original + "sync: enqueue\nlog:":      "",
 		original + "drain: 9s\nwait: 9s":      "",
 		original + "sync: always\nlog: q.log": "log sync",
+		original + "cluster-timeout: 300ms":   "cluster-timeout",
+		original + "cluster-timeout: 1s":      "cluster-timeout",
 		"":                                    "memory",
 	} {
 		save(text)

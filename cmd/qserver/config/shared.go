@@ -31,10 +31,13 @@ func (c *Config) Shared() map[string]string {
 		"key-options":     onOrOff(c.KeyOptions),
 		"ttl":             onOrOff(c.TTL),
 		"allow-flush-all": onOrOff(c.AllowFlushAll),
-		"cluster-timeout": value.FormatDuration(c.ClusterTimeout),
+		"cluster-timeout": "unset",
 		"cluster-wait":    value.FormatDuration(c.ClusterWait),
 	}
 
+	if timeout := c.ExplicitClusterTimeout(); timeout > 0 {
+		shared["cluster-timeout"] = value.FormatDuration(timeout)
+	}
 	if c.JobLog > 0 { // otherwise its options have no effect
 		shared["job-log"] = value.FormatSize(c.JobLog)
 		shared["job-log-age"] = value.FormatDuration(c.JobLogAge)

@@ -58,6 +58,7 @@ func TestSharedValues(t *testing.T) {
 		{"-ttl off", "ttl", "off"},
 		{"-allow-flush-all", "allow-flush-all", "on"},
 		{"-cluster-timeout 0.5s", "cluster-timeout", "500ms"},
+		{"-cluster-timeout 300ms", "cluster-timeout", "300ms"},
 		{"-cluster-wait 90s", "cluster-wait", "1m30s"},
 	} {
 		if got := shared(t, tt.line)[tt.flag]; got != tt.want || got == config.SharedDefaults()[tt.flag] {

@@ -77,6 +77,7 @@ func load(containerMemory int64, args, environ []string) (*loader, error) {
 		}
 	}
 
+	loaded.config.clusterTimeoutIsSet = loaded.isChosen("cluster-timeout")
 	loaded.config.ContainerMemory = containerMemory
 	if containerMemory > 0 {
 		loaded.fitMemory()
