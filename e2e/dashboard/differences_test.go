@@ -17,5 +17,5 @@ func checkNodeDifferences(b *browser) {
 	b.reads("qserver init -node NODE -update")
 	b.shows("tr", "a:1", "slow disk", "An fsync takes about 120")
 	b.reads("changed unexpectedly 4 times")
-	b.reads("set -cluster-timeout to 3s or more")
+	b.reads("set -cluster-timeout to 2s or more")
 }

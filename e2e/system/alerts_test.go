@@ -409,7 +409,7 @@ var drills = map[string]func(*drill){
 		}
 
 		const warning = `the leader has changed unexpectedly \d+ times in 30 minutes`
-		d.check("qserver cluster", "WARNING: "+warning+"\n.*set -cluster-timeout to 3s or more")
+		d.check("qserver cluster", "WARNING: "+warning+"\n.*set -cluster-timeout to 2s or more")
 		d.shows("qserver status", "warning +"+warning)
 		d.shows("qserver top", warning)
 		for _, command := range []string{"qserver cluster", "qserver status", "qserver health"} {

@@ -201,7 +201,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The leader of the qserver cluster has changed unexpectedly {{ $value }} times in 30 minutes'
-          description: 'Look for a lack of CPU time, slow disks and gaps in the network, or set -cluster-timeout to 3s or more.'
+          description: 'Look for a lack of CPU time, slow disks and gaps in the network, or set -cluster-timeout to 2s or more.'
           runbook: docs/alerts.md#qserverleaderchanges
 
       - alert: QserverReplicaGone

@@ -943,7 +943,7 @@ tests:
           - exp_labels: {severity: warning, job: qserver}
             exp_annotations:
               summary: 'The leader of the qserver cluster has changed unexpectedly 3 times in 30 minutes'
-              description: 'Look for a lack of CPU time, slow disks and gaps in the network, or set -cluster-timeout to 3s or more.'
+              description: 'Look for a lack of CPU time, slow disks and gaps in the network, or set -cluster-timeout to 2s or more.'
               runbook: 'docs/alerts.md#qserverleaderchanges'
       - {eval_time: 33m, alertname: QserverLeaderChanges}
 

@@ -33,7 +33,7 @@ func LeaderChanges(count int) string {
 
 // LeaderChangesAdvice accompanies LeaderChanges.
 const LeaderChangesAdvice = "look for a lack of CPU time, slow disks and gaps in the network, " +
-	"or set -cluster-timeout to 3s or more; see docs/alerts.md#qserverleaderchanges"
+	"or set -cluster-timeout to 2s or more; see docs/alerts.md#qserverleaderchanges"
 
 // StoreWait describes workers that wait for a store, as in "web-1:42 is waiting for Redis, since 2026-12-31 17:47:43".
 func StoreWait(wait *apitypes.StoreWait) string {
