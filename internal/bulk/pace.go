@@ -6,14 +6,12 @@ import (
 )
 
 const (
-	workPortion = 300 * time.Microsecond // between two rests, at least
+	workPortion = 300 * time.Microsecond // between two rests
+	restTime    = 50 * time.Microsecond  // an idle runtime makes this up to a millisecond, and a busy host far longer
 
 	// maxPaused is how long a task may pause in all. It bounds the cost of pacing where sleeps or the disk are slow.
 	maxPaused = 250 * time.Millisecond
 )
-
-// restTime is the shortest rest. An idle runtime makes it up to a millisecond, and a busy host far longer. Tests change it.
-var restTime = 50 * time.Microsecond
 
 // A Pacer makes a background task pause now and then, so that requests find a free core and an idle disk.
 //
@@ -23,10 +21,10 @@ type Pacer struct {
 	suspensions atomic.Int32
 	interrupt   chan struct{} // ends a rest
 
-	isUrgent func() bool // nil outside a task
-	nextRest time.Time
-	paused   time.Duration
-	steps    uint8
+	isUrgent  func() bool // nil outside a task
+	resumedAt time.Time   // when the last rest ended
+	paused    time.Duration
+	steps     uint8
 }
 
 // NewPacer returns a Pacer that has no task yet.
@@ -35,7 +33,7 @@ func NewPacer() *Pacer { return &Pacer{interrupt: make(chan struct{}, 1)} }
 // Begin starts a task, which lasts until End. It does not pause while isUrgent returns true.
 func (p *Pacer) Begin(isUrgent func() bool) {
 	p.isUrgent = isUrgent
-	p.nextRest = time.Now().Add(workPortion)
+	p.resumedAt = time.Now()
 	p.paused = 0
 }
 
@@ -89,11 +87,10 @@ func (p *Pacer) Step() {
 // Rest sleeps briefly if the task has done a portion of work, and has time to spare. Unlike runtime.Gosched, that frees
 // the core, and lets the runtime poll the network.
 func (p *Pacer) Rest() {
-	if p == nil || p.isUrgent == nil || time.Until(p.nextRest) > 0 {
+	if p == nil || p.isUrgent == nil || time.Since(p.resumedAt) < workPortion {
 		return
 	}
 
-	pausedBefore := p.paused
 	_ = p.Pause(func() error {
 		select {
 		case <-time.After(restTime):
@@ -101,8 +98,5 @@ func (p *Pacer) Rest() {
 		}
 		return nil
 	})
-
-	// Make up for a long rest. A task that drags on disturbs more requests, which lowers a saturated server's rate.
-	rested := p.paused - pausedBefore
-	p.nextRest = time.Now().Add(max(workPortion, rested*2/3))
+	p.resumedAt = time.Now()
 }

@@ -61,21 +61,6 @@ func TestSuspendEndsARest(t *testing.T) {
 	})
 }
 
-func TestLongRestLengthensTheNextPortion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		defer func(old time.Duration) { restTime = old }(restTime)
-		restTime = 30 * time.Millisecond // as on a busy host
-
-		p := NewPacer()
-		p.Begin(never)
-		restAfter(p, workPortion)
-		early, due := restAfter(p, 19*time.Millisecond), restAfter(p, time.Millisecond)
-		if early != 0 || due != restTime {
-			t.Errorf("it rested for %v after 19ms of work, and for %v after 20ms; want only the latter", early, due)
-		}
-	})
-}
-
 // On a busy host or a slow disk, each pause takes far longer than intended.
 func TestSlowPausesEndThePacing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
