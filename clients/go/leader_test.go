@@ -177,6 +177,9 @@ func TestSearchWaitsForOneLookupAndRemembersAddresses(t *testing.T) {
 	if got := c.candidates(t.Context(), 1, endpoint{}); !slices.Equal(got, want) {
 		t.Errorf("after a late lookup, the addresses are %v, want %v", got, want)
 	}
+	if got, err := c.addresses(t.Context(), 1); !slices.Equal(got, want) {
+		t.Errorf("a new connection's addresses are %v (%v), want %v", got, err, want)
+	}
 }
 
 func TestJobReservedBeforeAMoveIsAckedAfterIt(t *testing.T) {

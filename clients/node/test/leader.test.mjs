@@ -141,6 +141,22 @@ test('a slow lookup serves the next search, and hosts behind the leader are not 
   assert.deepEqual(mock.calls.map((call) => call.arguments[0]), ['slow.test', 'gone.test', 'slow.test']);
 });
 
+test('remembered addresses serve a search at once, and a new connection after a late or failed lookup', patient, async (t) => {
+  const [, node] = await fakeCluster(t, leads());
+  const { mock } = t.mock.method(dns, 'lookup', (name, options, callback) => callback(null, [{ address: '127.0.0.1' }]));
+  const host = new Host({ host: 'a.test', port: 1 });
+  await host.resolve(600);
+  const client = new Client(`${node.address.replace('127.0.0.1', 'a.test')}?retry=0&timeout=600`);
+  await client.enqueue('q', '0');
+
+  for (const lookup of [(name, options, callback) => callback(new Error('no such name')), () => {}]) {
+    mock.mockImplementation(lookup);
+    node.sockets.forEach((socket) => socket.destroy());
+    await client.enqueue('q', 'x');
+    assert.deepEqual((await host.currentServers(host.servers[0], 600)).map(({ ip }) => ip), ['127.0.0.1']);
+  }
+});
+
 test('a lookup that ends after its timeout does not prolong the round', patient, async (t) => {
   const { mock } = t.mock.method(dns, 'lookup', () => {});
   const host = new Host({ host: 'slow.test', port: 1 });

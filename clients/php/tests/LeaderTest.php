@@ -20,6 +20,7 @@ final class LeaderTest extends TestCase
         (new ReflectionProperty(Cluster::class, 'shared'))->setValue(null, []);
         (new ReflectionProperty(Address::class, 'remembered'))->setValue(null, []);
         (new ReflectionProperty(Lookup::class, 'restsUntil'))->setValue(null, []);
+        (new ReflectionProperty(Lookup::class, 'pending'))->setValue(null, []);
         stream_wrapper_register('fake', FakeStream::class);
     }
 
@@ -147,17 +148,28 @@ final class LeaderTest extends TestCase
 
     public function testLateReplyAsksTheLastKnownAddress(): void
     {
-        [$leader] = $this->cluster('leader', 'follower', 'follower');
+        [$leader, $gone] = $this->cluster('leader', 'follower', 'follower');
         $leader->delays = ['ms' => 1.6];
         $this->connect('127.0.0.1:1,b:1');
         self::same($this->call(), [1.6, 'hello stats ms', '', '']);
+        self::same($this->call(), [1.6, 'ms', '', '']);
 
-        $this->world->dns = ['b' => ['127.0.0.2']];
+        fwrite($this->world->lateLookups['b'], "127.0.0.2 STREAM\n");
         self::same($this->call(), [1.6, 'ms', 'hello stats', '']);
-        $this->world->dns = [];
-        self::same($this->call(), [1.6, 'ms', 'hello stats', '']);
+        self::same($this->world->children, 1);
+
         $this->world->dns = ['b' => ['127.0.0.3']];
+        $gone->delays = ['*' => INF];
+        self::same($this->call(), [1.6, 'ms', 'hello', '']);
         self::same($this->call(), [1.6, 'ms', '', 'hello stats']);
+    }
+
+    public function testNewConnectionFallsBackOnRememberedAddresses(): void
+    {
+        $this->world->dns = ['a' => ['127.0.0.1']];
+        Address::resolve(0, 'a:1');
+        $this->world->dns = [];
+        self::same(Address::resolve(0, 'a:1')[0]->target, '127.0.0.1:1');
     }
 
     public function testWithoutGetentASlowLookupIsRare(): void
@@ -170,19 +182,22 @@ final class LeaderTest extends TestCase
         self::same($waits, [5.0, 0.0, 5.0]);
     }
 
-    public function testPersistentSocketIsSoughtWithoutWaitingForOtherNames(): void
+    public function testWebRequestStartsNoProcess(): void
     {
-        $this->world->dns = ['a' => ['127.0.0.1']];
-        $start = $this->world->now;
-        self::assertNull(PersistentSlot::claim(Url::parse('a:1,gone:1'))->find());
-        self::same(round($this->world->now - $start, 1), 0.2);
+        $_SERVER['LARAVEL_OCTANE'] = '1';
+        $this->world->dns = ['a' => ['127.0.0.1'], 'b' => ['127.0.0.2']];
+        self::assertNull(PersistentSlot::claim(Url::parse('a:1,b:1'))->find());
+        self::same(Lookup::within(1, 'b'), ['127.0.0.2']);
+        self::same($this->world->children, 0);
     }
 
-    public function testLookupFindsWhatTheResolverFinds(): void
+    public function testLookupWorksWithManyOpenFiles(): void
     {
-        Simulation::$current = null;
-        self::assertContains('127.0.0.1', Lookup::within(600, 'localhost'));
-        self::same(Lookup::within(600, '-i'), []);
+        $program = '
+            for ($i = 0; $i < 1100; $i++) $files[] = @fopen("/dev/null", "r");
+            $files = array_slice($files, 0, end($files) ? null : 100); // the limit is lower
+            echo implode(" ", Qserver\Internal\Lookup::within(600, "localhost"));';
+        self::assertStringContainsString('127.0.0.1', $this->php($program, 'localhost:1')->finish());
     }
 
     public function testSilentLeaderIsLeftDespiteASecondDeadHost(): void

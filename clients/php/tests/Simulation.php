@@ -12,8 +12,9 @@ final class Simulation
     public float $now = 1000;
     /** @var array<string, list<string>> each name's IP addresses. Any other name fails after 5 seconds */
     public array $dns = [];
-    /** Null unless getent has just started. */
-    public ?bool $lookupHangs = null;
+    /** @var array<string, resource> where each getent for an unknown name writes */
+    public array $lateLookups = [];
+    public int $children = 0;
     /** @var array<string, FakeNode> by address. If there are any, they replace the network */
     public array $nodes = [];
     /** @var list<string> */
@@ -64,24 +65,30 @@ function stream_get_meta_data(mixed $stream): array
 /** In a simulation, getent takes all the time that it gets for an unknown name. */
 function proc_open(array|string $command, array $streams, mixed &$pipes, mixed ...$options): mixed
 {
-    if (Simulation::$current !== null && $command[1] === 'ahosts') {
-        $ips = Simulation::$current->dns[$command[2]] ?? null;
-        Simulation::$current->lookupHangs = $ips === null;
-        $command = $ips === null ? ['sleep', '600'] : ['printf', '%s STREAM\n', ...$ips];
+    $world = Simulation::$current;
+    if ($world === null || $command[1] !== 'ahosts') {
+        return \proc_open($command, $streams, $pipes, ...$options);
     }
-    return \proc_open($command, $streams, $pipes, ...$options);
+
+    $world->children++;
+    $process = \proc_open(['true'], [], $pipes);
+    [$pipes[1], $input] = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0);
+    if (isset($world->dns[$command[2]])) {
+        fwrite($input, implode(" STREAM\n", [...$world->dns[$command[2]], '']));
+    } else {
+        $world->lateLookups[$command[2]] = $input;
+    }
+    return $process;
 }
 
-function stream_select(?array &$read, ?array &$write, ?array &$except, ?int $seconds, ?int $micros = null): int|false
+function stream_set_timeout(mixed $stream, int $seconds, int $micros = 0): bool
 {
-    $world = Simulation::$current;
-    if ($world?->lookupHangs === null) {
-        return \stream_select($read, $write, $except, $seconds, $micros);
+    if (Simulation::$current?->nodes && \stream_get_meta_data($stream)['stream_type'] === 'generic_socket') {
+        [$readable, $none] = [[$stream], null];
+        Simulation::$current->now += stream_select($readable, $none, $none, 0) ? 0 : $micros / 1e6;
+        $micros = 0;
     }
-
-    [$hangs, $world->lookupHangs] = [$world->lookupHangs, null];
-    $world->now += $hangs ? $micros / 1e6 : 0;
-    return (int) !$hangs;
+    return \stream_set_timeout($stream, $seconds, $micros);
 }
 
 function gethostbynamel(string $name): array|false

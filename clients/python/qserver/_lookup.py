@@ -1,44 +1,53 @@
-"""Looks up the name of a server that the caller can do without.
+"""Looks up host names, and remembers the latest addresses of each for the whole process.
 
-Nothing can interrupt getaddrinfo. The program getent uses the same resolver, and can be killed.
+Nothing can interrupt getaddrinfo, so a lookup that the caller can do without runs in a thread of its own. The caller
+polls instead of using a lock, which a signal handler, a forked child or a green thread could not share.
 """
 
+import _thread
+import os
+import re
 import socket
-import subprocess
+import sys
 import time
+from contextlib import suppress
+from typing import Any
 
-_GETENT = "/usr/bin/getent"
-_GETENT_ANSWERS = 0, 2  # the exit statuses for found and not found
-_REST_FACTOR, _MAX_REST = 100, 600.0
-_rests_until: dict[str, float] = {}  # by name
+_NUMERIC = re.compile(r":|^[\d.]+$")
+_POLL = 0.001
+_LOST_AFTER = 60.0  # seconds; a green thread never ends if its native thread stops running it
 
-
-def look_up(name: str, timeout: float) -> list[str]:
-    """Returns IP addresses, or none if the lookup fails or is late."""
-    if name.startswith("-"):  # getent would take it for an option
-        return []
-
-    try:
-        result = subprocess.run([_GETENT, "ahosts", name], stdin=subprocess.DEVNULL, capture_output=True, timeout=timeout)
-    except subprocess.TimeoutExpired:
-        return []
-    except (OSError, TypeError):  # gevent raises the latter outside the main thread
-        return _look_up_rarely(name)
-
-    if result.returncode not in _GETENT_ANSWERS:
-        return _look_up_rarely(name)
-    return [line.split()[0].decode() for line in result.stdout.splitlines() if b"STREAM" in line]
+remembered: dict[tuple[str, int], list[tuple[int, Any]]] = {}  # families and addresses, by name and port
+_pending: dict[tuple[tuple[str, int], int], float] = {}  # when each lookup began, by host and process ID
 
 
-def _look_up_rarely(name: str) -> list[str]:
-    """Has no time limit, so it leaves a name alone in proportion to the time that its last lookup took."""
-    start = time.monotonic()
-    if start < _rests_until.get(name, start):
-        return []
+def look_up(host: tuple[str, int]) -> None:
+    entries = socket.getaddrinfo(*host, 0, socket.SOCK_STREAM)
+    remembered[host] = list(dict.fromkeys((entry[0], entry[4]) for entry in entries))
 
-    try:
-        return [str(entry[4][0]) for entry in socket.getaddrinfo(name, None, 0, socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):  # the latter is for a malformed name
-        return []
-    finally:
-        _rests_until[name] = start + min((time.monotonic() - start) * _REST_FACTOR, _MAX_REST)
+
+def refresh(host: tuple[str, int], timeout: float) -> None:
+    """Like look_up, but ignores errors, and leaves a late lookup to finish alone."""
+    def run() -> None:
+        with suppress(Exception):
+            look_up(host)
+        _pending.pop(key, None)
+
+    key, start = (host, os.getpid()), time.monotonic()
+    if _NUMERIC.search(host[0]):
+        return run()
+
+    # In a native thread, the resolver of gevent or eventlet would start another event loop.
+    library = str(getattr(socket.getaddrinfo, "__module__", "")).partition(".")[0]
+    green = sys.modules[library] if library in ("gevent", "eventlet") else None
+
+    if _pending.get(key, start) < start - _LOST_AFTER:
+        _pending.pop(key, None)
+    if _pending.setdefault(key, start) is start:
+        try:
+            green.spawn(run) if green else _thread.start_new_thread(run, ())
+        except RuntimeError:  # the process is exiting, or has too many threads
+            run()
+
+    while key in _pending and time.monotonic() < start + timeout:
+        (green or time).sleep(_POLL)

@@ -26,23 +26,21 @@ class Search:
         """
         deadline, timeout = time.monotonic() + HURRIED, min(timeout, HURRIED)
         expected = self._finder.leader
-        steps = [*([expected] if expected else []), *(self._finder.steps_left or self._servers.search_order())]
-        self._finder.steps_left = []
+        done, self._finder.steps_done = self._finder.steps_done, set()
+        if expected:
+            done.discard(expected.address)
 
-        asked = set()
-        while steps:
+        while (server := self._next_step(follower.server, expected, done)) is not None:
             if time.monotonic() >= deadline:
-                self._finder.steps_left = steps
+                self._finder.steps_done = done
                 break
 
-            server = steps.pop(0)
             if isinstance(server, int):
-                steps[:0] = self._servers.candidates(server, follower.server, timeout)
+                done.add(server)
+                self._servers.refresh(server, timeout)
                 continue
-            if server.address in asked:
-                continue
-            asked.add(server.address)
 
+            done.add(server.address)
             if not (connection := self._connect(server, timeout)):
                 continue
             if connection.role and connection.role.leads:
@@ -57,6 +55,10 @@ class Search:
 
         self._finder.failed(expected)
         return None
+
+    def _next_step(self, follower: Server, expected: Server | None, done: set[object]) -> Server | int | None:
+        steps = [*([expected] if expected else []), *self._servers.search_order(follower)]
+        return next((step for step in steps if (step if isinstance(step, int) else step.address) not in done), None)
 
     def _connect(self, server: Server, step: float) -> Connection | None:
         with suppress(*_FAILURES), self._refusals.guard(server):
@@ -83,4 +85,6 @@ class Search:
             connection.log_in(self._url, deadline - time.monotonic())
             connection.ask_role(deadline - time.monotonic())
             return connection.role.leader if connection.role else None
+
+        self._servers.refresh(server.host, min(step, deadline - time.monotonic()))  # it may have a new address
         return None

@@ -1,16 +1,15 @@
 """The order in which a call tries the servers. Each address of a host name is a server."""
 
-import re
+import os
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ._lookup import look_up
+from . import _lookup
 from .url import Address
 
 _IP = socket.AF_INET, socket.AF_INET6
-_NUMERIC = re.compile(r":|^[\d.]+$")
+_LOOKUP_TIME = 0.2  # seconds after which a new connection uses remembered addresses
 
 
 class Server(NamedTuple):
@@ -25,10 +24,10 @@ class Servers:
         self._first_host = 0
         self._worked: Server | None = None
         self._failed: Server | None = None
-        self._resolved: dict[int, list[Server]] = {}  # the latest successful lookup of each host
+        self._worked_in: int | None = None  # a process ID
 
     def worked(self, server: Server) -> None:
-        self._first_host, self._worked = server.host, server
+        self._first_host, self._worked, self._worked_in = server.host, server, os.getpid()
 
     def failed(self, server: Server) -> None:
         self._failed = server
@@ -40,7 +39,7 @@ class Servers:
         return in_use.family in _IP and (len(set(self._hosts)) > 1 or self._shares_name(in_use))
 
     def _shares_name(self, server: Server) -> bool:
-        return len(_one_family(self._resolved.get(server.host, []), server.family)) > 1
+        return len(self._candidates(server.host, server)) > 1
 
     def round(
         self, tried: Server | None, slow: list[Server], leader: Server | None,
@@ -66,10 +65,15 @@ class Servers:
         for server in slow:
             yield server.host, server, False
 
-    def search_order(self) -> list[int]:
-        """Returns the hosts, starting with the one that worked last, and ending with the one that failed last."""
+    def search_order(self, in_use: Server) -> list[Server | int]:
+        """Returns the remembered servers, and then the hosts to look up, of which those without servers come first.
+
+        Otherwise the host that worked last comes first, and the one that failed last at the end.
+        """
         failed = self._failed.host if self._failed else None
-        return sorted(range(len(self._hosts)), key=lambda host: (host != self._first_host, host == failed))
+        hosts = sorted(range(len(self._hosts)), key=lambda host: (host != self._first_host, host == failed))
+        servers = [server for host in hosts for server in self._candidates(host, in_use)]
+        return [*servers, *sorted(hosts, key=lambda host: bool(self._remembered(host)))]
 
     def other(self, late: Server, turn: int, timeout: float) -> Server | None:
         """Returns each server but late in turn, or None if the turn's host has none."""
@@ -78,35 +82,41 @@ class Servers:
             return None
 
         lap, position = divmod(turn, len(hosts))
-        servers = sorted(each for each in self.candidates(hosts[position], late, timeout) if each.address != late.address)
+        if not self._remembered(host := hosts[position]):
+            self.refresh(host, timeout)
+        servers = sorted(server for server in self._candidates(host, late) if server.address != late.address)
         return servers[lap % len(servers)] if servers else None
 
-    def candidates(self, host: int, in_use: Server, timeout: float) -> list[Server]:
-        """Returns a host's servers to ask about the leader. If its lookup fails or is late, they are the remembered ones."""
-        address = self._hosts[host]
-        if isinstance(address, str):
-            return _resolve(host, address)
-
-        name, port = address
-        with suppress(OSError, UnicodeError):  # the latter is for a malformed address
-            ips = [name] if _NUMERIC.search(name) else look_up(name, timeout)
-            if found := [server for ip in dict.fromkeys(ips) for server in _resolve(host, (ip, port))]:
-                self._resolved[host] = found
-        return sorted(_one_family(self._resolved.get(host, []), in_use.family), key=lambda server: server == self._failed)
+    def refresh(self, host: int, timeout: float) -> None:
+        if not isinstance(address := self._hosts[host], str):
+            _lookup.refresh(address, timeout)
 
     def resolve(self, host: int) -> list[Server]:
-        self._resolved[host] = servers = _resolve(host, self._hosts[host])
-        return servers
+        """Returns a host's servers for a new connection. If its lookup fails or is late, they are the remembered ones.
+
+        A first call waits for the lookup, so that a script or a forked child starts no thread.
+        """
+        address, known = self._hosts[host], self._remembered(host)
+        if known and self._worked_in == os.getpid():
+            self.refresh(host, _LOOKUP_TIME)
+        elif not isinstance(address, str):
+            try:
+                _lookup.look_up(address)
+            except OSError:
+                if not known:
+                    raise
+        return self._remembered(host)
+
+    def _candidates(self, host: int, in_use: Server) -> list[Server]:
+        return sorted(_one_family(self._remembered(host), in_use.family), key=lambda server: server == self._failed)
+
+    def _remembered(self, host: int) -> list[Server]:
+        if isinstance(address := self._hosts[host], str):
+            return [Server(host, socket.AF_UNIX, address)]
+        return [Server(host, *entry) for entry in _lookup.remembered.get(address, [])]
 
 
 def _one_family(servers: list[Server], preferred: int) -> list[Server]:
     """Filters the addresses of one name, whose IPv4 and IPv6 addresses lead to the same servers."""
     matching = [server for server in servers if server.family == preferred]
     return matching or [server for server in servers if server.family == servers[0].family]
-
-
-def _resolve(host: int, address: Address) -> list[Server]:
-    if isinstance(address, str):
-        return [Server(host, socket.AF_UNIX, address)]
-    entries = socket.getaddrinfo(*address, 0, socket.SOCK_STREAM)
-    return list(dict.fromkeys(Server(host, entry[0], entry[4]) for entry in entries))

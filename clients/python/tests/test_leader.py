@@ -2,6 +2,8 @@
 import socket
 import ssl
 import subprocess
+import sys
+import threading
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -10,11 +12,11 @@ from unittest import mock
 
 import qserver
 from qserver import _commands as commands
+from qserver import _lookup
 from qserver._connection import Connection, Role
 from qserver._consumer import Consumer
 from qserver._leader import LeaderFinder
-from qserver._lookup import look_up
-from qserver._servers import Server, Servers, _resolve
+from qserver._servers import Server, Servers
 from qserver._stream import Stream
 
 from .network import Proxy, hang_up
@@ -87,13 +89,12 @@ class Schedule(unittest.TestCase):
         self.clock.return_value = 1
         self.assertFalse(self.finder.changed_since(Role(True, b"first", -1), ask))
 
-    def test_name_counts_in_one_family_and_keeps_its_addresses_until_it_has_others(self) -> None:
+    def test_name_counts_in_one_family(self) -> None:
         def entries(name: str, *_: object) -> list[tuple]:
             return [(socket.AF_INET6 if ":" in ip else socket.AF_INET, 0, 0, "", (ip, 1)) for ip in names.get(name, [name])]
 
         names = {"dual": ["::1", "127.0.0.1"], "nodes": ["::1", "127.0.0.2", "127.0.0.1", "127.0.0.3"], "six": ["::2"]}
         self.enterContext(mock.patch("socket.getaddrinfo", entries))
-        lookup = self.enterContext(mock.patch("qserver._servers.look_up"))
         for hosts, others in {
             ("dual",): set(),
             ("nodes",): {"127.0.0.2", "127.0.0.3"},
@@ -104,28 +105,72 @@ class Schedule(unittest.TestCase):
                 servers = Servers([(host, 1) for host in hosts])
                 servers.resolve(0)
                 self.assertEqual(servers.may_have_others(A), bool(others))
-                for lookup.side_effect in lambda name, _: names[name], lambda *_: []:
-                    self.assertEqual({each.address[0] for turn in range(4) if (each := servers.other(A, turn, 1))}, others)
-
-                lookup.side_effect = lambda *_: ["127.0.0.9"]
-                self.assertEqual([each.address[0] for each in servers.candidates(0, A, 1)], ["127.0.0.9"])
+                self.assertEqual({each.address[0] for turn in range(4) if (each := servers.other(A, turn, 600))}, others)
 
 
 class Lookup(Case):
-    def test_finds_what_the_resolver_finds(self) -> None:
-        self.assertIn("127.0.0.1", look_up("localhost", 600))
-        self.assertEqual(look_up("-i", 600), [])
+    """Only this process knows the names. Their lookups take until the test sets answer."""
 
-    def test_late_lookup_is_abandoned(self) -> None:
-        (hanging := self.dir / "getent").write_text("#!/bin/sh\nexec sleep 600\n")
-        hanging.chmod(0o700)
-        with mock.patch("qserver._lookup._GETENT", hanging):
-            self.assertEqual(look_up("localhost", 0.01), [])
+    def setUp(self) -> None:
+        def resolve(name: str, port: int, *_: object) -> list[tuple]:
+            self.threads.append(threading.get_ident())
+            self.answer.wait(60)
+            if not self.ip:
+                raise socket.gaierror
+            return [(socket.AF_INET, 0, 0, "", (self.ip, port))]
 
-    def test_without_getent_a_slow_lookup_is_rare(self) -> None:
-        clock = mock.Mock(monotonic=mock.Mock(side_effect=[0, 10, 599, 600, 600]))
-        with mock.patch.multiple("qserver._lookup", _GETENT=self.dir / "missing", time=clock, _rests_until={}):
-            self.assertEqual(["127.0.0.1" in look_up("localhost", 1) for _ in range(3)], [True, False, True])
+        self.ip, self.threads, self.answer = "127.0.0.2", [], threading.Event()
+        self.answer.set()
+        self.enterContext(mock.patch("socket.getaddrinfo", resolve))
+        self.enterContext(mock.patch.multiple(_lookup, remembered={}, _pending={}))
+        self.addCleanup(self.finish)
+        self.servers = Servers([("a.test", 1), ("b.test", 1)])
+
+    def finish(self) -> None:
+        self.answer.set()
+        self.eventually(lambda: len(_lookup._pending), 0)
+
+    def test_late_lookup_is_shared_and_serves_the_next_question(self) -> None:
+        self.answer.clear()
+        self.assertEqual([self.servers.other(A, 0, 0.01) for _ in range(3)], [None] * 3)
+        self.finish()
+        self.assertEqual(self.servers.other(A, 0, 600).address, ("127.0.0.2", 1))
+        self.assertEqual(len(self.threads), 1)
+
+    def test_new_connection_falls_back_on_remembered_addresses(self) -> None:
+        first = self.servers.resolve(0)
+        self.ip = ""
+        self.assertEqual(self.servers.resolve(0), first)
+        self.assertEqual(self.threads, [threading.get_ident()] * 2, "a first call starts no thread")
+
+        self.servers.worked(first[0])
+        self.ip = "127.0.0.3"
+        self.answer.clear()
+        with mock.patch("qserver._servers._LOOKUP_TIME", 0.01):
+            self.assertEqual(self.servers.resolve(0), first)
+        self.finish()
+        self.assertEqual(self.servers.resolve(0)[0].address, ("127.0.0.3", 1))
+
+    def test_unanswered_question_renews_the_address(self) -> None:
+        pool = self.enterContext(qserver.Client("a.test:1,b.test:1"))._pool
+        pool._servers.resolve(1)
+        self.ip = "127.0.0.3"
+        with mock.patch("qserver._search.Connection", side_effect=OSError) as connect:
+            for _ in range(2):
+                pool._search._ask(A, 0, 600)
+        self.assertEqual([call.args[1].address[0] for call in connect.call_args_list], ["127.0.0.2", "127.0.0.3"])
+
+    def test_lookup_needs_neither_the_parents_thread_nor_a_new_one(self) -> None:
+        with mock.patch("_thread.start_new_thread"), mock.patch("os.getpid", return_value=0):
+            self.servers.refresh(1, 0)
+        with mock.patch("_thread.start_new_thread", side_effect=RuntimeError):
+            self.assertIsNotNone(self.servers.other(A, 0, 0))
+        _lookup._pending.clear()
+
+    def test_hanging_lookup_does_not_delay_the_exit(self) -> None:
+        program = ("import socket, time, qserver._lookup as lookup; socket.getaddrinfo = lambda *_: time.sleep(600);"
+                   "lookup.refresh(('a.test', 1), 0.01)")
+        subprocess.run([sys.executable, "-c", program], cwd=_lookup.__file__.rsplit("/", 2)[0], check=True, timeout=60)
 
 
 class Base(Case):
@@ -158,6 +203,7 @@ class Connecting(Base):
         self.enterContext(mock.patch("qserver._stream._LATE", 600))
         self.clock = self.enterContext(mock.patch("qserver._leader.time")).monotonic
         self.clock.return_value = 0
+        self.enterContext(mock.patch.dict(_lookup.remembered, clear=True))
         for module in "_connection", "_search":
             self.enterContext(mock.patch(f"qserver.{module}.time", monotonic=self.clock))
 
@@ -173,9 +219,9 @@ class Connecting(Base):
         self.assertEqual(self.probes(), [1, 0, 0, 0])
 
         self.clock.return_value = 1
-        with mock.patch("qserver._servers._resolve", wraps=_resolve) as lookup:
+        with mock.patch("qserver._lookup.look_up", wraps=_lookup.look_up) as lookup:
             self.assertIs(self.node_of(self.caller.ping), leader)
-        self.assertEqual({call.args[0] for call in lookup.call_args_list}, {0, 1, 2})
+        self.assertEqual([call.args[0] for call in lookup.call_args_list], list(self.caller.url.hosts[1:3]))
         self.eventually(lambda: follower.closed, 2)
 
         self.caller.close()
@@ -194,7 +240,8 @@ class Connecting(Base):
 
     def test_hosts_with_one_address_cost_one_probe(self) -> None:
         _, leader = self.start("follower", "leader")
-        with mock.patch("qserver._servers._resolve", return_value=_resolve(0, self.caller.url.hosts[0])):
+        with mock.patch("qserver._lookup.socket") as resolver:
+            resolver.getaddrinfo.return_value = socket.getaddrinfo(*self.caller.url.hosts[0])
             self.caller.ping()
             self.reveal(leader)
             self.caller.ping()
@@ -206,14 +253,16 @@ class Connecting(Base):
             self.clock.return_value += timeout * silent
             ask_role(connection, 0.01 if silent else timeout)
 
-        def hang(_: str, timeout: float) -> list[str]:
-            self.clock.return_value += timeout
-            return []
+        def hang(host: tuple[str, int], timeout: float) -> None:
+            if host[0] == "hangs.test":
+                self.clock.return_value += timeout
+            else:
+                _lookup.look_up(host)
 
         ask_role = Connection.ask_role
         _, follower, _, leader = self.start("silent", "follower", "silent", "leader")
         self.enterContext(mock.patch.object(Connection, "ask_role", time_out_if_silent))
-        self.enterContext(mock.patch("qserver._servers.look_up", hang))
+        self.enterContext(mock.patch("qserver._lookup.refresh", hang))
         caller = self.enterContext(qserver.Client(self.url.replace(leader.address, f"hangs.test,{leader.address}")))
         caller.ping()
 

@@ -2,13 +2,11 @@
 require_relative "test_helper"
 require_relative "support"
 require "minitest/mock"
-require "tmpdir"
 
 class LeaderFinderTest < Minitest::Test
   include Support
   Finder = Qserver::Pool::LeaderFinder
   Lookup = Qserver::Servers::Lookup
-  GETENT = Lookup::GETENT
   GETADDRINFO = Addrinfo.method(:getaddrinfo)
   CLOCK = Qserver::Backoff.method(:now)
   # conversations has the command lines of each connection. on_call runs before a meta command's body is read.
@@ -22,6 +20,7 @@ class LeaderFinderTest < Minitest::Test
     @threads = []
     @sockets = []
     @finder = Finder.new
+    %i[@remembered @threads].each { |name| Lookup.instance_variable_set(name, {}) }
     @leader_name = "first"
     @now = 1.0
     clock = -> { @now }
@@ -44,7 +43,6 @@ class LeaderFinderTest < Minitest::Test
 
   def teardown
     Qserver::Backoff.define_singleton_method(:now, CLOCK)
-    tune(Lookup, GETENT: GETENT)
     @threads.each(&:kill).each(&:join)
     @sockets.each(&:close)
     Addrinfo.define_singleton_method(:getaddrinfo, GETADDRINFO)
@@ -159,30 +157,66 @@ class LeaderFinderTest < Minitest::Test
     client = connect(follower.address, "b.test:1", "c.test:1", "d.test:#{leader.port}")
     call(client)
 
-    hang = ->(timeout) { (@now += timeout) && [] }
-    Lookup.stub(:call, ->(name, timeout) { name.start_with?("b", "c") ? hang.call(timeout) : ["127.0.0.1"] }) do
+    resolve_to(["127.0.0.1", leader.port])
+    Lookup.stub(:refresh, ->(name, port, timeout) { name == "d.test" ? Lookup.call(name, port) : @now += timeout }) do
       waits = Array.new(3) { (@now += 60).then { |start| call(client) && (@now - start) } }
       assert_equal [600, 600, 0], waits
     end
     assert_equal [%w[ms]], leader.calls
   end
 
-  def test_lookup_finds_what_the_resolver_finds_unless_it_is_late
-    assert_includes Lookup.call("localhost", 600.0), "127.0.0.1"
-    assert_empty Lookup.call("-i", 600.0)
-
-    Dir.mktmpdir do |dir|
-      File.write("#{dir}/getent", "#!/bin/sh\nexec sleep 600\n", perm: 0o700)
-      tune(Lookup, GETENT: "#{dir}/getent")
-      assert_empty Timeout.timeout(120) { Lookup.call("localhost", 0.01) }
+  # Makes each lookup wait for an IP address or an error, which the test pushes to the queue that this returns.
+  def slow_resolver
+    answers = Queue.new
+    Addrinfo.define_singleton_method(:getaddrinfo) do |*|
+      answers.pop.then { |ip| ip.is_a?(String) ? [Addrinfo.tcp(ip, 1)] : raise(ip) }
     end
+    answers
   end
 
-  def test_without_getent_a_slow_lookup_is_rare
-    tune(Lookup, GETENT: "/missing")
-    slow = -> { (@now += 10) && [Addrinfo.ip("127.0.0.1")] }
-    Addrinfo.define_singleton_method(:getaddrinfo) { |*| slow.call }
-    assert_equal [1, 0, 1], ([0, 589, 1].map { |pause| (@now += pause) && Lookup.call("slow.test", 1.0).size })
+  def test_late_lookup_is_shared_and_serves_the_next_question
+    late = Qserver::Servers::Server.new(["late.test", 1], ["127.0.0.1", 1])
+    servers = Qserver::Servers.new([late.host, ["other.test", 1]], 1.0)
+    answers = slow_resolver
+    3.times { assert_nil servers.another(late, 0.01) }
+    await("one lookup") { answers.num_waiting == 1 }
+
+    answers << "127.0.0.2"
+    await("its result") { Lookup.remembered("other.test", 1).any? }
+    assert_equal ["127.0.0.2", 1], Timeout.timeout(120) { servers.another(late, 600.0) }.address
+  end
+
+  def test_new_connection_falls_back_on_remembered_addresses
+    tune(Qserver::Servers, SHORT_TIMEOUT: 0.01)
+    servers = Qserver::Servers.new([["a.test", 1]], 1.0)
+    first = -> { Timeout.timeout(10) { servers.round({}) { |server| break server } } }
+    answers = slow_resolver << "127.0.0.2" << SocketError
+    server = first.call
+    assert_equal server, first.call
+    assert_empty Lookup.instance_variable_get(:@threads), "a first call starts no thread"
+
+    servers.current = server
+    assert_equal server, first.call
+    answers << "127.0.0.3"
+    await("the new address") { Lookup.remembered("a.test", 1) == [["127.0.0.3", 1]] }
+  end
+
+  def test_lookup_is_silent_and_can_do_without_a_thread
+    slow_resolver << ArgumentError << "127.0.0.2"
+    assert_silent { Lookup.refresh("a.test", 1, 600.0) }
+    Thread.stub(:new, -> { raise ThreadError }) { Lookup.refresh("a.test", 1, 600.0) }
+    assert_equal [["127.0.0.2", 1]], Lookup.remembered("a.test", 1)
+  end
+
+  def test_search_for_a_name_that_only_this_process_knows_needs_no_standard_output
+    follower = node("follower")
+    leader = node("leader")
+    client = connect(follower.address, "b.test:1")
+    call(client)
+    resolve_to(["127.0.0.1", leader.port])
+    @now += 1
+    $stdout.stub(:flush, -> { raise IOError }) { call(client) }
+    assert_equal [%w[ms]], leader.calls
   end
 
   def test_pause_doubles_until_the_leader_changes_and_the_follower_stays_connected
@@ -237,9 +271,10 @@ class LeaderFinderTest < Minitest::Test
   def test_name_is_searched_in_the_family_in_use_and_at_its_remembered_addresses
     follower = node("follower")
     leader = node("leader")
-    resolve_to(["127.0.0.1", follower.port], ["::1", leader.port], ["127.0.0.1", leader.port])
     client = connect("queue.test:1")
-    Lookup.stub(:call, []) { 2.times { call(client) && @now += 1 } }
+    names = resolve_to(["127.0.0.1", follower.port], ["::1", leader.port], ["127.0.0.1", leader.port])
+    2.times { call(client) && @now += 1 }
+    assert_equal ["queue.test"], names
     assert_equal [%w[ms]], leader.calls
     assert_equal "127.0.0.1", @finder.leader.address.first
   end
@@ -314,12 +349,21 @@ class LeaderFinderTest < Minitest::Test
     assert_empty followers.flat_map(&:calls)
   end
 
-  def test_question_goes_to_the_last_known_address_of_another_host
-    late = Qserver::Servers::Server.new(["late.test", 1], ["127.0.0.1", 1])
-    servers = Qserver::Servers.new([late.host, ["other.test", 1]], 1.0)
-    asked = [["127.0.0.2"], [], ["127.0.0.3"]].map { |ips| Lookup.stub(:call, ips) { servers.another(late, 1.0) } }
-    assert_equal %w[127.0.0.2 127.0.0.2 127.0.0.3], (asked.map { |server| server.address.first })
-    assert_equal [["other.test", 1]], asked.map(&:host).uniq
+  def test_unanswered_question_renews_the_address
+    frozen = node("leader")
+    other = node("follower")
+    client = connect(frozen.address, "b.test:1")
+    call(client)
+    resolve_to(["127.0.0.1", TCPServer.open("127.0.0.1", 0) { |listener| listener.addr[1] }])
+    Lookup.call("b.test", 1)
+
+    names = resolve_to(["127.0.0.1", other.port])
+    calls = late_calls(client, frozen)
+    await("the lookup") { names.any? }
+    @now += 1
+    await("the question") { other.questions == 1 }
+    @gate.close
+    assert_equal [1], results(calls)
   end
 
   def test_questions_do_not_extend_the_timeout

@@ -36,7 +36,7 @@ final class Address
     ) {
     }
 
-    /** @return list<self> empty if the name cannot be resolved */
+    /** @return list<self> the remembered ones, if any, when the name cannot be resolved */
     public static function resolve(int $index, string $host): array
     {
         if (preg_match(self::NUMERIC, $host)) {
@@ -44,29 +44,34 @@ final class Address
         }
 
         $name = explode(':', $host)[0];
-        $ips = self::lookUp($name);
-        self::remember($name, $ips);
+        $found = self::lookUp($name);
+        self::remember($name, $found);
+        $ips = $found ?: self::$remembered[$name] ?? [];
         if (!function_exists('socket_addrinfo_lookup')) { // only PHP's own lookup finds the IPv6 addresses
-            $ips = count($ips) > 1 ? [...$ips, $name] : [$name];
+            $ips = count($found) === 1 ? [$name] : [...$ips, $name];
         }
         return self::list($index, $host, $ips);
     }
 
-    /**
-     * Returns a host's addresses to ask about the leader, to which PHP connects without another lookup. If its lookup
-     * fails or is late, they are the remembered ones.
-     *
-     * @return list<self>
-     */
-    public static function candidates(int $index, string $host, float $timeout): array
+    /** @return list<self> a host's last known addresses, to which PHP connects without another lookup */
+    public static function remembered(int $index, string $host): array
     {
         if (preg_match(self::NUMERIC, $host)) {
             return [new self($index, $host, $host)];
         }
 
         $name = explode(':', $host)[0];
-        self::remember($name, Lookup::within($timeout, $name));
+        self::remember($name, Lookup::collect($name, 0) ?? []);
         return self::list($index, $host, self::$remembered[$name] ?? []);
+    }
+
+    /** Updates a host's remembered addresses, unless its lookup fails or is late. */
+    public static function refresh(string $host, float $timeout): void
+    {
+        if (!preg_match(self::NUMERIC, $host)) {
+            $name = explode(':', $host)[0];
+            self::remember($name, Lookup::within($timeout, $name));
+        }
     }
 
     public function isIpv6(): bool

@@ -31,8 +31,8 @@ final class Cluster
     private float $searchAt = 0;
     /** Chooses the address to ask about a late reply. */
     private int $turn;
-    /** @var list<int|Address> what the last search has left: hosts to look up, and addresses to ask */
-    private array $stepsLeft = [];
+    /** @var array<int|string, true> the hosts that an unfinished search has looked up, and the targets it has asked */
+    private array $stepsDone = [];
 
     /** @param list<string> $hosts */
     private function __construct(private readonly array $hosts)
@@ -81,15 +81,15 @@ final class Cluster
     public function search(Connection $follower, Refusals $refusals): ?Connection
     {
         $deadline = Clock::now() + Socket::SHORT_TIMEOUT;
-        $own = $follower->leaderName === null ? [$follower->address] : []; // it may have been elected since
-        $steps = $this->stepsLeft ?: [...$own, ...$this->otherHosts($follower->address)];
-        $steps = $this->leader === null ? $steps : [clone $this->leader, ...$steps];
+        $done = $this->stepsDone;
+        unset($done[$this->leader->target ?? '']);
 
         $leader = null;
-        while ($leader === null && $steps && Clock::now() < $deadline) {
-            $step = array_shift($steps);
-            if (is_int($step)) {
-                array_unshift($steps, ...$this->others($step, $follower->address, Socket::SHORT_TIMEOUT));
+        while (!$leader && ($steps = array_diff_key($this->steps($follower), $done)) && Clock::now() < $deadline) {
+            $done[array_key_first($steps)] = true;
+            $step = reset($steps);
+            if (is_string($step)) {
+                Address::refresh($step, Socket::SHORT_TIMEOUT);
                 continue;
             }
 
@@ -100,7 +100,7 @@ final class Cluster
             }
         }
 
-        $this->stepsLeft = $leader === null ? $steps : [];
+        $this->stepsDone = $leader === null && $steps ? $done : [];
         $this->pauseSearches(); // also after a success, since the leader may then fail every request
         return $leader;
     }
@@ -112,13 +112,25 @@ final class Cluster
         $step = static fn (): float => max(0, min($remaining(), self::QUESTION_STEP));
         $hosts = $this->otherHosts($late->address);
         $turn = $this->turn++;
-        $others = $hosts ? $this->others($hosts[$turn % count($hosts)], $late->address, $step()) : [];
+        if ($hosts === []) {
+            return false;
+        }
+
+        $index = $hosts[$turn % count($hosts)];
+        if (Address::remembered($index, $this->hosts[$index]) === []) {
+            Address::refresh($this->hosts[$index], $step());
+        }
+        $others = $this->others($index, $late->address);
         if ($others === []) {
             return false;
         }
 
         usort($others, static fn (Address $a, Address $b): int => $a->target <=> $b->target);
         $other = $this->ask($late->url, $others[intdiv($turn, count($hosts)) % count($others)], $step);
+        if ($other === null) { // it may have a new address
+            Address::refresh($this->hosts[$index], $step());
+        }
+
         if ($late->leaderName !== null) {
             return $other?->leaderName !== null && $other->leaderName !== $late->leaderName;
         }
@@ -132,6 +144,30 @@ final class Cluster
             return false;
         }
         return !self::responds($late->url, $late->address);
+    }
+
+    /**
+     * Returns the remembered addresses, and then the hosts to look up, of which those without addresses come first.
+     *
+     * @return array<int|string, Address|string> by target or position
+     */
+    private function steps(Connection $follower): array
+    {
+        $addresses = $this->leader === null ? [] : [clone $this->leader];
+        if ($follower->leaderName === null) { // it may have been elected since
+            $addresses[] = $follower->address;
+        }
+
+        $unknown = $known = [];
+        foreach ($this->otherHosts($follower->address) as $index) {
+            if ($others = $this->others($index, $follower->address)) {
+                $known[$index] = $this->hosts[$index];
+                array_push($addresses, ...$others);
+            } else {
+                $unknown[$index] = $this->hosts[$index];
+            }
+        }
+        return array_column($addresses, null, 'target') + $unknown + $known;
     }
 
     private function pauseSearches(): void
@@ -180,9 +216,9 @@ final class Cluster
     }
 
     /** @return list<Address> one for each of a host's servers, except $own */
-    private function others(int $index, Address $own, float $timeout): array
+    private function others(int $index, Address $own): array
     {
-        $addresses = Address::candidates($index, $this->hosts[$index], $timeout);
+        $addresses = Address::remembered($index, $this->hosts[$index]);
         $sameFamily = array_filter($addresses, static fn (Address $each): bool => $each->isIpv6() === $own->isIpv6());
         $isOther = static fn (Address $each): bool => $each->target !== $own->target;
         return array_values(array_filter($sameFamily ?: $addresses, $isOther));

@@ -21,6 +21,12 @@ final class Host
         };
     }
 
+    /** Laravel Octane serves them from the command line. */
+    public static function servesWebRequests(): bool
+    {
+        return PHP_SAPI !== 'cli' || ($_SERVER['LARAVEL_OCTANE'] ?? self::variable('LARAVEL_OCTANE'));
+    }
+
     /** Returns HOST:PID. */
     public static function processName(): string
     {

@@ -5,8 +5,8 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 /**
- * Looks up the name of a server that the caller can do without. PHP cannot limit the time of its own lookups. The
- * program getent uses the same resolver, and can be killed.
+ * Looks up the name of a server that the caller can do without. PHP has no threads, and cannot limit the time of its
+ * own lookups. On the command line, it therefore runs getent, which uses the same resolver.
  *
  * @internal
  */
@@ -18,44 +18,60 @@ final class Lookup
     private const REST_FACTOR = 100;
     private const MAX_REST = 600;
 
+    /** @var array<int, array<string, array{resource, resource}>> each getent and its output, by process ID and name */
+    private static array $pending = [];
     /** @var array<string, float> by name */
     private static array $restsUntil = [];
 
     /** @return list<string> IP addresses, with IPv6 in brackets. It is empty if the lookup fails or is late */
     public static function within(float $timeout, string $name): array
     {
-        if (str_starts_with($name, '-')) { // getent would take it for an option
-            return [];
-        }
-
         set_error_handler(static fn (): bool => true); // the application's handler may throw, even despite @
         try {
-            return self::withGetent($timeout, $name) ?? self::rarely($name);
+            if (Host::servesWebRequests()) {
+                return Address::lookUp($name);
+            }
+            return (self::start($name) ? self::collect($name, $timeout) : null) ?? self::rarely($name);
         } finally {
             restore_error_handler();
         }
     }
 
-    /** @return ?list<string> null if getent cannot run */
-    private static function withGetent(float $timeout, string $name): ?array
+    /** @return ?list<string> what a pending lookup finds in time, or null if getent cannot run */
+    public static function collect(string $name, float $timeout): ?array
     {
-        $allowed = function_exists('proc_open') && function_exists('proc_terminate') && function_exists('proc_close');
-        $streams = [['pipe', 'r'], ['pipe', 'w'], ['pipe', 'w']];
-        $process = $allowed ? proc_open([self::GETENT, 'ahosts', $name], $streams, $pipes) : false;
-        if ($process === false) {
-            return null;
-        }
-
-        [$readable, $none] = [[$pipes[1]], null];
-        if (!stream_select($readable, $none, $none, 0, (int) ($timeout * 1e6))) {
-            proc_terminate($process, 9);
-            proc_close($process);
+        [$process, $output] = self::$pending[Host::pid()][$name] ?? [null, null];
+        if ($process === null) {
             return [];
         }
 
-        preg_match_all('/^(?!fe80:)(\S+)\s+STREAM/m', (string) stream_get_contents($pipes[1]), $matches);
+        stream_set_timeout($output, 0, (int) ($timeout * 1e6)); // stream_select() fails with over 1,024 open files
+        $text = (string) stream_get_contents($output);
+        if ($text === '' && !feof($output)) {
+            return [];
+        }
+
+        unset(self::$pending[Host::pid()][$name]);
+        preg_match_all('/^(?!fe80:)(\S+)\s+STREAM/m', $text, $matches);
         $ips = array_map(static fn (string $ip): string => str_contains($ip, ':') ? "[$ip]" : $ip, $matches[1]);
         return in_array(proc_close($process), self::GETENT_ANSWERS, true) ? $ips : null;
+    }
+
+    /** Starts getent, unless it is still running. Returns false if it cannot. */
+    private static function start(string $name): bool
+    {
+        if (isset(self::$pending[Host::pid()][$name])) {
+            return true;
+        }
+
+        // getent would take a name that starts with a hyphen for an option.
+        $allowed = function_exists('proc_open') && function_exists('proc_close') && !str_starts_with($name, '-');
+        $streams = [['null'], ['socket'], ['null']];
+        $process = $allowed ? proc_open([self::GETENT, 'ahosts', $name], $streams, $pipes) : false;
+        if ($process !== false) {
+            self::$pending[Host::pid()][$name] = [$process, $pipes[1]];
+        }
+        return $process !== false;
     }
 
     /**

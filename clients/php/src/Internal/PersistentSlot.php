@@ -71,7 +71,7 @@ final class PersistentSlot
     {
         foreach ([false, true] as $resolve) {
             foreach ($this->url->hosts as $index => $host) {
-                foreach ($resolve ? self::resolve($index, $host) : [new Address($index, $host, $host)] as $address) {
+                foreach ($resolve ? Address::resolve($index, $host) : [new Address($index, $host, $host)] as $address) {
                     if ($stream = $this->take($address)) {
                         return [$address, $stream];
                     }
@@ -88,23 +88,6 @@ final class PersistentSlot
             fclose($stream);
         }
         return $this->uri($address);
-    }
-
-    /**
-     * A request without a socket starts with the first host, so the lookups of the others must not hold it up.
-     *
-     * @return list<Address>
-     */
-    private static function resolve(int $index, string $host): array
-    {
-        if ($index === 0) {
-            return Address::resolve($index, $host);
-        }
-
-        // Unlike PHP, getent omits the IP version that this machine lacks, so its only address may not be alone.
-        $notAlone = static fn (Address $each): Address
-            => new Address($index, $host, $each->target, false, $each->aloneInFamily);
-        return array_map($notAlone, Address::candidates($index, $host, Socket::SHORT_TIMEOUT));
     }
 
     /** Returns a chunk size above BUSY. PHP allocates nothing for it, because an idle stream is never read. */

@@ -38,10 +38,7 @@ final class Session
     public function __construct(private readonly Url $url, private bool $persistent = false)
     {
         $this->refusals = new Refusals();
-
-        // A web request never searches, and Laravel Octane serves them from the command line.
-        $isOctane = (bool) ($_SERVER['LARAVEL_OCTANE'] ?? Host::variable('LARAVEL_OCTANE'));
-        $this->followsLeader = PHP_SAPI === 'cli' && !$isOctane;
+        $this->followsLeader = !Host::servesWebRequests();
     }
 
     /** Sets a command that starts every connection, and whose reply is ignored. */

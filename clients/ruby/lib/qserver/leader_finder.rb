@@ -27,7 +27,7 @@ module Qserver
       def initialize
         @mutex = Mutex.new # guards all changes
         @pause = @search_at = @check_at = 0
-        @steps_left = [] # of the last search
+        @steps_done = [] # by an unfinished search
       end
 
       # Records what a new connection was told. Any news ends the pause.
@@ -44,21 +44,24 @@ module Qserver
       # A new connection does not search, so that a script or a forked child never pays for that.
       def search_due?(connection) = Backoff.now >= [@search_at, connection.asked_at + PAUSES.begin].max
 
-      # Returns a connection to the leader, or nil. It yields each step, which is a host or a server. For a host, the
-      # block returns its servers. For a server, it returns a connection if that leads. No step begins after the short
-      # timeout: the next search takes those that are left.
-      def search(follower, hosts)
-        steps = begin_search(follower, hosts) or return
+      # Returns a connection to the leader, or nil. It yields each server to ask, and the block returns a connection if
+      # that leads. No step begins after the short timeout: the next search takes those that are left.
+      def search(follower, servers)
+        done = begin_search(follower) or return
         deadline = Backoff.now + Servers::SHORT_TIMEOUT
         found = nil
-        while !found && Backoff.now < deadline && (step = steps.shift)
-          step.is_a?(Servers::Server) ? found = yield(step) : steps = yield(step) | steps
+        until found
+          step = ([@leader, *servers.search_order(follower.server)].compact - done).first
+          break if !step || Backoff.now >= deadline
+
+          done << step
+          step.is_a?(Servers::Server) ? found = yield(step) : servers.refresh(step, Servers::SHORT_TIMEOUT)
         end
 
         note(found) if found
         @mutex.synchronize do
           @leader = nil unless found
-          @steps_left = found ? [] : steps
+          @steps_done = found || !step ? [] : done
         end
         found
       end
@@ -78,15 +81,15 @@ module Qserver
 
       private
 
-      # Returns the steps, if a search is due. The pause begins first, so that one of many threads pays for a dead host.
-      # Kernel#rand would give the same pause to all processes of an application that calls srand.
-      def begin_search(follower, hosts)
+      # Returns the steps to skip, if a search is due. The pause begins first, so that one of many threads pays for a
+      # dead host. Kernel#rand would give the same pause to all processes of an application that calls srand.
+      def begin_search(follower)
         @mutex.synchronize do
           next unless search_due?(follower)
 
           @pause = (@pause * 2).clamp(PAUSES)
           @search_at = Backoff.now + (@pause * SecureRandom.random_number(0.75..1.0))
-          [*[@leader].compact, *(@steps_left.empty? ? hosts : @steps_left)]
+          @steps_done - [@leader]
         end
       end
     end

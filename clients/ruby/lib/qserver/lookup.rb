@@ -1,57 +1,46 @@
 # frozen_string_literal: true
 
-require "io/wait"
 require "socket"
-require_relative "backoff"
 
 module Qserver
   class Servers
-    # Looks up the name of a server that the caller can do without. Most Rubies ignore the timeout of getaddrinfo. The
-    # program getent uses the same resolver, and can be killed.
+    # Looks up host names, and remembers the latest addresses of each for the whole process. Most Rubies ignore the
+    # timeout of getaddrinfo, so a lookup that the caller can do without runs in a thread of its own. There is no lock
+    # for a forked child to inherit.
     module Lookup
-      GETENT = "/usr/bin/getent"
-      REST_FACTOR = 100
-      MAX_REST = 600 # seconds
+      @remembered = {} # both by name and port
+      @threads = {}
 
-      @rests_until = {} # by name
+      # Returns pairs of IP address and port.
+      def self.remembered(name, port) = @remembered.fetch([name, port], [])
 
-      # Returns IP addresses, or none if the lookup fails or is late.
-      def self.call(name, timeout)
-        return [name] if name.match?(/:|\A[\d.]+\z/)
-        return [] if name.start_with?("-") # getent would take it for an option
-
-        with_getent(name, timeout) || rarely(name)
-      end
-
-      # Returns nil if getent cannot run. Unlike IO.popen, it leaves the application's $? alone.
-      def self.with_getent(name, timeout)
-        IO.pipe do |output, input|
-          pid = Process.spawn(GETENT, "ahosts", name, in: File::NULL, out: input, err: File::NULL)
-          input.close
-          text = output.read.b if output.wait_readable(timeout)
-          text.to_s.scan(/^(\S+)\s+STREAM/).flatten
-        ensure
-          Process.kill(:KILL, pid) if pid && !text
-          Process::Status.wait(pid) if pid
-        end
-      rescue SystemCallError
+      # Returns the error, if any.
+      def self.call(name, port)
+        @remembered[[name, port]] = Addrinfo.getaddrinfo(name, port, nil, :STREAM).map(&:ip_unpack).uniq
         nil
+      rescue IOError, SocketError, SystemCallError => e
+        e
       end
 
-      # Has no time limit, so it leaves a name alone in proportion to the time that its last lookup took.
-      def self.rarely(name)
-        start = Backoff.now
-        return [] if start < @rests_until.fetch(name, start)
+      # Like call, but ignores errors, and leaves a late lookup to finish alone.
+      def self.refresh(name, port, timeout)
+        return call(name, port) if name.match?(/:|\A[\d.]+\z/)
 
-        begin
-          Addrinfo.getaddrinfo(name, nil, nil, :STREAM).map(&:ip_address)
-        rescue SocketError, SystemCallError
-          []
-        ensure
-          @rests_until[name] = start + [(Backoff.now - start) * REST_FACTOR, MAX_REST].min
+        key = [name, port]
+        @threads[key] = start(name, port) unless @threads[key]&.alive?
+        @threads[key].join(timeout)
+      rescue ThreadError # the process is exiting, or has too many threads
+        call(name, port)
+      end
+
+      def self.start(name, port)
+        Thread.new do
+          call(name, port)
+        rescue StandardError
+          nil # Ruby would print it, or raise it in the main thread
         end
       end
-      private_class_method :with_getent, :rarely
+      private_class_method :start
     end
   end
 end

@@ -139,10 +139,8 @@ module Qserver
     def move(connection)
       return connection unless move_due?(connection)
 
-      found = @leader_finder.search(connection, @servers.hosts) do |step|
-        next @servers.candidates(step, connection.server, Servers::SHORT_TIMEOUT) unless step.is_a?(Servers::Server)
-
-        probe(step, Servers::SHORT_TIMEOUT, keep_leader: true).then { |asked| asked if asked&.leader? }
+      found = @leader_finder.search(connection, @servers) do |server|
+        probe(server, Servers::SHORT_TIMEOUT, keep_leader: true).then { |asked| asked if asked&.leader? }
       end
       connection.close if found
       found || connection
@@ -166,8 +164,10 @@ module Qserver
     def leader_replaced?(connection, seconds_left)
       @leader_finder.replaced?(connection) do
         timeout = [CHECK_TIMEOUT, seconds_left / CHECK_STEPS].min
-        server = @servers.another(connection.server, timeout)
-        probe(server, timeout)&.leader_name if server
+        server = @servers.another(connection.server, timeout) or next
+        asked = probe(server, timeout)
+        @servers.refresh(server.host, timeout) unless asked # it may have a new address
+        asked&.leader_name
       end
     end
 

@@ -14,14 +14,17 @@ module Qserver
     class Slow < IOError; end
 
     # The server that last worked. Each round begins with it.
-    attr_accessor :current
-    attr_reader :hosts
+    attr_reader :current
 
     def initialize(hosts, timeout)
       @hosts = hosts.uniq
       @short_timeout = SHORT_TIMEOUT if timeout > SHORT_TIMEOUT
-      @resolved = {} # the servers from each host's latest successful lookup
       @turn = Random.new.rand(1 << 16) # chooses the result of another
+    end
+
+    def current=(server)
+      @current = server
+      @worked_in = Process.pid
     end
 
     # Yields each server that is not in errors yet, and records the error that the block returns. On success, the block
@@ -34,7 +37,6 @@ module Qserver
 
       while (host = hosts.shift)
         servers = resolve(host, errors)
-        @resolved[host] = servers if servers.any?
         servers = servers.rotate(servers.index(first) || 0)
         while (server = (servers -= errors.keys).shift)
           error = yield server, (@short_timeout unless [servers, hosts, slow].all?(&:empty?))
@@ -48,14 +50,13 @@ module Qserver
     # Reports whether there may be another address than the one in use. It makes no DNS lookup.
     def several?(in_use) = @hosts.size > 1 || shares_name?(in_use)
 
-    # Returns a host's servers to ask about the leader. If its lookup fails or is late, they are the remembered ones.
-    def candidates(host, in_use, timeout)
-      return [Server.new(host, nil)] if host.size == 1
-
-      found = Lookup.call(host[0], timeout).uniq.map { |ip| Server.new(host, [ip, host[1]]) }
-      @resolved[host] = found if found.any?
-      one_family(@resolved.fetch(host, []), in_use)
+    # Returns the remembered servers, and then the hosts to look up, of which those without servers come first.
+    def search_order(in_use)
+      unknown, known = @hosts.partition { |host| remembered(host).empty? }
+      known.flat_map { |host| candidates(host, in_use) } + unknown + known
     end
+
+    def refresh(host, timeout) = host.size == 1 || Lookup.refresh(host[0], host[1], timeout)
 
     # Returns each server but the one in use in turn, or nil if the turn's host has none.
     def another(in_use, timeout)
@@ -63,30 +64,39 @@ module Qserver
       return if hosts.empty?
 
       lap, position = (@turn += 1).divmod(hosts.size)
-      others = candidates(hosts[position], in_use, timeout).reject { |server| server.address == in_use.address }
+      refresh(hosts[position], timeout) if remembered(hosts[position]).empty?
+      others = candidates(hosts[position], in_use).reject { |server| server.address == in_use.address }
       others.sort_by(&:address).rotate(lap).first
     end
 
     private
 
-    def shares_name?(server) = one_family(@resolved.fetch(server.host, []), server).size > 1
+    def shares_name?(server) = candidates(server.host, server).size > 1
 
     # A name's IPv4 and IPv6 addresses usually belong to the same machines, so only one family counts.
-    def one_family(servers, in_use)
+    def candidates(host, in_use)
+      servers = remembered(host)
       families = servers.group_by { |server| ipv6?(server) }
       families[ipv6?(in_use)] || servers
     end
 
     def ipv6?(server) = !server.address.nil? && server.address.first.include?(":")
 
-    def resolve(host, errors)
+    def remembered(host)
       return [Server.new(host, nil)] if host.size == 1
 
-      infos = Addrinfo.getaddrinfo(host[0], host[1], nil, :STREAM)
-      infos.map { |info| Server.new(host, info.ip_unpack) }.uniq
-    rescue IOError, SocketError, SystemCallError => e
-      errors[Server.new(host, nil)] = e
-      []
+      Lookup.remembered(host[0], host[1]).map { |address| Server.new(host, address) }
+    end
+
+    # Returns a host's servers for a new connection. If its lookup fails or is late, they are the remembered ones. A
+    # first call waits for the lookup, so that a script or a forked child starts no thread.
+    def resolve(host, errors)
+      if @worked_in == Process.pid && remembered(host).any?
+        refresh(host, SHORT_TIMEOUT)
+      elsif host.size > 1
+        error = Lookup.call(host[0], host[1])
+      end
+      remembered(host).tap { |servers| errors[Server.new(host, nil)] = error if error && servers.empty? }
     end
   end
 end
