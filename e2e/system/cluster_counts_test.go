@@ -56,7 +56,7 @@ func (o *operations) do(client, change int, fn func() (length int, err error)) e
 // leaders are paused and killed.
 func TestClusterCounts(t *testing.T) {
 	t.Parallel()
-	c := startMembers(t, "-sync", "always")
+	c := startMembers(t, append(hasty, "-sync", "always")...)
 	for i := range size(1, 10) {
 		c.counts(fmt.Sprint("paused", i), func() {
 			m := c.leader()

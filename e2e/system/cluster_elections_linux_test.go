@@ -41,7 +41,7 @@ func BenchmarkTargetClusterElections(b *testing.B) {
 
 // electionsUnderChangingLoad runs a cluster with this value of the GOMAXPROCS variable, and counts the elections won after its start.
 func electionsUnderChangingLoad(b *testing.B, maxProcs string) int {
-	c := newMembers(b, "-ulim", "64MiB")
+	c := newMembers(b, append(hasty, "-ulim", "64MiB")...)
 	var traces []string
 	for range 3 {
 		m := c.add(harness.FreeAddress(b), harness.FreeAddress(b), harness.FreeAddress(b), nil)

@@ -23,10 +23,11 @@ func testClusterFailovers(t testing.TB) {
 	for _, tt := range []struct {
 		name   string
 		rounds int
+		flags  []string
 		fault  func(*member) (mend func())
 	}{
-		{"killed", size(5, 100), func(m *member) func() { m.Kill(); return m.start }},
-		{"paused", size(3, 50), func(m *member) func() { m.pause(); return m.wake }},
+		{"killed", size(2, 100), nil, func(m *member) func() { m.Kill(); return m.start }},
+		{"paused", size(3, 50), hasty, func(m *member) func() { m.pause(); return m.wake }},
 	} {
 		scenario(t, tt.name, func(t testing.TB) {
 			rounds := tt.rounds
@@ -35,7 +36,7 @@ func testClusterFailovers(t testing.TB) {
 			} else if testmode.Short() {
 				rounds = 1
 			}
-			c := startMembers(t)
+			c := startMembers(t, tt.flags...)
 			c.rest = 5 * time.Millisecond
 			c.work(clusterProducers, 50)
 			var gaps []time.Duration

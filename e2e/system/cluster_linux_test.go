@@ -5,6 +5,7 @@ package system
 import (
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 // startFarMembers is startMembers with a network for each server, and one for the clients, that a switch joins.
 func startFarMembers(t testing.TB, args ...string) *members {
 	t.Helper()
-	c := newMembers(t, append(args, "-insecure")...)
+	c := newMembers(t, slices.Concat(hasty, args, []string{"-insecure"})...)
 	hub, nets := switched(t, 3)
 	c.within = hub.in
 	for _, n := range nets {

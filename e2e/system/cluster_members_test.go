@@ -178,7 +178,7 @@ func TestClusterRecover(t *testing.T) {
 // TestClusterOfFive: two of five are away at a time, each time others, and one of those that stay loses power.
 func TestClusterOfFive(t *testing.T) {
 	t.Parallel()
-	c := startSomeMembers(t, 5)
+	c := startSomeMembers(t, 5, hasty...)
 	c.work(clusterProducers, 4)
 	for range size(1, 3) {
 		c.works(100)

@@ -59,6 +59,9 @@ func size(short, full int) int {
 // calm are flags for tests whose clients don't expect another leader, which a busy machine could bring about.
 var calm = []string{"-cluster-timeout", "3s"}
 
+// hasty are flags for tests that need many elections, or one within awayTime.
+var hasty = []string{"-cluster-timeout", "300ms"}
+
 // startMembers starts a cluster of three and waits until one of them leads. args are flags of all.
 func startMembers(t testing.TB, args ...string) *members {
 	t.Helper()

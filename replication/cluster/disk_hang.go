@@ -99,7 +99,7 @@ func (n *Node) rewriteVote() error {
 
 	err := n.votes.writeOlderCopy()
 	if err != nil {
-		n.votes.onFailure(err)
+		n.votes.current.Number-- // the other copy is intact, so the next write must again begin with this one
 	}
 	return err
 }

@@ -2,9 +2,13 @@ package cluster_test
 
 import (
 	"errors"
+	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	"qserver/internal/testsupport/faultfs"
 	"qserver/internal/testsupport/testmode"
 	"qserver/replication/cluster"
 )
@@ -76,4 +80,27 @@ func TestLeaderWaitsForItsDiskUnlessOthersWouldDoBetterMatrix(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Overwriting a file needs free space on ZFS and Btrfs.
+func TestFailedDiskProbeStopsNoNode(t *testing.T) {
+	settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
+		var probes atomic.Int64
+		for _, follower := range followers {
+			follower.fs.Inject(func(op faultfs.Op) error {
+				if op.Kind != faultfs.Write || !strings.HasPrefix(op.Name, "/cluster/votes") {
+					return nil
+				}
+				probes.Add(1)
+				return syscall.ENOSPC
+			})
+			defer follower.fs.Inject(nil)
+		}
+
+		stalls["write"](leader, 2*time.Second)
+		if err := leader.storeMessage(1); err != nil || probes.Load() == 0 {
+			t.Errorf("the enqueue returned %v after %d failed probes, want success after some", err, probes.Load())
+		}
+		g.agree()
+	})
 }

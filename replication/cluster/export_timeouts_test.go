@@ -16,6 +16,6 @@ func (n *Node) ForgetTimeouts() {
 // TimeoutOfOlder returns what this node learns about another if that one's lineage has no timeout.
 func (n *Node) TimeoutOfOlder(other *Node) (time.Duration, error) {
 	id := raft.ServerID(other.self.ID)
-	err := n.learnTimeout(n.ctx, id, other.Address, lineage{})
+	err := n.learnTimeout(id, other.Address, lineage{})
 	return n.timeoutOf(id), err
 }

@@ -25,15 +25,17 @@ import (
 //
 // With default settings, the lease is thus 225 ms in every release, and a longer silence limit only adds to the margin.
 //
-// A leader of 1.8 or older skips step 2, and uses its own timeout. Later followers make up for that by waiting at least
-// as long as that timeout, once they have learned it (see checkHeartbeatDeadline). Older nodes among themselves need
-// equal timeouts, as do nodes before 1.7, which report none. And a node that restarts with a shorter timeout cannot
-// know of a lease that relies on its former one. In these cases a leader that is cut off can serve on briefly, and so
-// repeat jobs. It can commit nothing.
+// A leader of 1.8 or older skips step 2, and uses its own timeout. Later followers make up for that: once they have
+// learned their leader's timeout, they wait at least that long (see checkHeartbeatDeadline).
+//
+// Two cases remain. Older nodes among themselves need equal timeouts, as do nodes before 1.7, which report none. And a
+// node that has just restarted knows only its present timeout, which may be shorter than the one that a lease relies on.
+// A leader that is cut off at that moment can serve until its lease expires, and so repeat jobs. It can commit nothing.
 
 // contact is what the leader knows of a follower.
 type contact struct {
 	lastAckedSend time.Duration // send time of the last request that it has accepted, since Node.startedAt
+	reliableUntil time.Duration // until when that keeps it from electing another leader, since Node.startedAt
 	matchIndex    uint64        // the last entry that it is known to have
 	term          uint64        // of that request: in a later term the log may have other entries
 
@@ -117,7 +119,10 @@ func (n *Node) noteContact(id raft.ServerID, term uint64, sentAt time.Duration, 
 	defer n.mu.Unlock()
 
 	n.updateContactLocked(id, term, func(follower *contact) {
-		follower.lastAckedSend = max(follower.lastAckedSend, sentAt)
+		if sentAt >= follower.lastAckedSend {
+			follower.lastAckedSend = sentAt
+			follower.reliableUntil = sentAt + min(n.Timeout, n.timeoutOfLocked(id))*3/4
+		}
 		if index > follower.matchIndex {
 			follower.matchIndex = index
 			follower.snapshotFailure = ""
@@ -132,18 +137,21 @@ func (n *Node) noteContact(id raft.ServerID, term uint64, sentAt time.Duration, 
 // renewLeaseLocked extends the leader's lease, during which no other node can be elected. It counts from the last
 // contact with a majority of voters. All times are relative to n.startedAt. The caller holds n.mu.
 func (n *Node) renewLeaseLocked(voters []raft.Server) {
-	var expiries []time.Duration // until when this node can count on each follower
+	var expiries []time.Duration
 	for _, voter := range voters {
 		if string(voter.ID) != n.self.ID {
-			timeout := min(n.Timeout, n.timeoutOfLocked(voter.ID))
-			expiries = append(expiries, n.contacts[voter.ID].lastAckedSend+timeout*3/4)
+			expiries = append(expiries, n.contacts[voter.ID].reliableUntil)
 		}
 	}
 	slices.Sort(expiries)
 
 	followersNeeded := len(voters) / 2 // with this server they are a majority
 	if followersNeeded > 0 && followersNeeded <= len(expiries) {
-		n.leaseExpiry.Store(int64(expiries[len(expiries)-followersNeeded]))
+		expiry := expiries[len(expiries)-followersNeeded]
+		n.leaseExpiry.Store(int64(expiry))
+		if expiry > time.Since(n.startedAt) {
+			n.leaseHeldUntil.Store(int64(expiry))
+		}
 	}
 }
 

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"qserver/internal/httpjson"
 	records "qserver/storage/queue"
 )
@@ -156,20 +154,17 @@ func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, e
 }
 
 // checkConnectable returns an error if Raft must not connect to a node: it does not respond or is starting, its records
-// have forked from this node's, or it cannot read the active data format. Otherwise it learns that node's timeout.
-func (n *Node) checkConnectable(ctx context.Context, id raft.ServerID, address string) error {
+// have forked from this node's, or it cannot read the active data format. It also returns that node's lineage.
+func (n *Node) checkConnectable(ctx context.Context, address string) (lineage, error) {
 	theirs, err := n.lineageOf(ctx, address)
 	if err != nil {
-		return err
+		return theirs, err
 	}
 	if theirs.forked(n.lineage()) {
-		return fmt.Errorf("the records of %s have diverged from this server's", address)
-	}
-	if err := n.checkAcceptsFormat(address, theirs.Reads, ""); err != nil {
-		return err
+		return theirs, fmt.Errorf("the records of %s have diverged from this server's", address)
 	}
 
-	return n.learnTimeout(ctx, id, address, theirs)
+	return theirs, n.checkAcceptsFormat(address, theirs.Reads, "")
 }
 
 // checkOverwritable returns an error if a snapshot of this node's store would destroy records of another node. Records

@@ -271,9 +271,11 @@ func (n *Node) checkRemoved() bool {
 }
 
 // admissionInDoubt reports whether the change that added this node may not have been committed: the node has not
-// received it, or is still without a vote and has entries that it does not know to be committed.
+// received it, or is still without a vote and its leader has not called all its entries committed. A restart forgets the
+// commit index, so only a node that has had a leader since can tell.
 func (n *Node) admissionInDoubt() bool {
 	members, r := n.members(), n.raft.Load()
 	isNew := func(member Member) bool { return member.ID == n.self.ID && !member.Voter }
-	return len(members) == 0 || slices.ContainsFunc(members, isNew) && r.CommitIndex() < r.LastIndex()
+	hasUncommitted := !r.LastContact().IsZero() && r.CommitIndex() < r.LastIndex()
+	return len(members) == 0 || slices.ContainsFunc(members, isNew) && hasUncommitted
 }

@@ -267,6 +267,41 @@ func interruptedChange(g *group, action string, via, target *member) {
 	g.require(g.leader().storeMessage(1))
 }
 
+// A node that has restarted does not know which of its entries are committed, including the one that added it.
+func TestRemovedNonVoterExitsAfterRestart(t *testing.T) {
+	simulateMembers(t, 4, func(g *group, leader *member, followers []*member) {
+		spare := followers[0]
+		for voter := true; voter; { // it may get its vote too soon
+			spare.makeSpare()
+			g.pause(time.Second)
+			g.require(leader.addMember(spare))
+			for applied := 0; applied < 3; time.Sleep(10 * time.Millisecond) {
+				g.require(leader.storeMessage(1))
+				if _, store := spare.now(); store != nil && !store.Empty() {
+					applied++
+				}
+			}
+			leader.running().BetweenChanges(func() {
+				if _, voter = g.membership(spare); !voter {
+					spare.end(true)
+				}
+			})
+		}
+		time.Sleep(2 * time.Second)
+		g.require(leader.removeMember(spare))
+		time.Sleep(30 * time.Second) // until the leader no longer tries to tell it
+
+		spare.start()
+		time.Sleep(10 * time.Second)
+		spare.mu.Lock()
+		defer spare.mu.Unlock()
+		if !errors.Is(spare.ended, cluster.ErrRemoved) {
+			g.t.Errorf("it has ended with %v, want %v", spare.ended, cluster.ErrRemoved)
+		}
+		spare.ended = nil
+	})
+}
+
 // TestLateTransfer: a leadership transfer that times out can still take effect, so it must not be reported as refused.
 func TestLateTransfer(t *testing.T) {
 	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 func TestPreVoteDelays(t *testing.T) {
@@ -57,6 +59,22 @@ func TestBacking(t *testing.T) {
 		}
 		if free != samples/2 {
 			t.Errorf("another candidate was backed %d times of %d, want half", free, samples)
+		}
+	})
+}
+
+func TestNodeThatSteppedAsideDoesNotStand(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &Node{startedAt: time.Now()}
+		n.setDefaults()
+		n.enableVotingFrom(Position{})
+		n.noCandidateUntil.Store(int64(time.Second))
+
+		for _, want := range []bool{false, true} {
+			if got := n.mayStand(&raft.RequestPreVoteRequest{}); got != want {
+				t.Errorf("after %v: may stand: %v, want %v", time.Since(n.startedAt), got, want)
+			}
+			time.Sleep(time.Second)
 		}
 	})
 }

@@ -490,22 +490,47 @@ func (n *Node) Leader() http.Handler {
 		r = r.Clone(r.Context())
 		r.Header.Set(viaHeader, n.processID())
 
+		// A failed attempt would close the body, which the next one needs.
+		defer r.Body.Close()
+		r.Body = io.NopCloser(r.Body)
+
 		// If this node was the leader, it has been deposed, and counts again only after it has stepped down.
-		leaderAddress := n.awaitLeader(r.Context(), wasLeader)
-		switch leaderAddress {
-		case "":
-			refuse(w, r, http.StatusServiceUnavailable,
-				apitypes.Refusal(apitypes.CodeNoLeader, ErrNoLeader.Error()+": qserver cluster shows why"))
-		case n.Address: // this node was elected while the request waited
-			n.handler().ServeHTTP(w, r)
-		default:
-			forwardTo(n.network.api, leaderAddress).ServeHTTP(w, r)
+		deadline := time.Now().Add(n.Wait)
+		for leader := n.awaitLeader(r.Context(), wasLeader); n.serveAt(leader, w, r, deadline); {
+			time.Sleep(50 * time.Millisecond)
+			leader = n.awaitLeader(r.Context(), false)
 		}
 	})
 }
 
+// serveAt has the leader at address serve a request, or refuses it if address is "". Like Connect, it gives up on a
+// leader that accepts no connection only at the deadline. Until then it responds nothing, and asks for a retry.
+func (n *Node) serveAt(address string, w http.ResponseWriter, r *http.Request, deadline time.Time) (retry bool) {
+	switch address {
+	case "":
+		refuse(w, r, http.StatusServiceUnavailable,
+			apitypes.Refusal(apitypes.CodeNoLeader, ErrNoLeader.Error()+": qserver cluster shows why"))
+		return false
+	case n.Address: // this node was elected while the request waited
+		n.handler().ServeHTTP(w, r)
+		return false
+	}
+
+	proxy := forwardTo(n.network.api, address)
+	giveUp := proxy.ErrorHandler
+	proxy.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
+		_, unsent := errors.AsType[dialError](err)
+		retry = unsent && time.Now().Before(deadline) && n.forwardFault() == nil && r.Context().Err() == nil
+		if !retry {
+			giveUp(w, r, err)
+		}
+	}
+	proxy.ServeHTTP(w, r)
+	return retry
+}
+
 // forwardTo returns a reverse proxy to the node at the given address.
-func forwardTo(roundTripper http.RoundTripper, address string) http.Handler {
+func forwardTo(roundTripper http.RoundTripper, address string) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Transport: roundTripper,
 		Rewrite: func(request *httputil.ProxyRequest) {

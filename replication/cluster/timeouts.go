@@ -64,10 +64,13 @@ func (n *Node) noteTimeouts(peers []Peer) {
 }
 
 // learnTimeout records the timeout of the node at address, which has just reported the lineage theirs. It must precede
-// each Raft connection, because a restart can change the timeout.
-func (n *Node) learnTimeout(ctx context.Context, id raft.ServerID, address string, theirs lineage) error {
+// the use of each Raft connection, because a restart can change the timeout.
+func (n *Node) learnTimeout(id raft.ServerID, address string, theirs lineage) error {
 	timeout := theirs.Timeout
 	if timeout == 0 { // it runs 1.8 or older
+		ctx, cancel := context.WithTimeout(n.ctx, handshakeTimeout)
+		defer cancel()
+
 		var info Info
 		if err := n.callPeer(ctx, http.MethodGet, address, infoPath, nil, &info); err != nil {
 			return err

@@ -92,25 +92,26 @@ func TestStallDeposesNoLeader(t *testing.T) {
 
 func TestFailoverTakesOneTermMatrix(t *testing.T) {
 	for _, tt := range []struct {
-		name           string
-		size           int
-		timeout, fsync time.Duration
-		fail           func(*member) func()
-		within         time.Duration
-		misses         int // among five nodes, three can stand at the same moment
+		name                    string
+		size                    int
+		timeout, fsync, latency time.Duration
+		fail                    func(*member) func()
+		within                  time.Duration
+		misses                  int // among five nodes, three can stand at the same moment
 	}{
-		{"crash", 3, 0, 0, kill, 1400 * ms, 0},
-		{"freeze", 3, 0, 0, (*member).freeze, 1400 * ms, 0},
-		{"explicit timeout", 3, 300 * ms, 0, kill, 500 * ms, 0},
-		{"slow disks", 3, 0, 100 * ms, kill, 3 * time.Second, 0},
-		{"slow disks of five nodes", 5, 0, 100 * ms, kill, 3 * time.Second, 12},
+		{"crash", 3, 0, 0, ms, kill, 1400 * ms, 0},
+		{"freeze", 3, 0, 0, ms, (*member).freeze, 1400 * ms, 0},
+		{"explicit timeout", 3, 300 * ms, 0, ms, kill, 500 * ms, 0},
+		{"slow disks", 3, 0, 100 * ms, ms, kill, 3 * time.Second, 0},
+		{"slow disks and requests that cross", 3, 0, 100 * ms, 40 * ms, kill, 4 * time.Second, 0},
+		{"slow disks of five nodes", 5, 0, 100 * ms, ms, kill, 3 * time.Second, 12},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			testmode.Divide(t, tt.size == 5)
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, tt.size, storage.SyncEnqueue, *seed, withTimeout(tt.timeout))
 				g.settle()
-				g.wires.setDelay(ms, g.allLinks()...) // so that requests can cross
+				g.wires.setDelay(tt.latency, g.allLinks()...)
 
 				var misses []string
 				for range testmode.Simulation(t, 50, 4, 2) {
@@ -225,7 +226,7 @@ func TestLeaderAdaptsToRestartedFollowers(t *testing.T) {
 				m.end(false)
 				m.timeout = 300 * ms
 				m.start()
-				time.Sleep(5 * time.Second)
+				time.Sleep(15 * time.Second) // at its present rate, the leader needs a while to notice
 			}
 		}
 		if !leader.holdsLease() || leader.raftTerm() != term {
@@ -267,6 +268,38 @@ func TestHopelessCandidateStopsNoElection(t *testing.T) {
 
 		if next, took := g.awaitSuccessor(leader); next != middle || took > 3*time.Second {
 			g.t.Errorf("%s leads after %v, want %s within 3 s", next.at, took, middle.at)
+		}
+	})
+}
+
+// A node that has restarted may have renewed a lease just before.
+func TestRestartedNodeWaitsForItsTimeout(t *testing.T) {
+	simulateMembers(t, 1, func(g *group, only *member, _ []*member) {
+		only.end(true)
+		only.start()
+		begin := time.Now()
+		g.leader()
+		if took := time.Since(begin); took < 300*ms || took > 400*ms {
+			g.t.Errorf("it stands after %v, want just over 300 ms", took)
+		}
+	})
+}
+
+// The leader loses its majority, and is then the only node that can win.
+func TestFormerLeaderStandsAfterItsSilenceLimit(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+		g.settle()
+		followers[0].end(true)
+		followers[1].end(true)
+		begin := time.Now()
+		if leader.storeMessage(1) == nil {
+			g.t.Fatal("a leader without followers has stored a message")
+		}
+
+		followers[1].start()
+		g.leader()
+		if took := time.Since(begin); took > 2600*ms {
+			g.t.Errorf("it leads again after %v, want two silence limits", took)
 		}
 	})
 }

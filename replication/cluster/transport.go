@@ -176,8 +176,8 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 	defer cancel()
 
 	// Raft must not reach a node whose committed records conflict with this one's, or that cannot read their format.
-	id, _, _ := strings.Cut(string(target), "@")
-	if err := s.n.checkConnectable(ctx, raft.ServerID(id), hostPort(target)); err != nil {
+	theirs, err := s.n.checkConnectable(ctx, hostPort(target))
+	if err != nil {
 		return nil, err
 	}
 
@@ -187,7 +187,12 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 	}
 
 	// Name the cluster and the intended node, so that another node at this address can refuse the connection.
+	id, _, _ := strings.Cut(string(target), "@")
 	if _, err := fmt.Fprintf(conn, "%s %s\n", s.n.clusterID(), id); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+
+	if err := s.n.learnTimeout(raft.ServerID(id), hostPort(target), theirs); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 

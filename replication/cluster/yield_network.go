@@ -46,7 +46,8 @@ func (n *Node) stuckLeaderLoop() {
 
 		cause := n.testLargeRequests()
 		if cause != nil && isStuck() && n.ctx.Err() == nil {
-			n.stepAside(term, cause)
+			n.stepAside(term, "its heartbeats reach the other servers, but larger requests do not: check its network and MTU",
+				"error", cause)
 		}
 		stuckSince = time.Now()
 	}
@@ -110,12 +111,30 @@ func (n *Node) sendLargeRequest(ctx context.Context, address string) error {
 	return err
 }
 
+// leaselessLeaderLoop makes this node step down if it leads, but has long held no lease. Responses are then too late
+// for the lease, so workers get nothing, yet early enough for Raft. A single stall of that length would depose it anyway.
+func (n *Node) leaselessLeaderLoop() {
+	r := n.raft.Load()
+	var term uint64
+	var neededSince time.Duration // since when it has needed a lease in that term
+
+	for n.awaitTick() {
+		uptime := time.Since(n.startedAt)
+		if r.State() != raft.Leader || r.CurrentTerm() != term || len(n.voters()) == 1 {
+			term, neededSince = r.CurrentTerm(), uptime
+			continue
+		}
+
+		if uptime-max(neededSince, time.Duration(n.leaseHeldUntil.Load())) > 2*n.silenceLimit {
+			n.stepAside(term, "the other servers respond too slowly: check its network, or set a longer -cluster-timeout")
+		}
+	}
+}
+
 // stepAside ends this node's leadership in term. With the longest log, it could win the next election, so it leaves
 // that one to the others. It still votes.
-func (n *Node) stepAside(term uint64, cause error) {
-	n.Log.Warn("this server no longer leads the cluster",
-		"reason", "its heartbeats reach the other servers, but larger requests do not: check its network and MTU",
-		"error", cause)
+func (n *Node) stepAside(term uint64, reason string, details ...any) {
+	n.Log.With("reason", reason).Warn("this server no longer leads the cluster", details...)
 
 	n.noCandidateUntil.Store(int64(time.Since(n.startedAt) + noCommitFor + 5*n.Timeout))
 	n.setLeading(false) // or roleLoop would log another reason

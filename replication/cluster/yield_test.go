@@ -66,6 +66,7 @@ func TestLeaderThatHoldsTheClusterBackYields(t *testing.T) {
 		}},
 		{"large packets from it vanish", yieldedForNetwork, func(m *member) { m.g.wires.setMTU(1450, m.links(false, true)...) }},
 		{"large packets vanish both ways", yieldedForNetwork, func(m *member) { m.g.wires.setMTU(1450, m.links(true, true)...) }},
+		{"its round trips outlast its lease", "respond too slowly", func(m *member) { m.g.wires.setDelay(140*ms, m.links(true, true)...) }},
 		{"only jumbo frames vanish", yieldedForNetwork, func(m *member) { m.g.wires.setMTU(8950, m.links(false, true)...) }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
