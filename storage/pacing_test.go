@@ -29,6 +29,10 @@ func TestPacingStops(t *testing.T) {
 			b.put(3, func(int) PutRequest { return PutRequest{Body: make([]byte, segmentBytes)} })
 			b.admission.memoryUsed.Store(0)
 		},
+		"if memory fills fast": func(b *backlog, _ func()) {
+			b.checkpointer.treeMu.workTime = time.Hour // the throttle would begin much sooner
+			b.fillMemoryTo(66)
+		},
 		"on a low disk":        func(b *backlog, _ func()) { b.admission.diskLow.Store(true) },
 		"on a full disk":       func(b *backlog, _ func()) { b.admission.diskFull.Store(true) },
 		"for postponed timers": func(b *backlog, _ func()) { b.timekeeper.planNextRun(true) },
@@ -114,6 +118,22 @@ func TestBackgroundCheckpointIsPaced(t *testing.T) {
 		}})
 		if !asked {
 			t.Error("the commit did not ask whether it may pause")
+		}
+	})
+}
+
+func TestPacingMeasuresTheWorkOfABatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBacklog(t, Options{})
+		b.admission.diskLow.Store(false)
+		lock := &b.checkpointer.treeMu
+
+		unlock := b.checkpointer.lockTreePaced(t.Context())
+		time.Sleep(40 * time.Millisecond)
+		lock.pacer.Rest()
+		unlock()
+		if lock.workTime != 40*time.Millisecond || lock.pacer.MayPause() {
+			t.Errorf("got %v, want 40ms; the next holder of the lock may pause: %v", lock.workTime, lock.pacer.MayPause())
 		}
 	})
 }

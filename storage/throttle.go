@@ -88,12 +88,15 @@ func (sess *Session) throttleGet() {
 	}
 }
 
+// throttleThreshold returns the free memory below which the throttle begins.
+func throttleThreshold(limit int64) int64 { return limit / 4 }
+
 // chargeBurst returns how long a fast session should pause after writing this many records. The pause gives a
 // checkpoint time to free memory, and may end early when freed is closed. now is the time since the store's start.
 func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
 	limit := a.memoryLimit.Load()
 	free := max(1, limit-a.memoryUsed.Load())
-	threshold := limit / 4
+	threshold := throttleThreshold(limit)
 	if free >= threshold {
 		return 0, nil
 	}

@@ -37,8 +37,11 @@ func (p *Pacer) Begin(isUrgent func() bool) {
 	p.paused = 0
 }
 
-// End ends the task.
-func (p *Pacer) End() { p.isUrgent = nil }
+// End ends the task, and returns how long it has paused in all.
+func (p *Pacer) End() time.Duration {
+	p.isUrgent = nil
+	return p.paused
+}
 
 // Suspend ends a rest at once, and prevents all pauses until resume is called. It never blocks.
 func (p *Pacer) Suspend() (resume func()) {

@@ -26,7 +26,7 @@ func TestPacerRestsOnlyWithTimeToSpare(t *testing.T) {
 		{"within a portion", func(*Pacer) {}, workPortion - 1, 0},
 		{"right after a rest", func(p *Pacer) { restAfter(p, workPortion) }, 0, 0},
 		{"urgent", func(p *Pacer) { p.Begin(func() bool { return true }) }, workPortion, 0},
-		{"ended", (*Pacer).End, workPortion, 0},
+		{"ended", func(p *Pacer) { p.End() }, workPortion, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p := NewPacer()

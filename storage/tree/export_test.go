@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -135,4 +136,24 @@ func ReplaceWriteBack(t *testing.T, f func() error) {
 	old := writeBack
 	writeBack = func(*os.File) error { return f() }
 	t.Cleanup(func() { writeBack = old })
+}
+
+// AfterEachWrite makes bbolt call f after each write of a page.
+func (t *Tree) AfterEachWrite(f func()) {
+	hook := writeHook(t.handle.db)
+	write := *hook
+	*hook = func(page []byte, offset int64) (int, error) {
+		defer f()
+		return write(page, offset)
+	}
+}
+
+// BlocksReaders reports whether a read would have to wait for bbolt's lock.
+func (t *Tree) BlocksReaders() bool {
+	lock := privateField[sync.Mutex](t.handle.db, "metalock")
+	if !lock.TryLock() {
+		return true
+	}
+	lock.Unlock()
+	return false
 }

@@ -57,7 +57,74 @@ func TestPacedCommit(t *testing.T) {
 		if err := tr.Update(putPacedRows); err != nil || calls != 0 {
 			t.Errorf("Update: got %v after %d write-backs, want none", err, calls)
 		}
+		if err := tr.UpdatePaced(putPacedRows); err != nil || calls != probeAndPortions-1 {
+			t.Errorf("UpdatePaced again: got %v after %d write-backs, want %d", err, calls, probeAndPortions-1)
+		}
 		wantPacedRows(t, tr, pacedRows)
+	})
+}
+
+// Under synctest, only sleeps take time. The test's own stand for work, and any further time is a rest.
+func TestPacedTransactionRests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const work = time.Millisecond
+		tr, _ := openPaced(t)
+		var worked time.Duration
+		tree.ReplaceWriteBack(t, func() error {
+			time.Sleep(work)
+			worked += work
+			return nil
+		})
+
+		var committing time.Time
+		err := tr.UpdatePaced(func(x *tree.Tx) error {
+			began := time.Now()
+			time.Sleep(work)
+			for range 100 {
+				x.Step()
+			}
+			if committing = time.Now(); committing.Sub(began) == work {
+				t.Error("the transaction does not rest")
+			}
+			return putPacedRows(x)
+		})
+		if err != nil || time.Since(committing) == worked {
+			t.Errorf("got %v; the commit has rested for %v", err, time.Since(committing)-worked)
+		}
+	})
+}
+
+func TestUrgentCommitStopsPausing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, pacer := openPaced(t)
+		calls := 0
+		tree.ReplaceWriteBack(t, func() error { calls++; return nil })
+
+		const probeAndPortion = 2
+		pacer.Begin(func() bool { return calls >= probeAndPortion })
+		if err := tr.UpdatePaced(putPacedRows); err != nil || calls != probeAndPortion {
+			t.Errorf("got %v after %d write-backs, want %d", err, calls, probeAndPortion)
+		}
+	})
+}
+
+// bbolt writes its meta page last, under a lock that every reader needs.
+func TestCommitDoesNotRestWhileReadersWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, pacer := openPaced(t)
+		tree.ReplaceWriteBack(t, func() error { return nil })
+		tr.AfterEachWrite(func() { time.Sleep(time.Millisecond) }) // so that a rest is always due
+
+		asked := 0
+		pacer.Begin(func() bool {
+			if asked++; tr.BlocksReaders() {
+				t.Error("it is about to pause while readers are blocked")
+			}
+			return false
+		})
+		if err := tr.UpdatePaced(putPacedRows); err != nil || asked < 10 {
+			t.Errorf("got %v after %d chances to pause", err, asked)
+		}
 	})
 }
 
