@@ -19,7 +19,7 @@ import (
 // Pacing stops well before producers are slowed down, so that the checkpoint has time to finish.
 const (
 	urgentMemoryPercent = 72 // a checkpoint is due at five eighths, and the throttle begins at three quarters
-	urgentLagSegments   = 2 // see largeLagEighths
+	urgentLagSegments   = 2  // see largeLagEighths
 )
 
 // treeLock is a mutex whose holder stops pausing as soon as another goroutine wants it.

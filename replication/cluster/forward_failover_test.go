@@ -53,3 +53,19 @@ func (b *closableBody) Read(p []byte) (int, error) {
 	}
 	return b.text.Read(p)
 }
+
+// Closing a body reads it to its end. That would hang if the client sends it only after "100 Continue".
+func TestRefusedHTTPRequestKeepsItsBody(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+		g.settle()
+		followers[1].end(true)
+		leader.end(true)
+		time.Sleep(100 * ms)
+
+		w, body := httptest.NewRecorder(), &closableBody{text: strings.NewReader("job")}
+		followers[0].running().Leader().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/api/v1/queues/mail/messages", body))
+		if w.Code != http.StatusServiceUnavailable || body.closed.Load() {
+			g.t.Errorf("got status %d, want 503; the body is closed: %v", w.Code, body.closed.Load())
+		}
+	})
+}

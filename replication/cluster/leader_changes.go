@@ -148,15 +148,20 @@ func (h *changeHistory) report() (changes []leaderChange) {
 	return changes
 }
 
-// LeaderChanges returns how often the leader has changed. It contacts no other node.
-func (n *Node) LeaderChanges() (counts LeaderChanges) {
-	for _, change := range n.history.report() {
+// recentUnplanned returns the number of unplanned changes within changesWindow.
+func (h *changeHistory) recentUnplanned() (count int) {
+	for _, change := range h.report() {
 		if change.Unplanned {
-			counts.Frequent++
+			count++
 		}
 	}
-	if counts.Frequent < frequentChanges {
-		counts.Frequent = 0
+	return count
+}
+
+// LeaderChanges returns how often the leader has changed. It contacts no other node.
+func (n *Node) LeaderChanges() (counts LeaderChanges) {
+	if recent := n.history.recentUnplanned(); recent >= frequentChanges {
+		counts.Frequent = recent
 	}
 
 	n.history.mu.Lock()

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httputil"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -475,75 +473,6 @@ func (n *Node) serveChange(w http.ResponseWriter, r *http.Request) {
 
 	err := n.changeHere(r.Context(), request)
 	respond(w, err)
-}
-
-// Leader returns a handler that forwards requests to the leader's API, or nil if this node should serve them itself. It
-// returns nil only once a majority has confirmed this node's leadership, so that a leader that was paused does not
-// serve stale data. The caller must authenticate the requests first.
-func (n *Node) Leader() http.Handler {
-	wasLeader := n.servingAsLeader.Load()
-	if wasLeader && n.AwaitConfirmed() == nil {
-		return nil
-	}
-
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r = r.Clone(r.Context())
-		r.Header.Set(viaHeader, n.processID())
-
-		// A failed attempt would close the body, which the next one needs.
-		defer r.Body.Close()
-		r.Body = io.NopCloser(r.Body)
-
-		// If this node was the leader, it has been deposed, and counts again only after it has stepped down.
-		deadline := time.Now().Add(n.Wait)
-		for leader := n.awaitLeader(r.Context(), wasLeader); n.serveAt(leader, w, r, deadline); {
-			time.Sleep(50 * time.Millisecond)
-			leader = n.awaitLeader(r.Context(), false)
-		}
-	})
-}
-
-// serveAt has the leader at address serve a request, or refuses it if address is "". Like Connect, it gives up on a
-// leader that accepts no connection only at the deadline. Until then it responds nothing, and asks for a retry.
-func (n *Node) serveAt(address string, w http.ResponseWriter, r *http.Request, deadline time.Time) (retry bool) {
-	switch address {
-	case "":
-		refuse(w, r, http.StatusServiceUnavailable,
-			apitypes.Refusal(apitypes.CodeNoLeader, ErrNoLeader.Error()+": qserver cluster shows why"))
-		return false
-	case n.Address: // this node was elected while the request waited
-		n.handler().ServeHTTP(w, r)
-		return false
-	}
-
-	proxy := forwardTo(n.network.api, address)
-	giveUp := proxy.ErrorHandler
-	proxy.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
-		_, unsent := errors.AsType[dialError](err)
-		retry = unsent && time.Now().Before(deadline) && n.forwardFault() == nil && r.Context().Err() == nil
-		if !retry {
-			giveUp(w, r, err)
-		}
-	}
-	proxy.ServeHTTP(w, r)
-	return retry
-}
-
-// forwardTo returns a reverse proxy to the node at the given address.
-func forwardTo(roundTripper http.RoundTripper, address string) *httputil.ReverseProxy {
-	return &httputil.ReverseProxy{
-		Transport: roundTripper,
-		Rewrite: func(request *httputil.ProxyRequest) {
-			request.SetURL(&url.URL{Scheme: "https", Host: address})
-			request.Out.URL.RawQuery = request.In.URL.RawQuery // even if it is malformed: the leader rejects it
-			request.Out.Header.Del("Authorization")            // this node has already checked it
-		},
-		ModifyResponse: endEventStreamOnCancel,
-		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			const status = http.StatusBadGateway
-			refuse(w, r, status, apitypes.NewError(status, "the leader is not responding: "+err.Error()))
-		},
-	}
 }
 
 // refuse sends an error in the endpoint's format: Kyoto Tycoon's tab-separated values under /rpc/, and otherwise JSON.

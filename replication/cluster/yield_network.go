@@ -112,20 +112,25 @@ func (n *Node) sendLargeRequest(ctx context.Context, address string) error {
 }
 
 // leaselessLeaderLoop makes this node step down if it leads, but has long held no lease. Responses are then too late
-// for the lease, so workers get nothing, yet early enough for Raft. A single stall of that length would depose it anyway.
+// for the lease, so workers get nothing, yet early enough for Raft.
+//
+// If all links are that slow, no successor does better, and each election fails enqueues. So every recent one doubles
+// the wait.
 func (n *Node) leaselessLeaderLoop() {
+	const maxDoublings = 5
+
 	r := n.raft.Load()
 	var term uint64
-	var neededSince time.Duration // since when it has needed a lease in that term
-
+	var neededSince time.Duration // since when it has needed a lease, and has run without a pause
 	for n.awaitTick() {
 		uptime := time.Since(n.startedAt)
-		if r.State() != raft.Leader || r.CurrentTerm() != term || len(n.voters()) == 1 {
+		if r.State() != raft.Leader || r.CurrentTerm() != term || len(n.voters()) == 1 || n.pauses.check() {
 			term, neededSince = r.CurrentTerm(), uptime
 			continue
 		}
 
-		if uptime-max(neededSince, time.Duration(n.leaseHeldUntil.Load())) > 2*n.silenceLimit {
+		limit := 2 * n.silenceLimit << min(n.history.recentUnplanned(), maxDoublings)
+		if uptime-max(neededSince, time.Duration(n.leaseHeldUntil.Load())) > limit {
 			n.stepAside(term, "the other servers respond too slowly: check its network, or set a longer -cluster-timeout")
 		}
 	}
