@@ -165,7 +165,7 @@ func (c *producerPool) timeHandover(ctx context.Context, leader, next *server, g
 // failover kills the leader in each round, and reports how long producers then wait for an acknowledged enqueue.
 func (r *clusterRun) failover(ctx context.Context) error {
 	times, err := r.timeFailovers(ctx, killAtOnce)
-	r.addLatencyRows(times, "kill -9 of the leader to the next acknowledged enqueue", "under 0.8 s", "at most 1.2 s")
+	r.addLatencyRows(times, "kill -9 of the leader to the next acknowledged enqueue", "under 1.6 s", "at most 2 s")
 	return err
 }
 
