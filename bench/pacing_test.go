@@ -77,7 +77,8 @@ func BenchmarkTargetPacing(b *testing.B) {
 
 // openPacingEnv returns the environment that the flags of BenchmarkTargetPacing describe.
 func openPacingEnv(b *testing.B) *env {
-	defaults := scenario{name: "pacing", servers: "qserver/enqueue", seconds: 2, rounds: 9}
+	// A paced server may still be writing the fill's checkpoints when its producers start, which distorts a short round.
+	defaults := scenario{name: "pacing", servers: "qserver/enqueue", seconds: 5, rounds: 9}
 	fs := flag.NewFlagSet(defaults.name, flag.ContinueOnError)
 	e := newEnv(fs, defaults, io.Discard)
 	if err := fs.Parse(strings.Fields(*pacingFlags)); err != nil {

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	workPortion = 300 * time.Microsecond // between two rests
+	workPortion = 200 * time.Microsecond // between two rests
 	restTime    = 50 * time.Microsecond  // an idle runtime makes this up to a millisecond, and a busy host far longer
 
 	// maxPaused is how long a task may pause in all. It bounds the cost of pacing where sleeps or the disk are slow.

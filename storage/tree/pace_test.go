@@ -23,7 +23,7 @@ func openPaced(t *testing.T) (*tree.Tree, *bulk.Pacer) {
 	return tr, pacer
 }
 
-const pacedRows = 1100 // of 1,000 bytes, which fill four portions
+const pacedRows = 550 // of 1,000 bytes, which fill four portions
 
 func putPacedRows(x *tree.Tx) error {
 	for i := range pacedRows {
