@@ -182,6 +182,24 @@ func TestSearchWaitsForOneLookupAndRemembersAddresses(t *testing.T) {
 	}
 }
 
+func TestSearchAndQuestionAskOnlyCurrentAddresses(t *testing.T) {
+	c, nodes := fakeCluster(t, "leader")
+	old := endpoint{0, nodes[0].address}
+	c.config.hosts = []string{"127.0.0.1:1"}
+	c.ranking.prefer(old)
+	if c.findLeader(t.Context(), &conn{role: "follower"}) != nil {
+		t.Error("the search has moved to a host's former address")
+	}
+
+	// Only a lookup that was really late, as on a loaded machine, may leave the former address.
+	c.config.hosts = []string{"localhost:1"}
+	c.ranking.remember(0, []endpoint{old})
+	start := time.Now()
+	if got := c.candidates(t.Context(), 0, old); slices.Contains(got, old) && time.Since(start) < quickDialTimeout {
+		t.Errorf("the addresses to ask are %v, want those of localhost:1", got)
+	}
+}
+
 func TestJobReservedBeforeAMoveIsAckedAfterIt(t *testing.T) {
 	c, nodes := fakeCluster(t, "follower", "leader")
 	old := openAt(t, c, 0)

@@ -5,34 +5,39 @@ import (
 	"context"
 	"errors"
 	"net"
-	"time"
 )
 
 // addresses returns a host's endpoints for a new connection. If its lookup fails or is late, they are the remembered
 // ones.
 func (c *Client) addresses(ctx context.Context, host int) ([]endpoint, error) {
 	if len(c.ranking.remembered(host)) > 0 {
-		c.refresh(ctx, host, quickDialTimeout)
+		c.refresh(ctx, host)
 	} else if err := c.lookUp(ctx, host); err != nil {
 		return nil, err
 	}
 	return c.ranking.remembered(host), nil
 }
 
-// refresh is like lookUp, but ignores errors, and leaves a late lookup to finish alone. The resolver merges concurrent
-// lookups of one name.
-func (c *Client) refresh(ctx context.Context, host int, limit time.Duration) {
+// refresh is like lookUp, but ignores errors, and leaves a lookup to finish alone once it is quickDialTimeout old.
+func (c *Client) refresh(ctx context.Context, host int) {
 	if name, _, err := net.SplitHostPort(c.config.hosts[host]); err != nil || net.ParseIP(name) != nil {
 		c.lookUp(ctx, host) // it needs no resolver
 		return
 	}
 
-	done := make(chan error, 1)
-	go func() { done <- c.lookUp(context.WithoutCancel(ctx), host) }()
+	wait, endWait := context.WithTimeout(context.Background(), quickDialTimeout)
+	pending, joined := c.ranking.lookups.LoadOrStore(host, wait)
+	go func() {
+		defer endWait()
+		if !joined {
+			c.lookUp(context.WithoutCancel(ctx), host)
+			c.ranking.lookups.Delete(host)
+		}
+	}()
+
 	select {
-	case <-done:
+	case <-pending.(context.Context).Done():
 	case <-ctx.Done():
-	case <-time.After(limit):
 	}
 }
 

@@ -9,6 +9,8 @@ const maxFailed = 64 // endpoints that a ranking remembers
 
 // ranking tracks which servers to try first.
 type ranking struct {
+	lookups sync.Map // for each host with a pending lookup, a context that is done once that ends or is late
+
 	mu     sync.Mutex // guards the rest
 	first  endpoint   // the last that worked and is no follower or, after its failure, the next host without an address
 	failed []endpoint // with the most recent last
@@ -23,8 +25,8 @@ func (r *ranking) firstHost() int {
 	return r.first.host
 }
 
-// searchOrder returns the steps of a search for the leader. The preferred server comes first, because it needs no
-// lookup. Each host follows, as an endpoint without an address.
+// searchOrder returns the steps of a search for the leader. The preferred server comes first. Each host follows, as
+// an endpoint without an address.
 func (r *ranking) searchOrder(hostCount int) (steps []endpoint) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
