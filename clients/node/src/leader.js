@@ -80,11 +80,18 @@ class LeaderFinder {
       const steps = this.#stepsLeft;
       if (steps.length === 0) steps.push(...new Set(new Round(this.hosts).remaining().map((server) => server.host)));
 
+      /** @type {Map<Host, Server[]>} */
+      const current = new Map();
       for (let step; performance.now() < deadline && (step = steps.shift());) {
-        if (step instanceof Host) {
-          steps.unshift(...await step.currentServers(inUse.server, FIRST_TRY));
-        } else if (!skipped.has(step.endpoint)) {
-          const found = await this.#connectIfLeader(step, inUse, greeting);
+        const host = step instanceof Host ? step : step.host;
+        const servers = current.get(host) ?? await host.currentServers(inUse.server, FIRST_TRY);
+        current.set(host, servers);
+
+        // A question follows even a late lookup, or a slow resolver would keep every search from asking.
+        const [server, ...rest] = step instanceof Host ? servers : [step];
+        steps.unshift(...rest);
+        if (servers.includes(server) && !skipped.has(server.endpoint)) {
+          const found = await this.#connectIfLeader(server, inUse, greeting);
           if (found) return found;
         }
       }

@@ -141,7 +141,7 @@ test('a slow lookup serves the next search, and hosts behind the leader are not 
   assert.deepEqual(mock.calls.map((call) => call.arguments[0]), ['slow.test', 'gone.test', 'slow.test']);
 });
 
-test('remembered addresses serve a search at once, and a new connection after a late or failed lookup', patient, async (t) => {
+test('remembered addresses serve a search and a new connection after a late or failed lookup', patient, async (t) => {
   const [, node] = await fakeCluster(t, leads());
   const { mock } = t.mock.method(dns, 'lookup', (name, options, callback) => callback(null, [{ address: '127.0.0.1' }]));
   const host = new Host({ host: 'a.test', port: 1 });
@@ -153,8 +153,29 @@ test('remembered addresses serve a search at once, and a new connection after a 
     mock.mockImplementation(lookup);
     node.sockets.forEach((socket) => socket.destroy());
     await client.enqueue('q', 'x');
-    assert.deepEqual((await host.currentServers(host.servers[0], 600)).map(({ ip }) => ip), ['127.0.0.1']);
+    assert.deepEqual((await host.currentServers(host.servers[0], 0.01)).map(({ ip }) => ip), ['127.0.0.1']);
   }
+});
+
+test('a search and a question ask only current addresses, and wait for a lookup once', patient, async (t) => {
+  const advance = stopClock(t);
+  const [, old] = await fakeCluster(t, leads());
+  const answer = (address) => (name, options, callback) => setImmediate(callback, null, [{ address }]);
+  const { mock } = t.mock.method(dns, 'lookup', answer('127.0.0.1'));
+  const finder = new LeaderFinder(parseUrl(old.address.replace('127.0.0.1', 'a.test')));
+  const [host] = finder.hosts;
+  await host.resolve(600);
+  const [server] = host.servers;
+
+  mock.mockImplementation((name, options, callback) => queueMicrotask(() => callback(null, [{ address: '127.0.0.2' }])));
+  assert.equal(await finder.search({ server }, new Set([server.endpoint.replace('127.0.0.1', '127.0.0.2')])), undefined);
+  mock.mockImplementation(answer('127.0.0.3'));
+  assert.equal((await host.currentServers(server, 600))[0].ip, '127.0.0.3');
+
+  mock.mockImplementation(() => {});
+  await host.currentServers(server, 0.01);
+  advance(600_000);
+  assert.equal((await host.currentServers(server, 600))[0].ip, '127.0.0.3');
 });
 
 test('a lookup that ends after its timeout does not prolong the round', patient, async (t) => {
