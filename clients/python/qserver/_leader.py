@@ -22,7 +22,7 @@ class LeaderFinder:
 
     def __init__(self) -> None:
         self.leader: Server | None = None  # it may be outdated, so each new connection asks again
-        self.steps_done: set[object] = set()  # by an unfinished search: hosts looked up, and addresses asked
+        self.steps_done: set[object] = set()  # by an unfinished search: the hosts and addresses that it has asked
         self._name: bytes | None = None  # of the leader, as told to the latest connection
         self._pause = _FIRST_PAUSE
         self._search_at = -math.inf

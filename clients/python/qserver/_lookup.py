@@ -5,6 +5,7 @@ polls instead of using a lock, which a signal handler, a forked child or a green
 """
 
 import _thread
+import math
 import os
 import re
 import socket
@@ -27,7 +28,7 @@ def look_up(host: tuple[str, int]) -> None:
 
 
 def refresh(host: tuple[str, int], timeout: float) -> None:
-    """Like look_up, but ignores errors, and leaves a late lookup to finish alone."""
+    """Like look_up, but ignores errors, and leaves a lookup to finish alone once it is timeout seconds old."""
     def run() -> None:
         with suppress(Exception):
             look_up(host)
@@ -49,5 +50,5 @@ def refresh(host: tuple[str, int], timeout: float) -> None:
         except RuntimeError:  # the process is exiting, or has too many threads
             run()
 
-    while key in _pending and time.monotonic() < start + timeout:
+    while time.monotonic() < _pending.get(key, -math.inf) + timeout:
         (green or time).sleep(_POLL)

@@ -1,6 +1,7 @@
 """Asks other servers than a connection's own about the leader, in the caller's thread. Their errors are silent."""
 
 import time
+from collections.abc import Iterator
 from contextlib import closing, suppress
 
 from ._connection import HURRIED, Connection, Role
@@ -21,26 +22,10 @@ class Search:
     def find_leader(self, follower: Connection, timeout: float) -> Connection | None:
         """Returns a new connection to the leader, or None if it finds none.
 
-        It begins no step after HURRIED seconds, and leaves the rest to the next search. The follower is asked again,
-        because it may have been elected since.
+        The follower is asked again, because it may have been elected since.
         """
-        deadline, timeout = time.monotonic() + HURRIED, min(timeout, HURRIED)
-        expected = self._finder.leader
-        done, self._finder.steps_done = self._finder.steps_done, set()
-        if expected:
-            done.discard(expected.address)
-
-        while (server := self._next_step(follower.server, expected, done)) is not None:
-            if time.monotonic() >= deadline:
-                self._finder.steps_done = done
-                break
-
-            if isinstance(server, int):
-                done.add(server)
-                self._servers.refresh(server, timeout)
-                continue
-
-            done.add(server.address)
+        expected, timeout = self._finder.leader, min(timeout, HURRIED)
+        for server in self._servers_to_ask(follower.server, expected, timeout):
             if not (connection := self._connect(server, timeout)):
                 continue
             if connection.role and connection.role.leads:
@@ -56,9 +41,30 @@ class Search:
         self._finder.failed(expected)
         return None
 
-    def _next_step(self, follower: Server, expected: Server | None, done: set[object]) -> Server | int | None:
-        steps = [*([expected] if expected else []), *self._servers.search_order(follower)]
-        return next((step for step in steps if (step if isinstance(step, int) else step.address) not in done), None)
+    def _servers_to_ask(self, follower: Server, expected: Server | None, timeout: float) -> Iterator[Server]:
+        """Stops after HURRIED seconds, and leaves the rest to the next search.
+
+        A question follows each lookup however late it is, or a slow resolver would keep every search from asking.
+        """
+        deadline = time.monotonic() + HURRIED
+        done, self._finder.steps_done = self._finder.steps_done, set()
+        if expected:
+            done -= {expected.host, expected.address}
+
+        for host in self._servers.search_order(expected):
+            servers = None
+            while host not in done:
+                if time.monotonic() >= deadline:
+                    self._finder.steps_done = done
+                    return
+
+                servers = servers or [each for each in self._servers.current(host, follower, timeout) if each.address not in done]
+                if servers:
+                    server = servers.pop(servers.index(expected) if expected in servers else 0)
+                    done.add(server.address)
+                    yield server
+                if not servers:
+                    done.add(host)
 
     def _connect(self, server: Server, step: float) -> Connection | None:
         with suppress(*_FAILURES), self._refusals.guard(server):
@@ -85,6 +91,4 @@ class Search:
             connection.log_in(self._url, deadline - time.monotonic())
             connection.ask_role(deadline - time.monotonic())
             return connection.role.leader if connection.role else None
-
-        self._servers.refresh(server.host, min(step, deadline - time.monotonic()))  # it may have a new address
         return None

@@ -9,7 +9,7 @@ from . import _lookup
 from .url import Address
 
 _IP = socket.AF_INET, socket.AF_INET6
-_LOOKUP_TIME = 0.2  # seconds after which a new connection uses remembered addresses
+_LOOKUP_TIME = 0.2  # seconds after which remembered addresses are used
 
 
 class Server(NamedTuple):
@@ -65,15 +65,15 @@ class Servers:
         for server in slow:
             yield server.host, server, False
 
-    def search_order(self, in_use: Server) -> list[Server | int]:
-        """Returns the remembered servers, and then the hosts to look up, of which those without servers come first.
+    def search_order(self, leader: Server | None) -> list[int]:
+        """Returns the hosts: first the leader's, then the one that worked last, and at the end the one that failed last."""
+        first, failed = leader.host if leader else None, self._failed.host if self._failed else None
+        return sorted(range(len(self._hosts)), key=lambda host: (host != first, host != self._first_host, host == failed))
 
-        Otherwise the host that worked last comes first, and the one that failed last at the end.
-        """
-        failed = self._failed.host if self._failed else None
-        hosts = sorted(range(len(self._hosts)), key=lambda host: (host != self._first_host, host == failed))
-        servers = [server for host in hosts for server in self._candidates(host, in_use)]
-        return [*servers, *sorted(hosts, key=lambda host: bool(self._remembered(host)))]
+    def current(self, host: int, in_use: Server, timeout: float) -> list[Server]:
+        """Returns a host's servers to ask about the leader. If its lookup fails or is late, they are the remembered ones."""
+        self.refresh(host, min(timeout, _LOOKUP_TIME))
+        return self._candidates(host, in_use)
 
     def other(self, late: Server, turn: int, timeout: float) -> Server | None:
         """Returns each server but late in turn, or None if the turn's host has none."""
@@ -82,9 +82,7 @@ class Servers:
             return None
 
         lap, position = divmod(turn, len(hosts))
-        if not self._remembered(host := hosts[position]):
-            self.refresh(host, timeout)
-        servers = sorted(server for server in self._candidates(host, late) if server.address != late.address)
+        servers = sorted(server for server in self.current(hosts[position], late, timeout) if server.address != late.address)
         return servers[lap % len(servers)] if servers else None
 
     def refresh(self, host: int, timeout: float) -> None:

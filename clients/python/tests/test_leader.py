@@ -134,8 +134,9 @@ class Lookup(Case):
         self.answer.clear()
         self.assertEqual([self.servers.other(A, 0, 0.01) for _ in range(3)], [None] * 3)
         self.finish()
-        self.assertEqual(self.servers.other(A, 0, 600).address, ("127.0.0.2", 1))
         self.assertEqual(len(self.threads), 1)
+        self.ip = ""
+        self.assertEqual(self.servers.other(A, 0, 600).address, ("127.0.0.2", 1))
 
     def test_new_connection_falls_back_on_remembered_addresses(self) -> None:
         first = self.servers.resolve(0)
@@ -151,14 +152,16 @@ class Lookup(Case):
         self.finish()
         self.assertEqual(self.servers.resolve(0)[0].address, ("127.0.0.3", 1))
 
-    def test_unanswered_question_renews_the_address(self) -> None:
+    def test_search_and_question_ask_only_current_addresses(self) -> None:
         pool = self.enterContext(qserver.Client("a.test:1,b.test:1"))._pool
-        pool._servers.resolve(1)
-        self.ip = "127.0.0.3"
-        with mock.patch("qserver._search.Connection", side_effect=OSError) as connect:
-            for _ in range(2):
-                pool._search._ask(A, 0, 600)
-        self.assertEqual([call.args[1].address[0] for call in connect.call_args_list], ["127.0.0.2", "127.0.0.3"])
+        self.enterContext(mock.patch("qserver._servers._LOOKUP_TIME", 600))
+        for ask in lambda: pool._search._ask(A, 0, 600), lambda: pool._search.find_leader(mock.Mock(server=A), 600):
+            self.ip = "127.0.0.2"
+            [pool.finder.leader] = pool._servers.resolve(1)
+            self.ip = "127.0.0.3"
+            with mock.patch("qserver._search.Connection", side_effect=OSError) as connect, mock.patch("qserver._search.HURRIED", 600):
+                ask()
+            self.assertEqual([call.args[1].address[0] for call in connect.call_args_list], ["127.0.0.3"])
 
     def test_lookup_needs_neither_the_parents_thread_nor_a_new_one(self) -> None:
         with mock.patch("_thread.start_new_thread"), mock.patch("os.getpid", return_value=0):
@@ -180,6 +183,7 @@ class Base(Case):
         super().setUp()
         self.enterContext(mock.patch.multiple("qserver._search", HURRIED=600, _QUESTION_TIME=600))
         self.enterContext(mock.patch("qserver._pool.HURRIED", 600))
+        self.enterContext(mock.patch("qserver._servers._LOOKUP_TIME", 600))
 
     def start(self, *roles: str | None) -> list[Node]:
         self.nodes = [self.enterContext(Node(role)) for role in roles]
@@ -221,7 +225,7 @@ class Connecting(Base):
         self.clock.return_value = 1
         with mock.patch("qserver._lookup.look_up", wraps=_lookup.look_up) as lookup:
             self.assertIs(self.node_of(self.caller.ping), leader)
-        self.assertEqual([call.args[0] for call in lookup.call_args_list], list(self.caller.url.hosts[1:3]))
+        self.assertEqual([call.args[0] for call in lookup.call_args_list], list(self.caller.url.hosts[:3]))
         self.eventually(lambda: follower.closed, 2)
 
         self.caller.close()
