@@ -158,7 +158,8 @@ class LeaderFinderTest < Minitest::Test
     call(client)
 
     resolve_to(["127.0.0.1", leader.port])
-    Lookup.stub(:refresh, ->(name, port, timeout) { name == "d.test" ? Lookup.call(name, port) : @now += timeout }) do
+    Lookup.call("d.test", leader.port)
+    Lookup.stub(:refresh, ->(name, _, timeout) { @now += timeout if name.start_with?("b", "c") }) do
       waits = Array.new(3) { (@now += 60).then { |start| call(client) && (@now - start) } }
       assert_equal [600, 600, 0], waits
     end
@@ -183,7 +184,8 @@ class LeaderFinderTest < Minitest::Test
 
     answers << "127.0.0.2"
     await("its result") { Lookup.remembered("other.test", 1).any? }
-    assert_equal ["127.0.0.2", 1], Timeout.timeout(120) { servers.another(late, 600.0) }.address
+    assert_equal ["127.0.0.2", 1], servers.another(late, 0.01).address
+    assert Timeout.timeout(120) { (@now += 600) && servers.another(late, 600.0) }, "it waits for a lookup only once"
   end
 
   def test_new_connection_falls_back_on_remembered_addresses
@@ -268,13 +270,13 @@ class LeaderFinderTest < Minitest::Test
     assert_equal ["queue.test"], names
   end
 
-  def test_name_is_searched_in_the_family_in_use_and_at_its_remembered_addresses
+  def test_name_is_searched_in_the_family_in_use
     follower = node("follower")
     leader = node("leader")
     client = connect("queue.test:1")
     names = resolve_to(["127.0.0.1", follower.port], ["::1", leader.port], ["127.0.0.1", leader.port])
     2.times { call(client) && @now += 1 }
-    assert_equal ["queue.test"], names
+    assert_equal ["queue.test"] * 2, names
     assert_equal [%w[ms]], leader.calls
     assert_equal "127.0.0.1", @finder.leader.address.first
   end
@@ -349,21 +351,24 @@ class LeaderFinderTest < Minitest::Test
     assert_empty followers.flat_map(&:calls)
   end
 
-  def test_unanswered_question_renews_the_address
-    frozen = node("leader")
-    other = node("follower")
-    client = connect(frozen.address, "b.test:1")
+  def test_search_and_question_ask_only_current_addresses
+    follower, old, new = %w[follower leader leader].map { |role| node(role) }
+    client = connect(follower.address, "b.test:1")
     call(client)
-    resolve_to(["127.0.0.1", TCPServer.open("127.0.0.1", 0) { |listener| listener.addr[1] }])
-    Lookup.call("b.test", 1)
+    repoint = lambda do
+      resolve_to(["127.0.0.1", old.port])
+      Lookup.call("b.test", 1)
+      resolve_to(["127.0.0.1", new.port])
+    end
 
-    names = resolve_to(["127.0.0.1", other.port])
-    calls = late_calls(client, frozen)
-    await("the lookup") { names.any? }
+    repoint.call
     @now += 1
-    await("the question") { other.questions == 1 }
-    @gate.close
-    assert_equal [1], results(calls)
+    call(client)
+    assert_equal [[], [%w[ms]]], [old.conversations, new.calls]
+
+    repoint.call
+    late = Qserver::Servers::Server.new(["late.test", 1], ["127.0.0.1", 1])
+    assert_equal new.port, Qserver::Servers.new([late.host, ["b.test", 1]], 1.0).another(late, 600.0).address.last
   end
 
   def test_questions_do_not_extend_the_timeout

@@ -49,21 +49,21 @@ module Qserver
       def search(follower, servers)
         done = begin_search(follower) or return
         deadline = Backoff.now + Servers::SHORT_TIMEOUT
-        found = nil
-        until found
-          step = ([@leader, *servers.search_order(follower.server)].compact - done).first
-          break if !step || Backoff.now >= deadline
+        hosts = servers.search_order(@leader) - done
+        found = left = nil
+        until found || hosts.empty? || Backoff.now >= deadline
+          # A question follows even a late lookup, or a slow resolver would keep every search from asking.
+          left ||= servers.look_up(hosts.first, follower.server, Servers::SHORT_TIMEOUT) - done
+          server = left.delete(@leader) || left.shift
+          found = yield(server) if server
+          done << server if server
+          next if left.any?
 
-          done << step
-          step.is_a?(Servers::Server) ? found = yield(step) : servers.refresh(step, Servers::SHORT_TIMEOUT)
+          done << hosts.shift
+          left = nil
         end
 
-        note(found) if found
-        @mutex.synchronize do
-          @leader = nil unless found
-          @steps_done = found || !step ? [] : done
-        end
-        found
+        end_search(found, found || hosts.empty? ? [] : done)
       end
 
       # Reports whether another leader has been named since the connection asked. The block gets a name from another
@@ -89,8 +89,17 @@ module Qserver
 
           @pause = (@pause * 2).clamp(PAUSES)
           @search_at = Backoff.now + (@pause * SecureRandom.random_number(0.75..1.0))
-          @steps_done - [@leader]
+          @steps_done - [@leader, @leader&.host]
         end
+      end
+
+      def end_search(found, steps_done)
+        note(found) if found
+        @mutex.synchronize do
+          @leader = nil unless found
+          @steps_done = steps_done
+        end
+        found
       end
     end
   end

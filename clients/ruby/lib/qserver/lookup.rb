@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "socket"
+require_relative "backoff"
 
 module Qserver
   class Servers
@@ -9,7 +10,7 @@ module Qserver
     # for a forked child to inherit.
     module Lookup
       @remembered = {} # both by name and port
-      @threads = {}
+      @threads = {} # with the time at which each began
 
       # Returns pairs of IP address and port.
       def self.remembered(name, port) = @remembered.fetch([name, port], [])
@@ -22,13 +23,13 @@ module Qserver
         e
       end
 
-      # Like call, but ignores errors, and leaves a late lookup to finish alone.
+      # Like call, but ignores errors, and leaves a lookup to finish alone once it is timeout seconds old.
       def self.refresh(name, port, timeout)
         return call(name, port) if name.match?(/:|\A[\d.]+\z/)
 
-        key = [name, port]
-        @threads[key] = start(name, port) unless @threads[key]&.alive?
-        @threads[key].join(timeout)
+        thread, began = @threads[[name, port]]
+        thread, began = @threads[[name, port]] = [start(name, port), Backoff.now] unless thread&.alive?
+        thread.join([began + timeout - Backoff.now, 0].max)
       rescue ThreadError # the process is exiting, or has too many threads
         call(name, port)
       end

@@ -164,10 +164,8 @@ module Qserver
     def leader_replaced?(connection, seconds_left)
       @leader_finder.replaced?(connection) do
         timeout = [CHECK_TIMEOUT, seconds_left / CHECK_STEPS].min
-        server = @servers.another(connection.server, timeout) or next
-        asked = probe(server, timeout)
-        @servers.refresh(server.host, timeout) unless asked # it may have a new address
-        asked&.leader_name
+        server = @servers.another(connection.server, timeout)
+        probe(server, timeout)&.leader_name if server
       end
     end
 

@@ -50,13 +50,14 @@ module Qserver
     # Reports whether there may be another address than the one in use. It makes no DNS lookup.
     def several?(in_use) = @hosts.size > 1 || shares_name?(in_use)
 
-    # Returns the remembered servers, and then the hosts to look up, of which those without servers come first.
-    def search_order(in_use)
-      unknown, known = @hosts.partition { |host| remembered(host).empty? }
-      known.flat_map { |host| candidates(host, in_use) } + unknown + known
-    end
+    # Returns the hosts, beginning with the leader's.
+    def search_order(leader) = @hosts.rotate(@hosts.index(leader&.host) || 0)
 
-    def refresh(host, timeout) = host.size == 1 || Lookup.refresh(host[0], host[1], timeout)
+    # Returns a host's servers to ask about the leader. If its lookup fails or is late, they are the remembered ones.
+    def look_up(host, in_use, timeout)
+      refresh(host, [timeout, SHORT_TIMEOUT].min)
+      candidates(host, in_use)
+    end
 
     # Returns each server but the one in use in turn, or nil if the turn's host has none.
     def another(in_use, timeout)
@@ -64,12 +65,13 @@ module Qserver
       return if hosts.empty?
 
       lap, position = (@turn += 1).divmod(hosts.size)
-      refresh(hosts[position], timeout) if remembered(hosts[position]).empty?
-      others = candidates(hosts[position], in_use).reject { |server| server.address == in_use.address }
+      others = look_up(hosts[position], in_use, timeout).reject { |server| server.address == in_use.address }
       others.sort_by(&:address).rotate(lap).first
     end
 
     private
+
+    def refresh(host, timeout) = host.size == 1 || Lookup.refresh(host[0], host[1], timeout)
 
     def shares_name?(server) = candidates(server.host, server).size > 1
 
