@@ -148,7 +148,7 @@ final class LeaderTest extends TestCase
 
     public function testLateReplyAsksTheLastKnownAddress(): void
     {
-        [$leader, $gone] = $this->cluster('leader', 'follower', 'follower');
+        [$leader] = $this->cluster('leader', 'follower', 'follower');
         $leader->delays = ['ms' => 1.6];
         $this->connect('127.0.0.1:1,b:1');
         self::same($this->call(), [1.6, 'hello stats ms', '', '']);
@@ -156,12 +156,28 @@ final class LeaderTest extends TestCase
 
         fwrite($this->world->lateLookups['b'], "127.0.0.2 STREAM\n");
         self::same($this->call(), [1.6, 'ms', 'hello stats', '']);
-        self::same($this->world->children, 1);
+        self::assertCount(2, $this->world->children);
 
+        fwrite($this->world->lateLookups['b'], "127.0.0.2 STREAM\n");
         $this->world->dns = ['b' => ['127.0.0.3']];
-        $gone->delays = ['*' => INF];
-        self::same($this->call(), [1.6, 'ms', 'hello', '']);
         self::same($this->call(), [1.6, 'ms', '', 'hello stats']);
+    }
+
+    public function testSearchAsksOnlyCurrentAddresses(): void
+    {
+        $this->cluster('follower', 'leader', 'leader');
+        $this->world->dns = ['b' => ['127.0.0.2']];
+        Address::resolve(1, 'b:1');
+        $this->world->dns = ['b' => ['127.0.0.3']];
+        $this->connect('127.0.0.1:1,b:1');
+        $this->call();
+        self::same($this->call(after: 1), [0.0, '', '', 'hello stats ms']);
+    }
+
+    public function testGetentHasATimeLimit(): void
+    {
+        Lookup::within(0, 'b');
+        self::same($this->world->children[0][0] === '/usr/bin/timeout', is_executable('/usr/bin/timeout'));
     }
 
     public function testNewConnectionFallsBackOnRememberedAddresses(): void
@@ -188,7 +204,7 @@ final class LeaderTest extends TestCase
         $this->world->dns = ['a' => ['127.0.0.1'], 'b' => ['127.0.0.2']];
         self::assertNull(PersistentSlot::claim(Url::parse('a:1,b:1'))->find());
         self::same(Lookup::within(1, 'b'), ['127.0.0.2']);
-        self::same($this->world->children, 0);
+        self::same($this->world->children, []);
     }
 
     public function testLookupWorksWithManyOpenFiles(): void

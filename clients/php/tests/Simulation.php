@@ -14,7 +14,8 @@ final class Simulation
     public array $dns = [];
     /** @var array<string, resource> where each getent for an unknown name writes */
     public array $lateLookups = [];
-    public int $children = 0;
+    /** @var list<list<string>> the command of each getent */
+    public array $children = [];
     /** @var array<string, FakeNode> by address. If there are any, they replace the network */
     public array $nodes = [];
     /** @var list<string> */
@@ -66,17 +67,17 @@ function stream_get_meta_data(mixed $stream): array
 function proc_open(array|string $command, array $streams, mixed &$pipes, mixed ...$options): mixed
 {
     $world = Simulation::$current;
-    if ($world === null || $command[1] !== 'ahosts') {
+    if ($world === null || !is_array($command) || !in_array('ahosts', $command, true)) {
         return \proc_open($command, $streams, $pipes, ...$options);
     }
 
-    $world->children++;
+    $world->children[] = $command;
     $process = \proc_open(['true'], [], $pipes);
     [$pipes[1], $input] = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0);
-    if (isset($world->dns[$command[2]])) {
-        fwrite($input, implode(" STREAM\n", [...$world->dns[$command[2]], '']));
+    if (isset($world->dns[end($command)])) {
+        fwrite($input, implode(" STREAM\n", [...$world->dns[end($command)], '']));
     } else {
-        $world->lateLookups[$command[2]] = $input;
+        $world->lateLookups[end($command)] = $input;
     }
     return $process;
 }

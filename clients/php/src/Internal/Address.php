@@ -53,25 +53,17 @@ final class Address
         return self::list($index, $host, $ips);
     }
 
-    /** @return list<self> a host's last known addresses, to which PHP connects without another lookup */
-    public static function remembered(int $index, string $host): array
+    /** @return list<self> to which PHP connects without another lookup; the remembered ones if this fails or is late */
+    public static function current(int $index, string $host, float $timeout): array
     {
         if (preg_match(self::NUMERIC, $host)) {
             return [new self($index, $host, $host)];
         }
 
         $name = explode(':', $host)[0];
-        self::remember($name, Lookup::collect($name, 0) ?? []);
+        self::remember($name, Lookup::collect($name, 0) ?? []); // an earlier call's, which may be long outdated
+        self::remember($name, Lookup::within($timeout, $name));
         return self::list($index, $host, self::$remembered[$name] ?? []);
-    }
-
-    /** Updates a host's remembered addresses, unless its lookup fails or is late. */
-    public static function refresh(string $host, float $timeout): void
-    {
-        if (!preg_match(self::NUMERIC, $host)) {
-            $name = explode(':', $host)[0];
-            self::remember($name, Lookup::within($timeout, $name));
-        }
     }
 
     public function isIpv6(): bool

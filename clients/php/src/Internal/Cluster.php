@@ -31,7 +31,7 @@ final class Cluster
     private float $searchAt = 0;
     /** Chooses the address to ask about a late reply. */
     private int $turn;
-    /** @var array<int|string, true> the hosts that an unfinished search has looked up, and the targets it has asked */
+    /** @var array<int|string, true> the positions of the hosts, and the targets, that an unfinished search has asked */
     private array $stepsDone = [];
 
     /** @param list<string> $hosts */
@@ -80,27 +80,16 @@ final class Cluster
      */
     public function search(Connection $follower, Refusals $refusals): ?Connection
     {
-        $deadline = Clock::now() + Socket::SHORT_TIMEOUT;
-        $done = $this->stepsDone;
-        unset($done[$this->leader->target ?? '']);
-
         $leader = null;
-        while (!$leader && ($steps = array_diff_key($this->steps($follower), $done)) && Clock::now() < $deadline) {
-            $done[array_key_first($steps)] = true;
-            $step = reset($steps);
-            if (is_string($step)) {
-                Address::refresh($step, Socket::SHORT_TIMEOUT);
-                continue;
-            }
-
-            $connection = $this->ask($follower->url, $step, static fn (): float => Socket::SHORT_TIMEOUT, $refusals);
+        $limit = static fn (): float => Socket::SHORT_TIMEOUT;
+        foreach ($this->addressesToAsk($follower) as $address) {
+            $connection = $this->ask($follower->url, $address, $limit, $refusals);
             if ($connection?->role === Role::LEADER) {
-                $leader = $connection;
-                $this->noteAnswer($leader);
+                $this->noteAnswer($leader = $connection);
+                break;
             }
         }
 
-        $this->stepsDone = $leader === null && $steps ? $done : [];
         $this->pauseSearches(); // also after a success, since the leader may then fail every request
         return $leader;
     }
@@ -116,20 +105,13 @@ final class Cluster
             return false;
         }
 
-        $index = $hosts[$turn % count($hosts)];
-        if (Address::remembered($index, $this->hosts[$index]) === []) {
-            Address::refresh($this->hosts[$index], $step());
-        }
-        $others = $this->others($index, $late->address);
+        $others = $this->others($hosts[$turn % count($hosts)], $late->address, min($step(), Socket::SHORT_TIMEOUT));
         if ($others === []) {
             return false;
         }
 
         usort($others, static fn (Address $a, Address $b): int => $a->target <=> $b->target);
         $other = $this->ask($late->url, $others[intdiv($turn, count($hosts)) % count($others)], $step);
-        if ($other === null) { // it may have a new address
-            Address::refresh($this->hosts[$index], $step());
-        }
 
         if ($late->leaderName !== null) {
             return $other?->leaderName !== null && $other->leaderName !== $late->leaderName;
@@ -147,27 +129,44 @@ final class Cluster
     }
 
     /**
-     * Returns the remembered addresses, and then the hosts to look up, of which those without addresses come first.
+     * A question follows even a late lookup, or a slow resolver would keep every search from asking.
      *
-     * @return array<int|string, Address|string> by target or position
+     * @return iterable<Address>
      */
-    private function steps(Connection $follower): array
+    private function addressesToAsk(Connection $follower): iterable
     {
-        $addresses = $this->leader === null ? [] : [clone $this->leader];
-        if ($follower->leaderName === null) { // it may have been elected since
-            $addresses[] = $follower->address;
+        $deadline = Clock::now() + Socket::SHORT_TIMEOUT;
+        [$done, $this->stepsDone] = [$this->stepsDone, []];
+        $hosts = $this->otherHosts($follower->address);
+        if ($expected = $this->leader) {
+            unset($done[$expected->index], $done[$expected->target]);
+            array_unshift($hosts, $expected->index);
         }
 
-        $unknown = $known = [];
-        foreach ($this->otherHosts($follower->address) as $index) {
-            if ($others = $this->others($index, $follower->address)) {
-                $known[$index] = $this->hosts[$index];
-                array_push($addresses, ...$others);
-            } else {
-                $unknown[$index] = $this->hosts[$index];
+        if ($follower->leaderName === null && !isset($done[$follower->address->target])) {
+            $done[$follower->address->target] = true;
+            yield $follower->address; // it may have been elected since
+        }
+
+        foreach ($hosts as $index) {
+            $left = [];
+            while (!isset($done[$index])) {
+                if (Clock::now() >= $deadline) {
+                    $this->stepsDone = $done;
+                    return;
+                }
+
+                $left = $left ?: array_column($this->others($index, $follower->address), null, 'target');
+                if ($left = array_diff_key($left, $done)) {
+                    $address = $left[$expected->target ?? ''] ?? reset($left);
+                    $done[$address->target] = true;
+                    yield $address;
+                }
+                if (!array_diff_key($left, $done)) {
+                    $done[$index] = true;
+                }
             }
         }
-        return array_column($addresses, null, 'target') + $unknown + $known;
     }
 
     private function pauseSearches(): void
@@ -216,9 +215,9 @@ final class Cluster
     }
 
     /** @return list<Address> one for each of a host's servers, except $own */
-    private function others(int $index, Address $own): array
+    private function others(int $index, Address $own, float $timeout = Socket::SHORT_TIMEOUT): array
     {
-        $addresses = Address::remembered($index, $this->hosts[$index]);
+        $addresses = Address::current($index, $this->hosts[$index], $timeout);
         $sameFamily = array_filter($addresses, static fn (Address $each): bool => $each->isIpv6() === $own->isIpv6());
         $isOther = static fn (Address $each): bool => $each->target !== $own->target;
         return array_values(array_filter($sameFamily ?: $addresses, $isOther));

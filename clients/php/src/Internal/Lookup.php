@@ -13,8 +13,14 @@ namespace Qserver\Internal;
 final class Lookup
 {
     private const GETENT = '/usr/bin/getent';
-    /** The exit statuses for found and not found, and what PHP reports if the application has collected the status. */
-    private const GETENT_ANSWERS = [0, 2, -1];
+    private const TIMEOUT = '/usr/bin/timeout';
+    /**
+     * Seconds for getent, which inherits the client's sockets and so keeps closed connections open. The resolver turns
+     * to a second name server after 5.
+     */
+    private const LIFETIME = '6';
+    /** The exit statuses for found, not found and timed out, and PHP's if the application has collected the status. */
+    private const GETENT_ANSWERS = [0, 2, 124, -1];
     private const REST_FACTOR = 100;
     private const MAX_REST = 600;
 
@@ -26,12 +32,14 @@ final class Lookup
     /** @return list<string> IP addresses, with IPv6 in brackets. It is empty if the lookup fails or is late */
     public static function within(float $timeout, string $name): array
     {
+        if (isset(self::$pending[Host::pid()][$name])) {
+            return [];
+        }
+
         set_error_handler(static fn (): bool => true); // the application's handler may throw, even despite @
         try {
-            if (Host::servesWebRequests()) {
-                return Address::lookUp($name);
-            }
-            return (self::start($name) ? self::collect($name, $timeout) : null) ?? self::rarely($name);
+            $started = !Host::servesWebRequests() && self::start($name);
+            return ($started ? self::collect($name, $timeout) : null) ?? self::rarely($name);
         } finally {
             restore_error_handler();
         }
@@ -57,17 +65,15 @@ final class Lookup
         return in_array(proc_close($process), self::GETENT_ANSWERS, true) ? $ips : null;
     }
 
-    /** Starts getent, unless it is still running. Returns false if it cannot. */
+    /** Starts getent. Returns false if it cannot. */
     private static function start(string $name): bool
     {
-        if (isset(self::$pending[Host::pid()][$name])) {
-            return true;
-        }
-
         // getent would take a name that starts with a hyphen for an option.
         $allowed = function_exists('proc_open') && function_exists('proc_close') && !str_starts_with($name, '-');
         $streams = [['null'], ['socket'], ['null']];
-        $process = $allowed ? proc_open([self::GETENT, 'ahosts', $name], $streams, $pipes) : false;
+        $canLimit = function_exists('is_executable') && is_executable(self::TIMEOUT);
+        $limit = $canLimit ? [self::TIMEOUT, self::LIFETIME] : [];
+        $process = $allowed ? proc_open([...$limit, self::GETENT, 'ahosts', $name], $streams, $pipes) : false;
         if ($process !== false) {
             self::$pending[Host::pid()][$name] = [$process, $pipes[1]];
         }
