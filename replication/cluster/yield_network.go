@@ -117,7 +117,7 @@ func (n *Node) sendLargeRequest(ctx context.Context, address string) error {
 // If all links are that slow, no successor does better, and each election fails enqueues. So every recent one doubles
 // the wait.
 func (n *Node) leaselessLeaderLoop() {
-	const maxDoublings = 5
+	const maxDoublings = 3
 
 	r := n.raft.Load()
 	var term uint64

@@ -188,8 +188,8 @@ func TestLeadersYieldLessOftenIfAllLinksAreSlow(t *testing.T) {
 	settled(t, func(t *testing.T, g *group, _ *member, _ []*member) {
 		g.wires.setDelay(125*ms, g.allLinks()...)
 		time.Sleep(time.Minute)
-		if yields := g.logged("respond too slowly"); yields < 1 || yields > 5 {
-			t.Errorf("the leaders have stepped down %d times in a minute, want 1 to 5", yields)
+		if yields := g.logged("respond too slowly"); yields < 1 || yields > 6 {
+			t.Errorf("the leaders have stepped down %d times in a minute, want 1 to 6", yields)
 		}
 	})
 }
