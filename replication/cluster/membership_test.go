@@ -180,28 +180,34 @@ func TestConcurrentRemovals(t *testing.T) {
 	})
 }
 
+// crashBeforePromotion adds spare as a new node, and kills it once it has caught up, but has no vote yet. The others die with it.
+func (g *group) crashBeforePromotion(leader, spare *member, others ...*member) {
+	for voter := true; voter; { // until it is caught before its promotion
+		spare.makeSpare()
+		g.pause(time.Second)
+		g.require(leader.addMember(spare))
+		for applied := 0; applied < 3; time.Sleep(10 * time.Millisecond) {
+			g.require(leader.storeMessage(1))
+			if _, store := spare.now(); store != nil && !store.Empty() {
+				applied++
+			}
+		}
+		node, _ := leader.now()
+		node.BetweenChanges(func() { // a promotion that has already checked the voters cannot foresee their failure
+			if _, voter = g.membership(spare); !voter {
+				for _, m := range append([]*member{spare}, others...) {
+					m.end(true)
+				}
+			}
+		})
+	}
+}
+
 // TestPromotionWithNodeDown: a new node that catches up and then fails gets no vote. It would make two of four voters unreachable.
 func TestPromotionWithNodeDown(t *testing.T) {
 	simulateMembers(t, 4, func(g *group, leader *member, followers []*member) {
 		spare := followers[0]
-		for voter := true; voter; { // until it is caught before its promotion
-			spare.makeSpare()
-			g.pause(time.Second)
-			g.require(leader.addMember(spare))
-			for applied := 0; applied < 3; time.Sleep(10 * time.Millisecond) {
-				g.require(leader.storeMessage(1))
-				if _, store := spare.now(); store != nil && !store.Empty() {
-					applied++
-				}
-			}
-			node, _ := leader.now()
-			node.BetweenChanges(func() { // a promotion that has already checked the voters cannot foresee their failure
-				if _, voter = g.membership(spare); !voter {
-					spare.end(true)
-					followers[1].end(true)
-				}
-			})
-		}
+		g.crashBeforePromotion(leader, spare, followers[1])
 		time.Sleep(5 * time.Second)
 		g.require(g.leader().storeMessage(1))
 		spare.start()
@@ -271,22 +277,7 @@ func interruptedChange(g *group, action string, via, target *member) {
 func TestRemovedNonVoterExitsAfterRestart(t *testing.T) {
 	simulateMembers(t, 4, func(g *group, leader *member, followers []*member) {
 		spare := followers[0]
-		for voter := true; voter; { // it may get its vote too soon
-			spare.makeSpare()
-			g.pause(time.Second)
-			g.require(leader.addMember(spare))
-			for applied := 0; applied < 3; time.Sleep(10 * time.Millisecond) {
-				g.require(leader.storeMessage(1))
-				if _, store := spare.now(); store != nil && !store.Empty() {
-					applied++
-				}
-			}
-			leader.running().BetweenChanges(func() {
-				if _, voter = g.membership(spare); !voter {
-					spare.end(true)
-				}
-			})
-		}
+		g.crashBeforePromotion(leader, spare)
 		time.Sleep(2 * time.Second)
 		g.require(leader.removeMember(spare))
 		time.Sleep(30 * time.Second) // until the leader no longer tries to tell it
