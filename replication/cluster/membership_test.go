@@ -296,6 +296,7 @@ func TestRemovedNonVoterExitsAfterRestart(t *testing.T) {
 // TestLateTransfer: a leadership transfer that times out can still take effect, so it must not be reported as refused.
 func TestLateTransfer(t *testing.T) {
 	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+		g.settle() // the leader refuses a target that has confirmed no entry since its snapshot
 		defer cut(g, followers[0].links(true, false))()
 		if err := leader.requestChange(http.MethodPost, cluster.LeaderPath, followers[0]); !errors.Is(err, storage.ErrUnknownOutcome) {
 			g.t.Errorf("got %v, want an unknown outcome", err)
