@@ -21,7 +21,7 @@ const (
 )
 
 // checkHangingDisk returns why a leader whose oldest write has been pending for diskWait must exit, or nil. Disks do not
-// all return at once from a common stall, so its time starts anew when the others are back.
+// all return at once from a common stall, so the timeout restarts when the other disks work again.
 func (n *Node) checkHangingDisk(diskWait time.Duration) error {
 	timeout := n.diskTimeout()
 	othersWorkFor := time.Since(n.startedAt) - time.Duration(n.othersStalledAt.Load())

@@ -30,7 +30,7 @@ import (
 //
 // Two cases remain. Older nodes among themselves need equal timeouts, as do nodes before 1.7, which report none. And a
 // node that has just restarted knows only its present timeout, which may be shorter than the one that a lease relies on.
-// A leader that is cut off at that moment can serve until its lease expires, and so repeat jobs. It can commit nothing.
+// A leader that is partitioned at that moment can serve until its lease expires, and so repeat jobs. It can commit nothing.
 
 // contact is what the leader knows of a follower.
 type contact struct {
