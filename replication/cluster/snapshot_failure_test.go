@@ -167,7 +167,7 @@ func TestStatusNamesLeaderThatCannotCreateSnapshot(t *testing.T) {
 
 				mend()
 				g.whole()
-				g.agree()
+				g.settle() // the stores agree a moment before the follower counts as caught up
 				if _, err := bystander.check(); err != nil {
 					t.Errorf("the check fails with %q after the repair, want success", err)
 				}
