@@ -6,7 +6,7 @@ import (
 )
 
 // nextRelease is the version number of a build whose commit has no release tag. Raise it after each release.
-const nextRelease = "1.9.0"
+const nextRelease = "2.0.0"
 
 // version identifies this build. The memcached port reports only its X.Y.Z, because clients fail to parse anything
 // else.
