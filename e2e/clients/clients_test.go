@@ -72,7 +72,7 @@ func testBlog(t *testing.T, s *harness.Process, php string) {
 	}
 }
 
-func needPHP(t *testing.T) string {
+func needPHP(t testing.TB) string {
 	t.Helper()
 	return harness.Need(t, "PHP Memcached (php-cli and php-memcached on Debian)", "-r", `exit(class_exists("Memcached") ? 0 : 1);`, "php")
 }

@@ -55,13 +55,13 @@ func TestHAProxy(t *testing.T) {
 
 // haproxy is a running HAProxy with the manual's configuration.
 type haproxy struct {
-	t          *testing.T
+	t          testing.TB
 	production *harness.Production
 	front      *harness.Process // the address for clients
 }
 
 // startHAProxy starts HAProxy. If unreachable is not nil, HAProxy gets a closed port as that node's memcached port.
-func startHAProxy(t *testing.T, program string, production *harness.Production, unreachable *harness.Process) *haproxy {
+func startHAProxy(t testing.TB, program string, production *harness.Production, unreachable *harness.Process) *haproxy {
 	h := &haproxy{
 		t:          t,
 		production: production,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -21,15 +22,7 @@ const spymemcached = "/usr/share/java/spymemcached.jar"
 func TestJavaClients(t *testing.T) {
 	t.Parallel()
 	program := harness.Binary(t)
-	testmode.NeedProgram(t, "javac")
-	if _, err := os.Stat(spymemcached); err != nil {
-		t.Skip("spymemcached (libspymemcached-java on Debian) is not installed: scripts/install-test-tools installs it")
-	}
-
-	classes := t.TempDir()
-	if out, err := harness.BoundedCommand(t, "javac", "-cp", spymemcached, "-d", classes, "testdata/Driver.java").CombinedOutput(); err != nil {
-		t.Fatalf("javac: %v\n%s", err, out)
-	}
+	java := compileJava(t, "testdata/Driver.java")
 	for _, c := range []clientCase{
 		{name: "text"},
 		{name: "binary", command: []string{"binary"}},
@@ -37,12 +30,26 @@ func TestJavaClients(t *testing.T) {
 		t.Run("spymemcached "+c.name, func(t *testing.T) {
 			t.Parallel()
 			c.dial = func(t *testing.T, s *harness.Process, timeout time.Duration) clientDriver {
-				path := spymemcached + string(filepath.ListSeparator) + classes
-				args := []string{"java", "-XX:TieredStopAtLevel=1", "-cp", path, "Driver", s.Port(), fmt.Sprintf("timeout=%d", timeout.Milliseconds())}
-				return startDriver(t, append(args, c.command...)...)
+				args := []string{"Driver", s.Port(), fmt.Sprintf("timeout=%d", timeout.Milliseconds())}
+				return startDriver(t, slices.Concat(java, args, c.command)...)
 			}
 			c.lease, c.keeps, c.noBulk, c.noBatch, c.noOrder, c.flags = true, true, true, true, true, 1<<31-1
 			testContract(t, harness.StartProgram(t, program), &c)
 		})
 	}
+}
+
+// compileJava compiles a program that uses spymemcached. It returns the command that runs it, up to the name of its class.
+func compileJava(t testing.TB, source string) []string {
+	t.Helper()
+	testmode.NeedProgram(t, "javac")
+	if _, err := os.Stat(spymemcached); err != nil {
+		t.Skip("spymemcached (libspymemcached-java on Debian) is not installed: scripts/install-test-tools installs it")
+	}
+
+	classes := t.TempDir()
+	if out, err := harness.BoundedCommand(t, "javac", "-cp", spymemcached, "-d", classes, source).CombinedOutput(); err != nil {
+		t.Fatalf("javac: %v\n%s", err, out)
+	}
+	return []string{"java", "-XX:TieredStopAtLevel=1", "-cp", spymemcached + string(filepath.ListSeparator) + classes}
 }

@@ -374,7 +374,7 @@ func wantOnlyJobs(t *testing.T, s *harness.Process, confirmed []string) {
 }
 
 // needSASL skips the test where libsasl2 has no PLAIN: without its plug-in clients can't log in.
-func needSASL(t *testing.T, program string) string {
+func needSASL(t testing.TB, program string) string {
 	t.Helper()
 	for _, pattern := range []string{"/usr/lib/*/sasl2/libplain.so", "/usr/lib/sasl2/libplain.so", "/usr/lib64/sasl2/libplain.so"} {
 		if found, _ := filepath.Glob(pattern); len(found) > 0 {

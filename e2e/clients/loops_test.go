@@ -207,7 +207,7 @@ func rewrite(t *testing.T, example string, pairs ...string) string {
 }
 
 // enqueueAll enqueues the bodies in one pipeline.
-func enqueueAll(t *testing.T, s *harness.Process, queue string, flags int, bodies ...string) {
+func enqueueAll(t testing.TB, s *harness.Process, queue string, flags int, bodies ...string) {
 	t.Helper()
 	var commands strings.Builder
 	for _, body := range bodies {
@@ -224,7 +224,7 @@ type listedMessage struct {
 }
 
 // listMessages returns a queue's messages in these states, in the order of their IDs.
-func listMessages(t *testing.T, s *harness.Process, queue string, states ...string) (messages []listedMessage) {
+func listMessages(t testing.TB, s *harness.Process, queue string, states ...string) (messages []listedMessage) {
 	t.Helper()
 	for _, state := range states {
 		for path := "/api/v1/queues/" + queue + "/messages?limit=1000&state=" + state; path != ""; {

@@ -32,7 +32,7 @@ func TestNodeClients(t *testing.T) {
 
 // needNode returns the command that runs node with the modules that scripts/install-test-tools has installed, and skips the test if they don't
 // have this one.
-func needNode(t *testing.T, module string) []string {
+func needNode(t testing.TB, module string) []string {
 	t.Helper()
 	testmode.Integration(t, "node")
 	command := []string{"env", "node"}

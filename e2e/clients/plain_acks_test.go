@@ -207,7 +207,7 @@ func startBarrier(t *testing.T, n int) string {
 }
 
 // lostJobs returns the jobs that are neither done nor on the server. The workers must have exited.
-func lostJobs(t *testing.T, s *harness.Process, queue string, jobs, done []string) []string {
+func lostJobs(t testing.TB, s *harness.Process, queue string, jobs, done []string) []string {
 	t.Helper()
 	released(s, queue)
 	lost := slices.DeleteFunc(slices.Clone(jobs), func(job string) bool { return slices.Contains(done, job) })

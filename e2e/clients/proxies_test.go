@@ -339,7 +339,7 @@ func (m *mux) exchange(command []byte) ([]byte, error) {
 
 // twemproxy is a running one.
 type twemproxy struct {
-	t       *testing.T
+	t       testing.TB
 	program string
 	config  string
 	listen  string
@@ -349,7 +349,7 @@ type twemproxy struct {
 
 // startTwemproxy runs one in front of two servers. It hashes what is in braces and, if no other options are given, leaves dead
 // servers in their places.
-func startTwemproxy(t *testing.T, a, b *harness.Process, options ...string) *twemproxy {
+func startTwemproxy(t testing.TB, a, b *harness.Process, options ...string) *twemproxy {
 	t.Helper()
 	if options == nil {
 		options = []string{"auto_eject_hosts: false"}

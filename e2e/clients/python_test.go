@@ -35,7 +35,7 @@ func pythonClients() []clientCase {
 }
 
 // needPython returns a python3 that has the library.
-func needPython(t *testing.T, library string) string {
+func needPython(t testing.TB, library string) string {
 	t.Helper()
 	module, debian := library, "python3-"+library
 	if library == "python-memcached" {

@@ -54,7 +54,7 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 			`[1].lazy.map {}`: unfinished,
 			`Fiber.new {}`:    unfinished,
 		}},
-		{"php", needPHP, map[string]string{
+		{"php", func(t *testing.T) string { return needPHP(t) }, map[string]string{
 			`[1, new stdClass]`: acked,
 			`new class { function then() {} function wait() {} }`:                     acked,
 			`new class { function await() { throw new Exception("late failure"); } }`: late,
