@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -48,8 +49,8 @@ loses its lease, its command is stopped as after a timeout.
   -log-format FORMAT
                    text, or json, which also logs each line of the command's standard error
                    as a record (QSERVER_LOG_FORMAT, or text)
-  -newline         add a line end to a body that lacks one, as those of put -lines do; without
-                   it, a shell's "while read" skips the body and the job is acknowledged
+  -newline         add a line end to a body that lacks one, as those of put -lines do; a shell
+                   script that uses "read" starts only with -newline or -newline=false
   -retry-later DURATION
                    make exit status 75 delay the job for this long, without using an attempt
   -timeout DURATION
@@ -66,6 +67,7 @@ type workOptions struct {
 	command     []string
 	url         string
 	newline     bool
+	newlineSet  bool // -newline was given, with either value
 	logFormat   logFormat
 	concurrency int
 	lease       time.Duration // 0 selects the Worker's default
@@ -115,6 +117,8 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 	if err != nil {
 		return options, err
 	}
+
+	flags.Visit(func(given *flag.Flag) { options.newlineSet = options.newlineSet || given.Name == "newline" })
 
 	options.queues, err = parseQueueList(operands[0])
 	return options, err
@@ -167,6 +171,12 @@ func runWorker(
 
 	if err := checkJobCommand(options.command); err != nil {
 		return err
+	}
+
+	if !options.newlineSet && jobcommand.UsesShellRead(options.command) {
+		return cli.UsageError(`work: the script uses "read", which skips a body without a line end, ` +
+			"so that its job would be acknowledged without running: " +
+			"pass -newline to add the line end, or -newline=false to leave bodies as they are")
 	}
 
 	// The guard is a second process, which kills the running commands if this one dies.

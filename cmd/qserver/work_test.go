@@ -42,6 +42,7 @@ func TestWork(t *testing.T) {
 		"lost_lease":         (*workTrial).lostLease,
 		"command_disappears": (*workTrial).commandDisappears,
 		"newline":            (*workTrial).newline,
+		"no_newline":         (*workTrial).noNewline,
 		"variables":          (*workTrial).variables,
 		"empty_script":       (*workTrial).emptyScript,
 		"changed_script":     (*workTrial).changedScript,
@@ -252,6 +253,12 @@ func (w *workTrial) newline() {
 	}
 }
 
+func (w *workTrial) noNewline() {
+	w.startWith("-newline=false", "--", "sh", "-c", `read -r line || echo "<$line> has no line end"`)
+	w.put("a")
+	w.awaitOutput("<a> has no line end")
+}
+
 func (w *workTrial) variables() {
 	w.startWith("--", "sh", "-c", `echo "<$QSERVER_JOB_FLAGS|$QSERVER_JOB_TRACE|$QSERVER_JOB_GROUP|$QSERVER_JOB_KEY>"
 		echo "<$QSERVER_JOB_BATCH|$QSERVER_JOB_BATCH_RESULT>"`)
@@ -371,6 +378,7 @@ func TestWorkRefusesToStart(t *testing.T) {
 		{"work mail -admin host:1 -- true", "-url", cli.ExitUsage},
 		{"work mail -concurrency 0 -- true", "-concurrency", cli.ExitUsage},
 		{"work mail -url http://host -- true", "URL", cli.ExitUsage},
+		{"work mail -- sh -c read", "pass -newline", cli.ExitUsage},
 		{"work mail -- ./missing", `cannot start "./missing": no such file`, cli.ExitNoInput},
 	} {
 		err := run(t.Context(), strings.Fields(tt.args), environ, io.Discard, io.Discard)

@@ -46,7 +46,7 @@ func TestPipelineWithWrongClock(t *testing.T) {
 	dir := t.TempDir()
 	startWorker := func() *harness.Process {
 		cmd := exec.Command(harness.Binary(t), "work", "jobs", "-url", "qserver://"+strings.Join(hosts, ","),
-			"-concurrency", "4", "-lease", "5s", "--", "sh", "-c", flakyCommand, "sh", dir)
+			"-concurrency", "4", "-lease", "5s", "-newline", "--", "sh", "-c", flakyCommand, "sh", dir)
 		cmd.Env = harness.Environ()
 		return harness.Spawn(t, cmd)
 	}
