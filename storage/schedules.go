@@ -129,6 +129,9 @@ func (s *Store) SetSchedule(schedule Schedule) error {
 	if err := s.checkMessage([]byte(schedule.Queue), &PutRequest{Body: schedule.Body}); err != nil {
 		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
 	}
+	if err := s.checkScheduleDelay(&schedule); err != nil {
+		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
+	}
 
 	return s.changeSchedule(schedule.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
 		updated := schedule.forIndex(spec, old) // the stored form, which keeps old's history of runs
@@ -465,7 +468,7 @@ func (sess *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 
 	_, err = sess.enqueueRun(sched, next)
 	sess.skipWaitForSlaves() // no client awaits a response
-	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) {
+	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory) || errors.Is(err, errNeverDue) {
 		return sess.skipRefusedRun(sched, now, next, err)
 	}
 	return err
@@ -476,8 +479,11 @@ func (sess *Session) skipRefusedRun(sched *queue.Schedule, now time.Time, next i
 	const noMessageID = 0
 	previousSkipped := sched.Last != 0 && sched.LastID == noMessageID
 	if !previousSkipped {
-		sess.store.log.Warn("recurring job skipped: its queue is paused or full",
-			"schedule", sched.Name, "queue", sched.Queue, "err", refusal)
+		reason := "its queue is paused or full"
+		if errors.Is(refusal, errNeverDue) {
+			reason = "its delay reaches beyond its TTL"
+		}
+		sess.store.log.Warn("recurring job skipped: "+reason, "schedule", sched.Name, "queue", sched.Queue, "err", refusal)
 	}
 
 	advanced := sched.Moved(next, now.UnixMilli(), noMessageID)

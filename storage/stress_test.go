@@ -160,6 +160,7 @@ func (x *stress) producer(rng *rand.Rand) {
 		}
 		if q == "expiring" {
 			p.Expire = time.Now().Add(time.Duration(rng.IntN(30)-2) * time.Millisecond)
+			p.Imported = p.Delay > 0 // only an import may be due after its expiry
 		}
 		id, err := c.Enqueue([]byte(q), p)
 		if !x.ok(err, storage.ErrNotStored) {

@@ -265,6 +265,11 @@ class Values(unittest.TestCase):
         forms = value, str(value), str(value).encode(), memoryview(str(value).encode())
         self.assertEqual(len({encode(URL.parse(), settings, Entry(1, form, 0, 0, 0), "", None)["dedup"] for form in forms}), 1)
 
+    def test_delay_beyond_the_queues_ttl(self):
+        settings = {"delay": {"value": "none"}, "ttl": {"value": "1m"}, "priority": {"value": 1024}}
+        with self.assertRaisesRegex(ValueError, "its delay is 90s, and its ttl is 60s"):
+            encode(URL.parse(), settings, Entry(1, "dedup", 0, 0, 0), "", '{"delay": 90}')
+
     def test_mysql_tls(self):
         for options, want in (
             ({"charset": "utf8"}, "PREFERRED"), ({"ssl": "true"}, "REQUIRED"), ({"sslca": "f"}, "VERIFY_CA"),

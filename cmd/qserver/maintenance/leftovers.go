@@ -217,7 +217,8 @@ func (l *leftovers) updatedOlderJobs() (jobs []*leftover, withoutKey int) {
 // each calls fn for the unfinished messages in a file saved by qserver rejoin, in enqueue order and with their latest
 // content. It begins at the log position fromLSN.
 //
-// It returns how many messages it skipped because their TTL has passed, and how many updates cannot be replayed.
+// It returns how many messages it skipped because their TTL has passed or ends before they are due, and how many updates
+// cannot be replayed.
 func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, skippedUpdates int, err error) {
 	skippedUpdates, err = l.eachOriginal(func(msg leftover) error {
 		l.applyLaterChanges(&msg)
@@ -225,7 +226,7 @@ func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, ski
 			return nil
 		}
 
-		hasExpired := msg.op.Expire != 0 && msg.op.Expire <= time.Now().UnixMilli()
+		hasExpired := msg.op.Expire != 0 && msg.op.Expire <= max(time.Now().UnixMilli(), msg.op.Due)
 		if hasExpired {
 			expired++
 			return nil

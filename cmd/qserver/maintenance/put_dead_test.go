@@ -134,6 +134,27 @@ func TestPutDeadLettersHaveNoDelayOrTTL(t *testing.T) {
 	}
 }
 
+// The server refuses a job that expires before it is due, which would stop the replay.
+func TestPutSendsNoDelayBeyondTTL(t *testing.T) {
+	const due = 9_000_000_000_000
+	l, err := findLeftovers(divergedFile(t, func(write func(queue.Op, string) uint64) {
+		write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: 1, Due: due, Expire: due - 1}, "x")
+		write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: 2, Due: due, Expire: due + 1}, "x")
+		write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: 3, Due: due}, "x")
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := make(map[uint64]int64)
+	expired, _, err := l.each(0, func(m *leftover) error {
+		got[m.op.ID] = m.exptime()
+		return nil
+	})
+	if want := map[uint64]int64{2: due/1000 + 2, 3: 0}; !maps.Equal(got, want) || expired != 1 || err != nil {
+		t.Errorf("got the expiry times %v, %d expired, %v; want %v and 1", got, expired, err, want)
+	}
+}
+
 func TestPutFollowsChangedDelays(t *testing.T) {
 	const later = 9_000_000_000_000
 	const moved, kicked, retried, holding = 1, 2, 3, 4

@@ -51,6 +51,9 @@ def encode(url: URL, settings: dict[str, Any], entry: Entry, body: Any, options:
 
     delay = given.get("delay") or _seconds(settings["delay"]["value"])
     ttl = given.get("ttl") or _seconds(settings["ttl"]["value"])
+    if 0 < ttl <= delay:
+        raise ValueError(f"the job would expire before it is due: its delay is {delay:g}s, and its ttl is {ttl:g}s")
+
     message = {
         "dedup": "outbox-" + identity.hexdigest()[:32],
         "body_base64": base64.b64encode(data).decode(),
