@@ -317,14 +317,19 @@ class WithoutImport(Case):
             self.assertEqual(result.returncode, 0, f"{call}: {result.stderr}")
         self.wait_counts(ready=1)
 
-    def test_gevent_asks_for_the_import(self) -> None:
+    def test_gevent_needs_the_import(self) -> None:
         Celery(broker=BROKER, set_as_current=False).send_task("untracked", ["the task runs"], queue=self.queue)
         flags = "-P", "gevent", "-Q", self.queue, "--logfile", self.log
-        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER)
 
+        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER)
         self.eventually(lambda: worker.poll() is not None or "the task runs" in self.log.read_text(), True)
-        self.assertIsNone(worker.poll(), "the worker exited")
+        self.assertEqual(worker.poll(), 1)
         self.assertIn("--include qserver.celery", self.log.read_text())
+        self.wait_counts(ready=1)
+
+        self.spawn(*CELERY, "worker", *flags, "--include", "qserver.celery", CELERY_BROKER_URL=BROKER)
+        self.wait_counts()
+        self.assertIn("the task runs", self.log.read_text())
 
     def test_several_urls_and_an_exchange(self) -> None:
         app = Celery(broker=f"{BROKER};{BROKER}", set_as_current=False)

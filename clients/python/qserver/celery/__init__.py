@@ -37,9 +37,9 @@ def _on_worker_init(sender: Any, **_: object) -> None:
 
 
 def _on_worker_setup(instance: object, **_: object) -> None:
-    from ._worker import warn_unless_adapted
+    from ._worker import require_adapted
 
-    warn_unless_adapted(instance)
+    require_adapted(instance)
 
 
 def _on_shutdown(**_: object) -> None:

@@ -42,14 +42,17 @@ def adapt(worker: Any) -> None:
             worker.consumer_cls = mix_in(Consumer, worker.consumer_cls)
 
 
-def warn_unless_adapted(worker: Any) -> None:
-    """With gevent, a broker URL imports the transport only after worker_init, when the consumer already exists."""
-    adapted = not Transport.check_connection
-    if not adapted and isinstance(worker.app.connection_for_read().transport, Transport):
-        log.error(
-            "the qserver transport was imported too late to set up late acks, dead letters and remote control, "
-            "so a crash can lose tasks: start the worker with --include qserver.celery"
+def require_adapted(worker: Any) -> None:
+    """Stops a worker that has Celery's own consumer, which acks a task before it runs.
+
+    With gevent or eventlet, a broker URL imports the transport only after worker_init, which is too late.
+    """
+    if not isinstance(worker.consumer, Consumer) and isinstance(worker.app.connection_for_read().transport, Transport):
+        log.critical(
+            "the worker cannot start, because qserver could not set up late acks, so a crash would lose tasks. "
+            "Start it with --include qserver.celery, and choose its broker and any consumer class before worker_init"
         )
+        raise WorkerShutdown(EX_FAILURE)
 
 
 def _stopping() -> bool:
