@@ -41,8 +41,11 @@ func (s *Server) hashLogin(body []byte) uint64 {
 // It may block. The connection keeps its user in any case.
 func (c *conn) answerRepeatedLogin(body []byte) bool {
 	isPlainSet := c.cmd.Verb == wire.VerbSet && !c.cmd.Key.HasOptions()
-	if c.srv.Accounts == nil || !isPlainSet || len(body) > maxLogin {
+	if !isPlainSet || len(body) > maxLogin {
 		return false
+	}
+	if c.srv.Accounts == nil {
+		return c.refuseNeedlessLogin(body)
 	}
 
 	end := len(c.user.Name)
@@ -79,8 +82,7 @@ func (c *conn) answerRepeatedLogin(body []byte) bool {
 
 // cutPossibleLogin splits body if the key is login or auth, and body begins with the name of any user.
 func (c *conn) cutPossibleLogin(body []byte) (name, password string, ok bool) {
-	key := c.cmd.Key.Name
-	if c.loginWasJob || string(key) != "login" && string(key) != "auth" {
+	if c.loginWasJob || !isLoginKey(c.cmd.Key.Name) {
 		return "", "", false
 	}
 

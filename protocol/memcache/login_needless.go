@@ -1,0 +1,45 @@
+package memcache
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+
+	"qserver/access"
+	"qserver/protocol/memcache/wire"
+)
+
+// A server without users cannot check a text login, so it tells one from a job by its looks alone: the key is login or
+// auth, and the body is one line with a user name and a password. A queue of that name whose jobs workers take is exempt.
+
+var errNoUsers = errors.New("this server has no users: send no login " +
+	"(if this is a job, add an option to its key, as in login/pri=1024)")
+
+// refuseNeedlessLogin reports whether the current set, which has this body and no options, is a login to a server without
+// users. If so, it has replied.
+func (c *conn) refuseNeedlessLogin(body []byte) bool {
+	if !isLoginKey(c.cmd.Key.Name) || !looksLikeLogin(body) {
+		return false
+	}
+
+	q, _ := c.srv.Store.Queue(c.cmd.Key.Name)
+	if hasWorker := q.Reserved > 0 || q.TotalAcked > 0; hasWorker {
+		return false
+	}
+
+	c.srv.warnRateLimited(c.host(), "refused a login, because this server has no users",
+		"peer", c.peer, "advice", "remove the client's login, or start the server with -auth-file")
+	c.reportIfQuietEnqueue(errNoUsers)
+	c.replyClientError(errNoUsers)
+	return true
+}
+
+// isLoginKey reports whether key is one under which libraries send their text login.
+func isLoginKey(key []byte) bool { return string(key) == "login" || string(key) == "auth" }
+
+// looksLikeLogin reports whether body has the form "user password", and is neither JSON nor XML.
+func looksLikeLogin(body []byte) bool {
+	user, _, ok := wire.ParseToken(string(body))
+	isStructured := strings.ContainsAny(user, `{["<`)
+	return ok && !isStructured && access.CheckName(user) == nil && !bytes.ContainsAny(body, "\x00\r\n")
+}
