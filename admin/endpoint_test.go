@@ -66,7 +66,7 @@ func TestSettings(t *testing.T) {
 	s := &admin.Server{}
 	s.Attach(st)
 	const mail = "/api/v1/queues/mail/settings"
-	none := `{"backoff":{"value":"none","from":"default"},.*"max_deliveries":{"value":"none","from":"default"},.*"priority":{"value":1024,"from":"default"},.*`
+	none := `{"backoff":{"value":"double:5s..1h","from":"default"},.*"max_deliveries":{"value":"none","from":"default"},.*"priority":{"value":1024,"from":"default"},.*`
 	talk(t, s, []request{
 		{"GET", mail, "", 200, none},
 		{"GET", "/api/v1/settings", "", 200, `{"settings":\[\]}`},

@@ -79,7 +79,8 @@ func (r *modelRun) set(op modelOp) error {
 			return v.Parse("group_limit", []string{"", "1", "2", "none", "ordered", "ordered"}[op.N])
 		case "backoff":
 			g.backoff = []time.Duration{0, 200 * time.Millisecond, 3 * time.Second}[op.N%3]
-			return v.Parse("backoff", []string{"", "fixed:200ms", "fixed:3s"}[op.N%3])
+			g.hasBackoff = op.N != 0
+			return v.Parse("backoff", []string{"", "fixed:200ms", "fixed:3s", "none", "fixed:200ms", "fixed:3s"}[op.N])
 		case "maxreserved":
 			g.maxReserved = max(0, op.N-2)
 			return v.Parse("max_reserved", []string{"", "1", "2", "3"}[g.maxReserved])

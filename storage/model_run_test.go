@@ -492,7 +492,7 @@ func (r *modelRun) change(op modelOp) error {
 	case "release":
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
-			m.giveBack(op.Queue, want, "released")
+			m.giveBack(op.Queue, want, releasedAtOnce)
 		}
 		return end(storage.ReleaseAfter(0))
 	case "fail":
@@ -500,8 +500,8 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			want.err = text
-			if backoff := m.groups[op.Queue].backoff; m.giveBack(op.Queue, want, "") && backoff > 0 {
-				m.retry(op.Queue, want, now.Add(backoff))
+			if m.giveBack(op.Queue, want, "") && m.backoff(op.Queue, want) > 0 {
+				m.retry(op.Queue, want, now.Add(m.backoff(op.Queue, want)))
 			}
 		}
 		return end(queue.Report{Cause: queue.CauseFailed, Error: []byte(text)})

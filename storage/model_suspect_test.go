@@ -91,16 +91,18 @@ func (m *model) abandon(q string, x *modelMessage, why string) {
 		}
 	}
 	ended := cmp.Or(x.leaseEnd, time.Now())
+	backoff := m.groups[q].backoff
 	if own || !x.joint || x.heldAlone() || m.limits[q] == 0 {
 		if !m.giveBack(q, x, why) {
 			return
 		}
+		backoff = m.backoff(q, x)
 	} else {
 		x.owner.repeaters[x.id] = x.suspect
 		x.suspect = true
 		m.interrupt(q, x)
 	}
-	if backoff := m.groups[q].backoff; backoff > 0 && why != "released" {
+	if backoff > 0 {
 		x.err = cmp.Or(x.err, why)
 		m.retry(q, x, ended.Add(backoff))
 	}

@@ -159,15 +159,26 @@ func (m *model) interrupt(q string, x *modelMessage) {
 	m.removeSuperseded(q, x, false)
 }
 
+// releasedAtOnce is the reason of a release to which no backoff applies. Its error is "released".
+const releasedAtOnce = "released at once"
+
 // giveBack ends x's delivery, which is maybe its last. why is what is said of a dead letter that has no error.
 func (m *model) giveBack(q string, x *modelMessage, why string) (lives bool) {
 	m.count(x)
 	if m.limits[q] > 0 && x.deliveries >= m.limits[q] {
-		m.die(q, x, why)
+		m.die(q, x, strings.TrimSuffix(why, " at once"))
 		return false
 	}
-	reported, backsOff := why == "" || why == "buried", why != "released" && m.groups[q].backoff > 0
+	reported, backsOff := why == "" || why == "buried", why != releasedAtOnce && m.groups[q].backoff > 0
 	return !m.removeSuperseded(q, x, reported || backsOff || x.deliveries > 1)
+}
+
+// backoff returns how long x waits after an attempt whose worker has chosen no delay.
+func (m *model) backoff(q string, x *modelMessage) time.Duration {
+	if g := m.groups[q]; g.hasBackoff || x.deliveries < 3 {
+		return g.backoff
+	}
+	return min(5*time.Second<<min(x.deliveries-3, 10), time.Hour)
 }
 
 // retry delays x, whose delivery has just ended.

@@ -19,6 +19,7 @@ import (
 type modelGroups struct {
 	limit       settings.GroupLimit
 	backoff     time.Duration
+	hasBackoff  bool
 	paused      bool
 	maxReserved int
 	restLength  time.Duration

@@ -35,6 +35,7 @@ func (s *Store) Settings(scope settings.Scope) []Setting {
 		Wait:        s.opts.Wait,
 		DedupWindow: s.opts.DedupWindow,
 		Priority:    DefaultPriority,
+		Backoff:     settings.DefaultBackoff,
 	}
 
 	var effective []Setting

@@ -425,7 +425,7 @@ func TestSettingsAndTheirOrigin(t *testing.T) {
 		t.Errorf("error of the change: %v", err)
 	}
 	want := map[string]string{"lease": "30s queue", "max_deliveries": "5 pattern mail.*", "rate": "100 pattern *", "dead_ttl": "none pattern mail.*",
-		"wait": "2s default", "dedup_window": "2m default", "priority": "1024 default", "backoff": "none default"}
+		"wait": "2s default", "dedup_window": "2m default", "priority": "1024 default", "backoff": "double:5s..1h default"}
 	for range 2 {
 		for _, got := range s.Settings(settings.ParseScope("mail.eu")) {
 			if w := want[got.Name]; w != "" && w != got.Value+" "+got.From {

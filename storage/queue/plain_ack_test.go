@@ -8,6 +8,7 @@ import (
 
 	"qserver/internal/testsupport/testmode"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 var shortLease = queue.ReserveOpts{Lease: time.Second}
@@ -149,6 +150,7 @@ func TestRepliesWithoutReceipts(t *testing.T) {
 func TestPlaceholdersAreBounded(t *testing.T) {
 	const lapses = 3000
 	b := newBench(t)
+	b.apply(b.ix.ProposeSettings(settings.Scope{Name: "q"}, settings.Values{Has: settings.HasBackoff}))
 	var h, other queue.Holder
 	for _, body := range []string{"first", "lapsing", "last"} {
 		b.put("q", body, 1)

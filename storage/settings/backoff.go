@@ -26,6 +26,13 @@ const (
 	BackoffSidekiq                    // n⁴ + 15 seconds and up to 10·(n+1) more at random; n is 0 the first time
 )
 
+// DefaultBackoff applies if neither the worker nor the queue has chosen a backoff. It begins after ImmediateRetries
+// failures.
+var DefaultBackoff = Backoff{Kind: BackoffDouble, From: 5 * time.Second, To: time.Hour}
+
+// ImmediateRetries is how often a message is retried at once before DefaultBackoff begins.
+const ImmediateRetries = 2
+
 // Delay returns the delay before the next attempt. tries is the number of failures so far, including this one.
 // random, from 0 to 1, supplies the jitter.
 func (b Backoff) Delay(tries uint32, random float64) time.Duration {
@@ -63,9 +70,9 @@ func (b Backoff) String() string {
 
 var errBackoff = errors.New("expected none, fixed:10s, double:10s..1h or sidekiq")
 
-// parseBackoff parses "none", "sidekiq", "fixed:DELAY" or "double:SHORTEST..LONGEST".
+// parseBackoff parses "none", "sidekiq", "fixed:DELAY" or "double:SHORTEST..LONGEST". Zero means "none".
 func parseBackoff(text string) (Backoff, error) {
-	if value.IsNone(text) {
+	if delay, err := parseDuration(text, maxDuration); err == nil && delay == 0 {
 		return Backoff{}, nil
 	}
 	if value.Word(text) == "sidekiq" {
