@@ -50,6 +50,7 @@ func TestHeldComesBackAtItsPlace(t *testing.T) {
 // The allowance of a connection comes back however its messages end.
 func TestHeldLimit(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{MaxHeld: 10})
+	set(t, s, "q", "backoff=none")
 	putMany(t, s, "q", 400, 1)
 	for round := range 3 {
 		var cs []*storage.Session
