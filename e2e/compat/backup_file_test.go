@@ -37,20 +37,18 @@ func TestReleasedBackupFilesRestore(t *testing.T) {
 	})
 }
 
-func TestReleasesRestoreNewBackupFilesMatrix(t *testing.T) {
+func TestPreviousReleaseRestoresNewBackupFiles(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, harness.ReleasesToRun(format3Release), func(t *testing.T, release string) {
-		old, file, s := releaseBinary(t, release), backUp(t, harness.Binary(t), release), newServer(t, t.TempDir())
-		mustRun(t, old, "check", file)
-		mustRun(t, old, "restore", file, s.Dir)
-		s.origin = fromRestore
-		consume(t, s.start(old), release)
-	})
+	old, file, s := previousBinary(t), backUp(t, harness.Binary(t), previous), newServer(t, t.TempDir())
+	mustRun(t, old, "check", file)
+	mustRun(t, old, "restore", file, s.Dir)
+	s.origin, s.batchesAborted = fromRestore, true
+	consume(t, s.start(old), previous)
 }
 
-// backUp returns the path of a backup file with the content and the data format of a release.
+// backUp returns the path of a backup file with the content of a release.
 func backUp(t *testing.T, binary, release string) string {
-	s, file := newServer(t, t.TempDir(), maxFormat(release)...).start(binary), filepath.Join(t.TempDir(), "backup")
+	s, file := newServer(t, t.TempDir()).start(binary), filepath.Join(t.TempDir(), "backup")
 	fill(t, s, release)
 	mustRun(t, binary, "backup", file, "-admin", s.HTTP)
 	return file

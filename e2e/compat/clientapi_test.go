@@ -70,17 +70,22 @@ func describeClient(t *testing.T, root, language string) names {
 	return api
 }
 
-// breaks lists the changes from a recorded API that can break its callers.
-func (n names) breaks(recording string) (changes []string) {
+// breaks lists the changes from a recorded API that break the promise.
+func (n names) breaks(recording string, p promise) (changes []string) {
 	for line := range strings.Lines(recording) {
 		symbol, text, _ := strings.Cut(line, "\t")
+		isList := strings.Contains(symbol, " ") // such as "Laravel connection options"
+		if !isList && !p.covers(symbol) {
+			continue
+		}
+
 		old := strings.Fields(text)
 		if n[symbol] == nil {
 			changes = append(changes, symbol+" is gone")
 			continue
 		}
 		for _, fact := range old {
-			if !strings.HasPrefix(fact, "!") && !slices.Contains(n[symbol], fact) {
+			if !strings.HasPrefix(fact, "!") && !slices.Contains(n[symbol], fact) && !p.excuses(fact) {
 				changes = append(changes, symbol+" has lost "+fact)
 			}
 		}
@@ -94,14 +99,13 @@ func (n names) breaks(recording string) (changes []string) {
 }
 
 func TestClientAPIsAreCompatible(t *testing.T) {
-	release := harness.PreviousRelease()
-	t.Run(release, func(t *testing.T) {
+	interfaceTest(t, func(t *testing.T, p promise) {
 		forEach(t, slices.Sorted(maps.Keys(clientLanguages)), func(t *testing.T, language string) {
 			file := "api-" + language + ".txt"
 			if *golden.Update {
-				record(t, release, file, describeClient(t, releaseSource(t, release), language).text())
+				record(t, previous, file, describeClient(t, releaseSource(t, previous), language).text())
 			}
-			for _, change := range describeClient(t, moduleRoot, language).breaks(string(recorded(t, release, file))) {
+			for _, change := range describeClient(t, moduleRoot, language).breaks(string(recorded(t, previous, file)), p) {
 				t.Error(change)
 			}
 		})
@@ -109,7 +113,8 @@ func TestClientAPIsAreCompatible(t *testing.T) {
 }
 
 func TestAPIComparison(t *testing.T) {
-	const recording = "ack\t!requires:job !returns:bool !returns:null 0:job exists\n"
+	const recording = "ack\t!requires:job !returns:bool !returns:null 0:job exists\nhidden\texists\n"
+	p := promise{shown: map[string]bool{"ack": true}}
 	for _, tt := range []struct{ name, facts, want string }{
 		{"unchanged", "!requires:job !returns:bool !returns:null 0:job exists", ""},
 		{"optional parameter, narrower result", "!returns:bool 0:job 1:delay exists", ""},
@@ -121,7 +126,7 @@ func TestAPIComparison(t *testing.T) {
 		for fact := range strings.FieldsSeq(tt.facts) {
 			api.add("ack", fact)
 		}
-		if got := strings.Join(api.breaks(recording), "; "); got != tt.want {
+		if got := strings.Join(api.breaks(recording, p), "; "); got != tt.want {
 			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
 		}
 	}

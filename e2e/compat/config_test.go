@@ -28,24 +28,30 @@ func parseConfig(text string) map[string]setting {
 	return settings
 }
 
-// Every key of a release keeps its default, and can still be set in a file and in the environment.
+// Every key of the previous release keeps its default, and can still be set in a file and in the environment.
 func TestConfigurationStillWorks(t *testing.T) {
 	parallel(t)
 	defaults := parseConfig(mustRun(t, harness.Binary(t), "config", os.DevNull))
-	var checks checklist
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	interfaceTest(t, func(t *testing.T, p promise) {
 		if *golden.Update {
-			text := mustRun(t, releaseBinary(t, release), "config", os.DevNull)
-			record(t, release, "qserver.yaml", regexp.MustCompile(`(?m)^data: .*# `).ReplaceAll([]byte(text), []byte("data: qserver-data # ")))
+			text := mustRun(t, previousBinary(t), "config", os.DevNull)
+			record(t, previous, "qserver.yaml", regexp.MustCompile(`(?m)^data: .*# `).ReplaceAll([]byte(text), []byte("data: qserver-data # ")))
 		}
-		text := string(recorded(t, release, "qserver.yaml"))
+		text := configLine.ReplaceAllStringFunc(string(recorded(t, previous, "qserver.yaml")), func(line string) string {
+			key, _, _ := strings.Cut(line, ":")
+			if _, exists := defaults[key]; !exists && p.excuses(key) {
+				return ""
+			}
+			return line
+		})
 		want := parseConfig(text)
 		if len(want) == 0 {
 			t.Fatal("the recording has no keys")
 		}
 		fromFile := parseConfig(mustRun(t, harness.Binary(t), "config", tempFile(t, "qserver.yaml", text)))
 		for key, w := range want {
-			if got, ok := defaults[key]; !ok || got.value != w.value && !slices.Contains(varyingDefaults, key) {
+			mayDiffer := slices.Contains(varyingDefaults, key) || p.excuses(key)
+			if got, ok := defaults[key]; !ok || (got.value != w.value && !mayDiffer) {
 				t.Errorf("the default of %s is %+v, want %q", key, got, w.value)
 			}
 			if w.value == "" {
@@ -55,9 +61,6 @@ func TestConfigurationStillWorks(t *testing.T) {
 				t.Errorf("%s from the file is %+v, want %q", key, got, w.value)
 			}
 			variable := "QSERVER_" + strings.ToUpper(strings.ReplaceAll(key, "-", "_"))
-			if !checks.claim(variable + "=" + w.value) {
-				continue
-			}
 			out, err := harness.Command{Args: []string{"config", os.DevNull}, Env: []string{variable + "=" + w.value}}.Run(t)
 			if got := parseConfig(out)[key]; got.source != variable {
 				t.Errorf("%s from %s is %+v: %v", key, variable, got, err)

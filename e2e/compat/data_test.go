@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -16,7 +15,6 @@ import (
 
 	"qserver/internal/testsupport/golden"
 	"qserver/internal/testsupport/harness"
-	"qserver/storage/queue"
 )
 
 // backupFlags gives a server the command "backup", which restores its snapshot into dir.
@@ -124,7 +122,9 @@ func TestPromotedSlaveOpensWhole(t *testing.T) {
 			s.stop(syscall.SIGKILL)
 			recordDir(t, release, "promoted", s.Dir)
 		}
-		startsWhole(t, newSlave(t, recordedDir(t, release, "promoted"), lostMaster), release)
+		s := newSlave(t, recordedDir(t, release, "promoted"), lostMaster)
+		s.batchesAborted = release != "ddae2e30" // the only release with batches whose promotion keeps them open
+		startsWhole(t, s, release)
 	})
 }
 
@@ -220,24 +220,14 @@ func TestRepairKeepsBackupWhole(t *testing.T) {
 	})
 }
 
-// maxFormat returns the flags that keep this version's data readable for a release.
-func maxFormat(release string) []string {
-	if newestFormat(release) >= queue.AutomaticFormat {
-		return nil
-	}
-	return []string{"-max-format", strconv.Itoa(newestFormat(release))}
-}
-
-func TestReleasesOpenNewDataMatrix(t *testing.T) {
+func TestPreviousReleaseOpensNewData(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
-		old := releaseBinary(t, release)
-		for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
-			s := newServer(t, t.TempDir(), maxFormat(release)...).start(harness.Binary(t))
-			fill(t, s, release)
-			s.stop(signal)
-			mustRun(t, old, "check", s.Dir)
-			consume(t, newServer(t, s.Dir).start(old), release)
-		}
-	})
+	old := previousBinary(t)
+	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
+		s := newServer(t, t.TempDir()).start(harness.Binary(t))
+		fill(t, s, previous)
+		s.stop(signal)
+		mustRun(t, old, "check", s.Dir)
+		consume(t, newServer(t, s.Dir).start(old), previous)
+	}
 }

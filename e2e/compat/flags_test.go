@@ -33,31 +33,31 @@ func documentedFlags(t *testing.T, binary string) []byte {
 
 func TestFlagsStillExist(t *testing.T) {
 	parallel(t)
-	var checks checklist
-	forEach(t, releases, func(t *testing.T, release string) {
+	interfaceTest(t, func(t *testing.T, p promise) {
 		if *golden.Update {
-			record(t, release, "flags.txt", documentedFlags(t, releaseBinary(t, release)))
+			record(t, previous, "flags.txt", documentedFlags(t, previousBinary(t)))
 		}
-		for line := range strings.Lines(string(recorded(t, release, "flags.txt"))) {
+		for line := range strings.Lines(string(recorded(t, previous, "flags.txt"))) {
 			command, flags, _ := strings.Cut(line, ":")
+			if p.excuses(command) {
+				continue
+			}
+
 			args := strings.Fields(command)[1:]
 			// The value may be invalid, which is another error. -help keeps the command from running.
 			defined := func(flag string) bool {
 				out, _ := run(t, harness.Binary(t), append(args, flag+"=1", "-help")...)
 				return !strings.Contains(out, "not defined")
 			}
-			isNewCommand := checks.claim(command)
-			if isNewCommand {
-				mustRun(t, harness.Binary(t), append([]string{"help"}, args...)...)
-			}
+			mustRun(t, harness.Binary(t), append([]string{"help"}, args...)...)
 			if command == "qserver cron" {
 				args = append(args, "add") // its flags follow a verb
 			}
-			if isNewCommand && defined("-no-such-flag") {
+			if defined("-no-such-flag") {
 				t.Errorf("%s: an unknown flag is not detected", command)
 			}
 			for flag := range strings.FieldsSeq(flags) {
-				if checks.claim(command+" "+flag) && !defined(flag) {
+				if !p.excuses(flag) && !defined(flag) {
 					t.Errorf("%s has lost %s", command, flag)
 				}
 			}

@@ -173,9 +173,17 @@ func consumeFormat3(t *testing.T, s *server, p string) {
 		empty(queue)
 	}
 
-	c.WantTaken(p+"suspects", "first")
-	empty("suspects") // a suspect is delivered alone
-	c.Do("delete "+p+"suspects\r\n", "DELETED")
+	// This worker acks by receipt, so it may hold several jobs. A suspect is delivered alone nevertheless.
+	worker := half{t, harness.MustDial(t, s.Addr), p}
+	defer worker.conn.Close()
+	_, err := worker.conn.Write([]byte("gets " + p + "suspects\r\n"))
+	must(t, err)
+	suspect, suspectReceipt, _, err := worker.conn.Value()
+	if string(suspect) != "first" {
+		t.Fatalf("%ssuspects delivered %q, want first: %v", p, suspect, err)
+	}
+	worker.misses("suspects")
+	worker.delete(fmt.Sprint("suspects/id=", suspectReceipt), "DELETED")
 	take("suspects", "second")
 
 	harness.Eventually(t, "the move to resume, or to be interrupted in a backup", func() bool {

@@ -12,16 +12,11 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// 19dd4a1a never writes a group limit into a count record, but must apply it to cold and fresh messages. In CI, the
-// previous release stands in for it.
-func TestOldSlaveFollowsGroupLimitChangeMatrix(t *testing.T) {
+// The slave must apply the new limit to both cold and fresh messages.
+func TestOldSlaveFollowsGroupLimitChange(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, []string{"19dd4a1a", harness.PreviousRelease()}, oldSlaveFollowsGroupLimitChange)
-}
-
-func oldSlaveFollowsGroupLimitChange(t *testing.T, release string) {
 	const jobs = 600
-	current, old := harness.Binary(t), releaseBinary(t, release)
+	current, old := harness.Binary(t), previousBinary(t)
 	master := newServer(t, t.TempDir()).start(current)
 	slave := newSlave(t, t.TempDir(), master).start(old)
 	awaitFormat(t, 4, master, slave)

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
-	"syscall"
 	"testing"
 
 	"qserver/internal/testsupport/harness"
@@ -51,46 +49,4 @@ func TestReleasedDataImports(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestImportNamesAServerThatIsTooOld(t *testing.T) {
-	parallel(t)
-	s := newServer(t, t.TempDir()).start(releaseBinary(t, format3Release))
-	file := filepath.Join("testdata", format3Release, "backup.qbak")
-
-	out, code := run(t, harness.Binary(t), "import", file, "-yes", "-admin", s.HTTP)
-	if code != 1 || !strings.Contains(out, "too old to import") {
-		t.Errorf("got exit %d and %q, want 1 and a request to upgrade", code, out)
-	}
-}
-
-// firstImportRelease is 1.8, which imports dead letters only as ready jobs.
-const firstImportRelease = "ddae2e30"
-
-func TestImportedDeadLettersAndTheReleaseBefore(t *testing.T) {
-	parallel(t)
-	binary, older := harness.Binary(t), releaseBinary(t, firstImportRelease)
-	file := filepath.Join("testdata", firstImportRelease, "backup.qbak")
-	failed := halves[0] + "failed"
-	s := newServer(t, t.TempDir(), "-sync", "never")
-	importDead := func(flags ...string) (string, int) {
-		args := []string{"import", file, "-yes", "-queue", failed, "-state", "dead", "-admin", s.HTTP}
-		return run(t, binary, append(args, flags...)...)
-	}
-
-	s.start(binary)
-	if out, code := importDead(); code != 0 {
-		t.Fatalf("got exit %d and %q", code, out)
-	}
-	s.stop(syscall.SIGKILL)
-
-	s.start(older)
-	s.shows("queues/"+failed, `"dead":1,`, `"delayed":0,`)
-	if out, code := importDead("-to", "review"); code != 1 || !strings.Contains(out, "too old to import dead letters") {
-		t.Errorf("got exit %d and %q, want 1 and a request to upgrade", code, out)
-	}
-	if out, code := importDead("-to", "review", "-dead"); code != 0 {
-		t.Errorf("with -dead: got exit %d and %q", code, out)
-	}
-	take(t, s.client(), "review", []byte("dead"))
 }

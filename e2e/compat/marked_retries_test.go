@@ -11,33 +11,30 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// A failure without an error and a give-back each mark their record with a field that older releases write only for
-// dead letters.
-func TestReleasesReadMarkedRetriesMatrix(t *testing.T) {
+// A failure without an error and a give-back each mark their record with a field that dead letters also use.
+func TestPreviousReleaseReadsMarkedRetries(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, releases[3:] /* since format 4 */, func(t *testing.T, release string) {
-		old, binary := releaseBinary(t, release), harness.Binary(t)
-		master := newServer(t, t.TempDir(), "-sid", "1").start(binary)
-		slave := newSlave(t, t.TempDir(), master).start(old)
-		awaitFormat(t, 4, master, slave)
+	old, binary := previousBinary(t), harness.Binary(t)
+	master := newServer(t, t.TempDir(), "-sid", "1").start(binary)
+	slave := newSlave(t, t.TempDir(), master).start(old)
+	awaitFormat(t, 4, master, slave)
 
-		for _, p := range halves {
-			master.mustRequest("POST /rpc/synchronize?hard")
-			fillMarkedRetries(t, master, p)
-		}
-		master.mustRequest("POST /rpc/synchronize")
-		awaitSameRecords(t, master, slave)
-		master.stop(syscall.SIGKILL)
+	for _, p := range halves {
+		master.mustRequest("POST /rpc/synchronize?hard")
+		fillMarkedRetries(t, master, p)
+	}
+	master.mustRequest("POST /rpc/synchronize")
+	awaitSameRecords(t, master, slave)
+	master.stop(syscall.SIGKILL)
 
-		slave.stop(syscall.SIGTERM) // which writes a checkpoint
-		mustRun(t, old, "check", slave.Dir)
-		slave.start(old)
-		mustRun(t, old, "promote", "-force", "-admin", slave.HTTP)
-		consumeMarkedRetries(t, slave)
+	slave.stop(syscall.SIGTERM) // which writes a checkpoint
+	mustRun(t, old, "check", slave.Dir)
+	slave.start(old)
+	mustRun(t, old, "promote", "-force", "-admin", slave.HTTP)
+	consumeMarkedRetries(t, slave)
 
-		mustRun(t, old, "check", master.Dir)
-		consumeMarkedRetries(t, master.start(old))
-	})
+	mustRun(t, old, "check", master.Dir)
+	consumeMarkedRetries(t, master.start(old))
 }
 
 const giveBackNote = "waiting for database: connection refused\ngive-back 1 at 1800000000"

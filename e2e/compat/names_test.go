@@ -68,7 +68,7 @@ func (n names) addMatches(source, pattern, text string) {
 	}
 }
 
-// addResponse adds nothing if the request fails, as it does in a release without that route.
+// addResponse adds nothing if the request fails.
 func (n names) addResponse(role string, s *server, request string) {
 	status, body := s.request(request)
 	if status/100 != 2 {
@@ -243,12 +243,12 @@ POST /rpc/synchronize
 POST /rpc/ulog_remove
 POST /rpc/clear`
 
-// observe runs a binary in every role that the release has.
-func observe(t *testing.T, binary, release string) names {
+// observe runs a binary in every role, with the content of the previous release.
+func observe(t *testing.T, binary string) names {
 	n := make(names)
 	master := newServer(t, t.TempDir(), "-sid", "1", "-min-slaves", "1", "-allow-flush-all", "-pprof").start(binary)
 	slave := newSlave(t, t.TempDir(), master).start(binary)
-	fill(t, master, release)
+	fill(t, master, previous)
 	awaitSameRecords(t, master, slave)
 	n.addMonitoring("master", master)
 	n.addMonitoring("slave", slave)
@@ -259,18 +259,12 @@ func observe(t *testing.T, binary, release string) names {
 	for request := range strings.SplitSeq(requests, "\n") {
 		n.addResponse("master", master, request)
 	}
-	if newestFormat(release) >= 3 {
-		s := newServer(t, recordedDir(t, release, "stopped"), "-allow-flush-all").start(binary)
-		n.addCommands(t, binary, s)
-	}
-	if slices.Contains(jobLogReleases, release) {
-		n.addJobClasses(t, binary)
-	}
-	if newestFormat(release) >= 5 {
-		n.addFormat5(t, binary, release)
-	}
-	n.addJSON("qserver check", []byte(mustRun(t, binary, "check", "-json", recordedDir(t, release, "killed"))))
-	for line := range strings.Lines(mustRun(t, binary, "ulog", "-json", recordedDir(t, release, "killed"))) {
+	s := newServer(t, recordedDir(t, previous, "stopped"), "-allow-flush-all").start(binary)
+	n.addCommands(t, binary, s)
+	n.addJobClasses(t, binary)
+	n.addFormat5(t, binary, previous)
+	n.addJSON("qserver check", []byte(mustRun(t, binary, "check", "-json", recordedDir(t, previous, "killed"))))
+	for line := range strings.Lines(mustRun(t, binary, "ulog", "-json", recordedDir(t, previous, "killed"))) {
 		n.addJSON("qserver ulog", []byte(line))
 	}
 
@@ -279,11 +273,9 @@ func observe(t *testing.T, binary, release string) names {
 	n.addResponse("single", plain, "GET /api/v1/queues/a/b")
 	n.addResponse("single", plain, "GET /api/v1/queues/a%2Fb")
 
-	if release != firstRelease {
-		n.addSpec(t, master.mustRequest("GET /api/v1/openapi.yaml"))
-		nodes := startCluster(t, binary, t.TempDir(), harness.NewCluster(t, 3).Peers)
-		n.addMonitoring("leader", awaitLeader(t, binary, nodes))
-	}
+	n.addSpec(t, master.mustRequest("GET /api/v1/openapi.yaml"))
+	nodes := startCluster(t, binary, t.TempDir(), harness.NewCluster(t, 3).Peers)
+	n.addMonitoring("leader", awaitLeader(t, binary, nodes))
 	return n
 }
 
@@ -305,29 +297,46 @@ func (n names) text() (text []byte) {
 	return text
 }
 
-// Releases of one format have the same content, so one observation of this version serves all their recordings.
 func TestNamesStillExist(t *testing.T) {
 	parallel(t)
-	forEach(t, lastOfEachFormat(), func(t *testing.T, last string) {
+	interfaceTest(t, func(t *testing.T, p promise) {
 		if *golden.Update {
-			record(t, last, "names.txt", observe(t, releaseBinary(t, last), last).text())
+			record(t, previous, "names.txt", observe(t, previousBinary(t)).text())
 		}
 
-		got := observe(t, harness.Binary(t), last)
-		for _, release := range releases {
-			if newestFormat(release) == newestFormat(last) {
-				keepsNames(t, got, release)
+		got := observe(t, harness.Binary(t))
+		for line := range strings.Lines(string(recorded(t, previous, "names.txt"))) {
+			source, want, _ := strings.Cut(line, "\t")
+			lost := slices.DeleteFunc(strings.Fields(want), func(name string) bool {
+				return slices.Contains(got[source], name) || !p.coversName(source, name)
+			})
+			if len(lost) > 0 {
+				t.Errorf("%s has lost %s", source, lost)
 			}
 		}
 	})
 }
 
-func keepsNames(t *testing.T, got names, release string) {
-	for line := range strings.Lines(string(recorded(t, release, "names.txt"))) {
-		source, want, _ := strings.Cut(line, "\t")
-		isKept := func(name string) bool { return slices.Contains(got[source], name) }
-		if lost := slices.DeleteFunc(strings.Fields(want), isKept); len(lost) > 0 {
-			t.Errorf("%s has lost %s of release %s", source, lost, release)
-		}
+var (
+	// seriesSuffix matches what a histogram's series add to the name of their metric.
+	seriesSuffix = regexp.MustCompile(`_(bucket|sum|count)$`)
+
+	jsonType = regexp.MustCompile(`:(number|string|bool)$`)
+
+	// sourceFact matches the names that describe their source as a whole, such as its HTTP status.
+	sourceFact = regexp.MustCompile(`^(\d+|exists|counter|gauge|histogram|le=)$`)
+)
+
+// coversName reports whether a source must keep one of its recorded names.
+func (p promise) coversName(source, name string) bool {
+	metric, isMetric := strings.CutPrefix(source, "metric ")
+	if isMetric && !p.covers(metric) && !p.covers(seriesSuffix.ReplaceAllString(metric, "")) {
+		return false
 	}
+
+	endpoint, _, _ := strings.Cut(source, "?")
+	if p.excuses(endpoint) {
+		return false
+	}
+	return sourceFact.MatchString(name) || p.covers(jsonType.ReplaceAllString(name, ""))
 }

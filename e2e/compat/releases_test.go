@@ -9,25 +9,25 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
-	"sync"
 	"testing"
 
 	"qserver/internal/testsupport/golden"
 	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
 )
 
 var (
 	releases      = harness.Releases
+	previous      = harness.PreviousRelease()
 	releaseBinary = harness.ReleaseBinary
 	releaseSource = harness.ReleaseSource
 )
 
-// recentReleases have data format 3 or later, backup files, a configuration file and client packages.
+func previousBinary(t *testing.T) string { return releaseBinary(t, previous) }
+
+// recentReleases have data format 3 or later, and backup files.
 var recentReleases = releases[2:]
 
-// firstRelease has no cluster, settings, dead letters or recurring jobs. It does not replicate with later releases.
+// firstRelease has no cluster, settings, dead letters or recurring jobs.
 const firstRelease = "ae20f92"
 
 const moduleRoot = "../.."
@@ -62,22 +62,6 @@ func forEach(t *testing.T, names []string, test func(t *testing.T, name string))
 	}
 }
 
-// forEachBinary is forEach for a test that runs the binaries of these releases. CI runs it with one of them, and
-// scripts/test matrix with the others.
-func forEachBinary(t *testing.T, candidates []string, test func(t *testing.T, release string)) {
-	inCI := harness.PreviousRelease()
-	if !slices.Contains(candidates, inCI) {
-		inCI = format3Release // which CI builds anyway, for the tests of that format
-	}
-	if !slices.Contains(candidates, inCI) {
-		t.Fatalf("CI would run this test with none of the releases %s", candidates)
-	}
-	forEach(t, candidates, func(t *testing.T, release string) {
-		testmode.Divide(t, release != inCI)
-		test(t, release)
-	})
-}
-
 // tool runs a development tool in dir and returns its standard output.
 func tool(t *testing.T, dir, name string, args ...string) []byte {
 	t.Helper()
@@ -88,15 +72,6 @@ func tool(t *testing.T, dir, name string, args ...string) []byte {
 		t.Fatalf("%s: %v", cmd, err)
 	}
 	return out
-}
-
-// checklist lets parallel subtests check only once what several recordings have in common.
-type checklist struct{ claimed sync.Map }
-
-// claim reports whether the caller is the first to ask for an item, and must therefore check it.
-func (c *checklist) claim(item string) bool {
-	_, taken := c.claimed.LoadOrStore(item, true)
-	return !taken
 }
 
 func unzip(t *testing.T, archive []byte, dir string) {

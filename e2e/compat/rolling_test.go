@@ -17,7 +17,7 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// load is a producer and a slower worker for each server, so that a backlog crosses every restart.
+// load is a producer and two slower workers for each server, so that a backlog crosses every restart.
 type load struct {
 	t    *testing.T
 	stop func()
@@ -44,7 +44,8 @@ func startLoad(t *testing.T, servers ...*server) *load {
 	}
 	for _, s := range servers {
 		repeat(s.client(), 2*time.Millisecond, l.enqueue)
-		repeat(s.client(), 3*time.Millisecond, l.work)
+		repeat(s.client(), 6*time.Millisecond, l.work)
+		repeat(s.client(), 6*time.Millisecond, l.workPlainly)
 	}
 	l.awaitProgress()
 	return l
@@ -60,6 +61,17 @@ func (l *load) enqueue(c *memcache.Client) error {
 	return nil
 }
 
+// workPlainly acks without a receipt. A restart may repeat such a job, but must not lose one.
+func (l *load) workPlainly(c *memcache.Client) error {
+	item, err := c.Get("load")
+	if err != nil {
+		return err
+	}
+	l.received.Store(string(item.Value), true)
+	return c.Delete("load")
+}
+
+// work acks by receipt, which is final.
 func (l *load) work(c *memcache.Client) error {
 	item, err := c.Get("load")
 	if err != nil {
@@ -67,7 +79,7 @@ func (l *load) work(c *memcache.Client) error {
 	}
 	body := string(item.Value)
 	l.received.Store(body, true)
-	if err := c.Delete("load"); err != nil {
+	if err := c.Delete("load/id=" + strconv.FormatUint(item.CasID, 10)); err != nil {
 		return err
 	}
 	if _, twice := l.acked.Swap(body, true); twice {
@@ -107,63 +119,59 @@ func (l *load) upgrade(s *server) {
 	s.start(harness.Binary(l.t))
 }
 
-func TestRollingUpgradeOfClusterMatrix(t *testing.T) {
+func TestRollingUpgradeOfCluster(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
-		old, binary, dir := releaseBinary(t, release), harness.Binary(t), t.TempDir()
-		addresses := harness.NewCluster(t, 3).Peers
-		nodes := startCluster(t, old, dir, addresses)
-		fill(t, awaitLeader(t, old, nodes), release)
-		l := startLoad(t, nodes...)
-		lead := func(i int) {
-			harness.Eventually(t, "a leadership transfer", func() bool {
-				run(t, old, "cluster", "lead", addresses[i], "-admin", nodes[i].HTTP)
-				return slices.Index(nodes, awaitLeader(t, binary, nodes)) == i
-			})
-			l.awaitProgress()
-		}
-		// Each version leads the other, both as the minority and as the majority.
-		for i, n := range nodes {
-			lead(len(nodes) - 1)
-			awaitFormat(t, newestFormat(release), nodes[:i]...)
-			l.upgrade(n)
-			awaitLeader(t, binary, nodes)
-			lead(i)
-		}
-		awaitFormat(t, upgradedFormat(release), nodes...)
-		l.finish(nodes[0])
-		consume(t, nodes[0], release)
-		awaitSameRecords(t, nodes...)
-		keptOwnData(t, dir)
-	})
+	old, binary, dir := previousBinary(t), harness.Binary(t), t.TempDir()
+	addresses := harness.NewCluster(t, 3).Peers
+	nodes := startCluster(t, old, dir, addresses)
+	fill(t, awaitLeader(t, old, nodes), previous)
+	l := startLoad(t, nodes...)
+	lead := func(i int) {
+		harness.Eventually(t, "a leadership transfer", func() bool {
+			run(t, old, "cluster", "lead", addresses[i], "-admin", nodes[i].HTTP)
+			return slices.Index(nodes, awaitLeader(t, binary, nodes)) == i
+		})
+		l.awaitProgress()
+	}
+	// Each version leads the other, both as the minority and as the majority.
+	for i, n := range nodes {
+		lead(len(nodes) - 1)
+		awaitFormat(t, newestFormat(previous), nodes[:i]...)
+		l.upgrade(n)
+		awaitLeader(t, binary, nodes)
+		lead(i)
+	}
+	awaitFormat(t, newestFormat(previous), nodes...)
+	l.finish(nodes[0])
+	consume(t, nodes[0], previous)
+	awaitSameRecords(t, nodes...)
+	keptOwnData(t, dir)
 }
 
-func TestRollingUpgradeOfPairMatrix(t *testing.T) {
+func TestRollingUpgradeOfPair(t *testing.T) {
 	parallel(t)
-	forEachBinary(t, harness.ReleasesToRun(format2Release), func(t *testing.T, release string) {
-		old, binary := releaseBinary(t, release), harness.Binary(t)
-		a := newServer(t, t.TempDir(), "-sid", "1").start(old)
-		b := newSlave(t, t.TempDir(), a).start(old)
-		fill(t, a, release)
-		l := startLoad(t, a, b)
-		catchUp := func(master, slave *server) {
-			l.awaitProgress()
-			lsn := master.position().LSN
-			harness.Eventually(t, "the slave to catch up", func() bool { return slave.position().LSN >= lsn })
-		}
-		switchOver := func(from, to *server) {
-			catchUp(from, to)
-			mustRun(t, binary, "follow", "-admin", from.HTTP, to.HTTP)
-			catchUp(to, from)
-		}
-		l.upgrade(b)
-		switchOver(a, b)
-		awaitFormat(t, newestFormat(release), b)
-		l.upgrade(a)
-		awaitFormat(t, upgradedFormat(release), a, b)
-		switchOver(b, a)
-		l.finish(a)
-		consume(t, a, release)
-		awaitSameRecords(t, a, b)
-	})
+	old, binary := previousBinary(t), harness.Binary(t)
+	a := newServer(t, t.TempDir(), "-sid", "1").start(old)
+	b := newSlave(t, t.TempDir(), a).start(old)
+	fill(t, a, previous)
+	l := startLoad(t, a, b)
+	catchUp := func(master, slave *server) {
+		l.awaitProgress()
+		lsn := master.position().LSN
+		harness.Eventually(t, "the slave to catch up", func() bool { return slave.position().LSN >= lsn })
+	}
+	switchOver := func(from, to *server) {
+		catchUp(from, to)
+		mustRun(t, binary, "follow", "-admin", from.HTTP, to.HTTP)
+		catchUp(to, from)
+	}
+	l.upgrade(b)
+	switchOver(a, b)
+	awaitFormat(t, newestFormat(previous), b)
+	l.upgrade(a)
+	awaitFormat(t, newestFormat(previous), a, b)
+	switchOver(b, a)
+	l.finish(a)
+	consume(t, a, previous)
+	awaitSameRecords(t, a, b)
 }

@@ -16,8 +16,6 @@ import (
 const (
 	bystanders     = 10
 	bystanderLimit = 10 * time.Second
-
-	releaseWithoutChecks = "64f2fe7a" // 1.6, whose workers check no store
 )
 
 // falseAlarm is a set-up in which one job fails for a reason of its own, and a store only appears to be down.
@@ -30,38 +28,31 @@ type falseAlarm struct {
 
 	produce func(*outage)           // sets the store up, and enqueues the jobs unless the worker does
 	worker  func(*outage) *exec.Cmd // is replaced whenever it exits, as by a supervisor
-	verify  func(*outage)           // if set, makes further checks of the current packages
+	verify  func(*outage)           // if set, makes further checks
 
 	foolsCheck bool // the check takes it for an outage, so the bad job is given back
 	inCI       bool
 }
 
-// bystanderTable is the second half of outageTable. It plays each false alarm with the current packages, and with those
-// that check no store.
+// bystanderTable is the second half of outageTable. It plays each false alarm.
 func bystanderTable(t *testing.T, alarms ...falseAlarm) {
 	t.Parallel()
 	for _, alarm := range alarms {
-		for _, packages := range []string{"current", releaseWithoutChecks} {
-			t.Run(alarm.name+"/"+packages, func(t *testing.T) {
-				isControl := packages == releaseWithoutChecks
-				if isControl || !alarm.inCI { // the matrix plays the whole table
-					testmode.Divide(t, true /* isRepetition */)
-				}
-				t.Parallel()
-				if isControl {
-					harness.UsePackagesOf(t, packages)
-				}
+		t.Run(alarm.name, func(t *testing.T) {
+			if !alarm.inCI { // the matrix plays the whole table
+				testmode.Divide(t, true /* isRepetition */)
+			}
+			t.Parallel()
 
-				harness.RetryIfStarved(t, func(scale int) *harness.Miss {
-					o := newOutage(t, qserver, alarm.store)
-					miss := o.playFalseAlarm(alarm, time.Duration(scale)*bystanderLimit)
-					if miss == nil && !isControl {
-						o.checkVerdict(alarm)
-					}
-					return miss
-				})
+			harness.RetryIfStarved(t, func(scale int) *harness.Miss {
+				o := newOutage(t, qserver, alarm.store)
+				miss := o.playFalseAlarm(alarm, time.Duration(scale)*bystanderLimit)
+				if miss == nil {
+					o.checkVerdict(alarm)
+				}
+				return miss
 			})
-		}
+		})
 	}
 }
 

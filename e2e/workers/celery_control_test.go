@@ -119,9 +119,6 @@ func TestCeleryWithoutControl(t *testing.T) {
 		"old data format": {"needs data format 4", func(t *testing.T) string {
 			return harness.StartProgram(t, harness.Binary(t), "-max-format", "3").Addr
 		}},
-		"old server": {"require a newer server", func(t *testing.T) string {
-			return harness.StartProgram(t, harness.ReleaseBinary(t, firstWithPackages)).Addr
-		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -103,14 +103,12 @@ var scenarios = slices.Concat([]scenario{
 	}},
 	{name: "group names", run: (*trial).groupNames, only: isLanguage},
 	{name: "group options", run: (*trial).groupOptions, only: isLanguageClient},
-	{name: "groups on an old server", run: (*trial).groupsOnOldServer, only: runsProducer},
 	{name: "job keys", run: (*trial).jobKeys, only: isLanguageClient},
 	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguageClient},
 
 	{name: "batch: canceled", run: (*trial).canceledBatch, only: isLanguage},
 	{name: "batch: canceled by a member", run: (*trial).batchCanceledByMember, only: isLanguage},
 	{name: "batch: canceled in part", run: (*trial).batchCanceledInPart, only: isLanguageClient},
-	{name: "batch: canceled on an old server", run: (*trial).cancelBatchOnOldServer, only: isLanguageClient},
 
 	{name: "prefixed worker", run: (*trial).prefixedWorker, only: runsTransport},
 	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},

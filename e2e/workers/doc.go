@@ -1,13 +1,12 @@
 // Package workers tests the packages under clients/, installed into applications outside the checkout. TestConformanceMatrix
 // runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
-// TestAcrossReleasesMatrix repeats some tests with the packages, and with the server, of [harness.ReleasesToRun].
+// TestAcrossReleases repeats some tests with the packages, and with the server, of [harness.PreviousRelease].
 // The tests need the build tag e2e.
-// Older releases, most scenarios in a second environment, and most network faults of a subject that shares its language's
+// Most scenarios in a second environment, and most network faults of a subject that shares its language's
 // worker, are repetitions: they run only if QSERVER_TEST_MATRIX is set.
 //
 // The scenarios "limited group" and "cluster", and some tests of each framework, use [harness.Production] through a
-// follower, as the user app. The first connects by DNS name, and the second by IP address. TestAcrossReleasesMatrix cannot
-// select such tests, because older servers lack qserver init.
+// follower, as the user app. The first connects by DNS name, and the second by IP address.
 //
 // The scenarios "leader: …" use proxies that play the nodes of a cluster. TestLeaderChangesMatrix uses a real one.
 //

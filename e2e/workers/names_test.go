@@ -4,7 +4,6 @@ package workers
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -34,18 +33,12 @@ func withPackage(t *testing.T, language string) string {
 	return dir
 }
 
-// The old and the new distribution own the same files, so their order of removal and installation matters.
-func TestWheelUpgradeFromTheOldName(t *testing.T) {
+func TestWheelInstallsAsDocumented(t *testing.T) {
 	t.Parallel()
 	dir := withPackage(t, "python")
 	python := harness.Need(t, "pip and venv", "-c", "import pip, venv", "/usr/bin/python3", "python3")
-	build := exec.Command(filepath.Join(harness.ReleaseSource(t, firstWithPackages), "scripts", "build-packages"), filepath.Join(dir, "old"), "python")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
 	script := `"$0" -m venv --without-pip --system-site-packages venv
 		pip() { venv/bin/python -m pip "$@"; }
-		pip install old/qserver-*.whl
 		` + documented(t, "docs/upgrading-older.md", "pip uninstall") + `
 		venv/bin/qserver-worker --help
 		venv/bin/python -c 'import importlib.metadata as m, qserver

@@ -94,21 +94,12 @@ func phpUnit(t *testing.T, args ...string) {
 	}
 }
 
-// TestPHPClient is the part of those tests that TestAcrossReleasesMatrix repeats. Releases up to 19dd4a1a have it in testdata.
+// TestPHPClient is the part of those tests that TestAcrossReleases repeats.
 func TestPHPClient(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"settling", "bulk"} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := os.Stat("testdata/php/client_test.php"); err != nil {
-				phpUnit(t, "--filter", "ClientTest::test"+name)
-				return
-			}
-			s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "512KiB")
-			cmd := phpCommand(t, "client_test.php", name)
-			cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60")
-			if out := phpRun(t, cmd, 0); out != "" {
-				t.Error(out)
-			}
+			phpUnit(t, "--filter", "ClientTest::test"+name)
 		})
 	}
 }

@@ -105,8 +105,7 @@ func TestPythonMatrix(t *testing.T) {
 	t.Parallel()
 	modules, _ := filepath.Glob("../../clients/python/tests/test_*.py")
 	if len(modules) == 0 {
-		t.Run("stable/client", releasedPythonClient)
-		return
+		t.Fatal("the package has no tests")
 	}
 	clients := t.TempDir() // a copy without the package's source
 	for _, dir := range []string{"python/tests", "testdata"} {
@@ -177,16 +176,6 @@ func requireListedClasses(t *testing.T, module, name string) {
 			t.Fatalf("add %s.%s to pythonSuites", name, class[1])
 		}
 	}
-}
-
-// releasedPythonClient serves TestAcrossReleasesMatrix. Up to 19dd4a1a, the unit tests are in testdata, and start no server.
-func releasedPythonClient(t *testing.T) {
-	urls, err := filepath.Abs("../../clients/testdata/urls.json")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all")
-	runUnittest(t, pythonCommand(t, harness.Stable, "qserver://"+s.Addr, "-m", "unittest", "test_client"), "TEST_HTTP="+s.HTTP, "TEST_URLS="+urls)
 }
 
 func runUnittest(t *testing.T, cmd *exec.Cmd, variables ...string) {

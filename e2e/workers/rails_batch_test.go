@@ -7,15 +7,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
 	"qserver/internal/testsupport/harness"
 )
-
-// lastWithoutBatches is the newest release whose gem knows no batches.
-const lastWithoutBatches = "3196d80d"
 
 func TestRailsBatchThroughKills(t *testing.T) {
 	t.Parallel()
@@ -35,7 +31,7 @@ func importThroughKills(t testing.TB, rows, rounds int) {
 	producer := app.produce()
 	app.await("the first members", func() bool { return prod.Nodes[0].State(t, "rows").Items > 0 })
 	work := func() *harness.Process {
-		return app.work(rubyPackage, "--concurrency", "4", "--lease", "3", "--backoff", "0.1", "rows")
+		return app.work("--concurrency", "4", "--lease", "3", "--backoff", "0.1", "rows")
 	}
 	work()
 	victim := work()
@@ -68,29 +64,6 @@ func importThroughKills(t testing.TB, rows, rounds int) {
 	t.Logf("%d rows took %d runs", rows, len(app.read("runs")))
 }
 
-// An older worker would ack a member after it has enqueued a retry outside the batch.
-func TestRailsBatchWithOlderWorker(t *testing.T) {
-	t.Parallel()
-	server := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
-	app := &batchImport{t: t, dir: t.TempDir(), url: patientURL(server.Addr), rows: 1, stages: 1}
-	app.allow(0)
-	app.produce().WantExit(0)
-
-	oldGem := filepath.Join(harness.ReleaseSource(t, lastWithoutBatches), "clients/ruby")
-	old := app.work(oldGem, "--backoff", "3600", "--lease", "600", "rows")
-	app.await("an attempt", func() bool { return server.State(t, "rows").Delayed > 0 || app.read("runs") != "" })
-	old.Stop()
-	listing := string(server.Fetch(t, "/api/v1/queues/rows/messages?state=delayed&class=ImportRow"))
-	if !strings.Contains(listing, "ArgumentError") || app.read("runs") != "" {
-		t.Fatalf("the delayed jobs are %s, want an ImportRow that the older worker could not start", listing)
-	}
-
-	server.API(t, "POST queues/rows/actions", map[string]string{"do": "redrive", "state": "delayed"})
-	app.work(rubyPackage, "--lease", "600", "rows")
-	app.await("the callback", func() bool { return server.State(t, "reports").Items > 0 })
-	app.wantReport(server, "success", 0)
-}
-
 // batchImport runs testdata/ruby/batch_import.rb in dir. Its rows are divided into stages.
 type batchImport struct {
 	t            testing.TB
@@ -101,16 +74,16 @@ type batchImport struct {
 const batchImportScript = "testdata/ruby/batch_import.rb"
 
 func (a *batchImport) produce() *harness.Process {
-	return a.ruby(rubyPackage, a.abs(batchImportScript))
+	return a.ruby(a.abs(batchImportScript))
 }
 
-func (a *batchImport) work(gem string, args ...string) *harness.Process {
-	return a.ruby(gem, append([]string{a.abs(gem + "/exe/qserver-worker"), a.abs(batchImportScript)}, args...)...)
+func (a *batchImport) work(args ...string) *harness.Process {
+	return a.ruby(append([]string{a.abs(rubyPackage + "/exe/qserver-worker"), a.abs(batchImportScript)}, args...)...)
 }
 
-// ruby starts Ruby with the gem whose source is in the directory gem.
-func (a *batchImport) ruby(gem string, args ...string) *harness.Process {
-	argv := harness.Stable.Argv(a.t, "ruby", "-I", a.abs(gem+"/lib"), "-I", a.abs(rubyPackage+"/test"))
+// ruby starts Ruby with the source of the gem.
+func (a *batchImport) ruby(args ...string) *harness.Process {
+	argv := harness.Stable.Argv(a.t, "ruby", "-I", a.abs(rubyPackage+"/lib"), "-I", a.abs(rubyPackage+"/test"))
 	cmd := exec.Command(argv[0], append(argv[1:], args...)...)
 	cmd.Dir = a.dir
 	cmd.Env = append(harness.Environ(), "RAILS_ENV=production", "QSERVER_URL="+a.url,
@@ -156,7 +129,7 @@ func (a *batchImport) wantReport(server *harness.Process, event string, failed i
 		a.t.Errorf("the server has enqueued %d callbacks, want 1", got)
 	}
 
-	a.work(rubyPackage, "--lease", "600", "reports")
+	a.work("--lease", "600", "reports")
 	a.await("the report", func() bool { return server.State(a.t, "reports").Items == 0 })
 	completed := a.rows - failed
 	want := fmt.Sprintf("%s: %d jobs, %d completed, %d failed, %[3]d rows\n", event, a.rows, completed, failed)

@@ -16,11 +16,8 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// firstWithPackages is the oldest release that has client packages, and the oldest server that packages support.
-const firstWithPackages = "d15a7e8"
-
-// acrossReleases selects the tests that run with packages and a server of different versions. Together they send every command
-// that the first packages have. They must use no feature that firstWithPackages lacks.
+// acrossReleases selects the tests that run with packages and a server of different versions. They must use no feature
+// that the previous release lacks.
 var acrossReleases = []string{
 	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
 	"TestConformanceMatrix/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
@@ -28,40 +25,27 @@ var acrossReleases = []string{
 	"TestPHPClient/^(settling|bulk)$",
 	"TestPythonMatrix/^stable$/^client$",
 	"TestRubyClient",
-}
-
-// sinceGroups selects further tests for the releases after firstWithPackages, which have groups and job keys. Scenarios that
-// need the current server, such as "no key options", belong in neither list.
-var sinceGroups = []string{
 	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
 }
 
-// fallbacks selects further tests for the current packages, which must do without a feature that older servers lack.
-var fallbacks = []string{
+// currentPackagesOnly selects further tests of the current packages with the previous server.
+var currentPackagesOnly = []string{
 	"TestConformanceMatrix/^node-function$/^concurrency$", // shared connections
 	"TestConformanceMatrix/^(go|node|php|python|ruby)$/^outcomes_and_start_line$",
 }
 
-func TestAcrossReleasesMatrix(t *testing.T) {
+func TestAcrossReleases(t *testing.T) {
 	testmode.Integration(t, "the client packages")
 	t.Parallel()
-	for _, release := range harness.ReleasesToRun(firstWithPackages) {
-		selection := acrossReleases
-		if release != firstWithPackages {
-			selection = slices.Concat(acrossReleases, sinceGroups)
-		}
-		isRepetition := release != harness.PreviousRelease()
-		t.Run("packages of "+release, func(t *testing.T) {
-			testmode.Divide(t, isRepetition)
-			t.Parallel()
-			runSelection(t, selection, filepath.Join(harness.ReleaseSource(t, release), "e2e", "workers"), harness.Binary(t))
-		})
-		t.Run("server of "+release, func(t *testing.T) {
-			testmode.Divide(t, isRepetition)
-			t.Parallel()
-			runSelection(t, slices.Concat(selection, fallbacks), ".", harness.ReleaseBinary(t, release))
-		})
-	}
+	release := harness.PreviousRelease()
+	t.Run("packages of "+release, func(t *testing.T) {
+		t.Parallel()
+		runSelection(t, acrossReleases, filepath.Join(harness.ReleaseSource(t, release), "e2e", "workers"), harness.Binary(t))
+	})
+	t.Run("server of "+release, func(t *testing.T) {
+		t.Parallel()
+		runSelection(t, slices.Concat(acrossReleases, currentPackagesOnly), ".", harness.ReleaseBinary(t, release))
+	})
 }
 
 // runSelection runs some tests against a server, in a copy of this test program. That takes the applications in testdata and

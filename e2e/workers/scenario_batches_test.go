@@ -13,9 +13,6 @@ import (
 // testBatch is the reference of the batch that openBatch opens.
 const testBatch = "reports:run"
 
-// firstWithBatches is 1.8, which cannot cancel one.
-const firstWithBatches = "ddae2e30"
-
 var (
 	joinBatch   = enqueueOptions{Batch: testBatch}
 	cancelBatch = enqueueOptions{Batch: testBatch, CancelBatch: true}
@@ -136,14 +133,4 @@ func (c *trial) batchCanceledInPart() {
 
 	c.enqueue(ann, "jobs", cancelBatch, "")
 	c.drain("private")
-}
-
-// cancelBatchOnOldServer requires that a server that cannot cancel a batch leaves it open.
-func (c *trial) cancelBatchOnOldServer() {
-	c.server = harness.StartProgram(c.T, harness.ReleaseBinary(c, firstWithBatches))
-	c.openBatch()
-	p := c.produce(patientURL(c.server.Addr))
-
-	c.wantCallRaises(p, cancelBatch, "require a newer server")
-	c.wantResults(p, batchInfo, `open false`, "")
 }

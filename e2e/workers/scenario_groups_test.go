@@ -13,7 +13,6 @@ import (
 	"syscall"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // delivery is a message that a test has reserved, with its details.
@@ -154,21 +153,6 @@ func (c *trial) wantQueuesEmpty() {
 			c.Errorf("the queue %q holds %d jobs, want none", q.Name, q.Items)
 		}
 	}
-}
-
-func (c *trial) groupsOnOldServer() {
-	c.server = harness.StartProgram(c.T, harness.ReleaseBinary(c, firstWithPackages))
-	p := c.produce(patientURL(c.server.Addr))
-	calls := []enqueueOptions{{Group: "a", GroupLimit: 1}, {Group: "a,b", GroupLimit: 1}}
-	if !c.subject.framework {
-		calls = append(calls, enqueueOptions{Key: "a"}, enqueueOptions{Key: "a", Unique: true}, enqueueOptions{Key: "a", Cancel: true})
-	}
-	for _, o := range calls {
-		if got := c.tryEnqueue(p, "jobs", o, "job").Error; !strings.Contains(got, "require a newer server") {
-			c.Errorf("%+v raised %q", o, got)
-		}
-	}
-	c.wantQueuesEmpty()
 }
 
 // wantResults makes a call, whose results must match the pattern. They are separated by spaces.

@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,25 +14,11 @@ import (
 // Releases lists the commits of all releases, oldest first.
 var Releases = []string{
 	"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d", "7c9ebe70", "33796251", "64f2fe7a", "3196d80d", "ddae2e30",
+	"235e50ea",
 }
 
-// PreviousRelease returns the commit of the latest release.
+// PreviousRelease returns the commit of the latest release, which is the only one that can run beside this version.
 func PreviousRelease() string { return Releases[len(Releases)-1] }
-
-// firstOfEachFormat lists the releases that introduced data formats 1 to 5, and the files of the job log.
-var firstOfEachFormat = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "7c9ebe70", "ddae2e30"}
-
-// ReleasesToRun returns the releases, from oldest on, whose binaries and packages the tests run: the first of each
-// format, and the previous release. A test of what is particular to some release names that release instead.
-func ReleasesToRun(oldest string) []string {
-	var selected []string
-	for _, release := range Releases[slices.Index(Releases, oldest):] {
-		if slices.Contains(firstOfEachFormat, release) || release == PreviousRelease() {
-			selected = append(selected, release)
-		}
-	}
-	return selected
-}
 
 var released struct {
 	mu  sync.Mutex // guards dir and the files in it

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// releasedLinks are the pages and anchors that any release shows to its users: in help texts, errors, client packages, scripts and monitoring
-// files. Installed copies cannot be corrected, so never remove an entry. If its subject moves, leave its heading with a link.
+// releasedLinks include the pages and anchors that the previous release shows to its users: in help texts, errors,
+// client packages, scripts and monitoring files. Installed copies cannot be corrected, so if a subject moves,
+// leave its heading with a link.
 var releasedLinks = map[string][]string{
 	"bench/RESULTS.md":      {"nodejs-and-go-workers"},
 	"clients/php/README.md": nil,
@@ -18,16 +19,17 @@ var releasedLinks = map[string][]string{
 		"qserveroldmessages", "qserverpaused", "qserverreplicabehind", "qserverreplicadelayed", "qserverreplicagone", "qserverstuck",
 		"qserverunsafeacks", "qserverclockoffset", "qserverbackupsstopped", "qserverreloadfailed", "qservernodediffers",
 		"problems", "qserverdiskslow", "qserverqueuestopped", "workers-that-wait-for-a-store",
+		"qservercallbackswaiting", "qserverleaderchanges", "qservernopods",
 	},
 	"docs/architecture.md":      nil,
 	"docs/backup.md":            {"rebuild-a-lost-cluster", "what-happens-to-your-jobs"},
-	"docs/batches.md":           nil,
+	"docs/batches.md":           {"check-the-result"},
 	"docs/capacity.md":          {"memory"},
 	"docs/celery-events.md":     nil,
 	"docs/celery.md":            nil,
 	"docs/certificates.md":      {"replace-the-ca"},
 	"docs/clocks.md":            nil,
-	"docs/cluster.md":           nil,
+	"docs/cluster.md":           {"membership"},
 	"docs/connecting.md":        {"http-port", "if-a-host-refuses-the-login", "several-hosts", "url"},
 	"docs/delivery.md":          {"suspects"},
 	"docs/deploying-workers.md": {"with-puma"},
@@ -38,11 +40,12 @@ var releasedLinks = map[string][]string{
 	"docs/init.md": {
 		"a-server-that-already-runs", "add-or-replace-a-node", "change-the-users", "on-a-node", "replace-the-ca", "start-over",
 		"change-the-cluster", "if-a-node-refuses-the-bundle", "if-you-lose-the-setup-directory", "rename-the-hosts",
+		"if-a-pod-reports-outdated-secrets", "on-kubernetes",
 	},
 	"docs/install.md":         {"client-packages"},
 	"docs/job-classes.md":     nil,
 	"docs/job-log.md":         nil,
-	"docs/kubernetes.md":      nil,
+	"docs/kubernetes.md":      {"back-up-and-restore", "move-from-the-manifest", "roll-back-after-a-restore"},
 	"docs/kyoto-tycoon.md":    nil,
 	"docs/laravel.md":         nil,
 	"docs/limits.md":          {"connections"},

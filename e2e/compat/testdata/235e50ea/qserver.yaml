@@ -11,14 +11,22 @@ socket-mode: 0600                           # default
 auth-file:                                  # default
 tls-cert:                                   # default
 tls-key:                                    # default
+tls-issuer-cert:                            # default
+tls-issuer-key:                             # default
 tls-ports: listen                           # default
 tls-ca:                                     # default
+auto-reload: off                            # default
 
 # Data
 data: qserver-data # default
+guard-restores: off                         # default
+abandon-restores:                           # default
 sync: enqueue                               # default
 ulim: 64MiB                                 # default
-max-format: 3                               # default
+max-format: 5                               # default
+job-log: off                                # default
+job-log-age: 0s                             # default
+job-log-mask:                               # default
 
 # Memory and limits
 memory: 64MiB                               # default
@@ -31,6 +39,7 @@ idle-timeout: 0s                            # default
 # Queues
 wait: 0s                                    # default
 get: reserve                                # default
+plain-acks: keep                            # default
 key-options: on                             # default
 ttl: on                                     # default
 allow-flush-all: off                        # default
@@ -59,5 +68,6 @@ cluster-wait: 3s                            # default
 drain: 5s                                   # default
 log:                                        # default
 log-level: info                             # default
+log-format: text                            # default
 pid:                                        # default
 cmd:                                        # default
