@@ -42,6 +42,10 @@ type BatchCancellation struct {
 func (sess *Session) CancelBatch(
 	name BatchName, id uint64, mayClear func(queue string) bool,
 ) (BatchCancellation, error) {
+	if err := sess.PrepareChange(); err != nil {
+		return BatchCancellation{}, err
+	}
+
 	info, err := sess.Batch(name)
 	if err != nil {
 		return BatchCancellation{}, err

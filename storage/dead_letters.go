@@ -29,6 +29,10 @@ func ErrorText(message string) string {
 // DeleteDead removes the dead letter with this ID and commits. It returns ErrNotFound if the queue has none, even if a
 // live message has the ID.
 func (sess *Session) DeleteDead(name []byte, id uint64) error {
+	if err := sess.PrepareChange(); err != nil {
+		return err
+	}
+
 	sess.notifyWillBlock()
 
 	// Dead letters are searched in the tree on disk, so the newest ones must be written there first.

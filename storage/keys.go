@@ -238,6 +238,19 @@ func (sess *Session) confirmReadOnCommitLocked() {
 	sess.mustConfirmLeader = sess.store.opts.Consensus != nil
 }
 
+// PrepareChange must precede a change that first looks up its object, so that a stale node cannot report that
+// missing. It fails if the store accepts no changes, and has the next Commit confirm the leadership.
+func (sess *Session) PrepareChange() error {
+	sess.store.indexMu.Lock()
+	defer sess.store.indexMu.Unlock()
+
+	if err := sess.store.checkAcceptsChangesLocked(); err != nil {
+		return err
+	}
+	sess.mustConfirmLeader = sess.store.opts.Consensus != nil
+	return nil
+}
+
 // updateLocked stages the record that gives old the content of job, and returns its ID.
 func (sess *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, dedupUntil int64) uint64 {
 	op := sess.store.ix.ProposeUpdate(old, job, dedup, dedupUntil)

@@ -22,6 +22,10 @@ const emptyStepsPerCheckpoint = 32
 // makes up to limit delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist.
 // Other errors are as for Enqueue.
 func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
+	if err := sess.PrepareChange(); err != nil {
+		return 0, err
+	}
+
 	sess.notifyWillBlock() // calls the session's OnWait hook, because a kick waits for the disk
 
 	// Finish all pending writes, so that the queue's counts of dead and delayed messages are current.

@@ -165,10 +165,6 @@ func (r *request) changeBatch(change func(*storage.Session, storage.BatchName) e
 // withBatchToChange is withBatch for a change. It checks the parameter id, and describes the batch for the audit log.
 func (r *request) withBatchToChange(change func(*storage.Session, *storage.BatchInfo) (any, error)) error {
 	r.auditEntry.Text = validUTF8(r.id)
-	if err := r.store.Writable(); errors.Is(err, storage.ErrReadOnly) {
-		return err // a slave may not have received the batch yet
-	}
-
 	return r.withBatch(func(session *storage.Session, info *storage.BatchInfo) (any, error) {
 		// A name can be reused while an operator reads a confirmation.
 		if id := optionalParameter(r.URL.Query(), "id"); id != nil && *id != strconv.FormatUint(info.ID, 10) {

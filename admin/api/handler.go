@@ -128,12 +128,31 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	err := req.explainRevocation(serve(req))
+	if match.Has(routes.Mutates) {
+		err = h.explainStaleRefusal(err)
+	}
 	if req.needsAudit(match, err) {
 		req.audit(match.Audit, err)
 	}
 	if err != nil && !hasErrorType[alreadyResponded](err) {
 		writeError(w, r.Method, err)
 	}
+}
+
+// explainStaleRefusal returns the error of a change. On a slave, which may not have received the object yet, it replaces
+// "not found" or a conflict with the refusal that names the master.
+func (h *Handler) explainStaleRefusal(err error) error {
+	if err == nil || hasErrorType[alreadyResponded](err) {
+		return err
+	}
+	if status := statusOf(err); status != http.StatusNotFound && status != http.StatusConflict {
+		return err
+	}
+
+	if readOnly := h.Store.Writable(); errors.Is(readOnly, storage.ErrReadOnly) {
+		return readOnly
+	}
+	return err
 }
 
 // newRequest returns the state for serving r by the route that it matches.

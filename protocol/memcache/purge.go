@@ -123,7 +123,7 @@ func (c *conn) purgeQueue() (count int, ok bool) {
 	const anyCount = -1 // purge however many messages the queue has
 	purged, err := c.srv.Store.PurgeExpected(c.cmd.Key.Name, anyCount)
 	if errors.Is(err, storage.ErrNotFound) {
-		return 0, true
+		return 0, c.checkStoreResult(c.session.PrepareChange()) // a deposed leader may not know the queue
 	}
 
 	detail := fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
