@@ -34,9 +34,10 @@ func TestCancelBatchInPart(t *testing.T) {
 			t.Errorf("%d members are in the user's queue and %d in another, want 0 and 1", mine, spared)
 		}
 
-		// A quiet join is refused in silence, and the stream stays in step.
-		c.do("set r/join=b 0 0 1 noreply\r\nx\r\nset r/join=b 0 0 1\r\ny\r\n",
+		c.do("set r/join=b 0 0 1\r\ny\r\n",
 			"CLIENT_ERROR batch aborted: its callback will report a failure, and no job can join because it was canceled\r\n")
+		c.send("set r/join=b 0 0 1 noreply\r\nx\r\n")
+		c.wantEnd()
 
 		other.do("delete r/callback=b/cancel\r\nget r/t=1h\r\n", "DELETED\r\nVALUE r/t=1h 0 1\r\nx\r\nEND\r\n")
 	})

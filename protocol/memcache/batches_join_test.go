@@ -41,10 +41,13 @@ func TestRefusedQuietMemberAbortsItsBatch(t *testing.T) {
 			name := fmt.Sprint("b", i)
 			openWithMember(c, name)
 			command := strings.Replace(refusal.command, "NAME", name, 1)
-			c.do(command+"delete r/callback="+name+"/close\r\n", refusal.reply+aborted)
+			s.dial().do(command, refusal.reply)
+			synctest.Wait()
+			c.do("delete r/callback="+name+"/close\r\n", aborted)
 
 			before := s.store.Stats().LSN
-			c.do(command+"mn\r\n", refusal.reply+"MN\r\n")
+			s.dial().do(command, refusal.reply)
+			synctest.Wait()
 			if written := s.store.Stats().LSN - before; written != 0 {
 				t.Errorf("%.40q: a second refusal wrote %d records, want none", command, written)
 			}
@@ -111,8 +114,9 @@ func TestRefusedQuietMemberWithoutKeyOptions(t *testing.T) {
 		c := s.dial()
 		openWithMember(c, "b")
 		openWithMember(c, "bystander")
-		c.send("set q/join=r:bystander x 0 1 noreply\r\nx\r\n") // only a queue's name
-		c.do("ms q 1 q Lgroup=Acme Inc,join=r:b\r\nx\r\n", wire.ErrFlag.Error()+"\r\n")
+		s.dial().send("set q/join=r:bystander x 0 1 noreply\r\nx\r\n") // only a queue's name
+		s.dial().do("ms q 1 q Lgroup=Acme Inc,join=r:b\r\nx\r\n", wire.ErrFlag.Error()+"\r\n")
+		synctest.Wait()
 
 		c.do("md r Lcallback=bystander,close\r\n", "HD\r\n")
 		c.do("md r Lcallback=b,close\r\n", "CLIENT_ERROR "+storage.ErrBatchAborted.Error()+"\r\n")
@@ -124,7 +128,7 @@ func TestQuietMemberEndsThePipelineOnASlave(t *testing.T) {
 	asSlave := func(_ *memcache.Server, o *storage.Options) { o.Master = "127.0.0.1:0" }
 	bubble(t, asSlave, func(_ *testing.T, s *server) {
 		c := s.dial()
-		c.do("set q 0 0 1 noreply\r\nx\r\nget r/callback=b/info\r\n", "END\r\n")
+		c.do("get r/callback=b/info\r\n", "END\r\n")
 		c.send("set q/join=r:b 0 0 1 noreply\r\nx\r\ndelete r/callback=b/close\r\n")
 		c.wantEnd()
 	})
@@ -141,10 +145,11 @@ func TestJoiningNeedsPutOnBothQueues(t *testing.T) {
 
 		denied := "CLIENT_ERROR " + refused(access.Put, "queue r") + "\r\n"
 		stranger.do("set q/join=r:b 0 0 1\r\nx\r\n", denied)
-		stranger.do("ms q 1 q Ljoin={r}:b\r\nx\r\n", denied)
 		stranger.do("set r/join=q:b 0 0 1\r\nx\r\n", denied)
 		stranger.do("get r/callback=b/info\r\n", denied)
 		stranger.do("get q/callback=b/info\r\n", "END\r\n")
+		stranger.do("ms q 1 q Ljoin={r}:b\r\nx\r\n", denied)
+		stranger.wantEnd()
 		owner.do("delete r/callback=b/close\r\n", "DELETED\r\n") // the quiet refusal has not aborted it
 	})
 }

@@ -18,9 +18,9 @@ type lateLeader struct {
 	asked atomic.Bool
 }
 
-func (l *lateLeader) Connect(ctx context.Context, client memcache.Client) (net.Conn, error) {
+func (l *lateLeader) Connect(ctx context.Context, client memcache.Client) (net.Conn, bool, error) {
 	if !l.asked.Swap(true) {
-		return nil, errors.New("no leader")
+		return nil, true, errors.New("no leader")
 	}
 	return l.member.Connect(ctx, client)
 }

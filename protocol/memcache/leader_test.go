@@ -1,6 +1,7 @@
 package memcache_test
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -38,26 +39,26 @@ func (m member) Leads() bool { return m.leader.Load() == m.self }
 
 func (member) HashLogin(body []byte) uint64 { return uint64(crc32.ChecksumIEEE(body)) }
 
-func (m member) Connect(_ context.Context, client memcache.Client) (net.Conn, error) {
+func (m member) Connect(_ context.Context, client memcache.Client) (net.Conn, bool, error) {
 	leader := m.leader.Load()
 	if leader == nil {
-		return nil, errors.New("no leader")
+		return nil, true, errors.New("no leader")
 	}
 	if leader == m.self {
-		return nil, nil
+		return nil, false, nil
 	}
 	ours, theirs, err := connected(m.kind)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if client.TLS {
 		if ours, theirs, err = secured(ours, theirs, m.tls()); err != nil {
-			return nil, err
+			return nil, false, err
 		}
 	}
 	client.Via = fakeVia
 	leader.ServeClient(theirs, client)
-	return ours, nil
+	return ours, false, nil
 }
 
 // connected returns the two ends of a connection.
@@ -271,12 +272,16 @@ func TestNoLeader(t *testing.T) {
 			"set q 0 0 9\r\nget q\r\nxx\r\n", "add q 0 0 1\r\nx\r\n", "cas q 0 0 1 7\r\nx\r\n", "set q/fail 0 0 1\r\nx\r\n", "get q", "gets q/t=1000", "get a b", "get q/open",
 			"get q/close", "get q/abort", "get q/close/open", "gat 10 q", "delete q", "delete q/release=1", "touch q 10", "incr q/kick 1", "flush_all", "flush q",
 			"ms q 1\r\nx\r\n", "mg q v", "mg q v T10", "md q", "ma q/kick",
+			"delete cb/callback=b/cancel", "delete cb/callback=b/close", "delete cb/callback=b/abort", "md cb/callback=b/cancel",
+			"delete q/key=k", "delete q/key=k/running", "delete q/dead=7", "incr q/purge 1", "mg q T10",
+			"get cb/callback=b/info", "get q/key=k/info",
 		} {
 			c.do(strings.TrimSuffix(command, "\r\n")+"\r\n", "SERVER_ERROR no leader\r\n")
 			c.wantOpen()
 		}
-		c.do("set q 0 0 1 noreply\r\nx\r\n", "")
-		c.wantOpen()
+		quiet := leader.dial()
+		quiet.send("set q 0 0 1 noreply\r\nx\r\n")
+		quiet.wantEnd()
 		binary := leader.dial()
 		refused := "\x81\x01" + repeat("\x00", 5) + "\x84" + "\x00\x00\x00\x09" + "\x00\x00\x00\x07" + repeat("\x00", 8) + "no leader"
 		for range 2 {
@@ -291,8 +296,8 @@ type unreachableLeader struct{}
 
 func (unreachableLeader) Leads() bool { return false }
 
-func (unreachableLeader) Connect(context.Context, memcache.Client) (net.Conn, error) {
-	return nil, errors.New("no leader: DNS\nis down")
+func (unreachableLeader) Connect(context.Context, memcache.Client) (net.Conn, bool, error) {
+	return nil, true, errors.New("no leader: DNS\nis down")
 }
 
 func TestFollowerSaysWhyItCannotForward(t *testing.T) {
@@ -323,6 +328,133 @@ func TestFollowerShutdown(t *testing.T) {
 		idle.wantEnd()
 		if q := leader.queue("q"); q.Ready != 1 || leader.queue("none").Waiters != 0 {
 			t.Errorf("got %+v, want the message ready, and nobody waiting", q)
+		}
+	})
+}
+
+// fixedLeader is a cluster whose leader is at the other end of a connection.
+type fixedLeader struct{ conn net.Conn }
+
+func (fixedLeader) Leads() bool { return false }
+
+func (f fixedLeader) Connect(context.Context, memcache.Client) (net.Conn, bool, error) {
+	return f.conn, false, nil
+}
+
+// election is a member whose first client waits for a leader: it receives from the channel twice.
+type election struct {
+	member
+	step chan struct{}
+	over atomic.Bool
+}
+
+func (e *election) Connect(ctx context.Context, client memcache.Client) (net.Conn, bool, error) {
+	waited := !e.over.Swap(true)
+	if waited {
+		<-e.step
+		<-e.step
+	}
+	conn, _, err := e.member.Connect(ctx, client)
+	return conn, waited, err
+}
+
+// A client that hangs up while it waits for a leader gets no job, and stores none that it would resend.
+func TestClientGivesUpOnLeader(t *testing.T) {
+	const set, setq, get = 0x01, 0x11, 0x00
+	extras := make([]byte, 8)
+	for _, tt := range []struct {
+		name, request string
+		stays         bool
+		want          int64 // ready jobs, of which there was one
+	}{
+		{name: "get", request: "get q\r\n", want: 1},
+		{name: "blocking get", request: "get q/t=60000\r\n", want: 1},
+		{name: "meta get", request: "mg q/t=60000 v q\r\nmn\r\n", want: 1},
+		{name: "binary get", request: binaryRequest(get, nil, "q", "", 0, 0), want: 1},
+		{name: "meta set", request: "ms q 1\r\nx\r\n", want: 1},
+		{name: "binary set", request: binaryRequest(set, extras, "q", "x", 0, 0), want: 1},
+		{name: "text set", request: "set q 0 0 1\r\nx\r\n", want: 2},
+		{name: "quiet meta set", request: "ms q 1 q\r\nx\r\n", want: 2},
+		{name: "quiet binary set", request: binaryRequest(setq, extras, "q", "x", 0, 0), want: 2},
+		{name: "patient get", request: "get q\r\n", stays: true, want: 0},
+		{name: "patient meta set", request: "ms q 1\r\nx\r\n", stays: true, want: 2},
+	} {
+		for _, winner := range []string{"other node", "same node"} {
+			for transport, encrypted := range map[string]bool{"tcp": false, "tls": true} {
+				t.Run(tt.name+"/"+winner+"/"+transport, func(t *testing.T) {
+					step := make(chan struct{})
+					var first *memcache.Server
+					other, follower := startCluster(t, tcp, func(s *memcache.Server, _ *storage.Options) {
+						s.GetMode = memcache.GetRemove // a get that runs loses its job
+						if first = cmp.Or(first, s); s != first {
+							s.Cluster = &election{member: s.Cluster.(member), step: step}
+						}
+					})
+					worker := other.dial()
+					worker.do("set q 0 0 1\r\nx\r\nset running 0 0 1\r\nx\r\n", "STORED\r\nSTORED\r\n")
+					worker.send("gets running/lease=600\r\n")
+					receipt := strings.Fields(worker.line())[4]
+
+					ack := "delete running/id=" + receipt + "\r\n"
+					if tt.request[0] == 0x80 {
+						ack = binaryRequest(0x04, nil, "running/id="+receipt, "", 0, 0)
+					}
+					c := dialHalfCloser(t, follower, encrypted)
+					c.send(t, tt.request+ack)
+					step <- struct{}{}
+					if !tt.stays {
+						c.hangUp(t)
+						eventually(t, "the hang-up did not arrive", follower.SeesHangUp)
+					}
+					if winner == "same node" {
+						other.lead(follower)
+					}
+					step <- struct{}{}
+
+					eventually(t, "the ack was not served", func() bool { return other.queue("running").Items == 0 })
+					if got := other.queue("q"); got.Ready != tt.want || got.Items != tt.want {
+						t.Errorf("got %+v, want %d ready jobs", got, tt.want)
+					}
+				})
+			}
+		}
+	}
+}
+
+// The leader groups connections by their client's address, which must not be the follower's.
+func TestLeaderSeesAddressOfForwardedClient(t *testing.T) {
+	leader, follower := startCluster(t, tcp, nil)
+	c := follower.dial()
+	c.do("set q 0 0 1\r\nx\r\nget q\r\n", "STORED\r\nVALUE q 0 1\r\nx\r\nEND\r\n")
+
+	want := c.nc.LocalAddr().String()
+	if workers, _ := leader.store.Workers(); len(workers) != 1 || workers[0].Address != want {
+		t.Errorf("got %+v, want one worker at %s", workers, want)
+	}
+}
+
+// deposed is the consensus of a leader that has been replaced, and has not noticed.
+type deposed struct{ noLeader }
+
+func (deposed) Commit([]replica.Run) error { return nil }
+
+// Such a leader does not know what its successor has stored.
+func TestDeposedLeaderReportsNothingMissing(t *testing.T) {
+	configure := func(s *memcache.Server, o *storage.Options) { o.Consensus, s.AllowFlushAll = deposed{}, true }
+	bubble(t, configure, func(t *testing.T, s *server) {
+		if err := s.store.Promote(); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, command := range []string{
+			"delete cb/callback=b/cancel", "delete cb/callback=b/close", "delete q/dead=7",
+			"delete q/id=7", "delete q", "touch q 10", "incr q/kick 1", "incr q/purge 1",
+		} {
+			c := s.dial()
+			c.send(command + "\r\n")
+			if got := c.line(); !strings.HasPrefix(got, "SERVER_ERROR outcome unknown") {
+				t.Errorf("%s: got %q, want an unknown outcome", command, got)
+			}
 		}
 	})
 }

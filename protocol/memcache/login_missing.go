@@ -1,11 +1,6 @@
 package memcache
 
-import (
-	"bytes"
-	"slices"
-
-	"qserver/protocol/memcache/wire"
-)
+import "qserver/protocol/memcache/wire"
 
 // Memcached libraries reconnect silently, and many hide errors. A client that logs in only once therefore loses its
 // jobs unnoticed after a failover. The functions in this file tell the operator, and the client if possible.
@@ -39,13 +34,7 @@ func (c *conn) reportMissingLogin(verb wire.Verb, quiet bool) {
 		c.srv.Store.CountQuietRefusal(nil, c.peer, notLoggedIn+": "+loginAdvice)
 	}
 
-	// Only a reset makes the client's next write fail. Draining its input would discard further jobs uncounted.
-	if c.hangupSock != nil {
-		c.hangupSock.resetOnClose()
-	}
-	if c.ending != closeNow {
-		c.ending = flushAndClose
-	}
+	c.endWithReset()
 }
 
 // isEnqueue reports whether verb is normally used to enqueue.
@@ -69,16 +58,21 @@ func isWrite(verb wire.Verb) bool {
 
 // isQuietWrite reports whether cmd, a text or meta write whose arguments are still unparsed, has noreply or the flag q.
 func isQuietWrite(cmd *wire.Command) bool {
-	words := bytes.Fields(cmd.Args)
+	args := cmd.Args
 	marker := "noreply"
 
 	switch cmd.Verb {
 	case wire.VerbMetaSet, wire.VerbMetaDelete, wire.VerbMetaArithmetic:
 		marker = "q"
 	}
-	if cmd.Verb != wire.VerbFlushAll && len(words) > 0 {
-		words = words[1:] // the key could be named like the marker
+	if cmd.Verb != wire.VerbFlushAll {
+		_, args = wire.CutWord(args) // the key could be named like the marker
 	}
 
-	return slices.ContainsFunc(words, func(word []byte) bool { return string(word) == marker })
+	for word, rest := wire.CutWord(args); len(word) > 0; word, rest = wire.CutWord(rest) {
+		if string(word) == marker {
+			return true
+		}
+	}
+	return false
 }

@@ -51,7 +51,11 @@ func TestEveryVerbAndOption(t *testing.T) {
 							t.Errorf("%s: refused, and %d messages reserved", option, q.Reserved)
 						}
 						c.do(strings.Replace(fmt.Sprintf(tt.line, "q/"+option), "\r\n", " noreply\r\n", 1), noreplyAnswer(tt.verb, got))
-						c.wantOpen()
+						if slices.Contains([]string{"set", "add", "replace", "append", "prepend"}, tt.verb) {
+							c.wantEnd() // a quiet enqueue was refused
+						} else {
+							c.wantOpen()
+						}
 					}
 					c.nc.Close()
 					if _, err := s.store.PurgeAll(); err != nil {

@@ -210,7 +210,11 @@ func TestRights(t *testing.T) {
 							got += " " + text
 						}
 					}
-					readFrame(c, 8)
+					if !may && f.name == "SETQ" {
+						c.wantEnd()
+					} else {
+						readFrame(c, 8)
+					}
 					return got, want
 				})
 			}
@@ -270,7 +274,7 @@ func TestRightsByQueue(t *testing.T) {
 
 		large := repeat("flush_all\r\n", 50_000)
 		c.do(fmt.Sprintf("set pay 0 0 %d\r\n%s\r\n", len(large), large), deny(access.Put, "queue pay"))
-		c.do("set pay 0 0 1 noreply\r\nx\r\n"+"get thumbs\r\n", deny(access.Take, "queue thumbs"))
+		c.do("delete pay noreply\r\n"+"get thumbs\r\n", deny(access.Take, "queue thumbs"))
 		c.do("get mail.in mail.out\r\n", deny(access.Take, "queue mail.out"))
 		c.do("get thumbs/peek mail.in/close pay/peek\r\n", deny(access.See, "queue pay"))
 		c.do("get {pay}\r\nget pay|#|\r\n", repeat(deny(access.Take, "queue pay"), 2))

@@ -32,6 +32,13 @@ func TestRefusedBodiesAreNeverRun(t *testing.T) {
 			var stream, want strings.Builder
 			for range rounds {
 				in, answer := refusedSet(rng, limit)
+				if quiet := answer == ""; quiet && !strings.HasPrefix(in, "cas") { // an enqueue, which ends its connection
+					producer := s.dial()
+					producer.sendSplit(in, func() int { return 1 + rng.IntN(3000) })
+					producer.send("quit\r\n")
+					producer.wantEnd()
+					continue
+				}
 				stream.WriteString(in)
 				want.WriteString(answer)
 				if rng.IntN(3) == 0 {

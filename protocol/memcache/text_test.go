@@ -80,7 +80,9 @@ func TestMissizedSets(t *testing.T) {
 
 func TestNoreplyBinds(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, s *server) {
-		s.dial().do("set q 0 1.5 3 noreply\r\nbar\r\nget q\r\n", "END\r\n")
+		c := s.dial()
+		c.send("set q 0 1.5 3 noreply\r\nbar\r\nget q\r\n")
+		c.wantEnd() // without an error line
 	})
 }
 

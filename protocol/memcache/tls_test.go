@@ -351,7 +351,7 @@ type watchedCluster struct {
 	onConnect func(memcache.Client)
 }
 
-func (w watchedCluster) Connect(ctx context.Context, client memcache.Client) (net.Conn, error) {
+func (w watchedCluster) Connect(ctx context.Context, client memcache.Client) (net.Conn, bool, error) {
 	w.onConnect(client)
 	return w.Cluster.Connect(ctx, client)
 }

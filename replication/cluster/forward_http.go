@@ -6,10 +6,13 @@ import (
 	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/hangup"
+	"qserver/internal/routes"
 )
 
 // Leader returns a handler that forwards requests to the leader's API, or nil if this node should serve them itself. It
@@ -27,11 +30,29 @@ func (n *Node) Leader() http.Handler {
 
 		// If this node was the leader, it has been deposed, and counts again only after it has stepped down.
 		deadline := time.Now().Add(n.Wait)
-		for leader := n.awaitLeader(r.Context(), wasLeader); n.serveAt(leader, w, r, deadline); {
+		waited := wasLeader || !n.HasLeader()
+		leader := n.awaitLeader(r.Context(), wasLeader)
+		for {
+			if waited && isAbandoned(r) {
+				leader = "" // refuses it
+			}
+			if retry := n.serveAt(leader, w, r, deadline); !retry {
+				return
+			}
+
+			waited = true
 			time.Sleep(50 * time.Millisecond)
 			leader = n.awaitLeader(r.Context(), false)
 		}
 	})
+}
+
+// isAbandoned reports whether r takes or enqueues jobs for a client that has hung up, and so would not run them or may
+// send them again. The context does not tell while the body is unread.
+func isAbandoned(r *http.Request) bool {
+	path := routes.Find(r.Method, r.URL).Path
+	takesOrEnqueues := strings.HasSuffix(path, "/take") || strings.HasSuffix(path, "/messages")
+	return takesOrEnqueues && hangup.OfRequest(r.Context())
 }
 
 // serveAt has the leader at address serve a request, or refuses it if address is "". Like Connect, it gives up on a

@@ -30,7 +30,7 @@ func TestOnlySilentForwardersAreLost(t *testing.T) {
 			settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
 				for _, m := range followers {
 					node, _ := m.now()
-					conn, err := node.Connect(t.Context(), cluster.Client{Address: m.at})
+					conn, _, err := node.Connect(t.Context(), cluster.Client{Address: m.at})
 					g.require(err)
 					defer conn.Close()
 				}
@@ -67,9 +67,9 @@ func TestStatusCountsForwardedClients(t *testing.T) {
 			}
 		}
 
-		plain, err := busy.running().Connect(t.Context(), cluster.Client{})
+		plain, _, err := busy.running().Connect(t.Context(), cluster.Client{})
 		g.require(err)
-		secure, err := busy.running().Connect(t.Context(), cluster.Client{TLS: true})
+		secure, _, err := busy.running().Connect(t.Context(), cluster.Client{TLS: true})
 		g.require(err)
 		wantCount("with two clients", busy, 2)
 		wantCount("as the leader", leader, 0)

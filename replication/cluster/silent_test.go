@@ -54,7 +54,7 @@ func (m *member) serves() error {
 	ctx, cancel := context.WithTimeout(m.g.t.Context(), 10*time.Second)
 	defer cancel()
 	for _, secure := range []bool{false, true} {
-		conn, err := m.running().Connect(ctx, cluster.Client{Address: m.at, TLS: secure})
+		conn, _, err := m.running().Connect(ctx, cluster.Client{Address: m.at, TLS: secure})
 		if conn == nil {
 			return err
 		}
@@ -262,7 +262,7 @@ func TestLeaderStaysIfNoFollowerCouldLead(t *testing.T) {
 func TestOnlySilentForwardedConnectionsAreClosed(t *testing.T) {
 	for _, f := range []filter{dropNew, dropAll} {
 		settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
-			conn, err := followers[0].running().Connect(t.Context(), cluster.Client{})
+			conn, _, err := followers[0].running().Connect(t.Context(), cluster.Client{})
 			g.require(err)
 			defer conn.Close()
 			g.wires.filter(f, link{followers[0].at, leader.at})
@@ -300,7 +300,7 @@ func TestCallsToSilentLeaderEnd(t *testing.T) {
 				call("a status request", 4*time.Second, func(ctx context.Context) { node.Status(ctx) })
 				call("a drain", 5*time.Second, func(ctx context.Context) { node.Drain(ctx, time.Second) })
 				call("a new client", 4*time.Second, func(ctx context.Context) {
-					if conn, err := node.Connect(ctx, cluster.Client{}); conn != nil {
+					if conn, _, err := node.Connect(ctx, cluster.Client{}); conn != nil {
 						conn.Close()
 					} else if err != nil {
 						t.Errorf("a client did not reach the next leader: %v", err)

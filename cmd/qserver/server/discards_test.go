@@ -20,7 +20,7 @@ func TestDiscardsHaveMetrics(t *testing.T) {
 	c, err := net.Dial("tcp", s.Addr())
 	must(t, err)
 	defer c.Close()
-	io.WriteString(c, strings.Repeat("set q/dedup=a 0 0 1 noreply\r\nx\r\n", 3)+"append q 0 0 1 noreply\r\nx\r\nmn\r\n")
+	io.WriteString(c, strings.Repeat("set q/dedup=a 0 0 1 noreply\r\nx\r\n", 3)+"add q 0 0 1 noreply\r\nx\r\nmn\r\n")
 	_, err = bufio.NewReader(c).ReadString('\n')
 	must(t, err)
 	_, metrics, err := web.Ask(t.Context(), http.MethodGet, "/metrics", nil, 1<<20)

@@ -165,7 +165,7 @@ const clusterCloseTimeout = 3 * time.Second
 type relay struct{ *cluster.Node }
 
 // Connect implements memcache.Cluster.
-func (r relay) Connect(ctx context.Context, client memcache.Client) (net.Conn, error) {
+func (r relay) Connect(ctx context.Context, client memcache.Client) (leader net.Conn, waited bool, err error) {
 	return r.Node.Connect(ctx, cluster.Client(client))
 }
 

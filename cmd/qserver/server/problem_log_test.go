@@ -93,9 +93,11 @@ func TestRefusedQuietEnqueuesAreReported(t *testing.T) {
 
 	// These are expected, answered, no enqueues, or counted under another reason.
 	for _, line := range []string{"add q 0 0 1 noreply", "replace none 0 0 1 noreply", "set q/dealy=1 0 0 1", "ms q/dealy=1 1",
-		"set q/fail 0 0 1 noreply", "set full 0 0 1 noreply"} {
+		"set q/fail 0 0 1 noreply"} {
 		harness.TalkTo(t, "tcp", s.Addr(), strings.Repeat(line+"\r\nx\r\n", 2)+"quit\r\n")
 	}
+	send(s, strings.Repeat("set full 0 0 1 noreply\r\nx\r\n", 2))
+	awaitText(t, s, "/metrics", "qserver_enqueues_refused_total{reason=\"queue_full\"} 1\n")
 	awaitText(t, s, "/metrics", fmt.Sprintf(metric, 0))
 
 	for i, request := range []string{
@@ -114,10 +116,12 @@ func TestRefusedQuietEnqueuesAreReported(t *testing.T) {
 	wantOutput(t, s, "queue q", "may be lost: 5,")
 
 	slave := servertest.Start(t, slaveOf(s)...)
-	send(slave, strings.Repeat("set q 0 0 1 noreply\r\nx\r\n", 500))
-	awaitText(t, slave, "/metrics", fmt.Sprintf(metric, 500))
-	awaitText(t, slave, "/metrics", "qserver_noreply_errors_total 500\n")
-	wantOutput(t, slave, "top", "may be lost: 500,")
+	for range 5 { // each refusal resets its connection
+		send(slave, "set q 0 0 1 noreply\r\nx\r\n")
+	}
+	awaitText(t, slave, "/metrics", fmt.Sprintf(metric, 5))
+	awaitText(t, slave, "/metrics", "qserver_noreply_errors_total 5\n")
+	wantOutput(t, slave, "top", "may be lost: 5,")
 }
 
 func TestProblemOfWorkerThatNeverAcks(t *testing.T) {
