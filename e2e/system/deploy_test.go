@@ -31,7 +31,6 @@ func (l *leasedLoad) work(ctx context.Context, at int) {
 	var clients []*memcache.Client
 	for _, address := range l.addresses {
 		c := memcache.New(address)
-		c.Timeout = harness.Timeout
 		defer c.Close()
 		clients = append(clients, c)
 	}

@@ -7,7 +7,6 @@
 //
 // and prints one line for each. All keys of a queue are hashed by its name, so its options don't take it to another server.
 $queue = new Memcached();
-$queue->setOption(Memcached::OPT_POLL_TIMEOUT, 60000);
 $queue->setOptions([
     Memcached::OPT_LIBKETAMA_COMPATIBLE => true, // few queues move when a server is added
     Memcached::OPT_REMOVE_FAILED_SERVERS => false, // a dead server's queues wait for it

@@ -29,7 +29,6 @@ queue = HashClient(
     [("127.0.0.1", port) for port in ports],
     hasher=QueueHash,
     default_noreply=False,
-    timeout=60,
     retry_timeout=0.1,  # seconds until a dead server is tried again
     retry_attempts=sys.maxsize if stay else 2,  # never give it up: its queues wait for it
 )
