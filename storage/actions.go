@@ -164,6 +164,10 @@ func (s *Store) StartAction(ctx context.Context, req ActionRequest) (started Act
 		return Action{}, err
 	}
 
+	if req.Do == Redrive {
+		req.Filter = req.Filter.ForRedrive(req.State)
+	}
+
 	// plan says what to do with which messages. confirm tracks the updates that producers make to them meanwhile.
 	plan, confirm, err := s.planAction(&req)
 	if err != nil {

@@ -384,7 +384,7 @@ func TestMovedMessageExpires(t *testing.T) {
 		s = open(t, dir, o)
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if st, _ := s.Queue([]byte("to")); st.Items != 0 || st.TotalExpired != 1 {
+		if st, _ := s.Queue([]byte("to")); st.Items != 0 || st.DeadExpired != 1 {
 			t.Errorf("destination queue: got %+v, want 0 items and 1 expired", st)
 		}
 	})

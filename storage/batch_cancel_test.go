@@ -147,8 +147,8 @@ func TestCanceledMembersAreInertUntilRemoved(t *testing.T) {
 		if moved, err := storage.Move(w.s, storage.Delayed, "q", "elsewhere", nil, 1); moved != 1 {
 			w.Fatalf("moved %d: %v", moved, err)
 		}
-		if st := w.s.Stats(); st.TotalExpired != 0 {
-			w.Errorf("%d canceled members count as expired", st.TotalExpired)
+		if st := w.s.Stats(); st.TotalExpired+st.DeadExpired != 0 {
+			w.Errorf("%d canceled members count as expired", st.TotalExpired+st.DeadExpired)
 		}
 		w.restart(0)
 		w.wantCallbacks(allRemoved(5))

@@ -148,6 +148,9 @@ func (as *actions) confirmationLocked(req *ActionRequest) (*confirmation, error)
 		}
 
 		wanted := ActionRequest{Queue: req.Queue, State: req.State, Filter: req.Filter}
+		if !confirm.request.Filter.SkipExpired {
+			wanted.Filter.SkipExpired = false // a redrive may take fewer messages than the preview has counted
+		}
 		if reflect.DeepEqual(confirm.request, wanted) {
 			return confirm, nil
 		}

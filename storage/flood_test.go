@@ -78,7 +78,7 @@ func TestFloodDoesNotDelayOtherQueues(t *testing.T) {
 					counts := floodCounts(s)
 					handled = counts.Ready
 					if tt.expires {
-						handled = counts.TotalExpired
+						handled = counts.DeadExpired
 					}
 				})
 				if tt.memory > 0 { // the flood fills the memory, and no checkpoint frees it

@@ -507,8 +507,8 @@ func TestSetAppliesItsExpiry(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				wantCounts(k.T, k.s, "q", 0, 0, 0)
 				k.wantFree("a")
-				if got, _ := k.s.Queue(q); got.TotalExpired != 1 {
-					k.Errorf("got %d expired, want 1", got.TotalExpired)
+				if got, _ := k.s.Queue(q); got.DeadExpired != 1 {
+					k.Errorf("got %d expired, want 1", got.DeadExpired)
 				}
 			})
 		})

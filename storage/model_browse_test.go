@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // inState returns the model's messages of a queue that have this state, in the order in which they are listed.
@@ -36,7 +37,7 @@ func (r *modelRun) look(q string, limit int) error {
 		want, next := r.m.inState(q, state, time.Now()), ""
 		var got []storage.Message
 		for first := true; first || next != ""; first = false {
-			page, err := r.s.Messages([]byte(q), state, storage.MessageFilter{}, next, limit)
+			page, err := r.s.Messages([]byte(q), state, storage.MessageFilter{SkipExpired: true}, next, limit)
 			if errors.Is(err, storage.ErrNotFound) && len(want) == 0 {
 				return nil
 			}
@@ -64,7 +65,30 @@ func (r *modelRun) look(q string, limit int) error {
 			}
 		}
 	}
+
+	for _, x := range r.m.expired[q] {
+		got, err := r.s.Message([]byte(q), x.id, 1<<20)
+		if err == nil {
+			err = x.differs(&got, storage.Dead)
+		}
+		if err != nil {
+			return fmt.Errorf("expired message %d: %w", x.id, err)
+		}
+	}
 	return nil
+}
+
+// revive redrives the expired messages of a queue to the other one, or deletes them.
+func (r *modelRun) revive(op modelOp) error {
+	run := storage.ActionRequest{Queue: op.Queue, State: storage.Dead, Do: storage.Delete,
+		Filter: storage.MessageFilter{HasGroup: true, Group: queue.ExpiredGroup}}
+	if op.N > 1 {
+		run.Do, run.To = storage.Redrive, map[string]string{"a": "b", "b": "a"}[op.Queue]
+	}
+
+	some := r.m.expired[op.Queue]
+	r.m.expired[op.Queue] = nil
+	return r.runOn(run, some)
 }
 
 func (m *modelMessage) differs(got *storage.Message, state storage.MessageState) error {
@@ -99,7 +123,12 @@ func (r *modelRun) run(op modelOp) error {
 		run.Do, run.State = storage.Release, storage.Reserved
 	}
 	run.Filter = modelSelectors[len(m.queues[q])%len(modelSelectors)]
-	some := selectedBy(run.Filter, m.inState(q, run.State, time.Now()))
+	run.Filter.SkipExpired = run.Do == storage.Delete // a redrive needs no such filter
+	return r.runOn(run, selectedBy(run.Filter, m.inState(q, run.State, time.Now())))
+}
+
+// runOn runs an action that must select exactly some.
+func (r *modelRun) runOn(run storage.ActionRequest, some []*modelMessage) error {
 	run.Expect = int64(len(some))
 	got, err := r.s.StartAction(context.Background(), run)
 	if errors.Is(err, storage.ErrNotFound) && len(some) == 0 {
@@ -117,7 +146,7 @@ func (r *modelRun) run(op modelOp) error {
 		return fmt.Errorf("action %+v: got %+v, want %d done, and none failed or left", run, got, run.Expect)
 	}
 	for _, x := range some {
-		m.act(run, x)
+		r.m.act(run, x)
 	}
 	return nil
 }

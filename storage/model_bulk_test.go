@@ -72,6 +72,7 @@ func (r *modelRun) chooseBulk(op modelOp) (err error) {
 		if a.Queue, a.Expect, a.Rate = op.Queue, -1, 1e-7; a.Do == storage.Redrive {
 			a.To = map[string]string{"a": "b", "b": "a"}[op.Queue]
 		}
+		a.Filter.SkipExpired = a.State == storage.Dead
 		by := modelSelectors[len(r.m.queues[op.Queue])%len(modelSelectors)]
 		if a.Filter.Class, a.Filter.Search = by.Class, by.Search; len(selectedBy(by, r.m.candidates(a))) >= 2 {
 			possible = append(possible, a)

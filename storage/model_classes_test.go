@@ -39,6 +39,7 @@ func selectedBy(f storage.MessageFilter, all []*modelMessage) []*modelMessage {
 
 // lookByClass compares a listing and a count with the messages of all that f selects.
 func (r *modelRun) lookByClass(q string, state storage.MessageState, f storage.MessageFilter, all []*modelMessage) error {
+	f.SkipExpired = true
 	some := selectedBy(f, all)
 	page, err := r.s.Messages([]byte(q), state, f, "", len(all)+1)
 	listed := some

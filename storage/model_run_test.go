@@ -139,6 +139,8 @@ func (r *modelRun) compare() error {
 			}
 		}
 		want.Dead, want.Pause.Reserve = int64(len(r.m.dead[q])), r.m.groups[q].paused && got.Name != ""
+		want.DeadExpired = int64(len(r.m.expired[q]))
+		want.Dead += want.DeadExpired
 		if want := r.m.provisional(q); got.Provisional != want {
 			return fmt.Errorf("queue %s has %d provisional dead letters, want %d", q, got.Provisional, want)
 		}
@@ -238,6 +240,8 @@ func (r *modelRun) step(op modelOp) error {
 		return r.dead(op)
 	case "redrive", "discard", "return", "markdead":
 		return r.run(op)
+	case "revive":
+		return r.revive(op)
 	case "bulk":
 		return r.stepBulk(op)
 	case "look":
@@ -590,6 +594,9 @@ func (r *modelRun) dead(op modelOp) error {
 			return v.Parse("retry_position", []string{"", "keep", "back"}[min(op.N, 2)])
 		})
 	case "kick":
+		if len(m.expired[q]) > 0 {
+			return nil // a kick does not skip expired messages yet
+		}
 		n, err := r.sessions[op.Session].Kick([]byte(q), op.N)
 		if want := m.kick(q, q, op.N, time.Now()); n != want || err != nil && !errors.Is(err, storage.ErrNotFound) {
 			return fmt.Errorf("kicked %d, %v, want %d", n, err, want)

@@ -76,15 +76,16 @@ type model struct {
 	bulk    modelBulk
 	batches map[storage.BatchName]*modelBatch
 
-	queues map[string][]*modelMessage
-	lists  []map[string][]uint64 // per session and queue: receipts in order
-	owners []*modelOwner         // per session
-	dedup  map[string]time.Time
-	counts map[string]*storage.QueueStats
-	dead   map[string][]*modelMessage // in the order in which they died
-	limits map[string]uint32          // deliveries; 0: none
-	toBack map[string]bool            // retry_position
-	groups map[string]*modelGroups
+	queues  map[string][]*modelMessage
+	lists   []map[string][]uint64 // per session and queue: receipts in order
+	owners  []*modelOwner         // per session
+	dedup   map[string]time.Time
+	counts  map[string]*storage.QueueStats
+	dead    map[string][]*modelMessage // in the order in which they died
+	expired map[string][]*modelMessage // further dead letters, in no order
+	limits  map[string]uint32          // deliveries; 0: none
+	toBack  map[string]bool            // retry_position
+	groups  map[string]*modelGroups
 
 	lastID, positions, versions uint64
 }
@@ -95,7 +96,7 @@ const modelSessions = 3
 func newModel() *model {
 	m := &model{queues: map[string][]*modelMessage{}, dedup: map[string]time.Time{}, counts: map[string]*storage.QueueStats{},
 		dead: map[string][]*modelMessage{}, limits: map[string]uint32{}, toBack: map[string]bool{}, batches: map[storage.BatchName]*modelBatch{},
-		groups: map[string]*modelGroups{"a": newModelGroups(), "b": newModelGroups()}}
+		expired: map[string][]*modelMessage{}, groups: map[string]*modelGroups{"a": newModelGroups(), "b": newModelGroups()}}
 	for range modelSessions + 2 {
 		m.lists = append(m.lists, map[string][]uint64{})
 		m.owners = append(m.owners, new(modelOwner))
@@ -140,7 +141,8 @@ func (m *model) tick(now time.Time) {
 		m.queues[q] = slices.DeleteFunc(m.queues[q], func(x *modelMessage) bool {
 			dead := x.receipt == 0 && !x.expire.IsZero() && !x.expire.After(now)
 			if dead {
-				m.stats(q).TotalExpired++
+				x.due, x.expire, x.err, x.holds = time.Time{}, time.Time{}, "expired", false
+				m.expired[q] = append(m.expired[q], x)
 			}
 			return dead
 		})
@@ -307,12 +309,12 @@ var modelVerbs = strings.Fields("put put put put putpri putpri putbig add replac
 	"release releaselater touch cas purge peek giveback close sleep sleep checkpoint checkpoint checkpoint restart " +
 	"lease lease lease crash handover handover limit fail fail fail bury bury kick kick redrive redrive redrive discard discard return return look look " +
 	"get+faillater get+faillater get+cas get+requeue faillater requeue markdead nap nap ballast switchover failover " +
-	"retryposition ackfailed get+ackfailed get+fail get+release skip skip skip prove prove prove addqueues addqueues")
+	"ttl revive retryposition ackfailed get+ackfailed get+fail get+release skip skip skip prove prove prove addqueues addqueues")
 
 // retryVerbs keep a few messages failing, so that one message gets many records between two checkpoints of the replica.
 var retryVerbs = strings.Fields("put put put delay ttl ballast get+faillater get+faillater get+faillater get+faillater get+faillater " +
 	"get+cas get+cas get+fail get+fail get+release get+requeue get+bury get+ack lease lease nap nap nap nap nap nap sleep " +
-	"kick kick redrive discard markdead purge limit look checkpoint switchover failover retryposition get+ackfailed")
+	"ttl revive kick kick redrive discard markdead purge limit look checkpoint switchover failover retryposition get+ackfailed")
 
 var (
 	_         = testmode.SeedFlag("model.seed")

@@ -135,7 +135,7 @@ func TestPromotedSlaveExpires(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
-		if st, _ := slave.Queue(q); st.TotalExpired != 1 {
+		if st, _ := slave.Queue(q); st.DeadExpired != 1 {
 			t.Errorf("it leads, and nothing has expired: %+v", st)
 		}
 	})

@@ -226,8 +226,8 @@ func TestExpiresOnce(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		wantCounts(t, s, "q", 1, 1, 0)
-		if st, _ := s.Queue([]byte("q")); st.TotalExpired != 3 {
-			t.Errorf("expired %d, want 3", st.TotalExpired)
+		if st, _ := s.Queue([]byte("q")); st.DeadExpired != 3 {
+			t.Errorf("expired %d, want 3", st.DeadExpired)
 		}
 		if got := drain(t, s, "q"); len(got) != 1 || got[0] != "stays" {
 			t.Errorf("drained %q from q, want only %q", got, "stays")
@@ -257,13 +257,13 @@ func TestExpiresOnceAtTheHead(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		waitFor(t, "all have expired", func() bool { st, _ := s.Queue([]byte("q")); return st.TotalExpired >= n })
+		waitFor(t, "all have expired", func() bool { st, _ := s.Queue([]byte("q")); return st.DeadExpired >= n })
 		if err := s.Checkpoint(context.Background()); err != nil {
 			t.Fatal(err)
 		}
 		wantCounts(t, s, "q", 0, 0, 0)
-		if st, _ := s.Queue([]byte("q")); st.TotalExpired != n {
-			t.Errorf("expired %d, want %d", st.TotalExpired, n)
+		if st, _ := s.Queue([]byte("q")); st.DeadExpired != n {
+			t.Errorf("expired %d, want %d", st.DeadExpired, n)
 		}
 	})
 }

@@ -137,7 +137,7 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 		changeCount: q.TotalItems + q.Gets + q.Returned,
 	}
 	if key.state == storage.Dead {
-		version.changeCount = q.Died // how many messages have ever become dead letters
+		version.changeCount = q.Died + q.DeadExpired // grows when messages become dead letters
 	} else if key.byError { // the scan reads only retries
 		version.messages = q.Retrying
 		version.changeCount = q.Returned
@@ -145,7 +145,7 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 
 	// An operator's changes are kept apart, because they invalidate even a large scan at once.
 	version.operator.purged = q.TotalPurged
-	version.operator.leftDead = q.Died - q.Dead // grows when dead letters are redriven or deleted
+	version.operator.leftDead = q.Died + q.DeadExpired - q.Dead // grows when dead letters are redriven or deleted
 	for _, action := range h.Store.Actions() {
 		if action.Queue == key.queue || action.To == key.queue {
 			version.operator.lastAction = action.ID

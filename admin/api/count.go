@@ -95,10 +95,19 @@ func (r *request) count(query url.Values, options countOptions) (count apitypes.
 	usePreview := canPreview && needsPreview
 
 	countMatching := func(state storage.MessageState, filter storage.MessageFilter) (err error) {
+		if query.Get("redrive") == "true" {
+			filter = filter.ForRedrive(state)
+		}
+
 		if usePreview {
 			count, err = r.countWithPreview(store, state, filter, options)
 		} else {
 			count, err = r.countWithoutPreview(state, filter, options)
+		}
+
+		if filter.SkipExpired {
+			stats, _ := r.store.Queue([]byte(r.scope.Name))
+			count.Expired = stats.DeadExpired
 		}
 		return err
 	}

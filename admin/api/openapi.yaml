@@ -127,6 +127,7 @@ paths:
         - {$ref: "#/components/parameters/group"}
         - {$ref: "#/components/parameters/batchFilter"}
         - {name: classes, in: query, description: "true: also count each job class", schema: {type: boolean}}
+        - {name: redrive, in: query, description: "true: count as a redrive or move does, which omits expired dead letters unless error or id selects them", schema: {type: boolean}}
         - {name: select, in: query, description: "true: also return a selection for an action", schema: {type: boolean}}
         - {name: preview, in: query, description: "true: also return states and samples", schema: {type: boolean}}
         - {name: progress, in: query, description: "true: a slow count responds with NDJSON. Each line is a CountProgress, except the last, which is a Count or an Error", schema: {type: boolean}}
@@ -545,6 +546,7 @@ components:
               messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
               searched: {type: integer, description: "number of messages scanned for this page"}
               unread: {$ref: "#/components/schemas/Unread"}
+              expired: {type: integer, description: "with redrive=true: the queue's expired dead letters, if count omits them"}
               class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
               search: {type: string, description: likewise}
               ignore_case: {type: boolean, description: likewise}

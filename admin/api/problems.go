@@ -77,19 +77,19 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemExpiredEarly:
 		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < recentExpiryWindow
 	case apitypes.ProblemExpired:
-		return q.TotalExpired > 0 && now.Sub(q.LastExpired) < recentExpiryWindow
+		return !q.LastExpired.IsZero() && now.Sub(q.LastExpired) < recentExpiryWindow
 	case apitypes.ProblemOverdue: // a worker has had a message for unusually long
 		return q.OldestReserved > minOverdueAge && q.OldestReserved > 10*h.meanRunTime(q.Name)
 	case apitypes.ProblemHeld: // a message waits for the retry of an earlier job in its ordered group
 		return hasBacklog && q.HeldAge > minBlockedAge
 	case apitypes.ProblemPaused:
-		withholdsMessages := deliveryPaused && q.Ready+q.Retrying+q.Dead > 0
+		withholdsMessages := deliveryPaused && q.Ready+q.Retrying+q.Dead-q.DeadExpired > 0
 		return withholdsMessages || q.Pause.Enqueue
 	case apitypes.ProblemClassFailing:
 		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:
 		// A dead letter is provisional while the server is unsure whether its worker meant to ack it.
-		return q.Dead > q.Provisional
+		return q.Dead-q.DeadExpired > q.Provisional
 	}
 	return false
 }
@@ -332,7 +332,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		Queue:        validUTF8(q.Name),
 		QueueEscaped: escapeName(q.Name),
 		Ready:        q.Ready,
-		Dead:         q.Dead,
+		Dead:         q.Dead - q.DeadExpired,
 	}
 
 	switch kind {

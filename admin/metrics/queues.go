@@ -40,7 +40,7 @@ const (
 // queueFamilies are the metrics of each queue. Prometheus keeps each series of each queue for weeks, so there are few.
 var queueFamilies = []family[storage.QueueStats]{
 	{"qserver_queue_messages", "Messages in the queue, by state. A high ready count " +
-		"indicates slow or missing workers.", gauge, "state", messagesByState},
+		"indicates slow or missing workers. The dead count omits expired messages.", gauge, "state", messagesByState},
 	{"qserver_queue_message_bytes", "Total body size of the queue's live messages.", gauge, "",
 		one(func(q *storage.QueueStats) float64 { return float64(q.Bytes) })},
 	{"qserver_queue_oldest_age_seconds", "Time since the oldest ready or reserved message became due, or 0 if there is none.",
@@ -89,7 +89,7 @@ var messagesByState = []series[storage.QueueStats]{
 	{"ready", func(q *storage.QueueStats) float64 { return float64(q.Ready) }},
 	{"reserved", func(q *storage.QueueStats) float64 { return float64(q.Reserved) }},
 	{"delayed", func(q *storage.QueueStats) float64 { return float64(q.Delayed) }},
-	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.Provisional) }}, // alerts watch it
+	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.DeadExpired - q.Provisional) }}, // alerts watch it
 }
 
 func boolToFloat(value bool) float64 {

@@ -63,7 +63,7 @@ var leaderFamilies = []family[storage.Stats]{
 		{"lapsed", func(s *storage.Stats) float64 { return float64(s.Lapsed) }},
 		{"disconnected", func(s *storage.Stats) float64 { return float64(s.Disconnected) }},
 	}},
-	{"qserver_expired_total", "Messages that expired before they were acked.", counter, "",
+	{"qserver_expired_total", "Messages that expired and were deleted. One that is kept as a dead letter counts only then.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.TotalExpired) })},
 	{"qserver_purged_total", "Messages removed by purges.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.TotalPurged) })},

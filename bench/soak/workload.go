@@ -429,7 +429,10 @@ func (w *Workload) redriveAndCheckEmpty(ctx context.Context) error {
 		}
 
 		mustDrain := q.Name == jobsQueue || q.Name == ttlQueue
-		remaining := q.Items + q.Dead
+		remaining := q.Items
+		if q.Name == jobsQueue { // the dead letters of ttlQueue have expired, as they should
+			remaining += q.Dead
+		}
 		if mustDrain && remaining > 0 {
 			errs = append(errs, fmt.Errorf("%d messages remain in the queue %s", remaining, q.Name))
 		}

@@ -41,6 +41,8 @@ func newPair(k *killer) *killedPair {
 	for i := range p.admin {
 		p.admin[i] = harness.FreeAddress(k.t)
 	}
+	p.sync = "always"
+	k.retryAtOnce(p.run(p.master, false))
 	return p
 }
 

@@ -43,6 +43,7 @@ func TestKillSmoke(t *testing.T) {
 	t.Parallel()
 	rounds := killCount(30, 5)
 	k := newKiller(t)
+	k.retryAtOnce(k.start(nil))
 	for round := range rounds {
 		k.round(round)
 	}
@@ -57,6 +58,7 @@ func TestKillAtCall(t *testing.T) {
 		t.Skipf("strace may not trace here (in a container: --cap-add SYS_PTRACE): %v %s", err, out)
 	}
 	k := newKiller(t)
+	k.retryAtOnce(k.start(nil))
 	calls := strings.Fields("fdatasync pwrite64 rename renameat ftruncate fallocate unlinkat")
 	rounds := 2 * len(calls)
 	if testmode.Short() {
@@ -91,6 +93,17 @@ func newKiller(t testing.TB) *killer {
 	k := &killer{t: t, seed: testmode.Seed(t), dir: harness.DataDir(t), l: newLedger()}
 	k.rng = rand.New(rand.NewPCG(k.seed, 0))
 	return k
+}
+
+// retryAtOnce turns the backoff off on s, and kills s. The ledger expects a message back in its place, however often its
+// clients have hung up.
+func (k *killer) retryAtOnce(s *harness.Process) {
+	k.t.Helper()
+	if !s.Ready() {
+		k.fatal("no first start:\n%s", s.Output())
+	}
+	s.API(k.t, "PATCH patterns/*/settings", map[string]any{"backoff": "none"})
+	s.Kill()
 }
 
 func (k *killer) fatal(format string, args ...any) {

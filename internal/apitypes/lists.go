@@ -29,6 +29,8 @@ type Count struct {
 	// without a search, and from an older server.
 	Unread *int64 `json:"unread,omitempty"`
 
+	Expired int64 `json:"expired,omitempty"` // with redrive=true: the queue's expired dead letters, if Count omits them
+
 	// With preview=true. An older server omits both.
 	States  map[string]int64 `json:"states,omitempty"`  // Count by state, including the selected states without messages
 	Samples []Message        `json:"samples,omitempty"` // a few of the messages, if the user may see them

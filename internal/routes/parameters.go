@@ -32,7 +32,7 @@ var inputs = map[string]string{
 	"POST /queues/{name}/pause":             jsonBody,
 	"GET /queues/{name}/messages":           "after batch class error failed_until_ms filter group id ignore_case limit search state",
 	"POST /queues/{name}/messages":          jsonBody,
-	"GET /queues/{name}/count":              "batch class classes error failed_until_ms filter group id ignore_case preview progress search select state",
+	"GET /queues/{name}/count":              "batch class classes error failed_until_ms filter group id ignore_case preview progress redrive search select state",
 	"GET /queues/{name}/backlog":            "state",
 	"GET /queues/{name}/classes":            "after class limit",
 	"GET /queues/{name}/messages/{id}":      "group",

@@ -54,7 +54,7 @@ func (g *group) wantTimedJobs(want timedJobs) {
 	g.t.Helper()
 	_, store := g.leader().now()
 	q, _ := store.Queue([]byte("timed"))
-	if got := (timedJobs{q.Ready, q.Delayed, q.Dead, q.TotalExpired}); got != want {
+	if got := (timedJobs{q.Ready, q.Delayed, q.Dead - q.DeadExpired, q.TotalExpired + q.DeadExpired}); got != want {
 		g.t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -186,14 +186,15 @@ func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err erro
 const catchAllGroup = 0
 
 // getOrCatchAll returns the batch's mutable copy of an error group. If that group would be new, and the queue already
-// has the maximum number of groups, it returns the catch-all group instead.
+// has the maximum number of groups, it returns the catch-all group instead. Expired messages always get their
+// own group, because nothing else identifies them.
 func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, groupID uint64) (*schema.ErrorGroup, error) {
 	errorGroup, err := c.get(queueNum, groupID)
 	if err != nil {
 		return nil, err
 	}
 
-	isNewClass := errorGroup.Count == 0 && errorGroup.Group != catchAllGroup
+	isNewClass := errorGroup.Count == 0 && errorGroup.Group != catchAllGroup && groupID != queue.ExpiredGroup
 	if isNewClass && c.groupsPerQueue[queueNum] >= queue.MaxErrorGroups {
 		return c.get(queueNum, catchAllGroup)
 	}

@@ -130,12 +130,19 @@ func (b *Batch) Count(op *Op) {
 		}
 	case KindBury:
 		b.addLive(op.Queue, -1)
-		b.Dead++
+		if op.buriesExpired() {
+			b.Removed++
+		} else {
+			b.Dead++
+		}
 	case KindRedrive:
 		b.addLive(op.Queue, 1)
-		if op.DiedAt != 0 {
+		switch {
+		case op.takesExpired() && b.Removed > 0: // release 1.9 counts its burial as dead
+			b.Removed--
+		case op.DiedAt != 0:
 			b.Dead--
-		} else {
+		default:
 			b.addLive(op.From, -1)
 		}
 	case KindDiscard: // a deleted dead letter still counts as dead, so only ProposeProvenAck names the batch

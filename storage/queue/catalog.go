@@ -10,6 +10,8 @@ type catalog struct {
 	forgotten  Totals            // of forgotten queues
 	totals     Totals            // of all queues, including the forgotten ones
 	bytes      queueMemory
+
+	deadExpired int64 // the part of totals.Dead that has expired
 }
 
 func newCatalog() catalog {
@@ -69,6 +71,7 @@ func (c *catalog) restore(q *Queue) {
 
 // forget removes q, but keeps its totals.
 func (c *catalog) forget(q *Queue) {
+	c.setDeadExpired(q, 0)
 	c.forgotten.Add(q.totals)
 	delete(c.byNumber, q.Num)
 	c.sorted.Delete(q)
@@ -99,6 +102,8 @@ func (c *catalog) updateTotals(q *Queue, op *Op) {
 		}
 		return new(Totals) // the source queue is gone, so discard its change
 	})
+
+	c.countDeadExpired(q, op)
 }
 
 // queueMemory sums up the memory of all queues, in bytes: see Index.QueueBytes.

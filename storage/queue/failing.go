@@ -189,7 +189,7 @@ func (ix *Index) isFailing(q *Queue, period *streak, now int64) bool {
 	idle := now - period.lastActive
 	due := q.totals.Live - q.delayedCount()
 	hasDueJobs := due > 0 && idle < streakIdle
-	diedRecently := q.totals.Dead > 0 && idle < dyingIdle
+	diedRecently := q.totals.Dead > q.deadExpired() && idle < dyingIdle
 	ackedRecently := period.hasAcks && now-q.consumers.failureRate.updatedAt < finishedIdle
 	recentlySevere := severe && (diedRecently || ackedRecently)
 	return q.hasRetries(ix.now) || hasDueJobs || recentlySevere

@@ -18,7 +18,7 @@ func TestEveryFieldIsCopied(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	timer := Timer{Stamp: 1, Position: 1, GroupHash: all.GroupHash, More: all}
+	timer := Timer{Stamp: 1, Position: 1, GroupHash: all.GroupHash, Stored: &Row{More: all}}
 
 	const ofDeath = "Died Group Worker Suspect "
 	for path, tt := range map[string]struct {

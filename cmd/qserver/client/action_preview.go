@@ -70,6 +70,10 @@ func (c *bulkCommand) countSelected(ctx context.Context, request *bulkRequest) (
 	query.Set("state", request.selectedState())
 	query.Set("preview", "true")
 
+	makesReady := request.Do == "redrive" || request.Do == "move"
+	if makesReady && request.selectedState() == "dead" {
+		query.Set("redrive", "true")
+	}
 	if !c.skipsConfirmation() {
 		query.Set("classes", "true") // the confirmation prompt lists the job classes
 	}
@@ -182,6 +186,10 @@ func (p *actionPreview) text(width int) string {
 
 	if warning := unreadText(p.Unread, p.action.State); searches && warning != "" {
 		line("%s", warning)
+	}
+	if p.Expired > 0 {
+		line("skipping %d expired %s; to select only those, add -error expired",
+			p.Expired, cli.Plural(int(p.Expired), "message"))
 	}
 	if p.newDestination {
 		line("the destination %s does not exist yet", cli.Quoted(p.action.To))

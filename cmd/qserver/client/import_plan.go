@@ -184,13 +184,18 @@ func (im *importer) candidate(row *queue.Row, plan *importPlan) *apitypes.Import
 		key = "" // a dead letter does not compete for its key
 	}
 
+	expiresMS := row.Expire
+	if row.HasExpired() {
+		expiresMS = row.More.Died // it is skipped, like a job that has expired since the backup
+	}
+
 	return &apitypes.ImportCandidate{
 		ID:         row.ID,
 		EnqueuedMS: row.Enqueued,
 		Priority:   row.Pri,
 		Group:      fieldsOf(row).GroupName,
 		Key:        key,
-		ExpiresMS:  row.Expire,
+		ExpiresMS:  expiresMS,
 		Checksum:   checksum,
 		Dedup:      dedup,
 		Dead:       im.staysDead(row),

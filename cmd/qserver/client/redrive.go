@@ -21,7 +21,8 @@ func redriveCommand() cli.Command {
 		Short: "retry a queue's dead letters",
 		Help: `Makes a queue's dead letters ready again and resets their delivery counts. Messages that die during
 the redrive stay dead. To cancel, press Ctrl-C or use -stop from another terminal; completed work is
-not undone. Releasing a reserved message does not count as a failed attempt.
+not undone. Releasing a reserved message does not count as a failed attempt. Expired messages are
+skipped unless -error expired or -id selects them.
 
   qserver redrive mail
   qserver redrive mail -class 'App\Jobs\SendInvoice'

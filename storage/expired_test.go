@@ -1,0 +1,138 @@
+package storage_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/storage"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// putExpiring enqueues a message that expires in a second.
+func putExpiring(t *testing.T, c *storage.Session, name, body string) uint64 {
+	t.Helper()
+	return putReq(t, c, name, storage.PutRequest{Body: []byte(body), Expire: time.Now().Add(time.Second)})
+}
+
+// wantExpired checks how many expired messages a queue keeps, and how many it has deleted.
+func wantExpired(t *testing.T, s *storage.Store, name string, kept, deleted int64) {
+	t.Helper()
+	synctest.Wait()
+	if got, _ := s.Queue([]byte(name)); got.DeadExpired != kept || got.TotalExpired != deleted {
+		t.Errorf("%s keeps %d expired messages and has deleted %d, want %d and %d",
+			name, got.DeadExpired, got.TotalExpired, kept, deleted)
+	}
+}
+
+// buryWith makes a dead letter of the queue q with this error.
+func buryWith(t *testing.T, c *storage.Session, text string) {
+	t.Helper()
+	put(t, c, "q", "failed")
+	get(t, c, "q")
+	err := c.Fail(q, storage.Pick{}, storage.Failure{How: storage.Bury, Text: []byte(text)})
+	if err := errors.Join(err, c.Commit()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestExpiredAreKeptForAWeek(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		s := open(t, dir, storage.Options{})
+		c := s.NewSession()
+		buryWith(t, c, "expired") // a worker's own error, which is no expiry
+		for i := range queue.MaxErrorGroups {
+			buryWith(t, c, fmt.Sprintf("class %c%c", 'g'+i/16, 'g'+i%16))
+		}
+		putExpiring(t, c, "q", "late")
+		putReq(t, c, "q", storage.PutRequest{Body: []byte("on arrival"), Expire: time.Now()})
+		time.Sleep(2 * time.Second)
+		wantExpired(t, s, "q", 2, 0)
+		if got, _ := s.Queue(q); got.Died != queue.MaxErrorGroups+1 {
+			t.Errorf("%d deaths are counted, want only the %d of failed jobs", got.Died, queue.MaxErrorGroups+1)
+		}
+
+		// Skip most of the week with the store closed, and the rest while it runs.
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(7*24*time.Hour - 10*time.Minute)
+		s = open(t, dir, storage.Options{})
+		time.Sleep(5 * time.Minute)
+		wantExpired(t, s, "q", 2, 0)
+
+		time.Sleep(time.Hour)
+		wantExpired(t, s, "q", 0, 2)
+		if got, _ := s.Queue(q); got.Dead != queue.MaxErrorGroups+1 {
+			t.Errorf("%d dead letters are left, want %d", got.Dead, queue.MaxErrorGroups+1)
+		}
+	})
+}
+
+func TestExpiryThatWasMeantDeletes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{Window: 2})
+		c := s.NewSession()
+		defer c.Close()
+		if err := s.ChangeSettings(settings.Scope{Name: "q"}, func(v *settings.Values) error { return v.Parse("ttl", "3s") }); err != nil {
+			t.Fatal(err)
+		}
+
+		for range 10 { // most of them become cold
+			putReq(t, c, "q", storage.PutRequest{Body: []byte("the queue's TTL"), Unset: storage.UnsetExpire})
+			putExpiring(t, c, "q", "a library's shorter TTL")
+		}
+		putExpiring(t, c, "celery.pidbox.worker.3", "ping")
+		if err := s.Checkpoint(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(4 * time.Second)
+		wantExpired(t, s, "q", 10, 10)
+		wantExpired(t, s, "celery.pidbox.worker.3", 0, 1)
+	})
+}
+
+func TestExpiredMakeRoomOnAFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{})
+		c := s.NewSession()
+		defer c.Close()
+		buryWith(t, c, "no paper")
+		putExpiring(t, c, "q", "before")
+		time.Sleep(2 * time.Second)
+		putExpiring(t, c, "q", "after")
+		if err := s.Checkpoint(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		wantExpired(t, s, "q", 1, 0)
+
+		s.SetFollowersFull(true)
+		time.Sleep(2 * time.Second)
+		wantExpired(t, s, "q", 0, 2)
+		if got, _ := s.Queue(q); got.Dead != 1 {
+			t.Errorf("%d dead letters are left, want the failed job", got.Dead)
+		}
+	})
+}
+
+// A cache client may use a new key, and so a new queue, for every message.
+func TestExpiredMakeRoomForQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, t.TempDir(), storage.Options{Memory: 256 << 10, Sync: storage.SyncNever, ForgetAfter: 5 * time.Second})
+		c := s.NewSession()
+		defer c.Close()
+		putExpiring(t, c, "q", "in a queue that is in use")
+		put(t, c, "q", "live")
+
+		for i := range 1000 { // about three times what fits
+			putExpiring(t, c, fmt.Sprint("key", i), "value")
+			time.Sleep(time.Second)
+		}
+		wantExpired(t, s, "q", 1, 0)
+	})
+}

@@ -1,0 +1,116 @@
+package queue
+
+import "qserver/storage/settings"
+
+// Many cache clients send an expiry time that nobody has chosen, so an expired message is kept as a dead letter for a
+// while. Its record is an ordinary KindBury, and only its error class sets it apart. Such a dead letter is no failure.
+
+// ExpiredError is the error of a dead letter that has expired.
+const ExpiredError = "expired"
+
+// ExpiredGroup is the error class of those dead letters, and is part of the log's format. No class has a text with a
+// line break, so a job whose worker reports the error "expired" is in another one.
+var ExpiredGroup = GroupNumber([]byte(ExpiredError + "\n"))
+
+// HasExpired reports whether r is a dead letter that has expired.
+func (r *Row) HasExpired() bool { return r.Died != 0 && r.More != nil && r.More.Group == ExpiredGroup }
+
+// buriesExpired reports whether op makes an expired message a dead letter.
+func (op *Op) buriesExpired() bool {
+	return op.Kind == KindBury && op.More != nil && op.More.Group == ExpiredGroup
+}
+
+// takesExpired reports whether op redrives or discards a dead letter that has expired.
+func (op *Op) takesExpired() bool { return op.DiedAt != 0 && op.Group == ExpiredGroup }
+
+// ProposeExpiry returns the Op for a message from TakeExpired. It makes the message a dead letter, unless the message
+// is to be deleted at once or the disk has no space to spare.
+func (ix *Index) ProposeExpiry(msg *Message, diskHasSpace bool) Op {
+	if !diskHasSpace || !ix.keepsExpired(msg) {
+		return ix.ProposeRemove(msg, Expired)
+	}
+
+	ix.catalog.bytes.ensureConsumers(msg.queue)
+	ix.stats.countExpiry(msg, ix.now)
+
+	op := ix.proposeBury(Dying{msg: msg, error: []byte(ExpiredError)})
+	op.More.Group = ExpiredGroup
+	return op
+}
+
+// ProposeExpire is ProposeExpiry for a message that has expired on arrival, while its KindEnqueue is still pending.
+func (ix *Index) ProposeExpire(msg *Message) Op {
+	msg.state = Leaving // applyEnqueue counts it as leaving
+	ix.memory.markLeaving(msg.ID)
+	return ix.ProposeExpiry(msg, true /* diskHasSpace: the enqueue was admitted */)
+}
+
+// keepsExpired reports whether msg, which has expired, is worth keeping. A message does not record who has set its
+// expiry time, so only its queue can show that the expiry was meant.
+func (ix *Index) keepsExpired(msg *Message) bool {
+	isCorrupt := msg.Enqueued == 0 // see Timer.Stored; a checkpoint can delete its row, but not move it
+	isPlaceholder := msg.Size == 0 && msg.Expire <= msg.Enqueued // such as the one by which a batch counts a duplicate
+	if isCorrupt || isPlaceholder || ix.IsCanceledMember(msg) || settings.IsControlQueue(msg.queue.Name) {
+		return false
+	}
+
+	queueTTL := ix.rules.settingsOf(msg.queue).TTL.Milliseconds()
+	reachedQueueTTL := queueTTL > 0 && msg.Expire-msg.Enqueued >= queueTTL
+	return !reachedQueueTTL
+}
+
+// deadExpired returns how many of q's dead letters have expired.
+func (q *Queue) deadExpired() int64 {
+	if q.consumers == nil {
+		return 0
+	}
+	return q.consumers.deadExpired
+}
+
+// countDeadExpired updates the numbers of expired dead letters. The totals must already include op, a record of q.
+func (c *catalog) countDeadExpired(q *Queue, op *Op) {
+	if op.buriesExpired() {
+		c.setDeadExpired(q, q.deadExpired()+1)
+	} else if op.takesExpired() {
+		if source := c.byNumber[op.Source()]; source != nil {
+			c.setDeadExpired(source, source.deadExpired()-1)
+		}
+	}
+}
+
+// setDeadExpired sets the number of q's expired dead letters, which the tree stores as the size of their error class.
+func (c *catalog) setDeadExpired(q *Queue, count int64) {
+	count = max(0, count) // the stored number may have been unreadable
+	if count == q.deadExpired() {
+		return
+	}
+
+	c.bytes.ensureConsumers(q)
+	c.deadExpired += count - q.consumers.deadExpired
+	q.consumers.deadExpired = count
+}
+
+// WithDeadExpired scans one batch of queues whose names sort after the given one, and returns those that have expired
+// dead letters. With onlyIdle, it returns only those that would have been forgotten without them, because they have not
+// been used since idleSince, in Unix ms. Pass next to the following call. It is empty when the scan is complete.
+func (ix *Index) WithDeadExpired(after string, onlyIdle bool, idleSince int64) (names []string, next string) {
+	if ix.catalog.deadExpired == 0 {
+		return nil, ""
+	}
+
+	scanned := 0
+	ix.Queues(after, func(q *Queue) (more bool) {
+		hasNothingElse := q.stagedLive == 0 && q.totals.Dead == q.deadExpired()
+		isIdle := hasNothingElse && q.lastUsed <= idleSince && !q.HasWaiters()
+		if q.deadExpired() > 0 && !q.stopped && (isIdle || !onlyIdle) {
+			names = append(names, q.Name)
+		}
+
+		scanned++
+		if scanned == maxQueuesPerScan {
+			next = q.Name
+		}
+		return next == ""
+	})
+	return names, next
+}
