@@ -83,7 +83,10 @@ func (c *members) counts(queue string, fault func()) {
 	enqueue := func(client *clusterClient) (int, error) {
 		return 0, client.expect("STORED", "set "+queue+" 0 0 1\r\nx\r\n")
 	}
-	ack := func(client *clusterClient) (int, error) { return 0, client.expect("DELETED", "delete "+queue+"\r\n") }
+	// After a plain ack, a job can stay reserved until the other worker has replied too.
+	ack := func(client *clusterClient) (int, error) {
+		return 0, client.expect("DELETED", fmt.Sprintf("delete %s/id=%d\r\n", queue, client.Receipt))
+	}
 	look := func(client *clusterClient) (int, error) { return c.count(client.to, queue) }
 	for i, kind := range []struct {
 		change int
@@ -130,15 +133,16 @@ func (c *members) counts(queue string, fault func()) {
 
 var errNoMessage = errors.New("the queue is empty")
 
-// reserveOne takes a message, which the connection holds then.
+// reserveOne takes a message, which the connection holds then, and sets c.Receipt.
 func (c *clusterClient) reserveOne(queue string) error {
-	if err := c.send("get %s/t=50\r\n", queue); err != nil {
+	if err := c.send("gets %s/t=50\r\n", queue); err != nil {
 		return err
 	}
-	_, _, ok, err := c.Value()
+	_, receipt, ok, err := c.Value()
 	if err == nil && !ok {
 		return errNoMessage
 	}
+	c.Receipt = receipt
 	return err
 }
 

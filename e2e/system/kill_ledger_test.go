@@ -133,7 +133,7 @@ type killClient struct {
 	n       int
 	address string
 	rng     *rand.Rand
-	held    [][]heldBody // by queue, in the order of the server's list
+	held    [][]heldBody // by queue
 }
 
 type heldBody struct {
@@ -159,10 +159,8 @@ func (c *killClient) work() (err error) {
 			err = c.enqueue(q, 2+c.rng.IntN(10))
 		case k < 12:
 			err = c.reserve(q)
-		case k < 16:
-			err = c.ackFirst(q)
 		case k < 19:
-			err = c.ackReceipt(q)
+			err = c.ack(q)
 		default:
 			err = c.hangUp()
 		}
@@ -235,26 +233,16 @@ func (c *killClient) reserve(q int) error {
 	return err
 }
 
-func (c *killClient) ackFirst(q int) error {
-	if len(c.held[q]) == 0 {
-		return nil
-	}
-	h := c.held[q][0]
-	c.held[q] = c.held[q][1:]
-	return c.ack(h, "delete "+queueOf(q))
-}
-
-func (c *killClient) ackReceipt(q int) error {
+// ack acks one of the held messages by its receipt. A plain ack could not say which, and its job might be repeated.
+func (c *killClient) ack(q int) error {
 	if len(c.held[q]) == 0 {
 		return nil
 	}
 	i := c.rng.IntN(len(c.held[q]))
 	h := c.held[q][i]
 	c.held[q] = append(c.held[q][:i:i], c.held[q][i+1:]...)
-	return c.ack(h, fmt.Sprintf("delete %s/id=%d", queueOf(q), h.receipt))
-}
 
-func (c *killClient) ack(h heldBody, command string) error {
+	command := fmt.Sprintf("delete %s/id=%d", queueOf(q), h.receipt)
 	_ = c.l.with(h.body, func(e *entry) error { e.state = acking; return nil })
 	if _, err := io.WriteString(c, command+"\r\n"); err != nil {
 		return err
