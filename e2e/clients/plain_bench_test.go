@@ -126,7 +126,7 @@ func runPlainRows(b *testing.B, rows []*plainRow, control, current *plainServers
 			route := servers.route(scope, row.worker, row.setup)
 			*result = runPlainWorker(scope, row.worker, route, row.load, uint64(seed))
 			if servers == current && result.lost+result.dead+result.unfinished > 0 {
-				fmt.Printf("%s, run %d: %v\n%.500s", row.name(), seed+1, *result, result.output)
+				fmt.Printf("%s, run %d: %v\n%.2000s", row.name(), seed+1, *result, result.output)
 			}
 		})
 	}

@@ -58,6 +58,7 @@ type plainRun struct {
 	worker plainWorker
 	route  plainRoute
 	toKill chan *plainProcess
+	log    strings.Builder // what the workers printed, and the queue's state if they stalled
 
 	mu           sync.Mutex
 	jobs         map[string]*plainJob // by body
@@ -94,15 +95,14 @@ func runPlainWorker(t testing.TB, w plainWorker, route plainRoute, load plainWor
 		}
 	}
 
-	var output strings.Builder
 	for _, p := range processes {
 		p.Kill()
-		output.WriteString(p.Output())
+		r.log.WriteString(p.Output())
 	}
 	route.stopProxy()
 
 	result := r.count()
-	result.output = output.String()
+	result.output = r.log.String()
 	return result
 }
 
@@ -220,12 +220,18 @@ func (r *plainRun) isOver() bool {
 	stalled := time.Since(r.lastProgress) > harness.Timeout
 	busy := r.running > 0 || time.Since(r.lastAttempt) < 300*time.Millisecond
 	r.mu.Unlock()
-	if stalled || busy {
-		return stalled
+	if busy && !stalled {
+		return false
+	}
+
+	details := r.route.server.Fetch(r.t, "/api/v1/queues/"+r.route.queue)
+	if stalled {
+		fmt.Fprintf(&r.log, "the queue at the stall: %s\n", details)
+		return true
 	}
 
 	var state harness.QueueState
-	if err := json.Unmarshal(r.route.server.Fetch(r.t, "/api/v1/queues/"+r.route.queue), &state); err != nil {
+	if err := json.Unmarshal(details, &state); err != nil {
 		r.t.Fatal(err)
 	}
 	live := state.Ready + state.Reserved + state.Delayed
