@@ -14,12 +14,9 @@ const maxClassRead = 1 << 20
 // class. It is for failures that are handled elsewhere, such as in a framework's own store. The caller may reply once
 // Commit has returned nil.
 func (sess *Session) AckFailed(name []byte, pick Pick, reason []byte) error {
-	job, buried, err := sess.prepareFailedAck(name, pick, reason)
-	if err != nil {
+	job, guarded, err := sess.prepareFailedAck(name, pick, reason)
+	if err != nil || guarded {
 		return err
-	}
-	if buried {
-		return nil // the ack may have been meant for another job, so this one was kept as a dead letter
 	}
 
 	// The job class is usually known since the delivery. If not, parse it from the body. That may read from disk, so it
@@ -40,35 +37,25 @@ type failedJob struct {
 }
 
 // prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that pick
-// selects. If the worker seems to have skipped that job, it makes it a dead letter instead. It locks and unlocks the
-// index.
-func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (job failedJob, buried bool, err error) {
-	reservation, skipped, err := sess.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, pick)
+// selects. If a guard keeps that job for now, it only counts the failure. It locks and unlocks the index.
+func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (job failedJob, guarded bool, err error) {
+	s := sess.store
+	target, err := sess.lockAndFindAckTarget(minFailedAckLogSpace, queue.ToAck, name, pick)
 	if err != nil {
 		return failedJob{}, false, err // the index is locked only on success
 	}
+	defer s.unlockIndex()
 
-	// An ack without a receipt applies to the session's oldest job, which may be the wrong one: a worker gets A, skips
-	// it without a reply, then gets and acks B.
-	if skipped {
-		sess.burySkippedAsFailedLocked(reservation, reason)
-	} else {
-		job.receipt = reservation.Receipt
-		job.jobLogEntry = reservation.Note()
-		job.message = sess.store.copyReservedLocked(reservation)
+	if target.mustEnd {
+		job = failedJob{receipt: target.Receipt, jobLogEntry: target.Note(), message: s.copyReservedLocked(target.Reservation)}
+	} else if target.Reservation != nil {
+		keptReason := shortened(reason, s.errorLimitLocked(reason))
+		s.ix.CountUnloggedFailure(target.Msg.Queue(), keptReason)
+		s.ix.Record(target.Reservation, apitypes.OutcomeHandled, true /* failed */, keptReason)
 	}
-	sess.store.unlockIndex()
 
-	return job, skipped, nil
-}
-
-// burySkippedAsFailedLocked makes a dead letter of a skipped delivery, and counts a failure with this reason.
-func (sess *Session) burySkippedAsFailedLocked(reservation *queue.Reservation, reason []byte) {
-	const failed = true
-	keptReason := shortened(reason, sess.store.errorLimitLocked(reason))
-	sess.store.ix.CountUnloggedFailure(reservation.Msg.Queue(), keptReason) // only in the statistics, since no ack is written
-
-	sess.burySkippedLocked(reservation, failed, keptReason)
+	sess.ackFinishedLocked()
+	return job, !target.mustEnd, nil
 }
 
 // ackFailedWithClass removes the message that is reserved under receipt, and counts its job as failed, with this reason
@@ -100,10 +87,6 @@ func (sess *Session) ackFailedWithClass(name []byte, receipt uint64, reason, cla
 	// Remove the message.
 	op := s.ix.ProposeAckFailed(reservation, loggedReason, class)
 	sess.stageAckLocked(reservation, op)
-
-	// A job that its worker seemed to skip is kept as a dead letter. The worker's later acks can prove that it was
-	// finished after all, so remove such dead letters now.
-	s.removeAckedDeadLettersLocked(&sess.pending)
 	return nil
 }
 

@@ -167,7 +167,7 @@ func (s *Store) checkBatchDueLocked(b *queue.Batch) error {
 		durableLSN = min(durableLSN, s.ulog.Synced())
 	}
 
-	if !b.Drained() || s.ix.AwaitsProof(b) || b.LastLSN() > durableLSN {
+	if !b.Drained() || b.LastLSN() > durableLSN {
 		return errBatchNotDue
 	}
 	return nil

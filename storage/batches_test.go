@@ -104,12 +104,18 @@ func (w *batchWorld) take() storage.Pick {
 
 func (w *batchWorld) bury() { w.do(w.c.Fail(q, w.take(), storage.Failure{How: storage.Bury})) }
 
-// skip makes the first of two jobs a provisional dead letter.
-func (w *batchWorld) skip() {
+// holdBack acks the member plainly, while another connection of the same client has yet to answer a job.
+func (w *batchWorld) holdBack() (other *storage.Session) {
+	other = w.s.NewSession()
 	w.do(w.enqueue(storage.PutRequest{}))
-	reserve(w.T, w.c, storage.ReserveOptions{Request: 1})
-	reserve(w.T, w.c, storage.ReserveOptions{Request: 2})
+	for _, c := range []*storage.Session{w.c, other} {
+		c.SetClient(storage.Client{Address: "192.0.2.1:1"})
+		reserve(w.T, c, storage.ReserveOptions{})
+	}
+
 	w.do(w.c.Ack(q, storage.Pick{}))
+	w.wantCallbacks()
+	return other
 }
 
 func (w *batchWorld) wantCallbacks(want ...string) {
@@ -154,15 +160,10 @@ func TestBatchCountsEachEnding(t *testing.T) {
 			w.wantCallbacks()
 			w.bury()
 		}, oneDead},
-		"acked by a prefetching worker": {func(w *batchWorld) {
-			w.skip()
-			time.Sleep(30 * time.Second)
-			w.do(w.c.Ack(q, storage.Pick{}))
+		"held back, and then believed": {func(w *batchWorld) {
+			other := w.holdBack()
+			w.do(errors.Join(other.Ack(q, storage.Pick{}), other.Commit()))
 		}, oneDone},
-		"skipped": {func(w *batchWorld) {
-			w.skip()
-			time.Sleep(time.Minute + time.Second)
-		}, oneDead},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withBatch(t, func(w *batchWorld) {

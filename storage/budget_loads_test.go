@@ -117,19 +117,21 @@ var loads = []load{
 		w.each(jobs, func(i int, p storage.Pick) error { return w.c.Fail(q, p, storage.Failure{Text: stackTrace(i)}) })
 	}},
 	{"dead letters and error groups", ofMessages, backlog(jobs), failAll(storage.Bury, 0)},
-	{"provisional dead letters", ofMessages, backlog(smallJobs), func(w *loadClient) {
-		storage.SetJobLog(w.s, discardJobLog{})
-		for i := range 2*smallJobs - 4 { // one job behind, so that each failure makes the next ack a dead letter
-			_, _, err := w.c.Reserve(q, storage.ReserveOptions{Request: uint64(i)})
-			if i%2 == 1 {
-				err = errors.Join(err, w.c.Requeue(q, storage.Pick{}, 0))
-			} else if i > 0 {
-				err = errors.Join(err, w.c.Ack(q, storage.Pick{}))
+	{"tabs of plain acks", ofReservations, backlog(smallJobs), func(w *loadClient) {
+		for i := range smallJobs / 16 { // each client skips a job, so that its acks are held back
+			c := w.s.NewSession()
+			w.t.Cleanup(c.Close)
+			c.SetClient(storage.Client{Address: "192.0.2.1:1", User: fmt.Sprint("user", i)})
+			for request := range uint64(16) {
+				_, ok, err := c.Reserve(q, storage.ReserveOptions{Request: request})
+				if ok && request > 0 {
+					err = c.Ack(q, storage.Pick{})
+				}
+				w.must(i, err)
 			}
-			w.must(i, err)
 		}
-		if st := w.s.Stats(); st.Provisional == 0 || st.Provisional > st.Dead/2 {
-			w.t.Fatalf("%d of %d dead letters are provisional", st.Provisional, st.Dead)
+		if st := w.s.Stats(); st.TotalAcked > 0 || st.Reserved == 0 {
+			w.t.Fatalf("%d jobs are acked and %d reserved", st.TotalAcked, st.Reserved)
 		}
 	}},
 	{"handled failures and their groups", ofMessages, nil, func(w *loadClient) {

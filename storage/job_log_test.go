@@ -3,8 +3,8 @@ package storage_test
 import (
 	"bytes"
 	"reflect"
+	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -51,8 +51,8 @@ func withJobLog(t *testing.T, test func(k *jobLogTest)) {
 		k := &jobLogTest{keyTest: &keyTest{T: t, dir: t.TempDir()}}
 		k.reopen()
 		test(k)
-		if bodies, unproven, _ := storage.Recorded(k.s); bodies+unproven != 0 {
-			t.Errorf("%d bytes of bodies and %d of unproven deliveries remain", bodies, unproven)
+		if bodies, _ := storage.Recorded(k.s); bodies != 0 {
+			t.Errorf("%d bytes of bodies remain", bodies)
 		}
 	})
 }
@@ -162,36 +162,22 @@ func TestHeldJobsLeaveOthersTheirBodies(t *testing.T) {
 	})
 }
 
-func TestProvenAckIsRecordedAgain(t *testing.T) {
-	for name, tt := range map[string]struct {
-		lags        bool
-		steps, want string
-	}{
-		"proven":            {false, "ggaa", "unconfirmed succeeded"},
-		"unproven":          {false, "ggac", "unconfirmed"},
-		"redriven":          {false, "ggaka", "unconfirmed"},
-		"parked and proven": {true, "gagapga", "unconfirmed succeeded"},
-		"parked":            {true, "gac", "unconfirmed"},
-	} {
+func TestHeldBackJobIsRecordedOnce(t *testing.T) {
+	for steps, want := range map[string]string{"g 1g 0wa w 1a": "succeeded", "g 1g 0wa w i": "released"} {
 		withJobLog(t, func(k *jobLogTest) {
-			w := &plainWorker{T: k.T, s: k.s, c: k.c, queue: q, unfinished: map[uint64]bool{}}
-			if tt.lags {
-				w.lag(2)
-			}
 			body := railsJob("Mail", "4711")
 			id := put(k.T, k.c, "q", body)
 			put(k.T, k.c, "q", "next")
-			w.play(tt.steps + "c")
-			var outcomes []string
-			for _, e := range slices.DeleteFunc(k.log.take(), func(e attempts.Ended) bool { return e.ID != id }) {
-				if outcomes = append(outcomes, e.Outcome); e.Class != "Mail" || string(e.Body) != body || e.Worker != "web-1" {
-					k.Errorf("%s: got %+v", name, e)
-				}
+			w := newPlainClient(k.T, k.s, q)
+			w.play(steps)
+			w.disconnectAll()
+
+			entries := slices.DeleteFunc(k.log.take(), func(e attempts.Ended) bool { return e.ID != id })
+			if len(entries) != 1 {
+				k.Fatalf("%s: got %+v, want one entry", steps, entries)
 			}
-			k.wantPrinted(name, strings.Join(outcomes, " "), tt.want)
-			if got := k.s.Classes().List(); len(got) != strings.Count(tt.want, "succeeded") {
-				k.Errorf("%s: the figures are %+v", name, got)
-			}
+			e := entries[0]
+			k.wantPrinted(steps, fmt.Sprintln(e.Outcome, e.Class, e.Worker, e.Run, string(e.Body) == body), want+" Mail web-1 2s true\n")
 		})
 	}
 }

@@ -42,8 +42,8 @@ func TestJobShapesOfSlowTests(t *testing.T) {
 		TestOneAtATimeWorkersLoseNoJob, TestGateServesWaiters, TestGateServesFromTheTree,
 	)
 	testshape.Run(t, []testshape.Shape{testshape.Ordered, testshape.Many},
-		TestExpiredRetryLeavesNoRow, TestLeaseExpiresDespiteCrashes, TestOnlyPoisonJobsDieInConcurrentWorkers, TestPrefetchingRaisesNoAlarm,
-		TestRate, TestActionResumes, TestDedupCheckpointDuringLookup,
+		TestExpiredRetryLeavesNoRow, TestLeaseExpiresDespiteCrashes, TestOnlyPoisonJobsDieInConcurrentWorkers,
+		TestOneAtATimeWorkersLoseNoJob, TestRate, TestActionResumes, TestDedupCheckpointDuringLookup,
 		TestRepairKeepsTheLatestRowOfAMessage,
 	)
 }

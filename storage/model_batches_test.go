@@ -109,7 +109,7 @@ func (r *modelRun) stepBatch(op modelOp) error {
 	case op.Verb == "deletebatch":
 		got = c.DeleteBatch(name)
 		delete(r.m.batches, name)
-	case op.Verb == "cancelbatch" && r.m.provisional("a")+r.m.provisional("b") == 0: // so that it finishes in this step
+	case op.Verb == "cancelbatch":
 		_, got = c.CancelBatch(name, 0, inAnyQueue)
 		r.m.cancelBatch(b)
 	case op.Verb == "abortbatch":
@@ -153,7 +153,7 @@ func (r *modelRun) compareBatches() error {
 	for name, b := range r.m.batches {
 		want[name] = r.m.batchStatus(name)
 		switch {
-		case b.state == queue.BatchOpen, want[name].Pending > 0, r.m.provisional("a")+r.m.provisional("b") > 0:
+		case b.state == queue.BatchOpen, want[name].Pending > 0:
 			b.dueBy = time.Time{}
 		case b.dueBy.IsZero():
 			b.dueBy = time.Now().Add(time.Second)

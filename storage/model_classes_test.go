@@ -66,12 +66,12 @@ func (r *modelRun) lookByClass(q string, state storage.MessageState, f storage.M
 // checkJobLog checks the new entries, and that no body outlives its delivery.
 func (r *modelRun) checkJobLog() error {
 	for _, e := range r.jobLog.take() {
-		answered := slices.Contains([]string{"succeeded", "handled", "failed", "unconfirmed"}, e.Outcome) // others may end before Waiter.Take
+		answered := slices.Contains([]string{"succeeded", "handled", "failed"}, e.Outcome) // others may end before Waiter.Take
 		if answered && (e.NoBody || e.Class != modelClass(string(e.Body))) {
 			return fmt.Errorf("message %d is logged as %s with the class %q and the body %.50q", e.ID, e.Outcome, e.Class, e.Body)
 		}
 	}
-	if bodies, unproven, working := storage.Recorded(r.s); bodies != 0 && unproven == 0 && working == 0 {
+	if bodies, working := storage.Recorded(r.s); bodies != 0 && working == 0 {
 		return fmt.Errorf("%d bytes of bodies are kept for no delivery", bodies)
 	}
 	return nil

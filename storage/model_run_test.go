@@ -141,9 +141,6 @@ func (r *modelRun) compare() error {
 		want.Dead, want.Pause.Reserve = int64(len(r.m.dead[q])), r.m.groups[q].paused && got.Name != ""
 		want.DeadExpired = int64(len(r.m.expired[q]))
 		want.Dead += want.DeadExpired
-		if want := r.m.provisional(q); got.Provisional != want {
-			return fmt.Errorf("queue %s has %d provisional dead letters, want %d", q, got.Provisional, want)
-		}
 		got.Name, got.Age, got.Activity, got.Health = "", 0, storage.Activity{}, storage.Health{}
 		if got != want {
 			return fmt.Errorf("queue %s:\n got %+v\nwant %+v", q, got, want)
@@ -176,10 +173,6 @@ func (r *modelRun) step(op modelOp) error {
 		return r.stepBatch(op)
 	case "skip":
 		return r.skip(op)
-	case "prove":
-		return r.prove(op)
-	case "acklate", "park":
-		return r.ackLate(op)
 	case "burst":
 		return r.burst(op)
 	case "get", "lease":

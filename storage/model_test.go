@@ -50,9 +50,6 @@ type modelMessage struct {
 	superseded bool   // while it is reserved
 	redriven   uint64 // 0, or the last ID before its latest redrive or move
 
-	provisional *modelOwner // that has skipped it, if it is a dead letter
-	parkedAs    uint64      // the receipt of its placeholder, if it was parked
-
 	joined, acked, buried bool // see modelBatch
 }
 
@@ -200,7 +197,7 @@ func (m *model) place(q string, x *modelMessage, asked settings.Position, backBy
 func (m *model) die(q string, x *modelMessage, why string) {
 	m.remove(q, x)
 	x.due, x.expire, x.err = time.Time{}, time.Time{}, cmp.Or(x.err, why)
-	m.dead[q], x.provisional = append(m.dead[q], x), nil
+	m.dead[q] = append(m.dead[q], x)
 	x.buried = true
 }
 
@@ -309,7 +306,7 @@ var modelVerbs = strings.Fields("put put put put putpri putpri putbig add replac
 	"release releaselater touch cas purge peek giveback close sleep sleep checkpoint checkpoint checkpoint restart " +
 	"lease lease lease crash handover handover limit fail fail fail bury bury kick kick redrive redrive redrive discard discard return return look look " +
 	"get+faillater get+faillater get+cas get+requeue faillater requeue markdead nap nap ballast switchover failover " +
-	"ttl revive retryposition ackfailed get+ackfailed get+fail get+release skip skip skip prove prove prove addqueues addqueues")
+	"ttl revive retryposition ackfailed get+ackfailed get+fail get+release skip skip skip addqueues addqueues")
 
 // retryVerbs keep a few messages failing, so that one message gets many records between two checkpoints of the replica.
 var retryVerbs = strings.Fields("put put put delay ttl ballast get+faillater get+faillater get+faillater get+faillater get+faillater " +

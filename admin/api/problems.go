@@ -65,7 +65,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 		}
 		idleFor := now.Sub(problemSince(q, kind, now))
 		return h.isStuck(q.Name, idleFor)
-	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
+	case apitypes.ProblemUnsafeAcks: // a client should change how it acks
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
 		refusedRecently := q.Refused > 0 && now.Sub(q.LastRefused) < recentRefusalWindow
@@ -88,8 +88,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemClassFailing:
 		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:
-		// A dead letter is provisional while the server is unsure whether its worker meant to ack it.
-		return q.Dead-q.DeadExpired > q.Provisional
+		return q.Dead > q.DeadExpired
 	}
 	return false
 }
@@ -255,8 +254,8 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// hasUnsafeAcks reports whether a client of q has recently shown signs that its acks may delete the wrong jobs, or that
-// it never acks.
+// hasUnsafeAcks reports whether a client of q has recently been slowed or refused for its plain acks, or has never
+// acked.
 func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
 	if q.LastUnsafeAck == nil {
 		return false
@@ -359,7 +358,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		problem.Handled = q.TotalHandled // jobs that failed but were acked
 		problem.Job = q.SpinningJob      // a job that keeps being retried without a delay
 		problem.Attempts = q.SpinningAttempts
-	case apitypes.ProblemUnsafeAcks: // a client's acks may delete the wrong jobs
+	case apitypes.ProblemUnsafeAcks: // a client should change how it acks
 		problem.UnsafeAcks = q.UnsafeAcks
 		problem.Client = validUTF8(q.LastUnsafeAck.Client.Label())
 		problem.Text = problem.Queue + ": " + unsafeAcksText(q)
@@ -403,16 +402,8 @@ func noreplyRefusalsText(q *storage.QueueStats) string {
 
 // unsafeAcksText says which client last acked unsafely on q, what it did, and how to fix that.
 func unsafeAcksText(q *storage.QueueStats) string {
-	client := validUTF8(q.LastUnsafeAck.Client.Label())
-	behavior := q.LastUnsafeAck.Sign // such as "takes jobs and never acks them"
-
-	if q.LastUnsafeAck.NeverAcks() {
-		return fmt.Sprintf("client %s %s, so they all run again when it disconnects; "+
-			"delete each finished job, or start the server with -get remove", client, behavior)
-	}
-
-	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; "+
-		"reserve with gets and a lease, then ack or fail each job with id=RECEIPT", client, behavior)
+	warning := q.LastUnsafeAck
+	return fmt.Sprintf("client %s %s; %s", validUTF8(warning.Client.Label()), warning.Sign, warning.Advice())
 }
 
 // pauseLevel returns the severity of a pause that has lasted for age: a note at first, and later a warning.

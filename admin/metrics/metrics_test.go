@@ -75,10 +75,10 @@ func counts(d ...time.Duration) (c histogram.Counts[uint64]) {
 
 // full is a server that has every metric.
 func full(t *testing.T) metrics.Options {
-	mail := storage.QueueStats{Name: "mail", Items: 7, Ready: 4, Reserved: 1, Delayed: 2, Dead: 5, Bytes: 700, Age: 1500 * time.Millisecond,
+	mail := storage.QueueStats{Name: "mail", Items: 7, Ready: 4, Reserved: 1, Delayed: 2, Dead: 3, Bytes: 700, Age: 1500 * time.Millisecond,
 		TotalItems: 20, TotalAcked: 9, TotalExpired: 1, Pause: settings.Pause{Reserve: true, Enqueue: true},
 		Activity: storage.Activity{OldestReserved: time.Minute, Waiters: 5, Working: 1, Returned: 6, Gets: 16, Redelivered: 4,
-			Failed: 3, Lapsed: 2, Disconnected: 1, Died: 3, Provisional: 2, UnsafeAcks: 6, FoundWaiting: 10, TimedOut: 8}}
+			Failed: 3, Lapsed: 2, Disconnected: 1, Died: 3, UnsafeAcks: 6, FoundWaiting: 10, TimedOut: 8}}
 	st := &store{queues: []storage.QueueStats{mail, {Name: "shop"}}, stats: storage.Stats{QueueStats: mail, Queues: 2, LSN: 99, Path: t.TempDir(),
 		Wait: counts(2*time.Millisecond, time.Second, 48*time.Hour), Work: counts(time.Second), Commit: counts(time.Millisecond)}}
 	st.stats.StoppedQueue = "bills"
@@ -150,7 +150,6 @@ func TestValues(t *testing.T) {
 		"qserver_leads":                         {"1"},
 		"qserver_writable":                      {"1"},
 		"qserver_messages":                      {"state=dead 3", "state=delayed 2", "state=ready 4", "state=reserved 1"},
-		"qserver_provisional_dead_letters":      {"2"},
 		"qserver_unsafe_acks_total":             {"6"},
 		"qserver_delivered_total":               {"found=after_wait 10", "found=at_once 6"},
 		"qserver_returned_total":                {"reason=disconnected 1", "reason=failed 3", "reason=lapsed 2"},

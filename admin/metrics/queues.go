@@ -89,7 +89,7 @@ var messagesByState = []series[storage.QueueStats]{
 	{"ready", func(q *storage.QueueStats) float64 { return float64(q.Ready) }},
 	{"reserved", func(q *storage.QueueStats) float64 { return float64(q.Reserved) }},
 	{"delayed", func(q *storage.QueueStats) float64 { return float64(q.Delayed) }},
-	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.DeadExpired - q.Provisional) }}, // alerts watch it
+	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.DeadExpired) }}, // alerts watch it
 }
 
 func boolToFloat(value bool) float64 {

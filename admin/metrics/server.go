@@ -74,11 +74,8 @@ var leaderFamilies = []family[storage.Stats]{
 			return float64(max(0, s.LastExpired.Unix(), s.LastExpiredEarly.Unix()))
 		})},
 	{"qserver_died_total", "Messages that became dead letters.", counter, "", one(func(s *storage.Stats) float64 { return float64(s.Died) })},
-	{"qserver_provisional_dead_letters", "Jobs set aside because a worker took another job before acking without a receipt. " +
-		"If it stays above 0, make the worker reply to every job, or use receipts.",
-		gauge, "", one(func(s *storage.Stats) float64 { return float64(s.Provisional) })},
-	{"qserver_unsafe_acks_total", "Rises when a client that acks without receipts appears to reply late, twice or not at all. " +
-		"This can delete the wrong job, so make the client use receipts.", counter, "",
+	{"qserver_unsafe_acks_total", "Rises while a client is slowed or refused because it acks without receipts, or never acks. " +
+		"Make the client use receipts.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.UnsafeAcks) })},
 	{"qserver_enqueues_deduplicated_total", "Enqueues discarded because their dedup ID was known.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.Deduplicated) })},

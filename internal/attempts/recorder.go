@@ -4,9 +4,6 @@ import (
 	"bytes"
 	"math"
 	"time"
-	"unsafe"
-
-	"qserver/internal/apitypes"
 	"qserver/internal/jobinfo"
 )
 
@@ -54,11 +51,10 @@ type Recorder struct {
 	Classes *Classes
 	Log     Log // nil: off
 
-	bodies        [][]byte
-	freeSlots     []uint16 // unused values of Note.bodySlot
-	bodyBytes     int
-	unprovenBytes int64
-	scratchEntry  Ended // a local variable would be allocated for each Log.Add
+	bodies       [][]byte
+	freeSlots    []uint16 // unused values of Note.bodySlot
+	bodyBytes    int
+	scratchEntry Ended // a local variable would be allocated for each Log.Add
 
 	// The arguments of the last SetRunTime. They are kept here because a field in Note would enlarge every reservation.
 	runTimeOwner *Note
@@ -175,72 +171,5 @@ func (r *Recorder) dropBody(delivery *Note) {
 	delivery.bodySlot = 0
 }
 
-// Unproven is a delivery that a plain ack, which does not identify its message, may or may not have referred to.
-type Unproven struct {
-	note   Note
-	entry  Ended
-	failed bool // the ack reported a handled failure
-}
-
-// bytes returns the memory that u uses. A kept body is counted separately.
-func (u *Unproven) bytes() int64 {
-	stringBytes := len(u.entry.Worker) + len(u.entry.Trace)
-	return int64(unsafe.Sizeof(*u)) + int64(stringBytes)
-}
-
-// EndUnproven ends a delivery whose ack is in doubt: a plain ack names no message, so it may have meant another one.
-// The delivery is logged, but not yet counted in the statistics.
-//
-// The caller must later pass the returned value to Prove, which counts it, or to Forget. It is nil if there is nothing
-// to record, and both accept that.
-func (r *Recorder) EndUnproven(delivery *Note, result *Ended, failed bool) *Unproven {
-	// Take over the delivery's class and body, which must outlive its reservation.
-	r.Classes.mu.Lock()
-	note := *delivery
-	*delivery = Note{ended: true}
-	r.Classes.mu.Unlock()
-
-	if note.class == nil && r.Log == nil {
-		return nil
-	}
-
-	result.Class = r.Classes.Of(&note)
-	result.Wait = note.wait()
-	r.log(&note, result)
-
-	unproven := &Unproven{note: note, entry: *result, failed: failed}
-	unproven.entry.Error = nil // do not retain the caller's buffers
-	unproven.entry.Body = nil
-	r.unprovenBytes += unproven.bytes()
-	return unproven
-}
-
-// Prove counts and logs a delivery whose ack was ambiguous, and has turned out to be for this delivery. now is in Unix
-// ms. It does nothing if unproven is nil or has already ended.
-func (r *Recorder) Prove(unproven *Unproven, now int64) {
-	if unproven == nil || unproven.note.ended {
-		return
-	}
-
-	unproven.entry.Time = now
-	unproven.entry.Outcome = apitypes.OutcomeSucceeded
-	if unproven.failed {
-		unproven.entry.Outcome = apitypes.OutcomeHandled // the job failed, but its worker dealt with that and acked it
-	}
-
-	r.unprovenBytes -= unproven.bytes()
-	r.End(&unproven.note, &unproven.entry, unproven.failed)
-}
-
-// Forget releases unproven without counting it. It does nothing if unproven is nil or has already ended.
-func (r *Recorder) Forget(unproven *Unproven) {
-	if unproven == nil || unproven.note.ended {
-		return
-	}
-
-	r.unprovenBytes -= unproven.bytes()
-	r.Discard(&unproven.note)
-}
-
-// Bytes returns the memory of the kept bodies, which have their own limit, and that of the unproven deliveries.
-func (r *Recorder) Bytes() (bodies, unproven int64) { return int64(r.bodyBytes), r.unprovenBytes }
+// Bytes returns the memory of the kept bodies, which have their own limit.
+func (r *Recorder) Bytes() int64 { return int64(r.bodyBytes) }

@@ -133,7 +133,7 @@ groups:
         expr: increase(qserver_unsafe_acks_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: 'A client of {{ $labels.instance }} sends acks that can delete the wrong job'
+          summary: 'A client of {{ $labels.instance }} is slowed, or repeats jobs, because it does not ack by receipt'
           runbook: docs/alerts.md#qserverunsafeacks
 
       - alert: QserverQueueStopped

@@ -128,7 +128,7 @@ tests:
         alertname: QserverUnsafeAcks
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: 'A client of a sends acks that can delete the wrong job', runbook: 'docs/alerts.md#qserverunsafeacks'}
+            exp_annotations: {summary: 'A client of a is slowed, or repeats jobs, because it does not ack by receipt', runbook: 'docs/alerts.md#qserverunsafeacks'}
       - {eval_time: 30m, alertname: QserverUnsafeAcks}
 
   - name: stored data could not be read

@@ -75,12 +75,10 @@ type Batch struct {
 	Retries              int64 // members that joined as copies of others
 
 	// The remaining fields exist only in the index.
-	Refusal     string        // why the last attempt to enqueue the callback has failed
-	activeAt    time.Duration // monotonic time from which Idle counts
-	lastLSN     uint64        // of the last record about the batch or a member, staged or applied
-	provisional int           // dead members that an ack may yet prove to be done: see plain_ack_dead.go
-	proofBy     time.Duration // monotonic time until which the batch waits for that
-	ending      bool          // the record that deletes it is staged
+	Refusal  string        // why the last attempt to enqueue the callback has failed
+	activeAt time.Duration // monotonic time from which Idle counts
+	lastLSN  uint64        // of the last record about the batch or a member, staged or applied
+	ending   bool          // the record that deletes it is staged
 }
 
 // Callback is the message that a batch enqueues. It never changes.

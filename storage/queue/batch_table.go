@@ -101,19 +101,6 @@ func (all *batchTable) endPurges(lsn uint64) {
 // Drained reports whether b waits neither for its producer nor for a member, as far as applied records show.
 func (b *Batch) Drained() bool { return b.State != BatchOpen && len(b.Live) == 0 && !b.ending }
 
-// AwaitsProof reports whether b waits for a prefetching worker to prove that it has finished a dead member.
-func (ix *Index) AwaitsProof(b *Batch) bool { return b.provisional > 0 && ix.monotonicNow < b.proofBy }
-
-// awaitProof makes the batch with this ID, if any, wait for letter. The wait is bounded, because a worker that has
-// really skipped the job may never show it.
-func (ix *Index) awaitProof(id uint64, letter *provisionalDeadLetter) {
-	if b := ix.BatchByID(id); b != nil {
-		letter.batch = b
-		b.provisional++
-		b.proofBy = ix.monotonicNow + time.Minute
-	}
-}
-
 // LastLSN returns the LSN of the last staged or applied record about b or a member, or 0 if the tree has them all.
 func (b *Batch) LastLSN() uint64 { return b.lastLSN }
 

@@ -124,7 +124,7 @@ func (b *queueMemory) account(q *Queue, sign int64) {
 	}
 
 	if q.consumers != nil {
-		unsafeAckBytes := q.consumers.signs.bytes()
+		unsafeAckBytes := q.consumers.LastUnsafeAck.bytes()
 		b.statistics += sign * (consumersCost + unsafeAckBytes)
 	}
 	if failureStreak := q.streak(); failureStreak != nil {

@@ -87,7 +87,7 @@ func (c *checker) checkMessage(msg *Message, state State) {
 	// A reserved message must use a slot of its group's concurrency limit, and a ready one must not.
 	if msg.fields.groupHash() != 0 && state != Delayed {
 		gs := msg.queue.groups
-		wantSlot := state == Reserved
+		wantSlot := state == Reserved && msg.reservation.heldBack == nil
 		if gs == nil || gs.hasSlot(msg.ID) != wantSlot {
 			c.fail("the slot of message %d does not match its state %d", msg.ID, state)
 		}

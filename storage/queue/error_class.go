@@ -271,3 +271,6 @@ func EarlierTexts(text []byte) [2][]byte {
 	text = maskHosts(text)
 	return [2][]byte{text, MaskStatusCodes(text)}
 }
+
+// MaxErrorGroups is how many error classes the dead letters of a queue have. Further errors share the error class 0.
+const MaxErrorGroups = 256

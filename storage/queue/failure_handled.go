@@ -161,8 +161,8 @@ func (ix *Index) countAckedFailure(q *Queue, op *Op) {
 	}
 }
 
-// CountUnloggedFailure counts a handled failure that no record carries, because its ack has landed on a skipped
-// delivery.
+// CountUnloggedFailure counts a handled failure that no record carries, because a guard keeps its job: see
+// Index.CountPlainReply.
 func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
 	streak := ix.failures.countFailure(q, reason, ix.now)
 	streak.hasAcks = true

@@ -69,8 +69,8 @@ func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open boo
 		return true, 0
 	}
 
-	// Quarantined messages are unreadable. They count as reserved, but no worker has them.
-	inProgress := int64(q.reserved) - int64(consumers.quarantined)
+	// Quarantined and held-back messages count as reserved, but no worker has them.
+	inProgress := int64(q.reserved) - int64(consumers.quarantined) - int64(consumers.heldBack)
 	if rules.MaxReserved > 0 && inProgress >= int64(rules.MaxReserved) {
 		return false, 0
 	}

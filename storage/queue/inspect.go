@@ -168,6 +168,9 @@ func (ix *Index) LeaseLeft(reservation *Reservation) time.Duration {
 
 // Client returns the client that made the reservation, or the zero value if it is unknown. Its session may have ended.
 func (r *Reservation) Client() Client {
+	if r.heldBack != nil {
+		return *r.heldBack.client
+	}
 	if r.holder == nil || r.holder.Client == nil {
 		return Client{}
 	}

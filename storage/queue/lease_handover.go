@@ -79,8 +79,7 @@ type leaseOwner struct {
 // ResumeLeases restarts the logging of leases on a server that is about to become master. It returns a LeaseResumer,
 // with which the caller turns the leases in the log back into reservations.
 func (ix *Index) ResumeLeases() *LeaseResumer {
-	// Workers may reconnect and ack jobs that they got from the previous master. Note the time, so that checkStrayAck
-	// does not mistake those acks for a client's bug.
+	// Workers may reconnect and ack jobs that they got from the previous master. Note the time: see inheritedFor.
 	if ix.catalog.totals.Live > 0 {
 		ix.leaderSince = ix.now
 	}
@@ -209,8 +208,7 @@ func (lr *LeaseResumer) reserve(msg *Message, lease *Lease) {
 
 	// Count the reservation against the limits of its message group and of the server.
 	ix.allGroups.takeSlot(msg, ix.rules)
-	const noRequest = 0 // no client has asked for this delivery
-	ix.registerReservation(reservation, noRequest)
+	ix.registerReservation(reservation)
 	if isNewHolder {
 		ix.reservationLimit.chargeHolderMemory(reservation)
 	}

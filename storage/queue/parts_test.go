@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/attempts"
 	"qserver/storage/settings"
 )
 
@@ -142,26 +141,6 @@ func TestSuccessesEndAStreak(t *testing.T) {
 		}
 		if !c.streak && *ft.allocator != (queueMemory{statistics: consumersCost}) {
 			t.Errorf("%+v: still counted: %+v", c, *ft.allocator)
-		}
-	}
-}
-
-func TestProvisionalLetterDiesOnce(t *testing.T) {
-	all := provisionalDeadLetters{stats: new(statistics), recorder: new(attempts.Recorder)}
-	m := &Message{ID: 1, queue: &Queue{consumers: new(consumers)}}
-	l := &deliveryList{skippedLetters: []*provisionalDeadLetter{all.add(m, &Op{More: new(Fields)}, func(*Op) {})}}
-	for _, step := range []struct {
-		name  string
-		do    func()
-		want  Activity
-		owned int64
-	}{
-		{"applied", func() { all.noteBuried(m.ID, new(memory)) }, Activity{Provisional: 1}, 1},
-		{"revealed", func() { all.countListAsOrdinary(l) }, Activity{Died: 1}, 1},
-		{"final", func() { all.finalizeList(l) }, Activity{Died: 1}, 0},
-	} {
-		if step.do(); all.stats.Activity != step.want || m.queue.consumers.Activity != step.want || all.memoryUnits != step.owned {
-			t.Fatalf("%s: %d owned, in all %+v, in the queue %+v", step.name, all.memoryUnits, all.stats.Activity, m.queue.consumers.Activity)
 		}
 	}
 }

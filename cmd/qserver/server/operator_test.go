@@ -51,7 +51,7 @@ func TestQueueExplainsUnsafeAcks(t *testing.T) {
 	if c.Delete("jobs") == nil {
 		t.Fatal("a plain ack was accepted")
 	}
-	wantOutput(t, s, "queue jobs", `problem +acks without a receipt .* client 127.0.0.1.* id=RECEIPT`)
+	wantOutput(t, s, "queue jobs", `problem +client 127.0.0.1.* -plain-acks refuses.* id=RECEIPT`)
 }
 
 func TestOperatorCommandsAreAudited(t *testing.T) {
