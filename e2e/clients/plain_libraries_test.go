@@ -1,0 +1,51 @@
+//go:build e2e
+
+package clients
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"qserver/internal/testsupport/harness"
+)
+
+// TestPlainWorkers runs each plain worker with jobs that fail once, a job that always fails, and a crash.
+// BenchmarkTargetPlainAcks counts the losses of shared clients, which depend on the timing.
+func TestPlainWorkers(t *testing.T) {
+	t.Parallel()
+	load := plainWorkload{jobs: 30, duration: 20 * time.Millisecond, failOnce: 2, failAlways: 1, kills: 1}
+	workers := plainWorkers(t)
+	servers := startPlainServers(t, harness.Binary(t), secureCluster)
+
+	// The runs mostly sleep, so they all start at once, which t.Parallel would prevent.
+	var runs sync.WaitGroup
+	defer runs.Wait()
+	for _, w := range workers {
+		for _, setup := range w.setups() {
+			// To save time, only fleets and clients with TLS also run on the cluster. The benchmark runs all.
+			if setup == secureCluster && w.processes == 0 && w.access != withTLS {
+				continue
+			}
+
+			test := func(t *testing.T) {
+				route := servers.route(t, w, setup)
+				route.variables = append(route.variables, fmt.Sprint("TIMEOUT=", clientTimeout.Seconds()))
+
+				got := runPlainWorker(t, w, route, load, 1 /* seed */)
+				t.Logf("got %v; the worker printed\n%s", got, got.output)
+				if got.lost > 0 && !w.shared {
+					t.Errorf("lost %d jobs, want none", got.lost)
+				}
+				if got.dead > 0 {
+					t.Errorf("%d jobs that can succeed are dead letters, want none", got.dead)
+				}
+				if got.unfinished > 0 {
+					t.Errorf("the worker stalled with %d jobs left, want none", got.unfinished)
+				}
+			}
+			runs.Go(func() { t.Run(fmt.Sprintf("%s/%s", w.name, setup), test) })
+		}
+	}
+}
