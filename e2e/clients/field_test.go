@@ -151,11 +151,10 @@ func TestForkedClients(t *testing.T) {
 			t.Errorf("got %q, want ok", got)
 		}
 		released(n, "fork")
-		// The processes' gets overlap, so an ack can land on a skipped job, which becomes a dead letter.
-		harness.Await(t, "each job is acked, ready or dead", func() error {
+		harness.Await(t, "each job is acked or waits", func() error {
 			acked, q := n.Stat("fork_total_acked")-before, n.State(t, "fork")
-			if acked+q.Ready+q.Dead != jobs || q.Ready == 0 {
-				return fmt.Errorf("%d acked, %d ready and %d dead of %d", acked, q.Ready, q.Dead, jobs)
+			if acked+q.Ready+q.Delayed != jobs || q.Ready == 0 {
+				return fmt.Errorf("%d of %d jobs are acked, and the queue has %+v", acked, jobs, q)
 			}
 			return nil
 		})

@@ -59,14 +59,15 @@ func TestBlogLoopLosesNoJob(t *testing.T) {
 	})
 }
 
-// testBlogLoop runs a worker on first, and calls disrupt in the middle of a job. A second worker then takes what is ready on last.
+// testBlogLoop runs a worker on first, and calls disrupt in the middle of a job. If last is another server, a second
+// worker goes on there.
 func testBlogLoop(t *testing.T, php string, first, last *harness.Process, disrupt func()) {
 	var jobs []string
 	for i := range jobCount {
 		jobs = append(jobs, fmt.Sprint(i+1))
 	}
 	enqueueAll(t, first, "testkey", 0, jobs...)
-	cmd := exec.Command(php, "testdata/blog_failing.php", first.Port(), fmt.Sprint(jobCount), jobs[jobCount/2])
+	cmd := exec.Command(php, "testdata/blog_failing.php", first.Port(), jobs[jobCount/2])
 	pause, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -77,21 +78,33 @@ func testBlogLoop(t *testing.T, php string, first, last *harness.Process, disrup
 	}
 	disrupt()
 	pause.Close()
-	worker.WantExit(0)
-	released(last, "testkey")
-	printed := worker.Output() + output(t, php, "testdata/blog_failing.php", last.Port(), fmt.Sprint(jobCount))
 
-	done := slices.DeleteFunc(slices.Clone(jobs), func(job string) bool { return !strings.Contains(printed, "done "+job+"\n") })
-	if want := jobCount - jobCount/failEvery; len(done) != want {
-		t.Errorf("%d jobs completed, want %d", len(done), want)
+	workers := []*harness.Process{worker}
+	if last != first {
+		workers = append(workers, harness.Spawn(t, exec.Command(php, "testdata/blog_failing.php", last.Port())))
 	}
+	var done []string
+	harness.Await(t, "every job that can succeed", func() error {
+		var printed strings.Builder
+		for _, w := range workers {
+			printed.WriteString(w.Output())
+		}
+
+		done = slices.DeleteFunc(slices.Clone(jobs), func(job string) bool { return !strings.Contains(printed.String(), "done "+job+"\n") })
+		if want := jobCount - jobCount/failEvery; len(done) != want {
+			return fmt.Errorf("%d jobs completed, want %d", len(done), want)
+		}
+		return nil
+	})
+	for _, w := range workers {
+		w.Kill()
+	}
+
 	if lost := lostJobs(t, last, "testkey", jobs, done); len(lost) > 0 {
 		t.Errorf("lost the jobs %v", lost)
 	}
-	for _, m := range listMessages(t, last, "testkey", "dead") {
-		if !strings.HasPrefix(m.Error, "skipped:") {
-			t.Fatalf("the dead letter %s has the error %q, want one that says it was skipped", m.Body, m.Error)
-		}
+	if dead := listMessages(t, last, "testkey", "dead"); len(dead) > 0 {
+		t.Errorf("got the dead letters %+v, want none", dead)
 	}
 }
 
@@ -101,39 +114,31 @@ var sharedClients = []struct {
 	work    string   // the first line of the function that runs a job
 	wait    string   // a statement that connects to the port %s and waits until the connection closes
 	imports []string // the changes that wait needs
-	naive   []string // the changes to a plain get, a plain delete after a success, and nothing after a failure
 }{
 	{
 		name:    "gomemcache",
 		work:    "func work(to string) error {",
 		wait:    `if c, err := net.Dial("tcp", "127.0.0.1:%s"); err != nil { panic(err) } else { c.Read([]byte{0}); c.Close() }`,
 		imports: []string{`"log"`, `"log"; "net"`},
-		naive: []string{`fmt.Sprintf("mail/lease=%d", 60+rand.N(60))`, `"mail"`, `"math/rand/v2"`, "",
-			`fmt.Sprintf("mail/id=%d", job.CasID)`, `"mail"`, "err = queue.Set(", "// "},
 	},
 	{
 		name: "PooledClient", // of pymemcache
 		work: "def work(to):",
 		wait: `    __import__("socket").create_connection(("127.0.0.1", %s)).recv(1)`,
-		naive: []string{`, receipt = queue.gets(f"mail/lease={randint(60, 119)}")`, ` = queue.get("mail")`,
-			"mail/id={int(receipt)}", "mail", `queue.set(f"mail/fail`, "pass # "},
 	},
 	{
 		name: "Dalli",
 		work: "def work(to)",
 		wait: `TCPSocket.open("127.0.0.1", %s, &:read)`,
-		naive: []string{`, cas = queue.get_cas("mail/lease=#{rand(60...120)}")`, ` = queue.get("mail")`, "receipt = ", "# ", "mail/id=#{receipt}", "mail",
-			`queue.set("mail/fail`, "# "},
 	},
 	{
-		name:  "memjs",
-		work:  "async function work(to) {",
-		wait:  `await new Promise((closed) => require('node:net').connect(%s, '127.0.0.1').on('close', closed));`,
-		naive: []string{"/lease=${randomInt(60, 120)}", "", "/n=${randomUUID()}", "", "await queue.set(", "// "},
+		name: "memjs",
+		work: "async function work(to) {",
+		wait: `await new Promise((closed) => require('node:net').connect(%s, '127.0.0.1').on('close', closed));`,
 	},
 }
 
-// TestSharedClients checks that the documented loops lose no job and raise no alarm, and that their naive versions are reported.
+// TestSharedClients checks that the documented loops lose no job and raise no alarm.
 func TestSharedClients(t *testing.T) {
 	t.Parallel()
 	var jobs []string
@@ -145,16 +150,14 @@ func TestSharedClients(t *testing.T) {
 		}
 	}
 	for _, c := range sharedClients {
-		run := func(t *testing.T, changes ...string) (s *harness.Process, done, lost []string) {
-			s = harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			enqueueAll(t, s, "mail", 0, jobs...)
 			wait := []string{c.work, c.work + "\n" + fmt.Sprintf(c.wait, startBarrier(t, 8))}
-			done = runLoop(t, s, "docs/other-clients.md", c.name, slices.Concat(wait, c.imports, changes)...)
-			return s, done, lostJobs(t, s, "mail", jobs, done)
-		}
-		t.Run(c.name+" as documented", func(t *testing.T) {
-			t.Parallel()
-			s, done, lost := run(t)
+			done := runLoop(t, s, "docs/other-clients.md", c.name, slices.Concat(wait, c.imports)...)
+
+			lost := lostJobs(t, s, "mail", jobs, done)
 			const failing = jobCount / failEvery
 			if want := jobCount - failing + 1; len(done) != want || len(lost) > 0 { // the example adds a job
 				t.Errorf("completed %d jobs and lost %v, want %d and none", len(done), lost, want)
@@ -164,17 +167,32 @@ func TestSharedClients(t *testing.T) {
 				t.Errorf("got %+v, want no sign of unsafe acks", got)
 			}
 		})
-		t.Run(c.name+" naive", func(t *testing.T) {
-			t.Parallel()
-			s, _, _ := run(t, c.naive...)
-			harness.Await(t, "every sign of unsafe acks", func() error {
-				if got := unsafeAckSigns(t, s, "mail"); got != (ackSigns{problem: true, logged: true, counted: true}) {
-					return fmt.Errorf("signs for the queue mail: got %+v, want all true", got)
-				}
-				return nil
-			})
-		})
 	}
+}
+
+// TestSlowedClientIsReported plays three threads that share a connection, of which one fails its job.
+func TestSlowedClientIsReported(t *testing.T) {
+	t.Parallel()
+	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+	jobs := []string{"a", "b", "c"}
+	enqueueAll(t, s, "mail", 0, jobs...)
+
+	shared := harness.MustDial(t, s.Addr)
+	for _, job := range jobs {
+		shared.WantTaken("mail", job)
+	}
+	shared.Do("delete mail\r\n", "DELETED")
+	shared.Do("delete mail\r\n", "DELETED")
+
+	// Nothing says which job has failed, so all return, and the client gets only the first.
+	shared.WantSoon("mail", "a")
+	wantCounts(t, s, "mail", counts{ready: 2, reserved: 1})
+	harness.Await(t, "every sign of unsafe acks", func() error {
+		if got := unsafeAckSigns(t, s, "mail"); got != (ackSigns{problem: true, logged: true, counted: true}) {
+			return fmt.Errorf("signs for the queue mail: got %+v, want all true", got)
+		}
+		return nil
+	})
 }
 
 // startBarrier returns a port that holds connections until n have arrived, and from then on closes them. Jobs that wait for it
@@ -235,7 +253,7 @@ func unsafeAckSigns(t *testing.T, s *harness.Process, queue string) ackSigns {
 	}
 	return ackSigns{
 		problem: slices.Contains(summary.Problems, problem{"unsafe_acks", queue}),
-		logged:  strings.Contains(s.Output(), "acks without a receipt"),
+		logged:  strings.Contains(s.Output(), "ack or fail each job with id=RECEIPT"),
 		counted: count != "0",
 	}
 }

@@ -22,8 +22,8 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// A proxy shares one connection to the server among all its clients, so the server takes them for one. These tests show what goes
-// wrong with acks by position and what works, through a small proxy of this file, and through twemproxy where it is installed.
+// A proxy shares one connection to the server among all its clients, so the server takes them for one. These tests show what
+// works and what does not, through a small proxy of this file, and through twemproxy where it is installed.
 
 // proxy is what these tests need of a proxy.
 type proxy interface {
@@ -36,7 +36,7 @@ func TestMultiplexingProxy(t *testing.T) {
 	t.Parallel()
 	n := harness.StartNode(t)
 	p := startMux(t, n.Addr)
-	t.Run("acks by position go wrong", func(t *testing.T) { acksByPosition(t, p, n, "wrong") })
+	t.Run("a plain ack spares another's job", func(t *testing.T) { plainAcks(t, p, n, "wrong") })
 	t.Run("acks by receipt and a lease work", func(t *testing.T) { acksByReceipt(t, p, n, "right") })
 	t.Run("with mcrouter's hash stop", func(t *testing.T) { acksByReceipt(t, p, n, "stop|#|") })
 	t.Run("a wait holds up all others", func(t *testing.T) { sharedWait(t, p, known(t, p, "wait", n), "wait") })
@@ -48,7 +48,7 @@ func TestTwemproxy(t *testing.T) {
 	a, b := harness.StartNode(t), harness.StartNode(t)
 	p := startTwemproxy(t, a, b)
 	t.Run("one queue, one server", func(t *testing.T) { hashTags(t, p, a, b) })
-	t.Run("acks by position go wrong", func(t *testing.T) { acksByPosition(t, p, known(t, p, "{wrong}", a, b), "{wrong}") })
+	t.Run("a plain ack spares another's job", func(t *testing.T) { plainAcks(t, p, known(t, p, "{wrong}", a, b), "{wrong}") })
 	t.Run("acks by receipt and a lease work", func(t *testing.T) { acksByReceipt(t, p, known(t, p, "{right}", a, b), "{right}") })
 	t.Run("a wait holds up all others", func(t *testing.T) { sharedWait(t, p, known(t, p, "{wait}", a, b), "{wait}") })
 	t.Run("a dead server comes back", func(t *testing.T) { deadBehindProxy(t, p, known(t, p, "{dead}", a, b), "{dead}") })
@@ -73,30 +73,20 @@ func known(t *testing.T, p proxy, key string, nodes ...*harness.Process) *harnes
 // bareName takes off what proxies hash on.
 func bareName(key string) string { return strings.TrimSuffix(strings.Trim(key, "{}"), "|#|") }
 
-// acksByPosition is what must not be done: `delete q` acks what the connection holds first, and that is another client's job.
+// plainAcks has one client ack its job while another dies in the middle of an earlier one, which must return.
 // key names the queue as the clients do; n has it.
-func acksByPosition(t *testing.T, p proxy, n *harness.Process, key string) {
+func plainAcks(t *testing.T, p proxy, n *harness.Process, key string) {
 	name := bareName(key)
 	a, b := harness.MustDial(t, p.address()), harness.MustDial(t, p.address())
 	a.Do("set "+key+" 0 0 1\r\nA\r\n", "STORED")
 	a.Do("set "+key+" 0 0 1\r\nB\r\n", "STORED")
 	a.WantTaken(key, "A")
 	b.WantTaken(key, "B")
-	b.Do("delete "+key+"\r\n", "DELETED") // says B, and acks A
-	a.Close()                             // A's worker dies in the midst of it
-	if got := n.Stat(name + "_reserved"); got != 1 {
-		t.Errorf("got %d reserved, want 1: a worker's end gives nothing back, the proxy's connection lives on", got)
-	}
-	if body, ok := b.Take(key); ok {
-		t.Errorf("got %q, want nothing while the proxy lives", body)
-	}
+	b.Do("delete "+key+"\r\n", "DELETED")
+	a.Close()
+
 	p.cut()
-	direct := harness.MustDial(t, n.Addr)
-	direct.WantSoon(name, "B") // was done and acked, and comes again
-	direct.Do("delete "+name+"\r\n", "DELETED")
-	if body, ok := direct.Take(name); ok {
-		t.Errorf("got %q, want nothing: A is lost", body)
-	}
+	harness.MustDial(t, n.Addr).WantSoon(name, "A")
 }
 
 // acksByReceipt is what works: each message under a lease and acked, extended and given back by its receipt.

@@ -260,19 +260,19 @@ var drills = map[string]func(*drill){
 	},
 	"UnsafeAcks": func(d *drill) {
 		d.watch(d.node())
-		d.put("a", "skipped", "c")
+		d.put("a", "b", "c")
+
+		// Three threads share a connection, and one of them fails its job.
 		worker := harness.MustDial(d.t, d.Addr)
-		for job, ok := worker.Take("NAME"); ok; job, ok = worker.Take("NAME") {
-			if job != "skipped" {
-				worker.Do("delete NAME\r\n", "DELETED")
-			}
+		for _, job := range []string{"a", "b", "c"} {
+			worker.WantTaken("NAME", job)
 		}
-		worker.Close()
+		worker.Do("delete NAME\r\n", "DELETED")
+		worker.Do("delete NAME\r\n", "DELETED")
+		worker.WantSoon("NAME", "a")
+
 		d.check("qserver top", "NAME: .*"+worker.LocalAddr().String())
-		d.check("qserver dead NAME", "skipped")
 		d.fires()
-		d.fix("qserver redrive NAME")
-		d.shows("qserver peek NAME", "\nskipped\n")
 	},
 	"QueueStopped": func(d *drill) {
 		d.watch(d.node())
