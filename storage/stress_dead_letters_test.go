@@ -84,9 +84,13 @@ func (x *stress) redriver(rng *rand.Rand) {
 
 // ruler changes settings, and pauses queues for a moment.
 func (x *stress) ruler(rng *rand.Rand) {
+	x.retryAtOnce()
 	x.rest(time.Millisecond)
 	of := settings.ParseScope([]string{"a", "b", "*", "short*", "purged"}[rng.IntN(5)])
 	x.ok(x.s.ChangeSettings(of, func(v *settings.Values) error {
+		if of == allQueues {
+			defer func() { v.Has |= settings.HasBackoff }() // see retryAtOnce
+		}
 		switch rng.IntN(6) {
 		case 0:
 			return v.Parse("max_deliveries", []string{"", "1", "3"}[rng.IntN(3)])
@@ -106,11 +110,19 @@ func (x *stress) ruler(rng *rand.Rand) {
 	}))
 }
 
-// bringBack unsets all settings, and makes the dead letters of "a" and "b" ready again.
+var allQueues = settings.ParseScope("*")
+
+// retryAtOnce keeps the default backoff from applying, because that could delay a message for an hour.
+func (x *stress) retryAtOnce() {
+	x.ok(x.s.ChangeSettings(allQueues, func(v *settings.Values) error { v.Has |= settings.HasBackoff; return nil }))
+}
+
+// bringBack resets all settings, and makes the dead letters of "a" and "b" ready again.
 func (x *stress) bringBack() {
 	for of := range x.s.AllSettings() {
 		x.ok(x.s.ChangeSettings(of, func(v *settings.Values) error { *v = settings.Values{}; return nil }))
 	}
+	x.retryAtOnce()
 	c := x.s.NewSession()
 	defer c.Close()
 	for _, name := range []string{"a", "b"} {

@@ -49,7 +49,9 @@ func (ix *Index) ProposeExpire(msg *Message) Op {
 // expiry time, so only its queue can show that the expiry was meant.
 func (ix *Index) keepsExpired(msg *Message) bool {
 	isCorrupt := msg.Enqueued == 0 // see Timer.Stored; a checkpoint can delete its row, but not move it
-	isPlaceholder := msg.Size == 0 && msg.Expire <= msg.Enqueued // such as the one by which a batch counts a duplicate
+
+	// A batch counts a duplicate by an empty, delayed member, which expires at once if a crash prevents its removal.
+	isPlaceholder := msg.fields.batch() != 0 && msg.Size == 0 && msg.Due != 0 && msg.Expire <= msg.Enqueued
 	if isCorrupt || isPlaceholder || ix.IsCanceledMember(msg) || settings.IsControlQueue(msg.queue.Name) {
 		return false
 	}
