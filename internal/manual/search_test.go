@@ -34,6 +34,10 @@ func TestSearchesOfANewUser(t *testing.T) {
 		{"CLIENT_ERROR invalid value for queue option lease", "troubleshooting.md#the-command-is-invalid"},
 		{"Client sent an HTTP request to an HTTPS server.", "troubleshooting.md#connections"},
 		{`time=2027-01-03T08:46:42.355Z level=WARN msg="flush_all refused" peer=127.0.0.1:54932`, "troubleshooting.md"},
+		{"Dalli::DalliError: Response error 130: Out of memory", "troubleshooting.md#if-your-library"},
+		{"Error: MemJS SET: Out of memory", "troubleshooting.md"},
+		{"MEMORY ALLOCATION FAILURE", "troubleshooting.md#if-your-library"},
+		{"CLIENT_ERROR this server has no users: send no login", "access.md#if-the-server-has-no-users"},
 		{"0.0.0.0", "security.md"},
 
 		// Tasks in everyday words

@@ -10,13 +10,13 @@ import (
 )
 
 // A server without users cannot check a text login, so it tells one from a job by its looks alone: the key is login or
-// auth, and the body is one line with a user name and a password. A queue of that name whose jobs workers take is exempt.
+// auth, and the body is one line with a user name and a password. A queue whose jobs workers take is exempt.
 
 var errNoUsers = errors.New("this server has no users: send no login " +
 	"(if this is a job, add an option to its key, as in login/pri=1024)")
 
-// refuseNeedlessLogin reports whether the current set, which has this body and no options, is a login to a server without
-// users. If so, it has replied.
+// refuseNeedlessLogin reports whether the current set, which has this body and no options, is a login to a server
+// without users. If so, it has replied.
 func (c *conn) refuseNeedlessLogin(body []byte) bool {
 	if !isLoginKey(c.cmd.Key.Name) || !looksLikeLogin(body) {
 		return false
