@@ -71,8 +71,8 @@ func TestExpiryBeforeDueIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(15 * time.Second)
-		if st, _ := s.Queue(q); st.TotalExpired != 81 || st.ExpiredEarly != 41 || s.Stats().ExpiredEarly != 41 {
-			t.Errorf("%d expired, %d of them early; want 81 and 41", st.TotalExpired, st.ExpiredEarly)
+		if st, _ := s.Queue(q); st.DeadExpired != 81 || st.ExpiredEarly != 41 || s.Stats().ExpiredEarly != 41 {
+			t.Errorf("%d expired, %d of them early; want 81 and 41", st.DeadExpired, st.ExpiredEarly)
 		}
 		if text, _ := os.ReadFile(log.Name()); strings.Count(string(text), "expired before they were due") != 1 {
 			t.Errorf("want one warning, got:\n%s", text)

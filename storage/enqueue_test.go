@@ -18,8 +18,8 @@ func TestExpiredOnArrivalIsCounted(t *testing.T) {
 	putReq(t, c, "q", storage.PutRequest{Dedup: []byte("d")}) // a corrected request is no duplicate
 	c.Close()
 	for range 2 {
-		if got, _ := s.Queue(q); got.TotalItems != 6 || got.TotalExpired != 5 || got.Items != 1 || got.Ready != 1 {
-			t.Errorf("got %d enqueued, %d expired, %d live, %d ready; want 6, 5, 1, 1", got.TotalItems, got.TotalExpired, got.Items, got.Ready)
+		if got, _ := s.Queue(q); got.TotalItems != 6 || got.DeadExpired != 5 || got.Items != 1 || got.Ready != 1 {
+			t.Errorf("got %d enqueued, %d expired, %d live, %d ready; want 6, 5, 1, 1", got.TotalItems, got.DeadExpired, got.Items, got.Ready)
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)

@@ -73,6 +73,21 @@ func TestExpiredAreKeptForAWeek(t *testing.T) {
 	})
 }
 
+func TestKickSkipsExpired(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	c := s.NewSession()
+	defer c.Close()
+	putReq(t, c, "q", storage.PutRequest{Expire: time.Unix(1, 0)})
+	buryWith(t, c, "no paper")
+	putReq(t, c, "q", storage.PutRequest{Delay: time.Hour})
+
+	for i, want := range []int{1, 1, 0} { // the failed job, the delayed one, and then none
+		if got, err := c.Kick(q, 10); got != want || err != nil {
+			t.Errorf("kick %d moved %d, %v; want %d", i+1, got, err, want)
+		}
+	}
+}
+
 func TestExpiryThatWasMeantDeletes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := open(t, t.TempDir(), storage.Options{Window: 2})

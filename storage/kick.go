@@ -20,7 +20,7 @@ const emptyStepsPerCheckpoint = 32
 
 // Kick makes up to limit dead letters of the queue ready again, in the order in which they died. If there are none, it
 // makes up to limit delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist.
-// Other errors are as for Enqueue.
+// Other errors are as for Enqueue. It ignores the dead letters that have expired.
 func (sess *Session) Kick(name []byte, limit int) (moved int, err error) {
 	if err := sess.PrepareChange(); err != nil {
 		return 0, err
@@ -74,12 +74,13 @@ func (s *Store) planKick(name []byte) (plan kickCursor, hasMessages bool, err er
 	}
 
 	counts := q.Counts()
-	if counts.Dead+counts.Delayed == 0 {
+	dead := counts.Dead - counts.DeadExpired
+	if dead+counts.Delayed == 0 {
 		return kickCursor{}, false, nil
 	}
 
 	state := Dead
-	if counts.Dead == 0 {
+	if dead == 0 {
 		state = Delayed
 	}
 	plan = kickCursor{queue: q.Num, state: state, lastAddedLSN: s.lastAddedLSNLocked(state)}
@@ -109,7 +110,7 @@ func (s *Store) lastAddedLSNLocked(state MessageState) uint64 {
 func (sess *Session) kickFrom(
 	name []byte, state MessageState, cursor checkpoint.Place, maxMessages int,
 ) (moved int, next checkpoint.Place, err error) {
-	allInState := newSelection(string(name), state, MessageFilter{})
+	allInState := newSelection(string(name), state, MessageFilter{}.ForRedrive(state))
 	makeReady := bulkChange{selection: allInState, kind: Redrive, to: string(name)}
 
 	emptySteps := 0

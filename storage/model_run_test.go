@@ -587,9 +587,6 @@ func (r *modelRun) dead(op modelOp) error {
 			return v.Parse("retry_position", []string{"", "keep", "back"}[min(op.N, 2)])
 		})
 	case "kick":
-		if len(m.expired[q]) > 0 {
-			return nil // a kick does not skip expired messages yet
-		}
 		n, err := r.sessions[op.Session].Kick([]byte(q), op.N)
 		if want := m.kick(q, q, op.N, time.Now()); n != want || err != nil && !errors.Is(err, storage.ErrNotFound) {
 			return fmt.Errorf("kicked %d, %v, want %d", n, err, want)

@@ -257,6 +257,7 @@ var drills = map[string]func(*drill){
 		d.send("set NAME 0 1 1", "a")
 		d.check("qserver top", "NAME: messages expired")
 		d.fires()
+		d.shows("qserver dead NAME", "expired")
 	},
 	"UnsafeAcks": func(d *drill) {
 		d.watch(d.node())
@@ -334,7 +335,7 @@ var drills = map[string]func(*drill){
 	"OldMessages": func(d *drill) {
 		d.watch(d.node())
 		d.put("poison")
-		fail := []string{"get NAME", "set NAME/fail 0 0 4", "boom"}
+		fail := []string{"get NAME", "set NAME/fail/delay=0 0 0 4", "boom"}
 		d.send(slices.Repeat(fail, 5)...)
 		d.check("qserver queue NAME", "100% of recent attempts")
 		d.fires()

@@ -144,7 +144,7 @@ func TestTTLOutlivesAReturn(t *testing.T) {
 		p.do("get q/peek\r\n", "VALUE q/peek 0 1\r\nx\r\nEND\r\n")
 		sleep(4)
 		p.do("get q/peek\r\n", "END\r\n")
-		if got := s.queue("q"); got.Items != 1 || got.TotalExpired != 1 {
+		if got := s.queue("q"); got.Items != 1 || got.DeadExpired != 1 {
 			t.Errorf("got %+v, want the held one and one expired", got)
 		}
 		b.do("delete q\r\n", "DELETED\r\n")

@@ -42,10 +42,13 @@ func TestLoggedCommandBuriesSpinningJob(t *testing.T) {
 	t.Parallel()
 	s, log := startLogged(t)
 	workers := []struct{ queue, attempt string }{
-		{"mail", "get Q\r\nset Q/fail 0 0 4\r\nboom\r\n"},
+		{"mail", "get Q\r\nset Q/fail/delay=0 0 0 4\r\nboom\r\n"},
 		{`App\it's"$x"`, "get Q\r\n"}, // a crash
 		{"-n", "get Q\r\nget Q/abort\r\n"},
 		{"rate=5", "get Q/open\r\nget Q/open\r\n"},
+	}
+	for _, pattern := range []string{"App*", "rate*"} { // their workers cannot ask for an immediate retry
+		runCommand(t, "set", pattern, "backoff=none", "-admin", s.AdminAddr())
 	}
 	talk := func(queue, commands string) string {
 		return harness.TalkTo(t, "tcp", s.Addr(), strings.ReplaceAll(commands, "Q", queue)+"quit\r\n")
