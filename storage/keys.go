@@ -287,10 +287,10 @@ func (sess *Session) admitKeyedLocked(
 	case req.Mode == PutReplace && !found:
 		err = ErrNotStored
 	case rules != nil && rules.Pause(now).Enqueue:
-		err = ErrNotStored
+		err = ErrPausedOrFull
 	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(req.Body))):
 		sess.store.ix.CountRefusal(q)
-		err = ErrNotStored
+		err = ErrPausedOrFull
 	case req.isExistenceProbe(now): // not a job: a memcached client only tests whether the key exists
 	default:
 		return true, nil

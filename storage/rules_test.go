@@ -293,19 +293,19 @@ func TestFullQueue(t *testing.T) {
 	}
 	try("q", "a", "key", nil)
 	try("q", "b", "", nil)
-	try("q", "c", "", storage.ErrNotStored)
+	try("q", "c", "", storage.ErrPausedOrFull)
 	try("q", "a again", "key", nil) // it is there: the client that asks again must see success
 	try("bytes", "12345", "", nil)
-	try("bytes", "123456", "", storage.ErrNotStored)
+	try("bytes", "123456", "", storage.ErrPausedOrFull)
 	try("bytes", "12345", "", nil)
-	try("big", "12345678901", "", storage.ErrNotStored)
+	try("big", "12345678901", "", storage.ErrPausedOrFull)
 	if _, ok := s.Queue([]byte("big")); ok {
 		t.Error("a refused message has made its queue")
 	}
 	if got, _ := get(t, c, "q"); got != "a" {
 		t.Fatalf("get from q: got %q, want a", got)
 	}
-	try("q", "c", "", storage.ErrNotStored) // a is in work, and may come back
+	try("q", "c", "", storage.ErrPausedOrFull) // a is in work, and may come back
 	if err := c.Ack(q, storage.Pick{}); err != nil {
 		t.Fatal(err)
 	}
@@ -318,7 +318,7 @@ func TestFullQueue(t *testing.T) {
 	if err := c.ReplaceBody([]byte("bytes"), held.Receipt, []byte("1"), 0, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
-	try("bytes", "12345", "", storage.ErrNotStored)
+	try("bytes", "12345", "", storage.ErrPausedOrFull)
 	try("bytes", "1234", "", nil)
 	if _, err := s.Purge([]byte("bytes")); err != nil {
 		t.Fatal(err)

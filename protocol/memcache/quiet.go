@@ -75,12 +75,7 @@ func (c *conn) resetIfQuietRefusal(stored bool) {
 // isExpectedMiss reports whether err, the store's error for the current command, only says that the job is a duplicate
 // or that the condition of an add or replace does not hold.
 func (c *conn) isExpectedMiss(err error) bool {
-	if isDuplicate(err) || errors.Is(err, storage.ErrBatchExists) {
-		return true
-	}
-
-	conditional := c.cmd.Verb == wire.VerbAdd || c.cmd.Verb == wire.VerbReplace
-	return conditional && errors.Is(err, storage.ErrNotStored) && !c.queueIsPaused()
+	return errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrPausedOrFull)
 }
 
 // reportIfQuietEnqueue tells the store that the current command was refused, if it is a quiet enqueue.
@@ -100,13 +95,12 @@ func (c *conn) reportIfQuietEnqueue(reason error) {
 // reportQuietIfPaused tells the store that a quiet enqueue was refused, if its queue is paused. It must look that up,
 // because storage.ErrNotStored has several causes.
 func (c *conn) reportQuietIfPaused() {
-	if c.enqueuesQuietly() && c.queueIsPaused() {
+	if !c.enqueuesQuietly() {
+		return
+	}
+
+	q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name)
+	if q.Pause.Enqueue {
 		c.reportIfQuietEnqueue(errPaused)
 	}
-}
-
-// queueIsPaused reports whether the current command's queue accepts no enqueues, because it is paused.
-func (c *conn) queueIsPaused() bool {
-	q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name)
-	return q.Pause.Enqueue
 }

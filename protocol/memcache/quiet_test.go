@@ -26,6 +26,9 @@ func TestRefusedQuietEnqueueEndsConnection(t *testing.T) {
 	}{
 		{"set full 0 0 1 noreply\r\nx\r\n", true},
 		{"set full/key=other 0 0 1 noreply\r\nx\r\n", true},
+		{"add full/dedup=other 0 0 1 noreply\r\nx\r\n", true},
+		{"add full/key=other 0 0 1 noreply\r\nx\r\n", true},
+		{"replace full 0 0 1 noreply\r\nx\r\n", true},
 		{"set paused 0 0 1 noreply\r\nx\r\n", true},
 		{"add paused 0 0 1 noreply\r\nx\r\n", true},
 		{"set q 0 0 11 noreply\r\n0123456789x\r\n", true},
