@@ -2,8 +2,8 @@ package storage_test
 
 import (
 	"bytes"
-	"reflect"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 	"testing"
