@@ -41,7 +41,7 @@ func TestJobShapesOfTranscripts(t *testing.T) {
 	}{
 		{testshape.All, "backoff delay-ms fail fail-ack kestrel lease-of-message meta-wait options-of-delete or or-wait purge touch ttl"},
 		{testshape.Concurrent, "flush-allowed get-remove set wait"},
-		{testshape.FIFO, "bury cas get get-open lapse options-of-get position requeue skipped"},
+		{testshape.FIFO, "bury cas get get-open lapse oldest options-of-get position requeue skipped"},
 	} {
 		for name := range strings.FieldsSeq(tt.files) {
 			text, err := os.ReadFile("testdata/transcripts/" + name + ".txt")

@@ -29,6 +29,7 @@ func TestQueueListFollowsEachQueuesSettings(t *testing.T) {
 		c.wantNothing()
 		sleep(0.002)
 		c.want("VA 1 t-1\r\nc\r\n")
+		c = s.dial() // the first connection keeps its job, which another get would fail
 		c.do("ms c 1\r\nc\r\n"+get, "HD\r\n")
 		sleep(9)
 		c.wantNothing()

@@ -24,23 +24,23 @@ func BenchmarkTargetDisconnectGivesBack(b *testing.B) {
 
 func testDisconnectGivesBack(t testing.TB) {
 	s := start(t, tcp, nil)
+	s.set("q", "backoff=none") // the second disconnect is A's third failure
 	p := s.dial()
 	p.do("set q 0 0 1\r\nA\r\nset q 0 0 1\r\nB\r\n", "STORED\r\nSTORED\r\n")
 	for _, how := range []string{"FIN", "RST"} {
 		c := s.dial()
 		c.do("get q\r\n", "VALUE q 0 1\r\nA\r\nEND\r\n")
-		p.send("get q/t=60000\r\n") // takes B
-		p.want("VALUE q/t=60000 0 1\r\nB\r\nEND\r\n")
-		p.send("get q/t=60000\r\n")
+		p.do("get q/n=b\r\n", "VALUE q/n=b 0 1\r\nB\r\nEND\r\n")
+		p.send("get q/n=a/t=60000\r\n")
 		begin := time.Now()
 		if how == "RST" {
 			c.reset()
 		} else {
 			c.close()
 		}
-		p.want("VALUE q/t=60000 0 1\r\nA\r\nEND\r\n")
+		p.want("VALUE q/n=a/t=60000 0 1\r\nA\r\nEND\r\n")
 		testmode.Target(t, "redelivery", time.Since(begin), time.Second)
-		p.do("delete q/release=0\r\ndelete q/release=0\r\n", "DELETED\r\nDELETED\r\n")
+		p.do("delete q/n=b/release=0\r\ndelete q/n=a/release=0\r\n", "DELETED\r\nDELETED\r\n")
 	}
 	c := s.dial()
 	c.do("get q\r\n", "VALUE q 0 1\r\nA\r\nEND\r\n")

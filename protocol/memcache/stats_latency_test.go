@@ -15,10 +15,11 @@ func TestTimes(t *testing.T) {
 		sleep(20)
 		s.dial().do("set q 0 0 1\r\na\r\n", "STORED\r\n")
 		c.want("VALUE q/t=60000 0 1\r\na\r\nEND\r\n")
+		c.do("delete q\r\n", "DELETED\r\n")
 		c.send("get q/t=3000\r\n")
 		sleep(3)
 		c.want("END\r\n")
-		want := map[string]uint64{"set": 5, "get": 6, "delete": 4, "touch": 1, "other": 3}
+		want := map[string]uint64{"set": 5, "get": 6, "delete": 5, "touch": 1, "other": 3}
 		for kind, times := range s.Stats().Times {
 			if n := times.Total(); n != want[kind] || times.Sum > 1 {
 				t.Errorf("%s: got %d commands, %v s; want %d, and no time", kind, n, times.Sum, want[kind])

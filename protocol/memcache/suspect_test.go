@@ -34,12 +34,13 @@ func TestSuspectsAreDeliveredSingly(t *testing.T) {
 		}
 		value := func(key, body string) string { return "VALUE " + key + " 0 1\r\n" + body + "\r\n" }
 		crashing, c := s.dial(), s.dial()
+		const concurrentBatch = "q/batch=10/concurrent" // its missing acks do not hold back those of c
 		var batch strings.Builder
 		for _, body := range []string{"1", "2", "3", "P"} {
 			c.do("set q 0 0 1\r\n"+body+"\r\n", "STORED\r\n")
-			batch.WriteString(value("q/batch=10", body))
+			batch.WriteString(value(concurrentBatch, body))
 		}
-		crashing.do("get q/batch=10\r\n", batch.String()+"END\r\n")
+		crashing.do("get "+concurrentBatch+"\r\n", batch.String()+"END\r\n")
 		c.send("get q/batch=10/t=5000\r\n")
 		c.wantNothing()
 		crashing.close()
@@ -70,8 +71,10 @@ func TestConcurrentOption(t *testing.T) {
 		crashing.close()
 		sleep(1)
 		c.do("get q/peek/concurrent\r\n", "CLIENT_ERROR unknown queue option (see -key-options): peek cannot be combined with concurrent\r\n")
-		c.do(strings.Repeat("mg r v h Lor=q,concurrent\r\n", 3), "VA 1 h1\r\n1\r\nVA 1 h0\r\n3\r\nEN\r\n")
-		c.do("md q\r\nget q/concurrent\r\n", "HD\r\nVALUE q/concurrent 0 1\r\n2\r\nEND\r\n")
+		c.do("mg r v h c Lor=q,concurrent\r\n"+strings.Repeat("mg r v h Lor=q,concurrent\r\n", 2), "VA 1 h1 c")
+		receipt := c.line()
+		c.want("1\r\nVA 1 h0\r\n3\r\nEN\r\n")
+		c.do("md q C"+receipt+"\r\nget q/concurrent\r\n", "HD\r\nVALUE q/concurrent 0 1\r\n2\r\nEND\r\n")
 	})
 }
 
@@ -112,10 +115,12 @@ func TestSlotsCountAsWorkers(t *testing.T) {
 		const get, waitingGet = "mg q v T60 Lslots=10 Pprocess=a\r\n", "mg q v T60 Lt=5000,slots=10 Pprocess=a\r\n"
 		producer, acks, waits := s.dial(), s.dial(), s.dial()
 		producer.do(strings.Repeat("ms q 1\r\nx\r\n", 3), "HD\r\nHD\r\nHD\r\n")
-		acks.do(strings.Repeat(get, 3), strings.Repeat("VA 1\r\nx\r\n", 3))
+		acks.do(strings.Replace(get, " v ", " v c ", 1)+get+get, "VA 1 c")
+		receipt := acks.line()
+		acks.want("x\r\n" + strings.Repeat("VA 1\r\nx\r\n", 2))
 		waits.send(waitingGet)
 		want("while a get waits", 3, 7)
-		acks.do("md q\r\n", "HD\r\n")
+		acks.do("md q C"+receipt+"\r\n", "HD\r\n")
 		want("after an ack", 2, 8)
 		producer.do("ms q 1\r\ny\r\n", "HD\r\n")
 		waits.want("VA 1\r\ny\r\n")

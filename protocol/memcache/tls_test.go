@@ -117,8 +117,8 @@ func TestTLS(t *testing.T) {
 		large := repeat("0123456789", 300_000)
 		a.do("version\r\nset q 0 0 1\r\na\r\n", "VERSION 1.2.3\r\nSTORED\r\n")
 		a.do("set q 0 0 3000000\r\n"+large+"\r\n", "STORED\r\n")
-		b.do("get q\r\n", "VALUE q 0 1\r\na\r\nEND\r\n")
-		b.do("get q\r\ndelete q\r\n", "VALUE q 0 3000000\r\n"+large+"\r\nEND\r\nDELETED\r\n")
+		b.do("get q\r\ndelete q\r\n", "VALUE q 0 1\r\na\r\nEND\r\nDELETED\r\n")
+		b.do("get q\r\n", "VALUE q 0 3000000\r\n"+large+"\r\nEND\r\n")
 		cutClient(b.nc)
 		synctest.Wait()
 		if q := s.queue("q"); q.Ready != 1 {

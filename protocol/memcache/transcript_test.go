@@ -287,7 +287,7 @@ func serverOptions(t *testing.T, text string) func(*memcache.Server, *storage.Op
 			case "max-item":
 				s.MaxItemSize = int64(n)
 			case "plain-acks":
-				o.PlainAcks = map[string]storage.PlainAcks{"refuse": storage.RefusePlainAcks}[value]
+				o.PlainAcks = map[string]storage.PlainAcks{"delete": storage.DeleteOldest, "refuse": storage.RefusePlainAcks}[value]
 			case "max-held":
 				o.MaxHeld = n
 			case "accounts":
