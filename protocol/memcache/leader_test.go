@@ -358,21 +358,23 @@ func (e *election) Connect(ctx context.Context, client memcache.Client) (net.Con
 	return conn, waited, err
 }
 
-// A client that hangs up while it waits for a leader gets no job, and stores none that it would resend.
+// A client that hangs up while it waits for a leader gets no job, and stores none that it would resend. It keeps
+// the job whose follow-up is dropped.
 func TestClientGivesUpOnLeader(t *testing.T) {
 	const set, setq, get = 0x01, 0x11, 0x00
 	extras := make([]byte, 8)
 	for _, tt := range []struct {
 		name, request string
 		stays         bool
+		dropsAck      bool  // the ack behind the request must not run
 		want          int64 // ready jobs, of which there was one
 	}{
 		{name: "get", request: "get q\r\n", want: 1},
 		{name: "blocking get", request: "get q/t=60000\r\n", want: 1},
 		{name: "meta get", request: "mg q/t=60000 v q\r\nmn\r\n", want: 1},
 		{name: "binary get", request: binaryRequest(get, nil, "q", "", 0, 0), want: 1},
-		{name: "meta set", request: "ms q 1\r\nx\r\n", want: 1},
-		{name: "binary set", request: binaryRequest(set, extras, "q", "x", 0, 0), want: 1},
+		{name: "meta set", request: "ms q 1\r\nx\r\n", dropsAck: true, want: 1},
+		{name: "binary set", request: binaryRequest(set, extras, "q", "x", 0, 0), dropsAck: true, want: 1},
 		{name: "text set", request: "set q 0 0 1\r\nx\r\n", want: 2},
 		{name: "quiet meta set", request: "ms q 1 q\r\nx\r\n", want: 2},
 		{name: "quiet binary set", request: binaryRequest(setq, extras, "q", "x", 0, 0), want: 2},
@@ -411,7 +413,14 @@ func TestClientGivesUpOnLeader(t *testing.T) {
 					}
 					step <- struct{}{}
 
-					eventually(t, "the ack was not served", func() bool { return other.queue("running").Items == 0 })
+					if tt.dropsAck {
+						c.SetReadDeadline(time.Now().Add(waitLimit))
+						if replies, err := io.ReadAll(c); err != nil || other.queue("running").Items != 1 {
+							t.Errorf("got %q and %v, want an end before the ack", replies, err)
+						}
+					} else {
+						eventually(t, "the ack was not served", func() bool { return other.queue("running").Items == 0 })
+					}
 					if got := other.queue("q"); got.Ready != tt.want || got.Items != tt.want {
 						t.Errorf("got %+v, want %d ready jobs", got, tt.want)
 					}
