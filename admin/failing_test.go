@@ -101,19 +101,31 @@ func (s *scenario) succeed(n int) {
 	}
 }
 
+// takeInTurn takes n jobs, each in a request of its own.
+func (s *scenario) takeInTurn(n uint64) {
+	s.worker.SetClient(storage.Client{Address: "192.0.2.1:1000"}) // only a connection's plain acks are guarded
+	for i := range n {
+		s.take(storage.ReserveOptions{Request: i + 1})
+	}
+}
+
 func (s *scenario) ackSkipped() {
-	s.take(storage.ReserveOptions{Request: 1})
-	s.take(storage.ReserveOptions{Request: 2})
+	s.takeInTurn(2)
+	s.ackPlainly()
+}
+
+func (s *scenario) ackPlainly() {
 	s.must(errors.Join(s.worker.Ack([]byte("q"), storage.Pick{}), s.worker.Commit()))
 }
 
-// ackUnsafely skips a job, runs out of work and disconnects.
+// ackUnsafely takes three jobs on a connection that threads share, acks two, and runs out of work. Another worker goes on.
 func (s *scenario) ackUnsafely() {
-	s.take(storage.ReserveOptions{})
-	s.must(s.worker.Ack([]byte("q"), storage.Pick{}))
-	s.ackSkipped()
-	s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 3})
-	s.crash()
+	s.takeInTurn(3)
+	s.ackPlainly()
+	s.ackPlainly()
+	s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 4})
+	time.Sleep(2 * time.Second)
+	s.worker = s.store.NewSession()
 }
 
 func (s *scenario) crash() {
@@ -183,11 +195,11 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 			}
 		}},
 		{"a worker hangs on the last job", "overdue", func(s *scenario) { s.take(storage.ReserveOptions{}); time.Sleep(time.Hour) }},
-		{"a worker skips a job and exits", "dead", func(s *scenario) { s.ackSkipped(); s.crash() }},
-		{"a worker skips a job and runs out of work", "unsafe_acks", (*scenario).ackUnsafely},
+		{"a job fails on a shared connection", "unsafe_acks", (*scenario).ackUnsafely},
 		{"unsafe acks while jobs fail", "failing boom, unsafe_acks", func(s *scenario) { s.ackUnsafely(); s.fail(20, "boom", day) }},
 		{"unsafe acks, and then no worker", "no_worker, unsafe_acks", func(s *scenario) { s.ackUnsafely(); time.Sleep(2 * time.Minute) }},
 		{"healthy: a worker may be prefetching", "", (*scenario).ackSkipped},
+		{"healthy: a worker skips a job and exits", "", func(s *scenario) { s.ackSkipped(); s.crash() }},
 		{"the queue is full", "refused", func(s *scenario) {
 			s.call("PATCH", "settings", `{"max_items": 1}`)
 			for s.put(storage.PutRequest{}) == nil {
