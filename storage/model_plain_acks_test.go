@@ -2,6 +2,7 @@ package storage_test
 
 import (
 	"errors"
+	"slices"
 	"testing/synctest"
 
 	"qserver/storage"
@@ -11,7 +12,7 @@ import (
 const skippingSession = modelSessions + 1
 
 // skip reconnects, reserves two messages one after the other, and acks once, which holds the second back. The session
-// then acks again, which removes both, or disconnects, which fails the first.
+// then acks again, which removes both, or the server closes it, which returns both.
 func (r *modelRun) skip(op modelOp) error {
 	m, q := r.m, op.Queue
 	op.Session = skippingSession
@@ -29,6 +30,7 @@ func (r *modelRun) skip(op modelOp) error {
 	}
 
 	skipped, last := m.byReceipt(q, list[0]), m.byReceipt(q, list[1])
+	place := slices.Index(m.queues[q], last)
 	if err := r.ackPlainly(op, last); err != nil {
 		return err
 	}
@@ -39,13 +41,19 @@ func (r *modelRun) skip(op modelOp) error {
 		return errors.Join(r.ackPlainly(op, skipped), r.awaitAck(q, skipped), r.awaitAck(q, last))
 	}
 
+	m.queues[q] = slices.Insert(m.queues[q], place, last)
+	m.stats(q).TotalAcked--
+	last.acked = false
 	m.leave(q, skipped.receipt)
-	m.abandon(q, skipped, "released")
+	m.interrupt(q, skipped)
+	m.interrupt(q, last)
+
+	r.sessions[op.Session].Interrupt()
 	op.Verb = "close"
-	return errors.Join(r.step(op), r.awaitAck(q, last))
+	return r.step(op)
 }
 
-// ackPlainly sends a plain ack, which in the end removes x.
+// ackPlainly sends a plain ack, which takes x from its session and slots.
 func (r *modelRun) ackPlainly(op modelOp, x *modelMessage) error {
 	r.hear(op.Session, op.Queue)
 	r.m.leave(op.Queue, x.receipt)

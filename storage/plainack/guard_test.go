@@ -18,6 +18,7 @@ type job struct {
 }
 
 func (j *job) Reserved() bool { return !j.lapsed && !j.decided }
+func (j *job) Repeated() bool { return j.get.jobs > 1 }
 
 type get struct{ jobs, acks, failures int }
 

@@ -11,6 +11,8 @@ type tab[J Job] struct {
 	members []*Conn[J] // the open connections that have a share
 	closed  share[J]   // the shares of those that have closed, merged
 
+	closedSkips int // the part of closed.owed whose gets were left before the close
+
 	jobs    int // delivered
 	owed    int // replies that their gets await
 	replies int // including strays
@@ -104,8 +106,9 @@ func (t *tab[J]) remove(c *Conn[J]) {
 	}
 }
 
-// mergeClosed keeps the share of a connection that has closed on the tab.
-func (t *tab[J]) mergeClosed(c *Conn[J]) {
+// mergeClosed keeps the share of a connection that has closed on the tab. skips is its part of closedSkips.
+func (t *tab[J]) mergeClosed(c *Conn[J], skips int) {
+	t.closedSkips += skips
 	t.closed.acked = append(t.closed.acked, c.share.acked...)
 	t.closed.skipped = appendReserved(t.closed.skipped, c.share.skipped)
 	t.closed.jobs += c.share.jobs
@@ -127,4 +130,13 @@ func (t *tab[J]) inDoubt() bool {
 	return t.closed.owed > 0 || slices.ContainsFunc(t.members, func(c *Conn[J]) bool {
 		return c.share.owed > 0 || (c.last.owed() > 0 && !c.share.answered)
 	})
+}
+
+// skips returns how many replies the gets await that their connections have left.
+func (t *tab[J]) skips() int {
+	sum := t.closedSkips
+	for _, c := range t.members {
+		sum += c.share.owed
+	}
+	return sum
 }

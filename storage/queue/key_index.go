@@ -92,7 +92,9 @@ func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64
 		matches := (item.msg.Expire == 0 || item.msg.Expire > now) && !batches.cancels(item.msg.fields.batch(), q.Num)
 		if item.msg.state == Reserved {
 			// A running job still occupies its key, even beyond its expiry.
-			matches = search.Use == KeyToAdd || search.Use == KeyToShow || search.Use == KeyToRemoveLive
+			// One that has had its ack does not, but can still be canceled.
+			isRunning := item.msg.reservation.heldBack == nil
+			matches = search.Use == KeyToRemoveLive || (isRunning && (search.Use == KeyToAdd || search.Use == KeyToShow))
 		}
 
 		if matches {

@@ -37,25 +37,26 @@ func (ix *Index) PickFor(intent Intent, holder *Holder, q *Queue, receipt uint64
 	case receipt == 0 && tag == nil:
 		reservation = ix.pickOldest(intent, holder.listFor(q))
 	case intent == ToTouch:
-		reservation = ix.pickToTouch(holder, q, receipt, tag)
+		reservation = ix.Pick(holder, q, receipt, tag)
 	default:
 		reservation = ix.pickToEnd(holder, q, receipt, tag)
 	}
 
-	if reservation != nil && intent != ToTouch {
+	if intent == ToTouch {
+		return reservation
+	}
+
+	// An ack that comes too late no longer shows which connection got its job.
+	line := holder.lines[q]
+	if reservation != nil {
+		line = reservation.line
 		ix.noteReply(reservation)
-		ix.uncount(reservation, intent)
+		ix.uncount(reservation)
+	}
+	if intent == ToAck {
+		ix.noteAckByName(line)
 	}
 	return reservation
-}
-
-// pickToTouch returns the current reservation that a touch names by receipt or tag, or nil.
-func (ix *Index) pickToTouch(holder *Holder, q *Queue, receipt uint64, tag []byte) *Reservation {
-	// If the delivery has ended, keep its placeholder, because a plain ack may still follow.
-	if entry := holder.findDelivery(q, receipt); entry != nil && !entry.isCurrent() && holder.listFor(q).overlaps {
-		return nil
-	}
-	return ix.Pick(holder, q, receipt, tag)
 }
 
 // pickToEnd returns the current reservation that an ack or release names by receipt or tag, or nil. It may belong to a
