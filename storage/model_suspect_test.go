@@ -97,6 +97,9 @@ func (m *model) abandon(q string, x *modelMessage, why string) {
 			return
 		}
 		backoff = m.backoff(q, x)
+		if !own && x.joint && !m.groups[q].hasBackoff { // jobs that are lost together return apart
+			backoff -= backoff / 1000 * time.Duration(x.id*uint64(x.deliveries)*0x9e3779b97f4a7c15>>55)
+		}
 	} else {
 		x.owner.repeaters[x.id] = x.suspect
 		x.suspect = true

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -92,6 +93,23 @@ func TestDecide(t *testing.T) {
 		}
 		if got := decide(&tt.report, &set, tt.delivery, 0); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v", tt.name, got, tt.want)
+		}
+	}
+}
+
+// A worker that prefetches four jobs, and crashes on the first, must not get them together every time.
+func TestJobsLostTogetherComeDueApart(t *testing.T) {
+	for attempt, longest := range map[uint32]time.Duration{3: 5 * time.Second, 4: 10 * time.Second, 100: time.Hour} {
+		var delays []time.Duration
+		for id := range uint64(4) {
+			ended := delivery{id: 1000 + id, attempt: attempt, sharesBlame: true}
+			delays = append(delays, decide(&Report{Cause: CauseDisconnected}, &settings.Values{}, ended, 0).delay)
+		}
+
+		slices.Sort(delays)
+		spread := delays[3] - delays[0]
+		if spread < longest/5 || delays[0] < longest*2/5 || delays[3] > longest || len(slices.Compact(delays)) != 4 {
+			t.Errorf("attempt %d: got %v, want different delays of up to %v", attempt, delays, longest)
 		}
 	}
 }
