@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"qserver/protocol/memcache"
 	"qserver/storage"
@@ -56,5 +57,22 @@ func TestQueueNamedLoginWithWorker(t *testing.T) {
 
 		worker.do("delete login\r\n", "DELETED\r\n")
 		producer.do(job, "STORED\r\n")
+	})
+}
+
+func TestQueueNamedAuthBeforeItsFirstJob(t *testing.T) {
+	const job = "set auth 0 0 9\r\nverify 42\r\n"
+	t.Run("waiter", func(t *testing.T) {
+		bubble(t, nil, func(t *testing.T, s *server) {
+			s.dial().send("get auth/t=3000\r\n")
+			synctest.Wait()
+			s.dial().do(job, "STORED\r\n")
+		})
+	})
+	t.Run("setting", func(t *testing.T) {
+		bubble(t, nil, func(t *testing.T, s *server) {
+			s.set("auth", "priority=1024")
+			s.dial().do(job, "STORED\r\n")
+		})
 	})
 }
