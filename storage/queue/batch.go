@@ -101,6 +101,10 @@ func (b *Batch) Status() BatchStatus {
 		Removed:   b.Removed,
 	}
 
+	if b.Dead < 0 { // release 1.9 has redriven an expired member, and subtracted it from the wrong count
+		status.Dead, status.Removed = 0, max(0, b.Removed+b.Dead)
+	}
+
 	for _, count := range b.Live {
 		status.Pending += count
 	}
