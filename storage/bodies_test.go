@@ -63,6 +63,12 @@ func testLargeBodyFollowsItsMessage(t *testing.T) {
 	bury := take(a, func(c *storage.Session, _ uint64) error {
 		return c.Fail(q, storage.Pick{}, storage.Failure{How: storage.Bury})
 	})
+	idle := func(*storage.Store, *storage.Session) error {
+		time.Sleep(time.Minute)
+		return nil
+	}
+	// The days pass while the store is closed, because its timers would make them slow.
+	closedBefore := map[string]time.Duration{"six days later": 6 * 24 * time.Hour, "a week later": 24 * time.Hour}
 	dir := t.TempDir()
 	for _, tt := range []struct {
 		name string
@@ -88,11 +94,14 @@ func testLargeBodyFollowsItsMessage(t *testing.T) {
 			err := errors.Join(enqueue(time.Hour)(s, c), c.Commit(), s.Checkpoint(t.Context()))
 			time.Sleep(2 * time.Hour)
 			return err
-		}, ""},
+		}, a},
+		{"six days later", idle, a},
+		{"a week later", idle, ""},
 		{"enqueue", enqueue(time.Hour), a},
 		{"bury", bury, a},
 		{"delete the dead letter", move(storage.Dead, "q", ""), ""},
 	} {
+		time.Sleep(closedBefore[tt.name])
 		s := open(t, dir, storage.Options{})
 		c := s.NewSession()
 		noErrors(t, tt.do(s, c), c.Commit())
