@@ -244,7 +244,7 @@ func (b *backlogRun) drainAndReclaim(
 func (b *backlogRun) ackHeldAndVerify(ctx context.Context, workload *load, holder *session) error {
 	if b.hold {
 		countErr := workload.checkCount(ctx, 1)
-		ackErr := holder.ack(holder.currentKey)
+		ackErr := holder.ack(holder.holdingKey())
 		if err := errors.Join(countErr, ackErr); err != nil {
 			return err
 		}
@@ -279,7 +279,7 @@ func (b *backlogRun) holdMessage(holder *session) error {
 		return nil
 	}
 
-	id, err := holder.get(holder.currentKey, noWait)
+	id, err := holder.get(holder.holdingKey(), noWait)
 	if err != nil {
 		return err
 	}
@@ -381,9 +381,14 @@ func measureDequeueRates(
 
 // getDeleteRate makes every session get and delete perSession messages, and returns their combined rate.
 func getDeleteRate(sessions []*session, perSession int64) (rate, error) {
-	consume := func(sess *session) error { return sess.repeat(perSession, getDelete) }
-
 	began := time.Now()
+	taken, err := takeFirstMessages(sessions)
+	if err != nil {
+		return 0, err
+	}
+
+	left := perSession - taken/int64(len(sessions))
+	consume := func(sess *session) error { return sess.repeat(left, getDelete) }
 	if err := inParallel(sessions, consume); err != nil {
 		return 0, err
 	}

@@ -97,7 +97,7 @@ func holdOldMessage(workload *load, holder *session, ackCount int64) error {
 		return err
 	}
 
-	id, err := holder.get(holder.currentKey, noWait)
+	id, err := holder.get(holder.holdingKey(), noWait)
 	if err != nil || id < 0 { // A negative ID means that there was no message.
 		return errors.Join(err, errMissing)
 	}
@@ -343,7 +343,7 @@ func (g *growPoint) verifyRemaining(ctx context.Context, drainLimit int64) error
 	holder := g.sessions[len(g.sessions)-1]
 	if holder.taken > 0 {
 		countErr := g.checkCount(ctx, undelivered+1)
-		ackErr := holder.ack(holder.currentKey)
+		ackErr := holder.ack(holder.holdingKey())
 		if err := errors.Join(countErr, ackErr); err != nil {
 			return err
 		}

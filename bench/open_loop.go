@@ -298,6 +298,10 @@ func (o *openLoop) consume(sess *session, worker int) error {
 
 // takeNext gets a message and, in batch mode, those that are ready behind it. It appends their numbers to ids.
 func (o *openLoop) takeNext(sess *session, key []byte, ids []int64) ([]int64, error) {
+	if o.mode == "batch" {
+		return o.takeBatch(sess, key)
+	}
+
 	id, err := o.getOne(sess, key)
 	o.gets.Add(1)
 	if err != nil {
@@ -306,19 +310,23 @@ func (o *openLoop) takeNext(sess *session, key []byte, ids []int64) ([]int64, er
 	if id < 0 { // No message was ready.
 		return ids, nil
 	}
+	return append(ids, id), nil
+}
 
-	ids = append(ids, id)
-	if o.mode != "batch" {
-		return ids, nil
+// takeBatch waits for a message, and gets those that are ready behind it. It sends all gets together, because qserver
+// would take a later get as the failure of the first message.
+func (o *openLoop) takeBatch(sess *session, key []byte) ([]int64, error) {
+	sess.AppendGet(key, max(o.wait, sess.load.minGetTimeout))
+	for range o.batchSize - 1 {
+		sess.AppendGet(key, sess.load.minGetTimeout)
 	}
-
-	extraGets := int64(o.batchSize - 1)
-	more, err := sess.getMany(extraGets, func(int64) []byte { return key })
-	if err != nil {
+	if err := sess.Flush(); err != nil {
 		return nil, err
 	}
-	o.gets.Add(extraGets)
-	return append(ids, more...), nil
+
+	ids, err := sess.readMessages(int64(o.batchSize))
+	o.gets.Add(int64(o.batchSize))
+	return ids, err
 }
 
 // runJob runs and times the job of message id, and acks it unless the next get will.

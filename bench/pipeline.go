@@ -81,6 +81,9 @@ func (p *pipelineRun) measureRound(ctx context.Context, workload *load) (fillRat
 	}
 
 	drainStart := time.Now()
+	if _, err := takeFirstMessages(workload.sessions); err != nil {
+		return 0, 0, err
+	}
 	if err := workload.eachSession(p.drain); err != nil {
 		return 0, 0, err
 	}

@@ -169,14 +169,15 @@ func (w *retryLoad) failJobsWhile(
 	key := []byte(w.queue)
 	for {
 		began := time.Now()
-		jobCount, err := worker.reserveBatch(key)
+		tags, err := worker.reserveBatch(key)
 		if err != nil {
 			return err
 		}
-		if err := worker.releaseBatch(key, jobCount, releaseOption); err != nil {
+		if err := worker.releaseBatch(key, tags, releaseOption); err != nil {
 			return err
 		}
 
+		jobCount := len(tags)
 		if !shouldContinue(began, jobCount) {
 			return nil
 		}
@@ -195,30 +196,32 @@ func randomReleaseOption(mostMS int) keyOption {
 	return keyOption{name: "/release=", unit: "ms", value: backoff}
 }
 
-// reserveBatch pipelines workerBatchSize gets, and returns how many messages arrived. It does not verify them.
-func (w *batchWorker) reserveBatch(key []byte) (int, error) {
-	for range workerBatchSize {
-		w.AppendGet(key, noWait)
+// reserveBatch pipelines workerBatchSize tagged gets, and returns the tags of those that found a message. It does not
+// verify the messages.
+func (w *batchWorker) reserveBatch(key []byte) (tags []int64, err error) {
+	for tag := range int64(workerBatchSize) {
+		w.AppendGet(w.withOption(key, tagOption(tag)), noWait)
 	}
 
-	received := 0
-	err := w.exchange(workerBatchSize, func() error {
+	var tag int64
+	err = w.exchange(workerBatchSize, func() error {
 		body, _, err := w.ReadValue()
 		if body != nil {
-			received++
+			tags = append(tags, tag)
 		}
+		tag++
 		return err
 	})
-	return received, err
+	return tags, err
 }
 
-// releaseBatch pipelines jobCount deletes with the option release. It does not check that they find a message.
-func (w *batchWorker) releaseBatch(key []byte, jobCount int, release keyOption) error {
-	for range jobCount {
-		w.AppendDelete(w.withOption(key, release))
+// releaseBatch pipelines a delete with the option release for each tag. It does not check that they find a message.
+func (w *batchWorker) releaseBatch(key []byte, tags []int64, release keyOption) error {
+	for _, tag := range tags {
+		w.AppendDelete(w.withOption(w.withOption(key, tagOption(tag)), release))
 	}
 
-	return w.exchange(jobCount, func() error {
+	return w.exchange(len(tags), func() error {
 		_, err := w.ReadDeleted()
 		return err
 	})

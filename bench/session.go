@@ -104,6 +104,33 @@ func (s *session) ack(key []byte) error {
 	return nil
 }
 
+// holdingKey returns the key with which the session gets a message that it keeps unacked for long, and finally acks.
+// Without a tag, qserver would hold back the other sessions' acks meanwhile, and pause their gets.
+func (s *session) holdingKey() []byte {
+	if !s.load.isQserver {
+		return s.currentKey
+	}
+	return fmt.Appendf(nil, "%s/n=held", s.currentKey)
+}
+
+// takeFirstMessages lets each session in turn get and ack one message, if the server is a qserver. That pauses the gets
+// of a host's new connections until each has acked, which sessions that start together would mistake for an empty
+// queue. It returns how many messages they took.
+func takeFirstMessages(sessions []*session) (taken int64, err error) {
+	for _, sess := range sessions {
+		if !sess.load.isQserver {
+			break
+		}
+
+		count, err := getDelete(sess)
+		if err != nil {
+			return taken, err
+		}
+		taken += count
+	}
+	return taken, nil
+}
+
 // ackAndGet acks the held message and gets another in one round trip. It returns the new number, or -1 if there is none.
 func (s *session) ackAndGet(key []byte, wait time.Duration) (id int64, err error) {
 	s.memcache().AppendNext(key, max(wait, s.load.minGetTimeout))

@@ -154,8 +154,7 @@ func (l *backlogLoad) fill() error {
 		return nil
 	}
 
-	failBatch := func(w *batchWorker) (more bool, err error) { return w.consume(l.shape.fail) }
-	if err := l.runWorkersUntilDone(failBatch); err != nil {
+	if err := l.consumeReady(l.shape.fail); err != nil {
 		return err
 	}
 
@@ -172,9 +171,8 @@ func (l *backlogLoad) drain() error {
 	}
 
 	var plainAck keyOption // a delete without an option such as "/bury"
-	consumeBatch := func(w *batchWorker) (more bool, err error) { return w.consume(plainAck) }
 	for {
-		if err := l.runWorkersUntilDone(consumeBatch); err != nil {
+		if err := l.consumeReady(plainAck); err != nil {
 			return err
 		}
 
@@ -183,6 +181,21 @@ func (l *backlogLoad) drain() error {
 			return err
 		}
 	}
+}
+
+// consumeReady makes all workers consume batches until no message is ready. They take their first batch in turn, for the
+// reason that takeFirstMessages gives.
+func (l *backlogLoad) consumeReady(option keyOption) error {
+	for _, w := range l.workers {
+		if w.taken > 0 {
+			continue
+		}
+		if _, err := w.consume(option); err != nil {
+			return err
+		}
+	}
+
+	return l.runWorkersUntilDone(func(w *batchWorker) (more bool, err error) { return w.consume(option) })
 }
 
 // runWorkersUntilDone repeats a step on every connection until it reports that no work is left.
@@ -238,13 +251,16 @@ func (w *batchWorker) withOption(key []byte, option keyOption) []byte {
 
 // reservationKey returns the key of a get, and of the delete that belongs to it.
 func (w *batchWorker) reservationKey(getID int64) []byte {
-	if w.backlog.shape.held == 0 {
+	if shape := &w.backlog.shape; shape.held == 0 && shape.fail.name == "" {
 		return w.key(getID)
 	}
+	return w.withOption(w.key(getID), tagOption(getID))
+}
 
-	// A tag such as "/n=42" lets the delete pick this reservation out of the many that are held.
-	tag := keyOption{name: "/n=", value: func(*batchWorker) int64 { return getID }}
-	return w.withOption(w.key(getID), tag)
+// tagOption returns a tag such as "/n=42", which lets a delete pick its reservation out of the many that are held.
+// Without tags, messages that have failed before would also arrive one at a time.
+func tagOption(n int64) keyOption {
+	return keyOption{name: "/n=", value: func(*batchWorker) int64 { return n }}
 }
 
 // recordStall saves the duration of a round trip that has just ended, if it is the worker's longest so far.
