@@ -122,7 +122,7 @@ func (f *fakeQueue) serve(conn net.Conn) {
 			}
 			fmt.Fprint(w, "END\r\n")
 		case "delete":
-			words[1], _, _ = strings.Cut(words[1], "/id=")
+			words[1], _, _ = strings.Cut(words[1], "/") // a receipt or tag
 			if len(held[words[1]]) == 0 {
 				fmt.Fprint(w, "NOT_FOUND\r\n")
 				continue
