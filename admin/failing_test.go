@@ -124,7 +124,7 @@ func (s *scenario) ackUnsafely() {
 	s.ackPlainly()
 	s.ackPlainly()
 	s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 4})
-	time.Sleep(2 * time.Second)
+	time.Sleep(11 * time.Second)
 	s.worker = s.store.NewSession()
 }
 

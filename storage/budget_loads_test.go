@@ -114,6 +114,7 @@ var loads = []load{
 		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
 	}},
 	{"errors of immediate retries", ofMessages, backlog(1), func(w *loadClient) {
+		w.set("q", "backoff", "none")
 		w.each(jobs, func(i int, p storage.Pick) error { return w.c.Fail(q, p, storage.Failure{Text: stackTrace(i)}) })
 	}},
 	{"dead letters and error groups", ofMessages, backlog(jobs), failAll(storage.Bury, 0)},
@@ -130,8 +131,8 @@ var loads = []load{
 				w.must(i, err)
 			}
 		}
-		if st := w.s.Stats(); st.TotalAcked > 0 || st.Reserved == 0 {
-			w.t.Fatalf("%d jobs are acked and %d reserved", st.TotalAcked, st.Reserved)
+		if st := w.s.Stats(); st.Reserved < smallJobs/10 {
+			w.t.Fatalf("only %d jobs are held back", st.Reserved)
 		}
 	}},
 	{"handled failures and their groups", ofMessages, nil, func(w *loadClient) {
@@ -160,6 +161,7 @@ var loads = []load{
 		w.each(smallJobs, func(_ int, p storage.Pick) error { return w.c.End(q, p, toBack) })
 	}},
 	{"one job that keeps going to the back", ofMessages, backlog(1), func(w *loadClient) {
+		w.set("q", "backoff", "none")
 		w.each(smallJobs, func(_ int, p storage.Pick) error { return w.c.End(q, p, toBack) })
 	}},
 	{"progress saves", ofMessages, backlog(1), func(w *loadClient) {

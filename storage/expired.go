@@ -78,7 +78,7 @@ func (s *Store) deleteExpiredLoop(ctx context.Context) {
 			s.log.Warn("cannot delete expired messages; will retry", "err", err)
 			nextWarning = mono + time.Minute
 		} else if deleted > 0 && sweep.diedBefore == 0 {
-			s.log.Warn("short of disk space or memory: deleting expired messages early", "deleted", deleted)
+			s.log.Warn("short of disk space or memory: deleting expired messages early", "messages", deleted)
 			nextWarning = mono + time.Minute
 		}
 	}

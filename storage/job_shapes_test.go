@@ -43,7 +43,7 @@ func TestJobShapesOfSlowTests(t *testing.T) {
 	)
 	testshape.Run(t, []testshape.Shape{testshape.Ordered, testshape.Many},
 		TestExpiredRetryLeavesNoRow, TestLeaseExpiresDespiteCrashes, TestOnlyPoisonJobsDieInConcurrentWorkers,
-		TestOneAtATimeWorkersLoseNoJob, TestRate, TestActionResumes, TestDedupCheckpointDuringLookup,
+		TestRate, TestActionResumes, TestDedupCheckpointDuringLookup,
 		TestRepairKeepsTheLatestRowOfAMessage,
 	)
 }

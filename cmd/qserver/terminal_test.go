@@ -186,7 +186,7 @@ func TestCommandsInTerminal(t *testing.T) {
 		{"failures mail", "", "no handled failures"},
 		{"classes", "", "no attempts found since"},
 		{"history mail -search ann", "", "arguments   to: ann"},
-		{"set mail lease=30s", "", "30s   queue"},
+		{"set mail lease=30s", "", "30s            queue"},
 		{"apply <(echo 'queues: {}')", "", "nothing was changed yet"},
 		{"cron list", "", "there are no recurring jobs"},
 		{"queues a,b", "", "warning: a,b is read as one name"},

@@ -1,5 +1,7 @@
 package plainack
 
+import "slices"
+
 // Close reports the end of the connection. byClient is false if a server has ended it, which says nothing about the
 // client's jobs.
 func (c *Conn[J]) Close(byClient bool) {
@@ -36,26 +38,41 @@ func (g *Guard[J]) leaveTab(c *Conn[J], byClient bool) {
 	switch {
 	case g.suspicion > unsuspected: // a pool closes connections while their jobs run
 		g.decideAll(s.skipped, Adopt)
-	case !endedBetweenJobs:
+	case !byClient:
 		g.decideAll(s.skipped, Forget)
 		g.decideAll(s.acked, Repeat)
 		s.skipped, s.acked = nil, nil
-	case skips > 0: // no pause can test it any more
-		g.decideAll(s.skipped, Retry)
-		g.decideUntested(s.acked, skips)
-		s.skipped, s.acked = nil, nil
+	default:
+		g.decideAll(s.skipped, verdictOfSkipped(s, endedBetweenJobs))
+		s.skipped = nil
+		if skips > 0 { // no pause can test it any more
+			g.decideUntested(s.acked, skips, !endedBetweenJobs)
+			s.acked = nil
+		}
 	}
 
 	g.tab.mergeClosed(c, skips) // the missing acks may still come, on another connection
 }
 
+// verdictOfSkipped returns the verdict for the unanswered jobs of an unsuspected connection that its client has closed.
+func verdictOfSkipped[J Job](s *share[J], endedBetweenJobs bool) Verdict {
+	switch {
+	case !endedBetweenJobs:
+		return Forget
+	case slices.ContainsFunc(s.acked, J.Repeated):
+		return RetryLast // or a script whose first job always fails would repeat its last one in each run
+	}
+	return Retry
+}
+
 // decideUntested decides the acked jobs of a client that has skipped gets, and has left before a pause. If it is one
-// thread, they are finished. If it is shared, as many as it has skipped were still running: after one skip that is the
-// newest, and otherwise any. They are repeated only once, or a script whose first job always fails would never advance.
-func (g *Guard[J]) decideUntested(acked []J, skips int) {
+// thread, they are all finished. If it prefetches, the newest are not, as many as it has skipped. If it has threads,
+// any may be unfinished, but the others are repeated only once, so that a prefetcher that keeps exiting advances.
+func (g *Guard[J]) decideUntested(acked []J, skips int, wasRunning bool) {
+	mayHaveThreads := skips > 1 || wasRunning
 	for i, job := range acked {
-		mayBeUnfinished := skips > 1 || (skips == 1 && i == len(acked)-1)
-		if mayBeUnfinished && !job.Repeated() {
+		isNewest := i >= len(acked)-skips
+		if isNewest || (mayHaveThreads && !job.Repeated()) {
 			g.queue.Decide(job, Repeat)
 		} else {
 			g.queue.Decide(job, Remove)
@@ -74,7 +91,7 @@ func (g *Guard[J]) closeAbandoned(byClient bool) {
 	closed := &g.tab.closed
 	g.decideAll(closed.skipped, Forget)
 	if g.suspicion == unsuspected && byClient {
-		g.decideUntested(closed.acked, g.tab.closedSkips)
+		g.decideUntested(closed.acked, g.tab.closedSkips, false /* wasRunning */)
 	} else {
 		g.decideAll(closed.acked, Repeat)
 	}

@@ -33,6 +33,9 @@ func (ix *Index) ProposeOutcome(outcome Dying) Op {
 
 	fields := ix.deliveryFields(outcome.msg, outcome.lastDelivery, errorText)
 	op := ix.proposeDelay(outcome.msg, outcome.msg.Deliveries, outcome.retryAt, fields)
+	if outcome.toBack {
+		ix.sendToBack(&op)
+	}
 	if outcome.failure {
 		ix.markFailure(&op, outcome.fallbackError)
 	}
