@@ -497,8 +497,8 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			want.err = text
-			if m.giveBack(op.Queue, want, "") && m.backoff(op.Queue, want) > 0 {
-				m.retry(op.Queue, want, now.Add(m.backoff(op.Queue, want)))
+			if m.giveBack(op.Queue, want, "") && m.backoff(op.Queue, want, now) > 0 {
+				m.retry(op.Queue, want, now.Add(m.backoff(op.Queue, want, now)))
 			}
 		}
 		return end(queue.Report{Cause: queue.CauseFailed, Error: []byte(text)})

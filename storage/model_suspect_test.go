@@ -96,7 +96,7 @@ func (m *model) abandon(q string, x *modelMessage, why string) {
 		if !m.giveBack(q, x, why) {
 			return
 		}
-		backoff = m.backoff(q, x)
+		backoff = m.backoff(q, x, ended)
 		if !own && x.joint && !m.groups[q].hasBackoff { // jobs that are lost together return apart
 			backoff -= backoff / 1000 * time.Duration(x.id*uint64(x.deliveries)*0x9e3779b97f4a7c15>>55)
 		}

@@ -173,11 +173,15 @@ func (m *model) giveBack(q string, x *modelMessage, why string) (lives bool) {
 }
 
 // backoff returns how long x waits after an attempt whose worker has chosen no delay.
-func (m *model) backoff(q string, x *modelMessage) time.Duration {
+func (m *model) backoff(q string, x *modelMessage, ended time.Time) time.Duration {
 	if g := m.groups[q]; g.hasBackoff || x.deliveries < 3 {
 		return g.backoff
 	}
-	return min(5*time.Second<<min(x.deliveries-3, 10), time.Hour)
+	delay := min(5*time.Second<<min(x.deliveries-3, 10), time.Hour)
+	if x.expire.After(ended) {
+		delay = min(delay, (x.expire.Sub(ended) / 2).Truncate(time.Millisecond))
+	}
+	return delay
 }
 
 // retry delays x, whose delivery has just ended.
