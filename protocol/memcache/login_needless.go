@@ -10,8 +10,8 @@ import (
 	"qserver/storage/settings"
 )
 
-// A server without users cannot check a text login, so it tells one from a job by its looks alone: the key is login or
-// auth, and the body is one line with a user name and a password. A queue with workers or settings is exempt.
+// A server without users cannot check a text login, so it tells one from a job by its looks alone: the key is one for
+// logins, and the body is one line with a user name and a password. A queue with workers or settings is exempt.
 
 var errNoUsers = errors.New("this server has no users: send no login " +
 	"(if this is a job, give its queue a setting, as in: qserver set QUEUE priority=1024)")
@@ -42,7 +42,9 @@ func (s *Server) isRealQueue(name []byte) bool {
 }
 
 // isLoginKey reports whether key is one under which libraries send their text login.
-func isLoginKey(key []byte) bool { return string(key) == "login" || string(key) == "auth" }
+func isLoginKey(key []byte) bool {
+	return string(key) == "login" || string(key) == "auth" || string(key) == "ASCII_AUTH"
+}
 
 // looksLikeLogin reports whether body has the form "user password", and is neither JSON nor XML.
 func looksLikeLogin(body []byte) bool {

@@ -17,6 +17,7 @@ func TestLoginWithoutUsers(t *testing.T) {
 	}{
 		{"login", "login", "shop secret", refused},
 		{"auth", "auth", `ann@example.com a "long" {secret}`, refused},
+		{"Folsom", "ASCII_AUTH", "shop secret", refused},
 		{"another queue", "mail", "shop secret", stored},
 		{"an option", "login/pri=1024", "ann 192.0.2.1", stored},
 		{"one word", "login", "ann", stored},

@@ -80,7 +80,7 @@ func (c *conn) answerRepeatedLogin(body []byte) bool {
 	return true
 }
 
-// cutPossibleLogin splits body if the key is login or auth, and body begins with the name of any user.
+// cutPossibleLogin splits body if the key is one for logins, and body begins with the name of any user.
 func (c *conn) cutPossibleLogin(body []byte) (name, password string, ok bool) {
 	if c.loginWasJob || !isLoginKey(c.cmd.Key.Name) {
 		return "", "", false
