@@ -145,7 +145,7 @@ func TestBadInput(t *testing.T) {
 		{"ms a", "ms a\r\n", format, true},
 		{"ms a T0 5", "ms a T0 5\r\nhello\r\n", format, true},
 		{"ms K251", "ms " + k251 + " 11\r\nflush_all\r\n\r\n", format, false},
-		{"ms too large", "ms a 1025 q k O1\r\n" + repeat("x", 1025) + "\r\nmn\r\n", large, true},
+		{"ms too large", "ms a 1025 q k O1\r\n" + repeat("x", 1025) + "\r\nmn\r\n", large + "MN\r\n", false},
 		{"ms far too large", "ms a 268435457\r\nabc", large, true},
 		{"ms with a body too long", "ms a 3\r\nabcdef\r\n", chunk, true},
 		{"ms with an unknown flag", "ms a 11 z\r\nflush_all\r\n\r\n", "CLIENT_ERROR invalid flag\r\n", false},

@@ -67,14 +67,17 @@ func (c *conn) discardMalformedFrame(frame *wire.Frame) {
 	}
 
 	c.discard(frame.BodyLength())
-	c.resetIfQuietRefusal(false /* stored */)
 }
 
 // endStore must follow each storage command.
 func (c *conn) endStore(stored bool) {
 	c.countSet(stored)
 	c.endJoin(stored)
-	c.resetIfQuietRefusal(stored)
+
+	refused := !stored && !c.skippedOnPurpose
+	c.skippedOnPurpose = false
+	c.noteRefusedQueue(refused)
+	c.resetIfNoreplyRefusal(refused)
 }
 
 // endJoin aborts the batch if the current command was a quiet enqueue of a member and has failed. The producer may not
@@ -91,7 +94,7 @@ func (c *conn) endJoin(stored bool) {
 	join.abortIfRefused = false
 }
 
-// abortIncompleteBatch aborts a batch that has lost a member. If it cannot, it resets the connection, so that a close
+// abortIncompleteBatch aborts a batch that has lost a member. If it cannot, it closes the connection, so that a close
 // later in the pipeline does not run.
 func (c *conn) abortIncompleteBatch(batch storage.BatchName) {
 	info, err := c.session.Batch(batch)
@@ -106,6 +109,6 @@ func (c *conn) abortIncompleteBatch(batch storage.BatchName) {
 			"batch", batch.String(), "peer", c.peer)
 	case errors.Is(err, storage.ErrNotFound):
 	default:
-		c.endWithReset()
+		c.end(drainAndClose)
 	}
 }

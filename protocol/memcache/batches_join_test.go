@@ -149,7 +149,6 @@ func TestJoiningNeedsPutOnBothQueues(t *testing.T) {
 		stranger.do("get r/callback=b/info\r\n", denied)
 		stranger.do("get q/callback=b/info\r\n", "END\r\n")
 		stranger.do("ms q 1 q Ljoin={r}:b\r\nx\r\n", denied)
-		stranger.wantEnd()
 		owner.do("delete r/callback=b/close\r\n", "DELETED\r\n") // the quiet refusal has not aborted it
 	})
 }

@@ -14,7 +14,7 @@ func TestGroupsAndKeysNeedFormat4(t *testing.T) {
 		const why = " is not available until all servers are upgraded: it needs data format 4; qserver status shows what holds the format back, such as -max-format\r\n"
 		c := s.dial()
 		c.do("set q/group=g 0 0 1\r\nx\r\n", "CLIENT_ERROR group"+why)
-		s.dial().do("ms q 1 ME q Lkey=k\r\nx\r\n", "CLIENT_ERROR key"+why)
+		c.do("ms q 1 ME q Lkey=k\r\nx\r\n", "CLIENT_ERROR key"+why)
 		c.do("replace q/key=k 0 0 1\r\nx\r\n", "CLIENT_ERROR key"+why)
 		c.do("delete q/key=k\r\n", "CLIENT_ERROR key"+why)
 		c.do("get q/key=k/info\r\n", "CLIENT_ERROR key"+why)

@@ -210,11 +210,7 @@ func TestRights(t *testing.T) {
 							got += " " + text
 						}
 					}
-					if !may && f.name == "SETQ" {
-						c.wantEnd()
-					} else {
-						readFrame(c, 8)
-					}
+					readFrame(c, 8)
 					return got, want
 				})
 			}

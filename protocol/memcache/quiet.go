@@ -3,14 +3,17 @@ package memcache
 import (
 	"bytes"
 	"errors"
+	"os"
+	"time"
 
 	"qserver/access"
 	"qserver/protocol/memcache/wire"
 	"qserver/storage"
 )
 
-// A producer that enqueues quietly gets no error (noreply), or may never read it (SETQ, ms with q). It notices only that
-// a write fails. So when the server refuses one of its jobs, or stops serving it, the connection is reset.
+// A producer that enqueues quietly gets no error (noreply), or may never read it (SETQ, ms with q). With noreply, it
+// notices only that a write fails. So when the server refuses one of its jobs, or stops serving it, the connection is
+// reset. The others are not: their libraries swallow a reset, or resend jobs that were stored.
 //
 // The store also reports such refusals to the operator. Those for size or memory are left out here, because it reports
 // them anyway. A duplicate, or a miss of add or replace, is no refusal: a correct client expects it.
@@ -42,34 +45,51 @@ func (c *conn) enqueuesQuietly() bool {
 	return c.cmd.NoReply
 }
 
-// startsWithQuietEnqueue reports whether the first request in input looks like a quiet enqueue. It serves for input that
-// this node does not run, and which may even start within a body.
-func (c *conn) startsWithQuietEnqueue(input []byte) bool {
+// startsWithNoreplyEnqueue reports whether the first request in input looks like an enqueue with noreply. It serves for
+// input that this node does not run, and which may even start within a body.
+func (c *conn) startsWithNoreplyEnqueue(input []byte) bool {
 	if c.binary {
-		var frame wire.Frame
-		isFrame := len(input) >= wire.HeaderLength && frame.Parse(input)
-		return isFrame && frame.Quiet && isEnqueue(frame.Verb)
+		return false
 	}
 
 	line, _, _ := bytes.Cut(input[:min(len(input), maxLine)], []byte("\n"))
 	var cmd wire.Command
 	cmd.Parse(bytes.TrimSuffix(line, []byte("\r")))
-	return isEnqueue(cmd.Verb) && isQuietWrite(&cmd)
+	return isEnqueue(cmd.Verb) && cmd.Verb != wire.VerbMetaSet && isQuietWrite(&cmd)
 }
 
-// resetIfQuietRefusal must follow each storage command. If that was a quiet enqueue whose job is lost, no further
-// command runs: a worker's ack, for example, must not remove the job whose follow-up was refused.
-func (c *conn) resetIfQuietRefusal(stored bool) {
-	refused := !stored && !c.skippedOnPurpose
-	c.skippedOnPurpose = false
-	if !c.enqueuesQuietly() {
-		return
+// resetIfNoreplyRefusal must follow each storage command. After a refused enqueue with noreply, the quiet enqueues that
+// have already arrived still run, for up to drainTime, because their producer takes them for stored. Then the
+// connection is reset.
+func (c *conn) resetIfNoreplyRefusal(refused bool) {
+	if c.cmd.NoReply && c.enqueuesQuietly() {
+		c.quietProducer = true
+		if refused && !c.owesReset() {
+			c.resetBy = time.Since(c.srv.started) + drainTime
+		}
 	}
 
-	c.quietProducer = true
-	if refused {
+	if c.owesReset() && (c.ending != keepOpen || time.Since(c.srv.started) >= c.resetBy || !c.hasMoreInput()) {
 		c.endWithReset()
 	}
+}
+
+// owesReset reports whether an enqueue with noreply was refused. Only quiet enqueues may run from then on: a worker's
+// ack, for example, must not remove the job whose follow-up is missing.
+func (c *conn) owesReset() bool { return c.resetBy != 0 }
+
+// hasMoreInput reports whether further input has arrived. It does not block, and may invalidate c.cmd.Key.
+func (c *conn) hasMoreInput() bool {
+	if len(c.in.buffered()) > 0 {
+		return true
+	}
+
+	err := c.in.fill(nonblocking)
+	if errors.Is(err, os.ErrDeadlineExceeded) { // perhaps only the idle check
+		c.armReadDeadline()
+		err = c.in.fill(nonblocking)
+	}
+	return err == nil
 }
 
 // isExpectedMiss reports whether err, the store's error for the current command, only says that the job is a duplicate

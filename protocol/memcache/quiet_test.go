@@ -16,7 +16,7 @@ import (
 
 const quietJob = "set q 0 0 1 noreply\r\nx\r\n"
 
-// Whatever the reason for which a quiet enqueue loses its job, no further command runs.
+// Whatever the reason for which an enqueue with noreply loses its job, no command that awaits a reply runs.
 func TestRefusedQuietEnqueueEndsConnection(t *testing.T) {
 	const setq, addq, replaceq, appendq = 0x11, 0x12, 0x13, 0x19
 	extras := make([]byte, 8)
@@ -35,12 +35,12 @@ func TestRefusedQuietEnqueueEndsConnection(t *testing.T) {
 		{"set q/bogus 0 0 1 noreply\r\nx\r\n", true},
 		{"set q/join=cb:none 0 0 1 noreply\r\nx\r\n", true},
 		{"append q 0 0 1 noreply\r\nx\r\n", true},
-		{"ms full 1 q\r\nx\r\n", true},
-		{binaryRequest(setq, extras, "full", "x", 0, 0), true},
-		{binaryRequest(setq, nil, "q", "x", 0, 0), true},
-		{binaryRequest(appendq, nil, "q", "x", 0, 0), true},
 
 		// The client is told, or has lost no job.
+		{"ms full 1 q\r\nx\r\n", false},
+		{binaryRequest(setq, extras, "full", "x", 0, 0), false},
+		{binaryRequest(setq, nil, "q", "x", 0, 0), false},
+		{binaryRequest(appendq, nil, "q", "x", 0, 0), false},
 		{"set full 0 0 1\r\nx\r\n", false},
 		{quietJob, false},
 		{"add full 0 0 1 noreply\r\nx\r\n", false},
@@ -142,9 +142,50 @@ func TestQuietProducerIsResetAfterLeaderDied(t *testing.T) {
 				t.Error(err)
 			}
 			theirs.Close()
-			wantReset(t, c)
+			if request == quietJob {
+				wantReset(t, c)
+				return
+			}
+
+			c.SetReadDeadline(time.Now().Add(waitLimit))
+			if _, err := io.ReadAll(c); err != nil {
+				t.Errorf("a producer that reads its errors got %v, want an orderly close", err)
+			}
 		})
 	}
+}
+
+// The producer has written the jobs behind a refused one without an error, so it takes them for stored.
+func TestJobsBehindRefusalAreStored(t *testing.T) {
+	const jobs = 20
+	for name, last := range map[string]string{
+		"nothing": "",
+		"ack":     "delete held noreply\r\n" + quietJob,
+		"bury":    "set held/fail/bury 0 0 1 noreply\r\nx\r\n" + quietJob,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := start(t, tcp, nil)
+			c := dialHalfCloser(t, s, false)
+			c.send(t, "set held 0 0 1\r\nx\r\nget held/lease=60\r\n")
+			readUntil(t, c, "END\r\n")
+
+			c.send(t, repeat("set q/bogus 0 0 1 noreply\r\nx\r\n"+quietJob, jobs)+last)
+			wantReset(t, c)
+			if stored, held := s.queue("q").Ready, s.queue("held").Reserved; stored != jobs || held != 1 {
+				t.Errorf("%d jobs are stored and %d reserved, want %d and 1", stored, held, jobs)
+			}
+		})
+	}
+}
+
+func TestProducerThatNeverPausesIsReset(t *testing.T) {
+	bubble(t, nil, func(t *testing.T, s *server) {
+		c := s.dial()
+		c.send("set q/bogus 0 0 1 noreply\r\nx\r\n" + quietJob[:2])
+		time.Sleep(3 * time.Second)
+		c.send(quietJob[2:] + quietJob[:2])
+		c.wantEnd()
+	})
 }
 
 // A worker whose follow-up job is refused must run its job again. A lease outlives the connection.
