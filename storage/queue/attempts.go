@@ -25,9 +25,10 @@ func (ix *Index) ProposeOutcome(outcome Dying) Op {
 		return ix.proposeSuperseded(outcome)
 	}
 
-	// Use the fallback only if the message has no error yet.
+	// Use the fallback only if the message has no error yet. Replicas take an error for a failure.
 	var errorText []byte
-	if _, storedError := outcome.msg.Told(); len(storedError) == 0 {
+	onlyMoves := outcome.toBack && !outcome.failure
+	if _, storedError := outcome.msg.Told(); len(storedError) == 0 && !onlyMoves {
 		errorText = []byte(outcome.fallbackError)
 	}
 
