@@ -4,6 +4,7 @@ package dashboard
 
 import (
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 
@@ -17,7 +18,10 @@ func TestDashboardNamesSpinningJob(t *testing.T) {
 		s.Talk(t, strings.ReplaceAll("set Q 0 0 3\r\njob\r\n"+strings.Repeat("get Q\r\nget Q/abort\r\n", 9)+"quit\r\n", "Q", queue))
 		harness.MustDial(t, s.Addr).WantTaken(queue, "job")
 	}
-	s.Talk(t, "set new/dealy=1 0 0 1 noreply\r\nx\r\nquit\r\n")
+	if _, err := io.WriteString(harness.MustDial(t, s.Addr), "set new/dealy=1 0 0 1 noreply\r\nx\r\n"); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "the refusal", func() bool { return strings.Contains(s.Output(), "rejected a command with noreply") })
 	harness.Eventually(t, "the problem", func() bool { return s.API(t, "GET queues/sms", nil)["problem_job"] == 2.0 })
 
 	b := openBrowser(t, s)

@@ -155,7 +155,8 @@ func testPromote(t testing.TB) {
 	}
 	defer c.Close()
 	take(t, c, "jobs", 300, true)
-	take(t, c, "jobs", 100, false)
+	holder := harness.MustDial(t, master.Addr) // on c, each get would retry the previous job
+	take(t, holder, "jobs", 100, false)
 	follows(t, slaveAdmin, masterAdmin)
 	master.Kill()
 

@@ -3,8 +3,8 @@ package attempts
 import (
 	"bytes"
 	"math"
-	"time"
 	"qserver/internal/jobinfo"
+	"time"
 )
 
 // Callers must not hold Classes.mu, which a Recorder takes while the store's lock is held.
