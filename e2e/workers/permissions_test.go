@@ -130,7 +130,7 @@ func (c *trial) railsWithSchedule(url, cron, script string) *exec.Cmd {
 	c.must(os.WriteFile(schedule, fmt.Appendf(nil, `cleanup: {command: "nil", schedule: %q}`, cron), 0o600))
 
 	const start = `require "qserver/recurring"
-Qserver::Recurring.new { |line| puts line }.update(strict: true)
+Qserver::Recurring.new { |line| puts line }.update(worker: true)
 id = ConformanceJob.set(wait: 3600).perform_later("job").provider_job_id
 `
 	cmd := withLazyLoading(railsCommand(c, c.subject.env, url, "bin/rails", "runner", start+script))

@@ -543,6 +543,39 @@ class RecurringTest < FilesCase
     assert_equal "eu.#{queue}", stored.values.first["queue"]
   end
 
+  # Starts a worker whose file has these tasks, and is from this day of 2020.
+  def start_release(day, **tasks)
+    define(**tasks)
+    File.utime(Time.now, Time.utc(2020, 1, day), Qserver::RecurringTask.path)
+    start.join
+    stored.to_h { |name, job| [name.split(":").last, job["line"][/\d+/].to_i] }
+  end
+
+  def at_minute(minute) = task(schedule: "#{minute} 0 29 2 *")
+
+  def test_worker_of_an_old_release_leaves_newer_tasks_alone
+    old = { changed: at_minute(1), dropped: at_minute(1) }
+    new = { added: at_minute(2), changed: at_minute(2) }
+    start_release(1, **old)
+    assert_equal({ "added" => 2, "changed" => 2 }, start_release(2, **new))
+    assert_equal({ "added" => 2, "changed" => 2, "dropped" => 1 }, start_release(1, **old))
+    assert_includes @lines.join, "shop:production:added is kept"
+    assert_equal({ "added" => 2, "changed" => 2 }, start_release(2, **new))
+
+    @lines.clear
+    start_release(3, **new)
+    assert_empty @lines
+
+    start_release(1, **old)
+    Qserver::Recurring.new(&log).update # a deliberate rollback
+    assert_equal %w[shop:production:changed shop:production:dropped], stored.keys
+  end
+
+  def test_files_with_one_time_remove_no_task
+    start_release(1, added: at_minute(1), changed: at_minute(1))
+    assert_equal({ "added" => 1, "changed" => 2 }, start_release(1, changed: at_minute(2)))
+  end
+
   def test_many_workers_start_at_once
     update(old: task, paused: task)
     api("POST", "cron/shop:production:paused/pause")

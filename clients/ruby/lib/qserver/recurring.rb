@@ -9,7 +9,9 @@ module Qserver
   class Recurring
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     MAX_PAUSE = 60
-    private_constant :Adapter, :MAX_PAUSE
+    # The field of a stored body with the modification time of the file that it came from.
+    WRITTEN = "qserver_file_time"
+    private_constant :Adapter, :MAX_PAUSE, :WRITTEN
 
     # Returns nil if a worker has nothing to do. queues are its names and patterns. The block receives warnings and
     # progress.
@@ -25,6 +27,7 @@ module Qserver
       @log = log
       @url = RecurringJob.url
       @owner = RecurringJob.owner
+      @written = [(RecurringTask.path.mtime if RecurringTask.path.exist?), Time.now].compact.min.to_f
 
       problems = []
       @wanted = RecurringTask.load(&log).each_with_object({}) do |task, wanted|
@@ -50,7 +53,7 @@ module Qserver
       Thread.new do
         pause = 0.5
         begin
-          update(strict: true)
+          update(worker: true)
           @log.call("the server's recurring jobs are now up to date") if @reported
         rescue StandardError => e
           # The file that Rails generates has no task to store, and should work without access to the HTTP port.
@@ -68,12 +71,13 @@ module Qserver
     end
 
     # Stores the tasks that differ, and removes those that the file no longer has. One refused change does not prevent
-    # the others. Unless strict, it needs only the HTTP port, which may be all that a deploy can reach.
-    def update(strict: false)
+    # the others. A deploy needs only the HTTP port, which may be all that it can reach. A worker also verifies that
+    # port, and leaves newer tasks alone, because it may belong to the previous release.
+    def update(worker: false)
       admin = Admin.new(@url, Adapter.config.admin, ca: Adapter.config.admin_ca)
       listed = admin.list("cron", "schedules").to_h { |job| [job["name"], job] }
       admin.verify do |error|
-        raise error if strict && error.is_a?(UnavailableError)
+        raise error if worker && error.is_a?(UnavailableError)
 
         @log.call("cannot verify that the HTTP port belongs to #{@url}: #{error.message}")
       end
@@ -82,10 +86,9 @@ module Qserver
       @listed = true
       mention_unprefixed(listed.keys) unless @url.prefix.empty?
 
-      changed = @wanted.reject { |name, job| stored[name]&.slice(*job.keys) == job }
-      removed = stored.keys - @wanted.keys
-      refusals = changed.filter_map { |name, job| change(admin, name, job) }
-      refusals += removed.filter_map { |name| change(admin, name, nil) }
+      differing = (@wanted.keys | stored.keys).reject { |name| same?(stored[name], @wanted[name]) }
+      differing.reject! { |name| keep_newer?(name, stored[name]) } if worker
+      refusals = differing.filter_map { |name| change(admin, name, @wanted[name]) }
       raise refusals.first.class, refusals.map(&:message).join("\n") if refusals.any?
     end
 
@@ -99,10 +102,29 @@ module Qserver
       direct_class = job.class.name if RecurringRun.direct?(job)
       body = { job_class: RecurringJob.name, RecurringRun::FIELD => direct_class, job_id: name(task),
                queue_name: job.queue_name, arguments: [task.key], executions: 0, exception_executions: {},
-               RecurringJob::OWNER => @owner, **RecurringJob.copy_of(job) }
+               RecurringJob::OWNER => @owner, WRITTEN => @written, **RecurringJob.copy_of(job) }
 
       { "queue" => @url.stored_name(job.queue_name), "line" => task.line, "body" => JSON.generate(body),
         "priority" => RecurringJob.server_adapter.server_priority(job) }
+    end
+
+    # A later copy of the same file is no change.
+    def same?(stored, wanted)
+      return false unless stored && wanted
+
+      fields = wanted.keys - ["body"]
+      bodies = [stored, wanted].map { |job| JSON.parse(job["body"]).except(WRITTEN) }
+      stored.slice(*fields) == wanted.slice(*fields) && bodies.uniq.one?
+    end
+
+    # Some image builders give every file the same time. A worker can then change a task, but not remove it.
+    def keep_newer?(name, stored)
+      written = stored && JSON.parse(stored["body"])[WRITTEN]
+      return false unless written && (@wanted.key?(name) ? written > @written : written >= @written)
+
+      @log.call("recurring job #{name} is kept, because it may come from a newer release: " \
+                "to apply this worker's file, run bin/rails qserver:recurring")
+      true
     end
 
     # They may instead belong to another deployment of the application, so they are not removed.
