@@ -25,7 +25,11 @@ type collector struct {
 	events []errorEvent
 }
 
-type span struct{ Name, TraceID, SpanID, ParentSpanID string }
+type span struct {
+	Name, TraceID, SpanID, ParentSpanID string
+
+	Status struct{ Message string } // only a span that has failed has a message
+}
 
 // errorEvent has the message of an event's innermost exception, and its tag "customer".
 type errorEvent struct{ message, customer string }
@@ -131,7 +135,9 @@ func protobufSpans(body []byte) (spans []span) {
 			for _, message := range protobufFields(scope)[2] {
 				fields := protobufFields(message)
 				id := func(number uint64) string { return hex.EncodeToString(slices.Concat(fields[number]...)) }
-				spans = append(spans, span{Name: string(fields[5][0]), TraceID: id(1), SpanID: id(2), ParentSpanID: id(4)})
+				s := span{Name: string(fields[5][0]), TraceID: id(1), SpanID: id(2), ParentSpanID: id(4)}
+				s.Status.Message = string(slices.Concat(protobufFields(slices.Concat(fields[15]...))[2]...))
+				spans = append(spans, s)
 			}
 		}
 	}

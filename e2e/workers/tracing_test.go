@@ -65,7 +65,11 @@ func (a *tracedApp) check(t *testing.T, producer, worker []string, wantEvents []
 		t.Fatalf("the producer's spans are %v, want one", requests)
 	}
 	var children, roots int
+	var failures []string
 	for _, span := range a.collector.spansNamed("process mail") {
+		if span.Status.Message != "" {
+			failures = append(failures, span.Status.Message)
+		}
 		if span.TraceID == requests[0].TraceID && span.ParentSpanID == requests[0].SpanID {
 			children++
 		} else if span.ParentSpanID == "" {
@@ -74,6 +78,9 @@ func (a *tracedApp) check(t *testing.T, producer, worker []string, wantEvents []
 	}
 	if children != len(bodies) || roots != 1 {
 		t.Errorf("%d spans are children of the producer's and %d have no parent, want %d and 1", children, roots, len(bodies))
+	}
+	if len(failures) != len(wantEvents) {
+		t.Errorf("the spans have the errors %q, want %d, and none for RetryLater", failures, len(wantEvents))
 	}
 }
 

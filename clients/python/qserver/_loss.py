@@ -8,6 +8,7 @@ from dataclasses import dataclass
 @dataclass
 class Watch:
     check: Callable[[], bool]
+    interrupts: Callable[[], bool]  # whether an async handler is to be canceled
     seen: bool = False  # the handler has learned of a loss, so it may have left its work unfinished
 
 
@@ -15,8 +16,8 @@ _watches: dict[int, Watch] = {}  # by the job's identity, because jobs from two 
 
 
 @contextmanager
-def watching(job: object, check: Callable[[], bool]) -> Iterator[Watch]:
-    _watches[id(job)] = watch = Watch(check)
+def watching(job: object, check: Callable[[], bool], interrupts: Callable[[], bool] = lambda: False) -> Iterator[Watch]:
+    _watches[id(job)] = watch = Watch(check, interrupts)
     try:
         yield watch
     finally:

@@ -10,9 +10,10 @@ import signal
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import Enum, auto
 from functools import partial
 from multiprocessing.connection import Connection
@@ -26,8 +27,11 @@ from .records import Job
 
 Handler = Callable[[Job], object]
 Run = Callable[[Job], Result]
-_LOSS_POLL = 0.1  # seconds until a job's process learns what the worker knows
+_LOSS_POLL = 0.1  # seconds until a job's process or task learns what the worker knows
 _REQUEST_TIME = sentry.FLUSH_TIME + 3  # seconds in which a job's process must answer a _Request
+
+# By the ID of a native thread, which can run only one event loop at a time. Under gevent, all slots share one.
+_loop_locks: weakref.WeakValueDictionary[int, threading.RLock] = weakref.WeakValueDictionary()
 
 
 def is_async(handler: Handler) -> bool:
@@ -60,14 +64,22 @@ def in_thread(handler: Handler) -> Iterator[Run]:
     def run(job: Job) -> Result:
         try:
             if (result := call_job(lambda: handler(job))) is not None:
-                finish(_finish(result))
+                with loop_lock:
+                    finish(_finish(result))
         except BaseException as error:
             return raised(job, error)
         return None
 
-    with event_loop() as loop:
+    loop_lock, stack = _loop_locks.setdefault(threading.get_native_id(), threading.RLock()), ExitStack()
+    with loop_lock:
+        loop = stack.enter_context(event_loop())
         finish = loop.run_until_complete if can_run(loop) else _run_beside
+
+    try:
         yield run
+    finally:
+        with loop_lock:  # closing a loop runs it
+            stack.close()
 
 
 def can_run(loop: asyncio.AbstractEventLoop) -> bool:
@@ -103,12 +115,31 @@ def event_loop() -> Iterator[asyncio.AbstractEventLoop]:
             yield runner.get_loop()
 
 
+@contextmanager
+def _canceled_when(condition: Callable[[], bool]) -> Iterator[None]:
+    """Cancels the current task once, so that its clean-up can still await."""
+    def poll() -> None:
+        nonlocal timer
+        if task and condition():
+            task.cancel()
+        else:
+            timer = loop.call_later(_LOSS_POLL, poll)
+
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    timer = loop.call_later(_LOSS_POLL, poll)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 async def in_task(handler: Handler, job: Job, timeout: float | None, owner: asyncio.Task[object] | None = None) -> Result:
-    """Awaits the handler, and cancels it at the timeout. owner is the task that runs the worker."""
+    """Awaits the handler, and cancels it at the timeout or with its job. owner is the task that runs the worker."""
     limit = asyncio.timeout(timeout)
     try:
         async with limit:
-            await _finish(handler(job))
+            with _canceled_when(watch_of(job).interrupts):
+                await _finish(handler(job))
     except BaseException as error:
         if limit.expired():
             return _timed_out(job, timeout, error)

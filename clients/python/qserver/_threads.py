@@ -1,4 +1,4 @@
-"""Lets an event loop wait for a blocking call."""
+"""Lets an event loop, or the program's exit, wait for a thread."""
 
 import asyncio
 import threading
@@ -20,3 +20,11 @@ def in_daemon_thread(call: Callable[[], None], loop: asyncio.AbstractEventLoop) 
     future.set_running_or_notify_cancel()
     threading.Thread(target=run, name="qserver", daemon=True).start()
     return asyncio.wrap_future(future, loop=loop)
+
+
+def before_pools_close(call: Callable[[], None]) -> None:
+    """Like atexit.register, whose calls come only after concurrent.futures has begun to refuse work."""
+    # These imports register the calls that do so, and the last to be registered runs first.
+    from concurrent.futures import process, thread  # noqa: F401
+
+    threading._register_atexit(call)  # type: ignore[attr-defined]

@@ -1,6 +1,7 @@
 """The worker."""
 
 import signal
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
@@ -70,6 +71,19 @@ class Worker:
 
             self._consume(self._run_handlers)
 
+    def start(self) -> threading.Thread:
+        """Calls run in a new thread, which it returns. At exit, the program waits for the running jobs."""
+        def finish() -> None:
+            self.stop()
+            thread.join()
+
+        from ._threads import before_pools_close
+
+        thread = threading.Thread(target=self.run, name="qserver", daemon=True)
+        thread.start()
+        before_pools_close(finish)
+        return thread
+
     def run_async(self) -> Coroutine[Any, Any, None]:
         """Like run, but awaits an async handler on the caller's event loop, and handles no signals.
 
@@ -99,8 +113,11 @@ class Worker:
 
         canceled = None
         while not work.done():
+            # AnyIO repeats its cancellation in every iteration of the loop, unless the task is shielded.
+            anyio = sys.modules.get("anyio") if canceled else None
             try:
-                await asyncio.wait([work])
+                with anyio.CancelScope(shield=True) if anyio else nullcontext():
+                    await asyncio.wait([work])
             except asyncio.CancelledError as cancellation:
                 canceled = cancellation
                 self.stop()
@@ -144,6 +161,9 @@ class Worker:
                         # asyncio also passes these to whoever awaits the task.
                         log.error("a task that a job started raised %r", error)
         elif timeout:
+            if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"):
+                # The forked process would inherit every greenlet, and so act as a second worker.
+                raise ValueError("timeout does not work under gevent: use gevent.Timeout in the handler instead")
             self._run_slots(lambda: closing(runners.Subprocess(handler, timeout)))
         else:
             self._run_slots(lambda: runners.in_thread(handler))
@@ -165,7 +185,8 @@ class Worker:
                     if self._stopping or self._consumer.lease_lost(job):
                         self._consumer.settle(job, commands.requeue(job))
                     else:
-                        with watching(job, partial(self._consumer.known_lost, job)) as loss:
+                        lost, canceled = self._consumer.known_lost, self._consumer.known_canceled
+                        with watching(job, partial(lost, job), partial(canceled, job)) as loss:
                             result = run(job)
                         # A server that was down has kept the lease, so an ack could delete an unfinished job.
                         gave_up = loss.seen and result is None

@@ -1,4 +1,4 @@
-"""The worker with sentry-sdk, and with FastAPI and uvicorn. Discovery leaves this module out, because it needs them."""
+"""The worker with sentry-sdk, AnyIO, FastAPI and uvicorn. Discovery leaves this module out, because it needs them."""
 import asyncio
 import gzip
 import http.server
@@ -15,6 +15,7 @@ from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
+import anyio
 import sentry_sdk
 
 import qserver
@@ -125,6 +126,26 @@ class Sentry(Case):
             with mock.patch("sys.executable", executable):
                 self.assertRaises(error, asyncio.run, worker.run_async())
             self.assertEqual(repr(events.pop()).count(password), 0)
+
+
+class AnyIO(Case):
+    def test_canceled_task_group_waits_without_spinning(self):
+        async def handler(job):
+            group.cancel_scope.cancel()
+            with mock.patch.object(loop := asyncio.get_running_loop(), "_run_once", wraps=loop._run_once) as iteration:
+                await asyncio.sleep(0.3)
+            iterations.append(iteration.call_count)
+
+        async def main():
+            nonlocal group
+            async with anyio.create_task_group() as group:
+                group.start_soon(qserver.Worker(handler, self.queue).run_async)
+
+        group, iterations = None, []
+        self.client.enqueue(self.queue, "")
+        anyio.run(main)
+        self.assertLess(iterations[0], 20)
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 0))
 
 
 class FastAPI(Case):

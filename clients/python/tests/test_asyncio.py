@@ -112,6 +112,27 @@ class Worker(Case):
             run(main())
         self.assertEqual(self.client.counts(self.queue), (1, 0, 0, 1))
 
+    def test_canceled_job_cancels_its_handler(self):
+        async def handler(job):
+            self.client.cancel(self.queue, job.key, running=True)
+            worker.stop()
+            try:
+                await asyncio.sleep(30)
+            except asyncio.CancelledError:
+                await asyncio.sleep(0.01)
+                cleaned.append(job.key)
+                raise
+
+        cleaned = []
+        self.api("settings", "PATCH", {"max_deliveries": 100})
+        for key, work in ("run", lambda: worker.run()), ("run_async", lambda: run(worker.run_async())):
+            self.client.enqueue(self.queue, "", key=key)
+            worker = qserver.Worker(handler, self.queue, lease=3)
+            with self.assertNoLogs("qserver", "ERROR"):
+                work()
+        self.assertEqual(cleaned, ["run", "run_async"])
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 0))
+
     def test_end_of_the_loop_returns_the_running_job(self):
         async def main():
             async def handler(job):

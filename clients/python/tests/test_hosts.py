@@ -2,6 +2,8 @@
 import sys
 import unittest
 
+import qserver
+
 from .support import Case
 
 DAEMON_THREAD = """
@@ -38,8 +40,71 @@ worker = qserver.Worker(lambda job: worker.stop(), sys.argv[1])
 threading.Thread(target=run).start()
 """
 
+GEVENT = """
+from gevent import monkey; monkey.patch_all()
+import asyncio, sys, time, qserver
+
+def done(job):
+    finished.append(job.id)
+    if len(finished) == 30:
+        worker.stop()
+    return True
+
+async def coroutine(job):
+    await asyncio.sleep(0.005)
+    return done(job)
+
+def plain(job):
+    time.sleep(0.005)
+    return done(job)
+
+finished = []
+handler = {"plain": plain, "async": coroutine, "wrapped": lambda job: coroutine(job)}[sys.argv[2]]
+worker = qserver.Worker(handler, sys.argv[1], concurrency=10, timeout=float(sys.argv[3]) or None)
+worker.run()
+"""
+
+STARTED = """
+import asyncio, sys, threading, time, qserver
+
+def handler(job):
+    from concurrent.futures import ThreadPoolExecutor
+
+    running.set()
+    while not worker._stopping:
+        time.sleep(0.01)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(print).result()
+    asyncio.run(qserver.AsyncClient().enqueue(job.queue, "next", delay=600))
+
+running = threading.Event()
+worker = qserver.Worker(handler, sys.argv[1])
+worker.start()
+running.wait()
+"""
+
 
 class Hosts(Case):
+    def test_gevent(self):
+        for handler in "plain", "async", "wrapped":
+            with self.subTest(handler):
+                self.client.enqueue_many([qserver.Message(self.queue, "")] * 30)
+                worker = self.spawn("-c", GEVENT, self.queue, handler, "0")
+                self.eventually(lambda: self.client.counts(self.queue)[:3], (0, 0, 0))
+                self.assertEqual(self.client.counts(self.queue).dead, 0)
+                self.assertEqual(worker.wait(60), 0)
+
+    def test_gevent_refuses_to_fork(self):
+        self.client.enqueue(self.queue, "")
+        self.assertEqual(self.spawn("-c", GEVENT, self.queue, "plain", "600").wait(60), 1)
+        self.assertEqual(self.client.counts(self.queue), (1, 0, 0, 0))
+
+    @unittest.skipIf(sys.version_info[:2] == (3, 12), "early releases start no thread after the main thread has ended")
+    def test_exit_lets_a_job_use_thread_pools(self):
+        self.client.enqueue(self.queue, "")
+        self.assertEqual(self.spawn("-c", STARTED, self.queue).wait(60), 0)
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 1, 0))
+
     @unittest.skipIf(sys.version_info[:2] == (3, 12), "early releases start no thread after the main thread has ended")
     def test_thread_outlasts_the_main_thread(self):
         self.client.enqueue(self.queue, "")
