@@ -118,6 +118,8 @@ def event_loop() -> Iterator[asyncio.AbstractEventLoop]:
 @contextmanager
 def _canceled_when(condition: Callable[[], bool]) -> Iterator[None]:
     """Cancels the current task once, so that its clean-up can still await."""
+    timer: asyncio.TimerHandle
+
     def poll() -> None:
         nonlocal timer
         if task and condition():
