@@ -10,7 +10,7 @@ module Shop
   class Application < Rails::Application
     if ENV["TEST_DATABASE"]
       ENV["DATABASE_URL"] = "sqlite3:#{ENV.fetch("TEST_DATABASE")}"
-      config.load_defaults Rails::VERSION::STRING.to_f
+      config.load_defaults ENV.fetch("TEST_DEFAULTS", Rails::VERSION::STRING.to_f)
       config.enable_reloading = false
     end
     config.root = Dir.pwd

@@ -2,6 +2,7 @@
 require_relative "test_helper"
 TestServer.start
 ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
+ENV["TEST_DEFAULTS"] = "7.1" # with these, Rails itself waits for no commit
 require_relative "small_application"
 require_relative "support"
 require "minitest/mock"

@@ -1,5 +1,7 @@
 # frozen_string_literal: true
 
+require "active_support/lazy_load_hooks"
+
 module Qserver
   # Sends jobs once all open database transactions have committed.
   #
@@ -7,11 +9,22 @@ module Qserver
   # jobs. It still notifies every record, so the hook joins the transactions as a record. It joins last, because a job
   # may depend on the other records' commit callbacks: Active Storage uploads its files there.
   class CommitHook
+    # Notes which job classes opt out. Rails' own default is the same value, and other adapters depend on it.
+    module OptOut
+      def enqueue_after_transaction_commit=(setting)
+        # Rails 8.0 turns a configured :default, which leaves the choice to the adapter, into false.
+        configured = ::Rails.try(:application)&.config.try(:active_job) if defined?(::Rails) && self == ActiveJob::Base
+        adapter_chooses = configured&.enqueue_after_transaction_commit == :default
+        self.qserver_sends_at_once = [false, :never].include?(setting) && !adapter_chooses
+        super
+      end
+    end
+
     # Returns whether the job has to wait for a commit.
     def self.defers?(job)
       return false unless defined?(::ActiveRecord.after_all_transactions_commit) && !::ActiveRecord.autoload?(:Base)
 
-      ![false, :never].include?(job.class.enqueue_after_transaction_commit) && ::ActiveRecord.all_open_transactions.any?
+      !job.class.qserver_sends_at_once && ::ActiveRecord.all_open_transactions.any?
     end
 
     # The block receives a hash that the hooks of one commit share. If it raises, the transaction raises after the other
@@ -48,4 +61,9 @@ module Qserver
 
     def trigger_transactional_callbacks? = false
   end
+end
+
+ActiveSupport.on_load(:active_job) do
+  class_attribute :qserver_sends_at_once, instance_accessor: false, instance_predicate: false
+  singleton_class.prepend(Qserver::CommitHook::OptOut) if respond_to?(:enqueue_after_transaction_commit=)
 end

@@ -29,11 +29,6 @@ module Qserver
       $stderr.write("qserver: the schedules of #{names} are ignored; move them to config/recurring.yml\n")
     end
 
-    # Rails 8's default is false. With nil in its place, the adapter can tell which classes have opted out.
-    ActiveSupport.on_load(:active_job) do
-      self.enqueue_after_transaction_commit ||= nil if respond_to?(:enqueue_after_transaction_commit)
-    end
-
     # Rails reads config.active_job once, when ActiveJob::Base loads. Setting the adapter after that would leave jobs in
     # memory.
     config.after_initialize do |app|
