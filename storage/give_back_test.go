@@ -91,7 +91,7 @@ func TestGiveBackIsListedAsRetry(t *testing.T) {
 		defer c.Close()
 		reserve(t, c, storage.ReserveOptions{})
 		info, err := c.Info(q, storage.Pick{})
-		if err != nil || info.Deliveries != 0 || string(info.Error) != outageNote {
+		if err != nil || info.Deliveries != 0 || string(info.Error) != outageReason+"\ngive-back 1 at 0" {
 			t.Errorf("the job has used %d attempts, and has the error %q (%v)", info.Deliveries, info.Error, err)
 		}
 	})
@@ -117,6 +117,45 @@ func TestGiveBackIsListedAfterPromotion(t *testing.T) {
 		noError(t, slave.Promote())
 		wantRetries(t, "on the new master", slave, map[string]int64{outageReason: 1})
 	})
+}
+
+// Workers run a job whose wait is over, unless it has no give-back left. See clients/testdata/give-backs.json.
+func TestRedriveEndsTheWaitOfGiveBack(t *testing.T) {
+	kick := func(t *testing.T, s *storage.Store) {
+		c := s.NewSession()
+		defer c.Close()
+		_, err := c.Kick(q, 1)
+		noError(t, errors.Join(err, c.Commit()))
+	}
+
+	const earlier = "HTTP 500\n" + outageReason
+	for name, redrive := range map[string]func(*testing.T, *storage.Store){
+		"action":      func(t *testing.T, s *storage.Store) { actOnRetries(t, s, storage.Redrive) },
+		"kick":        kick,
+		"dead letter": func(t *testing.T, s *storage.Store) { actOnRetries(t, s, storage.MarkDead); kick(t, s) },
+	} {
+		for count, want := range map[string]string{
+			"\ngive-back 2 at 1799067217 for reads": "\ngive-back 2 at 0 for reads",
+			"\ngive-back 5 at 1799067217":           "\ngive-back 4 at 0",
+			"\ngive-back of another kind":           "\ngive-back of another kind",
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				s := open(t, dir, storage.Options{})
+				putMany(t, s, "q", 1, 0)
+				requeueNext(t, s, earlier+count)
+				redrive(t, s)
+				noError(t, storage.Abandon(s))
+
+				c := open(t, dir, storage.Options{}).NewSession()
+				defer c.Close()
+				reserve(t, c, storage.ReserveOptions{})
+				if info, err := c.Info(q, storage.Pick{}); err != nil || string(info.Error) != earlier+want {
+					t.Errorf("%s: got the error %q (%v), want %q", name, info.Error, err, earlier+want)
+				}
+			})
+		}
+	}
 }
 
 // A redriven job has an error and no attempt too.

@@ -24,11 +24,18 @@ func laravelWantEvents(o *outage, when string, want ...string) {
 	}
 }
 
-// laravelReleaseRetries makes the jobs that were given back ready, as if their delay had passed.
-func laravelReleaseRetries(o *outage) {
+// skipDelays makes the jobs that were given back ready, as if their delay had passed. It moves them away and back,
+// because "retries -now" would also end their wait for the store.
+func (o *outage) skipDelays(queue string) {
 	o.Helper()
-	o.server.MustRun(o.T, "retries", "default", "-now", "-yes")
-	o.until("the release", func() bool { return o.server.State(o.T, "default").Delayed == 0 })
+	if o.server.State(o.T, queue).Delayed == 0 {
+		return
+	}
+
+	o.server.API(o.T, "POST queues/"+queue+"/actions", map[string]string{"do": "move", "state": "delayed", "to": "aside"})
+	o.until("the move", func() bool { return o.server.State(o.T, queue).Delayed == 0 })
+	o.server.API(o.T, "POST queues/aside/actions", map[string]string{"do": "move", "state": "ready", "to": queue})
+	o.until("the return", func() bool { return o.server.State(o.T, "aside").Ready == 0 })
 }
 
 // Three jobs send a mail and then write, and one of them heads an ordered group. Each worker is a new process.
@@ -42,7 +49,7 @@ func TestLaravelJobsRememberAnOutage(t *testing.T) {
 
 	start := time.Now().Unix()
 	workAt := func(second int64, workers int, options string) {
-		laravelReleaseRetries(o)
+		o.skipDelays("default")
 		var running []*harness.Process
 		for range workers {
 			env := []string{"BOOT=" + laravelFakeClock, fmt.Sprint("NOW=", start+second), "BLOCK_FOR=0"}
@@ -78,9 +85,13 @@ func TestLaravelJobsRememberAnOutage(t *testing.T) {
 		}
 	}
 
+	o.server.MustRun(t, "retries", "default", "-now")
+	workAt(660, 1, "--stop-when-empty")
+	laravelWantEvents(o, "after retries -now", "mail 1 x12")
+
 	o.postgres.Start()
 	workAt(661, 1, "--stop-when-empty")
-	laravelWantEvents(o, "after the recovery", "mail 1 x12", "second 1")
+	laravelWantEvents(o, "after the recovery", "mail 1 x15", "second 1")
 	if state := o.server.State(t, "default"); state.Items+state.Dead != 0 {
 		t.Errorf("got %+v, want an empty queue", state)
 	}
@@ -102,7 +113,7 @@ func TestLaravelChainInABatchDuringAnOutage(t *testing.T) {
 	laravelWantEvents(o, "during the outage", "a 1", "b 1", "c 1", "d 1")
 
 	o.postgres.Start()
-	laravelReleaseRetries(o)
+	o.skipDelays("default")
 	o.awaitExit(laravelWork(o.run, "--stop-when-empty"))
 	laravelWantEvents(o, "after the outage", "a 1", "b 1", "c 1", "d 1", "then")
 	if counts := o.sql("SELECT pending_jobs, failed_jobs FROM job_batches"); counts != "0|0" {

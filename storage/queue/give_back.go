@@ -1,6 +1,10 @@
 package queue
 
-import "bytes"
+import (
+	"bytes"
+	"regexp"
+	"slices"
+)
 
 // A give-back is a requeue with an error, as a worker sends during an outage of its database. It uses no attempt and is
 // no failure, but the job keeps the error, and is listed among the retries while it is delayed.
@@ -59,6 +63,24 @@ func withoutGiveBackNote(errorText []byte) []byte {
 		return errorText
 	}
 	return bytes.TrimSuffix(errorText[:len(errorText)-len(reason)-len(count)], []byte("\n"))
+}
+
+var giveBackCount = regexp.MustCompile(`^\ngive-back ([1-5]) at \d+(.*)$`)
+
+// withWaitEnded returns errorText with a note for which no worker passes the job over, whatever its check says. The
+// note's time becomes 0, and a last give-back is restored, so the run uses no attempt if the store is still down.
+// Without any note, a worker would not excuse a job that meets a connection which the outage has broken.
+func withWaitEnded(errorText []byte) []byte {
+	const lastButOne = '4'
+
+	_, count := GiveBackNote(errorText)
+	match := giveBackCount.FindSubmatch(count)
+	if match == nil {
+		return errorText
+	}
+
+	numberAt := len(errorText) - len(count) + len("\ngive-back ")
+	return slices.Concat(errorText[:numberAt], []byte{min(match[1][0], lastButOne)}, []byte(" at 0"), match[2])
 }
 
 // RetryGroupOf is GroupOf for a retry. A job that was given back is listed under that reason, not an earlier error.
