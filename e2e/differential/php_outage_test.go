@@ -258,7 +258,7 @@ func TestSymfonyMessageRemembersItsStore(t *testing.T) {
 
 	work := func() {
 		o.finish(symfonyWorker(o.run, "plain --limit=1"))
-		o.server.MustRun(t, "retries", "plain", "-now")
+		o.skipDelays("plain")
 	}
 	for range 3 {
 		work()
@@ -284,9 +284,9 @@ func TestSymfonyEventWithTwoHandlers(t *testing.T) {
 	o.server.API(t, "POST queues/plain/actions", map[string]string{"do": "redrive", "state": "delayed"})
 	o.finish(symfonyWorker(o.run, "plain --limit=1"))
 
-	// A copy has only the last give-back, or each handler could add six runs.
-	if waiting := o.server.MustRun(t, "peek", "plain", "-state", "all", "-json"); !strings.Contains(waiting, "give-back 5 at") {
-		t.Errorf("got the waiting message %s, want the fifth give-back", waiting)
+	// A copy continues the count, or each handler could add runs.
+	if waiting := o.server.MustRun(t, "peek", "plain", "-state", "all", "-json"); !strings.Contains(waiting, "give-back 2 at") {
+		t.Errorf("got the waiting message %s, want the second give-back", waiting)
 	}
 
 	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")

@@ -25,7 +25,7 @@ final class GiveBackTest extends TestCase
                 'earlier' => GiveBack::earlierError($job) ?? '',
                 'store' => GiveBack::last($job)?->store,
                 'time' => GiveBack::last($job)?->time,
-                'next' => GiveBack::next($job, $case['retried'], 'database', '')?->count,
+                'next' => GiveBack::next($job, 0, 'database', '')?->count,
             ]));
             self::assertSame($case['for_reads'] ?? false, GiveBack::last($job)?->forReads ?? false);
         }

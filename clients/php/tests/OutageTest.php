@@ -139,11 +139,10 @@ final class OutageTest extends TestCase
     }
 
     /**
-     * @testWith [1, false, 6]
-     *           [2, false, 2]
-     *           [1, true, 2]
+     * @testWith [1]
+     *           [2]
      */
-    public function testJobThatCrashesTheStore(int $attempt, bool $retried, int $wantRuns): void
+    public function testJobThatCrashesTheStore(int $attempt): void
     {
         $job = new Job('', 'jobs', 1, '1', $attempt);
         for ($runs = 0; $job !== null && $runs < 100; $runs++) {
@@ -153,9 +152,9 @@ final class OutageTest extends TestCase
 
             $this->world->now += 0.1;
             $this->answer = self::DOWN;
-            $job = $this->giveBack($job, $retried);
+            $job = $this->giveBack($job);
         }
-        self::assertSame($wantRuns, $runs);
+        self::assertSame(6, $runs);
     }
 
     public function testJobThatFailsAmongHealthyOnes(): void
@@ -539,9 +538,9 @@ final class OutageTest extends TestCase
     }
 
     /** Fails the job on the database, and returns its next delivery, or null if it has used an attempt. */
-    private function giveBack(Job $job, bool $retried = false): ?Job
+    private function giveBack(Job $job): ?Job
     {
-        $error = $this->guard->excuse($job, new PDOException(self::DOWN), $retried)?->errorOf($job);
+        $error = $this->guard->excuse($job, new PDOException(self::DOWN))?->errorOf($job);
         return $error === null ? null : new Job('', 'jobs', $job->id, '1', $job->attempt, previousError: $error);
     }
 

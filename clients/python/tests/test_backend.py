@@ -204,7 +204,7 @@ class GiveBacks(OutageCase):
         self.assertEqual(self.log.read_text(), "crashed\n" * 2)
 
     def test_new_worker_passes_over_until_the_recovery(self) -> None:
-        """A retry gets the last give-back. The group keeps its order, and the task that expires has time to run."""
+        """A retry has every give-back. The group keeps its order, and the task that expires has time to run."""
         self.api("settings", "PATCH", {"group_limit": "ordered"})
         with self.outage():
             options = {"qserver_group": "g", "ignore_result": True}
@@ -219,7 +219,7 @@ class GiveBacks(OutageCase):
             self.eventually(lambda: "does not accept writes" in self.output.read_text(), True)
 
             self.send("unstored", "healthy", ignore_result=True)
-            self.eventually(lambda: "give-back 5" in self.errors(), True)
+            self.eventually(lambda: "give-back 2" in self.errors(), True)
             self.assertIn("failed in an outage, and returns without using an attempt", self.output.read_text())
             self.eventually(self.log.read_text, "healthy\n")
             self.assertNotIn("[first] received", self.output.read_text())

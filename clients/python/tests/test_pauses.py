@@ -164,10 +164,10 @@ class Notes(Base):
 
         for job in cases["jobs"]:
             with self.subTest(job):
-                read = _give_backs.GiveBacks(job["error"], job["retried"])
+                read = _give_backs.GiveBacks(job["error"])
                 self.assertEqual(read.earlier_error, job["earlier"])
                 self.assertEqual(read.store, job["store"])
-                self.assertEqual(read.time or None, job["time"])
+                self.assertEqual(read.time if read.store else None, job["time"])
                 self.assertEqual(read.next, job["next"])
                 self.assertEqual(read.expects_writes, bool(job["store"]) and not job.get("for_reads"))
 

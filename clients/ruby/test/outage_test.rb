@@ -192,7 +192,7 @@ class OutageTest < Minitest::Test
     assert_includes [{ ready: 1 }, { delayed: 1 }], counts
   end
 
-  def test_retry_that_times_out_has_only_the_last_give_back
+  def test_retry_that_times_out_starts_at_the_first_give_back
     StoreJob.action = ->(_) { sleep }
     client.enqueue(queue, JSON.generate(StoreJob.new.serialize.merge("executions" => 1)))
     FakeDatabase.on_connect = proc { raise "connection refused" }
@@ -200,7 +200,7 @@ class OutageTest < Minitest::Test
       start(timeout: 0.1)
       await("the give-back") { ShortDelays.delays.any? }
     end
-    assert_equal [25], ShortDelays.delays
+    assert_equal 5, ShortDelays.delays.first
   end
 
   def test_slow_check_does_not_count_toward_the_timeout_of_a_waiting_job
@@ -398,7 +398,7 @@ class OutageTest < Minitest::Test
     break_database
     start
     await("a pass") { ShortDelays.passes.any? }
-    assert_match(/\ngive-back 5 at \d+ for reads\z/, await("the note") { last_error })
+    assert_match(/\ngive-back 1 at \d+ for reads\z/, await("the note") { last_error })
 
     restore_database
     await("the job") { counts.empty? }
@@ -428,20 +428,21 @@ class OutageTest < Minitest::Test
     await("the worker") { @worker.instance_variable_get(:@stores) }.define_singleton_method(:paused?) { paused&.call }
   end
 
-  def test_job_that_crashes_the_database_runs_six_times_across_processes
+  def test_job_that_crashes_the_database_runs_six_times_for_each_attempt_across_processes
     StoreJob.action = lambda do |_|
       @runs << :crashed
       @worker.stop
       FakeDatabase.on_connect = proc { raise "the database system is in recovery mode" }
       raise ActiveRecord::ConnectionNotEstablished
     end
+    configure(max_deliveries: 2, backoff: "fixed:1ms")
     enqueue
-    until counts[:dead] || @runs.size > 6
+    until counts[:dead] || @runs.size > 12
       FakeDatabase.on_connect = nil
       start.join
     end
-    assert_equal 6, @runs.size
-    assert_equal [5, 10, 15, 20, 25], ShortDelays.delays
+    assert_equal 12, @runs.size
+    assert_equal [5, 10, 15, 20, 25] * 2, ShortDelays.delays
   end
 
   def test_new_process_passes_a_job_over_until_the_database_accepts_writes
@@ -492,17 +493,20 @@ class OutageTest < Minitest::Test
     assert_equal [:discarded], StoreJob.hooks
   end
 
-  def test_retry_has_only_the_last_give_back
+  def test_retry_waits_only_a_minute_for_a_wrong_check
     StoreJob.action = lambda do |job|
-      raise KeyError if job.executions == 1
-
-      FakeDatabase.on_connect = proc { raise "connection refused" }
-      raise ActiveRecord::ConnectionNotEstablished
+      @runs << job.arguments.first
+      raise ActiveRecord::ConnectionNotEstablished if @runs == [:retry]
     end
-    enqueue
-    start
-    await("the give-back") { ShortDelays.delays.any? }
-    assert_equal [25], ShortDelays.delays
+    [StoreJob.new(:retry).serialize.merge("executions" => 1), StoreJob.new(:next).serialize].each do |job|
+      client.enqueue(queue, JSON.generate(job), group: "shop", group_limit: :ordered)
+    end
+    fool_the_check
+    await("a pass") { ShortDelays.passes.any? }
+    assert_equal [[5], [:retry]], [ShortDelays.delays, @runs]
+
+    Time.stub(:now, Time.now + 60) { await("the group") { counts.empty? } }
+    assert_equal %i[retry retry next], @runs
   end
 
   def test_job_that_has_enqueued_its_continuation_is_not_given_back

@@ -24,7 +24,7 @@ class GiveBackTest < Minitest::Test
   def test_shared_cases
     CASES.fetch("jobs").each do |job|
       error, number, time = job.values_at("error", "next", "time")
-      give_back = GiveBack.new(error, retried: job["retried"])
+      give_back = GiveBack.new(error)
       assert_equal job.values_at("earlier", "store"), [give_back.earlier_error, give_back.store], job
       assert_equal [number && CASES["delays"][number - 1]], [give_back.next_delay], job
       assert_equal !time.nil?, at(time.to_i) { give_back.waits?(0) }, job

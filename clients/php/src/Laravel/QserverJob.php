@@ -327,7 +327,7 @@ final class QserverJob extends Job implements JobContract
 
         $this->checkedFailure = $error;
         $this->giveBack = $this->withoutTimeout(
-            fn (): ?GiveBack => $this->guard->excuse($this->delivery, $error, retried: $this->attempts() > 1),
+            fn (): ?GiveBack => $this->guard->excuse($this->delivery, $error),
         );
         if ($this->giveBack !== null && !$this->settled && !$this->isDeleted()) {
             $this->excused = $this->released = true;

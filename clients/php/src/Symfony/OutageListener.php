@@ -16,6 +16,7 @@ use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
 use Symfony\Component\Messenger\Stamp\DelayStamp;
+use Symfony\Component\Messenger\Stamp\ErrorDetailsStamp;
 use Symfony\Component\Messenger\Stamp\HandledStamp;
 use Throwable;
 
@@ -91,18 +92,21 @@ final class OutageListener implements EventSubscriberInterface
             return false;
         }
 
-        $excuse = fn (): ?GiveBack => $this->guard->excuse($delivery->job, $error, $delivery->retried);
+        $details = $envelope->last(ErrorDetailsStamp::class); // Messenger adds another after an ordinary failure
+        $inherited = $details?->getExceptionClass() === GiveBack::class ? (int) $details->getExceptionCode() : 0;
+        $excuse = fn (): ?GiveBack => $this->guard->excuse($delivery->job, $error, $inherited);
         $giveBack = $this->withoutTimeouts($excuse);
         if ($giveBack === null || $delivery->settled) {
             return false;
         }
 
-        // The original would repeat the handlers that have succeeded. A copy has no note, and starts over with the last
-        // give-back, so it would add a run if this were already the last.
+        // The original would repeat the handlers that have succeeded. A copy has no note, so a stamp keeps the count. No
+        // worker passes it over, so after the last give-back it would use an attempt at once.
         $remainder = $giveBack->count < count(GiveBack::WAITS) ? $delivery->remainder : null;
         if ($remainder !== null && $delivery->transport->countSkippedHandlers($remainder) > $delivery->handledBefore) {
             $delivery->replaced = true;
-            $delivery->transport->send($remainder->with($delivery, new DelayStamp(1000 * $giveBack->delay)));
+            $count = new ErrorDetailsStamp(GiveBack::class, $giveBack->count, "waiting for $giveBack->store");
+            $delivery->transport->send($remainder->with($delivery, $count, new DelayStamp(1000 * $giveBack->delay)));
         }
 
         $delivery->givenBack = true;

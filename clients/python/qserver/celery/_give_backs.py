@@ -15,8 +15,7 @@ _NOTE = re.compile(r"(?:\A|\n)waiting for (\w+): .*\ngive-back ([1-5]) at (\d+)(
 
 
 class GiveBacks:
-    def __init__(self, previous_error: str | None, retried: bool = False) -> None:
-        """A task is retried if it has used an attempt, or one of Celery's retries."""
+    def __init__(self, previous_error: str | None) -> None:
         error = previous_error or ""
         note = _NOTE.search(error)
         self.earlier_error = error[:note.start()] if note else error
@@ -24,10 +23,7 @@ class GiveBacks:
         self.count = int(note[2]) if note else 0
         self.time = int(note[3]) if note else 0  # Unix time of the last one
         self.expects_writes = bool(note and not note[4])  # a worker that gave it back had reason to
-
-        # A retry has only the last give-back. Otherwise each attempt could cause six outages.
-        used = max(self.count, len(WAITS) - 1 if retried else 0)
-        self.next = used + 1 if used < len(WAITS) else None  # the number of the next one, if any is left
+        self.next = self.count + 1 if self.count < len(WAITS) else None  # the number of the next one, if any is left
 
     def waits(self, succeeded_at: float) -> bool:
         """Reports whether the task stays unrun while its store is down.

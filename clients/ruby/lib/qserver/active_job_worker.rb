@@ -109,7 +109,7 @@ module Qserver
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
       execution.stores = @stores
-      execution.give_back = give_back_of(job, data)
+      execution.give_back = GiveBack.new(job.previous_error)
       execution.started_at = Backoff.now
       execution.copies = JobCopies.new(job, Thread.current.thread_variable_get(:qserver_client), @lease)
       execution.batch_link = BatchLink.extract(data, job, execution.copies)
@@ -201,14 +201,8 @@ module Qserver
     def unseen_execution(job)
       execution = Execution.new
       execution.started_at = Backoff.now - @timeout.to_f
-      execution.give_back = give_back_of(job, job?(job.body) ? decode(job.body) : {})
+      execution.give_back = GiveBack.new(job.previous_error)
       execution
-    end
-
-    # A retry of ActiveJob is a new message, so only its body shows that the job has used an attempt.
-    def give_back_of(job, data)
-      first = [0, nil].include?(data["executions"]) || redriven?(job)
-      GiveBack.new(job.previous_error, retried: job.attempt > 1 || !first)
     end
 
     # Returns the word of the store for which to give the job back, or nil. OutageDetection has judged most errors

@@ -16,14 +16,12 @@ module Qserver
     # The word of the store that the job is waiting for, or nil without a note.
     attr_reader :store
 
-    # A job that has used an attempt has only the last give-back. Otherwise each attempt could cause six outages.
-    def initialize(error, retried: false)
+    def initialize(error)
       note = NOTE.match(error&.scrub)
       @earlier_error = note ? note.pre_match : error.to_s.scrub
       @store, count, time, @for_reads = note&.captures
       @count = count.to_i
       @time = time.to_i
-      @used = retried ? [@count, WAITS.size - 1].max : @count
     end
 
     # Returns whether the job has a note, and that note does not say that reads may be enough.
@@ -33,7 +31,7 @@ module Qserver
     def delay = DELAYS[@count - 1]
 
     # Returns the delay of the next give-back, or nil if the job has none left.
-    def next_delay = DELAYS[@used]
+    def next_delay = DELAYS[@count]
 
     # Returns whether the job stays unrun while its store is down. A run that would use an attempt also needs a sign
     # that the check is wrong: a success of the worker, whose last one was at the Unix time succeeded_at.
@@ -47,7 +45,7 @@ module Qserver
     # With for_reads, the worker has no reason to expect that the store accepts writes.
     def next_error(store, reason, for_reads: false)
       summary = Protocol.reason(reason)[/.*/].sub(/\A(.{170}).+/, '\1...')
-      note = "waiting for #{store}: #{summary}\ngive-back #{@used + 1} at #{Time.now.to_i}"
+      note = "waiting for #{store}: #{summary}\ngive-back #{@count + 1} at #{Time.now.to_i}"
       note += " for reads" if for_reads && !expects_writes?
       return note if earlier_error.empty?
 

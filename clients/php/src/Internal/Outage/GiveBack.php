@@ -49,24 +49,22 @@ final class GiveBack
     }
 
     /**
-     * Returns the give-back of a job that has just failed, or null if it has none left. A job that has used an attempt
-     * has only the last, because each attempt could otherwise cause six outages.
+     * Returns the give-back of a job that has just failed, or null if it has none left.
      *
-     * @param bool $retried the framework counts a used attempt, even if the server does not
+     * @param int $inherited the give-backs of the job that this one replaces, if it is a copy
      * @param bool $expectsWrites this worker has reason to expect that the store accepts writes
      */
     public static function next(
         Job $job,
-        bool $retried,
+        int $inherited,
         string $store,
         string $error,
         bool $expectsWrites = true,
     ): ?self {
         $last = self::last($job);
-        $limit = count(self::WAITS);
-        $used = max($last?->count ?? 0, $retried || $job->attempt > 1 ? $limit - 1 : 0);
+        $used = $last?->count ?? ($job->previousError === null ? $inherited : 0);
         $forReads = $store === Store::DATABASE && !$expectsWrites && ($last?->forReads ?? true);
-        return $used < $limit ? new self($store, $used + 1, time(), $error, $forReads) : null;
+        return $used < count(self::WAITS) ? new self($store, $used + 1, time(), $error, $forReads) : null;
     }
 
     /** Returns the error of the job's last real failure, if it has one. */

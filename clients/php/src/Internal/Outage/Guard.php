@@ -64,9 +64,9 @@ final class Guard
     /**
      * Returns the give-back for a failed job, or null if the failure uses an attempt.
      *
-     * @param bool $retried the framework counts a used attempt, even if the server does not
+     * @param int $inherited see GiveBack::next()
      */
-    public function excuse(Job $job, ?Throwable $error, bool $retried = false): ?GiveBack
+    public function excuse(Job $job, ?Throwable $error, int $inherited = 0): ?GiveBack
     {
         // An outage that has just ended may still have hit the job, or have broken its connection.
         $recent = [$this->down?->kind, GiveBack::last($job)?->store];
@@ -94,7 +94,7 @@ final class Guard
             || ($this->down?->kind === $kind && $this->needsWrites)
             || in_array($kind, Store::kindsIn($error, Store::REFUSED_WRITE), true);
         $reason = Reason::of($error ?? 'the job has failed without an exception');
-        return GiveBack::next($job, $retried, $kind, $reason, $expectsWrites);
+        return GiveBack::next($job, $inherited, $kind, $reason, $expectsWrites);
     }
 
     /** Requeues a job that is still waiting for its store, and reports whether it did. Otherwise the job may start. */
