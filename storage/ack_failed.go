@@ -19,21 +19,22 @@ func (sess *Session) AckFailed(name []byte, pick Pick, reason []byte) error {
 		return err
 	}
 
-	// The job class is usually known since the delivery. If not, parse it from the body. That may read from disk, so it
-	// happens between the two calls that lock the index.
-	class := []byte(sess.store.Classes().Of(job.jobLogEntry))
-	if len(class) == 0 {
-		class = sess.classOf(&job.message)
-	}
-
-	return sess.ackFailedWithClass(name, job.receipt, reason, class)
+	return sess.ackFailedWithClass(name, job.receipt, reason, sess.classOfFailed(&job))
 }
 
-// failedJob holds what AckFailed needs from a reservation while the index is unlocked.
+// failedJob holds what a handled failure needs from a reservation while the index is unlocked.
 type failedJob struct {
 	receipt     uint64
 	jobLogEntry *attempts.Note // what the job log has recorded about this delivery
 	message     reservedMessage
+}
+
+func (s *Store) failedJobLocked(reservation *queue.Reservation) failedJob {
+	return failedJob{
+		receipt:     reservation.Receipt,
+		jobLogEntry: reservation.Note(),
+		message:     s.copyReservedLocked(reservation),
+	}
 }
 
 // prepareFailedAck waits until the log has space for an ack, and returns the data of the reserved job that pick
@@ -47,7 +48,7 @@ func (sess *Session) prepareFailedAck(name []byte, pick Pick, reason []byte) (jo
 	defer s.unlockIndex()
 
 	if target.mustEnd {
-		job = failedJob{receipt: target.Receipt, jobLogEntry: target.Note(), message: s.copyReservedLocked(target.Reservation)}
+		job = s.failedJobLocked(target.Reservation)
 	} else if target.Reservation != nil {
 		keptReason := shortened(reason, s.errorLimitLocked(reason))
 		s.ix.CountUnloggedFailure(target.Msg.Queue(), keptReason)
@@ -101,9 +102,14 @@ func logSpaceForFailedAck(reason, class []byte) int64 {
 	return minFailedAckLogSpace + classSpace + reasonSpace
 }
 
-// classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the
-// index must not be locked.
-func (sess *Session) classOf(reserved *reservedMessage) []byte {
+// classOfFailed returns the class of job, or nil. That is usually known since the delivery. If not, it may read the body
+// from disk, so the index must not be locked.
+func (sess *Session) classOfFailed(job *failedJob) []byte {
+	if class := sess.store.Classes().Of(job.jobLogEntry); class != "" {
+		return []byte(class)
+	}
+
+	reserved := &job.message
 	if reserved.row.Body == nil {
 		if reserved.row.Size > maxClassRead {
 			return nil

@@ -66,6 +66,11 @@ func (c *conn) checkGlobalPermission(right access.Right) error {
 
 // permissionToStore returns the permission that a storage command, such as set or cas, needs for c.cmd.Key.
 func (c *conn) permissionToStore(verb wire.Verb) access.Right {
+	// A retry restarts the job's attempts and may change its priority, so it needs Put, like a copy, as well as Take.
+	if c.cmd.Key.RetriesInPlace() && c.checkPermission(access.Take) == nil {
+		return access.Put
+	}
+
 	// Workers use cas to save their progress, and set to report a failure or their name.
 	isWorkerCommand := verb == wire.VerbCas || c.cmd.Key.Options&(wire.OptFail|wire.OptWorker) != 0
 	if isWorkerCommand {

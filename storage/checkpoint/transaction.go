@@ -360,8 +360,8 @@ func (b *batch) applyToQueue(op *queue.Op) error {
 	if err := b.updateTotals(q, op); err != nil {
 		return err
 	}
-	if isAckWithFailure(op) {
-		if err := b.countAckedFailure(q.Name, op); err != nil {
+	if failure := op.HandledFailure(); failure != nil {
+		if err := b.countHandledFailure(q.Name, failure); err != nil {
 			return err
 		}
 	}
@@ -380,10 +380,6 @@ func (b *batch) applyToQueue(op *queue.Op) error {
 	}
 	return nil
 }
-
-// isAckWithFailure reports whether op is an ack by which a worker also reported a failure. A removal's optional fields
-// describe that failure.
-func isAckWithFailure(op *queue.Op) bool { return op.Kind == queue.KindRemove && op.More != nil }
 
 // applyForget deletes a queue, whose counts remain part of the server's totals.
 func (b *batch) applyForget(q *changedQueue) {

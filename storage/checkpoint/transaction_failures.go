@@ -12,8 +12,8 @@ type failureChanges struct {
 	changed map[int]bool // indexes into groups
 }
 
-// countAckedFailure counts the failure that a worker has reported with the ack op, in the group of similar failures.
-func (b *batch) countAckedFailure(queueName string, op *queue.Op) error {
+// countHandledFailure counts a failure that a worker has handled itself, in the group of similar failures.
+func (b *batch) countHandledFailure(queueName string, failure *queue.Fields) error {
 	failures := &b.failures
 	if loaded := failures.changed != nil; !loaded {
 		if err := failures.load(b.tx); err != nil {
@@ -21,7 +21,6 @@ func (b *batch) countAckedFailure(queueName string, op *queue.Op) error {
 		}
 	}
 
-	failure := op.More
 	groupIndex := failures.groups.Add(queueName, failure)
 	failures.changed[groupIndex] = true
 	return nil

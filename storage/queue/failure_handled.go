@@ -4,8 +4,8 @@ import (
 	"slices"
 )
 
-// A handled failure is an ack that reports an error. The message is removed, so the failure is remembered only in a
-// FailureGroup. The index and the tree derive the same groups from the records.
+// A handled failure is an ack or a retry in place that reports an error. No message keeps it, so it is remembered only
+// in a FailureGroup. The index and the tree derive the same groups from the records.
 
 // Limits of FailureGroups. With the longest errors they take 3 MiB.
 const (
@@ -136,25 +136,24 @@ func (s FailureGroups) lowestRanked(match func(*FailureGroup) bool) (slot, match
 	return slot, matches
 }
 
-// countAckedFailure counts the failure that a worker has reported with its ack. op is the record that removes the job
-// from q.
-func (ix *Index) countAckedFailure(q *Queue, op *Op) {
-	ix.failureGroups.Add(q.Name, op.More)
+// countHandledFailure counts failure, the HandledFailure of op. Every node does so when it applies that record.
+func (ix *Index) countHandledFailure(q *Queue, op *Op, failure *Fields) {
+	ix.failureGroups.Add(q.Name, failure)
 
 	// Extend the queue's current period of failures (its streak), which decides whether it is reported as failing. A
 	// record from replication or recovery may be old, so it counts only if it is recent enough to affect that.
-	failedAt := op.More.Died
+	failedAt := failure.Died
 	isRecent := ix.now-failedAt < finishedIdle
 	if op.proposedLocally() {
-		streak := ix.failures.countFailure(q, op.More.Error, ix.now)
+		streak := ix.failures.countFailure(q, failure.Error, ix.now)
 		streak.hasAcks = true
 	} else if isRecent {
-		streak := ix.replayFailure(q, op.More.Error)
+		streak := ix.replayFailure(q, failure.Error)
 		streak.hasAcks = true
 	}
 
 	// Before Format4, such an ack is logged as a success. Totals.Handled then misses it, so count it separately.
-	loggedAsSuccess := op.Reason != Failed
+	loggedAsSuccess := op.Kind == KindRemove && op.Reason != Failed
 	if op.proposedLocally() && loggedAsSuccess {
 		q.consumers.HandledUnlogged++
 		ix.stats.HandledUnlogged++

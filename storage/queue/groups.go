@@ -203,7 +203,7 @@ func (t *ruleTable) withHoldIfOrdered(msg *Message, fields *Fields) *Fields {
 // Call it before op changes anything else. It returns the queue whose groups may have changed, or nil. The caller must
 // pass that queue to serveAfterGroupChange.
 func (ix *Index) applyToGroupSlots(q *Queue, op *Op) (changed *Queue) {
-	if op.GroupHash == 0 { // the message has no group
+	if op.GroupHash == 0 || op.Withholds { // the message has no group, or keeps its slot for now
 		return nil
 	}
 
