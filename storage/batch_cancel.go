@@ -14,9 +14,9 @@ import (
 
 // Canceling a batch aborts it, and notes in the admin state that its members are canceled. Three things remove them:
 //
-//   - CancelBatch removes those that are running.
+//   - A running one is removed when its delivery ends, so the callback waits until its worker replies or is lost.
 //   - A get removes those that it meets, as it does expired messages. So none starts, however long the rest takes.
-//   - cancelLoop removes all others with the steps of a bulk delete.
+//   - cancelLoop removes all others, mostly with the steps of a bulk delete.
 //
 // The loop stores no progress, because the batch's counts say what is left. So it continues on any later master, is not
 // subject to the limit on actions, and cannot be stopped like one. To release 1.8, the batch is merely aborted: while
@@ -33,9 +33,9 @@ type BatchCancellation struct {
 	Spared  []string // the queues whose members are not canceled, sorted
 }
 
-// CancelBatch aborts a batch, refuses further members, and removes the ready, delayed and reserved ones, partly in the
-// background. It spares those in queues for which mayClear returns false, unless an earlier call has canceled them. If
-// id is not 0, the batch must have that ID.
+// CancelBatch aborts a batch, refuses further members, and has the ready, delayed and reserved ones removed. It spares
+// those in queues for which mayClear returns false, unless an earlier call has canceled them. If id is not 0, the batch
+// must have that ID.
 //
 // It may block. The caller must then call Commit, after which the cancellation is as durable as an enqueue. Errors:
 // those of AbortBatch, or one that wraps ErrUnknownOutcome.
@@ -56,33 +56,32 @@ func (sess *Session) CancelBatch(
 
 	id = info.ID
 	result := BatchCancellation{Pending: info.Pending}
-	if _, _, err := sess.cancelInQueues(&info, mayClear, false /* hasAllQueues */); err != nil {
+	if _, err := sess.cancelInQueues(&info, mayClear, false /* hasAllQueues */); err != nil {
 		return BatchCancellation{}, err
 	}
 	defer sess.store.actions.wakeCancels.notify()
 
-	// Until then, members could join in further queues. Only a second look shows all of them.
-	for stillRunning := true; stillRunning; {
-		if info, err = sess.Batch(name); err == nil && info.ID == id {
-			result.Spared, stillRunning, err = sess.cancelInQueues(&info, mayClear, true /* hasAllQueues */)
-		}
+	// The next master must wait for the running members too, however young their leases are. On a full disk, leaseLoop
+	// logs them later.
+	sess.notifyWillBlock()
+	_ = sess.store.logLeases(anyLeaseAge, leaseClockEvery)
 
-		switch {
-		case errors.Is(err, ErrNotFound), err == nil && info.ID != id: // it has finished
-			return BatchCancellation{Pending: result.Pending}, nil
-		case err != nil:
-			return result, fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
-		}
+	// Until the cancellation, members could join in further queues. Only a second look shows all of them.
+	if info, err = sess.Batch(name); err == nil && info.ID == id {
+		result.Spared, err = sess.cancelInQueues(&info, mayClear, true /* hasAllQueues */)
+	}
+	if err != nil && !errors.Is(err, ErrNotFound) { // otherwise it has finished
+		return result, fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 	}
 	return result, nil
 }
 
 // cancelInQueues aborts the batch that info describes, and cancels its members in those of its queues that mayClear
 // allows. It returns the queues that remain. If none does and info has all queues, the cancellation also covers any to
-// which a member is moved or redriven later. stillRunning asks for another call, to remove more reserved members.
+// which a member is moved or redriven later.
 func (sess *Session) cancelInQueues(
 	info *BatchInfo, mayClear func(queue string) bool, hasAllQueues bool,
-) (spared []string, stillRunning bool, err error) {
+) (spared []string, err error) {
 	s := sess.store
 	names := slices.Sorted(maps.Keys(info.PendingIn))
 	allowed := make([]bool, len(names))
@@ -92,17 +91,17 @@ func (sess *Session) cancelInQueues(
 
 	const records, queuesPerRecord = 3, 8 // of the size of one without a body
 	if err := sess.lockIndexWithLogSpace(records + int64(len(names))/queuesPerRecord); err != nil {
-		return nil, false, err
+		return nil, err
 	}
 	defer s.unlockIndex()
 
 	if err := s.checkAcceptsChangesLocked(); err != nil {
-		return nil, false, err
+		return nil, err
 	}
 	b := s.ix.BatchByID(info.ID)
 	if b == nil {
 		sess.confirmReadOnCommitLocked()
-		return nil, false, ErrNotFound
+		return nil, ErrNotFound
 	}
 
 	var cleared []uint32
@@ -121,19 +120,20 @@ func (sess *Session) cancelInQueues(
 	sess.stageLocked(&abort, nil)
 	cancel := s.ix.ProposeCancellation(b, cleared, hasAllQueues && len(spared) == 0)
 	sess.stageLocked(&cancel, nil)
-	sess.awaitOnCommitLocked(cancel.LSN)
+	s.reviewCanceledReservedLocked()
+	sess.awaitOnCommitLocked(s.stagedLSN)
 	s.actions.cancelStalls = nil // the caller must see the result of the next round
+	return spared, nil
+}
 
-	// Keep the lock, so that a worker whose retry is refused finds its job canceled too.
-	removed := 0
-	for msg := range s.ix.CanceledRunning(b) {
-		if removed == cancelsPerCommit || !s.admission.logFitsRecordsLocked(1) {
-			return spared, true, nil
-		}
-		sess.cancelLocked(queue.Keyed{Message: msg})
-		removed++
+// removeIfCanceledLocked takes a worker's reply to reservation. If that is a canceled member's, it stages the removal,
+// whatever the reply asks for, and returns true.
+func (sess *Session) removeIfCanceledLocked(reservation *queue.Reservation) bool {
+	canceled := sess.store.ix.IsCanceledMember(reservation.Msg)
+	if canceled {
+		sess.endLocked(reservation, queue.Report{Cause: queue.CauseReleased})
 	}
-	return spared, false, nil
+	return canceled
 }
 
 // checkJoinsCanceledLocked refuses req, an enqueue to the named queue, if its batch b is canceled. A member that the
@@ -208,12 +208,13 @@ func (s *Store) cancelLoop(ctx context.Context) {
 }
 
 // reviewCancellations deletes the cancellations of batches that have ended. It returns the IDs of the batches that have
-// canceled members, by queue, and whether any cancellation remains. It does nothing on a replica.
+// canceled members which are not reserved, by queue, and whether any cancellation remains. It does nothing on a replica.
 func (s *Store) reviewCancellations() (batchesByQueue map[string][]uint64, remain bool) {
-	s.indexMu.Lock()
+	s.lockIndex()
 	ids := slices.Collect(s.ix.CanceledBatches())
 	s.actions.cancelStalls = nil // a new round begins
-	s.indexMu.Unlock()
+	reserved := s.reviewCanceledReservedLocked()
+	s.unlockIndex()
 
 	batchesByQueue = make(map[string][]uint64)
 	for page := range slices.Chunk(ids, batchesPerPage) {
@@ -229,8 +230,8 @@ func (s *Store) reviewCancellations() (batchesByQueue map[string][]uint64, remai
 				remain = true
 			default:
 				remain = true
-				for num := range b.Live {
-					if name := s.ix.NameOf(num); s.ix.CanceledIn(b, num) {
+				for num, live := range b.Live {
+					if name := s.ix.NameOf(num); s.ix.CanceledIn(b, num) && live > reserved[batchInQueue{id, num}] {
 						batchesByQueue[name] = append(batchesByQueue[name], id)
 					}
 				}
@@ -239,6 +240,26 @@ func (s *Store) reviewCancellations() (batchesByQueue map[string][]uint64, remai
 		s.unlockIndex()
 	}
 	return batchesByQueue, remain
+}
+
+type batchInQueue struct {
+	batchID  uint64
+	queueNum uint32
+}
+
+// reviewCanceledReservedLocked counts the canceled members that are reserved, for which no queue need be read. It stages
+// the removal of those that no worker runs.
+func (s *Store) reviewCanceledReservedLocked() map[batchInQueue]int64 {
+	counts := make(map[batchInQueue]int64)
+	for batchID, msg := range s.ix.CanceledReserved() {
+		counts[batchInQueue{batchID, msg.Queue().Num}]++
+		if !msg.IsRunning() && s.checkAcceptsChangesLocked() == nil && s.admission.logFitsRecordsLocked(1) {
+			op := s.ix.ProposeDelete(msg)
+			s.stageSystemLocked(&op)
+			s.wakeTimekeeper.notify()
+		}
+	}
+	return counts
 }
 
 // removeCanceledMembers runs one round of cancelLoop. It reads each queue once, however many of its batches are

@@ -95,6 +95,7 @@ func TestCancelRemovesMembersInEveryState(t *testing.T) {
 		if err := w.c.Ack(q, running); err == nil || !w.c.WasCanceled(running.Receipt) {
 			w.Errorf("the ack of a running member: %v, canceled: %v", err, w.c.WasCanceled(running.Receipt))
 		}
+		w.do(nil)
 		w.wantCallbacks(allRemoved(2*cold + 4))
 		w.wantLeft("long", "bystander")
 		w.wantLeft("q", "bystander")
@@ -236,6 +237,14 @@ func TestCancelManyBatchesAndQueues(t *testing.T) {
 		if i := slices.IndexFunc(receipts, func(r uint64) bool { return !w.c.WasCanceled(r) }); i >= 0 {
 			t.Errorf("running member %d is not canceled", i)
 		}
+		w.wantCallbacks()
+		if info, err := w.c.Batch(importBatch); err != nil || info.Pending != running || info.Stopping != running {
+			t.Errorf("%d members are pending and %d stopping, %v; want %d", info.Pending, info.Stopping, err, running)
+		}
+		for _, receipt := range receipts {
+			_ = w.c.Ack(q, storage.Pick{Receipt: receipt})
+		}
+		w.do(nil)
 		w.wantCallbacks(allRemoved(queues + running))
 
 		for i := range batches {
@@ -310,6 +319,10 @@ func TestCancelContinuesWhereverTheLogEnds(t *testing.T) {
 		canceledAt := w.s.Position().LSN + 2 // the abort comes first
 		w.cancel()
 		time.Sleep(2 * time.Second)
+		runningUntil := w.s.Position().LSN
+		_ = w.c.Ack(q, storage.Pick{Receipt: running.Receipt})
+		w.do(nil)
+		synctest.Wait()
 		w.do(w.s.Sync())
 
 		for lsn := canceledAt; lsn <= w.s.Position().LSN; lsn++ {
@@ -318,9 +331,14 @@ func TestCancelContinuesWhereverTheLogEnds(t *testing.T) {
 			noError(w.T, next.s.Promote())
 			next.wantLeft("q", "bystander")
 			time.Sleep(2 * time.Second)
-			next.wantCallbacks(allRemoved(3))
 
 			c := next.s.NewSession()
+			if lsn <= runningUntil {
+				next.wantCallbacks()
+				_ = c.Ack(q, storage.Pick{Receipt: running.Receipt})
+				noError(w.T, c.Commit())
+			}
+			next.wantCallbacks(allRemoved(3))
 			if !c.WasCanceled(running.Receipt) {
 				w.Errorf("log cut at %d: the running member's worker does not learn that it was canceled", lsn)
 			}
@@ -367,6 +385,8 @@ func TestCancelOnFullDisk(t *testing.T) {
 	w.c = w.s.NewSession()
 	defer w.c.Close()
 	w.do(w.c.OpenBatch(importBatch, storage.PutRequest{}, 0))
+	w.join(storage.PutRequest{})
+	running := w.take()
 
 	for {
 		err := w.joinIn("q", storage.PutRequest{Body: make([]byte, 50)})
@@ -376,6 +396,10 @@ func TestCancelOnFullDisk(t *testing.T) {
 		noError(t, err)
 	}
 	w.cancel()
+	if err := w.c.Release(q, running, 0); !errors.Is(err, storage.ErrReceiptOver) {
+		t.Errorf("the release of a running member: got %v, want %v", err, storage.ErrReceiptOver)
+	}
+	w.do(nil)
 
 	// The removals of gets do not wait for log space.
 	waitFor(t, "the callback", func() bool {

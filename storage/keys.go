@@ -138,7 +138,7 @@ func (sess *Session) CancelReserved(name []byte, id uint64) error {
 	return nil
 }
 
-// WasCanceled reports whether CancelLive, CancelReserved, CancelBatch or a bulk deletion has ended the reservation with
+// WasCanceled reports whether CancelLive, CancelReserved, CancelBatch or a bulk deletion has canceled the job with
 // this receipt. The store remembers only the latest few thousand, and none from before a restart. Of those before a
 // failover, it knows only members of batches. Call Commit, which waits for the removal, before replying to the client.
 func (sess *Session) WasCanceled(receipt uint64) bool {

@@ -19,9 +19,10 @@ import (
 
 // modelBatch lists its members, and looks at what has become of each. The store only counts.
 type modelBatch struct {
-	state   queue.BatchState
-	members []*modelMessage
-	dueBy   time.Time // zero: it is not drained
+	state    queue.BatchState
+	canceled bool
+	members  []*modelMessage
+	dueBy    time.Time // zero: it is not drained
 
 	remembered map[string]time.Time // until when: the dedup IDs of members, and the skipped jobs
 }
@@ -55,7 +56,7 @@ func modelBatchName(op modelOp) storage.BatchName {
 
 func (m *model) batchStatus(name storage.BatchName) storage.BatchStatus {
 	b := m.batches[name]
-	status := storage.BatchStatus{BatchName: name, State: b.state, Total: int64(len(b.members))}
+	status := storage.BatchStatus{BatchName: name, State: b.state, Canceled: b.canceled, Total: int64(len(b.members))}
 	for _, x := range b.members {
 		switch {
 		case slices.Contains(m.queues["a"], x) || slices.Contains(m.queues["b"], x):
@@ -81,15 +82,40 @@ func (m *model) join(x *modelMessage, p storage.PutRequest) {
 }
 
 func (m *model) cancelBatch(b *modelBatch) {
-	b.state = queue.BatchAborted
+	b.state, b.canceled = queue.BatchAborted, true
 	for _, q := range []string{"a", "b"} {
 		for _, x := range b.members {
 			if slices.Contains(m.queues[q], x) {
-				m.remove(q, x)
-				m.stats(q).TotalPurged++
+				if x.canceled = true; x.receipt == 0 {
+					m.removeCanceled(q, x)
+				}
 			}
 		}
 	}
+}
+
+// removeCanceled removes x, which may be nil, if it is canceled.
+func (m *model) removeCanceled(q string, x *modelMessage) (removed bool) {
+	if x == nil || !x.canceled {
+		return false
+	}
+	m.remove(q, x)
+	m.stats(q).TotalPurged++
+	return true
+}
+
+// answer returns x, to which its worker replies, or nil if that only removes it because it is canceled.
+func (m *model) answer(q string, x *modelMessage) *modelMessage {
+	if m.removeCanceled(q, x) {
+		m.leave(q, x.receipt)
+		return nil
+	}
+	return x
+}
+
+// joinable reports whether a job can join the named batch.
+func (m *model) joinable(name storage.BatchName) bool {
+	return m.batches[name] != nil && !m.batches[name].canceled
 }
 
 func (r *modelRun) stepBatch(op modelOp) error {
@@ -106,6 +132,12 @@ func (r *modelRun) stepBatch(op modelOp) error {
 		}
 	case b == nil:
 		got, want = c.CloseBatch(name), storage.ErrNotFound
+	case op.Verb == "deletebatch" && b.canceled && r.m.batchStatus(name).Pending > 0:
+		if got = c.DeleteBatch(name); errors.Is(got, storage.ErrBatchAborted) {
+			got = nil
+		} else {
+			want = storage.ErrBatchAborted
+		}
 	case op.Verb == "deletebatch":
 		got = c.DeleteBatch(name)
 		delete(r.m.batches, name)

@@ -23,10 +23,15 @@ func (m *model) withKey(q, key string, waiting bool) []*modelMessage {
 	return some
 }
 
-// removeSuperseded removes x, whose delivery has ended, if it is superseded.
+// keyHolders is withKey without the canceled members, whose key is free.
+func (m *model) keyHolders(q, key string, waiting bool) []*modelMessage {
+	return slices.DeleteFunc(m.withKey(q, key, waiting), func(x *modelMessage) bool { return x.canceled })
+}
+
+// removeSuperseded removes x, whose delivery has ended, if it is superseded or canceled.
 func (m *model) removeSuperseded(q string, x *modelMessage, failed bool) (removed bool) {
-	if !x.superseded {
-		return false
+	if removed := m.removeCanceled(q, x); removed || !x.superseded {
+		return removed
 	}
 	if m.remove(q, x); failed {
 		m.stats(q).TotalAcked++
@@ -39,7 +44,10 @@ func (m *model) removeSuperseded(q string, x *modelMessage, failed bool) (remove
 
 // hasSuccessor reports whether x counts as superseded after a restart.
 func (m *model) hasSuccessor(q string, x *modelMessage) bool {
-	some := m.withKey(q, x.key, false)
+	if x.canceled {
+		return false
+	}
+	some := m.keyHolders(q, x.key, false)
 	newest := some[len(some)-1]
 	return x.key != "" && newest.redriven == 0 && newest.id > max(x.id, x.redriven)
 }
@@ -54,7 +62,7 @@ func (r *modelRun) enqueueKeyed(op modelOp, p storage.PutRequest) error {
 		p.Mode, p.Dedup = storage.PutMode(op.N%3), []byte(dedup)
 	}
 	var old *modelMessage
-	if some := m.withKey(q, op.Key, p.Mode != storage.PutAdd); len(some) > 0 {
+	if some := m.keyHolders(q, op.Key, p.Mode != storage.PutAdd); len(some) > 0 {
 		old = some[len(some)-1]
 	}
 	stagedBefore := storage.Staged(r.s)
@@ -66,8 +74,8 @@ func (r *modelRun) enqueueKeyed(op modelOp, p storage.PutRequest) error {
 		want = storage.ErrKeyExists
 		if b := m.batches[p.Join]; b != nil {
 			// If a move has given the key to a member and to another job, the store may find either.
-			hasMember := slices.ContainsFunc(m.withKey(q, op.Key, false), func(x *modelMessage) bool { return slices.Contains(b.members, x) })
-			hasOther := slices.ContainsFunc(m.withKey(q, op.Key, false), func(x *modelMessage) bool { return !slices.Contains(b.members, x) })
+			hasMember := slices.ContainsFunc(m.keyHolders(q, op.Key, false), func(x *modelMessage) bool { return slices.Contains(b.members, x) })
+			hasOther := slices.ContainsFunc(m.keyHolders(q, op.Key, false), func(x *modelMessage) bool { return !slices.Contains(b.members, x) })
 			if hasOther && (!hasMember || storage.Staged(r.s) > stagedBefore) {
 				m.skip(q, p, "key "+p.Key)
 			}
@@ -191,7 +199,7 @@ func (r *modelRun) compareKeys() error {
 	for _, q := range []string{"a", "b"} {
 		for _, key := range modelKeys {
 			got, err := c.KeyInfo([]byte(q), key)
-			some := r.m.withKey(q, key, false)
+			some := r.m.keyHolders(q, key, false)
 			if len(some) == 0 && errors.Is(err, storage.ErrNotFound) {
 				continue
 			}

@@ -180,7 +180,7 @@ func (r *modelRun) step(op modelOp) error {
 	case "ack", "ackfailed":
 		r.hear(op.Session, op.Queue)
 		want, pick := m.pick(op.Session, op.Queue)
-		if want != nil {
+		if want = m.answer(op.Queue, want); want != nil {
 			m.leave(op.Queue, want.receipt)
 			m.remove(op.Queue, want)
 			m.stats(op.Queue).TotalAcked++
@@ -205,6 +205,9 @@ func (r *modelRun) step(op modelOp) error {
 		}
 		receipt := want.receipt
 		r.hear(op.Session, op.Queue)
+		if m.answer(op.Queue, want) == nil {
+			return r.same(c.Ack(q, storage.Pick{Receipt: receipt}), false)
+		}
 		m.leave(op.Queue, receipt)
 		m.remove(op.Queue, want)
 		m.stats(op.Queue).TotalAcked++
@@ -329,10 +332,7 @@ func (r *modelRun) ballast(c *storage.Session) error {
 }
 
 func (r *modelRun) same(err error, want bool) error {
-	if errors.Is(err, storage.ErrNotFound) && !want {
-		return nil
-	}
-	if err != nil || !want {
+	if (err == nil) != want || (err != nil && !errors.Is(err, storage.ErrNotFound)) {
 		return fmt.Errorf("got %v, want it to be found: %v", err, want)
 	}
 	for _, c := range r.sessions {
@@ -374,7 +374,7 @@ func (r *modelRun) enqueue(op modelOp) error {
 	body = modelJob(m.stats(op.Queue).TotalItems, body)
 	p.Body = []byte(body)
 	c := r.sessions[op.Session]
-	if name := modelBatchName(op); m.batches[name] != nil && (op.Key == "" || op.Verb == "add") {
+	if name := modelBatchName(op); m.joinable(name) && (op.Key == "" || op.Verb == "add") {
 		p.Join = name
 	}
 	if op.Key != "" {
@@ -479,6 +479,9 @@ func (r *modelRun) change(op modelOp) error {
 	}
 	r.hear(op.Session, op.Queue)
 	want, pick := m.pick(op.Session, op.Queue)
+	if op.Verb != "touch" {
+		want = m.answer(op.Queue, want)
+	}
 	now := time.Now()
 	end := func(e queue.Report) error {
 		e.Position = op.Position
@@ -540,7 +543,7 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			want.lease(time.Duration(op.N+1) * time.Second)
 		}
-		return r.same(c.Touch(q, pick, time.Duration(op.N+1)*time.Second), want != nil)
+		return r.same(c.Touch(q, pick, time.Duration(op.N+1)*time.Second), want != nil && !want.canceled)
 	}
 	return nil
 }
@@ -563,6 +566,9 @@ func (r *modelRun) cas(op modelOp) error {
 		want.expire = expire
 	}
 	err := r.sessions[op.Session].ReplaceBody([]byte(op.Queue), want.receipt, []byte(body), 9, expire)
+	if m.answer(op.Queue, want) == nil {
+		return r.same(err, false)
+	}
 	m.leave(op.Queue, want.receipt)
 	m.interrupt(op.Queue, want)
 	want.body, want.flags = body, 9

@@ -90,6 +90,9 @@ func (m *model) abandon(q string, x *modelMessage, why string) {
 			y.joint = true
 		}
 	}
+	if m.removeCanceled(q, x) {
+		return
+	}
 	ended := cmp.Or(x.leaseEnd, time.Now())
 	backoff := m.groups[q].backoff
 	if own || !x.joint || x.heldAlone() || m.limits[q] == 0 {

@@ -51,6 +51,7 @@ type modelMessage struct {
 	redriven   uint64 // 0, or the last ID before its latest redrive or move
 
 	joined, acked, buried bool // see modelBatch
+	canceled              bool // with its batch, while it is reserved
 }
 
 // compare orders ready messages.
@@ -241,7 +242,7 @@ func (m *model) pick(c int, q string) (x *modelMessage, p storage.Pick) {
 	if len(list) == 0 {
 		return nil, p
 	}
-	if slices.ContainsFunc(list, func(r uint64) bool { return m.byReceipt(q, r) == nil }) {
+	if slices.ContainsFunc(list, func(r uint64) bool { return m.byReceipt(q, r) == nil || m.byReceipt(q, r).canceled }) {
 		p.Receipt = list[0]
 	}
 	if x = m.byReceipt(q, list[0]); x == nil {

@@ -50,6 +50,7 @@ func (r *request) batchToJSON(info *storage.BatchInfo) apitypes.Batch {
 		AgeMS:        max(0, r.handler.now().UnixMilli()-info.Opened),
 		AbortsInMS:   info.AbortsIn.Milliseconds(),
 		PendingIn:    r.pendingToJSON(info.PendingIn),
+		Stopping:     info.Stopping,
 		Refusal:      validUTF8(info.Refusal),
 	}
 }

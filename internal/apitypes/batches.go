@@ -5,7 +5,7 @@ type BatchStatus struct {
 	Batch     string `json:"batch"` // its reference, QUEUE:NAME
 	ID        uint64 `json:"id"`
 	State     string `json:"state"`
-	Canceled  bool   `json:"canceled,omitempty"` // never in the result that a callback carries
+	Canceled  bool   `json:"canceled,omitempty"`
 	Total     int64  `json:"total"`
 	Pending   int64  `json:"pending"`
 	Done      int64  `json:"done"`
@@ -25,6 +25,7 @@ type Batch struct {
 
 	AbortsInMS int64            `json:"aborts_in_ms,omitempty"` // while it is open
 	PendingIn  []PendingMembers `json:"pending_in,omitempty"`   // may omit queues, and so add up to less than Pending
+	Stopping   int64            `json:"stopping,omitempty"`     // pending members that are canceled, but still run
 	Refusal    string           `json:"refusal,omitempty"`      // why canceled members stay, or the callback waits
 
 	Callback *Callback `json:"callback,omitempty"` // on request, if the user may see it

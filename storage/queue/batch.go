@@ -53,7 +53,7 @@ type BatchStatus struct {
 	State  BatchState
 	Opened int64 // Unix ms
 
-	Canceled bool // known only while the batch is unfinished
+	Canceled bool // its State is then BatchAborted
 
 	Total, Pending, Done, Dead, Removed int64
 }
@@ -238,10 +238,19 @@ func DecodeBatch(value []byte) (*Batch, error) {
 	return b, nil
 }
 
+// resultCanceled is the state that the result of a canceled batch stores. No finished batch is open, so the value is
+// free, and release 1.9 can decode it: it reports a batch that is open and has not succeeded.
+const resultCanceled = BatchOpen
+
 // encodeBatchResult returns the value of the field BatchResult. No member of a finished batch is pending.
 func encodeBatchResult(s *BatchStatus) []byte {
+	state := s.State
+	if s.Canceled {
+		state = resultCanceled
+	}
+
 	buf := appendBatchName(nil, s.BatchName)
-	buf = appendUvarints(buf, s.ID, uint64(s.State), uint64(s.Opened))
+	buf = appendUvarints(buf, s.ID, uint64(state), uint64(s.Opened))
 	return appendUvarints(buf, uint64(s.Done), uint64(s.Dead), uint64(s.Removed))
 }
 
@@ -258,6 +267,9 @@ func (d *decoder) batchResult() *BatchStatus {
 		Removed:   int64(dec.u64()),
 	}
 	result.Total = result.Done + result.Dead + result.Removed
+	if result.State == resultCanceled {
+		result.State, result.Canceled = BatchAborted, true
+	}
 
 	if err := dec.finish(); err != nil {
 		d.fail(err)

@@ -121,14 +121,34 @@ func (ix *Index) IsCanceledMember(msg *Message) bool {
 	return ix.batches.cancels(msg.fields.batch(), msg.queue.Num)
 }
 
-// CanceledRunning yields the canceled members of b that are reserved. The caller may remove them meanwhile.
-func (ix *Index) CanceledRunning(b *Batch) iter.Seq[*Message] {
-	return func(yield func(*Message) bool) {
+// CanceledReserved yields the canceled members that are reserved, each with the ID of its batch. The caller may remove
+// them meanwhile.
+func (ix *Index) CanceledReserved() iter.Seq2[uint64, *Message] {
+	return func(yield func(uint64, *Message) bool) {
+		if len(ix.batches.canceled) == 0 {
+			return
+		}
+
 		for _, msg := range ix.reservedByID {
-			isCanceled := msg.fields.batch() == b.ID && ix.IsCanceledMember(msg)
-			if isCanceled && msg.reservation.isCurrent() && !yield(msg) {
+			if ix.IsCanceledMember(msg) && msg.reservation.isCurrent() && !yield(msg.fields.batch(), msg) {
 				return
 			}
 		}
 	}
+}
+
+// CountStopping returns, by batch ID, how many canceled members are still running.
+func (ix *Index) CountStopping() map[uint64]int64 {
+	counts := make(map[uint64]int64)
+	for batchID, msg := range ix.CanceledReserved() {
+		if msg.IsRunning() {
+			counts[batchID]++
+		}
+	}
+	return counts
+}
+
+// IsRunning reports whether a worker has m. A message that is quarantined or held back is reserved without one.
+func (m *Message) IsRunning() bool {
+	return m.state == Reserved && !m.reservation.quarantined && m.reservation.heldBack == nil
 }

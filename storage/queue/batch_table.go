@@ -187,6 +187,8 @@ func (ix *Index) Join(msg *Message, b *Batch) {
 }
 
 // SetBatchResult gives m, the callback of b, the final counts before it is enqueued. Call it after SetFields.
-func (m *Message) SetBatchResult(b *Batch) {
-	m.fields = m.fields.With(&Fields{BatchResult: new(b.Status())})
+func (m *Message) SetBatchResult(b *Batch, canceled bool) {
+	result := b.Status()
+	result.Canceled = canceled
+	m.fields = m.fields.With(&Fields{BatchResult: &result})
 }

@@ -41,5 +41,10 @@ func (ix *Index) noteCanceledLease(op *Op) {
 }
 
 // WasCanceled reports whether the reservation with this receipt is known to have been canceled. The record of that
-// removal may only be staged.
-func (ix *Index) WasCanceled(receipt uint64) bool { return slices.Contains(ix.canceled.ring, receipt) }
+// cancellation may only be staged.
+func (ix *Index) WasCanceled(receipt uint64) bool {
+	if current := ix.receipts[receipt]; current != nil && current.isCurrent() {
+		return ix.IsCanceledMember(current.Msg)
+	}
+	return slices.Contains(ix.canceled.ring, receipt)
+}

@@ -89,12 +89,13 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, visit f
 // item. It ignores waiting messages that have expired at now (Unix ms), or are canceled in batches.
 func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64, batches *batchTable) (found keyItem) {
 	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
-		matches := (item.msg.Expire == 0 || item.msg.Expire > now) && !batches.cancels(item.msg.fields.batch(), q.Num)
+		canceled := batches.cancels(item.msg.fields.batch(), q.Num)
+		matches := (item.msg.Expire == 0 || item.msg.Expire > now) && !canceled
 		if item.msg.state == Reserved {
 			// A running job still occupies its key, even beyond its expiry.
-			// One that has had its ack does not, but can still be canceled.
-			isRunning := item.msg.reservation.heldBack == nil
-			matches = search.Use == KeyToRemoveLive || (isRunning && (search.Use == KeyToAdd || search.Use == KeyToShow))
+			// One that has had its ack, or whose batch is canceled, does not, but can still be removed.
+			occupiesKey := item.msg.reservation.heldBack == nil && !canceled
+			matches = search.Use == KeyToRemoveLive || (occupiesKey && (search.Use == KeyToAdd || search.Use == KeyToShow))
 		}
 
 		if matches {

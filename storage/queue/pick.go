@@ -124,10 +124,10 @@ func (ix *Index) pickOldest(intent Intent, list *deliveryList) *Reservation {
 	redelivered := laterIsCurrent && oldest.extraReplies == 0 && ifSkipped.Msg.ID == oldest.Msg.ID
 
 	if intent == ToTouch {
-		if oldest.isCurrent() {
+		if oldest.isCurrent() && !ix.IsCanceledMember(oldest.Msg) {
 			return oldest
 		}
-		if redelivered {
+		if redelivered && !ix.IsCanceledMember(ifSkipped.Msg) {
 			return ifSkipped
 		}
 

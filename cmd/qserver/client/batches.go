@@ -38,8 +38,8 @@ With NAME, the exit status is 1 if the batch has finished or was never opened. I
 
   -close           close the batch; it succeeds if every member is acked
   -abort           abort the batch; its members still run, and the callback reports a failure
-  -cancel          abort the batch and remove its members, even running ones, after confirmation;
-                   the removal continues if you interrupt the command
+  -cancel          abort the batch, remove its waiting members and tell the running ones to stop,
+                   after confirmation; the removal continues if you interrupt the command
   -delete          delete the batch and its callback, after confirmation; its members still run
   -yes             skip confirmation
 ` + serverHelp + `  -json            print JSON, as in /api/v1/batches
@@ -259,6 +259,8 @@ func batchWaitText(batch *apitypes.Batch) string {
 	}
 
 	switch {
+	case batch.Stopping > 0 && batch.Stopping == batch.Pending:
+		return strings.Join(waits, ", ") + " to stop running"
 	case batch.Canceled && batch.Pending > 0 && batch.Refusal != "":
 		return strings.Join(waits, ", ") + " to be removed: " + cli.Printable(batch.Refusal)
 	case batch.Canceled && batch.Pending > 0: // the status does not tell a running removal from a partial cancellation
@@ -281,7 +283,9 @@ func writeBatchRows(msg *apitypes.Message, row func(name, value string)) {
 
 	if result := msg.BatchResult; result != nil {
 		outcome := "succeeded"
-		if !result.Succeeded {
+		if result.Canceled {
+			outcome = "canceled"
+		} else if !result.Succeeded {
 			outcome = "failed"
 		}
 		row("callback of", fmt.Sprintf("%s (ID %d), %s and %s: %d of %d done, %d dead, %d removed",

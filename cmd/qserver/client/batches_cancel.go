@@ -15,7 +15,7 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// cancel cancels a batch, and waits until its members are gone.
+// cancel cancels a batch, and waits until only running members are left.
 func (r batchesRun) cancel(ctx context.Context, queue, name string, yes bool) error {
 	uri := batchPath(queue, name, "/cancel")
 	if !yes {
@@ -45,12 +45,19 @@ func (r batchesRun) cancel(ctx context.Context, queue, name string, yes bool) er
 	}
 
 	fetch := func() (apitypes.Batch, error) { return r.fetchOwn(ctx, queue, name) }
-	if err := awaitRemoval(ctx, canceled, fetch, cli.NewProgress(r.stderr)); err != nil {
+	stopping, err := awaitRemoval(ctx, canceled, fetch, cli.NewProgress(r.stderr))
+	if err != nil {
 		return fmt.Errorf("the batch is canceled, but its members may not all be removed yet: %w", err)
 	}
 
 	if r.asJSON {
 		return json.NewEncoder(r.screen).Encode(canceled)
+	}
+
+	if stopping > 0 {
+		_, err = fmt.Fprintf(r.screen, "batch %s canceled; its callback waits for %s to stop\n",
+			cli.Quoted(queue+":"+name), countOf(stopping, "running member"))
+		return err
 	}
 
 	verb := "are"
@@ -62,11 +69,11 @@ func (r batchesRun) cancel(ctx context.Context, queue, name string, yes bool) er
 	return err
 }
 
-// awaitRemoval polls a canceled batch until it has no members, or the server cannot remove them. It tolerates an
-// unavailable server for outageLimit.
+// awaitRemoval polls a canceled batch until its waiting members are gone, or the server cannot remove them. It returns
+// how many still run, which may include the caller. It tolerates an unavailable server for outageLimit.
 func awaitRemoval(
 	ctx context.Context, canceled apitypes.BatchCancellation, fetch func() (apitypes.Batch, error), progress *cli.Progress,
-) error {
+) (stopping int64, err error) {
 	const maxPause = 500 * time.Millisecond
 	left, lastResponse := canceled.Pending, time.Now()
 
@@ -74,16 +81,18 @@ func awaitRemoval(
 		batch, err := fetch()
 		note := ""
 		switch {
-		case refusedWith(err, http.StatusNotFound), err == nil && (batch.ID != canceled.ID || batch.Pending == 0):
-			return nil
+		case refusedWith(err, http.StatusNotFound), err == nil && batch.ID != canceled.ID:
+			return 0, nil
+		case err == nil && batch.Pending == batch.Stopping:
+			return batch.Stopping, nil
 		case err == nil && !batch.Canceled:
-			return errors.New("a server before release 1.9 has taken over, and runs them")
+			return 0, errors.New("a server before release 1.9 has taken over, and runs them")
 		case err == nil && batch.Refusal != "":
-			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; the server keeps trying", cli.Printable(batch.Refusal)))
+			return 0, cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; the server keeps trying", cli.Printable(batch.Refusal)))
 		case err == nil:
 			left, lastResponse = batch.Pending, time.Now()
 		case !isOutage(err) || time.Since(lastResponse) >= outageLimit:
-			return err
+			return 0, err
 		default:
 			note = " (waiting for the server)"
 		}
@@ -93,7 +102,7 @@ func awaitRemoval(
 
 		select {
 		case <-ctx.Done():
-			return ctx.Err()
+			return 0, ctx.Err()
 		case <-time.After(pause):
 		}
 	}

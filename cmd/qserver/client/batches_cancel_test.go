@@ -41,13 +41,31 @@ func TestAwaitRemoval(t *testing.T) {
 				}
 
 				var out strings.Builder
-				err := awaitRemoval(t.Context(), apitypes.BatchCancellation{ID: 7, Pending: 100}, fetch, cli.NewProgress(&out))
+				_, err := awaitRemoval(t.Context(), apitypes.BatchCancellation{ID: 7, Pending: 100}, fetch, cli.NewProgress(&out))
 				if (err != nil) != tt.fails || !strings.Contains(out.String(), "cancel: 40 of 100 (waiting for the server)") {
 					t.Errorf("got %v after %q, want an error: %v", err, out.String(), tt.fails)
 				}
 			})
 		})
 	}
+}
+
+func TestCancelDoesNotWaitForRunningMembers(t *testing.T) {
+	batch := apitypes.Batch{BatchStatus: apitypes.BatchStatus{ID: 7, Pending: 2, Canceled: true}, Stopping: 2}
+	if got, want := batchWaitText(&batch), "2 in other queues to stop running"; got != want {
+		t.Errorf("the batch waits for %q, want %q", got, want)
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		fetch := func() (apitypes.Batch, error) { return batch, nil }
+		stopping, err := awaitRemoval(ctx, apitypes.BatchCancellation{ID: 7, Pending: 60}, fetch, cli.NewProgress(io.Discard))
+		if stopping != 2 || err != nil {
+			t.Errorf("got %d running members, %v, want 2", stopping, err)
+		}
+	})
 }
 
 func TestStalledRemovalNamesItsReason(t *testing.T) {
@@ -61,7 +79,7 @@ func TestStalledRemovalNamesItsReason(t *testing.T) {
 		defer cancel()
 
 		fetch := func() (apitypes.Batch, error) { return batch, nil }
-		err := awaitRemoval(ctx, apitypes.BatchCancellation{ID: 7, Pending: 60}, fetch, cli.NewProgress(io.Discard))
+		_, err := awaitRemoval(ctx, apitypes.BatchCancellation{ID: 7, Pending: 60}, fetch, cli.NewProgress(io.Discard))
 		if err == nil || !strings.Contains(err.Error(), "disk full") {
 			t.Errorf("got %v, want the full disk", err)
 		}
