@@ -22,6 +22,7 @@ MAX_KEY = 250
 MAX_RELATIVE_TIME = 30 * 86400  # the protocol reads larger numbers as Unix times
 MAX_REASON = 4096
 PING = b"version\r\n"
+NO_OUTCOME = b""  # of a job whose reservation has ended already
 _MAX_LIST = 8000  # bytes of queue names and separators; a line has at most 8 KiB
 _MAX_NAME = 128  # bytes of a group name or job key
 _NAME_PREFIX = 23  # characters that a longer one keeps
@@ -108,6 +109,17 @@ def _seconds(span: float | timedelta | None) -> float:
     return span.total_seconds() if isinstance(span, timedelta) else span or 0
 
 
+def _schedule_options(message: GroupedMessage) -> list[str]:
+    options = []
+    if delay := _seconds(message.delay):
+        options.append("delay=" + duration("delay", delay))
+    if message.priority is not None:
+        if not 0 <= message.priority < 2**32:
+            raise ValueError("priority must be between 0 and 4294967295")
+        options.append(f"pri={message.priority:d}")
+    return options
+
+
 def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "", extra: Sequence[str] = ()) -> bytes:
     """Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one."""
     if unique and message.key is None:
@@ -121,18 +133,11 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "", e
         options.append("trace=" + word("trace", message.trace, 128))
     dedup = os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096)
     options.append("dedup=" + dedup)
-    delay, ttl = _seconds(message.delay), _seconds(message.ttl)
-    if delay:
-        options.append("delay=" + duration("delay", delay))
-    if message.priority is not None:
-        if not 0 <= message.priority < 2**32:
-            raise ValueError("priority must be between 0 and 4294967295")
-        options.append(f"pri={message.priority:d}")
 
-    key, flags = _target(queue, options)
-    if ttl:
+    key, flags = _target(queue, options + _schedule_options(message))
+    if ttl := _seconds(message.ttl):
         duration("ttl", ttl)
-        if ttl <= delay:
+        if ttl <= _seconds(message.delay):
             raise ValueError("ttl must exceed the delay, because it starts at enqueue")
         flags += f" T{math.ceil(ttl if ttl <= MAX_RELATIVE_TIME else time.time() + ttl)}"
     if unique:
@@ -280,6 +285,16 @@ def give_back(job: Job, error: str, delay: float) -> GiveBack:
     return GiveBack(noted, fallback=requeue(job, _UNNOTED_DELAY))
 
 
+def retry(queue: str, receipt: int, message: GroupedMessage, error: str, seconds: float) -> bytes:
+    """Releases a job that ran for some seconds, with a message's body, delay and priority. error may be empty."""
+    text = _reason(error)
+    data = text + (message.body.encode() if isinstance(message.body, str) else message.body)
+    options = ",".join([f"error={len(text)}", *_schedule_options(message)])
+    return b"ms %b %d C%d L%b Prun_us=%d\r\n%b\r\n" % (
+        queue.encode(), len(data), receipt, options.encode(), seconds * 1e6, data,
+    )
+
+
 def extend(queue: str, receipt: int, lease: float) -> bytes:
     return f"mg {queue} T{lease_seconds(lease)} Lid={receipt}\r\n".encode()
 
@@ -308,9 +323,13 @@ def bury(job: Job, reason: str | BaseException) -> bytes:
 
 
 def _failure(queue: str, receipt: int, reason: str | BaseException, option: str) -> bytes:
-    text = reason if isinstance(reason, str) else describe(reason)
-    body = text.encode(errors="replace")[:MAX_REASON].decode(errors="ignore").encode()
+    body = _reason(reason)
     return f"ms {queue} {len(body)} Lfail,id={receipt},{option}\r\n".encode() + body + b"\r\n"
+
+
+def _reason(reason: str | BaseException) -> bytes:
+    text = reason if isinstance(reason, str) else describe(reason)
+    return text.encode(errors="replace")[:MAX_REASON].decode(errors="ignore").encode()
 
 
 def describe(error: BaseException) -> str:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from . import _commands as commands
 from ._connection import checked
 from ._keeper import Keeper, log
-from ._keeper_process import Canceled
+from ._keeper_process import Canceled, Key
 from ._leader import LeaderFinder
 from ._pool import Limits, Pool, pauses
 from ._reserve import Queues, reserve_batch
@@ -121,6 +121,9 @@ class Consumer:
 
     def watch_cancellations(self, on_canceled: Callable[[Canceled], None]) -> None:
         self._keeper.on_canceled = on_canceled
+
+    def expect_losses(self, expects_loss: Callable[[Key], bool]) -> None:
+        self._keeper.expects_loss = expects_loss
 
     def _decline(self, jobs: list[Job]) -> list[Job]:
         """Releases jobs that the keeper could not extend. If that fails too, their leases expire."""

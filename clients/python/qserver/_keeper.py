@@ -35,6 +35,7 @@ class Keeper:
         self._held: dict[Key, float] = {}  # since when, on the monotonic clock, which the processes share
         self._canceled: set[Key] = set()  # until they are settled, because a restart makes the server forget
         self.on_canceled: Callable[[Canceled], None] = lambda _: None  # any thread may call it
+        self.expects_loss: Callable[[Key], bool] = lambda _: False  # whether the job may have released itself
         self._extended = 0.0
         self._failed = 0.0
         self._lock = threading.RLock()
@@ -169,8 +170,14 @@ class Keeper:
                 self._extended = began
             case Failed(at):
                 self._failed = at
-            case LeaseLost(key):
-                self._held.pop(key, None)
+            case LeaseLost(key, settled):
+                expected = self.expects_loss(key)
+                held = self._held.pop(key, None) is not None  # otherwise its outcome, if any, finds the loss again
+                if settled or (held and not expected):
+                    log.warning(
+                        "%s: the lease of message %d was lost or settled; it may run again, unless canceled", key[0],
+                        key[2],
+                    )
             case Canceled(key):
                 self._canceled.add(key)  # first, so that whoever sees the loss also sees its reason
                 if self._held.pop(key, None) is None:  # it is settled already

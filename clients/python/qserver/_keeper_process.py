@@ -49,6 +49,7 @@ class LeaseLost(NamedTuple):
     """The server no longer has the job's reservation."""
 
     key: Key
+    settled: bool  # it was the job's outcome that found this, and not an extension
 
 
 class Canceled(NamedTuple):
@@ -158,7 +159,8 @@ class _Leases:
                 else:
                     self._held.discard(key)
                     self._extensions.pop(key, None)
-                    self._outcomes[key] = command
+                    if command != commands.NO_OUTCOME:
+                        self._outcomes[key] = command
                     if unfinished:
                         self._unfinished[key] = unfinished
         return bool(data)
@@ -192,8 +194,7 @@ class _Leases:
                     pending[key] = self._extension(key)
                     continue
                 self._held.discard(key)
-                _report(LeaseLost(key))
-                _warn(key, f"the lease of message {key[2]} was lost or settled; it may run again, unless canceled")
+                _report(LeaseLost(key, settled=pending is self._outcomes))
             del pending[key]
             self._unfinished.pop(key, None)
 

@@ -71,19 +71,13 @@ class Cancellation(Case):
         want = {"early": ["run", *HANDLERS, *ENDED]}
 
         retrying_tasks = "in context", "gated"
-        for ending in "retry", "raise", "reject", "replace", "fan out", *retrying_tasks, *["die"] * (pool == "prefork"):
+        for ending in "retry", "retried", "raise", "reject", "replace", "fan out", *retrying_tasks, *["die"] * (pool == "prefork"):
             self.send(ending, *(("retry", ending) if ending in retrying_tasks else (ending,)))
             self.wait_for(ending, "run")
             self.cancel(ending)
             self.finish(ending)
             self.wait_for(ending, "revoked")
             want[ending] = ["run", *HANDLERS * (ending != "die"), *ENDED]
-
-        self.send("retried", "retried")  # the retry has taken over the task
-        self.wait_for("retried", "run")
-        self.cancel("retried")
-        self.finish("retried")
-        self.wait_for("retried", "retry")
 
         self.send("last", "raise")
         self.wait_for("last", "run")
@@ -95,7 +89,6 @@ class Cancellation(Case):
         self.finish("last")
         worker.wait(120)
         self.stop(worker, want | {"last": ["run", *HANDLERS, *ENDED], "held": ENDED})
-        self.assertNotIn("revoked", self.events("retried"))
 
     def test_after_an_extension(self) -> None:
         server = self.enterContext(closing(Server()))

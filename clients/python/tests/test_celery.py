@@ -43,7 +43,6 @@ class Producer(Case):
         with qserver.celery.bulk():
             send("kept", qserver_key="k", qserver_group=42, qserver_group_limit=2)
             send("dropped", qserver_key="k", qserver_unique=True)
-        self.assertRaisesRegex(ValueError, "ordered", send, "", qserver_group="g", qserver_group_limit="ordered")
         self.assertRaisesRegex(ValueError, "unknown task options", send, "", qserver_limit=1)
         self.wait_counts(ready=1)
         job = self.client.reserve(self.queue)

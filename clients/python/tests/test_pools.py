@@ -32,17 +32,65 @@ class Pool:
     def send(self, task, *args, **options):
         task.apply_async(args, queue=self.queue, **options)
 
-    @only("prefork", "threads", reason="one pool of each kind is enough")
-    def test_retry_keeps_the_group_but_not_the_key(self):
-        self.send(tasks.superseded, self.queue, qserver_group="g", qserver_group_limit=2, qserver_key="k")
-        worker = self.start()
+    def test_retry_stays_the_same_job(self):
+        """The queue allows one attempt, and the worker extends its leases while a task's on_retry runs."""
+        ways = "raised", "automatic", "unthrown", "failing", "in bulk", "before start", "protocol 1"
+        for way in ways:
+            app = Celery(broker=SERVER.url, set_as_current=False, task_protocol=1 if way == "protocol 1" else 2)
+            for retries in 2, 0:
+                app.send_task("in turn", [way, retries], queue=self.queue, qserver_group=way, qserver_group_limit="ordered")
+        self.send(tasks.slow_to_report)
+        worker = self.start("-f", self.dir / "output", TEST_OPTIONS='{"lease": 3}')
+        self.wait_counts()
+        for way in ways:
+            events = [line.removeprefix(way) for line in self.log.read_text().splitlines() if line.startswith(way)]
+            self.assertEqual((way, events), (way, [f" {left} {event}" for left in (2, 1, 0, 0) for event in ("starts", "ends")]))
+        failures = {failure["last_error"].split("\n")[0]: failure["count"] for failure in self.api("failures")["failures"]}
+        self.assertEqual(failures, {f"RuntimeError: {way}": 2 for way in ways if way != "failing"} | {"KeyError: 'later'": 2})
+
+        self.send(tasks.superseded, self.queue, qserver_key="replaced")
+        self.send(tasks.postponed, qserver_group="g", qserver_key="kept")
         self.wait_counts(delayed=2)
         worker.terminate()
-        worker.wait(120)
-        self.assertTrue(self.client.cancel(self.queue, "k"))
-        self.api("actions", "POST", {"do": "redrive", "state": "delayed"})
-        job = self.client.reserve(self.queue, wait=50)
-        self.assertEqual((job.group, job.key, json.loads(job.body)["headers"]["qserver_group_limit"]), ("g", "", "2"))
+        self.assertEqual(worker.wait(120), 0)
+        self.assertNotRegex((self.dir / "output").read_text(), "lost|loses")
+        self.assertTrue(self.client.cancel(self.queue, "replaced"))
+        [retry] = self.api("messages?state=delayed")["messages"]
+        self.assertEqual((retry["group"], retry["key"], retry["priority"]), ("g", "kept", 1024 + 7))
+        self.assertTrue(self.client.cancel(self.queue, "kept"))
+
+    @only("threads", reason="the pool makes no difference")
+    def test_retry_stays_in_its_batch(self):
+        self.send(tasks.postponed)
+        job = self.client.reserve(self.queue)
+        self.client.ack(job)
+        batch = self.client.open_batch(self.queue + "-done", "")
+        self.client.enqueue(self.queue, job.body, batch=batch)
+        self.client.close_batch(batch)
+        self.start()
+        self.wait_counts(delayed=1)
+        self.assertEqual(self.client.batch_info(batch).pending, 1)
+
+    @only("threads", reason="the pool makes no difference")
+    def test_retry_that_is_a_new_message(self):
+        """The proxy makes the server refuse a retry in place, as 1.9 does."""
+        proxy, other = self.enterContext(Proxy(SERVER)), self.queue + "-other"
+        self.start("-f", self.dir / "output", QSERVER_URL=proxy.url)
+        for options, queue in ({"queue": other}, other), ({}, self.queue):
+            self.send(tasks.postponed, options, qserver_group="g", qserver_group_limit="ordered", qserver_key="k")
+            self.eventually(lambda: self.client.counts(queue).delayed, 1)
+            self.wait_counts(delayed=queue == self.queue)
+            [copy] = SERVER.api(f"queues/{queue}/messages?state=delayed")["messages"]
+            self.assertEqual((copy["group"], copy.get("key", "")), ("g", ""))
+            proxy.rewrite = lambda data: data.replace(b" Lerror=", b" Lunknown=")
+        self.assertEqual((self.dir / "output").read_text().count("loses its place"), 2)
+
+    @only("threads", reason="the pool makes no difference")
+    def test_retry_is_not_sent_without_the_rest_of_its_bulk(self):
+        SERVER.api(f"queues/{self.queue}-full/settings", "PATCH", {"max_items": 1})
+        self.send(tasks.overflows, self.queue + "-full")
+        self.start()
+        self.assert_dead("BulkError")
 
     @only("prefork", "threads", reason="one pool of each kind is enough")
     def test_retry_after_the_reservation_has_ended(self):

@@ -27,9 +27,8 @@ class Copies(unittest.TestCase):
         self.assertEqual([self.seen.ack_of(job) for job in others], [None] * 3)
         self.assertEqual(self.seen.ack_of(delivery(receipt=3)), b"ack")
 
-    def test_replacement_by_key_is_no_copy(self) -> None:
+    def test_retry_or_replacement_is_no_copy(self) -> None:
         old, new = (Reserved("mail", body, 1, 1, 1, "", "") for body in (b"old", b"new"))
-        old.names = new.names = "", "key"
         self.seen.add(old)
         self.assertIsNone(self.seen.add(new))
         self.seen.settle(old, b"ack", 0)

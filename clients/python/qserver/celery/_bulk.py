@@ -1,6 +1,6 @@
 """Publishing, singly or pipelined."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -17,6 +17,7 @@ class _Batch:
     client: Client | None = None
     messages: list[tuple[GroupedMessage, bool]] = field(default_factory=list)  # each with whether it is unique
     limits: Limits | None = None  # those of the last task
+    followers: list[Callable[[], None]] = field(default_factory=list)  # see after_bulk
     open: bool = True  # an asyncio task can inherit the batch and outlive the block
 
 
@@ -44,15 +45,24 @@ def bulk() -> Iterator[None]:
 
 
 def _send(batch: _Batch) -> None:
-    if not batch.client:
-        return
+    if batch.client:
+        with limited(batch.limits):
+            if (outer := _current.get()) and outer.open:
+                for message, unique in batch.messages:
+                    publish(batch.client, message, unique)
+            else:
+                batch.client._store(batch.messages)
 
-    with limited(batch.limits):
-        if (outer := _current.get()) and outer.open:
-            for message, unique in batch.messages:
-                publish(batch.client, message, unique)
-        else:
-            batch.client._store(batch.messages)
+    for follower in batch.followers:
+        after_bulk(follower)
+
+
+def after_bulk(follower: Callable[[], None]) -> None:
+    """Calls it once the tasks of the enclosing bulk() blocks are stored, and never if they are not."""
+    if (batch := _current.get()) and batch.open:
+        batch.followers.append(follower)
+    else:
+        follower()
 
 
 def publish(client: Client, message: GroupedMessage, unique: bool) -> None:

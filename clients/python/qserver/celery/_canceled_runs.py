@@ -14,6 +14,7 @@ from celery.exceptions import Ignore, Retry, TaskRevokedError
 
 from ._backend import surviving
 from ._cancellation import known_canceled, note_continued, was_canceled
+from ._in_place import withholding_retries
 
 REASON = "canceled"
 
@@ -46,7 +47,8 @@ def _watch_before_start(task: Any) -> None:
     @wraps(original)
     def before_start(*args: Any, **kwargs: Any) -> None:
         try:
-            original(*args, **kwargs)
+            with withholding_retries(task):
+                original(*args, **kwargs)
         except Retry:
             if not known_canceled(task.request):  # otherwise no retry was sent, and _run ends the task
                 raise
@@ -67,7 +69,8 @@ def _watch_call(cls: Any) -> None:
 
 def _run(task: Any, body: Callable[[], Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     try:
-        result = None if known_canceled(task.request) else body()
+        with withholding_retries(task):
+            result = None if known_canceled(task.request) else body()
         if not known_canceled(task.request):
             return result
     except Canceled:  # the task has called itself

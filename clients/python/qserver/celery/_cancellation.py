@@ -18,7 +18,7 @@ from .._consumer import ask_briefly, question_pool
 from .._pool import Pool
 from ..client import Client
 from ..errors import Refused
-from ..records import Job
+from ..records import Job, Reserved
 from ..url import URL
 from ._ledger import Claim, Mark, ledger
 
@@ -26,12 +26,13 @@ PROPERTY = "_qserver_lease"  # of a running task's message: the result of label
 _MARK = "_qserver_mark"  # an attribute of a task's request. Unlike the ledger, it outlasts an early ack
 
 
-class _Lease(NamedTuple):
+class Lease(NamedTuple):
     server: str
     queue: str
     seconds: float
     claim: Claim
     first_receipt: int
+    ordered: bool
 
     def question(self, url: URL) -> bytes:
         receipt = ledger().receipt(*self.claim) or self.first_receipt
@@ -39,23 +40,23 @@ class _Lease(NamedTuple):
 
 
 def label(url: URL, job: Job, lease: float, claim: Claim) -> tuple[Any, ...]:
-    """Returns a _Lease as plain values: applications log and serialize a task's request."""
-    return _server(url), job.queue, lease, claim, job.receipt
+    """Returns a Lease as plain values: applications log and serialize a task's request."""
+    return server_of(url), job.queue, lease, claim, job.receipt, isinstance(job, Reserved) and job.ordered
 
 
-def _server(url: URL) -> str:
+def server_of(url: URL) -> str:
     return f"{url.hosts} {url.prefix}"
 
 
-def _lease_of(request: Any) -> _Lease | None:
+def lease_of(request: Any) -> Lease | None:
     """Returns None for a task that is called directly or eagerly."""
     details = (getattr(request, "properties", None) or {}).get(PROPERTY)
-    return _Lease(*details) if details else None
+    return Lease(*details) if details else None
 
 
 def _mark(request: Any, mark: Mark) -> None:
     """The first mark stands."""
-    if (lease := _lease_of(request)) and not hasattr(request, _MARK):
+    if (lease := lease_of(request)) and not hasattr(request, _MARK):
         setattr(request, _MARK, mark)
         ledger().mark(lease.claim, mark)
 
@@ -69,11 +70,11 @@ def known_canceled(request: Any) -> bool:
     return _is_canceled(request, lambda _: None)
 
 
-def _is_canceled(request: Any, ask: Callable[[_Lease], object]) -> bool:
+def _is_canceled(request: Any, ask: Callable[[Lease], object]) -> bool:
     """ask returns the server's reply. It is called only if nothing is known yet."""
     if mark := getattr(request, _MARK, None):
         return bool(mark == "canceled")
-    if not (lease := _lease_of(request)):
+    if not (lease := lease_of(request)):
         return False
 
     canceled = ledger().has(lease.claim, "canceled") or commands.says_canceled(ask(lease))
@@ -90,7 +91,7 @@ def _pool_of(app: Any) -> Pool:
 
 def was_canceled(task: Any, briefly: bool = False) -> bool:
     """Unlike known_canceled, it asks the server. It is false if none answers."""
-    def ask(lease: _Lease) -> object:
+    def ask(lease: Lease) -> object:
         pool = _pool_of(task.app)
         question = lease.question(pool.url)
         return ask_briefly(pool, question) if briefly else pool.once([question])[0]
@@ -101,8 +102,8 @@ def was_canceled(task: Any, briefly: bool = False) -> bool:
 @contextmanager
 def sending(client: Client, message: dict[str, Any]) -> Iterator[bool]:
     """Surrounds a publish, and yields False if it must be left out. In an outage it raises, as publishing would."""
-    def ask(lease: _Lease) -> object:
-        if lease.server != _server(client.url):  # another server would not know the receipt
+    def ask(lease: Lease) -> object:
+        if lease.server != server_of(client.url):  # another server would not know the receipt
             return None
         try:
             return client._pool.call(lease.question(client.url))
@@ -110,7 +111,7 @@ def sending(client: Client, message: dict[str, Any]) -> Iterator[bool]:
             return None
 
     task = get_current_worker_task()
-    if not task or _task_id(task.app, message) != task.request.id:
+    if not task or not carries_id(task, message):
         yield True
     elif _is_canceled(task.request, ask):
         yield False
@@ -119,6 +120,8 @@ def sending(client: Client, message: dict[str, Any]) -> Iterator[bool]:
         note_continued(task.request)
 
 
-def _task_id(app: Any, message: dict[str, Any]) -> object:
-    has_headers = app.conf.task_protocol != 1
-    return message["headers"].get("id") if has_headers else message["properties"].get("correlation_id")
+def carries_id(task: Any, message: dict[str, Any]) -> bool:
+    """Reports whether a message has the running task's ID."""
+    has_headers = task.app.conf.task_protocol != 1
+    sent = message["headers"].get("id") if has_headers else message["properties"].get("correlation_id")
+    return bool(sent == task.request.id)

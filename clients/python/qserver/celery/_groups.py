@@ -4,7 +4,6 @@ from typing import Any
 
 from celery._state import get_current_worker_task
 
-from ..records import Job, Reserved
 from ._options import warn_ignored
 
 _KEPT = "qserver_group", "qserver_group_limit"
@@ -29,15 +28,10 @@ def take_options(message: dict[str, Any]) -> tuple[dict[str, Any], bool]:
     by_precedence = (kept, given) if retry else (given, kept)
     source = next((each for each in by_precedence if each.get("qserver_group") is not None), given)
     group, limit = (None if source.get(name) is None else str(source[name]) for name in _KEPT)
-    if limit == "ordered":
-        raise ValueError(
-            "qserver_group_limit: expected a number: "
-            "Celery retries with a new message, so it cannot keep a group ordered"
-        )
 
     if group is not None:
         headers.update(qserver_group=group, qserver_group_limit=limit)
-    if retry or successor:  # with a key from task_routes, it would be dropped, or would replace a newer task
+    if retry or successor:  # a new message with a key from task_routes would be dropped, or replace a newer task
         return {"group": group, "group_limit": limit}, False
     return {"group": group, "group_limit": limit, "key": given.get("qserver_key")}, bool(given.get("qserver_unique"))
 
@@ -47,9 +41,3 @@ def check_task(task: Any) -> None:
     for name in _OPTIONS:
         if getattr(task, name, None) is not None:
             warn_ignored(f"{name} on the task {task.name}", "pass it to apply_async, or set it in task_routes")
-
-
-def check_retry(job: Job) -> None:
-    if isinstance(job, Reserved) and job.ordered:
-        reason = "a retry is a new message, so it loses its place in an ordered group"
-        warn_ignored(f"group_limit=ordered for retries in {job.queue}", reason)

@@ -3,10 +3,12 @@
 import itertools
 import mmap
 from functools import cache
-from typing import Literal
+from typing import Literal, get_args
 
 Claim = tuple[int, int]  # a slot and its serial number
-Mark = Literal["canceled", "continued"]  # a task is continued once it has sent its retry or its replacement
+# A task is continued once it has sent its retry or its replacement. It is retrying from just before it writes a retry
+# into its own message, and retried once the server has confirmed that.
+Mark = Literal["canceled", "continued", "retrying", "retried"]
 _SLOTS = 1 << 16  # further unsettled tasks do not learn of a cancellation while they run
 
 
@@ -20,7 +22,7 @@ class Ledger:
     def __init__(self) -> None:
         self._unsettled = _column()  # the serial number, or 0
         self._receipts = _column()  # that of the latest delivery, which a running task takes over
-        self._marks = {"canceled": _column(), "continued": _column()}  # the serial number of the last marked use
+        self._marks = {mark: _column() for mark in get_args(Mark)}  # the serial number of the last marked use
         self._serials = itertools.count(1)
         self._unused = itertools.count()
         self._freed: list[int] = []

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from .. import _commands as commands
 from .._consumer import Consumer
 from .._keeper import log
-from .._keeper_process import Canceled
+from .._keeper_process import Canceled, Key
 from .._pool import pauses
 from .._reserve import Queues
 from ..errors import Error, PermissionDenied
@@ -41,6 +41,7 @@ class Prefetcher:
         self._closed = False
         self._changed = threading.Condition()
         consumer.watch_cancellations(self._note_canceled)
+        consumer.expect_losses(self._is_retrying)
 
         self._thread = threading.Thread(target=self._run, name="qserver-prefetch", daemon=True)
         self._thread.start()
@@ -102,6 +103,11 @@ class Prefetcher:
             self.holds_canceled = True
         self._wake()
 
+    def _is_retrying(self, key: Key) -> bool:
+        """Like _note_canceled, it takes no lock."""
+        claim = self._claims.get(key[:2])
+        return bool(claim and ledger().has(claim, "retrying"))
+
     def claim(self, job: Job) -> Claim | None:
         """Enters an unsettled job in the ledger of receipts."""
         with self._changed:
@@ -122,14 +128,18 @@ class Prefetcher:
             if not self._held.pop((job.queue, job.receipt), None):
                 return
 
-            unfinished = not is_ack and not buries
-            if claim := self._claims.pop((job.queue, self._redeliveries.latest(job).receipt), None):
-                unfinished = unfinished and not ledger().has(claim, "continued")
-                ledger().release(claim[0])
+            key = job.queue, self._redeliveries.latest(job).receipt
+            claim = self._claims.get(key)
+            if claim and ledger().has(claim, "retried"):  # the message is now the task's retry
+                self._consumer.settle(self._redeliveries.settle(job, None, self._limit), commands.NO_OUTCOME)
+            else:
+                unfinished = not is_ack and not buries and not (claim and ledger().has(claim, "continued"))
+                latest = self._redeliveries.settle(job, command if is_ack else None, self._limit)
+                outcome = command if latest is job else commands.with_receipt(command, latest.receipt)
+                self._consumer.settle(latest, outcome, unfinished)
 
-            latest = self._redeliveries.settle(job, command if is_ack else None, self._limit)
-            outcome = command if latest is job else commands.with_receipt(command, latest.receipt)
-            self._consumer.settle(latest, outcome, unfinished)
+            if self._claims.pop(key, None) and claim:  # last, because _is_retrying needs it while the keeper has the job
+                ledger().release(claim[0])
             if self._ready():
                 self._changed.notify()
 

@@ -16,8 +16,8 @@ _ACK_LIFETIME = 120  # seconds. A task that returns later may come from a restor
 
 
 def _message(job: Job) -> _Message:
-    """A server that has lost records uses their IDs again, and a replacement by job key changes only the body."""
-    return job.queue, job.id, getattr(job, "enqueued_ms"), hash(job.body) if job.key else 0
+    """A server that has lost records uses their IDs again, and a retry or a replacement changes only the body."""
+    return job.queue, job.id, getattr(job, "enqueued_ms"), hash(job.body)
 
 
 class Redeliveries:

@@ -4,6 +4,7 @@ import os
 import signal
 import threading
 import time
+from functools import partial
 from unittest import mock
 
 import qserver.celery  # noqa: F401
@@ -50,11 +51,69 @@ def retried(self, body):
 
 
 @app.task(bind=True)
-def superseded(self, body):
-    """Sends a newer task with its own key, and then retries with that key, as task_routes would, and without its headers."""
-    handler.perform(body.encode())
-    perform.apply_async(["newer"], queue=body, countdown=3600, qserver_key="k")
-    raise self.retry(countdown=3600, headers={}, qserver_key="k", qserver_group="other")
+def superseded(self, queue):
+    """Sends a newer task with its own key, and then retries at once."""
+    perform.apply_async(["newer"], queue=queue, countdown=3600, qserver_key="replaced")
+    if self.request.retries:
+        raise RuntimeError("the older version has run again")
+    raise self.retry(countdown=0)
+
+
+@app.task(bind=True)
+def postponed(self, options=None):
+    """Retries with a key and a group, as task_routes would, and without its headers."""
+    routed = {"qserver_key": "routed", "qserver_group": "routed"} if self.request.headers else {}
+    raise self.retry(countdown=3600, priority=7, headers={}, **routed, **options or {})
+
+
+@app.task(bind=True)
+def overflows(self, queue):
+    with qserver.celery.bulk():
+        for _ in range(2):
+            perform.apply_async([""], queue=queue)
+        raise self.retry(countdown=3600)
+
+
+class SlowToReport(Task):
+    def on_retry(self, *_):
+        time.sleep(1.2)  # over a third of the lease
+
+
+@app.task(bind=True, base=SlowToReport)
+def slow_to_report(self):
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+
+class InTurn(Task):
+    def before_start(self, task_id, args, kwargs):
+        if args[0] == "before start" and args[1]:
+            self.run(*args)
+
+
+@app.task(bind=True, name="in turn", base=InTurn, autoretry_for=[RuntimeError], default_retry_delay=0.05)
+def in_turn(self, way, left):
+    """Retries in one of several ways until no retry is left, and lingers so that its retry could overlap with it."""
+    left -= self.request.retries if way == "automatic" else 0
+    handler.log(f"{way} {left} starts")
+    retry = partial(self.retry, [way, left - 1], exc=RuntimeError(way), countdown=0)
+    try:
+        match way if left else None:
+            case "raised" | "before start" | "protocol 1":
+                retry()
+            case "automatic":
+                raise RuntimeError(way)
+            case "unthrown":
+                retry(throw=False)
+            case "failing":
+                retry(throw=False)
+                raise KeyError("later")
+            case "in bulk":
+                with qserver.celery.bulk():
+                    retry()
+    finally:
+        time.sleep(0.03)
+        handler.log(f"{way} {left} ends")
 
 
 def retry_after_a_wait(self, name, wait):
