@@ -86,7 +86,8 @@ func TestLaravel(t *testing.T) {
 			"group limits", "delete in a group", "groups in format 3", "totals", "listing", "horizon", "horizon balance", "horizon in an outage",
 			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over",
 			"unknown counts", "store outage", "give-backs", "follow-ups", "interrupted steps", "passing over", "cancellation",
-			"cancellation and timeouts", "cancellation in an outage"} {
+			"cancellation and timeouts", "cancellation in an outage", "after commit", "removed unique jobs", "unique jobs of a producer",
+			"middleware after an outage"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
@@ -98,7 +99,7 @@ func TestLaravel(t *testing.T) {
 				cmd.Env = append(cmd.Env, "QSERVER_URL="+url, "QSERVER_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP,
 					"QUEUE_FAILED_DRIVER=database-uuids", "DB_DATABASE="+database, "TEST_LOG="+filepath.Join(dir, "log"))
 				if slices.Contains([]string{"moving over", "store outage", "give-backs", "follow-ups", "interrupted steps", "passing over",
-					"cancellation in an outage"}, name) {
+					"cancellation in an outage", "middleware after an outage"}, name) {
 					redis := harness.StartRedis(t, harness.FreeAddress(t), t.TempDir())
 					cmd.Env = append(cmd.Env, "REDIS_URL=redis://"+redis.Addr, "RECIPES="+laravelRecipes(t))
 				}
@@ -116,6 +117,9 @@ var laravelInProduction = map[harness.Environment][]string{
 	harness.Newest: {"totals"},
 }
 
+// laravelRights has the permissions of the cases of TestLaravel whose user has only some.
+var laravelRights = map[string]string{"unknown counts": "put,take=* count=counted.*", "unique jobs of a producer": "put=default"}
+
 // startLaravelServer starts the server for a case of TestLaravel.
 func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *harness.Process, url string) {
 	t.Helper()
@@ -128,9 +132,10 @@ func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *
 	if strings.HasSuffix(name, "format 3") {
 		flags = append(flags, "-max-format", "3")
 	}
-	if name == "unknown counts" {
+	if rights := laravelRights[name]; rights != "" {
 		users := filepath.Join(t.TempDir(), "users")
-		harness.PipeTo(t, "s3cret\n", "passwd", "-rights", "put,take=* count=counted.*", users, "bob")
+		harness.PipeTo(t, "s3cret\n", "passwd", "-rights", rights, users, "bob")
+		harness.PipeTo(t, "s3cret\n", "passwd", users, "ann")
 		s = harness.StartProgram(t, harness.Binary(t), "-auth-file", users)
 		return s, "qserver://bob:s3cret@" + s.Addr + "?timeout=60"
 	}

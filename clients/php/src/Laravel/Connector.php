@@ -56,7 +56,7 @@ final class Connector implements ConnectorInterface
             $config['queue'] ?? 'default',
             $option('lease', 30, FILTER_VALIDATE_INT, 'a positive whole number of seconds', ['min_range' => 1]),
             $option('block_for', 1, FILTER_VALIDATE_FLOAT, '0 or more seconds', ['min_range' => 0]),
-            $option('after_commit', false, FILTER_VALIDATE_BOOL, 'true or false'),
+            $option('after_commit', true, FILTER_VALIDATE_BOOL, 'true or false'),
             $option('defer_signals', false, FILTER_VALIDATE_BOOL, 'true or false'),
             array_filter(array_intersect_key(self::REDIS_OPTIONS, $config)),
             new Admin($client->url, $text('admin', 'an address, such as q1:1978'), $text('admin_ca', 'a file name')),

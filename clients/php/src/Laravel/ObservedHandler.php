@@ -11,6 +11,7 @@ use Illuminate\Database\Eloquent\ModelNotFoundException;
 use Illuminate\Queue\CallQueuedHandler;
 use Qserver\Exception\JobCanceledException;
 use Qserver\Exception\QserverException;
+use ReflectionMethod;
 use Throwable;
 use WeakReference;
 
@@ -31,6 +32,9 @@ final class ObservedHandler extends CallQueuedHandler
     private bool $releasedLock = false;
     private bool $continuedChain = false;
     private bool $hasCounted = false;
+    /** The message's job key, if it holds a unique lock. */
+    private ?string $lockKey = null;
+    private ?LockNote $note = null;
 
     /** Returns a substitute for Laravel's own handler, or null for any other. */
     public static function replacing(mixed $handler, QserverJob $job): ?self
@@ -41,6 +45,7 @@ final class ObservedHandler extends CallQueuedHandler
 
         $observed = new self($handler->dispatcher, $handler->container);
         $observed->dispatcher = new ObservedDispatcher($handler->dispatcher, WeakReference::create($job));
+        $observed->lockKey = $job->lockKey();
         return $observed;
     }
 
@@ -59,6 +64,7 @@ final class ObservedHandler extends CallQueuedHandler
         } finally {
             $this->hasCounted = $this->hasCounted();
             $this->followUp = null;
+            $this->note?->markStopped($this->lockKey);
         }
     }
 
@@ -120,7 +126,21 @@ final class ObservedHandler extends CallQueuedHandler
         }
 
         $this->command = $command;
-        $result = parent::dispatchThroughMiddleware($job, $command);
+        if ($this->lockKey !== null && $job instanceof QserverJob && !$this->unlocksAtStart($command)) {
+            $this->note = LockNote::of($command);
+            $this->note?->markRunning($this->lockKey, $job->secondsUntilKilled());
+        }
+
+        $result = null;
+        try {
+            $result = parent::dispatchThroughMiddleware($job, $command);
+        } catch (Throwable $error) {
+            if (!$job instanceof QserverJob || !$job->hasReturned() || self::mayUndoWork($command)) {
+                throw $error;
+            }
+            $job->finishDespite($error);
+        }
+
         if ($job instanceof QserverJob) {
             $job->withholdSuccessIfCanceled();
         }
@@ -132,6 +152,9 @@ final class ObservedHandler extends CallQueuedHandler
     {
         parent::ensureUniqueJobLockIsReleased($command);
         $this->releasedLock = true;
+        if ($this->lockKey !== null && !$command instanceof FollowUp) {
+            LockNote::of($command)?->remove($this->lockKey);
+        }
     }
 
     protected function ensureNextJobInChainIsDispatched(mixed $command): void
@@ -179,6 +202,22 @@ final class ObservedHandler extends CallQueuedHandler
             }
         }
         return $members;
+    }
+
+    /**
+     * Reports whether a middleware's error may have cost the work of a handler that has returned, as a failed commit
+     * does. Laravel's own middleware only releases locks and resets counters by then.
+     */
+    private static function mayUndoWork(object $command): bool
+    {
+        $declared = method_exists($command, 'middleware') ? $command->middleware() : [];
+        foreach (array_merge($declared, $command->middleware ?? []) as $middleware) {
+            $class = method_exists($middleware, 'handle') ? (new ReflectionMethod($middleware, 'handle'))->class : '';
+            if (!str_starts_with($class, 'Illuminate\Queue\Middleware\\')) {
+                return true;
+            }
+        }
+        return false;
     }
 
     private function unlocksAtStart(object $command): bool

@@ -204,7 +204,7 @@ final class QserverJob extends Job implements JobContract
         parent::release($delay);
         $seconds = $this->secondsUntil($delay);
         $this->settle(fn (): bool => match (true) {
-            $this->exception === null && $this->delivery->lastAttempt => $this->releasePastLimit($seconds),
+            $this->delivery->lastAttempt => $this->retryPastLimit($this->exception, $seconds),
             $this->exception === null => $this->releaseWithoutFailure($seconds),
             $seconds > 0 || $this->backoff() !== null
                 => $this->consumer->fail($this->delivery, $this->exception, $seconds),
@@ -297,6 +297,43 @@ final class QserverJob extends Job implements JobContract
         $this->handlerReturned = true;
     }
 
+    /** @internal */
+    public function hasReturned(): bool
+    {
+        return $this->handlerReturned;
+    }
+
+    /**
+     * Reports an error that has come after the job's work, and pauses the worker if a store is down.
+     *
+     * @internal
+     */
+    public function finishDespite(Throwable $error): void
+    {
+        rescue(static fn () => report($error), report: false);
+        $this->withoutTimeout(fn (): ?bool => $this->guard?->findOutage($error));
+    }
+
+    /**
+     * Returns the message's job key, if it stands for a unique lock.
+     *
+     * @internal
+     */
+    public function lockKey(): ?string
+    {
+        return JobLock::isKey($this->delivery->key) ? $this->delivery->key : null;
+    }
+
+    /**
+     * Returns how long the handler can run at most, with a minute to spare, or 0 if it has no timeout.
+     *
+     * @internal
+     */
+    public function secondsUntilKilled(): int
+    {
+        return $this->timesOutAt === INF ? 0 : (int) ($this->timesOutAt - Clock::now()) + 60;
+    }
+
     /**
      * Makes Laravel skip the steps that follow a success, if the job is known to be canceled.
      *
@@ -359,7 +396,7 @@ final class QserverJob extends Job implements JobContract
         }
 
         try {
-            $this->withoutTimeout(fn () => $this->connection->enqueueFollowUp($followUp, $this->queue));
+            $this->withoutTimeout(fn () => $this->enqueueFollowUp($followUp));
         } catch (QserverException $refusal) {
             $cause = "its follow-up was refused: {$refusal->getMessage()}";
             if (!$followUp->hasAdvanced) {
@@ -391,7 +428,15 @@ final class QserverJob extends Job implements JobContract
         if (!$this->settled && $this->isExcusedFor(null)) {
             $this->giveBack();
         }
-        $this->abandon("Timeout: {$this->resolveName()} has timed out");
+
+        // A timeout kills the worker, so only a job with a limit of its own may outlast the queue's.
+        $reason = "Timeout: {$this->resolveName()} has timed out";
+        $hasLimit = $this->retryUntil() || $this->maxTries() || parent::maxExceptions();
+        if ($this->delivery->lastAttempt && $hasLimit && !$this->ackDeferred) {
+            $delay = $this->retryDelay() ?? 0;
+            $this->settle(fn (): bool => $this->retryPastLimit($reason, $delay), $delay);
+        }
+        $this->abandon($reason);
     }
 
     /**
@@ -520,9 +565,14 @@ final class QserverJob extends Job implements JobContract
                 $step();
             } catch (Throwable $error) {
                 $isOutage = $this->guard?->findOutage($error) || Store::kindsIn($error, Store::LOST_CONNECTION) !== [];
-                $isOutage ? $this->connection->enqueueFollowUp($followUp, $this->queue) : throw $error;
+                $isOutage ? $this->enqueueFollowUp($followUp) : throw $error;
             }
         });
+    }
+
+    private function enqueueFollowUp(FollowUp|CanceledFollowUp $followUp): void
+    {
+        $this->connection->enqueueFollowUp($followUp, $this->queue, $this->lockKey());
     }
 
     private function giveBack(): void
@@ -627,7 +677,7 @@ final class QserverJob extends Job implements JobContract
         }
 
         try {
-            $this->connection->enqueue($this->bodyOfCopy(), $this->queue, $delay);
+            $this->connection->enqueue($this->bodyOfCopy(), $this->queue, $delay, $this->lockKey());
         } catch (QserverException $error) {
             if (!$this->hasFailed()) { // only the failed job store can keep the job now
                 $this->deleted = false; // Laravel does not store a deleted job
@@ -638,24 +688,33 @@ final class QserverJob extends Job implements JobContract
     }
 
     /**
-     * A job that only waits, as for a rate limit, must not become a dead letter at the queue's max_deliveries. A copy
-     * replaces it, whose deliveries the server counts from zero.
+     * A job that Laravel wants to run again must not become a dead letter at the queue's max_deliveries, so the server
+     * counts its deliveries from zero. If it refuses that, as 1.9 does, a copy replaces the job.
+     *
+     * @param Throwable|string|null $failure null if the job only waits, as for a rate limit
      */
-    private function releasePastLimit(int $delay): bool
+    private function retryPastLimit(Throwable|string|null $failure, int $delay): bool
     {
-        if (!$this->consumer->stillHolds($this->delivery)) { // a copy would duplicate it; release() logs the lost lease
+        $isHeld = fn (): bool => $this->consumer->stillHolds($this->delivery);
+        $body = $this->bodyOfCopy();
+        if ($isHeld() && $this->consumer->retryInPlace($this->delivery, $failure ?? '', $body, $delay, null)) {
+            return true;
+        }
+        if (!$isHeld()) { // a copy would duplicate it; release() logs the lost lease
             return $this->consumer->release($this->delivery, $delay, expected: true);
         }
-        if ($this->delivery->groupLimit === 'ordered' || $this->delivery->key !== null) {
+        if ($this->delivery->groupLimit === 'ordered' || $this->delivery->key !== $this->lockKey()) {
             return $this->buryAtLimit('a copy would lose its job key or its place in an ordered group');
         }
 
         try {
-            $this->connection->enqueue($this->bodyOfCopy(), $this->queue, $delay);
+            $this->connection->enqueue($body, $this->queue, $delay, $this->lockKey());
         } catch (QserverException $error) {
             return $this->buryAtLimit("its copy failed ({$error->getMessage()})");
         }
-        return $this->consumer->ackReporting($this->delivery, skipped: true, reason: 'released');
+        return $failure === null
+            ? $this->consumer->ackReporting($this->delivery, skipped: true, reason: 'released')
+            : $this->consumer->ackFailed($this->delivery, $failure);
     }
 
     private function buryAtLimit(string $obstacle): bool

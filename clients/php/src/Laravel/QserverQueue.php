@@ -8,6 +8,7 @@ use BackedEnum;
 use BadMethodCallException;
 use Illuminate\Contracts\Queue\ClearableQueue;
 use Illuminate\Contracts\Queue\Queue as QueueContract;
+use Illuminate\Database\DatabaseTransactionRecord;
 use Illuminate\Queue\Events\JobQueued;
 use Illuminate\Queue\Queue;
 use InvalidArgumentException;
@@ -36,6 +37,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     private ?Consumer $consumer = null;
     private ?Client $impatientClient = null;
+    /** The server has refused the latest job key, because its data format is too old. */
+    private bool $lacksKeys = false;
     /** @var array<string, true> by message */
     private array $warned = [];
 
@@ -67,13 +70,24 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     public function later(mixed $delay, mixed $job, mixed $data = '', mixed $queue = null): ?string
     {
-        return $this->enqueueUsing(
-            $job,
-            $this->payloadOf($job, $this->getQueue($queue), $data, $delay),
-            $queue,
-            $delay,
-            fn (string $payload): ?string => $this->enqueue($payload, $this->getQueue($queue), $delay),
-        );
+        $transaction = $this->transactionOf($job);
+        $failover = $transaction === null ? null : $this->failover();
+        if ($failover !== null) { // at the commit, it must get the chance to try its other connections
+            [$lock, $copy] = [JobLock::claim($job), is_object($job) ? clone $job : $job];
+            $this->releaseLocksOnRollback($job);
+            $transaction->addCallback(static function () use ($failover, $lock, $delay, $copy, $data, $queue): void {
+                $lock?->unclaim();
+                $delay === null ? $failover->push($copy, $data, $queue) : $failover->later($delay, $copy, $data, $queue);
+            });
+            return null;
+        }
+
+        $name = $this->getQueue($queue);
+        $payload = $this->payloadOf($job, $name, $data, $delay);
+        $lock = JobLock::claim($job);
+        return $this->enqueueUsing($job, $payload, $queue, $delay, fn (string $payload): ?string => $lock === null
+            ? $this->enqueue($payload, $name, $delay)
+            : $this->enqueueHolder($lock, $payload, $name, $delay));
     }
 
     /** @param array<string, mixed> $options only "delay" is used */
@@ -84,16 +98,21 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     }
 
     /** @internal */
-    public function enqueue(#[\SensitiveParameter] string $payload, string $queue, mixed $delay): ?string
-    {
-        $client = $this->hasFallback() ? $this->impatientClient() : $this->client;
+    public function enqueue(
+        #[\SensitiveParameter] string $payload,
+        string $queue,
+        mixed $delay,
+        ?string $key = null,
+    ): ?string {
+        $client = $this->failover() === null ? $this->client : $this->impatientClient();
         $seconds = $this->seconds($delay);
         $group = MessageGroup::fromPayload($payload);
         $this->horizon()?->enqueueing($queue, $payload);
         try {
-            $id = $client->enqueue($queue, $payload, $seconds, ...$group);
+            $id = $client->enqueue($queue, $payload, $seconds, ...$group, key: $key);
         } catch (RefusedException $error) {
-            if (!$this->mayOmitGroups($error, [$group['groupLimit'] ?? null])) {
+            $this->lacksKeys = $key !== null && Reply::lacksOption($error->getMessage(), orFormat: true);
+            if (!($this->lacksKeys && $group === []) && !$this->mayOmitGroups($error, [$group['groupLimit'] ?? null])) {
                 throw $error;
             }
             $id = $client->enqueue($queue, $payload, $seconds);
@@ -102,29 +121,35 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return $id === null ? null : (string) $id;
     }
 
+    /** @internal */
+    public function hasKey(string $queue, string $key): bool
+    {
+        return $this->impatientClient()->hasKey($queue, $key);
+    }
+
     /**
      * Waits for no commit, and raises none of Laravel's events, whose listeners may need the store that is down.
      *
      * @internal
      */
-    public function enqueueFollowUp(FollowUp|CanceledFollowUp $followUp, string $queue): void
+    public function enqueueFollowUp(FollowUp|CanceledFollowUp $followUp, string $queue, ?string $lockKey): void
     {
-        $this->enqueue($this->payloadOf($followUp, $queue, '', null), $queue, null);
+        $key = $followUp instanceof FollowUp && $followUp->lockHolder !== null ? $lockKey : null;
+        $this->enqueue($this->payloadOf($followUp, $queue, '', null), $queue, null, $key);
     }
 
     /** Enqueues the jobs in one pipeline, and those that wait for a commit in another. */
     public function bulk(mixed $jobs, mixed $data = '', mixed $queue = null): void
     {
         $name = $this->getQueue($queue);
+        $transaction = Transactions::current($this->container);
         $now = $afterCommit = [];
         foreach ((array) $jobs as $job) {
             $delay = $this->delayOf($job);
             $entry = [$job, $this->payloadOf($job, $name, $data, $delay), $delay];
-            if ($this->shouldDispatchAfterCommit($job) && $this->container->bound('db.transactions')) {
+            if ($transaction !== null && parent::shouldDispatchAfterCommit($job)) {
                 $afterCommit[] = $entry;
-                if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
-                    $this->registerRollbackCallbacksForJobsThatDispatchAfterCommit($job); // releases a unique lock
-                }
+                $this->releaseLocksOnRollback($job);
             } else {
                 $now[] = $entry;
             }
@@ -132,7 +157,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
         $this->pipeline($now, $queue);
         if ($afterCommit !== []) {
-            $this->container->make('db.transactions')->addCallback(fn () => $this->pipeline($afterCommit, $queue));
+            $transaction->addCallback(fn () => $this->pipeline($afterCommit, $queue));
         }
     }
 
@@ -265,6 +290,46 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return parent::createObjectPayload($job, $queue) + MessageGroup::forPayload($job, $this->warnOnce(...));
     }
 
+    protected function shouldDispatchAfterCommit(mixed $job): bool
+    {
+        return $this->transactionOf($job) !== null;
+    }
+
+    /** Returns the transaction whose commit the job must wait for, if any. */
+    private function transactionOf(mixed $job): ?DatabaseTransactionRecord
+    {
+        return parent::shouldDispatchAfterCommit($job) ? Transactions::current($this->container) : null;
+    }
+
+    private function releaseLocksOnRollback(mixed $job): void
+    {
+        if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
+            $this->registerRollbackCallbacksForJobsThatDispatchAfterCommit($job);
+        }
+    }
+
+    /** A failed enqueue is noted too, so that the next dispatch finds out whether the job was stored. */
+    private function enqueueHolder(
+        JobLock $lock,
+        #[\SensitiveParameter] string $payload,
+        string $queue,
+        mixed $delay,
+    ): ?string {
+        $this->lacksKeys = $goesElsewhere = false;
+        try {
+            return $this->enqueue($payload, $queue, $delay, $lock->send());
+        } catch (Throwable $error) {
+            $goesElsewhere = $this->failover() !== null;
+            throw $error;
+        } finally {
+            if ($goesElsewhere) {
+                $lock->unclaim();
+            } elseif (!$this->lacksKeys) {
+                $lock->sent((string) $this->connectionName, $queue);
+            }
+        }
+    }
+
     private function payloadOf(mixed $job, string $queue, mixed $data, mixed $delay): string
     {
         $payload = $this->createPayload($job, $queue, $data, $delay);
@@ -340,18 +405,18 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     }
 
     /**
-     * Reports whether the caller is a failover connection that has another connection to try. Laravel does not tell
-     * its drivers, so this looks at the stack. Direct dispatches and after-commit callbacks have no fallback.
+     * Returns the caller, if it is a failover connection that has another connection to try. Laravel does not tell its
+     * drivers, so this looks at the stack.
      */
-    private function hasFallback(): bool
+    private function failover(): ?QueueContract
     {
         foreach ($this->container['config']['queue.connections'] ?? [] as $config) {
             if (in_array($this->connectionName, array_slice((array) ($config['connections'] ?? []), 0, -1), true)) {
-                $callers = array_column(debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS, 10), 'class');
-                return in_array(self::FAILOVER_QUEUE, $callers, true);
+                $callers = debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS | DEBUG_BACKTRACE_PROVIDE_OBJECT, 10);
+                return array_column($callers, 'object', 'class')[self::FAILOVER_QUEUE] ?? null;
             }
         }
-        return false;
+        return null;
     }
 
     /** Tries each host once. Replies keep their timeout, since giving up on a slow one would duplicate the job. */

@@ -39,6 +39,7 @@ final class QserverServiceProvider extends ServiceProvider
     public function boot(Dispatcher $events): void
     {
         $events->subscribe(WorkerListener::class);
+        JobLock::install();
     }
 
     /** Copies the variables into every connection, because Laravel does not load .env after config:cache. */

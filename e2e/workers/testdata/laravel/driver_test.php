@@ -48,19 +48,32 @@ $tests['releases at max_deliveries'] = function (): void {
     matches('lease lost', notes());
     Queue::clear('default');
 
-    Queue::push(new Script('throw new Exception("no paper");', tries: 5));
-    work();
-    matches('no paper', messages('dead')[0]);
-
+    // Laravel's limit also decides after exceptions, and an ordered group keeps its order.
     api('queues/default/settings', 'PATCH', ['group_limit' => 'ordered']);
-    Queue::push(new App\TenantScript('$this->release();', tries: 5));
-    work();
-    matches('ordered group.*max_deliveries=none', implode(messages('dead')));
+    $throw = 'note($this->attempts()); throw new Exception("no paper");';
+    $patient = new Script("if (\$this->attempts() < 5) { $throw }", tries: 1);
+    $patient->retryUntil = time() + 3600;
+    $jobs = [
+        '1 2 3 4' => [$patient],
+        '1 2 3 failed' => [new Script($throw, 'note("failed");', tries: 0, maxExceptions: 3)],
+        '1 2 3 failed next' => [new App\TenantScript($throw, 'note("failed");', 3), new App\TenantScript('note("next");')],
+    ];
+    foreach ($jobs as $notes => $bulk) {
+        file_put_contents(getenv('TEST_LOG'), '');
+        Queue::bulk($bulk);
+        work();
+        same([$notes, []], [notes(), messages('dead')]);
+    }
 
-    api('queues/default/settings', 'PATCH', ['max_items' => 1]);
-    Queue::push(new Script('$this->release();', tries: 5));
-    work();
-    matches('full or paused.*max_deliveries=none', implode(messages('dead')));
+    // Only the queue's limit ends a job that kills its worker, unless Laravel sees that and has one.
+    api('queues/default/settings', 'PATCH', ['max_deliveries' => 1]);
+    $timeOut = 'posix_kill(getmypid(), SIGALRM); sleep(100);';
+    Queue::push(new Script($timeOut, tries: 2, backoff: 3600));
+    Queue::push(new Script($timeOut, tries: 0));
+    Queue::push(new Script('exit;', tries: 0));
+    array_map(work(...), ['', '', '']);
+    same([1], delays());
+    matches('^Timeout.*\|Exit', implode('|', messages('dead')));
 };
 
 $tests['failure statistics'] = function (): void {
@@ -141,7 +154,6 @@ $tests['transactions and batches'] = function (): void {
     Event::listen(Events\JobQueued::class, function (Events\JobQueued $event) use (&$events): void {
         $events[] = (int) $event->id;
     });
-    config(['queue.connections.custom.after_commit' => 'true']);
     $queue = Queue::connection('custom');
     foreach (['rollBack' => 0, 'commit' => 3] as $end => $size) {
         DB::beginTransaction();
@@ -434,12 +446,17 @@ $tests['groups in format 3'] = function (): void {
     same('qserver: message groups have no effect until the server has data format 4', notes());
     matches('format 4|newer server', raised(fn () => Queue::push(new App\Task('limited', 'tenant', 1))));
     matches('format 4|newer server', raised(fn () => Queue::bulk([new App\Task('limited', 'tenant', 1)])));
-    same([':', ':', ':', ':'], takeGroups());
+    Event::forget(Events\JobQueued::class);
+    dispatch(new App\UniqueScript());
+    dispatch(new App\UniqueScript());
+    same([':', ':', ':', ':', ':'], takeGroups());
 };
 
 require __DIR__ . '/tools_test.php';
 require __DIR__ . '/outage_test.php';
 require __DIR__ . '/cancellation_test.php';
+require __DIR__ . '/transaction_test.php';
+require __DIR__ . '/lock_test.php';
 
 $tests[$case]();
 echo "passed\n";

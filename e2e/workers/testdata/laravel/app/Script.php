@@ -14,6 +14,8 @@ class Script implements ShouldQueue
     use InteractsWithQueue;
     use Queueable;
 
+    public ?int $retryUntil;
+
     public function __construct(
         public string $code = '',
         public string $onFailure = '',

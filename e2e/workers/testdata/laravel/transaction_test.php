@@ -1,0 +1,76 @@
+<?php
+
+// More tests for driver_test.php, in which jobs are dispatched inside a transaction.
+
+use App\{GroupedListener, GroupedMail, GroupedNotification, Script, UniqueScript};
+use Illuminate\Foundation\Testing\DatabaseTransactionsManager;
+use Illuminate\Support\Facades\{Bus, DB, Event, Notification, Queue};
+
+/** Dispatches in a transaction that rolls back, and in one that commits. Returns the jobs before and after each end. */
+function sizesAround(Closure $dispatch): array
+{
+    foreach (['rollBack', 'commit'] as $end) {
+        DB::beginTransaction();
+        $dispatch();
+        $sizes[] = Queue::size();
+        DB::$end();
+        $sizes[] = Queue::clear('default');
+    }
+    return $sizes;
+}
+
+$tests['after commit'] = function (): void {
+    createTables();
+    Event::listen('ordered', GroupedListener::class);
+    $waiting = [
+        'job' => fn () => dispatch(new Script()),
+        'unique job' => fn () => dispatch(new UniqueScript()),
+        'later' => fn () => Queue::later(60, new Script()),
+        'bulk' => fn () => Queue::bulk([new Script()]),
+        'batch' => fn () => Bus::batch([new Script()])->dispatch(),
+        'chain' => fn () => Bus::chain([new Script(), new Script()])->dispatch(),
+        'listener' => fn () => event('ordered', ['order-7']),
+        'mail' => fn () => (new GroupedMail())->queue(app('queue')),
+        'notification' => fn () => Notification::route('mail', 'ann@example.com')->notify(new GroupedNotification()),
+        'savepoints' => function (): void {
+            DB::transaction(fn () => Queue::push(new Script()));
+            raised(fn () => DB::transaction(fn () => [Queue::push(new Script()), throw new Exception()]));
+        },
+    ];
+    if (class_exists(Illuminate\Queue\FailoverQueue::class)) {
+        config(['queue.connections.both' => ['driver' => 'failover', 'connections' => ['elsewhere', 'qserver']]]);
+        $waiting['failover'] = fn () => Queue::connection('both')->push(new Script());
+    }
+    foreach ($waiting as $name => $dispatch) {
+        same([$name, 0, 0, 0, 1], [$name, ...sizesAround($dispatch)]);
+    }
+
+    config(['queue.connections.custom.after_commit' => false]);
+    same([1, 1, 1, 1], sizesAround(fn () => Queue::connection('custom')->push(new Script())));
+    same([1, 1, 1, 1], sizesAround(fn () => dispatch(new Script())->beforeCommit()));
+
+    // A batch does not count the members that were refused.
+    $batch = Bus::batch([new Script()])->dispatch();
+    api('queues/default/settings', 'PATCH', ['max_items' => 1]);
+    matches('full or paused', raised(fn () => $batch->add([new Script()])));
+    same([1, 1], [$batch->fresh()->totalJobs, Queue::clear('default')]);
+
+    // The batches have a connection of their own.
+    config(['database.connections.orders' => ['driver' => 'sqlite', 'database' => ':memory:']]);
+    DB::setDefaultConnection('orders');
+    same([0, 0, 0, 1], sizesAround($waiting['batch']));
+
+    // A transaction that has ended with its connection holds nothing back.
+    DB::beginTransaction();
+    DB::purge();
+    same([(string) Queue::push(new Script())], array_map(strval(...), messages('ready', 'id')));
+    Queue::clear('default');
+
+    // Nor does the one in which RefreshDatabase wraps a test.
+    app()->instance('db.transactions', $manager = new DatabaseTransactionsManager(['orders']));
+    DB::connection()->setTransactionManager($manager);
+    DB::beginTransaction();
+    $waiting['job']();
+    same(1, Queue::clear('default'));
+    same([0, 0, 0, 1], sizesAround($waiting['job']));
+};
