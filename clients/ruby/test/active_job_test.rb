@@ -1,6 +1,6 @@
 # The adapter and an embedded worker.
 require_relative "test_helper"
-TestServer.start
+TestServer.start("-max-item-size", "100000")
 ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
 require_relative "small_application"
 require_relative "support"
@@ -50,6 +50,11 @@ class TenantJob < ProbeJob
   def qserver_group_limit = arguments.first
 end
 
+class OrderedJob < ProbeJob
+  def qserver_group = arguments.first
+  def qserver_group_limit = :ordered
+end
+
 class Basket < ActiveSupport::CurrentAttributes
   attribute :owner
 end
@@ -95,12 +100,12 @@ class ActiveJobTest < Minitest::Test
     JSON.define_singleton_method(:generate, original)
   end
 
-  # Runs a worker until no job is ready or reserved. The block is the body of ProbeJob.
-  def work(queues = queue, **options, &action)
+  # Runs a worker until no job is ready or reserved, or until all are in one state. The block is the body of ProbeJob.
+  def work(queues = queue, until_only: %i[delayed dead], **options, &action)
     ProbeJob.action = action
     @worker = Qserver::ActiveJobWorker.new(queues, logger: ActiveJob::Base.logger, backoff: 3600, **options)
     thread = Thread.new { @worker.run(signals: []) }
-    await("the jobs") { !thread.alive? || counts.slice(:ready, :reserved).empty? }
+    await("the jobs") { !thread.alive? || counts.except(*until_only).empty? }
   ensure
     @worker&.stop
     thread&.join
@@ -148,7 +153,7 @@ class ActiveJobTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
     dead = messages("dead").first
     assert_match(/\AProbeJob::Transient: try 3\n.*active_job_test.rb/, dead.fetch("error"))
-    assert_equal [first.provider_job_id, dead.fetch("id").to_s, 3], [ids.first, ids.last, ids.uniq.size]
+    assert_equal [first.provider_job_id] * 4, [*ids, dead.fetch("id").to_s]
   end
 
   def test_find_and_cancel_by_provider_job_id
@@ -159,7 +164,7 @@ class ActiveJobTest < Minitest::Test
 
     id = job.enqueue.provider_job_id
     work { @worker.stop && raise(ProbeJob::Transient) }
-    assert_equal [false, { ready: 1 }], [finder.cancel_job(id, queue: queue), counts]
+    assert_equal [true, {}], [finder.cancel_job(id, queue: queue), counts]
   ensure
     ENV["QSERVER_ADMIN"] = CONFIG.admin
   end
@@ -200,10 +205,118 @@ class ActiveJobTest < Minitest::Test
 
   def test_refused_retry_keeps_the_job
     CONFIG.raise_on_refusal = false
-    configure(max_items: 1)
     id = job.enqueue.provider_job_id
-    work { raise ProbeJob::Transient }
+    work { |running| (running.arguments = ["x" * 100_000]) && raise(ProbeJob::Transient) }
     assert_equal([id], messages("delayed").map { |message| message.fetch("id").to_s })
+  end
+
+  def test_refused_retry_ends_with_its_attempts
+    job.enqueue
+    seen = []
+    work(backoff: 0.001, until_only: :dead) do |running|
+      seen << running.executions
+      running.arguments = ["x" * 100_000]
+      raise ProbeJob::Transient
+    end
+    assert_equal [[1, 2, 3], { dead: 1 }], [seen, counts]
+    assert_match(/RetryRefused: .*too large.*\n.*\nProbeJob::Transient/, @log.string)
+  end
+
+  RETRIES = {
+    retry_on: ->(_) { raise ProbeJob::Transient },
+    retry_job: ->(job) { job.retry_job(wait: 0.01) },
+    bulk: ->(job) { ActiveJob.perform_all_later(ProbeJob.new.set(queue: "elsewhere"), job) },
+    transaction: ->(job) { Order.transaction { Order.create! && job.retry_job } },
+    thread: ->(job) { Thread.new { job.retry_job }.join && nil },
+    unhandled: ->(job) { job.retry_job && raise(KeyError) }
+  }.freeze
+
+  def test_retry_keeps_its_id_and_its_place_in_an_ordered_group
+    configure(max_deliveries: 2) # a retry uses none of them
+    ids = RETRIES.keys.to_h { |how| [how, OrderedJob.new(how, "paid").set(queue: queue).enqueue.provider_job_id] }
+    RETRIES.each_key { |how| OrderedJob.new(how, "shipped").set(queue: queue).enqueue }
+    seen = Hash.new { |all, how| all[how] = [] }
+    work(backoff: 0.001, until_only: :dead) do |running|
+      how, step = running.arguments
+      seen[how] << (step == "paid" ? running.provider_job_id : step)
+      RETRIES[how].call(running) if seen[how].size < (how == :unhandled ? 2 : 3)
+    end
+    assert_equal(ids.to_h { |how, id| [how, [*[id] * (how == :unhandled ? 2 : 3), "shipped"]] }, seen)
+  end
+
+  def test_retry_waits_for_its_job_and_has_its_own_options
+    job("old").enqueue
+    during = nil
+    successes = 0
+    work do |running|
+      @worker.instance_variable_get(:@stores).define_singleton_method(:succeeded) { successes += 1 }
+      running.arguments = ["新しい"]
+      running.retry_job(wait: 1.hour, priority: 7)
+      during = counts
+    end
+    assert_equal [{ reserved: 1 }, { delayed: 1 }, 0, 1], [during, counts, failed_attempts, successes]
+    stored = client.find_job(messages("delayed").first.fetch("id"), queue: queue)
+    assert_equal [["新しい"], 7], [JSON.parse(stored.body)["arguments"], messages("delayed").first["priority"]]
+    assert_in_delta Time.now + 1.hour, stored.due_at, 120
+  end
+
+  def test_retry_into_another_queue_or_prefix_is_a_copy
+    other = ActiveJob::QueueAdapters::QserverAdapter.new(prefix: "other.")
+    2.times { |number| job(number).enqueue }
+    work { |running| running.arguments == [0] ? running.retry_job(queue: "other.#{queue}") : other.enqueue(running) }
+    assert_equal [{}, 2], [counts, client.counts("other.#{queue}")[:ready]]
+  end
+
+  # The failed run keeps its message, so its retry needs another.
+  def test_job_that_fails_after_it_has_enqueued_its_retry
+    %w[raise timeout exit].each { |how| job(how).enqueue }
+    work(timeout: 1) do |running|
+      how, = running.arguments
+      running.arguments = ["next"]
+      running.retry_job(wait: 1.hour)
+      { "raise" => -> { raise KeyError }, "timeout" => -> { sleep }, "exit" => -> { Thread.exit } }.fetch(how).call
+    end
+    assert_equal %w[exit next next next raise timeout], delayed_arguments
+  end
+
+  def test_job_that_is_interrupted_after_it_has_enqueued_its_retry
+    id = job("old").enqueue.provider_job_id
+    work(lease: 600) do |running|
+      running.retry_job(wait: 1.hour)
+      Thread.new { @worker.interrupt }
+      sleep
+    end
+    assert_equal [id.to_i], (%w[ready reserved delayed].flat_map { messages(_1) }.map { _1["id"] })
+  end
+
+  def test_job_that_enqueues_two_retries
+    job.enqueue
+    work { |running| %w[a b].each { |part| (running.arguments = [part]) && running.retry_job(wait: 1.hour) } }
+    assert_equal %w[a b], delayed_arguments
+  end
+
+  def test_retry_of_a_job_that_is_canceled_or_loses_its_lease_before_it_returns
+    job("canceled", type: UniqueJob).enqueue
+    job("lost").enqueue
+    work do |running|
+      running.retry_job(wait: 1.hour)
+      next client.cancel(queue, running.concurrency_key, running: true) if running.is_a?(UniqueJob)
+
+      client.ack(Qserver::JobCopies.of(running).original)
+    end
+    assert_equal %w[lost], delayed_arguments
+  end
+
+  def test_retry_is_a_copy_if_the_server_lacks_retries_in_place
+    id = job.enqueue.provider_job_id
+    work do |running|
+      own = Thread.current.thread_variable_get(:qserver_client)
+      own.define_singleton_method(:retry_in_place) { |*, **| raise Qserver::RefusedError, "unknown queue option" }
+      raise ProbeJob::Transient if running.executions == 1
+
+      running.retry_job(wait: 1.hour)
+    end
+    assert_equal [{ delayed: 1 }, 1, nil], [counts, failed_attempts, client.find_job(id, queue: queue)]
   end
 
   def test_group_names
@@ -222,7 +335,6 @@ class ActiveJobTest < Minitest::Test
   end
 
   def test_unsupported_limits
-    Basket.set(owner: "ann") { assert_match(/ordered/, assert_raises(ArgumentError) { job(:ordered, type: TenantJob).enqueue }.message) }
     error = assert_raises(ArgumentError) { Class.new(ProbeJob) { limits_concurrency key: :a, to: 2, on_conflict: :discard } }
     assert_match(/expected to: 1/, error.message)
     assert_empty counts
@@ -381,6 +493,8 @@ class ActiveJobTest < Minitest::Test
   end
 
   private
+
+  def delayed_arguments = messages("delayed").map { |message| JSON.parse(message.fetch("body"))["arguments"].first }.sort
 
   # Removes the ready jobs, and returns the group and limit of each.
   def take_groups

@@ -227,6 +227,30 @@ class BatchTest < Minitest::Test
     assert_equal :failed, assert_outcome(:on_failure, completed: 1, failed: 3).status
   end
 
+  def test_members_retry_keeps_its_id_and_key
+    seen = []
+    in_jobs do |job|
+      seen << [job.provider_job_id, Qserver::JobCopies.of(job).original.key]
+      raise Transient if job.executions < 3
+    end
+    job = UniqueJob.new
+    enqueue { job.enqueue }
+    assert_outcome(:on_success, completed: 1)
+    assert_equal [[job.provider_job_id, job.concurrency_key]] * 3, seen
+  end
+
+  # The runs of one message must not share the dedup IDs of their copies.
+  def test_member_that_enqueues_two_retries_in_each_run
+    runs = []
+    in_jobs do |job, name|
+      runs << name
+      %w[a b].each { |part| (job.arguments = [name + part]) && job.retry_job } if name.size < 2
+    end
+    enqueue { RowJob.perform_later("") }
+    await("the callbacks") { ReportJob.reports.assoc(:on_finish) }
+    assert_equal [[""] + %w[a aa ab b ba bb], :on_success], [runs.sort, ReportJob.reports.dig(0, 0)]
+  end
+
   def test_redelivered_member_has_one_retry
     runs = []
     in_jobs do |job|

@@ -330,6 +330,14 @@ class RecurringTest < FilesCase
     assert_equal 2, ReportJob.runs.map { |run| run[:id] }.uniq.size
   end
 
+  def test_retry_of_a_run_keeps_the_triggers_message
+    update(handled: task(class: "FailingReportJob", args: "KeyError"))
+    trigger(:handled)
+    id = messages("ready").first.fetch("id")
+    work { counts == { dead: 1 } }
+    assert_equal [2, id], [ReportJob.runs.size, messages("dead").first.fetch("id")]
+  end
+
   def test_later_run_does_not_cancel_a_retry
     CONFIG.recurring_runs = :latest
     update(retried: task)

@@ -16,7 +16,7 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
+    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal, :refused_retry, :skipped,
                            :trigger, :on_start, :stores, :give_back, :started_at, :checked_error, :waits_for,
                            :copies, :batch_link) do
       # A job that has enqueued its own retry or continuation would enqueue another one after each give-back.
@@ -105,7 +105,7 @@ module Qserver
       data.update("executions" => 0, "exception_executions" => {}) if redriven?(job)
       data.update(RefusedRetry.counts(job)) if job.previous_error
 
-      execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
+      execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD])
       execution.trigger = data["job_class"] == TRIGGER
       execution.on_start = @on_start
       execution.stores = @stores
@@ -179,6 +179,7 @@ module Qserver
     # A job that is given back does not count toward the supervisor's limits, because a new process might not even boot.
     def conclude(client, slot, job, error)
       @stores&.succeeded unless error || skipped?
+      return if job.reservation&.withheld_retry && send_retry(client, job, error)
       return super unless error && @stores
 
       execution = Thread.current.thread_variable_get(:qserver_execution) || unseen_execution(job)
@@ -191,6 +192,46 @@ module Qserver
           "#{describe(error, 1)}")
       note = execution.give_back.next_error(store, describe(error), for_reads: @stores.for_reads?(store))
       settle(client, job) { give_back(client, job, note, delay) }
+    end
+
+    # Sends the job's WithheldRetry, and returns whether that has ended the delivery. A job with an unhandled error
+    # keeps its message, so its retry is a copy. It gets none in an ordered group, where that would follow later jobs.
+    def send_retry(client, job, error)
+      unhandled = error && !error.is_a?(HandledError)
+      return false if unhandled && job.group_limit == "ordered"
+
+      ended = (!unhandled && send_in_place(client, job, error)) || send_copy(client, job, error)
+      @supervised&.job_finished if ended
+      ended
+    ensure
+      job.reservation.withheld_retry = nil
+    end
+
+    # Returns false if the job needs a copy instead.
+    def send_in_place(client, job, error)
+      reason = error ? describe(error.cause || error) : ""
+      sent = retrying("cannot report its result", job, grace: @lease) do
+        job.reservation.withheld_retry.send_in_place(client, reason)
+      end
+      log("#{label(job)}: stopping without having sent its retry, the job may run again") if sent.nil?
+      sent != false
+    end
+
+    # Returns false if the copy is stored. Otherwise it releases the job, which must get no ack.
+    def send_copy(client, job, error)
+      withheld = job.reservation.withheld_retry
+      log("#{label(job)}: its retry needs a new message, so it loses its place") if job.group_limit == "ordered"
+      return false if withheld.send_copy
+
+      settle(client, job) { client.requeue(job) }
+      true
+    rescue StandardError => e
+      ErrorReport.call(e, queue: job.queue, message_id: job.id)
+      refused = withheld.refused(e)
+      refused.job_error = error.is_a?(HandledError) || error.is_a?(PermanentError) ? error.cause : error
+      replace_retry(client, job, refused)
+      check_login if e.is_a?(AuthenticationError)
+      true
     end
 
     # RetryLater is an ordinary exception here. ActiveJob has already logged and reported it as a failure, and retry_on

@@ -180,6 +180,19 @@ module Qserver
       release(position, "ms", job, "fail", delay, body: Protocol.reason(reason))
     end
 
+    # Releases the job with a new body and no used attempts, and records the error as a failure unless it is empty. A
+    # server before 2.0 refuses that. It is for WithheldRetry.
+    def retry_in_place(job, body, error:, delay:, priority:) # :nodoc:
+      reason = Protocol.reason(error).b
+      options = [Protocol.option("error", reason.bytesize), Protocol.option("pri", priority)]
+      options << Protocol.duration("delay", delay) if delay
+      flags = "C#{job.receipt} L#{options.join(",")}"
+
+      response = request(job.queue, command("ms", job.queue, flags: flags, body: reason + body.b), %w[HD EX NF])
+      @pool.note_settled(job)
+      response.first == "HD"
+    end
+
     # Makes the job a dead letter.
     def bury(job, reason) = by_receipt("ms", job, "fail", "bury", body: Protocol.reason(reason))
 

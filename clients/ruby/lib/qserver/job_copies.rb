@@ -1,8 +1,11 @@
 # frozen_string_literal: true
 
 require "concurrent/map"
+require "digest/sha2"
 require_relative "errors"
+require_relative "protocol"
 require_relative "uniqueness_lock"
+require_relative "withheld_retry"
 
 module Qserver
   # Follows the copies of itself that a running ActiveJob job enqueues: its retries and continuations.
@@ -30,6 +33,7 @@ module Qserver
       @original = original
       @client = client
       @lease = lease
+      @mutex = Mutex.new # keeps the job's threads from withholding two retries, or one after its return
     end
 
     def attach(job)
@@ -40,15 +44,28 @@ module Qserver
 
     # Must be called when the job has returned.
     def detach
-      @returned = true
+      @mutex.synchronize { @returned = true }
       RUNNING.delete(@key)
     end
 
-    # Asks the server whether the reservation has ended. It is false without an answer, and once the job has returned,
-    # because the worker then ends the reservation itself.
+    # Leaves the job's first retry into its own queue and group to the worker, and returns whether it did. url is that
+    # of the adapter. The other arguments are those of WithheldRetry.
+    def withhold(snapshot, url, &store)
+      return false unless same_place?(snapshot, url)
+
+      @mutex.synchronize do
+        return false if @returned || original.reservation.withheld_retry
+
+        original.reservation.withheld_retry = WithheldRetry.new(self, snapshot, &store)
+      end
+      true
+    end
+
+    # Asks the server whether the reservation has ended. It is false without an answer, and once the worker may have
+    # ended the reservation itself.
     def lost?
-      @client.extend_lease(original, @lease) unless @returned || original.lost?
-      original.lost? && !@returned
+      @client.extend_lease(original, @lease) unless finished? || original.lost?
+      original.lost? && !finished?
     rescue Error
       false
     end
@@ -80,15 +97,29 @@ module Qserver
       UniquenessLock.release_unsent(copy)
     end
 
-    # Returns a dedup ID that the next delivery repeats, in case this one ends between the copy and the ack.
+    # Returns a dedup ID that the next delivery repeats, in case this one ends between the copy and the ack. A
+    # retry in place keeps the message's ID, so only the body tells its copies from those of the previous run.
     def next_dedup
       @count = @count.to_i + 1
-      "retry-#{original.id}-#{original.enqueued_ms}-#{@count}"
+      "retry-#{original.id}-#{original.enqueued_ms}-#{Digest::SHA256.hexdigest(original.body)[0, 16]}-#{@count}"
     end
 
     def note_attempt = @attempted = true
     def attempted? = !!@attempted
     def note_stored = @stored = true
     def stored? = !!@stored
+
+    private
+
+    def finished? = @returned && !original.reservation.withheld_retry
+
+    # A retry that names no group keeps the one that another producer has given its message.
+    def same_place?(snapshot, url)
+      return false unless url.hosts.sort == @client.url.hosts.sort && url.prefix == @client.url.prefix
+      return false if snapshot.queue != original.queue || snapshot.grouping[:unique]
+
+      groups = [snapshot.grouping[:group], original.group].map { |name| name && Protocol.name_option("group", name) }
+      groups.first.nil? || groups.first == groups.last
+    end
   end
 end

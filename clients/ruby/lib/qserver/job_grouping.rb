@@ -26,10 +26,7 @@ module Qserver
         name = job.concurrency_key if limited?(job)
         options = name.present? ? limited(job, name, delayed) : shared(job)
         check_priority(job) unless options.empty?
-        return options unless options[:group_limit].to_s == "ordered"
-
-        raise ArgumentError, "#{job.class}: expected a number as the group's limit: ActiveJob retries with a new " \
-                             "message, so it cannot keep a group ordered"
+        options
       end
 
       # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases
@@ -109,7 +106,6 @@ module Qserver
       # The failing job still holds its key, so a unique retry would be dropped. In another queue, the key may be
       # another job's.
       def of_retry(job, running)
-        warn_once(job, "a retry is a new message, so it loses its place in an ordered group") if running.ordered
         kept = job.queue_name == running.queue ? %i[group group_limit key] : %i[group group_limit]
         running.grouping.transform_keys(&:to_sym).slice(*kept)
       end

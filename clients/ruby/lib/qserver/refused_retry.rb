@@ -22,9 +22,9 @@ module Qserver
     # The exception for which the job was to be retried, if any.
     attr_accessor :job_error
 
-    def initialize(active_job, refusal)
+    def initialize(active_job, refusal, due: active_job.scheduled_at)
       @counts = { executions: active_job.executions, exception_executions: active_job.exception_executions }
-      @wait = active_job.scheduled_at.to_f - Time.now.to_f
+      @wait = due.to_f - Time.now.to_f
       @refusal = refusal
     end
 

@@ -5,6 +5,8 @@ module Qserver
   class Reservation
     # A proc that the worker calls once a canceled job has ended.
     attr_accessor :cleanup
+    # The job's WithheldRetry, until the worker has dealt with it.
+    attr_accessor :withheld_retry
 
     def lose = @lost = true
 

@@ -203,21 +203,37 @@ module ActiveJob
         job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{error.message}")
       end
 
-      def store(snapshot)
+      def store(snapshot) = withhold(snapshot) || send_one(snapshot)
+
+      def store_all(snapshots)
+        ids = snapshots.map { |snapshot| withhold(snapshot) }
+        results = send_all(snapshots.reject.with_index { |_, index| ids[index] })
+        ids.map { |id| id || results.shift }
+      end
+
+      # Returns the ID of the running job's message if that will become this retry, and otherwise nil.
+      def withhold(snapshot)
+        copies = Qserver::JobCopies.of(snapshot.job) or return
+        in_place = snapshot.dup
+        in_place.priority = [snapshot.priority, MAX_GROUP_PRIORITY].min if copies.original.group
+        copies.original.id if copies.withhold(in_place, client.url) { send_one(snapshot) }
+      end
+
+      def send_one(snapshot)
         fields = message(snapshot)
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body))
       rescue Qserver::Error => e
         return false if late_copy?(snapshot, e)
 
-        omit_group?(snapshot, e) ? store(ungrouped(snapshot)) : raise
+        omit_group?(snapshot, e) ? send_one(ungrouped(snapshot)) : raise
       end
 
-      def store_all(snapshots)
+      def send_all(snapshots)
         client.enqueue_all(snapshots.map { |snapshot| message(snapshot) })
       rescue Qserver::BulkError => e
         results = e.results.zip(snapshots).map { |result, snapshot| late_copy?(snapshot, result) ? false : result }
         again = snapshots.each_index.select { |index| omit_group?(snapshots[index], results[index]) }
-        retried = store_all(again.map { |index| ungrouped(snapshots[index]) })
+        retried = send_all(again.map { |index| ungrouped(snapshots[index]) })
         again.zip(retried) { |index, result| results[index] = result }
         results
       end
