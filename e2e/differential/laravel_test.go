@@ -168,10 +168,15 @@ var laravelJobScenarios = []scenario{
 			foreach (['rollBack', 'commit'] as $end) {
 				DB::beginTransaction();
 				dispatch(new Job($end))->afterCommit();
-				dispatch(new Job("before $end"));
+				dispatch(new Job("before $end"))->beforeCommit();
+				dispatch(new Job("plain $end"));
 				DB::$end();
 			}`),
-		want: []string{"closure failed", "secret 1", "before rollBack 1", "before commit 1", "commit 1", "backlog 1 x20", "0 left, 1 in failed_jobs"},
+		want: []string{"closure failed", "secret 1", "before rollBack 1", "plain rollBack 1", "before commit 1", "plain commit 1", "commit 1",
+			"backlog 1 x20", "0 left, 1 in failed_jobs"},
+		qserver: []string{"closure failed", "secret 1", "before rollBack 1", "before commit 1", "commit 1", "plain commit 1",
+			"backlog 1 x20", "0 left, 1 in failed_jobs"},
+		improvement: "a job waits for the commit of its transaction",
 	},
 	{
 		// The jobs then run in their order, and on their first attempt.
