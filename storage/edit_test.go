@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -36,7 +37,74 @@ func TestReplaceVersion(t *testing.T) {
 	})
 }
 
-// The changes keep the body, so that comparing it cannot notice them, as if they had come just after the comparison.
+// editBody edits the message with this version, and expects exactly this error.
+func (k *keyTest) editBody(version, dedup string, want error) {
+	k.Helper()
+	_, err := k.c.ReplaceVersion(q, version, storage.PutRequest{Body: []byte("edited"), Dedup: []byte(dedup)})
+	if err != want {
+		k.Fatalf("the edit of %q: %v, want %v", version, err, want)
+	}
+	k.ok(k.c.Commit())
+}
+
+// A job comes due during its edit, whose request is then repeated with and without its dedup ID.
+func TestEditReplacesOnce(t *testing.T) {
+	for _, key := range []string{"", "a"} {
+		for _, delay := range []time.Duration{0, time.Second, time.Hour} {
+			t.Run(fmt.Sprint(key, delay), func(t *testing.T) {
+				inEveryPlace(t, func(k *keyTest) {
+					version := k.version(k.setLater(key, "old", delay))
+					k.settle()
+					k.sleep(time.Minute)
+
+					k.editBody(version, "press", nil)
+					k.editBody(version, "press", nil)
+					k.editBody(version, "", storage.ErrVersionChanged)
+					if delay == time.Hour {
+						k.wantNoDelivery()
+						k.sleep(time.Hour)
+					}
+					k.wantJobs("edited")
+				})
+			})
+		}
+	}
+}
+
+func TestEditOfTakenJob(t *testing.T) {
+	inEveryPlace(t, func(k *keyTest) {
+		version := k.version(k.set("", "old"))
+		k.settle()
+		job := k.lease()
+		k.editBody(version, "", storage.ErrVersionChanged)
+
+		k.ok(k.c.Ack(q, job), k.c.Commit())
+		k.editBody(version, "", storage.ErrVersionChanged)
+		k.wantJobs()
+	})
+}
+
+func TestEditOfDeadLetter(t *testing.T) {
+	inEveryPlace(t, func(k *keyTest) {
+		id, err := k.c.ImportDeadLetter(q, keyed(storage.PutSet, "a", "old"), 1, []byte("failed"))
+		k.ok(err, k.c.Commit())
+		version := k.version(id)
+
+		k.set("a", "newer")
+		k.settle()
+		k.editBody(version, "", storage.ErrVersionChanged)
+		job := k.lease()
+		k.editBody(version, "", storage.ErrVersionChanged)
+		k.ok(k.c.Ack(q, job), k.c.Commit())
+
+		k.editBody(version, "", nil)
+		k.wantTaken("a")
+		k.wantJobs("edited")
+		k.editBody(version, "", storage.ErrVersionChanged)
+	})
+}
+
+// Each change comes after the original has been read, while the search for its key waits for the disk.
 func TestReplaceVersionNoticesConcurrentChange(t *testing.T) {
 	take := func(k *keyTest) uint64 {
 		delivery, _, err := k.c.Reserve(q, storage.ReserveOptions{})
@@ -45,19 +113,34 @@ func TestReplaceVersionNoticesConcurrentChange(t *testing.T) {
 	}
 
 	for name, change := range map[string]func(k *keyTest){
-		"set":  func(k *keyTest) { k.set("a", "old") },
+		"set":  func(k *keyTest) { k.set("a", "new") },
 		"take": func(k *keyTest) { take(k) },
-		"cas":  func(k *keyTest) { k.ok(k.c.ReplaceBody(q, take(k), []byte("old"), 0, time.Time{})) },
+		"cas":  func(k *keyTest) { k.ok(k.c.ReplaceBody(q, take(k), []byte("new"), 0, time.Time{})) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			withKeys(t, func(k *keyTest) {
+			changes := 0
+			inEveryPlace(t, func(k *keyTest) {
 				version := k.version(k.set("a", "old"))
-				k.c.OnWait = func() {
-					k.c.OnWait = nil
-					change(k)
+				k.settle()
+
+				var want error
+				k.c.OnWait = func() { // before the read
+					k.c.OnWait = func() {
+						k.c.OnWait = nil
+						change(k)
+						changes++
+						want = storage.ErrVersionChanged
+					}
 				}
-				k.edit(version, storage.ErrVersionChanged)
+				_, err := k.c.ReplaceVersion(q, version, keyed(storage.PutSet, "a", "edited"))
+				k.c.OnWait = nil
+				if err != want {
+					k.Errorf("ReplaceVersion: %v, want %v", err, want)
+				}
 			})
+			if changes == 0 {
+				t.Error("no search has waited for the disk")
+			}
 		})
 	}
 }

@@ -254,7 +254,6 @@ func (sess *Session) PrepareChange() error {
 // updateLocked stages the record that gives old the content of job, and returns its ID.
 func (sess *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, dedupUntil int64) uint64 {
 	op := sess.store.ix.ProposeUpdate(old, job, dedup, dedupUntil)
-	sess.store.outdateEditsLocked(op.ID)
 	sess.stageLocked(&op, op.Body)
 	sess.store.ix.UpdateStaged(&op) // tells the message where its new body is in the log
 	sess.readAfterLSN = op.LSN      // the session's next get must see the update
@@ -280,8 +279,6 @@ func (sess *Session) admitKeyedLocked(
 
 	switch {
 	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
-	case req.edit != nil && !req.edit.appliesToLocked(sess.store.ix, old):
-		err = ErrVersionChanged
 	case req.Mode == PutAdd && found, req.Supersedes != 0 && found && old.ID != req.Supersedes:
 		err = ErrKeyExists
 	case req.Mode == PutReplace && !found:

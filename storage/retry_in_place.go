@@ -82,7 +82,6 @@ func (sess *Session) stageRetry(name []byte, receipt uint64, req *PutRequest, re
 		return nil
 	}
 
-	s.outdateEditsLocked(reservation.Msg.ID)
 	for _, op := range s.ix.ProposeRetryInPlace(reservation, &next) {
 		sess.stageLocked(&op, op.Body)
 	}

@@ -113,10 +113,14 @@ func cancelRunningJob(r *request) error {
 	return nil
 }
 
-// replaceVersion enqueues put if the job with its key has this version. That reads the job, so the sender must be
-// allowed to see it.
+// replaceVersion enqueues put in place of the message with this version. That reads the message, so the sender must be
+// allowed to see it. Without a job key it can remove any message, which needs the permission of a deletion.
 func (r *request) replaceVersion(session *storage.Session, version string, put storage.PutRequest) (uint64, error) {
-	if err := r.checkPermission(access.See, r.scope.Name); err != nil {
+	needed := access.See
+	if put.Key == "" {
+		needed = access.Maintain
+	}
+	if err := r.checkPermission(needed, r.scope.Name); err != nil {
 		return 0, err
 	}
 

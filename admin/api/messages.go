@@ -324,6 +324,7 @@ func showMessage(r *request) error {
 
 	response := r.messageToJSON(msg)
 	response.Version = msg.Version()
+	response.Literal = response.Version != "" && jobinfo.IsLiteral(msg.Body)
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }

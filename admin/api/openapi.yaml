@@ -863,7 +863,8 @@ components:
         error: {type: string, description: why the last delivery failed}
         died: {type: string, description: "when the message became a dead letter"}
         last_worker: {type: string, description: "the name of the worker that held a dead letter last, if it had one"}
-        version: {type: string, description: "identifies the content, for replaces; only when one message is requested, and it has a job key and at most 64 KiB"}
+        version: {type: string, description: "identifies the content, for replaces; only when one message is requested, and it has at most 64 KiB"}
+        literal: {type: boolean, description: "with version: the body holds the job's values as they are, neither encoded, PHP-serialized nor signed, so its text can be edited"}
         queue: {type: string, description: "only in /search"}
         queue_escaped: {type: string}
         holder: {$ref: "#/components/schemas/Holder"}
@@ -966,7 +967,7 @@ components:
         group_limit: {type: [integer, string], description: "how many messages of the group may be reserved at once: a number, ordered or none; by default, the queue's setting"}
         key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key; needs data format 4"}
         unique: {type: boolean, description: "with key: store nothing, and return the ID 0, while a ready, delayed or reserved message has the key"}
-        replaces: {type: string, description: "with key, and the job's own group: store nothing, and respond with 409, unless the job with the key is waiting and has this version; needs the see permission too"}
+        replaces: {type: string, description: "the version of the message to replace, which must be in group, if that is given. If it has changed, is running or has gone, or a newer job has its key, nothing changes and the response is 409. With key, it must be waiting with that key, and the see permission is needed too. Without key, only the body and dedup count: the new job has all other options of the message, which may be a dead letter, and maintain is needed too"}
         callback: {type: string, description: "opens a batch of this name, and enqueues the message when it finishes. The name has 1 to 128 bytes without spaces, colons, slashes or commas. The body may have 64 KiB; only flags, priority, trace, dedup and idle may accompany it. Activates data format 5"}
         idle: {type: string, description: "with callback: abort the open batch if no job joins it for this long; 1h by default"}
         join: {type: string, description: "adds the message to a batch: QUEUE:NAME, or NAME in the same queue. Needs put on that queue too. A key needs unique"}

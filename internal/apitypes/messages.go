@@ -38,6 +38,7 @@ type Message struct {
 	BatchResult *BatchStatus `json:"batch_result,omitempty"` // of a callback
 
 	Version string `json:"version,omitempty"` // see NewMessage.Replaces; not in lists
+	Literal bool   `json:"literal,omitempty"` // with Version: an edit of the body's text is what the job runs with
 
 	Queue        string `json:"queue,omitempty"` // in a search of all queues
 	QueueEscaped string `json:"queue_escaped,omitempty"`
@@ -83,7 +84,7 @@ type NewMessage struct {
 
 	Imported *Imported `json:"imported,omitempty"`
 
-	Replaces *string `json:"replaces,omitempty"` // the Message.Version that the job with the key must have
+	Replaces *string `json:"replaces,omitempty"` // the Message.Version of the message that this one replaces
 }
 
 // MaxItemSizeHeader states the server's -max-item-size, in bytes, in the response to a stream of messages.
