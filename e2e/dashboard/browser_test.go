@@ -44,7 +44,7 @@ type browser struct {
 	language string        // that pages must have
 	patience time.Duration // how long until waits
 
-	refused []string // the statuses of answers that the page can't but get: the browser writes them to the console
+	refused []string // the statuses and network errors that the page can't but get: the browser writes them to the console
 
 	mu   sync.Mutex // guards said
 	said []string   // what no page should
@@ -129,6 +129,9 @@ func (b *browser) check() {
 	defer b.mu.Unlock()
 	for _, text := range b.said {
 		if _, status, ok := strings.Cut(text, "with a status of "); ok && slices.Contains(b.refused, status[:3]) {
+			continue
+		}
+		if _, cause, ok := strings.Cut(text, "net::"); ok && slices.Contains(b.refused, strings.Fields(cause)[0]) {
 			continue
 		}
 		b.t.Errorf("%s: %s", b.at, text)

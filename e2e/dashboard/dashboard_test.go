@@ -202,11 +202,11 @@ func TestDashboardActions(t *testing.T) {
 	old := s.First(t, "bills", "dead")
 	b.open(fmt.Sprint("message?name=bills&id=", old))
 	b.reads("9007199254740993")
-	b.click("Edit and enqueue")
+	b.click("Edit")
 	b.write(`{"id":9007199254740993,"price":5}`)
-	b.click("Enqueue as a new message")
-	b.reads(fmt.Sprintf("Message %v is then deleted.", old))
-	b.click("Enqueue")
+	b.click("Save…")
+	b.reads(fmt.Sprintf("Replace message %v in bills", old))
+	b.click("Replace message")
 	b.reads("Enqueued as message")
 	b.click("Done")
 	b.until(`location.pathname === '/queue' && document.body.innerText.includes('price')`)
@@ -460,6 +460,16 @@ func TestDashboardLogin(t *testing.T) {
 	b.reads("Permission denied")
 	b.open("queue?name=mail.none")
 	b.reads("Not found")
+
+	// The language that is chosen on the login page survives a wrong password and the login.
+	b.refused = []string{"401"}
+	b.click("Sign out")
+	b.click("日本語")
+	b.until(`document.documentElement.lang === 'ja'`)
+	b.login("haru", "wrong")
+	b.until(`location.search.includes('wrong') && document.documentElement.lang === 'ja'`)
+	b.login("haru", prod.Password("haru"))
+	b.reads("haru, 閲覧のみ")
 }
 
 // TestDashboardPromote makes a slave the master.

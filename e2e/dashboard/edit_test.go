@@ -4,7 +4,6 @@ package dashboard
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -29,11 +28,10 @@ func TestDashboardEditKeepsBytes(t *testing.T) {
 	} {
 		bury(t, s, "mail", body, "failed")
 		b.open(fmt.Sprint("message?name=mail&id=", s.First(t, "mail", "dead")))
-		b.click("Edit and enqueue")
+		b.click("Edit")
 		b.until(`(e => e && (e.value = e.value.replaceAll('old', 'new')))(document.querySelector('textarea'))`)
-		b.click("Enqueue as a new message")
-		b.reads("is then deleted.")
-		b.click("Enqueue")
+		b.click("Save…")
+		b.click("Replace message")
 		b.reads("Enqueued as message")
 		s.WaitDead(t, "mail", 0)
 		want := fmt.Sprintf("VALUE mail 0 %d\r\n%s\r\nEND\r\nDELETED\r\n", len(body), strings.ReplaceAll(body, "old", "new"))
@@ -49,32 +47,31 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 	s := harness.StartProgram(t, harness.Binary(t))
 	b := openBrowser(t, s)
 	b.as(look{"en", "light", false})
-	b.refused = []string{"404", "409"} // a job key is free, or the original has been replaced
+	b.refused = []string{"404", "409"} // the original has been replaced
 
 	type object = map[string]any
 	list := func(queue, state string) []any {
 		return s.API(t, "GET queues/"+queue+"/messages?state="+state, nil)["messages"].([]any)
 	}
-	edit := func(queue, state, note string) {
+	edit := func(queue, state string) {
 		s.API(t, "PATCH queues/"+queue+"/settings", object{"delay": "1h", "ttl": "2h", "priority": 9})
 		b.open(fmt.Sprint("message?name=", queue, "&id=", s.First(t, queue, state)))
-		b.click("Edit and enqueue")
+		b.click("Edit")
 		b.until(`(e => e && (e.value = 'new'))(document.querySelector('textarea'))`)
-		b.click("Enqueue as a new message")
-		b.reads(note)
+		b.click("Save…")
 	}
 	confirm := func(result string) {
-		b.click("Enqueue")
+		b.click("Replace message")
 		b.reads(result)
 	}
 
 	for _, c := range []struct {
-		queue, state, note string
-		job                object
+		queue, state string
+		job          object
 	}{
-		{"later", "delayed", "is then deleted", object{"delay": "30d", "ttl": "40d", "lease": "90s", "priority": 0,
+		{"later", "delayed", object{"delay": "30d", "ttl": "40d", "lease": "90s", "priority": 0,
 			"flags": 7, "trace": "t1", "group": "g", "group_limit": 2}},
-		{"keyed", "ready", "keeps its job key", object{"key": "k", "ttl": "40d"}}, // it is replaced in place
+		{"keyed", "ready", object{"key": "k", "ttl": "40d"}}, // it is replaced in place
 	} {
 		c.job["body"] = "old"
 		s.API(t, "POST queues/"+c.queue+"/messages", c.job)
@@ -83,7 +80,7 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 			t.Errorf("%s: lease_ms is %v, want 90000", c.queue, before["lease_ms"])
 		}
 
-		edit(c.queue, c.state, c.note)
+		edit(c.queue, c.state)
 		confirm("Enqueued as message")
 		harness.Eventually(t, "only the copy in "+c.queue, func() bool {
 			found := list(c.queue, c.state)
@@ -118,7 +115,7 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 		}
 	}
 
-	edit("keyed", "ready", "keeps its job key")
+	edit("keyed", "ready")
 	replace("during the confirmation")
 	confirm(replaced)
 	wantShownAndKept("ready", "during the confirmation")
@@ -129,48 +126,53 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 	wantShownAndKept("ready", "before a delete")
 	b.click("Cancel")
 
-	// Only the server can refuse this one, which arrives after the page's last check.
-	b.click("Enqueue as a new message")
-	b.reads("keeps its job key")
-	b.until(`(real => window.fetch = async (url, options) => {
-		if (options?.method === 'POST') {
-			window.fetch = real;
-			await real(url, {...options, body: '{"body": "at the last moment", "key": "k", "delay": "0s", "priority": 1024}'});
-		}
-		return real(url, options);
-	})(window.fetch) && true`)
+	s.API(t, "POST queues/keyed/messages", object{"body": "newer", "key": "k"}) // delayed, so it has another ID
+	b.click("Save…")
 	confirm(replaced)
-	wantShownAndKept("ready", "at the last moment")
+	wantShownAndKept("delayed", "newer")
 	b.click("Cancel")
 
-	s.API(t, "POST queues/keyed/messages", object{"body": "newer", "key": "k"}) // delayed, so it has another ID
-	b.click("Enqueue as a new message")
-	wantShownAndKept("delayed", "newer")
-
-	// The operator's text is still there, and can be enqueued beside the newer job.
-	b.until(`(document.querySelector('#drop').checked = false, true)`)
-	b.click("Enqueue as a new message")
-	b.reads("It has no job key")
+	// The operator's text is still there, and can now replace the newer job.
+	b.click("Save…")
 	confirm("Enqueued as message")
-	var bodies []string
-	for _, job := range list("keyed", "delayed") {
-		bodies = append(bodies, job.(object)["body"].(string))
+	if got := list("keyed", "delayed"); len(got) != 1 || got[0].(object)["body"] != "new" {
+		t.Errorf("the delayed jobs are %v, want only the edited one", got)
 	}
-	slices.Sort(bodies)
-	if want := []string{"new", "newer"}; !slices.Equal(bodies, want) {
-		t.Errorf("the delayed jobs are %q, want %q", bodies, want)
+
+	// A worker finishes the job during its edit.
+	s.API(t, "POST queues/acked/messages", object{"body": "old"})
+	edit("acked", "ready")
+	s.Talk(t, "get acked\r\ndelete acked\r\nquit\r\n")
+	confirm("Nothing was changed")
+	if got := s.State(t, "acked"); got.Items != 0 {
+		t.Errorf("after the edit of an acked job, the queue is %+v, want it empty", got)
+	}
+
+	// The response is lost, and the operator presses again.
+	s.API(t, "POST queues/lost/messages", object{"body": "old"})
+	edit("lost", "ready")
+	b.until(`(real => window.fetch = async (url, options) => {
+		const response = await real(url, options);
+		if (options?.method !== 'POST') return response;
+		window.fetch = real;
+		throw Error('lost');
+	})(window.fetch) && true`)
+	confirm("You can press the button again")
+	confirm("had already been replaced")
+	if got := list("lost", "ready"); len(got) != 1 || got[0].(object)["body"] != "new" {
+		t.Errorf("after two presses, the jobs are %v, want only the edited one", got)
 	}
 
 	// The copy of a dead letter takes the free key, and neither waits nor expires as a new job would.
 	s.API(t, "POST queues/failed/messages", object{"body": "old", "key": "k", "ttl": "1h"})
 	s.Talk(t, "get failed\r\nset failed/fail/bury 0 0 1\r\nx\r\nquit\r\n")
-	edit("failed", "dead", "is then deleted")
+	edit("failed", "dead")
 	confirm("Enqueued as message")
 	revived := list("failed", "ready")[0].(object)
 	if revived["key"] != "k" {
 		t.Errorf("the copy of a dead letter has the key %v, want k", revived["key"])
 	}
-	if expires, _ := time.Parse(time.RFC3339, fmt.Sprint(revived["expires"])); time.Until(expires) < 24*time.Hour {
-		t.Errorf("the copy of a dead letter expires at %v, want the distant future", expires)
+	if revived["expires"] != nil {
+		t.Errorf("the copy of a dead letter expires at %v, want never", revived["expires"])
 	}
 }

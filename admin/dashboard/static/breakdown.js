@@ -66,7 +66,7 @@ export const rowKey = row => JSON.stringify([row.queue_escaped, row.error, row.o
 export function rowToggle(row, open) {
   const change = open ? { error: null, name: null, row: null } : { error: row.error, name: row.queue_escaped, row: row.only };
   const id = `e-${row.queue_escaped}-${row.sample}-${row.only ?? ''}`;
-  return h('a.row', { id, href: link(null, { ...change, after: null }), 'aria-expanded': String(open) }, row.error || t('d.silent'));
+  return h('a.row', { id, href: link(null, { ...change, text: null, after: null }), 'aria-expanded': String(open) }, row.error || t('d.silent'));
 }
 
 /**

@@ -1,41 +1,27 @@
 // @ts-check
 // Messages that wait for another attempt, grouped by error
 import { h, t, a, time, queueLink } from './base.js';
-import { get, recentMessages } from './api.js';
-import { page, search, blank, can, now, summary } from './shell.js';
-import { messageTable } from './lists.js';
+import { get } from './api.js';
+import { page, search, blank, now, summary } from './shell.js';
+import { errorButtons, errorMessages, loadErrorMessages } from './error_messages.js';
 import { classOf } from './job.js';
-import { classLines, classNotice, countOf, matchingRows, openRow, partButtons, partOf, rowKey, rowToggle, soleClass } from './breakdown.js';
+import { classLines, classNotice, countOf, matchingRows, openRow, partOf, rowKey, rowToggle, soleClass } from './breakdown.js';
 import { failedViews, filterNotice } from './failed_views.js';
 
 /** @typedef {import('./breakdown.js').Row & {attempt: number, next_due: string, sample: number}} Group */
-/** @typedef {import('./breakdown.js').RowQuery & {after?: string}} Query */
+/** @typedef {import('./breakdown.js').RowQuery & {text?: string, after?: string}} Query */
 
 const MAX_GROUPS = 100;
 /** @type {(groups: Group[]) => number} */
 const sum = groups => groups.reduce((n, group) => n + group.count, 0);
 
 /**
- * The buttons for a part of a group, or for the messages with the given ids. total is the number of retries in its queue.
- * @type {(group: Group, total: number, part: import('./breakdown.js').Part, ids?: string[] | null, kind?: string) => unknown}
+ * A group's row. total is the number of retries in its queue, and list has the group's messages if it is open.
+ * @type {(group: Group, total: number, list: unknown, query: Query) => Node}
  */
-function actions(group, total, part, ids, kind) {
-  const selection = {
-    name: group.queue_escaped,
-    queue: group.queue,
-    state: 'retrying',
-    all: total,
-    filter: [[t('d.error'), group.error || t('d.silent')], ...(ids ? [['', t('ask.chosen', { n: ids.length })]] : [])],
-    send: ids ? { ids: ids.map(Number) } : { filter: { error: group.error } },
-  };
-  return can('maintain', group.queue) && partButtons(['retry', 'bury', 'delete'], selection, part, kind);
-}
-
-/**
- * A group's row. list has its messages if it is open.
- * @type {(group: Group, total: number, list: unknown) => Node}
- */
-function row(group, total, list) {
+function row(group, total, list, query) {
+  /** @type {import('./error_messages.js').View} */
+  const view = { state: 'retrying', verbs: ['retry', 'bury', 'delete'], total };
   const name = group.queue_escaped,
     chosen = group.only,
     part = partOf(group, soleClass(group, chosen));
@@ -55,19 +41,9 @@ function row(group, total, list) {
         !chosen && [' · ', a('message', { name, id: group.sample }, t('d.sample'))],
       ),
     ),
-    h('div.buttons', actions(group, total, part)),
-    classLines(group, chosen, one => actions(group, total, one, null, '.link')),
-    list &&
-      h(
-        'div.inside',
-        messageTable(
-          { name: group.queue, name_escaped: name },
-          'delayed',
-          list,
-          (/** @type {string[] | null} */ ids) => actions(group, total, ids ? { count: ids.length } : part, ids),
-          () => part.count,
-        ),
-      ),
+    h('div.buttons', errorButtons(group, view, part)),
+    classLines(group, chosen, one => errorButtons(group, view, one, {}, '.link')),
+    list && errorMessages(group, view, list, query),
   );
 }
 
@@ -78,7 +54,7 @@ page({
     /** @type {{retries: Group[]}} */
     const all = await get('retries', { limit: 1000 });
     const open = openRow(matchingRows(all.retries, query), query);
-    return [all, open && (await recentMessages(open.queue_escaped, { state: 'retrying', error: open.error, class: open.only, limit: 10, after: query.after }))];
+    return [all, open && (await loadErrorMessages(open, 'retrying', query))];
   },
   /** @type {(loaded: [{retries: Group[], next?: string, partial?: boolean}, unknown], query: Query) => unknown} */
   draw([{ retries, next, partial }, list], query) {
@@ -86,7 +62,7 @@ page({
     if (!retries.length) return blank(t('retry.none'), t('retry.none.more'), failedViews('retries'));
     const found = matchingRows(retries, query),
       open = openRow(found, query),
-      rows = found.slice(0, MAX_GROUPS).map(group => row(group, sum(retries.filter(other => other.queue_escaped === group.queue_escaped)), group === open && list));
+      rows = found.slice(0, MAX_GROUPS).map(group => row(group, sum(retries.filter(other => other.queue_escaped === group.queue_escaped)), group === open && list, query));
     return [
       h('div.bar', h('h1', { 'data-live': 'total' }, t('retry.count', { n: next ? summary.retrying : sum(retries) })), search(t('d.filter'))),
       failedViews('retries'),

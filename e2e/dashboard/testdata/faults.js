@@ -1,4 +1,4 @@
-// Says what is wrong with how a page looks now, one line each: texts that nobody wrote, what sticks out, controls without a name, and texts that
+// Says what is wrong with how a page looks now, one line each: texts that nobody wrote, what sticks out, controls without a name or that lose taps, and texts that
 // are hard to read.
 (() => {
   const found = new Set(),
@@ -22,6 +22,22 @@
   }
   for (const e of document.querySelectorAll('.strip .values'))
     if (e.getBoundingClientRect().bottom > e.closest('.strip').getBoundingClientRect().bottom + 1) found.add(`overlaps the next row: ${named(e)}`);
+
+  // On a phone, a tap anywhere on a control must not hit another one, whose enlarged margin may reach that far.
+  if (room <= 900) {
+    const controls = 'a[href], button, input, select, summary',
+      scrolled = scrollY;
+    for (const e of (document.querySelector('dialog[open]') || document.querySelector('main')).querySelectorAll(controls)) {
+      if (!visible(e)) continue;
+      e.scrollIntoView({ block: 'center' });
+      const box = e.getClientRects()[0];
+      for (const share of [0.2, 0.5, 0.8]) {
+        const hit = document.elementFromPoint(box.x + box.width / 2, box.y + box.height * share)?.closest(controls);
+        if (hit && hit !== e && !hit.closest('#rail, .chosen')) found.add(`a tap on ${named(e)} hits ${named(hit)}`);
+      }
+    }
+    scrollTo(0, scrolled);
+  }
 
   // Contrast as WCAG 2 computes it. All our colours are opaque, or in front of one that is.
   const parse = color => color.match(/[\d.]+/g).map(Number),
