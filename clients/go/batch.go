@@ -38,7 +38,7 @@ type BatchStatus struct {
 	Succeeded bool   `json:"succeeded"` // the batch is closed, and every member was acked
 	OpenedMS  int64  `json:"opened_ms"` // Unix time in milliseconds
 
-	// Canceled tells [Client.CancelBatch] from a mere abort. Only [Client.BatchInfo] reports it.
+	// Canceled tells [Client.CancelBatch] from a mere abort. A callback learns it from qserver 2.0 on.
 	Canceled bool `json:"canceled,omitempty"`
 }
 
@@ -101,7 +101,7 @@ func (c *Client) AbortBatch(ctx context.Context, reference string) error {
 	return c.endBatch(ctx, reference, "abort")
 }
 
-// CancelBatch aborts a batch, and removes its members, even running ones. The callback still runs. A later join fails
+// CancelBatch aborts a batch, and cancels its members. The callback runs once they have stopped. A later join fails
 // with [ErrBatchAborted] or, once the batch has finished, with [ErrNoBatch]. It needs qserver 1.9.
 //
 // The error is [ErrNoBatch] if the batch has finished. It is [ErrPermission] if the user may not clear some of the

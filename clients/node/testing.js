@@ -28,8 +28,10 @@ async function poll(goal, check) {
   }
 }
 
-/** @param {{state: string, pending: number, canceled?: boolean, refusal?: string}} batch */
-const isFinishing = (batch) => (batch.pending > 0 ? batch.canceled : batch.state !== 'open' && !batch.refusal);
+/** @param {{state: string, pending: number, stopping?: number, canceled?: boolean, refusal?: string}} batch */
+function isFinishing({ state, pending, stopping = 0, canceled, refusal }) {
+  return pending > 0 ? canceled && pending > stopping : state !== 'open' && !refusal;
+}
 
 class Server {
   #prefix;

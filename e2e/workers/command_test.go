@@ -35,7 +35,7 @@ var commandScenarios = []string{
 	"SIGTERM in a job", "SIGTERM to the group", "SIGTERM in a get", "SIGKILL", "crash beside other jobs",
 	"ack: one round trip per job", "ack: SIGTERM before the next job",
 	"cluster", "leader: found and followed", "wrong credentials", "stale node", "bodies and queue names",
-	"batch: canceled", "outcomes and start line",
+	"batch: canceled", "batch: callback waits", "outcomes and start line",
 	"part: a job signals itself", "part: process killed before a job", "part: process stopped before a job", "part: password revoked in a job",
 }
 

@@ -107,6 +107,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguageClient},
 
 	{name: "batch: canceled", run: (*trial).canceledBatch, only: isLanguage},
+	{name: "batch: callback waits", run: (*trial).callbackWaitsForCanceledMember, needs: leaseExtension},
 	{name: "batch: canceled by a member", run: (*trial).batchCanceledByMember, only: isLanguage},
 	{name: "batch: canceled in part", run: (*trial).batchCanceledInPart, only: isLanguageClient},
 

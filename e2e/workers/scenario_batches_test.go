@@ -3,10 +3,13 @@
 package workers
 
 import (
+	"bytes"
 	"encoding/json"
 	"regexp"
+	"sync/atomic"
 	"syscall"
 
+	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/harness"
 )
 
@@ -32,7 +35,7 @@ func (c *trial) wantCallRaises(p *producerProcess, o enqueueOptions, pattern str
 	}
 }
 
-// wantAllRemoved waits for the callback, which must report an aborted batch that has lost all its members.
+// wantAllRemoved waits for the callback, which must report a canceled batch that has lost all its members.
 func (c *trial) wantAllRemoved(members int) {
 	c.Helper()
 	conn := c.server.Connect(c)
@@ -41,13 +44,14 @@ func (c *trial) wantAllRemoved(members int) {
 	var details struct {
 		Result struct {
 			State          string
+			Canceled       bool
 			Total, Removed int
 		} `json:"batch_result"`
 	}
 	info, _ := conn.Take("reports/info")
 	c.must(json.Unmarshal([]byte(info), &details))
-	if got := details.Result; got.State != "aborted" || got.Total != members || got.Removed != members {
-		c.Errorf("the callback has %s, want an aborted batch with %d members, all removed", info, members)
+	if got := details.Result; got.State != "aborted" || !got.Canceled || got.Total != members || got.Removed != members {
+		c.Errorf("the callback has %s, want a canceled batch with %d members, all removed", info, members)
 	}
 }
 
@@ -84,8 +88,8 @@ func (c *trial) canceledBatch() {
 	c.awaitEvent("start", running, 1)
 
 	c.enqueue(p, "jobs", cancelBatch, "")
-	c.wantAllRemoved(3)
 	finish()
+	c.wantAllRemoved(3)
 
 	c.wantQuietEnd(w)
 	c.wantOrder(running, "next")
@@ -93,6 +97,53 @@ func (c *trial) canceledBatch() {
 	c.wantCallRaises(p, joinBatch, "no such batch|has finished")
 	c.wantCallRaises(p, cancelBatch, "no such batch|has finished")
 }
+
+// callbackWaitsForCanceledMember cancels a member whose handler ignores that for longer than its lease. Only qserver work
+// stops it. The callback must come after the handler, and because of the worker's reply rather than an expired lease.
+func (c *trial) callbackWaitsForCanceledMember() {
+	const lease, extensionsInLease = 2, 3
+	c.serve()
+	c.openBatch()
+	running, finish := c.blockingJob()
+	member := apitypes.NewMessage{Base64: []byte(c.encode("jobs", running)), Join: new(testBatch), Dedup: "member"}
+	c.api("POST", "queues/jobs/messages", member, nil)
+
+	var toldToStop atomic.Int32
+	var replied atomic.Bool
+	proxy := c.proxy(func(response bool, chunk []byte) bool {
+		if response && bytes.Contains(chunk, []byte("EN Pcanceled")) {
+			toldToStop.Add(1)
+		} else if !response && replyToJob.Match(chunk) {
+			replied.Store(true)
+		}
+		return true
+	})
+	c.work(workerOptions{url: patientURL(proxy.address), lease: lease * max(1, c.margin)})
+	c.awaitEvent("start", running, 1)
+
+	conn := c.server.Connect(c)
+	conn.Do("delete reports/callback=run/cancel\r\n", "DELETED")
+	if c.subject.name != commandSubject.name {
+		finished := func() bool {
+			callbacks, err := conn.Count("reports")
+			c.must(err)
+			return callbacks > 0
+		}
+		c.await("a whole lease of extensions", func() bool { return toldToStop.Load() > extensionsInLease+1 || finished() })
+		if finished() {
+			c.Fatal("the callback has come while the member runs")
+		}
+		finish()
+	}
+
+	c.wantAllRemoved(1)
+	if !replied.Load() {
+		c.Error("the worker has left its canceled job to expire")
+	}
+}
+
+// replyToJob matches a command that acks, fails or releases a job of the queue "jobs".
+var replyToJob = regexp.MustCompile(`(?m)^(md|delete) jobs\b`)
 
 // batchCanceledByMember has a member raise an error right after the cancellation, before any extension of its lease.
 func (c *trial) batchCanceledByMember() {

@@ -11,7 +11,7 @@ final class BatchStatus
      * @param string $batch its reference
      * @param string $state "open", "closed" or "aborted"
      * @param int $openedMs a Unix time
-     * @param bool $canceled an unfinished batch was canceled, not merely aborted
+     * @param bool $canceled the batch was canceled, not merely aborted
      */
     public function __construct(
         public readonly string $batch,

@@ -87,6 +87,7 @@ class Keeper:
             return
 
         self._canceled.discard(key)
+        self._send([(key, command, None)])  # its batch may be waiting for a reply
         if returned:
             self.on_canceled(Canceled(key, returned))
 

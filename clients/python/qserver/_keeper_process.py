@@ -102,6 +102,7 @@ class _Leases:
         self._lease, self._worker = lease, worker
         self._probe = commands.extend(url.stored_name(queue), _UNUSED_RECEIPT, lease)  # a slave would answer a ping
         self._held: set[Key] = set()
+        self._canceled: set[Key] = set()  # they stay held until they are settled, so that their batches wait
         self._extensions: dict[Key, commands.Outcome] = {}
         self._outcomes: dict[Key, commands.Outcome] = {}
         self._unfinished: dict[Key, Job] = {}  # of _outcomes
@@ -185,9 +186,8 @@ class _Leases:
             elif isinstance(reply, Error):
                 failure = reply
                 continue
-            elif commands.says_canceled(reply):
-                self._held.discard(key)
-                _report(Canceled(key, self._unfinished.get(key)))
+            elif key in self._canceled or commands.says_canceled(reply):
+                self._note_canceled(key)
             elif reply[0][0] != b"HD":
                 self._due = -math.inf  # a crash may have lost the other leases too, whose jobs must not start
                 if pending[key] != self._extension(key):  # only the reply to an extension tells why the job is gone
@@ -203,6 +203,16 @@ class _Leases:
             self._back_off(failure)
         else:
             self._pauses = None
+
+    def _note_canceled(self, key: Key) -> None:
+        """Reports a cancellation once, and again if the worker has settled the job as unfinished before it knew."""
+        if key not in self._canceled or key in self._unfinished:
+            _report(Canceled(key, self._unfinished.get(key)))
+
+        if key in self._held:
+            self._canceled.add(key)
+        else:
+            self._canceled.discard(key)
 
     def _report_refused_note(self, refusal: Refused) -> None:
         if self._reported_refused_note:

@@ -62,7 +62,7 @@ class BatchStatus:
     removed: int
     succeeded: bool
     opened_ms: int  # Unix time
-    canceled: bool = False  # only an unfinished batch reports it
+    canceled: bool = False  # a callback learns it from qserver 2.0 on
 
 
 class Job(NamedTuple):

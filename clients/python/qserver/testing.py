@@ -232,7 +232,7 @@ class Server:
 
 def _is_finishing(batch: dict[str, Any]) -> bool:
     if batch["pending"]:
-        return bool(batch.get("canceled"))
+        return bool(batch.get("canceled")) and batch["pending"] > batch.get("stopping", 0)
     return batch["state"] != "open" and not batch.get("refusal")
 
 

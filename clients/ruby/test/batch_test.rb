@@ -444,13 +444,12 @@ class BatchTest < Minitest::Test
       seen = []
       in_jobs do |job|
         canceler == :itself ? job.batch.cancel : client.cancel_batch(job.batch_id)
-        await("the batch's end") { client.batch_info(job.batch_id).nil? }
-        seen << job.batch.aborted? << job.queue_adapter.stopping?
+        seen << job.batch.aborted? << job.batch.canceled? << job.queue_adapter.stopping?
         ending.call(job)
       end
       enqueue { RowJob.perform_later }
-      assert_outcome(:on_failure, completed: 0, failed: 1)
-      assert_equal [[true, true], []], [seen, COMPLAINTS]
+      assert_predicate assert_outcome(:on_failure, completed: 0, failed: 1), :canceled?
+      assert_equal [[true, true, true], []], [seen, COMPLAINTS]
     end
   end
 

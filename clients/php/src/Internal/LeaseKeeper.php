@@ -48,6 +48,8 @@ final class LeaseKeeper
     private array $acks = [];
     /** @var array<float> the time of each job's next extension */
     private array $extensions = [];
+    /** @var array<true> the jobs whose cancellation the worker was told of; they are extended until it settles them */
+    private array $canceled = [];
     /** @var array<array{float, float, ?float}> when each job's timeout started, its length, and the retry's delay */
     private array $timeouts = [];
     /** @var array<true> the jobs whose subprocesses were killed */
@@ -150,6 +152,7 @@ final class LeaseKeeper
                 unset($this->jobs[$receipt], $this->extensions[$receipt]);
             } elseif ($event === 'forget') {
                 unset($this->jobs[$receipt], $this->extensions[$receipt], $this->acks[$receipt]);
+                unset($this->canceled[$receipt]);
             }
         }
 
@@ -229,8 +232,9 @@ final class LeaseKeeper
 
             try {
                 $lease = $this->client->renew($this->jobs[$receipt], $this->lease);
-                $this->extensions[$receipt] = $lease === Lease::HELD ? $now + $this->lease / 3 : INF;
-                if ($lease === Lease::CANCELED) {
+                $this->extensions[$receipt] = $lease === Lease::LOST ? INF : $now + $this->lease / 3;
+                if ($lease === Lease::CANCELED && !isset($this->canceled[$receipt])) {
+                    $this->canceled[$receipt] = true;
                     $this->tell(self::CANCELED . $receipt);
                 }
             } catch (QserverException $error) {

@@ -150,6 +150,7 @@ final class QserverJob extends Job implements JobContract
                     $this->release();
                 }
                 $this->endIfFoundCanceled();
+                $this->replyIfCanceled();
                 if ($this->instance instanceof ObservedHandler) {
                     $this->instance->command = null;
                 }
@@ -422,6 +423,7 @@ final class QserverJob extends Job implements JobContract
     {
         $this->running = false; // the handler never resumes
         if ($this->endIfCanceled(TimeoutExceededException::forJob($this))) {
+            $this->replyIfCanceled();
             return;
         }
 
@@ -528,7 +530,7 @@ final class QserverJob extends Job implements JobContract
     {
         $this->endedAsCanceled = $this->settled = $this->deleted = $this->failed = true;
         $this->released = $this->excused = false;
-        $this->consumer->forget($this->delivery);
+        $this->consumer->cancelTimeout($this->delivery);
         $this->horizon?->settled($this, 0);
         $this->released = true; // if the handler is still running, Laravel must not release its lock afterward
 
@@ -536,6 +538,15 @@ final class QserverJob extends Job implements JobContract
             $this->rollBackTransactions();
         }
         self::withoutAlarm(fn () => $this->reportCancellation(new JobCanceledException($error)));
+        $this->replyIfCanceled();
+    }
+
+    /** A canceled job keeps its lease while its handler runs, because its batch on the server waits for that. */
+    private function replyIfCanceled(): void
+    {
+        if ($this->endedAsCanceled && !$this->running) {
+            self::withoutAlarm(fn () => $this->consumer->forget($this->delivery));
+        }
     }
 
     private function reportCancellation(JobCanceledException $reason): void

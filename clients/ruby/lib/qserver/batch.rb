@@ -131,7 +131,7 @@ module Qserver
       self
     end
 
-    # Aborts the batch, and removes its members, even running ones. Returns false if it has finished, or if the caller
+    # Aborts the batch, and cancels its members, even running ones. Returns false if it has finished, or if the caller
     # is a member that has lost its reservation. A batch that the server has yet to learn of is canceled when it opens.
     def cancel
       unless @opening&.unsent?
@@ -158,6 +158,15 @@ module Qserver
       return current.state == :aborted if current && current.opened_ms <= @member.original.enqueued_ms
 
       current&.state == :aborted || @member.canceled? # a later batch may have the name
+    end
+
+    # Tells a canceled batch from one that was merely aborted. In a member, it is about that member.
+    def canceled?
+      return true if @canceled
+      return @member.canceled? if @member
+
+      reload
+      counts.canceled?
     end
 
     # Returns the batch's reference, QUEUE:NAME.
@@ -236,7 +245,8 @@ module Qserver
     def fields(member:) # :nodoc:
       @details_bytes ||= JSON.generate(@details).bytesize if @details
       carried = @details unless member && @details_bytes.to_i > MAX_CARRIED_BYTES
-      { "id" => id, "details" => carried, "result" => @result&.to_h, "finished_ms" => @finished_ms }
+      result = @result&.to_h&.merge(canceled: @result.canceled?)
+      { "id" => id, "details" => carried, "result" => result, "finished_ms" => @finished_ms }
     end
 
     # Once a member has lost its reservation, its batch may finish, and a later one may take the name.

@@ -7,7 +7,7 @@ module Qserver
   # The counts of a batch. batch is its reference, and state is :open, :closed or :aborted.
   BatchStatus = Struct.new(:batch, :id, :state, :total, :pending, :done, :dead, :removed, :succeeded, :opened_ms,
                            keyword_init: true) do
-    # Whether the unfinished batch has been canceled. Its state is then :aborted.
+    # Whether the batch has been canceled. Its state is then :aborted.
     attr_accessor :canceled
 
     # Ignores the fields that a later server may add.
@@ -48,7 +48,7 @@ module Qserver
     # Keeps the batch from succeeding. Its members still run. Raises NoBatchError if it has finished.
     def abort_batch(reference) = end_batch(reference, "abort")
 
-    # Aborts the batch, and removes its members, even running ones. Raises NoBatchError if it has finished, and
+    # Aborts the batch, and cancels its members, even running ones. Raises NoBatchError if it has finished, and
     # PermissionError if members remain in queues that the user may not clear.
     def cancel_batch(reference) = end_batch(reference, "cancel")
 
