@@ -405,7 +405,7 @@ paths:
     parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/batch"}, {$ref: "#/components/parameters/batchID"}]
     post:
       summary: "Abort a batch, and remove its ready, delayed and reserved members (requires put)"
-      description: "The removal continues in the background. Members remain in queues for which the user has none of put, take and maintain; the response is then 403, and names those queues."
+      description: "The removal continues in the background, and the callback waits until the running members have stopped. Members remain in queues for which the user has none of put, take and maintain; the response is then 403, and names those queues."
       responses:
         "200": {description: "the batch's ID, and how many members had not ended", content: {application/json: {schema: {type: object, additionalProperties: false, required: [id, pending], properties: {id: {type: integer, format: int64}, pending: {type: integer}}}}}}
         default: {$ref: "#/components/responses/Error"}
@@ -921,6 +921,7 @@ components:
         dead: {type: integer}
         removed: {type: integer, description: "expired, purged, deleted, replaced or canceled"}
         succeeded: {type: boolean, description: "the batch is closed, and every member was acked"}
+        canceled: {type: boolean, description: "the batch was canceled, and its state is aborted"}
         opened_ms: {type: integer, description: "Unix ms"}
     Batch:
       type: object
@@ -948,6 +949,7 @@ components:
           description: "the ten queues with the most pending members, among those for which the user has the endpoint's permission"
           type: array
           items: {type: object, additionalProperties: false, required: [queue, queue_escaped, count], properties: {queue: {type: string}, queue_escaped: {type: string}, count: {type: integer}}}
+        stopping: {type: integer, description: "the pending members that are canceled, but still running"}
         refusal: {type: string, description: "why canceled members could not be removed or, with none pending, the callback could not be enqueued; the server keeps trying"}
         callback: {type: object, additionalProperties: false, required: [body_base64, flags], properties: {body_base64: {type: string}, flags: {type: integer}}}
     NewMessage:

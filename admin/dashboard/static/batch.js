@@ -12,7 +12,7 @@ import { manualLink } from './runbooks.js';
  *   removed: number, succeeded: boolean, canceled?: boolean}} Status
  * @typedef {{queue: string, queue_escaped: string, count: number}} Pending
  * @typedef {Status & {name: string, queue: string, queue_escaped: string, age_ms: number, aborts_in_ms?: number,
- *   pending_in?: Pending[], refusal?: string}} Batch
+ *   pending_in?: Pending[], stopping?: number, refusal?: string}} Batch
  * @typedef {{batches: Batch[], next?: string}} Batches
  */
 
@@ -44,7 +44,8 @@ function waitsFor(batch) {
     unlisted -= count;
   }
   if (unlisted > 0) waits.push(t('b.wait.others', { n: unlisted }));
-  if (batch.canceled && batch.pending > 0) waits.push(batch.refusal ?? t('b.wait.cancel'));
+  if (batch.stopping === batch.pending) waits.push(t('b.wait.stopping'));
+  else if (batch.canceled && batch.pending > 0) waits.push(batch.refusal ?? t('b.wait.cancel'));
 
   if (waits.length) return waits.map(wait => h('p', wait));
   if (!batch.refusal) return t('b.wait.callback');
@@ -64,7 +65,7 @@ function buttons(batch) {
   };
 
   // A cancellation can be repeated, for the queues that the first user could not clear.
-  const mayCancel = !batch.canceled || batch.pending > 0;
+  const mayCancel = !batch.canceled || batch.pending > (batch.stopping ?? 0);
   return [
     can('put', batch.queue) && [
       batch.state === 'open' && offer('closebatch', '/close'),
@@ -115,7 +116,8 @@ export function batchFacts(name, { state, batch, batch_id: id, batch_result: res
   }
   if (!result) return [];
 
-  const failure = result.state === 'aborted' ? 'b.state.aborted' : 'run.failed';
+  const ending = result.canceled ? 'b.state.canceled' : 'b.state.aborted';
+  const failure = result.state === 'aborted' ? ending : 'run.failed';
   return [
     [t('b.callback'), h('span.name', `${result.batch} (ID ${result.id})`)],
     [t('b.result'), h('b', t(result.succeeded ? 'b.succeeded' : failure)), ' · ', counts(result)],
