@@ -89,8 +89,11 @@ func TestCancelBatchWithLostResponse(t *testing.T) {
 
 	wantError(t, connect(t, proxy(t, addr, lose("HD", 1))+patient).CancelBatch(ctx, member.Batch), nil)
 
-	wantStatus(t, take(t, c, "reports").BatchResult, BatchStatus{Batch: ref, State: "aborted", Total: 2, Removed: 2})
 	wantError(t, c.Extend(ctx, member, time.Hour), errCanceled)
+	wantError(t, c.Ack(ctx, member), ErrLeaseLost)
+
+	want := BatchStatus{Batch: ref, State: "aborted", Canceled: true, Total: 2, Removed: 2}
+	wantStatus(t, take(t, c, "reports").BatchResult, want)
 	wantError(t, c.CancelBatch(ctx, ref), ErrNoBatch)
 }
 

@@ -86,10 +86,10 @@ test('cancelBatch stops the unfinished enqueues instead of waiting for them', as
   const member = await reserve('unwanted');
   await client.cancelBatch(member.batch);
   await enqueuing;
-
-  const { state, total, removed } = (await reserve('canceled')).batchResult;
-  assert.deepEqual([state, removed], ['aborted', total]);
   assert.equal(await client.ack(member), false);
+
+  const { state, canceled, total, removed } = (await reserve('canceled')).batchResult;
+  assert.deepEqual([state, canceled, removed], ['aborted', true, total]);
 });
 
 test('closeBatch waits for later chunks and resends, and close waits for it', async (t) => {

@@ -70,7 +70,7 @@ final class BatchTest extends TestCase
         $client->cancelBatch($member->batch);
         self::assertFalse($client->ack($member));
         $result = $client->reserve('reports', 60)->batchResult;
-        self::same([$result->state, $result->removed], ['aborted', 2]);
+        self::same([$result->state, $result->canceled, $result->removed], ['aborted', true, 2]);
     }
 
     public function testPartialCancellationIsARefusedPermission(): void

@@ -58,8 +58,10 @@ class Batches(Case):
         self.assertFalse(client.batch_info(batch).canceled)
 
         SERVER.api(f"queues/{self.queue}.callback/pause", "POST", {"what": "both"})  # keeps the batch unfinished
-        client.cancel_batch(client.reserve(self.queue).batch)
+        member = client.reserve(self.queue)
+        client.cancel_batch(member.batch)
         client.cancel_batch(batch)
+        self.assertFalse(client.ack(member))
         status = client.batch_info(batch)
         self.assertEqual((status.state, status.canceled), ("aborted", True))
         self.assertRaises(qserver.BatchAborted, client.enqueue, self.queue, "", batch=batch)
@@ -126,7 +128,7 @@ class Losses(Case):
             self.work(handler)
             result = self.client.reserve(self.queue + ".callback", wait=100).batch_result
             self.doCleanups()  # the worker reports all outcomes before it stops
-        self.assertEqual((result.state, result.total, result.removed), ("aborted", 1, 1))
+        self.assertEqual((result.state, result.canceled, result.total, result.removed), ("aborted", True, 1, 1))
 
     def test_outage_counts_as_a_loss(self) -> None:
         server = self.enterContext(closing(Server()))

@@ -87,7 +87,7 @@ func handle(ctx context.Context, job *qserver.Job) error {
 	switch action, rest, _ := strings.Cut(string(job.Body), " "); {
 	case action == "wait":
 		for _, err := os.Stat(rest); err != nil; _, err = os.Stat(rest) {
-			if time.Sleep(50 * time.Millisecond); ctx.Err() != nil {
+			if time.Sleep(50 * time.Millisecond); ctx.Err() != nil && job.Batch == "" { // a member ignores a cancellation
 				return ctx.Err()
 			}
 		}
