@@ -59,6 +59,30 @@ class GiveBackTest < Minitest::Test
   end
 end
 
+class CheckAmongComputingJobsTest < Minitest::Test
+  StoreWatch = Qserver.const_get(:StoreWatch)
+
+  def limit(seconds) = StoreWatch.send(:remove_const, :TIMEOUT).tap { StoreWatch.const_set(:TIMEOUT, seconds) }
+  def ask(&check) = StoreWatch.allocate.send(:ask, &check)
+
+  # Each step gives up the global VM lock, as a driver does for each request.
+  def converse(steps) = (sleep(0.001) && converse(steps - 1) if steps.positive?)
+
+  def setup
+    @limit = limit(1)
+    @job = Thread.new { loop { nil } }
+  end
+
+  def teardown
+    @job.kill
+    limit(@limit)
+  end
+
+  def test_store_that_answers = assert_nil(ask { converse(30) })
+  def test_store_that_hangs = assert_match(/no answer/, ask { converse(2) || sleep })
+  def test_driver_that_polls_without_end = assert_match(/no answer/, ask { loop { converse(2) } })
+end
+
 class StoreWatchTest < Minitest::Test
   class Database
     attr_accessor :reason, :checks, :idle

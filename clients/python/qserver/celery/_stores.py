@@ -10,12 +10,14 @@ import re
 import sys
 import threading
 import time
+import traceback
 import weakref
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
 _TIMEOUT = 3  # seconds for a connection or a reply
+_POLL = 0.1  # seconds between looks at a running probe
 _MAX_REASON = 300  # bytes
 _PROBE_ID = "qserver-probe"
 _READ_ONLY = "25006", 1290, 1792, 1836  # the error codes of PostgreSQL and MySQL
@@ -93,7 +95,7 @@ class Store:
         self.status.takes_writes = self.status.seen_writable = self.always_written
 
     def ask(self, allow_full: bool = False) -> str | None:
-        """Returns why the store does not accept writes, or None. It takes a few seconds at most.
+        """Returns why the store does not accept writes, or None. It gives the store a few seconds.
 
         With allow_full, it is enough that the worker's tasks hold a working connection, if the store has no free one.
         """
@@ -110,7 +112,7 @@ class Store:
 
         thread = threading.Thread(target=run, name="qserver-probe", daemon=True)  # not every driver has timeouts
         thread.start()
-        thread.join(2 * _TIMEOUT)
+        _await_probe(thread)
 
         status, reason = self.status, None
         error = answers[0] if answers else None
@@ -354,6 +356,26 @@ def default_database() -> Store | None:
     if sys.modules["django.db"].connections["default"].settings_dict["ENGINE"] == "django.db.backends.dummy":
         return None
     return DefaultDatabase()
+
+
+def _await_probe(thread: threading.Thread) -> None:
+    """Returns when the probe has ended, or the store has had its time.
+
+    While tasks compute, each step of a probe waits for the GIL or for gevent's hub, and each join returns late. That
+    time is not the store's, so the limit counts joins. It starts again if the probe has reached a new place during a
+    late one, which only a real thread shows.
+    """
+    places, joins = set[object](), 0
+    while thread.is_alive() and joins < 2 * _TIMEOUT / _POLL:
+        began = time.monotonic()
+        thread.join(_POLL)
+        joins += 1
+
+        if frame := sys._current_frames().get(thread.ident or 0):
+            place = tuple((each.f_code, line) for each, line in traceback.walk_stack(frame))
+            if place not in places and time.monotonic() - began > 1.2 * _POLL:
+                joins = 0
+            places.add(place)
 
 
 def _probe_sql(vendor: str, cursor: Any, always_written: bool) -> None:

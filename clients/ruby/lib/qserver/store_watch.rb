@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "concurrent/map"
+require "set"
 require_relative "backoff"
 require_relative "database_store"
 require_relative "redis_store"
@@ -14,6 +15,7 @@ module Qserver
   # names it in hints and in the notes of jobs.
   class StoreWatch
     TIMEOUT = 5 # seconds for one check
+    POLL = 0.1 # seconds between looks at a running check
     MINUTE = 60
     # Verdicts are kept by key. That is the store's word, or this for the database if only a note expects writes.
     WRITES = "writes"
@@ -183,8 +185,7 @@ module Qserver
       end
     end
 
-    # The drivers' own timeouts do not cover every step, so the check runs in a thread that can be abandoned. While jobs
-    # compute, each of its steps waits for the global VM lock. So does each short join, which extends the limit alike.
+    # The drivers' own timeouts do not cover every step, so the check runs in a thread that can be abandoned.
     def ask
       thread = Thread.new do
         yield
@@ -193,9 +194,23 @@ module Qserver
       rescue StandardError => e
         "#{e.class}: #{e.message.scrub.strip[/.*/]}"
       end
-      (TIMEOUT * 10).times.any? { thread.join(0.1) } ? thread.value : "no answer within #{TIMEOUT} seconds"
+      finishes?(thread) ? thread.value : "no answer within #{TIMEOUT} seconds"
     ensure
       thread&.kill
+    end
+
+    # While jobs compute, each step of a check waits for the global VM lock, and each join returns late. That time is not
+    # the store's, so the limit counts joins, and starts again if the check has reached a new place during a late one.
+    def finishes?(thread)
+      places = Set.new
+      joins = 0
+      while (joins += 1) <= TIMEOUT / POLL
+        began = Backoff.now
+        return true if thread.join(POLL)
+
+        joins = 0 if places.add?(thread.backtrace) && Backoff.now - began > 1.2 * POLL
+      end
+      !thread.alive?
     end
 
     def pause(store, reason, started_at)

@@ -107,7 +107,7 @@ class ComputingJob < BystanderJob
 
   def self.produce
     super
-    3.times { perform_later("compute") }
+    4.times { perform_later("compute") }
   end
 
   def perform(number)
@@ -118,7 +118,7 @@ class ComputingJob < BystanderJob
   end
 
   def misbehave
-    sleep 0.01 until count("computing") == 3
+    sleep 0.01 until count("computing") == 4
     raise IOError
   end
 end
