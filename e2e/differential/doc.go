@@ -28,6 +28,8 @@
 // outageTable breaks an application's PostgreSQL or Redis in each way for ten seconds, and counts the jobs that fail or vanish.
 // The control keeps its queue in that store. CI plays one row for each framework, and scripts/test matrix the rest.
 //
+// TestRetriesInAnOutageMatrix stops PostgreSQL while the backlog consists of each framework's own retries.
+//
 // bystanderTable is its second half, in which a store only appears to be down. One job fails, and the ten behind it must run
 // within ten seconds. Its control is release 1.6 of the client packages, which check no store.
 //

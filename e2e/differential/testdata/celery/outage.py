@@ -3,7 +3,7 @@ import os
 import time
 from pathlib import Path
 
-from celery import Celery, signals
+from celery import Celery, Task, signals
 
 STORE, SOCKETS = os.environ["TEST_STORE"], os.environ.get("TEST_POSTGRES")
 POSTGRES = f"postgresql+psycopg2://app@/app?host={SOCKETS}"
@@ -48,6 +48,14 @@ def numbered(number: int) -> None:
     log(f"ran {number}")
 
 
+@app.task(name="retried", bind=True, autoretry_for=[Exception], max_retries=1, default_retry_delay=3600)
+def retried(self: Task, number: int) -> None:
+    log(f"attempt {number}")
+    if not self.request.retries:
+        raise OSError("its own failure")
+    numbered.run(number)
+
+
 @app.task(name="filler", ignore_result=True)
 def filler() -> None:
     """Fills the control's prefetch window, so that every numbered task has started when its queue is empty."""
@@ -64,6 +72,6 @@ if __name__ == "__main__":
     if STORE == "django-db":
         call_command("migrate", verbosity=0)
     for number in range(1, int(os.environ["TEST_JOBS"]) + 1):
-        numbered.delay(number)
+        app.tasks[os.environ.get("TEST_JOB", "numbered")].delay(number)
     for _ in range(0 if ON_QSERVER else 20):
         filler.delay()

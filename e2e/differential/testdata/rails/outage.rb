@@ -58,6 +58,17 @@ class DiscardingJob < OutageJob
   def self.produce(number) = perform_later(number, Order.create!)
 end
 
+class RetriedJob < OutageJob
+  retry_on StandardError, attempts: 2, wait: 1.hour
+
+  def perform(number)
+    event("attempt #{number}")
+    raise IOError if executions == 1
+
+    super
+  end
+end
+
 class MissingTableJob < OutageJob
   def perform(_) = Order.lease_connection.execute("TABLE missing")
 end

@@ -21,6 +21,9 @@ framework:
       plain:
         dsn: '%env(DSN_plain)%'
         retry_strategy: {max_retries: 0}
+      patient:
+        dsn: '%env(DSN_plain)%'
+        retry_strategy: {max_retries: 1, delay: 3600000}
       impatient:
         dsn: '%env(DSN_impatient)%'
         retry_strategy: {max_retries: 0}
