@@ -206,3 +206,19 @@ func TestLaravelLostAck(t *testing.T) {
 		})
 	}
 }
+
+// A slave that lacks a unique job must not make it look removed.
+func TestLaravelAsksTheMasterForAJobKey(t *testing.T) {
+	t.Parallel()
+	master := harness.StartProgram(t, harness.Binary(t))
+	empty := harness.StartProgram(t, harness.Binary(t))
+	slave := harness.StartProgram(t, harness.Binary(t), "-sid", "2", "-mhost", "127.0.0.1", "-mport", empty.HTTPPort())
+	cmd := phpCommand(t, "-r", `require "vendor/autoload.php";
+		(new Qserver\Client($argv[1]))->enqueue("jobs", "body", key: "held");
+		$client = new Qserver\Client($argv[2]);
+		echo json_encode([$client->hasKey("jobs", "held"), $client->hasKey("jobs", "removed")]);`,
+		patientURL(master.Addr), patientURL(slave.Addr+","+master.Addr))
+	if got, want := phpRun(t, cmd, 0), "[true,false]"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
