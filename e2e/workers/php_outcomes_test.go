@@ -57,9 +57,10 @@ func TestPHPInProcessJobDefersSignals(t *testing.T) {
 	}
 }
 
-// A retry needs another connection. Without it, Messenger cannot count the attempts, so the message would run for ever.
+// A retry into another group is a copy, which needs another connection. Without it, Messenger cannot count the attempts.
 func TestSymfonyExitsIfItCannotLogInForARetry(t *testing.T) {
 	s := subjects[slices.IndexFunc(subjects, func(s subject) bool { return s.name == "symfony-stable" })]
+	body := retriedJobBody(t, s) // it names a group
 	scenario{run: func(parent *trial) {
 		c := &faultTrial{trial: parent}
 		c.users = c.authFile()
@@ -68,8 +69,8 @@ func TestSymfonyExitsIfItCannotLogInForARetry(t *testing.T) {
 		c.warmUp()
 		c.changePassword()
 		w.stopping = true
-		c.put("jobs", "fail always")
-		c.await("the worker's exit", func() bool { return !w.Running() || c.events("start", "fail always") > 1 })
+		c.putRaw("jobs", body)
+		c.await("the worker's exit", func() bool { return !w.Running() || c.events("start", retriedJob) > 1 })
 		if w.Running() || w.Cmd.ProcessState.Success() || c.counts("jobs").Items != 1 {
 			c.Errorf("got %v and %d messages, want an error and the message", w.Cmd.ProcessState, c.counts("jobs").Items)
 		}

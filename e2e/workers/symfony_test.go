@@ -146,7 +146,7 @@ func TestSymfonyMatrix(t *testing.T) {
 				a.want(string(a.server.Fetch(a, "/api/v1/queues/low/messages?state=dead")), `"request-7"`)
 				a.wantOneLoggedJob(2)
 			},
-			"a retry keeps its group, and neither replaces nor yields to a newer message": func(a symfonyApp) {
+			"a retry keeps its key and group": func(a symfonyApp) {
 				a.dispatch("jobs", "replaced", `"key": "k"`)
 				job, finish := a.blockingJob()
 				a.dispatch("jobs", job, `"key": "k"`)
@@ -157,11 +157,36 @@ func TestSymfonyMatrix(t *testing.T) {
 
 				a.dispatch("json", "fail twice", `"group": "g", "group_limit": 2, "key": "k", "unique": true`)
 				a.run("messenger:consume json --limit=1", "")
-				a.dispatch("json", "newer", `"key": "k", "unique": true, "priority": 2000, "group": "g"`)
-				a.want(a.server.Talk(a, "get json\r\nget json/info\r\ndelete json/requeue\r\nquit\r\n"), `"group":"g","group_limit":"2"}`)
-				a.run("messenger:consume json --limit=2", "")
-				a.wantOrder(job, "fail twice", "fail twice", "newer")
+				a.want(a.run("app:produce", `{"queue": "json", "bodies": [""], "bulk": false, "options": {"key": "k", "unique": true}}`), "[false]")
+				a.want(a.server.Talk(a, "get json\r\nget json/info\r\ndelete json/requeue\r\nquit\r\n"), `"group":"g","group_limit":"2"`)
+				a.run("messenger:consume json --limit=1", "")
+				a.wantOrder(job, "fail twice", "fail twice")
 				a.want(a.server.Talk(a, "get failed\r\nget failed/info\r\nquit\r\n"), `"group":"g","group_limit":"2"}`)
+			},
+			"a retry yields to a newer message, and can be canceled": func(a symfonyApp) {
+				a.dispatch("jobs", "fail when replaced", `"key": "k"`)
+				a.run("messenger:consume jobs --limit=1", "")
+				a.want(a.counts("jobs"), "ready=1 reserved=0 delayed=0 dead=0")
+				a.want(a.take().Body, "newer")
+
+				a.variables = []string{"RETRY_DELAY=600000"}
+				a.dispatch("jobs", "fail once", `"key": "k"`)
+				id := a.messages("ready")[0].ID
+				a.run("messenger:consume jobs --limit=1", "")
+				if delayed := a.messages("delayed"); len(delayed) != 1 || delayed[0].ID != id {
+					a.Errorf("got the delayed messages %+.100v, want message %d", delayed, id)
+				}
+				a.want(a.server.Talk(a, "delete jobs/key=k\r\nquit\r\n"), "DELETED")
+				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=0")
+			},
+			"a retry survives a later listener that throws": func(a symfonyApp) {
+				a.dispatch("jobs", "fail twice", "")
+				cmd := a.command("messenger:consume jobs --limit=1")
+				cmd.Env = append(cmd.Env, "FAILING_LISTENER=1")
+				a.want(phpRun(a.T, cmd, 1), "the listener is broken")
+				a.want(a.counts("jobs"), "ready=1 reserved=0 delayed=0 dead=0")
+				a.run("messenger:consume jobs --limit=1", "")
+				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=1")
 			},
 			"a failed message from another kind of transport has no key": func(a symfonyApp) {
 				a.dispatch("jobs", "newer", `"key": "k"`)
@@ -169,9 +194,22 @@ func TestSymfonyMatrix(t *testing.T) {
 				a.dispatch("jobs", "failed too", `"key": "k", "unique": true, "redelivered": true`)
 				a.want(a.counts("jobs"), "ready=3 ")
 			},
-			"an ordered group is refused": func(a symfonyApp) {
-				const request = `{"queue": "jobs", "bodies": [""], "bulk": false, "options": {"group": "g", "group_limit": "ordered"}}`
-				a.want(a.run("app:produce", request), "cannot keep a group ordered")
+			"a retry keeps its place in an ordered group": func(a symfonyApp) {
+				const ordered = `"group": "g", "group_limit": "ordered"`
+				a.dispatch("json", "fail paid", ordered)
+				a.dispatch("json", "shipped", ordered)
+				a.run("messenger:consume json --limit=3", "")
+				a.wantOrder("fail paid", "fail paid", "shipped")
+
+				// A failed message that waits for a retry must not hide the others from messenger:failed:retry.
+				a.want(a.server.Talk(a, "get failed\r\nget failed/info\r\nquit\r\n"), `"group":"g","group_limit":"1"}`)
+			},
+			"a batch handler's message has one retry, although Messenger reports two failures": func(a symfonyApp) {
+				a.variables = []string{"RETRY_DELAY=600000"}
+				a.dispatch("batch", "nack and throw", `"key": "k"`)
+				a.run("messenger:consume batch --limit=1", "")
+				a.want(a.counts("batch"), "ready=0 reserved=0 delayed=1 dead=0")
+				a.want(a.server.Talk(a, "delete batch/key=k\r\nquit\r\n"), "DELETED")
 			},
 			"a stamp of an older release is retried": func(a symfonyApp) {
 				a.dispatch("jobs", "fail twice", `"trace": "request-7"`)
@@ -182,18 +220,23 @@ func TestSymfonyMatrix(t *testing.T) {
 				a.run("messenger:consume jobs --limit=2", "")
 				a.wantOrder("fail twice", "fail twice")
 			},
-			"a refused retry releases the original": func(a symfonyApp) {
-				a.dispatch("jobs", "fail once", "")
-				a.server.API(a, "PATCH queues/jobs/settings", map[string]any{"max_items": 1, "backoff": "fixed:1h"})
-				a.run("messenger:consume jobs --limit=1", "")
-				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=1 dead=0")
-				a.want(phpReasons(a.T, a.server, "jobs", "delayed"), "RuntimeException: once")
+			"a server of 1.9 gets a copy, or a release if it refuses that too": func(a symfonyApp) {
+				a.server = harness.StartProgram(a.T, harness.ReleaseBinary(a.T, harness.PreviousRelease()))
+				a.dispatch("jobs", "fail twice", `"key": "k"`)
+				a.want(a.run("messenger:consume jobs --limit=2", ""), "cannot keep its key or position: the server is older than 2.0")
+				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=1")
+
+				a.dispatch("low", "fail once", "")
+				a.server.API(a, "PATCH queues/low/settings", map[string]any{"max_items": 1, "backoff": "fixed:1h"})
+				a.run("messenger:consume low --limit=1", "")
+				a.want(a.counts("low"), "ready=0 reserved=0 delayed=1 dead=0")
+				a.want(phpReasons(a.T, a.server, "low", "delayed"), "RuntimeException: once")
 			},
 			"a failure transport replaces the dead letter": func(a symfonyApp) {
 				a.dispatch("json", "fail 二度", "")
 				a.run("messenger:consume json --limit=2", "")
 				a.want(a.counts("json"), "ready=0 reserved=0 delayed=0 dead=0")
-				a.want(a.server.Talk(a, "stats queues json\r\nquit\r\n"), "total_handled_failures 2\r\n") // the retry and the last failure
+				a.want(a.server.Talk(a, "stats queues json\r\nquit\r\n"), "total_failed_attempts 2\r\n") // the retry and the last failure
 				a.want(string(a.server.Fetch(a, "/api/v1/queues/json/failures")), "RuntimeException: 二度")
 				a.wantOneLoggedJob(2)
 				a.want(strings.Join(strings.Fields(a.run("messenger:stats failed", "")), " "), "failed 1")

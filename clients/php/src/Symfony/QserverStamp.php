@@ -7,7 +7,7 @@ namespace Qserver\Symfony;
 use InvalidArgumentException;
 use Symfony\Component\Messenger\Stamp\StampInterface;
 
-/** Sets the options that Qserver\Message describes. Retries keep the priority, trace, group and its limit. */
+/** Sets the options that Qserver\Message describes. */
 final class QserverStamp implements StampInterface
 {
     /** @param bool $unique replaces nothing, and drops the message while an unfinished one has its key */
@@ -23,11 +23,6 @@ final class QserverStamp implements StampInterface
     ) {
         if ($unique && $key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
-        }
-        if ($groupLimit === 'ordered') {
-            throw new InvalidArgumentException(
-                'groupLimit: expected a number: a Messenger retry is a new message, so it cannot keep a group ordered',
-            );
         }
     }
 }

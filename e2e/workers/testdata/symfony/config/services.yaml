@@ -5,3 +5,4 @@ services:
   App\BatchTaskHandler: ~
   App\Gate: ~
   App\EarlyAck: ['@messenger.receiver_locator']
+  App\FailingListener: ~

@@ -22,6 +22,10 @@ final class BatchTaskHandler implements BatchHandlerInterface
     private function process(array $jobs): void
     {
         foreach ($jobs as [$task, $ack]) {
+            if ($task->text === 'nack and throw') {
+                $ack->nack($error = new \RuntimeException());
+                throw $error;
+            }
             Signals::defer(fn () => runJob($task->text));
             $ack->ack();
         }

@@ -24,6 +24,9 @@ final class TaskHandler
         if ($task->text === 'fail when gone') {
             (new Client())->purge($queue);
         }
+        if ($task->text === 'fail when replaced') {
+            (new Client())->enqueue('jobs', 'newer', key: 'k');
+        }
         while ($task->text === 'stop when canceled' && !$this->jobs->isLost($task)) {
             usleep(10_000);
         }
