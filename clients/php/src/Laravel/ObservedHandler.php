@@ -212,7 +212,8 @@ final class ObservedHandler extends CallQueuedHandler
     {
         $declared = method_exists($command, 'middleware') ? $command->middleware() : [];
         foreach (array_merge($declared, $command->middleware ?? []) as $middleware) {
-            $class = method_exists($middleware, 'handle') ? (new ReflectionMethod($middleware, 'handle'))->class : '';
+            $hasHandle = is_object($middleware) && method_exists($middleware, 'handle');
+            $class = $hasHandle ? (new ReflectionMethod($middleware, 'handle'))->class : '';
             if (!str_starts_with($class, 'Illuminate\Queue\Middleware\\')) {
                 return true;
             }
