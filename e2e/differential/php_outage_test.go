@@ -284,9 +284,10 @@ func TestSymfonyEventWithTwoHandlers(t *testing.T) {
 	o.server.API(t, "POST queues/plain/actions", map[string]string{"do": "redrive", "state": "delayed"})
 	o.finish(symfonyWorker(o.run, "plain --limit=1"))
 
-	// A copy continues the count, or each handler could add runs.
-	if waiting := o.server.MustRun(t, "peek", "plain", "-state", "all", "-json"); !strings.Contains(waiting, "give-back 2 at") {
-		t.Errorf("got the waiting message %s, want the second give-back", waiting)
+	// The changed message continues the count, or each handler could add runs.
+	waiting := o.server.MustRun(t, "peek", "plain", "-state", "all", "-json")
+	if !strings.Contains(waiting, "give-back 2 at") || !strings.HasPrefix(waiting, `{"id":1,`) {
+		t.Errorf("got the waiting message %s, want the second give-back of message 1", waiting)
 	}
 
 	o.redisCLI("CONFIG", "SET", "min-replicas-to-write", "0")
@@ -304,9 +305,9 @@ func TestSymfonyEventWithoutACopy(t *testing.T) {
 	symfonyRun(o.run, `$client = new Qserver\Client(getenv('TEST_URL'));
 		$this->send(new Event('last', '`+symfonyLock+`'), 'plain');
 		$client->requeueWithError($client->reserve('plain'), 0.01, "waiting for redis: refused\ngive-back 4 at 1");
-		$this->send(new Event('full', '`+symfonyLock+`'), 'high');
+		$this->send(new Event('refused', '`+symfonyLock+`'), 'high');
 		$this->send(new Event('unencodable', 'Event::$isEncodable = false;`+symfonyLock+`'), 'async');`)
-	o.server.MustRun(t, "set", "high", "max_items=1")
+	o.server.MustRun(t, "set", "high", "ttl=5s") // a changed message would expire before it is due
 
 	for queue, want := range map[string]string{"plain": "give-back 5 at", "high": "give-back 1 at", "async": "give-back 1 at"} {
 		o.finish(symfonyWorker(o.run, queue+" --limit=1"))
