@@ -18,7 +18,7 @@ import (
 // refusal is a cause for which the server refuses the enqueues of the user bob.
 type refusal struct {
 	name   string
-	reason string // the text that must explain it
+	reason string // the text that must explain it, or empty if a retry is exempt
 
 	// serve starts a server that has this message, and refuses further ones. If it returns a function, that ends the
 	// refusals, and must be called before messages can be listed.
@@ -27,7 +27,7 @@ type refusal struct {
 
 var refusals = []refusal{
 	{"permission", "lacks the right put", (*trial).serveWithoutPut},
-	{"full queue", "full or paused", (*trial).serveFullQueue},
+	{"full queue", "", (*trial).serveFullQueue},
 	{"full disk", "disk full", (*trial).serveOnFullDisk},
 }
 
@@ -113,7 +113,10 @@ func (c *trial) refusedRetry(framework string, cause refusal, body string) {
 	url := patientURL(withLogin("bob", "s3cret", c.server.Addr))
 	cmd := c.subject.worker(c.T, workerOptions{url: url, queues: []string{"jobs"}, lease: 600})
 	cmd.Env = append(cmd.Env, "RETRIES=2", "RETRY_DELAY=600000")
-	reason := "^RetryRefused: .*" + cause.reason + "(?s:.*)on purpose"
+	reason, refused := "^RetryRefused: .*"+cause.reason+"(?s:.*)on purpose", cause.reason != ""
+	if !refused {
+		reason = ""
+	}
 	if framework == "laravel" { // it releases the same message, so there is nothing to refuse
 		cmd.Args = append(cmd.Args, "--tries=3", "--backoff=600,1200")
 		reason = "^RuntimeException: on purpose"
@@ -124,13 +127,17 @@ func (c *trial) refusedRetry(framework string, cause refusal, body string) {
 	c.awaitFailedAttempt(1)
 	if endRefusals != nil {
 		endRefusals()
-		c.set("max_items", 1) // refuses the second retry instead
+		refused = false
 	}
 	c.wantDelayedRetry(start, wait, reason)
 	c.skipBackoff()
 
 	c.awaitFailedAttempt(2)
-	c.wantDelayedRetry(start, 2*wait, "on purpose")
+	if refused {
+		c.wantDelayedRetry(start, 2*wait, "on purpose")
+	} else {
+		c.wantDelayedRetry(start, wait, "")
+	}
 	c.skipBackoff()
 
 	c.awaitFailedAttempt(3)
@@ -138,7 +145,7 @@ func (c *trial) refusedRetry(framework string, cause refusal, body string) {
 		c.Fatalf("after the last of 3 attempts %d jobs are still waiting, want only a dead letter", q.Items)
 	}
 	c.wantDead("^Runtime.*on purpose")
-	if framework != "laravel" {
+	if framework != "laravel" && cause.reason != "" {
 		c.await("the worker to log "+cause.reason, func() bool { return strings.Contains(worker.Output(), cause.reason) })
 	}
 }

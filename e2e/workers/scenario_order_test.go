@@ -60,13 +60,26 @@ func (c *trial) wantTaken(jobs ...string) {
 	}
 }
 
-// retryInOrderedQueue expects a warning from the frameworks that retry with a new message.
+// retryInOrderedQueue expects a framework's own retry to hold back the next job of its group.
 func (c *trial) retryInOrderedQueue() {
+	const failing, next = "fail no paper", "next"
 	c.serve()
-	c.enqueue(c.produce(patientURL(c.server.Addr)), "jobs", oneAtATime, "fail no paper")
-	body := c.take().Body // with its own limit, the message would override the queue's
+	producer := c.produce(patientURL(c.server.Addr))
+	var bodies []string
+	for _, job := range []string{failing, next} {
+		c.enqueue(producer, "jobs", oneAtATime, job)
+		bodies = append(bodies, c.take().Body) // with its own limit, the message would override the queue's
+	}
 	c.set("group_limit", "ordered")
-	c.api("POST", "queues/jobs/messages", map[string]string{"body": body, "group": "g"}, nil)
-	w := c.work(workerOptions{retry: true, backoff: 1})
-	c.await("the warning", func() bool { return strings.Contains(w.Output(), "loses its place in an ordered group") })
+	for _, body := range bodies {
+		c.api("POST", "queues/jobs/messages", map[string]string{"body": body, "group": "g"}, nil)
+	}
+
+	cmd := c.subject.worker(c.T, workerOptions{url: patientURL(c.server.Addr), queues: []string{"jobs"}})
+	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=1000")
+	c.spawn(cmd)
+	c.awaitEvent("start", next, 1)
+	if runs := c.events("start", failing); runs != 2 {
+		c.Errorf("the next job started after %d of the first one's 2 runs", runs)
+	}
 }
