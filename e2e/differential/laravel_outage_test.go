@@ -32,10 +32,9 @@ func (o *outage) skipDelays(queue string) {
 		return
 	}
 
-	o.server.API(o.T, "POST queues/"+queue+"/actions", map[string]string{"do": "move", "state": "delayed", "to": "aside"})
-	o.until("the move", func() bool { return o.server.State(o.T, queue).Delayed == 0 })
-	o.server.API(o.T, "POST queues/aside/actions", map[string]string{"do": "move", "state": "ready", "to": queue})
-	o.until("the return", func() bool { return o.server.State(o.T, "aside").Ready == 0 })
+	o.server.MustRun(o.T, "redrive", queue, "-state", "delayed", "-to", "aside")
+	o.server.MustRun(o.T, "redrive", queue, "-state", "ready", "-to", "aside") // or they would overtake in their groups
+	o.server.MustRun(o.T, "redrive", "aside", "-state", "ready", "-to", queue)
 }
 
 // Three jobs send a mail and then write, and one of them heads an ordered group. Each worker is a new process.
