@@ -11,7 +11,9 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-func testActiveJobRefusedRetry(t *testing.T, program string, r rails) {
+// testActiveJobRefusedRetry uses the previous release, on which a retry is a new message.
+func testActiveJobRefusedRetry(t *testing.T, _ string, r rails) {
+	program := harness.ReleaseBinary(t, harness.PreviousRelease())
 	for _, tt := range []struct {
 		name, request string
 		body          map[string]any

@@ -302,7 +302,7 @@ func testActiveJobFails(t *testing.T, program string, r rails) {
 	w.wantBackoff(t, s, "default", job)
 	w.wantLines(t, "bad", "bad", "bad")
 
-	// A job that ActiveJob retries is acked each time, and enqueued anew.
+	// The worker does not log the errors that ActiveJob retries.
 	r.enqueue(t, s.Addr, "retried", "retried")
 	w.wantLines(t, "bad", "bad", "bad", "retried", "retried", "retried")
 	waitCounts(t, s, "default", counts{})

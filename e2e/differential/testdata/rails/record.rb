@@ -46,7 +46,7 @@ end
 module Recording
   def perform_now
     Work.values = nil
-    message = provider_job_id.to_i # a retry changes it
+    message = provider_job_id.to_i # an enqueue can change it
     started = clock_ms
     outcome = "failed"
     super.tap { |result| outcome = outcome_of(result) }
