@@ -262,7 +262,7 @@ func TestJobThatEndsDuringAnExtensionKeepsTheConnection(t *testing.T) {
 		return true
 	})+patient)
 	w, job, start := Worker{Client: c, Lease: time.Second, Logger: slog.Default()}, take(t, c, "q"), time.Now()
-	w.keepLease(running, job)
+	w.keepLease(running, job, func(cause error) { t.Errorf("the job was stopped: %v", cause) })
 	if len(c.pool.idle) == 0 && time.Since(start) < time.Second { // any later, the extension may have timed out
 		t.Error("the connection was closed")
 	}
