@@ -462,7 +462,7 @@ func TestDashboardLogin(t *testing.T) {
 	b.reads("Not found")
 
 	// The language that is chosen on the login page survives a wrong password and the login.
-	b.refused = []string{"401"}
+	b.refused = append(b.refused, "401")
 	b.click("Sign out")
 	b.click("日本語")
 	b.until(`document.documentElement.lang === 'ja'`)
