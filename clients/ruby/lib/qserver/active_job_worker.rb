@@ -228,7 +228,8 @@ module Qserver
     rescue StandardError => e
       ErrorReport.call(e, queue: job.queue, message_id: job.id)
       refused = withheld.refused(e)
-      refused.job_error = error.is_a?(HandledError) || error.is_a?(PermanentError) ? error.cause : error
+      wrapped = error.is_a?(HandledError) || error.is_a?(PermanentError)
+      refused.job_error = wrapped ? error.cause : error
       replace_retry(client, job, refused)
       check_login if e.is_a?(AuthenticationError)
       true
