@@ -46,7 +46,10 @@ func TestEveryReplyRemovesCanceledMember(t *testing.T) {
 		"plain fail": func(c *storage.Session, _ pick) error { return c.Fail(q, pick{}, storage.Failure{}) },
 		"release":    func(c *storage.Session, p pick) error { return c.Release(q, p, 0) },
 		"requeue":    func(c *storage.Session, p pick) error { return c.Requeue(q, p, time.Hour) },
-		"cas":        func(c *storage.Session, p pick) error { return c.ReplaceBody(q, p.Receipt, nil, 0, time.Time{}) },
+		"retry": func(c *storage.Session, p pick) error {
+			return c.RetryInPlace(q, p.Receipt, bystander, []byte("error"))
+		},
+		"cas": func(c *storage.Session, p pick) error { return c.ReplaceBody(q, p.Receipt, nil, 0, time.Time{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withBatch(t, func(w *batchWorld) {
