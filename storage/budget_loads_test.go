@@ -169,6 +169,11 @@ var loads = []load{
 			return w.c.ReplaceBody(q, p.Receipt, make([]byte, 4<<10), 0, time.Time{})
 		})
 	}},
+	{"retries in place", ofMessages, backlog(1), func(w *loadClient) {
+		w.each(jobs, func(_ int, p storage.Pick) error {
+			return w.c.RetryInPlace(q, p.Receipt, storage.PutRequest{Body: make([]byte, 4<<10)}, make([]byte, 4<<10))
+		})
+	}},
 	{"job keys", ofMessages, nil, jobKeys(smallJobs, smallJobs, 0)},
 	{"updates of cold job keys", ofMessages, jobKeys(smallJobs, smallJobs, 0), jobKeys(smallJobs, smallJobs, 0)},
 	{"updates of one job key", ofMessages, nil, jobKeys(5*smallJobs, 1, 0)},

@@ -87,6 +87,8 @@ func TestEachEndingIsRecordedOnce(t *testing.T) {
 		"requeue":     {0, func(k test) { k.ok(k.c.Requeue(q, k.pick, time.Hour)) }, "released", ""},
 		"give-back":   {0, func(k test) { k.end(queue.Report{Cause: queue.CauseRequeued, Error: no}) }, "released", "no"},
 		"save":        {0, func(k test) { k.ok(k.c.ReplaceBody(q, k.pick.Receipt, no, 0, time.Time{})) }, "released", ""},
+		"retry":       {0, func(k test) { k.retry(k.pick, nextRun("new", time.Hour), "no") }, "handled", "no"},
+		"next step":   {0, func(k test) { k.retry(k.pick, nextRun("new", 0), "") }, "released", ""},
 		"superseded":  {0, func(k test) { k.set("key", "new"); k.end(storage.ReleaseAfter(0)) }, "removed", ""},
 		"open":        {0, func(k test) { k.c.ReleaseUnleased(q) }, "abandoned", ""},
 		"disconnect":  {0, func(k test) { k.c.Close() }, "abandoned", "connection ended"},

@@ -57,6 +57,9 @@ func TestSupersededVersionIsNotRetried(t *testing.T) {
 		{"cas", 0, func(c *storage.Session, p storage.Pick) error {
 			return c.ReplaceBody(q, p.Receipt, nil, 0, time.Time{})
 		}},
+		{"retry in place", 1, func(c *storage.Session, p storage.Pick) error {
+			return c.RetryInPlace(q, p.Receipt, nextRun("retry", 0), []byte("no"))
+		}},
 		{"lapse", 1, func(c *storage.Session, p storage.Pick) error { return c.Touch(q, p, time.Second) }},
 		{"close", 1, func(c *storage.Session, _ storage.Pick) error { c.Close(); return nil }},
 	}

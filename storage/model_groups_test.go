@@ -272,7 +272,7 @@ func TestModelOfGroupsMatrix(t *testing.T) {
 // TestModelOfHolds ends the first delivery of an ordered group in every way, while another get waits for its successor.
 func TestModelOfHolds(t *testing.T) {
 	restarts := strings.Fields("checkpoint restart crash handover switchover failover")
-	for i, ending := range strings.Fields("close sleep fail faillater releaselater requeue release giveback cas bury") {
+	for i, ending := range strings.Fields("close sleep fail faillater releaselater requeue release giveback cas bury retry") {
 		take := "get"
 		if ending == "sleep" {
 			take = "lease"

@@ -263,7 +263,7 @@ func TestModelOfKeysMatrix(t *testing.T) {
 
 // TestModelOfSuccessors sets the keys of running jobs far more often than the other models.
 func TestModelOfSuccessors(t *testing.T) {
-	verbs := strings.Fields("put put put put put put delay ttl lease lease lease lease get get get ack fail faillater release requeue cas bury " +
+	verbs := strings.Fields("put put put put put put delay ttl lease lease lease lease get get get ack fail faillater release requeue cas retry retry bury " +
 		"close giveback return cancel cancellive cancelid kick redrive limit backoff sleep " +
 		"checkpoint restart crash handover switchover failover")
 	setup, first := modelRun{variant: modelVariant{keyed: true, grouped: true, longSkips: true, window: 1}}, testmode.Seed(t)

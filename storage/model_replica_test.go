@@ -242,7 +242,7 @@ func TestModelOfColdMessagesMatrix(t *testing.T) {
 	changes := []modelOp{op("get+release", 0, ""), op("get+fail", 0, ""), op("get+cas", 1, ""), op("get+cas", 5, ""),
 		op("get+faillater", 0, ""), op("get+faillater", 5, ""), op("get+requeue", 1, ""), op("get+bury", 0, ""), op("get+ack", 0, ""),
 		op("lease", 5, ""), op("kick", 1, ""), op("redrive", 1, ""), op("redrive", 2, ""), op("discard", 2, ""), op("markdead", 0, ""),
-		op("purge", 0, ""), op("sleep", 3, "")}
+		op("purge", 0, ""), op("sleep", 3, ""), op("get+retry", 0, ""), op("get+retry", 5, "")}
 	rng := rand.New(rand.NewPCG(testmode.Seed(t), 0))
 	for i, name := range slices.Sorted(maps.Keys(starts)) {
 		for j, first := range changes {

@@ -215,7 +215,9 @@ func (r *modelRun) step(op modelOp) error {
 		return errors.Join(r.same(c.Ack(q, storage.Pick{Receipt: receipt}), true), r.awaitAck(op.Queue, want))
 	case "release", "releaselater", "touch", "cas", "fail", "faillater", "requeue", "bury":
 		return r.change(op)
-	case "get+close", "get+release", "get+faillater", "get+requeue", "get+cas", "get+fail", "get+bury", "get+ack", "get+ackfailed":
+	case "retry":
+		return r.retryInPlace(op)
+	case "get+close", "get+release", "get+faillater", "get+requeue", "get+cas", "get+retry", "get+fail", "get+bury", "get+ack", "get+ackfailed":
 		for verb := range strings.SplitSeq(op.Verb, "+") {
 			op.Verb = verb
 			if err := errors.Join(r.step(op), r.serveWaiter()); err != nil {

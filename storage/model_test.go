@@ -311,12 +311,13 @@ var modelVerbs = strings.Fields("put put put put putpri putpri putbig add replac
 	"release releaselater touch cas purge peek giveback close sleep sleep checkpoint checkpoint checkpoint restart " +
 	"lease lease lease crash handover handover limit fail fail fail bury bury kick kick redrive redrive redrive discard discard return return look look " +
 	"get+faillater get+faillater get+cas get+requeue faillater requeue markdead nap nap ballast switchover failover " +
-	"ttl revive retryposition ackfailed get+ackfailed get+fail get+release skip skip skip addqueues addqueues")
+	"ttl revive retryposition ackfailed get+ackfailed get+fail get+release skip skip skip addqueues addqueues retry retry get+retry")
 
 // retryVerbs keep a few messages failing, so that one message gets many records between two checkpoints of the replica.
 var retryVerbs = strings.Fields("put put put delay ttl ballast get+faillater get+faillater get+faillater get+faillater get+faillater " +
 	"get+cas get+cas get+fail get+fail get+release get+requeue get+bury get+ack lease lease nap nap nap nap nap nap sleep " +
-	"ttl revive kick kick redrive discard markdead purge limit look checkpoint switchover failover retryposition get+ackfailed")
+	"ttl revive kick kick redrive discard markdead purge limit look checkpoint switchover failover retryposition get+ackfailed " +
+	"get+retry get+retry get+retry")
 
 var (
 	_         = testmode.SeedFlag("model.seed")

@@ -21,7 +21,7 @@ import (
 // ErrOldFormat, and those of Store.Writable.
 func (sess *Session) RetryInPlace(name []byte, receipt uint64, req PutRequest, reason []byte) error {
 	err := sess.stageRetry(name, receipt, &req, reason)
-	if !errors.Is(err, ErrReceiptOver) {
+	if !errors.Is(err, ErrNotFound) { // which includes ErrReceiptOver
 		return err
 	}
 
@@ -73,13 +73,6 @@ func (sess *Session) stageRetry(name []byte, receipt uint64, req *PutRequest, re
 	reservation, err := sess.findReservationLocked(queue.ToRelease, name, Pick{Receipt: receipt})
 	if err != nil {
 		return err
-	}
-
-	// A job that was canceled with its batch is removed, however its delivery ends.
-	if s.ix.IsCanceledMember(reservation.Msg) {
-		sess.endLocked(reservation, queue.Report{Cause: queue.CauseSaved})
-		sess.ackFinishedLocked()
-		return nil
 	}
 
 	for _, op := range s.ix.ProposeRetryInPlace(reservation, &next) {

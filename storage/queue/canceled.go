@@ -2,30 +2,30 @@ package queue
 
 import "slices"
 
-// maxCanceled is how many canceled reservations the index remembers.
-const maxCanceled = 4096
+// maxRecentReceipts is how many receipts a recentReceipts remembers.
+const maxRecentReceipts = 4096
 
-// canceledReceipts has the receipts of the latest reservations whose messages an operator has deleted. A worker drops
-// such a job's retry, so a missing entry runs a job, but a wrong one loses it.
+// recentReceipts has the receipts of the latest reservations that have ended in one way: canceled, or retried in place.
+// A worker sends no copy of such a job, so a missing entry runs a job, but a wrong one loses it.
 //
-// A replica knows only the members of canceled batches: in the log, a superseded job's removal looks like any other
-// cancellation.
-type canceledReceipts struct {
+// Of the canceled ones, a replica knows only the members of batches: in the log, a superseded job's removal looks like
+// any other cancellation.
+type recentReceipts struct {
 	ring   []uint64
 	oldest int
 }
 
-func (c *canceledReceipts) add(receipt uint64) {
-	if len(c.ring) < maxCanceled {
+func (c *recentReceipts) add(receipt uint64) {
+	if len(c.ring) < maxRecentReceipts {
 		c.ring = append(c.ring, receipt)
 		return
 	}
 
 	c.ring[c.oldest] = receipt
-	c.oldest = (c.oldest + 1) % maxCanceled
+	c.oldest = (c.oldest + 1) % maxRecentReceipts
 }
 
-func (c *canceledReceipts) bytes() int64 { return int64(cap(c.ring)) * 8 }
+func (c *recentReceipts) bytes() int64 { return int64(cap(c.ring)) * 8 }
 
 // noteCanceledLease remembers the receipt of a logged lease if op, another master's record, removes its message with a
 // canceled batch.

@@ -35,11 +35,15 @@ func (ix *Index) markIfGivenBack(fields *Fields, reservation *Reservation, repor
 	return fields.With(&Fields{Worker: []byte(giveBackMark)})
 }
 
-// IsRetry reports whether r, a delayed message, has used an attempt or was given back.
-func (r *Row) IsRetry() bool { return r.Deliveries > 0 || r.More.givenBack() }
+// IsRetry reports whether r, a delayed message, has used an attempt, was given back, or holds up its ordered group.
+func (r *Row) IsRetry() bool { return isRetry(r.Deliveries, r.More) }
 
-// IsRetry reports whether op delays a message that has used an attempt or was given back.
-func (op *Op) IsRetry() bool { return op.Kind == KindRelease && (op.Count > 0 || op.More.givenBack()) }
+// IsRetry reports whether op delays a message as a retry: see Row.IsRetry.
+func (op *Op) IsRetry() bool { return op.Kind == KindRelease && isRetry(op.Count, op.More) }
+
+func isRetry(attempts uint32, f *Fields) bool {
+	return attempts > 0 || f.givenBack() || f.blocksGroup()
+}
 
 // GiveBackNote returns the two lines that the client packages append to a job's error when they give it back, as in
 // "waiting for redis: refused\ngive-back 2 at 1799067217". count begins with the line break. Both are nil if errorText
