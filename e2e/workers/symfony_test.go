@@ -179,6 +179,15 @@ func TestSymfonyMatrix(t *testing.T) {
 				a.want(a.server.Talk(a, "delete jobs/key=k\r\nquit\r\n"), "DELETED")
 				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=0")
 			},
+			"a batch's callback waits for the retry of a member": func(a symfonyApp) {
+				a.dispatch("jobs", "fail twice", "")
+				body := a.take().Body
+				a.server.Talk(a, fmt.Sprintf("set done/callback=b 0 0 1\r\nx\r\nset jobs/join=done:b 0 0 %d\r\n%s\r\ndelete done/callback=b/close\r\nquit\r\n", len(body), body))
+				a.run("messenger:consume jobs --limit=1", "")
+				a.want(a.server.Talk(a, "get done/callback=b/info\r\nquit\r\n"), `"pending":1`)
+				a.run("messenger:consume jobs --limit=1", "")
+				a.await("the callback", func() bool { return a.trial.counts("done").Ready == 1 })
+			},
 			"a retry survives a later listener that throws": func(a symfonyApp) {
 				a.dispatch("jobs", "fail twice", "")
 				cmd := a.command("messenger:consume jobs --limit=1")
