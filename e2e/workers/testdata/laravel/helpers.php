@@ -156,11 +156,16 @@ function refuseWrites(bool $refuse): void
     app('redis')->config('SET', 'min-replicas-to-write', $refuse ? '1' : '0');
 }
 
-/** Makes the default queue's delayed jobs ready. */
+/** Makes the default queue's delayed jobs ready. A redrive in place would also end their wait for a store. */
 function releaseRetries(): void
 {
-    api('queues/default/actions', 'POST', ['do' => 'redrive', 'state' => 'delayed']);
-    await(fn (): bool => messages('delayed') === []);
+    if (messages('delayed') === []) {
+        return;
+    }
+    foreach ([['default', 'ready', 'aside'], ['default', 'delayed', 'aside'], ['aside', 'ready', 'default']] as [$from, $state, $to]) {
+        api("queues/$from/actions", 'POST', ['do' => $state === 'delayed' ? 'redrive' : 'move', 'state' => $state, 'to' => $to]);
+        await(fn (): bool => api("queues/$from/messages?state=$state")['messages'] === []);
+    }
 }
 
 /** Returns the errors of the default queue's waiting jobs, of which one may become ready meanwhile. */
