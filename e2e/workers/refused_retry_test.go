@@ -31,17 +31,22 @@ var refusals = []refusal{
 	{"full disk", "disk full", (*trial).serveOnFullDisk},
 }
 
+// putInGroup enqueues a body of retriedJobBody in the group that it names. A retry into another group would be a copy.
+func (c *trial) putInGroup(body string) {
+	c.api("POST", "queues/jobs/messages", map[string]string{"body": body, "group": "g"}, nil)
+}
+
 func (c *trial) serveWithoutPut(body string) (end func()) {
 	users := c.authFile()
 	harness.MustRun(c, "passwd", "-rights", "take=jobs", users, "bob")
 	c.serve("-auth-file", users)
-	c.putRaw("jobs", body)
+	c.putInGroup(body)
 	return nil
 }
 
 func (c *trial) serveFullQueue(body string) (end func()) {
 	c.serve("-auth-file", c.authFile())
-	c.putRaw("jobs", body)
+	c.putInGroup(body)
 	c.set("max_items", 1)
 	return nil
 }
@@ -50,7 +55,7 @@ func (c *trial) serveOnFullDisk(body string) (end func()) {
 	const size = 64 << 20
 	disk, resize := testdisk.Small(c, size)
 	c.serve("-auth-file", c.authFile(), "-data", filepath.Join(disk, "data"))
-	c.putRaw("jobs", body)
+	c.putInGroup(body)
 
 	awaitReply := func(want string) {
 		c.await("the reply "+want, func() bool {
