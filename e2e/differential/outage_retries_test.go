@@ -13,7 +13,8 @@ import (
 )
 
 // The jobs of these applications have two attempts, and note "attempt NUMBER" in each run. They fail the first for a reason
-// of their own, and their framework retries them an hour later. They then behave as those of any [outageApp].
+// of their own, and their framework retries them an hour later. They then behave as those of any [outageApp]. Celery's
+// retries have no delay, because its worker would wait for their ETA even after a redrive.
 var retryingApps = []outageApp{
 	{
 		name: "Rails", queue: "default",
@@ -64,7 +65,6 @@ func TestRetriesInAnOutageMatrix(t *testing.T) {
 			t.Parallel()
 
 			o := newOutage(t, qserver, postgresStore)
-			o.open("down") // the retries' delay orders the events
 			app.produce(o)
 			superviseUntil := func(what string, done func() bool) {
 				o.until(what, func() bool {
@@ -72,10 +72,16 @@ func TestRetriesInAnOutageMatrix(t *testing.T) {
 					return done()
 				})
 			}
-			superviseUntil("the retries", func() bool { return o.server.State(t, app.queue).Delayed == outageJobs })
+			if app.name == "Celery" {
+				superviseUntil("the retries", func() bool { return o.count("waiting") == 2 }) // one for each process
+			} else {
+				o.open("down") // the delay holds the retries
+				superviseUntil("the retries", func() bool { return o.server.State(t, app.queue).Delayed == outageJobs })
+			}
 
 			restart := postgresFaults[0].begin(o)
 			began := time.Now()
+			o.open("down")
 			o.server.API(t, "POST queues/"+app.queue+"/actions", map[string]string{"do": "redrive", "state": "delayed"})
 			superviseUntil("the end of the outage", func() bool {
 				return time.Since(began) > outageLength && strings.Contains(o.workerOutput(), "does not accept writes")

@@ -48,7 +48,7 @@ def numbered(number: int) -> None:
     log(f"ran {number}")
 
 
-@app.task(name="retried", bind=True, autoretry_for=[Exception], max_retries=1, default_retry_delay=3600)
+@app.task(name="retried", bind=True, autoretry_for=[Exception], max_retries=1, default_retry_delay=0)
 def retried(self: Task, number: int) -> None:
     log(f"attempt {number}")
     if not self.request.retries:
