@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 	"syscall"
@@ -11,7 +12,7 @@ import (
 	"qserver/internal/testsupport/harness"
 )
 
-// A failure without an error and a give-back each mark their record with a field that dead letters also use.
+// A failure without an error, a give-back and a retry in place each mark their record with fields that have other uses.
 func TestPreviousReleaseReadsMarkedRetries(t *testing.T) {
 	parallel(t)
 	old, binary := previousBinary(t), harness.Binary(t)
@@ -39,6 +40,9 @@ func TestPreviousReleaseReadsMarkedRetries(t *testing.T) {
 
 const giveBackNote = "waiting for database: connection refused\ngive-back 1 at 1800000000"
 
+// kickedNote is giveBackNote once a kick has ended the job's wait.
+const kickedNote = "waiting for database: connection refused\ngive-back 1 at 0"
+
 func fillMarkedRetries(t *testing.T, s *server, p string) {
 	h := half{t, harness.MustDial(t, s.Addr), p}
 	defer h.conn.Close()
@@ -53,6 +57,30 @@ func fillMarkedRetries(t *testing.T, s *server, p string) {
 	h.kick("given")
 	h.reserve("given", "job")
 	h.delete("given/requeue=3600/position=back", "DELETED") // a worker passes it over
+
+	h.set("ordered/group=g/group_limit=ordered/key=k", "first")
+	h.set("ordered/group=g/group_limit=ordered", "later")
+	h.reserve("ordered", "first")
+	h.set("ordered/fail/requeue", giveBackNote)
+	h.retryInPlace("ordered", "/delay=1h", largeRetry)
+
+	h.set("back", "first")
+	h.set("back", "later")
+	h.retryInPlace("back", "", "retry")
+}
+
+// largeRetry is stored apart from its row.
+var largeRetry = strings.Repeat("retry", 20_000)
+
+// retryInPlace reserves the next job of a queue, and retries it with an error and a new body.
+func (h half) retryInPlace(queue, options, body string) {
+	h.t.Helper()
+	fmt.Fprintf(h.conn, "gets %s\r\n", h.prefix+queue)
+	_, receipt, _, err := h.conn.Value()
+	must(h.t, err)
+
+	data := "boom" + body
+	h.conn.Do(fmt.Sprintf("cas %s/error=4%s 0 0 %d %d\r\n%s\r\n", h.prefix+queue, options, len(data), receipt, data), "STORED")
 }
 
 func consumeMarkedRetries(t *testing.T, s *server) {
@@ -63,10 +91,24 @@ func consumeMarkedRetries(t *testing.T, s *server) {
 
 		s.talk("incr " + p + "given/kick 1")
 		reply := s.talk("get " + p + "given " + p + "given/info")
-		for _, want := range []string{"\r\njob\r\n", `"deliveries":1,`, `"error":` + strconv.Quote(giveBackNote)} {
+		for _, want := range []string{"\r\njob\r\n", `"deliveries":1,`, `"error":` + strconv.Quote(kickedNote)} {
 			if !strings.Contains(reply, want) {
 				t.Errorf("the delivery from %sgiven lacks %q: %q", p, want, reply)
 			}
 		}
+
+		h := half{t, harness.MustDial(t, s.Addr), p}
+		h.take("back", "later", "retry")
+		h.misses("ordered")
+		h.add("ordered/key=k", "again", "NOT_STORED")
+		h.kick("ordered")
+		h.reserve("ordered", largeRetry)
+		fmt.Fprintf(h.conn, "get %sordered/info\r\n", p)
+		if info, _, _, err := h.conn.Value(); !strings.Contains(info, `"deliveries":1,`) || !strings.Contains(info, `"error":""`) {
+			t.Errorf("the retry in %sordered has the info %s, %v; want a first attempt without an error", p, info, err)
+		}
+		h.delete("ordered", "DELETED")
+		h.take("ordered", "later")
+		h.conn.Close()
 	}
 }

@@ -141,6 +141,23 @@ var binaryRights = []frame{
 	{"VERSION", 0x0b, 0, "", "", 0, noRight, 0, false},
 }
 
+// A retry in place does what a copy and an ack did, so it needs the rights for both.
+func TestRightsForARetryInPlace(t *testing.T) {
+	for rights, want := range map[access.Right]string{
+		access.Take:              "CLIENT_ERROR " + refused(access.Put, "queue q"),
+		access.Put:               "CLIENT_ERROR " + refused(access.Take, "queue q"),
+		access.Put | access.Take: "NF",
+	} {
+		users := newAccounts()
+		users.allow("user", rights.String()+"=*")
+		bubble(t, func(s *memcache.Server, _ *storage.Options) { s.Accounts = users }, func(t *testing.T, s *server) {
+			c := s.dial()
+			c.do(loginLine("user", "pass"), "STORED\r\n")
+			c.do("ms q 1 C99999 Lerror=0\r\nx\r\n", want+"\r\n")
+		})
+	}
+}
+
 // Every verb in each protocol, for users who have one right each: whoever lacks it is refused, and nothing happens. The stream stays in step.
 func TestRights(t *testing.T) {
 	for _, right := range []access.Right{access.Put, access.Take, access.Count, access.See, access.Maintain, access.Manage, access.Everything} {
