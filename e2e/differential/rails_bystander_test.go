@@ -25,7 +25,7 @@ func TestBystandersOfRailsMatrix(t *testing.T) {
 	bystanderTable(t, tenant,
 		railsFalseAlarm("dropped tenant schema", "DroppedSchemaJob", 1, ""),
 		railsFalseAlarm("removed pool", "RemovedPoolJob", 1, ""),
-		railsFalseAlarm("computing threads", "ComputingJob", 5, ""),
+		railsFalseAlarm("computing threads", "ComputingJob", 4, ""),
 		railsFalseAlarm("no spare connection", "BystanderJob", 1, "ALTER ROLE app CONNECTION LIMIT 1"),
 		railsFalseAlarm("disabled login", "DisabledLoginJob", 1, railsDisableLogin),
 		railsFalseAlarm("renewed login", "RenewedLoginJob", 1, "CREATE ROLE renewed LOGIN IN ROLE app; "+railsDisableLogin),

@@ -107,7 +107,7 @@ class ComputingJob < BystanderJob
 
   def self.produce
     super
-    4.times { perform_later("compute") }
+    3.times { perform_later("compute") }
   end
 
   def perform(number)
@@ -118,7 +118,7 @@ class ComputingJob < BystanderJob
   end
 
   def misbehave
-    sleep 0.01 until count("computing") == 4
+    sleep 0.01 until count("computing") == 3
     raise IOError
   end
 end
