@@ -5,7 +5,7 @@ module Qserver
   class DatabaseStore
     WORD = "database"
     SERVER = %i[adapter host hostaddr port socket].freeze # the settings that tell servers apart
-    CONNECT_TIMEOUT = 4 # seconds for each thread that competes for the global VM lock, because drivers count those waits
+    CONNECT_TIMEOUT = 4 # seconds for each thread that competes for the global VM lock, as drivers count those waits
     ERRORS = /\A(ActiveRecord|PG|Mysql2|Trilogy)::/ # the names of their classes
     READ_ONLY_CODES = ["PG::ReadOnlySqlTransaction", 1290, 1792, 1836].freeze
     MYSQL_QUERY = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only')"

@@ -199,7 +199,7 @@ module Qserver
       thread&.kill
     end
 
-    # While jobs compute, each step of a check waits for the global VM lock, and each join returns late. That time is not
+    # While jobs compute, each step of a check waits for the global VM lock, and joins return late. That time is not
     # the store's, so the limit counts joins, and starts again if the check has reached a new place during a late one.
     def finishes?(thread)
       places = Set.new
