@@ -120,6 +120,24 @@ func TestRetryInPlaceIsNoEnqueue(t *testing.T) {
 	})
 }
 
+func TestRetryInPlaceIsNotOvertakenByAWaitingGet(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.try(version("first", settings.GroupOrdered), nil)
+		k.try(storage.PutRequest{Group: "g", GroupLimit: settings.GroupOrdered, Priority: storage.DefaultPriority}, nil)
+		k.failOnce()
+		p := k.lease()
+		other := k.s.NewSession()
+		defer other.Close()
+		wait(other, storage.ReserveOptions{})
+
+		k.retry(p, nextRun("retry", time.Hour), "no")
+		k.sleep(time.Second)
+		if held := other.Held(); held != 0 {
+			k.Errorf("the waiting get has %d jobs of the group, want none", held)
+		}
+	})
+}
+
 // The log ends after each record in turn, on a replica that is promoted.
 func TestRetryInPlaceAtEveryRecord(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
