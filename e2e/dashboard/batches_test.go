@@ -120,6 +120,7 @@ func TestDashboardBatchCanceledInPart(t *testing.T) {
 	b.do(chromedp.Navigate(b.base + "batches"))
 	b.login("ann", "secret")
 	b.click("Cancel batch…")
+	b.write("2")
 	b.click("Cancel batch")
 	b.reads("for the members in rows")
 	b.click("Done")
