@@ -11,6 +11,7 @@ import (
 	"qserver/internal/bulk"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // ErrVersionChanged is returned by ReplaceVersion if the job is no longer as its caller has read it.
@@ -37,7 +38,8 @@ func (m *Message) Version() string {
 // nothing and returns ErrVersionChanged. It may run a checkpoint.
 //
 // If req has a job key, the message must be waiting with that key. Otherwise req is an edit, of which only the body
-// and the dedup ID count: the new job has all other options of the message, which may also be a dead letter.
+// and the dedup ID count: the new job has all other options of the message, which may also be a dead letter. An edit
+// of a message that waits in an ordered group is refused with ErrBadOption.
 func (sess *Session) ReplaceVersion(name []byte, version string, req PutRequest) (id uint64, err error) {
 	s := sess.store
 	idText, _, _ := strings.Cut(version, "-")
@@ -180,6 +182,10 @@ func (sess *Session) replaceLocked(r *replacement, checksum uint32) (id uint64, 
 	if r.isEdit {
 		if original.BatchResult != nil || s.ix.BatchByID(original.BatchID) != nil {
 			return 0, fmt.Errorf("%w: a callback, or a member of an unfinished batch, cannot be edited", ErrBadOption)
+		}
+		if live.Message != nil && s.ix.GroupLimitOf(live.Message) == settings.GroupOrdered {
+			return 0, fmt.Errorf("%w: a job that waits in an ordered group cannot be edited, "+
+				"because later jobs would overtake it", ErrBadOption)
 		}
 		req.takeOptionsOf(&original)
 	}

@@ -1,11 +1,13 @@
 package storage_test
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/settings"
 )
 
 // version returns the version of the message with this ID.
@@ -143,4 +145,39 @@ func TestReplaceVersionNoticesConcurrentChange(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The edited job would go behind the later jobs of its group. A dead letter has already lost its place.
+func TestEditKeepsOrderOfGroup(t *testing.T) {
+	inEveryPlace(t, func(k *keyTest) {
+		putOrdered := func(body string) uint64 {
+			job := keyed(storage.PutSet, "", body)
+			job.Group, job.GroupLimit = "order7", settings.GroupOrdered
+			return k.try(job, nil)
+		}
+		edit := func(id uint64) error {
+			k.settle()
+			_, err := k.c.ReplaceVersion(q, k.version(id), storage.PutRequest{Body: []byte("edited")})
+			k.ok(k.c.Commit())
+			return err
+		}
+
+		paid := putOrdered("paid")
+		putOrdered("shipped")
+		if err := edit(paid); !errors.Is(err, storage.ErrBadOption) {
+			k.Fatalf("the edit of a ready job: %v, want a refusal", err)
+		}
+
+		retry := storage.PutRequest{Body: []byte("paid"), Delay: time.Hour, Unset: storage.UnsetPriority}
+		k.ok(k.c.RetryInPlace(q, k.lease().Receipt, retry, []byte("failed")), k.c.Commit())
+		if err := edit(paid); !errors.Is(err, storage.ErrBadOption) {
+			k.Fatalf("the edit of a retry: %v, want a refusal", err)
+		}
+		k.wantNoDelivery()
+
+		k.sleep(time.Hour)
+		buryFirst(k.T, k.c, "failed")
+		k.ok(k.c.Commit(), edit(paid))
+		k.wantJobs("shipped", "edited")
+	})
 }

@@ -139,6 +139,10 @@ func TestDashboardEditKeepsOptions(t *testing.T) {
 		t.Errorf("the delayed jobs are %v, want only the edited one", got)
 	}
 
+	s.API(t, "POST queues/ordered/messages", object{"body": "old", "group": "g", "group_limit": "ordered"})
+	b.open(fmt.Sprint("message?name=ordered&id=", s.First(t, "ordered", "ready")))
+	b.reads("later jobs of its ordered group would overtake it")
+
 	// A worker finishes the job during its edit.
 	s.API(t, "POST queues/acked/messages", object{"body": "old"})
 	edit("acked", "ready")

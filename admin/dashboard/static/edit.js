@@ -5,7 +5,7 @@ import { send } from './api.js';
 import { ask } from './action.js';
 import { draft, isJSON } from './draft.js';
 
-/** @typedef {{id: number, state: string, group?: string, version?: string, literal?: boolean, batch?: string, batch_result?: object}} Message */
+/** @typedef {{id: number, state: string, group?: string, group_limit?: string, version?: string, literal?: boolean, batch?: string, batch_result?: object}} Message */
 
 /**
  * Says why a message whose body is text cannot be edited, if it cannot.
@@ -14,6 +14,7 @@ import { draft, isJSON } from './draft.js';
 export function whyNotEditable(m) {
   if (m.batch || m.batch_result) return t('b.noedit');
   if (!m.literal) return t('msg.encoded');
+  if (m.group_limit === 'ordered' && m.state !== 'dead') return t('msg.ordered');
   return m.state === 'reserved' && t('msg.running');
 }
 
