@@ -1,6 +1,7 @@
 """Lets an event loop, or the program's exit, wait for a thread."""
 
 import asyncio
+import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -27,4 +28,5 @@ def before_pools_close(call: Callable[[], None]) -> None:
     # These imports register the calls that do so, and the last to be registered runs first.
     from concurrent.futures import process, thread  # noqa: F401
 
-    threading._register_atexit(call)  # type: ignore[attr-defined]
+    pid = os.getpid()  # multiprocessing's forked children make these calls too
+    threading._register_atexit(lambda: call() if os.getpid() == pid else None)  # type: ignore[attr-defined]

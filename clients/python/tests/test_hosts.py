@@ -83,6 +83,20 @@ worker.start()
 running.wait()
 """
 
+FORKING = """
+import multiprocessing, sys, qserver
+
+def handler(job):
+    worker.stop()
+    child = multiprocessing.get_context("fork").Process(target=print)
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+
+worker = qserver.Worker(handler, sys.argv[1])
+worker.start().join()
+"""
+
 
 class Hosts(Case):
     def test_gevent(self):
@@ -109,6 +123,11 @@ class Hosts(Case):
     def test_thread_outlasts_the_main_thread(self):
         self.client.enqueue(self.queue, "")
         self.spawn("-c", AFTER_MAIN_THREAD, self.queue).wait(60)
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 0))
+
+    def test_forked_child_does_not_wait_for_the_worker(self):
+        self.client.enqueue(self.queue, "")
+        self.assertEqual(self.spawn("-c", FORKING, self.queue).wait(60), 0)
         self.assertEqual(self.client.counts(self.queue), (0, 0, 0, 0))
 
     def test_daemon_thread_does_not_keep_its_process_alive(self):
