@@ -87,7 +87,7 @@ func TestLaravel(t *testing.T) {
 			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over",
 			"unknown counts", "store outage", "give-backs", "follow-ups", "interrupted steps", "passing over", "cancellation",
 			"cancellation and timeouts", "cancellation in an outage", "after commit", "removed unique jobs", "unique jobs of a producer",
-			"middleware after an outage"} {
+			"middleware after an outage", "transaction left open"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()

@@ -133,7 +133,7 @@ final class ObservedHandler extends CallQueuedHandler
 
         $result = null;
         try {
-            $result = parent::dispatchThroughMiddleware($job, $command);
+            $result = $this->dispatchAndEndTransactions($job, $command);
         } catch (Throwable $error) {
             if (!$job instanceof QserverJob || !$job->hasReturned() || self::mayUndoWork($command)) {
                 throw $error;
@@ -202,6 +202,20 @@ final class ObservedHandler extends CallQueuedHandler
             }
         }
         return $members;
+    }
+
+    /** A transaction that stayed open would hold back every job that the worker dispatches afterwards. */
+    private function dispatchAndEndTransactions(Job $job, mixed $command): mixed
+    {
+        $levels = Transactions::levels($this->container);
+        try {
+            return parent::dispatchThroughMiddleware($job, $command);
+        } finally {
+            if (Transactions::rollBack($this->container, $levels)) {
+                $this->container->make('log')
+                    ->warning("qserver: {$job->resolveName()} has left a transaction open, which was rolled back");
+            }
+        }
     }
 
     /**

@@ -238,7 +238,7 @@ final class QserverJob extends Job implements JobContract
         try {
             if ($e instanceof TimeoutExceededException) {
                 $this->consumer->cancelTimeout($this->delivery); // the alarm works, and failed() may take its time
-                $this->rollBackTransactions();
+                Transactions::rollBack($this->container); // the worker's death would discard the failed job with them
             } elseif ($e instanceof MaxAttemptsExceededException) {
                 $this->addLastFailure($e);
             }
@@ -535,7 +535,7 @@ final class QserverJob extends Job implements JobContract
         $this->released = true; // if the handler is still running, Laravel must not release its lock afterward
 
         if ($error instanceof TimeoutExceededException) {
-            $this->rollBackTransactions();
+            Transactions::rollBack($this->container);
         }
         self::withoutAlarm(fn () => $this->reportCancellation(new JobCanceledException($error)));
         $this->replyIfCanceled();
@@ -741,18 +741,6 @@ final class QserverJob extends Job implements JobContract
         $payload = json_decode($this->delivery->body);
         $payload->attempts = $this->attempts();
         return json_encode($payload, JSON_THROW_ON_ERROR | JSON_UNESCAPED_UNICODE | JSON_PRESERVE_ZERO_FRACTION);
-    }
-
-    /** The worker is about to kill itself, which would discard a failed job stored inside the job's transaction. */
-    private function rollBackTransactions(): void
-    {
-        foreach ($this->container->resolved('db') ? $this->container->make('db')->getConnections() : [] as $database) {
-            try {
-                $database->rollBack(0);
-            } catch (Throwable) {
-                // A lost connection has no transaction left, and must not prevent the job from failing.
-            }
-        }
     }
 
     /** After a crash, Laravel reports only that the job was attempted too often. The server knows why. */

@@ -7,9 +7,10 @@ namespace Qserver\Laravel;
 use Illuminate\Bus\DatabaseBatchRepository;
 use Illuminate\Contracts\Container\Container;
 use Illuminate\Database\DatabaseTransactionRecord;
+use Throwable;
 
 /**
- * Finds the transaction whose commit a job waits for.
+ * Finds the transaction whose commit a job waits for, and ends those that no commit will.
  *
  * @internal
  */
@@ -39,6 +40,34 @@ final class Transactions
             }
         }
         return null;
+    }
+
+    /** @return array<string, int> how many transactions are open, by connection */
+    public static function levels(Container $app): array
+    {
+        $databases = $app->resolved('db') ? $app->make('db')->getConnections() : [];
+        return array_map(static fn (object $database): int => $database->transactionLevel(), $databases);
+    }
+
+    /**
+     * Rolls back the transactions above the given levels, and reports whether there were any.
+     *
+     * @param array<string, int> $kept a result of levels()
+     */
+    public static function rollBack(Container $app, array $kept = []): bool
+    {
+        $found = false;
+        foreach (self::levels($app) as $name => $level) {
+            if ($level > ($kept[$name] ?? 0)) {
+                $found = true;
+                try {
+                    $app->make('db')->getConnections()[$name]->rollBack($kept[$name] ?? 0);
+                } catch (Throwable) {
+                    // A lost connection has no transaction left, and must not change the job's outcome.
+                }
+            }
+        }
+        return $found;
     }
 
     /** Reports whether the nearest call of transaction() on the stack is that of the batch repository. */

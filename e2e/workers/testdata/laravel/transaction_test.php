@@ -74,3 +74,22 @@ $tests['after commit'] = function (): void {
     same(1, Queue::clear('default'));
     same([0, 0, 0, 1], sizesAround($waiting['job']));
 };
+
+// The worker would stay in that transaction, and hold back whatever any later job dispatches.
+$tests['transaction left open'] = function () use ($runWorker): void {
+    ini_set('error_log', '/dev/null');
+    createTables();
+    $leak = 'app("db")->beginTransaction(); dispatch(new App\Script("note(\"uncommitted\");"));';
+    dispatch(new Script("$leak throw new Exception();", tries: 1));
+    dispatch((new Script($leak))->chain([new Script('note("next");')]));
+    dispatch(new Script('dispatch(new App\Script("note(\"child\");"));'));
+    $runWorker('--stop-when-empty');
+    same(['next child', 0, 1], [notes(), DB::transactionLevel(), DB::table('failed_jobs')->count()]);
+
+    // A transaction around the whole job is not the job's to end.
+    Queue::before(fn () => DB::beginTransaction());
+    Queue::after(fn () => DB::commit());
+    dispatch(new Script('dispatch(new App\Script());'));
+    $runWorker('--once');
+    same(1, Queue::size());
+};
