@@ -68,6 +68,20 @@ class TransactionTest < Minitest::Test
     end
   end
 
+  # Rails 8.0 passes false to the class for each of these settings.
+  def test_global_setting_that_rails_drops
+    original = ActiveJob::Base.enqueue_after_transaction_commit
+    { default: true, true => true, never: false, false => false }.each do |setting, waits|
+      Rails.application.config.active_job.enqueue_after_transaction_commit = setting
+      ActiveJob::Base.enqueue_after_transaction_commit = false
+      Order.transaction { assert_equal waits, job.enqueue.provider_job_id.nil?, setting.inspect }
+    end
+  ensure
+    Rails.application.config.active_job.delete(:enqueue_after_transaction_commit)
+    ActiveJob::Base.enqueue_after_transaction_commit = original
+    ActiveJob::Base.qserver_sends_at_once = nil
+  end
+
   def test_invalid_argument_rolls_back
     assert_raises(ActiveJob::SerializationError) { Order.transaction { Order.create! && job(Object.new).enqueue } }
     assert_equal 0, Order.count

@@ -12,10 +12,10 @@ module Qserver
     # Notes which job classes opt out. Rails' own default is the same value, and other adapters depend on it.
     module OptOut
       def enqueue_after_transaction_commit=(setting)
-        # Rails 8.0 turns a configured :default, which leaves the choice to the adapter, into false.
+        # Rails 8.0 turns a configured true into false, and also :default, which leaves the choice to the adapter.
         configured = ::Rails.try(:application)&.config.try(:active_job) if defined?(::Rails) && self == ActiveJob::Base
-        adapter_chooses = configured&.enqueue_after_transaction_commit == :default
-        self.qserver_sends_at_once = [false, :never].include?(setting) && !adapter_chooses
+        waits = [true, :default].include?(configured&.enqueue_after_transaction_commit)
+        self.qserver_sends_at_once = [false, :never].include?(setting) && !waits
         super
       end
     end
