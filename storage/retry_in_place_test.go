@@ -180,3 +180,41 @@ func TestRetryInPlaceNeedsFormat4(t *testing.T) {
 	}
 	noErrors(t, c.Ack(q, storage.Pick{Receipt: receipt}))
 }
+
+// The job's first TTL ends while it runs, and its newer version arrives before the retry is in the log.
+func TestNewerVersionReplacesUnwrittenRetry(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		first := version("v1", 0)
+		first.Expire = time.Now().Add(time.Second)
+		k.try(first, nil)
+		p := k.lease()
+		k.sleep(time.Minute)
+
+		k.retry(p, nextRun("retry", time.Second), "no")
+		k.set("a", "v2")
+		k.sleep(time.Minute)
+		k.wantJobs("v2")
+	})
+}
+
+// These retries end in the removal of their message.
+func TestNextMasterRecognizesResentRetry(t *testing.T) {
+	for _, superseded := range []bool{false, true} {
+		withKeys(t, func(k *keyTest) {
+			k.set("a", "v1")
+			p := k.lease()
+			if superseded {
+				k.set("a", "v2")
+			}
+			retry := storage.PutRequest{Body: []byte("retry"), Priority: 7}
+			k.retry(p, retry, "no")
+
+			next := modelReplica{s: open(k.T, k.TempDir(), storage.Options{Master: testMaster})}
+			k.ok(k.c.Commit(), next.fetch(k.s))
+			k.ok(next.deliver(len(next.backlog)), next.s.Promote())
+			if err := next.s.NewSession().RetryInPlace(q, p.Receipt, retry, []byte("no")); err != nil {
+				k.Errorf("superseded %v: got %v, after which the worker would enqueue a copy", superseded, err)
+			}
+		})
+	}
+}

@@ -90,7 +90,10 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, visit f
 func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64, batches *batchTable) (found keyItem) {
 	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
 		canceled := batches.cancels(item.msg.fields.batch(), q.Num)
-		matches := (item.msg.Expire == 0 || item.msg.Expire > now) && !canceled
+
+		// The pending record of a worker's reply may extend the expiry. FindKey waits for that, except in an add.
+		mayBeExtended := item.msg.awaitsRecord() && item.msg.reservation != nil && search.Use != KeyToAdd
+		matches := (item.msg.Expire == 0 || item.msg.Expire > now || mayBeExtended) && !canceled
 		if item.msg.state == Reserved {
 			// A running job still occupies its key, even beyond its expiry.
 			// One that has had its ack, or whose batch is canceled, does not, but can still be removed.

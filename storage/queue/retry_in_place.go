@@ -135,7 +135,15 @@ func (ix *Index) proposeRetryAsCopy(reservation *Reservation, next *NextRun) []O
 	if len(next.Error) == 0 {
 		return []Op{enqueue, ix.ProposeAck(reservation)}
 	}
-	return []Op{enqueue, ix.ProposeAckFailed(reservation, next.Error, next.Class)}
+	return []Op{enqueue, ix.proposeAckOfRetried(reservation, next)}
+}
+
+// proposeAckOfRetried returns the record that removes a message whose run has failed. It has the receipt too, unlike the
+// removal after any other run, because fields would mark that as a failure.
+func (ix *Index) proposeAckOfRetried(reservation *Reservation, next *NextRun) Op {
+	op := ix.ProposeAckFailed(reservation, next.Error, next.Class)
+	op.More.setRetriedReceipt(reservation.Receipt)
+	return op
 }
 
 // proposeDroppedRetry returns the record that removes a superseded message instead of retrying it. It keeps the failure.
@@ -145,7 +153,7 @@ func (ix *Index) proposeDroppedRetry(reservation *Reservation, next *NextRun) Op
 		return ix.ProposeRemove(reservation.Msg, Deleted)
 	}
 
-	op := ix.ProposeAckFailed(reservation, next.Error, next.Class)
+	op := ix.proposeAckOfRetried(reservation, next)
 	op.BatchRole = BatchSuperseded
 	return op
 }
@@ -153,7 +161,7 @@ func (ix *Index) proposeDroppedRetry(reservation *Reservation, next *NextRun) Op
 // describeRetry adds the receipt and the failure, if any, to the fields of a retry's KindRelease. It borrows fields that
 // no message keeps. Release 1.9 counts the failed attempt, but does not add it to a FailureGroup.
 func (ix *Index) describeRetry(fields *Fields, receipt uint64, next *NextRun) {
-	fields.Schedule = strconv.AppendUint(nil, receipt, 10)
+	fields.setRetriedReceipt(receipt)
 
 	if len(next.Error) > 0 {
 		fields.GroupText = next.Error
@@ -162,7 +170,9 @@ func (ix *Index) describeRetry(fields *Fields, receipt uint64, next *NextRun) {
 	}
 }
 
-// noteRetriedReceipt remembers the receipt in op, a KindRelease, if that ends another master's retry in place.
+func (f *Fields) setRetriedReceipt(receipt uint64) { f.Schedule = strconv.AppendUint(nil, receipt, 10) }
+
+// noteRetriedReceipt remembers the receipt in op, a KindRelease or KindRemove, if that ends another master's retry.
 func (ix *Index) noteRetriedReceipt(op *Op) {
 	if op.proposedLocally() || op.More == nil || len(op.More.Schedule) == 0 {
 		return
