@@ -19,8 +19,8 @@ func failuresCommand() cli.Command {
 		Usage: "[QUEUE] [flags]",
 		Short: "list failures that a framework handled itself",
 		Help: `Groups the handled failures of the last week by job class and error, most frequent first. A worker
-reports one when its framework keeps the failed job in its own store, or retries it with a new
-message. The message is gone from qserver, so retry it with the framework's tools.
+reports one when its framework keeps the failed job in its own store, or schedules its own retry.
+Such a retry runs by itself. To run a stored job again, use the framework's tools.
 
   qserver failures             errors in all queues
   qserver failures mail -full  errors in one queue, with the latest of each in full

@@ -127,7 +127,6 @@ func writeMessageTexts(w io.Writer, rows []json.RawMessage) error {
 //
 //	message     17
 //	state       ready
-//	failed      never
 //	enqueued    2026-01-02 03:04:05
 //	body        7 bytes
 //	to: ann
@@ -194,11 +193,10 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 	}
 	timeRow("due", msg.Due)
 
-	failed := "never"
+	// A count of 0 does not mean that the job has never failed: a framework's own retry resets it.
 	if failures := msg.Deliveries; failures > 0 { // a delivery in progress is not counted
-		failed = fmt.Sprintf("%d %s", failures, cli.Plural(int(failures), "time"))
+		row("failed", fmt.Sprintf("%d %s", failures, cli.Plural(int(failures), "time")))
 	}
-	row("failed", failed)
 
 	timeRow("enqueued", msg.Enqueued)
 	if msg.Died.IsZero() { // a job's TTL does not remove its dead letter

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -146,12 +147,21 @@ func listRetryErrors(
 	if len(groups) == 0 {
 		return writeNoRetries(request, bulk.stdout, bulk.stderr)
 	}
-	return writeRetries(cli.NewScreen(bulk.stdout, environ), groups, request.Filter.Class)
+
+	err = writeRetries(cli.NewScreen(bulk.stdout, environ), groups, request.Filter.Class)
+	if slices.ContainsFunc(groups, func(group apitypes.RetryGroup) bool { return group.Error == "" }) {
+		fmt.Fprintln(bulk.stderr, frameworkRetriesHint)
+	}
+	return err
 }
+
+// frameworkRetriesHint explains a retry that is not listed, or that has no error.
+const frameworkRetriesHint = "for the errors of a framework's own retries, run qserver failures"
 
 // writeNoRetries says that no retries were found and, after a search, how to widen it.
 func writeNoRetries(selected *bulkRequest, stdout, stderr io.Writer) error {
 	_, err := fmt.Fprintln(stdout, "no retries found")
+	fmt.Fprintln(stderr, frameworkRetriesHint)
 	selected.hintWiderSearch(stderr)
 	return err
 }

@@ -1,12 +1,15 @@
 package client
 
 import (
+	"errors"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/admin/api"
 	"qserver/storage"
+	"qserver/storage/settings"
 )
 
 // startingStore has a delayed message, which it has not examined yet unless restored is set.
@@ -44,5 +47,48 @@ func TestEmptyRetriesSayWhetherTheyArePartial(t *testing.T) {
 			}
 		}
 		server.Close()
+	}
+}
+
+// A framework's own retry has failed, although it has neither an error nor a used attempt.
+func TestRetriesLeadToHandledFailures(t *testing.T) {
+	store, err := storage.Open(t.TempDir(), storage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	server := httptest.NewServer(api.New(api.Options{Store: store}))
+	defer server.Close()
+
+	worker := store.NewSession()
+	defer worker.Close()
+	for name, job := range map[string]storage.PutRequest{
+		"mail":  {Body: []byte("unlisted")},
+		"hooks": {Body: []byte("listed"), Group: "order7", GroupLimit: settings.GroupOrdered},
+	} {
+		queue := []byte(name)
+		_, err := worker.Enqueue(queue, job)
+		if err = errors.Join(err, worker.Commit()); err != nil {
+			t.Fatal(err)
+		}
+		delivery, _, err := worker.Reserve(queue, storage.ReserveOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		job.Delay = time.Hour
+		err = worker.RetryInPlace(queue, delivery.Receipt, job, []byte("HTTP 503"))
+		if err = errors.Join(err, worker.Commit()); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, flag := range []string{"-messages=false", "-messages"} {
+			var out strings.Builder
+			err := retries(t.Context(), []string{name, flag, "-admin", server.Listener.Addr().String()}, nil, &out, &out)
+			needsHint := name == "mail" || flag != "-messages"
+			if err != nil || strings.Contains(out.String(), "never") ||
+				needsHint && !strings.Contains(out.String(), "qserver failures") {
+				t.Errorf("retries %s %s printed %q, error %v", name, flag, &out, err)
+			}
+		}
 	}
 }
