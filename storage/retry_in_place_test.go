@@ -3,6 +3,7 @@ package storage_test
 import (
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -166,6 +167,20 @@ func TestRetryInPlaceAtEveryRecord(t *testing.T) {
 		if want := []string{"first later", "retry later", "retry later", ""}; !slices.Equal(got, want) {
 			k.Fatalf("got %q, want %q", got, want)
 		}
+	})
+}
+
+// The server crashes between storing a retry and its reply.
+func TestRetryInPlaceResentAfterACrash(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.add("a", "v1")
+		p := k.lease()
+		k.retry(p, nextRun("retry", time.Hour), "no")
+		dir := k.TempDir()
+		k.ok(k.c.Commit(), os.CopyFS(dir, os.DirFS(k.dir)))
+
+		restarted := open(k.T, dir, storage.Options{})
+		k.ok(restarted.NewSession().RetryInPlace(q, p.Receipt, nextRun("resent", 0), nil))
 	})
 }
 

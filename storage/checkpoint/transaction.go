@@ -33,6 +33,7 @@ type batch struct {
 	needsRecount bool // records are missing: the totals must be recounted
 
 	isLargeBody func([]byte) bool // see File.isLargeBody
+	onRecord    func(*queue.Op)   // see File.OnRecord
 
 	maxRows      int // see maxBatchRows
 	writtenBytes int // approximate bytes written and deleted
@@ -147,6 +148,9 @@ func (b *batch) applyRecord(record *ulog.Record, op *queue.Op) error {
 
 	op.LSN = record.LSN
 	op.Body = record.Body
+	if b.onRecord != nil {
+		b.onRecord(op)
+	}
 	return b.apply(op)
 }
 

@@ -172,9 +172,10 @@ func (ix *Index) describeRetry(fields *Fields, receipt uint64, next *NextRun) {
 
 func (f *Fields) setRetriedReceipt(receipt uint64) { f.Schedule = strconv.AppendUint(nil, receipt, 10) }
 
-// noteRetriedReceipt remembers the receipt in op, a KindRelease or KindRemove, if that ends another master's retry.
-func (ix *Index) noteRetriedReceipt(op *Op) {
-	if op.proposedLocally() || op.More == nil || len(op.More.Schedule) == 0 {
+// NoteRetriedReceipt remembers the receipt in op, if that ends a retry of another master, or from before a restart.
+func (ix *Index) NoteRetriedReceipt(op *Op) {
+	endsDelivery := op.Kind == KindRelease || op.Kind == KindRemove
+	if !endsDelivery || op.proposedLocally() || op.More == nil || len(op.More.Schedule) == 0 {
 		return
 	}
 
