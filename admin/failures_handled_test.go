@@ -106,6 +106,30 @@ func TestHandledFailuresHaveGroups(t *testing.T) {
 	})
 }
 
+// The dashboard links to Failures by these counts. Acks less handled_failures_total must remain the successes.
+func TestRetriesInPlaceAreHandledFailuresButNoAcks(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		for range 6 {
+			receipt := s.take(storage.ReserveOptions{}).Receipt
+			s.must(s.worker.RetryInPlace([]byte("q"), receipt, storage.PutRequest{Delay: time.Hour}, []byte("boom")))
+			s.must(s.worker.Commit())
+		}
+		time.Sleep(4 * time.Minute)
+
+		var q map[string]any
+		s.get("queues/q", &q)
+		if q["handled_failures"] != 6.0 || q["acked_total"] != 0.0 || q["handled_failures_total"] != 0.0 {
+			s.Errorf("want 6 handled failures and no ack: %v", q)
+		}
+
+		var summary struct{ Problems []map[string]any }
+		s.get("summary", &summary)
+		if len(summary.Problems) != 1 || summary.Problems[0]["handled_failures"] != 6.0 {
+			s.Errorf("want a problem with 6 handled failures: %v", summary.Problems)
+		}
+	})
+}
+
 func TestHandledFailuresNeedTheSeePermission(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.ackFailed(1, "private")

@@ -15,16 +15,22 @@ import (
 // serverState is what decides a queue's problems besides its own statistics. It is read once for a pass over all
 // queues.
 type serverState struct {
-	leads          bool
-	failingClasses map[string][]attempts.Stats // by queue; the one that began to fail first comes first
-	storeWaits     map[string][]storewait.Hint // by queue
+	leads           bool
+	failingClasses  map[string][]attempts.Stats // by queue; the one that began to fail first comes first
+	storeWaits      map[string][]storewait.Hint // by queue
+	handledFailures map[string]int64            // by queue: the sum of its rows in /failures
 }
 
-// currentState returns whether this server leads and, if it does, each queue's failing job classes and the
-// workers that wait for a store.
+// currentState returns each queue's handled failures, and whether this server leads. If it does, it adds each queue's
+// failing job classes and the workers that wait for a store.
 func (h *Handler) currentState() serverState {
 	state := serverState{leads: h.isLeader(), failingClasses: make(map[string][]attempts.Stats)}
 	state.storeWaits = storewait.ByQueue(h.storeWaits())
+
+	state.handledFailures = make(map[string]int64)
+	for _, group := range asFullStore(h.Store).FailureGroups() {
+		state.handledFailures[group.Queue] += group.Count
+	}
 
 	if store, ok := h.Store.(classStore); ok && state.leads {
 		for _, class := range store.Classes().Failing() {
@@ -61,6 +67,9 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	problem := queueProblem(q, kind, now)
 	if !withDetails {
 		problem.Error = ""
+	}
+	if kind == apitypes.ProblemFailing {
+		problem.HandledFailures = s.handledFailures[q.Name]
 	}
 	if storeWaitExplains(kind) {
 		problem.StoreWait = (*storeWaitJSON)(storeWaitToJSON(s.storeWaits[q.Name]))

@@ -746,6 +746,7 @@ components:
         retrying: {type: integer, description: "delayed messages with a failed attempt or a give-back; omitted if 0. A lower bound if a queue has retrying_partial"}
         failure_rate: {type: number, description: "of a failing queue, as in Queue"}
         handled_per_s: {type: number}
+        handled_failures: {type: integer, description: "of a failing queue, as in Queue"}
         handled_failures_total: {type: integer, description: "of a failing queue, as in Queue"}
         failures: {type: integer, description: "failed attempts that this server has seen since since_ms"}
         error: {type: string, description: "the most frequent error of a failing queue, or the reason for the last of quiet_refused (requires see)"}
@@ -807,6 +808,7 @@ components:
         in_per_s: {type: number, description: "enqueue rate over the last minute"}
         out_per_s: {type: number, description: "rate of acks without a failure over the last minute"}
         handled_per_s: {type: number, description: "rate of handled failures over the last minute; omitted if 0"}
+        handled_failures: {type: integer, description: "the sum of the queue's rows of /failures, which include retries in place; omitted if 0"}
         failure_rate: {type: number, description: "the failed share of recent attempts, 0 to 1"}
         mean_ms: {type: number, description: "mean processing time over the last hour; 0 if unknown"}
         hour: {type: array, items: {type: integer}, description: "ready messages in the last hour, 40 points; omitted without a history. Unrecorded points repeat the previous one, or are 0 at the start"}

@@ -79,6 +79,7 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 		RetryingPartial:  retryCountMayBeLow,
 		FailureRate:      roundRate(q.FailureRate),
 		HandledPerS:      roundRate(recent.Handled), // jobs that failed but were acked
+		HandledFailures:  state.handledFailures[q.Name],
 		GroupsFull:       q.GroupsFull,
 		HeldGroups:       q.HeldGroups,
 		RestingGroups:    q.RestingGroups,

@@ -38,9 +38,10 @@ type Problem struct {
 	Text         string      `json:"text,omitempty"`
 	More         int64       `json:"more,omitempty"` // further queues with the same problem
 
-	FailureRate float64 `json:"failure_rate,omitempty"`
-	HandledPerS float64 `json:"handled_per_s,omitempty"`
-	Handled     int64   `json:"handled_failures_total,omitempty"`
+	FailureRate     float64 `json:"failure_rate,omitempty"`
+	HandledPerS     float64 `json:"handled_per_s,omitempty"`
+	Handled         int64   `json:"handled_failures_total,omitempty"`
+	HandledFailures int64   `json:"handled_failures,omitempty"`
 
 	Failures      int64  `json:"failures,omitempty"`
 	Retrying      int64  `json:"retrying,omitempty"`
@@ -88,7 +89,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	builder.addExistingQueues()
 	builder.addProblemsOfNonexistentQueues() // never created, or removed while idle
 	builder.finishRates()
-	builder.countAckedFailures()
+	builder.countHandledFailures()
 
 	summary := builder.summary
 	workers := h.snapshotWorkers(builder.state)
@@ -201,11 +202,11 @@ func (b *summaryBuilder) finishRates() {
 	}
 }
 
-// countAckedFailures counts the jobs that failed but were acked.
-func (b *summaryBuilder) countAckedFailures() {
-	for _, group := range asFullStore(b.handler.Store).FailureGroups() {
-		if b.isVisible(group.Queue) {
-			b.summary.HandledFailures += group.Count
+// countHandledFailures adds up the handled failures of the visible queues, including deleted ones.
+func (b *summaryBuilder) countHandledFailures() {
+	for queue, count := range b.state.handledFailures {
+		if b.isVisible(queue) {
+			b.summary.HandledFailures += count
 		}
 	}
 }

@@ -19,6 +19,7 @@ type Queue struct {
 	InPerS           float64 `json:"in_per_s"`
 	OutPerS          float64 `json:"out_per_s"`
 	HandledPerS      float64 `json:"handled_per_s,omitempty"`
+	HandledFailures  int64   `json:"handled_failures,omitempty"` // as /failures lists them, with retries in place
 	FailureRate      float64 `json:"failure_rate"`
 	MeanMS           float64 `json:"mean_ms"`
 	Hour             []int64 `json:"hour,omitempty"`

@@ -14,7 +14,7 @@ function onward(p) {
   if (p.class) return classLink(p, t('go.class'));
   if (p.kind === 'dead') return a('dead', { filter: p.queue }, t('go.dead'));
   if (p.retrying && can('see', p.queue)) return a('retries', { filter: p.queue }, t('go.retries'));
-  if (p.handled_failures_total && can('see', p.queue)) return a('failures', { filter: p.queue }, t('go.dead'));
+  if (p.handled_failures && can('see', p.queue)) return a('failures', { filter: p.queue }, t('go.dead'));
   if (p.kind === 'failing' && p.dead && can('see', p.queue)) return a('dead', { filter: p.queue }, t('go.dead'));
   if (p.kind === 'paused' && can('maintain', p.queue)) return resume({ ...p, name: p.queue, name_escaped: p.queue_escaped }, t('go.resume'), '.link');
   return p.queue != null ? problemLink(p, t('go.queue', p)) : a('servers', {}, t('nav.servers'));

@@ -225,9 +225,9 @@ func writeQueueActivity(row rowWriter, q *apitypes.Queue) {
 		row("failures", "%s of recent attempts; %d since the server started",
 			wording.Percent(q.FailureRate), q.FailedAttemptsTotal)
 	}
-	if q.HandledFailuresTotal > 0 {
-		row("handled", "%d of %d acks reported a failure; qserver failures lists their errors",
-			q.HandledFailuresTotal, q.AckedTotal)
+	if q.HandledFailures > 0 {
+		row("handled", "%d %s; qserver failures lists the errors",
+			q.HandledFailures, cli.Plural(int(q.HandledFailures), "failure"))
 	}
 	if q.AckedTotal > 0 && q.MeanMS > 0 {
 		meanMS := int64(math.Ceil(q.MeanMS))
