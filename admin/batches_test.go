@@ -174,3 +174,18 @@ func TestBatchPermissions(t *testing.T) {
 		}
 	})
 }
+
+func TestCanceledBatchShowsItsRunningMember(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.openBatch("b", 0)
+		s.want("POST messages", `{"join": "b"}`, 200, "ids")
+		member := s.take(storage.ReserveOptions{})
+		s.want("POST batches/b/cancel", "", 200, `"pending":1`)
+		s.want("GET batches/b", "", 200, `"stopping":1`)
+
+		_ = s.worker.Ack([]byte("q"), member) // the reply only tells the worker of the cancellation
+		s.must(s.worker.Commit())
+		time.Sleep(time.Minute)
+		s.want("GET messages", "", 200, `"canceled":true`)
+	})
+}

@@ -314,7 +314,7 @@ var parts = []string{"/api/v1/replication", "/api/v1/promote", "/api/v1/follow",
 
 // elsewhere are properties that other tests show, or that only requests have.
 var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_total", "schemas/Schedule/legacy_days", "schemas/Status/format_held_by",
-	"schemas/Logins/", "schemas/Batch/refusal", "schemas/Queue/handled_failures",
+	"schemas/Logins/", "schemas/Batch/refusal", "schemas/Batch/stopping", "schemas/BatchResult/canceled", "schemas/Queue/handled_failures",
 	"schemas/Health/advice", "schemas/Queue/problem_text", "schemas/Class/other", "schemas/Class/failing_since_ms",
 	"schemas/ErrorGroup/classes_partial", "schemas/RetryGroup/classes_partial", "schemas/Count/classes_partial", "schemas/Backlog/classes_partial",
 	"schemas/Queue/problem_job", "schemas/Queue/problem_attempts", "schemas/Queue/problem_advice", "schemas/Queue/problem_command", "schemas/Status/warnings",
