@@ -153,6 +153,14 @@ export class Client {
 /** Fails the job by throwing or rejecting. See also {@link PermanentError} and {@link RetryLater}. */
 export type Handler = (job: Job) => unknown;
 
+/** Jobs maps the name of each kind of job to the type of its params. They travel as JSON, and are not checked at run time. */
+export function kinds<Jobs>(): {
+  /** Returns the body of a job. Throws a TypeError unless the kind is 1 to 100 ASCII letters, digits and _.:- */
+  body(...job: { [Kind in keyof Jobs & string]: [kind: Kind, params: Jobs[Kind]] }[keyof Jobs & string]): string;
+  /** Runs each job by its kind. One that is not JSON, or has no handler, fails like any other, because a newer worker may get the retry. */
+  router(handlers: { [Kind in keyof Jobs]-?: (params: Jobs[Kind], job: Job) => unknown }): Handler;
+};
+
 /** A handler throws this to make its job a dead letter. If it has a cause but no message, the cause is reported. */
 export class PermanentError extends Error {
   constructor(message?: string, options?: { cause?: unknown });
