@@ -25,6 +25,8 @@ type config struct {
 	timeout, retry time.Duration
 	prefix         string // of every queue name
 
+	fromEnvironment bool // the URL is QSERVER_URL, or the default
+
 	resolver *net.Resolver // nil, except in tests
 }
 
