@@ -3,7 +3,8 @@
 //
 // Metrics are computed for each request, so they cost nothing between scrapes. server.go defines the server-wide
 // metrics. queues.go defines the per-queue metrics, and writes them without the client library, because 10,000 queues
-// produce over 200,000 lines. docs/metrics.md lists all metrics, and a test compares it with these tables.
+// produce over 200,000 lines. docs/metrics.md lists all metrics, and a test compares it with these tables. relay.go
+// serves the metrics and health checks of qserver relay.
 package metrics
 
 import (

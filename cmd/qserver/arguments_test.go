@@ -31,6 +31,8 @@ func TestRejectedValueShowsNoPassword(t *testing.T) {
 	for text, want := range map[string]string{
 		`invalid value "ann:s3cret@q1:1978" for flag -admin`: `invalid value "ann:xxxxx@q1:1978" for flag -admin`,
 		`QSERVER_ADMIN is "https://ann:s3 cr\"et@q1": bad`:   `QSERVER_ADMIN is "https://ann:xxxxx@q1": bad`,
+		`invalid value "mysql://db/shop?password=s3cret": x`: `invalid value "mysql://db/shop?password=xxxxx": x`,
+		`invalid value "mysql+pymysql://ann:s3 cret@db"`:     `invalid value "mysql+pymysql://ann:xxxxx@db"`,
 		`unexpected argument "ann:s3cret@q1"`:                `unexpected argument "ann:xxxxx@q1"`,
 		`invalid value "q1:1978": write to ann@example.com`:  `invalid value "q1:1978": write to ann@example.com`,
 		`no job has the key "welcome:ann@example.com"`:       `no job has the key "welcome:ann@example.com"`,

@@ -36,6 +36,7 @@ var destructiveLines = map[string]string{
 	"purge":   "q -yes",
 	"redrive": "q -yes",
 	"rejoin":  "PATH ADDRESS",
+	"relay":   "",
 	"repair":  "PATH",
 	"retries": "q -delete -yes",
 	"set":     "q ttl=1s",

@@ -15,7 +15,7 @@ func targetRows() []targetRow {
 }
 
 // withoutTarget are the commands that take neither a queue nor a node. Every other command needs a row.
-var withoutTarget = strings.Fields(`check completion config defrag demo man passwd repair restore version`)
+var withoutTarget = strings.Fields(`check completion config defrag demo man passwd relay repair restore version`)
 
 // targetRow tries one place in which a command takes a queue or a node.
 type targetRow struct {

@@ -14,8 +14,8 @@ import (
 // strictCommands can delete or move jobs, or change the servers or users. They treat each flag with a value as a
 // selector, unless it is one of plainOptions.
 var strictCommands = strings.Fields(`
-	apply batches cancel cluster cron follow import move passwd promote purge redrive rejoin repair retries set take
-	work`)
+	apply batches cancel cluster cron follow import move passwd promote purge redrive rejoin relay repair retries set
+	take work`)
 
 // plainOptions select neither jobs nor a server. Their last value applies, so that a user can override a wrapper
 // script's default.

@@ -1,0 +1,139 @@
+package database
+
+import (
+	"database/sql"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func mustParse(t *testing.T, text string) url {
+	t.Helper()
+	u, err := parseURL(text)
+	if err != nil {
+		t.Fatalf("%s: %v", text, err)
+	}
+	return u
+}
+
+func TestURLs(t *testing.T) {
+	for text, want := range map[string]string{
+		"postgres://u:p%40%2F+%@h:5/db?pool=5\n":       "postgresql://h:5/db u p@/+%",
+		"postgresql+psycopg2://u:p@#x@[::1]:5,b/db":    "postgresql://[::1]:5,b/db u p@#x",
+		"postgis://%2Frun%2Fpg/db?user=a@b&password=p": "postgresql:///run/pg/db a@b p",
+		"MySQL2://u:w%C3%B6rd@h/db":                    "mysql://h/db u wörd",
+		"sqlite:///a.db":                               "a.db  ",
+		"sqlite:////a.db":                              "/a.db  ",
+		"sqlite:/a.db":                                 "/a.db  ",
+		"sqlite3:///a.db?timeout=5000":                 "/a.db  ",
+		"sqlite3:storage/a%20b.db":                     "storage/a b.db  ",
+	} {
+		if u := mustParse(t, text); fmt.Sprint(u, " ", u.user, " ", u.password) != want {
+			t.Errorf("%q: got %s %s %s, want %s", text, u, u.user, u.password, want)
+		}
+	}
+}
+
+func TestInvalidURLsShowNoPassword(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "missing")
+	for text, reason := range map[string]string{
+		"":                          "DATABASE_URL",
+		"u:secret@h":                "starts with",
+		"sqlite://":                 "SQLite's file",
+		"mysql:u:secret@h":          "expected mysql://",
+		"mysql://u:12/secret@h/db":  "%2F",
+		"mysql://u:1?secret@h/db":   "%2F",
+		"mysql://u:a@b/secret@h/db": "%2F",
+		"mysql://u:a@secret?b@h/db": "%2F",
+		"mysql://u:secret/db":       "%2F",
+		"mysql://u:secret@a,b/db":   "one host",
+
+		"mysql://u:secret@h/db?ssl_mod=required":                "sslmod",
+		"mysql://u:secret@h/db?ssl_mode=yes":                    "ssl-mode among",
+		"mysql://u:secret@h/db?useSSL=true":                     "usessl",
+		"mysql://u:secret@h/db?tls=true":                        "option tls",
+		"mysql://u:secret@h/db?ssl=verify-full":                 "true or false",
+		`mysql://u:secret@h/db?ssl={"rejectUnauthorized":true}`: "true or false",
+		"mysql://u:secret@h/db?sslca=" + missing:                "no such file",
+		"mysql://u:secret@h/db?sslcert=" + missing:              "no such file",
+		"mysql://u:secret@h/db?sslcapath=" + t.TempDir():        "no certificate",
+
+		"postgres://u:secret@h/db?ssl-mode=verify-full":              "ssl-mode",
+		"postgres://u:secret@h/db?SSLMode=require":                   "SSLMode",
+		"postgres://u:secret@h/db?tls=true":                          "option tls",
+		"postgres://u:secret@h/db?gssencmode=require":                "gssencmode",
+		"postgres://u:a'%20secret@h/db?sslmode=x&sslpassword=secret": "sslmode is invalid",
+		"postgres://u:secret@h/db?sslrootcert=" + missing:            "no such file",
+	} {
+		if _, err := Open(text); err == nil || !strings.Contains(err.Error(), reason) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: got %v, want an error with %q and without the password", text, err, reason)
+		}
+	}
+}
+
+func TestMySQLModes(t *testing.T) {
+	for query, want := range map[string]string{
+		"charset=utf8": preferred, "ssl=true": required, "ssl-mode=required": required, "ssl_disabled=1": disabled,
+		"sslca=f": verifyCA, "ssl_ca=f&ssl_verify_identity=true": verifyIdentity, "sslmode=verify-full": verifyIdentity,
+		"ssl_mode=SSL_MODE_VERIFY_CA": verifyCA,
+	} {
+		if got, err := parseMySQLTLS(mustParse(t, "mysql://h/db?"+query).options); err != nil || got.mode != want {
+			t.Errorf("%s: got %s and %v, want %s", query, got.mode, err, want)
+		}
+	}
+}
+
+func TestMySQLAddresses(t *testing.T) {
+	for text, want := range map[string]string{
+		"mysql:///db":                        "tcp localhost:3306 true",
+		"mysql://[::1]:5/db?ssl=true":        "tcp [::1]:5 false",
+		"mysql://%2Frun%2Fs/db":              "unix /run/s true",
+		"mysql://h/db?socket=/run/s":         "unix /run/s true",
+		"mysql://h/db?unix_socket=/s&ssl=on": "unix /s false",
+	} {
+		config, err := mysqlConfig(mustParse(t, text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(config.Net, " ", config.Addr, " ", config.AllowFallbackToPlaintext); got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestPostgresOptions(t *testing.T) {
+	config, err := postgresConfig(mustParse(t, `postgres://u:a'b\c d@a:1,b:2/db?pool=5&pgbouncer=true&keepalives=1&ssl=true`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if config.Password != `a'b\c d` || config.RuntimeParams["pool"]+config.RuntimeParams["keepalives"] != "" {
+		t.Errorf("got the password %s and the parameters %v", config.Password, config.RuntimeParams)
+	}
+	if len(config.Fallbacks) != 1 || config.Fallbacks[0].Port != 2 || config.Fallbacks[0].TLSConfig == nil || config.ValidateConnect == nil {
+		t.Errorf("got the other hosts %+v, want only b:2, with TLS and a check that it is writable", config.Fallbacks)
+	}
+}
+
+func TestSQLiteCreatesNoFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "a b?#%.db")
+	open := func() *sql.DB {
+		db, err := Open("sqlite3:" + strings.ReplaceAll(file, "?", "%3F"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { db.Close() })
+		return db
+	}
+
+	if open().Ping() == nil {
+		t.Error("a missing file opened")
+	}
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := open().Exec("CREATE TABLE t (a)"); err != nil {
+		t.Error(err)
+	}
+}
