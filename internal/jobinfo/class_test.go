@@ -22,14 +22,15 @@ func TestScannerAgreesWithTheParsers(t *testing.T) {
 		if n := testing.AllocsPerRun(10, func() { AppendClass(buffer, body) }); n > 0 && !parsed {
 			t.Errorf("%s: %v allocations, want none", name, n)
 		}
-		if id := Describe(body).ID; (len(id) == uuidLength) == strings.HasPrefix(name, "symfony") {
+		hasID := !strings.HasPrefix(name, "symfony") && !strings.HasPrefix(name, "kind")
+		if id := Describe(body).ID; (len(id) == uuidLength) != hasID {
 			t.Errorf("%s has the job ID %q", name, id)
 		}
 	}
 }
 
 func TestOrdinaryJSONIsNotParsed(t *testing.T) {
-	body := []byte(`{"companyName":"Shop","displayName":"Ann","uuid":"1"}`)
+	body := []byte(`{"kind":"shop","companyName":"Shop","displayName":"Ann","uuid":"1"}`)
 	if n := testing.AllocsPerRun(10, func() { AppendClass(nil, body) }); n > 0 {
 		t.Errorf("%v allocations, want none", n)
 	}

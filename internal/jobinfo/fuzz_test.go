@@ -53,6 +53,7 @@ func addSeed(f *testing.F, text string) { f.Add(text, uint16(len(text)/2), uint8
 func seedBodies(f *testing.F) []string {
 	bodies := slices.Collect(maps.Values(samples(f)))
 	bodies = slices.AppendSeq(bodies, maps.Values(referringJobs(1000)))
+	bodies = slices.AppendSeq(bodies, maps.Keys(kindBodies))
 	for name := range strings.FieldsSeq(`celery-types celery-chain celery-deep celery-pickle celery-msgpack laravel-hidden laravel-chain
 		symfony-attachment symfony-templated symfony-signed`) {
 		bodies = append(bodies, string(produced(f, name)))

@@ -15,7 +15,8 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// samples returns the payloads in testdata by name. Laravel 13.31 and 10.48, Symfony 7.4, Celery 5.6 and ActiveJob 7.2 produced them.
+// samples returns the payloads in testdata by name. Laravel 13.31 and 10.48, Symfony 7.4, Celery 5.6 and ActiveJob 7.2 produced
+// those of the frameworks.
 func samples(t testing.TB) map[string]string {
 	files, _ := filepath.Glob("testdata/*.txt")
 	all := make(map[string]string)
@@ -78,6 +79,8 @@ func TestSamples(t *testing.T) {
 		"celery-hidden":     `Celery shop.tasks.charge|args=(<card>,)`,
 		"celery-protocol1":  `Celery shop.tasks.add|1|2|c=3`,
 		"celery-task":       `Celery shop.tasks.send_invoice|args=(42, '請求書, \'May\'')|kwargs={'copy': True, 'lines': [1, {'a': None}]}`,
+		"kind-compact":      `JSON send_mail|to="Zoë <zoe@example.com>"|order=9223372036854775807|cc=[]`,
+		"kind-jsonb":        `JSON send_mail|cc=[]|to="Zoë <zoe@example.com>"|order=9223372036854775807`,
 		"laravel-broadcast": `Laravel App\Events\Shipped|order=9`,
 		"laravel-closure":   `Laravel Closure (laravel.php:35)` + closure,
 		"laravel-encrypted": `Laravel App\Jobs\Charge|encrypted`,
@@ -99,6 +102,7 @@ func TestSamples(t *testing.T) {
 		"symfony-retry":          strings.Replace(envelope, "|", "|(last error)=RuntimeException: failed|", 1),
 	}
 	want["celery-transport"] = want["celery-task"] // reordered as by clients/python
+	want["kind-python"] = want["kind-compact"]
 	all := samples(t)
 	for name := range want {
 		if all[name] == "" {

@@ -138,9 +138,11 @@ func largeBodies(size int) map[string]func() string {
 			envelope := envelopePrefix + ":1:{" + serializedString("message") + message + "}"
 			return base64.StdEncoding.EncodeToString([]byte(envelope))
 		},
-		"plain JSON": func() string { return "{" + fill(`"a":1,`) + `"b":"needle"}` },
-		"plain PHP":  func() string { return serializedArray(size, "N;", needle) },
-		"plain text": func() string { return fill("Thank you\\n\n") + " needle" },
+		"kind's object": func() string { return `{"kind":"k","params":{` + fill(`"a":1,`) + `"b":"needle"}}` },
+		"kind's list":   func() string { return `{"kind":"k","params":[` + fill("1234567890,") + `"needle"]}` },
+		"plain JSON":    func() string { return "{" + fill(`"a":1,`) + `"b":"needle"}` },
+		"plain PHP":     func() string { return serializedArray(size, "N;", needle) },
+		"plain text":    func() string { return fill("Thank you\\n\n") + " needle" },
 	}
 }
 
@@ -236,6 +238,7 @@ func referringJobs(size int) map[string]string {
 		"hidden attributes": job(many, serializedObject("M", "attributes", "a:0:{}", "primaryKey", "N;", "hidden", target)),
 		"collection":        job(many, serializedObject("C", "items", target, "escapeWhenCastingToString", "b:0;")),
 		"chained job":       laravelJob(2, "i:0;"+serializedString(many)+chained),
+		"kind's PHP string": `{"kind":"k","params":` + jsonString("a:2:{i:0;"+many+"i:1;"+serializedArray(size/2, target, "N;")+"}") + "}",
 		"pickled string": shortenedTask(pickleType,
 			"(X"+string(binary.LittleEndian.AppendUint32(nil, uint32(len(long))))+long+"\x94"+strings.Repeat("h\x00", size/16)+"t\x85."),
 	}

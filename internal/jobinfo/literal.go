@@ -12,7 +12,7 @@ func IsLiteral(body []byte) bool {
 		return false
 	}
 	if job := parse(body); job != nil {
-		return job.framework == "ActiveJob"
+		return job.framework == "ActiveJob" || job.framework == kindFramework
 	}
 	return !MayBeFramework(body)
 }

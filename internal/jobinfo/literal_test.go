@@ -13,7 +13,7 @@ func TestIsLiteral(t *testing.T) {
 		`{"user": "s:3:\"ann\";"}`:       false,
 	}
 	for name, body := range samples(t) {
-		bodies[body] = strings.HasPrefix(name, "activejob")
+		bodies[body] = strings.HasPrefix(name, "activejob") || strings.HasPrefix(name, "kind")
 	}
 
 	for body, want := range bodies {
