@@ -1,6 +1,7 @@
 package apitypes
 
-// Job describes a message that a framework enqueued. Its texts are for display: one line each, with control characters escaped.
+// Job describes a message that a framework enqueued, or that names its kind. Its texts are for display: one line each,
+// with control characters escaped.
 type Job struct {
 	Framework string     `json:"framework"`
 	Class     string     `json:"class"`
