@@ -10,7 +10,7 @@ import re
 import time
 import traceback
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote
@@ -109,9 +109,19 @@ def _seconds(span: float | timedelta | None) -> float:
     return span.total_seconds() if isinstance(span, timedelta) else span or 0
 
 
+def _delay(message: GroupedMessage) -> float:
+    if message.at is None:
+        return _seconds(message.delay)
+    if message.delay is not None:
+        raise ValueError("a message has both at and delay: expected one of them")
+    if not isinstance(message.at, datetime) or message.at.utcoffset() is None:
+        raise ValueError(f"invalid at {message.at!r}: expected a datetime with a time zone")
+    return max(0, message.at.timestamp() - time.time())
+
+
 def _schedule_options(message: GroupedMessage) -> list[str]:
     options = []
-    if delay := _seconds(message.delay):
+    if delay := _delay(message):
         options.append("delay=" + duration("delay", delay))
     if message.priority is not None:
         if not 0 <= message.priority < 2**32:
@@ -137,7 +147,7 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "", e
     key, flags = _target(queue, options + _schedule_options(message))
     if ttl := _seconds(message.ttl):
         duration("ttl", ttl)
-        if ttl <= _seconds(message.delay):
+        if ttl <= _delay(message):
             raise ValueError("ttl must exceed the delay, because it starts at enqueue")
         flags += f" T{math.ceil(ttl if ttl <= MAX_RELATIVE_TIME else time.time() + ttl)}"
     if unique:

@@ -11,6 +11,12 @@ class Watch:
     interrupts: Callable[[], bool]  # whether an async handler is to be canceled
     seen: bool = False  # the handler has learned of a loss, so it may have left its work unfinished
 
+    def must_cancel(self) -> bool:
+        """A handler that catches its cancellation and returns has not finished either."""
+        if interrupts := self.interrupts():
+            self.seen = True
+        return interrupts
+
 
 _watches: dict[int, Watch] = {}  # by the job's identity, because jobs from two servers can be equal
 

@@ -16,10 +16,6 @@ _MAX_REQUEST = 32 << 10  # gets must fit in the socket buffers, because their re
 _POLL = 0.2  # seconds between rounds through a list of queues that is too long for one waiting get
 
 
-class LastAttempt(Reserved):
-    """A job that the queue's max_deliveries makes a dead letter if it fails. Older servers do not tell."""
-
-
 def reserve_batch(
     pool: Pool, orders: Sequence[Queues], wait: float, lease: float, process: str = "", probe: bytes = b"",
     retry: bool = False,
@@ -72,11 +68,11 @@ def _pipeline(
 
         info = json.loads(details[1].decode() or "{}")
         if info.get("receipt") == receipt:  # otherwise the reservation has already ended
-            kind = LastAttempt if 0 < info.get("max_deliveries", 0) <= info["deliveries"] else Reserved
             queue = info.get("queue", queues[0]).removeprefix(pool.url.prefix)
-            job = kind(queue, reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
+            job = Reserved(queue, reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
             job.names = info.get("group", ""), info.get("key", "")
             job.ordered = info.get("group_limit") == "ordered"
+            job.max_deliveries = info.get("max_deliveries", 0)
             job.enqueued_ms, job.probed = info["enqueued_ms"], probed
             if "batch" in info:
                 job.member_of = info["batch"].removeprefix(pool.url.prefix)

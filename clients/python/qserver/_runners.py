@@ -136,11 +136,11 @@ def _canceled_when(condition: Callable[[], bool]) -> Iterator[None]:
 
 
 async def in_task(handler: Handler, job: Job, timeout: float | None, owner: asyncio.Task[object] | None = None) -> Result:
-    """Awaits the handler, and cancels it at the timeout or with its job. owner is the task that runs the worker."""
+    """Awaits the handler, and cancels it at the timeout or as its Watch says. owner is the worker's task."""
     limit = asyncio.timeout(timeout)
     try:
         async with limit:
-            with _canceled_when(watch_of(job).interrupts):
+            with _canceled_when(watch_of(job).must_cancel):
                 await _finish(handler(job))
     except BaseException as error:
         if limit.expired():
@@ -198,10 +198,12 @@ class Subprocess:
 
     _forking = threading.Lock()  # keeps one child's end of a pipe out of its siblings
 
-    def __init__(self, handler: Handler, timeout: float) -> None:
-        self._handler, self._timeout = handler, timeout
+    def __init__(self, handler: Handler, timeout: float, kills: Callable[[], bool]) -> None:
+        """kills tells whether the job must end before its timeout."""
+        self._handler, self._timeout, self._kills = handler, timeout, kills
         self._process: BaseProcess | None = None
         self._lost = mmap.mmap(-1, 1)  # a flag that the process shares
+        self._seen = mmap.mmap(-1, 1)  # whether it, or a child of the job, has found that flag set
 
     def __call__(self, job: Job) -> Result:
         if not self._process or not self._process.is_alive():
@@ -210,16 +212,18 @@ class Subprocess:
             resume(self._process.pid, "a job's process")
 
         loss = watch_of(job)
-        self._lost[0] = False
+        self._lost[0] = self._seen[0] = False
         try:
             self._pipe.send(job)
             deadline = time.monotonic() + self._timeout
             while not self._pipe.poll(min(self._timeout, _LOSS_POLL)) and time.monotonic() < deadline:
+                if self._kills():
+                    break
                 self._lost[0] = loss.check()
 
             if self._pipe.poll():
-                result: Result | tuple[str, bool]
-                result, loss.seen = self._pipe.recv()
+                result: Result | tuple[str, bool] = self._pipe.recv()
+                loss.seen = bool(self._seen[0])
                 if result is None or isinstance(result, PutOff):
                     return result
                 return Failure(result[0], result[1], partial(self._log_failure, job, result[0]))
@@ -273,6 +277,11 @@ class Subprocess:
         with suppress(AttributeError):  # the name is private
             multiprocessing.process._children.discard(process)  # type: ignore[attr-defined]
 
+    def _check_lost(self) -> bool:
+        if lost := bool(self._lost[0]):
+            self._seen[0] = True
+        return lost
+
     def _serve(self, pipe: Connection, worker: int) -> None:
         def die_with_worker() -> None:
             while os.getppid() == worker:
@@ -299,7 +308,7 @@ class Subprocess:
                     pipe.send(message)
                     continue
 
-                with watching(message, lambda: bool(self._lost[0])) as loss:
+                with watching(message, self._check_lost):
                     result = run(message)
                 sys.stdout.flush()
-                pipe.send((result[:2] if isinstance(result, Failure) else result, loss.seen))
+                pipe.send(result[:2] if isinstance(result, Failure) else result)

@@ -7,10 +7,14 @@ import logging
 import os
 import runpy
 import sys
+import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from ._privacy import mask_arguments
+from ._shutdown import GRACE, Shutdown
 from .errors import Error
 from .url import URL
 from .worker import Worker
@@ -43,6 +47,15 @@ def load_handler(target: str) -> Callable[[Any], object]:
     return handler
 
 
+def _exit_when_overdue(shutdown: Shutdown) -> None:
+    """Ends a process that an abandoned handler or its threads keep alive. The worker has released their jobs by then."""
+    while not shutdown.overdue(GRACE + 2):
+        time.sleep(1)
+    with suppress(Exception):
+        sys.stdout.flush()
+    os._exit(1)
+
+
 def serve(**options: Any) -> None:
     """Runs a Worker with these arguments, and exits with a message if it cannot work."""
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
@@ -50,7 +63,9 @@ def serve(**options: Any) -> None:
         log.setLevel(min(log.getEffectiveLevel(), logging.INFO))  # for the start line
 
     try:
-        Worker(**options).run()
+        worker = Worker(**options)
+        threading.Thread(target=_exit_when_overdue, args=(worker._shutdown,), name="qserver-exit", daemon=True).start()
+        worker.run()
     except (Error, ValueError, ChildProcessError) as error:
         sys.exit(f"qserver-worker: {error}")
 
@@ -69,6 +84,10 @@ def main() -> None:
     )
     parser.add_argument(
         "--backoff", type=float, metavar="S", help="first retry delay in seconds (default: the queue's, or 5)",
+    )
+    parser.add_argument(
+        "--shutdown-timeout", type=float, metavar="S",
+        help="seconds after SIGTERM until running jobs are interrupted and released (default: none)",
     )
     parser.add_argument("--name", help="name on the dashboard (default: HOST:PID)")
     parser.add_argument(

@@ -3,7 +3,7 @@
 import json
 import os
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Self
 
 from . import _batches as batches
@@ -13,7 +13,7 @@ from ._pool import MAX_PIPELINE, NOT_SENT, Pool, Resend
 from ._privacy import private
 from ._reserve import reserve_batch
 from .errors import BatchExists, BatchNotFound, BulkError, Error, NotStored, OutcomeUnknown, TooLarge, Unavailable
-from .records import BatchStatus, Counts, GroupedMessage, Job, Message, public
+from .records import BatchStatus, Counts, GroupedMessage, Job, Message
 from .url import URL
 
 _CHUNK_BYTES = 1 << 20
@@ -35,14 +35,16 @@ class Client:
         self, queue: str, body: bytes | str, *, delay: float | timedelta | None = None, priority: int | None = None,
         ttl: float | timedelta | None = None, dedup: str | int | None = None, trace: str | None = None,
         group: str | int | None = None, group_limit: int | str | None = None, key: str | int | None = None,
-        batch: str | None = None,
+        batch: str | None = None, at: datetime | None = None,
     ) -> int | None:
         """Returns the message ID, or None if the message was already stored, possibly by an earlier try of this call.
 
         A message with a key replaces the waiting one that has it. batch is a reference from open_batch.
+        at replaces delay with a time, by this machine's clock. A past one means now.
         """
         message = GroupedMessage(
             queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key, batch=batch,
+            at=at,
         )
         [reply] = self._pool.retrying([self._enqueue_command(message)])
         return _message_id(queue, reply)
@@ -76,7 +78,7 @@ class Client:
     def reserve(self, queues: str | Sequence[str], *, wait: float = 0, lease: float = 30) -> Job | None:
         """Reserves a message from the first of the queues that has one."""
         jobs = reserve_batch(self._pool, [queue_tuple(queues)], wait, lease, retry=True)
-        return public(jobs[0]) if jobs else None
+        return jobs[0] if jobs else None
 
     @private
     def ack(self, job: Job) -> bool:

@@ -1,7 +1,7 @@
 """The values that the client takes and returns. Times are in seconds."""
 
 from dataclasses import KW_ONLY, dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 from . import _loss
@@ -29,7 +29,7 @@ class Message(NamedTuple):
 
 @dataclass(frozen=True)
 class GroupedMessage:
-    """A Message with a group, a key or a batch. group_limit is a number, "ordered" or "none"."""
+    """A Message with a group, a key, a batch or a due time. group_limit is a number, "ordered" or "none"."""
 
     queue: str
     body: bytes | str
@@ -43,6 +43,7 @@ class GroupedMessage:
     group_limit: int | str | None = None
     key: str | int | None = None
     batch: str | None = None
+    at: datetime | None = None
 
     def __repr__(self) -> str:
         return record_repr("GroupedMessage", vars(self))
@@ -97,10 +98,20 @@ class Job(NamedTuple):
         """The final status of the batch whose callback this job is."""
         return self.callback_of if isinstance(self, Reserved) else None
 
-    def is_lost(self) -> bool:
-        """Tells a Worker's handler whether its job was canceled or has lost its lease. It sends no request.
+    @property
+    def last_attempt(self) -> bool:
+        """Whether a failure makes the job a dead letter. It is never true in a queue without max_deliveries."""
+        return isinstance(self, Reserved) and 0 < self.max_deliveries <= self.attempt
 
-        After True the job is not acked, so the handler can simply return.
+    @property
+    def enqueued_at(self) -> datetime:
+        """When the server stored the message, by its clock. For a job that a test has made, it is the present."""
+        return datetime.fromtimestamp(self.enqueued_ms / 1000, UTC) if isinstance(self, Reserved) else datetime.now(UTC)
+
+    def is_lost(self) -> bool:
+        """Tells a Worker's handler whether its job was canceled, has lost its lease or must end for a shutdown.
+
+        It sends no request. After True the job is not acked, so the handler can simply return.
         """
         return _loss.is_lost(self)
 
@@ -120,13 +131,9 @@ class Reserved(Job):
     callback_of: BatchStatus | None = None
     ordered = False  # by its own group_limit, or its queue's
     enqueued_ms = 0  # Unix time, by the server's clock
+    max_deliveries = 0  # its queue's
     probed: Any = None  # the reply to reserve_batch's probe
     revoked_id = ""  # the ID of a Celery task that must not run
-
-
-def public(job: Job) -> Job:
-    """Returns the job as applications get it: a plain Job, unless it has a group, key or batch."""
-    return job if job.group or job.key or job.batch or job.batch_result else Job(*job)
 
 
 class Counts(NamedTuple):

@@ -1,24 +1,26 @@
 """The worker."""
 
+import os
 import signal
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
 from . import _commands as commands
 from ._consumer import Consumer, default_name
-from ._failures import PutOff, Result
+from ._failures import Failure, PutOff, Result
 from ._forks import STOP_SIGNALS, stop_handler
 from ._keeper import log
 from ._loss import watching
 from ._pool import check_login, refuses_login
 from ._privacy import private
+from ._shutdown import GRACE, POLL, Abandoned, Shutdown
 from .client import queue_tuple
-from .records import Job, public
+from .records import Job
 from .url import URL
 
 _Runner = AbstractContextManager[Callable[[Job], Result]]
@@ -29,13 +31,16 @@ class Worker:
 
     A job is acked when the handler returns, and fails if it raises anything but RetryLater. Async handlers share one
     event loop. Others run in threads or, if there is a timeout, in forked processes.
+
+    shutdown_timeout limits how long jobs may go on after stop. Then, or at a second signal, Job.is_lost turns true and
+    async handlers are canceled. A job that does not succeed within five more seconds returns without using an attempt.
     """
 
     @private
     def __init__(
         self, handler: Callable[[Job], object], queues: str | Sequence[str], *, url: str | URL | None = None,
         concurrency: int = 1, lease: float = 30, timeout: float | None = None, backoff: float | None = None,
-        name: str | None = None,
+        name: str | None = None, shutdown_timeout: float | None = None,
     ) -> None:
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
@@ -54,7 +59,10 @@ class Worker:
         self._reserved: deque[Job] = deque()
         self._batch = 1
         self._idle: set[int] = set()  # thread IDs
-        self._stopping = False
+        self._shutdown = Shutdown(shutdown_timeout)
+        self._running: dict[int, Job] = {}  # by thread ID. Whoever removes a job settles it
+        self._abandoned = False
+        self._main_in_job = False
         self._error: BaseException | None = None
 
     def run(self) -> None:
@@ -66,13 +74,13 @@ class Worker:
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():
                 for number in STOP_SIGNALS:
-                    previous = signal.signal(number, stop_handler(self.stop))
+                    previous = signal.signal(number, stop_handler(self._on_signal))
                     stack.callback(signal.signal, number, previous)
 
             self._consume(self._run_handlers)
 
     def start(self) -> threading.Thread:
-        """Calls run in a new thread, which it returns. At exit, the program waits for the running jobs."""
+        """Calls run in a new thread, which it returns. At exit, the program stops the worker and waits."""
         def finish() -> None:
             self.stop()
             thread.join()
@@ -99,7 +107,13 @@ class Worker:
 
     def stop(self) -> None:
         """Makes run return once the running jobs have finished. Safe in any thread and in signal handlers."""
-        self._stopping = True
+        self._shutdown.begin()
+
+    def _on_signal(self) -> None:
+        self._shutdown.note_signal()
+        if self._abandoned and self._main_in_job:
+            self._main_in_job = False
+            raise Abandoned
 
     async def _run_async(self) -> None:
         import asyncio
@@ -164,36 +178,95 @@ class Worker:
             if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"):
                 # The forked process would inherit every greenlet, and so act as a second worker.
                 raise ValueError("timeout does not work under gevent: use gevent.Timeout in the handler instead")
-            self._run_slots(lambda: closing(runners.Subprocess(handler, timeout)))
+            kills = partial(self._shutdown.overdue, GRACE)
+            self._join_slots(lambda: closing(runners.Subprocess(handler, timeout, kills)), inline=True)
         else:
-            self._run_slots(lambda: runners.in_thread(handler))
+            # Only the main thread can be taken back from a handler.
+            inline = self._shutdown.timeout is None or threading.current_thread() is threading.main_thread()
+            self._run_slots(lambda: runners.in_thread(handler), inline)
 
-    def _run_slots(self, runner: Callable[[], _Runner]) -> None:
+    def _run_slots(self, runner: Callable[[], _Runner], inline: bool = False) -> None:
+        """Runs slots whose handlers cannot be killed."""
+        with self._abandoning():
+            self._join_slots(runner, inline)
+
+    def _join_slots(self, runner: Callable[[], _Runner], inline: bool) -> None:
+        """With inline, the calling thread is one of the slots."""
         threads = [
-            threading.Thread(target=self._work, args=(runner(),), daemon=True) for _ in range(self._concurrency - 1)
+            threading.Thread(target=self._work, args=(runner(),), daemon=True)
+            for _ in range(self._concurrency - inline)
         ]
         for thread in threads:
             thread.start()
-        self._work(runner())
+        if inline:
+            self._work(runner())
         for thread in threads:
-            thread.join()
+            while thread.is_alive() and not self._abandoned:
+                thread.join(POLL)
+
+    @contextmanager
+    def _abandoning(self) -> Iterator[None]:
+        """Releases the jobs that outlast the deadline's grace."""
+        def watch() -> None:
+            while not self._shutdown.overdue(GRACE):
+                if ended.wait(POLL):
+                    return
+
+            for slot in list(self._running):
+                if job := self._running.pop(slot, None):
+                    log.warning("%s: abandoning the handler of message %d, which has not stopped", job.queue, job.id)
+                    self._consumer.settle(job, self._interrupted(job))
+            self._abandoned = True
+            if self._main_in_job:
+                os.kill(os.getpid(), signal.SIGTERM)  # for _on_signal
+
+        ended, watcher = threading.Event(), threading.Thread(target=watch, name="qserver-shutdown", daemon=True)
+        watcher.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            watcher.join()
 
     def _work(self, runner: _Runner) -> None:
         try:
             with runner as run:
                 while job := self._next_job():
-                    if self._stopping or self._consumer.lease_lost(job):
+                    if self._shutdown.begun or self._consumer.lease_lost(job):
                         self._consumer.settle(job, commands.requeue(job))
                     else:
-                        lost, canceled = self._consumer.known_lost, self._consumer.known_canceled
-                        with watching(job, partial(lost, job), partial(canceled, job)) as loss:
-                            result = run(job)
-                        # A server that was down has kept the lease, so an ack could delete an unfinished job.
-                        gave_up = loss.seen and result is None
-                        self._consumer.settle(job, commands.requeue(job) if gave_up else self._outcome(job, result))
-                        del result  # its traceback holds the handler's variables
+                        self._perform(run, job)
+        except Abandoned:
+            pass
         except BaseException as error:
             self._fail(error)
+
+    def _perform(self, run: Callable[[Job], Result], job: Job) -> None:
+        consumer, overdue, slot = self._consumer, self._shutdown.overdue, threading.get_ident()
+        in_main = threading.current_thread() is threading.main_thread()
+
+        self._running[slot] = job
+        with watching(
+            job, lambda: overdue() or consumer.known_lost(job), lambda: overdue() or consumer.known_canceled(job),
+        ) as loss:
+            if in_main:
+                self._main_in_job = True
+            result = run(job)
+            if in_main:
+                self._main_in_job = False
+        if not self._running.pop(slot, None):
+            return
+
+        gave_up = loss.seen and result is None
+        if overdue() and (gave_up or isinstance(result, Failure)):
+            consumer.settle(job, self._interrupted(job))
+        else:
+            # A server that was down has kept the lease, so an ack could delete an unfinished job.
+            consumer.settle(job, commands.requeue(job) if gave_up else self._outcome(job, result))
+
+    def _interrupted(self, job: Job) -> commands.Command:
+        log.warning("%s: the shutdown has interrupted message %d, which will run again", job.queue, job.id)
+        return commands.requeue(job)
 
     def _fail(self, error: BaseException) -> None:
         self._error = self._error or error
@@ -203,11 +276,11 @@ class Worker:
         """Returns None once the worker is stopping and every reserved job has been handed to a slot."""
         self._idle.add(threading.get_ident())
         with self._reserving:
-            while not self._reserved and not self._stopping:
+            while not self._reserved and not self._shutdown.begun:
                 self._reserved.extend(self._consumer.reserve([self._queues] * min(len(self._idle), self._batch)))
                 self._batch = 2 * len(self._reserved) + 1
             self._idle.discard(threading.get_ident())
-            return public(self._reserved.popleft()) if self._reserved else None
+            return self._reserved.popleft() if self._reserved else None
 
     def _outcome(self, job: Job, result: Result) -> commands.Command:
         if result is None:

@@ -1,18 +1,20 @@
 """What a handler can raise, and what is logged, in each kind of runner."""
+import asyncio
 import contextvars
 import logging
 import logging.handlers
 import queue
+import signal
 import sys
 import threading
 import time
 import traceback
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import qserver
 
-from .support import Case
+from .support import WORKER, Case
 
 TENANT = contextvars.ContextVar("tenant", default="nobody")
 
@@ -127,7 +129,97 @@ class Processes(Threads):
         self.assertEqual(self.work(lambda job: 1 / 0, delayed=5).count("flush"), 2)
 
 
+class Shutdown(Case):
+    """With one attempt, a job that is blamed for the shutdown would be a dead letter."""
+
+    HANDLER = """if True:
+        import os, sys, time, qserver
+
+        def work(job):
+            with open(os.environ["TEST_LOG"], "a") as log:
+                print("start ", file=log)
+            while job.body == b"ignores":
+                time.sleep(600)
+            while not job.is_lost():
+                time.sleep(0.01)
+            if job.body == b"raises":
+                raise qserver.PermanentError
+
+        if __name__ == "__main__":
+            qserver.Worker(work, sys.argv[1], shutdown_timeout=0.1).start()
+            while not os.path.getsize(os.environ["TEST_LOG"]):
+                time.sleep(0.01)
+    """
+
+    def assert_released(self, count):
+        self.wait_counts(ready=count)
+        self.assertEqual([each["deliveries"] for each in self.api("messages?state=ready")["messages"]], [0] * count)
+
+    def test_every_runner_releases_its_jobs(self):
+        """The workers run together, because each waits five seconds for a handler."""
+        (handler := self.dir / "stopping.py").write_text(self.HANDLER)
+        own_log = self.dir / "embedded"
+        own_log.touch()
+        self.client.enqueue(embedded_queue := self.queue + "-embedded", "ignores")
+        embedded = self.spawn(handler, embedded_queue, TEST_LOG=str(own_log))
+
+        workers = []
+        for bodies, *options in (
+            (["ignores"],), (["ignores", "returns", "raises"], "--shutdown-timeout=0.1"),
+            (["ignores", "returns", "raises"], "--shutdown-timeout=0.1", "--timeout=600"),
+        ):
+            started = self.runs() + len(bodies)
+            self.client.enqueue_many(qserver.Message(self.queue, body) for body in bodies)
+            workers.append(self.spawn(*WORKER, f"--concurrency={len(bodies)}", *options, handler, self.queue))
+            self.eventually(self.runs, started)
+        for worker in workers:
+            worker.terminate()
+        self.eventually(lambda: self.client.counts(self.queue).ready >= 4, True)
+        time.sleep(0.6)  # an earlier signal would count as a repeat
+        workers[0].send_signal(signal.SIGINT)
+
+        self.assertEqual([worker.wait(60) for worker in (*workers, embedded)], [0] * 4)
+        self.assert_released(self.runs())
+        self.assertEqual(self.client.counts(embedded_queue), (1, 0, 0, 0))
+
+    def test_only_a_job_that_was_not_told_to_stop_is_acked(self):
+        def finishes(job):
+            worker.stop()
+            time.sleep(0.3)
+
+        async def swallows(job):
+            worker.stop()
+            try:
+                await asyncio.sleep(60)
+            except asyncio.CancelledError:
+                pass
+
+        self.client.enqueue(self.queue, "")
+        for handler, left in (swallows, 1), (finishes, 0):
+            worker = qserver.Worker(handler, self.queue, shutdown_timeout=0.01)
+            worker.run()
+            self.assert_released(left)
+
+
 class Others(Base):
+    def test_times_and_last_attempt(self):
+        now = datetime.now(UTC)
+        self.api("settings", "PATCH", {"max_deliveries": 2})
+        self.client.enqueue_many([qserver.GroupedMessage(self.queue, "", at=now + timedelta(hours=1))])
+        self.client.enqueue(self.queue, "", at=now - timedelta(hours=1))
+        self.wait_counts(ready=1, delayed=1)
+        for last in False, True:
+            job = self.client.reserve(self.queue, wait=60)
+            self.assertIs(job.last_attempt, last)
+            self.assertTrue(now - timedelta(milliseconds=1) <= job.enqueued_at <= datetime.now(UTC))
+            self.client.fail(job, "no", backoff=0.001)
+
+        for problem, options in {
+            "both": {"at": now, "delay": 0}, "time zone": {"at": datetime.now()},
+            "ttl": {"at": now + timedelta(hours=1), "ttl": 60},
+        }.items():
+            self.assertRaisesRegex(ValueError, problem, self.client.enqueue, self.queue, "", **options)
+
     def test_ordered_members_of_a_batch(self):
         def handler(job):
             runs.append((job.body, job.attempt))
