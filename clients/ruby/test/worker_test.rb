@@ -21,6 +21,64 @@ class WorkerTest < Minitest::Test
     thread.join
   end
 
+  def test_times_and_last_attempt
+    now = Time.now
+    configure(max_deliveries: 2)
+    client.enqueue_all([{ queue: queue, body: "", at: now + 3600 }])
+    client.enqueue(queue, "", at: now - 3600)
+    assert_equal({ ready: 1, delayed: 1 }, counts)
+    [false, true].each do |last|
+      job = client.reserve(queue, wait: 60)
+      assert_equal last, job.last_attempt?
+      assert_includes (now - 0.001)..Time.now, job.enqueued_at
+      client.fail(job, "no", backoff: 0.001)
+    end
+
+    [{ at: now, delay: 0 }, { at: 60 }, { at: now + 3600, ttl: 60 }].each do |options|
+      assert_raises(ArgumentError) { client.enqueue(queue, "", **options) }
+    end
+  end
+
+  # The workers run together, because each waits five seconds for a handler.
+  def test_shutdown_deadline_releases_unfinished_jobs
+    configure(max_deliveries: 1)
+    started = Queue.new
+    runs = { %w[ignores] => { inline: true }, %w[ignores returns raises succeeds] => { concurrency: 4 } }.map do |bodies, options|
+      bodies.each { |body| client.enqueue(queue, body) }
+      worker = Qserver::Worker.new(queue, shutdown_timeout: 0.1, logger: Logger.new(File::NULL), **options) do |job|
+        started << job
+        sleep if job.body == "ignores"
+        sleep 0.01 until job.body == "succeeds" ? counts[:ready] : job.lost?
+        raise Qserver::PermanentError if job.body == "raises"
+      end
+      [worker, Thread.new { worker.run(signals: []) }].tap { bodies.each { started.pop } }
+    end
+
+    runs.each { |worker, _| worker.stop }
+    runs.each { |_, thread| assert thread.join(60) }
+    assert_equal({ ready: 4 }, counts)
+    assert_equal [0] * 4, (messages("ready").map { |message| message["deliveries"] })
+  end
+
+  def test_second_signal_releases_the_job
+    configure(max_deliveries: 1)
+    client.enqueue(queue, "")
+    ["worker.run", "Qserver::Supervisor.new([worker], shutdown_timeout: nil).run"].each do |run|
+      code = "worker = Qserver::Worker.new(ARGV[0]) { |job| puts :started; $stdout.flush; sleep 0.01 until job.lost? }; #{run}"
+      IO.popen([RbConfig.ruby, "-I#{__dir__}/../lib", "-rqserver/cli", "-e", code, queue], err: File::NULL) do |worker|
+        worker.gets
+        %w[TERM INT].each { |signal| Process.kill(signal, worker.pid) }
+        sleep 1
+        assert_equal({ reserved: 1 }, counts, "a prompt repeat is no second signal")
+        Process.kill("TERM", worker.pid)
+        await("the release") { counts == { ready: 1 } }
+        assert_equal 0, messages("ready").first["deliveries"]
+      ensure
+        Process.kill("KILL", worker.pid)
+      end
+    end
+  end
+
   def test_start_line_names_the_prefix
     log = StringIO.new
     logger = Logger.new(log, formatter: ->(*, line) { "#{line}\n" })

@@ -73,6 +73,8 @@ module Qserver
 
     private
 
+    def framework? = true
+
     def check_database_pools
       return unless defined?(::ActiveRecord::Base)
 

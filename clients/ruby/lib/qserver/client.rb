@@ -15,15 +15,22 @@ module Qserver
 
     # The limit that applies to its group: a number as text, "ordered" or "none".
     attr_accessor :group_limit
-    # The Unix time in milliseconds at which the server stored the message. It is for RecurringRun.
+    # The Unix time in milliseconds at which the server stored the message.
     attr_accessor :enqueued_ms # :nodoc:
+    # Whether a failure makes the job a dead letter. It is never true in a queue without max_deliveries.
+    attr_accessor :last_attempt
     # The reference of the unfinished batch of which the job is a member, or nil.
     attr_accessor :batch
     # The final BatchStatus if the job is a batch's callback, and otherwise nil.
     attr_accessor :batch_result
     attr_accessor :reservation # :nodoc:
 
-    # Reports whether the server has refused to extend the lease, because the job was canceled or the lease had ended.
+    def last_attempt? = !!last_attempt
+
+    # The Time at which the server stored the message, by its clock.
+    def enqueued_at = enqueued_ms && Time.at(0, enqueued_ms, :millisecond)
+
+    # Reports whether the job was canceled, has lost its lease, or must end for a shutdown.
     # The handler should then return. It sends no request.
     def lost? = !!reservation&.check_lost
   end
@@ -71,9 +78,9 @@ module Qserver
     # Makes calls cheaper for a Worker, which gives each thread its own client. It must precede the first call.
     def drop_connection_limit = @pool.drop_limit # :nodoc:
 
-    # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace,
-    # group, group_limit, key, unique, batch. A key replaces the waiting message that has it. With unique, the result
-    # is instead false, and nothing is stored, while any unfinished message has the key.
+    # Returns the message ID, or nil if the message was already stored. Options: delay or at, priority, ttl, dedup,
+    # trace, group, group_limit, key, unique, batch. A key replaces the waiting message that has it. With unique, the
+    # result is instead false, and nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
       name = stored_name(queue)
       priority = options[:priority] if options.size == 1
@@ -437,6 +444,7 @@ module Qserver
       job.key = presence(info["key"])
       job.group_limit = info["group_limit"]
       job.enqueued_ms = info["enqueued_ms"]
+      job.last_attempt = info.fetch("max_deliveries", 0).between?(1, job.attempt)
       job.reservation = Reservation.new
       job.batch = unprefixed_batch(info["batch"]) if info["batch"]
       job.batch_result = batch_status(info["batch_result"]) if info["batch_result"]

@@ -57,10 +57,11 @@ module Qserver
       # Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one.
       # batch_retry marks a framework's copy of a running member, which the batch does not count as another job.
       def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil, group: nil,
-                  group_limit: nil, key: nil, unique: false, bulk: nil, batch: nil, batch_retry: false)
+                  group_limit: nil, key: nil, unique: false, bulk: nil, batch: nil, batch_retry: false, at: nil)
         raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
         raise ArgumentError, "a unique message has no key: expected a key that identifies its job" if unique && key.nil?
 
+        delay = delay_until(at, delay) if at
         options = []
         options << join_option(batch) unless batch.nil?
         options << "retry" if batch_retry
@@ -185,6 +186,14 @@ module Qserver
       end
 
       private
+
+      # ActiveSupport makes Time match its TimeWithZone.
+      def delay_until(time, delay)
+        raise ArgumentError, "a message has both at and delay: expected one of them" if delay
+        raise ArgumentError, "at must be a Time, not #{time.class}" unless Time === time
+
+        [time.to_f - Time.now.to_f, 0].max
+      end
 
       def enqueue_flags(expiry, unique, bulk)
         "c#{" T#{expiry}" if expiry}#{" ME" if unique}#{" Pbulk=#{bulk}" if bulk}"

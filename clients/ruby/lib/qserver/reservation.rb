@@ -10,12 +10,15 @@ module Qserver
 
     def lose = @lost = true
 
+    # Tells the handler of a shutdown. If a child that it forks stopped early, the worker would ack the unfinished job.
+    def interrupt = @interrupted_pid = Process.pid
+
     # The server forgets a cancellation at a restart or failover.
     def note_canceled = @lost = @canceled = true
     def canceled? = !!@canceled
 
-    # Reports whether the reservation is lost, and remembers that the handler has been told.
-    def check_lost = @abandoned = !!@lost
+    # Reports whether the reservation is lost or interrupted, and remembers that the handler has been told.
+    def check_lost = @abandoned = !!@lost || @interrupted_pid == Process.pid
 
     # Reports whether the handler may have stopped early.
     def abandoned? = !!@abandoned

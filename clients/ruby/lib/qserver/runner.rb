@@ -7,6 +7,10 @@ require_relative "errors"
 module Qserver
   # Runs jobs on the thread that reserves them, and watches that thread, which a job or its timeout may end.
   class Runner
+    # A job's rescue clause for StandardError must not catch it.
+    class Abandoned < Exception; end # rubocop:disable Lint/InheritException
+    private_constant :Abandoned
+
     def initialize(handler, timeout)
       @handler = handler
       @timeout = timeout
@@ -32,6 +36,7 @@ module Qserver
     def perform(job)
       @mutex.synchronize do
         @job = job
+        @performer = Thread.current
         @deadline = Backoff.now + @timeout if @timeout
       end
 
@@ -43,10 +48,19 @@ module Qserver
         @job = nil
       end
       error
+    rescue Abandoned => e # it has arrived just after the job's end
+      @job = nil
+      e
     end
+
+    # Makes Job#lost? true for the running job, if any.
+    def ask_to_stop = @job&.reservation&.interrupt
 
     # Ends the running job, if any, without waiting for it.
     def interrupt = @mutex.synchronize { kill if @job }
+
+    # Raises in a job that interrupt has not ended, because it runs inline or hangs in an ensure clause.
+    def abandon = @mutex.synchronize { @performer.raise(Abandoned) if @job }
 
     private
 

@@ -52,9 +52,9 @@ module Qserver
     def prepared = report("prepared")
 
     # The worker calls this once it handles signals.
-    def started
+    def started(framework: false)
       @started = true
-      report("started")
+      report("started", framework ? "framework" : "")
     end
 
     # Makes the supervisor stop, and exit with the reason.

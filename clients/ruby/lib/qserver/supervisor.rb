@@ -4,6 +4,7 @@ require "socket"
 require_relative "backoff"
 require_relative "lease_extender"
 require_relative "handover"
+require_relative "stop_signals"
 require_relative "supervised_process"
 
 module Qserver
@@ -40,6 +41,7 @@ module Qserver
       @shutdown_timeout = shutdown_timeout && Protocol.seconds("shutdown_timeout", shutdown_timeout)
       @slots = workers.map { |worker| Slot.new(worker, nil, [], 0, 0) }
       @signals = []
+      @stop_signals = StopSignals.new
       @deaths = []
       @reports = String.new
     end
@@ -88,7 +90,7 @@ module Qserver
 
     def handle_signal(signal)
       case signal
-      when "TERM", "INT" then stop(@shutdown_timeout)
+      when "TERM", "INT" then stop(@stop_signals.second? && !@framework ? 0 : @shutdown_timeout)
       when "QUIT" then stop(0)
       when "TTIN", "USR1", "USR2" then pids.each { |pid| kill(signal, pid) }
       when "TSTP"
@@ -198,6 +200,7 @@ module Qserver
       when "prepared" then @prepared = true
       when "handover" then Handover.apply(text)
       when "started"
+        @framework ||= text == "framework"
         slot&.started = true
         slot&.tries = TRIES
         kill("TERM", pid) if @quiet && pids.include?(pid) # it may have missed the signal

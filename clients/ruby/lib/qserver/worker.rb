@@ -3,8 +3,10 @@
 require_relative "client"
 require_relative "error_report"
 require_relative "heartbeat"
+require_relative "lease_extender"
 require_relative "queue_selection"
 require_relative "runner"
+require_relative "stop_signals"
 
 module Qserver
   # Runs a block for each job of the queues, which are in priority order. A job is acked when the block returns, and
@@ -13,14 +15,18 @@ module Qserver
     WAIT = 1 # seconds per get; an abandoned get could take a lease, so stopping waits for it
     TOKENS = Hash.new { |tokens, pid| tokens[pid] = SecureRandom.hex(12) } # by process ID, so that a fork gets its own
     LOST = "lease lost: the job was canceled, or may run again" # the server may have forgotten a cancellation
-    private_constant :WAIT, :TOKENS, :LOST
+    GRACE = 5 # seconds from the shutdown's deadline until a job is abandoned
+    POLL = 0.1 # seconds between checks of that deadline
+    private_constant :GRACE, :POLL, :WAIT, :TOKENS, :LOST
 
     attr_reader :queues
 
     # Queue names are literal. For wildcards or weights, pass a QueueSelection.
     # With inline, jobs run on the thread that calls run, and so see its thread-local state.
+    # shutdown_timeout limits how long jobs may go on after stop. Then, or at a second signal, Job#lost? turns true. A
+    # job that does not succeed within five more seconds goes back without using an attempt.
     def initialize(queues, url: nil, concurrency: 1, lease: 30, timeout: nil, backoff: nil, name: nil, logger: nil,
-                   inline: false, &handler)
+                   inline: false, shutdown_timeout: nil, &handler)
       @handler = handler or raise ArgumentError, "a worker needs a block"
       @queues = queues.is_a?(QueueSelection) ? queues : QueueSelection.new(queues, wildcards: false)
       unless concurrency.is_a?(Integer) && concurrency.positive?
@@ -32,6 +38,8 @@ module Qserver
       @lease = Protocol.seconds("lease", lease, positive: true)
       @timeout = timeout && Protocol.seconds("timeout", timeout).nonzero?
       @backoff = backoff && Protocol.seconds("backoff", backoff)
+      @shutdown_timeout = shutdown_timeout && Protocol.seconds("shutdown_timeout", shutdown_timeout)
+      @signals = StopSignals.new
       @name = name
       @logger = logger
       @inline = inline
@@ -48,7 +56,7 @@ module Qserver
     def run(signals: %w[TERM INT], supervised: nil)
       traps = signals.to_h { |signal| [signal, stop_on(signal)] }
       @supervised = supervised
-      supervised&.started
+      supervised&.started(framework: framework?)
       prefix = " (prefix #{@url.prefix})" unless @url.prefix.empty?
       log("worker starting: server #{@url}, queues #{@queues}#{prefix}", level: :info)
 
@@ -77,6 +85,34 @@ module Qserver
 
     private
 
+    # A framework's worker ignores a second signal.
+    def framework? = false
+
+    # Only a supervisor counts the signals, because its processes can get each one twice.
+    def on_signal
+      stop
+      @hurried_at ||= Backoff.now if @signals.second? && !@supervised && !framework?
+    end
+
+    def overdue?(by = 0)
+      return false unless stopping?
+
+      deadline = [@hurried_at, @shutdown_timeout && (@stopped_at + @shutdown_timeout)].compact.min
+      !deadline.nil? && Backoff.now >= deadline + by
+    end
+
+    def enforce_deadline
+      sleep POLL until overdue?
+      until overdue?(GRACE)
+        @runners.each(&:ask_to_stop)
+        sleep POLL
+      end
+
+      @runners.each(&:interrupt)
+      sleep LeaseExtender::GRACE unless @inline
+      @runners.each(&:abandon)
+    end
+
     # Returns a queue on which the worker can name its connections. Wildcards may match no permitted queue yet.
     def first_queue
       loop do
@@ -95,7 +131,7 @@ module Qserver
     def stop_on(signal)
       pid = Process.pid
       previous = trap(signal) do
-        next stop if Process.pid == pid
+        next on_signal if Process.pid == pid
 
         trap(signal, previous)
         Process.kill(signal, Process.pid)
@@ -121,6 +157,7 @@ module Qserver
           log("cannot extend leases, retrying: #{error.message}")
         end
       end
+      enforcer = Thread.new { enforce_deadline } if @shutdown_timeout || !(@supervised || framework?)
       return consume(clients.first, 0) if @inline
 
       threads = clients.map.with_index { |client, slot| Thread.new { keep_consuming(client, slot) } }
@@ -130,6 +167,7 @@ module Qserver
     ensure
       stop
       threads&.each(&:join)
+      enforcer&.kill
       clients&.each(&:close)
     end
 
@@ -141,7 +179,9 @@ module Qserver
 
         conclude(client, slot, job, error) if job
         @heartbeat.hold(slot, nil)
-        ErrorReport.call(error, queue: job.queue, message_id: job.id) if job && !job.reservation&.canceled?
+        next if job.nil? || job.reservation&.canceled? || overdue?
+
+        ErrorReport.call(error, queue: job.queue, message_id: job.id)
       end
     rescue StandardError => e
       give_up("a thread has failed", e)
@@ -214,16 +254,21 @@ module Qserver
       @supervised&.job_finished
       # A handler that has seen lost? may have left its work unfinished, so not even another server may get an ack.
       removes = error.nil? || error.is_a?(HandledError)
-      return settle(client, job) { client.requeue(job) } if removes && job.reservation&.abandoned?
+      return release(client, job) if removes && job.reservation&.abandoned?
       return ack(client, slot, job) unless error
 
       delay = requested_delay(error)
       return settle(client, job) { client.requeue(job, delay: delay) } if delay
-      return settle(client, job) { client.requeue(job) } if !removes && canceled_instead?(client, job)
+      return release(client, job) if !removes && (overdue? || canceled_instead?(client, job))
 
       report_failure(client, job, error)
       check_login if error.is_a?(AuthenticationError)
       nil
+    end
+
+    def release(client, job)
+      log("#{label(job)}: interrupted by the shutdown, and goes back without using an attempt") if overdue?
+      settle(client, job) { client.requeue(job) }
     end
 
     def requested_delay(error) = (error.delay if error.is_a?(RetryLater))
