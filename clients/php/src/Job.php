@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver;
 
+use DateTimeImmutable;
 use Qserver\Internal\HidesContent;
 use Qserver\Internal\LeaseWatch;
 
@@ -19,6 +20,7 @@ final class Job
      * @param bool $lastAttempt the queue's max_deliveries allows no further one; older servers do not tell
      * @param ?string $batch the reference of the unfinished batch that it belongs to
      * @param ?BatchStatus $batchResult the final status of the batch whose callback it is
+     * @param DateTimeImmutable $enqueuedAt by the server's clock
      */
     public function __construct(
         #[\SensitiveParameter] public readonly string $body,
@@ -35,12 +37,13 @@ final class Job
         public readonly bool $lastAttempt = false,
         public readonly ?string $batch = null,
         public readonly ?BatchStatus $batchResult = null,
+        public readonly DateTimeImmutable $enqueuedAt = new DateTimeImmutable(),
     ) {
     }
 
     /**
-     * Reports whether a job of a Worker or Consumer was canceled or has lost its lease. It asks the server at most
-     * three times per lease. After true the job is not acked, so the handler can simply return.
+     * Reports whether a job of a Worker or Consumer was canceled, has lost its lease or must end for a shutdown. It
+     * asks the server at most three times per lease. After true the job is not acked, so the handler can simply return.
      */
     public function isLost(): bool
     {

@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver;
 
+use DateTimeInterface;
 use Qserver\Internal\HidesContent;
 
 /** A message to enqueue. */
@@ -21,6 +22,7 @@ final class Message
      * @param int|string|null $groupLimit the group's jobs that may run at once: a number, "ordered" or "none"
      * @param string|int|null $key identifies the job; an enqueue replaces the waiting message that has it
      * @param ?string $batch the batch to join, as Client::openBatch() returns it
+     * @param ?DateTimeInterface $at replaces $delay with a time, by this machine's clock; a past one means now
      */
     public function __construct(
         public readonly string $queue,
@@ -34,6 +36,7 @@ final class Message
         public readonly int|string|null $groupLimit = null,
         public readonly string|int|null $key = null,
         public readonly ?string $batch = null,
+        public readonly ?DateTimeInterface $at = null,
     ) {
     }
 }

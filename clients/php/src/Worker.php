@@ -10,7 +10,9 @@ use Qserver\Exception\PermanentException;
 use Qserver\Exception\QserverException;
 use Qserver\Exception\RetryLaterException;
 use Qserver\Internal\Command;
+use Qserver\Internal\Deadline;
 use Qserver\Internal\Host;
+use Qserver\Internal\LeaseWatch;
 use Qserver\Internal\Process;
 use Qserver\Internal\Reason;
 use Qserver\Internal\ReturnedWork;
@@ -28,6 +30,8 @@ final class Worker
     private readonly Closure $log;
     /** @var ?Closure(string): mixed */
     private readonly ?Closure $info;
+    /** Only jobs in child processes have one. */
+    private ?Deadline $deadline = null;
     private bool $stopped = false;
     private bool $ranJob = false;
 
@@ -40,6 +44,8 @@ final class Worker
      * @param ?string $name shown on the dashboard; the default is HOST:PID
      * @param ?Closure(string): mixed $log gets failures and warnings; the default is error_log()
      * @param ?Closure(string): mixed $info gets the start line; the default is error_log(), unless $log is given
+     * @param ?float $shutdownTimeout seconds that jobs may go on after a stop signal. Then, or at a second signal,
+     *     Job::isLost() turns true. A job that does not succeed within five more seconds is released, using no attempt
      */
     public function __construct(
         private readonly Client $client,
@@ -51,12 +57,14 @@ final class Worker
         private readonly ?string $name = null,
         ?Closure $log = null,
         ?Closure $info = null,
+        private readonly ?float $shutdownTimeout = null,
     ) {
         $problem = match (true) {
             array_map(Command::queueName(...), $queues) === [] => 'a worker needs at least one queue',
             $concurrency < 1 => 'the concurrency must be at least 1',
             $lease < 1 => 'the lease must be at least 1 second',
             ($timeout ?? 1) <= 0 => 'the timeout must be positive',
+            ($shutdownTimeout ?? 0) < 0 => 'the shutdown timeout must not be negative',
             ($backoff ?? 0) < 0 => 'the backoff must not be negative',
             default => null,
         };
@@ -103,8 +111,9 @@ final class Worker
                 ($this->log)('replacing worker process ' . Host::pid() . ' after ' . Reason::of($error));
             }
         };
-        $this->start();
-        (new Supervisor($work, $this->isStopped(...), $this->log, $this->lease))->run($this->concurrency);
+        $deadline = new Deadline($this->shutdownTimeout);
+        $this->start($deadline);
+        (new Supervisor($work, $this->isStopped(...), $this->log, $this->lease, $deadline))->run($this->concurrency);
     }
 
     /**
@@ -117,8 +126,12 @@ final class Worker
      */
     public function runInProcess(callable $handler, ?Closure $until = null, bool $untilIsFlag = false): void
     {
+        if ($this->shutdownTimeout !== null) {
+            throw new InvalidArgumentException('a shutdown timeout needs run(), because runInProcess() defers signals');
+        }
+
         $stopping = fn (): bool => $this->isStopped() || ($until !== null && $until());
-        $this->start();
+        $this->start(null);
         $deferring = static fn (Job $job) => Signals::defer(static fn () => ReturnedWork::finish($handler($job)));
         $this->loop($deferring, $stopping, $this->name, null, ackAlone: $until !== null && !$untilIsFlag);
     }
@@ -131,9 +144,18 @@ final class Worker
      */
     private function loop(callable $handler, Closure $stopping, ?string $name, $lifeline, bool $ackAlone = false): void
     {
-        $watchdog = new Watchdog($this->timeout, $this->backoff, $lifeline);
+        $watchdog = new Watchdog($this->timeout, $this->backoff, $lifeline, deadline: $this->deadline);
         $consumer = new Consumer($this->client, $this->lease, $name, $this->log, $stopping, $watchdog);
-        $fail = function (Job $job, string $reason, bool $permanent = false) use ($consumer): void {
+        $release = function (Job $job) use ($consumer): void {
+            ($this->log)("$job->queue: message $job->id: " . Deadline::INTERRUPTED);
+            $consumer->requeue($job);
+        };
+        $fail = function (Job $job, string $reason, bool $permanent = false) use ($consumer, $release): void {
+            if ($this->deadline?->hasPassed()) {
+                $release($job);
+                return;
+            }
+
             $consumer->cancelTimeout($job);
             if (!$consumer->askCanceled($job, limit: 1)) { // an outage must not hold back the log
                 ($this->log)("$reason\n$job->queue: message $job->id failed in attempt $job->attempt");
@@ -173,6 +195,8 @@ final class Worker
                 $consumer->requeue($job, $delay);
             } elseif ($error !== null) {
                 $fail($job, $error, $permanent);
+            } elseif (LeaseWatch::foundInterrupted($job)) {
+                $release($job);
             } elseif ($ackAlone) {
                 $consumer->ack($job);
             } else {
@@ -184,13 +208,15 @@ final class Worker
     }
 
     /** Traps the stop signals, and logs the start. */
-    private function start(): void
+    private function start(?Deadline $deadline): void
     {
+        $this->deadline = $deadline;
         $this->stopped = false;
         pcntl_async_signals(true);
         foreach ([SIGTERM, SIGINT] as $signal) {
             pcntl_signal($signal, function (): void {
                 $this->stopped = true;
+                $this->deadline?->noteSignal();
             });
         }
 

@@ -4,6 +4,10 @@ declare(strict_types=1);
 
 namespace Qserver\Tests;
 
+use DateTimeImmutable;
+use InvalidArgumentException;
+use Qserver\Message;
+
 final class WorkerTest extends TestCase
 {
     public function testTimeoutIsRefusedInProcessOne(): void
@@ -118,6 +122,56 @@ final class WorkerTest extends TestCase
             (new Qserver\Worker($client, ["jobs"], lease: 600))->runInProcess($fail);
         ');
         self::assertStringContainsString('jam', $worker->expect('failed in attempt 1'));
+    }
+
+    public function testDueTimeAndEnqueueTime(): void
+    {
+        $client = $this->serve();
+        [$before, $later] = [new DateTimeImmutable('-1 msec'), new DateTimeImmutable('+1 hour')];
+        $client->enqueueMany([new Message('jobs', '', at: $later)]);
+        $client->enqueue('jobs', '', at: new DateTimeImmutable('-1 hour'));
+        self::same([$client->counts('jobs')->ready, $client->counts('jobs')->delayed], [1, 1]);
+
+        $after = new DateTimeImmutable();
+        $enqueuedAt = $client->reserve('jobs')->enqueuedAt;
+        self::assertTrue($before <= $enqueuedAt && $enqueuedAt <= $after);
+        self::thrown(InvalidArgumentException::class, fn () => $client->enqueue('jobs', '', delay: 0, at: $later));
+        self::thrown(InvalidArgumentException::class, fn () => $client->enqueue('jobs', '', ttl: 60, at: $later));
+    }
+
+    public function testShutdownDeadlineReleasesUnfinishedJobs(): void
+    {
+        $client = $this->serve();
+        $wait = 'while (!$job->isLost()) usleep(10_000);';
+        $succeeds = 'while ($GLOBALS["client"]->counts("jobs")->ready === 0) usleep(10_000);';
+        foreach (['sleep(600);', $wait, "$wait throw new Error();", "$wait exit;", $succeeds] as $code) {
+            $client->enqueue('jobs', "echo '.'; $code");
+        }
+        $worker = $this->php('
+            (new Qserver\Worker($client, ["jobs"], concurrency: 5, shutdownTimeout: 0.1))->run(fn ($job) => eval($job->body));
+        ');
+        $worker->expect('.....');
+        $worker->signal(SIGTERM);
+        self::same(substr_count($worker->finish(), 'interrupted by the shutdown'), 4);
+
+        self::same([$client->counts('jobs')->ready, $client->counts('jobs')->reserved], [4, 0]);
+        self::same(array_map(fn (): int => $client->reserve('jobs')->attempt, range(1, 4)), [1, 1, 1, 1]);
+    }
+
+    public function testSecondSignalReleasesTheJob(): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', 'echo "started"; while (!$job->isLost()) usleep(10_000);');
+        $worker = $this->startWorker();
+        $worker->expect('started');
+        $worker->signal(SIGTERM);
+        $worker->signal(SIGINT); // a prompt repeat
+        sleep(1);
+        self::same($client->counts('jobs')->reserved, 1);
+
+        $worker->signal(SIGTERM);
+        $worker->finish();
+        self::same($client->reserve('jobs')->attempt, 1);
     }
 
     /** Its jobs are PHP code. */

@@ -91,8 +91,9 @@ final class Command
             $options[] = 'trace=' . self::word('trace', $message->trace);
         }
         $options[] = 'dedup=' . self::word('dedup ID', $message->dedup ?? bin2hex(random_bytes(12)));
-        if ($message->delay !== null) {
-            $options[] = 'delay=' . self::duration($message->delay);
+        $delay = self::delay($message);
+        if ($delay !== null) {
+            $options[] = 'delay=' . self::duration($delay);
         }
         if ($message->priority !== null) {
             $options[] = "pri=$message->priority";
@@ -101,7 +102,7 @@ final class Command
         $flags = match (true) {
             $message->ttl === null => 'c',
             $message->ttl < 0 => throw new InvalidArgumentException('the TTL must not be negative'),
-            $message->ttl > 0 && $message->ttl <= ($message->delay ?? 0)
+            $message->ttl > 0 && $message->ttl <= ($delay ?? 0)
                 => throw new InvalidArgumentException('the TTL must exceed the delay, because it starts at enqueue'),
             $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
             default => "c T$message->ttl",
@@ -112,6 +113,17 @@ final class Command
 
         $queue = $url->storedName($message->queue);
         return new self('ms', $queue, $options, $unique ? "$flags ME" : $flags, $message->body);
+    }
+
+    private static function delay(Message $message): ?float
+    {
+        if (!isset($message->at)) {
+            return $message->delay;
+        }
+        if ($message->delay !== null) {
+            throw new InvalidArgumentException('a message has both at and delay: expected one of them');
+        }
+        return max(0, (float) $message->at->format('U.u') - microtime(true));
     }
 
     /** @return list<string> */

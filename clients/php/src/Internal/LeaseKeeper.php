@@ -264,10 +264,14 @@ final class LeaseKeeper
         bool $keepPosition = false,
         ?float $delay = null,
     ): void {
+        $interrupted = $this->watchdog->deadline?->hasPassed();
+        $reason = $interrupted ? Deadline::INTERRUPTED : $reason;
         $deadline = Clock::now() + min($this->url->retry, $this->lease);
         for ($failures = 1;; Clock::backOff($failures++)) {
             try {
-                $this->client->fail($job, $reason, $delay, $backoff, $keepPosition);
+                $interrupted
+                    ? $this->client->requeue($job)
+                    : $this->client->fail($job, $reason, $delay, $backoff, $keepPosition);
                 break;
             } catch (QserverException $error) {
                 if (!$error instanceof ConnectionException || Clock::now() >= $deadline) {

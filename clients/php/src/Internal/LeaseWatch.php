@@ -24,22 +24,26 @@ final class LeaseWatch
 
     private bool $lost = false;
     private bool $canceled = false;
+    private bool $interrupted = false;
     private float $nextCheck;
     private float $failingSince = INF;
     private readonly int $pid;
 
     /** @param ?Closure(Job): bool $extend null once the worker has settled the job, which is no loss */
-    private function __construct(private ?Closure $extend, private readonly int $lease)
-    {
+    private function __construct(
+        private ?Closure $extend,
+        private readonly int $lease,
+        private readonly ?Deadline $deadline,
+    ) {
         $this->nextCheck = Clock::now() + $lease / 3;
         $this->pid = Host::pid();
     }
 
     /** @param Closure(Job): bool $extend */
-    public static function start(Job $job, Closure $extend, int $lease): void
+    public static function start(Job $job, Closure $extend, int $lease, ?Deadline $deadline = null): void
     {
         self::$watches ??= new WeakMap();
-        self::$watches[$job] = new self($extend, $lease);
+        self::$watches[$job] = new self($extend, $lease, $deadline);
     }
 
     public static function stop(Job $job): void
@@ -53,6 +57,12 @@ final class LeaseWatch
     public static function foundLost(Job $job): bool
     {
         return self::$watches[$job]->lost ?? false;
+    }
+
+    /** Reports whether isLost() has told the handler to stop for a shutdown. */
+    public static function foundInterrupted(Job $job): bool
+    {
+        return self::$watches[$job]->interrupted ?? false;
     }
 
     public static function noteCanceled(Job $job): void
@@ -72,6 +82,8 @@ final class LeaseWatch
         $watch = self::$watches[$job] ?? null;
         if ($watch?->canceled) {
             $watch->lost = true;
+        } elseif ($watch?->extend !== null && $watch->pid === Host::pid() && $watch->deadline?->hasPassed()) {
+            return $watch->interrupted = true; // not in a forked child, for the reason in check()
         } elseif ($watch?->extend !== null && Clock::now() >= $watch->nextCheck) {
             $watch->check($job);
         }

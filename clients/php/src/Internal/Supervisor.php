@@ -19,6 +19,9 @@ use Throwable;
 final class Supervisor
 {
     private const ASK = "?\n"; // any other line from a child is a percent-encoded error
+    // Seconds after the deadline until the lease keepers kill their workers, and until the supervisor kills the rest.
+    private const ABANDON_AFTER = 5;
+    private const KILL_AFTER = 7;
 
     /** @var array<int, resource> by process ID */
     private array $channels = [];
@@ -39,6 +42,7 @@ final class Supervisor
         private readonly Closure $signaled,
         private readonly Closure $log,
         private readonly int $patience,
+        private readonly Deadline $deadline,
     ) {
         $this->lifeline = Process::socketPair();
     }
@@ -58,6 +62,9 @@ final class Supervisor
                 }
             }
             $this->reap();
+            if ($this->stopping()) {
+                $this->enforceDeadline();
+            }
         }
 
         if ($this->error !== null) {
@@ -69,6 +76,17 @@ final class Supervisor
     private function stopping(): bool
     {
         return $this->error !== null || ($this->signaled)();
+    }
+
+    private function enforceDeadline(): void
+    {
+        $overdue = $this->deadline->advance();
+        if ($overdue >= self::ABANDON_AFTER && is_resource($this->lifeline[0])) {
+            fclose($this->lifeline[0]);
+        }
+        if ($overdue >= self::KILL_AFTER) {
+            array_map(Process::killTree(...), array_keys($this->channels));
+        }
     }
 
     private function reap(): void

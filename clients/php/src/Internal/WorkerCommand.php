@@ -28,6 +28,8 @@ final class WorkerCommand
           --timeout S      kill and fail a job after S seconds (default: none)
           --backoff S      first retry delay, doubling (default: the queue's backoff, or 5)
           --name NAME      name on the dashboard (default: HOST:PID)
+          --shutdown-timeout S
+                           interrupt and release jobs S seconds after SIGTERM (default: none)
 
         TEXT;
 
@@ -56,6 +58,7 @@ final class WorkerCommand
                 isset($options['timeout']) ? (float) $options['timeout'] : null,
                 isset($options['backoff']) ? (float) $options['backoff'] : null,
                 $options['name'] ?? null,
+                shutdownTimeout: isset($options['shutdown-timeout']) ? (float) $options['shutdown-timeout'] : null,
             );
 
             $worker->runWithFactory(static function () use ($path): callable {
@@ -113,7 +116,7 @@ final class WorkerCommand
             [$pattern, $expected] = match ($flag) {
                 '--url', '--name' => ['/./', 'a value'],
                 '--concurrency', '--lease' => ['/^\d+$/D', 'a whole number'],
-                '--timeout', '--backoff' => ['/^\d*\.?\d+$/D', 'a number of seconds'],
+                '--timeout', '--backoff', '--shutdown-timeout' => ['/^\d*\.?\d+$/D', 'a number of seconds'],
                 default => throw new InvalidArgumentException("unknown option $flag"),
             };
 
