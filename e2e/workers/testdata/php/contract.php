@@ -2,12 +2,23 @@
 
 // The handler's and the producer's side of the contract in doc.go.
 
-function runJob(string $body, string $details = ''): void
+function runJob(string $body, string $details = '', ?Qserver\Job $job = null): void
 {
     $hash = hash('sha256', $body);
     file_put_contents(getenv('TEST_LOG'), rtrim("start $hash $details") . "\n", FILE_APPEND);
     while (str_starts_with($body, 'wait ') && !file_exists(substr($body, 5))) {
         time_nanosleep(0, 50_000_000) === true or throw new RuntimeException('the sleep was interrupted');
+    }
+    if (str_starts_with($body, 'stop ')) {
+        while (!$job->isLost()) {
+            usleep(20_000);
+        }
+        file_put_contents(getenv('TEST_LOG'), "signaled $hash\n", FILE_APPEND);
+        match ($body) {
+            'stop raise' => throw new RuntimeException('stopped'),
+            'stop ignore' => sleep(3600),
+            'stop return' => null,
+        };
     }
     if (str_starts_with($body, 'fail ')) {
         throw new RuntimeException(substr($body, 5));

@@ -11,7 +11,9 @@ return function (Qserver\Job $job): void {
         'error' => $job->previousError,
         'group' => $job->group,
         'key' => $job->key,
-    ]));
+        'last_attempt' => $job->lastAttempt,
+        'enqueued_ms' => (int) $job->enqueuedAt->format('Uv'),
+    ]), $job);
     if (str_starts_with($job->body, 'never ')) {
         throw new Qserver\Exception\PermanentException(previous: new RuntimeException(substr($job->body, 6)));
     }

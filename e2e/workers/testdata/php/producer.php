@@ -16,6 +16,9 @@ serveRequests(function (string $queue, array $bodies, array $options, bool $bulk
         $status = $client->batchInfo($options['batch']);
         return [$status->state, $status->canceled];
     }
+    if (isset($options['at'])) {
+        $options['at'] = new DateTimeImmutable("@$options[at]");
+    }
     $unique = $options['unique'] ?? false;
     unset($options['unique']);
     if ($bulk) {

@@ -13,7 +13,7 @@ def log(line):
         file.write(line.encode() + b"\n")
 
 
-def perform(body, details=""):
+def perform(body, details="", is_lost=None):
     digest = hashlib.sha256(body).hexdigest()
     log(f"start {digest} {details}".rstrip())
     action, _, rest = body.partition(b" ")
@@ -22,6 +22,14 @@ def perform(body, details=""):
         time.sleep(0.05)
         if time.monotonic() - start < 0.049 and "gevent.monkey" not in sys.modules:  # gevent's timers use a cached clock
             raise RuntimeError("the sleep ended early")
+    if action == b"stop":
+        while not is_lost():
+            time.sleep(0.02)
+        log(f"signaled {digest}")
+        if rest == b"raise":
+            raise RuntimeError("stopped")
+        if rest == b"ignore":
+            time.sleep(3600)
     if action == b"signal":
         log(f"{body.decode()} {os.getpid()}")
         os.kill(os.getpid(), int(rest))
@@ -34,7 +42,8 @@ def perform(body, details=""):
 
 def work(job):
     details = dict(queue=job.queue, id=job.id, attempt=job.attempt, trace=job.trace, error=job.previous_error)
-    perform(job.body, json.dumps(details | dict(group=job.group, key=job.key)))
+    details |= dict(last_attempt=job.last_attempt, enqueued_ms=round(job.enqueued_at.timestamp() * 1000))
+    perform(job.body, json.dumps(details | dict(group=job.group, key=job.key)), job.is_lost)
     if job.body.startswith(b"never "):
         raise qserver.PermanentError from RuntimeError(job.body[6:].decode())
     if job.body.startswith(b"later "):

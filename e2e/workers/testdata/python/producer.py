@@ -3,6 +3,7 @@ import base64
 import json
 import sys
 from contextlib import nullcontext
+from datetime import UTC, datetime
 
 import qserver
 
@@ -17,9 +18,11 @@ def enqueue(queue, bodies, bulk, options):
     if options.get("batch_info"):
         status = client.batch_info(options["batch"])
         return [status.state, status.canceled]
+    if "at" in options:
+        options["at"] = datetime.fromtimestamp(options["at"], UTC)
     unique = options.pop("unique", False)
     if bulk:
-        kind = qserver.GroupedMessage if options.keys() & {"group", "key"} else qserver.Message
+        kind = qserver.GroupedMessage if options.keys() & {"group", "key", "at"} else qserver.Message
         return (client.add_many if unique else client.enqueue_many)(kind(queue, body, **options) for body in bodies)
     if unique:
         return [client.add(queue, bodies[0], **options)]

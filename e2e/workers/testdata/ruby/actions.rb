@@ -1,12 +1,19 @@
 # What a job does: see ../../doc.go.
 require "digest"
 
-def act(body, details = nil)
+def act(body, details = nil, job = nil)
   hash = Digest::SHA256.hexdigest(body)
   File.write(ENV.fetch("TEST_LOG"), "#{["start", hash, *details].join(" ")}\n", mode: "a")
   raise body[5..] if body.start_with?("fail ")
 
   exit if body.start_with?("exit")
+  if body.start_with?("stop ")
+    sleep 0.02 until job.lost?
+    File.write(ENV.fetch("TEST_LOG"), "signaled #{hash}\n", mode: "a")
+    raise "stopped" if body == "stop raise"
+
+    sleep if body == "stop ignore"
+  end
   if body.start_with?("signal ")
     File.write(ENV.fetch("TEST_LOG"), "#{body} #{Process.pid}\n", mode: "a")
     Process.kill(Integer(body[7..]), Process.pid)

@@ -7,6 +7,7 @@ def enqueue_messages(queue, bodies, bulk, options)
   return [@client.cancel_batch(options[:batch])] if options[:cancel_batch]
   return @client.batch_info(options[:batch]).then { |status| [status.state, status.canceled] } if options[:batch_info]
 
+  options[:at] &&= Time.at(options[:at])
   unique = options.delete(:unique)
   return @client.public_send(unique ? :add_all : :enqueue_all, bodies.map { |body| { queue: queue, body: body, **options } }) if bulk
 
