@@ -40,7 +40,7 @@ func TestJobLifecycle(t *testing.T) {
 		}
 		got := take(t, c, "empty", queue)
 		want := &Job{Body: m.Body, Queue: queue, ID: id, Receipt: got.Receipt, Attempt: 2, Trace: m.Trace,
-			PreviousError: strings.Repeat("仕", 1365)}
+			PreviousError: strings.Repeat("仕", 1365), EnqueuedAt: got.EnqueuedAt}
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, want %+v", got, want)
 		}

@@ -5,16 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
 	qserver "qserver/clients/go"
 )
 
 func ExampleWorker() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := qserver.NotifyContext(context.Background())
 	defer stop()
 	client, err := qserver.NewClient("") // reads QSERVER_URL
 	if err != nil {

@@ -29,7 +29,7 @@ func TestHandlerFailures(t *testing.T) {
 		"still running":                  func(context.Context, *Job) error { time.Sleep(time.Hour); return nil },
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			if got := handler.run(t.Context(), Job{}, time.Minute); got == nil || !strings.Contains(got.Error(), want) {
+			if got := handler.run(t.Context(), Job{}, time.Minute, nil); got == nil || !strings.Contains(got.Error(), want) {
 				t.Errorf("got %v, want %q", got, want)
 			}
 			time.Sleep(time.Hour) // for the abandoned handler
@@ -102,7 +102,7 @@ func TestRequestedDelay(t *testing.T) {
 			{"wrapped", fmt.Errorf("busy: %w", later), time.Hour},
 			{"also permanent", errors.Join(later, ErrPermanent), 0},
 			{"also unable to work", errors.Join(later, ErrCannotWork), 0},
-			{"after the timeout", slow.run(t.Context(), Job{}, time.Minute), 0},
+			{"after the timeout", slow.run(t.Context(), Job{}, time.Minute, nil), 0},
 			{"negative", RetryLater(-time.Second), 0},
 			{"nil pointer", (*fs.PathError)(nil), 0},
 		} {

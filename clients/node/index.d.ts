@@ -6,6 +6,8 @@ export type Body = string | Uint8Array;
 
 export interface EnqueueOptions {
   delay?: number;
+  /** The due time by this process's clock, instead of delay. A time in the past means now. */
+  at?: Date;
   /** 0 is delivered first. Default: 1024. */
   priority?: number;
   ttl?: number;
@@ -66,6 +68,10 @@ export interface Job extends Reservation {
   readonly id: number;
   /** Starts at 1. */
   readonly attempt: number;
+  /** A failure makes the job a dead letter. It is never true in a queue without max_deliveries. */
+  readonly lastAttempt: boolean;
+  /** By the server's clock. */
+  readonly enqueuedAt: Date;
   readonly trace: string | null;
   /** Why the previous attempt failed. */
   readonly error: string | null;
@@ -79,7 +85,8 @@ export interface Job extends Reservation {
   readonly batchResult?: BatchStatus;
   /**
    * Aborted once the worker learns that the job was canceled or has lost its lease. The job is then neither acked nor
-   * failed. Every job of a Worker has a signal, but those from reserve and copies such as { ...job } do not.
+   * failed. It is also aborted at the shutdownTimeout, when returning still acks the job: to stop early, throw.
+   * Every job of a Worker has a signal, but those from reserve and copies such as { ...job } do not.
    */
   signal?: AbortSignal;
 }
@@ -183,6 +190,12 @@ export interface WorkerOptions {
   lease?: number;
   /** Kills and fails a job that runs longer. Requires a handler module. */
   timeout?: number;
+  /**
+   * How long jobs may go on after stop. Then, or at a second signal, job.signal aborts, and jobs that do not succeed are
+   * released without using an attempt. After five more seconds, a module's process is killed, and a function is
+   * abandoned. Default: no limit.
+   */
+  shutdownTimeout?: number;
   /** The first retry delay, which overrides the queue's backoff. */
   backoff?: number;
   /** Default: HOST:PID. */
@@ -200,7 +213,7 @@ export class Worker {
   constructor(handler: Handler | string | URL, options: WorkerOptions);
   /** Resolves once the worker has stopped. Rejects if the handler cannot be loaded, or the server refuses the worker. */
   run(): Promise<void>;
-  /** Lets running jobs finish and starts no more. */
+  /** Lets running jobs finish within the shutdownTimeout, and starts no more. */
   stop(): void;
   /**
    * Calls stop, and resolves once the running jobs have ended and their outcomes are reported. An outage delays it

@@ -247,8 +247,8 @@ function bodyOf(response) {
 
 /** @type {typeof api.makeJob} */
 function makeJob(queue, body, fields) {
-  const defaults = { id: 0, receipt: '0', attempt: 1, trace: null, error: null, flags: 0, signal: new AbortController().signal };
-  return { queue, body: Buffer.from(body), ...defaults, ...fields };
+  const defaults = { id: 0, receipt: '0', attempt: 1, lastAttempt: false, enqueuedAt: new Date(), trace: null, error: null, flags: 0 };
+  return { queue, body: Buffer.from(body), ...defaults, signal: new AbortController().signal, ...fields };
 }
 
 module.exports = { Server, makeJob };

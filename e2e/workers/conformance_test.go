@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/internal/testsupport/harness"
 	"qserver/internal/testsupport/testmode"
@@ -23,6 +24,7 @@ type scenario struct {
 	network bool
 
 	repeatedBy string // names a further subject for which the row is a repetition
+	onlyInCI   string // names the one subject for which the row is no repetition
 	matrixOnly bool   // CI has a cheaper test of the same behavior
 }
 
@@ -50,6 +52,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "queue backoff", run: (*trial).backoffOfQueue, needs: queueBackoff},
 	{name: "backoff option", run: (*trial).backoffOfWorker, needs: backoffOption},
 	{name: "default backoff and job details", run: (*trial).retryDetails, only: isLanguage},
+	{name: "last attempt and enqueue time", run: (*trial).lastAttempt, only: isLanguage},
 	{name: "concurrency", run: (*trial).concurrentJobs, needs: concurrency},
 	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder},
 
@@ -62,6 +65,13 @@ var scenarios = slices.Concat([]scenario{
 	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }, basic: true},
 	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
 	{name: "SIGTERM in a get", run: (*trial).stopInGet},
+	{name: "shutdown: deadline", run: func(c *trial) { c.shutdownDeadline("raise", 0) }, only: isLanguage},
+	{name: "shutdown: second signal", run: (*trial).secondSignal, only: isLanguage},
+	{name: "shutdown: canceled member", run: func(c *trial) { c.shutdownOfCanceledMember("raise", 600) }, only: isLanguage},
+	{name: "shutdown: abandoned job", only: isLanguage, onlyInCI: "node",
+		run: func(c *trial) { c.shutdownDeadline("ignore", 5900*time.Millisecond) }},
+	{name: "shutdown: abandoned member", only: isLanguage, matrixOnly: true,
+		run: func(c *trial) { c.shutdownOfCanceledMember("ignore", 2) }},
 	{name: "SIGKILL", run: (*trial).killInJob},
 	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, only: isLanguage},
 	{name: "crash after a restart", run: (*trial).crashAfterRestart, only: sendsProcessToken, matrixOnly: true},
@@ -92,6 +102,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "refused enqueue", run: (*trial).refusedEnqueue},
 	{name: "bulk enqueue", run: (*trial).pipelinedBulk, needs: bulkEnqueue},
 	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguageClient},
+	{name: "due time", run: (*trial).dueTime, only: isLanguageClient},
 	{name: "bodies and queue names", run: (*trial).anyBody, basic: true},
 	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
 
@@ -146,6 +157,9 @@ func runsTransport(s subject) bool { return !s.repeats() }
 
 // isRepetition reports whether CI runs mostly the same code for this row with another subject.
 func (row scenario) isRepetition(s subject) bool {
+	if row.onlyInCI != "" {
+		return s.name != row.onlyInCI
+	}
 	return row.matrixOnly || (s.repeats() && !row.basic) || (s.sharesWorker && row.network) || s.name == row.repeatedBy
 }
 

@@ -17,7 +17,8 @@
 // A job is a byte string. For a framework it is valid UTF-8, and the only argument of a job class or task. The handler:
 //
 //  1. Appends "start HASH DETAILS\n" to the file $TEST_LOG, in one write. HASH is the job's SHA-256 in hex. DETAILS is
-//     the JSON {"queue", "id", "attempt", "trace", "error", "group", "key"} of the job object; frameworks omit it.
+//     the JSON {"queue", "id", "attempt", "trace", "error", "group", "key", "last_attempt", "enqueued_ms"} of the job
+//     object; frameworks omit it.
 //  2. Acts on the job's prefix, as listed below. Any other job does nothing.
 //  3. Appends "end HASH\n".
 //
@@ -30,6 +31,8 @@
 //	"cancel "  cancel the job's batch on the server whose URL is the rest, and raise "gave up"; frameworks lack this
 //	"never "   raise the package's permanent error, caused by an error whose message is the rest; frameworks lack this
 //	"later "   raise the package's RetryLater, with the rest as its seconds; frameworks lack this
+//	"stop "    wait until the package signals the handler, and append "signaled HASH\n"; then raise, succeed or run
+//	           forever, if the rest is "raise", "return" or "ignore"; frameworks lack this
 //
 // # Producer
 //
@@ -45,5 +48,5 @@
 // jobs, and with cancel it cancels the key's job; the IDs are then the boolean results.
 //
 // A language's producer also gets the option batch, which its jobs join. With cancel_batch it cancels that batch instead. With
-// batch_info, the IDs are the batch's state and whether it was canceled.
+// batch_info, the IDs are the batch's state and whether it was canceled. Its option at is a Unix time in whole seconds.
 package workers

@@ -32,13 +32,14 @@ func init() {
 			// A single slot would share no connections.
 			slots := cmp.Or(o.concurrency, 2)
 			options, err := json.Marshal(struct {
-				URL     string   `json:"url"`
-				Queues  []string `json:"queues"`
-				Slots   int      `json:"concurrency"`
-				Lease   int      `json:"lease,omitempty"`
-				Backoff int      `json:"backoff,omitempty"`
-				Name    string   `json:"name,omitempty"`
-			}{o.url, o.queues, slots, o.lease, o.backoff, o.name})
+				URL      string   `json:"url"`
+				Queues   []string `json:"queues"`
+				Slots    int      `json:"concurrency"`
+				Lease    int      `json:"lease,omitempty"`
+				Backoff  int      `json:"backoff,omitempty"`
+				Shutdown int      `json:"shutdownTimeout,omitempty"`
+				Name     string   `json:"name,omitempty"`
+			}{o.url, o.queues, slots, o.lease, o.backoff, o.shutdownTimeout, o.name})
 			if err != nil {
 				t.Fatal(err)
 			}

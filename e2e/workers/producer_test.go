@@ -22,6 +22,7 @@ type producerProcess struct {
 
 type enqueueOptions struct {
 	Delay    int    `json:"delay,omitempty"`
+	At       int64  `json:"at,omitempty"`
 	TTL      int    `json:"ttl,omitempty"`
 	Priority *int   `json:"priority,omitempty"`
 	Dedup    string `json:"dedup,omitempty"`

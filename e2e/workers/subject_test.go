@@ -61,6 +61,7 @@ type workerOptions struct {
 	queues                  []string
 	concurrency             int
 	lease, timeout, backoff int // seconds
+	shutdownTimeout         int // seconds
 	name                    string
 
 	// retry is for frameworks that count attempts themselves. If it is set, they allow at least 100. Otherwise they
@@ -71,7 +72,9 @@ type workerOptions struct {
 // args returns the arguments of a qserver-worker command.
 func (o workerOptions) args(handler string) []string {
 	args := []string{"--url", o.url}
-	for flag, n := range map[string]int{"--concurrency": o.concurrency, "--lease": o.lease, "--timeout": o.timeout, "--backoff": o.backoff} {
+	numbers := map[string]int{"--concurrency": o.concurrency, "--lease": o.lease, "--timeout": o.timeout, "--backoff": o.backoff,
+		"--shutdown-timeout": o.shutdownTimeout}
+	for flag, n := range numbers {
 		if n != 0 {
 			args = append(args, flag, strconv.Itoa(n))
 		}

@@ -3,7 +3,7 @@
 // The program of a HandlerProcess. Its argument is the URL of the handler module.
 const { Worker: Thread } = require('node:worker_threads');
 const { describe } = require('./errors');
-const { runHandler, signalLoss } = require('./handler');
+const { abortJob, runHandler } = require('./handler');
 
 /** @param {import('./consumer').Outcome | {crash: string}} qserver */
 const send = (qserver) => process.send?.({ qserver }, undefined, undefined, () => {}); // if the worker is gone, the watchdog acts
@@ -28,9 +28,9 @@ process.on('uncaughtException', crash);
 import(process.argv[2]).then((exported) => {
   const handler = [exported.work, exported.default?.work, exported.default, exported.default?.default].find((value) => typeof value === 'function');
   if (!handler) throw new TypeError('the module must export a function, as "work" or as its default');
-  process.on('message', async (/** @type {import('../index').Job | 'lost' | 'exit'} */ message) => {
+  process.on('message', async (/** @type {import('../index').Job | import('./handler').AbortCause | 'exit'} */ message) => {
     if (message === 'exit') process.stdout.write('', () => process.stderr.write('', () => process.exit()));
-    else if (message === 'lost') signalLoss(controller);
+    else if (typeof message === 'string') abortJob(controller, message);
     else await run(handler, message);
   });
   send('ack');

@@ -95,9 +95,12 @@ class HandlerProcess {
     return this.#outcome().finally(() => clearTimeout(timer));
   }
 
-  /** Aborts the running job's signal. */
-  signalLoss() {
-    this.#child?.send('lost', () => {});
+  /**
+   * Aborts the running job's signal.
+   * @param {import('./handler').AbortCause} cause
+   */
+  abortJob(cause) {
+    this.#child?.send(cause, () => {});
   }
 
   async close() {

@@ -45,9 +45,15 @@ function withSignal(job, controller) {
   });
 }
 
-/** @param {AbortController} [controller] of the running job, if there is one */
-function signalLoss(controller) {
-  controller?.abort(new DOMException('the job was canceled, or has lost its lease', 'AbortError'));
+/** @typedef {keyof typeof ABORT_REASONS} AbortCause */
+const ABORT_REASONS = { lost: 'the job was canceled, or has lost its lease', shutdown: 'the worker is shutting down' };
+
+/**
+ * @param {AbortController | undefined} controller of the running job, if there is one
+ * @param {AbortCause} cause
+ */
+function abortJob(controller, cause) {
+  controller?.abort(new DOMException(ABORT_REASONS[cause], 'AbortError'));
 }
 
-module.exports = { runHandler, signalLoss };
+module.exports = { abortJob, runHandler };

@@ -29,7 +29,8 @@ for (const queues of [['plain'], ['a', 'b', 'c,d', 'e'], ['x'.repeat(250), 'é'.
     const queue = queues.at(-1);
     const id = await client.enqueue(queue, '', { ttl: 40 * 86400, trace: 't=1' });
     const first = await client.reserve(queues, { lease: 600 });
-    assert.deepEqual(first, { body: Buffer.of(), queue, id, attempt: 1, trace: 't=1', error: null, flags: 0, receipt: first.receipt });
+    const { receipt, enqueuedAt } = first;
+    assert.deepEqual(first, { body: Buffer.of(), queue, id, attempt: 1, lastAttempt: false, trace: 't=1', error: null, flags: 0, receipt, enqueuedAt });
     assert.equal(await client.reserve(queues), null);
     assert.ok(await client.extend(first, 600));
     assert.ok(await client.requeue(first));

@@ -1,6 +1,7 @@
 // What a handler can throw, and what the worker then reports.
 import assert from 'node:assert/strict';
 import test from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { runInNewContext } from 'node:vm';
 import { Client, PermanentError, RetryLater, Worker } from 'qserver';
 import choosy from './choosy.mjs';
@@ -108,4 +109,28 @@ test('a RetryLater that has lost its delay is an ordinary failure', patient, asy
   await client.enqueue('undelayed', 'x');
   const [message] = await work('undelayed', 1, () => Promise.reject(new Throttled(60)));
   assert.match(message, /attempt 1 failed: Throttled/);
+});
+
+test('a shutdown timeout beyond the range of timers does not end at once', patient, async () => {
+  await client.enqueue('long', '');
+  const worker = new Worker(async (job) => {
+    worker.stop();
+    await sleep(50, null, { signal: job.signal });
+  }, { url, queues: 'long', shutdownTimeout: 30 * 86400, log() {} });
+  await worker.run();
+  assert.deepEqual(await client.counts('long'), empty);
+});
+
+test('an interrupted job is released whatever it throws', patient, async () => {
+  await client.enqueue('interrupted', '');
+  const worker = new Worker(async (job) => {
+    worker.stop();
+    await sleep(600_000, null, { signal: job.signal }).catch((cause) => { throw new PermanentError('', { cause }); });
+  }, { url, queues: 'interrupted', shutdownTimeout: 0, log() {} });
+  await worker.run();
+  assert.equal((await client.reserve('interrupted')).attempt, 1);
+});
+
+test('a due time must be a valid Date', async () => {
+  for (const at of [Date.now(), '2030-01-01', new Date(NaN)]) await assert.rejects(client.enqueue('due', '', { at }), /at must be a valid Date/);
 });

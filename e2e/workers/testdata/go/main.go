@@ -12,7 +12,6 @@ import (
 	"io"
 	"log"
 	"os"
-	"os/signal"
 	"runtime"
 	"strconv"
 	"strings"
@@ -27,7 +26,8 @@ func main() {
 	url := flag.String("url", "", "")
 	flag.IntVar(&w.Concurrency, "concurrency", 0, "")
 	flag.StringVar(&w.Name, "name", "", "")
-	for name, d := range map[string]*time.Duration{"lease": &w.Lease, "timeout": &w.Timeout, "backoff": &w.Backoff} {
+	durations := map[string]*time.Duration{"lease": &w.Lease, "timeout": &w.Timeout, "backoff": &w.Backoff, "shutdown-timeout": &w.ShutdownTimeout}
+	for name, d := range durations {
 		flag.Func(name, "", func(s string) (err error) {
 			*d, err = time.ParseDuration(s + "s")
 			return err
@@ -70,7 +70,7 @@ func handleStdin() {
 }
 
 func workUntilSignal(w *qserver.Worker) {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	ctx, stop := qserver.NotifyContext(context.Background())
 	defer stop()
 	check(w.Run(ctx))
 }
@@ -81,7 +81,7 @@ func handle(ctx context.Context, job *qserver.Job) error {
 	defer file.Close()
 	hash := sha256.Sum256(job.Body)
 	details, err := json.Marshal(map[string]any{"queue": job.Queue, "id": job.ID, "attempt": job.Attempt, "trace": job.Trace, "error": job.PreviousError,
-		"group": job.Group, "key": job.Key})
+		"group": job.Group, "key": job.Key, "last_attempt": job.LastAttempt, "enqueued_ms": job.EnqueuedAt.UnixMilli()})
 	check(err)
 	fmt.Fprintf(file, "start %x %s\n", hash, details)
 	switch action, rest, _ := strings.Cut(string(job.Body), " "); {
@@ -90,6 +90,15 @@ func handle(ctx context.Context, job *qserver.Job) error {
 			if time.Sleep(50 * time.Millisecond); ctx.Err() != nil && job.Batch == "" { // a member ignores a cancellation
 				return ctx.Err()
 			}
+		}
+	case action == "stop":
+		<-ctx.Done()
+		fmt.Fprintf(file, "signaled %x\n", hash)
+		switch rest {
+		case "raise":
+			return ctx.Err()
+		case "ignore":
+			time.Sleep(time.Hour)
 		}
 	case action == "signal":
 		number, err := strconv.Atoi(rest)
@@ -138,6 +147,7 @@ type request struct {
 	Options struct {
 		qserver.Message     // with durations in seconds
 		Limit           any `json:"group_limit"`
+		At              int64
 		Unique, Cancel  bool
 		CancelBatch     bool `json:"cancel_batch"`
 		BatchInfo       bool `json:"batch_info"`
@@ -158,6 +168,9 @@ func (r request) enqueue(client *qserver.Client) (any, error) {
 		return []any{status.State, status.Canceled}, nil
 	}
 	m.Queue, m.Delay, m.TTL = r.Queue, m.Delay*time.Second, m.TTL*time.Second
+	if r.Options.At != 0 {
+		m.At = time.Unix(r.Options.At, 0)
+	}
 	m.GroupLimit = map[any]qserver.GroupLimit{"ordered": qserver.Ordered, "none": qserver.Unlimited}[r.Options.Limit]
 	if n, ok := r.Options.Limit.(float64); ok {
 		m.GroupLimit = qserver.GroupLimit(n)

@@ -1,13 +1,14 @@
 // The handler of the conformance suite.
 const { createHash } = require('node:crypto');
+const { once } = require('node:events');
 const fs = require('node:fs');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { Client, PermanentError, RetryLater } = require('qserver');
 
 const hashOf = (body) => createHash('sha256').update(body).digest('hex');
 
-function start({ body, queue, id, attempt, trace, error, group, key }) {
-  const details = JSON.stringify({ queue, id, attempt, trace, error, group, key });
+function start({ body, queue, id, attempt, trace, error, group, key, lastAttempt, enqueuedAt }) {
+  const details = JSON.stringify({ queue, id, attempt, trace, error, group, key, last_attempt: lastAttempt, enqueued_ms: enqueuedAt.getTime() });
   fs.appendFileSync(process.env.TEST_LOG, `start ${hashOf(body)} ${details}\n`);
 }
 
@@ -16,8 +17,17 @@ async function cancelOwnBatch({ body, batch }) {
   throw new Error('gave up');
 }
 
+async function awaitStop({ body, signal }) {
+  if (!signal.aborted) await once(signal, 'abort');
+  fs.appendFileSync(process.env.TEST_LOG, `signaled ${hashOf(body)}\n`);
+  if (body.includes('raise')) throw signal.reason;
+  if (body.includes('ignore')) await new Promise(() => {});
+  fs.appendFileSync(process.env.TEST_LOG, `end ${hashOf(body)}\n`);
+}
+
 function finish(job) {
   const { body } = job;
+  if (body.toString('utf8', 0, 5) === 'stop ') return awaitStop(job);
   if (body.toString('utf8', 0, 7) === 'cancel ') return cancelOwnBatch(job);
   const [action, rest] = [body.toString('utf8', 0, 5), body.toString('utf8', 5)];
   while (action === 'wait ' && !fs.existsSync(rest)) {

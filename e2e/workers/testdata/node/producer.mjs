@@ -6,6 +6,7 @@ const client = new Client(process.argv[2]);
 for await (const line of createInterface({ input: process.stdin })) {
   const { queue, bodies: encoded, bulk, options: { cancel, unique, cancel_batch: cancelBatch, batch_info: batchInfo, group_limit: groupLimit, ...options } } = JSON.parse(line);
   if (groupLimit) options.groupLimit = groupLimit;
+  if (options.at) options.at = new Date(options.at * 1000);
   const bodies = encoded.map((body) => Buffer.from(body, 'base64'));
   try {
     let ids;

@@ -7,6 +7,9 @@ export async function example(client: Client): Promise<number | null | undefined
   await new Worker((job) => {
     throw job.attempt > 1 ? new PermanentError('no', { cause: job.error }) : new RetryLater(60);
   }, { queues: 'mail', info: console.info, log: console.error }).close();
+  await new Worker((job) => job.lastAttempt || client.enqueue('mail', 'a', { at: job.enqueuedAt }), { queues: 'mail', shutdownTimeout: 25 }).run();
+  // @ts-expect-error A number could be in seconds or milliseconds.
+  await client.enqueue('mail', 'a', { at: Date.now() });
   // @ts-expect-error Bodies are not serialized.
   await client.enqueue('mail', { to: 'ann' });
   // @ts-expect-error add requires a key.

@@ -1,0 +1,63 @@
+// @ts-check
+'use strict';
+const { clearTimeout, setTimeout } = require('node:timers');
+const { seconds, timerDelay } = require('./seconds');
+
+/** Milliseconds within which a repeated signal counts as the first. npm passes on a Ctrl-C that has already arrived. */
+const ECHO = 500;
+/** Milliseconds that an interrupted job may take to end. */
+const GRACE = 5000;
+
+/** Decides when a stopping worker interrupts its jobs, and when it abandons them. */
+class Shutdown {
+  interrupted = false;
+  #timeout;
+  #interrupt;
+  #abandon;
+  /** @type {number | undefined} the performance.now of the first signal */
+  #signaledAt;
+  /** @type {NodeJS.Timeout | undefined} of the next step */
+  #timer;
+
+  /**
+   * @param {number | undefined} timeout in seconds
+   * @param {() => void} interrupt
+   * @param {() => void} abandon
+   */
+  constructor(timeout, interrupt, abandon) {
+    this.#timeout = timeout == null ? undefined : seconds('shutdownTimeout', timeout);
+    this.#interrupt = interrupt;
+    this.#abandon = abandon;
+  }
+
+  /** Starts the timeout, unless it has started. */
+  begin() {
+    if (this.#timeout !== undefined) this.#timer ??= setTimeout(() => this.#expire(), timerDelay(this.#timeout)).unref();
+  }
+
+  /** Returns whether a signal is the first. A later one ends the timeout. */
+  countSignal() {
+    if (this.#signaledAt === undefined) {
+      this.#signaledAt = performance.now();
+      return true;
+    }
+
+    if (performance.now() - this.#signaledAt > ECHO) this.#expire();
+    return false;
+  }
+
+  end() {
+    clearTimeout(this.#timer);
+  }
+
+  #expire() {
+    if (this.interrupted) return;
+    this.interrupted = true;
+
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(this.#abandon, GRACE).unref();
+    this.#interrupt();
+  }
+}
+
+module.exports = { Shutdown };
