@@ -7,15 +7,19 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
-
-	qserver "qserver/clients/go"
 )
 
 // relayPatience is how long a relay's database may be silent, and how long a row may wait.
 const relayPatience = time.Minute
 
+// Relay is the state of an outbox's relay, as in the Go client's RelayStatus.
+type Relay struct {
+	LastPoll, Oldest  time.Time
+	Relayed, SetAside uint64
+}
+
 // RelayHandler serves /metrics, /healthz and /readyz for qserver relay. It needs no login, so it quotes no error.
-func RelayHandler(status func() qserver.RelayStatus) http.Handler {
+func RelayHandler(status func() Relay) http.Handler {
 	gauge := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
@@ -51,7 +55,7 @@ func RelayHandler(status func() qserver.RelayStatus) http.Handler {
 }
 
 // whyStuck returns "" for a healthy relay.
-func whyStuck(status qserver.RelayStatus) string {
+func whyStuck(status Relay) string {
 	switch {
 	case time.Since(status.LastPoll) > relayPatience:
 		return "the relay cannot read its table; its log says why"
@@ -61,7 +65,7 @@ func whyStuck(status qserver.RelayStatus) string {
 	return ""
 }
 
-func oldestAge(status qserver.RelayStatus) time.Duration {
+func oldestAge(status Relay) time.Duration {
 	if status.Oldest.IsZero() {
 		return 0
 	}

@@ -1,7 +1,6 @@
 package metrics_test
 
 import (
-	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -9,29 +8,28 @@ import (
 	"time"
 
 	"qserver/admin/metrics"
-	qserver "qserver/clients/go"
 )
 
-func askRelay(status qserver.RelayStatus, path string) *httptest.ResponseRecorder {
+func askRelay(status metrics.Relay, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	metrics.RelayHandler(func() qserver.RelayStatus { return status }).ServeHTTP(w, httptest.NewRequest("GET", path, nil))
+	metrics.RelayHandler(func() metrics.Relay { return status }).ServeHTTP(w, httptest.NewRequest("GET", path, nil))
 	return w
 }
 
 func TestRelayHealth(t *testing.T) {
 	now := time.Now()
 	for name, c := range map[string]struct {
-		status qserver.RelayStatus
+		status metrics.Relay
 		stuck  bool
 	}{
-		"idle":              {qserver.RelayStatus{LastPoll: now}, false},
-		"a short wait":      {qserver.RelayStatus{LastPoll: now, Oldest: now.Add(-time.Second), Err: errors.New("private")}, false},
-		"an old row":        {qserver.RelayStatus{LastPoll: now, Oldest: now.Add(-2 * time.Minute), Err: errors.New("private")}, true},
-		"a silent database": {qserver.RelayStatus{LastPoll: now.Add(-2 * time.Minute)}, true},
-		"never connected":   {qserver.RelayStatus{}, true},
+		"idle":              {metrics.Relay{LastPoll: now}, false},
+		"a short wait":      {metrics.Relay{LastPoll: now, Oldest: now.Add(-time.Second)}, false},
+		"an old row":        {metrics.Relay{LastPoll: now, Oldest: now.Add(-2 * time.Minute)}, true},
+		"a silent database": {metrics.Relay{LastPoll: now.Add(-2 * time.Minute)}, true},
+		"never connected":   {metrics.Relay{}, true},
 	} {
 		ready, scraped := askRelay(c.status, "/readyz"), askRelay(c.status, "/metrics").Body.String()
-		if (ready.Code != http.StatusOK) != c.stuck || strings.Contains(ready.Body.String(), "private") {
+		if (ready.Code != http.StatusOK) != c.stuck {
 			t.Errorf("%s: /readyz responds with %d %s", name, ready.Code, ready.Body)
 		}
 		if strings.Contains(scraped, "\nqserver_relay_stuck 1\n") != c.stuck {

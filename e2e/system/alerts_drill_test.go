@@ -31,7 +31,8 @@ type drill struct {
 	before samples  // from before the fault
 	values []string // pairs of a runbook's placeholder and its value
 
-	idle time.Duration // simulated time that passes after a scrape, in addition to the usual
+	relay *harness.Process // of an outbox; it is scraped too
+	idle  time.Duration    // simulated time that passes after a scrape, in addition to the usual
 }
 
 // samples are the values of one scrape, by series.
@@ -154,6 +155,9 @@ var sampleLine = regexp.MustCompile(`(?m)^(qserver_\w+)(?:\{(.*)\})? (\S+)$`)
 // scrape reads the watched server's metrics or, on the production set-up, those of all nodes as the user prometheus.
 func (d *drill) scrape() samples {
 	s := samples{}
+	if d.relay != nil {
+		s.add(d.t, d.relay, `job="qserver-relay",`, "")
+	}
 	if d.Production == nil {
 		s.add(d.t, d.Process, `job="qserver",`, "")
 		return s

@@ -539,6 +539,30 @@ var drills = map[string]func(*drill){
 		d.fix("qserver backup FILE")
 		d.idle = 0
 	},
+	"OutboxStuck": func(d *drill) {
+		testmode.NeedProgram(d.t, "python3")
+		d.watch(d.node())
+		file := filepath.Join(d.t.TempDir(), "shop.db")
+		sql := func(statements string) {
+			const program = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=60).executescript(sys.argv[2])"
+			if out, err := harness.BoundedCommand(d.t, "python3", "-c", program, file, statements).CombinedOutput(); err != nil {
+				d.t.Fatalf("%s: %v\n%s", statements, err, out)
+			}
+		}
+		sql(`CREATE TABLE qserver_outbox (id integer PRIMARY KEY, dedup DEFAULT 'd', queue, body, options, error DEFAULT '', created_at)`)
+		d.startRelay(file)
+		sql("INSERT INTO qserver_outbox (queue, body, options, created_at) VALUES ('NAME', 'a', 'bad', datetime('now', '-2 minutes'))")
+		d.check("qserver health -admin RELAY", "a row is over a minute old")
+		d.fires()
+		sql("UPDATE qserver_outbox SET options = NULL, error = ''")
+		d.clears()
+		d.delivers("a")
+
+		d.relay.Kill()
+		d.check("qserver health -admin RELAY", "refused")
+		d.fires()
+		d.startRelay(file)
+	},
 	"CertificateExpiring": func(d *drill) {
 		file := filepath.Join(d.t.TempDir(), "ca.pem")
 		d.writeCA(file, 13)
@@ -548,6 +572,14 @@ var drills = map[string]func(*drill){
 		d.writeCA(file, 15)
 		d.Signal(syscall.SIGHUP)
 	},
+}
+
+// startRelay relays from an SQLite file to the watched server, and waits until the relay listens.
+func (d *drill) startRelay(file string) {
+	address := harness.FreeAddress(d.t)
+	d.relay = harness.Spawn(d.t, exec.Command(harness.Binary(d.t), "relay", "-database", "sqlite3:"+file, "-url", d.Addr, "-metrics", address))
+	d.relay.HTTP, d.values = address, []string{"RELAY", address}
+	d.shows("qserver health -admin RELAY", "^ready")
 }
 
 // lag slows a slave down until it lacks about so many jobs, and then restarts it at full speed.

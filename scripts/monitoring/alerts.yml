@@ -296,3 +296,14 @@ groups:
           summary: 'Node {{ $labels.server }} differs from the leader at {{ $labels.instance }} in {{ $labels.name }}{{ with $labels.value }}: {{ . }}, but {{ $labels.leader_value }} on the leader{{ end }}'
           description: 'The leader may be the outdated node, so run qserver init -node NODE -update on every node, with the current bundle. On Kubernetes, apply the current secrets.yaml and finish the rollout. If you do not use qserver init, correct the files or flags, and reload or restart.'
           runbook: docs/alerts.md#qservernodediffers
+
+      # The last part is for Kubernetes, where a relay without a pod is no target.
+      - alert: QserverOutboxStuck
+        expr: |
+          qserver_relay_stuck == 1 or up{job="qserver-relay"} == 0
+            or (count by (job) (last_over_time(up{job="qserver-relay"}[1d])) unless on (job) up{job="qserver-relay"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The outbox relay{{ with $labels.instance }} at {{ . }}{{ end }} is stopped or stuck'
+          runbook: docs/alerts.md#qserveroutboxstuck

@@ -959,6 +959,35 @@ tests:
               runbook: 'docs/alerts.md#qserverleaderchanges'
       - {eval_time: 33m, alertname: QserverLeaderChanges}
 
+  - name: a relay is stuck, then down, then healthy, and then loses its pod
+    interval: 1m
+    input_series:
+      - {series: 'qserver_relay_stuck{instance="a", job="qserver-relay"}', values: '0 1x2 stale _x1 _ 0 0 stale'}
+      - {series: 'up{instance="a", job="qserver-relay"}', values: '1x3 0x2 1 1 stale'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QserverOutboxStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, job: qserver-relay}
+            exp_annotations:
+              summary: 'The outbox relay at a is stopped or stuck'
+              runbook: 'docs/alerts.md#qserveroutboxstuck'
+      - eval_time: 6m
+        alertname: QserverOutboxStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, job: qserver-relay}
+            exp_annotations:
+              summary: 'The outbox relay at a is stopped or stuck'
+              runbook: 'docs/alerts.md#qserveroutboxstuck'
+      - {eval_time: 8m, alertname: QserverOutboxStuck}
+      - eval_time: 11m
+        alertname: QserverOutboxStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, job: qserver-relay}
+            exp_annotations:
+              summary: 'The outbox relay is stopped or stuck'
+              runbook: 'docs/alerts.md#qserveroutboxstuck'
+
   - name: a reload fails, and a later one succeeds
     interval: 1m
     input_series:
