@@ -3,8 +3,10 @@
 package workers
 
 import (
+	"cmp"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"testing"
 
 	"qserver/internal/testsupport/harness"
@@ -16,6 +18,10 @@ func init() {
 	register(subject{
 		name: "ruby",
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
+			if o.shutdownTimeout != 0 {
+				args := []string{"embedded.rb", strconv.Itoa(cmp.Or(o.lease, 30)), strconv.Itoa(o.shutdownTimeout)}
+				return rubyCommand(t, harness.Stable, o.url, "ruby", append(args, o.queues...)...)
+			}
 			return rubyCommand(t, harness.Stable, "", "gems/bin/qserver-worker", o.args("handler.rb")...)
 		},
 		producer: func(t testing.TB, url string) *exec.Cmd {

@@ -34,7 +34,7 @@ func (c *trial) shutdownDeadline(reaction string, earliestExit time.Duration) {
 	}
 }
 
-// secondSignal interrupts a job that then succeeds, in a worker without a shutdown timeout.
+// secondSignal interrupts a job that then returns, in a worker without a shutdown timeout.
 func (c *trial) secondSignal() {
 	c.serve()
 	const job = "stop return"
@@ -55,7 +55,12 @@ func (c *trial) secondSignal() {
 
 	w.signal(syscall.SIGINT, false)
 	w.WantExit(0)
-	c.wantAcked("jobs", job)
+	switch c.subject.name {
+	case "python", "ruby", "php": // a handler that has seen is_lost() stops by returning, so that is no success
+		c.wantStopped(1, 1)
+	default:
+		c.wantAcked("jobs", job)
+	}
 }
 
 // shutdownOfCanceledMember interrupts a member of a canceled batch, whose callback waits for the worker's reply. With a
