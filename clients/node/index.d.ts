@@ -85,7 +85,7 @@ export interface Job extends Reservation {
   readonly batchResult?: BatchStatus;
   /**
    * Aborted once the worker learns that the job was canceled or has lost its lease. The job is then neither acked nor
-   * failed. It is also aborted at the shutdownTimeout, when returning still acks the job: to stop early, throw.
+   * failed. It is also aborted at the shutdownTimeout, after which a handler that has read it has its job released.
    * Every job of a Worker has a signal, but those from reserve and copies such as { ...job } do not.
    */
   signal?: AbortSignal;

@@ -59,7 +59,11 @@ func (c *trial) secondSignal() {
 	case "python", "ruby", "php": // a handler that has seen is_lost() stops by returning, so that is no success
 		c.wantStopped(1, 1)
 	default:
+		if c.subject.name == "go" { // only there does a handler that stops early have to return an error
 		c.wantAcked("jobs", job)
+	} else {
+		c.wantStopped(1, 1)
+	}
 	}
 }
 

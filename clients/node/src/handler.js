@@ -17,12 +17,14 @@ async function runHandler(handler, job, controller, onError) {
     // Bodies that arrive together share memory. A handler that transferred it to a thread would empty the others.
     const body = Buffer.from(new Uint8Array(job.body).buffer);
 
-    const result = await handler(withSignal(hideContent({ ...job, body }), controller));
+    /** @type {AbortSignal | undefined} */
+    let signal;
+    const result = await handler(withSignal(hideContent({ ...job, body }), () => (signal = controller.signal)));
     for (const part of await Promise.allSettled([result].flat())) {
       if (part.status === 'rejected') throw part.reason;
       if (isGeneratorObject(part.value)) throw new TypeError('the handler returned unfinished work: a generator');
     }
-    return 'ack';
+    return signal?.aborted ? 'requeue' : 'ack'; // a handler that has taken the signal may have returned early
   } catch (error) {
     onError?.(error);
     return outcomeOf(error);
@@ -33,12 +35,12 @@ async function runHandler(handler, job, controller, onError) {
  * Adds job.signal as a getter, because Node creates the signal on first use, which is slow. It is not enumerable, so
  * that the job can be serialized. A handler may replace it with a property of its own.
  * @param {import('../index').Job} job
- * @param {AbortController} controller
+ * @param {() => AbortSignal} get
  */
-function withSignal(job, controller) {
+function withSignal(job, get) {
   return Object.defineProperty(job, 'signal', {
     configurable: true,
-    get: () => controller.signal,
+    get,
     set(value) {
       Object.defineProperty(this, 'signal', { value, configurable: true, enumerable: true, writable: true });
     },

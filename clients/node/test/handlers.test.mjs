@@ -131,6 +131,17 @@ test('an interrupted job is released whatever it throws', patient, async () => {
   assert.equal((await client.reserve('interrupted')).attempt, 1);
 });
 
+test('an interrupted job is acked if its handler succeeds without job.signal', patient, async () => {
+  await client.enqueue('late', '');
+  let finish;
+  const worker = new Worker(() => new Promise((resolve) => {
+    finish = resolve;
+    worker.stop();
+  }), { url, queues: 'late', shutdownTimeout: 0, log: () => setImmediate(finish) });
+  await worker.run();
+  assert.deepEqual(await client.counts('late'), empty);
+});
+
 test('a due time must be a valid Date', async () => {
   for (const at of [Date.now(), '2030-01-01', new Date(NaN)]) await assert.rejects(client.enqueue('due', '', { at }), /at must be a valid Date/);
 });
