@@ -55,15 +55,10 @@ func (c *trial) secondSignal() {
 
 	w.signal(syscall.SIGINT, false)
 	w.WantExit(0)
-	switch c.subject.name {
-	case "python", "ruby", "php": // a handler that has seen is_lost() stops by returning, so that is no success
-		c.wantStopped(1, 1)
-	default:
-		if c.subject.name == "go" { // only there does a handler that stops early have to return an error
+	if c.subject.name == "go" { // in the other packages, a handler that has seen the signal may stop early by returning
 		c.wantAcked("jobs", job)
 	} else {
 		c.wantStopped(1, 1)
-	}
 	}
 }
 
