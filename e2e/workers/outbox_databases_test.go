@@ -33,15 +33,20 @@ func (d outboxDatabase) awaitEmpty(t testing.TB) {
 	harness.Eventually(t, "an empty outbox", func() bool { return d.do("SELECT count(*) FROM qserver_outbox") == "0" })
 }
 
-// outboxExample returns the first code block of the manual's page that contains text.
 func outboxExample(t testing.TB, text string) string {
 	t.Helper()
-	for _, block := range harness.CodeBlocks(t, "../../docs/outbox.md") {
+	return pageExample(t, "outbox.md", text)
+}
+
+// pageExample returns the first code block of a page of the manual that contains text.
+func pageExample(t testing.TB, page, text string) string {
+	t.Helper()
+	for _, block := range harness.CodeBlocks(t, "../../docs/"+page) {
 		if strings.Contains(block.Text, text) {
 			return block.Text
 		}
 	}
-	t.Fatalf("docs/outbox.md has no code block with %q", text)
+	t.Fatalf("docs/%s has no code block with %q", page, text)
 	return ""
 }
 
@@ -62,7 +67,7 @@ func startOutboxPostgres(t testing.TB, ca *harness.Authority) (*harness.Postgres
 	}
 	p := harness.StartPostgres(t, postgresPrograms())
 	cert, key := ca.Issue(t, p.Dir, "postgres", 2)
-	rules := "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n"
+	rules := "local all all trust\nlocal replication all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n"
 	if err := os.WriteFile(filepath.Join(p.Dir, "data/pg_hba.conf"), []byte(rules), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -79,6 +84,33 @@ func startOutboxPostgres(t testing.TB, ca *harness.Authority) (*harness.Postgres
 	p.Do("shop", outboxExample(t, "bigserial")+
 		"GRANT SELECT, UPDATE, DELETE ON qserver_outbox TO relay; GRANT SELECT ON qserver_outbox TO reader")
 	return p, outboxDatabase{address, func(statements string) string { return p.Do("shop", statements) }}
+}
+
+// reserveStandby returns a stopped server, and its database once copyToStandby has filled it.
+func reserveStandby(t testing.TB) (*harness.Postgres, outboxDatabase) {
+	t.Helper()
+	standby, address := harness.StartPostgres(t, postgresPrograms()), harness.FreeAddress(t)
+	standby.Stop(syscall.SIGINT)
+	standby.Port = harness.PortOf(address)
+	return standby, outboxDatabase{address, func(statements string) string { return standby.Do("shop", statements) }}
+}
+
+// copyToStandby replaces the data of a stopped server, which then starts read-only.
+func copyToStandby(t testing.TB, primary, standby *harness.Postgres) {
+	t.Helper()
+	data := filepath.Join(standby.Dir, "data")
+	if err := os.RemoveAll(data); err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range [][]string{
+		{filepath.Join(postgresPrograms(), "pg_basebackup"), "-h", primary.Dir, "-p", primary.Port, "-U", "postgres", "-D", data,
+			"--write-recovery-conf", "--checkpoint=fast", "--no-sync"},
+		{"chown", "-R", "--reference", standby.Dir, data},
+	} {
+		if out, err := harness.BoundedCommand(t, line[0], line[1:]...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", line[0], err, out)
+		}
+	}
 }
 
 const mysqlConnect = `import pymysql, sys
@@ -104,7 +136,7 @@ func startOutboxMySQL(t testing.TB, ca *harness.Authority) (outboxDatabase, *har
 		t.Fatalf("mysqld: %v\n%s", err, out)
 	}
 	server := harness.Spawn(t, exec.Command(mysqld, append(flags, "--bind-address=127.0.0.1", "--port="+harness.PortOf(address),
-		"--socket="+socket, "--mysqlx=off", "--init-file="+script, "--ssl-cert="+cert, "--ssl-key="+key,
+		"--socket="+socket, "--mysqlx=off", "--init-file="+script, "--ssl-cert="+cert, "--ssl-key="+key, "--ssl-ca="+ca.File,
 		"--init-connect=SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")...)) // for all users but root
 	awaitPrinted(t, server, "ready for connections")
 

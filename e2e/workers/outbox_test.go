@@ -17,25 +17,15 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// startRelay runs the installed package's command.
 func startRelay(t testing.TB, database string, variables ...string) *harness.Process {
 	t.Helper()
-	site := filepath.Join(harness.PythonApp(t, harness.Stable, "testdata/python"), "site")
-	cmd := exec.Command(servicesProgram(t, "python"), "-B", filepath.Join(site, "bin/qserver-outbox"))
-	cmd.Env = append(append(harness.Environ(), "PYTHONPATH="+site, "DATABASE_URL="+database), variables...)
+	cmd := exec.Command(harness.Binary(t), "relay")
+	cmd.Env = append(append(harness.Environ(), "DATABASE_URL="+database), variables...)
 	return harness.Spawn(t, cmd)
 }
 
 func relayVariables(s *harness.Process) []string {
-	return []string{"QSERVER_URL=" + patientURL(s.Addr), "QSERVER_ADMIN=" + s.HTTP}
-}
-
-func clusterRelayVariables(prod *harness.Production, user, options string) []string {
-	var admin []string
-	for _, node := range append(prod.Followers(), prod.Leader()) {
-		admin = append(admin, node.HTTP)
-	}
-	return []string{"QSERVER_URL=" + prod.URL(user) + options, "QSERVER_ADMIN=" + strings.Join(admin, ",")}
+	return []string{"QSERVER_URL=" + patientURL(s.Addr)}
 }
 
 func wantRelayRefused(t *testing.T, relay *harness.Process, reason string) {
@@ -56,7 +46,7 @@ func relayExample(t *testing.T, db outboxDatabase, s *harness.Process) {
 		insert + `('ship', 'zoë 🎉 %s', '{"group": "ann"}'); DROP TABLE orders`)
 	harness.Eventually(t, "only the bad row", func() bool { return db.do("SELECT count(*) FROM qserver_outbox") == "1" })
 
-	if oldest := db.do(outboxExample(t, "SELECT created_at")); !strings.Contains(oldest, "expected a JSON object") {
+	if oldest := db.do(pageExample(t, "alerts.md", "SELECT created_at")); !strings.Contains(oldest, "expected a JSON object") {
 		t.Errorf("the alert's query returned %q, want the bad row", oldest)
 	}
 	db.do("DELETE FROM qserver_outbox WHERE error = 'invalid options: expected a JSON object'")
@@ -73,52 +63,73 @@ func wantRelayed(t *testing.T, s *harness.Process, bodies ...string) {
 	}
 }
 
+// writeWithDjango runs the manual's writer. database is the Python source of its settings, and bodies of a list.
+func writeWithDjango(t *testing.T, database, bodies string) {
+	t.Helper()
+	outboxPython(t, "-c", `from django.conf import settings
+from django.db import transaction
+settings.configure(DATABASES={"default": `+database+`})
+`+outboxExample(t, "django.db")+`
+for body in ["rolled back"] + `+bodies+`:
+    with transaction.atomic():
+        enqueue("ship", body)
+        transaction.set_rollback(body == "rolled back")`)
+}
+
+// escapedJSON changes if PostgreSQL converts it between text and bytea. jsonBodies has it as str and as bytes.
+const (
+	escapedJSON = `{"path": "C:\\zoë"}`
+	jsonBodies  = `[r'` + escapedJSON + `', r'` + escapedJSON + `'.encode()]`
+)
+
 func TestOutboxOnPostgres(t *testing.T) {
 	t.Parallel()
 	ca := harness.NewAuthority(t, t.TempDir(), "ca")
 	postgres, db := startOutboxPostgres(t, ca)
 	prod := harness.StartProduction(t)
-	prod.AddUser("relay", "put,count=ship count=counted")
-	leader, variables := prod.Leader(), clusterRelayVariables(prod, "relay", "&timeout=1")
-	firstNode := prod.Followers()[0] // in QSERVER_ADMIN
-	patient, tls := clusterRelayVariables(prod, "relay", "&"+patientOptions), "pool=5&sslmode=verify-full&sslrootcert="+ca.File
+	prod.AddUser("relay", "put=ship count=counted")
+	leader, server := prod.Leader(), "QSERVER_URL="+prod.URL("relay")
+	patient, tls := server+"&"+patientOptions, "pool=5&sslmode=verify-full&sslrootcert="+ca.File
 
-	wantRelayRefused(t, startRelay(t, db.url("postgres", "reader", tls), patient...), "permission denied")
-	wantRelayRefused(t, startRelay(t, db.url("postgres", "nobody", tls), patient...), "authentication failed")
+	wantRelayRefused(t, startRelay(t, db.url("postgres", "reader", tls), patient), "permission denied")
+	wantRelayRefused(t, startRelay(t, db.url("postgres", "nobody", tls), patient), "authentication failed")
+	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", tls+"&schema=other"), patient), "does not exist")
 	replica := tls + "&options=-c%20default_transaction_read_only%3Don"
-	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", replica), patient...), "read-only")
+	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", replica), patient), "read-only")
+	stranger := strings.Replace(patient, "//relay:", "//nobody:", 1)
+	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", tls), stranger), "authentication")
 
-	for _, driver := range []string{"psycopg", "psycopg2"} {
-		db.do("ALTER TABLE qserver_outbox ALTER body TYPE text USING ''")
-		relay := startRelay(t, db.url("postgresql+"+driver, "relay", tls), variables...)
-		awaitPrinted(t, relay, "("+driver+")")
-		relayExample(t, db, leader)
+	relay := startRelay(t, db.url("postgresql+psycopg2", "relay", tls+"&schema=public"), server+"&timeout=1")
+	relayExample(t, db, leader)
+	django := fmt.Sprintf(`{"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "USER": "postgres", "HOST": %q, "PORT": %q}`,
+		postgres.Dir, postgres.Port)
+	writeWithDjango(t, django, jsonBodies)
+	wantRelayed(t, leader, escapedJSON, escapedJSON)
 
-		thaw := func() { postgres.SignalAll(syscall.SIGCONT) }
-		t.Cleanup(thaw)
-		postgres.SignalAll(syscall.SIGSTOP)
-		awaitPrinted(t, relay, "the outbox waits: database")
-		thaw()
+	thaw := func() { postgres.SignalAll(syscall.SIGCONT) }
+	t.Cleanup(thaw)
+	postgres.SignalAll(syscall.SIGSTOP)
+	awaitPrinted(t, relay, `"the outbox waits" error="database`)
+	thaw()
 
-		db.do(`ALTER TABLE qserver_outbox ALTER body TYPE bytea USING '';
-			INSERT INTO qserver_outbox (queue, body, options) VALUES ('counted', '', '{"batch": "ship:b"}'), ('forbidden', '', NULL),
-				('ship', '', '{"batch": "counted:b"}'), ('ship', '\x00ff5c', NULL)`)
-		wantRelayed(t, leader, "\x00\xff\\")
-		awaitPrinted(t, relay, "waits for the queue counted")
-		awaitPrinted(t, relay, "waits for the queue forbidden")
-		db.do("DELETE FROM qserver_outbox WHERE queue <> 'ship' OR error LIKE '%counted%'")
-		db.awaitEmpty(t)
+	db.awaitEmpty(t)
+	db.do(`ALTER TABLE qserver_outbox ALTER body TYPE bytea USING '';
+		INSERT INTO qserver_outbox (queue, body, options) VALUES ('counted', '', '{"batch": "ship:b"}'), ('forbidden', '', NULL),
+			('ship', '', '{"batch": "counted:b"}')`)
+	writeWithDjango(t, django, jsonBodies+` + [b"\x00\xff\\"]`)
+	wantRelayed(t, leader, escapedJSON, escapedJSON, "\x00\xff\\")
+	awaitPrinted(t, relay, `waits for the queue" queue=counted`)
+	awaitPrinted(t, relay, `waits for the queue" queue=forbidden`)
+	db.do("DELETE FROM qserver_outbox WHERE queue <> 'ship' OR error LIKE '%counted%'")
+	db.awaitEmpty(t)
 
-		if driver == "psycopg2" { // the last, so that the rest of the test has a whole cluster
-			firstNode.Kill()
-		}
-		db.do(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'relay';
-			INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'reconnected')`)
-		wantRelayed(t, leader, "reconnected")
-		db.awaitEmpty(t)
-		relay.Signal(syscall.SIGTERM)
-		relay.WantExit(0)
-	}
+	prod.Followers()[0].Kill()
+	db.do(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'relay';
+		INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'reconnected')`)
+	wantRelayed(t, leader, "reconnected")
+	db.awaitEmpty(t)
+	relay.Signal(syscall.SIGTERM)
+	relay.WantExit(0)
 }
 
 func TestOutboxOnMySQL(t *testing.T) {
@@ -135,33 +146,38 @@ print("inserted")
 __import__("signal").pause()`, socket))
 	awaitPrinted(t, open, "inserted")
 
-	for _, driver := range []string{"MySQLdb", "pymysql"} {
-		scheme := "mysql+" + strings.ToLower(driver)
-		wantRelayRefused(t, startRelay(t, db.url(scheme, "reader", tls+ca.File), relayVariables(s)...), "command denied")
-		distrustful := startRelay(t, db.url(scheme, "relay", tls+stranger.File), relayVariables(s)...)
-		awaitPrinted(t, distrustful, "certificate verify failed")
-		distrustful.Kill()
-
-		relay := startRelay(t, db.url(scheme, "relay", tls+ca.File), relayVariables(s)...)
-		awaitPrinted(t, relay, "("+driver+")")
-		relayExample(t, db, s)
-		relay.Kill()
+	// The certificate lacks the name of this host, which is reached through the socket.
+	misnamed := outboxDatabase{address: "other.invalid"}
+	db.do("CREATE USER certified IDENTIFIED BY '" + outboxPassword + "' REQUIRE X509; GRANT ALL ON qserver_outbox TO certified")
+	for url, reason := range map[string]string{
+		db.url("mysql", "reader", tls+ca.File):                        "command denied",
+		db.url("mysql", "certified", tls+ca.File):                     "Access denied",
+		db.url("mysql", "relay", tls+stranger.File):                   "unknown authority",
+		db.url("mysql", "relay", "sslca="+stranger.File):              "unknown authority",
+		misnamed.url("mysql", "relay", tls+ca.File+"&socket="+socket): "not other.invalid",
+	} {
+		wantRelayRefused(t, startRelay(t, url, relayVariables(s)...), reason)
 	}
+
+	cert, key := ca.Issue(t, t.TempDir(), "relay", 4)
+	options := fmt.Sprintf("ssl_mode=verify_ca&ssl_ca=%s&ssl_cert=%s&ssl_key=%s&unix_socket=%s", ca.File, cert, key, socket)
+	relay := startRelay(t, misnamed.url("mysql+pymysql", "certified", options), relayVariables(s)...)
+	relayExample(t, db, s)
+	django := fmt.Sprintf(`{"ENGINE": "django.db.backends.mysql", "NAME": "shop", "USER": "root", "HOST": %q}`, socket)
+	writeWithDjango(t, django, jsonBodies)
+	wantRelayed(t, s, escapedJSON, escapedJSON)
+	relay.Kill()
 
 	open.Kill()
-	db.do("ALTER TABLE qserver_outbox MODIFY body longblob NOT NULL")
-	for _, scheme := range []string{"mysql2", "mysql+pymysql"} {
-		db.do("INSERT INTO qserver_outbox (queue, body) VALUES ('ship', x'00ff5c')")
-		relay := startRelay(t, db.url(scheme, "relay", "sslca="+ca.File), "QSERVER_URL="+s.Addr+"?timeout=1", "QSERVER_ADMIN="+s.HTTP)
-		wantRelayed(t, s, "\x00\xff\\")
+	db.do("ALTER TABLE qserver_outbox MODIFY body longblob NOT NULL; INSERT INTO qserver_outbox (queue, body) VALUES ('ship', x'00ff5c')")
+	relay = startRelay(t, db.url("mysql2", "relay", tls+ca.File), "QSERVER_URL="+s.Addr+"?timeout=1")
+	wantRelayed(t, s, "\x00\xff\\")
 
-		mysql.Suspend()
-		awaitPrinted(t, relay, "the outbox waits: database")
-		mysql.Resume()
-		db.do("INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'thawed')")
-		wantRelayed(t, s, "thawed")
-		relay.Kill()
-	}
+	mysql.Suspend()
+	awaitPrinted(t, relay, `"the outbox waits" error="database`)
+	mysql.Resume()
+	db.do("INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'thawed')")
+	wantRelayed(t, s, "thawed")
 }
 
 // TestOutboxWriters runs the manual's examples on SQLite.
@@ -179,16 +195,8 @@ print(*[value for statement in sys.argv[2].split(";") for row in db.execute(stat
 	startRelay(t, "sqlite3:"+file, relayVariables(s)...)
 	relayExample(t, db, s)
 
-	outboxPython(t, "-c", `import sys
-from django.conf import settings
-from django.db import transaction
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1], "OPTIONS": {"timeout": 60}}})
-`+outboxExample(t, "django.db")+`
-for body in "rolled back", "django":
-    with transaction.atomic():
-        enqueue("ship", body)
-        transaction.set_rollback(body == "rolled back")`, file)
-	wantRelayed(t, s, "django")
+	writeWithDjango(t, fmt.Sprintf(`{"ENGINE": "django.db.backends.sqlite3", "NAME": %q, "OPTIONS": {"timeout": 60}}`, file), jsonBodies)
+	wantRelayed(t, s, escapedJSON, escapedJSON)
 
 	// The worker's own process writes the rows, which saves a boot of Rails.
 	application := filepath.Join(dir, "application.rb")
@@ -218,37 +226,57 @@ end
 	}
 }
 
-// TestOutboxKillsMatrix kills the relays, the leader and the database while rows move. The queue's own window is useless.
+// TestOutboxKillsMatrix kills the relays, the leader and the database while rows move, and lastly fails over to a standby
+// that lacks the relays' deletions. The queue's own window is useless.
 func TestOutboxKillsMatrix(t *testing.T) {
 	testmode.Divide(t, true)
 	t.Parallel()
 	ca := harness.NewAuthority(t, t.TempDir(), "ca")
 	postgres, db := startOutboxPostgres(t, ca)
+	standby, promoted := reserveStandby(t)
 	prod := harness.StartProduction(t)
 	prod.Leader().MustRun(t, "set", "ship", "dedup_window=1ms")
-	database, variables := db.url("postgres", "relay", "sslmode=verify-full&sslrootcert="+ca.File), clusterRelayVariables(prod, "app", "")
-	relays := []*harness.Process{startRelay(t, database, variables...), startRelay(t, database, variables...)}
+	both := outboxDatabase{address: promoted.address + "," + db.address}
+	database, server := both.url("postgres", "relay", "sslmode=verify-full&sslrootcert="+ca.File), "QSERVER_URL="+prod.URL("app")
+	relays := []*harness.Process{startRelay(t, database, server), startRelay(t, database, server)}
 
-	const rounds, rows = 9, 4000
+	const rounds, rows = 10, 4000
 	random := testmode.Rand(t)
 	for round := range rounds {
-		leader := prod.Leader()
+		leader, failsOver := prod.Leader(), round == rounds-1
 		insert := fmt.Sprintf(`INSERT INTO qserver_outbox (queue, body, options)
 			SELECT 'ship', n, '{"group": "ann"}' FROM generate_series(%d, %d) n;`, round*rows, (round+1)*rows-1)
-		db.do("BEGIN;" + insert + "ROLLBACK;" + insert)
-		harness.Eventually(t, "the round's first jobs", func() bool { return leader.State(t, "ship").Ready > round*rows })
-		time.Sleep(time.Duration(random.Int64N(int64(50 * time.Millisecond))))
 
-		switch round % 3 {
-		case 0:
+		for _, relay := range relays {
+			relay.Suspend()
+		}
+		db.do("BEGIN;" + insert + "ROLLBACK;" + insert)
+		if failsOver {
+			copyToStandby(t, postgres, standby)
+		}
+		for _, relay := range relays {
+			relay.Resume()
+		}
+		harness.Eventually(t, "the round's first jobs", func() bool { return leader.State(t, "ship").Ready > round*rows })
+		time.Sleep(time.Duration(random.Int64N(int64(20 * time.Millisecond))))
+
+		switch {
+		case failsOver:
+			postgres.Stop(syscall.SIGQUIT)
+			standby.Start()
+			db = promoted
+			t.Logf("the standby has %s rows", db.do("SELECT count(*) FROM qserver_outbox"))
+			db.do("SELECT pg_promote()")
+		case round%3 == 0:
 			for i, relay := range relays {
 				relay.Kill()
-				relays[i] = startRelay(t, database, variables...)
+				relays[i] = startRelay(t, database, server)
+				awaitPrinted(t, relays[i], "relay starting")
 			}
-		case 1:
+		case round%3 == 1:
 			leader.Kill()
 			leader.Start()
-		case 2:
+		default:
 			postgres.Stop(syscall.SIGQUIT)
 			postgres.Start()
 		}
@@ -257,12 +285,13 @@ func TestOutboxKillsMatrix(t *testing.T) {
 
 	db.awaitEmpty(t)
 	leader := prod.Leader()
-	if got := leader.State(t, "ship").Items; got != rounds*rows {
-		t.Fatalf("got %d jobs, want %d", got, rounds*rows)
+	jobs, conn := leader.State(t, "ship").Items, leader.Connect(t)
+	if jobs != rounds*rows {
+		t.Fatalf("got %d jobs, want %d", jobs, rounds*rows)
 	}
-	conn := leader.Connect(t)
-	for n := range rounds * rows {
+	for n := range jobs {
 		conn.WantTaken("ship", strconv.Itoa(n))
 		conn.Do("delete ship\r\n", "DELETED")
 	}
+	t.Logf("each of %d rows became one job, in order", jobs)
 }
