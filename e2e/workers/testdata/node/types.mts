@@ -1,5 +1,5 @@
 // Compiled, never run.
-import { Client, NotStoredError, PermanentError, RetryLater, Worker, type Job } from 'qserver';
+import { Client, NotStoredError, PermanentError, RetryLater, Worker, kinds, type Job } from 'qserver';
 import { Server, makeJob } from 'qserver/testing';
 
 export async function example(client: Client): Promise<number | null | undefined> {
@@ -30,4 +30,23 @@ export async function tests(work: (job: Job) => Promise<void>, server = new Serv
   // @ts-expect-error There is no such state.
   await server.bodies('mail', 'failed');
   return server.bodies('mail', 'dead');
+}
+
+export function typedKinds(either: 'ship' | 'clean'): Worker {
+  interface Jobs { ship: { order: number }; clean: null }
+  const { body, router } = kinds<Jobs>();
+  body('ship', { order: 7 });
+  // @ts-expect-error There is no such kind.
+  body('shop', { order: 7 });
+  // @ts-expect-error The order is a number.
+  body('ship', { order: '7' });
+  // @ts-expect-error The params fit only one of the kinds.
+  body(either, { order: 7 });
+  // @ts-expect-error A handler is missing.
+  router({ ship() {} });
+  // @ts-expect-error There is no such kind.
+  router({ ship() {}, clean() {}, shop() {} });
+  // @ts-expect-error The order is a number.
+  router({ ship: ({ order }) => order.toUpperCase(), clean() {} });
+  return new Worker(router({ ship: async ({ order }, job) => order + job.attempt, clean() {} }), { queues: 'shop' });
 }
