@@ -1,10 +1,10 @@
 // @ts-check
 'use strict';
 // The process and the directory of the test server. It is not in src, where bundlers would look for the programs that it runs.
-const { spawn, spawnSync } = require('node:child_process');
+const { execFile, spawn, spawnSync } = require('node:child_process');
 const { once } = require('node:events');
 const { mkdtempSync, rmSync } = require('node:fs');
-const { tmpdir } = require('node:os');
+const { devNull, tmpdir } = require('node:os');
 const { join, resolve } = require('node:path');
 const { clearTimeout, setTimeout } = require('node:timers'); // taken before a test can fake them
 
@@ -38,7 +38,7 @@ function findBinary() {
 }
 
 /**
- * Each start has empty data and the same socket. The children do not keep this process alive, and have their own
+ * Each start has empty data and the same addresses. The children do not keep this process alive, and have their own
  * sessions, so that a signal to its group cannot end the watchdog first.
  */
 class ServerProcess {
@@ -51,6 +51,8 @@ class ServerProcess {
   /** @type {import('node:child_process').ChildProcess | undefined} is set until it has exited */
   #server;
   #closed = false;
+  /** The HTTP port, or 0 before the first start. */
+  #port = 0;
 
   constructor() {
     this.#watchdog.unref();
@@ -59,11 +61,47 @@ class ServerProcess {
 
   /** @returns {Promise<number>} the HTTP port */
   async restart() {
+    try {
+      this.#port = await this.#start(this.#port);
+    } catch (error) {
+      if (this.#port === 0) throw error;
+      this.#port = await this.#start(0); // another process can take the port between two servers
+    }
+    return this.#port;
+  }
+
+  /**
+   * Only the URLs select the database and the server: PGHOST and the like could name real ones.
+   * @param {string} databaseUrl
+   * @param {string} serverUrl
+   * @returns {Promise<void>}
+   */
+  relay(databaseUrl, serverUrl) {
+    const inherited = Object.entries(environment()).filter(([name]) => !/^PG(?!PASS)/.test(name));
+    const env = { ...Object.fromEntries(inherited), DATABASE_URL: databaseUrl, QSERVER_URL: serverUrl, QSERVER_CONFIG: devNull };
+    return new Promise((relayed, reject) => {
+      const options = { env, timeout: WAIT_LIMIT * 1000 };
+      execFile(this.#binary, ['relay', '-once'], options, (error) => (error ? reject(error) : relayed()));
+    });
+  }
+
+  async close() {
+    this.#closed = true;
+    await this.#stop();
+    rmSync(this.#directory, { recursive: true, force: true });
+    this.#watchdog.stdin.end();
+  }
+
+  /**
+   * @param {number} port
+   * @returns {Promise<number>}
+   */
+  async #start(port) {
     if (this.#closed) throw new Error('the test server is closed');
     if (this.#server) await this.#stop(); // the first start is synchronous, so that it overlaps the application's imports
     rmSync(join(this.#directory, 'data'), { recursive: true, force: true });
 
-    const flags = ['-data', join(this.#directory, 'data'), '-socket', this.socket, '-listen', '127.0.0.1:0', '-admin', '127.0.0.1:0'];
+    const flags = ['-data', join(this.#directory, 'data'), '-socket', this.socket, '-listen', '127.0.0.1:0', '-admin', `127.0.0.1:${port}`];
     const server = spawn(this.#binary, [...flags, '-sync', 'never', '-allow-flush-all'], {
       env: environment(), stdio: ['ignore', 'ignore', 'pipe'], detached: true,
     });
@@ -93,13 +131,6 @@ class ServerProcess {
       server.unref();
       /** @type {Socket} */ (server.stderr).unref();
     }
-  }
-
-  async close() {
-    this.#closed = true;
-    await this.#stop();
-    rmSync(this.#directory, { recursive: true, force: true });
-    this.#watchdog.stdin.end();
   }
 
   async #stop() {

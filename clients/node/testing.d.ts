@@ -7,6 +7,7 @@ import type { Body, Handler, Job } from './index';
 export class Server {
   /**
    * Sets QSERVER_URL at once, so create it before the application creates its clients. Calls wait for the start.
+   * While it is open, no client can connect to the server that the environment had selected before.
    * prefix becomes the URL's option. The methods take queue names without it.
    */
   constructor(options?: { prefix?: string });
@@ -21,7 +22,12 @@ export class Server {
   drain(handler: Handler, queues: string | readonly string[], options?: { limit?: number }): Promise<number>;
   /** Makes a queue's delayed jobs ready, including retries, and returns their number. */
   makeDue(queue: string): Promise<number>;
-  /** Forgets all jobs, dedup IDs, keys, batches and settings. Existing clients reconnect automatically. */
+  /**
+   * Moves the committed rows of a test database's outbox to this server. It needs qserver 2.0.
+   * It rejects if a row cannot be enqueued. It never reads DATABASE_URL, which may name a real database.
+   */
+  relay(databaseUrl: string): Promise<void>;
+  /** Forgets all jobs, dedup IDs, keys, batches and settings. The addresses stay, so clients reconnect. */
   reset(): Promise<void>;
   /** Stops the server and deletes its data. QSERVER_URL stays, so that no later client reaches another server. */
   close(): Promise<void>;

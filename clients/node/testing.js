@@ -7,7 +7,7 @@ const { Client } = require('./src/client');
 const { runHandler } = require('./src/handler');
 const { refuseUnknown } = require('./src/options');
 const { storedName } = require('./src/protocol');
-const { defaultsUsed, parseUrl } = require('./src/url');
+const { defaultsUsed, offLimits, parseUrl } = require('./src/url');
 const { DIRECTORY_PREFIX, ServerProcess, WAIT_LIMIT } = require('./testing-process');
 
 /** @import * as api from './testing' */
@@ -33,6 +33,16 @@ function isFinishing({ state, pending, stopping = 0, canceled, refusal }) {
   return pending > 0 ? canceled && pending > stopping : state !== 'open' && !refusal;
 }
 
+/** Returns, as JSON, each host that a client would use by default, other than a test server. */
+function inheritedHosts() {
+  try {
+    const { hosts } = parseUrl(process.env.QSERVER_URL || '127.0.0.1');
+    return hosts.map((address) => JSON.stringify(address)).filter((host) => !host.includes(DIRECTORY_PREFIX));
+  } catch { // no client can use it
+    return [];
+  }
+}
+
 class Server {
   #prefix;
   #process;
@@ -46,13 +56,14 @@ class Server {
     const query = prefix && `?prefix=${encodeURIComponent(prefix)}`;
     this.#prefix = parseUrl(`localhost${query}`).prefix; // checks it before anything starts
     if ([...defaultsUsed].some((url) => !url.includes(DIRECTORY_PREFIX))) {
-      process.emitWarning('a qserver client or worker was created before the test server, and still uses the earlier QSERVER_URL: '
+      process.emitWarning('a qserver client or worker was created before the test server, and has the earlier QSERVER_URL: '
         + 'create the server before you import the application');
     }
 
     this.#process = new ServerProcess();
     this.url = `qserver://${encodeURIComponent(this.#process.socket)}${query}`;
     this.#client = new Client(this.url);
+    offLimits.set(this, inheritedHosts());
     this.#setVariables(0);
     this.#started = this.#start();
   }
@@ -110,6 +121,13 @@ class Server {
     return action.done;
   }
 
+  /** @type {api.Server['relay']} */
+  async relay(databaseUrl) {
+    if (!databaseUrl) throw new TypeError('relay needs the URL of the test database');
+    await this.#started;
+    await this.#process.relay(databaseUrl, this.url);
+  }
+
   async reset() {
     const restart = () => this.#start(); // a purge would keep dedup IDs, settings and more
     this.#started = this.#started.then(restart, restart);
@@ -120,6 +138,7 @@ class Server {
     const close = async () => {
       await this.#client.close();
       await this.#process.close();
+      offLimits.delete(this);
     };
     const closed = this.#started.then(close, close);
     this.#started = closed.then(() => Promise.reject(new Error('the test server is closed')));

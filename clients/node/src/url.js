@@ -57,6 +57,8 @@ function setOption(config, option) {
 
 /** @type {Set<string>} lets qserver/testing notice a client that was created before its server */
 const defaultsUsed = new Set();
+/** @type {Map<object, string[]>} the hosts that the environment had selected before each open server of qserver/testing */
+const offLimits = new Map();
 
 function defaultUrl() {
   const url = process.env.QSERVER_URL || '127.0.0.1:11211';
@@ -96,4 +98,4 @@ function serverNames({ hosts }) {
     'path' in address ? address.path : `${isIPv6(address.host) ? `[${address.host}]` : address.host}:${address.port}`)).join();
 }
 
-module.exports = { defaultsUsed, parseUrl, serverNames };
+module.exports = { defaultsUsed, offLimits, parseUrl, serverNames };

@@ -3,7 +3,7 @@ import { execFileSync, spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
-import { connect } from 'node:net';
+import { connect, createServer } from 'node:net';
 import { dirname } from 'node:path';
 import test from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -29,7 +29,7 @@ function setVariables(t, variables) {
 test('makeJob has the fields of a real job', async () => {
   await client.enqueue('made', 'é');
   const job = makeJob('made', 'é', { id: 7 });
-  await server.drain((real) => assert.deepEqual({ ...real, id: 7, receipt: '0', signal: job.signal }, job), 'made');
+  await server.drain((real) => assert.deepEqual({ ...real, id: 7, receipt: '0', enqueuedAt: job.enqueuedAt, signal: job.signal }, job), 'made');
   assert.equal(job.signal.aborted, false);
 });
 
@@ -105,7 +105,10 @@ test('reset forgets everything, and clients keep working', async () => {
 
   await fill();
   execFileSync(process.env.QSERVER_BIN || 'qserver', ['set', 'shop.reset', 'max_items=1']);
+  const addresses = () => [process.env.QSERVER_URL, process.env.QSERVER_ADMIN];
+  const before = addresses();
   await server.reset();
+  assert.deepEqual(addresses(), before);
   await fill();
   assert.deepEqual(await texts('reset'), ['1', '2']);
   assert.equal(await client.purge('reset'), 2);
@@ -124,6 +127,44 @@ test('inherited variables and a long temporary path do no harm', async (t) => {
   await second.close();
   assert.ok(!existsSync(dirname(socketOf(second.url))));
   await assert.rejects(second.reset(), /closed/);
+  await second.close();
+});
+
+test('relay ignores the variables that select a database or server, and reports a failure', async (t) => {
+  const path = `${temporaryDirectory()}/qserver`;
+  const script = `[ "$1" = relay ] || exec '${process.env.QSERVER_BIN || 'qserver'}' "$@"
+    echo "$DATABASE_URL,$PGHOST,$PGPASSWORD,$QSERVER_URL" >&2; exit 1`;
+  writeFileSync(path, `#!/bin/sh\n${script}`, { mode: 0o700 });
+  setVariables(t, { QSERVER_BIN: path, DATABASE_URL: 'real', PGHOST: 'real', PGPASSWORD: 'secret' });
+
+  const second = new Server({ prefix: 'shop.' });
+  await assert.rejects(second.relay(), /test database/);
+  process.env.QSERVER_URL = `${path}.absent`;
+  await assert.rejects(second.relay('given'), (error) => error.message.includes(`given,,secret,${second.url}`));
+  await second.close();
+});
+
+test('the inherited server is off limits', async (t) => {
+  const path = `${temporaryDirectory()}/real`;
+  const real = createServer((connection) => connection.destroy()).listen(path).unref();
+  setVariables(t, { QSERVER_URL: `qserver://${encodeURIComponent(path)}?retry=0` });
+
+  const early = new Client(process.env.QSERVER_URL);
+  const second = new Server();
+  await assert.rejects(early.enqueue('mail', ''), /create the test server before/);
+  await second.close();
+  real.close();
+});
+
+test('reset leaves a port that was taken meanwhile', async (t) => {
+  const path = `${temporaryDirectory()}/qserver`;
+  const script = `case "$*" in *'-admin 127.0.0.1:'[1-9]*) exit 1;; esac; exec '${process.env.QSERVER_BIN || 'qserver'}' "$@"`;
+  writeFileSync(path, `#!/bin/sh\n${script}`, { mode: 0o700 });
+  setVariables(t, { QSERVER_BIN: path });
+
+  const second = new Server();
+  await second.reset();
+  assert.deepEqual(await second.bodies('mail'), []);
   await second.close();
 });
 

@@ -15,7 +15,7 @@ from ._stream import Stream
 from .errors import (
     AuthenticationFailed, BatchAborted, BatchNotFound, Error, PermissionDenied, Refused, TooLarge, Unavailable,
 )
-from .url import URL
+from .url import URL, off_limits
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
 HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
@@ -170,6 +170,11 @@ def _error(line: str) -> Error:
 
 def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
     host = url.hosts[server.host]
+    if host in off_limits:
+        raise RuntimeError(
+            "a test cannot use the inherited QSERVER_URL: create the test server before the application's clients"
+        )
+
     context = _tls_context(url) if url.tls and not isinstance(host, str) else None
 
     plain = socket.socket(server.family)

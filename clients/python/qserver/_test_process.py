@@ -12,6 +12,7 @@ from pathlib import Path
 
 DIRECTORY_PREFIX = "qserver-testing-"
 _WAIT_LIMIT = 30.0  # seconds
+_ANY_PORT = "127.0.0.1:0"
 _MIN_VERSION = 1, 8  # the first that lists batches
 _MAX_PARENT = 64  # bytes. With the rest of its path, the socket must fit in the 103 that macOS allows
 _ADVICE = (
@@ -56,7 +57,7 @@ def _find_binary() -> str:
 
 
 class ServerProcess:
-    """Each start has empty data and the same socket.
+    """Each start has empty data and the same addresses.
 
     The children have their own sessions, so that Ctrl-C in a debugger stops neither.
     """
@@ -66,6 +67,7 @@ class ServerProcess:
         fits = len(os.fsencode(tempfile.gettempdir())) <= _MAX_PARENT
         self._directory = Path(tempfile.mkdtemp(prefix=DIRECTORY_PREFIX, dir=None if fits else "/tmp"))
         self.socket = str(self._directory / "socket")
+        self._admin = _ANY_PORT
 
         self._server: subprocess.Popen[bytes] | None = None
         self._watchdog = subprocess.Popen(
@@ -75,11 +77,38 @@ class ServerProcess:
 
     def restart(self) -> str:
         """Returns the address of the HTTP port."""
+        try:
+            self._admin = self._start(self._admin)
+        except RuntimeError:
+            if self._admin == _ANY_PORT:
+                raise
+            self._admin = self._start(_ANY_PORT)  # another process can take the port between two servers
+        return self._admin
+
+    def relay(self, database_url: str, server_url: str) -> None:
+        """Only the URLs select the database and the server: PGHOST and the like could name real ones."""
+        environment = {name: value for name, value in _environment().items() if not re.match("PG(?!PASS)", name)}
+        environment.update(DATABASE_URL=database_url, QSERVER_URL=server_url, QSERVER_CONFIG=os.devnull)
+        result = subprocess.run(
+            [self._binary, "relay", "-once"], env=environment, stdin=subprocess.DEVNULL, capture_output=True,
+            timeout=_WAIT_LIMIT,
+        )
+        if result.returncode:
+            raise RuntimeError(f"`qserver relay -once` failed:\n{result.stderr.decode(errors='replace')}")
+
+    def close(self) -> None:
+        # A forked child may hold the watchdog's input open, so closing that would not be enough.
+        self._stop()
+        shutil.rmtree(self._directory, ignore_errors=True)
+        with self._watchdog:
+            self._watchdog.kill()
+
+    def _start(self, admin: str) -> str:
         self._stop()
         with suppress(FileNotFoundError):
             shutil.rmtree(self._directory / "data")
 
-        flags = "-data", "data", "-socket", self.socket, "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0"
+        flags = "-data", "data", "-socket", self.socket, "-listen", _ANY_PORT, "-admin", admin
         with open(log := self._directory / "log", "wb") as output:
             self._server = subprocess.Popen(
                 [self._binary, *flags, "-sync", "never", "-allow-flush-all"], cwd=self._directory, env=_environment(),
@@ -100,13 +129,6 @@ class ServerProcess:
             self._stop()
             error.add_note(log.read_text(errors="replace"))
             raise
-
-    def close(self) -> None:
-        # A forked child may hold the watchdog's input open, so closing that would not be enough.
-        self._stop()
-        shutil.rmtree(self._directory, ignore_errors=True)
-        with self._watchdog:
-            self._watchdog.kill()
 
     def _stop(self) -> None:
         if self._server:

@@ -20,7 +20,7 @@ from ._runners import Handler, _finish
 from ._test_process import DIRECTORY_PREFIX, ServerProcess, polls
 from .client import Client
 from .records import Job
-from .url import defaults_used
+from .url import URL, Address, defaults_used, off_limits
 
 __all__ = ["Server"]
 
@@ -31,16 +31,18 @@ class Server:
     """Runs QSERVER_BIN, or else qserver from PATH, until close is called or this process ends.
 
     It sets QSERVER_URL and QSERVER_ADMIN, so create it before the application creates its clients.
+    While it is open, no client can connect to the server that the environment had selected before.
     prefix becomes the URL's option. The methods take queue names without it.
     """
 
     def __init__(self, *, prefix: str = "") -> None:
         if any(DIRECTORY_PREFIX not in url for url in defaults_used):
             warnings.warn(
-                "a qserver client or worker was created before the test server, and still uses the earlier "
+                "a qserver client or worker was created before the test server, and has the earlier "
                 "QSERVER_URL: create the server before you import the application", RuntimeWarning, stacklevel=2,
             )
 
+        self._inherited = _inherited_hosts()
         self._process = ServerProcess()
         self._owner: int | None = os.getpid()
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)  # a factory leaves the thread's loop alone
@@ -51,6 +53,7 @@ class Server:
         except BaseException:
             self._process.close()
             raise
+        off_limits.extend(self._inherited)
         atexit.register(self.close)
 
     def bodies(self, queue: str, state: Literal["waiting", "ready", "delayed", "dead"] = "waiting") -> list[bytes]:
@@ -112,8 +115,18 @@ class Server:
             action = json.loads(self._request(f"/api/v1/actions/{action['id']}") or b"")
         return int(action["done"])
 
+    def relay(self, database_url: str) -> None:
+        """Moves the committed rows of a test database's outbox to this server. It needs qserver 2.0.
+
+        It raises RuntimeError if a row cannot be enqueued. It never reads DATABASE_URL, which may name a real database.
+        """
+        self._require_open()
+        if not database_url:
+            raise ValueError("relay needs the URL of the test database")
+        self._process.relay(database_url, self.url)
+
     def reset(self) -> None:
-        """Forgets all jobs, dedup IDs, keys, batches and settings. Existing clients reconnect automatically."""
+        """Forgets all jobs, dedup IDs, keys, batches and settings. The addresses stay, so clients reconnect."""
         self._require_open()
         self._admin = self._process.restart()  # a purge would keep most of them
 
@@ -128,6 +141,8 @@ class Server:
 
         self._owner = None
         atexit.unregister(self.close)
+        for host in self._inherited:
+            off_limits.remove(host)
         self._client.close()
         self._process.close()
         if not _in_event_loop():
@@ -228,6 +243,15 @@ class Server:
         if response.status >= 300:
             raise RuntimeError(f"the test server refused {path}: {data.decode(errors='replace')}")
         return data
+
+
+def _inherited_hosts() -> list[Address]:
+    """Returns the hosts that a client would use by default, other than a test server."""
+    try:
+        hosts = URL.parse(os.environ.get("QSERVER_URL") or "127.0.0.1").hosts
+    except ValueError:  # no client can use it
+        return []
+    return [host for host in hosts if DIRECTORY_PREFIX not in str(host)]
 
 
 def _is_finishing(batch: dict[str, Any]) -> bool:

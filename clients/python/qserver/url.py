@@ -11,6 +11,7 @@ from ._privacy import private
 Address = tuple[str, int] | str  # host and port, or the path of a Unix socket
 
 defaults_used: set[str] = set()  # lets qserver.testing notice a client that was created before its server
+off_limits: list[Address] = []  # the hosts that the environment had selected before each open server of qserver.testing
 
 
 class URL(NamedTuple):

@@ -3,14 +3,16 @@ import asyncio
 import os
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 import tempfile
 import time
 import unittest
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from unittest import mock
+from urllib.parse import quote
 
 from qserver import Client, GroupedMessage, Job, PermanentError, RetryLater, _test_process
 from qserver.testing import Server
@@ -130,10 +132,35 @@ class Jobs(unittest.TestCase):
 
         self.assertEqual(fill(), (True, True))
         subprocess.run([binary(), "set", "shop.reset", "max_items=1"], check=True, capture_output=True)
+        addresses = os.environ["QSERVER_URL"], os.environ["QSERVER_ADMIN"]
         self.server.reset()
+        self.assertEqual((os.environ["QSERVER_URL"], os.environ["QSERVER_ADMIN"]), addresses)
         self.assertEqual(fill(), (True, True))
         self.assertEqual(self.server.bodies("reset"), [b"1", b"2"])
         self.assertEqual(self.client.purge("reset"), 2)
+
+    def test_relay(self):
+        path = Path(self.enterContext(tempfile.TemporaryDirectory()), "test.db")
+        db = self.enterContext(closing(sqlite3.connect(path, isolation_level=None)))
+        db.execute("""CREATE TABLE qserver_outbox (id integer PRIMARY KEY, dedup DEFAULT 'd', queue DEFAULT 'relayed',
+            body, options, error DEFAULT '', created_at DEFAULT CURRENT_TIMESTAMP)""")
+        db.execute("INSERT INTO qserver_outbox (body) VALUES ('a')")
+
+        with mock.patch.dict(os.environ, DATABASE_URL=f"sqlite:///{path}", QSERVER_URL=f"{path}.absent"):
+            self.assertRaisesRegex(ValueError, "test database", self.server.relay, "")
+            self.server.relay(f"sqlite:///{path}")
+        self.assertEqual(self.server.bodies("relayed"), [b"a"])
+
+        db.execute("INSERT INTO qserver_outbox (body, options) VALUES ('b', 'not JSON')")
+        self.assertRaisesRegex(RuntimeError, "(?s)relay.*options", self.server.relay, f"sqlite:///{path}")
+
+    def test_relay_ignores_the_variables_that_select_a_database(self):
+        script = Path(self.enterContext(tempfile.TemporaryDirectory()), "qserver")
+        script.write_text('#!/bin/sh\necho "$DATABASE_URL,$PGHOST,$PGPASSWORD" >&2; exit 1')
+        script.chmod(0o700)
+        self.enterContext(mock.patch.object(self.server._process, "_binary", str(script)))
+        self.enterContext(mock.patch.dict(os.environ, DATABASE_URL="real", PGHOST="real", PGPASSWORD="secret"))
+        self.assertRaisesRegex(RuntimeError, "given,,secret", self.server.relay, "given")
 
 
 class Process(unittest.TestCase):
@@ -151,6 +178,25 @@ class Process(unittest.TestCase):
 
         self.assertFalse(Path(client.url.hosts[0]).parent.exists())
         self.assertRaisesRegex(RuntimeError, "closed", first.reset)
+
+    def test_inherited_server_is_off_limits(self):
+        real = self.enterContext(socket.socket(socket.AF_UNIX))
+        real.bind(path := str(self.dir / "real"))
+        real.listen()
+        real.setblocking(False)
+        os.environ["QSERVER_URL"] = f"qserver://{quote(path, safe='')}?retry=0&timeout=1"
+
+        with Client(os.environ["QSERVER_URL"]) as early, Server():
+            self.assertRaisesRegex(RuntimeError, "create the test server before", early.enqueue, "mail", "")
+        self.assertRaises(BlockingIOError, real.accept)
+
+    def test_reset_leaves_a_port_that_was_taken_meanwhile(self):
+        with Server() as server:
+            server._process._stop()
+            host, port = os.environ["QSERVER_ADMIN"].split(":")
+            with socket.create_server((host, int(port))):
+                server.reset()
+                self.assertEqual(server.bodies("mail"), [])
 
     def test_unusable_binary(self):
         os.environ["QSERVER_BIN"] = str(path := self.dir / "qserver")
