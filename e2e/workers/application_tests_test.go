@@ -15,10 +15,11 @@ import (
 // TestApplicationTestsPage runs the page's examples against the installed packages.
 func TestApplicationTestsPage(t *testing.T) {
 	t.Parallel()
-	files := map[string]string{
-		"app.py":       "import qserver\nclient = qserver.Client()\nwork = print\ndef sign_up(to): client.enqueue('mail', to)",
-		"app.js":       "import { Client } from 'qserver';\nconst client = new Client();\nexport const work = () => {}, signUp = (to) => client.enqueue('mail', to);",
-		"package.json": `{"type": "module"}`,
+	files := map[string]string{}
+	for _, block := range harness.CodeBlocks(t, "../../docs/outbox.md") {
+		if strings.Contains(block.Text, "AUTOINCREMENT") {
+			files["outbox.sql"] = block.Text
+		}
 	}
 	for _, block := range harness.CodeBlocks(t, "../../docs/application-tests.md") {
 		files[block.File] = block.Text
@@ -30,14 +31,33 @@ func TestApplicationTestsPage(t *testing.T) {
 	}
 
 	run := func(t *testing.T, dir string, cmd *exec.Cmd) {
+		if err := os.CopyFS(dir, os.DirFS("testdata/application")); err != nil {
+			t.Fatal(err)
+		}
 		for name, text := range files {
 			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
 		cmd.Dir = dir
-		runUnittest(t, cmd, "QSERVER_BIN="+harness.Binary(t), "QSERVER_URL="+filepath.Join(dir, "absent"))
+		runUnittest(t, cmd, "QSERVER_BIN="+harness.Binary(t), "QSERVER_URL="+filepath.Join(dir, "absent"),
+			"DATABASE_URL=sqlite:///absent.db")
 	}
+
+	// The application takes SQLite's driver from the checkout's requirements, which are in the module cache.
+	t.Run("go", func(t *testing.T) {
+		t.Parallel()
+		checkout, err := filepath.Abs("../..")
+		if err != nil {
+			t.Fatal(err)
+		}
+		cmd := exec.Command("sh", "-ec", `unzip -q "$0" -d third_party
+			cp "$1/go.mod" "$1/go.sum" .
+			go mod edit -module example.com/shop -require qserver/clients/go@v0.0.0 -replace qserver/clients/go=./third_party/qserver-go
+			go test -vet=off -count=1`, harness.Package(t, "go"), checkout)
+		cmd.Env = append(harness.Environ(), "GOPROXY=off", "GOWORK=off")
+		run(t, t.TempDir(), cmd)
+	})
 
 	t.Run("pytest", func(t *testing.T) {
 		t.Parallel()

@@ -57,7 +57,8 @@ func goInstall(file, source, dir string) error {
 	cmd := exec.Command("sh", "-ec", `go mod init app
 		go mod edit -replace qserver/clients/go=./third_party/qserver-go
 		go mod tidy
-		go build -buildvcs=false`)
+		go build -buildvcs=false
+		go build qserver/clients/go/...`)
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK=off", "GOMODCACHE="+filepath.Join(dir, "_modules"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("installing the Go package: %w\n%s", err, out)
