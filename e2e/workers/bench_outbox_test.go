@@ -4,6 +4,8 @@ package workers
 
 import (
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,49 +16,87 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-// BenchmarkTargetOutbox relays from PostgreSQL over TLS to one server. The waits are measured behind 100,000 rows of a
-// full queue and 100,000 bad rows, from before the insert until a waiting worker has the job.
+// BenchmarkTargetOutbox relays from PostgreSQL over TLS to one server, in turns with the relay of 1.9. A rate counts
+// from the first job to the last. The waits are measured behind 100,000 rows of a full queue and 100,000 bad rows, from
+// before the insert until a waiting worker has the job.
 func BenchmarkTargetOutbox(b *testing.B) {
 	ca := harness.NewAuthority(b, b.TempDir(), "ca")
 	postgres, db := startOutboxPostgres(b, ca)
-	s := harness.StartProgram(b, harness.Binary(b))
+	s := harness.StartProgram(b, harness.Binary(b), "-max-item-size", "64MiB")
 	database := db.url("postgres", "relay", "sslmode=verify-full&sslrootcert="+ca.File)
+	start := func(program string, args ...string) *harness.Process {
+		cmd := exec.Command(program, args...)
+		cmd.Env = append(harness.Environ(), "DATABASE_URL="+database, "QSERVER_URL="+patientURL(s.Addr), "QSERVER_ADMIN="+s.HTTP,
+			"PYTHONPATH="+filepath.Join(harness.ReleaseSource(b, "235e50ea"), "clients/python"))
+		return harness.Spawn(b, cmd)
+	}
+	current := func() *harness.Process { return start(harness.Binary(b), "relay") }
+	python := func() *harness.Process { return start(servicesProgram(b, "python"), "-B", "-m", "qserver.outbox") }
+
 	fill := func(queue string, rows, size int, options string) {
 		db.do(fmt.Sprintf(`INSERT INTO qserver_outbox (queue, body, options)
-			SELECT '%s', repeat('x', %d), '%s' FROM generate_series(1, %d)`, queue, size, options, rows))
+			SELECT %s, repeat('x', %d), %s FROM generate_series(1, %d) n`, queue, size, options, rows))
 	}
-	drain := func(queue string, rows, size int) (took time.Duration, peakMiB float64) {
-		fill(queue, rows, size, "")
-		relay := startRelay(b, database, relayVariables(s)...)
+	drain := func(startRelay func() *harness.Process, queue string, rows, size int) (rate, peakMiB float64) {
+		fill(queue, rows, size, "NULL")
+		before := s.Stat("total_items")
+		relay := startRelay()
 		defer relay.Kill()
-		start := time.Now()
-		harness.Eventually(b, "all jobs", func() bool { return s.State(b, queue).Ready == rows })
-		took = time.Since(start)
+		await := func(count int) (int, time.Time) {
+			for ; relay.Running(); time.Sleep(2 * time.Millisecond) {
+				if got := s.Stat("total_items") - before; got >= count {
+					return got, time.Now()
+				}
+			}
+			b.Fatalf("the relay ended:\n%s", relay.Output())
+			return 0, time.Time{}
+		}
+		first, began := await(1)
+		_, ended := await(rows)
 
-		db.awaitEmpty(b)
+		harness.Eventually(b, "no waiting rows", func() bool { return db.do("SELECT count(*) FROM qserver_outbox WHERE error = ''") == "0" })
 		_, peak, _ := strings.Cut(procFile(relay.Pid, "status"), "VmHWM:")
 		kib, _ := strconv.ParseFloat(strings.Fields(peak)[0], 64)
-		return took, kib / 1024
+		db.do("TRUNCATE qserver_outbox")
+		return float64(rows-first) / ended.Sub(began).Seconds(), kib / 1024
 	}
+	median := func(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
-	_, small := drain("small", 5000, 200)
-	took, large := drain("large", 100_000, 200)
-	_, heavy := drain("heavy", 200, 500_000)
-	testmode.Target(b, "100,000 rows", took, 50*time.Second)
-	if large > small+5 || heavy > small+20 {
-		b.Errorf("the relay's peak is %.0f MiB with 5,000 rows, %.0f with 100,000, and %.0f with large bodies", small, large, heavy)
+	var rates, formerRates []float64
+	for range 3 {
+		rate, _ := drain(current, "'new'", 40_000, 200)
+		former, _ := drain(python, "'old'", 40_000, 200)
+		rates, formerRates = append(rates, rate), append(formerRates, former)
+	}
+	if b.Logf("rows a second: %.0f, and %.0f in 1.9", rates, formerRates); median(rates) < 2*median(formerRates) {
+		b.Error("want twice the rate of 1.9")
+	}
+	b.ReportMetric(median(rates), "rows/s")
+	b.ReportMetric(median(formerRates), "1.9-rows/s")
+
+	one, _ := drain(current, "'one'", 1000, 200)
+	many, _ := drain(current, "'many' || n", 1000, 200)
+	b.ReportMetric(one/many, "1000-queues-slowdown")
+
+	for _, load := range []struct{ rows, size int }{{100_000, 200}, {200, 500_000}, {4, 60 << 20}} {
+		fill("'huge'", 1, 1, "repeat(' ', 200000000)")
+		fill("'huge'", 1, 200_000_000, "NULL")
+		_, peak := drain(current, "'memory'", load.rows, load.size)
+		if b.ReportMetric(peak, fmt.Sprintf("MiB-at-%d-bytes", load.size)); peak > 100+float64(load.size>>20) {
+			b.Errorf("the relay's peak is %.0f MiB with bodies of %d bytes", peak, load.size)
+		}
 	}
 
 	s.MustRun(b, "set", "full", "max_items=1")
-	fill("full", 100_000, 1, "")
-	fill("ship", 100_000, 1, "bad")
-	fill("ship", 1, 1, "")
-	start := time.Now()
-	relay := startRelay(b, database, relayVariables(s)...)
+	fill("'full'", 100_000, 1, "NULL")
+	fill("'ship'", 100_000, 1, "'bad'")
+	fill("'ship'", 1, 1, "NULL")
+	began := time.Now()
+	relay := current()
 	conn := s.Connect(b)
 	conn.WantTaken("ship/t=50000", "x")
 	conn.Do("delete ship\r\n", "DELETED")
-	behindBad := time.Since(start)
+	behindBad := time.Since(began)
 
 	writer := postgres.PSQL("shop", "")
 	writer.Stdin = nil
@@ -75,14 +115,10 @@ func BenchmarkTargetOutbox(b *testing.B) {
 		conn.Do("delete ship\r\n", "DELETED")
 	}
 	slices.Sort(waits)
-	median := waits[len(waits)/2]
-	testmode.Target(b, "the median wait", median, 100*time.Millisecond)
+	wait := waits[len(waits)/2]
+	testmode.Target(b, "the median wait", wait, 50*time.Millisecond)
 
-	b.ReportMetric(100_000/took.Seconds(), "rows/s")
-	b.ReportMetric(median.Seconds()*1000, "median-ms")
-	b.ReportMetric(small, "small-MiB")
-	b.ReportMetric(large, "large-MiB")
-	b.ReportMetric(heavy, "large-bodies-MiB")
+	b.ReportMetric(wait.Seconds()*1000, "median-ms")
 	b.ReportMetric(behindBad.Seconds(), "behind-bad-rows-s")
 	b.ReportMetric(float64(strings.Count(relay.Output(), "\n")), "log-lines")
 }

@@ -21,8 +21,11 @@ type refusedBulk struct {
 }
 
 // orderingKey returns a hash shared by the jobs that must stay in order: those of one group or, if req has no group,
-// those with one job key.
+// those with one job key. The rows of an outbox keep their order in the whole queue.
 func orderingKey(queue []byte, req *storage.PutRequest) uint64 {
+	if req.Imported {
+		return maphash.Comparable(bulkSeed, [3]string{string(queue), "", ""})
+	}
 	if req.Group != "" {
 		return maphash.Comparable(bulkSeed, [3]string{string(queue), req.Group, ""})
 	}
@@ -34,7 +37,7 @@ func orderingKey(queue []byte, req *storage.PutRequest) uint64 {
 // group or key are refused too, so that they cannot overtake it.
 func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, error) {
 	bulkName := c.hint("bulk=")
-	hasOrder := req.Group != "" || req.Key != ""
+	hasOrder := req.Group != "" || req.Key != "" || req.Imported
 	if bulkName == nil || !hasOrder {
 		return c.session.Enqueue(queue, *req)
 	}

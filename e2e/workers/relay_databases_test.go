@@ -1,0 +1,232 @@
+//go:build e2e
+
+package workers
+
+import (
+	"database/sql"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	qserver "qserver/clients/go"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
+)
+
+// movableAddress stands for a DNS name: a change of its target affects only new connections.
+type movableAddress struct {
+	net.Listener
+	target           atomic.Value
+	received, writes atomic.Int64 // bytes from the database, and requests to it
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(data []byte) (int, error) { return f(data) }
+
+func listenMovable(t *testing.T, target string) *movableAddress {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	relayOK(t, err)
+	t.Cleanup(func() { listener.Close() })
+	m := &movableAddress{Listener: listener}
+	m.target.Store(target)
+
+	serve := func(client net.Conn) {
+		defer client.Close()
+		server, err := net.Dial("tcp", m.target.Load().(string))
+		if err != nil {
+			return
+		}
+		go func() {
+			defer server.Close()
+			io.Copy(writerFunc(func(data []byte) (int, error) { m.writes.Add(1); return server.Write(data) }), client)
+		}()
+		io.Copy(writerFunc(func(data []byte) (int, error) { m.received.Add(int64(len(data))); return client.Write(data) }), server)
+	}
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			go serve(client)
+		}
+	}()
+	return m
+}
+
+func openWithDriver(t *testing.T, driver, source string) *sql.DB {
+	db, err := sql.Open(driver, source)
+	relayOK(t, err)
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+// wantIntact writes bodies with OutboxRow, and relays them.
+func (c *relayCase) wantIntact(marks string, bodies ...string) {
+	c.t.Helper()
+	for _, body := range bodies {
+		row, err := qserver.OutboxRow(qserver.Message{Queue: "ship", Body: []byte(body), Trace: `a\b`})
+		relayOK(c.t, err)
+		c.exec("INSERT INTO qserver_outbox (queue, body, options) VALUES "+marks, row...)
+	}
+	c.flush(len(bodies), "")
+	if trace := c.wantJobs("ship", bodies...)[0].Trace; trace != `a\b` {
+		c.t.Errorf("got the trace %q", trace)
+	}
+}
+
+var textBodies = []string{`{"a":"\"\\ \u003c zoë 🎉"}`, `\x41`, "", strings.Repeat("aé€", 800_000)}
+
+func TestRelayWithPostgres(t *testing.T) {
+	t.Parallel()
+	_, db := startOutboxPostgres(t, harness.NewAuthority(t, t.TempDir(), "ca"))
+	db.do(`ALTER TABLE qserver_outbox OWNER TO relay; ALTER DATABASE shop SET default_transaction_isolation = serializable`)
+	s := harness.StartProgram(t, harness.Binary(t))
+	address := listenMovable(t, db.address)
+	url := outboxDatabase{address: address.Addr().String()}.url("postgres", "relay", "sslmode=require")
+
+	t.Run("bodies", func(t *testing.T) {
+		for _, mode := range []string{"cache_statement", "exec", "simple_protocol"} {
+			for kind, bodies := range map[string][]string{"text": textBodies, "bytea": append(textBodies, "\x00\xff")} {
+				db.do("ALTER TABLE qserver_outbox ALTER body TYPE " + kind + " USING ''")
+				newRelayCase(t, s, openWithDriver(t, "pgx", url+"&default_query_exec_mode="+mode)).wantIntact("($1, $2, $3)", bodies...)
+			}
+		}
+	})
+
+	t.Run("other types", func(t *testing.T) {
+		c := newRelayCase(t, s, openOutbox(t, url))
+		c.exec(`ALTER TABLE qserver_outbox ALTER body TYPE jsonb USING '1', ALTER options TYPE jsonb USING '1',
+				ALTER dedup TYPE uuid USING dedup::uuid;
+			INSERT INTO qserver_outbox (queue, body, options) VALUES ('ship', '{"a": "\\"}', 'null'), ('ship', '7', '{"priority": 1}'),
+				('ship', to_jsonb(repeat('x', 5000000)), NULL), ('ship', '1', '[]')`)
+		c.flush(3, "expected a JSON object")
+		c.wantJobs("ship", "7", `{"a": "\\"}`, `"`+strings.Repeat("x", 5_000_000)+`"`)
+		c.exec(`TRUNCATE qserver_outbox; ALTER TABLE qserver_outbox ALTER body TYPE text, ALTER options TYPE text, ALTER dedup TYPE text;
+			INSERT INTO qserver_outbox (dedup, queue, body) VALUES ('a"\,}', 'ship', 'odd'), ('NULL', 'ship', 'null')`)
+		c.flush(2, "")
+		c.wantJobs("ship", "odd", "null")
+	})
+
+	t.Run("many queues and huge options", func(t *testing.T) {
+		c := newRelayCase(t, s, openOutbox(t, url))
+		c.exec(`INSERT INTO qserver_outbox (queue, body) SELECT 'q' || n, '' FROM generate_series(1, 1000) n;
+			INSERT INTO qserver_outbox (queue, body, options) VALUES ('ship', '', repeat(' ', 20000000))`)
+		writes, received := address.writes.Load(), address.received.Load()
+		c.flush(1000, "options: too large")
+		if writes, received = address.writes.Load()-writes, address.received.Load()-received; writes > 200 || received > 1<<20 {
+			t.Errorf("the relay sent %d requests, and read %d bytes", writes, received)
+		}
+		c.exec("TRUNCATE qserver_outbox")
+	})
+
+	// A serializable reader would complete the pattern for which PostgreSQL aborts the first transaction.
+	t.Run("serializable", func(t *testing.T) {
+		c := newRelayCase(t, s, openOutbox(t, url))
+		db.do("CREATE TABLE stock AS SELECT 1 AS n; GRANT ALL ON stock TO relay")
+		tx, err := c.DB.Begin()
+		relayOK(t, err)
+		defer tx.Rollback()
+		_, err = tx.Exec("SELECT * FROM stock")
+		relayOK(t, err)
+		c.exec("UPDATE stock SET n = 2")
+		c.flush(0, "")
+		_, err = tx.Exec("INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'serial')")
+		relayOK(t, err)
+		relayOK(t, tx.Commit())
+		c.flush(1, "")
+		c.wantJobs("ship", "serial")
+	})
+
+	t.Run("lock", func(t *testing.T) {
+		c := newRelayCase(t, s, openOutbox(t, url))
+		c.connect(s.Addr + "?timeout=1")
+		tx, err := c.DB.Begin()
+		relayOK(t, err)
+		defer tx.Rollback()
+		_, err = tx.Exec("LOCK qserver_outbox")
+		relayOK(t, err)
+		c.run()
+		c.awaitLogged("statement timeout")
+	})
+}
+
+func TestRelayWithMySQL(t *testing.T) {
+	t.Parallel()
+	db, _, socket := startOutboxMySQL(t, harness.NewAuthority(t, t.TempDir(), "ca"))
+	s := harness.StartProgram(t, harness.Binary(t))
+	address := listenMovable(t, db.address)
+	root := newRelayCase(t, s, openWithDriver(t, "mysql", "root@unix("+socket+")/shop"))
+	c := newRelayCase(t, s, openWithDriver(t, "mysql", fmt.Sprintf("relay:%s@tcp(%s)/shop?tls=skip-verify", outboxPassword, address.Addr())))
+
+	// The sessions of the user relay would see this row.
+	open, err := root.DB.Begin()
+	relayOK(t, err)
+	_, err = open.Exec("INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'uncommitted')")
+	relayOK(t, err)
+	root.insert("a", "committed", nil)
+	c.flush(1, "")
+	relayOK(t, open.Rollback())
+
+	const rows, size = 40, 600_000
+	for range rows {
+		root.exec("INSERT INTO qserver_outbox (queue, body) VALUES ('large', repeat('x', ?))", size)
+	}
+	// MySQL reads a body to tell its size, so the rows that it visits count as well as the bytes that it sends.
+	visits := func() (count int) {
+		relayOK(t, root.DB.QueryRow("SHOW GLOBAL STATUS LIKE 'Handler_read_next'").Scan(new(string), &count))
+		return count
+	}
+	before, received := visits(), address.received.Load()
+	c.flush(rows, "")
+	if visited, sent := visits()-before, address.received.Load()-received; visited > 2*rows || sent > rows*size*11/10 {
+		t.Errorf("for %d rows of %d bytes, MySQL visited %d rows and sent %d bytes", rows, size, visited, sent)
+	}
+
+	root.wantIntact("(?, ?, ?)", textBodies...)
+	root.exec("ALTER TABLE qserver_outbox MODIFY body longblob, MODIFY options json, MODIFY queue varchar(250) COLLATE utf8mb4_0900_ai_ci")
+	root.wantIntact("(?, ?, ?)", append(textBodies, "\x00\xff")...)
+	for _, queue := range []string{"b", "B", "b", "C", "B", "c"} {
+		root.insert(queue, queue, nil)
+	}
+	c.flush(6, "")
+	c.wantJobs("b", "b", "b")
+	c.wantJobs("B", "B", "B")
+}
+
+// TestRelayFollowsAReplacedDatabaseMatrix gives the idle relays no error that would make them reconnect.
+func TestRelayFollowsAReplacedDatabaseMatrix(t *testing.T) {
+	testmode.Divide(t, true)
+	t.Parallel()
+	ca := harness.NewAuthority(t, t.TempDir(), "ca")
+	former, _, _ := startOutboxMySQL(t, ca)
+	promoted, _, _ := startOutboxMySQL(t, ca)
+	address := listenMovable(t, former.address)
+
+	onSQLite, backup := sqliteRelayCase(t), sqliteRelayCase(t)
+	backup.insert("file", "restored", nil)
+	for _, c := range []*relayCase{onSQLite, backup} {
+		c.exec("PRAGMA journal_mode = delete")
+	}
+	s := onSQLite.server
+	onMySQL := newRelayCase(t, s, openOutbox(t, outboxDatabase{address: address.Addr().String()}.url("mysql", "relay", "ssl-mode=REQUIRED")))
+	for _, c := range []*relayCase{onSQLite, onMySQL} {
+		c.run()
+		harness.Eventually(t, "the first poll", func() bool { return !c.Status().LastPoll.IsZero() })
+	}
+
+	promoted.do("INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'promoted')")
+	former.do("SET GLOBAL read_only = on")
+	deadline := time.Now().Add(30 * time.Second)
+	address.target.Store(promoted.address)
+	relayOK(t, os.Rename(backup.file, onSQLite.file))
+	harness.Eventually(t, "both rows", func() bool { return onMySQL.Status().Relayed+onSQLite.Status().Relayed == 2 })
+	if late := time.Since(deadline); late > 0 {
+		t.Errorf("the relays followed their databases %v late", late)
+	}
+
+	promoted.do("SET GLOBAL read_only = on")
+	onMySQL.awaitLogged("read-only")
+}
