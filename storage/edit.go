@@ -212,8 +212,9 @@ func (sess *Session) replaceLocked(r *replacement, checksum uint32) (id uint64, 
 	// In this order, a crash between the two records loses neither job.
 	sess.stageEnqueueLocked(q, req, msg, dedupUntil)
 	if live.Message != nil {
-		sess.cancelLocked(live)
+		sess.cancelLocked(live, queue.FateReplaced)
 	} else if op, ok := s.ix.ProposeDiscard(q, queue.LaneDead, &r.rows[0], queue.Deleted); ok {
+		op.Fate = queue.FateReplaced
 		sess.stageLocked(&op, nil)
 		sess.awaitOnCommitLocked(op.LSN)
 	}

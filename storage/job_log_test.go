@@ -2,9 +2,11 @@ package storage_test
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -18,6 +20,7 @@ import (
 type memoryJobLog struct {
 	mu      sync.Mutex
 	entries []attempts.Ended
+	events  []attempts.Ended
 }
 
 func (l *memoryJobLog) Add(e *attempts.Ended) {
@@ -25,10 +28,22 @@ func (l *memoryJobLog) Add(e *attempts.Ended) {
 	defer l.mu.Unlock()
 	kept := *e
 	kept.Error = bytes.Clone(e.Error)
-	l.entries = append(l.entries, kept)
+	if e.Attempt == 0 {
+		l.events = append(l.events, kept)
+	} else {
+		l.entries = append(l.entries, kept)
+	}
 }
 
-// take returns the entries since its last call.
+// takeEvents returns the events since its last call.
+func (l *memoryJobLog) takeEvents() (events []attempts.Ended) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	events, l.events = l.events, nil
+	return events
+}
+
+// take returns the attempts since its last call.
 func (l *memoryJobLog) take() (entries []attempts.Ended) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,6 +134,10 @@ func TestEachEndingIsRecordedOnce(t *testing.T) {
 					want = nil
 				}
 				tt.end(k)
+				wantFailed := slices.Contains([]string{"handled", "failed", "dead"}, tt.outcome)
+				if failed := k.failuresOfWorkers(); (failed == 1) != wantFailed {
+					k.Errorf("the worker has %d failures", failed)
+				}
 				k.c.Close()
 				k.ok(k.s.Close())
 
@@ -181,5 +200,143 @@ func TestHeldBackJobIsRecordedOnce(t *testing.T) {
 			e := entries[0]
 			k.wantPrinted(steps, fmt.Sprintln(e.Outcome, e.Class, e.Worker, e.Run, string(e.Body) == body), want+" Mail web-1 2s true\n")
 		})
+	}
+}
+
+// failuresOfWorkers returns the failures of web-1, whether it is connected or has left.
+func (k *jobLogTest) failuresOfWorkers() (failed int64) {
+	workers, gone := k.s.Workers()
+	for _, w := range workers {
+		if w.Name == "web-1" {
+			failed += w.Failed
+		}
+	}
+	for _, w := range gone {
+		if w.Name == "web-1" {
+			failed += w.Failed
+		}
+	}
+	return failed
+}
+
+func TestFailureCountsForTheConnectionThatReserved(t *testing.T) {
+	withJobLog(t, func(k *jobLogTest) {
+		putMany(k.T, k.s, "q", 3, 1)
+		first, second, third := k.lease(), k.lease(), k.lease()
+		reserver := k.c
+		k.c = k.s.NewSession()
+
+		k.ok(k.c.AckFailed(q, first, []byte("no")))
+		k.retry(second, nextRun("new", time.Hour), "no")
+		k.wantPrinted("the failures while it is connected", k.failuresOfWorkers(), "2")
+
+		reserver.Close()
+		k.ok(k.c.End(q, third, queue.Report{Error: []byte("no")}), k.c.Commit())
+		k.wantPrinted("the failures after it has left", k.failuresOfWorkers(), "3")
+	})
+}
+
+// wantEvents compares the events since its last call. id stands for the job under test, and any other for "new".
+func (k *jobLogTest) wantEvents(id uint64, want string) {
+	k.Helper()
+	k.ok(k.c.Commit())
+	synctest.Wait()
+	k.ok(storage.Flush(k.s))
+
+	var got []string
+	for _, e := range k.log.takeEvents() {
+		who := map[uint64]string{id: "job", 0: "none"}[e.ID]
+		words := fmt.Sprintf("%s %s %s %s %s", cmp.Or(who, "new"), e.Outcome, e.Queue, e.Error, e.Body)
+		got = append(got, strings.Join(strings.Fields(words), " "))
+	}
+	k.wantPrinted("the events", strings.Join(got, ", "), want)
+}
+
+func TestEachEndWithoutAnAttemptIsRecorded(t *testing.T) {
+	type test = *jobLogTest
+	var id uint64
+	act := func(r storage.ActionRequest) func(test) {
+		r.Queue, r.Expect = "q", 1
+		return func(k test) { carryOut(k.T, k.s, r) }
+	}
+	expire := func(test) { time.Sleep(2 * time.Minute) }
+	edit := func(k test) { k.editBody(k.version(id), "", nil) }
+	const kept = "job expired q kept_as_dead_letter"
+	ttl := func() storage.PutRequest { return storage.PutRequest{Expire: time.Now().Add(time.Minute)} }
+	plain := func() storage.PutRequest { return storage.PutRequest{} }
+	withKey := func() storage.PutRequest {
+		job := keyed(storage.PutSet, "key", "")
+		job.Dedup = []byte("dedup")
+		return job
+	}
+	delayed := func() storage.PutRequest { return storage.PutRequest{Delay: time.Hour} }
+
+	for name, tt := range map[string]struct {
+		job  func() storage.PutRequest
+		end  func(k test)
+		want string
+	}{
+		"expiry":            {ttl, expire, kept},
+		"edit of expired":   {ttl, func(k test) { expire(k); edit(k) }, kept + ", new enqueued q edited, job replaced q"},
+		"delete of expired": {ttl, func(k test) { expire(k); k.ok(k.c.DeleteDead(q, id)) }, kept + ", job deleted q"},
+		"cancel":            {withKey, func(k test) { k.wantCancel("key", 1) }, "job canceled q"},
+		"key":               {withKey, func(k test) { k.set("key", "b") }, "job replaced q, job enqueued q b"},
+		"key and delay":     {withKey, func(k test) { k.setLater("key", "b", time.Hour) }, "new enqueued q b, job replaced q"},
+		"key while running": {withKey, func(k test) { k.pick = k.lease(); k.set("key", "b"); k.end(queue.Report{}) }, "new enqueued q b, job replaced q"},
+		"edit":              {plain, edit, "new enqueued q edited, job replaced q"},
+		"retry in place":    {plain, func(k test) { k.retry(k.lease(), nextRun("b", time.Hour), "no") }, "job enqueued q b"},
+		"same key":          {withKey, func(k test) { k.try(keyed(storage.PutAdd, "key", "b"), storage.ErrKeyExists) }, "none duplicate q same_job_key b"},
+		"same dedup ID":     {withKey, func(k test) { k.try(storage.PutRequest{Body: []byte("b"), Dedup: []byte("dedup")}, nil) }, "none duplicate q same_dedup_id b"},
+		"purge":             {plain, func(k test) { _, err := k.s.Purge(q); _, again := k.s.Purge(q); k.ok(err, again) }, "none purged q"},
+		"delete":            {plain, act(storage.ActionRequest{Do: storage.Delete, Filter: liveFilter}), "job deleted q"},
+		"delete delayed":    {delayed, act(storage.ActionRequest{Do: storage.Delete, State: storage.Delayed}), "job deleted q"},
+		"move":              {plain, act(storage.ActionRequest{Do: storage.Redrive, State: storage.Ready, To: "other"}), "job moved q, job enqueued other a"},
+		"bury":              {delayed, act(storage.ActionRequest{Do: storage.MarkDead, State: storage.Delayed}), "job buried q"},
+	} {
+		for _, place := range []string{"warm", "cold"} {
+			t.Run(name+"/"+place, func(t *testing.T) {
+				withJobLog(t, func(k test) {
+					job := tt.job()
+					job.Body = []byte("a")
+					id = k.try(job, nil)
+					k.wantPrinted("the events before the commit", len(k.log.takeEvents()), "0")
+					k.wantEvents(id, "job enqueued q a")
+					if place == "cold" {
+						k.ok(k.s.Close())
+						k.reopen()
+					}
+
+					tt.end(k)
+					k.wantEvents(id, tt.want)
+					k.c.Close()
+				})
+			})
+		}
+	}
+}
+
+func TestCanceledMemberIsRecorded(t *testing.T) {
+	withJobLog(t, func(k *jobLogTest) {
+		k.try(storage.PutRequest{Key: "key", Body: []byte("outside")}, nil)
+		k.wantEvents(0, "new enqueued q outside")
+
+		k.ok(k.c.OpenBatch(importBatch, storage.PutRequest{Body: []byte("callback")}, 0))
+		id := k.try(storage.PutRequest{Join: importBatch, Body: []byte("a")}, nil)
+		k.wantEvents(id, "job enqueued q a")
+		k.try(storage.PutRequest{Join: importBatch, Mode: storage.PutAdd, Key: "key", Body: []byte("b")}, storage.ErrKeyExists)
+		k.wantEvents(id, "none duplicate q same_job_key b") // without its placeholder
+
+		_, err := k.c.CancelBatch(importBatch, 0, inAnyQueue)
+		k.ok(err, k.c.Commit())
+		time.Sleep(time.Minute)
+		k.wantEvents(id, "job canceled q batch_canceled, new enqueued "+importBatch.Queue+" callback")
+	})
+}
+
+func TestDuplicateAllocatesNothingWithoutJobLog(t *testing.T) {
+	ix := queue.NewIndex()
+	body := make([]byte, 1000)
+	if n := testing.AllocsPerRun(10, func() { ix.RecordDuplicate(body[:100], body, body[:100], "reason") }); n != 0 {
+		t.Errorf("got %v allocations", n)
 	}
 }

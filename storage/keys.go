@@ -134,7 +134,7 @@ func (sess *Session) CancelReserved(name []byte, id uint64) error {
 		return ErrNotFound
 	}
 
-	sess.cancelLocked(queue.Keyed{Message: reservation.Msg})
+	sess.cancelLocked(queue.Keyed{Message: reservation.Msg}, queue.FateCanceled)
 	return nil
 }
 
@@ -189,7 +189,7 @@ func (sess *Session) cancelNext(name []byte, search *keySearch, isFirst bool) (f
 	found = match.Message != nil
 	if found {
 		search.Below = match.ID // the next call continues with older messages
-		sess.cancelLocked(match)
+		sess.cancelLocked(match, queue.FateCanceled)
 	} else if isFirst {
 		// The reply will be "not found", which may be due to another session's uncommitted removal. This request has no
 		// record of its own to wait for, so make Commit wait for those of the others.
@@ -224,8 +224,9 @@ func (sess *Session) commitCancels() error {
 
 // cancelLocked stages the removal of a message, and makes Commit wait until it is as durable as an enqueue.
 // Unlike a lost ack, a lost cancellation would run a job that must not run.
-func (sess *Session) cancelLocked(msg queue.Keyed) {
+func (sess *Session) cancelLocked(msg queue.Keyed, fate queue.Fate) {
 	op := sess.store.ix.ProposeCancel(msg)
+	op.Fate = fate
 	sess.stageLocked(&op, nil)
 	sess.awaitOnCommitLocked(op.LSN)
 	sess.readAfterLSN = op.LSN // the session's next get must see the removal

@@ -71,6 +71,12 @@ func (r *modelRun) checkJobLog() error {
 			return fmt.Errorf("message %d is logged as %s with the class %q and the body %.50q", e.ID, e.Outcome, e.Class, e.Body)
 		}
 	}
+	for _, e := range r.jobLog.takeEvents() {
+		hasBody := e.Outcome == "enqueued" || e.Outcome == "duplicate"
+		if e.Queue == "" || e.NoBody || !hasBody && e.Body != nil {
+			return fmt.Errorf("message %d in %q is logged as %s with the body %.50q, NoBody=%v", e.ID, e.Queue, e.Outcome, e.Body, e.NoBody)
+		}
+	}
 	if bodies, working := storage.Recorded(r.s); bodies != 0 && working == 0 {
 		return fmt.Errorf("%d bytes of bodies are kept for no delivery", bodies)
 	}

@@ -307,7 +307,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Classes"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/job-log:
     get:
-      summary: "Search ended attempts, newest first (requires see)"
+      summary: "Search the attempts and other events of jobs, newest first (requires see)"
       description: "Check `coverage` before you conclude that a job never ran. The status is 200 even if the job log is off."
       parameters:
         - {$ref: "#/components/parameters/limit"}
@@ -1249,12 +1249,12 @@ components:
         time: {type: string, description: "when it ended"}
         queue: {type: string}
         queue_escaped: {type: string, description: "only if it differs"}
-        id: {type: integer, format: int64, description: "the message ID"}
+        id: {type: integer, format: int64, description: "the message ID; 0 for a duplicate, and for a purge that is not listed with a job"}
         job_id: {type: string, description: "the framework's job ID"}
-        attempt: {type: integer, description: "of this message"}
+        attempt: {type: integer, description: "of this message; 0 for an event outside of any attempt, such as enqueued or expired"}
         class: {type: string}
-        outcome: {enum: [succeeded, failed, handled, dead, skipped, released, abandoned, unconfirmed, removed]}
-        error: {type: string}
+        outcome: {enum: [succeeded, failed, handled, dead, skipped, released, abandoned, unconfirmed, removed, enqueued, duplicate, expired, canceled, replaced, purged, deleted, moved, buried]}
+        error: {type: string, description: "of an event, its reason: same_dedup_id, same_job_key, kept_as_dead_letter, batch_canceled or retention_ended"}
         wait_ms: {type: integer}
         run_ms: {type: number}
         worker: {type: string}
@@ -1408,6 +1408,7 @@ components:
               user: {type: string}
               since_ms: {type: integer, description: Unix ms}
               taken_total: {type: integer}
+              failed_total: {type: integer, description: "failed attempts at the jobs that it took, whichever connection reported them"}
               last_taken_ms: {type: integer, description: Unix ms}
               queues: {type: array, items: {type: string}}
               queues_escaped: {type: array, items: {type: string}, description: "exact, percent-encoded names; present if any name is not valid UTF-8"}
@@ -1445,7 +1446,7 @@ components:
             type: object
             additionalProperties: false
             required: [address, queues, ended_ms, returned]
-            properties: {address: {type: string}, user: {type: string}, name: {type: string}, queues: {type: array, items: {type: string}}, queues_escaped: {type: array, items: {type: string}}, ended_ms: {type: integer, description: "Unix ms"}, returned: {type: integer, description: "number of messages requeued"}}
+            properties: {address: {type: string}, user: {type: string}, name: {type: string}, queues: {type: array, items: {type: string}}, queues_escaped: {type: array, items: {type: string}}, ended_ms: {type: integer, description: "Unix ms"}, returned: {type: integer, description: "number of messages requeued"}, failed_total: {type: integer}}
     Connections:
       type: object
       additionalProperties: false

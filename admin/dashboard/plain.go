@@ -312,6 +312,7 @@ var plainPages = map[string]plainPage{
 			textColumn("q.name", "queues"),
 			numberColumn("w.job", "held_count", ""),
 			numberColumn("w.taken", "taken_total", ""),
+			numberColumn("w.failed", "failed_total", ""),
 			timeColumn("w.since", "since_ms"),
 		},
 	},

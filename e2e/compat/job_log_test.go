@@ -70,7 +70,8 @@ func (s *server) searchJobLog(text string) (attempts []apitypes.Attempt) {
 		var page apitypes.JobHistory
 		s.decode("GET /api/v1/job-log?"+query.Encode(), &page)
 		for _, job := range page.Jobs {
-			attempts = append(attempts, job.Attempts...)
+			isEnqueue := func(a apitypes.Attempt) bool { return a.Outcome == apitypes.OutcomeEnqueued }
+			attempts = append(attempts, slices.DeleteFunc(job.Attempts, isEnqueue)...)
 		}
 		if page.Next == "" {
 			slices.Reverse(attempts)
@@ -146,6 +147,18 @@ func TestJobLogOpensWhole(t *testing.T) {
 
 		runJobs(t, s, loggedJobs+1, 2*loggedJobs)
 		jobLogIsWhole(t, s, 2*loggedJobs)
+	})
+}
+
+func TestEventsOfJobLogSurviveRollback(t *testing.T) {
+	parallel(t)
+	s := newServer(t, t.TempDir(), jobLogFlags...).start(harness.Binary(t))
+	s.talk(strings.TrimSuffix(setCommand("mail/key=a", "ann")+setCommand("mail/key=a", "bob"), "\r\n"))
+	s.restart(releaseBinary(t, harness.PreviousRelease()))
+
+	harness.Eventually(t, "the entry of the replaced job", func() bool {
+		found := s.searchJobLog("ann")
+		return len(found) == 1 && found[0].Outcome == apitypes.OutcomeReplaced
 	})
 }
 

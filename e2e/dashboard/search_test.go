@@ -59,6 +59,8 @@ func checkJobLogFilter(b *browser) {
 	b.open("job-log?outcome=handled&search=usermailer&colour=red")
 	b.shows(".jobs li:only-child", "Job ID job4711", "handled failure", "GMT+9")
 	b.shows(".caution", "ignored", "results: colour")
+	b.alter("job-log", `r.jobs[0].attempts.unshift({...r.jobs[0].attempts.at(-1), outcome: 'canceled', error: 'batch_canceled'})`)
+	b.shows(".jobs li:only-child", "enqueued", "its batch was canceled")
 	b.alter("job-log", "delete r.ignored") // as from 1.4
 	b.shows(".caution", "results: outcome, ignore_case")
 

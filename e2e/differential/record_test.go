@@ -114,7 +114,8 @@ func searchJobLog(r *run, text string) (attempts []apitypes.Attempt) {
 		r.Fatal(err)
 	}
 	for _, job := range history.Jobs {
-		attempts = append(attempts, job.Attempts...)
+		isEvent := func(a apitypes.Attempt) bool { return a.Attempt == 0 }
+		attempts = append(attempts, slices.DeleteFunc(job.Attempts, isEvent)...)
 	}
 	slices.Reverse(attempts)
 	return attempts

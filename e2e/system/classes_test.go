@@ -57,7 +57,7 @@ func BenchmarkTargetJobClasses(b *testing.B) {
 	}
 }
 
-// cpuOfJobs returns the CPU time of a server's whole life, which includes the work that it does in the background.
+// cpuOfJobs returns the CPU time of a server that runs jobs from enqueue to ack.
 func cpuOfJobs(b *testing.B, server []string, depth, jobs int) time.Duration {
 	var sets []string
 	for _, name := range []string{"activejob-mailer", "laravel-job", "celery-transport", "symfony-php"} {
@@ -67,6 +67,22 @@ func cpuOfJobs(b *testing.B, server []string, depth, jobs int) time.Duration {
 		}
 		sets = append(sets, fmt.Sprintf("set q 0 0 %d\r\n%s\r\n", len(body), body))
 	}
+	return cpuOfServer(b, server, depth, func(exchange func(commands, want string)) {
+		for done := 0; done < jobs; done += depth {
+			var batch strings.Builder
+			for i := range depth {
+				batch.WriteString(sets[(done+i)%len(sets)])
+			}
+			exchange(batch.String(), "STORED")
+			exchange(strings.Repeat("get q\r\n", depth), "END")
+			exchange(strings.Repeat("delete q\r\n", depth), "DELETED")
+		}
+	})
+}
+
+// cpuOfServer returns the CPU time of a server's whole life, which includes the work that it does in the background. Each
+// exchange of load sends commands, and waits for depth replies of the wanted kind.
+func cpuOfServer(b *testing.B, server []string, depth int, load func(exchange func(commands, want string))) time.Duration {
 	p := &harness.Process{T: b, Program: server[:1], Dir: b.TempDir(), Addr: harness.AnyPort, Args: server[1:]}
 	defer os.RemoveAll(p.Dir)
 	p.Start()
@@ -81,16 +97,36 @@ func cpuOfJobs(b *testing.B, server []string, depth, jobs int) time.Duration {
 			}
 		}
 	}
-	for done := 0; done < jobs; done += depth {
-		var batch strings.Builder
-		for i := range depth {
-			batch.WriteString(sets[(done+i)%len(sets)])
-		}
-		exchange(batch.String(), "STORED")
-		exchange(strings.Repeat("get q\r\n", depth), "END")
-		exchange(strings.Repeat("delete q\r\n", depth), "DELETED")
-	}
+	load(exchange)
 	c.Close()
 	p.Stop()
 	return p.Cmd.ProcessState.UserTime() + p.Cmd.ProcessState.SystemTime()
+}
+
+// BenchmarkTargetEnqueueWithoutJobLog compares the server's CPU time per enqueue with that of the previous release.
+func BenchmarkTargetEnqueueWithoutJobLog(b *testing.B) {
+	const rounds, depth, jobs, target = 9, 100, 100_000, 1.05
+	servers := []string{harness.Binary(b), harness.ReleaseBinary(b, harness.PreviousRelease())}
+	for _, queue := range []string{"q", "q/dedup=same"} {
+		batch := strings.Repeat(fmt.Sprintf("set %s 0 0 1000\r\n%1000s\r\n", queue, "job"), depth)
+		var ratios []float64
+		for round := range rounds {
+			var took [2]time.Duration
+			for i := range servers {
+				i = (i + round) % len(servers)
+				took[i] = cpuOfServer(b, []string{servers[i], "-sync", "never"}, depth, func(exchange func(commands, want string)) {
+					for range jobs / depth {
+						exchange(batch, "STORED")
+					}
+				})
+			}
+			ratios = append(ratios, took[0].Seconds()/took[1].Seconds())
+		}
+
+		slices.Sort(ratios)
+		fmt.Printf("set %s: %.3g (%.3g..%.3g) times the previous release\n", queue, ratios[rounds/2], ratios[0], ratios[rounds-1])
+		if ratios[rounds/2] > target {
+			b.Errorf("set %s takes %.2f times the CPU time, want at most %v", queue, ratios[rounds/2], target)
+		}
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -109,7 +110,9 @@ func (a symfonyApp) want(got, part string) {
 func (a symfonyApp) wantOneLoggedJob(attempts int) {
 	a.Helper()
 	var h apitypes.JobHistory
-	if a.api("GET", "job-log", nil, &h); len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != attempts {
+	a.api("GET", "job-log?outcome=succeeded,failed,handled,dead,released", nil, &h)
+	isEvent := func(entry apitypes.Attempt) bool { return entry.Attempt == 0 }
+	if len(h.Jobs) != 1 || len(slices.DeleteFunc(h.Jobs[0].Attempts, isEvent)) != attempts {
 		a.Errorf("the job log has %+v, want one job with %d attempts", h.Jobs, attempts)
 	}
 }

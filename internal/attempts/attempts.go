@@ -10,11 +10,11 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// Ended is a delivery that has ended.
+// Ended is a delivery that has ended or, if Attempt is 0, another event in the life of a job.
 type Ended struct {
 	Time      int64 // Unix ms
 	Queue     string
-	ID        uint64 // of the message
+	ID        uint64 // of the message; 0: a duplicate, or the purge of a queue
 	Attempt   uint32
 	Class     string // "": a plain body, or unknown
 	Outcome   string // one of apitypes' outcomes

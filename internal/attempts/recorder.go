@@ -89,14 +89,16 @@ func (r *Recorder) Keep(delivery *Note, body []byte) {
 	}
 
 	if cap(body) > jobinfo.MaxInput {
-		size := min(len(body), jobinfo.MaxInput)
-		body = bytes.Clone(body[:size]) // a subslice would keep the whole buffer alive
+		body = CopyBody(body) // a subslice would keep the whole buffer alive
 	}
 
 	delivery.bodySlot = r.allocateBodySlot()
 	r.bodies[delivery.bodySlot-1] = body
 	r.bodyBytes += bodyCost + cap(body)
 }
+
+// CopyBody returns a copy of as much of body as the job log reads.
+func CopyBody(body []byte) []byte { return bytes.Clone(body[:min(len(body), jobinfo.MaxInput)]) }
 
 // allocateBodySlot returns the number of a free slot in r.bodies. Slots count from 1, because 0 in Note.bodySlot means
 // that no body is kept.
@@ -155,6 +157,15 @@ func (r *Recorder) log(delivery *Note, result *Ended) {
 
 	r.Log.Add(&r.scratchEntry)
 	r.scratchEntry = Ended{} // lets the body be garbage collected
+}
+
+// Event passes an entry that is not an attempt to the job log, which must be on. No statistic counts it. The caller
+// must not modify its body afterwards.
+func (r *Recorder) Event(event *Ended) {
+	r.scratchEntry = *event
+	r.scratchEntry.Body = event.Body[:min(len(event.Body), jobinfo.MaxInput)]
+	r.Log.Add(&r.scratchEntry)
+	r.scratchEntry = Ended{}
 }
 
 // dropBody frees the body that Keep has retained for a delivery, if any, and makes its slot available again.

@@ -2,6 +2,7 @@ package joblog
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"net/url"
 	"regexp"
@@ -38,13 +39,17 @@ func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 	}
 
 	job, recognized := masker.Summarize(ended.Body)
+	if isEvent := ended.Attempt == 0; isEvent && !recognized { // no delivery has found its class
+		attempt.Class = cmp.Or(ended.Class, string(jobinfo.AppendClass(nil, ended.Body)))
+	}
+
 	switch {
 	case recognized:
 		attempt.Class = job.Class
 		attempt.JobID = loggedJobID(ended, job.Framework, job.Class, job.ID)
 		attempt.Arguments = job.Arguments
 		attempt.Truncated = job.Truncated
-	case ended.NoBody || mayRevealMaskedArguments(ended):
+	case ended.NoBody || mayRevealMaskedArguments(attempt.Class, ended.Body):
 		attempt.Truncated = true // nothing of the body is logged
 	default:
 		attempt.Arguments = masker.SummarizePlain(ended.Body, maxText)
@@ -67,8 +72,8 @@ func loggedJobID(ended *attempts.Ended, framework, class, idInPayload string) st
 
 // mayRevealMaskedArguments reports whether an unrecognized body may still be a framework's payload, whose raw bytes
 // would show the arguments that are normally masked.
-func mayRevealMaskedArguments(ended *attempts.Ended) bool {
-	return ended.Class != "" || jobinfo.MayBeFramework(ended.Body)
+func mayRevealMaskedArguments(class string, body []byte) bool {
+	return class != "" || jobinfo.MayBeFramework(body)
 }
 
 // escapeQueue percent-encodes a queue name for use in a URL's path, as in the API's field queue_escaped.
@@ -110,5 +115,8 @@ func symfonyJobID(ended *attempts.Ended) string {
 		return "message-" + string(firstMessageID)
 	}
 
+	if ended.ID == 0 { // a duplicate has no message
+		return ""
+	}
 	return "message-" + strconv.FormatUint(ended.ID, 10)
 }

@@ -88,7 +88,13 @@ func (m *matcher) hasText(logLine line) bool {
 // recorded.
 func (m *matcher) mightMatchUntruncated(logLine line) bool {
 	selectsByBody := m.Search != "" || m.Class != ""
-	if !selectsByBody || !logLine.truncated() {
+	if !selectsByBody {
+		return false
+	}
+
+	// Such an end is found by its job's arrival, which may be before the time range.
+	mayLackArrival := m.Since != 0 && isEndWithoutBody(logLine.stringField(outcomeKey))
+	if !logLine.truncated() && !mayLackArrival {
 		return false
 	}
 

@@ -286,7 +286,9 @@ func newRelatedCounters(related *Related) relatedCounters {
 	counters := relatedCounters{byMessage: make(map[uint64]*int), byJob: make(map[string]*int)}
 
 	for _, id := range related.Messages {
-		counters.byMessage[id] = new(int)
+		if id != 0 { // release 1.9 takes all duplicates and purges for one message
+			counters.byMessage[id] = new(int)
+		}
 	}
 	for _, id := range related.Jobs {
 		escaped := appendEscaped(nil, id)

@@ -43,6 +43,11 @@ type search struct {
 // Search searches the job logs of all nodes, and returns one page of the jobs that match query, newest first. A page
 // covers the same period on every node. A node that fails is reported in the result's Coverage.
 func Search(ctx context.Context, nodes []Node, query Query) (apitypes.JobHistory, error) {
+	outcomes, needsArrivals := query.Outcomes, query.needsArrivals()
+	if needsArrivals {
+		query.Outcomes = append(slices.Clip(outcomes), apitypes.OutcomeEnqueued)
+	}
+
 	filter, err := newMatcher(query, nil) // nil: the default masker
 	if err != nil {
 		return apitypes.JobHistory{}, err
@@ -53,8 +58,11 @@ func Search(ctx context.Context, nodes []Node, query Query) (apitypes.JobHistory
 	matches, searchedBackTo := s.findPage(ctx, query)
 
 	// Add the other attempts of the same jobs, from any node and from the query's whole time range.
-	allAttempts := s.withRelated(ctx, matches)
+	allAttempts := s.withPurges(ctx, s.withRelated(ctx, matches))
 	history := apitypes.JobHistory{Jobs: s.listJobs(matches, allAttempts)}
+	if needsArrivals {
+		history.Jobs = withOutcome(history.Jobs, outcomes)
+	}
 
 	// With a time range, any job may have further attempts outside it.
 	hasRange := query.Since != 0 || query.Until != 0
@@ -81,7 +89,7 @@ func (s *search) findPage(ctx context.Context, query Query) (page []entry, oldes
 	// Nodes of version 1.4 ignore query.Until, so put the end of the time range into the cursor too.
 	cursor := &request.After
 	cursor.Before = query.pageEnd()
-	page, oldestNanos = s.scanNodes(ctx, request)
+	page, oldestNanos = s.scanNodes(ctx, request, firstPass)
 
 	// Each node has applied the limit only to its own matches.
 	page = newestFirst(page)
@@ -127,16 +135,23 @@ func (s *search) nextCursor(page []entry, oldestNanos int64) Cursor {
 	}
 }
 
+// pass is a round of requests to the nodes.
+type pass bool
+
+const (
+	firstPass pass = true
+	laterPass pass = false
+)
+
 // scanNodes sends a request to the nodes that have not failed, in parallel, and returns their entries. A node may
 // truncate its result by leaving out the older entries. completeSince is the latest such cutoff, in Unix ns, or 0.
 //
 // A search's first pass asks for matches, and stores in s.coverage which times each node's log covers. Later passes ask
-// for the other attempts of the jobs found (request.Related), and set s.partial if any may be missing.
-func (s *search) scanNodes(ctx context.Context, request Request) (found []entry, completeSince int64) {
+// for the other entries of the jobs found, and set s.partial if any may be missing.
+func (s *search) scanNodes(ctx context.Context, request Request, round pass) (found []entry, completeSince int64) {
 	ctx, cancel := context.WithTimeout(ctx, request.Budget+replyTime)
 	defer cancel()
 
-	isFirstPass := request.Related == nil
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for i, node := range s.nodes {
@@ -156,7 +171,7 @@ func (s *search) scanNodes(ctx context.Context, request Request) (found []entry,
 
 			truncated := result.Floor != 0
 			mayLackEntries := truncated || result.Coverage.Error != ""
-			if isFirstPass {
+			if round == firstPass {
 				*coverage = result.Coverage
 				coverage.Node = node.Name
 			} else if mayLackEntries {
@@ -198,7 +213,7 @@ func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 		}
 
 		related.Around = page[0].Time.UnixNano()
-		found, _ := s.scanNodes(ctx, Request{Query: s.Query, Related: &related, Budget: relatedBudget})
+		found, _ := s.scanNodes(ctx, Request{Query: s.Query, Related: &related, Budget: relatedBudget}, laterPass)
 		entries = newestFirst(append(entries, found...))
 	}
 
@@ -214,7 +229,7 @@ type requestedIDs struct {
 // addNew adds the entries' IDs to the set, and returns those that it lacked.
 func (r requestedIDs) addNew(entries []entry) (added Related) {
 	for _, attempt := range entries {
-		if !r.messages[attempt.ID] {
+		if attempt.ID != 0 && !r.messages[attempt.ID] {
 			r.messages[attempt.ID] = true
 			added.Messages = append(added.Messages, attempt.ID)
 		}
@@ -245,10 +260,11 @@ func newestFirst(entries []entry) []entry {
 	return slices.CompactFunc(entries, func(a, b entry) bool { return compare(a, b) == 0 })
 }
 
-// jobKey identifies a job, either by its framework's ID or by its only message.
+// jobKey identifies a job, by its framework's ID, by its only message, or else by the time of its only entry.
 type jobKey struct {
 	class, jobID string
 	message      uint64
+	at           int64
 }
 
 // listJobs returns the jobs for one page of results, each with its share of allAttempts. A job is listed if it has one
@@ -308,23 +324,41 @@ func (s *search) jobsToList(matchedAttempts, allAttempts []entry, keyOf func(ent
 	return wanted
 }
 
-// jobKeyFunc returns a function that identifies the job of any of the entries. An entry without a job ID takes it from
-// another attempt of the same message, if any has one.
+// jobKeyFunc returns a function that identifies the job of any of the entries, which must be sorted newest first. An
+// entry without a job ID takes it from another of the same message, if any has one. It prefers the one before it,
+// because a job key can put another job into the message.
 func jobKeyFunc(entries []entry) func(entry) jobKey {
-	keyByMessage := make(map[uint64]jobKey)
+	keyByMessage := make(map[uint64]jobKey) // at first, of its oldest entry with a job ID
 	for _, attempt := range entries {
 		if attempt.JobID != "" {
 			keyByMessage[attempt.ID] = jobKey{class: attempt.Class, jobID: attempt.JobID}
 		}
 	}
 
+	type identity struct {
+		message uint64
+		at      int64
+	}
+	keys := make(map[identity]jobKey)
+	for _, attempt := range slices.Backward(entries) {
+		at := attempt.Time.UnixNano()
+		key, known := keyByMessage[attempt.ID]
+		switch {
+		case attempt.JobID != "":
+			keyByMessage[attempt.ID] = jobKey{class: attempt.Class, jobID: attempt.JobID}
+			continue
+		case attempt.ID == 0:
+			key = jobKey{at: at}
+		case !known:
+			key = jobKey{message: attempt.ID}
+		}
+		keys[identity{attempt.ID, at}] = key
+	}
+
 	return func(attempt entry) jobKey {
 		if attempt.JobID != "" {
 			return jobKey{class: attempt.Class, jobID: attempt.JobID}
 		}
-		if key, ok := keyByMessage[attempt.ID]; ok {
-			return key
-		}
-		return jobKey{message: attempt.ID}
+		return keys[identity{attempt.ID, attempt.Time.UnixNano()}]
 	}
 }

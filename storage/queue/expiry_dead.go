@@ -49,16 +49,19 @@ func (ix *Index) ProposeExpire(msg *Message) Op {
 // expiry time, so only its queue can show that the expiry was meant.
 func (ix *Index) keepsExpired(msg *Message) bool {
 	isCorrupt := msg.Enqueued == 0 // see Timer.Stored; a checkpoint can delete its row, but not move it
-
-	// A batch counts a duplicate by an empty, delayed member, which expires at once if a crash prevents its removal.
-	isPlaceholder := msg.fields.batch() != 0 && msg.Size == 0 && msg.Due != 0 && msg.Expire <= msg.Enqueued
-	if isCorrupt || isPlaceholder || ix.IsCanceledMember(msg) || settings.IsControlQueue(msg.queue.Name) {
+	if isCorrupt || msg.isPlaceholder() || ix.IsCanceledMember(msg) || settings.IsControlQueue(msg.queue.Name) {
 		return false
 	}
 
 	queueTTL := ix.rules.settingsOf(msg.queue).TTL.Milliseconds()
 	reachedQueueTTL := queueTTL > 0 && msg.Expire-msg.Enqueued >= queueTTL
 	return !reachedQueueTTL
+}
+
+// isPlaceholder reports whether m is the empty, delayed member by which a batch counts a duplicate. It expires at once
+// if a crash prevents its removal.
+func (m *Message) isPlaceholder() bool {
+	return m.fields.batch() != 0 && m.Size == 0 && m.Due != 0 && m.Expire != 0 && m.Expire <= m.Enqueued
 }
 
 // deadExpired returns how many of q's dead letters have expired.

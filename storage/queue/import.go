@@ -40,5 +40,6 @@ func (ix *Index) proposeDeath(msg *Message, death Death) Op {
 	op := ix.proposeBury(Dying{msg: msg, error: death.Error, fallbackError: "imported"})
 	op.Count = death.Deliveries
 	op.More.Key = death.Key
+	op.Fate = FateBuried
 	return op
 }

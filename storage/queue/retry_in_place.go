@@ -150,11 +150,12 @@ func (ix *Index) proposeAckOfRetried(reservation *Reservation, next *NextRun) Op
 func (ix *Index) proposeDroppedRetry(reservation *Reservation, next *NextRun) Op {
 	if len(next.Error) == 0 {
 		ix.removeFromHolder(reservation)
-		return ix.ProposeRemove(reservation.Msg, Deleted)
+		return ix.proposeSuperseded(Dying{msg: reservation.Msg})
 	}
 
 	op := ix.proposeAckOfRetried(reservation, next)
 	op.BatchRole = BatchSuperseded
+	op.Fate = FateReplaced
 	return op
 }
 

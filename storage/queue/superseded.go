@@ -1,5 +1,7 @@
 package queue
 
+import "cmp"
+
 // A set replaces the waiting message that has its job key, but cannot change a running one. It supersedes that one
 // instead: the message is removed when it would wait again.
 //
@@ -93,6 +95,7 @@ func (ix *Index) retireSuperseded(reservation *Reservation, report *Report, resu
 // it ran. If the job failed, the Op records the error and its time.
 func (ix *Index) proposeSuperseded(dying Dying) Op {
 	op := ix.ProposeRemove(dying.msg, Deleted)
+	op.Fate = cmp.Or(op.Fate, FateReplaced) // unless its batch was canceled
 	if dying.error != nil {
 		op.Reason = Failed
 		op.BatchRole = BatchSuperseded

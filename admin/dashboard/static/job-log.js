@@ -1,5 +1,5 @@
 // @ts-check
-// The job log: ended attempts, grouped by job. "Not found" must not be read as "never ran", so every result states what was searched.
+// The job log: ended attempts and other events, grouped by job. "Not found" must not be read as "never ran", so every result states what was searched.
 import { h, t, a, hasText, dur, day, clock, link, queueLink, wrappable, zone } from './base.js';
 import { jobLog, orRefusal } from './api.js';
 import { page, search, blank } from './shell.js';
@@ -8,7 +8,7 @@ import { attemptFilter } from './attempt_filter.js';
 import { matchesCase, widenHint, wordSelectors, wordsNotice } from './words.js';
 
 /**
- * @typedef {{time: string, queue: string, queue_escaped?: string, id: number, job_id?: string, class?: string, outcome: string, error?: string,
+ * @typedef {{time: string, queue: string, queue_escaped?: string, id: number, job_id?: string, attempt: number, class?: string, outcome: string, error?: string,
  *   wait_ms: number, run_ms: number, worker?: string, trace?: string, arguments?: string, truncated?: boolean, node?: string}} Attempt
  * @typedef {{from: string, to: string, reason: string, entries?: number}} Gap
  * @typedef {{node?: string, off?: boolean, error?: string, from?: string, to?: string, begins?: string, gaps?: Gap[]}} Coverage
@@ -39,27 +39,31 @@ function covered({ node, off, error, from, to, begins, gaps = [] }) {
   ];
 }
 
-/** @type {(attempt: Attempt) => Node} */
-function attemptLine({ time, outcome, id, wait_ms, run_ms, worker, node, trace, error }) {
+/** @type {(entry: Attempt, hasVersions: boolean) => Node} */
+function attemptLine({ time, outcome, queue, id, attempt, wait_ms, run_ms, worker, node, trace, error, arguments: args }, hasVersions) {
+  const isEvent = attempt === 0;
   const ackedEarly = outcome === 'skipped' && error === 'acked_early'; // the job ran after its ack, for an unknown time
   const times = ackedEarly ? t('history.waited', { wait: dur(wait_ms) }) : t('history.times', { wait: dur(wait_ms), run: dur(run_ms) });
-  const details = [times, `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace && `${t('msg.trace')} ${trace}`];
+  const lead = isEvent ? [error && textOr(`event.${error}`, error), `${t('q.name')} ${queue}`] : [times];
+  const text = isEvent ? hasVersions && args : error;
+  const details = [...lead, id > 0 && `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace && `${t('msg.trace')} ${trace}`];
   return h(
     'div.attempt',
     h('time', { datetime: time, title: time }, moment(time)),
     h('span', h(`span.badge.${TONES[outcome] ?? 'wait'}`, textOr(`outcome.${outcome}`, outcome))),
-    h('div', h('small', details.filter(Boolean).join(' · ')), error && h('p.mono', error)),
+    h('div', h('small', details.filter(Boolean).join(' · ')), text && h('p.mono', text)),
   );
 }
 
 /** @type {(job: {attempts: Attempt[]}) => Node} */
 function jobRow({ attempts }) {
   const job = attempts.find(attempt => attempt.arguments) ?? attempts[0];
+  const hasVersions = attempts.some(entry => entry.attempt === 0 && entry.arguments && entry.arguments !== job.arguments); // after a replacement or a retry
   return h(
     'li',
     h('p.mono', job.class && [h('a.row', { href: link(null, { class: job.class, after: null }) }, h('b', wrappable(job.class))), ' '], job.arguments),
     h('p', h('small', `${t('q.name')} `, queueLink(job.queue, job.queue_escaped), job.job_id && [` · ${t('job.id')} `, a('job-log', { search: job.job_id }, job.job_id)], job.truncated && ` · ${t('history.truncated')}`)),
-    attempts.map(attemptLine),
+    attempts.map(entry => attemptLine(entry, hasVersions)),
   );
 }
 

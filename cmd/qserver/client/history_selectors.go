@@ -17,7 +17,8 @@ import (
 const attemptHelp = jobHelp + `  -error TEXT      only attempts whose error or error class has TEXT as whole words
   -ignore-case     make -search and -error ignore the difference between upper and lower case
   -outcome NAME,…  only attempts with one of these outcomes: succeeded, failed, handled, dead,
-                   skipped, released, abandoned, unconfirmed or removed
+                   skipped, released, abandoned, unconfirmed or removed; or these events: enqueued,
+                   duplicate, expired, canceled, replaced, purged, deleted, moved or buried
   -since TIME      only attempts that ended at or after this local time, such as 14:00, 2pm,
                    'yesterday 14:00' or '2026-01-02 14:00'; or this long ago, such as 2h
   -until TIME      only attempts that ended before this time

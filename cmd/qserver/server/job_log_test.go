@@ -124,7 +124,7 @@ func TestJobLogStopsBeforeTheDiskIsFull(t *testing.T) {
 	filler := filepath.Join(dir, "filler")
 	must(t, os.WriteFile(filler, make([]byte, 32<<20), 0o600))
 	runJob(t, s, "second")
-	awaitText(t, s, "/api/v1/job-log", `"reason":"dropped","entries":1`)
+	awaitText(t, s, "/api/v1/job-log", `"reason":"dropped","entries":2`)
 	must(t, os.Remove(filler))
 	runJob(t, s, "third")
 	awaitText(t, s, "/api/v1/job-log", "third")
@@ -163,8 +163,8 @@ func TestJobLogAfterFailover(t *testing.T) {
 	start(old, "-data", nodes[old].Dir, "-auth-file", users)
 	harness.Await(t, "one job with an attempt on each leader", func() error {
 		h := searchLog(t, nodes[old], "ann", "search=4711", 200)
-		if len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != 2 || h.Jobs[0].Attempts[1].Node != c.Peers[old] || unsearched(h) != nil {
-			return fmt.Errorf("search=4711: got %+v, want all nodes searched and one job with 2 attempts, the second on %s", h, c.Peers[old])
+		if len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != 4 || h.Jobs[0].Attempts[2].Node != c.Peers[old] || unsearched(h) != nil {
+			return fmt.Errorf("search=4711: got %+v, want all nodes searched and one job with 4 entries, the older two on %s", h, c.Peers[old])
 		}
 		return nil
 	})
