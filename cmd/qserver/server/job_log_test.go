@@ -68,7 +68,7 @@ func TestJobLogSurvivesRestart(t *testing.T) {
 	}
 	s = servertest.Start(t, "-job-log", "1MiB")
 	runJob(t, s, mailJob)
-	awaitText(t, s, "/metrics", "qserver_job_log_entries_total 1")
+	awaitText(t, s, "/metrics", "qserver_job_log_entries_total 2")
 	s.Stop()
 
 	s = servertest.Start(t, "-job-log", "1MiB", "-data", s.Dir, "-sid", "1")
