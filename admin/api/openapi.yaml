@@ -877,12 +877,12 @@ components:
         body: {type: string, description: "the first 64 KiB of the body, if valid UTF-8"}
         body_base64: {type: string, description: "the first 64 KiB of the body, base64-encoded"}
     FrameworkJob:
-      description: "The job that a framework stored in the body, if its first 64 KiB contain one. Texts are single lines for display, with control characters escaped; their notation may change."
+      description: "The job of a framework or with a kind in the body, if its first 64 KiB contain one. Texts are single lines for display, with control characters escaped; their notation may change."
       type: object
       additionalProperties: false
       required: [framework, class, arguments]
       properties:
-        framework: {enum: [Laravel, Symfony, Celery, ActiveJob]}
+        framework: {enum: [Laravel, Symfony, Celery, ActiveJob, JSON], description: "JSON is a job that names its kind"}
         class: {type: string, description: "the job's class, or the name of a Celery task"}
         id: {type: string, description: "the framework's job ID, which its retries keep"}
         arguments:
@@ -1072,7 +1072,7 @@ components:
         first: {type: string, description: "when the first message of the error class became a dead letter"}
         last: {type: string}
         sample: {type: integer, format: int64, description: "ID of a sample message"}
-        class: {type: string, description: "the most frequent job class; omitted, like classes, if no framework's job was found"}
+        class: {type: string, description: "the most frequent job class; omitted, like classes, if no job has one"}
         classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
     FailureGroup:
@@ -1084,7 +1084,7 @@ components:
         id: {type: string}
         queue: {type: string}
         queue_escaped: {type: string}
-        class: {type: string, description: "the job class, if a framework enqueued the messages"}
+        class: {type: string, description: "the job class, if the messages have one"}
         error: {type: string, description: "as in ErrorGroup; empty if the worker gave none"}
         last_error: {type: string, description: "the latest error, as the worker sent it"}
         count: {type: integer}
@@ -1095,7 +1095,7 @@ components:
       additionalProperties: false
       required: [class, count]
       properties:
-        class: {type: string, description: "empty for messages that are no framework's job"}
+        class: {type: string, description: "empty for messages without a class"}
         count: {type: integer}
     Count:
       type: object
@@ -1319,7 +1319,7 @@ components:
         attempt: {type: integer, description: "the highest number of an upcoming attempt"}
         next_due: {type: string}
         sample: {type: integer, format: int64, description: "ID of the message that is due next"}
-        class: {type: string, description: "the most frequent job class; omitted, like classes, if no framework's job was found"}
+        class: {type: string, description: "the most frequent job class; omitted, like classes, if no job has one"}
         classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
     NewAction:
