@@ -9,24 +9,24 @@ import (
 	"time"
 )
 
-type shipment struct {
+type shipParams struct {
 	Order int8      `json:"order"`
 	Due   time.Time `json:"due,omitzero"`
 }
 
-var shipKind = Kind[shipment]{Name: "ship", Queue: "kinds"}
+var shipKind = Kind[shipParams]{Name: "ship", Queue: "kinds"}
 
 func TestRouterRunsEachKind(t *testing.T) {
 	c := connect(t, "")
 	refund := Kind[big.Int]{Name: "refund", Queue: "kinds"} // its MarshalJSON has a pointer receiver
-	var shipped shipment
+	var shipped shipParams
 	var refunded int64
 	router := Router(
-		shipKind.Route(func(_ context.Context, _ *Job, params shipment) error { shipped = params; return nil }),
+		shipKind.Route(func(_ context.Context, _ *Job, params shipParams) error { shipped = params; return nil }),
 		refund.Route(func(_ context.Context, _ *Job, params big.Int) error { refunded = params.Int64(); return ErrPermanent }),
 	)
 
-	put(t, c, shipKind.Message(shipment{Order: 7}))
+	put(t, c, shipKind.Message(shipParams{Order: 7}))
 	put(t, c, refund.Message(*big.NewInt(8)))
 	wantError(t, router(t.Context(), take(t, c, "kinds")), nil)
 	wantError(t, router(t.Context(), take(t, c, "kinds")), ErrPermanent)
@@ -36,7 +36,7 @@ func TestRouterRunsEachKind(t *testing.T) {
 }
 
 func TestUnroutableJobFailsWithoutQuotingItsBody(t *testing.T) {
-	router := Router(shipKind.Route(func(context.Context, *Job, shipment) error { return nil }))
+	router := Router(shipKind.Route(func(context.Context, *Job, shipParams) error { return nil }))
 	for body, want := range map[string]string{
 		`{"kind":"newer","params":4711}`:          "no handler for the kind newer",
 		`{"kind":"ship","params":{"order":4711}}`: "params.order does not fit the type int8",
@@ -75,10 +75,10 @@ func TestInvalidKindIsNotEnqueued(t *testing.T) {
 }
 
 func TestWrongRoutesPanic(t *testing.T) {
-	handle := func(context.Context, *Job, shipment) error { return nil }
+	handle := func(context.Context, *Job, shipParams) error { return nil }
 	for name, build := range map[string]func(){
 		"a repeated kind": func() { Router(shipKind.Route(handle), shipKind.Route(handle)) },
-		"an invalid name": func() { Kind[shipment]{Name: "a b"}.Route(handle) },
+		"an invalid name": func() { Kind[shipParams]{Name: "a b"}.Route(handle) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer func() {
