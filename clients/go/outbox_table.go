@@ -66,7 +66,8 @@ var (
 
 // database/sql has no portable error codes.
 var (
-	loginRefused = regexp.MustCompile(`authentication failed|Access denied|unable to open database file|not a database|x509: `)
+	loginRefused = regexp.MustCompile(`authentication failed|Access denied|unable to open database file|not a database|x509: |` +
+		`SQLSTATE (3D000|28000)|Unknown database|no such database|unsupported startup parameter|cannot select the URL's schema`)
 	lockedOrLate = regexp.MustCompile(`(?i)\blocked|timeout|deadlock`)
 	readOnly     = regexp.MustCompile(`read-only|READ ONLY`)
 )

@@ -94,6 +94,7 @@ func TestOutboxOnPostgres(t *testing.T) {
 	wantRelayRefused(t, startRelay(t, db.url("postgres", "reader", tls), patient), "permission denied")
 	wantRelayRefused(t, startRelay(t, db.url("postgres", "nobody", tls), patient), "authentication failed")
 	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", tls+"&schema=other"), patient), "does not exist")
+	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", tls+"&dbname=typo"), patient), `"typo" does not exist`)
 	replica := tls + "&options=-c%20default_transaction_read_only%3Don"
 	wantRelayRefused(t, startRelay(t, db.url("postgres", "relay", replica), patient), "read-only")
 	stranger := strings.Replace(patient, "//relay:", "//nobody:", 1)
