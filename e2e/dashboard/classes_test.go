@@ -146,7 +146,8 @@ func checkOnCallQuestions(b *browser) {
 	b.click("Job log")
 	b.click("Search finished")
 	b.write("User/4711")
-	b.shows(".jobs li:only-child", "UserMailer#welcome", "succeeded", "handled failure", "SMTP 421 "+markupClass)
+	b.shows(".jobs li:nth-child(2):last-child", "UserMailer#welcome", "succeeded", "handled failure", "SMTP 421 "+markupClass)
+	b.shows(".jobs li:first-child", slowClass, "enqueued")
 	b.reads("Searched from")
 
 	b.open("") // Retry only the failing class.
