@@ -15,13 +15,32 @@ func TestHandlerAtShutdownDeadline(t *testing.T) {
 		return func(ctx context.Context, _ *Job) error { <-ctx.Done(); return err }
 	}
 	deaf := func(context.Context, *Job) error { time.Sleep(time.Hour); return nil }
+	derived := func(ctx context.Context, job *Job) error {
+		ctx, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		return afterStop(nil)(ctx, job)
+	}
+	// late checks its context before and after work that outlasts the deadline.
+	late := func(before, after func(context.Context) error) Handler {
+		return func(ctx context.Context, _ *Job) error {
+			_ = before(ctx)
+			time.Sleep(deadline + time.Second)
+			_ = after(ctx)
+			return nil
+		}
+	}
+	nothing := func(context.Context) error { return nil }
 
 	for name, test := range map[string]struct {
 		handler       Handler
 		timeout, took time.Duration
 		want          string
 	}{
-		"success":              {afterStop(nil), 0, deadline, "ack"},
+		"swallowed Done":       {afterStop(nil), 0, deadline, "release"},
+		"derived context":      {derived, 0, deadline, "release"},
+		"swallowed Err":        {late(nothing, context.Context.Err), 0, deadline + time.Second, "release"},
+		"swallowed Cause":      {late(nothing, context.Cause), 0, deadline + time.Second, "release"},
+		"unaware success":      {late(context.Context.Err, nothing), 0, deadline + time.Second, "ack"},
 		"simultaneous success": {func(context.Context, *Job) error { time.Sleep(deadline); return nil }, 0, deadline, "ack"},
 		"permanent error":      {afterStop(ErrPermanent), 0, deadline, "release"},
 		"ignored":              {deaf, 0, deadline + gracePeriod, "release"},

@@ -55,11 +55,7 @@ func (c *trial) secondSignal() {
 
 	w.signal(syscall.SIGINT, false)
 	w.WantExit(0)
-	if c.subject.name == "go" { // in the other packages, a handler that has seen the signal may stop early by returning
-		c.wantAcked("jobs", job)
-	} else {
-		c.wantStopped(1, 1)
-	}
+	c.wantStopped(1, 1) // the handler has seen the signal, so it may have stopped early
 }
 
 // shutdownOfCanceledMember interrupts a member of a canceled batch, whose callback waits for the worker's reply. With a
