@@ -39,16 +39,16 @@ func BenchmarkTargetOutbox(b *testing.B) {
 	}
 	drain := func(startRelay func() *harness.Process, queue string, rows, size int) (rate, peakMiB float64) {
 		fill(queue, rows, size, "NULL")
-		before := s.Stat("total_items")
+		before := wholeServerStat(b, s, "total_items")
 		relay := startRelay()
 		defer relay.Kill()
 		await := func(count int) (int, time.Time) {
-			for ; relay.Running(); time.Sleep(2 * time.Millisecond) {
-				if got := s.Stat("total_items") - before; got >= count {
+			for end := time.Now().Add(harness.Timeout); relay.Running() && time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+				if got := wholeServerStat(b, s, "total_items") - before; got >= count {
 					return got, time.Now()
 				}
 			}
-			b.Fatalf("the relay ended:\n%s", relay.Output())
+			b.Fatalf("the relay ended or stalled:\n%s", relay.Output())
 			return 0, time.Time{}
 		}
 		first, began := await(1)

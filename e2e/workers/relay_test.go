@@ -305,7 +305,7 @@ func TestRelaySetsBadRowsAside(t *testing.T) {
 	if status := c.Status(); status.Relayed != 1 || status.SetAside != uint64(1800+len(bad)) || status.Err != nil {
 		t.Errorf("got the status %+v", status)
 	}
-	if lines, connections := c.log.count("\n"), c.server.Stat("total_connections"); lines > 10 || connections > 40 {
+	if lines, connections := c.log.count("\n"), wholeServerStat(t, c.server, "total_connections"); lines > 10 || connections > 40 {
 		t.Errorf("the bad rows caused %d lines in the log and %d connections", lines, connections)
 	}
 
@@ -423,4 +423,13 @@ func TestOutboxRowRefuses(t *testing.T) {
 			t.Errorf("%v: got %v, want ErrInvalid", msg, err)
 		}
 	}
+}
+
+func wholeServerStat(t testing.TB, s *harness.Process, name string) int {
+	t.Helper()
+	_, rest, _ := strings.Cut(s.Talk(t, "stats\r\nquit\r\n"), "STAT "+name+" ")
+	var value int
+	_, err := fmt.Sscan(rest, &value)
+	relayOK(t, err)
+	return value
 }
