@@ -43,21 +43,24 @@ class WorkerTest < Minitest::Test
   def test_shutdown_deadline_releases_unfinished_jobs
     configure(max_deliveries: 1)
     started = Queue.new
-    runs = { %w[ignores] => { inline: true }, %w[ignores returns raises succeeds] => { concurrency: 4 } }.map do |bodies, options|
+    runs = { %w[ignores] => { inline: true }, %w[rescues] => { inline: true },
+             %w[ignores returns raises succeeds] => { concurrency: 4 } }.map do |bodies, options|
       bodies.each { |body| client.enqueue(queue, body) }
       worker = Qserver::Worker.new(queue, shutdown_timeout: 0.1, logger: Logger.new(File::NULL), **options) do |job|
         started << job
-        sleep if job.body == "ignores"
+        sleep if %w[ignores rescues].include?(job.body)
         sleep 0.01 until job.body == "succeeds" ? counts[:ready] : job.lost?
         raise Qserver::PermanentError if job.body == "raises"
+      rescue Exception # rubocop:disable Lint/RescueException
+        raise unless job.body == "rescues"
       end
       [worker, Thread.new { worker.run(signals: []) }].tap { bodies.each { started.pop } }
     end
 
     runs.each { |worker, _| worker.stop }
     runs.each { |_, thread| assert thread.join(60) }
-    assert_equal({ ready: 4 }, counts)
-    assert_equal [0] * 4, (messages("ready").map { |message| message["deliveries"] })
+    assert_equal({ ready: 5 }, counts)
+    assert_equal [0] * 5, (messages("ready").map { |message| message["deliveries"] })
   end
 
   def test_second_signal_releases_the_job

@@ -20,6 +20,8 @@ module Qserver
     # Reports whether the reservation is lost or interrupted, and remembers that the handler has been told.
     def check_lost = @abandoned = !!@lost || @interrupted_pid == Process.pid
 
+    def abandon = @abandoned = true
+
     # Reports whether the handler may have stopped early.
     def abandoned? = !!@abandoned
   end

@@ -60,7 +60,12 @@ module Qserver
     def interrupt = @mutex.synchronize { kill if @job }
 
     # Raises in a job that interrupt has not ended, because it runs inline or hangs in an ensure clause.
-    def abandon = @mutex.synchronize { @performer.raise(Abandoned) if @job }
+    def abandon
+      @mutex.synchronize do
+        @job&.reservation&.abandon # the job may rescue the exception, and return
+        @performer.raise(Abandoned) if @job
+      end
+    end
 
     private
 
