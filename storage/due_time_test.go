@@ -64,7 +64,7 @@ func TestExpiryBeforeDueIsReported(t *testing.T) {
 		for range 20 {
 			for _, delay := range []time.Duration{0, time.Second, 10 * time.Second, time.Minute} {
 				// Only an import may be due after its expiry.
-				putReq(t, c, "q", storage.PutRequest{Delay: delay, Expire: expire, Imported: true})
+				putReq(t, c, "q", storage.PutRequest{DueMS: time.Now().Add(delay).UnixMilli(), Expire: expire, Imported: true})
 			}
 		}
 		if err := s.Checkpoint(t.Context()); err != nil { // most of them leave memory

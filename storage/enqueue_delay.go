@@ -13,9 +13,9 @@ import (
 var errNeverDue = errors.New("the job would expire before it is due")
 
 // checkDelay refuses req if its delay reaches its expiry. The queue's defaults must have been applied to it. The copy
-// of a stored message passes, so that one such job cannot stop an import.
+// of a stored message has DueMS instead, and passes, so that one such job cannot stop an import.
 func (p *PutRequest) checkDelay(nowMS int64) error {
-	if p.Delay <= 0 || p.Expire.IsZero() || p.Imported || p.isExistenceProbe(nowMS) {
+	if p.Delay <= 0 || p.Expire.IsZero() || p.isExistenceProbe(nowMS) {
 		return nil
 	}
 

@@ -38,7 +38,10 @@ func TestDelayBeyondTTL(t *testing.T) {
 		{name: "due just in time", ttl: time.Second + time.Millisecond, req: storage.PutRequest{Delay: time.Second}},
 		{name: "own TTL overrides", settings: []string{"ttl=1m"}, ttl: 2 * time.Hour, req: storage.PutRequest{Delay: time.Hour}},
 		{name: "ignored TTL", ignoreTTL: true, ttl: time.Second, req: storage.PutRequest{Delay: time.Hour}},
-		{name: "import", ttl: time.Second, req: storage.PutRequest{Delay: time.Hour, Imported: true}},
+		{name: "import", ttl: time.Second, req: storage.PutRequest{DueMS: time.Now().Add(time.Hour).UnixMilli(), Imported: true}},
+		{name: "outbox", settings: []string{"ttl=1m"},
+			req:  storage.PutRequest{Delay: time.Hour, Unset: storage.UnsetExpire, Imported: true},
+			want: "its delay is 1h, and the queue's ttl is 1m"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

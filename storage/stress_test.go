@@ -160,7 +160,9 @@ func (x *stress) producer(rng *rand.Rand) {
 		}
 		if q == "expiring" {
 			p.Expire = time.Now().Add(time.Duration(rng.IntN(30)-2) * time.Millisecond)
-			p.Imported = p.Delay > 0 // only an import may be due after its expiry
+			if p.Delay > 0 { // only an import may be due after its expiry
+				p.Imported, p.DueMS, p.Delay = true, time.Now().Add(p.Delay).UnixMilli(), 0
+			}
 		}
 		id, err := c.Enqueue([]byte(q), p)
 		if !x.ok(err, storage.ErrNotStored) {

@@ -214,6 +214,9 @@ func TestRelayAppliesOptionsAndDefaults(t *testing.T) {
 	}
 	c.flush(9, "")
 
+	c.insert("q", "never due", `{"delay": 7200}`)
+	c.flush(0, "the queue's ttl is 1h30m")
+
 	if added, err := c.Client.Add(t.Context(), qserver.Message{Queue: "q", Key: key}); added || err != nil {
 		t.Errorf("Add returned %v, %v for the key of a row", added, err)
 	}
