@@ -1,4 +1,5 @@
-// Package joblog records ended attempts and other events of jobs in rotating NDJSON files, and searches them on one or several nodes.
+// Package joblog records ended attempts and other events of jobs in rotating NDJSON files, and searches them on one or
+// several nodes.
 //
 // Add only queues an attempt. One goroutine describes the bodies and does all writing, so a slow disk costs entries, never
 // latency. Whatever is lost becomes a gap, which searches report.
