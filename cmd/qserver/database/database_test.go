@@ -47,6 +47,7 @@ func TestInvalidURLsShowNoPassword(t *testing.T) {
 		"mysql://u:1?secret@h/db":   "%2F",
 		"mysql://u:a@b/secret@h/db": "%2F",
 		"mysql://u:a@secret?b@h/db": "%2F",
+		"mysql://u:/secret?b@h/db":  "%2F",
 		"mysql://u:secret/db":       "%2F",
 		"mysql://u:secret@a,b/db":   "one host",
 
@@ -77,11 +78,19 @@ func TestMySQLModes(t *testing.T) {
 	for query, want := range map[string]string{
 		"charset=utf8": preferred, "ssl=true": required, "ssl-mode=required": required, "ssl_disabled=1": disabled,
 		"sslca=f": verifyCA, "ssl_ca=f&ssl_verify_identity=true": verifyIdentity, "sslmode=verify-full": verifyIdentity,
-		"ssl_mode=SSL_MODE_VERIFY_CA": verifyCA,
+		"ssl_mode=SSL_MODE_VERIFY_CA": verifyCA, "ssl_mode=required&sslverify=true": verifyIdentity,
+		"ssl-mode=PREFERRED&ssl=true": required, "ssl-mode=DISABLED&ssl-ca=f": disabled,
 	} {
 		if got, err := parseMySQLTLS(mustParse(t, "mysql://h/db?"+query).options); err != nil || got.mode != want {
 			t.Errorf("%s: got %s and %v, want %s", query, got.mode, err, want)
 		}
+	}
+}
+
+func TestMySQLChecksTheNameWithoutAnAuthority(t *testing.T) {
+	config, err := mysqlConfig(mustParse(t, "mysql://h/db?ssl-mode=VERIFY_CA"))
+	if err != nil || config.TLS.InsecureSkipVerify {
+		t.Errorf("got %v, or a configuration that accepts anyone's public certificate", err)
 	}
 }
 

@@ -40,6 +40,11 @@ func mysqlConfig(u url) (*mysql.Config, error) {
 		config.Net, config.Addr = "unix", socket
 	}
 
+	// The server may ignore the character set of the login.
+	if err := config.Apply(mysql.Charset("utf8mb4", "")); err != nil {
+		return nil, err
+	}
+
 	security, err := parseMySQLTLS(u.options)
 	if err != nil {
 		return nil, err

@@ -20,6 +20,8 @@ const (
 	verifyIdentity = "VERIFY_IDENTITY"
 )
 
+var mysqlStrength = []string{disabled, preferred, required, verifyCA, verifyIdentity}
+
 // mysqlSwitches lists the options that select a mode if they are true, from the weakest.
 var mysqlSwitches = []struct{ name, mode string }{
 	{"ssldisabled", disabled}, {"ssl", required}, {"sslverifycert", verifyCA},
@@ -53,9 +55,10 @@ func parseMySQLTLS(options map[string]string) (mysqlTLS, error) {
 	if t.ca+t.caPath+t.cert+t.key+take("sslcipher", "") != "" { // Go selects the cipher itself
 		t.mode = required
 	}
+	switched := disabled
 	for _, option := range mysqlSwitches {
 		if value := strings.ToLower(take(option.name, "false")); slices.Contains([]string{"true", "1", "yes", "on"}, value) {
-			t.mode = option.mode
+			t.mode, switched = option.mode, option.mode
 		} else if !slices.Contains([]string{"false", "0", "no", "off"}, value) {
 			return t, invalid("expected true or false for %s; see also ssl-mode", option.name)
 		}
@@ -67,6 +70,9 @@ func parseMySQLTLS(options map[string]string) (mysqlTLS, error) {
 	spelling := strings.ReplaceAll(strings.ToUpper(take("sslmode", t.mode)), "-", "_")
 	if t.mode = mysqlModes[strings.TrimPrefix(spelling, "SSL_MODE_")]; t.mode == "" {
 		return t, invalid("expected an ssl-mode among DISABLED, PREFERRED, REQUIRED, VERIFY_CA and VERIFY_IDENTITY")
+	}
+	if slices.Index(mysqlStrength, switched) > slices.Index(mysqlStrength, t.mode) { // of two options, the stricter holds
+		t.mode = switched
 	}
 	for name := range given {
 		if tlsOption.MatchString(name) {
@@ -86,7 +92,9 @@ func (t mysqlTLS) config(host string) (config *tls.Config, err error) {
 	if config.RootCAs, err = t.authorities(); err != nil {
 		return nil, err
 	}
-	if t.mode == verifyCA {
+	if t.mode == verifyCA && config.RootCAs == nil {
+		config.InsecureSkipVerify = false // anyone can get a certificate from the system's authorities, so the name counts
+	} else if t.mode == verifyCA {
 		config.VerifyConnection = func(state tls.ConnectionState) error { return verifyChain(state.PeerCertificates, config.RootCAs) }
 	}
 

@@ -105,6 +105,9 @@ func parseServerURL(scheme, rest, query string) (url, error) {
 
 	for option := range strings.SplitSeq(query, "&") {
 		key, value, _ := strings.Cut(option, "=")
+		if strings.Contains(key, "@") {
+			return url{}, errUnescaped
+		}
 		switch key, value = unescape(key), unescape(value); key {
 		case "":
 		case "user":
