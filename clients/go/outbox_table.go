@@ -36,7 +36,8 @@ var (
 	postgres = &dialect{
 		begin: "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '$Ts'; " +
 			"SET LOCAL idle_in_transaction_session_timeout = '$Ts'; SET LOCAL enable_sort = off; " +
-			"SET LOCAL enable_seqscan = off; SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan",
+			"SET LOCAL enable_seqscan = off; SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; " +
+			"SET LOCAL bytea_output = hex", // pgx reads no other
 		commit: "COMMIT", rollback: "ROLLBACK",
 		delete: "DELETE FROM qserver_outbox", update: "UPDATE qserver_outbox",
 		age:  "extract(epoch FROM now() - created_at)::float8",
@@ -246,10 +247,17 @@ func (t *outboxTable) dropConnections(ctx context.Context, count int) {
 // check tries each kind of statement, so that a relay that could not delete a row sends none.
 func (t *outboxTable) check(ctx context.Context) error {
 	if t.kind == postgres {
-		const statement = "SELECT pg_typeof(body)::text, pg_typeof(dedup) = 'bytea'::regtype " +
+		const statement = "SELECT pg_typeof(body)::text, pg_typeof(dedup) = 'bytea'::regtype, " +
+			"row_security_active('qserver_outbox') AND NOT EXISTS (SELECT FROM pg_policy, unnest(polroles) AS grantee " +
+			"WHERE polrelid = 'qserver_outbox'::regclass AND polpermissive AND polcmd IN ('r', '*') " +
+			"AND CASE WHEN grantee = 0 THEN true ELSE pg_has_role(grantee, 'USAGE') END) " + // 0 is PUBLIC
 			"FROM (SELECT) AS one LEFT JOIN qserver_outbox ON false"
-		if err := t.query(ctx, statement, nil, nil, &t.bodyType, &t.binaryDedup); err != nil {
+		var hidden bool
+		if err := t.query(ctx, statement, nil, nil, &t.bodyType, &t.binaryDedup, &hidden); err != nil {
 			return err
+		}
+		if hidden {
+			return unusableError{errors.New("database: row-level security hides all rows from the relay; give its user a policy")}
 		}
 	}
 
@@ -276,12 +284,21 @@ func (t *outboxTable) ifShort(column string) string {
 	return fmt.Sprintf("CASE WHEN %s <= %d THEN %s END", t.size(column), maxOutboxName, column)
 }
 
+// content returns the expression for a column's value. MySQL would convert text to the session's character set, and
+// write ? for each character that this lacks.
+func (t *outboxTable) content(column string) string {
+	if t.kind == mysql {
+		return fmt.Sprintf(t.dialect.bytes, column)
+	}
+	return column
+}
+
 // columns returns what page selects. It leaves out the body and options of a row that has more than limit bytes.
 func (t *outboxTable) columns(limit int) string {
 	fits := fmt.Sprintf("CASE WHEN %s + %s <= %d THEN ", t.size("body"), t.size("options"), limit)
 	return strings.Join([]string{
 		"id", t.ifShort("dedup"), t.ifShort("queue"), t.dialect.age, t.size("body"), t.size("options"),
-		"body IS NULL", fits + "body END", fits + "options END",
+		"body IS NULL", fits + t.content("body") + " END", fits + t.content("options") + " END",
 	}, ", ")
 }
 
@@ -322,11 +339,12 @@ func (t *outboxTable) page(ctx context.Context, after any, limit int) (rows []*o
 	return rows, err
 }
 
-// oldestAside returns when the table's first row was written if that is set aside, and otherwise zero.
+// oldestAside returns when the table's first row was written if that is set aside, and otherwise zero. An error
+// of NULL also keeps a row from the relay.
 func (t *outboxTable) oldestAside(ctx context.Context) (created time.Time, err error) {
 	var age sql.NullFloat64
 	var errorLength sql.NullInt64
-	statement := "SELECT " + t.dialect.age + ", length(error) FROM qserver_outbox ORDER BY id LIMIT 1"
+	statement := "SELECT " + t.dialect.age + ", coalesce(length(error), 1) FROM qserver_outbox ORDER BY id LIMIT 1"
 	if err = t.query(ctx, statement, nil, nil, &age, &errorLength); errorLength.Int64 > 0 {
 		created = timeOfAge(age)
 	}
@@ -346,7 +364,7 @@ func (t *outboxTable) load(ctx context.Context, row *outboxRow) (bool, error) {
 	}
 	where, args := t.where([]*outboxRow{row})
 	where += fmt.Sprintf(" AND %s = ? AND %s = ?", t.size("body"), t.size("options"))
-	statement := fmt.Sprintf("SELECT substr(%s, ?, %d), options FROM qserver_outbox%s", body, outboxBytes, where)
+	statement := fmt.Sprintf("SELECT substr(%s, ?, %d), %s FROM qserver_outbox%s", body, outboxBytes, t.content("options"), where)
 
 	row.body = make([]byte, 0, row.bodySize)
 	for {

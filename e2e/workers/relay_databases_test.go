@@ -96,6 +96,11 @@ func TestRelayWithPostgres(t *testing.T) {
 		}
 	})
 
+	t.Run("bytea_output", func(t *testing.T) {
+		db.do("ALTER TABLE qserver_outbox ALTER body TYPE bytea USING ''")
+		newRelayCase(t, s, openOutbox(t, url+"&options=-cbytea_output%3Descape")).wantIntact("($1, $2, $3)", `a\b`)
+	})
+
 	t.Run("other types", func(t *testing.T) {
 		c := newRelayCase(t, s, openOutbox(t, url))
 		c.exec(`ALTER TABLE qserver_outbox ALTER body TYPE jsonb USING '1', ALTER options TYPE jsonb USING '1',
@@ -138,6 +143,23 @@ func TestRelayWithPostgres(t *testing.T) {
 		relayOK(t, tx.Commit())
 		c.flush(1, "")
 		c.wantJobs("ship", "serial")
+	})
+
+	t.Run("hidden rows", func(t *testing.T) {
+		c := newRelayCase(t, s, openOutbox(t, url))
+		db.do(`INSERT INTO qserver_outbox (queue, body) VALUES ('ship', 'hidden');
+			ALTER TABLE qserver_outbox ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+			CREATE POLICY others ON qserver_outbox TO reader USING (true)`)
+		c.flush(0, "row-level security")
+		db.do("CREATE POLICY own ON qserver_outbox TO relay USING (true)")
+		c.flush(1, "")
+
+		c.exec(`ALTER TABLE qserver_outbox ALTER error DROP NOT NULL;
+			INSERT INTO qserver_outbox (queue, body, error) VALUES ('ship', 'null', NULL)`)
+		c.flush(0, "")
+		if c.Status().Oldest.IsZero() {
+			t.Error("monitoring does not see a row whose error is NULL")
+		}
 	})
 
 	t.Run("lock", func(t *testing.T) {
@@ -186,6 +208,24 @@ func TestRelayWithMySQL(t *testing.T) {
 	}
 
 	root.wantIntact("(?, ?, ?)", textBodies...)
+
+	t.Run("narrow character set", func(t *testing.T) {
+		narrow := newRelayCase(t, s, openWithDriver(t, "mysql", "root@unix("+socket+")/shop?charset=utf8mb3"))
+		root.insert("narrow", "🎉", `{"group": "🎉"}`)
+		narrow.flush(1, "")
+		if group := narrow.wantJobs("narrow", "🎉")[0].Group; group != "🎉" {
+			t.Errorf("got the group %q", group)
+		}
+	})
+
+	t.Run("narrow default", func(t *testing.T) {
+		root.exec("SET GLOBAL init_connect = 'SET NAMES latin1'")
+		root.insert("zoë", "🎉", nil)
+		narrow := newRelayCase(t, s, openOutbox(t, db.url("mysql", "relay", "")))
+		narrow.flush(1, "")
+		narrow.wantJobs("zoë", "🎉")
+	})
+
 	root.exec("ALTER TABLE qserver_outbox MODIFY body longblob, MODIFY options json, MODIFY queue varchar(250) COLLATE utf8mb4_0900_ai_ci")
 	root.wantIntact("(?, ?, ?)", append(textBodies, "\x00\xff")...)
 	for _, queue := range []string{"b", "B", "b", "C", "B", "c"} {
@@ -205,14 +245,18 @@ func TestRelayFollowsAReplacedDatabaseMatrix(t *testing.T) {
 	promoted, _, _ := startOutboxMySQL(t, ca)
 	address := listenMovable(t, former.address)
 
-	onSQLite, backup := sqliteRelayCase(t), sqliteRelayCase(t)
+	onSQLite, backup, release, nextRelease := sqliteRelayCase(t), sqliteRelayCase(t), sqliteRelayCase(t), sqliteRelayCase(t)
+	nextRelease.insert("link", "deployed", nil)
 	backup.insert("file", "restored", nil)
 	for _, c := range []*relayCase{onSQLite, backup} {
 		c.exec("PRAGMA journal_mode = delete")
 	}
 	s := onSQLite.server
 	onMySQL := newRelayCase(t, s, openOutbox(t, outboxDatabase{address: address.Addr().String()}.url("mysql", "relay", "ssl-mode=REQUIRED")))
-	for _, c := range []*relayCase{onSQLite, onMySQL} {
+	link := onSQLite.file + ".link"
+	relayOK(t, os.Symlink(release.file, link))
+	onLink := newRelayCase(t, s, openOutbox(t, "sqlite3:"+link))
+	for _, c := range []*relayCase{onSQLite, onLink, onMySQL} {
 		c.run()
 		harness.Eventually(t, "the first poll", func() bool { return !c.Status().LastPoll.IsZero() })
 	}
@@ -222,7 +266,11 @@ func TestRelayFollowsAReplacedDatabaseMatrix(t *testing.T) {
 	deadline := time.Now().Add(30 * time.Second)
 	address.target.Store(promoted.address)
 	relayOK(t, os.Rename(backup.file, onSQLite.file))
-	harness.Eventually(t, "both rows", func() bool { return onMySQL.Status().Relayed+onSQLite.Status().Relayed == 2 })
+	relayOK(t, os.Remove(link))
+	relayOK(t, os.Symlink(nextRelease.file, link))
+	harness.Eventually(t, "all three rows", func() bool {
+		return onMySQL.Status().Relayed+onSQLite.Status().Relayed+onLink.Status().Relayed == 3
+	})
 	if late := time.Since(deadline); late > 0 {
 		t.Errorf("the relays followed their databases %v late", late)
 	}
