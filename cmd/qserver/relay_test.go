@@ -18,7 +18,7 @@ import (
 func TestRelay(t *testing.T) {
 	t.Parallel()
 	server, file := servertest.Start(t, "-sync", "never"), filepath.Join(t.TempDir(), "shop.db")
-	environ := []string{"DATABASE_URL=sqlite3:" + file, "QSERVER_URL=" + server.Addr(), "QSERVER_ADMIN=" + server.AdminAddr()}
+	environ := []string{"DATABASE_URL=sqlite3:" + file, "QSERVER_ADMIN=" + server.AdminAddr()}
 	want := func(line string, code int, text string) {
 		t.Helper()
 		var out strings.Builder
@@ -29,6 +29,8 @@ func TestRelay(t *testing.T) {
 		}
 	}
 
+	want("relay", cli.ExitUsage, "memcached port") // the default server may not be that of QSERVER_ADMIN
+	environ = append(environ, "QSERVER_URL="+server.Addr())
 	want("relay postgres://ann:s3cret@/shop", cli.ExitUsage, "-database")
 	want("relay --admin "+server.AdminAddr(), cli.ExitUsage, "memcached port")
 	want("relay -database mysql://ann:s3cret/shop", cli.ExitUsage, "invalid database URL")
