@@ -48,6 +48,25 @@ func TestSearchFindsKindAndParams(t *testing.T) {
 	}
 }
 
+func TestSearchFindsKindAsWritten(t *testing.T) {
+	const body = `{"kind":"sms","params":{"to":"bob","n":1}}`
+	for _, c := range []struct {
+		body, text string
+		want       bool
+	}{
+		{body, `"to":"bob"`, true},
+		{body, `"kind":"sms"`, true},
+		{body, body, true},
+		{body, `"to":"eve"`, false},
+		{body, "params", false},
+		{body + "\n" + `{"kind":"sms","params":{"to":"eve"}}`, "eve", true},
+	} {
+		if got := NewSearch(c.text).Explain([]byte(c.body), 0); got.Matched != c.want {
+			t.Errorf("search for %s in %s: got %+v", c.text, c.body, got)
+		}
+	}
+}
+
 func TestParamsAreMasked(t *testing.T) {
 	for _, params := range []string{
 		`{"password":"hunter2"}`, `{"user":{"api_key":"hunter2"}}`, `{"name":"password","value":"hunter2"}`,

@@ -44,6 +44,13 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 		return found, unread
 	}
 
+	// Applications write a kind's body themselves, so a search may quote it. The parser may also have left a part of it.
+	if parsed.framework == kindFramework && (unread || strings.Contains(s.query, `"`)) {
+		if found, _ := s.findInPlainBody(body, flags); found.ok() {
+			return found, false
+		}
+	}
+
 	// The search text may be written as a listing displays a value, such as Hello\nAnn for two lines.
 	return s.findInDisplayedForms(parsed, body), unread
 }
