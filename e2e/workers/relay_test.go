@@ -289,6 +289,8 @@ func TestRelaySetsBadRowsAside(t *testing.T) {
 		`1, 'q', '', '{"ttl": -1}'`:                "ttl",
 		`1, 'q', '', '{"at": 1e15}'`:               "Unix time",
 		`1, 'q', '', '{"group_limit": 2}'`:         "group",
+		`1, 'q', '', '{"group": ""}'`:              "empty",
+		`1, 'q', '', '{"batch": ""}'`:              "empty",
 		`1, 'q', '', '{} {}'`:                      "JSON",
 		`1, 'q', '', '{"delay": 9, "ttl": 1}'`:     "TTL",
 		`1, 'q', '', '{"key": "' || x'ff' || '"}'`: "JSON",
