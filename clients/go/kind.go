@@ -99,7 +99,7 @@ func Router(routes ...Route) Handler {
 	return func(ctx context.Context, job *Job) error {
 		match := kindStart.FindSubmatch(job.Body)
 		if match == nil {
-			return errors.New(`the job has no kind: its body must start with {"kind":"NAME","params":`)
+			return errors.New(`the job has no kind: its body must have the form {"kind":"NAME","params":…}`)
 		}
 
 		kind := match[1]

@@ -49,7 +49,7 @@ function router(handlers) {
   return (job) => {
     const text = job.body.toString();
     const kind = START.exec(text)?.[1];
-    if (!kind) throw new Error('the job has no kind: its body must start with {"kind":"NAME","params":');
+    if (!kind) throw new Error('the job has no kind: its body must have the form {"kind":"NAME","params":…}');
 
     const handler = byKind.get(kind);
     if (!handler) throw new Error(`this worker has no handler for the kind ${kind}`);
