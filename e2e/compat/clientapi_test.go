@@ -90,7 +90,7 @@ func (n names) breaks(recording string, p promise) (changes []string) {
 			}
 		}
 		for _, fact := range n[symbol] {
-			if strings.HasPrefix(fact, "!") && !slices.Contains(old, fact) {
+			if strings.HasPrefix(fact, "!") && !slices.Contains(old, fact) && !p.excuses(fact) {
 				changes = append(changes, symbol+" now "+fact[1:])
 			}
 		}

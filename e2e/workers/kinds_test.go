@@ -124,7 +124,7 @@ func kindRecipes(t *testing.T) []kindExample {
 func typeScriptKindExamples(t *testing.T) []kindExample {
 	modules, dir := toolPath(t, "node_modules"), t.TempDir()
 	tsc := harness.Need(t, "TypeScript", "--version", "--strict", filepath.Join(modules, ".bin", "tsc"))
-	compile := nodeCommand(t, tsc, "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "es2022",
+	compile := nodeCommand(t, tsc, "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "esnext",
 		"--typeRoots", filepath.Join(modules, "@types"), "--types", "node",
 		writeKindExample(t, dir, "readme.mts", kindBlock(t, "README.md", "ts")),
 		writeKindExample(t, dir, "mail.mts", kindBlock(t, "clients/node/README.md", "ts")))

@@ -99,40 +99,26 @@ func TestNodePackage(t *testing.T) {
 		t.Run("api", func(t *testing.T) { nodeRun(t, nodeCommand(t, "node", "api.mjs", s.Addr)) })
 		return
 	}
-	for name, file := range nodeTestFiles(t) {
-		t.Run(name, func(t *testing.T) { runNodeTest(t, node, file) })
-	}
-}
 
-// nodeTestFiles returns the paths of the package's test files, by their names without extensions.
-func nodeTestFiles(t *testing.T) map[string]string {
 	files, _ := filepath.Glob("../../clients/node/test/*.test.*js")
 	if len(files) == 0 {
 		t.Fatal("the package has no tests")
 	}
-
-	byName := map[string]string{}
 	for _, file := range files {
 		name, _, _ := strings.Cut(filepath.Base(file), ".")
-		if byName[name] != "" {
-			t.Fatalf("%s and %s have the same name: rename one", byName[name], file)
-		}
-		byName[name] = file
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cmd := exec.Command(node, file) // from the package's directory, the path is the same
+			cmd.Dir, cmd.Env = "../../clients/node", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
+			nodeRun(t, cmd)
+		})
 	}
-	return byName
-}
-
-func runNodeTest(t *testing.T, node, file string) {
-	t.Parallel()
-	cmd := exec.Command(node, file) // from the package's directory, the path is the same
-	cmd.Dir, cmd.Env = "../../clients/node", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
-	nodeRun(t, cmd)
 }
 
 func TestNodeTypes(t *testing.T) {
 	t.Parallel()
 	modules := toolPath(t, "node_modules")
 	tsc := harness.Need(t, "TypeScript", "--version", "--strict", filepath.Join(modules, ".bin", "tsc"))
-	nodeRun(t, nodeCommand(t, tsc, "--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "es2022",
+	nodeRun(t, nodeCommand(t, tsc, "--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "esnext",
 		"--typeRoots", filepath.Join(modules, "@types"), "--types", "node", "types.mts"))
 }

@@ -153,7 +153,7 @@ func TestNodeTracing(t *testing.T) {
 	if err := os.Mkdir(modules, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for name, from := range map[string]string{"qserver": installed, ".bin": installed, "@sentry": tools, "@opentelemetry": tools, "tsx": tools} {
+	for name, from := range map[string]string{"qserver": installed, ".bin": installed, "@sentry": tools, "@opentelemetry": tools} {
 		if err := os.Symlink(filepath.Join(from, name), filepath.Join(modules, name)); err != nil {
 			t.Fatal(err)
 		}

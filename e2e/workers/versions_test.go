@@ -37,27 +37,6 @@ func servicesProgram(t testing.TB, name string) string {
 	return filepath.Join(runtime, "bin", name)
 }
 
-// basicNodeTests are the files of the package's tests that CI runs with every version of Node.
-// One test of certificates needs the newest.
-var basicNodeTests = []string{"api", "certificates", "worker"}
-
-// TestNodeVersionsMatrix runs the package's own tests on the oldest supported Node and the newest.
-func TestNodeVersionsMatrix(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"nodejs-18", "nodejs-26"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			node := needRuntime(t, name, "node")
-			for test, file := range nodeTestFiles(t) {
-				t.Run(test, func(t *testing.T) {
-					testmode.Divide(t, !slices.Contains(basicNodeTests, test))
-					runNodeTest(t, node, file)
-				})
-			}
-		})
-	}
-}
-
 // basicRubyTests are the files of the gem's tests that CI runs with every version of Ruby.
 var basicRubyTests = []string{"client", "url", "worker"}
 

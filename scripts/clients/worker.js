@@ -8,7 +8,7 @@ const fs = require('node:fs');
 const path = require('node:path');
 
 const checkout = path.join(__dirname, '../../clients/node/src/worker.js');
-/** @type {import('../../clients/node')} */
+/** @type {typeof import('../../clients/node')} */
 const { Worker } = require(fs.existsSync(checkout) ? checkout : 'qserver');
 
 if (process.argv.length !== 4) {

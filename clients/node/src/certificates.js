@@ -9,9 +9,6 @@ const tls = require('node:tls');
 /** Where Debian, Fedora, openSUSE and the BSDs keep the system's CAs. */
 const BUNDLES = ['/etc/ssl/certs/ca-certificates.crt', '/etc/pki/tls/certs/ca-bundle.crt', '/etc/ssl/ca-bundle.pem', '/etc/ssl/cert.pem'];
 
-// Older versions of Node lack this function.
-const { getCACertificates } = /** @type {{getCACertificates?: (type: string) => string[]}} */ (tls);
-
 /** @type {string[] | undefined} */
 let system;
 /** @type {readonly string[] | undefined} */
@@ -38,7 +35,7 @@ function optional(read) {
  */
 function nodeAuthorities(config) {
   if (!config.tls || config.ca) return undefined;
-  return inherited ?? getCACertificates?.('default') ?? tls.rootCertificates;
+  return inherited ?? tls.getCACertificates('default');
 }
 
 /**
@@ -55,7 +52,7 @@ function systemAuthorities() {
   const directories = SSL_CERT_DIR?.split(path.delimiter) ?? [];
   const files = [NODE_EXTRA_CA_CERTS ?? [], SSL_CERT_FILE || BUNDLES,
     directories.flatMap((directory) => optional(() => readdirSync(directory).map((name) => path.join(directory, name))))].flat();
-  const stores = getCACertificates?.('system') ?? []; // includes those of macOS and Windows
+  const stores = tls.getCACertificates('system'); // includes those of macOS and Windows
   return [...stores, ...files.flatMap((file) => optional(() => [readFileSync(file, 'utf8')]))];
 }
 

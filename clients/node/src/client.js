@@ -342,4 +342,4 @@ class Client {
   }
 }
 
-module.exports = { Client };
+exports.Client = Client;

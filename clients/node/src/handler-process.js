@@ -136,4 +136,4 @@ class HandlerProcess {
   }
 }
 
-module.exports = { HandlerProcess };
+exports.HandlerProcess = HandlerProcess;

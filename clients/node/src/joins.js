@@ -35,4 +35,4 @@ class Joins {
   }
 }
 
-module.exports = { Joins };
+exports.Joins = Joins;

@@ -68,4 +68,4 @@ class LateReplies {
   }
 }
 
-module.exports = { LateReplies };
+exports.LateReplies = LateReplies;

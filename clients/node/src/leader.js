@@ -118,4 +118,4 @@ class LeaderFinder {
   }
 }
 
-module.exports = { LeaderFinder };
+exports.LeaderFinder = LeaderFinder;

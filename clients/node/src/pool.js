@@ -56,4 +56,4 @@ class Pool {
   }
 }
 
-module.exports = { Pool };
+exports.Pool = Pool;

@@ -112,4 +112,4 @@ class Reserver {
   }
 }
 
-module.exports = { Reserver };
+exports.Reserver = Reserver;

@@ -72,4 +72,5 @@ class Retries {
   }
 }
 
-module.exports = { Retries, isFirstLately };
+exports.Retries = Retries;
+exports.isFirstLately = isFirstLately;

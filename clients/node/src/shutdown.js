@@ -60,4 +60,4 @@ class Shutdown {
   }
 }
 
-module.exports = { Shutdown };
+exports.Shutdown = Shutdown;

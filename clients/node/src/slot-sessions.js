@@ -85,4 +85,4 @@ class SlotSessions {
   }
 }
 
-module.exports = { SlotSessions };
+exports.SlotSessions = SlotSessions;

@@ -33,7 +33,7 @@ for (const [problem, rejected] of Object.entries({ 'an unknown CA': url, 'a miss
   });
 }
 
-test('tls.setDefaultCACertificates applies to workers and existing clients', { skip: !tls.setDefaultCACertificates }, async (t) => {
+test('tls.setDefaultCACertificates applies to workers and existing clients', async (t) => {
   const client = new Client(url);
   await assert.rejects(client.enqueue('defaults', 'x'), /^AuthenticationError/);
   const original = tls.getCACertificates();

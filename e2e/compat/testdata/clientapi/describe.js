@@ -1,9 +1,9 @@
 // Describes the package in the directory process.argv[2]: its declarations, and what it exports at run time.
 // clientapi_test.go specifies the output.
 'use strict';
-const fs = require('node:fs');
 const path = require('node:path');
-const ts = require('typescript');
+const ts = require('typescript/ast');
+const { API } = require('typescript/sync');
 
 const dir = process.argv[2];
 const manifest = require(path.join(dir, 'package.json'));
@@ -14,11 +14,12 @@ function say(symbol, prefix, ...facts) {
 
 const oneLine = (node) => node.getText().replace(/\s+/g, '');
 const types = (type) => (type && ts.isUnionTypeNode(type) ? [...type.types] : [type]).map((t) => (t ? oneLine(t) : 'any'));
+const isOptional = (node) => node.questionToken ?? node.postfixToken;
 const has = (node, kind) => node.modifiers?.some((modifier) => modifier.kind === kind);
 
 /** An inline options type is described by its properties, so that it can grow. */
 function describeInput(symbol, name, node) {
-  if (!node.questionToken && !node.dotDotDotToken) say(symbol, '!requires:', name);
+  if (!isOptional(node) && !node.dotDotDotToken) say(symbol, '!requires:', name);
   if (!ts.isTypeLiteralNode(node.type)) return say(symbol, `${name}:`, ...types(node.type));
   for (const member of node.type.members) describeInput(symbol, `${name}.${member.name.text}`, member);
 }
@@ -28,17 +29,18 @@ function describeMember(owner, member) {
   say(symbol, '', 'declared');
   member.parameters?.forEach((parameter, i) => describeInput(symbol, i, parameter));
   if (member.parameters || ts.isPropertyDeclaration(member) || has(member, ts.SyntaxKind.ReadonlyKeyword)) {
-    if (member.type) say(symbol, '!returns:', ...types(member.type), ...(member.questionToken ? ['undefined'] : []));
+    if (member.type) say(symbol, '!returns:', ...types(member.type), ...(isOptional(member) ? ['undefined'] : []));
   } else {
     say(symbol, 'accepts:', ...types(member.type));
   }
   // Only the package creates jobs and counts, so they can get further properties.
-  if (ts.isPropertySignature(member) && !member.questionToken && !['Job', 'Counts'].includes(owner)) {
+  if (ts.isPropertySignatureDeclaration(member) && !isOptional(member) && !['Job', 'Counts'].includes(owner)) {
     say(owner, '!requires:', member.name.text);
   }
 }
 
-const source = ts.createSourceFile(manifest.types, fs.readFileSync(path.join(dir, manifest.types), 'utf8'), ts.ScriptTarget.Latest, true);
+const compiler = new API();
+const source = compiler.createSourceFileFromFile(path.join(dir, manifest.types)).sourceFile;
 for (const node of source.statements.filter((statement) => statement.name && has(statement, ts.SyntaxKind.ExportKeyword))) {
   const name = node.name.text;
   say(name, '', 'declared');
@@ -56,8 +58,9 @@ for (const [name, value] of Object.entries(require(dir))) {
     if (typeof (value.prototype[method] ?? value[method]) === 'function') say(`${name}#${method}`, '', 'implemented');
   }
 }
+compiler.close();
 
-say('package.json', '', `name:${manifest.name}`, `type:${manifest.type}`, `!requires:node${manifest.engines.node}`);
+say('package.json', '', `name:${manifest.name}`, `type:${manifest.type}`, `!requires:engines${manifest.engines.node}`);
 say('package.json', '!requires:', ...Object.keys(manifest.dependencies ?? {}));
 say('package.json', 'bin:', ...Object.keys(manifest.bin));
 say('package.json', 'exports:', ...Object.keys(manifest.exports));
