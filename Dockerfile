@@ -1,6 +1,6 @@
 # See docs/install.md.
 # Only BuildKit sets BUILDPLATFORM and TARGETARCH. Other builders use their own architecture.
-FROM --platform=${BUILDPLATFORM:-linux} golang:1.26 AS build
+FROM --platform=${BUILDPLATFORM:-linux} golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

@@ -65,7 +65,7 @@ func buildDriver(ctx context.Context, e *env, language, checkout string) (*drive
 	}
 
 	// The Go package is part of the repository's module, so its copy needs a go.mod of its own.
-	goMod := []byte("module qserver/clients/go\ngo 1.26\n")
+	goMod := []byte("module qserver/clients/go\ngo 1.27\n")
 	if err := os.WriteFile(filepath.Join(packageDir, "go.mod"), goMod, 0o600); err != nil {
 		return nil, err
 	}

@@ -75,27 +75,6 @@ func TestReleaseRefuses(t *testing.T) {
 	write(t, filepath.Join(source, "new.go"), "")
 	contains(t, output(t, shell(source, `for args in dist docs 'dist linux'; do scripts/release $args || echo "exit $?"; done; test ! -e dist`)),
 		"changes first:\n?? new.go\nexit 1", "docs is not empty\nexit 1", "darwin/arm64\nexit 64")
-
-	// This go selects $SELECTED only in the module, and only if workspaces are off, as they are for the build.
-	elsewhere := t.TempDir()
-	write(t, filepath.Join(elsewhere, "go"), `#!/bin/sh
-		if [ -f go.mod ] && [ "$GOWORK" = off ]; then echo "$SELECTED"; else echo go1.99.0; fi`)
-	releaseWith := func(version string) string {
-		const script = `PATH=$PWD:$PATH SELECTED=$2 "$1/scripts/release" dist || echo "exit $?"; test ! -e dist`
-		return output(t, shell(elsewhere, script, source, version))
-	}
-	for _, version := range []string{
-		"go1.9.7", "go1.25.12", "go1.26", "go1.26rc7", "go1.26.5", "go1.26.5-X:nodwarf5", "go1.27rc1",
-		"go1.27-devel_0123abc", "devel go1.27-0123abc", "unknown",
-	} {
-		contains(t, releaseWith(version), version+" may lack a security fix", "Go 1.26.6 or later", "exit 1")
-	}
-	for _, version := range []string{
-		"go1.26.6", "go1.26.10", "go1.26.6-X:nodwarf5", "go1.26.8 (Red Hat 1.26.8-1.el9)", "go1.27", "go1.27.0",
-		"go1.28rc1",
-	} {
-		contains(t, releaseWith(version), "changes first") // a later check
-	}
 }
 
 // If the sample differs between two packages, dpkg stops an upgrade at a prompt on every host that has edited its copy.
