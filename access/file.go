@@ -75,7 +75,7 @@ func (f *File) addUser(line string) (err error) {
 	}
 
 	hash, rights, restricted := strings.Cut(rest, ":")
-	user := &account{User: User{Name: name}}
+	user := &account{Name: name}
 	if err := f.addCredential(user, hash); err != nil {
 		return err
 	}

@@ -63,7 +63,7 @@ func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
 		row.Audit = p.Action
 	}
 
-	return endpoint{Match: routes.Match{Route: row}, mounted: p.Handler}
+	return endpoint{Route: row, mounted: p.Handler}
 }
 
 // mustLogin reports whether an anonymous request to a route with these flags is refused.

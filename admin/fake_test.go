@@ -153,8 +153,8 @@ func newStore() *fakeStore {
 			Path: "/data/casket.kct",
 		},
 		queues: []storage.QueueStats{
-			{Name: "mail", Items: 5, Ready: 3, Reserved: 2, Bytes: 500, Age: 1500 * time.Millisecond, TotalItems: 11, Activity: storage.Activity{Gets: 9}},
-			{Name: "thumbs", Items: 2, Ready: 1, Delayed: 1, Dead: 3, Bytes: 200, TotalItems: 9, Activity: storage.Activity{Waiters: 1, GetMisses: 4}},
+			{Name: "mail", Items: 5, Ready: 3, Reserved: 2, Bytes: 500, Age: 1500 * time.Millisecond, TotalItems: 11, Gets: 9},
+			{Name: "thumbs", Items: 2, Ready: 1, Delayed: 1, Dead: 3, Bytes: 200, TotalItems: 9, Waiters: 1, GetMisses: 4},
 		},
 	}
 }

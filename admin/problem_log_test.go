@@ -179,7 +179,7 @@ func TestProblemLog(t *testing.T) {
 		},
 		"two causes of refusals without a queue": func(s *loggedScenario) {
 			s.store.CountQuietRefusal(nil, "client", "read-only")
-			s.stats.Store(&storage.Stats{QueueStats: storage.QueueStats{Activity: storage.Activity{LastRefused: time.Now()}}})
+			s.stats.Store(&storage.Stats{LastRefused: time.Now()})
 			s.after(4*time.Minute, "began kind=refused", "began kind=refused")
 			s.after(2*time.Minute, "ended kind=refused")
 		},

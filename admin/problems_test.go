@@ -34,10 +34,10 @@ func TestProblems(t *testing.T) {
 	}{
 		{"messages that nobody takes", storage.QueueStats{Ready: 3, Age: 2 * time.Minute}, 0, "no_worker"},
 		{"they came just now", storage.QueueStats{Ready: 3, Age: time.Second}, 0, ""},
-		{"a worker that hangs", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, Activity: storage.Activity{Working: 1, OldestReserved: 20 * time.Minute}}, 0, "stuck"},
-		{"workers that fail each", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, Activity: storage.Activity{LastAcked: ago(9), Waiters: 1}}, 0, "stuck"},
-		{"a backlog that is worked on", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, Activity: storage.Activity{LastAcked: ago(1), Working: 1}}, 0, ""},
-		{"jobs that take long", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, Activity: storage.Activity{LastAcked: ago(9), Working: 1}}, 5 * time.Minute, ""},
+		{"a worker that hangs", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, Working: 1, OldestReserved: 20 * time.Minute}, 0, "stuck"},
+		{"workers that fail each", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, LastAcked: ago(9), Waiters: 1}, 0, "stuck"},
+		{"a backlog that is worked on", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, LastAcked: ago(1), Working: 1}, 0, ""},
+		{"jobs that take long", storage.QueueStats{Ready: 3, Age: 20 * time.Minute, LastAcked: ago(9), Working: 1}, 5 * time.Minute, ""},
 		{"dead messages", storage.QueueStats{Dead: 1}, 0, "dead"},
 	} {
 		tt.q.Name = "mail"

@@ -31,7 +31,7 @@ func TestProducers(t *testing.T) {
 			if tt.wrong != "" {
 				deliver = wrongs[tt.wrong].with(message)
 			}
-			s := &server{target: target{protocol: "queue", addr: startFake(t, deliver)}}
+			s := &server{protocol: "queue", addr: startFake(t, deliver)}
 			c, err := s.openProducers(t.Context(), 1, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
 			if err != nil {
 				t.Fatal(err)

@@ -43,7 +43,7 @@ type env struct {
 // newEnv returns the environment for one run of the chosen scenario. It defines on fs the flags that all scenarios
 // share, with that scenario's defaults. Parsing fs then fills in the environment.
 func newEnv(fs *flag.FlagSet, chosen scenario, stderr io.Writer) *env {
-	e := &env{stderr: stderr, report: report{Scenario: chosen.name, Title: chosen.title}}
+	e := &env{stderr: stderr, Scenario: chosen.name, Title: chosen.title}
 
 	fs.BoolVar(&e.json, "json", false, "print the report as JSON")
 	fs.StringVar(&e.sectionsFile, "markdown", "", "also replace the scenario's section in this Markdown `file`")

@@ -42,7 +42,7 @@ func TestJetStreamIsReadyOnceItPlacesStreams(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	s := &server{target: target{protocol: "jetstream", addr: ln.Addr().String()}}
+	s := &server{protocol: "jetstream", addr: ln.Addr().String()}
 	if err := s.awaitStreams(t.Context()); err != nil || int(done.Load()) != len(steps) {
 		t.Errorf("ready after %d of %d steps: %v", done.Load(), len(steps), err)
 	}

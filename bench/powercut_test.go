@@ -52,12 +52,12 @@ func TestCutVerdict(t *testing.T) {
 		{"qserver/enqueue", cutCase{workload: "checkpoint", cutsDuringActivity: 1}, ""},
 		{"qserver/enqueue", cutCase{workload: "load", groupCounts: groupCounts{misordered: 1}}, "1 deliveries are out of order"},
 		{"qserver/enqueue", cutCase{workload: "load", groupCounts: groupCounts{wrongKeys: 1}}, "1 job keys are wrong"},
-		{"qserver/enqueue", cutCase{workload: "load", Counts: tally.Counts{Acknowledged: 1}}, "no job keys"},
+		{"qserver/enqueue", cutCase{workload: "load", Acknowledged: 1}, "no job keys"},
 		{"qserver/never", cutCase{workload: "load", Counts: lost, groupCounts: groupCounts{wrongKeys: 1}}, ""},
 		{"qserver/interval=1s", cutCase{workload: "load", Counts: lost}, ""},
 		{"qserver/never", cutCase{workload: "load", Counts: lost}, ""},
 		{"qserver/never", cutCase{workload: "load"}, "the control lost nothing"},
-		{"qserver/never", cutCase{workload: "load", Counts: tally.Counts{Lost: 1, Corrupt: 1}}, "1 delivered ones are corrupt"},
+		{"qserver/never", cutCase{workload: "load", Lost: 1, Corrupt: 1}, "1 delivered ones are corrupt"},
 		{"redis/always", cutCase{workload: "load", Counts: lost, failures: failed}, ""},
 	} {
 		tt.row.target = mustParseServer(t, tt.server)

@@ -23,7 +23,7 @@ type rabbitCluster struct {
 
 // startRabbitMQ starts one node or a cluster. It returns the first node, which will lead all queues.
 func (t target) startRabbitMQ(ctx context.Context, e *env) (*server, error) {
-	portMapper := &server{target: target{name: "epmd for " + t.name}}
+	portMapper := &server{name: "epmd for " + t.name}
 	first := &server{target: t, helper: portMapper}
 	if t.clustered {
 		for range clusterSize - 1 {

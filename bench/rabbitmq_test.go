@@ -4,7 +4,7 @@ import "testing"
 
 func TestRabbitMQIsLeftOutOfOtherScenarios(t *testing.T) {
 	for scenario, want := range map[string]int{"scale": 2, "flow": 2, "powercut": 0} {
-		e := &env{report: report{Scenario: scenario}, servers: "rabbitmq/quorum,3xrabbitmq/quorum"}
+		e := &env{Scenario: scenario, servers: "rabbitmq/quorum,3xrabbitmq/quorum"}
 		asked := 0 // powercut's condition runs the program, which would start a broker
 		all, _ := e.targets(func(target) bool {
 			asked++

@@ -189,7 +189,7 @@ func TestPacer(t *testing.T) {
 // TestOpenLoopBeginsLate begins when the time of all messages is over: they come at once, and count as late. A loop that
 // stored them at even distances from then on would hide how long they waited.
 func TestOpenLoopBeginsLate(t *testing.T) {
-	s := &server{target: target{protocol: "queue", addr: startFake(t, nil)}}
+	s := &server{protocol: "queue", addr: startFake(t, nil)}
 	l, err := s.openLoad(t.Context(), 2, loadOptions{layout: oneQueue, queue: "q", msg: newMessage(200)})
 	if err != nil {
 		t.Fatal(err)
@@ -206,7 +206,7 @@ func TestOpenLoopBeginsLate(t *testing.T) {
 }
 
 func TestSections(t *testing.T) {
-	e := &env{report: report{Section: "blog", Command: "go run ./bench blog", Notes: []string{"a note"}}}
+	e := &env{Section: "blog", Command: "go run ./bench blog", Notes: []string{"a note"}}
 	e.table("Rates", "server", "a second").row("qserver", rate(1000))
 	file := filepath.Join(t.TempDir(), "README.md")
 	const before, after = "above\n<!-- begin blog: blog -n 5 -->\n", "<!-- end blog -->\nbelow\n"

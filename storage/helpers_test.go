@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
 	"qserver/internal/testsupport/testshape"
 	"qserver/storage"
 	"slices"
@@ -16,7 +15,6 @@ import (
 
 func TestMain(m *testing.M) {
 	testdisk.UseMemory()
-	testmode.SerializeTimers()
 	os.Exit(m.Run())
 }
 

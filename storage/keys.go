@@ -85,7 +85,7 @@ func (s *Store) describeKeyedLocked(msg queue.Keyed, now int64) KeyInfo {
 
 // newKeySearch starts a search for a message with this job key. If several have the key, use determines which is found.
 func newKeySearch(key string, use queue.KeyUse) keySearch {
-	return keySearch{KeySearch: queue.KeySearch{Key: key, Use: use}}
+	return keySearch{Key: key, Use: use}
 }
 
 // checkpointIfRowsOutdated brings the rows of cold (on-disk) messages up to date. A replica applies records to such

@@ -265,14 +265,12 @@ func (indexed indexedGroups) merge(inMemory queue.BusyGroup, onDisk *checkpoint.
 		hash:          inMemory.Hash,
 		retryID:       inMemory.HeldBy, // the failed message that blocks the group, if any
 		estimatedSize: onDisk.Ready + inMemory.Reserved,
-		MessageGroup: MessageGroup{
-			Name:     cmp.Or(inMemory.Name, onDisk.Name),
-			Limit:    cmp.Or(inMemory.Limit, onDisk.Limit, indexed.queueLimit, settings.GroupUnlimited),
-			Ready:    onDisk.Ready,
-			Partial:  onDisk.Partial,
-			Reserved: inMemory.Reserved,
-			Full:     inMemory.Full,
-		},
+		Name:          cmp.Or(inMemory.Name, onDisk.Name),
+		Limit:         cmp.Or(inMemory.Limit, onDisk.Limit, indexed.queueLimit, settings.GroupUnlimited),
+		Ready:         onDisk.Ready,
+		Partial:       onDisk.Partial,
+		Reserved:      inMemory.Reserved,
+		Full:          inMemory.Full,
 	}
 
 	if onDisk.Partial {

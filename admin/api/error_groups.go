@@ -78,15 +78,13 @@ func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, class
 // selects.
 func newErrorGroupRow(group storage.ErrorGroup, count int64) errorGroupJSON {
 	return errorGroupJSON{
-		ErrorGroup: apitypes.ErrorGroup{
-			Queue:        validUTF8(group.Queue),
-			QueueEscaped: escapeName(group.Queue),
-			Error:        validUTF8(group.Text),
-			Count:        count,
-			First:        group.First.UTC(),
-			Last:         group.Last.UTC(),
-			Sample:       group.Sample,
-		},
+		Queue:           validUTF8(group.Queue),
+		QueueEscaped:    escapeName(group.Queue),
+		Error:           validUTF8(group.Text),
+		Count:           count,
+		First:           group.First.UTC(),
+		Last:            group.Last.UTC(),
+		Sample:          group.Sample,
 		id:              errorGroupID{queue: group.Queue, group: group.Group},
 		unfilteredCount: group.Count,
 	}

@@ -163,7 +163,8 @@ func (h *Handler) newRequest(w http.ResponseWriter, r *http.Request, match route
 		handler:    h,
 		store:      h.Store,
 		user:       access.UserOf(r.Context()),
-		names:      names{scope: match.Scope, id: match.ID},
+		scope:      match.Scope,
+		id:         match.ID,
 		permission: match.Permission,
 	}
 }

@@ -183,7 +183,7 @@ func (r *Recorder) addLocalMark(text, by string) mark {
 	defer r.mu.Unlock()
 
 	now := time.Now().Round(0) // Round takes the monotonic clock off
-	added := mark{Mark: Mark{At: now, Text: text, By: by}}
+	added := mark{At: now, Text: text, By: by}
 	if count := len(r.marks); count > 0 {
 		added.Number = r.marks[count-1].Number + 1
 	}

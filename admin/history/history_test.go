@@ -334,7 +334,7 @@ func BenchmarkSample(b *testing.B) {
 			r := open(b, b.TempDir()+"/history")
 			many := &many{}
 			for i := range n {
-				many.queues = append(many.queues, storage.QueueStats{Name: fmt.Sprintf("tenant.%06d.jobs", i), Ready: int64(i % 100), Activity: storage.Activity{Working: 1}})
+				many.queues = append(many.queues, storage.QueueStats{Name: fmt.Sprintf("tenant.%06d.jobs", i), Ready: int64(i % 100), Working: 1})
 			}
 			now := time.Now()
 			history.Sample(r, many, now, 0)

@@ -48,10 +48,10 @@ func (s *store) EachQueue(_ string, use func(*storage.QueueStats) bool) {
 // StoreWaits has three workers of mail, and one of a queue that does not exist.
 func (s *store) StoreWaits() []storewait.Hint {
 	return []storewait.Hint{
-		{Worker: storewait.Worker{Name: "web-2"}, Queue: "mail", Store: "database"},
-		{Worker: storewait.Worker{Name: `web-1"`}, Queue: "mail", Store: "database"},
-		{Worker: storewait.Worker{Address: "10.0.0.1:7"}, Queue: "mail", Store: "redis"},
-		{Worker: storewait.Worker{Name: "web-2"}, Queue: "missing", Store: "database"},
+		{Name: "web-2", Queue: "mail", Store: "database"},
+		{Name: `web-1"`, Queue: "mail", Store: "database"},
+		{Address: "10.0.0.1:7", Queue: "mail", Store: "redis"},
+		{Name: "web-2", Queue: "missing", Store: "database"},
 	}
 }
 
@@ -77,8 +77,8 @@ func counts(d ...time.Duration) (c histogram.Counts[uint64]) {
 func full(t *testing.T) metrics.Options {
 	mail := storage.QueueStats{Name: "mail", Items: 7, Ready: 4, Reserved: 1, Delayed: 2, Dead: 3, Bytes: 700, Age: 1500 * time.Millisecond,
 		TotalItems: 20, TotalAcked: 9, TotalExpired: 1, Pause: settings.Pause{Reserve: true, Enqueue: true},
-		Activity: storage.Activity{OldestReserved: time.Minute, Waiters: 5, Working: 1, Returned: 6, Gets: 16, Redelivered: 4,
-			Failed: 3, Lapsed: 2, Disconnected: 1, Died: 3, UnsafeAcks: 6, FoundWaiting: 10, TimedOut: 8}}
+		OldestReserved: time.Minute, Waiters: 5, Working: 1, Returned: 6, Gets: 16, Redelivered: 4,
+		Failed: 3, Lapsed: 2, Disconnected: 1, Died: 3, UnsafeAcks: 6, FoundWaiting: 10, TimedOut: 8}
 	st := &store{queues: []storage.QueueStats{mail, {Name: "shop"}}, stats: storage.Stats{QueueStats: mail, Queues: 2, LSN: 99, Path: t.TempDir(),
 		Wait: counts(2*time.Millisecond, time.Second, 48*time.Hour), Work: counts(time.Second), Commit: counts(time.Millisecond)}}
 	st.stats.StoppedQueue = "bills"

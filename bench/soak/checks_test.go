@@ -50,7 +50,7 @@ func TestGroupLimit(t *testing.T) {
 }
 
 func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
-	w := Workload{Options: Options{Restarts: true}, featureUses: make(map[Feature]int)}
+	w := Workload{Restarts: true, featureUses: make(map[Feature]int)}
 	var r groupRound
 	for range 2 {
 		n, _ := w.tally.Next()
@@ -67,7 +67,7 @@ func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
 
 func TestLastingOutageFailsDespiteRestarts(t *testing.T) {
 	for uses := range 2 {
-		w := Workload{Options: Options{Restarts: true}, featureUses: make(map[Feature]int)}
+		w := Workload{Restarts: true, featureUses: make(map[Feature]int)}
 		w.outages = map[Feature]outage{Leases: {since: time.Now().Add(-2 * progressTimeout)}}
 		w.record(t.Context(), Leases, uses, nil)
 		for range outageErrors {
@@ -122,7 +122,7 @@ func TestRepeatNeedsACause(t *testing.T) {
 		"restart after the ack":      {nodes: 1, restart: true, acked: true, wrong: true},
 		"failover after a quick ack": {nodes: 3, restart: true, acked: true},
 	} {
-		w := Workload{Options: Options{Addresses: make([]string, tt.nodes)}, runs: make(map[int]*run)}
+		w := Workload{Addresses: make([]string, tt.nodes), runs: make(map[int]*run)}
 		w.Disturb(func() error { return nil }) // explains nothing that happens later
 		first, err := w.beginRun(7, w.restartEpoch.Load())
 		if err != nil {

@@ -109,7 +109,7 @@ func (k *kubelet) sync() {
 
 // admit gives a pod its volumes, address and root directory, once its claims exist.
 func (k *kubelet) admit(r resource) {
-	p := &runningPod{resource: r, podStatus: podStatus{phase: "Pending"}, ip: fmt.Sprint(podSubnet, len(k.history)+1),
+	p := &runningPod{resource: r, phase: "Pending", ip: fmt.Sprint(podSubnet, len(k.history)+1),
 		volumes: make(map[string]string), projected: make(map[string]map[string]string),
 		containers: slices.Concat(r.Spec.InitContainers, r.Spec.Containers)}
 	p.dir = filepath.Join(k.dir, p.ip)

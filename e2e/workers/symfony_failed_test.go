@@ -327,7 +327,7 @@ func TestSymfonyFailedMessagesMatrix(t *testing.T) {
 				} else {
 					c.serve()
 				}
-				test(symfonyOperator{symfonyApp: symfonyApp{trial: c, env: env}})
+				test(symfonyOperator{trial: c, env: env})
 			})
 		}
 	}

@@ -20,7 +20,7 @@ type fixture struct {
 func (f *fixture) Add(e *Ended) { f.last = *e }
 
 func withRecorder(t *testing.T, test func(f *fixture)) {
-	synctest.Test(t, func(t *testing.T) { test(&fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}) })
+	synctest.Test(t, func(t *testing.T) { test(&fixture{T: t, Classes: NewClasses()}) })
 }
 
 func (f *fixture) run(queue, class string, took time.Duration, failed bool) {
@@ -264,7 +264,7 @@ func TestKeepsFailing(t *testing.T) {
 }
 
 func TestDeliveryAllocatesNothing(t *testing.T) {
-	f := &fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}
+	f := &fixture{T: t, Classes: NewClasses()}
 	f.Log = f
 	f.runClasses("q", "A", maxRows)
 	for _, class := range []string{"", "A0", "beyond the limit"} {
@@ -304,7 +304,7 @@ func TestMemoryOfFigures(t *testing.T) {
 }
 
 func TestMemoryOfBodies(t *testing.T) {
-	f := &fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}
+	f := &fixture{T: t, Classes: NewClasses()}
 	if f.Keep(new(Note), []byte("job")); f.bodyBytes != 0 {
 		t.Error("a body is kept without a log")
 	}
@@ -331,7 +331,7 @@ func TestMemoryOfBodies(t *testing.T) {
 }
 
 func TestLargeBodiesLeaveRoomForSmallOnes(t *testing.T) {
-	f := &fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}
+	f := &fixture{T: t, Classes: NewClasses()}
 	f.Log = f
 	for range 1000 {
 		f.Keep(new(Note), make([]byte, largeBody+1))

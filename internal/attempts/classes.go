@@ -29,14 +29,12 @@ type Classes struct {
 // NewClasses returns empty statistics that start at the current time.
 func NewClasses() *Classes {
 	return &Classes{
-		now:   time.Now,
-		since: time.Now().UnixMilli(),
-		table: table{
-			names:      names{byText: map[string]*name{}},
-			queues:     map[string]*queueRows{},
-			rows:       map[rowKey]*row{},
-			candidates: candidates{},
-		},
+		now:        time.Now,
+		since:      time.Now().UnixMilli(),
+		names:      names{byText: map[string]*name{}},
+		queues:     map[string]*queueRows{},
+		rows:       map[rowKey]*row{},
+		candidates: candidates{},
 	}
 }
 

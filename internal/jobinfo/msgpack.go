@@ -3,7 +3,7 @@ package jobinfo
 // parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is marked truncated if a
 // value was skipped.
 func parseMsgpack(data string) *node {
-	parser := msgpackParser{binaryReader: binaryReader{rest: data}}
+	parser := msgpackParser{rest: data}
 	value := parser.readValue(0)
 	if parser.failed {
 		return nil

@@ -7,7 +7,7 @@ import "slices"
 // appears only where it is first used, so the result has no cycles. It is marked truncated if a value was skipped, such
 // as a date or the 128 bits of a UUID.
 func parsePickle(data string) *node {
-	parser := pickleParser{binaryReader: binaryReader{rest: data}}
+	parser := pickleParser{rest: data}
 	for !parser.failed {
 		opcode := byte(parser.readBigEndian(1))
 		if opcode == '.' { // STOP

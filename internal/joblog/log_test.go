@@ -20,11 +20,6 @@ import (
 	"qserver/internal/testsupport/testmode"
 )
 
-func TestMain(m *testing.M) {
-	testmode.SerializeTimers()
-	m.Run()
-}
-
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

@@ -44,7 +44,8 @@ func (c *Clock) noteMaster(now time.Time, from source) {
 		}
 
 		updated := &masterTime{
-			anchor: anchor{wall: now.Round(0), at: time.Now()},
+			wall:   now.Round(0),
+			at:     time.Now(),
 			source: from,
 		}
 		if c.master.CompareAndSwap(old, updated) {

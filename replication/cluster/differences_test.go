@@ -42,7 +42,7 @@ func TestDifferences(t *testing.T) {
 	} {
 		status := Status{Leader: "leader"}
 		for _, address := range []string{"leader", "follower"} {
-			member := MemberStatus{Member: Member{Address: address}, Reachable: address != tt.unreachable}
+			member := MemberStatus{Address: address, Reachable: address != tt.unreachable}
 			status.Members = append(status.Members, member)
 		}
 		peers := []Peer{{Info: Info{Shared: tt.leader}}, {Info: Info{Shared: tt.follower}}}

@@ -9,7 +9,7 @@ import (
 
 // A record from a newer version must stop the node without ErrDiverged, which would set its intact data aside.
 func TestNewerRecordIsNotDivergence(t *testing.T) {
-	n := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
+	n := &Node{Dir: t.TempDir(), events: make(chan error, 1)}
 	if (&feeder{node: n}).shouldRetry(folder.ErrNewerFormat) {
 		t.Fatal("the node continues")
 	}

@@ -8,7 +8,7 @@ import (
 // A node that is still opening its data is not Empty, but nobody may be told to move data away because of it.
 func TestNoAdviceToDiscardDataWhileNodeStarts(t *testing.T) {
 	addresses := []string{"a:1", "b:1", "c:1"}
-	node := &Node{Options: Options{Peers: addresses}}
+	node := &Node{Peers: addresses}
 
 	for _, tt := range []struct {
 		name  string

@@ -25,7 +25,6 @@ import (
 
 func TestMain(m *testing.M) {
 	testdisk.UseMemory()
-	testmode.SerializeTimers()
 	os.Exit(m.Run())
 }
 

@@ -37,7 +37,7 @@ func TestUnlistableDirIsNoNewNode(t *testing.T) {
 // TestFailedMoveCanBeResumed checks that a start that cannot finish moving the node's data away lets the next one do so.
 func TestFailedMoveCanBeResumed(t *testing.T) {
 	dir := t.TempDir()
-	node := &Node{Options: Options{Dir: dir}, files: files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}}
+	node := &Node{Dir: dir, files: files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}}
 	if err := os.MkdirAll(filepath.Join(unusableDirs.stagingDir(dir), clusterDirName), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func TestFailedSnapshotReopensIfUnsure(t *testing.T) {
 // TestIOErrorIsNoDivergence checks that a node keeps its data if it cannot apply an entry because of an I/O error, or
 // cannot tell whether a snapshot replaces that data.
 func TestIOErrorIsNoDivergence(t *testing.T) {
-	node := &Node{Options: Options{Dir: t.TempDir()}}
+	node := &Node{Dir: t.TempDir()}
 	wantDiskError := func(cause error) {
 		t.Helper()
 		if reason := node.reasonToStop(cause); !errors.Is(reason, ErrDisk) || errors.Is(reason, ErrDiverged) {
@@ -144,7 +144,7 @@ func TestNoEntryIsStoredAfterFailedVote(t *testing.T) {
 
 // newNodeWithLog returns a node that has an empty Raft log, but no Raft.
 func newNodeWithLog(t *testing.T) *Node {
-	node := &Node{Options: Options{Dir: t.TempDir()}, events: make(chan error, 1)}
+	node := &Node{Dir: t.TempDir(), events: make(chan error, 1)}
 	node.setDefaults()
 
 	options := logOptions{fs: faultfs.New(), keepBytes: 1 << 20, log: node.Log, leads: node.isElected}

@@ -42,7 +42,7 @@ func (b *batch) addNewRow(op *queue.Op) {
 		optionalFields = queue.KeptFields(op.More) // the schedule describes only the log record
 	}
 
-	row := newRow{Row: queue.Row{
+	row := newRow{
 		ID:       op.ID,
 		Queue:    op.Queue,
 		Pri:      op.Pri,
@@ -53,7 +53,7 @@ func (b *batch) addNewRow(op *queue.Op) {
 		Expire:   op.Expire,
 		Body:     op.Body,
 		More:     optionalFields,
-	}}
+	}
 
 	// op.Body is valid only during this call, so the row needs a copy. A large body is stored apart, in a table of its
 	// own. Any other is copied to the end of the encoded row.
@@ -234,7 +234,7 @@ func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 		workingRow.Due = 0 // a due time would turn the ready message into a delayed one
 	}
 
-	change := &changedRow{oldKey: key, old: storedRow, newRow: newRow{Row: workingRow}}
+	change := &changedRow{oldKey: key, old: storedRow, Row: workingRow}
 	b.changed[op.ID] = change
 	b.changedInLogOrder = append(b.changedInLogOrder, change)
 	return &change.newRow

@@ -56,7 +56,7 @@ func (h *history) write(op queue.Op, body []byte) {
 }
 
 func (h *history) enqueue(q uint32) {
-	m := &message{Row: queue.Row{ID: h.nextID, Queue: q, Pri: h.rng.Uint32N(3), Enqueued: now, Body: fmt.Appendf(nil, "body %d", h.nextID)}}
+	m := &message{ID: h.nextID, Queue: q, Pri: h.rng.Uint32N(3), Enqueued: now, Body: fmt.Appendf(nil, "body %d", h.nextID)}
 	h.nextID++
 	m.Size = uint32(len(m.Body))
 	op := queue.Op{Kind: queue.KindEnqueue, Queue: q, ID: m.ID, Pri: m.Pri, Enqueued: now}

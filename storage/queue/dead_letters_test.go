@@ -69,7 +69,7 @@ func TestMessageWithCountedDeliveriesExpiresByTheTree(t *testing.T) {
 	var h queue.Holder
 	b.ix.Release(b.take("q", &h, queue.ReserveOpts{}))
 	b.applyAll(b.ix.ProposeCounts(10))
-	b.ix.FillTimes([]queue.TimeRow{{TimeKey: queue.TimeKey{At: m.Expire, ID: m.ID, Kind: queue.TimeExpire}, Stamp: m.ID, Queue: 1, Size: 1}}, queue.TimesEnd)
+	b.ix.FillTimes([]queue.TimeRow{{At: m.Expire, ID: m.ID, Kind: queue.TimeExpire, Stamp: m.ID, Queue: 1, Size: 1}}, queue.TimesEnd)
 	b.tick(2 * time.Second)
 	b.ix.Expire(10)
 	if n := len(b.ix.TakeExpired()); n != 1 {

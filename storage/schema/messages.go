@@ -272,11 +272,11 @@ func DecodeTime(key, value []byte) (queue.TimeRow, error) {
 		return queue.TimeRow{}, errors.New("time row: wrong key length")
 	}
 
-	timer := queue.TimeRow{TimeKey: queue.TimeKey{
+	timer := queue.TimeRow{
 		At:   int64(binary.BigEndian.Uint64(key)),
 		ID:   binary.BigEndian.Uint64(key[8:]),
 		Kind: queue.TimeKind(key[16]),
-	}}
+	}
 
 	d := decoder{rest: value}
 	timer.Queue = uint32(d.uvarint())

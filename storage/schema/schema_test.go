@@ -65,13 +65,13 @@ func TestRowsGolden(t *testing.T) {
 			add(m.name+", body", schema.AppendBodyKey(nil, m.row.ID), nil)
 		}
 	}
-	q := schema.Queue{QueueRow: queue.QueueRow{Num: 7, Name: "mail", PurgedID: 2, Totals: queue.Totals{Enqueued: 10, Acked: 1, Purged: 2, Expired: 3,
-		Live: 3, Dead: 1, Bytes: 300}}, Sweep: true}
+	q := schema.Queue{Num: 7, Name: "mail", PurgedID: 2, Totals: queue.Totals{Enqueued: 10, Acked: 1, Purged: 2, Expired: 3,
+		Live: 3, Dead: 1, Bytes: 300}, Sweep: true}
 	add("queue", schema.QueueKey(q.Num), schema.AppendQueue(nil, &q))
 	add("error group", schema.ErrorGroupKey(group.Queue, group.Group), schema.AppendErrorGroup(nil, &group))
 	add("settings", schema.SettingsKey(false, []byte("mail")), nil)
 	add("settings, prefix", schema.SettingsKey(true, []byte("mail.")), nil)
-	add("base", schema.BaseKey, schema.AppendBase(nil, &schema.Base{Base: queue.Base{NextID: 5, NextQueue: 6, Receipts: 7, Epochs: []queue.Epoch{{Number: 2, Nonce: 3, LSN: 4}}},
+	add("base", schema.BaseKey, schema.AppendBase(nil, &schema.Base{NextID: 5, NextQueue: 6, Receipts: 7, Epochs: []queue.Epoch{{Number: 2, Nonce: 3, LSN: 4}},
 		Position: ulog.Position{LSN: 8, Chain: 9}, Place: ulog.Place{Segment: 10, Offset: 11}}))
 	for i, table := range schema.Specs() {
 		fmt.Fprintf(&b, "table %-14d %q, prefix %d, stage %d\n", i, table.Name, table.GroupLen, table.Stage)

@@ -78,14 +78,12 @@ func parseManifest(value []byte) (parsed *manifest, ok bool) {
 // parseRunInfo decodes one run of a manifest: five 8-byte numbers and a flag.
 func parseRunInfo(encoded []byte) runInfo {
 	return runInfo{
-		id: binary.LittleEndian.Uint64(encoded),
-		blockStats: blockStats{
-			blocks:     int64(binary.LittleEndian.Uint64(encoded[8:])),
-			bytes:      int64(binary.LittleEndian.Uint64(encoded[16:])),
-			rows:       int64(binary.LittleEndian.Uint64(encoded[24:])),
-			tombstones: int64(binary.LittleEndian.Uint64(encoded[32:])),
-		},
-		merging: encoded[40] != 0,
+		id:         binary.LittleEndian.Uint64(encoded),
+		blocks:     int64(binary.LittleEndian.Uint64(encoded[8:])),
+		bytes:      int64(binary.LittleEndian.Uint64(encoded[16:])),
+		rows:       int64(binary.LittleEndian.Uint64(encoded[24:])),
+		tombstones: int64(binary.LittleEndian.Uint64(encoded[32:])),
+		merging:    encoded[40] != 0,
 	}
 }
 

@@ -102,7 +102,7 @@ func (s *metaSearch) imageAt(root uint64) *image {
 	older := s.image
 	pages := uint64(len(older.data) / older.pageSize)
 	return &image{
-		source:    source{file: older.file, data: older.data, pageSize: older.pageSize, pages: pages, root: root},
+		file: older.file, data: older.data, pageSize: older.pageSize, pages: pages, root: root,
 		meta:      meta{pageSize: older.pageSize, root: root, txid: older.meta.txid + 1},
 		metaValid: [2]bool{true, true},
 	}

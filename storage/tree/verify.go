@@ -25,7 +25,7 @@ func openImage(file *os.File, name string) (*image, error) {
 		return nil, err
 	}
 
-	img := &image{source: source{file: name}}
+	img := &image{file: name}
 	if info.Size() < headerLen+metaLen {
 		return nil, img.corruptFile("the file has only %d bytes", info.Size())
 	}

@@ -33,7 +33,7 @@ func TestAwaitRemoval(t *testing.T) {
 				fetch := func() (apitypes.Batch, error) {
 					switch elapsed := time.Since(begin); {
 					case elapsed < 2*time.Second:
-						return apitypes.Batch{BatchStatus: apitypes.BatchStatus{ID: 7, Pending: 60, Canceled: true}}, nil
+						return apitypes.Batch{ID: 7, Pending: 60, Canceled: true}, nil
 					case elapsed < 4*time.Second:
 						return apitypes.Batch{}, refusal(http.StatusMisdirectedRequest)
 					}
@@ -51,7 +51,7 @@ func TestAwaitRemoval(t *testing.T) {
 }
 
 func TestCancelDoesNotWaitForRunningMembers(t *testing.T) {
-	batch := apitypes.Batch{BatchStatus: apitypes.BatchStatus{ID: 7, Pending: 2, Canceled: true}, Stopping: 2}
+	batch := apitypes.Batch{ID: 7, Pending: 2, Canceled: true, Stopping: 2}
 	if got, want := batchWaitText(&batch), "2 in other queues to stop running"; got != want {
 		t.Errorf("the batch waits for %q, want %q", got, want)
 	}
@@ -69,7 +69,7 @@ func TestCancelDoesNotWaitForRunningMembers(t *testing.T) {
 }
 
 func TestStalledRemovalNamesItsReason(t *testing.T) {
-	batch := apitypes.Batch{BatchStatus: apitypes.BatchStatus{ID: 7, Pending: 60, Canceled: true}, Refusal: "disk full"}
+	batch := apitypes.Batch{ID: 7, Pending: 60, Canceled: true, Refusal: "disk full"}
 	if got := batchWaitText(&batch); !strings.Contains(got, "disk full") {
 		t.Errorf("the batch waits for %q, want the full disk", got)
 	}
@@ -91,7 +91,7 @@ func TestCanceledBatchShowsThatMembersRemain(t *testing.T) {
 		0: "the callback to be enqueued",
 		2: "2 in other queues (if they stay, cancel again)",
 	} {
-		batch := apitypes.Batch{BatchStatus: apitypes.BatchStatus{State: "aborted", Canceled: true, Pending: pending}}
+		batch := apitypes.Batch{State: "aborted", Canceled: true, Pending: pending}
 		if got := batchWaitText(&batch); got != want {
 			t.Errorf("%d pending: got %q, want %q", pending, got, want)
 		}

@@ -37,8 +37,8 @@ func TestJobClassCommands(t *testing.T) {
 
 func TestNarrowTerminalKeepsWhatSelects(t *testing.T) {
 	var out strings.Builder
-	group := apitypes.ErrorGroup{Error: "the mail server is unreachable"}
-	group.Classes = []apitypes.ClassCount{{Class: `App\Jobs\SendInvoice`, Count: 1}}
+	group := apitypes.ErrorGroup{Error: "the mail server is unreachable",
+		Classes: []apitypes.ClassCount{{Class: `App\Jobs\SendInvoice`, Count: 1}}}
 	err := writeErrors(cli.Screen{Writer: &out, Width: 80}, []apitypes.ErrorGroup{group}, nil)
 	if want := `[App\Jobs\SendInvoice] the mail server is unreachable`; err != nil || !strings.Contains(out.String(), want) {
 		t.Errorf("got %q, %v; want %q", out.String(), err, want)

@@ -14,7 +14,7 @@ import (
 func batchesFile(t *testing.T) string {
 	return divergedFile(t, func(write func(queue.Op, string) uint64) {
 		open := func(id uint64, name string) *queue.Batch {
-			batch := &queue.Batch{ID: id, BatchName: queue.BatchName{Queue: "mail", Name: name}}
+			batch := &queue.Batch{ID: id, Queue: "mail", Name: name}
 			batch.Callback.Body = []byte("finish")
 			write(queue.Op{Kind: queue.KindBatch, Batch: id, Value: queue.AppendBatch(nil, batch)}, "")
 			return batch

@@ -120,7 +120,7 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	schema, where := d.lookUp("paths", path, methodKey, "responses", code, "content", "application/json", "schema")
 	if schema == nil {
 		content, _ := d.lookUp("paths", path, methodKey, "responses", code, "content")
-		mediaType := strings.Split(contentType, ";")[0]
+		mediaType, _, _ := strings.Cut(contentType, ";")
 		if content[mediaType] == nil {
 			d.t.Errorf("%s %s: %d of type %s is not in the description", method, target, status, contentType)
 		}
