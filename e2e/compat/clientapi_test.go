@@ -3,7 +3,6 @@
 package compat
 
 import (
-	"fmt"
 	"maps"
 	"os"
 	"os/exec"
@@ -42,7 +41,7 @@ func describeClient(t *testing.T, root, language string) names {
 	must(t, err)
 	typescript := filepath.Join(cache, "qserver-tests", "node_modules", "typescript")
 	if language == "node" {
-		harness.Need(t, "TypeScript", "-e", fmt.Sprintf("require.resolve(%q)", typescript), "node")
+		harness.Need(t, "TypeScript", "-d", typescript, "test")
 	}
 	output := func(args ...string) string {
 		argv := l.env.Argv(t, l.program, args...)
