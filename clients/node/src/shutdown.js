@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { clearTimeout, setTimeout } = require('node:timers');
+const { clearTimeout, setImmediate, setTimeout } = require('node:timers');
 const { seconds, timerDelay } = require('./seconds');
 
 /** Milliseconds within which a repeated signal counts as the first. npm passes on a Ctrl-C that has already arrived. */
@@ -14,8 +14,8 @@ class Shutdown {
   #timeout;
   #interrupt;
   #abandon;
-  /** @type {number | undefined} the performance.now of the first signal */
-  #signaledAt;
+  #signaled = false;
+  #echoOver = false;
   /** @type {NodeJS.Timeout | undefined} of the next step */
   #timer;
 
@@ -37,12 +37,14 @@ class Shutdown {
 
   /** Returns whether a signal is the first. A later one ends the timeout. */
   countSignal() {
-    if (this.#signaledAt === undefined) {
-      this.#signaledAt = performance.now();
+    if (!this.#signaled) {
+      this.#signaled = true;
+      // If a handler has blocked the event loop, a waiting echo is delivered after the timer, but before the immediate.
+      setTimeout(() => setImmediate(() => { this.#echoOver = true; }), ECHO).unref();
       return true;
     }
 
-    if (performance.now() - this.#signaledAt > ECHO) this.#expire();
+    if (this.#echoOver) this.#expire();
     return false;
   }
 

@@ -76,8 +76,7 @@ test('idle connections leave a server that has failed on another one', patient, 
 });
 
 test('waiting gets share 63 connections, and leave one for other calls', patient, async (t) => {
-  let release;
-  const released = new Promise((resolve) => { release = resolve; });
+  const { promise: released, resolve: release } = Promise.withResolvers();
   const server = await fakeServer(t, (line) => (line.startsWith('ms ') ? 'HD c1' : released));
   const client = new Client(`${server.address}?timeout=60`);
   const gets = Promise.all(Array.from({ length: 100 }, () => client.reserve('q')));
@@ -88,8 +87,7 @@ test('waiting gets share 63 connections, and leave one for other calls', patient
 });
 
 test('the wait for a connection is bounded', patient, async (t) => {
-  let release;
-  const released = new Promise((resolve) => { release = resolve; });
+  const { promise: released, resolve: release } = Promise.withResolvers();
   let arrived;
   const server = await fakeServer(t, (line) => {
     if (!line.includes('info')) arrived();

@@ -81,14 +81,30 @@ describe('a worker in an application', { concurrency: true, timeout: 60_000 }, (
     assert.match(String(line), /stopped on SIGTERM, but the process still runs/);
   });
 
+  it('ignores the echo of a signal that arrives while the event loop is blocked', async () => {
+    await client.enqueue('echo', 'x');
+    const program = `const { once } = require('node:events');
+      const interrupt = () => process.kill(process.pid, 'SIGINT');
+      new (require('qserver').Worker)(async (job) => {
+        interrupt();
+        await once(process, 'SIGINT');
+        interrupt();
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 600);
+        await once(process, 'SIGINT');
+        console.log(job.signal.aborted);
+      }, { url: '${url}', queues: 'echo', lease: 600, info() {} }).run();`;
+    const { stdout } = await promisify(execFile)(process.execPath, ['-e', program], { timeout: 50_000 });
+    assert.equal(stdout, 'false\n');
+  });
+
   it('waits in every close for the ack, and says what it waits for', async () => {
     await client.enqueue('closing', 'x');
-    let started, finish;
-    const running = new Promise((resolve) => { started = resolve; });
-    const handler = () => new Promise((resolve) => {
-      finish = resolve;
+    const { promise: running, resolve: started } = Promise.withResolvers();
+    const { promise: finished, resolve: finish } = Promise.withResolvers();
+    const handler = () => {
       started();
-    });
+      return finished;
+    };
     const info = (line) => /waiting for running jobs: 1; a handler must call stop/.test(line) && finish();
     const worker = new Worker(handler, { url, queues: 'closing', lease: 600, info });
 
@@ -116,8 +132,7 @@ describe('a worker in an application', { concurrency: true, timeout: 60_000 }, (
   it('names its servers and queues without the password, and closes while they are down', async () => {
     const socket = `${directory}/missing`;
     const lines = [];
-    let log;
-    const retrying = new Promise((resolve) => { log = resolve; });
+    const { promise: retrying, resolve: log } = Promise.withResolvers();
     const options = { queues: ['a', 'b'], log, info: (line) => lines.push(line) };
     const worker = new Worker(assert.fail, { url: `qserver://ann:secret@${encodeURIComponent(socket)}?prefix=app:`, ...options });
 

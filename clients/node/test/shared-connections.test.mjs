@@ -104,8 +104,7 @@ test('slots share three connections, and reserve no more jobs than they can run'
 
 test('neither an ack nor an extension waits behind a get, and a delayed ack keeps its lease', patient, async (t) => {
   await client.enqueue('waiting', 'job');
-  let release;
-  const released = new Promise((resolve) => { release = resolve; });
+  const { promise: released, resolve: release } = Promise.withResolvers();
   let [waitingGets, acked, extensionsAfterAck] = [0, false, 0];
   const url = await proxy(t, (line) => {
     if (isExtension(line) && acked) extensionsAfterAck++;
