@@ -2,6 +2,7 @@
 
 import io
 import math
+import re
 import socket
 import ssl
 import time
@@ -12,6 +13,7 @@ from typing import NamedTuple
 from ._commands import Command, Versioned
 from ._servers import Server
 from ._stream import Stream
+from ._tls import tls_context
 from .errors import (
     AuthenticationFailed, BatchAborted, BatchNotFound, Error, PermissionDenied, Refused, TooLarge, Unavailable,
 )
@@ -20,6 +22,7 @@ from .url import URL, off_limits
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
 HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
 _CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
+_PLAIN_REPLIES = re.compile(rb"(?:(?:HD|NS|EX)(?: [^\r\n]{1,200})?\r\n)*")
 
 
 def checked(reply: Reply | Error) -> Reply:
@@ -47,6 +50,7 @@ class Connection:
         self.greeted = False
         self.leased_until = -math.inf  # the end of the lease that its last get asked for, on the monotonic clock
         self._old_server = False
+        self._unsent: bytes | None = None  # what begin_exchange has left to write. None if no exchange has begun
         try:
             with ExitStack() as undo:
                 self._socket = undo.enter_context(_dial(url, server, connect_timeout))
@@ -110,10 +114,35 @@ class Connection:
                 return
             yield reply
 
+    def begin_exchange(self, commands: Sequence[bytes]) -> bool:
+        """Writes without blocking, and reports whether that is complete. The next exchange continues this one."""
+        self._unsent = self.stream.send_ahead(b"".join(commands))
+        return not self._unsent
+
+    def collect_replies(self, count: int) -> bool:
+        """Reads ahead without blocking, and reports whether more of the count lines are still to come."""
+        try:
+            while self.stream.ahead.count(b"\n") < count:
+                if not self.stream.read_ahead():
+                    break
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return True
+        except OSError:
+            pass  # exchange finds the connection broken too
+        return False
+
+    def has_plain_replies(self, count: int) -> bool:
+        """Reports whether count replies have been collected that exchange returns without blocking or an error."""
+        return self.stream.ahead.count(b"\n") == count and bool(_PLAIN_REPLIES.fullmatch(self.stream.ahead))
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
     def _write(self, commands: Sequence[Command]) -> None:
+        unsent, self._unsent = self._unsent, None
         forms = (c if isinstance(c, bytes) else (c.old if self._old_server else c.new) for c in commands)
         with suppress(ConnectionError, ssl.SSLEOFError):  # the server may have sent its reason before it disconnected
-            self.stream.send(b"".join(forms))
+            self.stream.send(b"".join(forms) if unsent is None else unsent)
 
     def _read_line(self) -> bytes:
         line = self._reader.readline(1 << 16)
@@ -175,7 +204,7 @@ def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
             "a test cannot use the inherited QSERVER_URL: create the test server before the application's clients"
         )
 
-    context = _tls_context(url) if url.tls and not isinstance(host, str) else None
+    context = tls_context(url) if url.tls and not isinstance(host, str) else None
 
     plain = socket.socket(server.family)
     try:
@@ -192,19 +221,3 @@ def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
                 f"the TLS certificate of {host[0]} is not trusted: {error.verify_message}"
             ) from error
         raise
-
-
-def _tls_context(url: URL) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # verifies the chain and the host name
-    try:
-        if url.ca:
-            context.load_verify_locations(url.ca)
-        else:
-            context.load_default_certs()
-        if url.cert:
-            context.load_cert_chain(url.cert, url.key)
-    except OSError as error:
-        raise AuthenticationFailed(
-            f"cannot load the TLS files (ca={url.ca}, cert={url.cert}, key={url.key}): {error}"
-        ) from error
-    return context

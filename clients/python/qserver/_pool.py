@@ -27,7 +27,7 @@ _BAD_CERTIFICATE = "the server refused the TLS client certificate"
 MAX_CONNECTIONS = 64
 _REFUSAL_DELAY = 1  # seconds for which the server holds back its reply to a wrong login
 NOT_SENT = "nothing was sent"  # starts the error of a call that got no connection
-_BUSY = f"{NOT_SENT}, because all {MAX_CONNECTIONS} connections stayed busy"
+BUSY = f"{NOT_SENT}, because all {MAX_CONNECTIONS} connections stayed busy"
 _NOT_EXECUTED = "no leader", "read-only"  # other server errors leave the outcome open
 
 
@@ -94,7 +94,7 @@ def _unavailable(address: Address, cause: OSError) -> Unavailable:
     return Unavailable(f"{format_address(address)}: {reason}")
 
 
-class _Call:
+class Call:
     """Commands and their latest replies."""
 
     def __init__(self, commands: Sequence[Command], wait: float, resend: Resend, limits: Limits, lease: float) -> None:
@@ -104,6 +104,7 @@ class _Call:
         self.pending = list(range(len(commands)))
         self.connected = False  # it has had a connection, so a server may have received the commands
         self.interrupted = False  # a try has ended without telling whether a command was executed
+        self.borrowed: Connection | None = None  # see Pool.borrow
 
     def record(self, replies: Sequence[Reply | Error]) -> None:
         """Takes a reply for each pending command."""
@@ -147,21 +148,21 @@ class Pool:
 
         If the commands reserve jobs, lease is the one that they ask for.
         """
-        return self._run(_Call(commands, wait, resend, self.limits._replace(pauses=()), lease))
+        return self.run(Call(commands, wait, resend, self.limits._replace(pauses=()), lease))
 
     def retrying(
         self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
     ) -> list[Reply | Error]:
         """Like once, but adds rounds until the retry time has passed."""
-        return self._run(_Call(commands, wait, resend, call_limits.get() or self.limits, lease))
+        return self.run(Call(commands, wait, resend, call_limits.get() or self.limits, lease))
 
     def call(self, command: Command) -> Reply:
         return checked(*self.retrying([command]))
 
     def call_noting_resend(self, command: Command) -> tuple[Reply, bool]:
         """Like call, but also reports whether an earlier try may have executed the command."""
-        call = _Call([command], 0, Resend.UNANSWERED, call_limits.get() or self.limits, 0)
-        reply = checked(*self._run(call))
+        call = Call([command], 0, Resend.UNANSWERED, call_limits.get() or self.limits, 0)
+        reply = checked(*self.run(call))
         return reply, call.interrupted
 
     def close(self) -> None:
@@ -175,7 +176,31 @@ class Pool:
         except IndexError:
             return None
 
-    def _run(self, call: _Call) -> list[Reply | Error]:
+    def borrow(self, call: Call) -> Connection | None:
+        """Gives call a slot and an idle connection, on which it may begin its exchange. It never blocks.
+
+        Unless it returns None, finish or run must follow. A follower is left to run, which looks for the leader.
+        """
+        if self._pid == os.getpid() and self._slots.acquire(call, 0) and (connection := self._take_idle()):
+            if not _may_move(connection, call):
+                call.borrowed = connection
+                return connection
+            self._idle.append(connection)
+
+        self.release(call)
+        return None
+
+    def finish(self, call: Call, connection: Connection) -> None:
+        """Ends a call whose borrowed connection has plain replies. It never blocks."""
+        self._send(call, connection)
+        self.release(call)
+
+    def release(self, call: Call) -> None:
+        """Frees the slot that call may have."""
+        self._slots.release(call)
+
+    def run(self, call: Call) -> list[Reply | Error]:
+        """Returns a reply or an error for each command, after as many rounds as the call's limits allow."""
         if self._pid != os.getpid():
             self.close()
             self._slots, self._pid = Slots(MAX_CONNECTIONS), os.getpid()
@@ -184,13 +209,13 @@ class Pool:
         deadline = time.monotonic() + limits.retry + call.wait
         try:
             # A waiting get takes no slot: it would hold up enqueues, acks, and the gets of other queues.
-            if not call.wait:
+            if not call.wait and not call.borrowed:
                 retry = limits.retry if limits.pauses is None else 0
                 if not slots.acquire(call, max(retry, limits.timeout)):
-                    return [Unavailable(_BUSY)] * len(call.commands)
+                    return [Unavailable(BUSY)] * len(call.commands)
 
             refused: dict[int, Error] = {}
-            self._round(call, self._take_idle(), math.inf, refused)
+            self._round(call, call.borrowed or self._take_idle(), math.inf, refused)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
             while call.pending and (left := deadline - time.monotonic()) > 0:
                 pause = next(delays, None)
@@ -205,7 +230,7 @@ class Pool:
             call.fail(Unavailable(f"{NOT_SENT}: {call.replies[0]}"))
         return list(call.replies.values())
 
-    def _round(self, call: _Call, idle: Connection | None, deadline: float, refused: dict[int, Error]) -> None:
+    def _round(self, call: Call, idle: Connection | None, deadline: float, refused: dict[int, Error]) -> None:
         """Tries each server until no command is pending. After the deadline, the first failure ends the round.
 
         refused collects the refusals of all the call's rounds, because the last may not reach the host that refuses.
@@ -276,7 +301,7 @@ class Pool:
             self.finder.connected(server, connection.role)
         return connection
 
-    def _send_by_leader(self, call: _Call, connection: Connection) -> bool:
+    def _send_by_leader(self, call: Call, connection: Connection) -> bool:
         """Like _send, but replaces a connection to a follower if it finds the leader.
 
         The old one closes only once the leader has served the call, because its password or certificate may no longer
@@ -297,7 +322,7 @@ class Pool:
             undo.pop_all()
         return self._send(call, connection)
 
-    def _send(self, call: _Call, connection: Connection) -> bool:
+    def _send(self, call: Call, connection: Connection) -> bool:
         """Sends the pending commands, and keeps or closes the connection. Returns False if the server had closed it."""
         replies: list[Reply | Error] = []
         healthy = closed = at_risk = False
@@ -343,11 +368,11 @@ class Pool:
 class BusyPool(Pool):
     """Fails every call at once, like a pool that has had no free connection."""
 
-    def _run(self, call: _Call) -> list[Reply | Error]:
-        return [Unavailable(_BUSY)] * len(call.commands)
+    def run(self, call: Call) -> list[Reply | Error]:
+        return [Unavailable(BUSY)] * len(call.commands)
 
 
-def _may_move(connection: Connection, call: _Call) -> bool:
+def _may_move(connection: Connection, call: Call) -> bool:
     """Reports whether a connection leads to a follower, and may close instead of serving call.
 
     One that may hold a job waits for its next get, by which a worker with one job at a time has finished that job.

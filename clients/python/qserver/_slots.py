@@ -27,8 +27,10 @@ class Slots:
         return gate.acquire(timeout=timeout)
 
     def release(self, call: object) -> None:
-        if call in self._calls:
+        try:
             self._calls.remove(call)
+        except ValueError:  # it has no slot, or another thread has released it
+            pass
         if self._waiting:
             self._waiting.pop(call, None)
             self._admit()

@@ -20,12 +20,33 @@ class Stream(io.RawIOBase):
         self._socket = connected
         self.timeout = self.wait = 0.0  # their sum is the longest time in which no byte moves
         self.leader_changed: Callable[[float], bool] | None = None  # it gets the seconds that it may take
+        self.ahead = bytearray()  # received, but not yet read
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        return self._transfer(self._socket.recv_into, buffer)
+        if not self.ahead:
+            return self._transfer(self._socket.recv_into, buffer)
+
+        size = min(len(buffer), len(self.ahead))
+        buffer[:size] = self.ahead[:size]
+        del self.ahead[:size]
+        return size
+
+    def send_ahead(self, data: bytes) -> bytes:
+        """Sends what it can without blocking, and returns the rest. It leaves errors for send to find."""
+        with suppress(OSError):
+            if self._socket.gettimeout() != 0:
+                self._socket.setblocking(False)
+            while data:
+                data = data[self._socket.send(data):]
+        return data
+
+    def read_ahead(self) -> bool:
+        """Adds to ahead, and returns False at the end of the stream. After send_ahead, it raises instead of blocking."""
+        self.ahead += (data := self._socket.recv(1 << 14))
+        return bool(data)
 
     def send(self, data: bytes) -> None:
         rest = memoryview(data)

@@ -2,16 +2,20 @@
 
 import asyncio
 import contextvars
-import os
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import datetime, timedelta
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from ._connection import Reply
+from ._executor import Executor
+from ._pipeline import MAX_BYTES, Pipeline
 from ._pool import MAX_CONNECTIONS, BusyPool
 from ._privacy import private, private_async
 from ._threads import in_daemon_thread
-from .client import Client
+from .client import Client, is_added, message_id
+from .errors import Error
+from .records import GroupedMessage
 from .url import URL
 
 _P = ParamSpec("_P")
@@ -38,10 +42,10 @@ class AsyncClient:
     def __init__(self, url: str | URL | None = None) -> None:
         self._client = Client(url)
         self.url = self._client.url
-        # By process ID. In an outage, calls would fill the loop's default executor, which also looks up names.
-        self._executors: dict[int, ThreadPoolExecutor] = {}
+        # In an outage, calls would fill the loop's default executor, which also looks up names.
+        self._executor = Executor(MAX_CONNECTIONS)
+        self._pipeline = Pipeline(self._client._pool, self._executor)
 
-    enqueue = _awaitable(Client.enqueue)
     enqueue_many = _awaitable(Client.enqueue_many)
     add_many = _awaitable(Client.add_many)
     counts = _awaitable(Client.counts)
@@ -55,18 +59,30 @@ class AsyncClient:
     ping = _awaitable(Client.ping)
 
     @private_async
+    async def enqueue(
+        self, queue: str, body: bytes | str, *, delay: float | timedelta | None = None, priority: int | None = None,
+        ttl: float | timedelta | None = None, dedup: str | int | None = None, trace: str | None = None,
+        group: str | int | None = None, group_limit: int | str | None = None, key: str | int | None = None,
+        batch: str | None = None, at: datetime | None = None,
+    ) -> int | None:
+        """See Client.enqueue."""
+        message = GroupedMessage(
+            queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key, batch=batch,
+            at=at,
+        )
+        return message_id(queue, await self._send(message, unique=False))
+
+    @private_async
     async def add(self, queue: str, body: bytes | str, *, key: str | int, **options: Any) -> bool:
         """See Client.add."""
-        return await self._call(lambda client: client.add(queue, body, key=key, **options))
+        return is_added(queue, await self._send(GroupedMessage(queue, body, key=key, **options), unique=True))
 
     async def close(self) -> None:
         """Waits for the calls in progress, and then ends the threads and connections. The client remains usable."""
         def close() -> None:
-            if executor:
-                executor.shutdown()
+            self._pipeline.close()
             self._client.close()
 
-        executor = self._executors.pop(os.getpid(), None)
         await in_daemon_thread(close, asyncio.get_running_loop())
 
     async def __aenter__(self) -> Self:
@@ -75,9 +91,14 @@ class AsyncClient:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    async def _send(self, message: GroupedMessage, unique: bool) -> Reply | Error:
+        if isinstance(message.body, (bytes, bytearray, str)) and len(message.body) > MAX_BYTES:
+            return await self._call(lambda client: client._send(message, unique))
+        return await self._pipeline.send(self._client._enqueue_command(message, unique))
+
     async def _call(self, method: Callable[[Client], _T]) -> _T:
         """Waits for a thread as long as Client waits for a connection, and then fails in the same way."""
-        future = self._submit(partial(contextvars.copy_context().run, method, self._client))
+        future = self._executor.submit(partial(contextvars.copy_context().run, method, self._client))
         expired = False
 
         def expire() -> None:
@@ -96,14 +117,3 @@ class AsyncClient:
         busy = Client(self.url)
         busy._pool = BusyPool(self.url)
         return method(busy)
-
-    def _submit(self, call: Callable[[], _T]) -> Future[_T]:
-        pid = os.getpid()
-        if not (executor := self._executors.get(pid)):
-            executor = self._executors.setdefault(pid, ThreadPoolExecutor(MAX_CONNECTIONS, "qserver"))
-        try:
-            return executor.submit(call)
-        except RuntimeError:
-            if self._executors.get(pid) is executor:
-                raise
-            return self._submit(call)  # another thread has just closed the client

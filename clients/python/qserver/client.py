@@ -46,8 +46,7 @@ class Client:
             queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key, batch=batch,
             at=at,
         )
-        [reply] = self._pool.retrying([self._enqueue_command(message)])
-        return _message_id(queue, reply)
+        return message_id(queue, self._send(message, unique=False))
 
     @private
     def enqueue_many(self, messages: Iterable[Message] | Iterable[Message | GroupedMessage]) -> list[int | None]:
@@ -60,12 +59,7 @@ class Client:
 
         The options are enqueue's.
         """
-        message = GroupedMessage(queue, body, key=key, **options)
-        [reply] = self._pool.retrying([self._enqueue_command(message, unique=True)])
-        if _is_taken(reply):
-            return False
-        _message_id(queue, reply)
-        return True
+        return is_added(queue, self._send(GroupedMessage(queue, body, key=key, **options), unique=True))
 
     @private
     def add_many(self, messages: Iterable[GroupedMessage]) -> list[bool]:
@@ -158,7 +152,7 @@ class Client:
             raise BatchExists(f"batch {queue}:{name} already exists: wait until it finishes, or use another name")
         if isinstance(reply, TooLarge):
             raise TooLarge("the callback exceeds 64 KiB or the server's -max-item-size")
-        _message_id(queue, reply)
+        message_id(queue, reply)
         return f"{queue}:{name}"
 
     @private
@@ -200,6 +194,9 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _send(self, message: GroupedMessage, unique: bool) -> Reply | Error:
+        return self._pool.retrying([self._enqueue_command(message, unique)])[0]
+
     def _enqueue_command(self, message: Message | GroupedMessage, unique: bool = False, bulk: str = "") -> bytes:
         if not isinstance(message, GroupedMessage):
             message = GroupedMessage(*message)
@@ -221,7 +218,7 @@ class Client:
             for index, reply in enumerate(self._pool.retrying(chunk), start):
                 try:
                     if not _is_taken(reply):
-                        stored[index] = _message_id(entries[index][0].queue, reply)
+                        stored[index] = message_id(entries[index][0].queue, reply)
                 except Error as error:
                     errors[index] = error
 
@@ -249,7 +246,14 @@ def _is_taken(reply: Reply | Error) -> bool:
     return not isinstance(reply, Error) and reply[0][0] == b"EX"
 
 
-def _message_id(queue: str, reply: Reply | Error) -> int | None:
+def is_added(queue: str, reply: Reply | Error) -> bool:
+    if _is_taken(reply):
+        return False
+    message_id(queue, reply)
+    return True
+
+
+def message_id(queue: str, reply: Reply | Error) -> int | None:
     if isinstance(reply, Unavailable):
         if str(reply).startswith(NOT_SENT):
             raise OutcomeUnknown(str(reply))  # programs catch this class for every enqueue that meets an outage

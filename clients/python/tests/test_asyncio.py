@@ -2,8 +2,13 @@
 import asyncio
 import contextvars
 import os
+import re
 import threading
 import time
+from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
 from unittest import mock
 
 import qserver
@@ -58,7 +63,7 @@ class Client(Case):
                 await healthy.ping()
                 self.assertFalse(any(call.done() for call in calls))
 
-                calls.pop().cancel()  # it has no thread yet, so it is never sent
+                calls.pop().cancel()  # it has no connection yet, so it is never sent
                 await asyncio.sleep(0)
                 proxy.state = "up"
                 while (await asyncio.wait(calls, timeout=0.1))[1]:
@@ -86,6 +91,107 @@ class Client(Case):
         self.enterContext(mock.patch("qserver.async_client.MAX_CONNECTIONS", 1))
         run(main())
         self.assertEqual(self.client.counts(self.queue).ready, 0)
+
+
+class SharedEnqueues(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.proxy = self.enterContext(Proxy(SERVER))
+
+    def producer(self, options: str = "timeout=120") -> qserver.AsyncClient:
+        """Returns a client with one idle connection."""
+        client = qserver.AsyncClient(f"{self.proxy.url}?{options}")
+        self.addCleanup(lambda: run(client.close()))
+        run(client.ping())
+        return client
+
+    def together(self, *calls: Awaitable[object]) -> list[Any]:
+        async def main() -> list[Any]:
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+        return run(main())
+
+    def test_one_connection_one_write_and_no_thread(self) -> None:
+        client = self.producer()
+        self.proxy.forwarded.clear()
+        with mock.patch("qserver._pipeline._PATIENCE", 120), mock.patch.object(ThreadPoolExecutor, "submit") as submit:
+            submit.side_effect = RuntimeError("a thread was used")
+            ids = self.together(*(client.enqueue(self.queue, str(number)) for number in range(50)))
+
+        self.assertEqual([type(each) for each in ids], [int] * 50)
+        self.assertEqual(self.proxy.accepted, 1)
+        self.assertEqual(self.proxy.forwarded[0].count(b"ms "), 50)
+        jobs = iter(lambda: self.client.reserve(self.queue), None)
+        self.assertEqual({job.id: int(job.body) for job in jobs}, dict(zip(ids, range(50))))
+
+    def test_each_call_has_its_own_result(self) -> None:
+        client = self.producer()
+        self.api("settings", "PATCH", {"max_items": 2})
+        results = self.together(
+            client.enqueue(self.queue, "", dedup=1), client.enqueue(self.queue, "", dedup=1),
+            client.enqueue(self.queue, "", batch=f"{self.queue}:missing"), client.enqueue(self.queue, 7),
+            client.add(self.queue, "", key=1), client.add(self.queue, "", key=1), client.enqueue(self.queue, ""),
+        )
+        self.assertEqual(
+            [result if isinstance(result, bool | None) else type(result) for result in results],
+            [int, None, qserver.BatchNotFound, TypeError, True, False, qserver.NotStored],
+        )
+
+    def test_each_call_has_its_own_exception(self) -> None:
+        client = self.producer()
+        self.proxy.rewrite = lambda data: data.replace(b"END", b"CLIENT_ERROR unauthenticated")
+        self.proxy.disconnect()
+        first, second = self.together(client.enqueue(self.queue, ""), client.enqueue(self.queue, ""))
+        self.assertEqual([type(first), type(second)], [qserver.AuthenticationFailed] * 2)
+        self.assertIsNot(first, second)
+
+    def test_canceling_a_call_leaves_the_others(self) -> None:
+        async def main() -> None:
+            unsent, sent, kept = (asyncio.create_task(client.enqueue(self.queue, body)) for body in "abc")
+            await asyncio.sleep(0)
+            unsent.cancel()
+            await asyncio.sleep(0)
+            sent.cancel()
+            self.assertIsInstance(await kept, int)
+            self.assertEqual([unsent.cancelled(), sent.cancelled()], [True, True])
+
+        client = self.producer()
+        run(main())
+        self.assertEqual([job.body for job in iter(lambda: self.client.reserve(self.queue), None)], [b"b", b"c"])
+
+    def test_late_replies_are_awaited_without_a_resend(self) -> None:
+        client = self.producer()
+        self.proxy.delay = 0.06
+        ids = self.together(client.enqueue(self.queue, ""), client.enqueue(self.queue, ""))
+        self.assertEqual([type(each) for each in ids], [int, int])
+        self.assertEqual(b"".join(self.proxy.forwarded).count(b"ms "), 2)
+
+    def test_retried_call_delays_no_confirmed_one(self) -> None:
+        async def main() -> None:
+            confirmed, retried = (asyncio.create_task(client.enqueue(self.queue, "")) for _ in range(2))
+            self.assertIsInstance(await confirmed, int)
+            self.assertFalse(retried.done())
+            self.api("settings", "PATCH", {"max_items": 2})
+            self.assertIsInstance(await retried, int)
+
+        client = self.producer("timeout=120&retry=120")
+        self.api("settings", "PATCH", {"max_items": 1})
+        self.proxy.rewrite = lambda data: re.sub(rb"(?m)^NS.*\r", b"SERVER_ERROR no leader\r", data)
+        run(main())
+        self.assertEqual(self.client.counts(self.queue).ready, 2)
+
+    def test_stopped_loop_holds_up_neither_calls_nor_close(self) -> None:
+        self.enterContext(mock.patch("qserver._pool.MAX_CONNECTIONS", 1))
+        client = self.producer("timeout=120")
+        with closing(asyncio.new_event_loop()) as loop:
+            stranded = loop.create_task(client.enqueue(self.queue, ""))
+            for _ in range(2):  # the call, and then its write
+                loop.stop()
+                loop.run_forever()
+
+            self.assertIsInstance(run(client.enqueue(self.queue, "")), int)
+            run(client.close())
+            self.assertIsInstance(loop.run_until_complete(stranded), int)
 
 
 class Worker(Case):

@@ -59,6 +59,15 @@ class Privacy(Case):
             with self.subTest(name, awaited=True):
                 self.assert_raises_privately(qserver.Error, lambda: asyncio.run(getattr(producer, name)(*args, **options)))
 
+    def test_shared_enqueue_that_fails_in_its_thread(self) -> None:
+        producer = qserver.AsyncClient(SERVER.url.replace("://", f"://ann:{SECRET}@"))
+        self.addCleanup(lambda: asyncio.run(producer.close()))
+        asyncio.run(producer.ping())
+        self.enterContext(mock.patch("qserver._pipeline.Connection.has_plain_replies", return_value=False))
+        self.enterContext(mock.patch("qserver._stream.Stream.send", side_effect=MemoryError))
+        for body in SECRET, SECRET, SECRET * 20_000:  # on an idle connection, on a new one, and alone
+            self.assert_raises_privately(MemoryError, lambda: asyncio.run(producer.enqueue(self.queue, body)))
+
     def test_invalid_url(self):
         url = f"qserver://ann:{SECRET}@host/0"
         for make in qserver.URL.parse, qserver.Client, qserver.AsyncClient, lambda url: qserver.Worker(print, "q", url=url):
