@@ -1,6 +1,7 @@
 package memcache_test
 
 import (
+	"strings"
 	"testing"
 
 	"qserver/access"
@@ -8,6 +9,36 @@ import (
 	"qserver/storage"
 	"qserver/storage/queue"
 )
+
+func TestInfoTellsWhetherALimitAwaitsTheOutcome(t *testing.T) {
+	bubble(t, nil, func(t *testing.T, s *server) {
+		s.set("capped", "max_reserved=2")
+		for _, row := range []struct {
+			queue   string
+			options []string // of each message
+			want    []bool   // of each delivery
+		}{
+			{"plain", []string{""}, []bool{false}},
+			{"capped", []string{"", "", ""}, []bool{false, true}},
+			{"unlimited", []string{"/group=a"}, []bool{false}},
+			{"ordered", []string{"/group=a/group_limit=ordered", "/group=a/group_limit=ordered"}, []bool{true}},
+			{"two", []string{"/group=a/group_limit=1", "/group=b/group_limit=1"}, []bool{false, true}},
+		} {
+			c := s.dial()
+			for _, options := range row.options {
+				c.do("set "+row.queue+options+" 0 0 1\r\nx\r\n", "STORED\r\n")
+			}
+			for i, want := range row.want {
+				c.do("mg "+row.queue+" v Llease=30\r\n", "VA 1\r\nx\r\n")
+				c.send("mg " + row.queue + "/info v\r\n")
+				c.line()
+				if info := c.line(); strings.Contains(info, `"at_limit":true`) != want {
+					t.Errorf("%s, delivery %d: got %s, want at_limit to be %v", row.queue, i+1, info, want)
+				}
+			}
+		}
+	})
+}
 
 func TestGroupsAndKeysNeedFormat4(t *testing.T) {
 	bubble(t, func(_ *memcache.Server, o *storage.Options) { o.MaxFormat = queue.Format3 }, func(t *testing.T, s *server) {

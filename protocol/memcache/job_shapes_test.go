@@ -20,7 +20,7 @@ func shaped(commands string) string {
 	return plainSet.ReplaceAllStringFunc(commands, func(set string) string { return strings.TrimSpace(set) + testshape.Options() + " " })
 }
 
-var shapeFields = regexp.MustCompile(`,"(group|group_limit|key)":"\w+"`)
+var shapeFields = regexp.MustCompile(`,"(group|group_limit|key)":"\w+"|,"at_limit":true`)
 
 // unshaped removes the current shape from the response to info.
 func unshaped(line string) string {

@@ -1,6 +1,10 @@
 package queue
 
-import "time"
+import (
+	"time"
+
+	"qserver/storage/settings"
+)
 
 // gates tracks the queues whose waiters cannot be served for now. A queue's gate is shut while the queue is paused, or
 // has reached its max_reserved or its rate limit.
@@ -69,9 +73,7 @@ func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open boo
 		return true, 0
 	}
 
-	// Quarantined and held-back messages count as reserved, but no worker has them.
-	inProgress := int64(q.reserved) - int64(consumers.quarantined) - int64(consumers.heldBack)
-	if rules.MaxReserved > 0 && inProgress >= int64(rules.MaxReserved) {
+	if q.atMaxReserved(rules) {
 		return false, 0
 	}
 
@@ -82,6 +84,32 @@ func (q *Queue) checkGate(rules *Rules, now int64, mono time.Duration) (open boo
 	}
 
 	return true, 0
+}
+
+// atMaxReserved reports whether q's max_reserved allows no delivery until a reservation ends.
+func (q *Queue) atMaxReserved(rules *Rules) bool {
+	if rules.MaxReserved == 0 || q.consumers == nil {
+		return false
+	}
+
+	// Quarantined and held-back messages count as reserved, but no worker has them.
+	inProgress := int64(q.reserved) - int64(q.consumers.quarantined) - int64(q.consumers.heldBack)
+	return inProgress >= int64(rules.MaxReserved)
+}
+
+// OutcomeAwaited reports whether the next delivery from the queue of msg, which is reserved, may have to wait for msg's
+// outcome: the queue has reached its max_reserved, or msg's group has a limit and no other message is available.
+func (ix *Index) OutcomeAwaited(msg *Message) bool {
+	q := msg.queue
+	if rules := ix.RulesOf(q); rules != nil && q.atMaxReserved(rules) {
+		return true
+	}
+
+	if limit := ix.GroupLimitOf(msg); limit == 0 || limit == settings.GroupUnlimited {
+		return false
+	}
+	next, _ := q.firstReady()
+	return next == nil
 }
 
 // CountsReserved reports whether q has a max_reserved limit.

@@ -20,7 +20,7 @@ from ._forks import resume
 from ._keeper_process import (
     Canceled, Connected, Extended, Failed, Fatal, Key, LeaseLost, LogLine, Report, Update, frame, unframe,
 )
-from .records import Job
+from .records import Job, Reserved
 from .url import URL
 
 log = logging.getLogger("qserver")
@@ -78,16 +78,18 @@ class Keeper:
     def settle(self, job: Job, command: Outcome, unfinished: bool = False) -> None:
         """Sends the job's outcome in the background, even if the worker dies meanwhile.
 
+        Outcomes wait a moment to share a round trip, except one that another job may be waiting for.
         If the job is unfinished and turns out to be canceled, on_canceled gets it back.
         """
         key, returned = (job.queue, job.receipt, job.id), Job(*job) if unfinished else None
         self._held.pop(key, None)
+        urgent = isinstance(job, Reserved) and job.at_limit
         if key not in self._canceled:
-            self._send([(key, command, returned)])
+            self._send([(key, command, returned)], urgent)
             return
 
         self._canceled.discard(key)
-        self._send([(key, command, None)])  # its batch may be waiting for a reply
+        self._send([(key, command, None)], urgent)  # its batch may be waiting for a reply
         if returned:
             self.on_canceled(Canceled(key, returned))
 
@@ -98,28 +100,39 @@ class Keeper:
             self._socket.shutdown(socket.SHUT_WR)
         self._watcher.join()
         self._socket.close()
+        self._bell.close()
 
-    def _send(self, updates: list[Update]) -> None:
-        with self._lock, suppress(ConnectionError):  # _watch reports a dead keeper
-            if not self._closed:
+    def _send(self, updates: list[Update], urgent: bool = False) -> None:
+        with self._lock:
+            if self._closed:
+                return
+
+            try:
                 self._socket.sendall(frame(updates))
+                if urgent:
+                    self._bell.send(b".")
+            except (ConnectionError, BlockingIOError):  # _watch reports a dead keeper, and a full bell rings already
+                pass
 
     def _spawn(self) -> None:
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(None)
         self._socket.sendall(frame((self._url, self._queue, self._lease, os.getpid())))
+        self._bell, their_bell = socket.socketpair()
+        self._bell.setblocking(False)
 
         # The keeper inherits the mask, and so outlasts a signal to the process group.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP})
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-SPc", _PROGRAM, _ROOT], stdin=theirs.fileno(), stdout=subprocess.DEVNULL,
+                [sys.executable, "-SPc", _PROGRAM, _ROOT], stdin=theirs.fileno(), stdout=their_bell.fileno(),
             )
         except OSError as error:
             raise ChildProcessError(f"cannot start the lease keeper: {error}") from error
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             theirs.close()
+            their_bell.close()
 
     def _watch(self) -> None:
         """Replaces the keeper if it is killed. One that crashes, or never reports, would do so again."""
@@ -140,7 +153,7 @@ class Keeper:
                         "the lease keeper exited with status %d; restarting it. Jobs that just finished may run again",
                         status,
                     )
-                    with self._socket:
+                    with self._socket, self._bell:
                         self._spawn()
                     self._send([(key, None, None) for key in self._held.copy()])
         except Exception as error:

@@ -1,6 +1,7 @@
 """The lease keeper's process. It extends leases, and repeats acks and failures until the server answers.
 
 Standard input is a socket. It carries pickled lists of updates from the worker, and reports back.
+Standard output is another, the bell. Updates do not wake the keeper between two rounds, but a byte there does.
 """
 
 import math
@@ -23,7 +24,7 @@ from .url import URL
 Key = tuple[str, int, int]  # queue, receipt, message ID
 # The command that settles a job, or None to start extending its lease. Then the job to report as Canceled.unfinished.
 Update = tuple[Key, commands.Outcome | None, Job | None]
-_BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
+_BATCH_TIME = 0.005  # acks that arrive within this time share a round trip, unless the bell rings
 _UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
 
 
@@ -95,6 +96,12 @@ def _warn(key: Key, text: str) -> None:
     _report(LogLine(f"{key[0]}: {text}"))
 
 
+def _await_batch() -> None:
+    if select.select([1], [], [], _BATCH_TIME)[0]:
+        with suppress(ConnectionError):  # the worker may be gone
+            os.read(1, 1 << 16)
+
+
 class _Leases:
     def __init__(self, url: URL, queue: str, lease: float, worker: int) -> None:
         # Leave a silent host while the lease can still be extended through another.
@@ -129,7 +136,7 @@ class _Leases:
                 began = None
 
             self._send(self._outcomes)
-            time.sleep(_BATCH_TIME)
+            _await_batch()
 
         self._release_abandoned()
         deadline = time.monotonic() + self._lease

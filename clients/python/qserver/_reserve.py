@@ -72,6 +72,7 @@ def _pipeline(
             job = Reserved(queue, reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
             job.names = info.get("group", ""), info.get("key", "")
             job.ordered = info.get("group_limit") == "ordered"
+            job.at_limit = info.get("at_limit", False)
             job.max_deliveries = info.get("max_deliveries", 0)
             job.enqueued_ms, job.probed = info["enqueued_ms"], probed
             if "batch" in info:

@@ -130,6 +130,7 @@ class Reserved(Job):
     member_of: str | None = None
     callback_of: BatchStatus | None = None
     ordered = False  # by its own group_limit, or its queue's
+    at_limit = False  # a group's limit or max_reserved may hold back another job until this one is settled
     enqueued_ms = 0  # Unix time, by the server's clock
     max_deliveries = 0  # its queue's
     probed: Any = None  # the reply to reserve_batch's probe

@@ -8,10 +8,14 @@ from unittest import mock
 
 import qserver.celery
 from celery import Celery
+from qserver._commands import ack
 from qserver._consumer import Consumer
+from qserver._keeper import _PROGRAM
 from qserver._pool import Pool
 from qserver.celery._backlog import apply_batch, watch_batches
 from qserver.celery._directory import Directory
+from qserver.celery._order import QueueOrder
+from qserver.celery._prefetch import Prefetcher
 from qserver.celery._revocations import Revocations
 from qserver.records import Reserved
 
@@ -117,6 +121,38 @@ class Parts(Case):
         with mock.patch("qserver._keeper._PROGRAM", "raise SystemExit(3)"):
             self.assertRaisesRegex(ChildProcessError, "lease keeper .* status 3", qserver.Worker(print, self.queue).run)
         self.assertEqual(self.client.reserve(self.queue).attempt, 1)
+
+    def test_only_an_outcome_that_a_limit_awaits_ends_the_wait_for_a_batch(self):
+        endless = "import qserver._keeper_process as keeper; keeper._BATCH_TIME = 3600; main()"
+        self.enterContext(mock.patch("qserver._keeper._PROGRAM", _PROGRAM.replace("main()", endless)))
+        consumer = self.enterContext(closing(Consumer(self.client.url, self.queue, 3600, None, True, print)))
+        self.addCleanup(consumer._keeper._bell.close)
+
+        def run(**options):
+            self.client.enqueue(self.queue, "", **options)
+            [job] = consumer.reserve([(self.queue,)], wait=60)
+            consumer.settle(job, ack(job))
+
+        run()
+        run()
+        self.assertEqual(self.client.counts(self.queue).reserved, 2)
+        run(group="g", group_limit="ordered")
+        self.wait_counts()
+
+        self.api("settings", "PATCH", {"max_reserved": 1})
+        run()
+        self.wait_counts()
+
+    def test_limited_celery_worker_does_not_wait_for_a_larger_batch(self):
+        self.enterContext(mock.patch("qserver.celery._prefetch._LINGER", 3600))
+        for group in "abcc":
+            self.client.enqueue(self.queue, group, group=group, group_limit=1)
+        consumer = Consumer(self.client.url, self.queue, 30, None, True, print)
+        prefetcher = self.enterContext(closing(Prefetcher(consumer, QueueOrder("priority"), lambda: None, print, None)))
+        prefetcher.configure([self.queue], 8)  # a full batch needs space for 6
+        self.eventually(lambda: len(prefetcher.arrived), 3)
+        self.client.enqueue(self.queue, "d", group="d", group_limit=1)
+        self.eventually(lambda: len(prefetcher.arrived), 4)
 
     def test_keeper_does_not_stay_on_a_slave(self):
         master = self.enterContext(closing(Server()))

@@ -34,12 +34,13 @@ class Prefetcher:
         self._consumer, self._order, self._wake, self._fail = consumer, order, wake, fail
         self._revocations, self._paused = revocations, paused
         self._held: dict[tuple[str, int], Job] = {}  # as first delivered
-        self._redeliveries = Redeliveries()  # guarded by _changed
-        self._claims: dict[tuple[str, int], Claim | None] = {}  # by latest delivery; guarded by _changed
+        self._redeliveries = Redeliveries()  # guarded by _lock
+        self._claims: dict[tuple[str, int], Claim | None] = {}  # by latest delivery; guarded by _lock
         self._limit = 0
         self._wanted = 1
         self._closed = False
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         consumer.watch_cancellations(self._note_canceled)
         consumer.expect_losses(self._is_retrying)
 
@@ -51,7 +52,7 @@ class Prefetcher:
 
         Without queues, it requeues arrived jobs.
         """
-        with self._changed:
+        with self._lock:
             self._order.update(queues)
             self._limit = limit
             self._requeue_unwanted()
@@ -63,7 +64,7 @@ class Prefetcher:
 
     def _admit(self, job: Job) -> bool:
         """Holds a job, unless the worker has its task already or has finished it."""
-        with self._changed:
+        with self._lock:
             ack = self._redeliveries.ack_of(job)
             superseded = None if ack else self._redeliveries.add(job)
             if not ack and not superseded:
@@ -110,7 +111,7 @@ class Prefetcher:
 
     def claim(self, job: Job) -> Claim | None:
         """Enters an unsettled job in the ledger of receipts."""
-        with self._changed:
+        with self._lock:
             if not self.holds(job):
                 return None
 
@@ -124,7 +125,7 @@ class Prefetcher:
 
         Any other outcome than these two releases the job. If that finds it canceled, it appears in canceled.
         """
-        with self._changed:
+        with self._lock:
             if not self._held.pop((job.queue, job.receipt), None):
                 return
 
@@ -177,11 +178,13 @@ class Prefetcher:
 
     def _prefetch(self) -> None:
         jobs: list[Job] = []
+        orders: list[Queues] = []
         while True:
-            with self._changed:
-                self._wanted = max(1, min(self._limit * 3 // 4, _MAX_BATCH))
-                self._changed.wait_for(self._ready, _LINGER)
-                self._wanted = 1
+            with self._lock:
+                if len(jobs) == len(orders):  # otherwise the server has no larger batch, and a limit may be the reason
+                    self._wanted = max(1, min(self._limit * 3 // 4, _MAX_BATCH))
+                    self._changed.wait_for(self._ready, _LINGER)
+                    self._wanted = 1
                 self._changed.wait_for(self._ready)
                 if self._closed:
                     return
@@ -194,7 +197,7 @@ class Prefetcher:
                 self.arrived.extend(jobs)
                 self._requeue_unwanted()
                 self._wake()
-                with self._changed:
+                with self._lock:
                     self._order.record(orders, jobs)
 
     def _mark_revoked(self, jobs: list[Job]) -> None:
