@@ -29,9 +29,7 @@ def drop_if_lost(*requests: Request) -> bool:
 
     It stores no state and sends no signal.
     """
-    lost = any(request.message.channel.must_not_start(request.message) for request in requests)
-    delay = 0 if lost else max([0.0, *map(_passing_delay, requests)])
-    if not lost and not delay:
+    if (delay := _release_delay(requests)) is None:
         return False
 
     for request in requests:
@@ -42,12 +40,20 @@ def drop_if_lost(*requests: Request) -> bool:
     return True
 
 
-def _passing_delay(request: Request) -> float:
-    """A store may have gone down since the task arrived. Nobody else would run a task that has been acked."""
-    message, outage = request.message, outage_of(request.app)
-    if not outage or not message.channel.holds(message):
-        return 0
-    return outage.pass_over(message.job.previous_error, request.task.acks_late)
+def _release_delay(requests: Sequence[Request]) -> float | None:
+    """Returns None if all may start."""
+    delay = 0.0
+    for request in requests:
+        message = request.message
+        if message.channel.must_not_start(message):
+            return 0
+
+        # A store may have gone down since the task arrived. Nobody else would run a task that has been acked.
+        if outage := outage_of(request.app):
+            passing = outage.pass_over(message.job.previous_error, request.task.acks_late)
+            if passing > delay and message.channel.holds(message):
+                delay = passing
+    return delay or None
 
 
 class Outbound(deque[Any]):

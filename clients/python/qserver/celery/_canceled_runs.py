@@ -47,7 +47,7 @@ def _watch_before_start(task: Any) -> None:
     @wraps(original)
     def before_start(*args: Any, **kwargs: Any) -> None:
         try:
-            with withholding_retries(task):
+            with withholding_retries(task, task.request):
                 original(*args, **kwargs)
         except Retry:
             if not known_canceled(task.request):  # otherwise no retry was sent, and _run ends the task
@@ -68,15 +68,16 @@ def _watch_call(cls: Any) -> None:
 
 
 def _run(task: Any, body: Callable[[], Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    request = task.request
     try:
-        with withholding_retries(task):
-            result = None if known_canceled(task.request) else body()
-        if not known_canceled(task.request):
+        with withholding_retries(task, request):
+            result = None if known_canceled(request) else body()
+        if not known_canceled(request):
             return result
     except Canceled:  # the task has called itself
         raise
     except Ignore:  # it counts as a success
-        if not known_canceled(task.request):
+        if not known_canceled(request):
             raise
     except Exception:
         if not was_canceled(task, briefly=True):

@@ -67,17 +67,19 @@ def note_continued(request: Any) -> None:
 
 def known_canceled(request: Any) -> bool:
     """It sends no request."""
-    return _is_canceled(request, lambda _: None)
+    if not hasattr(request, _MARK) and (lease := lease_of(request)) and ledger().has(lease.claim, "canceled"):
+        _mark(request, "canceled")
+    return getattr(request, _MARK, None) == "canceled"
 
 
 def _is_canceled(request: Any, ask: Callable[[Lease], object]) -> bool:
     """ask returns the server's reply. It is called only if nothing is known yet."""
-    if mark := getattr(request, _MARK, None):
-        return bool(mark == "canceled")
-    if not (lease := lease_of(request)):
+    if known_canceled(request):
+        return True
+    if hasattr(request, _MARK) or not (lease := lease_of(request)):
         return False
 
-    canceled = ledger().has(lease.claim, "canceled") or commands.says_canceled(ask(lease))
+    canceled = commands.says_canceled(ask(lease))
     if canceled:
         _mark(request, "canceled")
     return canceled

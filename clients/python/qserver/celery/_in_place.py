@@ -6,12 +6,11 @@ task then sends it, before Celery stores a state. If the server does not take it
 
 import time
 import traceback
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
-from dataclasses import dataclass, field
 from functools import cache, partial, wraps
-from typing import Any
+from typing import Any, Self
 
 from celery import Task
 from celery.exceptions import Ignore, Reject, Retry
@@ -30,41 +29,41 @@ Rewrite = Callable[[GroupedMessage], bool]  # tries to put a message in the plac
 Send = Callable[[Rewrite | None], None]  # publishes a message, unless the Rewrite takes it
 
 
-@dataclass
 class _Run:
-    task: Any
-    request: Any
-    started_at: float = field(default_factory=time.monotonic)
-    retrying: bool = False  # Task.retry is publishing
+    """Every task runs inside one, so it is a class: a generator costs several times as much."""
+
+    retrying = False  # Task.retry is publishing
     retry: Retry | None = None  # what it last raised or returned
-    withheld: list[tuple[Client, Send]] = field(default_factory=list)
-    ended: bool = False
+    ended = False
+
+    def __init__(self, task: Any, request: Any) -> None:
+        self.task, self.request = task, request
+        self.started_at = time.monotonic()
+        self.withheld: list[tuple[Client, Send]] = []
+
+    def __enter__(self) -> Self:
+        self._token = _current.set(self)
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            if error is None or isinstance(error, Exception):
+                _end(self, error)
+        finally:
+            _current.reset(self._token)
 
 
 _current: ContextVar[_Run | None] = ContextVar("qserver_run", default=None)
 
 
-@contextmanager
-def withholding_retries(task: Any) -> Iterator[_Run]:
+def withholding_retries(task: Any, request: Any) -> AbstractContextManager[_Run]:
     """Sends the task's retries when the outermost such block ends. Like Task.retry, it raises Reject if it cannot.
 
     It sends none if the task is killed, because the worker then releases or buries the message.
     """
-    if (outer := _current.get()) and outer.request is task.request:
-        yield outer
-        return
-
-    run = _Run(task, task.request)
-    token = _current.set(run)
-    try:
-        yield run
-    except Exception as error:
-        _end(run, error)
-        raise
-    else:
-        _end(run, None)
-    finally:
-        _current.reset(token)
+    if (outer := _current.get()) and outer.request is request:
+        return nullcontext(outer)
+    return _Run(task, request)
 
 
 @cache
@@ -74,7 +73,7 @@ def watch_retries() -> None:
 
     @wraps(original)
     def retry(task: Any, *args: Any, **kwargs: Any) -> Any:
-        with withholding_retries(task) as run:
+        with withholding_retries(task, task.request) as run:
             run.retrying = True
             try:
                 run.retry = original(task, *args, **kwargs)

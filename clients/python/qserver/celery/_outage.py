@@ -142,6 +142,8 @@ class Outage:
         return give_backs.next_error(store.hint, reason.reason, for_reads)
 
     def paused(self) -> bool:
+        if not self._stores:
+            return False
         return time.monotonic() < self._progress.paused_at + (self._progress.pause or 1) and bool(self.down())
 
     def pause(self, request: Any) -> None:

@@ -25,6 +25,7 @@ class Redeliveries:
 
     def __init__(self) -> None:
         self._latest: dict[_Message, Job] = {}  # the latest delivery of each unsettled message
+        self._repeated: set[_Message] = set()  # those with several deliveries
         self._acks: OrderedDict[_Message, tuple[Outcome, float]] = OrderedDict()  # each with its expiry
 
     def ack_of(self, job: Job) -> Outcome | None:
@@ -35,16 +36,18 @@ class Redeliveries:
     def add(self, job: Job) -> Job | None:
         """Records a delivery, and returns the unsettled one that it supersedes."""
         message = _message(job)
-        earlier = self._latest.get(message)
+        if earlier := self._latest.get(message):
+            self._repeated.add(message)
         self._latest[message] = job
         return earlier
 
     def latest(self, job: Job) -> Job:
-        return self._latest.get(_message(job), job)
+        return self._latest.get(_message(job), job) if self._repeated else job
 
     def settle(self, job: Job, ack: Outcome | None, prefetch_limit: int) -> Job:
         """Returns the delivery to report the outcome for. ack is None if the message stays on the server."""
         message = _message(job)
+        self._repeated.discard(message)
         if ack:
             self._acks[message] = ack, time.monotonic() + _ACK_LIFETIME
             while len(self._acks) > _MIN_ACKS + prefetch_limit:

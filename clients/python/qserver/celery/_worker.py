@@ -22,6 +22,7 @@ from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_bat
 from ._canceled_tasks import end_canceled
 from ._cancellation import PROPERTY
 from ._channel import Channel, Delivery
+from ._give_backs import GiveBacks
 from ._internals import check_worker
 from ._ledger import ledger
 from ._listener import Control
@@ -32,6 +33,7 @@ from ._tasks import adapt_task, give_backs_of, has_own_strategy, mix_in
 from ._transport import Transport
 
 _IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread", "gevent", "eventlet")}
+_NO_GIVE_BACKS = GiveBacks(None)
 
 
 def adapt(worker: Any) -> None:
@@ -56,8 +58,10 @@ def require_adapted(worker: Any) -> None:
 
 
 def _stopping() -> bool:
-    flags = (Consumer.shutting_down, state.should_stop, state.should_terminate)
-    return any(flag is not None and flag is not False for flag in flags)  # 0 is an exit code
+    for flag in state.should_stop, state.should_terminate:
+        if flag is not None and flag is not False:  # 0 is an exit code
+            return True
+    return Consumer.shutting_down
 
 
 def _exit_with(transport: Transport, error: Exception) -> None:
@@ -123,7 +127,7 @@ class Consumer(consumer.Consumer):
         if not drop_if_lost(request):
             message = request.message
             properties = request.request_dict["properties"]
-            give_backs = give_backs_of(request)
+            give_backs = give_backs_of(request) if message.job.previous_error else _NO_GIVE_BACKS
             properties[SPENT] = not give_backs.next
             properties[WRITES_TO] = give_backs.store if give_backs.expects_writes else None
             properties[PROPERTY] = message.channel.lease_label(message.job)
@@ -206,13 +210,14 @@ class Consumer(consumer.Consumer):
 
     def create_task_handler(self, *args: Any, **kwargs: Any) -> Callable[[Delivery], None]:
         handle = super().create_task_handler(*args, **kwargs)
+        tasks = self.app.tasks
 
         def on_message(message: Delivery) -> None:
             try:
                 if task := getattr(message.job, "revoked_id", ""):
                     state.revoked.add(task)
 
-                known = self.app.tasks.get(message.headers.get("task"))  # protocol 1 has no such header
+                known = tasks.get(message.headers.get("task"))  # protocol 1 has no such header
                 if delay := self._outage.pass_over(message.job.previous_error, acks_late=not known or known.acks_late):
                     message.channel.requeue(message.job, delay)
                 else:
