@@ -18,6 +18,7 @@ use Qserver\Exception\BulkException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Admin;
 use Qserver\Internal\Clock;
+use Qserver\Internal\Command;
 use Qserver\Internal\Outage\Guard;
 use Qserver\Internal\Reply;
 use Qserver\Internal\Watchdog;
@@ -85,6 +86,15 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $name = $this->getQueue($queue);
         $payload = $this->payloadOf($job, $name, $data, $delay);
         $lock = JobLock::claim($job);
+        if ($transaction !== null && $lock === null) {
+            $dispatch = new Dispatch($job, $payload, $delay, $queue, $name);
+            $this->releaseLocksOnRollback($job);
+            // At the commit, an invalid message would keep the rest of its pipeline from being sent.
+            Command::enqueue($this->client->url, $this->messageOf($dispatch));
+            WaitingJobs::add($transaction, $this, $dispatch);
+            return null;
+        }
+
         return $this->enqueueUsing($job, $payload, $queue, $delay, fn (string $payload): ?string => $lock === null
             ? $this->enqueue($payload, $name, $delay)
             : $this->enqueueHolder($lock, $payload, $name, $delay));
@@ -146,18 +156,41 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $now = $afterCommit = [];
         foreach ((array) $jobs as $job) {
             $delay = $this->delayOf($job);
-            $entry = [$job, $this->payloadOf($job, $name, $data, $delay), $delay];
+            $dispatch = new Dispatch($job, $this->payloadOf($job, $name, $data, $delay), $delay, $queue, $name);
             if ($transaction !== null && parent::shouldDispatchAfterCommit($job)) {
-                $afterCommit[] = $entry;
+                $afterCommit[] = $dispatch;
                 $this->releaseLocksOnRollback($job);
             } else {
-                $now[] = $entry;
+                $now[] = $dispatch;
             }
         }
 
-        $this->pipeline($now, $queue);
+        $send = fn (array $dispatches) => $this->pipeline($dispatches, array_map($this->announce(...), $dispatches));
+        $send($now);
         if ($afterCommit !== []) {
-            $transaction->addCallback(fn () => $this->pipeline($afterCommit, $queue));
+            $transaction->addCallback(fn () => $send($afterCommit));
+        }
+    }
+
+    /**
+     * Enqueues single dispatches in one pipeline. It throws what the first one to fail would have thrown by itself.
+     *
+     * @param list<Dispatch> $dispatches
+     * @internal
+     */
+    public function enqueueCommitted(array $dispatches): void
+    {
+        $messages = [];
+        try {
+            foreach ($dispatches as $dispatch) {
+                $messages[] = $this->announce($dispatch);
+            }
+        } finally { // a listener that throws must not cost the earlier jobs
+            try {
+                $this->pipeline($dispatches, $messages);
+            } catch (BulkException $error) {
+                throw $error->getPrevious() ?? $error;
+            }
         }
     }
 
@@ -336,18 +369,27 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return $this->horizon()?->prepare($payload, $job) ?? $payload;
     }
 
-    /** @param list<array{mixed, string, mixed}> $entries each job with its payload and delay */
-    private function pipeline(array $entries, mixed $queue): void
+    private function messageOf(Dispatch $dispatch): Message
     {
-        $name = $this->getQueue($queue);
-        $detailed = property_exists(JobQueued::class, 'queue'); // since Laravel 11
-        $messages = $ids = [];
-        foreach ($entries as [$job, $payload, $delay]) {
-            $this->raiseJobQueueingEvent(...($detailed ? [$queue, $job, $payload, $delay] : [$job, $payload]));
-            $messages[] = new Message($name, $payload, $this->seconds($delay), ...MessageGroup::fromPayload($payload));
-            $this->horizon()?->enqueueing($name, $payload);
-        }
+        $group = MessageGroup::fromPayload($dispatch->body);
+        return new Message($dispatch->queueName, $dispatch->body, $this->seconds($dispatch->delay), ...$group);
+    }
 
+    /** Raises the event that precedes an enqueue, and returns the message. */
+    private function announce(Dispatch $dispatch): Message
+    {
+        $this->raiseJobQueueingEvent(...self::eventArguments($dispatch));
+        $this->horizon()?->enqueueing($dispatch->queueName, $dispatch->body);
+        return $this->messageOf($dispatch);
+    }
+
+    /**
+     * @param list<Dispatch> $dispatches
+     * @param list<Message> $messages what announce() has returned for them
+     */
+    private function pipeline(array $dispatches, array $messages): void
+    {
+        $ids = [];
         try {
             $ids = $this->enqueueMany($messages);
         } catch (BulkException $error) {
@@ -355,12 +397,19 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             throw $error;
         } finally {
             foreach ($ids as $index => $id) {
-                [$job, $payload, $delay] = $entries[$index];
-                $this->horizon()?->enqueued($name, $payload);
-                $event = [$id === null ? null : (string) $id, $job, $payload];
-                $this->raiseJobQueuedEvent(...($detailed ? [$queue, ...$event, $delay] : $event));
+                $dispatch = $dispatches[$index];
+                $this->horizon()?->enqueued($dispatch->queueName, $dispatch->body);
+                $this->raiseJobQueuedEvent(...self::eventArguments($dispatch, $id === null ? null : (string) $id));
             }
         }
+    }
+
+    /** @return list<mixed> */
+    private static function eventArguments(Dispatch $dispatch, ?string ...$id): array
+    {
+        $arguments = [...$id, $dispatch->job, $dispatch->body];
+        $isDetailed = property_exists(JobQueued::class, 'queue'); // since Laravel 11
+        return $isDetailed ? [$dispatch->queue, ...$arguments, $dispatch->delay] : $arguments;
     }
 
     /**

@@ -4,7 +4,9 @@
 
 use App\{GroupedListener, GroupedMail, GroupedNotification, Script, UniqueScript};
 use Illuminate\Foundation\Testing\DatabaseTransactionsManager;
+use Illuminate\Queue\Events\JobQueueing;
 use Illuminate\Support\Facades\{Bus, DB, Event, Notification, Queue};
+use Qserver\Exception\NotStoredException;
 
 /** Dispatches in a transaction that rolls back, and in one that commits. Returns the jobs before and after each end. */
 function sizesAround(Closure $dispatch): array
@@ -17,6 +19,40 @@ function sizesAround(Closure $dispatch): array
         $sizes[] = Queue::clear('default');
     }
     return $sizes;
+}
+
+function checkSharedPipeline(): void
+{
+    $push = fn (string $queue = 'default') => Queue::push(new Script(), queue: $queue);
+    $sizes = [];
+    $noteSize = function () use (&$sizes): void {
+        $sizes[] = Queue::size() + Queue::size('other');
+    };
+
+    // Consecutive jobs are stored together, but none overtakes one of the application's callbacks.
+    $GLOBALS['onQueued'] = $noteSize;
+    DB::transaction(fn () => [$push(), $push('other'), $push(), DB::afterCommit($noteSize), $push(), $push()]);
+    unset($GLOBALS['onQueued']);
+    same([[3, 3, 3, 3, 5, 5], 4, 1], [$sizes, Queue::clear('default'), Queue::clear('other')]);
+
+    // A later job's failure costs no earlier one.
+    api('queues/other/settings', 'PATCH', ['max_items' => 1]);
+    try {
+        DB::transaction(fn () => [$push(), $push('other'), $push('other')]);
+        throw new Exception('the refusal was not raised');
+    } catch (NotStoredException) {
+        same([1, 1], [Queue::clear('default'), Queue::clear('other')]);
+    }
+    Event::listen(fn (JobQueueing $event) => $event->job === 'vetoed' ? throw new Exception('no') : null);
+    same('no', raised(fn () => DB::transaction(fn () => [$push(), Queue::push('vetoed')])));
+    same(1, Queue::clear('default'));
+
+    // An invalid job fails while the transaction can still roll back.
+    DB::beginTransaction();
+    $push();
+    matches('invalid queue name', raised(fn () => $push('a b')));
+    DB::commit();
+    same(1, Queue::clear('default'));
 }
 
 $tests['after commit'] = function (): void {
@@ -44,6 +80,8 @@ $tests['after commit'] = function (): void {
     foreach ($waiting as $name => $dispatch) {
         same([$name, 0, 0, 0, 1], [$name, ...sizesAround($dispatch)]);
     }
+
+    checkSharedPipeline();
 
     config(['queue.connections.custom.after_commit' => false]);
     same([1, 1, 1, 1], sizesAround(fn () => Queue::connection('custom')->push(new Script())));
