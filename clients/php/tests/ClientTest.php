@@ -141,6 +141,18 @@ final class ClientTest extends TestCase
         self::same($client->purge('jobs'), 301);
     }
 
+    public function testRandomBytesAreDrawnOncePerBulk(): void
+    {
+        $client = $this->serve();
+        $counter = 'namespace Qserver\Internal;
+            function random_bytes($length) { $GLOBALS["draws"]++; return \random_bytes($length); }';
+        $program = $this->php("eval('$counter');" . '$draws = 0;
+            $messages = array_fill(0, 300, new Qserver\Message("jobs", "same"));
+            $ids = [...$client->enqueueMany($messages), ...$client->enqueueMany($messages)];
+            echo count(array_filter($ids)), " IDs, $draws draws";');
+        self::same([$program->finish(), $client->counts('jobs')->ready], ['600 IDs, 2 draws', 600]);
+    }
+
     /** @requires extension memcached */
     public function testMemcached(): void
     {

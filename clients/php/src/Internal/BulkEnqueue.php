@@ -32,18 +32,21 @@ final class BulkEnqueue
         try {
             foreach (self::chunks($url, $messages, $unique) as $chunk) {
                 $replies = [];
+                $refused = null;
                 try {
                     $session->pipeline($chunk, $replies);
                 } finally {
                     foreach ($replies as $index => $reply) {
-                        if ($reply->code === 'HD' || $reply->code === 'EX') {
-                            $results[$index] = $reply->code === 'EX' ? false : $reply->messageId();
-                        }
+                        match ($reply->code) {
+                            'HD' => $results[$index] = $reply->messageId(),
+                            'EX' => $results[$index] = false,
+                            default => $refused ??= $index,
+                        };
                     }
                 }
 
-                foreach ($replies as $index => $reply) {
-                    $reply->expect((string) $url->unprefixed($chunk[$index]->queue), 'HD', 'EX');
+                if ($refused !== null) {
+                    throw $replies[$refused]->refusal((string) $url->unprefixed($chunk[$refused]->queue));
                 }
             }
         } catch (QserverException | InvalidArgumentException $error) {
@@ -62,9 +65,10 @@ final class BulkEnqueue
         $chunk = [];
         $bytes = 0;
         $index = 0;
-        $bulk = bin2hex(random_bytes(8));
+        $bulk = Command::randomId();
         foreach ($messages as $message) {
-            $chunk[$index++] = Command::enqueue($url, $message, $unique, $bulk);
+            $chunk[$index] = Command::enqueue($url, $message, $unique, $bulk, $index);
+            $index++;
             $bytes += strlen($message->body);
             if (count($chunk) === self::CHUNK_MESSAGES || $bytes >= self::CHUNK_BYTES) {
                 yield $chunk;

@@ -24,6 +24,9 @@ final class Command
     private const MAX_QUEUE_LIST = 8000;
     private const MAX_RELATIVE_TTL = 30 * 86400;
 
+    /** The last name that has passed queueName(). Consecutive commands mostly have the same. */
+    private static ?string $validQueue = null;
+
     public readonly string $line;
 
     /**
@@ -69,6 +72,7 @@ final class Command
      * Returns an enqueue that is safe to repeat, because it always has a dedup ID. Among the commands with one bulk ID,
      * the server lets no job of a group or key overtake a refused one.
      *
+     * @param int $position among those commands. With the bulk ID it makes a dedup ID, which saves a system call
      * @param list<string> $extra further options
      */
     public static function enqueue(
@@ -76,13 +80,17 @@ final class Command
         Message $message,
         bool $unique = false,
         ?string $bulk = null,
+        int $position = 0,
         array $extra = [],
     ): self {
         if ($unique && $message->key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
         }
 
-        $options = [...self::groupOptions($message), ...$extra];
+        $options = $extra;
+        if (isset($message->group) || isset($message->key) || isset($message->groupLimit)) {
+            $options = [...self::groupOptions($message), ...$extra];
+        }
         if (isset($message->batch)) {
             [$callbackQueue, $name] = Batches::locate($url, $message->batch);
             $options[] = 'join=' . rawurlencode($callbackQueue) . ':' . rawurlencode($name);
@@ -90,7 +98,11 @@ final class Command
         if ($message->trace !== null) {
             $options[] = 'trace=' . self::word('trace', $message->trace);
         }
-        $options[] = 'dedup=' . self::word('dedup ID', $message->dedup ?? bin2hex(random_bytes(12)));
+        $options[] = 'dedup=' . match (true) {
+            $message->dedup !== null => self::word('dedup ID', $message->dedup),
+            $bulk !== null => "$bulk-$position",
+            default => self::randomId(),
+        };
         $delay = self::delay($message);
         if ($delay !== null) {
             $options[] = 'delay=' . self::duration($delay);
@@ -113,6 +125,11 @@ final class Command
 
         $queue = $url->storedName($message->queue);
         return new self('ms', $queue, $options, $unique ? "$flags ME" : $flags, $message->body);
+    }
+
+    public static function randomId(): string
+    {
+        return bin2hex(random_bytes(12));
     }
 
     private static function delay(Message $message): ?float
@@ -145,12 +162,12 @@ final class Command
     /** Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result. */
     public static function nameOption(string $option, string|int $name): string
     {
-        $characters = preg_split('//u', (string) $name, flags: PREG_SPLIT_NO_EMPTY)
-            ?: throw new InvalidArgumentException("$option: expected UTF-8 text of at least one character");
         $text = (string) $name;
+        if (!preg_match('/^.{1,' . self::NAME_PREFIX . '}/su', $text, $prefix)) {
+            throw new InvalidArgumentException("$option: expected UTF-8 text of at least one character");
+        }
         if (strlen($text) > self::MAX_NAME) {
-            $prefix = implode('', array_slice($characters, 0, self::NAME_PREFIX));
-            $text = "$prefix~" . substr(hash('sha256', $text), 0, 32);
+            $text = "$prefix[0]~" . substr(hash('sha256', $text), 0, 32);
         }
         return "$option=" . rawurlencode($text);
     }
@@ -180,10 +197,13 @@ final class Command
 
     public static function queueName(string $name): string
     {
+        if ($name === self::$validQueue) {
+            return $name;
+        }
         if (strlen($name) > self::MAX_KEY) {
             throw new InvalidArgumentException('invalid queue name: longer than ' . self::MAX_KEY . ' bytes');
         }
-        return self::word('queue name', $name);
+        return self::$validQueue = self::word('queue name', $name);
     }
 
     /** Formats seconds, rounded up to milliseconds. A negative duration has already elapsed. */

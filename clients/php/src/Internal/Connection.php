@@ -127,8 +127,9 @@ final class Connection
         $this->slot?->mark($this->stream, idle: false);
         $this->send($commands);
         $this->readReplyAhead();
+        $this->startWaiting($wait);
         foreach ($commands as $key => $command) {
-            $replies[$key] = $this->available($this->receive($command, $wait));
+            $replies[$key] = $this->available($this->receive($command));
         }
         $this->slot?->mark($this->stream, idle: true);
     }
@@ -144,6 +145,7 @@ final class Connection
         $this->slot?->mark($this->stream, idle: false);
         $this->send($commands);
         $this->readReplyAhead();
+        $this->startWaiting();
         foreach ($commands as $key => $command) {
             $replies[$key] = $this->receive($command);
         }
@@ -163,6 +165,7 @@ final class Connection
     public function readReplyAhead(): void
     {
         if ($this->sentAhead !== null) {
+            $this->startWaiting();
             $this->replyAhead = $this->receive($this->sentAhead);
             $this->sentAhead = null;
         }
@@ -173,7 +176,8 @@ final class Connection
     {
         $this->send([$command]);
         $this->readReplyAhead();
-        return $this->available($this->receive($command, limit: $limit));
+        $this->startWaiting(limit: $limit);
+        return $this->available($this->receive($command));
     }
 
     public function close(): void
@@ -191,10 +195,9 @@ final class Connection
         $this->write($data);
     }
 
-    /** Reads one reply, allowing $wait seconds on top of the timeout. A $limit replaces both. */
-    private function receive(Command $command, float $wait = 0, ?float $limit = null): Reply
+    /** Reads one reply. Each gets the whole time that the last startWaiting() has allowed. */
+    private function receive(Command $command): Reply
     {
-        $this->startWaiting($wait, $limit);
         $line = $this->line();
         // Of statistics, only the history and the queues' names are kept: there are some twenty lines for each queue.
         for ($value = ''; str_starts_with($line, 'STAT '); $line = $this->line()) {

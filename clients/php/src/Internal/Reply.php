@@ -31,7 +31,7 @@ final class Reply
     /** Returns the ID that an enqueue assigned, or null for a duplicate. */
     public function messageId(): ?int
     {
-        return (int) $this->number('c') ?: null;
+        return (int) substr((string) strstr($this->line, ' c'), 2) ?: null;
     }
 
     /** Reports whether the server cannot serve now, so that a later attempt or another host may succeed. */
