@@ -357,7 +357,9 @@ func (r *request) identifyWorker(session *storage.Session, name string) error {
 // writeReservedBatch responds with the messages of batch.
 func (r *request) writeReservedBatch(batch reservedBatch) {
 	const noNextPage = ""
-	toJSON := func(delivery *storage.Delivery) any { return deliveryToJSON(delivery, batch.infos[delivery.Receipt]) }
+	toJSON := func(delivery *storage.Delivery) any {
+		return rowWithBody{row: deliveryToJSON(delivery, batch.infos[delivery.Receipt]), body: delivery.Body}
+	}
 
 	r.resetWriteDeadlineFor(3 * batch.bodyBytes) // each body is sent both as text and as base64
 	writeList(r.w, "messages", batch.deliveries, toJSON, noNextPage)
@@ -440,6 +442,7 @@ func (b *reservedBatch) add(session *storage.Session, queue []byte, delivery *st
 	b.bodyBytes += len(delivery.Body)
 }
 
+// deliveryToJSON returns the JSON form of a delivery, without its body.
 func deliveryToJSON(delivery *storage.Delivery, info storage.Info) apitypes.TakenMessage {
 	return apitypes.TakenMessage{
 		ID:         delivery.ID,
@@ -452,8 +455,7 @@ func deliveryToJSON(delivery *storage.Delivery, info storage.Info) apitypes.Take
 		AgeMS:      delivery.Age.Milliseconds(),
 		LeaseMS:    delivery.Lease.Milliseconds(),
 		Size:       len(delivery.Body),
-		Body:       bodyText(delivery.Body),
-		Base64:     nonNil(delivery.Body),
+		Base64:     []byte{},
 
 		Batch:       batchReference(info.Batch),
 		BatchResult: storage.BatchStatusToJSON(info.BatchResult),

@@ -1,4 +1,4 @@
-// Package httpjson writes JSON responses.
+// Package httpjson writes JSON responses, and streams the bodies of the messages in them.
 package httpjson
 
 import (

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"flag"
@@ -271,11 +272,11 @@ func writeBody(ctx context.Context, server *remote.Server, queue, group string, 
 	}
 	defer response.Body.Close()
 
-	body, err := io.ReadAll(response.Body)
-	if err != nil {
+	body := bytes.NewBuffer(make([]byte, 0, min(max(response.ContentLength, 0), largestBody)+bytes.MinRead))
+	if _, err := body.ReadFrom(response.Body); err != nil {
 		return err
 	}
 
-	_, err = stdout.Write(escapeIfTerminal(stdout, body))
+	_, err = stdout.Write(escapeIfTerminal(stdout, body.Bytes()))
 	return err
 }
