@@ -56,6 +56,16 @@ func (t *Table) Style(column int, style Style) {
 	lastRow[column].style = style
 }
 
+// RemoveColumn removes the column with a heading, given without its prefixes. The column to truncate must precede it.
+func (t *Table) RemoveColumn(heading string) {
+	column := slices.Index(t.headings, heading)
+	t.headings = slices.Delete(t.headings, column, column+1)
+	t.alignRight = slices.Delete(t.alignRight, column, column+1)
+	for i, row := range t.rows {
+		t.rows[i] = slices.Delete(row, column, column+1)
+	}
+}
+
 // columnWidths returns the width of each column, and by how much the table is wider than the screen. If the table does
 // not fit, columns whose cells are all empty get the width 0, which hides them.
 func (t *Table) columnWidths(screen Screen) (widths []int, excess int) {

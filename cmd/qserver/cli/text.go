@@ -74,6 +74,11 @@ func escapeExcept(text, keep string) string {
 // displayWidth returns the number of terminal columns that text occupies.
 func displayWidth(text string) (columns int) {
 	for _, char := range text {
+		if char < utf8.RuneSelf { // saves the lookups
+			columns++
+			continue
+		}
+
 		kind := eastasian.LookupRune(char).Kind()
 		switch {
 		case unicode.In(char, unicode.Mn, unicode.Me, unicode.Join_Control):

@@ -54,28 +54,41 @@ func queues(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return err
 	}
 
-	rows, summary, err := fetchQueues(ctx, server, queueListQuery(*sort, operands), limit)
+	// The unfiltered table hides Celery's control queues, unless they are paused or have a problem.
+	isOverview := len(operands) == 0 && limit == allRows
+	table := newQueueTable()
+	received := 0
+	usePage := func(rows []json.RawMessage) error {
+		received += len(rows)
+		if *asJSON {
+			return writeJSONLines(stdout, rows)
+		}
+
+		listed, err := remote.Decode[apitypes.Queue](rows)
+		if isOverview {
+			listed = slices.DeleteFunc(listed, isHealthyControlQueue)
+		}
+		table.add(listed)
+		return err
+	}
+
+	summary, err := readQueues(ctx, server, queueListQuery(*sort, operands), limit, usePage)
 	if err != nil {
 		return err
 	}
-	if len(rows) == 0 && len(operands) == 1 {
+	if received == 0 && len(operands) == 1 {
 		newNameCheck(server, args, stderr).onTerminalOnly().warnAmbiguous(strings.TrimSuffix(operands[0], "*"))
 	}
-
 	if *asJSON {
-		return writeJSONLines(stdout, rows)
-	}
-
-	listed, err := remote.Decode[apitypes.Queue](rows)
-	if err != nil {
-		return err
+		return nil
 	}
 
 	screen := cli.NewScreen(stdout, environ)
-	if len(operands) == 0 && limit == allRows {
-		return writeQueueOverview(screen, listed, summary)
+	if err := writeQueues(screen, table, summary); err != nil || table.rows == received {
+		return err
 	}
-	return writeQueues(screen, listed, summary)
+	_, err = fmt.Fprintln(screen, "to list Celery's control queues, run: qserver queues .pidbox")
+	return err
 }
 
 // queueListQuery returns the URL parameters for a sort key and the optional FILTER operand.
@@ -94,21 +107,6 @@ func queueListQuery(sort string, operands []string) url.Values {
 	return query
 }
 
-// writeQueueOverview prints the unfiltered list of queues. It hides Celery's control queues, unless they are paused or
-// have a problem, and then says how to list them. It modifies all.
-func writeQueueOverview(screen cli.Screen, all []apitypes.Queue, summary apitypes.QueueList) error {
-	shown := slices.DeleteFunc(all, isHealthyControlQueue)
-	if err := writeQueues(screen, shown, summary); err != nil {
-		return err
-	}
-
-	if len(shown) == len(all) {
-		return nil
-	}
-	_, err := fmt.Fprintln(screen, "to list Celery's control queues, run: qserver queues .pidbox")
-	return err
-}
-
 // isHealthyControlQueue reports whether q is one of Celery's control queues, and is neither paused nor in trouble.
 func isHealthyControlQueue(q apitypes.Queue) bool {
 	healthy := q.Problem == "" && q.Paused == nil
@@ -116,12 +114,12 @@ func isHealthyControlQueue(q apitypes.Queue) bool {
 }
 
 // writeQueues writes the table of queues, the number of matching queues, and the paused patterns.
-func writeQueues(screen cli.Screen, listed []apitypes.Queue, summary apitypes.QueueList) error {
-	if err := queueTable(listed).Write(screen); err != nil {
+func writeQueues(screen cli.Screen, table *queueTable, summary apitypes.QueueList) error {
+	if err := table.write(screen); err != nil {
 		return err
 	}
 
-	shown := int64(len(listed))
+	shown := int64(table.rows)
 	matching := max(summary.Matching, shown)
 	text := fmt.Sprintf("%d %s", matching, cli.Plural(int(matching), "queue"))
 	if shown < matching {
@@ -143,11 +141,25 @@ func writeQueues(screen cli.Screen, listed []apitypes.Queue, summary apitypes.Qu
 	return nil
 }
 
-// fetchQueues requests up to limit queues that match query, or all for allRows. summary holds the number of matching
-// queues and the paused patterns.
+// fetchQueues returns the rows that readQueues finds.
 func fetchQueues(
 	ctx context.Context, server *remote.Server, query url.Values, limit int,
 ) (rows []json.RawMessage, summary apitypes.QueueList, err error) {
+	summary, err = readQueues(ctx, server, query, limit, func(page []json.RawMessage) error {
+		rows = append(rows, page...)
+		return nil
+	})
+	if err != nil {
+		return nil, summary, err
+	}
+	return rows, summary, nil
+}
+
+// readQueues requests up to limit queues that match query, or all for allRows, and calls use with each page of them.
+// summary holds the number of matching queues and the paused patterns.
+func readQueues(
+	ctx context.Context, server *remote.Server, query url.Values, limit int, use func([]json.RawMessage) error,
+) (summary apitypes.QueueList, err error) {
 	if limit == allRows {
 		limit = math.MaxInt
 	}
@@ -155,43 +167,55 @@ func fetchQueues(
 	query.Set("limit", strconv.Itoa(pageSize))
 
 	uri := withQuery("/api/v1/queues", query)
-	for uri != "" && len(rows) < limit {
+	for count := 0; uri != "" && count < limit; {
 		var page struct {
 			Queues []json.RawMessage
 			apitypes.QueueList
 			Next string
 		}
 		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
-			return nil, summary, err
+			return summary, err
+		}
+		if err := use(firstRows(page.Queues, limit-count)); err != nil {
+			return summary, err
 		}
 
-		rows = append(rows, page.Queues...)
+		count += len(page.Queues)
 		summary = page.QueueList
-		summary.Matching = max(summary.Matching, int64(len(rows)))
+		summary.Matching = max(summary.Matching, int64(count))
 		uri = remote.NextPage(uri, page.Next)
 	}
-
-	return firstRows(rows, limit), summary, nil
+	return summary, nil
 }
 
-// queueTable builds the table of queues. It adds columns for the failure rate and the retries only if a queue has any,
-// so that the usual table stays narrow.
-func queueTable(all []apitypes.Queue) *cli.Table {
-	// The prefix > right-aligns a column, and ~ marks the one to truncate if the terminal is too narrow.
-	headers := []string{"~queue", ">ready", ">reserved", ">delayed", ">dead", ">oldest", ">in/s", ">out/s", ">workers"}
-	anyFailures := slices.ContainsFunc(all, func(q apitypes.Queue) bool { return q.FailureRate > 0 || q.Retrying > 0 })
-	if anyFailures {
-		headers = append(headers, ">failed", ">retries")
-	}
-	headers = append(headers, "trouble")
+// queueTable is the table of queues. It has columns for the failure rate and the retries only if a queue has any, so
+// that the usual table stays narrow.
+type queueTable struct {
+	table       *cli.Table
+	rows        int
+	anyFailures bool
+}
 
-	deadColumn := slices.Index(headers, ">dead")
-	troubleColumn := slices.Index(headers, "trouble")
+// In queueHeadings, > right-aligns a column, and ~ marks the one to truncate if the terminal is too narrow.
+var queueHeadings = strings.Fields(
+	"~queue >ready >reserved >delayed >dead >oldest >in/s >out/s >workers >failed >retries trouble")
 
-	table := cli.NewTable(headers...)
-	for i := range all {
-		q := &all[i]
-		row := []string{
+// newQueueTable returns a table with a row for each of queues.
+func newQueueTable(queues ...apitypes.Queue) *queueTable {
+	t := &queueTable{table: cli.NewTable(queueHeadings...)}
+	t.add(queues)
+	return t
+}
+
+// add appends a row for each of queues.
+func (t *queueTable) add(queues []apitypes.Queue) {
+	deadColumn := slices.Index(queueHeadings, ">dead")
+	troubleColumn := slices.Index(queueHeadings, "trouble")
+
+	for i := range queues {
+		q := &queues[i]
+		trouble, style := troubleLabel(q)
+		t.table.Row(
 			queueName(q.NameEscaped),
 			fmt.Sprint(q.Ready),
 			countText(q.Reserved),
@@ -200,29 +224,40 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 			wording.Age(q.OldestMS),
 			rateText(q.InPerS),
 			rateText(q.OutPerS),
-			countText(q.ConsumersWaiting + q.ConsumersWorking),
-		}
-		if anyFailures {
-			row = append(row, wording.Percent(q.FailureRate), retriesText(q))
-		}
-		trouble, style := troubleLabel(q)
-		row = append(row, trouble)
+			countText(q.ConsumersWaiting+q.ConsumersWorking),
+			wording.Percent(q.FailureRate),
+			retriesText(q),
+			trouble,
+		)
+		t.table.Style(deadColumn, cli.Yellow)
+		t.table.Style(troubleColumn, style)
 
-		table.Row(row...)
-		table.Style(deadColumn, cli.Yellow)
-		table.Style(troubleColumn, style)
+		t.rows++
+		t.anyFailures = t.anyFailures || q.FailureRate > 0 || q.Retrying > 0
 	}
-	return table
+}
+
+// write prints the table. No rows may be added afterwards.
+func (t *queueTable) write(screen cli.Screen) error {
+	if !t.anyFailures {
+		t.table.RemoveColumn("failed")
+		t.table.RemoveColumn("retries")
+	}
+	return t.table.Write(screen)
 }
 
 // writeJSONLines prints one JSON value per line.
 func writeJSONLines(w io.Writer, rows []json.RawMessage) error {
-	for _, row := range rows {
-		if _, err := fmt.Fprintf(w, "%s\n", row); err != nil {
-			return err
-		}
+	if len(rows) == 0 {
+		return nil
 	}
-	return nil
+
+	var lines []byte
+	for _, row := range rows {
+		lines = append(append(lines, row...), '\n')
+	}
+	_, err := w.Write(lines)
+	return err
 }
 
 // retriesText formats the number of a queue's retries as "12", as "12+" if not all were counted, or as "" for none.

@@ -1,6 +1,8 @@
 package client
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
@@ -25,7 +28,8 @@ func statusCommand() cli.Command {
 		Usage: "[flags]",
 		Short: "show the status and queues of a running server",
 		Help: `Prints the status of a running server, with the state and lag of its master or slaves, followed by
-the output of qserver queues. For the nodes of a cluster, use qserver cluster.
+the output of qserver queues. Of more than 1,000 queues, it lists the 100 that most need attention;
+-json has them all. For the nodes of a cluster, use qserver cluster.
 
 Given a list, it describes the first node that is ready, and names it if an earlier one was
 skipped. With -json, the field "node" always does. To check one node, use qserver health.
@@ -46,32 +50,36 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return err
 	}
 
-	report, err := fetchStatus(remote.ReportingOutages(ctx), server)
+	ctx = remote.ReportingOutages(ctx)
+	report, err := fetchStatus(ctx, server)
 	if report.Status != nil && !*asJSON {
 		// Show the node's status even after an error. Without a leader, for example, only the queues are unavailable.
-		return writeStatus(cli.NewScreen(stdout, environ), report, err)
+		screen := cli.NewScreen(stdout, environ)
+		if err := writeStatus(screen, report, err); err != nil || report.recovering {
+			return err
+		}
+		return writeStatusQueues(ctx, server, screen)
 	}
 	if err != nil {
 		return err
 	}
 
-	return json.NewEncoder(stdout).Encode(report)
+	return writeStatusJSON(ctx, server, stdout, report)
 }
 
 // statusReport collects the server's raw responses for qserver status. It is also the output of -json.
 type statusReport struct {
-	Status       json.RawMessage   `json:"status"`
-	Queues       []json.RawMessage `json:"queues"`
-	Replication  json.RawMessage   `json:"replication,omitempty"`
-	Node         string            `json:"node,omitempty"` // the node of a list that Status describes
-	firstNode    string            // of that list
-	queueSummary apitypes.QueueList
+	Status      json.RawMessage `json:"status"`
+	Queues      [0]struct{}     `json:"queues"` // where writeStatusJSON inserts them
+	Replication json.RawMessage `json:"replication,omitempty"`
+	Node        string          `json:"node,omitempty"` // the node of a list that Status describes
+	firstNode   string          // of that list
+	recovering  bool
 }
 
-// fetchStatus requests the server's status, its replication state and, unless it is still recovering, all queues. With
-// an error, it also returns the responses that it has received so far.
-func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, error) {
-	report := statusReport{Queues: []json.RawMessage{}}
+// fetchStatus requests the server's status and its replication state. With an error, it also returns the responses that
+// it has received so far.
+func fetchStatus(ctx context.Context, server *remote.Server) (report statusReport, err error) {
 	nodes, err := server.Nodes()
 	if err != nil {
 		return report, err
@@ -105,18 +113,41 @@ func fetchStatus(ctx context.Context, server *remote.Server) (statusReport, erro
 		return report, err
 	}
 
-	if recovering := state.Messages == nil; recovering {
-		return report, nil
-	}
-
-	rows, summary, err := fetchQueues(ctx, server, url.Values{}, allRows)
-	report.queueSummary = summary
-	report.Queues = append(report.Queues, rows...)
-	return report, err
+	report.recovering = state.Messages == nil
+	return report, nil
 }
 
-// writeStatus prints the server's status and its queues. It omits the queues while the server is recovering. If
-// fetchErr is not nil, it omits them too, and returns that error.
+// writeStatusJSON prints report with all queues, which it requests a page at a time. It prints nothing if the first
+// request fails.
+func writeStatusJSON(ctx context.Context, server *remote.Server, stdout io.Writer, report statusReport) error {
+	encoded, err := json.Marshal(report)
+	if err != nil {
+		return err
+	}
+	before, after, _ := bytes.Cut(encoded, []byte(`,"queues":[]`))
+
+	pending := slices.Concat(before, []byte(`,"queues":[`))
+	separator := ""
+	writePage := func(rows []json.RawMessage) error {
+		for _, row := range rows {
+			pending = append(append(pending, separator...), row...)
+			separator = ","
+		}
+		_, err := stdout.Write(pending)
+		pending = pending[:0]
+		return err
+	}
+	if !report.recovering {
+		if _, err := readQueues(ctx, server, url.Values{}, allRows, writePage); err != nil {
+			return err
+		}
+	}
+
+	_, err = fmt.Fprintf(stdout, "%s]%s\n", pending, after)
+	return err
+}
+
+// writeStatus prints as much of the server's status as report has. It returns fetchErr if that is not nil.
 func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
 	var status apitypes.Status
 	if err := json.Unmarshal(report.Status, &status); err != nil {
@@ -135,21 +166,31 @@ func writeStatus(screen cli.Screen, report statusReport, fetchErr error) error {
 	}
 
 	// Errors are returned only now, so that the status above is always shown.
-	if fetchErr != nil {
-		return fetchErr
-	}
-	if replicationErr != nil {
-		return replicationErr
-	}
-	if recovering {
-		return nil
-	}
+	return cmp.Or(fetchErr, replicationErr)
+}
 
-	listed, err := remote.Decode[apitypes.Queue](report.Queues)
+// writeStatusQueues requests and prints all queues or, if they exceed one page, those that most need attention.
+func writeStatusQueues(ctx context.Context, server *remote.Server, screen cli.Screen) error {
+	rows, summary, err := fetchQueues(ctx, server, url.Values{}, maxPageSize)
+	tooMany := summary.Matching > maxPageSize
+	if err == nil && tooMany {
+		const mostUrgent = 100
+		rows, summary, err = fetchQueues(ctx, server, url.Values{"sort": {"trouble"}}, mostUrgent)
+	}
 	if err != nil {
 		return err
 	}
-	return writeQueues(screen, listed, report.queueSummary)
+
+	listed, err := remote.Decode[apitypes.Queue](rows)
+	if err != nil {
+		return err
+	}
+	if err := writeQueues(screen, newQueueTable(listed...), summary); err != nil || !tooMany {
+		return err
+	}
+
+	_, err = fmt.Fprintln(screen, "these most need attention; to list all, run: qserver queues")
+	return err
 }
 
 // writeStatusHeadline prints the server's version, process ID, uptime and readiness, followed by its warnings.

@@ -16,21 +16,19 @@ import (
 
 func TestStatusOutput(t *testing.T) {
 	var text bytes.Buffer
-	for _, a := range []statusReport{
-		{
-			Status: json.RawMessage(`{"version":"1.0.0","pid":7,"uptime_ms":3723004,"ready":true,"connections":{"open":5,"busy":2},
-				"path":"/d","messages":{"queues":2},"log":{"lsn":9,"synced_lsn":8,"bytes":134217728},"tree":{"lsn":7,"bytes":32768},
-				"memory":{"bytes":1024,"limit_bytes":268435456}}`),
-			Queues: []json.RawMessage{
-				json.RawMessage(`{"name_escaped":"mail","items":12,"ready":10,"reserved":2,"bytes":2916,"waiters":1,"age_ms":950}`),
-				json.RawMessage(`{"name_escaped":"a%20%1B","items":1,"delayed":1,"dead":3,"bytes":5,"age_ms":61500}`),
-			},
-		},
-		{Status: json.RawMessage(`{"version":"1.0.0","pid":7,"uptime_ms":900,"ready":false,"reason":"recovery: log: 40 %"}`)},
+	for _, status := range []string{
+		`{"version":"1.0.0","pid":7,"uptime_ms":3723004,"ready":true,"connections":{"open":5,"busy":2},
+			"path":"/d","messages":{"queues":2},"log":{"lsn":9,"synced_lsn":8,"bytes":134217728},"tree":{"lsn":7,"bytes":32768},
+			"memory":{"bytes":1024,"limit_bytes":268435456}}`,
+		`{"version":"1.0.0","pid":7,"uptime_ms":900,"ready":false,"reason":"recovery: log: 40 %"}`,
 	} {
-		if err := writeStatus(cli.Screen{Writer: &text}, a, nil); err != nil {
-			t.Fatal(err)
-		}
+		text.WriteString(runWithAnswers(t, map[string]json.RawMessage{
+			"GET /api/v1/status":      json.RawMessage(status),
+			"GET /api/v1/replication": json.RawMessage(`{}`),
+			"GET /api/v1/queues?limit=1000": json.RawMessage(`{"queues":[
+				{"name_escaped":"mail","items":12,"ready":10,"reserved":2,"bytes":2916,"waiters":1,"age_ms":950},
+				{"name_escaped":"a%20%1B","items":1,"delayed":1,"dead":3,"bytes":5,"age_ms":61500}]}`),
+		}, "status"))
 	}
 	golden.Equal(t, "status.txt", text.Bytes())
 }

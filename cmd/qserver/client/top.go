@@ -291,7 +291,7 @@ func writeTop(screen cli.Screen, address string, report *topReport) error {
 	}
 
 	fmt.Fprintln(screen)
-	return queueTable(queueRows).Write(screen)
+	return newQueueTable(queueRows...).write(screen)
 }
 
 const unstyled cli.Style = ""
