@@ -187,11 +187,11 @@ func (b *commandBench) serverCPU(load func()) float64 {
 	return reader.cpuSeconds(b.server) - before
 }
 
-// commandCost is a command's duration, its CPU time in seconds, and its peak of anonymous memory.
-type commandCost struct{ seconds, cpu, mib float64 }
+// commandUsage is a command's duration, its CPU time in seconds, and its peak of anonymous memory.
+type commandUsage struct{ seconds, cpu, mib float64 }
 
 // command runs a subcommand, with a file as its standard output.
-func (b *commandBench) command(stdin string, args ...string) commandCost {
+func (b *commandBench) command(stdin string, args ...string) commandUsage {
 	output, err := os.Create(filepath.Join(b.TempDir(), "output"))
 	if err != nil {
 		b.Fatal(err)
@@ -217,5 +217,5 @@ func (b *commandBench) command(stdin string, args ...string) commandCost {
 	}
 
 	cpu := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-	return commandCost{seconds: took.Seconds(), cpu: cpu.Seconds(), mib: mib}
+	return commandUsage{seconds: took.Seconds(), cpu: cpu.Seconds(), mib: mib}
 }
