@@ -2,7 +2,6 @@
 
 import io
 import math
-import re
 import socket
 import ssl
 import time
@@ -22,7 +21,6 @@ from .url import URL, off_limits
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
 HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
 _CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
-_PLAIN_REPLIES = re.compile(rb"(?:(?:HD|NS|EX)(?: [^\r\n]{1,200})?\r\n)*")
 
 
 def checked(reply: Reply | Error) -> Reply:
@@ -115,7 +113,7 @@ class Connection:
             yield reply
 
     def begin_exchange(self, commands: Sequence[bytes]) -> bool:
-        """Writes without blocking, and reports whether that is complete. The next exchange continues this one."""
+        """Writes without blocking, and reports whether that is complete. end_exchange or exchange must follow."""
         self._unsent = self.stream.send_ahead(b"".join(commands))
         return not self._unsent
 
@@ -131,9 +129,16 @@ class Connection:
             pass  # exchange finds the connection broken too
         return False
 
-    def has_plain_replies(self, count: int) -> bool:
-        """Reports whether count replies have been collected that exchange returns without blocking or an error."""
-        return self.stream.ahead.count(b"\n") == count and bool(_PLAIN_REPLIES.fullmatch(self.stream.ahead))
+    def end_exchange(self, count: int) -> list[Reply] | None:
+        """Returns the count collected replies. If one is missing or an error, it leaves them all to exchange."""
+        *lines, rest = bytes(self.stream.ahead).split(b"\r\n")
+        replies = [(words, b"") for line in lines if (words := line.split(b" "))[0] in _CODES]
+        if rest or not len(replies) == len(lines) == count:
+            return None
+
+        self.stream.ahead.clear()
+        self._unsent = None
+        return replies
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -145,13 +145,13 @@ class _Flight(Call):
     def _receive(self, connection: Connection) -> None:
         if connection.collect_replies(len(self.commands)):
             return
-        if not connection.has_plain_replies(len(self.commands)):
+        if not (replies := connection.end_exchange(len(self.commands))):
             return self._hand_over()
 
         self._stop_waiting()
-        self._pool.finish(self, connection)
+        self._pool.give_back(self, connection)
         self._pipeline.forget(self)
-        self._settle(self.replies)
+        self._settle(dict(enumerate(replies)))
 
     def _hand_over(self) -> None:
         self._stop_waiting()

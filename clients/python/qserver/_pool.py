@@ -179,7 +179,7 @@ class Pool:
     def borrow(self, call: Call) -> Connection | None:
         """Gives call a slot and an idle connection, on which it may begin its exchange. It never blocks.
 
-        Unless it returns None, finish or run must follow. A follower is left to run, which looks for the leader.
+        Unless it returns None, give_back or run must follow. A follower is left to run, which looks for the leader.
         """
         if self._pid == os.getpid() and self._slots.acquire(call, 0) and (connection := self._take_idle()):
             if not _may_move(connection, call):
@@ -190,9 +190,10 @@ class Pool:
         self.release(call)
         return None
 
-    def finish(self, call: Call, connection: Connection) -> None:
-        """Ends a call whose borrowed connection has plain replies. It never blocks."""
-        self._send(call, connection)
+    def give_back(self, call: Call, connection: Connection) -> None:
+        """Ends a call that has got all its replies on its borrowed connection."""
+        self._servers.worked(connection.server)
+        self._idle.append(connection)
         self.release(call)
 
     def release(self, call: Call) -> None:

@@ -63,7 +63,7 @@ class Privacy(Case):
         producer = qserver.AsyncClient(SERVER.url.replace("://", f"://ann:{SECRET}@"))
         self.addCleanup(lambda: asyncio.run(producer.close()))
         asyncio.run(producer.ping())
-        self.enterContext(mock.patch("qserver._pipeline.Connection.has_plain_replies", return_value=False))
+        self.enterContext(mock.patch("qserver._pipeline.Connection.end_exchange", return_value=None))
         self.enterContext(mock.patch("qserver._stream.Stream.send", side_effect=MemoryError))
         for body in SECRET, SECRET, SECRET * 20_000:  # on an idle connection, on a new one, and alone
             self.assert_raises_privately(MemoryError, lambda: asyncio.run(producer.enqueue(self.queue, body)))

@@ -12,7 +12,7 @@ import redis.asyncio
 
 import qserver
 
-ROUNDS, BODY = 9, b"x" * 100
+ROUNDS, BODY = 31, b"x" * 100
 
 
 def producer(url: str, at_once: int) -> Callable[[], Awaitable[object]]:
@@ -30,7 +30,7 @@ def producer(url: str, at_once: int) -> Callable[[], Awaitable[object]]:
 
 
 async def main(at_once: int, urls: list[str]) -> None:
-    steps = {0: 30, 1: 1000}.get(at_once, 40)
+    steps = {0: 8, 1: 300}.get(at_once, 12)
     producers = [(producer(url, at_once), []) for url in urls]
     for number in range(1 + ROUNDS):
         for step, micros in producers[::-1] if number % 2 else producers:
