@@ -12,8 +12,8 @@ import (
 
 // explainJSON rewords a decoding error in terms of the request instead of Go types.
 func explainJSON(err error) error {
-	if _, ok := errors.AsType[base64.CorruptInputError](err); ok {
-		return fmt.Errorf("body_base64: %w", err)
+	if corrupt, ok := errors.AsType[base64.CorruptInputError](err); ok {
+		return fmt.Errorf("body_base64: %w", corrupt)
 	}
 	if _, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return fmt.Errorf("it is not valid JSON (%w)", err)
