@@ -78,7 +78,8 @@ func describeWithoutValues(err error) string {
 		return fmt.Sprintf("invalid JSON at byte %d", syntax.Offset)
 	}
 	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return fmt.Sprintf("%s does not fit the type %v", mismatch.Field, mismatch.Type)
+		// Its Field would include the keys of maps.
+		return fmt.Sprintf("the value at byte %d does not fit the type %v", mismatch.Offset, mismatch.Type)
 	}
 	return fmt.Sprintf("a value was rejected with an error of the type %T", err)
 }

@@ -10,8 +10,9 @@ import (
 )
 
 type shipParams struct {
-	Order int8      `json:"order"`
-	Due   time.Time `json:"due,omitzero"`
+	Order int8           `json:"order"`
+	Due   time.Time      `json:"due,omitzero"`
+	By    map[string]int `json:"by,omitempty"`
 }
 
 var shipKind = Kind[shipParams]{Name: "ship", Queue: "kinds"}
@@ -38,14 +39,15 @@ func TestRouterRunsEachKind(t *testing.T) {
 func TestUnroutableJobFailsWithoutQuotingItsBody(t *testing.T) {
 	router := Router(shipKind.Route(func(context.Context, *Job, shipParams) error { return nil }))
 	for body, want := range map[string]string{
-		`{"kind":"newer","params":4711}`:          "no handler for the kind newer",
-		`{"kind":"ship","params":{"order":4711}}`: "params.order does not fit the type int8",
-		`{"kind":"ship","params":{"due":"4711"}}`: "*time.ParseError",
-		`{"kind":"ship","params":{"order":4711`:   "invalid JSON",
-		`{"kind":"ann 4711","params":{}}`:         "has no kind",
-		`{"params":{},"kind":"ship"}`:             "has no kind",
-		`{"kind":"ship"}`:                         "has no kind",
-		`4711`:                                    "has no kind",
+		`{"kind":"newer","params":4711}`:              "no handler for the kind newer",
+		`{"kind":"ship","params":{"order":4711}}`:     "the value at byte 37 does not fit the type int8",
+		`{"kind":"ship","params":{"by":{"4711":""}}}`: "does not fit the type int",
+		`{"kind":"ship","params":{"due":"4711"}}`:     "*time.ParseError",
+		`{"kind":"ship","params":{"order":4711`:       "invalid JSON",
+		`{"kind":"ann 4711","params":{}}`:             "has no kind",
+		`{"params":{},"kind":"ship"}`:                 "has no kind",
+		`{"kind":"ship"}`:                             "has no kind",
+		`4711`:                                        "has no kind",
 	} {
 		err := router(t.Context(), &Job{Body: []byte(body)})
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "4711") {
