@@ -216,7 +216,7 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 		{"retries are paused", "paused", func(s *scenario) { s.fail(5, "boom", day); s.call("POST", "pause", `{"what": "reserve"}`) }},
 		{"jobs expire", "expired", func(s *scenario) { s.must(s.put(storage.PutRequest{Expire: time.Now().Add(time.Second)})) }},
 		{"jobs expire while delayed", "expired_early", func(s *scenario) {
-			s.must(s.put(storage.PutRequest{Delay: day, Expire: time.Now().Add(time.Second), Imported: true}))
+			s.must(s.put(storage.PutRequest{DueMS: time.Now().Add(day).UnixMilli(), Expire: time.Now().Add(time.Second), Imported: true}))
 		}},
 		{"memory is full", "out_of_memory", func(s *scenario) {
 			for i, err := 0, error(nil); err == nil; i++ {

@@ -103,7 +103,10 @@ func newTab(t testing.TB, parent context.Context, s *harness.Process, options ..
 			if err != nil {
 				return
 			}
-			note("console: %v (%s:%d)", m, m.URL, m.Line)
+			// Whether this warning comes depends on how long a page stays open before its scripts run, if they do.
+			if !strings.Contains(fmt.Sprint(m), "was preloaded using link preload but not used") {
+				note("console: %v (%s:%d)", m, m.URL, m.Line)
+			}
 		}
 	}()
 	if err := chromedp.Listen(ctx, func(event any) {

@@ -38,7 +38,7 @@ func TestHistoryExplainsItsResult(t *testing.T) {
 
 func TestEarlyAckHasNoRunTime(t *testing.T) {
 	for reason, wantRunTime := range map[string]bool{"acked_early": false, "terminated": true} {
-		summary := attemptSummary(apitypes.Attempt{Outcome: apitypes.OutcomeSkipped, Error: reason, RunMS: 2.9})
+		summary := attemptSummary(apitypes.Attempt{ID: 1, Attempt: 1, Outcome: apitypes.OutcomeSkipped, Error: reason, RunMS: 2.9})
 		if got := strings.Contains(summary, "ran "); got != wantRunTime {
 			t.Errorf("a job that was skipped as %s has the summary %q, want a run time: %t", reason, summary, wantRunTime)
 		}
