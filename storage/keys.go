@@ -391,7 +391,12 @@ func (s *Store) checkSupportsKeysLocked() error {
 // valid. match is the answer only if needed is KeyDone.
 func (s *Store) findKeyInMemoryLocked(q *queue.Queue, search *keySearch) (match queue.Keyed, needed queue.KeyStep) {
 	search.dropOutdatedPageLocked(q, s.committer)
-	return s.ix.FindKey(q, &search.KeySearch)
+	match, needed = s.ix.FindKey(q, &search.KeySearch)
+	if needed == queue.KeyReadPage && !s.checkpointer.file.MayHaveKey(q.Num, search.Key) {
+		search.Page = new(queue.KeyPage) // what the read would return
+		return s.ix.FindKey(q, &search.KeySearch)
+	}
+	return match, needed
 }
 
 // fetchForKeySearch provides what the index needs to continue a search. It either waits until the staged records are

@@ -238,6 +238,12 @@ func TestOnlyColdKeysReadTheTree(t *testing.T) {
 		waits(false, func() { k.wantTaken("fresh") })
 		waits(false, func() { k.set("fresh", "") })
 		waits(false, func() { k.setLater("fresh", "", time.Hour); k.setLater("fresh", "", time.Hour) })
+
+		// A checkpoint builds the filter of the tree's keys.
+		k.ok(k.c.Commit(), k.s.Checkpoint(k.Context()))
+		k.add("measures the disk", "")
+		waits(false, func() { k.add("new", "") })
+		waits(true, func() { k.wantTaken("other") })
 	})
 }
 

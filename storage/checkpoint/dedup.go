@@ -127,7 +127,7 @@ func (f *File) restoreDedup(view *tree.View, ix *queue.Index, now int64) error {
 // dedupSweep is the state of one SweepDedup.
 type dedupSweep struct {
 	now            int64
-	maxFilterWords int // of one filter
+	maxFilterBytes int64 // of one filter
 	maxDeletes     int
 	rowsRead       int
 	live           []schema.DedupHashRow // of the current shard
@@ -144,11 +144,9 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		return false, nil
 	}
 
-	const bytesPerWord = 8 // a filter is an array of uint64
-	bytesPerFilter := filterBytes / shardCount
 	sweep := dedupSweep{
 		now:            now,
-		maxFilterWords: int(bytesPerFilter / bytesPerWord),
+		maxFilterBytes: filterBytes / shardCount,
 		maxDeletes:     min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
 
@@ -206,7 +204,7 @@ func (f *File) sweepShard(sweep *dedupSweep, i int) error {
 	}
 
 	// A Bloom filter cannot forget an ID, so build a new one.
-	shard := newShard(len(sweep.live), sweep.maxFilterWords, sweep.now)
+	shard := newShard(len(sweep.live), sweep.maxFilterBytes, sweep.now)
 	for _, row := range sweep.live {
 		shard.add(row)
 	}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"sync"
 
+	"qserver/internal/bloom"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 )
@@ -14,7 +15,6 @@ const (
 	shardCount = 1 << shardBits
 
 	minAddsBeforeSweep = 32     // minimum number of IDs that a shard accepts between two sweeps
-	idsPerWord         = 4      // IDs per 64-bit word of a full filter, unless memory is short
 	sweepPeriod        = 60_000 // ms: timed sweeps run at multiples of it, so that shards share a transaction
 	sweepDelayPerID    = 100    // ms per ID between a shard's timed sweeps, which limits them to 10,000 rows/s in total
 )
@@ -29,20 +29,19 @@ type dedupShards struct {
 
 // dedupShard describes one range. The zero value is a range that has not been read yet.
 type dedupShard struct {
-	filter          bloom
+	filter          bloom.Filter
 	addsBeforeSweep int   // IDs that may be added before the filter must be rebuilt
 	firstExpiry     int64 // Unix ms of the first expiry
 	noSweepBefore   int64 // Unix ms before which expiry does not cause a sweep
 }
 
-// newShard returns an empty shard for idCount dedup IDs plus headroom, with a Bloom filter of at most maxFilterWords
-// 64-bit words. A larger shard takes longer to sweep for expired IDs, so it is swept less often. now is in Unix ms.
-func newShard(idCount, maxFilterWords int, now int64) dedupShard {
+// newShard returns an empty shard for idCount dedup IDs plus headroom, with a Bloom filter of at most
+// maxFilterBytes. A larger shard takes longer to sweep for expired IDs, so it is swept less often. now is in Unix ms.
+func newShard(idCount int, maxFilterBytes, now int64) dedupShard {
 	capacity := idCount + idCount/2 + minAddsBeforeSweep
-	filterWords := max(1, min(capacity/idsPerWord, maxFilterWords))
 
 	return dedupShard{
-		filter:          make(bloom, filterWords),
+		filter:          bloom.New(capacity, maxFilterBytes),
 		addsBeforeSweep: capacity,
 		firstExpiry:     math.MaxInt64,
 		noSweepBefore:   now + int64(idCount)*sweepDelayPerID,
@@ -52,11 +51,7 @@ func newShard(idCount, maxFilterWords int, now int64) dedupShard {
 // add sets a dedup ID's bits in the shard's Bloom filter, if that has been built, and updates when the shard needs its
 // next sweep.
 func (s *dedupShard) add(row schema.DedupHashRow) {
-	if s.filter != nil {
-		word, mask := s.filter.locate(row.Hash)
-		*word |= mask
-	}
-
+	s.filter.Add(filterHash(row.Hash))
 	s.addsBeforeSweep--
 	s.firstExpiry = min(s.firstExpiry, row.Until)
 }
@@ -137,30 +132,8 @@ func (f *File) MayHaveDedup(hash queue.DedupHash) bool {
 	}
 
 	shard := &dedup.shards[shardOf(hash)]
-	return shard.filter.mayHave(hash)
+	return shard.filter.MayHave(filterHash(hash))
 }
 
-// bloom is a blocked Bloom filter that sets four bits of one word per hash. A nil filter matches everything.
-type bloom []uint64
-
-// locate returns the word of the filter, and the bits in it, that stand for hash.
-func (b bloom) locate(hash queue.DedupHash) (word *uint64, mask uint64) {
-	// The first bytes have selected the shard. Bytes 4 to 7 select the word, and each of the next four selects a bit.
-	wordIndex := binary.BigEndian.Uint32(hash[4:]) % uint32(len(b))
-
-	const bitsPerWord = 64
-	for _, hashByte := range hash[8:12] {
-		mask |= 1 << (hashByte % bitsPerWord)
-	}
-	return &b[wordIndex], mask
-}
-
-// mayHave reports whether hash may have been added to the filter. Only false is certain.
-func (b bloom) mayHave(hash queue.DedupHash) bool {
-	if b == nil {
-		return true // the filter has not been built yet
-	}
-
-	word, mask := b.locate(hash)
-	return *word&mask == mask
-}
+// filterHash returns the part of hash that a shard's filter uses. It omits the first bytes, which select the shard.
+func filterHash(hash queue.DedupHash) uint64 { return binary.BigEndian.Uint64(hash[4:]) }

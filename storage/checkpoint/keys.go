@@ -17,6 +17,7 @@ func (b *batch) putJobKey(row *queue.Row) {
 	indexKey := b.jobKeyIndexKey(row)
 	slab := schema.AppendKeyValue(b.reserveSmallSlab(), row)
 	b.put(schema.Keys, indexKey, b.takeAppended(slab))
+	b.keyFilter.add(indexKey)
 }
 
 // deleteJobKey removes a message from the table Keys, the index by job key, if it has an entry there.

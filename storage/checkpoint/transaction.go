@@ -34,6 +34,7 @@ type batch struct {
 
 	isLargeBody func([]byte) bool // see File.isLargeBody
 	onRecord    func(*queue.Op)   // see File.OnRecord
+	keyFilter   *keyFilter
 
 	maxRows      int // see maxBatchRows
 	writtenBytes int // approximate bytes written and deleted

@@ -32,6 +32,12 @@ func AppendKeyRow(buf []byte, queueNum uint32, jobKey string, id uint64) []byte 
 	return binary.BigEndian.AppendUint64(buf, ^id) // inverted, so that the newest sorts first
 }
 
+// HashOfKeyRow returns a hash of the queue and the job key of a row in the table Keys, given the row's key.
+func HashOfKeyRow(rowKey []byte) uint64 {
+	queueNum := uint64(binary.BigEndian.Uint32(rowKey))
+	return binary.BigEndian.Uint64(rowKey[4:]) ^ queueNum<<32 ^ queueNum
+}
+
 // AppendKeyValue appends the value of a message's row in the table Keys.
 func AppendKeyValue(buf []byte, row *queue.Row) []byte { return binary.AppendUvarint(buf, row.Order()) }
 
