@@ -72,6 +72,7 @@ type importer struct {
 	savedMS         int64            // when the source was saved, in Unix ms
 	progress        *cli.Progress
 	plans           []*importPlan
+	jobs            *plannedJobs // the missing ones of all plans
 	batchesLeftOut  int64
 	lostBatches     []string // the references of those that the server may lack
 	serverResponded bool
@@ -133,6 +134,7 @@ func (im *importer) run(ctx context.Context) error {
 		return fmt.Errorf("%w; nothing was imported", err)
 	}
 	defer im.file.Close()
+	defer im.jobs.file.Close()
 
 	if err := im.plan(ctx); err != nil {
 		return fmt.Errorf("%w; nothing was imported", err)
@@ -160,17 +162,26 @@ func (im *importer) run(ctx context.Context) error {
 	return err
 }
 
-// openSource sets im.file and im.savedMS, and returns a description of the source. A signal ends it without leaving files behind.
+// openSource sets im.file, im.savedMS and im.jobs, and returns a description of the source. A signal ends it without
+// leaving files behind.
 func (im *importer) openSource(ctx context.Context) (description string, err error) {
 	ctx, stop := cli.Stoppable(ctx)
 	defer stop()
 
 	private, err := maintenance.NewPrivateCopy(ctx, im.source, im.progress.Report)
 	im.file, im.savedMS = private.File, private.SavedAt.UnixMilli()
-	if err == nil && ctx.Err() != nil {
-		err = errors.Join(context.Cause(ctx), im.file.Close())
+	if err != nil {
+		return "", err
 	}
-	return private.Description, err
+
+	im.jobs, err = newPlannedJobs()
+	if err == nil && ctx.Err() != nil {
+		err = errors.Join(context.Cause(ctx), im.jobs.file.Close())
+	}
+	if err != nil {
+		return "", errors.Join(err, im.file.Close())
+	}
+	return private.Description, nil
 }
 
 // writeResult prints what the import has done, even if it has stopped early.

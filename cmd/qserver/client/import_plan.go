@@ -10,7 +10,6 @@ import (
 	"hash/crc32"
 	"math"
 	"net/http"
-	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -32,24 +31,15 @@ type importPlan struct {
 	keys    keyOwners
 	since   *importCutoff           // the queue's own copy; nil selects all
 	batches map[uint64]*queue.Batch // the unfinished ones of the source, by ID
-	jobs    []plannedJob            // the missing ones, in the order in which they are enqueued
+	jobs    *plannedJobs            // receives the missing ones; shared by all plans
 
 	samples, replacedSamples, tooLargeSamples []apitypes.Message
 
-	takenKeys []string // of the jobs that are skipped because the server has another one with their key
+	takenKeys firstLines // of the jobs that are skipped because the server has another one with their key
 }
 
 // isOlder reports whether row was enqueued before -since.
 func (p *importPlan) isOlder(row *queue.Row) bool { return p.since != nil && p.since.isOlder(row) }
-
-// plannedJob refers to a message of the source.
-type plannedJob struct {
-	id    uint64
-	order uint64 // its group and priority; see queue.OrderOf
-	place uint64 // its rank among the messages of that order
-
-	supersedes uint64 // the ID of the server's outdated version, or 0
-}
 
 // plan finds out which of the selected jobs the server lacks.
 func (im *importer) plan(ctx context.Context) error {
@@ -78,6 +68,7 @@ func (im *importer) plan(ctx context.Context) error {
 	im.plans = []*importPlan{}
 	for _, source := range queues {
 		plan := &importPlan{Queue: source.Name, To: source.Name, source: source, keys: keyOwners{}, batches: batches}
+		plan.jobs = im.jobs
 		if im.to != nil {
 			plan.To = *im.to
 		}
@@ -93,22 +84,23 @@ func (im *importer) plan(ctx context.Context) error {
 			im.plans = append(im.plans, plan)
 		}
 	}
-	return nil
+	return im.jobs.flush()
 }
 
 // planQueue fills in the plan of one queue.
 func (im *importer) planQueue(ctx context.Context, plan *importPlan) error {
 	var examined int64
+	jobCount := plan.source.Totals.Live + plan.source.Totals.Dead
 	showProgress := func(found checkpoint.Found) error {
 		const passes = 2
 		examined += found.Searched
-		totals := plan.source.Totals
-		im.progress.Report("comparing "+cli.Quoted(plan.Queue), examined, passes*(totals.Live+totals.Dead))
+		im.progress.Report("comparing "+cli.Quoted(plan.Queue), examined, passes*jobCount)
 		return context.Cause(ctx)
 	}
 
+	noteKey := plan.keys.findShared(jobCount)
 	note := func(row *queue.Row) bool {
-		plan.keys.add(row)
+		noteKey(row)
 		if plan.since != nil {
 			plan.since.note(row)
 		}
@@ -118,19 +110,18 @@ func (im *importer) planQueue(ctx context.Context, plan *importPlan) error {
 		return err
 	}
 
-	err := im.scan(&plan.source, im.matcher(plan), func(found checkpoint.Found) error {
+	isSelected := im.matcher(plan)
+	match := func(row *queue.Row) bool {
+		plan.keys.add(row)
+		return isSelected(row)
+	}
+	return im.scan(&plan.source, match, func(found checkpoint.Found) error {
 		plan.Corrupt += found.Corrupt
 		if err := im.check(ctx, plan, found.Rows); err != nil {
 			return err
 		}
-		return showProgress(found)
+		return cmp.Or(im.jobs.flushIfFull(), showProgress(found))
 	})
-
-	// This is the order in which each group would deliver its jobs if all were due.
-	slices.SortFunc(plan.jobs, func(a, b plannedJob) int {
-		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.place, b.place))
-	})
-	return err
 }
 
 // check asks the server about rows, and adds its answers to plan.
@@ -247,7 +238,7 @@ func (im *importer) addToPlan(p *importPlan, row *queue.Row, result apitypes.Imp
 	case apitypes.ImportReplaced:
 		p.Replaced++
 		if key := p.keys.keyOf(row); key != "" && !im.staysDead(row) {
-			p.takenKeys = append(p.takenKeys, key)
+			p.takenKeys.add(key)
 		}
 		p.replacedSamples = appendSample(p.replacedSamples, row, im.stateOf(row))
 	default:
@@ -295,5 +286,5 @@ func (p *importPlan) addMissing(row *queue.Row, state importStates, maxItemSize 
 
 	p.samples = appendSample(p.samples, row, state)
 	place := cmp.Or(row.Position(), row.ID)
-	p.jobs = append(p.jobs, plannedJob{id: row.ID, order: row.Order(), place: place, supersedes: supersedes})
+	p.jobs.add(plannedJob{Queue: p.source.Num, Order: row.Order(), Place: place, ID: row.ID, Supersedes: supersedes})
 }

@@ -184,7 +184,11 @@ func (im *importer) writePreview(w io.Writer, description string) {
 	note(total.Members, "batch member", "will be enqueued outside any batch")
 	note(total.Callbacks, "callback", "will be enqueued without a batch's result")
 	note(int64(len(im.lostBatches)), "callback", "left out: unfinished batches are not imported")
-	writeFirstLines(w, im.lostBatches, func(batch string) string { return "  batch " + cli.Quoted(batch) + "\n" })
+	var batches firstLines
+	for _, batch := range im.lostBatches {
+		batches.add(batch)
+	}
+	batches.write(w, func(batch string) string { return "  batch " + cli.Quoted(batch) + "\n" })
 
 	if total.Missing > 0 && im.again != nil {
 		fmt.Fprintln(w, "With -again, jobs that an earlier import has left in the queue will be there twice.")
@@ -205,27 +209,39 @@ func (im *importer) writePreview(w io.Writer, description string) {
 // writeTakenKeys says how to import the jobs whose keys other jobs have. Only the operator knows which are newer.
 func (im *importer) writeTakenKeys(w io.Writer) {
 	for _, plan := range im.plans {
-		if len(plan.takenKeys) == 0 {
+		if plan.takenKeys.count == 0 {
 			continue
 		}
 
 		fmt.Fprintf(w, "WARNING: %s keeps its own version of %s with a key, which may be the older one.\n",
-			cli.Quoted(plan.To), countOf(int64(len(plan.takenKeys)), "job"))
+			cli.Quoted(plan.To), countOf(plan.takenKeys.count, "job"))
 		fmt.Fprintln(w, "Where you want the source's version instead, cancel the key, and then repeat this import:")
-		writeFirstLines(w, plan.takenKeys, func(key string) string {
+		plan.takenKeys.write(w, func(key string) string {
 			return suggestedLine("cancel", plan.To, key, im.serverFlags.words)
 		})
 	}
 }
 
-// writeFirstLines prints a line for each of the first items, and counts the others.
-func writeFirstLines(w io.Writer, items []string, line func(string) string) {
+// firstLines keeps the first items of a list, and counts all of them.
+type firstLines struct {
+	items []string
+	count int64
+}
+
+func (f *firstLines) add(item string) {
 	const maxLines = 100
-	for _, item := range firstRows(items, maxLines) {
+	if f.count++; f.count <= maxLines {
+		f.items = append(f.items, item)
+	}
+}
+
+// write prints a line for each of the first items, and the number of the others.
+func (f *firstLines) write(w io.Writer, line func(string) string) {
+	for _, item := range f.items {
 		fmt.Fprint(w, line(item))
 	}
-	if len(items) > maxLines {
-		fmt.Fprintf(w, "  and %d more\n", len(items)-maxLines)
+	if others := f.count - int64(len(f.items)); others > 0 {
+		fmt.Fprintf(w, "  and %d more\n", others)
 	}
 }
 

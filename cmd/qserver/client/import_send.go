@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/maintenance"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/checkpoint"
@@ -43,19 +44,20 @@ func (im *importer) send(ctx context.Context) error {
 type importBatch struct {
 	lines []byte // NDJSON
 	jobs  int64
+	last  plannedJob
 	err   error // why it could not be read
 }
 
 // sendQueue enqueues the jobs of one plan in batches. It reads the next batch while the server stores one.
 func (im *importer) sendQueue(ctx context.Context, plan *importPlan) error {
-	batch := im.readBatch(plan, 0)
+	batch := im.readBatch(plan, plannedJob{Queue: plan.source.Num})
 	for plan.done() < plan.Missing {
 		if err := cmp.Or(batch.err, context.Cause(ctx)); err != nil {
 			return err
 		}
 
 		next := make(chan importBatch)
-		go func(first int64) { next <- im.readBatch(plan, first) }(plan.done() + batch.jobs)
+		go func(after plannedJob) { next <- im.readBatch(plan, after) }(batch.last)
 
 		err := im.outlastFailover(ctx, func(ctx context.Context) error { return im.sendBatch(ctx, plan, &batch) })
 		batch = <-next
@@ -87,27 +89,35 @@ func (im *importer) sendBatch(ctx context.Context, plan *importPlan, batch *impo
 	return err
 }
 
-// readBatch returns a batch that begins with plan.jobs[first].
-func (im *importer) readBatch(plan *importPlan, first int64) (batch importBatch) {
+// readBatch returns a batch of the jobs that follow after, whose ID is 0 for the plan's first batch.
+func (im *importer) readBatch(plan *importPlan, after plannedJob) (batch importBatch) {
 	const maxJobs, maxBytes = 5000, 4 << 20
-	var wanted []checkpoint.Place
-	for _, job := range firstRows(plan.jobs[first:], maxJobs) {
-		wanted = append(wanted, checkpoint.Place{Order: job.order, ID: job.id})
+	jobs, err := im.jobs.read(after, maxJobs)
+	if err != nil {
+		return importBatch{err: err}
 	}
-	if len(wanted) == 0 {
-		return batch
+
+	wanted := make([]checkpoint.Place, len(jobs))
+	for i, job := range jobs {
+		wanted[i] = checkpoint.Place{Order: job.Order, ID: job.ID}
 	}
 
 	const usualLineBytes = 1 << 10
 	lines := bytes.NewBuffer(make([]byte, 0, len(wanted)*usualLineBytes))
 	encoder := json.NewEncoder(lines)
-	err := im.file.Lookup(plan.source.Num, wanted, func(i int, row *queue.Row) error {
+	err = im.file.Lookup(plan.source.Num, wanted, func(i int, row *queue.Row) error {
 		if int64(i) != batch.jobs || lines.Len() >= maxBytes { // one is unreadable, or the batch is full
 			return errEnough
 		}
 
+		msg := im.copyOf(row, plan, jobs[i].Supersedes)
+		if after.ID == 0 && i == 0 {
+			msg.Imported.Audit = im.auditText(plan)
+		}
+
 		batch.jobs++
-		return encoder.Encode(im.copyOf(row, plan, plan.jobs[first+int64(i)].supersedes))
+		batch.last = jobs[i]
+		return encoder.Encode(msg)
 	})
 	batch.lines = lines.Bytes()
 
@@ -123,49 +133,34 @@ func (im *importer) readBatch(plan *importPlan, first int64) (batch importBatch)
 func (im *importer) copyOf(row *queue.Row, plan *importPlan, supersedes uint64) *apitypes.NewMessage {
 	fields := fieldsOf(row)
 	identity := im.candidate(row, plan)
-	msg := &apitypes.NewMessage{
-		Base64:   row.Body,
-		Flags:    row.Flags,
-		Priority: &row.Pri,
-		Dedup:    identity.Dedup,
-		Imported: &apitypes.Imported{DueMS: row.Due, ExpiresMS: row.Expire, Trace: fields.Trace},
-	}
+	msg := maintenance.CopyRequest(row.Body, row.Flags, row.Pri, row.More)
+	msg.Dedup = identity.Dedup
+	msg.Imported.DueMS, msg.Imported.ExpiresMS = row.Due, row.Expire
 
 	// An enqueue cannot make an ordered group wait for a retry. If the job stayed delayed, the others would overtake it.
 	if fields.Holds {
 		msg.Imported.DueMS = 0
 	}
 
-	if fields.Lease != 0 {
-		const shortestMS = 1000 // only the Go API accepts less
-		msg.Lease = fmt.Sprintf("%dms", max(fields.Lease, shortestMS))
-	}
-	if identity.Group != "" {
-		msg.Group = &identity.Group
-	}
-	if fields.GroupLimit != 0 {
-		msg.GroupLimit = fmt.Appendf(nil, "%q", fields.GroupLimit)
-	}
-	if identity.Key != "" {
-		msg.Key = &identity.Key
+	switch {
+	case identity.Dead:
+		msg.Imported.Dead = &apitypes.ImportedDeath{Deliveries: row.Deliveries, Error: fields.Error}
+	case identity.Key == "":
+		msg.Key = nil // another job keeps it
+	default:
 		msg.Unique = supersedes == 0
 		msg.Imported.Supersedes = supersedes
 	}
-
-	if identity.Dead {
-		msg.Imported.Dead = &apitypes.ImportedDeath{Deliveries: row.Deliveries, Error: fields.Error}
-		if fields.Key != "" {
-			msg.Key = &fields.Key
-		}
-	}
-
-	if row.ID == plan.jobs[0].id {
-		msg.Imported.Audit = fmt.Sprintf("up to %s from %s", countOf(plan.Missing, "job"), filepath.Base(im.source))
-		if plan.To != plan.Queue {
-			msg.Imported.Audit += ", queue " + cli.Quoted(plan.Queue)
-		}
-	}
 	return msg
+}
+
+// auditText describes the import of one queue for the server's audit log.
+func (im *importer) auditText(plan *importPlan) string {
+	text := fmt.Sprintf("up to %s from %s", countOf(plan.Missing, "job"), filepath.Base(im.source))
+	if plan.To != plan.Queue {
+		text += ", queue " + cli.Quoted(plan.Queue)
+	}
+	return text
 }
 
 // outlastFailover calls request, and repeats it for a while if a server that has responded before becomes unavailable.

@@ -29,31 +29,9 @@ func queueURI(name, endpoint string) string {
 
 // putDead stores msg as a dead letter. run tells this replay from those that it is meant to repeat.
 func putDead(ctx context.Context, server *remote.Server, msg *leftover, run string) error {
-	request := apitypes.NewMessage{
-		Base64:   append([]byte{}, msg.body...), // nil would be encoded as no body
-		Flags:    msg.op.Flags,
-		Priority: &msg.op.Pri,
-		Dedup:    fmt.Sprintf("ulog-%x-%x%s", msg.op.ID, msg.op.Enqueued, run),
-		Imported: &apitypes.Imported{Dead: msg.death},
-	}
-
-	if fields := msg.op.More; fields != nil {
-		request.Imported.Trace = fields.Trace
-		if fields.Lease != 0 {
-			const shortestMS = 1000 // only the Go API accepts less
-			request.Lease = fmt.Sprintf("%dms", max(fields.Lease, shortestMS))
-		}
-		if fields.GroupName != "" {
-			request.Group = &fields.GroupName
-		}
-		if fields.GroupLimit != 0 {
-			request.GroupLimit = fmt.Appendf(nil, "%q", fields.GroupLimit)
-		}
-		if fields.Key != "" {
-			request.Key = &fields.Key
-		}
-	}
-
+	request := CopyRequest(msg.body, msg.op.Flags, msg.op.Pri, msg.op.More)
+	request.Dedup = fmt.Sprintf("ulog-%x-%x%s", msg.op.ID, msg.op.Enqueued, run)
+	request.Imported.Dead = msg.death
 	return server.Send(ctx, http.MethodPost, queueURI(msg.queue, "messages"), request, new(apitypes.Enqueued))
 }
 
