@@ -31,11 +31,12 @@ import (
 	"qserver/internal/textfile"
 )
 
-// Key holds the credentials that are derived from a secret. It never changes, so it is safe for concurrent use.
+// Key holds the credentials that are derived from a secret. It is safe for concurrent use.
 type Key struct {
 	mac       []byte // the HMAC key; see Sign
 	tls       *tls.Config
 	publicKey ed25519.PublicKey
+	sessions  tls.ClientSessionCache // for ResumingHandshake, by address
 
 	Verbatim *Key // of a secret with its byte order mark (see textfile.SecretForms); nil: it has none
 }
@@ -88,21 +89,26 @@ func deriveKey(secret []byte) (*Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	derived := &Key{mac: mac, publicKey: private.Public().(ed25519.PublicKey)}
+	derived := &Key{mac: mac, publicKey: private.Public().(ed25519.PublicKey), sessions: tls.NewLRUClientSessionCache(0)}
 
 	certificate, err := selfSignCertificate(private)
 	if err != nil {
 		return nil, err
 	}
 
+	tickets := new(tls.Config) // has the keys of session tickets, which each connection's clone would otherwise make anew
 	derived.tls = &tls.Config{
 		Certificates:                []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: private}},
 		MinVersion:                  tls.VersionTLS13,
 		ClientAuth:                  tls.RequireAnyClientCert,
 		InsecureSkipVerify:          true, // VerifyConnection checks the key instead of a name
 		VerifyConnection:            derived.verify,
-		SessionTicketsDisabled:      true,
+		WrapSession:                 tickets.EncryptTicket,
+		UnwrapSession:               tickets.DecryptTicket,
 		DynamicRecordSizingDisabled: true,
+
+		// The default agrees on the first of these too, but its dialer also computes a costly P-384 key.
+		CurvePreferences: []tls.CurveID{tls.X25519MLKEM768, tls.X25519},
 	}
 	return derived, nil
 }
@@ -189,7 +195,28 @@ func (k *Key) hasSigned(serverName string) bool {
 
 // ClientHandshake runs the TLS handshake as the client. It closes conn on failure.
 func (k *Key) ClientHandshake(ctx context.Context, conn net.Conn, address, protocol string) (*tls.Conn, error) {
-	tlsConn := tls.Client(conn, k.Config(protocol))
+	return handshake(ctx, conn, address, k.Config(protocol))
+}
+
+// ResumingHandshake is like ClientHandshake, but saves the signatures by resuming an earlier session with address, if
+// that server agrees. The connection still gets keys of its own. The caller must read from it, to receive the next ticket.
+func (k *Key) ResumingHandshake(ctx context.Context, conn net.Conn, address, protocol string) (*tls.Conn, error) {
+	config := k.Config(protocol)
+	config.ClientSessionCache = sessionOf{address, k.sessions}
+	return handshake(ctx, conn, address, config)
+}
+
+// sessionOf caches a session by its server's address. Package tls would use the server name, which is a nonce.
+type sessionOf struct {
+	address string
+	cache   tls.ClientSessionCache
+}
+
+func (s sessionOf) Get(string) (*tls.ClientSessionState, bool)    { return s.cache.Get(s.address) }
+func (s sessionOf) Put(_ string, session *tls.ClientSessionState) { s.cache.Put(s.address, session) }
+
+func handshake(ctx context.Context, conn net.Conn, address string, config *tls.Config) (*tls.Conn, error) {
+	tlsConn := tls.Client(conn, config)
 	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "remote error" {
 			err = ErrMismatch // the only reason for which the other side refuses

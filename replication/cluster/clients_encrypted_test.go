@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"bytes"
+	"crypto/tls"
 	"io"
 	"net/http"
 	"strings"
@@ -38,6 +39,23 @@ func TestForwardedClientsAreEncrypted(t *testing.T) {
 			if bytes.Contains(g.wires.recording.Bytes(), []byte(text)) {
 				t.Errorf("%q has crossed the network in plaintext", text)
 			}
+		}
+	})
+}
+
+// Some applications connect for each request, so their handshakes must be cheap.
+func TestForwardedClientsResumeASession(t *testing.T) {
+	settled(t, func(t *testing.T, g *group, _ *member, followers []*member) {
+		connect := func() tls.ConnectionState {
+			conn, _, err := followers[0].running().Connect(t.Context(), cluster.Client{})
+			g.require(err)
+			defer conn.Close()
+			return conn.(*tls.Conn).ConnectionState()
+		}
+
+		connect()
+		if state := connect(); !state.DidResume || state.CurveID != tls.X25519MLKEM768 {
+			t.Errorf("resumed: %v, key exchange: %v; want true and X25519MLKEM768", state.DidResume, state.CurveID)
 		}
 	})
 }
