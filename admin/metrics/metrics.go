@@ -9,12 +9,14 @@ package metrics
 
 import (
 	"bufio"
+	"compress/gzip"
 	"context"
 	"fmt"
 	"log/slog"
 	"net/http"
 	"time"
 
+	"github.com/klauspost/compress/gzhttp"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/common/expfmt"
@@ -85,7 +87,7 @@ type handler struct {
 }
 
 // Handler returns the handler for /metrics. It serves the server-wide metrics, and those of each queue whose whole name
-// matches a regular expression in ?queue=.
+// matches a regular expression in ?queue=. It compresses them for clients that accept gzip, as Prometheus does.
 func Handler(options Options) http.Handler {
 	if options.Log == nil {
 		options.Log = slog.New(slog.DiscardHandler)
@@ -103,7 +105,9 @@ func Handler(options Options) http.Handler {
 		server{Options: &h.Options},
 	)
 
-	return h
+	// The options are valid, so this cannot fail.
+	compress, _ := gzhttp.NewWrapper(gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false))
+	return compress(h)
 }
 
 // ServeHTTP responds to a Prometheus scrape with the server's metrics, and those of the queues that match a regular

@@ -1,6 +1,8 @@
 package metrics_test
 
 import (
+	"bytes"
+	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
@@ -190,6 +192,29 @@ func TestValues(t *testing.T) {
 	}
 }
 
+func TestScrapesAreCompressed(t *testing.T) {
+	request := httptest.NewRequest(http.MethodGet, "/metrics?queue=mail", nil)
+	request.Header.Set("Accept-Encoding", "gzip")
+	response := httptest.NewRecorder()
+	metrics.Handler(full(t)).ServeHTTP(response, request)
+	sent := response.Body.Len()
+
+	if encoding := response.Header().Get("Content-Encoding"); encoding != "gzip" {
+		t.Fatalf("got the encoding %q, want gzip", encoding)
+	}
+	unzipped, err := gzip.NewReader(response.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := io.ReadAll(unzipped)
+	if err != nil || !bytes.Contains(text, []byte(`qserver_queue_messages{queue="mail"`)) {
+		t.Errorf("got %v and %q, want the queue's metrics", err, text)
+	}
+	if sent > len(text)/3 {
+		t.Errorf("%d bytes were sent for %d, want at most a third", sent, len(text))
+	}
+}
+
 func TestJobClassesNeedSee(t *testing.T) {
 	rights, err := access.Parse("count=* see=removed")
 	if err != nil {
@@ -350,6 +375,37 @@ func BenchmarkQueues(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		h.ServeHTTP(discard{http.Header{}}, r)
+	}
+}
+
+// BenchmarkTargetScrapeSize compares a scrape of a thousand queues with and without compression.
+func BenchmarkTargetScrapeSize(b *testing.B) {
+	const rounds = 21
+	st := &store{}
+	for i := range 1000 {
+		name := fmt.Sprintf("shop.customer%d.mail", i)
+		st.queues = append(st.queues, storage.QueueStats{Name: name, Ready: int64(i), Age: time.Duration(i) * time.Millisecond})
+	}
+	h := metrics.Handler(metrics.Options{Store: func() metrics.Source { return st }})
+
+	sizes, times := map[string]int{}, map[string][]time.Duration{}
+	for range rounds {
+		for _, encoding := range []string{"identity", "gzip"} {
+			request, response := httptest.NewRequest("GET", "/metrics?queue=.*", nil), httptest.NewRecorder()
+			request.Header.Set("Accept-Encoding", encoding)
+			began := time.Now()
+			h.ServeHTTP(response, request)
+			times[encoding] = append(times[encoding], time.Since(began))
+			sizes[encoding] = response.Body.Len()
+		}
+	}
+
+	for encoding, took := range times {
+		slices.Sort(took)
+		b.Logf("%s: %d bytes in %v", encoding, sizes[encoding], took[rounds/2])
+	}
+	if sizes["gzip"] > sizes["identity"]/10 {
+		b.Error("want at most a tenth of the bytes with gzip")
 	}
 }
 
