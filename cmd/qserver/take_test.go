@@ -26,6 +26,7 @@ import (
 func startCountedServer(t *testing.T, onRequest func(endpoint string)) (*harness.Process, string) {
 	server := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: server.HTTP})
+	forward.Transport = &http.Transport{MaxConnsPerHost: 1} // a challenge is valid only on its own connection
 	forward.ModifyResponse = func(response *http.Response) error {
 		if response.StatusCode != http.StatusUnauthorized { // a challenge precedes each request
 			onRequest(path.Base(response.Request.URL.Path))
