@@ -19,7 +19,11 @@ func (d *dispatcher) watch() {
 	for {
 		now := time.Now()
 		wakeAt := now.Round(period).Add(period) // aligned, so that all watchdogs share one wake-up
-		time.Sleep(wakeAt.Sub(now))
+		select {
+		case <-time.After(wakeAt.Sub(now)):
+		case <-d.closing:
+			return
+		}
 
 		if keepWatching := watchdog.checkLoop(d); !keepWatching {
 			return

@@ -64,6 +64,19 @@ func TestWaitingGetsStartNoGoroutines(t *testing.T) {
 	}
 }
 
+// Idle workers ask again and again, so a timeout must be as cheap as a delivery. Its timer needs one goroutine.
+func TestTimedOutGetsStayOnTheirDispatcher(t *testing.T) {
+	const gets = 100
+	c := start(t, tcp, nil).parked()
+	before := goroutinesStarted()
+	for range gets {
+		c.do("get q/t=2\r\nversion\r\n", "END\r\n"+version)
+	}
+	if n := goroutinesStarted() - before; n > gets*3/2 {
+		t.Errorf("%d timeouts started %d goroutines", gets, n)
+	}
+}
+
 // A wait begins only after the commands before it are committed. A message that becomes ready meanwhile ends it at once.
 func TestMessageBeforeTheWaitBegins(t *testing.T) {
 	disk := new(badDisk)
