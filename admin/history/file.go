@@ -236,9 +236,11 @@ func (m *mark) encode() []byte {
 // load restores the history from the file, skipping corrupt frames. It runs before r is shared, so it needs no lock.
 func (r *Recorder) load() {
 	frames := &frameLoader{file: r.file, buf: make([]byte, slotSize)}
-	r.loadTrackers(frames)
-	r.loadMarks(frames)
-	r.loadSlots(frames)
+	if _, err := r.file.ReadAt(frames.buf[:1], 0); err != io.EOF { // saves a new server thousands of reads
+		r.loadTrackers(frames)
+		r.loadMarks(frames)
+		r.loadSlots(frames)
+	}
 
 	// Peaks are not saved, so derive them from the last week.
 	for index := range r.tracked {

@@ -8,7 +8,12 @@ const { devNull, tmpdir } = require('node:os');
 const { join, resolve } = require('node:path');
 const { clearTimeout, setTimeout } = require('node:timers'); // taken before a test can fake them
 
-/** @import { Socket } from 'node:net' */
+/**
+ * @import { ChildProcessByStdio } from 'node:child_process'
+ * @import { Socket } from 'node:net'
+ * @import { Readable, Writable } from 'node:stream'
+ * @typedef {ChildProcessByStdio<Writable, null, Readable>} Child
+ */
 
 const DIRECTORY_PREFIX = 'qserver-testing-';
 /** In seconds. */
@@ -33,7 +38,7 @@ function findBinary() {
   if (error) throw new Error(`cannot run the server's binary ${name} (${error.message}): ${ADVICE}`);
 
   const [, major, minor] = (/^qserver v?(\d+)\.(\d+)/.exec(stdout) ?? []).map(Number);
-  if (major > 1 || (major === 1 && minor >= 8)) return binary; // the first that lists batches
+  if (major > 1 || (major === 1 && minor >= 8)) return { binary, major }; // the first that lists batches
   throw new Error(`${binary} is not qserver 1.8 or later (its version is '${stdout.trim().slice(0, 80)}'): ${ADVICE}`);
 }
 
@@ -42,13 +47,13 @@ function findBinary() {
  * sessions, so that a signal to its group cannot end the watchdog first.
  */
 class ServerProcess {
-  #binary = findBinary();
+  #program = findBinary();
   #directory = mkdtempSync(join(Buffer.byteLength(resolve(tmpdir())) <= MAX_PARENT ? resolve(tmpdir()) : '/tmp', DIRECTORY_PREFIX));
   socket = join(this.#directory, 'socket');
   #watchdog = spawn('/bin/sh', ['-c', WATCHDOG, 'sh', this.#directory], {
     env: { PATH: '/bin:/usr/bin' }, stdio: ['pipe', 'ignore', 'ignore'], detached: true,
   });
-  /** @type {import('node:child_process').ChildProcess | undefined} is set until it has exited */
+  /** @type {Child | undefined} is set until it has exited */
   #server;
   #closed = false;
   /** The HTTP port, or 0 before the first start. */
@@ -81,7 +86,7 @@ class ServerProcess {
     const env = { ...Object.fromEntries(inherited), DATABASE_URL: databaseUrl, QSERVER_URL: serverUrl, QSERVER_CONFIG: devNull };
     return new Promise((relayed, reject) => {
       const options = { env, timeout: WAIT_LIMIT * 1000 };
-      execFile(this.#binary, ['relay', '-once'], options, (error) => (error ? reject(error) : relayed()));
+      execFile(this.#program.binary, ['relay', '-once'], options, (error) => (error ? reject(error) : relayed()));
     });
   }
 
@@ -98,15 +103,10 @@ class ServerProcess {
    */
   async #start(port) {
     if (this.#closed) throw new Error('the test server is closed');
-    if (this.#server) await this.#stop(); // the first start is synchronous, so that it overlaps the application's imports
-    rmSync(join(this.#directory, 'data'), { recursive: true, force: true });
-
-    const flags = ['-data', join(this.#directory, 'data'), '-socket', this.socket, '-listen', '127.0.0.1:0', '-admin', `127.0.0.1:${port}`];
-    const server = spawn(this.#binary, [...flags, '-sync', 'never', '-allow-flush-all'], {
-      env: environment(), stdio: ['ignore', 'ignore', 'pipe'], detached: true,
-    });
-    if (server.pid) this.#watch(server);
-    server.on('exit', () => this.#watch(undefined));
+    // The first start is synchronous, so that it overlaps the application's imports.
+    if (this.#server && this.#program.major < 2) await this.#stop();
+    this.#server?.stdin.write('\n'); // makes it start over, which is faster than a new process
+    const server = this.#server ?? this.#spawn(port);
 
     let log = '';
     let timer;
@@ -128,9 +128,27 @@ class ServerProcess {
       throw error;
     } finally {
       clearTimeout(timer);
-      server.unref();
+      server.removeAllListeners('close').removeAllListeners('error').unref();
       /** @type {Socket} */ (server.stderr).unref();
     }
+  }
+
+  /** @param {number} port */
+  #spawn(port) {
+    let mode = ['test-server'];
+    if (this.#program.major < 2) {
+      const data = join(this.#directory, 'data');
+      mode = ['-data', data, '-listen', '127.0.0.1:0', '-sync', 'never', '-allow-flush-all'];
+      rmSync(data, { recursive: true, force: true });
+    }
+
+    const server = spawn(this.#program.binary, [...mode, '-socket', this.socket, '-admin', `127.0.0.1:${port}`], {
+      env: environment(), stdio: ['pipe', 'ignore', 'pipe'], detached: true,
+    });
+    server.stdin.on('error', () => {}); // its exit is reported
+    if (server.pid) this.#watch(server);
+    server.on('exit', () => this.#watch(undefined));
+    return server;
   }
 
   async #stop() {
@@ -140,7 +158,7 @@ class ServerProcess {
     await once(this.#server, 'exit');
   }
 
-  /** @param {import('node:child_process').ChildProcess | undefined} server */
+  /** @param {Child | undefined} server */
   #watch(server) {
     this.#server = server;
     this.#watchdog.stdin.write(`${server?.pid ?? ''}\n`);

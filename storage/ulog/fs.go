@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"qserver/internal/fspath"
+	"qserver/internal/fsync"
 )
 
 // FS is the file system interface that the log uses. OS is the real implementation, and internal/testsupport/faultfs is
@@ -98,7 +99,7 @@ func (OS) SyncDir(dir string) error {
 	}
 	defer dirFile.Close()
 
-	return dirFile.Sync()
+	return fsync.File(dirFile)
 }
 
 type osFile struct{ *os.File }

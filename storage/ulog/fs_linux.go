@@ -6,6 +6,8 @@ import (
 	"errors"
 	"os"
 	"syscall"
+
+	"qserver/internal/fsync"
 )
 
 // Allocate reserves disk blocks for the file's first size bytes. It uses fallocate, or writes zeros where that is not
@@ -19,7 +21,12 @@ func (f osFile) Allocate(size int64) error {
 }
 
 // Sync calls fdatasync, which persists the file's data and length but not its timestamps.
-func (f osFile) Sync() error { return f.control("fdatasync", syscall.Fdatasync) }
+func (f osFile) Sync() error {
+	if fsync.Disabled() {
+		return nil
+	}
+	return f.control("fdatasync", syscall.Fdatasync)
+}
 
 // control calls fn with the file descriptor, and retries on EINTR. op names the system call in errors.
 func (f osFile) control(op string, fn func(fd int) error) error {

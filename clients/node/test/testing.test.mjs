@@ -156,13 +156,27 @@ test('the inherited server is off limits', async (t) => {
   real.close();
 });
 
-test('reset leaves a port that was taken meanwhile', async (t) => {
+test('reset starts no process', async (t) => {
   const path = `${temporaryDirectory()}/qserver`;
-  const script = `case "$*" in *'-admin 127.0.0.1:'[1-9]*) exit 1;; esac; exec '${process.env.QSERVER_BIN || 'qserver'}' "$@"`;
+  writeFileSync(path, `#!/bin/sh\nexec '${process.env.QSERVER_BIN || 'qserver'}' "$@"`, { mode: 0o700 });
+  setVariables(t, { QSERVER_BIN: path });
+
+  const second = new Server();
+  await second.bodies('mail');
+  writeFileSync(path, '#!/bin/sh\nexit 1');
+  await second.reset();
+  await second.close();
+});
+
+test('reset restarts a 1.9 server, and leaves a port that was taken meanwhile', async (t) => {
+  const path = `${temporaryDirectory()}/qserver`;
+  const script = `case "$*" in -version) exec echo qserver 1.9.0;; test-server*) exit 2;;
+    *'-admin 127.0.0.1:'[1-9]*) exit 1;; esac; exec '${process.env.QSERVER_BIN || 'qserver'}' "$@"`;
   writeFileSync(path, `#!/bin/sh\n${script}`, { mode: 0o700 });
   setVariables(t, { QSERVER_BIN: path });
 
   const second = new Server();
+  await new Client().enqueue('mail', '');
   await second.reset();
   assert.deepEqual(await second.bodies('mail'), []);
   await second.close();

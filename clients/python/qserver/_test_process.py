@@ -38,7 +38,8 @@ def _environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith("QSERVER_")}
 
 
-def _find_binary() -> str:
+def _find_binary() -> tuple[str, int]:
+    """Returns its path and its major version."""
     name = os.environ.get("QSERVER_BIN") or "qserver"
     if not (path := shutil.which(name)):
         raise RuntimeError(f"cannot find the server's binary {name}: {_ADVICE}")
@@ -53,7 +54,7 @@ def _find_binary() -> str:
     version = re.match(r"qserver v?(\d+)\.(\d+)", output)
     if not version or (int(version[1]), int(version[2])) < _MIN_VERSION:
         raise RuntimeError(f"{path} is not qserver 1.8 or later (its version is {output.strip()[:80]!r}): {_ADVICE}")
-    return os.path.abspath(path)
+    return os.path.abspath(path), int(version[1])
 
 
 class ServerProcess:
@@ -63,10 +64,11 @@ class ServerProcess:
     """
 
     def __init__(self) -> None:
-        self._binary = _find_binary()
+        self._binary, self._major = _find_binary()
         fits = len(os.fsencode(tempfile.gettempdir())) <= _MAX_PARENT
         self._directory = Path(tempfile.mkdtemp(prefix=DIRECTORY_PREFIX, dir=None if fits else "/tmp"))
         self.socket = str(self._directory / "socket")
+        self._log = self._directory / "log"
         self._admin = _ANY_PORT
 
         self._server: subprocess.Popen[bytes] | None = None
@@ -104,22 +106,18 @@ class ServerProcess:
             self._watchdog.kill()
 
     def _start(self, admin: str) -> str:
-        self._stop()
-        with suppress(FileNotFoundError):
-            shutil.rmtree(self._directory / "data")
-
-        flags = "-data", "data", "-socket", self.socket, "-listen", _ANY_PORT, "-admin", admin
-        with open(log := self._directory / "log", "wb") as output:
-            self._server = subprocess.Popen(
-                [self._binary, *flags, "-sync", "never", "-allow-flush-all"], cwd=self._directory, env=_environment(),
-                stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
-            )
-        self._watch(str(self._server.pid))
+        self._log.write_bytes(b"")
+        if self._major >= 2 and self._server and self._server.poll() is None:
+            assert self._server.stdin
+            with suppress(BrokenPipeError):  # it has just exited, which the loop below reports
+                self._server.stdin.write(b"\n")  # makes it start over, which is faster than a new process
+        else:
+            self._server = self._spawn(admin)
 
         try:
             for _ in polls("start"):
                 exited = self._server.poll() is not None
-                text = log.read_text(errors="replace")
+                text = self._log.read_text(errors="replace")
                 if ready := re.search(r'(?s)admin port open" address=(\S+).*msg=ready', text):
                     return ready[1]
                 if exited:
@@ -127,14 +125,30 @@ class ServerProcess:
             raise RuntimeError(f"the test server exited with status {self._server.returncode}")
         except BaseException as error:
             self._stop()
-            error.add_note(log.read_text(errors="replace"))
+            error.add_note(self._log.read_text(errors="replace"))
             raise
+
+    def _spawn(self, admin: str) -> subprocess.Popen[bytes]:
+        self._stop()
+        mode = ["test-server"]
+        if self._major < 2:
+            mode = ["-data", "data", "-listen", _ANY_PORT, "-sync", "never", "-allow-flush-all"]
+            with suppress(FileNotFoundError):
+                shutil.rmtree(self._directory / "data")
+
+        with open(self._log, "ab") as output:
+            server = subprocess.Popen(
+                [self._binary, *mode, "-socket", self.socket, "-admin", admin], cwd=self._directory, env=_environment(),
+                bufsize=0, stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
+            )
+        self._watch(str(server.pid))
+        return server
 
     def _stop(self) -> None:
         if self._server:
-            self._server.kill()
-            self._watch("")
-            self._server.wait()
+            with self._server:  # closes its input, and waits for it
+                self._server.kill()
+                self._watch("")
 
     def _watch(self, pid: str) -> None:
         assert self._watchdog.stdin

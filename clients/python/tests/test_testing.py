@@ -133,7 +133,9 @@ class Jobs(unittest.TestCase):
         self.assertEqual(fill(), (True, True))
         subprocess.run([binary(), "set", "shop.reset", "max_items=1"], check=True, capture_output=True)
         addresses = os.environ["QSERVER_URL"], os.environ["QSERVER_ADMIN"]
+        process = self.server._process._server
         self.server.reset()
+        self.assertIsNone(process.poll(), "a new process is slow")
         self.assertEqual((os.environ["QSERVER_URL"], os.environ["QSERVER_ADMIN"]), addresses)
         self.assertEqual(fill(), (True, True))
         self.assertEqual(self.server.bodies("reset"), [b"1", b"2"])
@@ -198,6 +200,17 @@ class Process(unittest.TestCase):
                 server.reset()
                 self.assertEqual(server.bodies("mail"), [])
 
+    def test_reset_restarts_a_1_9_server(self):
+        (path := self.dir / "qserver").write_text(
+            f'#!/bin/sh\ncase $1 in -version) exec echo qserver 1.9.0;; test-server) exit 2;; esac; exec "{binary()}" "$@"'
+        )
+        path.chmod(0o700)
+        os.environ["QSERVER_BIN"] = str(path)
+        with Server() as server, Client() as client:
+            client.enqueue("mail", "")
+            server.reset()
+            self.assertEqual(server.bodies("mail"), [])
+
     def test_unusable_binary(self):
         os.environ["QSERVER_BIN"] = str(path := self.dir / "qserver")
         self.assertRaisesRegex(RuntimeError, "cannot find.*go install.*QSERVER_BIN", Server)
@@ -212,7 +225,7 @@ class Process(unittest.TestCase):
         self.assertEqual(caught.exception.__notes__, ["no space\n"])
 
         path.write_text("#!/bin/sh\nexec sleep 600")
-        with mock.patch.multiple(_test_process, _WAIT_LIMIT=0.05, _find_binary=lambda: str(path)):
+        with mock.patch.multiple(_test_process, _WAIT_LIMIT=0.05, _find_binary=lambda: (str(path), 2)):
             self.assertRaisesRegex(TimeoutError, "did not start", Server)
 
     def test_early_client_and_kill(self):
