@@ -67,10 +67,11 @@ func TestWaitingGetsStartNoGoroutines(t *testing.T) {
 // Idle workers ask again and again, so a timeout must be as cheap as a delivery. Its timer needs one goroutine.
 func TestTimedOutGetsStayOnTheirDispatcher(t *testing.T) {
 	const gets = 100
-	c := start(t, tcp, nil).parked()
+	s := start(t, tcp, nil)
+	workers := []*client{s.parked(), s.parked()} // a lone client would get a goroutine for busy polling
 	before := goroutinesStarted()
-	for range gets {
-		c.do("get q/t=2\r\nversion\r\n", "END\r\n"+version)
+	for i := range gets {
+		workers[i%2].do("get q/t=5\r\nversion\r\n", "END\r\n"+version)
 	}
 	if n := goroutinesStarted() - before; n > gets*3/2 {
 		t.Errorf("%d timeouts started %d goroutines", gets, n)
