@@ -6,6 +6,7 @@ namespace Qserver\Laravel;
 
 use BackedEnum;
 use BadMethodCallException;
+use Illuminate\Bus\DebounceLock;
 use Illuminate\Contracts\Queue\ClearableQueue;
 use Illuminate\Contracts\Queue\Queue as QueueContract;
 use Illuminate\Database\DatabaseTransactionRecord;
@@ -338,6 +339,10 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     {
         if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
             $this->registerRollbackCallbacksForJobsThatDispatchAfterCommit($job);
+        } elseif (!empty($job->debounceOwner) && class_exists(DebounceLock::class)) { // Laravel 13.6 to 13.18
+            $this->container->make('db.transactions')->addCallbackForRollback(
+                fn () => $this->container->make(DebounceLock::class)->release($job, $job->debounceOwner),
+            );
         }
     }
 

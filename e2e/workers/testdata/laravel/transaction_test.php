@@ -2,10 +2,11 @@
 
 // More tests for driver_test.php, in which jobs are dispatched inside a transaction.
 
-use App\{GroupedListener, GroupedMail, GroupedNotification, Script, UniqueScript};
+use App\{DebouncedScript, GroupedListener, GroupedMail, GroupedNotification, Script, UniqueScript};
+use Illuminate\Bus\DebounceLock;
 use Illuminate\Foundation\Testing\DatabaseTransactionsManager;
 use Illuminate\Queue\Events\JobQueueing;
-use Illuminate\Support\Facades\{Bus, DB, Event, Notification, Queue};
+use Illuminate\Support\Facades\{Bus, Cache, DB, Event, Notification, Queue};
 use Qserver\Exception\NotStoredException;
 
 /** Dispatches in a transaction that rolls back, and in one that commits. Returns the jobs before and after each end. */
@@ -82,6 +83,16 @@ $tests['after commit'] = function (): void {
     }
 
     checkSharedPipeline();
+
+    // If a job that was rolled back kept its debounce lock, the worker would drop an earlier one as superseded.
+    if (class_exists(DebounceLock::class)) {
+        $key = DebounceLock::getKey(new DebouncedScript());
+        DB::beginTransaction();
+        dispatch(new DebouncedScript());
+        $wasLocked = Cache::has($key);
+        DB::rollBack();
+        same([true, false], [$wasLocked, Cache::has($key)]);
+    }
 
     config(['queue.connections.custom.after_commit' => false]);
     same([1, 1, 1, 1], sizesAround(fn () => Queue::connection('custom')->push(new Script())));
