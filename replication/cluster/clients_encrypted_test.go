@@ -87,3 +87,38 @@ func TestHandshakesOfManyClientsDoNotEvictEachOther(t *testing.T) {
 		}
 	})
 }
+
+func TestWaitingForAHandshakeIsNotBeingWithoutALeader(t *testing.T) {
+	settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
+		const count, wait = 2 * cluster.MaxGreeting, 3 * time.Second
+		follower, toLeader := followers[0], link{followers[0].at, leader.at}
+		connectAll := func() (refused int32, took time.Duration) {
+			begin := time.Now()
+			var clients sync.WaitGroup
+			var failed atomic.Int32
+			for range count {
+				clients.Go(func() {
+					if conn, _, err := follower.running().Connect(t.Context(), cluster.Client{}); err != nil {
+						failed.Add(1)
+					} else {
+						conn.Close()
+					}
+				})
+			}
+			clients.Wait()
+			return failed.Load(), time.Since(begin)
+		}
+
+		g.wires.setDelay(250*time.Millisecond, toLeader)
+		if refused, took := connectAll(); refused != 0 || took <= wait {
+			t.Errorf("a slow leader: %d clients were refused in %v, want none, in more than %v", refused, took, wait)
+		}
+		g.wires.setDelay(0, toLeader)
+		time.Sleep(time.Second) // until the leader has seen them close
+
+		g.wires.set(true /* cut */, follower.links(true, true)...)
+		if refused, took := connectAll(); refused != count || took > wait {
+			t.Errorf("a lost leader: %d clients were refused in %v, want all within %v", refused, took, wait)
+		}
+	})
+}
