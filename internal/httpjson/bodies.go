@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json/jsontext"
+	"errors"
 	"io"
 	"strconv"
 	"unicode/utf8"
@@ -64,6 +65,11 @@ func WriteWithBody(w io.Writer, message, body []byte) error {
 	return err
 }
 
+// maxWithoutBodies exceeds the JSON of any list of messages, apart from their bodies. Another service may send no end.
+const maxWithoutBodies = 16 << 20
+
+var errTooLong = errors.New("the response is too long")
+
 // ReadWithoutBodies reads JSON that contains messages. It returns their bodies in order, and the remaining JSON, in
 // which each message is as WriteWithBody expects it. The caller must still check that this JSON is valid.
 func ReadWithoutBodies(r io.Reader) (text []byte, bodies [][]byte, err error) {
@@ -106,7 +112,9 @@ func ReadWithoutBodies(r io.Reader) (text []byte, bodies [][]byte, err error) {
 		default:
 			lastStart = gapStart + len(gap) - 1
 			err = readString(in, func(piece []byte) error {
-				text = append(text, piece...)
+				if text = append(text, piece...); len(text) > maxWithoutBodies {
+					return errTooLong
+				}
 				return nil
 			})
 			text = append(text, '"')

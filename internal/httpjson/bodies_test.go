@@ -47,6 +47,15 @@ func TestBodiesAgreeWithPackageJSON(t *testing.T) {
 	}
 }
 
+func TestReadWithoutBodiesGivesUpOnOtherContent(t *testing.T) {
+	for _, unit := range []string{`"` + strings.Repeat("a", 1022) + `"`, strings.Repeat("a", 1024)} { // many strings, and one
+		input := strings.NewReader(`"` + strings.Repeat(unit, 17<<10))
+		if _, _, err := ReadWithoutBodies(input); err == nil || input.Len() == 0 {
+			t.Errorf("%.5s: got %v with %d bytes unread, want an error before the end", unit, err, input.Len())
+		}
+	}
+}
+
 func TestReadWithoutBodiesRefusesBrokenBodies(t *testing.T) {
 	for _, input := range []string{`{"body_base64":"aGk=`, `{"body_base64":"aGk"}`, `{"body_base64":"a!k="}`, `{"id":1,"body":"a\"}`} {
 		if _, bodies, err := ReadWithoutBodies(strings.NewReader(input)); err == nil {
