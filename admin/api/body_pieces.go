@@ -67,7 +67,7 @@ func (b *bodyPieces) extractPlainBase64(text []byte) []byte {
 	piece := make([]byte, base64.RawStdEncoding.DecodedLen(len(encoded)))
 	size, err := base64.RawStdEncoding.Decode(piece, encoded)
 	hasLineBreaks := size != len(piece) // which Decode skips, and JSON forbids
-	if err != nil || hasLineBreaks {
+	if err != nil || hasLineBreaks || size == 0 {
 		return text
 	}
 

@@ -19,14 +19,8 @@ func decodeInPieces(text string, cuts ...int) (body []byte, extracted int64, err
 		from = cut
 	}
 	buffer = append(buffer, text[from:]...)
-	if b.size > 0 {
-		buffer = b.extractPlainBase64(buffer)
-	}
-	var m newMessage
-	if err := decodeStrict(buffer, &m); err != nil {
-		return nil, 0, err
-	}
-	if err := b.restore(buffer, &m); err != nil {
+	m, err := (&messageReader{extractedBody: b}).decode(buffer)
+	if err != nil {
 		return nil, 0, err
 	}
 	p, err := m.toPutRequest(time.Now())
@@ -53,6 +47,10 @@ func TestBodyPiecesAgreeWithPackageJSON(t *testing.T) {
 		`["body","abc"]`,
 	} {
 		want, _, wantErr := decodeInPieces(text)
+		if got, _, err := decodeInPieces(text + strings.Repeat(" ", 5000)); (err == nil) != (wantErr == nil) || !bytes.Equal(got, want) {
+			t.Fatalf("%s as a long message: got %q (%v), want %q (%v)", text, got, err, want, wantErr)
+		}
+
 		for i := range len(text) + 1 {
 			for j := i; j <= len(text); j++ {
 				got, extracted, err := decodeInPieces(text, i, j)
@@ -70,6 +68,17 @@ func TestBodyPiecesAgreeWithPackageJSON(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestLongBase64BypassesPackageJSON(t *testing.T) {
+	var reader messageReader
+	msg, err := reader.decode([]byte(`{"body_base64":"` + strings.Repeat("YWJj", 3000) + `","flags":2}`))
+	if err != nil || string(msg.Base64) != strings.Repeat("abc", 3000) || msg.Flags != 2 {
+		t.Fatalf("got %.100v (%v), want the body and flags", msg, err)
+	}
+	if reader.extractedBody.size == 0 {
+		t.Error("package json has decoded the whole body")
 	}
 }
 
