@@ -7,9 +7,11 @@ namespace Qserver\Laravel;
 use BackedEnum;
 use BadMethodCallException;
 use Illuminate\Bus\DebounceLock;
+use Illuminate\Bus\UniqueLock;
 use Illuminate\Contracts\Queue\ClearableQueue;
 use Illuminate\Contracts\Queue\Queue as QueueContract;
 use Illuminate\Database\DatabaseTransactionRecord;
+use Illuminate\Database\DatabaseTransactionsManager;
 use Illuminate\Queue\Events\JobQueued;
 use Illuminate\Queue\Queue;
 use InvalidArgumentException;
@@ -77,28 +79,37 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         if ($failover !== null) { // at the commit, it must get the chance to try its other connections
             [$lock, $copy] = [JobLock::claim($job), is_object($job) ? clone $job : $job];
             $this->releaseLocksOnRollback($job);
-            $transaction->addCallback(static function () use ($failover, $lock, $delay, $copy, $data, $queue): void {
+            $send = static function () use ($failover, $lock, $delay, $copy, $data, $queue): void {
                 $lock?->unclaim();
                 $delay === null ? $failover->push($copy, $data, $queue) : $failover->later($delay, $copy, $data, $queue);
-            });
+            };
+            AfterCommit::add($this->container, $transaction, $send);
             return null;
         }
 
         $name = $this->getQueue($queue);
         $payload = $this->payloadOf($job, $name, $data, $delay);
         $lock = JobLock::claim($job);
-        if ($transaction !== null && $lock === null) {
-            $dispatch = new Dispatch($job, $payload, $delay, $queue, $name);
-            $this->releaseLocksOnRollback($job);
+        if ($transaction === null) {
+            return $this->enqueueUsing($job, $payload, $queue, $delay, fn (string $payload): ?string => $lock === null
+                ? $this->enqueue($payload, $name, $delay)
+                : $this->enqueueHolder($lock, $payload, $name, $delay));
+        }
+
+        $dispatch = new Dispatch($job, $payload, $delay, $queue, $name);
+        $this->releaseLocksOnRollback($job, $lock);
+        if ($lock === null) {
             // At the commit, an invalid message would keep the rest of its pipeline from being sent.
             Command::enqueue($this->client->url, $this->messageOf($dispatch));
             WaitingJobs::add($transaction, $this, $dispatch);
-            return null;
+        } else {
+            AfterCommit::add($this->container, $transaction, function () use ($lock, $dispatch): void {
+                $this->raiseJobQueueingEvent(...self::eventArguments($dispatch));
+                $id = $this->enqueueHolder($lock, $dispatch->body, $dispatch->queueName, $dispatch->delay);
+                $this->raiseJobQueuedEvent(...self::eventArguments($dispatch, $id));
+            });
         }
-
-        return $this->enqueueUsing($job, $payload, $queue, $delay, fn (string $payload): ?string => $lock === null
-            ? $this->enqueue($payload, $name, $delay)
-            : $this->enqueueHolder($lock, $payload, $name, $delay));
+        return null;
     }
 
     /** @param array<string, mixed> $options only "delay" is used */
@@ -169,7 +180,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $send = fn (array $dispatches) => $this->pipeline($dispatches, array_map($this->announce(...), $dispatches));
         $send($now);
         if ($afterCommit !== []) {
-            $transaction->addCallback(fn () => $send($afterCommit));
+            AfterCommit::add($this->container, $transaction, fn () => $send($afterCommit));
         }
     }
 
@@ -335,13 +346,17 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return parent::shouldDispatchAfterCommit($job) ? Transactions::current($this->container) : null;
     }
 
-    private function releaseLocksOnRollback(mixed $job): void
+    private function releaseLocksOnRollback(mixed $job, ?JobLock $lock = null): void
     {
         if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
             $this->registerRollbackCallbacksForJobsThatDispatchAfterCommit($job);
         } elseif (!empty($job->debounceOwner) && class_exists(DebounceLock::class)) { // Laravel 13.6 to 13.18
             $this->container->make('db.transactions')->addCallbackForRollback(
                 fn () => $this->container->make(DebounceLock::class)->release($job, $job->debounceOwner),
+            );
+        } elseif ($lock !== null && method_exists(DatabaseTransactionsManager::class, 'addCallbackForRollback')) {
+            $this->container->make('db.transactions')->addCallbackForRollback( // Laravel 12 to 13.18
+                fn () => $this->container->make(UniqueLock::class)->release($job),
             );
         }
     }

@@ -42,6 +42,18 @@ final class Transactions
         return null;
     }
 
+    /** Returns the outermost transaction around the given one, or that itself if it is not nested. */
+    public static function outermost(Container $app, DatabaseTransactionRecord $transaction): DatabaseTransactionRecord
+    {
+        $outermost = $transaction;
+        foreach (array_reverse($app->make('db.transactions')->callbackApplicableTransactions()->all()) as $record) {
+            if ($record->connection === $outermost->connection && $record->level === $outermost->level - 1) {
+                $outermost = $record;
+            }
+        }
+        return $outermost;
+    }
+
     /** @return array<string, int> how many transactions are open, by connection */
     public static function levels(Container $app): array
     {

@@ -23,9 +23,9 @@ final class WaitingJobs
 
     public static function add(DatabaseTransactionRecord $transaction, QserverQueue $connection, Dispatch $job): void
     {
-        $last = $transaction->getCallbacks()[array_key_last($transaction->getCallbacks()) ?? 0] ?? null;
+        $last = AfterCommit::last($connection->getContainer(), $transaction);
         if (!$last instanceof self || $last->connection !== $connection) {
-            $transaction->addCallback($last = new self($connection));
+            AfterCommit::add($connection->getContainer(), $transaction, $last = new self($connection));
         }
         $last->dispatches[] = $job;
     }

@@ -56,6 +56,31 @@ function checkSharedPipeline(): void
     same(1, Queue::clear('default'));
 }
 
+/** Laravel runs a nested transaction's callbacks first, so an older version of a keyed job would replace a newer one. */
+function checkNestedOrder(): void
+{
+    app(Illuminate\Bus\UniqueLock::class)->release(new UniqueScript()); // of a job that was cleared
+    $push = fn (string $name) => Queue::push(new Script("step-$name"));
+    DB::transaction(fn () => [
+        $push('a'),
+        DB::transaction(fn () => [$push('b'), DB::transaction(fn () => $push('c')), $push('d'), $push('e')]),
+        raised(fn () => DB::transaction(fn () => [DB::transaction(fn () => $push('x')), throw new Exception()])),
+        raised(fn () => DB::transaction(function (): void {
+            dispatch(new UniqueScript('step-y'));
+            throw new Exception();
+        })),
+        $push('f'),
+        DB::transaction(fn () => Queue::bulk([new Script('step-g')])),
+        DB::transaction(function () use ($push): void {
+            dispatch(new UniqueScript('step-h'));
+            $push('i');
+        }),
+    ]);
+    $body = fn (int $id): string => api("queues/default/messages/$id")['body'];
+    preg_match_all('/step-(.)/', implode(array_map($body, messages('ready', 'id'))), $steps);
+    same(['abcdefghi', 9], [implode($steps[1]), Queue::clear('default')]);
+}
+
 $tests['after commit'] = function (): void {
     createTables();
     Event::listen('ordered', GroupedListener::class);
@@ -83,6 +108,7 @@ $tests['after commit'] = function (): void {
     }
 
     checkSharedPipeline();
+    checkNestedOrder();
 
     // If a job that was rolled back kept its debounce lock, the worker would drop an earlier one as superseded.
     if (class_exists(DebounceLock::class)) {
