@@ -247,6 +247,45 @@ func TestOnlyColdKeysReadTheTree(t *testing.T) {
 	})
 }
 
+// The key reaches the tree after the filter was built, and then leaves memory.
+func TestKeyFilterLearnsOfLaterKeys(t *testing.T) {
+	redrive := func(k *keyTest, from string, state storage.MessageState) {
+		carryOut(k.T, k.s, storage.ActionRequest{Queue: from, To: "q", State: state, Do: storage.Redrive, Expect: 1})
+	}
+	checkpoint := func(k *keyTest) { k.Helper(); k.ok(k.c.Commit(), k.s.Checkpoint(k.Context())) }
+
+	for name, arrive := range map[string]func(k *keyTest){
+		"enqueue": func(k *keyTest) { k.add("a", "") },
+		"move": func(k *keyTest) {
+			putReq(k.T, k.c, "other", keyed(storage.PutAdd, "a", ""))
+			checkpoint(k)
+			redrive(k, "other", storage.Ready)
+		},
+		"redrive": func(k *keyTest) {
+			putReq(k.T, k.c, "other", keyed(storage.PutAdd, "a", ""))
+			_, _, err := k.c.Reserve([]byte("other"), storage.ReserveOptions{})
+			k.ok(err, k.c.Fail([]byte("other"), storage.Pick{}, storage.Failure{How: storage.Bury}))
+			checkpoint(k)
+			redrive(k, "other", storage.Dead)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withKeys(t, func(k *keyTest) {
+				k.ok(k.s.Close())
+				k.open(storage.Options{Window: 1})
+				k.set("", "fills the window")
+				k.set("", "cold")
+				checkpoint(k)
+
+				arrive(k)
+				checkpoint(k)
+				k.wantTaken("a")
+				k.wantCancel("a", 1)
+			})
+		})
+	}
+}
+
 func TestSetFindsASuccessorThatWasEvicted(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		k.ok(k.s.Close())

@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"errors"
 	"log/slog"
 	"path/filepath"
 	"strconv"
@@ -53,5 +54,27 @@ func TestKeyFilterMissesNoKey(t *testing.T) {
 	}
 	if wrong > 10 {
 		t.Errorf("the filter matches %d of 1,000 absent keys, want at most 10", wrong)
+	}
+}
+
+// A lookup skips a corrupt row, and so finds keys that the scan has not reached.
+func TestKeyFilterIgnoresAFailedScan(t *testing.T) {
+	f, err := Open(filepath.Join(t.TempDir(), "tree"), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+
+	err = f.Update(func(tx *tree.Tx) error {
+		corrupt, intact := schema.AppendKeyRow(nil, 1, "a", 1), schema.AppendKeyRow(nil, 2, "a", 2)
+		return errors.Join(tx.Put(schema.Keys, corrupt, nil), tx.Put(schema.Keys, intact, []byte{0}))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	f.RenewKeyFilter(8 << 20)
+	if !f.MayHaveKey(2, "a") {
+		t.Error("the filter lacks the key that follows a corrupt row")
 	}
 }
