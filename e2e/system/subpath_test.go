@@ -63,7 +63,7 @@ func TestCommandsThroughNormalizingProxy(t *testing.T) {
 		t.Fatal(err)
 	}
 	prints(queues, "\ntenant", "queues")
-	prints(queues, "\ntenant", "status")
+	prints(100, "\ntenant", "status") // the most urgent
 }
 
 func TestCommandsThroughSubPath(t *testing.T) {

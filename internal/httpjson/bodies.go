@@ -41,8 +41,8 @@ func WriteWithBody(w io.Writer, message, body []byte) error {
 			}
 
 			start := len(pending)
-			pending, _ = jsontext.AppendQuote(pending, rest[:end])                // fails only for invalid UTF-8
-			pending = append(pending[:start], pending[start+1:len(pending)-1]...) // without the quotes
+			pending, _ = jsontext.AppendQuote(pending, rest[:end])                                      // fails only for invalid UTF-8
+			pending = append(pending[:start], escapeLineSeparators(pending[start+1:len(pending)-1])...) // without the quotes
 			if rest = rest[end:]; len(rest) > 0 {
 				flush()
 			}
@@ -63,6 +63,16 @@ func WriteWithBody(w io.Writer, message, body []byte) error {
 	pending = append(pending, after...)
 	flush()
 	return err
+}
+
+// escapeLineSeparators escapes the characters at which some readers split lines, as encoding/json does.
+func escapeLineSeparators(quoted []byte) []byte {
+	if !bytes.Contains(quoted, []byte("\xe2\x80")) { // both start so
+		return quoted
+	}
+
+	quoted = bytes.ReplaceAll(quoted, []byte("\u2028"), []byte(`\u2028`))
+	return bytes.ReplaceAll(quoted, []byte("\u2029"), []byte(`\u2029`))
 }
 
 // maxWithoutBodies exceeds the JSON of any list of messages, apart from their bodies. Another service may send no end.

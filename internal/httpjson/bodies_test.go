@@ -37,6 +37,9 @@ func TestBodiesAgreeWithPackageJSON(t *testing.T) {
 		if err := json.Unmarshal(written.Bytes(), &decoded); err != nil || !reflect.DeepEqual(decoded, whole) {
 			t.Errorf("%.20q: wrote %.200s (%v), want the same as %.200s", body, &written, err, wholeJSON)
 		}
+		if strings.ContainsAny(written.String(), "\n\u2028") {
+			t.Errorf("%.20q: wrote %.200s, want no character at which a reader may split lines", body, &written)
+		}
 
 		for _, input := range [][]byte{wholeJSON, written.Bytes()} {
 			text, got, err := ReadWithoutBodies(bytes.NewReader(input))
