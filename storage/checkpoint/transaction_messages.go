@@ -53,11 +53,11 @@ func (b *batch) addNewRow(op *queue.Op) {
 		Expire:   op.Expire,
 		Body:     op.Body,
 		More:     optionalFields,
+		Apart:    b.needsBodyRow(op.Body),
 	}
 
 	// op.Body is valid only during this call, so the row needs a copy. A large body is stored apart, in a table of its
 	// own. Any other is copied to the end of the encoded row.
-	row.Apart = b.needsBodyRow(op.Body)
 	row.encoded = b.encode(&row.Row)
 	if row.Apart {
 		row.Body = b.copyToSlab(op.Body)
