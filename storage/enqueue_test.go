@@ -11,7 +11,7 @@ func TestExpiredOnArrivalIsCounted(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, storage.Options{})
 	c := s.NewSession()
-	for _, p := range []storage.PutRequest{{}, {Delay: time.Hour, Imported: true}, {Group: "g"}, {Key: "k", Mode: storage.PutAdd, Body: []byte("job")}, {Dedup: []byte("d")}} {
+	for _, p := range []storage.PutRequest{{}, {DueMS: time.Now().Add(time.Hour).UnixMilli(), Imported: true}, {Group: "g"}, {Key: "k", Mode: storage.PutAdd, Body: []byte("job")}, {Dedup: []byte("d")}} {
 		p.Expire = time.Now().Add(-time.Hour)
 		putReq(t, c, "q", p)
 	}

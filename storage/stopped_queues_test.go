@@ -38,7 +38,8 @@ func (c *lineCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// writeBadPageJobs returns the directory for a badPageStore, whose jobs are like request.
+// writeBadPageJobs returns the directory for a badPageStore, whose jobs are like request. If that has a key,
+// they have key0, key1 and so on.
 func writeBadPageJobs(t *testing.T, request storage.PutRequest) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -48,6 +49,9 @@ func writeBadPageJobs(t *testing.T, request storage.PutRequest) (dir string) {
 	for _, name := range []string{"q", "healthy"} {
 		for i := range badPageJobs {
 			request.Body = fmt.Appendf(nil, "m%d of %s %1000s", i, name, "")
+			if request.Key != "" {
+				request.Key = fmt.Sprint("key", i)
+			}
 			putReq(t, c, name, request)
 		}
 	}
@@ -208,7 +212,7 @@ func TestSlaveOutlastsABadPage(t *testing.T) {
 func TestFailedLookupsStopNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		expiry := time.Now().Add(time.Minute)
-		s := openBadPageStore(t, storage.PutRequest{Expire: expiry}, storage.Options{})
+		s := openBadPageStore(t, storage.PutRequest{Expire: expiry, Key: "key"}, storage.Options{Window: 10})
 		c := s.NewSession()
 		defer c.Close()
 		once := storage.PutRequest{Body: []byte("job"), Dedup: []byte("id")}
@@ -217,7 +221,7 @@ func TestFailedLookupsStopNothing(t *testing.T) {
 
 		heal := testdisk.FailMappedReads(t, folder.TreePath(s.dir), treeMetaBytes, 1<<30)
 		defer heal()
-		_, keyErr := c.KeyInfo(q, "key")
+		_, keyErr := c.KeyInfo(q, "key150") // an unknown key would need no read
 		_, dedupErr := c.Enqueue([]byte("other"), once)
 		_, listErr := storage.ErrorGroups(s.Store, q)
 		for name, err := range map[string]error{"key": keyErr, "dedup ID": dedupErr, "listing": listErr} {
