@@ -84,10 +84,12 @@ func (c *checker) checkMessage(msg *Message, state State) {
 		c.fail("message %d has state %d among those of state %d", msg.ID, msg.state, state)
 	}
 
-	// A reserved message must use a slot of its group's concurrency limit, and a ready one must not.
-	if msg.fields.groupHash() != 0 && state != Delayed {
-		gs := msg.queue.groups
-		wantSlot := state == Reserved && msg.reservation.heldBack == nil
+	// A reserved message must use a slot of its group's concurrency limit, and a ready one must not. Nor does
+	// one that is held back, so its queue may have no scheduler left.
+	isHeldBack := state == Reserved && msg.reservation.heldBack != nil
+	gs := msg.queue.groups
+	if msg.fields.groupHash() != 0 && state != Delayed && (gs != nil || !isHeldBack) {
+		wantSlot := state == Reserved && !isHeldBack
 		if gs == nil || gs.hasSlot(msg.ID) != wantSlot {
 			c.fail("the slot of message %d does not match its state %d", msg.ID, state)
 		}
