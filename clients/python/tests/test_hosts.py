@@ -65,21 +65,24 @@ worker.run()
 """
 
 STARTED = """
-import asyncio, sys, threading, time, qserver
+import asyncio, sys, threading, qserver
 
 def handler(job):
     from concurrent.futures import ThreadPoolExecutor
 
     running.set()
-    while not worker._stopping:
-        time.sleep(0.01)
+    stopped.wait()
     with ThreadPoolExecutor() as pool:
         pool.submit(print).result()
     asyncio.run(qserver.AsyncClient().enqueue(job.queue, "next", delay=600))
 
-running = threading.Event()
-worker = qserver.Worker(handler, sys.argv[1])
-worker.start()
+class Worker(qserver.Worker):
+    def stop(self):
+        super().stop()
+        stopped.set()
+
+running, stopped = threading.Event(), threading.Event()
+Worker(handler, sys.argv[1]).start()
 running.wait()
 """
 
