@@ -200,15 +200,15 @@ module Qserver
     end
 
     # While jobs compute, each step of a check waits for the global VM lock, and joins return late. That time is not
-    # the store's, so the limit counts joins, and starts again if the check has reached a new place during a late one.
+    # the store's, so the limit counts joins, and starts again whenever the check reaches a new place meanwhile.
     def finishes?(thread)
       places = Set.new
       joins = 0
       while (joins += 1) <= TIMEOUT / POLL
-        began = Backoff.now
         return true if thread.join(POLL)
 
-        joins = 0 if places.add?(thread.backtrace) && Backoff.now - began > 1.2 * POLL
+        computing = (Thread.list - [Thread.current, thread]).any? { |other| other.status == "run" }
+        joins = 0 if places.add?(thread.backtrace) && computing
       end
       !thread.alive?
     end
