@@ -296,6 +296,7 @@ func TestEachEndWithoutAnAttemptIsRecorded(t *testing.T) {
 		for _, place := range []string{"warm", "cold"} {
 			t.Run(name+"/"+place, func(t *testing.T) {
 				withJobLog(t, func(k test) {
+					synctest.Wait() // the timekeeper's first pass would commit the enqueue
 					job := tt.job()
 					job.Body = []byte("a")
 					id = k.try(job, nil)
