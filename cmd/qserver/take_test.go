@@ -33,7 +33,11 @@ func startCountedServer(t *testing.T, onRequest func(endpoint string)) (*harness
 		}
 		return nil
 	}
-	proxy := httptest.NewServer(forward)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// Otherwise the response closes the request's body, and a late read of that would cut a long response short.
+		http.NewResponseController(w).EnableFullDuplex()
+		forward.ServeHTTP(w, r)
+	}))
 	t.Cleanup(proxy.Close)
 	return server, proxy.Listener.Addr().String()
 }
