@@ -91,19 +91,6 @@ func (n *Node) serveAt(address string, w http.ResponseWriter, r *http.Request, d
 type forwardedBody struct {
 	io.ReadCloser
 	connected atomic.Bool
-	ended     atomic.Bool
-}
-
-// Read keeps returning EOF at the end. The transport reads once more after the last byte, by when the start of the
-// response may have closed the body. It would take that for a failure, and cut the response short.
-func (b *forwardedBody) Read(p []byte) (int, error) {
-	if b.ended.Load() {
-		return 0, io.EOF
-	}
-
-	n, err := b.ReadCloser.Read(p)
-	b.ended.Store(err == io.EOF)
-	return n, err
 }
 
 func (b *forwardedBody) Close() error {

@@ -55,27 +55,3 @@ func TestHandOn(t *testing.T) {
 		}
 	}
 }
-
-// A transport reads once more after a body's last byte. An error then would make it cut the leader's response short.
-func TestForwardedBodyEndsCleanlyAfterTheResponseHasBegun(t *testing.T) {
-	lastRead := make(chan error, 1)
-	follower := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body := &forwardedBody{ReadCloser: r.Body}
-		io.CopyN(io.Discard, body, r.ContentLength)
-		http.NewResponseController(w).Flush()
-
-		_, err := body.Read(make([]byte, 1))
-		lastRead <- err
-	}))
-	defer follower.Close()
-
-	response, err := http.Post(follower.URL, "application/json", strings.NewReader(`{"count": 100}`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer response.Body.Close()
-
-	if err := <-lastRead; err != io.EOF {
-		t.Errorf("the read after the last byte returned %v, want EOF", err)
-	}
-}
