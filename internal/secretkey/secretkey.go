@@ -96,7 +96,7 @@ func deriveKey(secret []byte) (*Key, error) {
 		return nil, err
 	}
 
-	tickets := new(tls.Config) // has the keys of session tickets, which each connection's clone would otherwise make anew
+	tickets := new(tls.Config) // holds the session ticket keys, which each connection's clone would otherwise regenerate
 	derived.tls = &tls.Config{
 		Certificates:                []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: private}},
 		MinVersion:                  tls.VersionTLS13,
