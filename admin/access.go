@@ -4,7 +4,7 @@ import (
 	"net/http"
 
 	"qserver/access"
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // endpoint is the row of the route table that applies to a request. It names the handler and the access rules.

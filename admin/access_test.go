@@ -11,8 +11,8 @@ import (
 
 	"qserver/access"
 	"qserver/admin"
-	"qserver/internal/routes"
-	"qserver/internal/testsupport/testmode"
+	"qserver/admin/routes"
+	"qserver/e2e/support/testmode"
 )
 
 // accessSpec restates docs/security.md and docs/access.md by hand. It must not be generated from routes.Table.

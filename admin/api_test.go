@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
 

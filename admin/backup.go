@@ -15,10 +15,10 @@ import (
 
 	"qserver/access"
 	"qserver/admin/api"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
-	"qserver/internal/backupfile"
-	"qserver/internal/routes"
 	"qserver/storage"
+	"qserver/storage/backupfile"
 )
 
 // maxBackups is how many backups may run at once. Each may need a spool of its full size.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/backupfile"
+	"qserver/storage/backupfile"
 )
 
 func TestSlaveLagDescribesTheSnapshot(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"qserver/admin/api"
+	"qserver/admin/journal"
 	"qserver/internal/apitypes"
-	"qserver/internal/journal"
 	"qserver/storage/folder"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 	"qserver/storage"
 )
 

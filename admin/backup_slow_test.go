@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/internal/backupfile"
 	"qserver/storage"
+	"qserver/storage/backupfile"
 )
 
 // slowCheckpoint is a store whose snapshots wait for a checkpoint.

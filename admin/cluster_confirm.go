@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
-	"qserver/internal/routes"
 )
 
 // A follower's auth file may be stale, so the leader's decides who may change anything or read a job. The leader checks

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
-	"qserver/internal/routes"
 )
 
 // sessionExpired is the error for a request whose session has ended.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/access"
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 	"qserver/storage/queue"
 )
 

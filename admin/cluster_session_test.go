@@ -13,8 +13,8 @@ import (
 
 	"qserver/access"
 	"qserver/admin"
-	"qserver/internal/journal"
-	"qserver/internal/testsupport/harness"
+	"qserver/admin/journal"
+	"qserver/e2e/support/harness"
 	"qserver/storage"
 )
 

@@ -15,7 +15,7 @@ import (
 	"qserver/access"
 	"qserver/admin"
 	"qserver/admin/api"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
 )

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"qserver/admin/kyoto"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/internal/routes"
 )
 
 // guard refuses requests with an unknown Host header, and cross-origin writes. It also adds security headers to every

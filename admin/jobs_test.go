@@ -11,7 +11,7 @@ import (
 
 func jobSample(t *testing.T, name string) string {
 	t.Helper()
-	body, err := os.ReadFile("../internal/jobinfo/testdata/" + name + ".txt")
+	body, err := os.ReadFile("../jobs/jobinfo/testdata/" + name + ".txt")
 	if err != nil {
 		t.Fatal(err)
 	}

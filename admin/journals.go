@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"qserver/admin/history"
-	"qserver/internal/journal"
-	"qserver/internal/routes"
+	"qserver/admin/journal"
+	"qserver/admin/routes"
 	"qserver/storage/folder"
 )
 

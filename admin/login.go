@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
-	"qserver/internal/routes"
 )
 
 // sender is the identity behind a request. The zero value is an anonymous client.

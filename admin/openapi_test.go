@@ -13,8 +13,8 @@ import (
 
 	"qserver/admin"
 	"qserver/admin/api"
+	"qserver/e2e/support/openapi"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/openapi"
 	"qserver/storage"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // maxPeek is how much of a body peekFields examines.

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"qserver/admin"
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // serverWithOneJob returns a function that sends a request such as "POST /path", and checks that it gets status 400

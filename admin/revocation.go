@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/access"
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // A request ends as soon as its sender loses the login or the permission that admitted it, by a reload of the users or

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"qserver/access"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
-	"qserver/internal/routes"
 )
 
 // route dispatches a request by its raw path. A ServeMux would redirect queue names such as ".." and "a//b".

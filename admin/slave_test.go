@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"qserver/admin"
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 	"qserver/storage"
 )
 

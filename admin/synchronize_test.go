@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // commands makes a folder of programs for synchronize.

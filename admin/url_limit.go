@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"net/http"
 
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // maxAnonymousURL limits the bytes in the URL of a request without a login. Pages and errors repeat parts of their URL,

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"qserver/admin"
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // replySize returns the bytes of a response's body and header values.

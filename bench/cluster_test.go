@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // TestProducers has clients enqueue at a server that does wrong with a message. The check must tell, unless that message had no answer and is lost.

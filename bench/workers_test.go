@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/bench/client"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 var workersSection = flag.String("workers.section", "",

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/replication"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
 

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"qserver/internal/secretkey"
 	"qserver/internal/tlswire"
+	"qserver/replication/secretkey"
 )
 
 // Whoever authenticates with the secret encrypts. Unless the HTTP port has a certificate, the client sends tlsPreface

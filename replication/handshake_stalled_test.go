@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
 )
 

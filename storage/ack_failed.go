@@ -2,8 +2,8 @@ package storage
 
 import (
 	"qserver/internal/apitypes"
-	"qserver/internal/attempts"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/attempts"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/queue"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

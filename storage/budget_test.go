@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"

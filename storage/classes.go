@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/attempts"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/attempts"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 )

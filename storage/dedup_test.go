@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
-	"qserver/internal/testsupport/testshape"
+	"qserver/e2e/support/testmode"
+	"qserver/e2e/support/testshape"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

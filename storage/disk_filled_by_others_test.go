@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"

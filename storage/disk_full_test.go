@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testshape"
+	"qserver/e2e/support/testshape"
 	"qserver/storage"
 )
 

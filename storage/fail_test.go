@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testshape"
+	"qserver/e2e/support/testshape"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

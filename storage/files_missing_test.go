@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/settings"

@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/queue"
 )
 

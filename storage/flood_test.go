@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
 

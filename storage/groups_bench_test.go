@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/replica"
 	"qserver/storage/settings"

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/attempts"
+	"qserver/jobs/attempts"
 	"qserver/storage"
 	"qserver/storage/queue"
 )

@@ -3,8 +3,8 @@ package storage_test
 import (
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
-	"qserver/internal/testsupport/testshape"
+	"qserver/e2e/support/testmode"
+	"qserver/e2e/support/testshape"
 )
 
 // TestJobShapes checks that the guarantees for plain jobs hold for groups and job keys too.

@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

@@ -16,7 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/internal/wallclock"
 	"qserver/storage"
 	"qserver/storage/replica"

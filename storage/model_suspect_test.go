@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // modelOwner is a session in the model. It outlives the session as the owner of its leases.

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
 

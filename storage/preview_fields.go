@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/queue"
 )
 

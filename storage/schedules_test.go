@@ -11,8 +11,8 @@ import (
 	"time"
 	_ "time/tzdata"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/settings"

@@ -2,7 +2,7 @@ package storage_test
 
 import (
 	"errors"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"sync/atomic"
 	"testing"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testshape"
+	"qserver/e2e/support/testshape"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"

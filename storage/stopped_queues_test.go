@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"

@@ -3,7 +3,7 @@ package storage
 import (
 	"strings"
 
-	"qserver/internal/storewait"
+	"qserver/jobs/storewait"
 )
 
 // storeWaitShare limits the workers' hints to this fraction of Options.Memory.

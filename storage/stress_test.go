@@ -8,7 +8,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"path/filepath"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"slices"

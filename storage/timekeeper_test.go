@@ -3,7 +3,7 @@ package storage_test
 import (
 	"context"
 	"errors"
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage"
 	"testing"
 	"testing/synctest"

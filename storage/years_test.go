@@ -14,9 +14,9 @@ import (
 
 	"qserver/admin/api"
 	charts "qserver/admin/history"
+	"qserver/admin/journal"
 	"qserver/admin/metrics"
-	"qserver/internal/journal"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
 

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"qserver/access"
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 	"qserver/storage/settings"
 )
 

@@ -1,6 +1,6 @@
 package api
 
-import "qserver/internal/formataudit"
+import "qserver/storage/formataudit"
 
 // auditActivation returns a function to defer around a change that may activate a data format. If it has, the function
 // adds an audit entry that names the sender, whatever the sender's permissions are. feature is what needs the format.

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 )
 
 // auditEntry is a line of the audit file.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 	"qserver/storage"
 )
 

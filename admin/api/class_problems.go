@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/attempts"
-	"qserver/internal/storewait"
+	"qserver/jobs/attempts"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 )
 

@@ -8,8 +8,8 @@ import (
 	"net/url"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/attempts"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/attempts"
+	"qserver/jobs/jobinfo"
 	"qserver/storage"
 )
 

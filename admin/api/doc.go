@@ -2,7 +2,7 @@
 // call. The main types are Handler, Store (what it needs from the storage) and Audit. Start reading at
 // Handler.ServeHTTP and routes.go.
 //
-// openapi.yaml specifies each endpoint, and a test checks it against the handlers. Package internal/routes has the
+// openapi.yaml specifies each endpoint, and a test checks it against the handlers. Package admin/routes has the
 // permission that each endpoint requires. Every request takes two steps:
 //
 //	Handler.ServeHTTP    finds the endpoint, checks the sender's permissions, and audits any change

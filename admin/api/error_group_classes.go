@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 	"qserver/storage"
 )
 

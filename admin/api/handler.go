@@ -8,11 +8,11 @@ import (
 
 	"qserver/access"
 	"qserver/admin/history"
-	"qserver/admin/turns"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/internal/joblog"
-	"qserver/internal/routes"
+	"qserver/internal/turns"
+	"qserver/jobs/joblog"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

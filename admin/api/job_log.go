@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"qserver/admin/history"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
-	"qserver/internal/joblog"
-	"qserver/internal/routes"
 	"qserver/internal/value"
+	"qserver/jobs/jobinfo"
+	"qserver/jobs/joblog"
 )
 
 // searchJobLog responds with the logged jobs that match the query, or with none if the job log is off.

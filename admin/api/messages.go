@@ -12,9 +12,9 @@ import (
 	"time"
 	"unicode"
 
-	"qserver/admin/turns"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/internal/turns"
+	"qserver/jobs/jobinfo"
 	"qserver/storage"
 )
 

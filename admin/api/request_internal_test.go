@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 func TestDecodeStrictAgreesWithPackageJSON(t *testing.T) {

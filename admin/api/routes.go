@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 	"qserver/storage/settings"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"qserver/admin/turns"
+	"qserver/internal/turns"
 )
 
 // semaphore limits the number of concurrent requests of one kind. The channel holds one token per request.

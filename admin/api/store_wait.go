@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/storewait"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
-	"qserver/internal/storewait"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 )
 

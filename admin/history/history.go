@@ -21,7 +21,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 	"qserver/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"qserver/internal/journal"
+	"qserver/admin/journal"
 )
 
 // Share replicates the marks, including those from the file, and enables events. It takes no lock to do so, and must

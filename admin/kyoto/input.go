@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 )
 
 // A body above smallBodyBytes occupies one of largeSlots until its response is written, which bounds the memory of all

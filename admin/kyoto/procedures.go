@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"qserver/internal/routes"
+	"qserver/admin/routes"
 	"qserver/storage"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"qserver/access"
-	"qserver/internal/attempts"
-	"qserver/internal/joblog"
+	"qserver/jobs/attempts"
+	"qserver/jobs/joblog"
 )
 
 // FullSource is a Source with all optional methods. Declare a wrapper of the store as a FullSource, so that it does not

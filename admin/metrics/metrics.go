@@ -22,11 +22,11 @@ import (
 	"github.com/prometheus/common/expfmt"
 
 	"qserver/access"
-	"qserver/admin/turns"
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/internal/joblog"
-	"qserver/internal/storewait"
+	"qserver/internal/turns"
+	"qserver/jobs/joblog"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 )
 

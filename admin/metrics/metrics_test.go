@@ -20,9 +20,9 @@ import (
 
 	"qserver/access"
 	"qserver/admin/metrics"
-	"qserver/internal/attempts"
-	"qserver/internal/joblog"
-	"qserver/internal/storewait"
+	"qserver/jobs/attempts"
+	"qserver/jobs/joblog"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 	"qserver/storage/histogram"
 	"qserver/storage/settings"

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"qserver/internal/storewait"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 )
 

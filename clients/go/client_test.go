@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestJobLifecycle(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // oldServer forwards to target, but misspells the options that d15a7e8 lacks, and counts them.

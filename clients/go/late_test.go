@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestStuckWriteEndsWhenTheLeaderChanges(t *testing.T) {

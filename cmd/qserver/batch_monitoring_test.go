@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestMemcachedBatchesAreAuditedAndTheirRefusalIsLogged(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The CLI checks an action before its preview, but with -yes the server decides. Both must have the same rules.

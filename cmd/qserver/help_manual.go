@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"qserver"
+	"qserver/admin/manual"
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
-	"qserver/internal/manual"
 )
 
 // writeTopic prints a page or a section of the manual.

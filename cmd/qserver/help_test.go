@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 // TestHelp holds all help texts in one golden file each, and their lines to a terminal's width.

@@ -14,8 +14,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/servertest"
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // manualImport returns the flags of the command in docs/import.md that ends with them, for the default server.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func writeText(t *testing.T, path, text string) string {

@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/jsonlog"
+	"qserver/cmd/qserver/jsonlog"
 	"qserver/internal/textfile"
 	"qserver/internal/value"
 )

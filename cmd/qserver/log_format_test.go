@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // wantRecords checks that log consists of JSON records, and contains each of texts.

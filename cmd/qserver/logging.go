@@ -13,7 +13,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
-	"qserver/internal/journald"
+	"qserver/cmd/qserver/journald"
 )
 
 // logFile is the file that -log names. After a log rotation, Reopen switches to the new file. logFile has no lock, so

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // runWithJournal runs qserver until it exits, and returns its output. JOURNAL_STREAM is always set, but identifies that

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 )
 
 // piped is a process whose standard output and error are a pipe that the test controls.

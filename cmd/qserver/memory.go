@@ -10,7 +10,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
 	"qserver/cmd/qserver/config"
-	"qserver/internal/heaplimit"
+	"qserver/cmd/qserver/heaplimit"
 )
 
 // parseServerFlags builds the server's configuration from args and environ, with defaults that fit the container's

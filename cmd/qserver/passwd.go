@@ -16,7 +16,7 @@ import (
 
 	"qserver/access"
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/internal/setup"
+	"qserver/cmd/qserver/setup"
 	"qserver/internal/textfile"
 	"qserver/storage/folder"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The commands that a purge's preview offers must move exactly its selection, and bring it back.

@@ -12,7 +12,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/database"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestRelay(t *testing.T) {

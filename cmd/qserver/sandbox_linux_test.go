@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 )
 
 // ProtectSystem=strict mounts every path outside the unit's own read-only.

@@ -22,8 +22,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"qserver/cmd/qserver/config"
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 func TestMain(m *testing.M) {

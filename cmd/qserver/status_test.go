@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 func TestStatusOfManyQueues(t *testing.T) {

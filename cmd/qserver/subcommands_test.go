@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 func TestConcurrentPasswd(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // notifying is a server, and the socket that stands in for systemd.

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestTakeResumesAfterFullDisk(t *testing.T) {

@@ -17,8 +17,8 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // startCountedServer starts a server behind a proxy, which calls onRequest with the last part of each request's path.

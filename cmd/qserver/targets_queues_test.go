@@ -13,8 +13,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/servertest"
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // queueTargets returns the rows of the commands that take a queue.

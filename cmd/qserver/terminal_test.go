@@ -13,7 +13,7 @@ import (
 	"unicode/utf8"
 
 	"qserver/cmd/qserver/client"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // terminal is a real one, by tmux.

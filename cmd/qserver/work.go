@@ -15,8 +15,8 @@ import (
 
 	qserver "qserver/clients/go"
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/jobcommand"
-	"qserver/internal/journald"
+	"qserver/cmd/qserver/jobcommand"
+	"qserver/cmd/qserver/journald"
 	"qserver/internal/value"
 )
 

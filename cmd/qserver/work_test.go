@@ -15,7 +15,7 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // workTrial is a worker whose command is sh, so that each job's body is a script. The conformance tests in e2e/workers cover what

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestActiveJob runs the adapter and the worker for ActiveJob of scripts/clients against the real program.

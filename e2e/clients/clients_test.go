@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // blogPayload is the value of the Kyoto Tycoon blog post, as PHP's Memcached sends it: 243 bytes, flags 4.

@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // clientTimeout is how long the client libraries wait for an answer. Tests take this long only when something hangs.

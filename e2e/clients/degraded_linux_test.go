@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestReadmeLoopThroughDegradedCluster works through a follower while DNS is down and the other follower is frozen.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // dalliProducer connects, waits for a line of input and enqueues one job. After a timeout, Dalli sends it again.

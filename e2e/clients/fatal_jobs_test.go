@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // phpFatal exhausts PHP's memory on the job "fatal". No catch block sees that.

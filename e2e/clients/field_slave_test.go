@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestMasterAndSlaveInOnePool: clients and proxies that are given master and slave spread queues over them, and fail over from one to the other. Half of

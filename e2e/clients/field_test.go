@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // What users of other queues have reported as bugs, where it takes real clients, processes or a restart to see it.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // testFull lets each client enqueue into a server whose memory is used up. It is told so, and goes on: the refusal costs those

@@ -14,7 +14,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // goClient is gomemcache with helpers that end the test. It pools connections and closes those beyond two that are idle, so

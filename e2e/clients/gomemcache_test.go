@@ -14,7 +14,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestGomemcacheSmoke runs testContract with gomemcache, in this process. It shows neither version nor stats, and its map of what

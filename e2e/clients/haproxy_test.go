@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestHAProxy runs the configuration of docs/haproxy.md in front of the production set-up.

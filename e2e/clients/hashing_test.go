@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // asker is a client's program that is asked a line and answers one.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // An idiom is a shell command or script in the manual that calls a server.

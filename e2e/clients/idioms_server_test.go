@@ -10,8 +10,8 @@ import (
 
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/server"
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/harness"
 )
 
 // doomedServer is a real server in the test's process, whose update log can be made to fail.

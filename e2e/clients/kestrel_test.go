@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestKestrelMove runs the program of docs/kestrel.md that moves messages. The source is a qserver, which takes the same options in

@@ -22,9 +22,9 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
 )
 
 // TestLoginClients lets real clients log in, with the right password and a wrong one, over TCP, TLS and a Unix socket.

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // exampleJob is the job that each worker example enqueues and completes itself.

@@ -5,7 +5,7 @@ package clients
 import (
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestBinaryClients runs real clients over the binary protocol against the real program.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const memcModule = "/usr/lib/nginx/modules/ngx_http_memc_module.so"

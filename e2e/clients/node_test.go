@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestNodeClients runs testContract with the clients for Node.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // perlClients are Perl's Cache::Memcached::Fast with the options that people use.

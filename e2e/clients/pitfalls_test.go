@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // enqueueExample runs a page's first example in a language, up to its worker loop, after these replacements.

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // These tests enqueue jobCount jobs, of which one in failEvery throws at each attempt.

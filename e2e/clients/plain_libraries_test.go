@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestPlainWorkers runs each plain worker with jobs that fail once, a job that always fails, and a crash.

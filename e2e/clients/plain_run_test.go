@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // plainWorkload is a backlog of jobs. A run's seed chooses the jobs that misbehave.

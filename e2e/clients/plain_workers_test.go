@@ -11,8 +11,8 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // plainWorker is the worker that the README's first lines suggest. It gets a job, runs it, sends a plain delete only

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 func startPostgres(t *testing.T) *harness.Postgres {

@@ -18,8 +18,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // A proxy shares one connection to the server among all its clients, so the server takes them for one. These tests show what

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // pythonClients are Python's three libraries with the options that people use.

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestExamples runs the examples of these pages.

@@ -13,9 +13,9 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver"
-	"qserver/internal/manual"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/admin/manual"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // refusal is a request that a server refuses. The programs testdata/refused.* read one per line, in the form

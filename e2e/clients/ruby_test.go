@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestRubyClients runs testContract with Dalli, over the binary protocol in Debian's version 3.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // testTools runs libmemcached's command line tools: what memccp enqueues memccat takes, and gives back when it ends, since it has

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // A get whose response was lost leaves the worker with two leases. It must ack the one that it ran, even on a new connection.

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // worker is a worker of scripts/clients: a program that works on the queue "jobs" with the handler of testdata. A job is

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // leaseExpired reports whether any lease has expired since the server started.

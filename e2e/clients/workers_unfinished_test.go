@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestWorkersUnfinishedWork checks that a job is acked only when the work that its handler returned has succeeded.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The login and the CA also apply if the server is given as a URL, and durations may have fractions.

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 func restoresWhole(t *testing.T, file, release string) {

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The previous release, as a promoted slave and after a rollback, keeps the result of a canceled batch. It also finishes

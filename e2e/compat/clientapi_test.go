@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 // The programs in testdata/clientapi describe a client package with one "SYMBOL\tFACT" per line. A fact is one of:

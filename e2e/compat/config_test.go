@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 var configLine = regexp.MustCompile(`(?m)^([a-z-]+): *(.*?) *# (.*)$`)

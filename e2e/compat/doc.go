@@ -23,5 +23,5 @@
 // Some tests read what later ones record, so that run reports a missing file, although its recording is complete. To check it,
 // run the tests again without -update.
 //
-// Also put the pages and anchors that it shows to users into releasedLinks, in internal/testsupport/repocheck.
+// Also put the pages and anchors that it shows to users into releasedLinks, in e2e/support/repocheck.
 package compat

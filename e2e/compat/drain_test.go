@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // An upgraded node waits for acks, both as the follower of an old leader and as the leader of old followers.

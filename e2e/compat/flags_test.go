@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 // documentedFlags lists the flags that the help names: one line for the server, and one for each command.

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // This file has the part of the recorded content that only releases with format 3 or later write.

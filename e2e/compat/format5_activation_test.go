@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // limitToFormat4 starts s with the previous release, and with the flag that keeps it from accepting format 5.

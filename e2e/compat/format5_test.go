@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // This file has the part of the recorded content that only releases with format 5 write. Each batch is called "run",

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // format2Release is the last release that cannot read format 3.

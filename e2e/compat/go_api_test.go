@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/tools/go/gcexportdata"
 
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 )
 
 // documentedGo lists the documented packages, each with a pattern for its documented names. The client's manual refers to go doc

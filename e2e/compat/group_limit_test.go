@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The slave must apply the new limit to both cold and fresh messages.

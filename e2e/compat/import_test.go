@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestReleasedDataImports(t *testing.T) {

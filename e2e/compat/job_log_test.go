@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
 )
 
 // jobLogReleases have job classes and the job log.

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // A failure without an error, a give-back and a retry in place each mark their record with fields that have other uses.

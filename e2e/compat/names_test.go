@@ -15,8 +15,8 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 	"go.yaml.in/yaml/v3"
 
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 // names holds what programs rely on, by source: the status and fields of a response, the keys of stats, the labels of a metric.

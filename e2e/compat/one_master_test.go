@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // Each server is upgraded and rolled back, and the pair keeps its roles. A slave of the previous release announces no

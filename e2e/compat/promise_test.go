@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 )
 
 // promise says which names of the previous release this version must keep. It knows a name by its last word, so

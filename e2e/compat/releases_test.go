@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
 )
 
 var (

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // After a downgrade, the previous release runs with the files of qserver init, and reads its server list.

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const secret = "not a secret, only a test"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestDashboardShowsWhatHappens checks, in one browser, the pages whose claims a user acts on.
@@ -42,7 +42,7 @@ func TestDashboardShowsWhatHappens(t *testing.T) {
 
 func checkEditsAreRefused(t *testing.T, b *browser, s *harness.Process) {
 	for _, sample := range []string{"celery-task", "laravel-job", "laravel-encrypted", "symfony-php", "symfony-base64"} {
-		body, err := os.ReadFile("../../internal/jobinfo/testdata/" + sample + ".txt")
+		body, err := os.ReadFile("../../jobs/jobinfo/testdata/" + sample + ".txt")
 		if err != nil {
 			t.Fatal(err)
 		}

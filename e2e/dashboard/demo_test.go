@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The demonstration has no users, so it listens on this machine only.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestDashboardDownloadKeepsOptions enqueues downloaded jobs in a queue whose defaults differ from the jobs' own options.

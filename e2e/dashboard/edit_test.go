@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestDashboardEditKeepsBytes replaces "old" with "new" in the editor. Bodies without that word are saved unchanged.

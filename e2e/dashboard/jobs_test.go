@@ -8,13 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestDashboardShowsFrameworkJobs(t *testing.T) {
 	t.Parallel()
 	s := harness.StartProgram(t, harness.Binary(t))
-	symfony, err := os.ReadFile("../../internal/jobinfo/testdata/symfony-php.txt")
+	symfony, err := os.ReadFile("../../jobs/jobinfo/testdata/symfony-php.txt")
 	if err != nil {
 		t.Fatal(err)
 	}

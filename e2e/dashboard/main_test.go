@@ -5,7 +5,7 @@ package dashboard
 import (
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }

@@ -12,7 +12,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // manualSearches has messages as the program prints them, and tasks, each with the page that a reader needs.
@@ -40,7 +40,7 @@ var manualSearches = []struct{ query, page string }{
 }
 
 // TestManual reads the manual without a login, through the documented nginx sub-path.
-// The tests of internal/manual follow the links of all pages.
+// The tests of admin/manual follow the links of all pages.
 func TestManual(t *testing.T) {
 	t.Parallel()
 	users := filepath.Join(t.TempDir(), "users")

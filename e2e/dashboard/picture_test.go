@@ -13,7 +13,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 )
 
 // updatePicture saves a screenshot for the manual, if the tests run with -update.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // wantButtons opens a page, and compares the labels of its buttons that begin with verb. want separates them with spaces.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestDashboardShowsWorkers checks that a name stays text, that slots on shared connections count as workers, and that

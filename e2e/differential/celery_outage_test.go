@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 func TestOutagesOfCeleryMatrix(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The expected outcomes on Redis are those of Celery 5.6.3.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // scenario is played once on each backend.

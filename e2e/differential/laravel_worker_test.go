@@ -6,7 +6,7 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const laravelHoldIdle = `BOOT=Event::listen(Events\WorkerIdle::class, holdIdleRedisWorker(...));`

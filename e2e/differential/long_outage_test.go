@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // longOutageApp is a framework in [BenchmarkTargetLongOutage]. Its producer enqueues a job with one attempt for each

@@ -5,7 +5,7 @@ package differential
 import (
 	"syscall"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // neighbour is a Redis that the application needs besides its queue, such as a result backend or a cache.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // The jobs of these applications have two attempts, and note "attempt NUMBER" in each run. They fail the first for a reason

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // storeKind is a store in which an application's old queue could have lived. It is also the control's TEST_BACKEND.

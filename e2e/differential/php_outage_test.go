@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // phpOutageJob returns a PHP expression for the code of job number $i, which runs the statement write.

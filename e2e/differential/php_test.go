@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // phpCommand returns a command of the application in testdata/name. setup is the command that prepares it, once.

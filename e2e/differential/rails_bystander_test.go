@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 const railsDisableLogin = `CREATE FUNCTION disable_login() RETURNS void SECURITY DEFINER LANGUAGE sql

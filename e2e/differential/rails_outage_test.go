@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 const railsOutageThreads = 3

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // railsCommand runs a program in testdata/rails, which evaluates the Ruby code in enqueue after it has booted.

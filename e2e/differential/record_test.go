@@ -10,8 +10,8 @@ import (
 	"slices"
 	"testing"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // notedAttempt is an event of TestRecord.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // A handler runs the manual's transaction twice for one order. The second is rolled back, because its commit fails.

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	qserver "qserver/clients/go"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 var canceledMembers = flag.Int("cancel.members", 1_000_000, "members in BenchmarkTargetCancelBesideBystander")

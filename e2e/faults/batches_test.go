@@ -7,7 +7,7 @@ import (
 	"errors"
 	"fmt"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // callbackQueue has no worker, so every callback must still be there at the end.

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication/cluster"
 	"qserver/storage/folder"
 	"qserver/storage/queue"

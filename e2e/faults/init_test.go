@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // setupDirectory is the output of qserver init. Nothing connects to its hosts.

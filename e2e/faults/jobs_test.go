@@ -11,8 +11,8 @@ import (
 	"slices"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // The sizes of bodies. A few medium ones fill a segment of the log, and the tree stores a large one apart.

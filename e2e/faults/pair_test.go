@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/failcall"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/failcall"
+	"qserver/e2e/support/harness"
 )
 
 // A pair is two servers, named after the roles that their flags give them.

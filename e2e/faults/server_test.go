@@ -14,8 +14,8 @@ import (
 	"syscall"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // A server is a qserver with a supervisor. It keeps its addresses and flags across restarts.

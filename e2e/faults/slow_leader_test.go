@@ -15,9 +15,9 @@ import (
 	"time"
 
 	qserver "qserver/clients/go"
-	"qserver/internal/testsupport/failcall"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/failcall"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 var (

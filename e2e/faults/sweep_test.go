@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/failcall"
-	"qserver/internal/testsupport/golden"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/failcall"
+	"qserver/e2e/support/golden"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 var (

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/failcall"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/failcall"
+	"qserver/e2e/support/harness"
 )
 
 // The packages' test server resets without waiting for the disk, and removes only what it has created.

@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/failcall"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/failcall"
+	"qserver/e2e/support/harness"
 )
 
 // longestOutage is when a lasting fault ends by itself, so that an operation may wait for the disk.

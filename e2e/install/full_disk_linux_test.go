@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 	"qserver/replication/cluster"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestImage builds the image's files with the Dockerfile's commands, and runs its entry point and health check in a chroot of them.

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // podSource is what a kubelet needs of the control plane.

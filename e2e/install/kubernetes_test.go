@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func readManifest(t *testing.T) map[string]resource {

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/config"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // blockWith returns the first code block of a page that contains text.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const upgradingPage = checkout + "/docs/upgrading.md"

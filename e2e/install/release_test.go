@@ -17,7 +17,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 var allTargets = os.Getenv("QSERVER_TEST_RELEASE") == "all"

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // runtimeProgram returns a program of a runtime that scripts/install-test-tools installs, and skips the test without it.

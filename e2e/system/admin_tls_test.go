@@ -13,7 +13,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
 )
 

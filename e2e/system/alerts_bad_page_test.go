@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage/folder"
 )
 

@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/folder"
 )
 

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/backupfile"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
+	"qserver/storage/backupfile"
 )
 
 // keptDir is the directory of qserver backup -keep.

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var backupMessages = flag.Int("backup.messages", 10_000_000, "messages that BenchmarkTargetBackup saves, a multiple of 1,000")

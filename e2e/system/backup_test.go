@@ -22,9 +22,9 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 )
 
 func noError(t testing.TB, err error) {

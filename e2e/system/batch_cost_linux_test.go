@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var batchMembers = flag.Int("batch.members", 1_000_000, "jobs in BenchmarkTargetBatch, a multiple of 500")

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var classesControl = flag.String("classes.control", "", "a server without job classes for BenchmarkTargetJobClasses; default: release 1.3")
@@ -61,7 +61,7 @@ func BenchmarkTargetJobClasses(b *testing.B) {
 func cpuOfJobs(b *testing.B, server []string, depth, jobs int) time.Duration {
 	var sets []string
 	for _, name := range []string{"activejob-mailer", "laravel-job", "celery-transport", "symfony-php"} {
-		body, err := os.ReadFile("../../internal/jobinfo/testdata/" + name + ".txt")
+		body, err := os.ReadFile("../../jobs/jobinfo/testdata/" + name + ".txt")
 		if err != nil {
 			b.Fatal(err)
 		}

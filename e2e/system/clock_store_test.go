@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The store of this server is two hours ahead of time.Now, like that of a leader whose own clock is behind the majority.

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // clusterLoad are clients that work with any server of a cluster, and connect to another one when a connection ends.

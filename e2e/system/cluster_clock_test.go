@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"qserver/admin/api"
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // flakyCommand fails the first attempt of every ninth job, which is a tenth of all attempts. The jobs after number 600 wait for the file

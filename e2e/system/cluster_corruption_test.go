@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 )

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // Adding or removing the spare processor pauses a node. That must cause no elections, even while disks stall. The control sets the

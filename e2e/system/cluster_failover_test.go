@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // TestClusterFailoversSmoke kills and pauses the leader many times while 50 workers wait for messages, and measures how long a client is not served that

@@ -5,7 +5,7 @@ package system
 import (
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // A stopped follower's sockets stay open, so the leader never sees its workers disconnect.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // startFarMembers is startMembers with a network for each server, and one for the clients, that a switch joins.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestClusterLocal types commands at scripts/cluster-local, ends it in each way, and looks for what it has left behind.

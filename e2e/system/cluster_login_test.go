@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // browse sends a browser's request to a node, with the Host of a load balancer. The status is 0 if there is no response, as while

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication/cluster"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestClusterPausedLeader: commands that a paused leader finds when it goes on, while another one leads, do nothing that it would have

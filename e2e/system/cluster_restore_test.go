@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestClusterRestoredNode loses acknowledged messages by restoring a node from an old copy, and recovers them as docs/cluster.md describes.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestClusterSlave has a slave in another place follow a cluster, whichever of its servers is there.

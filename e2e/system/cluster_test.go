@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication/cluster"
 )
 

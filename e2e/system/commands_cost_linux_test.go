@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 var commandRounds = flag.Int("commands.rounds", 5, "rounds of BenchmarkTargetCommands")

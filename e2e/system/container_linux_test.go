@@ -9,8 +9,8 @@ import (
 	"testing"
 	"testing/fstest"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestContainerMemoryLimit runs a server in a private mount namespace, whose /proc describes a mock cgroup.

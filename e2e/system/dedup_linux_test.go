@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var dedupIDs = flag.Int("dedup.ids", 1_000_000, "dedup IDs in BenchmarkTargetDedup")

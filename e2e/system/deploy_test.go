@@ -14,7 +14,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication/cluster"
 )
 

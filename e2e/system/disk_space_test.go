@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var diskBacklog = flag.Int("disk.backlog", 100_000, "messages that BenchmarkTargetDiskSpace enqueues, a multiple of 1,000")

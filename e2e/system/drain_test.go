@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // startFragile starts a cluster in which a single counted attempt makes a job dead.

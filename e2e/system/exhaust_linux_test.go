@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/storage/folder"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 	"qserver/replication/cluster"
 )
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // BenchmarkTargetGetBehindExpired reads from a queue just after its first 500,000 messages have expired.

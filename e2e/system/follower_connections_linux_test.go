@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // BenchmarkTargetConnectionPerJob measures a cluster's CPU time for a client that connects to a follower for each job, as

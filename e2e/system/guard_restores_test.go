@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestGuardRestores starts the servers with the flags of each revision that a Helm rollback can return to.

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // ledger is what the clients were told, kept over all kills.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestKillMasterAndSlave kills a master and its slave by SIGKILL, at random moments and under load, and lets the slave's

@@ -14,7 +14,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // quietSteal is how much CPU time per core the host of a virtual machine may steal in a second that counts as quiet. Stolen time can

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestLeasesSurviveRestart(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestMoreClientsThanDescriptors shows that clients can't take the file descriptors that the update log needs: where they would, they are

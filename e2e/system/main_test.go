@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }

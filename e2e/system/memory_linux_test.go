@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // defaultSizes restores the defaults that the harness lowers.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestMinSlaves: what is STORED is on the slave, at any rate, when the master is killed the moment after.

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/routes"
-	"qserver/internal/testsupport/harness"
+	"qserver/admin/routes"
+	"qserver/e2e/support/harness"
 )
 
 // TestProductionOffersAllOfASingleServer gives both the same jobs, and requires the single server's endpoints, JSON

@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/replication"
 )
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // farPair is a master and a slave, real programs, in two networks with a cable between them, and clients of the master on its

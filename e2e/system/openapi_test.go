@@ -10,7 +10,7 @@ import (
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/client"
-	"qserver/internal/testsupport/openapi"
+	"qserver/e2e/support/openapi"
 	"qserver/replication"
 )
 

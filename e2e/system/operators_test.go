@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // startMove marks a deploy and starts to move 300 messages with the CLI. The returned function checks the outcome at a server.

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"qserver/bench/loopfs"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // loopDisk returns a new disk, and skips the test if this machine cannot mount one.

@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/client"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
 	"qserver/storage"
 	"qserver/storage/offline"

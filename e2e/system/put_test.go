@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/storage"
 	"qserver/storage/offline"
 )

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/storage/offline"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestStopWhileReopening shows that a slave which opens its folder again, with a new copy of the master's messages, still obeys SIGTERM.

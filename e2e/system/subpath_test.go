@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // The proxy decodes and normalizes paths, as nginx does under a sub-path.

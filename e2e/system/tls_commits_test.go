@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // BenchmarkTargetTLSCommits counts the commits that a pipeline of 1,000 jobs takes on the production set-up. With TLS

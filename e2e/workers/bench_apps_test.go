@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // benchFramework runs a script of testdata/bench in the conformance suite's installation of a framework.

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // BenchmarkTargetPHPFPM measures the CPU time that a PHP-FPM process spends on a request that enqueues one job over TLS,

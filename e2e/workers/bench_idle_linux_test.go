@@ -15,7 +15,7 @@ import (
 
 	"qserver/bench/client"
 	qserver "qserver/clients/go"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const idleWorkers = 4000

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // BenchmarkTargetKinds compares the rate of no-op jobs through a router with that of a handler that decodes the same JSON

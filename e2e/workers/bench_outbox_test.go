@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // BenchmarkTargetOutbox relays from PostgreSQL over TLS to one server, in turns with the relay of 1.9. A rate counts

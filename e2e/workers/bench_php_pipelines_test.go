@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // BenchmarkTargetPHPPipelines compares the CPU time of PHP's bulk enqueue with that of a pipeline in phpredis, which is

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // BenchmarkTargetFirstEnqueue times a new client's first enqueue while the first of its three hosts works, is powered off or

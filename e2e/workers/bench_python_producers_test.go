@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // BenchmarkTargetPythonProducers compares the client's CPU time for a job: AsyncClient with redis.asyncio, and a new TLS

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var pythonRounds = flag.Int("python.rounds", 9, "rounds of each row of the Python workers' benchmark")

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // railsBackend is an ActiveJob backend with its server, and a producer that runs testdata/bench/rails_bench/producer.rb.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // resetPrograms print the milliseconds of ten resets, each after an enqueue. They run in their package's directory.

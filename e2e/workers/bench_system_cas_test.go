@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // BenchmarkTargetPHPSystemCAs compares PHP's CPU time for a TLS connection and an enqueue, with and without ca=.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // startCeleryWorker returns a worker that has run a task.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // Two receivers see every task, although the leader is killed. One has only the documented permissions, and so

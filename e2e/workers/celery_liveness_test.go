@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 )
 
 // TestCeleryLivenessOnFullDisk starts a worker with the manual's probe while the server refuses enqueues.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestCeleryMovingOverSurvivesSIGTERM stops the manual's script when kombu has popped a task from Redis, but not yet recorded it as unacked.

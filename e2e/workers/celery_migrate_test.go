@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestCeleryMovingOver runs the manual's script on a Redis whose tasks "celery migrate" would miss or duplicate.

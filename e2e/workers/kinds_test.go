@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // kindExample is one language's example of the kind send_mail. A worker prints "mail to ADDRESS" for each job.

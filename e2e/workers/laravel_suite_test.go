@@ -5,7 +5,7 @@ package workers
 import (
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestLaravelTestSuiteLeavesNoHelper(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var laravelEnvironments = []harness.Environment{harness.Stable, harness.Newest}

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestLeaderChangesMatrix runs many subjects at once on the production set-up. After each change of leader, all must find the new one.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestLeaderFrozenUnderAllPackagesMatrix repeats the scenario "leader: frozen" on the production set-up, with one SIGSTOP for

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestLeaderKilledAndFrozenMatrix repeats the scenarios of outages on the production set-up, with workers at full speed.

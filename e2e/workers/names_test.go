@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // documented returns the page's first shell block that contains the text, without the command that builds the package.

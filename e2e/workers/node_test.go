@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func init() {

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 const outboxPassword = "p@ss/wörd:%#?"

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // passwdLine matches the command that Production.AddUser runs.

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // phpSite is one process of PHP's built-in web server, which keeps persistent streams as PHP-FPM does.

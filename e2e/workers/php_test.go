@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const phpWorker = "vendor/bin/qserver-worker"

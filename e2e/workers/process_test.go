@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // spawn starts a program in its own process group, which is killed at the end of the test.

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // faultProxy is a TCP proxy that injects network faults.

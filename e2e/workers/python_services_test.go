@@ -5,7 +5,7 @@ package workers
 import (
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestPythonServices runs the package's tests that need Sentry's SDK, FastAPI and uvicorn.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestRailsBatchThroughKills(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // fugit returns a variable that lets an environment load the host's Fugit, because Debian's newer releases do not package it.

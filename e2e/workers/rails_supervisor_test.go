@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // TestRailsSupervisorMatrix forks an application that has used its database and the adapter, and stops it in a transaction.

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 )
 
 // refusal is a cause for which the server refuses the enqueues of the user bob.

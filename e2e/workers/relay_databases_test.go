@@ -14,8 +14,8 @@ import (
 	"time"
 
 	qserver "qserver/clients/go"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // movableAddress stands for a DNS name: a change of its target affects only new connections.

@@ -22,7 +22,7 @@ import (
 
 	qserver "qserver/clients/go"
 	"qserver/cmd/qserver/database"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // looseOutbox accepts values that the manual's table would refuse, and reuses IDs.

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // TestPumaPlugin covers Puma 6 in the stable environment, and the renamed events of later versions in the newest.

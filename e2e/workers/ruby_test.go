@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var railsEnvironments = []harness.Environment{harness.Stable, harness.Newest}

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // testBatch is the reference of the batch that openBatch opens.

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 var storedResponse = regexp.MustCompile(`(?m)^HD c\d`)

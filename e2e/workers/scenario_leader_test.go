@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // A client asks for a cluster's leader between two requests, and when a reply is late.

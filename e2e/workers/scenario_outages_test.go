@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // serverRestart ends a job while the server is down, and later restarts the server under an idle worker.

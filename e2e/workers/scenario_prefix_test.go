@@ -9,8 +9,8 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // serveShared starts a server on which bob may use only the queues shop.*, and another application has a job in "jobs".

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // annPassword needs percent-encoding in a URL.

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // serverPair is two addresses, and a way to name both in a URL.

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // subject is a worker or framework under test. The package comment specifies its programs.

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/bystanders"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/bystanders"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
 )
 
 // TestBystandersOfSuspectsMatrix plays the table against the binary, with release 1.6 as the control. CI plays it with a fake

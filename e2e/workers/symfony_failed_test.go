@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
 )
 
 // symfonyOperator runs the messenger:failed commands on the transport "failed".

@@ -17,9 +17,9 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
 )
 
 func init() {

@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testmode"
 )
 
 // tracedApp is a copy of testdata/tracing with the examples of docs/tracing.md, and its own server and collector.

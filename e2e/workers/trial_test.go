@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
 )
 
 // waitLimit bounds every wait. It covers a framework's boot on a loaded machine.

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"qserver/e2e/support/testmode"
 	"qserver/internal/bulk"
-	"qserver/internal/testsupport/testmode"
 )
 
 // defaultCores returns the runtime's choice, which includes a container's CPU limit.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // check parses each text of good and of bad, which maps texts to a part of their error.

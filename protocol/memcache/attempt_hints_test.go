@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/attempts"
+	"qserver/jobs/attempts"
 )
 
 func TestAttemptHints(t *testing.T) {

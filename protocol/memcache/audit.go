@@ -1,6 +1,6 @@
 package memcache
 
-import "qserver/internal/formataudit"
+import "qserver/storage/formataudit"
 
 // Change describes a command for the audit log. It removes or redrives messages on an operator's behalf, or activates a
 // data format.

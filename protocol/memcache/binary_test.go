@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // opNames are the opcodes by name, as the binary transcripts write them.

@@ -13,7 +13,7 @@ import (
 
 	gomemcache "github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

@@ -15,8 +15,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"qserver/internal/testsupport/testshape"
+	"qserver/e2e/support/testshape"
 )
 
 var plainSet = regexp.MustCompile(`(?m)^set \w+(/(delay|pri|lease|dedup|trace)=\w{1,5})* `)

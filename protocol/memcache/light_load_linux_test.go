@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

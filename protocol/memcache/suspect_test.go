@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"qserver/internal/testsupport/bystanders"
+	"qserver/e2e/support/bystanders"
 	"qserver/storage/settings"
 )
 

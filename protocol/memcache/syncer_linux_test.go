@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage"
 )
 

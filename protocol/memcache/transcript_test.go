@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
 )

@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	"qserver/internal/secretkey"
+	"qserver/replication/secretkey"
 )
 
 // Every Info carries what its node should have in common with the others, and Status compares that with the leader's.

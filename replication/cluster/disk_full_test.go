@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 )
 
 // A store without space cannot reach Raft's next snapshot, so the Raft log must shrink without one.

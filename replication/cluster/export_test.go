@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"qserver/internal/peerdial"
 	"qserver/internal/wallclock"
+	"qserver/replication/peerdial"
 )
 
 var ErrFollowerSilent = errFollowerSilent

@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/internal/hangup"
-	"qserver/internal/routes"
 )
 
 // Leader returns a handler that forwards requests to the leader's API, or nil if this node should serve them itself. It

@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"qserver/internal/httpjson"
-	"qserver/internal/joblog"
+	"qserver/jobs/joblog"
 )
 
 const jobLogPath = clusterPathPrefix + "job-log"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/secretkey"
+	"qserver/replication/secretkey"
 )
 
 // The methods in this file run on the goroutine of join, except that others call requestAdmission and InCluster.

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 )
 
 // A restarted follower knows no commit index, and Raft passes on none with entries that cannot be stored.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage/folder"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/folder"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 )
 
 // A follower reads its term for the response before it compares terms. If a heartbeat raises the term in between, it reports success with

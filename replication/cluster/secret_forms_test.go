@@ -7,7 +7,7 @@ import (
 	"net"
 	"testing"
 
-	"qserver/internal/secretkey"
+	"qserver/replication/secretkey"
 )
 
 func keyOf(t *testing.T, secret string) *secretkey.Key {

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/folder"
 )

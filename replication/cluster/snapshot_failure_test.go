@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/folder"

@@ -13,8 +13,8 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/internal/secretkey"
 	"qserver/internal/shell"
+	"qserver/replication/secretkey"
 	records "qserver/storage/queue"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"qserver/admin/api"
-	"qserver/internal/testsupport/openapi"
+	"qserver/e2e/support/openapi"
 	"qserver/replication/cluster"
 	"qserver/storage"
 )

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage/folder"
 )
 

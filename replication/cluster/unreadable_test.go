@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/replica"

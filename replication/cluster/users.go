@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"sync"
 
+	"qserver/access/revisions"
 	"qserver/internal/httpjson"
-	"qserver/internal/revisions"
 )
 
 const newerUsersPath = clusterPathPrefix + "newer-users"

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 )
 
 // TestVotesSurviveCrashes votes in several terms, and loses power at each operation: whatever raft was told is kept, is kept.

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/schema"

@@ -9,7 +9,7 @@ import (
 	"unsafe"
 
 	"qserver/internal/bulk"
-	"qserver/internal/keysort"
+	"qserver/storage/keysort"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"

@@ -13,8 +13,8 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testdisk"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/schema"

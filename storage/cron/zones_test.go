@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // TestEveryZoneUntil2100 uses both sources of time zones. Go extrapolates a zone's rules after its last listed transition: that is usually

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
 )

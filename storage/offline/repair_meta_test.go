@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/ulog"
 )

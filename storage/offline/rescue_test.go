@@ -18,7 +18,7 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"

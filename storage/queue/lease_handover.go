@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"qserver/internal/attempts"
+	"qserver/jobs/attempts"
 )
 
 // BeginHandover prepares a leadership transfer. It returns the leases that no client has received, which the next

@@ -2,7 +2,7 @@ package queue
 
 import (
 	"qserver/internal/apitypes"
-	"qserver/internal/attempts"
+	"qserver/jobs/attempts"
 	"qserver/storage/settings"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )

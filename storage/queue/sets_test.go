@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 func TestDelayedSetMatchesSortedSlice(t *testing.T) {

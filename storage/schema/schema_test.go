@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/settings"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage/tree"
 )
 

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/tree"
 )
 

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/tree"
 )
 

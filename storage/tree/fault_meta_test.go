@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 )
 
 // bbolt touches the first page when it is asked for the mapping's address, which catchFaults does not know until then.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/tree"
 )
 

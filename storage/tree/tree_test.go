@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage/tree"
 )
 

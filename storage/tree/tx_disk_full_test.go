@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testsupport/testdisk"
+	"qserver/e2e/support/testdisk"
 	"qserver/storage/tree"
 )
 

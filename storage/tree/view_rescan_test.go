@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/tree"
 )
 

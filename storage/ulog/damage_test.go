@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/faultfs"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/faultfs"
+	"qserver/e2e/support/testmode"
 	"qserver/storage/ulog"
 )
 

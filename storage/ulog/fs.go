@@ -11,7 +11,7 @@ import (
 	"qserver/internal/fsync"
 )
 
-// FS is the file system interface that the log uses. OS is the real implementation, and internal/testsupport/faultfs is
+// FS is the file system interface that the log uses. OS is the real implementation, and e2e/support/faultfs is
 // an in-memory one that injects faults. Names are full paths. The methods must be safe for concurrent use.
 type FS interface {
 	MkdirAll(dir string) error                    // MkdirAll creates dir with mode 0700, unless it exists.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage/ulog"
 )
 

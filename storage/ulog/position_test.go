@@ -4,7 +4,7 @@ import (
 	"hash/crc32"
 	"testing"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage/ulog"
 )
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/storage/ulog"
 )
 

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	qserver "qserver/clients/go"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }

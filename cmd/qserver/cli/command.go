@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"qserver/cmd/qserver/config"
-	"qserver/internal/terminal"
+	"qserver/cmd/qserver/terminal"
 	"qserver/internal/value"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"qserver/internal/terminal"
+	"qserver/cmd/qserver/terminal"
 )
 
 // Progress prints the progress of a long operation, at most one line per second. It prints nothing in the first

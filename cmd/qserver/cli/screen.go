@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/term"
 
-	"qserver/internal/terminal"
+	"qserver/cmd/qserver/terminal"
 )
 
 // Screen is a command's output, with the size and capabilities of its terminal.

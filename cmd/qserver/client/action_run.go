@@ -11,8 +11,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/terminal"
 	"qserver/internal/apitypes"
-	"qserver/internal/terminal"
 	"qserver/storage/settings"
 )
 

@@ -17,8 +17,8 @@ import (
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/wording"
 )
 
 func auditCommand() cli.Command {

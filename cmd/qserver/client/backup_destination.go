@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"qserver/internal/backupfile"
+	"qserver/storage/backupfile"
 	"qserver/storage/folder"
 )
 

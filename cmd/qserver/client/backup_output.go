@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/terminal"
+	"qserver/cmd/qserver/terminal"
 	"qserver/storage"
 	"qserver/storage/ulog"
 )

@@ -14,8 +14,8 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 )
 

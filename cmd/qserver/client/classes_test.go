@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/e2e/support/golden"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/golden"
 )
 
 func TestJobClassCommands(t *testing.T) {

@@ -12,9 +12,9 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
-	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/maintenance"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/wording"
 	"qserver/replication/cluster"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"io"
 
-	"qserver/cmd/qserver/internal/wording"
+	"qserver/cmd/qserver/wording"
 	"qserver/replication/cluster"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 )
 
 func TestMain(m *testing.M) {

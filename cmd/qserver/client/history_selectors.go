@@ -9,8 +9,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
-	"qserver/internal/joblog"
+	"qserver/jobs/jobinfo"
+	"qserver/jobs/joblog"
 )
 
 // attemptHelp explains the flags of attemptSelectors.

@@ -8,7 +8,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/queue"
 )
 

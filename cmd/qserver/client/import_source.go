@@ -8,8 +8,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
 	"qserver/internal/value"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 	"qserver/storage/queue"

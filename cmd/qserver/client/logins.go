@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/internal/wording"
+	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
-	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 	"qserver/storage/settings"
 )

@@ -15,10 +15,10 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
-	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 	"qserver/storage/settings"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
+	"qserver/cmd/qserver/terminal"
 	"qserver/internal/apitypes"
-	"qserver/internal/terminal"
 	"qserver/internal/value"
 	"qserver/storage/settings"
 )

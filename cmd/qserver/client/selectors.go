@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 )
 
 // jobHelp explains the flags of bulkRequest.registerJobFlags.

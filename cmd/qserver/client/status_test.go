@@ -11,7 +11,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 )
 
 func TestStatusOutput(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/internal/wording"
+	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
-	"qserver/internal/storewait"
+	"qserver/jobs/storewait"
 	"qserver/storage/settings"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"unicode"
 
-	"qserver/internal/joblog"
 	"qserver/internal/value"
+	"qserver/jobs/joblog"
 )
 
 // setJobLog parses -job-log: the disk space that the job log may use, or "off".

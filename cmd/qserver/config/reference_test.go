@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 )
 
 const referenceHead = "# Server flags\n\n" +

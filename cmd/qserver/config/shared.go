@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"qserver/internal/jobinfo"
 	"qserver/internal/value"
+	"qserver/jobs/jobinfo"
 )
 
 // Shared returns the settings on which the nodes of a cluster should agree, by flag. Equal values have the same

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"qserver/internal/restores"
 	"qserver/internal/value"
 	"qserver/storage"
+	"qserver/storage/restores"
 )
 
 // The functions below that take a pointer dest return a setter, which validates a flag's text and stores its value in

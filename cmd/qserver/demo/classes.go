@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"qserver/internal/jobinfo"
+	"qserver/jobs/jobinfo"
 )
 
 // jobClass is one of several kinds of job in a queue.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/backupfile"
-	"qserver/internal/terminal"
+	"qserver/cmd/qserver/terminal"
+	"qserver/storage/backupfile"
 	"qserver/storage/offline"
 	"qserver/storage/tree"
 )

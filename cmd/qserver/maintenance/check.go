@@ -13,10 +13,10 @@ import (
 	"text/tabwriter"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/backupfile"
 	"qserver/internal/shell"
 	"qserver/replication/cluster"
 	"qserver/storage"
+	"qserver/storage/backupfile"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 )

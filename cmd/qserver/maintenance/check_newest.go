@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/backupfile"
+	"qserver/storage/backupfile"
 )
 
 // checkNewest implements qserver check -newest. It prints the name of the newest backup only if that one is intact, so

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/backupfile"
 	"qserver/storage"
+	"qserver/storage/backupfile"
 )
 
 func TestCheckNewest(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"qserver/internal/restores"
 	"qserver/internal/shell"
 	"qserver/storage/offline"
+	"qserver/storage/restores"
 )
 
 // savedAt returns the time that the backup stands for: its start, or the enqueue time of its newest job if that is

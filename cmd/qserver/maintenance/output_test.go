@@ -6,7 +6,7 @@ import (
 	"errors"
 	"testing"
 
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 	"qserver/storage"
 	"qserver/storage/offline"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 	"qserver/storage/queue"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )

@@ -8,7 +8,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/storage/queue"
 )
 

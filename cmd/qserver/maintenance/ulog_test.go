@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/testsupport/golden"
+	"qserver/e2e/support/golden"
 	"qserver/storage"
 )
 

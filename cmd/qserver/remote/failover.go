@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"qserver/admin/routes"
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
-	"qserver/internal/routes"
 	"qserver/replication"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/admin/routes"
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/routes"
 	"qserver/replication"
 )
 

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/access/authority"
+	"qserver/access/revisions"
 	"qserver/cmd/qserver/config"
-	"qserver/internal/authority"
-	"qserver/internal/revisions"
 )
 
 // secretVolume is a directory that changes as the kubelet changes a mounted Secret.

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"qserver/access/authority"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/authority"
 	"qserver/internal/textfile"
 )
 

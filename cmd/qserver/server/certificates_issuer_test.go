@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/access/authority"
 	"qserver/cmd/qserver/config"
-	"qserver/internal/authority"
 )
 
 // writeIssuer saves a new CA and its key in one file.

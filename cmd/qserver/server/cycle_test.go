@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/server"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
 )
 

@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/maintenance"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"testing"
 
+	"qserver/access/authority"
 	"qserver/cmd/qserver/config"
-	"qserver/internal/authority"
 	"qserver/replication/cluster"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestNodeThatDiffersIsReportedButHealthy(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"qserver/access"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/testmode"
+	"qserver/e2e/support/testmode"
 )
 
 // runHTTPServer runs a server in this process and returns its HTTP address once it is ready. Startup pauses for opened when the memcached port opens.

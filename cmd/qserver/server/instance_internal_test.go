@@ -9,7 +9,7 @@ import (
 	"qserver/admin"
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
-	"qserver/internal/testsupport/faultfs"
+	"qserver/e2e/support/faultfs"
 	"qserver/protocol/memcache"
 	"qserver/replication"
 	"qserver/storage"

@@ -9,8 +9,8 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
-	"qserver/internal/joblog"
+	"qserver/jobs/jobinfo"
+	"qserver/jobs/joblog"
 	"qserver/storage/folder"
 )
 

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"qserver/cmd/qserver/servertest"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/testdisk"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/testdisk"
 )
 
 const mailJob = `{"job_class":"MailJob","job_id":"a1","arguments":[4711]}`

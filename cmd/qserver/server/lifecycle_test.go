@@ -16,7 +16,7 @@ import (
 	"qserver/access"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 func TestReloadBeforeReady(t *testing.T) {

@@ -14,9 +14,9 @@ import (
 	"qserver/access"
 	"qserver/admin/api"
 	"qserver/cmd/qserver/servertest"
+	"qserver/e2e/support/harness"
+	"qserver/e2e/support/openapi"
 	"qserver/internal/apitypes"
-	"qserver/internal/testsupport/harness"
-	"qserver/internal/testsupport/openapi"
 )
 
 // writeUsers writes an auth file in which every password is "pw".

@@ -20,7 +20,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
 )
 

@@ -9,7 +9,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/client"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // wantOutput runs a subcommand against s and matches its output with a regular expression.

@@ -14,9 +14,9 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/peerdial"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 	"qserver/replication"
+	"qserver/replication/peerdial"
 )
 
 // startWithDialer starts a server whose DNS or network prepare has replaced.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"qserver/admin/api"
-	"qserver/cmd/qserver/internal/wording"
+	"qserver/cmd/qserver/wording"
 )
 
 // describeProblem returns a problem's description, in the CLI's wording, and the command to suggest in the log.

@@ -12,7 +12,7 @@ import (
 
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // startLogged starts a server, and returns a function that reads its log.

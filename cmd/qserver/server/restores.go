@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/restores"
+	"qserver/storage/restores"
 )
 
 // guardRestores implements -guard-restores and -abandon-restores. It must run before the data directory is created.

@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"qserver/access"
+	"qserver/access/revisions"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/revisions"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // usersCluster is a cluster in which each node has its own auth file, and reloads it only on request.

@@ -18,11 +18,11 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
+	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
-	"qserver/internal/peerdial"
-	"qserver/internal/testsupport/harness"
 	"qserver/replication"
+	"qserver/replication/peerdial"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
 )

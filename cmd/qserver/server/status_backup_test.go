@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/client"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 const lastBackup = "qserver_last_backup_timestamp_seconds"

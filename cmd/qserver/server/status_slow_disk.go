@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"qserver/admin/api"
-	"qserver/cmd/qserver/internal/wording"
+	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 	"qserver/replication/cluster"
 	"qserver/storage"

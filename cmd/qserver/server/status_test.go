@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/testsupport/harness"
+	"qserver/e2e/support/harness"
 )
 
 // metric returns the value of a series, or -1 if the server does not export it.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"qserver/internal/revisions"
+	"qserver/access/revisions"
 	"qserver/replication/cluster"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/revisions"
+	"qserver/access/revisions"
 	"qserver/internal/textfile"
 	"qserver/storage/folder"
 )

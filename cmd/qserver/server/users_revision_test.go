@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"qserver/access"
+	"qserver/access/revisions"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/revisions"
 )
 
 // fetchWithToken returns the body of a successful response.

@@ -1,0 +1,91 @@
+package harness
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"qserver/e2e/support/testmode"
+)
+
+// toolMissing is the exit status of a script that lacks a tool.
+const toolMissing = 69
+
+type clientPackage struct {
+	once      sync.Once
+	dir, file string
+	err       error
+}
+
+// packageKey identifies a package file. An empty release means the checkout.
+type packageKey struct{ language, release string }
+
+var (
+	packages        sync.Map // by packageKey, a *clientPackage
+	packageReleases sync.Map // by the name of a test, the release that it has passed to UsePackagesOf
+)
+
+// UsePackagesOf makes [Package], and thus the applications of this test, use the client packages of a release.
+func UsePackagesOf(t testing.TB, release string) {
+	packageReleases.Store(t.Name(), release)
+	t.Cleanup(func() { packageReleases.Delete(t.Name()) })
+}
+
+// Package returns the path of the package file of a directory under clients/. The file is built once per test package, and
+// is alone in its directory. The test is skipped if a build tool is missing.
+func Package(t testing.TB, language string) string {
+	t.Helper()
+	testmode.Integration(t, "the build tools of a client package")
+
+	key := packageKey{language: language}
+	source := "."
+	if release, ok := packageReleases.Load(t.Name()); ok {
+		key.release = release.(string)
+		source = ReleaseSource(t, key.release)
+	}
+
+	entry, _ := packages.LoadOrStore(key, &clientPackage{})
+	pkg := entry.(*clientPackage)
+	pkg.once.Do(func() { pkg.err = pkg.build(source, language) })
+	if exit, ok := errors.AsType[*exec.ExitError](pkg.err); ok {
+		if exit.ExitCode() == toolMissing {
+			t.Skipf("%s", exit.Stderr)
+		}
+		t.Logf("%s", exit.Stderr)
+	}
+	if pkg.err != nil {
+		t.Fatalf("building the %s package: %v", language, pkg.err)
+	}
+
+	return pkg.file
+}
+
+// build runs scripts/build-packages for one language, in the source tree around the directory source. It sets p.dir
+// and p.file to where the result is.
+func (p *clientPackage) build(source, language string) error {
+	goMod, err := commandOutput(source, "go", "env", "GOMOD")
+	if err != nil {
+		return err
+	}
+	moduleRoot := filepath.Dir(string(goMod))
+
+	p.dir, err = os.MkdirTemp("", "qserver-package")
+	if err != nil {
+		return err
+	}
+
+	script := filepath.Join(moduleRoot, "scripts", "build-packages")
+	out, err := exec.Command(script, p.dir, language).Output()
+	p.file = strings.TrimSpace(string(out))
+	return err
+}
+
+func removePackages() {
+	for _, pkg := range packages.Range {
+		os.RemoveAll(pkg.(*clientPackage).dir)
+	}
+}
