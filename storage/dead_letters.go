@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"qserver/jobs/errorclass"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
@@ -22,7 +23,7 @@ type ErrorGroup struct {
 // ErrorText returns the first line of an error message, with its numbers, IDs and paths masked. This is the Text of
 // the error's ErrorGroup.
 func ErrorText(message string) string {
-	text, _ := queue.GroupOf([]byte(message))
+	text, _ := errorclass.Of([]byte(message))
 	return string(text)
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/e2e/support/testmode"
+	"qserver/jobs/errorclass"
 	"qserver/storage"
 	"qserver/storage/queue"
 )
@@ -50,7 +51,7 @@ func TestRetryGroupsMatchStoredMessages(t *testing.T) {
 			case n < 13:
 				time.Sleep(delay / 5)
 			case n < 17:
-				_, group := queue.GroupOf([]byte(why))
+				_, group := errorclass.Of([]byte(why))
 				r := []storage.ActionRequest{{Do: storage.Redrive}, {Do: storage.Delete}, {Do: storage.MarkDead}, {To: "other", KeepDue: true}}[n-13]
 				r.Queue, r.State, r.Expect = "q", storage.Delayed, retryCounts(t, s)[why]
 				r.Filter = storage.MessageFilter{Retrying: true, HasGroup: true, Group: group}

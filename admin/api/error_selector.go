@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"qserver/jobs/errorclass"
 	"qserver/storage"
-	"qserver/storage/queue"
 )
 
 var errNoSuchErrorGroup = notFound{errors.New("no dead message in this queue has this error")}
@@ -96,8 +96,8 @@ func (e *errorMatcher) matchesAny(
 // The store lists only a limited number of groups. groupListTruncated reports whether the queue has more.
 func errorMatchers(store Store, name, errorText string) (matchers []errorMatcher, groupListTruncated bool, err error) {
 	// A group's number is computed from its text, so a matcher can select even a group that is not listed.
-	verbatimGroup := queue.GroupNumber([]byte(errorText))
-	masked, maskedGroup := queue.GroupOf([]byte(errorText)) // masks the text first
+	verbatimGroup := errorclass.Hash([]byte(errorText))
+	masked, maskedGroup := errorclass.Of([]byte(errorText)) // masks the text first
 	byGroupText := errorMatcher{groupIfUnlisted: verbatimGroup}
 	byPattern := errorMatcher{groupIfUnlisted: verbatimGroup, pattern: errorText}
 	byRawError := errorMatcher{groupIfUnlisted: maskedGroup, literal: errorText}

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"qserver/access"
+	"qserver/jobs/errorclass"
 	"qserver/jobs/jobinfo"
-	"qserver/storage/queue"
 )
 
 // matcher applies a query's permissions and selectors. It is not safe for concurrent use.
@@ -176,7 +176,7 @@ func (m *matcher) hasError(logLine line) bool {
 	// Normalizing replaces the password@host of a URL as if it were a mail address. A masked password would not be
 	// recognized, so put a dummy in its place.
 	withDummyPassword := strings.ReplaceAll(logged, jobinfo.Mask+"@", "x@")
-	normalized, _ := queue.GroupOf([]byte(withDummyPassword))
+	normalized, _ := errorclass.Of([]byte(withDummyPassword))
 
 	return slices.ContainsFunc(m.errorSearches, func(errorSearch jobinfo.Search) bool {
 		return errorSearch.In(prefix+logged) || errorSearch.In(prefix+string(normalized))

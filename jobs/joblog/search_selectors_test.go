@@ -13,7 +13,7 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
 	"qserver/jobs/attempts"
-	"qserver/storage/queue"
+	"qserver/jobs/errorclass"
 )
 
 // release14 returns a node that knows only the selectors of 1.4.
@@ -151,7 +151,7 @@ func TestErrorClassFindsMaskedError(t *testing.T) {
 	text := []byte("connect postgres://u:S@db failed {'password': 'S1'}")
 	l := start(t, Options{})
 	l.Add(&attempts.Ended{Time: time.Now().UnixMilli(), Queue: "q", ID: 1, Error: text})
-	errorClass, _ := queue.GroupOf(text)
+	errorClass, _ := errorclass.Of(text)
 	want(t, find(t, Query{Error: string(errorClass)}, l), "[[1]]", "")
 }
 

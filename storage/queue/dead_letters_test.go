@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"qserver/jobs/errorclass"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
@@ -182,12 +183,12 @@ func TestGroupOf(t *testing.T) {
 		{"ann@ and @bob", "ann@ and @bob"},
 		{"", ""},
 	} {
-		text, group := queue.GroupOf([]byte(tt.error))
+		text, group := errorclass.Of([]byte(tt.error))
 		if string(text) != tt.want || group == 0 {
 			t.Errorf("%q: got %q, %d, want %q", tt.error, text, group, tt.want)
 		}
 	}
-	long, _ := queue.GroupOf([]byte(strings.Repeat("ä", 300)))
+	long, _ := errorclass.Of([]byte(strings.Repeat("ä", 300)))
 	if n := utf8.RuneCount(long); n != 200 {
 		t.Errorf("the group of a long error has %d characters, want 200", n)
 	}
@@ -196,7 +197,7 @@ func TestGroupOf(t *testing.T) {
 func BenchmarkGroupOf(b *testing.B) {
 	text := []byte("Net::ReadTimeout: timeout after 30 s with #<TCPSocket:(closed)> for user 4711 in /srv/app/models/user.rb:17:in `save': id 9fceb02d0ae598e9")
 	for b.Loop() {
-		queue.GroupOf(text)
+		errorclass.Of(text)
 	}
 }
 

@@ -1,6 +1,9 @@
 package queue
 
-import "qserver/storage/settings"
+import (
+	"qserver/jobs/errorclass"
+	"qserver/storage/settings"
+)
 
 // Many cache clients send an expiry time that nobody has chosen, so an expired message is kept as a dead letter for a
 // while. Its record is an ordinary KindBury, and only its error class sets it apart. Such a dead letter is no failure.
@@ -10,7 +13,7 @@ const ExpiredError = "expired"
 
 // ExpiredGroup is the error class of those dead letters, and is part of the log's format. No class has a text with a
 // line break, so a job whose worker reports the error "expired" is in another one.
-var ExpiredGroup = GroupNumber([]byte(ExpiredError + "\n"))
+var ExpiredGroup = errorclass.Hash([]byte(ExpiredError + "\n"))
 
 // HasExpired reports whether r is a dead letter that has expired.
 func (r *Row) HasExpired() bool { return r.Died != 0 && r.More != nil && r.More.Group == ExpiredGroup }

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"time"
 	"unsafe"
+
+	"qserver/jobs/errorclass"
 )
 
 // This file decides when a queue is failing; problems, metrics and alerts report its verdict. Either of two signs
@@ -92,7 +94,7 @@ type Health struct {
 	Unreadable   int64  // corrupt messages, which are also counted as reserved
 	FailingSince int64  // Unix ms; 0 unless the queue is failing
 	Failures     int64  // failed attempts that this server has seen since FailingSince
-	TopError     string // the most frequent error since FailingSince, as GroupOf returns it
+	TopError     string // the most frequent error since FailingSince, as errorclass.Of returns it
 
 	SpinningJob      uint64 // ID of a job of a failing queue that keeps failing and is retried without a delay, or 0
 	SpinningAttempts int64  // the failed attempts of SpinningJob
@@ -277,7 +279,7 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 	period.addFailure(now)
 
 	if len(errorText) > 0 {
-		errorClass, _ := GroupOf(errorText)
+		errorClass, _ := errorclass.Of(errorText)
 		ft.countError(period, errorClass)
 	}
 	return period
@@ -368,7 +370,7 @@ func (s *streak) errors() [3]string {
 	return [3]string{s.texts[:secondStart], s.texts[secondStart:thirdStart], s.texts[thirdStart:]}
 }
 
-// setError replaces one of the errors. groupTextMax keeps their offsets within 16 bits.
+// setError replaces one of the errors. The limit on an error class keeps their offsets within 16 bits.
 func (s *streak) setError(index int, text string) {
 	texts := s.errors()
 	texts[index] = text

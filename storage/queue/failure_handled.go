@@ -2,6 +2,8 @@ package queue
 
 import (
 	"slices"
+
+	"qserver/jobs/errorclass"
 )
 
 // A handled failure is an ack or a retry in place that reports an error. No message keeps it, so it is remembered only
@@ -14,7 +16,7 @@ const (
 	failureGroupTTL    = 7 * 24 * 3_600_000 // ms after its last failure
 )
 
-// FailureGroup counts the handled failures of a queue that have the same job class and the same error, as GroupOf
+// FailureGroup counts the handled failures of a queue that have the same job class and the same error, as errorclass.Of
 // returns it.
 type FailureGroup struct {
 	Key                uint64 // a hash of Queue, Class and Text; never 0
@@ -64,7 +66,7 @@ func (s *FailureGroups) Restore(slot int, grp FailureGroup) {
 // (failure.Error). failure.Died is the time of the failure. At the limit of s or of the queue, a new group replaces an
 // old one.
 func (s *FailureGroups) Add(queue string, failure *Fields) (slot int) {
-	text, _ := GroupOf(failure.Error)
+	text, _ := errorclass.Of(failure.Error)
 	key := failureGroupKey(queue, failure.Class, text)
 
 	slot = slices.IndexFunc(*s, func(grp FailureGroup) bool { return grp.Key == key })
@@ -80,7 +82,7 @@ func (s *FailureGroups) Add(queue string, failure *Fields) (slot int) {
 	return slot
 }
 
-// addFailure counts a failure in g. text is its error as GroupOf returns it.
+// addFailure counts a failure in g. text is its error as errorclass.Of returns it.
 func (g *FailureGroup) addFailure(failure *Fields, text []byte) {
 	if g.Class == "" && g.Text == "" { // the group is new, or EraseIfExpired has cleared its texts
 		g.Class = string(failure.Class)
@@ -101,7 +103,7 @@ func failureGroupKey(queue string, class, text []byte) uint64 {
 	buf = appendBytes(buf, []byte(queue))
 	buf = appendBytes(buf, class)
 	buf = append(buf, text...)
-	return GroupNumber(buf)
+	return errorclass.Hash(buf)
 }
 
 // slotFor returns the index in s at which to store a new failure group of queue. That is len(s) while there is room. If

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"regexp"
 	"slices"
+
+	"qserver/jobs/errorclass"
 )
 
 // A give-back is a requeue with an error, as a worker sends during an outage of its database. It uses no attempt and is
@@ -87,10 +89,10 @@ func withWaitEnded(errorText []byte) []byte {
 	return slices.Concat(errorText[:numberAt], []byte{min(match[1][0], lastButOne)}, []byte(" at 0"), match[2])
 }
 
-// RetryGroupOf is GroupOf for a retry. A job that was given back is listed under that reason, not an earlier error.
+// RetryGroupOf is errorclass.Of for a retry. A job that was given back is listed under that reason, not an earlier error.
 func RetryGroupOf(errorText []byte) (text []byte, group uint64) {
 	if reason, _ := GiveBackNote(errorText); reason != nil {
-		return GroupOf(reason)
+		return errorclass.Of(reason)
 	}
-	return GroupOf(errorText)
+	return errorclass.Of(errorText)
 }

@@ -1,4 +1,4 @@
-package queue
+package errorclass
 
 import (
 	"bytes"
@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// HTTP and SMTP status codes distinguish errors, so GroupOf keeps them while it masks other numbers.
+// HTTP and SMTP status codes distinguish errors, so Of keeps them while it masks other numbers.
 
 // statusCodes are the failure codes in common use. Keeping only these limits the harm when an id is mistaken for one.
 const statusCodes = "301 302 303 304 307 308 400 401 402 403 404 405 406 407 408 409 410 411 412 413 414 415 416 417 418 421 422 423 424 425 426 " +

@@ -1,10 +1,10 @@
-package queue_test
+package errorclass_test
 
 import (
 	"strings"
 	"testing"
 
-	"qserver/storage/queue"
+	"qserver/jobs/errorclass"
 )
 
 func TestStatusCodesSeparateGroups(t *testing.T) {
@@ -21,13 +21,13 @@ func TestStatusCodesSeparateGroups(t *testing.T) {
 	} {
 		for _, e := range errors {
 			for _, codes := range [][2]string{{"404", "503"}, {"421", "550"}} {
-				a, groupA := queue.GroupOf([]byte(strings.ReplaceAll(e, "#", codes[0])))
-				b, groupB := queue.GroupOf([]byte(strings.ReplaceAll(e, "#", codes[1])))
+				a, groupA := errorclass.Of([]byte(strings.ReplaceAll(e, "#", codes[0])))
+				b, groupB := errorclass.Of([]byte(strings.ReplaceAll(e, "#", codes[1])))
 				if (groupA != groupB) != separate {
 					t.Errorf("%q: groups %q and %q, want separate = %v", e, a, b, separate)
 				}
-				old, _ := queue.GroupOf([]byte(strings.ReplaceAll(e, "#", "999")))
-				if got := queue.MaskStatusCodes(a); string(got) != string(old) {
+				old, _ := errorclass.Of([]byte(strings.ReplaceAll(e, "#", "999")))
+				if got := errorclass.MaskStatusCodes(a); string(got) != string(old) {
 					t.Errorf("%q without its code is %q, want %q", a, got, old)
 				}
 			}

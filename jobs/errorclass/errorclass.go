@@ -1,4 +1,6 @@
-package queue
+// Package errorclass reduces an error message to its class, so that failures with one cause are counted together.
+// Start reading at [Of].
+package errorclass
 
 import (
 	"bytes"
@@ -6,25 +8,25 @@ import (
 	"strings"
 )
 
-// groupTextMax is how many characters of an error determine its class.
-const groupTextMax = 200
+// maxRunes is how many characters of an error determine its class.
+const maxRunes = 200
 
-// GroupOf returns the error class of an error message, as a text and its nonzero hash. The text is the first line with
+// Of returns the error class of an error message, as a text and its nonzero hash. The text is the first line with
 // numbers, IDs, paths and email addresses masked, so "user 17 not found" becomes "user ‹n› not found". Status codes and
 // the hosts of URLs are kept.
 //
-// GroupOf needs no lock. It avoids regular expressions because it often runs while other clients wait for the index.
-func GroupOf(message []byte) (text []byte, group uint64) {
+// Of needs no lock. It avoids regular expressions because it often runs while other clients wait for the index.
+func Of(message []byte) (text []byte, hash uint64) {
 	line, _, _ := bytes.Cut(bytes.TrimSpace(message), []byte("\n"))
-	line = firstRunes(line, groupTextMax)
+	line = firstRunes(line, maxRunes)
 	line = bytes.TrimSpace(line)
 
 	text = maskLine(line, true /* keepHosts */)
-	return text, GroupNumber(text)
+	return text, Hash(text)
 }
 
-// GroupNumber returns the nonzero hash that identifies the error class with this text.
-func GroupNumber(text []byte) uint64 {
+// Hash returns the nonzero hash that identifies the error class with this text.
+func Hash(text []byte) uint64 {
 	hasher := fnv.New64a()
 	hasher.Write(text)
 	return max(1, hasher.Sum64())
@@ -271,6 +273,3 @@ func EarlierTexts(text []byte) [2][]byte {
 	text = maskHosts(text)
 	return [2][]byte{text, MaskStatusCodes(text)}
 }
-
-// MaxErrorGroups is how many error classes the dead letters of a queue have. Further errors share the error class 0.
-const MaxErrorGroups = 256

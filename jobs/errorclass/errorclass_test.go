@@ -1,9 +1,9 @@
-package queue_test
+package errorclass_test
 
 import (
 	"testing"
 
-	"qserver/storage/queue"
+	"qserver/jobs/errorclass"
 )
 
 // The third column has the groups of the release that masked hosts. Filters and repairs must still find its dead letters.
@@ -19,11 +19,11 @@ func TestHostsSeparateGroups(t *testing.T) {
 		{"file:///srv/x is missing", "file:‹path› is missing", "file:‹path› is missing"},
 		{"bad URL ://", "bad URL :‹path›", "bad URL :‹path›"},
 	} {
-		text, group := queue.GroupOf([]byte(tt.error))
-		if earlier := queue.EarlierTexts(text)[0]; string(text) != tt.want || string(earlier) != tt.earlier {
+		text, group := errorclass.Of([]byte(tt.error))
+		if earlier := errorclass.EarlierTexts(text)[0]; string(text) != tt.want || string(earlier) != tt.earlier {
 			t.Errorf("%q: got %q, earlier %q; want %q, earlier %q", tt.error, text, earlier, tt.want, tt.earlier)
 		}
-		if again, same := queue.GroupOf(text); same != group {
+		if again, same := errorclass.Of(text); same != group {
 			t.Errorf("the text %q of a group is in the group %q", text, again)
 		}
 	}
