@@ -11,7 +11,7 @@ import (
 
 	"qserver/admin/history"
 	"qserver/internal/apitypes"
-	"qserver/storage/histogram"
+	"qserver/internal/histogram"
 )
 
 // historyJSON holds the time series and marks of a chart.

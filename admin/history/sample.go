@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"qserver/internal/histogram"
 	"qserver/storage"
-	"qserver/storage/histogram"
 )
 
 // Once the Recorder is open, only the sampling goroutine (Run, or Replay before it) calls these functions and writes

@@ -20,11 +20,11 @@ import (
 
 	"qserver/access"
 	"qserver/admin/metrics"
+	"qserver/internal/histogram"
 	"qserver/jobs/attempts"
 	"qserver/jobs/joblog"
 	"qserver/jobs/storewait"
 	"qserver/storage"
-	"qserver/storage/histogram"
 	"qserver/storage/settings"
 )
 

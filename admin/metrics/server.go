@@ -7,9 +7,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"qserver/internal/histogram"
 	"qserver/storage"
 	"qserver/storage/folder"
-	"qserver/storage/histogram"
 )
 
 // Clients holds the statistics of the memcached port. All fields except Connections and MaxConnections count since

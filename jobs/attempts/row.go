@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/storage/histogram"
+	"qserver/internal/histogram"
 )
 
 // row holds the statistics of one job class in one queue. Classes.mu guards it. The classes of a queue that have no

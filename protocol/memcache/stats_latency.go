@@ -3,8 +3,8 @@ package memcache
 import (
 	"time"
 
+	"qserver/internal/histogram"
 	"qserver/protocol/memcache/wire"
-	"qserver/storage/histogram"
 )
 
 // kind is a class of commands that share a latency histogram.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/storage/histogram"
+	"qserver/internal/histogram"
 )
 
 func TestBuckets(t *testing.T) {
