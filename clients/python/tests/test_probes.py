@@ -17,11 +17,16 @@ def ask(probe: Callable[[], object]) -> str | None:
         return store.ask()
 
 
-def converse(steps: int) -> None:
+def converse(steps: int, pause: float = 0.001) -> None:
     """Each step lets the tasks run, as a driver does for each request."""
     if steps:
-        time.sleep(0.001)
-        converse(steps - 1)
+        time.sleep(pause)
+        converse(steps - 1, pause)
+
+
+class Progress(unittest.TestCase):
+    def test_slow_steps_while_the_asking_thread_is_on_time(self) -> None:
+        self.assertIsNone(ask(lambda: converse(30, pause=0.05)))
 
 
 class Threads(unittest.TestCase):

@@ -95,7 +95,7 @@ class Store:
         self.status.takes_writes = self.status.seen_writable = self.always_written
 
     def ask(self, allow_full: bool = False) -> str | None:
-        """Returns why the store does not accept writes, or None. It gives the store a few seconds.
+        """Returns why the store does not accept writes, or None. Each step gets a few seconds.
 
         With allow_full, it is enough that the worker's tasks hold a working connection, if the store has no free one.
         """
@@ -359,21 +359,20 @@ def default_database() -> Store | None:
 
 
 def _await_probe(thread: threading.Thread) -> None:
-    """Returns when the probe has ended, or the store has had its time.
+    """Returns when the probe has ended, or has stalled.
 
-    While tasks compute, each step of a probe waits for the GIL or for gevent's hub, and each join returns late. That
-    time is not the store's, so the limit counts joins. It starts again if the probe has reached a new place during a
-    late one, which only a real thread shows.
+    While tasks compute, each step of a probe waits for the GIL or for gevent's hub. That time is not the store's, so
+    the limit starts again whenever the probe reaches a new place, which only a real thread shows. The limit counts
+    joins, because a task that blocks the hub delays those too.
     """
     places, joins = set[object](), 0
     while thread.is_alive() and joins < 2 * _TIMEOUT / _POLL:
-        began = time.monotonic()
         thread.join(_POLL)
         joins += 1
 
         if frame := sys._current_frames().get(thread.ident or 0):
             place = tuple((each.f_code, line) for each, line in traceback.walk_stack(frame))
-            if place not in places and time.monotonic() - began > 1.2 * _POLL:
+            if place not in places:
                 joins = 0
             places.add(place)
 
