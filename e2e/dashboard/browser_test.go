@@ -18,6 +18,7 @@ import (
 
 	"github.com/chromedp/cdproto/emulation"
 	cdpnetwork "github.com/chromedp/cdproto/network"
+	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
@@ -27,6 +28,12 @@ import (
 
 //go:embed testdata/faults.js
 var faults string
+
+// markLeaving sets window.leaving during the click or key press that starts to load another page. The old page stays for a moment, and
+// must not satisfy the test's next step. A form navigates in a later task, so its submission counts too.
+const markLeaving = `
+	navigation.addEventListener('navigate', e => window.leaving ||= !e.destination.sameDocument && e.downloadRequest === null);
+	addEventListener('submit', e => window.leaving ||= !e.defaultPrevented);`
 
 // pageTimeout is how long a page may take to show something, on a machine that is busy.
 const pageTimeout = time.Minute
@@ -121,6 +128,9 @@ func newTab(t testing.TB, parent context.Context, s *harness.Process, options ..
 	if _, err := chromedp.Call(ctx, cdpnetwork.Enable, cdpnetwork.EnableParams{}); err != nil {
 		t.Fatal(err)
 	}
+	if _, err := chromedp.Call(ctx, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{Source: markLeaving}); err != nil {
+		t.Fatal(err)
+	}
 	t.Cleanup(b.check)
 	return b
 }
@@ -189,13 +199,13 @@ func (b *browser) open(path string) {
 	b.until(`document.querySelector('main > *') && !document.querySelector('[aria-busy]') && document.documentElement.lang === '` + b.language + `'`)
 }
 
-// until waits for a condition in the page.
+// until waits for a condition in the page, or in the next one if this one is being left.
 func (b *browser) until(condition string) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, b.patience)
 	defer cancel()
 	for ctx.Err() == nil {
-		if ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("!!("+condition+")")); err == nil && ok {
+		if ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("!window.leaving && !!("+condition+")")); err == nil && ok {
 			return
 		}
 		time.Sleep(20 * time.Millisecond)
