@@ -97,7 +97,7 @@ func (s *Server) respondWithBackup(
 func (s *Server) sendAuditedBackup(
 	w http.ResponseWriter, r *http.Request, store snapshotter, audit *api.Audit, action string,
 ) (int64, error) {
-	auditEntry := api.Change{
+	auditEntry := apitypes.Change{
 		Who:    access.UserOf(r.Context()).Name,
 		From:   r.RemoteAddr,
 		Via:    r.UserAgent(),

@@ -161,7 +161,7 @@ func TestJobSelectors(t *testing.T) {
 		s.want("GET backlog", "", 200, `"scanned":2,"total":2`)
 		s.want("POST actions", `{"do":"delete","state":"ready","filter":{"class":"App\\Mail","search":"Mail"}}`, 202, `"left":1`)
 		s.want("GET backlog", "", 200, `{"classes":[{"class":"App\\MailReminder","count":1}],"scanned":1,"total":1}`)
-		var log struct{ Audit []api.Change }
+		var log struct{ Audit []apitypes.Change }
 		if s.get("audit?filter=App%5CMail", &log); len(log.Audit) != 1 || log.Audit[0].Text != `1 ready of class "App\Mail" matching a search` {
 			s.Errorf("audit log: %+v", log.Audit)
 		}
@@ -254,7 +254,7 @@ func TestFailingJobClassIsOneProblem(t *testing.T) {
 	runLogged(t, func(s *loggedScenario) {
 		s.failAmongGoodJobs("ChargeCard")
 		s.after(time.Second, "problem began kind=class_failing queue=q class=ChargeCard")
-		var summary struct{ Problems []api.Problem }
+		var summary struct{ Problems []apitypes.Problem }
 		s.get("summary", &summary)
 		if len(summary.Problems) != 1 {
 			s.Fatalf("the summary has the problems %+v, want one", summary.Problems)

@@ -16,6 +16,7 @@ import (
 	"qserver/admin"
 	"qserver/admin/api"
 	"qserver/e2e/support/testmode"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
@@ -135,7 +136,7 @@ func (s *scenario) crash() {
 
 // problems returns the kinds and errors of the summary's problems. The dashboard says that all is well if there are none.
 func (s *scenario) problems() string {
-	var summary struct{ Problems []api.Problem }
+	var summary struct{ Problems []apitypes.Problem }
 	s.must(json.Unmarshal(ask(s, s.server, "GET", "/api/v1/summary").Body.Bytes(), &summary))
 	var all []string
 	for _, p := range summary.Problems {

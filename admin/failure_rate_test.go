@@ -75,7 +75,7 @@ func TestOnlyFailuresAreCounted(t *testing.T) {
 		s.crash()
 		s.succeed(1)
 		var status apitypes.Status
-		var summary apitypes.Summary[any]
+		var summary apitypes.Summary
 		s.get("status", &status)
 		s.get("summary", &summary)
 		if q := s.queue(); q.FailedAttemptsTotal != 1 || q.FailureRate != 0.25 || status.Messages.FailedAttemptsTotal != 1 || summary.FailureRate != 0.25 {

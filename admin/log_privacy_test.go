@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -20,7 +20,7 @@ func TestJobErrorReachesOnlyThoseWhoMaySeeIt(t *testing.T) {
 		var log strings.Builder
 		s.server = &admin.Server{Log: slog.New(slog.NewTextHandler(&log, nil))}
 		s.server.Attach(s.store)
-		go s.server.LogProblems(s.Context(), func(p *api.Problem) (string, string) { return p.Text + p.Error, p.Command })
+		go s.server.LogProblems(s.Context(), func(p *apitypes.Problem) (string, string) { return p.Text + p.Error, p.Command })
 
 		for range 30 {
 			s.must(s.put(storage.PutRequest{Body: []byte("the body of hunter")}))

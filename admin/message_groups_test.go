@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/admin/api"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -104,7 +103,7 @@ func TestStuckQueueBlamesItsGroups(t *testing.T) {
 		}
 		s.fail(1, "boom", time.Hour)
 		time.Sleep(20 * time.Minute)
-		var summary struct{ Problems []api.Problem }
+		var summary struct{ Problems []apitypes.Problem }
 		s.get("summary", &summary)
 		if p := summary.Problems; len(p) != 1 || p[0].Kind != "stuck" || !p[0].GroupsFull || p[0].HeldGroups != 1 {
 			s.Errorf("the problems are %+v", p)

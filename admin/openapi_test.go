@@ -279,7 +279,7 @@ func TestDescription(t *testing.T) {
 
 	ask(200, "GET /api/v1/queues?limit=1", "")
 	ask(200, "GET /api/v1/audit?limit=1", "")
-	s.Record(api.Change{Do: "change members", Action: "add", Result: "ok"})
+	s.Record(apitypes.Change{Do: "change members", Action: "add", Result: "ok"})
 	ask(200, "GET /api/v1/audit?filter=members", "")
 	ask(200, "GET /api/v1/events", "")
 	ask(200, "POST /api/v1/backup", "")

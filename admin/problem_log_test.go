@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -21,7 +21,7 @@ import (
 type loggedScenario struct {
 	*scenario
 	demoted  atomic.Bool
-	ofServer atomic.Pointer[[]api.Problem]
+	ofServer atomic.Pointer[[]apitypes.Problem]
 	silent   atomic.Bool                   // the query for the server's problems does not return
 	stats    atomic.Pointer[storage.Stats] // replaces the store's, unless nil
 
@@ -55,14 +55,14 @@ func runLogged(t *testing.T, run func(*loggedScenario)) {
 		defer cancel()
 		s := &loggedScenario{scenario: base}
 		s.report()
-		s.server = &admin.Server{Log: slog.New(slog.NewTextHandler(s, nil)), Problems: func() []api.Problem {
+		s.server = &admin.Server{Log: slog.New(slog.NewTextHandler(s, nil)), Problems: func() []apitypes.Problem {
 			if s.silent.Load() {
 				<-ctx.Done()
 			}
 			return *s.ofServer.Load()
 		}}
 		s.server.Attach(demotableStore{s.store, &s.demoted, &s.stats})
-		go s.server.LogProblems(ctx, func(p *api.Problem) (string, string) {
+		go s.server.LogProblems(ctx, func(p *apitypes.Problem) (string, string) {
 			if p.Job != 0 {
 				return fmt.Sprint("job ", p.Job), p.Command
 			}
@@ -72,7 +72,7 @@ func runLogged(t *testing.T, run func(*loggedScenario)) {
 	})
 }
 
-func (s *loggedScenario) report(problems ...api.Problem) { s.ofServer.Store(&problems) }
+func (s *loggedScenario) report(problems ...apitypes.Problem) { s.ofServer.Store(&problems) }
 
 func (s *loggedScenario) Write(line []byte) (int, error) {
 	s.mu.Lock()
@@ -121,23 +121,23 @@ func TestProblemLog(t *testing.T) {
 		},
 		"a lost leadership ends no problem": func(s *loggedScenario) {
 			s.must(s.put(storage.PutRequest{}))
-			s.report(api.Problem{Kind: "follower", Server: "b"})
+			s.report(apitypes.Problem{Kind: "follower", Server: "b"})
 			s.after(2*time.Minute, "began kind=follower server=b", "began kind=no_worker")
 			s.demoted.Store(true)
 			s.report()
 			s.after(time.Minute, "no longer tracked", "no longer tracked")
 		},
 		"a problem gets worse": func(s *loggedScenario) {
-			s.report(api.Problem{Kind: "disk", Level: "warn", Text: "9 MB free"})
+			s.report(apitypes.Problem{Kind: "disk", Level: "warn", Text: "9 MB free"})
 			s.after(time.Minute, "began kind=disk")
-			s.report(api.Problem{Kind: "disk", Level: "warn", Text: "8 MB free"})
+			s.report(apitypes.Problem{Kind: "disk", Level: "warn", Text: "8 MB free"})
 			s.after(time.Minute)
-			s.report(api.Problem{Kind: "disk", Level: "stop", Text: "full"})
+			s.report(apitypes.Problem{Kind: "disk", Level: "stop", Text: "full"})
 			s.after(time.Minute, "changed kind=disk problem=full")
 		},
 		"flapping": func(s *loggedScenario) {
 			for range 30 {
-				s.report(api.Problem{Kind: "connections"})
+				s.report(apitypes.Problem{Kind: "connections"})
 				time.Sleep(20 * time.Second)
 				s.report()
 				time.Sleep(20 * time.Second)
@@ -169,7 +169,7 @@ func TestProblemLog(t *testing.T) {
 			s.after(6*time.Minute, "ended kind=refused queue=new")
 		},
 		"memory problems of the server and the store end together": func(s *loggedScenario) {
-			s.report(api.Problem{Kind: "memory"})
+			s.report(apitypes.Problem{Kind: "memory"})
 			s.after(time.Minute, "began kind=memory")
 			s.stats.Store(&storage.Stats{QueuesFull: true})
 			s.report()

@@ -103,7 +103,7 @@ func TestStoreWaitExplainsProblems(t *testing.T) {
 				s.must(s.put(storage.PutRequest{}))
 				tt.cause(s)
 
-				var summary apitypes.Summary[api.Problem]
+				var summary apitypes.Summary
 				var queue apitypes.Queue
 				var workers apitypes.Workers
 				s.get("summary", &summary)
@@ -154,7 +154,7 @@ func TestStoreWaitsOfManyQueuesAreCounted(t *testing.T) {
 			s.Errorf("a hint changed the counted memory from %d to %d bytes, want an increase", before, after)
 		}
 
-		var summary apitypes.Summary[api.Problem]
+		var summary apitypes.Summary
 		s.get("summary", &summary)
 		if waits := summary.StoreWaits; len(waits) != 5 || waits[0].Queue != "q6" || summary.MoreStoreWaits != 2 {
 			s.Errorf("got %+v and %d more, want five from q6 on, and 2 more", waits, summary.MoreStoreWaits)

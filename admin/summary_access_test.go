@@ -13,8 +13,8 @@ import (
 // The reason for a follower's refusal can name any user and queue.
 func TestFollowersLostJobsNeedCountOnAllQueues(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		lost := api.Problem{Kind: apitypes.ProblemRefused, Server: "q2:7001", QuietRefused: 1, Error: "the reason"}
-		handler := api.New(api.Options{Store: s.store, Problems: func() []api.Problem { return []api.Problem{lost} }})
+		lost := apitypes.Problem{Kind: apitypes.ProblemRefused, Server: "q2:7001", QuietRefused: 1, Error: "the reason"}
+		handler := api.New(api.Options{Store: s.store, Problems: func() []apitypes.Problem { return []apitypes.Problem{lost} }})
 
 		for permissions, want := range map[string]bool{"count=*": true, "count=mail.*": false} {
 			rights, err := access.Parse(permissions)

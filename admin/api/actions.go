@@ -346,7 +346,7 @@ func startAction(r *request) error {
 	r.auditEntry.Do = body.Do
 	r.auditEntry.Text = body.String()
 	if body.Filter.Error != nil {
-		r.auditEntry.jobError = strconv.Quote(*body.Filter.Error)
+		r.jobError = strconv.Quote(*body.Filter.Error)
 	}
 
 	if _, exists := r.store.Queue([]byte(r.scope.Name)); !exists {

@@ -19,24 +19,8 @@ import (
 
 	"qserver/access"
 	"qserver/admin/journal"
-	"qserver/storage/settings"
+	"qserver/internal/apitypes"
 )
-
-// Change is an entry of the audit log: who changed what, from where.
-type Change struct {
-	AtMS   int64  `json:"at_ms"`
-	Who    string `json:"who"` // "" for an anonymous sender
-	From   string `json:"from"`
-	Via    string `json:"via,omitempty"` // the client program, such as its User-Agent
-	Do     string `json:"do"`
-	Queue  string `json:"queue,omitempty"`
-	Text   string `json:"text,omitempty"`
-	Result string `json:"result"` // "ok", or the error
-
-	Action string `json:"action,omitempty"` // "add" or "remove", if Do is "change members"
-
-	jobError string // a part of Text that quotes a job's error, which the server's log omits
-}
 
 const (
 	changesKept   = 10_000  // minimum number of recent entries kept in memory
@@ -114,10 +98,10 @@ func (a *Audit) keepLocked(entry *auditEntry) {
 }
 
 // Add records a change in the audit log and in the server's log. It sets the time and truncates long fields.
-func (a *Audit) Add(change Change) { a.add(change, false /* local */) }
+func (a *Audit) Add(change apitypes.Change) { a.add(change, change.Text, false /* local */) }
 
 // AddRoutine is Add for a user who maintains no queue. As over HTTP, it records at most one change a minute per user.
-func (a *Audit) AddRoutine(change Change) {
+func (a *Audit) AddRoutine(change apitypes.Change) {
 	if a.shouldRecordRefusal(change.Who) {
 		a.Add(change)
 	}
@@ -125,14 +109,9 @@ func (a *Audit) AddRoutine(change Change) {
 
 // add records a change in memory, in the audit file and in the server's log, and replicates it unless it is local.
 // Local entries keep refused requests from filling the update log or evicting other entries from the journal.
-func (a *Audit) add(change Change, local bool) {
+// The server's log gets loggedText in place of change.Text.
+func (a *Audit) add(change apitypes.Change, loggedText string, local bool) {
 	change.AtMS = time.Now().UnixMilli()
-
-	loggedText := change.Text
-	if change.jobError != "" {
-		loggedText = strings.ReplaceAll(loggedText, change.jobError, "…")
-		change.jobError = "" // it is not truncated, so the entry must not keep it
-	}
 
 	fields := []*string{
 		&change.Who, &change.From, &change.Via, &change.Do, &change.Queue, &change.Text, &change.Result, &loggedText,
@@ -260,7 +239,7 @@ func (a *Audit) Close() {
 
 // eachBefore calls use for each entry older than the one whose number is cursor, newest first, until use returns false.
 // If cursor is 0, it starts with the newest entry. The callback runs without a.mu, and must not modify the entry.
-func (a *Audit) eachBefore(cursor int64, use func(number int64, change *Change) bool) {
+func (a *Audit) eachBefore(cursor int64, use func(number int64, change *apitypes.Change) bool) {
 	entries, _ := a.entries()
 	if cursor != 0 {
 		i := slices.IndexFunc(entries, func(entry *auditEntry) bool { return entry.number == cursor })
@@ -312,7 +291,12 @@ func (r *request) audit(do string, err error) {
 
 	// Anyone can cause an anonymous denial, so those are not replicated to other servers.
 	localOnly := denied && r.auditEntry.Who == ""
-	r.handler.Audit.add(r.auditEntry, localOnly)
+
+	loggedText := r.auditEntry.Text
+	if r.jobError != "" {
+		loggedText = strings.ReplaceAll(loggedText, r.jobError, "…")
+	}
+	r.handler.Audit.add(r.auditEntry, loggedText, localOnly)
 }
 
 // completeChange sets the sender and result of r.auditEntry, and any other field that the handler has left empty.
@@ -340,7 +324,7 @@ func (r *request) completeChange(do string, err error) {
 
 // mayRead reports whether the sender may see an entry. That requires the manage permission for the entry's queue or
 // pattern, or for all queues if it names none.
-func (r *request) mayRead(change *Change) bool {
+func (r *request) mayRead(change *apitypes.Change) bool {
 	rights := r.user.Rights
 	if change.Queue == "" {
 		return rights.MayAll(access.Manage, "")
@@ -350,21 +334,6 @@ func (r *request) mayRead(change *Change) bool {
 		return rights.MayAll(access.Manage, prefix)
 	}
 	return rights.May(access.Manage, change.Queue)
-}
-
-// Matches reports whether the entry contains filter, or has a pattern that covers the queue of that name.
-func (c *Change) Matches(filter string) bool {
-	pattern := settings.ParseScope(c.Queue)
-	coversQueue := pattern.Prefix && strings.HasPrefix(filter, pattern.Name)
-	inQuery := strings.Contains(c.Text, url.QueryEscape(filter)) // as q4:7001 is in address=q4%3A7001
-	if coversQueue || inQuery {
-		return true
-	}
-
-	// JSON escapes characters such as \ and &, so look for the escaped filter too.
-	entryJSON := marshal(c)
-	escapedFilter := escapeUnquoted(filter)
-	return bytes.Contains(entryJSON, []byte(filter)) || bytes.Contains(entryJSON, escapedFilter)
 }
 
 // listChanges responds with a page of the audit log, newest first: {"audit": […], "next": "…"}.
@@ -381,7 +350,7 @@ func listChanges(r *request) error {
 
 	// A filter may have to read the whole log, so wait until no other scan is running.
 	nextURL := ""
-	var rows []*Change
+	var rows []*apitypes.Change
 	err = r.handler.scanThrottle.Take(r.Context(), func() error {
 		rows, nextURL = r.auditPage(query, after, limit)
 		return nil
@@ -409,11 +378,11 @@ func parseAuditCursor(after string) (int64, error) {
 
 // auditPage returns up to limit entries that the sender may read and that match ?filter=, newest first. They are older
 // than entry number `after`, unless that is 0. nextURL is empty on the last page.
-func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*Change, nextURL string) {
+func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*apitypes.Change, nextURL string) {
 	filter := query.Get("filter")
 	lastNumber := int64(0)
 
-	r.handler.Audit.eachBefore(after, func(number int64, change *Change) bool {
+	r.handler.Audit.eachBefore(after, func(number int64, change *apitypes.Change) bool {
 		if !r.mayRead(change) {
 			return true
 		}
@@ -449,9 +418,9 @@ func (a *Audit) Recorded(do, who string, handler http.Handler) http.Handler {
 		}
 
 		denied := response.status == http.StatusUnauthorized || response.status == http.StatusForbidden
-		change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}
+		change := apitypes.Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: result}
 		change.Action = memberAction(r)
-		a.add(change, denied) // a denial is not replicated
+		a.add(change, change.Text, denied) // a denial is not replicated
 	})
 }
 
@@ -461,10 +430,10 @@ func (a *Audit) Denied(do, who string, r *http.Request, why string) {
 		return
 	}
 
-	change := Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}
+	change := apitypes.Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}
 	change.Action = memberAction(r)
 	localOnly := who == "" // anyone can cause an anonymous denial, so it is not replicated
-	a.add(change, localOnly)
+	a.add(change, change.Text, localOnly)
 }
 
 // memberAction returns Change.Action for a request. Adding and removing a member differ only in their method.

@@ -1,6 +1,9 @@
 package api
 
-import "qserver/storage/formataudit"
+import (
+	"qserver/internal/apitypes"
+	"qserver/storage/formataudit"
+)
 
 // auditActivation returns a function to defer around a change that may activate a data format. If it has, the function
 // adds an audit entry that names the sender, whatever the sender's permissions are. feature is what needs the format.
@@ -11,7 +14,7 @@ func (r *request) auditActivation(feature string) func() {
 	}
 
 	return formataudit.Watch(store, feature, func(text string) {
-		r.handler.Audit.Add(Change{
+		r.handler.Audit.Add(apitypes.Change{
 			Who:    r.user.Name,
 			From:   r.RemoteAddr,
 			Via:    r.UserAgent(),

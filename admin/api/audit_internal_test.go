@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"qserver/internal/apitypes"
 )
 
 func TestAuditKeepsEntryAfterTruncatedLine(t *testing.T) {
@@ -14,7 +16,7 @@ func TestAuditKeepsEntryAfterTruncatedLine(t *testing.T) {
 	}
 	log := slog.New(slog.DiscardHandler)
 	a := OpenAudit(path, log)
-	a.Add(Change{Do: "purge"})
+	a.Add(apitypes.Change{Do: "purge"})
 	a.Close()
 	entries, _ := OpenAudit(path, log).entries()
 	if len(entries) != 1 || entries[0].Do != "purge" {

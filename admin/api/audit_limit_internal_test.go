@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"qserver/internal/apitypes"
 )
 
 func TestAuditStaysBounded(t *testing.T) {
@@ -21,8 +23,8 @@ func TestAuditStaysBounded(t *testing.T) {
 		a.keepLocked(new(auditEntry))
 	}
 
-	a.Add(Change{Do: "pause"})
-	a.Add(Change{Do: "resume"})
+	a.Add(apitypes.Change{Do: "pause"})
+	a.Add(apitypes.Change{Do: "resume"})
 	if got, want := len(a.recent), changesKept+1; got != want {
 		t.Errorf("%d entries are in memory after one beyond the limit, want %d", got, want)
 	}
@@ -38,7 +40,7 @@ func TestRoutineChangesDoNotFloodTheAudit(t *testing.T) {
 	a := OpenAudit(filepath.Join(t.TempDir(), "audit"), slog.New(slog.DiscardHandler))
 	defer a.Close()
 	for _, who := range []string{"app", "app", "other", "app"} {
-		a.AddRoutine(Change{Who: who, Do: "batch cancel"})
+		a.AddRoutine(apitypes.Change{Who: who, Do: "batch cancel"})
 	}
 	if len(a.recent) != 2 {
 		t.Errorf("got %d entries, want one for each user", len(a.recent))

@@ -6,11 +6,12 @@ import (
 	"slices"
 
 	"qserver/admin/journal"
+	"qserver/internal/apitypes"
 )
 
 // auditEntry is a line of the audit file.
 type auditEntry struct {
-	Change
+	apitypes.Change
 	ID    string `json:"id,omitempty"`    // its key in the journal
 	Local bool   `json:"local,omitempty"` // it is not replicated
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"qserver/admin/journal"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -32,7 +33,7 @@ func TestAuditLogsAreMerged(t *testing.T) {
 		var got []string
 		for after, more := int64(0), true; more; { // in pages of one
 			more = false
-			a.eachBefore(after, func(n int64, c *Change) bool {
+			a.eachBefore(after, func(n int64, c *apitypes.Change) bool {
 				got, after, more = append(got, c.Do), n, true
 				return false
 			})
@@ -45,8 +46,8 @@ func TestAuditLogsAreMerged(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := open("a")
-	a.Add(Change{Do: "same"})
-	a.Add(Change{Do: "same"})
+	a.Add(apitypes.Change{Do: "same"})
+	a.Add(apitypes.Change{Do: "same"})
 	deny := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 	a.Recorded("denied", "", deny).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", nil))
 	for range 2 { // a restart adds no duplicates

@@ -21,7 +21,7 @@ type batchUsageStore interface {
 var _ batchUsageStore = (*storage.Store)(nil)
 
 // batchProblems returns the problems of the unfinished batches. It names only the queues that isVisible accepts.
-func (h *Handler) batchProblems(stats *storage.Stats, now time.Time, isVisible func(queue string) bool) []Problem {
+func (h *Handler) batchProblems(stats *storage.Stats, now time.Time, isVisible func(queue string) bool) []apitypes.Problem {
 	store, ok := h.Store.(batchUsageStore)
 	if !ok || stats.BatchBytes == 0 {
 		return nil
@@ -41,9 +41,9 @@ func (h *Handler) batchProblems(stats *storage.Stats, now time.Time, isVisible f
 // batchMemoryProblem describes the refusals for lack of batch memory, and names the queue whose batches have the most.
 func batchMemoryProblem(
 	stats *storage.Stats, byQueue map[string]*storage.BatchUsage, isVisible func(queue string) bool,
-) Problem {
+) apitypes.Problem {
 	const advice = "let unneeded batches finish, cancel or delete them, or raise -memory"
-	problem := Problem{
+	problem := apitypes.Problem{
 		Kind:    apitypes.ProblemBatchMemory,
 		Level:   apitypes.LevelWarn,
 		Refused: stats.NoBatchMemory,
@@ -55,7 +55,7 @@ func batchMemoryProblem(
 		return cmp.Or(cmp.Compare(byQueue[b].Bytes, byQueue[a].Bytes), cmp.Compare(a, b))
 	})
 	if isVisible(queue) {
-		problem.nameBatchesOf(queue)
+		nameBatchesOf(&problem, queue)
 		usage := byQueue[queue]
 		problem.Text += fmt.Sprintf(": the %d of queue %s take %d%% of it",
 			usage.Count, problem.Queue, min(100, 100*usage.Bytes/stats.BatchLimit))
@@ -66,7 +66,7 @@ func batchMemoryProblem(
 // waitingCallbackProblems returns a problem for each of the queues that refuse the most callbacks.
 func waitingCallbackProblems(
 	byQueue map[string]*storage.BatchUsage, isVisible func(queue string) bool,
-) (problems []Problem) {
+) (problems []apitypes.Problem) {
 	var queues []string
 	for queue, usage := range byQueue {
 		if usage.Waiting > 0 && isVisible(queue) {
@@ -79,14 +79,14 @@ func waitingCallbackProblems(
 
 	for _, queue := range queues[:min(len(queues), maxProblemsPerKind)] {
 		usage := byQueue[queue]
-		problem := Problem{
+		problem := apitypes.Problem{
 			Kind:  apitypes.ProblemCallbacksWaiting,
 			Level: apitypes.LevelWarn,
 			Text: fmt.Sprintf("%s: callbacks of batches are waiting: %d; the oldest is refused: %s",
 				validUTF8(queue), usage.Waiting, validUTF8(usage.Refusal)),
 			Advice: "resume the queue, add workers or raise its limit",
 		}
-		problem.nameBatchesOf(queue)
+		nameBatchesOf(&problem, queue)
 		problems = append(problems, problem)
 	}
 
@@ -97,7 +97,7 @@ func waitingCallbackProblems(
 }
 
 // nameBatchesOf points p to the batches whose callbacks go to queue.
-func (p *Problem) nameBatchesOf(queue string) {
+func nameBatchesOf(p *apitypes.Problem, queue string) {
 	p.Queue = validUTF8(queue)
 	p.QueueEscaped = escapeName(queue)
 	p.Command = shellCommand("batches", queue)

@@ -63,7 +63,7 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 // problems describes a kind of problem that q is known to have. The result has one entry, except that failing job
 // classes get one each, up to maxProblemsPerKind. withDetails adds error texts and class names, which only users who
 // may read messages should see.
-func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) []Problem {
+func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) []apitypes.Problem {
 	problem := queueProblem(q, kind, now)
 	if !withDetails {
 		problem.Error = ""
@@ -72,7 +72,7 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 		problem.HandledFailures = s.handledFailures[q.Name]
 	}
 	if storeWaitExplains(kind) {
-		problem.StoreWait = (*storeWaitJSON)(storeWaitToJSON(s.storeWaits[q.Name]))
+		problem.StoreWait = storeWaitToJSON(s.storeWaits[q.Name])
 	}
 
 	classes := s.failingClasses[q.Name]
@@ -84,11 +84,11 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	if kind == apitypes.ProblemClassFailing {
 		return problemsPerClass(problem, classes, withDetails)
 	}
-	return []Problem{problem}
+	return []apitypes.Problem{problem}
 }
 
 // problemsPerClass returns a copy of problem for each failing job class, up to maxProblemsPerKind.
-func problemsPerClass(problem Problem, classes []attempts.Stats, withDetails bool) (list []Problem) {
+func problemsPerClass(problem apitypes.Problem, classes []attempts.Stats, withDetails bool) (list []apitypes.Problem) {
 	shown := classes[:min(len(classes), maxProblemsPerKind)]
 	for _, class := range shown {
 		problem.SinceMS = class.FailingSince
@@ -97,7 +97,7 @@ func problemsPerClass(problem Problem, classes []attempts.Stats, withDetails boo
 		// Without their class names the problems would read the same, so one stands for all.
 		if !withDetails {
 			problem.Text = problem.Queue + ": a job class is failing"
-			return []Problem{problem}
+			return []apitypes.Problem{problem}
 		}
 
 		problem.Class = class.Class

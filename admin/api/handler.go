@@ -55,7 +55,7 @@ type Options struct {
 	Store       Store
 	History     *history.Recorder                     // nil: nothing is recorded
 	Audit       *Audit                                // nil: changes are kept in memory only
-	Problems    func() []Problem                      // server-wide problems, such as a full disk
+	Problems    func() []apitypes.Problem             // server-wide problems, such as a full disk
 	Connections func() []Connection                   // of the memcached port; nil: none
 	Renew       func(access.User) (access.User, bool) // looks up current permissions; false: the login is revoked
 	BodyMemory  BodyMemory                            // nil limits the JSON of a message to 2 MiB

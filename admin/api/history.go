@@ -19,13 +19,11 @@ type historyJSON struct {
 	FromMS int64                 `json:"from_ms"`
 	StepMS int64                 `json:"step_ms"`
 	Series map[string][]*float64 `json:"series"` // null: not known
-	Marks  []markJSON            `json:"marks"`
+	Marks  []apitypes.Mark       `json:"marks"`
 }
 
-type markJSON apitypes.Mark
-
-func markToJSON(mark history.Mark) markJSON {
-	return markJSON{AtMS: unixMilliOrZero(mark.At), Text: mark.Text, By: mark.By}
+func markToJSON(mark history.Mark) apitypes.Mark {
+	return apitypes.Mark{AtMS: unixMilliOrZero(mark.At), Text: mark.Text, By: mark.By}
 }
 
 var errNoHistory = errors.New("this server records no history")
@@ -103,8 +101,8 @@ func nullableSeries(series history.Series) map[string][]*float64 {
 
 // marksSince returns the annotations for a chart that begins at start, newest first. They are the marks that users have
 // added, such as deploys, and the servers' events, such as elections.
-func (h *Handler) marksSince(start time.Time) []markJSON {
-	marks := []markJSON{}
+func (h *Handler) marksSince(start time.Time) []apitypes.Mark {
+	marks := []apitypes.Mark{}
 	for _, mark := range h.History.Marks() {
 		if !mark.At.Before(start) {
 			marks = append(marks, markToJSON(mark))
@@ -113,7 +111,7 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 
 	for _, event := range h.History.Events() {
 		if !event.At.Before(start) {
-			marks = append(marks, markJSON{
+			marks = append(marks, apitypes.Mark{
 				AtMS:   unixMilliOrZero(event.At),
 				Text:   string(event.Kind) + " " + event.Server,
 				Kind:   string(event.Kind),
@@ -122,13 +120,13 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 		}
 	}
 
-	slices.SortStableFunc(marks, func(a, b markJSON) int { return cmp.Compare(b.AtMS, a.AtMS) })
+	slices.SortStableFunc(marks, func(a, b apitypes.Mark) int { return cmp.Compare(b.AtMS, a.AtMS) })
 	return marks
 }
 
 // listMarks responds with the notes that users have added to the charts, such as deploys.
 func listMarks(r *request) error {
-	marks := []markJSON{}
+	marks := []apitypes.Mark{}
 	if r.handler.History != nil {
 		for _, mark := range r.handler.History.Marks() {
 			marks = append(marks, markToJSON(mark))

@@ -55,14 +55,16 @@ func (r *request) patternPauses() (pauses []apitypes.Paused) {
 }
 
 // pausedPatternProblems returns a problem for each paused pattern that none of the shown problems names.
-func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, now time.Time) (problems []Problem) {
+func (h *Handler) pausedPatternProblems(
+	rights *access.Rights, shown []apitypes.Problem, now time.Time,
+) (problems []apitypes.Problem) {
 	for _, pattern := range h.pausedPatterns(rights) {
 		pause := patternPause(pattern, now)
 		if pause == nil { // it has ended
 			continue
 		}
 
-		namesPattern := func(p Problem) bool { return p.Paused != nil && p.Paused.Pattern == pause.Pattern }
+		namesPattern := func(p apitypes.Problem) bool { return p.Paused != nil && p.Paused.Pattern == pause.Pattern }
 		if slices.ContainsFunc(shown, namesPattern) {
 			continue
 		}
@@ -77,14 +79,14 @@ func (h *Handler) pausedPatternProblems(rights *access.Rights, shown []Problem, 
 }
 
 // patternProblem describes a paused pattern as a problem, with advice for the operator.
-func (h *Handler) patternProblem(pattern storage.PausedPattern, pause *apitypes.Paused, now time.Time) Problem {
-	problem := Problem{
+func (h *Handler) patternProblem(pattern storage.PausedPattern, pause *apitypes.Paused, now time.Time) apitypes.Problem {
+	problem := apitypes.Problem{
 		Kind:         apitypes.ProblemPaused,
 		Level:        pauseLevel(now.Sub(pause.Since)),
 		Queue:        pause.Pattern,
 		QueueEscaped: escapeName(pattern.Scope.String()),
 		SinceMS:      pattern.Pause.Since,
-		Paused:       (*pausedJSON)(pause),
+		Paused:       pause,
 	}
 
 	h.addAdvice(&problem, pattern.Scope.String())

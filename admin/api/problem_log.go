@@ -120,7 +120,7 @@ func (l *problemLog) keepOpen(key problemKey) {
 
 // observe notes that the problems under key, such as the failing job classes of one queue, exist now. It logs them if
 // they are new or have changed. addDetails, if not nil, completes each problem just before it is logged.
-func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems ...Problem) {
+func (l *problemLog) observe(key problemKey, addDetails func(*apitypes.Problem), problems ...apitypes.Problem) {
 	l.keepOpen(key)
 
 	message, shouldLog := l.track(key, fingerprintOf(problems))
@@ -137,7 +137,7 @@ func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems
 }
 
 // writeProblem logs problem with its description and advice.
-func (l *problemLog) writeProblem(message string, key problemKey, problem *Problem) {
+func (l *problemLog) writeProblem(message string, key problemKey, problem *apitypes.Problem) {
 	level := slog.LevelWarn
 	if problem.Level == apitypes.LevelNote {
 		level = slog.LevelInfo
@@ -155,7 +155,7 @@ func (l *problemLog) writeProblem(message string, key problemKey, problem *Probl
 
 // withholdJobError removes a job's error from a problem of the named queue, because it may hold a secret, and the
 // server's log has more readers than the queue. It returns the command that shows the error, or "" if there was none.
-func (l *problemLog) withholdJobError(queue string, problem *Problem) (command string) {
+func (l *problemLog) withholdJobError(queue string, problem *apitypes.Problem) (command string) {
 	isOwnError := problem.QuietRefused > 0 // the server's reason for a refusal
 	if problem.Error == "" || isOwnError {
 		return ""
@@ -166,7 +166,7 @@ func (l *problemLog) withholdJobError(queue string, problem *Problem) (command s
 	if problem.Retrying > 0 {
 		command = shellCommand("retries", queue)
 	}
-	_, command = l.describe(&Problem{Kind: problem.Kind, Command: command}) // formats it for the log
+	_, command = l.describe(&apitypes.Problem{Kind: problem.Kind, Command: command}) // formats it for the log
 	return command
 }
 
@@ -214,7 +214,7 @@ func (l *problemLog) trackBeginning(key problemKey, fingerprint string) (message
 
 // fingerprintOf returns a fingerprint of the problems. A change of it is logged as "problem changed", so it omits
 // counts, times and clients, which change constantly.
-func fingerprintOf(problems []Problem) string {
+func fingerprintOf(problems []apitypes.Problem) string {
 	hasDigit := func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }
 
 	var fingerprint []byte
@@ -255,7 +255,7 @@ func (l *problemLog) logSuppressedCount(kind string, queues int) {
 	}
 
 	// Suggest the command that lists the queues. l.describe formats it for the log.
-	_, command := l.describe(&Problem{Kind: kind, Command: "qserver queues"})
+	_, command := l.describe(&apitypes.Problem{Kind: kind, Command: "qserver queues"})
 	l.log.Warn("further queues have this problem", "kind", kind, "queues", queues, "command", command)
 }
 

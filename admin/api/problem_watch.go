@@ -18,7 +18,7 @@ const (
 )
 
 // Describer returns a problem as a sentence, and its command as the log should show it.
-type Describer = func(*Problem) (text, command string)
+type Describer = func(*apitypes.Problem) (text, command string)
 
 // LogProblems watches for problems, such as a queue without a worker, and logs when each begins, changes and ends. It
 // returns when ctx ends, without waiting for a running call of Options.Problems.
@@ -29,8 +29,8 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 
 	// Unresponsive servers can delay h.Problems, so another goroutine calls it. That goroutine hands its memory
 	// problems over, so that they are logged together with the store's.
-	var serverMemoryProblems atomic.Pointer[[]Problem]
-	serverMemoryProblems.Store(new([]Problem))
+	var serverMemoryProblems atomic.Pointer[[]apitypes.Problem]
+	serverMemoryProblems.Store(new([]apitypes.Problem))
 	if h.Problems != nil {
 		go h.watchServer(ctx, newProblemLog(log, describe), &serverMemoryProblems)
 	}
@@ -40,7 +40,7 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 
 // watchQueues logs the problems of the queues and the store until ctx ends. It includes memoryProblems, which
 // watchServer keeps up to date.
-func (h *Handler) watchQueues(ctx context.Context, log *problemLog, memoryProblems *atomic.Pointer[[]Problem]) {
+func (h *Handler) watchQueues(ctx context.Context, log *problemLog, memoryProblems *atomic.Pointer[[]apitypes.Problem]) {
 	var lastScanTook, scanBeforeTook time.Duration
 	for {
 		pause := pauseAfterScans(lastScanTook, scanBeforeTook)
@@ -83,11 +83,11 @@ func sleepUnlessDone(ctx context.Context, duration time.Duration) bool {
 
 // watchServer logs the problems of the server and its replicas until ctx ends. It stores memory problems in
 // memoryProblemsOut instead, so that watchQueues can log them together with the store's.
-func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProblemsOut *atomic.Pointer[[]Problem]) {
+func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProblemsOut *atomic.Pointer[[]apitypes.Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
 		wasLeader := h.isLeader()
 
-		var problems, memoryProblems []Problem
+		var problems, memoryProblems []apitypes.Problem
 		for _, problem := range h.Problems() {
 			if problem.Kind == apitypes.ProblemMemory {
 				memoryProblems = append(memoryProblems, problem)
@@ -108,8 +108,8 @@ func (h *Handler) watchServer(ctx context.Context, log *problemLog, memoryProble
 
 // observeAll reports problems that belong to no single queue to the log, with default advice for those that have none.
 // Problems with the same key are reported together, because the log tracks them as one.
-func observeAll(log *problemLog, problems []Problem) {
-	byKey := make(map[problemKey][]Problem)
+func observeAll(log *problemLog, problems []apitypes.Problem) {
+	byKey := make(map[problemKey][]apitypes.Problem)
 	for _, problem := range problems {
 		defaultAdvice := serverAdvice[problem.Kind]
 		if problem.Advice == "" && defaultAdvice != "" {
@@ -129,7 +129,7 @@ func observeAll(log *problemLog, problems []Problem) {
 // observeStore reports the problems of the store and of paused patterns to log, which logs new problems and ends those
 // that are no longer reported. others are reported with them, because log merges server-wide problems of one kind.
 // lastQueueRefusal is when an existing queue last refused an enqueue.
-func (h *Handler) observeStore(log *problemLog, lastQueueRefusal time.Time, others []Problem) {
+func (h *Handler) observeStore(log *problemLog, lastQueueRefusal time.Time, others []apitypes.Problem) {
 	now := h.now()
 	stats := h.Store.Stats()
 	problems := append(storeProblems(&stats, lastQueueRefusal, now), others...)
@@ -183,7 +183,7 @@ func (n *unloggedQueues) add(q *storage.QueueStats) {
 // observeQueues scans all queues and reports their problems to log, which logs the new and changed ones. It returns the
 // problems that name no queue, for the caller to report, the last time that any queue refused an enqueue, and how long
 // the scan took.
-func (h *Handler) observeQueues(log *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
+func (h *Handler) observeQueues(log *problemLog) (unnamed []apitypes.Problem, lastRefused time.Time, took time.Duration) {
 	scan := h.newProblemScan(log)
 	h.Store.EachQueue(fromStart, func(q *storage.QueueStats) bool {
 		scan.visit(q)
@@ -205,14 +205,14 @@ type problemScan struct {
 	handler     *Handler
 	log         *problemLog
 	loggedKinds map[string][]string // by queue, as of the start
-	explain     func(*Problem)
+	explain     func(*apitypes.Problem)
 	now         time.Time
 	state       serverState
 	kinds       []string // reused for each queue
 
 	newByKind    map[string]*unloggedQueues
-	withoutQueue []Problem // that name no queue
-	lastRefused  time.Time // the latest refusal of an enqueue by any queue
+	withoutQueue []apitypes.Problem // that name no queue
+	lastRefused  time.Time          // the latest refusal of an enqueue by any queue
 }
 
 // newProblemScan prepares a scan for the current round of log.
@@ -289,10 +289,10 @@ func (s *problemScan) observe(kind string, q *storage.QueueStats) {
 
 // newExplainer returns a function that adds advice and details to a problem. It lists the workers at most once, and
 // only if a problem needs them.
-func (h *Handler) newExplainer(state serverState) func(*Problem) {
+func (h *Handler) newExplainer(state serverState) func(*apitypes.Problem) {
 	var workers *workerSnapshot
 
-	return func(problem *Problem) {
+	return func(problem *apitypes.Problem) {
 		needsWorkers := problem.Kind == apitypes.ProblemNoWorker || problem.StoreWait != nil
 		if needsWorkers && workers == nil {
 			workers = h.snapshotWorkers(state)

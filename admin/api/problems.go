@@ -137,17 +137,17 @@ func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 
 // storeProblems returns the problems of the store that belong to no queue. lastQueueRefusal is the last time that any
 // existing queue refused an enqueue.
-func storeProblems(stats *storage.Stats, lastQueueRefusal, now time.Time) (problems []Problem) {
+func storeProblems(stats *storage.Stats, lastQueueRefusal, now time.Time) (problems []apitypes.Problem) {
 	problems = memoryProblems(stats, now)
 	if stats.Damaged {
-		problems = append(problems, Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:  apitypes.ProblemDamaged,
 			Level: apitypes.LevelWarn,
 			Text:  "stored data is corrupt: stop the server and run qserver check",
 		})
 	}
 	if stats.RecentReadError != "" {
-		problems = append(problems, Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:  apitypes.ProblemUnreadable,
 			Level: apitypes.LevelWarn,
 			Text:  unreadableText("the disk cannot read some stored data", stats.RecentReadError),
@@ -159,7 +159,7 @@ func storeProblems(stats *storage.Stats, lastQueueRefusal, now time.Time) (probl
 	isRecent := now.Sub(lastStoreRefusal) < recentRefusalWindow
 	wasForNewQueue := lastStoreRefusal.After(lastQueueRefusal)
 	if isRecent && wasForNewQueue {
-		problems = append(problems, Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:  apitypes.ProblemRefused,
 			Level: apitypes.LevelWarn,
 			Text:  "the first message of a new queue was refused: it exceeds max_bytes or -max-item-size",
@@ -180,7 +180,7 @@ func unreadableText(effect, cause string) string {
 }
 
 // memoryProblems returns a problem for each limit on memory that the store has reached recently.
-func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
+func memoryProblems(stats *storage.Stats, now time.Time) (problems []apitypes.Problem) {
 	isRecent := func(t time.Time) bool { return now.Sub(t) < recentRefusalWindow }
 
 	if isRecent(stats.LastNoMemory) {
@@ -217,13 +217,13 @@ func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
 const queuesFullText = "the limit on queues, settings and recurring jobs is reached: remove some, or raise -memory"
 
 // outOfMemoryProblem describes the enqueues that were refused for lack of memory.
-func outOfMemoryProblem(stats *storage.Stats) Problem {
+func outOfMemoryProblem(stats *storage.Stats) apitypes.Problem {
 	advice := "raise -memory"
 	if stats.QueuesFull {
 		advice = queuesFullText
 	}
 
-	return Problem{
+	return apitypes.Problem{
 		Kind:    apitypes.ProblemOutOfMemory,
 		Level:   apitypes.LevelStop,
 		Refused: stats.NoMemory,
@@ -232,7 +232,7 @@ func outOfMemoryProblem(stats *storage.Stats) Problem {
 }
 
 // holdLimitProblem returns the warning that too many ordered message groups are waiting for a retry.
-func holdLimitProblem(stats *storage.Stats) Problem {
+func holdLimitProblem(stats *storage.Stats) apitypes.Problem {
 	text := fmt.Sprintf("ordered jobs wait because too many groups are held by retries "+
 		"(%d now, and %d reservations): fix the failures and run qserver retries QUEUE -now, or raise -memory",
 		stats.Holds, stats.Reserved)
@@ -243,8 +243,8 @@ func holdLimitProblem(stats *storage.Stats) Problem {
 }
 
 // memoryWarning returns a warning about a limit on memory.
-func memoryWarning(text string) Problem {
-	return Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: text}
+func memoryWarning(text string) apitypes.Problem {
+	return apitypes.Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: text}
 }
 
 func later(a, b time.Time) time.Time {
@@ -322,9 +322,9 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 // queueProblem describes a problem of q, without advice. The queue must have that kind of problem (see hasProblem). A
 // problem that keeps jobs from getting done has LevelStop, the most severe level. Most kinds get no Text, because
 // clients word them from the other fields.
-func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
+func queueProblem(q *storage.QueueStats, kind string, now time.Time) apitypes.Problem {
 	since := problemSince(q, kind, now)
-	problem := Problem{
+	problem := apitypes.Problem{
 		Kind:         kind,
 		Level:        apitypes.LevelWarn,
 		SinceMS:      unixMilliOrZero(since),
@@ -366,7 +366,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	case apitypes.ProblemRefused:
 		problem.Refused = q.Refused
 		if hasNoreplyRefusals(q, now) { // noreply enqueues, whose producers saw no error
-			problem.addNoreplyRefusals(q)
+			addNoreplyRefusals(&problem, q)
 		}
 	case apitypes.ProblemCorrupt:
 		problem.Corrupt = q.Unreadable
@@ -374,7 +374,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		problem.LastExpiredMS = unixMilliOrZero(q.LastExpired)
 	case apitypes.ProblemPaused:
 		problem.Level = pauseLevel(now.Sub(since))
-		problem.Paused = (*pausedJSON)(pauseToJSON(q.Pause, now))
+		problem.Paused = pauseToJSON(q.Pause, now)
 	case apitypes.ProblemExpiredEarly: // messages expired before they were due
 		problem.ExpiredEarly = q.ExpiredEarly
 	}
@@ -382,7 +382,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 }
 
 // addNoreplyRefusals adds the refused noreply enqueues of q to p. q.Quiet must not be nil.
-func (p *Problem) addNoreplyRefusals(q *storage.QueueStats) {
+func addNoreplyRefusals(p *apitypes.Problem, q *storage.QueueStats) {
 	p.Refused += q.Quiet.Count
 	p.QuietRefused = q.Quiet.Count
 	p.Client = validUTF8(q.Quiet.Client)

@@ -16,9 +16,6 @@ type storeWaitStore interface {
 
 var _ storeWaitStore = (*storage.Store)(nil)
 
-// storeWaitJSON is declared here because the type of an exported field must stay in its package.
-type storeWaitJSON apitypes.StoreWait
-
 // storeWaits returns the hints of the workers that wait for a store of their application.
 func (h *Handler) storeWaits() []storewait.Hint {
 	if store, ok := h.Store.(storeWaitStore); ok && h.isLeader() {
@@ -68,7 +65,7 @@ func processOf(client storage.Client) storewait.Worker {
 
 // adviseOnStoreWait replaces the advice for a problem that has a StoreWait. If the wait need not be the only cause,
 // the usual advice follows. For example, workers that hold jobs and have sent no hint may really hang.
-func adviseOnStoreWait(problem *Problem, queue string, workers *workerSnapshot) {
+func adviseOnStoreWait(problem *apitypes.Problem, queue string, workers *workerSnapshot) {
 	advice := problem.StoreWait.Text + "; make sure that " + storewait.Describe(problem.StoreWait.Stores...) +
 		" accepts writes"
 

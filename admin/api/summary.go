@@ -14,76 +14,12 @@ import (
 	"qserver/storage"
 )
 
-// Problem is a condition that needs an operator's attention. See schemas/Problem in openapi.yaml.
-type Problem struct {
-	Kind         string      `json:"kind"`
-	Level        string      `json:"level"` // "stop", "warn" or "note"
-	Queue        string      `json:"queue,omitempty"`
-	QueueEscaped string      `json:"queue_escaped,omitempty"`
-	SinceMS      int64       `json:"since_ms,omitempty"`
-	Ready        int64       `json:"ready,omitempty"`
-	Dead         int64       `json:"dead,omitempty"`
-	ExpiredEarly int64       `json:"expired_early,omitempty"`
-	InPerS       float64     `json:"in_per_s,omitempty"`
-	OutPerS      float64     `json:"out_per_s,omitempty"`
-	MeanMS       float64     `json:"mean_ms,omitempty"`
-	UsualWorkers int64       `json:"usual_workers,omitempty"`
-	HeldMS       int64       `json:"held_ms,omitempty"` // age of the oldest reservation
-	LastWorker   string      `json:"last_worker,omitempty"`
-	Mark         *markJSON   `json:"mark,omitempty"` // a mark set shortly before the problem began
-	Paused       *pausedJSON `json:"paused,omitempty"`
-	Server       string      `json:"server,omitempty"`
-	LagMS        int64       `json:"lag_ms,omitempty"`
-	FreeBytes    int64       `json:"free_bytes,omitempty"`
-	Text         string      `json:"text,omitempty"`
-	More         int64       `json:"more,omitempty"` // further queues with the same problem
-
-	FailureRate     float64 `json:"failure_rate,omitempty"`
-	HandledPerS     float64 `json:"handled_per_s,omitempty"`
-	Handled         int64   `json:"handled_failures_total,omitempty"`
-	HandledFailures int64   `json:"handled_failures,omitempty"`
-
-	Failures      int64  `json:"failures,omitempty"`
-	Retrying      int64  `json:"retrying,omitempty"`
-	Error         string `json:"error,omitempty"` // the most frequent one; needs the see permission
-	Refused       int64  `json:"refused,omitempty"`
-	Corrupt       int64  `json:"corrupt,omitempty"`
-	LastExpiredMS int64  `json:"last_expired_ms,omitempty"`
-
-	GroupsFull bool  `json:"groups_full,omitempty"` // the limits of message groups are why a queue is stuck
-	HeldGroups int64 `json:"held_groups,omitempty"`
-
-	UnsafeAcks int64  `json:"unsafe_acks,omitempty"`
-	Client     string `json:"client,omitempty"` // that showed the last sign of unsafe acks, or sent the last of QuietRefused
-	NeverAcks  bool   `json:"never_acks,omitempty"`
-
-	Disconnected bool `json:"disconnected,omitempty"` // Server is unreachable, not merely behind
-
-	QuietRefused int64 `json:"quiet_refused,omitempty"` // the part of Refused whose producer did not wait for the reply; Error says why
-
-	Job      uint64 `json:"job,omitempty"`      // ID of a job that keeps failing and is retried without a delay
-	Attempts int64  `json:"attempts,omitempty"` // of Job
-
-	Cause   string `json:"cause,omitempty"` // a code that refines Kind
-	Advice  string `json:"advice,omitempty"`
-	Command string `json:"command,omitempty"` // fixes the problem or shows its cause; for a POSIX shell
-
-	Class string `json:"class,omitempty"` // the job class that is failing; needs the see permission
-
-	StoreWait *storeWaitJSON `json:"store_wait,omitempty"` // workers that wait for a store, which may be the cause
-}
-
-// pausedJSON is declared here because the type of an exported field must stay in its package.
-type pausedJSON apitypes.Paused
-
-type summaryJSON = apitypes.Summary[Problem]
-
 // maxProblemsPerKind is how many problems of one kind are listed; the others are counted.
 const maxProblemsPerKind = 5
 
 // summarize builds the totals and problems of all queues that are visible with the given permissions. It scans every
 // queue, so requests use the cached Handler.summary instead.
-func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *summaryJSON {
+func (h *Handler) summarize(rights *access.Rights, serverProblems []apitypes.Problem) *apitypes.Summary {
 	builder := h.newSummaryBuilder(rights)
 	stats := h.Store.Stats()
 	builder.addExistingQueues()
@@ -121,7 +57,7 @@ type summaryBuilder struct {
 	now     time.Time
 	state   serverState
 
-	summary          *summaryJSON
+	summary          *apitypes.Summary
 	worst            worstProblems
 	lastRefused      time.Time // the latest refusal of an enqueue by any existing queue, visible or not
 	failed, attempts float64   // recent ones, for the failure rate
@@ -136,8 +72,8 @@ func (h *Handler) newSummaryBuilder(rights *access.Rights) *summaryBuilder {
 		seesAll: rights.MayAll(access.Count, ""),
 		now:     now,
 		state:   h.currentState(),
-		summary: &summaryJSON{NowMS: now.UnixMilli(), Master: h.Store.Master(), Problems: []Problem{}},
-		worst:   worstProblems{byKind: make(map[string][]Problem), queuesAffected: make(map[string]int)},
+		summary: &apitypes.Summary{NowMS: now.UnixMilli(), Master: h.Store.Master(), Problems: []apitypes.Problem{}},
+		worst:   worstProblems{byKind: make(map[string][]apitypes.Problem), queuesAffected: make(map[string]int)},
 	}
 }
 
@@ -217,7 +153,7 @@ func (b *summaryBuilder) isVisible(queue string) bool {
 }
 
 // addQueueCounts adds the message counts of q to the summary's totals, and updates the age of the oldest message.
-func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
+func addQueueCounts(summary *apitypes.Summary, q *storage.QueueStats) {
 	summary.Queues++
 	summary.Retrying += q.Retrying
 	summary.Ready += q.Ready
@@ -249,12 +185,12 @@ func countActiveWorkers(workers []storage.Worker, now time.Time) (active int) {
 
 // worstProblems keeps the worst maxProblemsPerKind problems of each kind, and counts all queues that have that kind.
 type worstProblems struct {
-	byKind         map[string][]Problem
+	byKind         map[string][]apitypes.Problem
 	queuesAffected map[string]int // by kind
 }
 
 // addQueue adds one queue's problems of one kind.
-func (w *worstProblems) addQueue(kind string, problems []Problem) {
+func (w *worstProblems) addQueue(kind string, problems []apitypes.Problem) {
 	w.queuesAffected[kind]++
 
 	list := append(w.byKind[kind], problems...)
@@ -266,7 +202,7 @@ func (w *worstProblems) addQueue(kind string, problems []Problem) {
 }
 
 // problemsWithAdvice returns the kept problems with their context and advice, the most severe kind first.
-func (h *Handler) problemsWithAdvice(worst worstProblems, workers *workerSnapshot) (problems []Problem) {
+func (h *Handler) problemsWithAdvice(worst worstProblems, workers *workerSnapshot) (problems []apitypes.Problem) {
 	for _, kind := range kindsOfProblems {
 		list := worst.byKind[kind]
 		slices.SortStableFunc(list, compareSeverity)
@@ -288,17 +224,17 @@ func (h *Handler) problemsWithAdvice(worst worstProblems, workers *workerSnapsho
 }
 
 // sortByLevel puts the most urgent problems first, and keeps the order within each level.
-func sortByLevel(problems []Problem) {
+func sortByLevel(problems []apitypes.Problem) {
 	levels := []string{apitypes.LevelStop, apitypes.LevelWarn, apitypes.LevelNote}
 	rank := func(level string) int { return slices.Index(levels, level) }
 
-	slices.SortStableFunc(problems, func(a, b Problem) int {
+	slices.SortStableFunc(problems, func(a, b apitypes.Problem) int {
 		return cmp.Compare(rank(a.Level), rank(b.Level))
 	})
 }
 
 // compareSeverity orders problems of one kind, the largest backlog first. Failures and then dead letters break ties.
-func compareSeverity(a, b Problem) int {
+func compareSeverity(a, b apitypes.Problem) int {
 	byBacklog := cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying)
 	byFailures := cmp.Compare(b.Failures, a.Failures)
 	byDead := cmp.Compare(b.Dead, a.Dead)
@@ -306,7 +242,7 @@ func compareSeverity(a, b Problem) int {
 }
 
 // explain adds context to a queue's problem: advice, recent rates and the pattern that paused it.
-func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
+func (h *Handler) explain(problem *apitypes.Problem, workers *workerSnapshot) {
 	name, _ := url.PathUnescape(problem.QueueEscaped) // no error: escapeName has written it
 	recent := h.recentActivity(name)
 	problem.InPerS = roundRate(recent.In)
@@ -316,7 +252,7 @@ func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
 	problem.HandledPerS = roundRate(recent.Handled)
 
 	if problem.Paused != nil {
-		h.setPausingPattern((*apitypes.Paused)(problem.Paused), name)
+		h.setPausingPattern(problem.Paused, name)
 	}
 	h.addAdvice(problem, name)
 
@@ -324,7 +260,7 @@ func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
 	// 15 minutes before the problem began.
 	switch problem.Kind {
 	case apitypes.ProblemNoWorker:
-		problem.setLastWorker(workers.departed, workers.storeWaits[name])
+		setLastWorker(problem, workers.departed, workers.storeWaits[name])
 		h.setPrecedingMark(problem)
 	case apitypes.ProblemFailing, apitypes.ProblemClassFailing:
 		h.setPrecedingMark(problem)
@@ -337,7 +273,7 @@ func (h *Handler) explain(problem *Problem, workers *workerSnapshot) {
 
 // setLastWorker names the worker of p's queue that departed last, if any. A worker that has sent one of the hints
 // has only closed a connection.
-func (p *Problem) setLastWorker(departed []storage.Departure, hints []storewait.Hint) {
+func setLastWorker(p *apitypes.Problem, departed []storage.Departure, hints []storewait.Hint) {
 	waiting := waitingProcesses(hints)
 	isAffectedQueue := func(name string) bool { return escapeName(name) == p.QueueEscaped }
 
@@ -354,7 +290,7 @@ func (p *Problem) setLastWorker(departed []storage.Departure, hints []storewait.
 
 // setPrecedingMark adds the latest chart mark from the 15 minutes before the problem began, if any. Such a mark, a
 // deploy for example, is a likely cause.
-func (h *Handler) setPrecedingMark(problem *Problem) {
+func (h *Handler) setPrecedingMark(problem *apitypes.Problem) {
 	if h.History == nil {
 		return
 	}
@@ -379,14 +315,14 @@ func (h *Handler) setPrecedingMark(problem *Problem) {
 type summaries struct {
 	mu         sync.Mutex // guards all
 	byRights   map[string]*cachedSummary
-	server     []Problem // the latest result of Options.Problems
-	refreshing bool      // a call of Options.Problems is running
-	refreshed  time.Time // when server was last updated
+	server     []apitypes.Problem // the latest result of Options.Problems
+	refreshing bool               // a call of Options.Problems is running
+	refreshed  time.Time          // when server was last updated
 }
 
 type cachedSummary struct {
 	buildMu sync.Mutex // guards the fields below; held while a summary is built
-	summary *summaryJSON
+	summary *apitypes.Summary
 	until   time.Time
 	took    time.Duration // to make summary
 }
@@ -395,7 +331,7 @@ type cachedSummary struct {
 // it is reused for longer, so that rebuilding takes at most 2% of a core. The caller must not modify it.
 //
 // The caller must hold neither summaries.mu nor cachedSummary.buildMu. Where both are held, buildMu is taken first.
-func (h *Handler) summary(rights *access.Rights) *summaryJSON {
+func (h *Handler) summary(rights *access.Rights) *apitypes.Summary {
 	cached := h.summaries.entryFor(rights)
 
 	cached.buildMu.Lock()
@@ -451,7 +387,7 @@ func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
 // serverProblems returns the server-wide problems. fetch may have to query other servers, so it runs in the background,
 // one call at a time. If it is slow or already running, serverProblems returns the previous result. It takes s.mu, and
 // releases it while waiting.
-func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
+func (s *summaries) serverProblems(fetch func() []apitypes.Problem) []apitypes.Problem {
 	if fetch == nil {
 		return nil
 	}
@@ -469,7 +405,7 @@ func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
 }
 
 // startRefreshLocked calls fetch in the background, and returns a channel that is closed once s.server has the result.
-func (s *summaries) startRefreshLocked(fetch func() []Problem) <-chan struct{} {
+func (s *summaries) startRefreshLocked(fetch func() []apitypes.Problem) <-chan struct{} {
 	s.refreshing = true
 	refreshed := make(chan struct{})
 

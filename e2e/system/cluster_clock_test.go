@@ -13,7 +13,6 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/admin/api"
 	"qserver/e2e/support/harness"
 	"qserver/internal/apitypes"
 )
@@ -110,11 +109,11 @@ func TestPipelineWithWrongClock(t *testing.T) {
 func (m *member) awaitClockProblem() {
 	m.T.Helper()
 	m.c.await("the summary names the wrong clock", func() error {
-		var summary struct{ Problems []api.Problem }
+		var summary struct{ Problems []apitypes.Problem }
 		if err := m.GetJSON("/api/v1/summary", &summary); err != nil {
 			return err
 		}
-		clocks := slices.DeleteFunc(summary.Problems, func(p api.Problem) bool { return p.Kind != apitypes.ProblemClock })
+		clocks := slices.DeleteFunc(summary.Problems, func(p apitypes.Problem) bool { return p.Kind != apitypes.ProblemClock })
 		if len(clocks) != 1 || clocks[0].Server != m.name || !strings.Contains(clocks[0].Text, "ahead of the majority") {
 			return fmt.Errorf("clock problems: got %+v, want only that %s is ahead of the majority", clocks, m.name)
 		}

@@ -2,8 +2,8 @@ package apitypes
 
 import "time"
 
-// Summary is the server's current problems and totals. Problem is api.Problem, which this package cannot import.
-type Summary[Problem any] struct {
+// Summary is the server's current problems and totals.
+type Summary struct {
 	NowMS    int64     `json:"now_ms"`
 	Master   string    `json:"master,omitempty"` // the master that this read-only server replicates
 	Problems []Problem `json:"problems"`

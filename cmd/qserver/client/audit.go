@@ -15,10 +15,10 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/wording"
+	"qserver/internal/apitypes"
 )
 
 func auditCommand() cli.Command {
@@ -43,7 +43,7 @@ client reported, which the server cannot verify. The CLI reports the local user 
 }
 
 // auditEntry is an audit log entry to be printed.
-type auditEntry api.Change
+type auditEntry apitypes.Change
 
 // who returns the authenticated user and the client's address. Without a user, it shows the client's unverified claim
 // instead: USER@HOST for a qserver command, or else the program's name.
@@ -165,7 +165,7 @@ func followAudit(
 	}
 
 	return readEvents(ctx, events, "audit", func(data []byte) error {
-		var change api.Change
+		var change apitypes.Change
 		if err := json.Unmarshal(data, &change); err != nil {
 			return err
 		}

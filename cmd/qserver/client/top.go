@@ -17,7 +17,6 @@ import (
 
 	"golang.org/x/term"
 
-	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/wording"
@@ -268,7 +267,7 @@ func drawTop(screen cli.Screen, address string, report *topReport) error {
 // writeTop prints one screen of qserver top for the server at address: a headline, the current problems, and the table
 // of queues.
 func writeTop(screen cli.Screen, address string, report *topReport) error {
-	var summary apitypes.Summary[api.Problem]
+	var summary apitypes.Summary
 	if err := json.Unmarshal(report.Summary, &summary); err != nil {
 		return err
 	}
@@ -297,7 +296,7 @@ func writeTop(screen cli.Screen, address string, report *topReport) error {
 const unstyled cli.Style = ""
 
 // writeTopProblems prints each problem in the color of its level.
-func writeTopProblems(screen cli.Screen, problems []api.Problem) {
+func writeTopProblems(screen cli.Screen, problems []apitypes.Problem) {
 	levelStyles := map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}
 
 	for i := range problems {
@@ -311,9 +310,9 @@ func writeTopProblems(screen cli.Screen, problems []api.Problem) {
 }
 
 // writeTopStoreWaits prints a line for each queue whose workers wait for a store, unless a problem has said so.
-func writeTopStoreWaits(screen cli.Screen, summary *apitypes.Summary[api.Problem]) {
+func writeTopStoreWaits(screen cli.Screen, summary *apitypes.Summary) {
 	for _, wait := range summary.StoreWaits {
-		mentionsWait := func(p api.Problem) bool { return p.QueueEscaped == wait.QueueEscaped && p.StoreWait != nil }
+		mentionsWait := func(p apitypes.Problem) bool { return p.QueueEscaped == wait.QueueEscaped && p.StoreWait != nil }
 		if !slices.ContainsFunc(summary.Problems, mentionsWait) {
 			writeTopLine(screen, cli.Yellow, queueName(wait.QueueEscaped)+": "+wording.StoreWait(&wait.StoreWait))
 		}
@@ -334,7 +333,7 @@ func writeTopLine(screen cli.Screen, style cli.Style, text string) {
 }
 
 // topHeadline summarizes all queues of the server at address in one line.
-func topHeadline(address string, summary *apitypes.Summary[api.Problem]) string {
+func topHeadline(address string, summary *apitypes.Summary) string {
 	failed := ""
 	if summary.FailureRate > 0 {
 		failed = "; " + wording.Percent(summary.FailureRate) + " failed"
@@ -352,7 +351,7 @@ func topHeadline(address string, summary *apitypes.Summary[api.Problem]) string 
 // addPollingWorkers counts at least one worker for each queue that has just delivered a message, as the dashboard's
 // charts do. A polling worker whose jobs finish or fail at once is rarely seen holding one. It modifies summary and
 // queues.
-func addPollingWorkers(summary *apitypes.Summary[api.Problem], queues []apitypes.Queue) {
+func addPollingWorkers(summary *apitypes.Summary, queues []apitypes.Queue) {
 	const recentMS = 10_000
 
 	for i := range queues {

@@ -1,7 +1,7 @@
 package server
 
 import (
-	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/protocol/memcache"
 )
 
@@ -16,7 +16,7 @@ func (s *instance) auditCommand(change memcache.Change) {
 	if change.Routine {
 		record = s.web.RecordRoutine
 	}
-	record(api.Change{
+	record(apitypes.Change{
 		Who:    change.User,
 		From:   change.Address,
 		Via:    "memcached",

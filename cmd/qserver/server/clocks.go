@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"qserver/admin/api"
 	"qserver/internal/apitypes"
 )
 
@@ -25,7 +24,7 @@ func (s *instance) clockOffsets() map[string]time.Duration {
 }
 
 // clockProblems returns a problem for each slave or cluster node whose clock is wrong, sorted by server.
-func (s *instance) clockProblems() (problems []api.Problem) {
+func (s *instance) clockProblems() (problems []apitypes.Problem) {
 	textByServer := make(map[string]string)
 	if s.cluster != nil {
 		textByServer = s.cluster.WrongClocks()
@@ -38,7 +37,7 @@ func (s *instance) clockProblems() (problems []api.Problem) {
 	}
 
 	for _, server := range slices.Sorted(maps.Keys(textByServer)) {
-		problems = append(problems, api.Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:   apitypes.ProblemClock,
 			Level:  apitypes.LevelWarn,
 			Server: server,

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"qserver/admin/api"
 	"qserver/admin/metrics"
 	"qserver/cmd/qserver/config"
 	"qserver/internal/apitypes"
@@ -106,7 +105,7 @@ const differenceAdvice = "the leader may be the outdated node, so run qserver in
 	"if you do not use qserver init, correct the files or flags, and reload or restart"
 
 // differenceProblems returns a problem for each member that differs from the leader.
-func differenceProblems(status *cluster.Status) (problems []api.Problem) {
+func differenceProblems(status *cluster.Status) (problems []apitypes.Problem) {
 	for _, member := range status.Members {
 		texts := status.DifferencesOf(member.Address)
 		if len(texts) == 0 {
@@ -114,7 +113,7 @@ func differenceProblems(status *cluster.Status) (problems []api.Problem) {
 		}
 
 		list := strings.Join(texts, "; ")
-		problems = append(problems, api.Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:    apitypes.ProblemDiffers,
 			Level:   apitypes.LevelWarn,
 			Server:  member.Address,

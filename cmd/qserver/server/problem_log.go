@@ -8,12 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"qserver/admin/api"
 	"qserver/cmd/qserver/wording"
+	"qserver/internal/apitypes"
 )
 
 // describeProblem returns a problem's description, in the CLI's wording, and the command to suggest in the log.
-func (s *instance) describeProblem(problem *api.Problem) (text, command string) {
+func (s *instance) describeProblem(problem *apitypes.Problem) (text, command string) {
 	return wording.Problem(problem), s.withAdminFlag(problem.Command)
 }
 

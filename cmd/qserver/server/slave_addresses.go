@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"qserver/admin/api"
 	"qserver/internal/apitypes"
 	"qserver/replication"
 	"qserver/storage"
@@ -97,7 +96,7 @@ func (r *replica) currentSlaveChecks() map[string]slaveCheck {
 }
 
 // unaskableSlaveProblems returns a problem for each connected slave whose promotion this master would not notice.
-func (s *instance) unaskableSlaveProblems() (problems []api.Problem) {
+func (s *instance) unaskableSlaveProblems() (problems []apitypes.Problem) {
 	const reportAt = 3 // failures, so that a busy slave is not reported
 
 	checks := s.replica.currentSlaveChecks()
@@ -106,7 +105,7 @@ func (s *instance) unaskableSlaveProblems() (problems []api.Problem) {
 			continue
 		}
 
-		problems = append(problems, api.Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:   apitypes.ProblemFollower,
 			Level:  apitypes.LevelWarn,
 			Server: name,

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 
-	"qserver/admin/api"
 	"qserver/internal/apitypes"
 	"qserver/replication/cluster"
 )
@@ -29,7 +28,7 @@ func (s *Server) publicReloadFailure() error {
 }
 
 // reloadProblems returns a problem for this server and for each of the followers, if its last reload failed.
-func (s *instance) reloadProblems(followers []cluster.MemberStatus) (problems []api.Problem) {
+func (s *instance) reloadProblems(followers []cluster.MemberStatus) (problems []apitypes.Problem) {
 	if err := s.publicReloadFailure(); err != nil {
 		problems = append(problems, reloadProblem(s.config.ClusterListen, err.Error()))
 	}
@@ -43,7 +42,7 @@ func (s *instance) reloadProblems(followers []cluster.MemberStatus) (problems []
 }
 
 // reloadProblem describes a failed reload. node is empty outside a cluster.
-func reloadProblem(node, reason string) api.Problem {
+func reloadProblem(node, reason string) apitypes.Problem {
 	name := cmp.Or(node, "this server")
 	text := fmt.Sprintf("the last reload of %s failed, so its previous users or certificates still apply: %s",
 		name, reason)
@@ -54,7 +53,7 @@ func reloadProblem(node, reason string) api.Problem {
 		advice = outdatedUsersAdvice
 	}
 
-	return api.Problem{
+	return apitypes.Problem{
 		Kind:   apitypes.ProblemReload,
 		Level:  apitypes.LevelWarn,
 		Server: node,

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"time"
 
-	"qserver/admin/api"
 	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 	"qserver/replication/cluster"
@@ -24,7 +23,7 @@ func (s *instance) slowSync() time.Duration {
 }
 
 // slowDiskProblems returns a problem for this server, and for each of the followers, if its disk is slow.
-func (s *instance) slowDiskProblems(followers []cluster.MemberStatus) (problems []api.Problem) {
+func (s *instance) slowDiskProblems(followers []cluster.MemberStatus) (problems []apitypes.Problem) {
 	if took := s.slowSync(); took > 0 {
 		problems = append(problems, slowDiskProblem(s.config.ClusterListen, took.Milliseconds()))
 	}
@@ -38,8 +37,8 @@ func (s *instance) slowDiskProblems(followers []cluster.MemberStatus) (problems 
 }
 
 // slowDiskProblem describes a slow disk. node is empty outside a cluster.
-func slowDiskProblem(node string, syncMS int64) api.Problem {
-	return api.Problem{
+func slowDiskProblem(node string, syncMS int64) apitypes.Problem {
+	return apitypes.Problem{
 		Kind:   apitypes.ProblemSlowDisk,
 		Level:  apitypes.LevelWarn,
 		Server: node,

@@ -3,15 +3,14 @@ package server
 import (
 	"strings"
 
-	"qserver/admin/api"
 	"qserver/internal/apitypes"
 )
 
 // unencryptedProblems returns a problem for each 1.9 server that shares the secret, and is exchanging jobs with this
 // one in plaintext.
-func (s *instance) unencryptedProblems() (problems []api.Problem) {
+func (s *instance) unencryptedProblems() (problems []apitypes.Problem) {
 	report := func(role, server string) {
-		problems = append(problems, api.Problem{
+		problems = append(problems, apitypes.Problem{
 			Kind:   apitypes.ProblemUnencrypted,
 			Level:  apitypes.LevelWarn,
 			Server: server,

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 
-	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/internal/apitypes"
@@ -42,7 +41,7 @@ func StoreWait(wait *apitypes.StoreWait) string {
 
 // Problem describes a problem in one line, as in "mail: 3 dead messages; 2 more queues like this". The line begins with
 // problem.Text if the server has supplied it, and otherwise with the wording for its kind.
-func Problem(problem *api.Problem) string {
+func Problem(problem *apitypes.Problem) string {
 	text := describeKind(problem)
 	if problem.Text != "" {
 		text = cli.Printable(problem.Text)
@@ -77,7 +76,7 @@ func Problem(problem *api.Problem) string {
 }
 
 // describeKind returns the part of a problem's description that is specific to its kind.
-func describeKind(problem *api.Problem) string {
+func describeKind(problem *apitypes.Problem) string {
 	queue := cli.Quoted(problem.Queue)
 
 	switch problem.Kind {
@@ -123,7 +122,7 @@ func describeKind(problem *api.Problem) string {
 }
 
 // describeNoWorker describes a queue that nobody consumes, as in "3 messages and no worker".
-func describeNoWorker(problem *api.Problem) string {
+func describeNoWorker(problem *apitypes.Problem) string {
 	backlog := fmt.Sprintf("%d %s", problem.Ready, cli.Plural(int(problem.Ready), "message"))
 
 	if problem.StoreWait != nil {
@@ -142,7 +141,7 @@ func describeNoWorker(problem *api.Problem) string {
 }
 
 // describeStuck describes a queue whose ready messages make no progress, because of its workers or its group limits.
-func describeStuck(problem *api.Problem) string {
+func describeStuck(problem *apitypes.Problem) string {
 	text := fmt.Sprintf("%d ready, but its workers are not finishing any", problem.Ready)
 	if problem.GroupsFull {
 		text = fmt.Sprintf("%d ready, %s", problem.Ready, GroupsFull(problem.HeldGroups))
@@ -155,7 +154,7 @@ func describeStuck(problem *api.Problem) string {
 }
 
 // describeFailing describes a queue's failures, as in "jobs are failing, 5 failed attempts, 2 waiting to retry".
-func describeFailing(problem *api.Problem) string {
+func describeFailing(problem *apitypes.Problem) string {
 	text := "jobs are failing"
 	if problem.Job != 0 {
 		text = SpinningJob(problem.Job, problem.Attempts) + "; " + text
