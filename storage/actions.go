@@ -23,20 +23,21 @@ const (
 
 // ActionRequest describes a bulk action on the messages of a queue. It is stored as JSON: see storedRequest.
 type ActionRequest struct {
-	Queue, To string // To is the destination; empty: Queue
-	Do        ActionKind
-	State     MessageState
-	Filter    MessageFilter
-	Expect    int64   // how many messages must match for the action to begin; -1: any number
-	Rate      float64 // messages a second; 0: unlimited
-	KeepDue   bool    // delayed messages that a Redrive moves to another queue keep their due time
+	Queue   string        `json:"Queue"`
+	To      string        `json:"To"` // To is the destination; empty: Queue
+	Do      ActionKind    `json:"Do"`
+	State   MessageState  `json:"State"`
+	Filter  MessageFilter `json:"Filter"`
+	Expect  int64         `json:"Expect"`  // how many messages must match for the action to begin; -1: any number
+	Rate    float64       `json:"Rate"`    // messages a second; 0: unlimited
+	KeepDue bool          `json:"KeepDue"` // delayed messages that a Redrive moves to another queue keep their due time
 
 	// GroupLimit, if set, is the new limit of the grouped messages of a Redrive. With Filter.Live, nothing else about
 	// them changes.
-	GroupLimit settings.GroupLimit `json:",omitempty"`
+	GroupLimit settings.GroupLimit `json:"GroupLimit,omitempty"`
 
-	Selection  string `json:"-"`          // from SelectMessages with the same queue, state and filter: only the messages that it counted
-	SelectedMS int64  `json:",omitempty"` // when the messages were counted, in Unix ms; set by StartAction
+	Selection  string `json:"-"`                    // from SelectMessages with the same queue, state and filter: only the messages that it counted
+	SelectedMS int64  `json:"SelectedMS,omitempty"` // when the messages were counted, in Unix ms; set by StartAction
 }
 
 // ErrBadAction is wrapped by the error for an invalid ActionRequest.

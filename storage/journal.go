@@ -5,8 +5,8 @@ import "qserver/storage/queue"
 // JournalEntry belongs to a journal: a named, replicated set that keeps the entries with the greatest keys. Value must
 // not be modified.
 type JournalEntry struct {
-	Key   string
-	Value []byte
+	Key   string `json:"Key"`
+	Value []byte `json:"Value"`
 }
 
 const (

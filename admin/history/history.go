@@ -142,12 +142,13 @@ func (r *Recorder) Close() error {
 
 // Mark is a chart annotation that a user adds, such as a deploy.
 type Mark struct {
-	At       time.Time
-	Text, By string
+	At   time.Time `json:"At"`
+	Text string    `json:"Text"`
+	By   string    `json:"By"`
 }
 
 type mark struct {
-	Number uint // sequence number; determines the offset in the file
+	Number uint `json:"Number"` // sequence number; determines the offset in the file
 	Mark
 }
 

@@ -62,9 +62,9 @@ const (
 
 // Event is a chart annotation that a server adds itself. Unlike a Mark, it is never taken for a deploy.
 type Event struct {
-	At     time.Time
-	Kind   EventKind
-	Server string
+	At     time.Time `json:"At"`
+	Kind   EventKind `json:"Kind"`
+	Server string    `json:"Server"`
 }
 
 // AddEvent records an event at the current time. It does nothing unless Share has been called.

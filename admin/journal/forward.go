@@ -16,7 +16,7 @@ import (
 const Path = "/journal/v1/entries"
 
 type forwarded struct {
-	Journal string
+	Journal string `json:"Journal"`
 	Entry
 }
 

@@ -99,7 +99,9 @@ func (f files) read(name string, value any) (found bool, err error) {
 	}
 
 	// Check the format first, since a newer file may not decode into value.
-	var header struct{ Format int }
+	var header struct {
+		Format int `json:"Format"`
+	}
 	intact := decodeChecksummed(content, &header)
 	if intact && header.Format > fileFormat {
 		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)",

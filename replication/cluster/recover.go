@@ -53,7 +53,10 @@ func CheckMember(dir string) (bool, error) {
 // Position identifies an entry of the Raft log. Among several nodes, the most up to date is the one whose last entry
 // has the highest term, and then the highest index. It is certain to have every acknowledged message only if these
 // nodes are a majority.
-type Position struct{ Term, Index uint64 }
+type Position struct {
+	Term  uint64 `json:"Term"`
+	Index uint64 `json:"Index"`
+}
 
 // LastEntry returns the position of the last Raft entry in the data directory of a stopped node.
 func LastEntry(dir string) (Position, error) {

@@ -31,10 +31,10 @@ type votes struct {
 
 // ballot is the content of one half of the file.
 type ballot struct {
-	Number   uint64 // counts the writes; the intact half with the higher number applies
-	Term     uint64
-	VoteTerm uint64
-	Vote     []byte // the candidate that this node voted for in VoteTerm
+	Number   uint64 `json:"Number"` // counts the writes; the intact half with the higher number applies
+	Term     uint64 `json:"Term"`
+	VoteTerm uint64 `json:"VoteTerm"`
+	Vote     []byte `json:"Vote"` // the candidate that this node voted for in VoteTerm
 }
 
 const ballotLen = 1024

@@ -20,7 +20,10 @@ const (
 // Place is a message's sort key within its lane, which is sorted by Order and then by ID. Order is the result of
 // queue.OrderOf in the ready lane, the due time (Unix ms) in the delayed lane, and the LSN of the burial in the
 // dead lane. For a ready message that has a position, the ID field holds that position.
-type Place struct{ Order, ID uint64 }
+type Place struct {
+	Order uint64 `json:"Order"`
+	ID    uint64 `json:"ID"`
+}
 
 // LaneRange says which messages Search returns.
 type LaneRange struct {
