@@ -39,7 +39,7 @@ func TestWheelInstallsAsDocumented(t *testing.T) {
 	python := harness.Need(t, "pip and venv", "-c", "import pip, venv", "/usr/bin/python3", "python3")
 	script := `"$0" -m venv --without-pip --system-site-packages venv
 		pip() { venv/bin/python -m pip "$@"; }
-		` + documented(t, "docs/upgrading-older.md", "pip uninstall") + `
+		` + documented(t, "docs/upgrading.md", "pip uninstall") + `
 		venv/bin/qserver-worker --help
 		venv/bin/python -c 'import importlib.metadata as m, qserver
 assert qserver.URL.parse("a?prefix=shop.").prefix

@@ -65,7 +65,6 @@ var releasedLinks = map[string][]string{
 	"docs/symfony.md":         nil,
 	"docs/testing.md":         nil,
 	"docs/troubleshooting.md": nil,
-	"docs/upgrading-older.md": {"package-names"},
 	"docs/upgrading.md":       {"package-names"},
 	"docs/work.md":            nil,
 	"docs/workers.md": {
