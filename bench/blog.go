@@ -152,6 +152,23 @@ func (l *load) sequentialRound(ctx context.Context, total int) (setSeconds, dequ
 	return setSeconds, time.Since(began).Seconds(), err
 }
 
+// repeat runs op until it has handled the given number of messages. It returns errMissing if they run out first.
+func (s *session) repeat(remaining int64, op operation) error {
+	for remaining > 0 {
+		handled, err := op(s)
+		if err != nil {
+			return err
+		}
+		if handled == 0 {
+			return errMissing
+		}
+
+		remaining -= handled
+	}
+
+	return nil
+}
+
 //go:embed blog.php
 var blogScript string
 

@@ -82,18 +82,16 @@ func TestCluster(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{[]string{"cluster", "-turns", "2", "-n", "2000", "-seconds", "0.2"},
-			[]string{"CPU time of the leader", "leadership transfer: time without responses, median of 6", "next acknowledged enqueue, median of 4", "catch-up of a follower that lacks 2,000 messages"}},
-		{[]string{"cluster", "-parts", "retrying", "-retries", "ordered", "-turns", "1", "-jobs", "300", "-backoff-ms", "100", "-seconds", "0.1"},
-			[]string{"with 300 jobs retrying", "median to idle"}},
-		{[]string{"scale", "-servers", "3xqserver/enqueue,3xjetstream/default,qserver/enqueue+tls,redis/always+tls",
+		{[]string{"cluster", "-turns", "2"},
+			[]string{"leadership transfer: time without responses, median of 6", "next acknowledged enqueue, median of 4"}},
+		{[]string{"replicate", "-n", "2000", "-secret"}, []string{"catch-up in records per second, for 2,000 of them"}},
+		{[]string{"scale", "-servers", "3xqserver/enqueue,qserver/enqueue+tls,redis/always+tls",
 			"-shared", "-connections", "3", "-turns", "1", "-ops", "set,take"},
-			[]string{"get+delete 200 3 3xqserver/enqueue", "get+delete 200 3 3xjetstream/default",
+			[]string{"get+delete 200 3 3xqserver/enqueue",
 				"set 200 3 qserver/enqueue+tls redis/always+tls", "server CPU time per operation"}},
 	} {
 		t.Run(tt.args[0], func(t *testing.T) {
 			if tt.args[0] == "scale" {
-				testmode.NeedProgram(t, "nats-server")
 				testmode.NeedProgram(t, "redis-server")
 			}
 			var out, errs strings.Builder

@@ -13,14 +13,13 @@ import (
 var commit = scenario{
 	name:              "commit",
 	title:             "durable enqueues by connections and fsync time, as ratios to Redis",
-	servers:           "qserver/enqueue,baseline,redis/always",
+	servers:           "qserver/enqueue,redis/always",
 	seconds:           0.2,
 	rounds:            9,
 	defaultFsyncDelay: 2 * time.Millisecond,
 	about: `Each connection enqueues 200 bytes as fast as the server responds: with -local connections on the disk as it is, and with -slow
-connections when -fsync-delay is added to every fsync, as on network block storage. The baseline server keeps no queue: it reads all
-ready sockets, appends, calls fdatasync and replies. Ratios are to -against, by default the last server. For a cluster against
-another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
+connections when -fsync-delay is added to every fsync, as on network block storage. Ratios are to -against, by default the last
+server. For a cluster against another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var local, slow []int
 		parsedVar(fs, &local, "local", "8,64", "numbers of connections without a delay; empty: none", listOf(positive))
@@ -51,7 +50,7 @@ func runCommit(ctx context.Context, e *env, local, slow []int) error {
 		}
 	}
 
-	targets, err := e.targets(func(t target) bool { return t.protocol != "append" })
+	targets, err := e.targets(nil)
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -15,14 +14,14 @@ import (
 
 func TestCommitTables(t *testing.T) {
 	e := &env{rounds: 2, linkDelay: time.Millisecond}
-	all := []target{{name: "qserver/enqueue"}, {name: "baseline"}, {name: "redis/always"}}
+	all := []target{{name: "qserver/enqueue"}, {name: "valkey/always"}, {name: "redis/always"}}
 	c, err := newCommitTables(e, all)
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.add(8, 2*time.Millisecond, [][]rate{{300, 800}, {100, 200}, {100, 200}})
 	got := strings.Join(strings.Fields(e.text()), " ")
-	for _, want := range []string{"ratio to redis/always", "disk qserver/enqueue baseline aim 8 +2ms 3.50 (3.00..4.00) 1.00 (1.00..1.00) 1.6", "8 +2ms 550 150 150 2,667"} {
+	for _, want := range []string{"ratio to redis/always", "disk qserver/enqueue valkey/always aim 8 +2ms 3.50 (3.00..4.00) 1.00 (1.00..1.00) 1.6", "8 +2ms 550 150 150 2,667"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in the report:\n%s", want, e.text())
 		}
@@ -32,53 +31,29 @@ func TestCommitTables(t *testing.T) {
 	}
 }
 
-func TestBaselineParsesRequestsInAnyPieces(t *testing.T) {
-	const input = "set a 0 0 4\r\nx\r\ny\r\nset b 7 0 0\r\n\r\nstats\r\n"
-	for cut := range len(input) {
-		var c baselineConn
-		var b baselineBatch
-		for _, piece := range []string{input[:cut], input[cut:]} {
-			if err := c.receive([]byte(piece), &b); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if want := "STORED\r\nSTORED\r\nSTAT curr_items 2\r\nEND\r\n"; string(c.out) != want || string(b.bodies) != "x\r\ny" || len(c.in) > 0 {
-			t.Fatalf("cut at %d: got replies %q, bodies %q and the rest %q", cut, c.out, b.bodies, c.in)
-		}
-	}
-	for _, bad := range []string{"get 1\r\n", "set a 0 0 -1\r\n", "set a 0 0 1 noreply\r\n"} {
-		if err := new(baselineConn).receive([]byte(bad), &baselineBatch{}); err == nil {
-			t.Errorf("%q: no error", bad)
-		}
-	}
-}
-
-func TestCommitScenarioWithBaseline(t *testing.T) {
-	if !onLinux {
-		t.Skip("not applicable: the baseline server needs epoll")
-	}
+func TestCommitComparesWithTheLastServer(t *testing.T) {
 	var out bytes.Buffer
-	err := run(t.Context(), []string{"commit", "-server", os.Args[0], "-servers", "qserver/never,baseline", "-fsync-delay", "0", "-local", "3", "-slow", "",
+	err := run(t.Context(), []string{"commit", "-server", os.Args[0], "-servers", "qserver/never,qserver/enqueue", "-fsync-delay", "0", "-local", "3", "-slow", "",
 		"-turns", "1", "-seconds", "0.02", "-dir", t.TempDir(), "-idle-check", "0"}, &out, io.Discard)
-	if err != nil || !strings.Contains(out.String(), "ratio to baseline") {
+	if err != nil || !strings.Contains(out.String(), "ratio to qserver/enqueue") {
 		t.Errorf("got %v and the report:\n%s", err, &out)
 	}
 }
 
-// The delay holds back the baseline's reply, which also shows that the baseline syncs first.
 func TestFsyncDelay(t *testing.T) {
 	testmode.NeedProgram(t, "strace")
-	e := &env{dir: t.TempDir(), fsyncDelay: 100 * time.Millisecond}
+	self, _ := os.Executable()
+	e := &env{dir: t.TempDir(), binary: self, fsyncDelay: 100 * time.Millisecond}
 	if err := e.checkFsyncDelay(); err != nil {
 		t.Skip(err)
 	}
 	t.Run("other calls", testOtherCallsAreNotStopped)
 	t.Run("freeze", testFreezeUnderStrace)
-	baseline, err := parseServer("baseline")
+	fake, err := parseServer("qserver/always")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := baseline.start(t.Context(), e)
+	s, err := fake.start(t.Context(), e)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,10 +70,6 @@ func TestFsyncDelay(t *testing.T) {
 	if took := time.Since(began); took < e.fsyncDelay {
 		t.Errorf("the enqueue took %v, want at least %v", took, e.fsyncDelay)
 	}
-	if data, err := os.ReadFile(filepath.Join(s.data, "appended")); !bytes.HasPrefix(data, []byte("body")) {
-		t.Errorf("the file does not begin with the body: %v", err)
-	}
-	self, _ := os.Executable()
 	if exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.proc.cmd.Process.Pid)); exe != self || s.proc.cmd.Path != self {
 		t.Errorf("the measured process is %s (%v), known as %s; want the server %s", exe, err, s.proc.cmd.Path, self)
 	}
@@ -123,9 +94,6 @@ func TestFsyncDelayErrors(t *testing.T) {
 }
 
 func TestCommitWithoutADelay(t *testing.T) {
-	if !onLinux {
-		t.Skip("not applicable: the baseline server needs epoll")
-	}
 	t.Setenv("PATH", t.TempDir()) // no strace
 	for _, c := range []struct {
 		args []string
@@ -138,7 +106,7 @@ func TestCommitWithoutADelay(t *testing.T) {
 		{args: []string{"-local", "", "-slow", "", "-fsync-delay", "0"}, err: "nothing to measure"},
 	} {
 		var out bytes.Buffer
-		err := run(t.Context(), append([]string{"commit", "-servers", "baseline", "-turns", "1", "-seconds", "0.02", "-dir", t.TempDir(), "-idle-check", "0"},
+		err := run(t.Context(), append([]string{"commit", "-server", os.Args[0], "-servers", "qserver/never", "-turns", "1", "-seconds", "0.02", "-dir", t.TempDir(), "-idle-check", "0"},
 			c.args...), &out, io.Discard)
 		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) || strings.Count(out.String(), " local ") != 2*c.rows {
 			t.Errorf("%q: want %d rows and the error %q, got %v and the report:\n%s", c.args, c.rows, c.err, err, &out)

@@ -12,7 +12,7 @@ import (
 
 func TestPairs(t *testing.T) {
 	var all []target
-	for _, word := range []string{"qserver/never", "memcached", "qserver/always", "redis/always", "append", "beanstalkd/50ms"} {
+	for _, word := range []string{"qserver/never", "memcached", "qserver/always", "redis/always", "beanstalkd/50ms"} {
 		one, err := parseServer(word)
 		if err != nil {
 			t.Fatal(err)
@@ -25,8 +25,8 @@ func TestPairs(t *testing.T) {
 	}
 	all = append(all, kt, target{name: "before: qserver/never"})
 	for _, tt := range []struct{ against, want string }{
-		{"", "qserver/never:memcached qserver/never:kt qserver/never:before: qserver/never qserver/always:redis/always qserver/always:append qserver/always:kt"},
-		{"memcached", "qserver/never:memcached qserver/always:memcached redis/always:memcached append:memcached beanstalkd/50ms:memcached kt:memcached before: qserver/never:memcached"},
+		{"", "qserver/never:memcached qserver/never:kt qserver/never:before: qserver/never qserver/always:redis/always qserver/always:kt"},
+		{"memcached", "qserver/never:memcached qserver/always:memcached redis/always:memcached beanstalkd/50ms:memcached kt:memcached before: qserver/never:memcached"},
 	} {
 		e := &env{against: tt.against}
 		var got []string
@@ -74,9 +74,7 @@ func TestAims(t *testing.T) {
 		{"qserver/never", "memcached/each", "set", 200, 1, nil},
 		{"qserver/always", "beanstalkd/each", "set", 200, 64, "8"},
 		{"qserver/always", "beanstalkd/each", "get+delete", 200, 8, "above 1"},
-		{"qserver/always", "append", "set", 200, 1, "0.8"},
 		{"3xqserver/enqueue", "qserver/enqueue", "set", 200, 256, "0.55"},
-		{"3xqserver/enqueue", "3xjetstream/always", "set", 200, 64, "1.7"},
 	} {
 		at := slices.IndexFunc(pairs, func(p pair) bool { return p.ours == tt.ours && p.theirs == tt.theirs })
 		if got := pairs[at].targetRatio(tt.operation, tt.bytes, tt.connections); got != tt.want {
@@ -89,9 +87,9 @@ func TestParseServer(t *testing.T) {
 	for word, want := range map[string]string{
 		"qserver/interval=50ms": "queue", "tycoon/never": "queue", "memcached": "memcached", "memcached/each": "memcached",
 		"beanstalkd/each": "beanstalkd", "beanstalkd/50ms": "beanstalkd", "redis/everysec": "redis", "jetstream/default": "jetstream",
-		"jetstream/10s": "jetstream", "append": "append", "qserver": "", "memcached/some": "", "beanstalkd": "", "redis/often": "",
-		"jetstream/never": "", "append/x": "", "mysql": "",
-		"3xqserver/enqueue": "queue", "3xjetstream/always": "jetstream", "3xredis/everysec": "", "3xtycoon/never": "", "3x": "",
+		"jetstream/10s": "jetstream", "qserver": "", "memcached/some": "", "beanstalkd": "", "redis/often": "",
+		"jetstream/never": "", "mysql": "",
+		"3xqserver/enqueue": "queue", "3xjetstream/always": "", "3xredis/everysec": "", "3xtycoon/never": "", "3x": "",
 		"3xredis/always": "redis", "valkey/always": "valkey", "3xrabbitmq/quorum": "rabbitmq", "rabbitmq/classic": "",
 		"qserver/enqueue+idle+tls": "queue", "qserver/enqueue+tls+idle": "", "redis/always+idle": "",
 	} {

@@ -34,8 +34,7 @@ func (e *env) installedCompetitors() (serverNames []string) {
 		serverNames = append(serverNames, pair.ours)
 
 		kind, setting, _ := strings.Cut(pair.theirs, "/")
-		needsProgram := kind != "append" // That one is no server: bench itself appends to a file.
-		if _, err := exec.LookPath(programs[kind].path); needsProgram && err != nil {
+		if _, err := exec.LookPath(programs[kind].path); err != nil {
 			e.note("%s %s is left out: %v", kind, setting, err)
 			continue
 		}
@@ -75,9 +74,6 @@ func parseCompetitor(kind, setting string) (t target, ok bool) {
 	isInterval := err == nil && interval > 0
 
 	switch kind {
-	case "append", "baseline":
-		// These are built into bench, and only append to a file and fsync it: directly, or behind a minimal server.
-		ok = setting == ""
 	case "memcached":
 		// It has no queues or disk. Each connection overwrites one key or, with "each", uses a key for each message.
 		t.cache = true

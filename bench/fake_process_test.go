@@ -29,8 +29,6 @@ func TestMain(m *testing.M) {
 		flag.Parse()
 		flag.Set("test.parallel", "16") // most tests wait for a window to end
 		os.Exit(m.Run())
-	case len(os.Args) > 1 && os.Args[1] == baselineCommand:
-		main()
 	case len(os.Args) > 1 && os.Args[1] == countStopsCommand:
 		err = countStops()
 	default:
@@ -48,7 +46,7 @@ func fakeCommand(args []string) error {
 	}
 	fs := flag.NewFlagSet("fake", flag.ContinueOnError)
 	listen, admin, data := fs.String("listen", "", ""), fs.String("admin", "", ""), fs.String("data", "", "")
-	fs.String("sync", "", "")
+	syncMode := fs.String("sync", "", "")
 	fs.String("memory", "", "")
 	fs.Bool("pprof", false, "")
 	does, at := fs.String("wrong", "", ""), fs.Int64("wrong-with", 0, "")
@@ -60,6 +58,7 @@ func fakeCommand(args []string) error {
 		deliver = wrongs[*does].with(*at)
 	}
 	f := newFake(deliver)
+	f.syncs = *syncMode == "always"
 	if err := f.recover(filepath.Join(*data, "journal")); err != nil {
 		return err
 	}
@@ -108,18 +107,13 @@ func (f *fakeQueue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch r.URL.Path {
-	case "/readyz", "/rpc/synchronize", "/debug/pprof/profile", "/metrics":
-	case "/api/v1/status":
-		fmt.Fprintf(w, `{"log":{"lsn":%d},"tree":{"lsn":0}}`, f.stored)
+	case "/readyz", "/debug/pprof/profile", "/metrics":
 	case "/api/v1/queues":
 		var page queuesPage
 		for name, messages := range f.queues {
 			if strings.HasPrefix(name, r.URL.Query().Get("prefix")) {
 				page.Queues = append(page.Queues, pageQueue{name, int64(len(messages))})
 			}
-		}
-		if f.items == 1 && len(page.Queues) == 1 {
-			page.Queues[0].Items = 1 // the one that is held
 		}
 		json.NewEncoder(w).Encode(page)
 	default:
@@ -136,8 +130,6 @@ func TestWatchedScenarios(t *testing.T) {
 		want []string
 	}{
 		{[]string{"queues", "-n", "200", "-connections", "3"}, []string{"stats queues", "one message each", "while somebody asks for", "start after kill -9", "all taken"}},
-		{[]string{"backlog", "-n", "2000", "-turns", "2", "-settle", "100ms"},
-			[]string{"filled", "start after SIGTERM", "read from the head", "drained", "by payload bytes", "space reclaimed"}},
 		{[]string{"blog", "-n", "200", "-turns", "1", "-backlog", "500"}, []string{"a backlog of 500 messages", "774.0 MiB", "qserver/never"}},
 		{[]string{"idle", "-n", "30", "-queues", "7", "-seconds", "0.05", "-warmup", "0"}, []string{"30 idle", "30 waiting", "under 80 MB", "under 100 MB"}},
 		{[]string{"payload", "-rows", "300", "-turns", "1", "-rest", "1ms"}, []string{"qserver/never", "path of a file"}},
@@ -181,7 +173,6 @@ func TestWatchedScenariosCheck(t *testing.T) {
 		args    []string
 	}{
 		{"queues", 40, []string{"queues", "-n", "60", "-connections", "3"}},
-		{"backlog", 600, []string{"backlog", "-n", "1000", "-turns", "1", "-settle", "10ms"}},
 		{"blog's backlog", 150, []string{"blog", "-n", "40", "-turns", "1", "-backlog", "300"}},
 		{"idle", 17, []string{"idle", "-n", "30", "-queues", "7", "-seconds", "0.01", "-warmup", "0"}},
 		{"idle, the last one", 29, []string{"idle", "-n", "30", "-queues", "7", "-seconds", "0.01", "-warmup", "0"}},

@@ -26,6 +26,7 @@ type fakeQueue struct {
 	more   chan struct{} // closed when a message comes
 
 	journal *os.File // of puts and acks; nil: none
+	syncs   bool     // fsync the journal after each write
 }
 
 type fakeMessage struct {
@@ -190,6 +191,9 @@ func (f *fakeQueue) ack(held map[string][]fakeMessage, queue string) {
 func (f *fakeQueue) write(m fakeMessage) {
 	if f.journal != nil {
 		json.NewEncoder(f.journal).Encode(m)
+	}
+	if f.syncs {
+		f.journal.Sync()
 	}
 }
 

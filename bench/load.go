@@ -223,14 +223,6 @@ func inParallel[T any](elements []T, do func(T) error) error {
 // drainAndCheck drains the remaining messages. It checks that every message was received once and that the server has none of
 // this load's left.
 func (l *load) drainAndCheck(ctx context.Context) error {
-	// A plain file and the baseline server cannot deliver messages.
-	if l.protocol == "append" {
-		return nil
-	}
-	if l.protocol == "baseline" { // it only counts its messages
-		return l.checkCount(ctx, l.totalSent())
-	}
-
 	if err := l.eachSession((*session).drain); err != nil {
 		return err
 	}
@@ -369,15 +361,8 @@ func (s *server) clientAddr() string {
 	return s.addr
 }
 
-// dial opens a client connection in the server's protocol. For the target "append", which has no server, the connection
-// writes to a file.
+// dial opens a client connection in the server's protocol.
 func (s *server) dial(ctx context.Context) (client.Conn, error) {
-	if s.protocol == "append" {
-		return client.OpenAppend(s.data)
-	}
-	if s.protocol == "baseline" {
-		return client.Dial(ctx, "queue", s.addr)
-	}
 	if s.protocol == "rabbitmq" {
 		conn, err := client.DialRabbitMQ(ctx, s.addr)
 		if err == nil {

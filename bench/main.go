@@ -9,14 +9,14 @@
 //	go run ./bench -list
 //
 // README.md has the method and RESULTS.md the results. Each scenario has a file of its name, with its flags, its work and its
-// tables; dead is in backlog.go. The other files are shared:
+// tables. The other files are shared:
 //
 //	env.go                      common flags; starts servers, and measures them in rounds
 //	target.go, competitors.go   the servers to measure, and the competitors' command lines
 //	server.go, process.go       running servers, their processes, and their memory and disk usage
 //	members.go                  clusters; rabbitmq.go and redis_replicas.go start those of RabbitMQ, Redis and Valkey
 //	secure.go                   certificates and logins of the servers with TLS
-//	baseline.go, slow_disk.go   a server that only appends and syncs; a delay for every fsync
+//	slow_disk.go                a delay for every fsync
 //	slow_link.go, node_link.go  a delay for every round trip: of a client, and between a cluster's nodes
 //	load.go, session.go         connections to a server, and the messages that they store and take
 //	closed_loop.go              sends requests as fast as the server responds
@@ -68,8 +68,8 @@ type scenario struct {
 
 // scenarios are in the order in which they are listed.
 var scenarios = []scenario{
-	blog, scale, commit, noreply, pipeline, flow, jobs, claim, payload, ab, grow, backlog, shapes, dead, queues, idle, replicate, cluster, deploy,
-	powercut, soakScenario, workersScenario,
+	blog, scale, commit, pipeline, flow, jobs, claim, payload, ab, shapes, queues, idle, replicate, cluster, powercut, soakScenario,
+	workersScenario,
 }
 
 // run executes a command line without the program's name, such as "scale -turns 3". The first argument names a scenario
@@ -85,9 +85,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	case "list", "help", "h":
 		listScenarios(stdout)
 		return nil
-	case baselineCommand:
-		// bench starts a copy of itself with this command, as one of the servers to measure.
-		return runBaseline(ctx, args)
 	case "report":
 		return runReport(ctx, args, stdout, stderr)
 	}

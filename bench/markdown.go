@@ -81,11 +81,11 @@ func commitOf(binary string) string {
 // Columns are also the field names of -json, so only the Markdown omits or renames them.
 var (
 	unpublished = []string{"aim", "set, of the blog's", "get+delete, of the blog's", "of 100 gets", "bystander max", "bystander jobs",
-		"set p99", "get a second", "get p99", "get, of the first", "p90", "p99.9", "anonymous", "cuts with a loss", "oldest loss"}
+		"p90", "p99.9", "anonymous", "cuts with a loss", "oldest loss"}
 	headings = map[string]string{
 		"a second": "per second", "wanted a second": "offered/s", "through a second": "completed/s", "set a second": "set/s",
-		"get+delete a second": "get+delete/s", "what": "measure", "figure": "result", "answer": "response",
-		"set, of the first": "relative set rate", "get+delete, of the first": "relative get+delete rate", "rest on disk": "other files",
+		"what": "measure", "figure": "result", "answer": "response",
+		"rest on disk":       "other files",
 		"bytes a connection": "bytes per connection", "of a core": "CPU, share of a core", "while somebody asks for": "concurrent request",
 	}
 	// A parameter that is the same in all rows moves to the caption.

@@ -25,15 +25,14 @@ func (e *env) writeSecret() (path string, err error) {
 	return path, os.WriteFile(path, []byte("the servers of bench share it\n"), 0o600)
 }
 
-// startCluster starts a cluster and returns its leader. For JetStream, where each stream has its own leader, it
-// returns the first node.
+// startCluster starts a cluster of qservers and returns its leader.
 func (t target) startCluster(ctx context.Context, e *env, flags ...string) (leader *server, err error) {
 	secretFile, err := e.writeSecret()
 	if err != nil {
 		return nil, err
 	}
 
-	if t.isQserver && t.binary == "" {
+	if t.binary == "" {
 		if t.binary, err = e.qserver(ctx); err != nil { // Build it before the nodes start concurrently.
 			return nil, err
 		}
@@ -86,7 +85,9 @@ func (t target) startMembers(
 		// Start the node as a single server, or start would create another cluster.
 		single := t
 		single.clustered = false
-		single.flags = slices.Concat(t.flags, t.memberFlags(addresses, i, secretFile))
+		single.flags = slices.Concat(t.flags, []string{
+			"-cluster", strings.Join(addresses, ","), "-cluster-listen", address, "-cluster-secret-file", secretFile,
+		})
 		if nodes[i], err = single.start(ctx, e, flags...); err != nil {
 			return err
 		}
@@ -115,26 +116,6 @@ func (m members) killStarted() {
 		if node != nil && node.proc != nil {
 			node.proc.kill()
 		}
-	}
-}
-
-// memberFlags returns the flags that make a server the cluster member at addresses[i].
-func (t target) memberFlags(addresses []string, i int, secretFile string) []string {
-	if t.isQserver {
-		return []string{
-			"-cluster", strings.Join(addresses, ","),
-			"-cluster-listen", addresses[i],
-			"-cluster-secret-file", secretFile,
-		}
-	}
-
-	// The server is NATS JetStream.
-	routes := "nats://" + strings.Join(addresses, ",nats://")
-	return []string{
-		"--server_name", fmt.Sprint("n", i+1),
-		"--cluster_name", "bench",
-		"--cluster", "nats://" + addresses[i],
-		"--routes", routes,
 	}
 }
 
@@ -168,13 +149,8 @@ type members []*server
 // clusterStatus is part of the response to GET /api/v1/cluster.
 type clusterStatus struct{ Role, Leader string }
 
-// awaitLeader waits until all nodes agree on a leader, and returns it. For JetStream, it waits until streams can be
-// created, and returns the first node.
+// awaitLeader waits until all nodes agree on a leader, and returns it.
 func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
-	if !m[0].isQserver {
-		return m[0], m[0].awaitStreams(ctx)
-	}
-
 	err = eventually(ctx, "a server leads that all others know", func() bool {
 		leader = nil
 		nodesByLeader := make(map[string]int) // how many nodes name each address as their leader
@@ -189,42 +165,6 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 		return leader != nil && nodesByLeader[leader.clusterAddr] == len(m)
 	})
 	return leader, err
-}
-
-// streamAdmin is a connection to JetStream.
-type streamAdmin interface {
-	CreateStream(key []byte, replicas int) error
-	DeleteStream(key []byte) error
-}
-
-// awaitStreams waits until JetStream can place a stream on all servers. An elected leader is not enough: it also needs each peer's
-// statistics, which arrive later. Creating a stream shows that it has them.
-func (s *server) awaitStreams(ctx context.Context) error {
-	probe := []byte("readiness-probe")
-
-	create := func(admin streamAdmin) error { return admin.CreateStream(probe, clusterSize) }
-	if err := s.awaitRequest(ctx, "JetStream places a stream", create); err != nil {
-		return err
-	}
-
-	remove := func(admin streamAdmin) error { return admin.DeleteStream(probe) }
-	return s.awaitRequest(ctx, "JetStream deletes a stream", remove)
-}
-
-// awaitRequest waits until an idempotent request to JetStream succeeds.
-func (s *server) awaitRequest(ctx context.Context, what string, request func(streamAdmin) error) error {
-	return eventually(ctx, what, func() bool {
-		attemptCtx, cancel := context.WithTimeout(ctx, time.Second) // JetStream may not respond until it is ready.
-		defer cancel()
-
-		conn, err := s.dial(attemptCtx)
-		if err != nil {
-			return false
-		}
-		defer conn.Close()
-
-		return request(conn.Protocol.(streamAdmin)) == nil
-	})
 }
 
 // eventually polls a condition for up to a minute. what describes the condition in the timeout error.

@@ -334,7 +334,6 @@ type phaseRecorder struct {
 	e          *env
 	phaseTable *table
 	empty      memory // of the first phase
-	peak       memory // highest of each figure
 }
 
 // newPhaseRecorder adds an empty table of the server's memory and disk usage to the report, and returns the recorder
@@ -372,11 +371,10 @@ func (w *phaseRecorder) row(name string, messageCount int64, took time.Duration)
 		return err
 	}
 
-	// Keep the memory of the first phase, in which the server is empty, and the peak of all phases.
+	// Keep the memory of the first phase, in which the server is empty.
 	if len(w.phaseTable.Rows) == 0 {
 		w.empty = mem
 	}
-	w.peak = memory{RSS: max(w.peak.RSS, mem.Peak), Anon: max(w.peak.Anon, mem.Anon)}
 
 	var messages, perSecond any
 	if messageCount > 0 {
@@ -411,47 +409,5 @@ func (w *phaseRecorder) restart(ctx context.Context, workload *load, kill bool) 
 	return workload.reconnect(ctx)
 }
 
-// awaitStableDisk waits until the data directory has kept its size for two seconds and, unless want is 0, has at most want
-// bytes. If limit passes first, it returns the latest usage without an error.
-func (w *phaseRecorder) awaitStableDisk(
-	ctx context.Context, want size, limit time.Duration,
-) (latest usage, err error) {
-	const stableAfter = 2 * time.Second
-	began := time.Now()
-	changedAt := began
-
-	for time.Since(began) < limit {
-		stable := time.Since(changedAt) >= stableAfter
-		tooLarge := want > 0 && latest.total() > want
-		if stable && !tooLarge {
-			break
-		}
-
-		current, err := w.diskUsage()
-		if err != nil {
-			return latest, err
-		}
-		if current != latest {
-			latest = current
-			changedAt = time.Now()
-		}
-
-		if err := sleep(ctx, 50*time.Millisecond); err != nil {
-			return latest, err
-		}
-	}
-	return latest, nil
-}
-
 // checkpointNow is the endpoint that responds once the server has checkpointed all its records.
 const checkpointNow = "/rpc/synchronize?hard=1"
-
-// checkpoint requests a checkpoint, and waits up to limit for the size of the data directory to settle.
-func (w *phaseRecorder) checkpoint(ctx context.Context, limit time.Duration) (usage, error) {
-	if _, err := w.http(ctx, http.MethodPost, checkpointNow); err != nil {
-		return usage{}, err
-	}
-
-	const anySize = 0
-	return w.awaitStableDisk(ctx, anySize, limit)
-}

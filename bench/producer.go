@@ -164,20 +164,6 @@ func (c *producer) longestGap(since time.Time) (longest time.Duration) {
 	return longest
 }
 
-// collectLatencies adds to histogram the latency of every acknowledged enqueue that was sent at or after the time
-// `since`. It takes each producer's mu in turn.
-func (c *producerPool) collectLatencies(histogram *latencies, since time.Time) {
-	for _, sender := range c.all {
-		sender.mu.Lock()
-		for _, reply := range sender.answers {
-			if !reply.sent.Before(since) {
-				histogram.add(reply.acknowledgedAt.Sub(reply.sent))
-			}
-		}
-		sender.mu.Unlock()
-	}
-}
-
 // drainAndVerify drains the given server. Every acknowledged message must arrive exactly once, and any other at most once.
 // The producers must have stopped.
 func (c *producerPool) drainAndVerify(ctx context.Context, from *server) error {

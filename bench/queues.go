@@ -269,3 +269,18 @@ func (s *session) timePacedCommands(ctx context.Context, warmUpEnd time.Time, to
 	}
 	return nil
 }
+
+// inOrder runs steps until one fails.
+func inOrder(steps ...func() error) error {
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// step returns a function that runs one measured phase, for use with inOrder.
+func (w *phaseRecorder) step(name string, messages int64, work func() error) func() error {
+	return func() error { return w.phase(name, messages, work) }
+}

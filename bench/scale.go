@@ -148,9 +148,7 @@ func (op scaleOperation) measureRounds(
 	cpuTimes = make([][]microseconds, len(loads))
 
 	err = inRounds(e.rounds, loads, func(i int, l *load) error {
-		// The target "append" is no server but a plain file, as a baseline for a single writer.
-		concurrentAppend := l.protocol == "append" && connections > 1
-		if !l.can(op.kind) || concurrentAppend {
+		if !l.can(op.kind) {
 			return nil
 		}
 

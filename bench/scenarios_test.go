@@ -12,11 +12,9 @@ import (
 var short = map[string][]string{
 	"blog":     {"-n", "300", "-turns", "2"},
 	"scale":    {"-connections", "2", "-turns", "1", "-seconds", "0.06", "-warmup", "0.01"},
-	"noreply":  {"-n", "2000", "-turns", "2"},
 	"pipeline": {"-n", "1003", "-turns", "2"},
 	"flow":     {"-producers", "3", "-consumers", "2", "-turns", "1", "-seconds", "0.15", "-warmup", "0.02", "-wait", "30ms", "-rates", "800,10%", "-many", "8", "-many-rate", "300"},
 	"claim":    {"-job", "3ms", "-poll", "2ms", "-wait", "15ms", "-rates", "600", "-headroom", "1.5", "-crowd", "2", "-seconds", "0.15", "-warmup", "0.02"},
-	"grow":     {"-backlog", "10,150", "-queues", "1,20", "-connections", "1,10", "-held", "60", "-workers", "2", "-turns", "1", "-seconds", "0.04", "-warmup", "0.01"},
 }
 
 // kestrel among the arguments has bench speak to the fake server as to Kestrel.
@@ -45,11 +43,9 @@ func TestScenarios(t *testing.T) {
 		{"scale", "scale", []string{"-ops", "all"}, []string{"a queue each", "get+delete 200 2 fake", "close/open", "prefetched", "noreply set", "set, pipelined meta", "get+delete, pipelined meta"}},
 		{"scale, one queue", "scale", []string{"-shared"}, []string{"one queue", "get+delete 200 2 fake", "close/open"}},
 		{"scale, reliable reads of Kestrel", "scale", []string{kestrel}, []string{"get+delete 200 2 fake", "close/open 200 2 fake"}},
-		{"noreply", "noreply", nil, []string{"2,000 messages on one connection", "get+delete, pipelined"}},
 		{"pipeline", "pipeline", nil, []string{"1,003 messages in batches of 100", "fill 200 4 fake", "drain 200 4 fake"}},
 		{"flow", "flow", nil, []string{"highest rate", "end to end", "set response", "p99.9"}},
 		{"claim", "claim", nil, []string{"workers needed", "600 1.80 3 wait", "600 1.80 4 poll", "600 1.80 4 batch"}},
-		{"grow", "grow", nil, []string{"fake 150", "queues with a message each", "fake 20", "connections, used round-robin", "behind an unacked one"}},
 		{"payload", "payload", []string{"-rows", "200", "-turns", "2", "-rest", "1ms"}, []string{"fake JSON", "fake YAML", "JSON in a YAML string", "33.00 s"}},
 		{"flow by close/open", "flow", []string{"-take", "close/open"}, []string{"(close/open)", "end to end", "8 consumers (close/open) on as many queues"}},
 		{"flow, get that does not wait", "flow", []string{"-take", "plain"}, []string{"(plain)", "end to end"}},
@@ -86,7 +82,7 @@ func TestScenariosCheck(t *testing.T) {
 }
 
 func TestJSON(t *testing.T) {
-	out, err := bench(t, "noreply", nil, append(short["noreply"], "-json")...)
+	out, err := bench(t, "pipeline", nil, append(short["pipeline"], "-json")...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,8 +95,8 @@ func TestJSON(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &got); err != nil {
 		t.Fatalf("%v in\n%s", err, out)
 	}
-	if got.Scenario != "noreply" || len(got.Tables) != 1 || len(got.Tables[0].Rows) != 2 {
-		t.Fatalf("JSON report: got %+v, want the scenario noreply with one table of two rows", got)
+	if got.Scenario != "pipeline" || len(got.Tables) != 1 || len(got.Tables[0].Rows) != 2 {
+		t.Fatalf("JSON report: got %+v, want the scenario pipeline with one table of two rows", got)
 	}
 	series, _ := got.Tables[0].Rows[0]["a second"].(map[string]any)
 	if turns, _ := series["turns"].([]any); len(turns) != 2 {
@@ -129,10 +125,8 @@ func TestRunRefuses(t *testing.T) {
 		{"flow", "-take", "all"},
 		{"flow", "-rates", "fast"},
 		{"flow", "-highest=false", "-rates", "25%"},
-		{"backlog", "-memory", "lots"},
 		{"queues", "-n", "-1"},
 		{"idle", "-queues", "0"},
-		{"grow", "-axes", "height"},
 		{"claim", "-modes", "guess"},
 		{"claim", "-rates", "-1"},
 		{"jobs", "-kinds", "none"},

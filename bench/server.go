@@ -68,9 +68,6 @@ func (s *server) startSingle(ctx context.Context, e *env, flags []string) (err e
 	if s.data, err = s.emptyDataDir(e); err != nil {
 		return err
 	}
-	if s.protocol == "append" {
-		return nil // It is only a file, with no process to start.
-	}
 
 	if s.isQserver {
 		if s.binary == "" {
@@ -117,9 +114,6 @@ func (s *server) launch(ctx context.Context, e *env) (err error) {
 		return err
 	}
 
-	if s.protocol == "baseline" {
-		return s.startBaseline(ctx, e)
-	}
 	if !s.isQserver {
 		return s.runPeer(ctx, e)
 	}

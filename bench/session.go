@@ -104,15 +104,6 @@ func (s *session) ack(key []byte) error {
 	return nil
 }
 
-// holdingKey returns the key with which the session gets a message that it keeps unacked for long, and finally acks.
-// Without a tag, qserver would hold back the other sessions' acks meanwhile, and pause their gets.
-func (s *session) holdingKey() []byte {
-	if !s.load.isQserver {
-		return s.currentKey
-	}
-	return fmt.Appendf(nil, "%s/n=held", s.currentKey)
-}
-
 // takeFirstMessages lets each session in turn get and ack one message, if the server is a qserver. That pauses the gets
 // of a host's new connections until each has acked, which sessions that start together would mistake for an empty
 // queue. It returns how many messages they took.

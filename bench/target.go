@@ -13,7 +13,7 @@ import (
 // A target is a server that can be measured: one to start, or one that is running.
 type target struct {
 	name             string
-	protocol         string // usually a name that client.Dial accepts; see server.dial
+	protocol         string // "rabbitmq", or a name that client.Dial accepts
 	isQserver        bool   // it is a qserver that bench starts
 	cache            bool   // it keeps each message under a key of its own
 	overwritesOneKey bool   // each connection overwrites one key, which is a cache's best case
@@ -51,8 +51,6 @@ func (t target) can(operation string) bool {
 		"kestrel":   "take chain",
 		"memcached": "take noreply meta",
 		"tycoon":    "take noreply",
-		"append":    "",
-		"baseline":  "",
 	}
 	operations, listed := operationsByProtocol[t.protocol]
 	if !listed && operation == "take" {
@@ -66,8 +64,6 @@ func (t target) supports(scenario string) bool {
 	switch {
 	case t.secure, t.viaFollower:
 		return scenario == "scale" || scenario == "flow" || scenario == "pipeline"
-	case t.protocol == "baseline":
-		return scenario == "scale" || scenario == "commit"
 	case t.isRedis() && t.clustered:
 		return scenario == "scale" || scenario == "flow" || scenario == "commit"
 	case t.protocol == "rabbitmq":
@@ -96,11 +92,6 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 	}
 
 	for _, t := range found {
-		if t.protocol == "append" && e.fsyncDelay > 0 {
-			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
-			continue
-		}
-
 		suitable := t.supports(e.Scenario) && (filter == nil || filter(t))
 		if !suitable {
 			e.note("%s is left out: it does not support this scenario", t.name)
@@ -152,17 +143,13 @@ func (e *env) serverWords() (distinct []string) {
 	return distinct
 }
 
-// isQueue reports whether t is a message queue, rather than a cache or the plain file of the "append" target.
-func isQueue(t target) bool { return !t.cache && t.protocol != "append" }
+// isQueue reports whether t is a message queue, rather than a cache.
+func isQueue(t target) bool { return !t.cache }
 
 func isSingleQserver(t target) bool { return t.isQserver && !t.clustered }
 
 // isSingleManaged reports whether t is a single server process that bench starts itself.
-func isSingleManaged(t target) bool {
-	startedByBench := t.externalSpec == ""
-	hasProcess := t.protocol != "append" // That target is only a file.
-	return startedByBench && hasProcess && !t.clustered
-}
+func isSingleManaged(t target) bool { return t.externalSpec == "" && !t.clustered }
 
 // Suffixes of a word of -servers, in this order.
 const (
@@ -228,7 +215,7 @@ func (t target) supportsModifiers(kind, setting string) bool {
 		return t.isRedis() && !t.clustered
 	case t.clustered:
 		durableRedis := t.isRedis() && setting == "always"
-		return kind == "jetstream" || kind == "rabbitmq" || durableRedis
+		return kind == "rabbitmq" || durableRedis
 	}
 	return true
 }
@@ -272,8 +259,7 @@ qserver/MODE with a mode of -sync; tycoon/MODE (qserver by Kyoto Tycoon's comman
 memcached (sets overwrite one key a connection), memcached/each (a key for each message);
 beanstalkd/each, /50ms (any interval), /never, /default (no log); redis/always, /everysec, /no, /default (snapshots only);
 valkey/SETTING (as for redis); jetstream/always, /default, /INTERVAL; rabbitmq/quorum;
-append (appends and syncs the same bytes, without a server); baseline (a server that only appends, syncs and replies);
-3xqserver/MODE, 3xjetstream/SETTING, 3xrabbitmq/quorum, 3xredis/always, 3xvalkey/always
+3xqserver/MODE, 3xrabbitmq/quorum, 3xredis/always, 3xvalkey/always
 (a cluster of three, where each message is on two disks before it is answered);
 qserver/MODE+idle (with -idle-timeout);
 NAME+tls (TLS and a login: qserver, 3xqserver, redis, valkey); 3xqserver/MODE+follower, 3xqserver/MODE+tls+follower;

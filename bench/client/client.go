@@ -12,8 +12,6 @@ import (
 	"io"
 	"maps"
 	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 )
@@ -121,29 +119,3 @@ func dial(ctx context.Context, netDialer dialer, protocol, address string) (Conn
 	buffered.stop = context.AfterFunc(ctx, func() { conn.Close() })
 	return Conn{Protocol: newClient(buffered)}, nil
 }
-
-// appender measures the minimum cost of durable storage: it appends bodies to a file and fsyncs it, without a server.
-type appender struct {
-	stream
-	file *os.File
-	n    int64
-}
-
-// OpenAppend creates a file in dir and returns a Conn that appends to it. It can store and count messages, but its
-// gets find none.
-func OpenAppend(dir string) (Conn, error) {
-	file, err := os.Create(filepath.Join(dir, "appended"))
-	return Conn{Protocol: &appender{stream: newStream(file), file: file}}, err
-}
-
-// AppendSet buffers body for the next write to the file, and counts it.
-func (c *appender) AppendSet(_ []byte, _ uint32, body []byte) {
-	c.data(body)
-	c.n++
-}
-func (c *appender) AppendGet([]byte, time.Duration)    {}
-func (c *appender) AppendDelete([]byte)                {}
-func (c *appender) ReadStored() error                  { return c.file.Sync() }
-func (c *appender) ReadValue() ([]byte, uint32, error) { return nil, 0, nil }
-func (c *appender) ReadDeleted() (bool, error)         { return false, nil }
-func (c *appender) Count() (int64, error)              { return c.n, nil }

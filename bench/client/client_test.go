@@ -250,22 +250,6 @@ func TestMeta(t *testing.T) {
 	}
 }
 
-func TestAppend(t *testing.T) {
-	c, err := client.OpenAppend(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	for range 3 {
-		if err := c.Set(nil, 0, []byte("ab")); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if n, err := c.Count(); n != 3 || err != nil {
-		t.Errorf("got %d, %v", n, err)
-	}
-}
-
 func TestDial(t *testing.T) {
 	for _, protocol := range append(client.Protocols(), "smtp") {
 		if _, err := client.Dial(t.Context(), protocol, "127.0.0.1:1"); err == nil {

@@ -33,7 +33,9 @@ func (c *jetStream) publish(prefix string, key []byte, suffix string, body []byt
 
 // Prepare creates the key's stream, with the given number of replicas, and its consumer, unless they exist.
 func (c *jetStream) Prepare(key []byte, replicas int) error {
-	if err := c.CreateStream(key, replicas); err != nil {
+	const streamConfig = `{"name":%q,"subjects":[%[1]q],"retention":"workqueue","storage":"file","num_replicas":%d}`
+	c.publish("$JS.API.STREAM.CREATE.", key, "", fmt.Appendf(nil, streamConfig, key, replicas))
+	if err := c.roundTrip(nil); err != nil {
 		return fmt.Errorf("stream %s: %w", key, err)
 	}
 
@@ -44,35 +46,6 @@ func (c *jetStream) Prepare(key []byte, replicas int) error {
 	c.publish("$JS.API.CONSUMER.DURABLE.CREATE.", key, ".bench", request)
 	if err := c.roundTrip(nil); err != nil {
 		return fmt.Errorf("consumer of %s: %w", key, err)
-	}
-	return nil
-}
-
-// CreateStream creates the stream of a key, unless it exists.
-func (c *jetStream) CreateStream(key []byte, replicas int) error {
-	const streamConfig = `{"name":%q,"subjects":[%[1]q],"retention":"workqueue","storage":"file","num_replicas":%d}`
-	request := fmt.Appendf(nil, streamConfig, key, replicas)
-
-	c.publish("$JS.API.STREAM.CREATE.", key, "", request)
-	return c.roundTrip(nil)
-}
-
-// DeleteStream deletes the stream of a key, if it exists.
-func (c *jetStream) DeleteStream(key []byte) error {
-	c.publish("$JS.API.STREAM.DELETE.", key, "", nil)
-	if err := c.Flush(); err != nil {
-		return err
-	}
-
-	_, _, body, err := c.reply()
-	if err != nil {
-		return err
-	}
-
-	deleted := bytes.Contains(body, []byte(`"success":true`))
-	notFound := bytes.Contains(body, []byte(`"err_code":10059`))
-	if !deleted && !notFound {
-		return replyError("delete", body)
 	}
 	return nil
 }

@@ -71,11 +71,6 @@ func (c *Memcache) AppendDelete(key []byte) {
 	}
 }
 
-// AppendBury buffers a delete that turns the reserved message into a dead letter. ReadDeleted reads its reply.
-//
-// Deprecated: Use AppendDelete with a key that ends in "/bury".
-func (c *Memcache) AppendBury(key []byte) { c.text("delete ").data(key).text("/bury\r\n") }
-
 // Kick makes up to limit dead letters of a queue ready or, if it has none, delayed messages. It returns how many.
 func (c *Memcache) Kick(key []byte, limit int64) (kicked int64, err error) {
 	c.text("incr ").data(key).text("/kick ").number(limit).text("\r\n")
