@@ -17,7 +17,8 @@ case "$1 $2" in
 'env CGO_ENABLED') echo "${CGO_ENABLED:-1}" ;;
 'list ./storage') printf 'qserver/%s\n' storage replication admin ;;
 'list ./replication/cluster') echo qserver/replication ;;
-'list -tags') printf 'qserver/e2e/%s\n' clients dashboard install system workers ;;
+'list -tags') printf 'qserver/e2e/%s\n' clients dashboard install support/harness system workers ;;
+'run scripts/leveled.go') printf '%s\n' './storage TestModelMatrix' './storage FuzzLog' './admin TestLarge' ;;
 */staticcheck) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
 */gotestsum)
 	echo "$TMPDIR ${QSERVER_TEST_MATRIX:+matrix }$QSERVER_TEST_LEVEL $*" | sed 's/ run .* -timeout 35m//' >>calls
@@ -107,18 +108,20 @@ func wantParts(t *testing.T, text string, parts ...string) {
 func TestRunnerSelectsTests(t *testing.T) {
 	const race = `all -race .* -p 1 ./replication ./protocol/memcache .*\n` +
 		`\S+ all -run \^\(FuzzLog\|TestBatch\|TestRevoke\|TestStop\|TestStress\)\$ -race .* ./admin ./storage`
-	const short, smoke = `short -p \d+ [^-]* \./\.\.\.`, `all -run \^\(TestKillSmoke\)\$ .* -short .* ./e2e/system`
+	const short, shuffledShort = `short -p \d+ [^-]* \./\.\.\.`, `short -shuffle=on -p \d+ [^-]* \./\.\.\.`
+	const smoke = `all -run \^\(TestKillSmoke\)\$ .* -short .* ./e2e/system`
 	const matrix = `integration -tags portable .*\n\S+ matrix integration -run `
 
 	for command, runs := range map[string][]string{
 		"scripts/test": {short, smoke},
 		"scripts/test all": {race, `all -shuffle.* \./\.\.\.`, `all .* ./e2e/system ./e2e/compat`, `all .* -p 1 ./e2e/dashboard ./e2e/install`,
 			`all .*/e2e/clients`},
-		"scripts/test release": {matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`, `all .* \./e2e/\.\.\.`,
+		"scripts/test release": {matrix + `\^\(TestModelMatrix\|TestOldMatrix\)\$ .* ./storage ./e2e/system`,
+			`all .* 4 qserver/e2e/clients qserver/e2e/dashboard qserver/e2e/install qserver/e2e/system qserver/e2e/workers`,
 			`integration -race .* 3 qserver/storage qserver/admin`, `integration -run \^\(TestStream\)\$ -race .*`,
 			`integration .* ./e2e/install`},
-		"scripts/test matrix simulations redis": {matrix + `\^\(TestModelMatrix\)\$ .* ./storage`},
-		"QSERVER_TEST_MATRIX=1 .ci/run": {short, smoke, race, `integration -shuffle.* \./\.\.\.`, `integration -tags portable .*`,
+		"QSERVER_TEST_MATRIX=1 .ci/run": {shuffledShort, smoke, race,
+			`integration -run \^\(FuzzLog\|TestLarge\|TestModelMatrix\)\$ -shuffle=on -p 3 ./storage ./admin`, `integration -tags portable .*`,
 			`integration -run \^\(TestStream\)\$ -tags portable .*`, `integration .* ./e2e/system ./e2e/compat`,
 			`integration .* -p 1 ./e2e/dashboard ./e2e/install`, `integration .* 6 qserver/e2e/workers qserver/e2e/clients`},
 	} {
@@ -136,6 +139,41 @@ func TestRunnerSelectsTests(t *testing.T) {
 		if !regexp.MustCompile(want).MatchString(strings.ReplaceAll("\n"+calls, "\ninstall\n", "\n")[1:]) {
 			t.Errorf("%s ran:\n%s\nwant:\n%s", command, calls, want)
 		}
+	}
+}
+
+// CI runs a test at normal size only if scripts/leveled.go lists it.
+func TestLeveledListsTheTestsThatTheLevelAffects(t *testing.T) {
+	const source = `package a
+
+var rounds = testmode.Size(60, 8)
+
+type rig struct{}
+type reader struct{}
+
+func (rig) fill()    { _ = rounds }
+func (reader) Read() { testmode.Short() }
+
+func TestDirectly(t *testing.T)        { testmode.SkipIfShort(t, "") }
+func TestThroughMethod(t *testing.T)   { rig{}.fill() }
+func TestThroughInterface(*testing.T)  { io.ReadAll(reader{}) }
+func TestThroughSupport(t *testing.T)  { testdisk.Small(t) }
+func FuzzWithTool(*testing.F)          { exec.LookPath("zsh") }
+func TestPlain(*testing.T)             { fill := rig{}; os.Stat(fill).Size() }
+func TestRandom(t *testing.T)          { testmode.Rand(t) }
+`
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "a_test.go"), []byte(source), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	read(t, "scripts/leveled.go") // so that a change invalidates the test cache
+
+	cmd := exec.Command("go", "run", "scripts/leveled.go", dir)
+	cmd.Dir = "../../.."
+	out, err := cmd.CombinedOutput()
+	want := "TestDirectly\nTestThroughMethod\nTestThroughInterface\nTestThroughSupport\nFuzzWithTool\n"
+	if got := strings.ReplaceAll(string(out), dir+" ", ""); err != nil || got != want {
+		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 }
 
@@ -179,7 +217,6 @@ func TestRunnerVerdicts(t *testing.T) {
 		{".ci/run", events("fail"), "time  e2e: ", " 11 failed, 0 skipped\nexit 1"},
 		{"echo 'exit 2' >scripts/test; .ci/run", "", "FAIL  integration: the command ended", "3 failed, 0 skipped\nexit 1"},
 		{"scripts/test all integration", "", "integration is not a step", "exit 64"},
-		{"scripts/test -short", "", "ok    staticcheck", "exit 0"},
 		{"scripts/test 2>&1 | true", "", "", "exit 0"}, // runStubbed checks that it cleans up
 	} {
 		out, _ := runStubbed(t, tt.command, tt.env)
