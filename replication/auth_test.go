@@ -17,6 +17,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/replication"
+	"qserver/storage/folder"
 )
 
 // handler is the node's HTTP port: everything needs a proof.
@@ -58,7 +59,7 @@ func TestWhoGetsACopy(t *testing.T) {
 	m, s := pair(t, quick())
 	m.out.Secret = []byte(testSecret)
 	address := m.serveHTTP().Listener.Addr().String()
-	token := filepath.Join(m.dir, replication.TokenName)
+	token := filepath.Join(m.dir, folder.TokenName)
 	impostor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") == "" {
 			w.Header().Set("WWW-Authenticate", `Digest realm="qserver", nonce="1", qop="auth", algorithm=SHA-256`)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"qserver/internal/httpjson"
 	"qserver/internal/tlswire"
 	"qserver/replication/secretkey"
 )
@@ -250,7 +251,7 @@ func (c *portConn) NetConn() net.Conn { return c.Conn }
 // responded, without the server's proof.
 func (m *Master) admitLink(w http.ResponseWriter, r *http.Request, clientNonce, password string) bool {
 	if strings.HasSuffix(clientNonce, string(linkFallback)) {
-		WriteError(w, http.StatusForbidden, errDowngrade.Error())
+		httpjson.WriteError(w, http.StatusForbidden, errDowngrade.Error())
 		return false
 	}
 

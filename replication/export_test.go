@@ -3,10 +3,16 @@ package replication
 import (
 	"context"
 	"io"
+	"net"
+
+	"qserver/storage/queue"
 )
 
 // Once is one connection of a slave.
 func Once(s *Slave, ctx context.Context) error { return s.connectAndReplicate(ctx) }
+
+// ServeConn serves a slave on conn, without HTTP or authentication.
+func (m *Master) ServeConn(conn net.Conn) { m.serve(conn, nil, &hello{maxFormat: queue.NewestFormat}) }
 
 // ReadFrames reads frames until an error and returns their kinds.
 func ReadFrames(r io.Reader) (kinds []byte, err error) {

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/internal/httpjson"
 	"qserver/replication"
 	"qserver/storage"
 )
@@ -26,7 +27,7 @@ func TestExportPathReportsFailedLookup(t *testing.T) {
 // TestRejoinCompletesInterruptedDiscard checks that a repeated rejoin does not report an unrelated history.
 func TestRejoinCompletesInterruptedDiscard(t *testing.T) {
 	newMaster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		replication.WriteJSON(w, http.StatusOK, map[string]any{"role": "master", "history": "ab", "lsn": 9})
+		httpjson.Write(w, http.StatusOK, map[string]any{"role": "master", "history": "ab", "lsn": 9})
 	}))
 	defer newMaster.Close()
 

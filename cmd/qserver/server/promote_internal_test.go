@@ -13,6 +13,7 @@ import (
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/replication"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -119,7 +120,7 @@ func TestWhichRefusalsLetTheMasterResume(t *testing.T) {
 		{500, save + "sync /data: input/output error", "", "", false, false},
 	} {
 		slave := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			replication.WriteJSON(w, tt.status, apitypes.Error{Error: tt.text, Code: tt.code, Applied: tt.applied})
+			httpjson.Write(w, tt.status, apitypes.Error{Error: tt.text, Code: tt.code, Applied: tt.applied})
 		}))
 		client := replication.Client{Address: slave.Listener.Addr().String()}
 		err := remote.Ask(t.Context(), client, http.MethodPost, replication.PromotePath, nil, new(any))

@@ -179,9 +179,9 @@ func TestSwitchoverToHalfPromotedSlave(t *testing.T) {
 	t.Parallel()
 	oldRelease := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == replication.StatusPath {
-			replication.WriteJSON(w, http.StatusOK, map[string]any{"role": "master", "epoch": 1})
+			httpjson.Write(w, http.StatusOK, map[string]any{"role": "master", "epoch": 1})
 		} else {
-			replication.WriteError(w, http.StatusInternalServerError, "begin an epoch: no space left on device")
+			httpjson.WriteError(w, http.StatusInternalServerError, "begin an epoch: no space left on device")
 		}
 	}))
 	defer oldRelease.Close()
