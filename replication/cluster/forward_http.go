@@ -6,11 +6,9 @@ import (
 	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
-	"strings"
 	"sync/atomic"
 	"time"
 
-	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/internal/hangup"
 )
@@ -33,7 +31,7 @@ func (n *Node) Leader() http.Handler {
 		waited := wasLeader || !n.HasLeader()
 		leader := n.awaitLeader(r.Context(), wasLeader)
 		for {
-			if waited && isAbandoned(r) {
+			if waited && n.isAbandoned(r) {
 				leader = "" // refuses it
 			}
 			if retry := n.serveAt(leader, w, r, deadline); !retry {
@@ -49,10 +47,8 @@ func (n *Node) Leader() http.Handler {
 
 // isAbandoned reports whether r takes or enqueues jobs for a client that has hung up, and so would not run them or may
 // send them again. The context does not tell while the body is unread.
-func isAbandoned(r *http.Request) bool {
-	path := routes.Find(r.Method, r.URL).Path
-	takesOrEnqueues := strings.HasSuffix(path, "/take") || strings.HasSuffix(path, "/messages")
-	return takesOrEnqueues && hangup.OfRequest(r.Context())
+func (n *Node) isAbandoned(r *http.Request) bool {
+	return n.TakesOrEnqueues != nil && n.TakesOrEnqueues(r) && hangup.OfRequest(r.Context())
 }
 
 // serveAt has the leader at address serve a request, or refuses it if address is "". Like Connect, it gives up on a

@@ -3,11 +3,11 @@ package cluster_test
 import (
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"qserver/admin/api"
 	"qserver/e2e/support/openapi"
 	"qserver/replication/cluster"
 	"qserver/storage"
@@ -15,7 +15,11 @@ import (
 
 // TestDescribed holds the answers of a cluster's addresses against the description of the API.
 func TestDescribed(t *testing.T) {
-	d := openapi.Read(t, api.Description)
+	spec, err := os.ReadFile("../../admin/api/openapi.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := openapi.Read(t, spec)
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
 		g.whole()

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"strings"
 	"syscall"
 	"time"
 
+	"qserver/admin/routes"
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/shell"
 	"qserver/protocol/memcache"
@@ -32,8 +35,15 @@ func (s *Server) clusterOptions() cluster.Options {
 		FS:      s.options.FS,
 		Log:     s.log,
 
-		Restore: s.expectedRestore(),
+		Restore:         s.expectedRestore(),
+		TakesOrEnqueues: takesOrEnqueues,
 	}
+}
+
+// takesOrEnqueues reports whether an API request takes or enqueues jobs.
+func takesOrEnqueues(r *http.Request) bool {
+	path := routes.Find(r.Method, r.URL).Path
+	return strings.HasSuffix(path, "/take") || strings.HasSuffix(path, "/messages")
 }
 
 // openCluster opens this server's cluster node, and serves the cluster port in the background. The store is attached
