@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -206,5 +207,31 @@ func TestCurl(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), curl, "-s", "--digest", "-u", "qserver:"+m.out.Token, "-X", "POST", web.URL+"/change").CombinedOutput()
 	if string(out) != "changed" || err != nil {
 		t.Errorf("curl --digest with the token printed %q, %v; want changed", out, err)
+	}
+}
+
+// Some editors add a byte order mark, which is not part of the secret.
+func TestSecretWithBOM(t *testing.T) {
+	for _, secrets := range [][2]string{{"\ufeffsecret", "secret"}, {"secret", "\ufeffsecret"}} {
+		m := newNode(t, 1, quick())
+		m.secret = []byte(secrets[0])
+		m.lead()
+
+		web := httptest.NewUnstartedServer(m.handler())
+		web.Config.ConnContext = replication.ConnContext
+		listener, err := m.out.Encrypt(web.Listener)
+		if err != nil {
+			t.Fatal(err)
+		}
+		web.Listener = listener
+		web.Start()
+		defer web.Close()
+
+		s := newNode(t, 2, quick()).openAsSlave()
+		s.in.Address = web.Listener.Addr().String()
+		s.in.Secret = []byte(secrets[1])
+		if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrCopyReady) {
+			t.Errorf("the secrets %q: got %v, want a snapshot", secrets, err)
+		}
 	}
 }

@@ -17,8 +17,8 @@ func TestSlaveClockOffset(t *testing.T) {
 	} {
 		beat := time.Unix(1e9, 0)
 		onSlave := beat.Add(tt.toSlave + tt.offset).UnixMilli()
-		sent := timedAck{ack{2, 1}, heartbeatTimes{beat.UnixMilli(), onSlave}, onSlave}
-		var got timedAck
+		sent := ack{2, 1, heartbeatTimes{beat.UnixMilli(), onSlave}, onSlave}
+		var got ack
 		if err := got.parse(sent.append(nil)[frameHeaderLen:]); err != nil || got != sent {
 			t.Fatalf("%s: parsed %+v, %v; want %+v", name, got, err, sent)
 		}
@@ -39,10 +39,10 @@ func TestSlaveReportsItsSystemClock(t *testing.T) {
 	defer st.Close()
 	st.Clock().Shift(2 * time.Hour)
 
-	s, c := &Slave{Store: st, sendsTimes: true}, new(connection)
+	s, c := &Slave{Store: st}, new(connection)
 	now := time.Now()
 	s.noteHeartbeat(heartbeat{time: uint64(now.UnixMilli())}, c)
-	got := s.addTimes(ack{}, c)
+	got := s.newAck(0, 0, c)
 	if want := now.Add(time.Hour).UnixMilli(); min(got.sent, got.heartbeat.received) < want {
 		t.Errorf("a slave that is 2 h ahead sent %+v, want times after %d", got, want)
 	}

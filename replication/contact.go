@@ -9,7 +9,7 @@ import (
 	"qserver/storage/replica"
 )
 
-// addressesHeader carries Slave.Addresses, separated by commas. Releases up to 1.9 neither send nor read it.
+// addressesHeader carries Slave.Addresses, separated by commas. 1.9 neither sends nor reads it.
 const addressesHeader = "Qserver-Addresses"
 
 // Limits on what a master stores of addressesHeader.

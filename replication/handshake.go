@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"qserver/internal/release"
 	"qserver/storage"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
@@ -15,6 +16,10 @@ import (
 // served gets a *Refused error. If the two logs differ, fetchSlaveChecksums serves to locate the exact record.
 func (m *Master) negotiate(store *storage.Store, slaveHello *hello, slaveName string,
 	fetchSlaveChecksums AskSums) (mode byte, records *replica.Stream, err error) {
+	if err := release.Check("the slave", slaveHello.version); err != nil {
+		return 0, nil, &Refused{Code: CodeProtocol, Text: err.Error()}
+	}
+
 	masterPos := store.Position()
 	switch {
 	case m.SID != 0 && int(slaveHello.sid) == m.SID:

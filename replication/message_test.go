@@ -39,7 +39,7 @@ func messages() map[string]message {
 	return map[string]message{
 		"1 hello": h, "1 hello empty": new(hello), "2 welcome": w,
 		"3 refused":   &Refused{Code: CodeDiverged, Own: 3, Common: 1 << 33, Text: "why"},
-		"5 heartbeat": &heartbeat{1, 2, 3}, "6 ack": &ack{1 << 63, 5}, "7 copy begin": b, "9 copy end": &snapshotEnd{7, 0x01020304},
+		"5 heartbeat": &heartbeat{1, 2, 3}, "6 ack": &ack{1 << 63, 5, heartbeatTimes{6, 7}, 8}, "7 copy begin": b, "9 copy end": &snapshotEnd{7, 0x01020304},
 		"10 ask": &sumsRequest{[]uint64{1, 1 << 40}}, "11 sums": &sums{After: 5, At: []ulog.Position{{LSN: 6, Chain: 0xdeadbeef}}},
 	}
 }
@@ -88,7 +88,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 
 // TestFrameReader flips every bit of a stream, and cuts it at every byte.
 func TestFrameReader(t *testing.T) {
-	stream := append(recordsFrame(), (&ack{1, 2}).append(nil)...)
+	stream := append(recordsFrame(), (&ack{applied: 1, durable: 2}).append(nil)...)
 	if kinds, err := ReadFrames(bytes.NewReader(stream)); !bytes.Equal(kinds, []byte{kindRecords, kindAck}) || err != io.EOF {
 		t.Fatalf("got %v %v", kinds, err)
 	}
@@ -98,7 +98,7 @@ func TestFrameReader(t *testing.T) {
 			bad := bytes.Clone(stream)
 			bad[i] ^= 1 << bit
 			kinds, err := ReadFrames(bytes.NewReader(bad))
-			if want := i / first; len(kinds) != want || err == io.EOF {
+			if want := min(i/first, 1); len(kinds) != want || err == io.EOF {
 				t.Fatalf("byte %d, bit %d: %d frames, %v", i, bit, len(kinds), err)
 			}
 		}

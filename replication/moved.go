@@ -16,7 +16,6 @@ import (
 // therefore find that server again.
 
 // resumeHeader makes the master respond with CodeNotReady where it would replace the slave's data with a snapshot.
-// Releases up to 1.5 ignore it.
 const resumeHeader = "Qserver-Resume-Only"
 
 const (

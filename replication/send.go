@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"qserver/internal/wallclock"
@@ -29,8 +28,6 @@ type connectedSlave struct {
 	version   string
 	since     time.Time
 	conn      *connection
-
-	sendsTimes atomic.Bool // see timedAck
 
 	mu               sync.Mutex
 	state            State
@@ -161,13 +158,9 @@ func (s *recordSender) awaitRecordsAfter(lsn uint64) error {
 	return s.wait(s.records.More(), untilSyncDue)
 }
 
-// resetAfterBatch prepares the timers and the buffer for the next frame.
+// resetAfterBatch prepares the countdown and the buffer for the next frame. Heartbeats continue between records,
+// because they also measure the slave's clock.
 func (s *recordSender) resetAfterBatch() {
-	// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
-	if !s.slave.sendsTimes.Load() {
-		s.heartbeatTimer.Reset(heartbeatEvery)
-	}
-
 	s.syncCountdown.stop()
 	if cap(s.buf) > maxReusedBytes {
 		s.buf = nil // do not keep the memory of a large body
@@ -265,7 +258,7 @@ func (m *Master) readAcks(store *storage.Store, slave *connectedSlave, records *
 		// An ack carries the slave's time, as well as its progress.
 		masterTime := time.UnixMilli(heartbeatTime(store))
 		slave.updateClockOffset(&received, masterTime)
-		advanced := slave.recordAck(&received.ack)
+		advanced := slave.recordAck(&received)
 
 		// Retain frees the log up to the ack, and marks the slave as recently seen. A slave that does not accept the
 		// newest record format needs that mark even while idle: it keeps the master from switching to that format.
@@ -287,7 +280,7 @@ func (m *Master) readAcks(store *storage.Store, slave *connectedSlave, records *
 }
 
 // readAck reads the slave's next frame, which must acknowledge only records that store has fsynced.
-func (sl *connectedSlave) readAck(store *storage.Store) (received timedAck, err error) {
+func (sl *connectedSlave) readAck(store *storage.Store) (received ack, err error) {
 	kind, payload, err := sl.conn.nextWithin(idleTimeout)
 	if err != nil {
 		return received, err

@@ -87,22 +87,20 @@ func FirstLine(text []byte) []byte {
 	return bytes.TrimSuffix(line, []byte("\r"))
 }
 
-// SecretForms returns the secrets that the trimmed content of a secret file stands for: its text and, if it has a BOM, also the content
-// itself. Release d43d003 and earlier use the latter, so servers accept and try both, which keeps a rolling upgrade working.
-func SecretForms(content []byte) [][]byte {
+// Secret returns the secret that the trimmed content of a secret file stands for. A BOM is not part of it.
+func Secret(content []byte) []byte {
 	text := Decode(content)
 	if bytes.Equal(text, content) {
-		return [][]byte{content}
+		return content
 	}
 
 	// The caller's trimming cuts a final UTF-16BE newline in half, and the other half decodes as U+FFFD.
 	text = bytes.TrimSuffix(text, []byte("\ufffd"))
 	text = bytes.TrimSpace(text)
 	if len(text) == 0 {
-		return [][]byte{content}
+		return content
 	}
-
-	return [][]byte{text, content}
+	return text
 }
 
 // decoder returns a transformer that drops a byte order mark and converts from the encoding that it names to UTF-8.

@@ -10,8 +10,7 @@ import (
 
 // A node can stop safely only if the others can commit without it at once. A number of records does not tell that:
 // under load a healthy follower is always behind, and ten large messages can take a minute. So a follower must prove
-// it, by applying within applyTimeout what the leader had when it was asked. This needs only the LSNs, which every
-// release reports.
+// it, by applying within applyTimeout what the leader had when it was asked.
 
 // applyTimeout returns how long a healthy follower may take to apply a committed record. Unless another record follows,
 // Raft tells it of the commit after up to two election timeouts.
@@ -25,7 +24,7 @@ func applyTimeout(electionTimeout time.Duration) time.Duration {
 const catchUpAttempts = 3
 
 // Check watches whether the followers keep up with the leader, and returns the cluster's last status. ask returns the
-// current status of one node, which may run an older release.
+// current status of one node.
 //
 // An error means that the check could not run. The verdict is in Status.Err: if that is nil, a cluster of three or more
 // can lose any one node.
@@ -117,9 +116,6 @@ func pollStatusUntil(
 	)
 
 	nodeTimeout := time.Duration(status.TimeoutMS) * time.Millisecond
-	if nodeTimeout == 0 { // the node did not report it
-		nodeTimeout = time.Second
-	}
 
 	begin := time.Now()
 	pause := firstPause
@@ -262,4 +258,4 @@ func (n *Node) awaitLeaderLSN(ctx context.Context, leaderLSN uint64) error {
 // must not count on it.
 func (n *Node) AnnounceStop() { n.stopping.Store(true) }
 
-var errShuttingDown = errors.New("it is shutting down") // releases before 1.8 compare this text
+var errShuttingDown = errors.New("it is shutting down")

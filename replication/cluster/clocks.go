@@ -40,16 +40,14 @@ type clockReport struct {
 }
 
 // noteRoundTrip records that the report was requested at sent and has just arrived, so that comparisons can allow for
-// the network's delay. r may be nil.
+// the network's delay.
 func (r *clockReport) noteRoundTrip(sent time.Time) {
-	if r != nil {
-		r.sent = sent
-		r.received = time.Now()
-	}
+	r.sent = sent
+	r.received = time.Now()
 }
 
 // disagreesWithMajority reports whether the node knows that its clock disagrees with the majority.
-func (r *clockReport) disagreesWithMajority() bool {
+func (r clockReport) disagreesWithMajority() bool {
 	if !r.hasAgreedTime() {
 		return false
 	}
@@ -60,7 +58,7 @@ func (r *clockReport) disagreesWithMajority() bool {
 }
 
 // hasAgreedTime reports whether the node knows a time on which a majority has agreed.
-func (r *clockReport) hasAgreedTime() bool { return r.Majority != 0 }
+func (r clockReport) hasAgreedTime() bool { return r.Majority != 0 }
 
 // clockOffsets is the result of the last comparison.
 type clockOffsets struct {
@@ -73,7 +71,7 @@ type clockOffsets struct {
 func (n *Node) Clock() *wallclock.Clock { return &n.clock }
 
 // ClockOffsets returns how far the voters' clocks are from this node's Clock, by address. It omits voters that did not
-// respond to the last comparison, and those of releases that report no time.
+// respond to the last comparison.
 func (n *Node) ClockOffsets() map[string]wallclock.Offset {
 	n.offsets.mu.Lock()
 	defer n.offsets.mu.Unlock()
@@ -103,9 +101,9 @@ func (n *Node) WrongClocks() map[string]string {
 }
 
 // reportClock returns this node's system time and, if it is known, the majority's time.
-func (n *Node) reportClock() *clockReport {
+func (n *Node) reportClock() clockReport {
 	now := time.Now()
-	report := &clockReport{System: n.clock.System(now).UnixMicro()}
+	report := clockReport{System: n.clock.System(now).UnixMicro()}
 
 	if majority, known := n.clock.Majority(now); known {
 		report.Majority = majority.UnixMicro()
@@ -116,11 +114,10 @@ func (n *Node) reportClock() *clockReport {
 
 // clockRound is the input of one comparison.
 type clockRound struct {
-	at          time.Time              // when they are compared
-	quorum      int                    // the size of a majority
-	readings    map[string]clockReport // by address
-	withoutTime int                    // voters that responded without a time
-	alone       bool                   // this node is the only voter
+	at       time.Time              // when they are compared
+	quorum   int                    // the size of a majority
+	readings map[string]clockReport // by address
+	alone    bool                   // this node is the only voter
 }
 
 // newClockRound gathers the input for one comparison of the voters' clocks: this node's time, and the times in the
@@ -143,16 +140,9 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 		i := slices.IndexFunc(peers, func(peer Peer) bool {
 			return peer.Err == nil && peer.Info.ID == string(voter.ID)
 		})
-		if i < 0 {
-			continue
+		if i >= 0 {
+			round.readings[hostPort(voter.Address)] = peers[i].Info.Clock
 		}
-
-		report := peers[i].Info.Clock
-		if report == nil { // an older release
-			round.withoutTime++
-			continue
-		}
-		round.readings[hostPort(voter.Address)] = *report
 	}
 
 	round.at = time.Now()
@@ -285,7 +275,7 @@ func (n *Node) setClock(round *clockRound) time.Time {
 	}
 
 	now, everAgreed, agreedThisRound := round.bestTime(clock)
-	if round.quorumResponded() {
+	if round.quorumReportedTime() {
 		// If now is wrong, the fastest clock may be right. While in doubt, extend expiry times by its lead, so that a
 		// correction cannot shorten them.
 		clock.SetExpiryMargin(round.maxClockLead(now))
@@ -298,11 +288,6 @@ func (n *Node) setClock(round *clockRound) time.Time {
 	case round.quorumReportedTime():
 		// Enough voters have sent their times, but they disagree.
 		clock.SetDoubted(true)
-	case round.quorumResponded():
-		// Some voters run older releases, which respond without a time, so a majority may never agree. Trust this
-		// node's clock unless another contradicts it.
-		anyDisagrees := round.countAgreeing(now) < len(round.readings)
-		clock.SetDoubted(anyDisagrees)
 	}
 	return now
 }
@@ -337,10 +322,6 @@ func (r *clockRound) bestTime(clock *wallclock.Clock) (now time.Time, everAgreed
 
 // quorumReportedTime reports whether a majority of the voters has responded with a time.
 func (r *clockRound) quorumReportedTime() bool { return len(r.readings) >= r.quorum }
-
-// quorumResponded reports whether a majority of the voters has responded, including those of older releases, which
-// report no time.
-func (r *clockRound) quorumResponded() bool { return len(r.readings)+r.withoutTime >= r.quorum }
 
 // compareClocks sets the node's clock from the times that the other voters have reported in peers, and records how far
 // each voter's system clock is from the chosen time. It takes n.offsets.mu.
@@ -415,7 +396,7 @@ func (n *Node) wrongClockLoop() {
 func (n *Node) canLeadWithCorrectClock(peer Peer) bool {
 	clock := peer.Info.Clock
 	healthy := peer.Err == nil && peer.Info.Problem == ""
-	clockCorrect := clock != nil && clock.hasAgreedTime() && !clock.disagreesWithMajority()
+	clockCorrect := clock.hasAgreedTime() && !clock.disagreesWithMajority()
 	if !healthy || !clockCorrect {
 		return false
 	}

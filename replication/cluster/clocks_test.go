@@ -197,17 +197,6 @@ func TestClockOnAsymmetricLink(t *testing.T) {
 	})
 }
 
-// An upgraded node among older ones must expire jobs, but must not pass its own time off as the majority's.
-func TestClockAmongOlderNodes(t *testing.T) {
-	simulateMembers(t, 3, func(g *group, leader *member, _ []*member) {
-		node, _ := leader.now()
-		clock, offsets := node.CompareWithOlderNodes()
-		if _, known := clock.Majority(time.Now()); known || !clock.Trusted() || len(offsets) != 1 {
-			g.t.Errorf("majority known: %v, trusted: %v, offsets: %v; want false, true and only its own", known, clock.Trusted(), offsets)
-		}
-	})
-}
-
 // The monotonic clock stops while a machine is suspended, so its system clock appears to jump when it wakes.
 func TestClockOfOnlyNodeAfterSuspend(t *testing.T) {
 	simulateMembers(t, 1, func(g *group, leader *member, _ []*member) {

@@ -29,8 +29,8 @@ func TestDifferences(t *testing.T) {
 		want             []string
 	}{
 		{name: "equal", leader: usual, follower: usual},
-		{name: "older follower", leader: usual},
-		{name: "older leader", follower: usual},
+		{name: "follower that is starting", leader: usual},
+		{name: "leader that is starting", follower: usual},
 		{name: "names of a later release", leader: usual, follower: later},
 		{name: "changed default", leader: usual, follower: report(Setting{Value: "always", Default: true}, "u", "p")},
 		{name: "a stranger for the follower", leader: usual, follower: other, unreachable: "follower"},

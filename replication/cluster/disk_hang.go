@@ -52,8 +52,7 @@ func (n *Node) diskProbeLoop() {
 	}
 }
 
-// majorityStoresWithoutLeader reports whether enough other voters to elect a leader have working disks. Releases up to
-// 1.8 cannot test theirs, which are taken to work.
+// majorityStoresWithoutLeader reports whether enough other voters to elect a leader have working disks.
 func (n *Node) majorityStoresWithoutLeader() bool {
 	ctx, cancel := context.WithTimeout(n.ctx, diskProbeTimeout)
 	defer cancel()
@@ -64,7 +63,7 @@ func (n *Node) majorityStoresWithoutLeader() bool {
 	for _, voter := range others {
 		wg.Go(func() {
 			err := n.callPeer(ctx, http.MethodPost, hostPort(voter.Address), diskProbePath, nil, &struct{}{})
-			if err == nil || errors.Is(err, ErrUnsupported) {
+			if err == nil {
 				working.Add(1)
 			}
 		})

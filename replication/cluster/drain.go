@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -23,9 +22,6 @@ const (
 	maxProbes    = 16              // concurrent requests of FollowerAlive to one follower
 	drainSlack   = 3 * time.Second // for the leader to close the connections after a drain
 )
-
-// ErrUnsupported means that the other node runs a release that lacks the request.
-var ErrUnsupported = errors.New("the node's release does not support this request")
 
 // processID returns the name of this process for Client.Via: its address and start time, so that it changes with each
 // restart.
@@ -77,8 +73,8 @@ func (w *network) probeSemaphore(address string) chan struct{} {
 	return w.probes[address]
 }
 
-// memberAlive reports whether via, the process ID from a viaHeader, belongs to a member that is still running. Only
-// members are contacted, because an older follower passes on whatever header its client sent.
+// memberAlive reports whether via, the process ID from a viaHeader, belongs to a member that is still running.
+// No other address is contacted.
 func (n *Node) memberAlive(via string) bool {
 	address, _, _ := strings.Cut(via, "/")
 	isMember := slices.ContainsFunc(n.members(), func(member Member) bool { return member.Address == address })
@@ -149,19 +145,3 @@ func (n *Node) finishLeading() {
 
 // mayReply reports whether this node may still complete commands as the leader.
 func (n *Node) mayReply() bool { return n.servingAsLeader.Load() || n.finishing.Load() }
-
-// GetFromLeader sends a GET request to the leader's Server.API. The caller closes the response's body.
-func (n *Node) GetFromLeader(ctx context.Context, path string, header http.Header) (*http.Response, error) {
-	leader := n.leaderAddress()
-	if leader == "" {
-		return nil, ErrNoLeader
-	}
-
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+leader+path, nil)
-	if err != nil {
-		return nil, err
-	}
-	request.Header = header
-
-	return n.network.api.RoundTrip(request)
-}

@@ -2,9 +2,10 @@ package cluster
 
 import (
 	"context"
+	"net/http"
 	"time"
 
-	"qserver/internal/wallclock"
+	"qserver/internal/httpjson"
 	"qserver/replication/peerdial"
 )
 
@@ -35,19 +36,6 @@ func (n *Node) RepeatMembership() error {
 	return r.Barrier(0).Error()
 }
 
-// CompareWithOlderNodes returns what this node would conclude after a restart if the others reported no time.
-func (n *Node) CompareWithOlderNodes() (*wallclock.Clock, map[string]wallclock.Offset) {
-	peers, _, _ := n.queryVoters()
-	for i := range peers {
-		peers[i].Info.Clock = nil
-	}
-	restarted := &Node{self: identity{ID: n.self.ID}}
-	restarted.raft.Store(n.raft.Load())
-	restarted.clock.SetDoubted(true)
-	restarted.compareClocks(peers)
-	return restarted.Clock(), restarted.ClockOffsets()
-}
-
 // AgeLeaderChanges moves the known changes of leader into the past, which is cheaper than simulating that time.
 func (n *Node) AgeLeaderChanges(by time.Duration) {
 	changes := n.history.report()
@@ -55,4 +43,19 @@ func (n *Node) AgeLeaderChanges(by time.Duration) {
 		changes[i].Age += by
 	}
 	n.history.merge(changes)
+}
+
+// HideTimeout makes the node report its lineage as 1.8 does. It must be called before Serve.
+func (n *Node) HideTimeout() {
+	next := n.network.http.Handler
+	n.network.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.RawQuery != lineageQuery {
+			next.ServeHTTP(w, r)
+			return
+		}
+
+		own := n.lineage()
+		own.Timeout = 0
+		httpjson.Write(w, http.StatusOK, own)
+	})
 }

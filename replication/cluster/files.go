@@ -25,7 +25,7 @@ const (
 	identityFile     = "identity"
 	votesFile        = "votes"
 	snapshotMetaFile = "snapshot"
-	refusedFile      = "refused" // only in a copy of another node's directory; older releases ignore it
+	refusedFile      = "refused" // only in a copy of another node's directory
 	logDirName       = "log"
 )
 

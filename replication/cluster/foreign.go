@@ -29,8 +29,7 @@ func (n *Node) adviseOnForeign(status *Status, peers []Peer) {
 
 	// A witness is a node of the other cluster that leads it, or knows of its leader.
 	witness := slices.IndexFunc(peers, func(peer Peer) bool {
-		hasLeader := peer.Info.HasLeader != nil && *peer.Info.HasLeader
-		return isForeign(peer) && (peer.Info.Leader || hasLeader)
+		return isForeign(peer) && (peer.Info.Leader || peer.Info.HasLeader)
 	})
 	weHaveLeader := status.Leader != ""
 	theyHaveLeader := witness >= 0

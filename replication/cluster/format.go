@@ -145,7 +145,7 @@ func (n *Node) format() int {
 // newest format that it accepts, and heldBy its explanation for that limit, if any.
 func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) error {
 	activeFormat := n.format()
-	newestAccepted := max(reads, records.RecordFormat) // versions that predate format 3 report 0
+	newestAccepted := max(reads, records.RecordFormat) // a node that is starting reports 0
 	if newestAccepted >= activeFormat {
 		return nil
 	}

@@ -22,15 +22,11 @@ type forwarder struct {
 	hasClients bool // it has forwarded memcached connections since this node began to lead
 }
 
-// noteForwarder notes that the follower via has forwarded a client. Followers of release d43d003 send an empty via, and
-// are not tracked.
+// noteForwarder notes that the follower via has forwarded a client.
 func (n *Node) noteForwarder(via string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-
-	if via != "" {
-		n.forwarders[via] = forwarder{hasClients: true}
-	}
+	n.forwarders[via] = forwarder{hasClients: true}
 }
 
 // trackRequests wraps next, and registers each request that a follower forwards while it is served. That lets the

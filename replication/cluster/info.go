@@ -29,40 +29,40 @@ type Info struct {
 	Reads        int    `json:"reads,omitempty"`          // newest record format that it and its slaves accept
 	FormatHeldBy string `json:"format_held_by,omitempty"` // why that is not the newest one of its version
 
-	HasLeader *bool          `json:"has_leader,omitempty"` // nil: its release does not report that
-	Lags      map[string]lag `json:"lags,omitempty"`       // of a leader: the followers that do not keep up, by ID
+	HasLeader bool           `json:"has_leader"`
+	Lags      map[string]lag `json:"lags,omitempty"` // of a leader: the followers that do not keep up, by ID
 
 	Stalled string `json:"stalled,omitempty"` // why its writes hang
 	Refuses string `json:"refuses,omitempty"` // why it accepts no new client
 
-	Unwritable string `json:"unwritable,omitempty"` // of a leader: why it refuses enqueues; older releases send none
+	Unwritable string `json:"unwritable,omitempty"` // of a leader: why it refuses enqueues
 
 	ForwardFault *forwardFault `json:"forward_fault,omitempty"`
 
-	ProblemCode string `json:"problem_code,omitempty"` // the kind of Problem; older releases send none
+	ProblemCode string `json:"problem_code,omitempty"` // the kind of Problem
 
-	Process string    `json:"process,omitempty"` // differs between a node and its copy; older releases send none
-	Last    *Position `json:"last,omitempty"`    // the end of its Raft log; nil: it is starting, or its release does not report that
+	Process string    `json:"process,omitempty"` // differs between a node and its copy
+	Last    *Position `json:"last,omitempty"`    // the end of its Raft log; nil: it is starting
 
-	Clock *clockReport `json:"clock,omitempty"` // older releases send none
+	Clock clockReport `json:"clock"`
 
-	Slaves []string `json:"slaves,omitempty"` // the sids of its connected slaves; older releases send none
+	Slaves []string `json:"slaves,omitempty"` // the sids of its connected slaves
 
-	ReloadError string `json:"reload_error,omitempty"` // why its last reload failed; older releases send none
+	ReloadError string `json:"reload_error,omitempty"` // why its last reload failed
 
-	ForwardedClients *int `json:"forwarded_clients,omitempty"` // nil: its release does not report that
+	ForwardedClients int `json:"forwarded_clients"`
 
-	Shared sharedReport `json:"shared,omitzero"` // older releases send none
+	Shared sharedReport `json:"shared,omitzero"`
 
-	PendingSettings []string `json:"pending_settings,omitempty"` // they await a restart; older releases send none
+	PendingSettings []string `json:"pending_settings,omitempty"` // they await a restart
 
-	LostJobs LostJobs `json:"lost_jobs,omitzero"` // older releases send none
+	LostJobs LostJobs `json:"lost_jobs,omitzero"`
 
-	RecentChanges []leaderChange `json:"leader_changes,omitempty"` // the recent ones; older releases send none
+	RecentChanges []leaderChange `json:"leader_changes,omitempty"` // the recent ones
 
-	Restore int `json:"restore,omitempty"` // its Options.Restore; older releases send none
+	Restore int `json:"restore,omitempty"` // its Options.Restore
 
-	// SlowSyncMS is Node.SlowSync. It is not a Problem, which every release takes to mean that the node is faulty.
+	// SlowSyncMS is Node.SlowSync. It is not a Problem, which would mean that the node is faulty.
 	SlowSyncMS int64 `json:"slow_sync_ms,omitempty"`
 }
 
@@ -99,10 +99,10 @@ func (n *Node) info() Info {
 		info.setProblem(errShuttingDown)
 	}
 
-	info.HasLeader = new(n.HasLeader())
+	info.HasLeader = n.HasLeader()
 	info.Lags = n.lagsIfLeading()
 	info.RecentChanges = n.history.report()
-	info.ForwardedClients = new(n.forwardedClients())
+	info.ForwardedClients = n.forwardedClients()
 	if store != nil {
 		info.setStoreState(store)
 	}

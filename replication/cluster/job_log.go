@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -43,21 +42,7 @@ func (n *Node) otherAddresses() []string {
 func (n *Node) scanJobLogAt(ctx context.Context, address string, request joblog.Request) (joblog.Result, error) {
 	var result joblog.Result
 	err := n.callPeer(ctx, http.MethodGet, address, jobLogPath, request, &result)
-	if errors.Is(err, ErrUnsupported) {
-		return result, n.explainNoJobLog(ctx, address)
-	}
 	return result, err
-}
-
-// explainNoJobLog returns the error for a node whose release has no job log.
-func (n *Node) explainNoJobLog(ctx context.Context, address string) error {
-	peer := n.queryOne(ctx, address)
-
-	release := "an older release"
-	if version := peer.Info.Version; version != "" {
-		release = "qserver " + version
-	}
-	return fmt.Errorf("it runs %s, which has no job log", release)
 }
 
 // serveJobLog searches this node's job log on behalf of another node's OtherJobLogs.

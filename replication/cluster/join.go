@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -207,19 +208,9 @@ func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
 // one with the most records, which may have dedup IDs, as after a restore. On a tie it takes the lowest address. peers
 // must not be empty.
 func chooseFounderAmongEmpty(peers []Peer) string {
-	// All nodes must agree, and older releases go by the address alone. They report no readable record format.
-	anyOlderRelease := slices.ContainsFunc(peers, func(peer Peer) bool { return peer.Info.Reads == 0 })
-
-	best := peers[0]
-	for _, peer := range peers[1:] {
-		better := peer.Info.LSN > best.Info.LSN
-		if anyOlderRelease || peer.Info.LSN == best.Info.LSN {
-			better = peer.Address < best.Address
-		}
-		if better {
-			best = peer
-		}
-	}
+	best := slices.MinFunc(peers, func(a, b Peer) int {
+		return cmp.Or(cmp.Compare(b.Info.LSN, a.Info.LSN), cmp.Compare(a.Address, b.Address))
+	})
 	return best.Address
 }
 

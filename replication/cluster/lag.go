@@ -132,7 +132,7 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 func (n *Node) observeFollower(progress *followerProgress, id string, peer *Peer) {
 	now := time.Since(n.startedAt)
 	responded := peer.Err == nil && peer.Info.ID == id
-	if !responded || peer.Info.problem() == problemOpening {
+	if !responded || peer.Info.ProblemCode == problemOpening {
 		// Status reports these problems separately. Do not count this time as a stall once the node is back.
 		progress.advancedAt = now
 		return

@@ -52,14 +52,11 @@ type recentChange struct {
 	unplanned bool
 }
 
-// noteRequest records what an incoming Raft request reveals about the next change. term is the node's current term.
-func (h *changeHistory) noteRequest(command any, term uint64) {
+// noteRequest records what an incoming Raft request reveals about the next change.
+func (h *changeHistory) noteRequest(command any) {
 	switch request := command.(type) {
 	case *raft.TimeoutNowRequest:
-		if sentIn, known := transferTerm(request); known {
-			term = sentIn
-		}
-		h.raise(&h.transferFrom, term)
+		h.raise(&h.transferFrom, transferTerm(request))
 	case *raft.RequestVoteRequest:
 		if request.LeadershipTransfer {
 			h.raise(&h.transferFrom, request.Term-1)

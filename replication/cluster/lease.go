@@ -11,26 +11,23 @@ import (
 
 // The leader delivers and acks only while it holds a lease. Raft has one of its own, but checks it only at intervals.
 //
-// No two nodes hold a lease at once, whatever their releases and timeouts:
+// No two nodes hold a lease at once, whatever their timeouts:
 //
 //  1. A follower that accepts a request neither votes for another node nor stands itself until its timeout has passed.
 //     Raft refuses both while it has a leader, and forgets that leader only after the silence limit, which is at least
-//     the timeout. If the follower restarts, it waits for its timeout again (see checkTarget). All releases do this.
+//     the timeout. If the follower restarts, it waits for its timeout again (see checkTarget).
 //  2. So if a follower has accepted a request that was sent at T, the leader counts on it until T plus three quarters
 //     of that follower's timeout, or of its own if that is shorter. The last quarter allows for clock drift. The
-//     leader has learned the follower's timeout before it connected (see learnTimeout).
+//     leader has learned the follower's timeout before it connected (see noteTimeout).
 //  3. The lease lasts while the leader can count on a majority, which includes itself. Any other leader needs the vote
 //     of a node in that majority, and so is elected after the lease has expired.
 //  4. In a leadership transfer, nodes vote at once. But the leader gives up its lease first (see Confirmed).
 //
-// With default settings, the lease is thus 225 ms in every release, and a longer silence limit only adds to the margin.
+// With default settings, the lease is thus 225 ms, and a longer silence limit only adds to the margin.
 //
-// A leader of 1.8 or older skips step 2, and uses its own timeout. Later followers make up for that: once they have
-// learned their leader's timeout, they wait at least that long (see checkHeartbeatDeadline).
-//
-// Two cases remain. Older nodes among themselves need equal timeouts, as do nodes before 1.7, which report none. And a
-// node that has just restarted knows only its present timeout, which may be shorter than the one that a lease relies on.
-// A leader that is partitioned at that moment can serve until its lease expires, and so repeat jobs. It can commit nothing.
+// One case remains. A node that has just restarted knows only its present timeout, which may be shorter than the one
+// that a lease relies on. A leader that is partitioned at that moment can serve until its lease expires, and so repeat
+// jobs. It can commit nothing.
 
 // contact is what the leader knows of a follower.
 type contact struct {

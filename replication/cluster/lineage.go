@@ -31,14 +31,14 @@ type lineage struct {
 	Starting bool     `json:"starting"` // the other fields are not known yet
 	Cluster  string   `json:"cluster"`
 	Leader   bool     `json:"leader"`  // confirmed by a majority
-	History  [16]byte `json:"history"` // zero: the node awaits a snapshot, or its version does not report a lineage
+	History  [16]byte `json:"history"` // zero: the node awaits a snapshot
 	LSN      uint64   `json:"lsn"`
 	Epochs   []epoch  `json:"epochs"`
 	Reads    int      `json:"reads"` // newest record format of its version
 
 	LeaderAt string `json:"leader_at,omitempty"` // the address of its leader
 
-	Timeout time.Duration `json:"timeout,omitempty"` // see learnTimeout; older releases send none
+	Timeout time.Duration `json:"timeout,omitempty"` // see noteTimeout; 0: its release is older than 1.9
 }
 
 // epoch is the part of a history that one leader has written, from LSN on.
@@ -123,8 +123,7 @@ func (n *Node) lineage() lineage {
 	return own
 }
 
-// lineageQuery makes infoPath respond with a lineage. Versions that ignore it respond with an Info, which decodes as a
-// lineage without a history.
+// lineageQuery makes infoPath respond with a lineage.
 const lineageQuery = "lineage"
 
 // serveInfo responds with this node's Info, or with its lineage if the query is lineageQuery.
@@ -137,7 +136,8 @@ func (n *Node) serveInfo(w http.ResponseWriter, r *http.Request) {
 	httpjson.Write(w, http.StatusOK, n.info())
 }
 
-// lineageOf asks the node at address which records its store has. It fails if that node is still starting.
+// lineageOf asks the node at address which records its store has. It fails if that node is still starting, or runs a
+// release before 1.9.
 func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -149,7 +149,11 @@ func (n *Node) lineageOf(ctx context.Context, address string) (theirs lineage, e
 	if theirs.Starting {
 		return theirs, errors.New("it is starting")
 	}
+	if theirs.Timeout == 0 {
+		return theirs, n.queryOne(ctx, address).Err // only its Info has the version
+	}
 
+	n.tooOld.Delete(address)
 	return theirs, nil
 }
 

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"encoding/json"
 	"testing"
 )
 
@@ -12,11 +11,6 @@ func TestLineageForked(t *testing.T) {
 	first, second, rival := epoch{Number: 2, Nonce: 1, LSN: 1}, epoch{Number: 3, Nonce: 2, LSN: 10}, epoch{Number: 3, Nonce: 3, LSN: 10}
 	stranger := at(20, first, rival)
 	stranger.History[0]++
-	var old lineage
-	info, err := json.Marshal(Info{Cluster: "c", Leader: true, LSN: 20})
-	if err != nil || json.Unmarshal(info, &old) != nil || old.Starting {
-		t.Fatalf("an Info does not decode as a lineage: %s, %v", info, err)
-	}
 	for _, tt := range []struct {
 		name  string
 		other lineage
@@ -30,7 +24,7 @@ func TestLineageForked(t *testing.T) {
 		{"another epoch with the same number and LSN", at(20, first, rival), true},
 		{"the common epochs are forgotten", at(99, epoch{Number: 40, LSN: 50}), false},
 		{"another history", stranger, false},
-		{"an older version", old, false},
+		{"no history yet", lineage{Cluster: "c", LSN: 20}, false},
 	} {
 		if own := at(20, first, second); own.forked(tt.other) != tt.want || tt.other.forked(own) != tt.want {
 			t.Errorf("%s: want %v in both directions", tt.name, tt.want)

@@ -44,9 +44,7 @@ func (n *Node) loginsAt(ctx context.Context, address, user string) (report apity
 	}
 
 	reason := strings.TrimPrefix(err.Error(), address+": ")
-	if errors.Is(err, ErrUnsupported) {
-		reason = "it is too old to record logins; upgrade it"
-	} else if ctx.Err() != nil {
+	if ctx.Err() != nil {
 		reason = fmt.Sprintf("no response within %v", loginsWait)
 	}
 	return apitypes.Logins{Missing: []apitypes.MissingServer{{Server: address, Reason: reason}}}

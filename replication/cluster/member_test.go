@@ -54,6 +54,7 @@ type member struct {
 	clockShift atomic.Int64 // see setClock
 	maxFormat  int
 	restore    int
+	version    string
 	timeout    time.Duration
 	forwarded  forwarded
 	keepLog    int64
@@ -130,13 +131,16 @@ func (m *member) serve() error {
 	fs := disk{m.fs, m}
 	log := slog.New(slog.NewTextHandler(testLog{m.g, m.at, m.supervisor}, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	options := cluster.Options{Dir: m.dir, Address: m.at, Peers: m.g.addresses(), Secret: []byte("secret"), FS: fs, Log: log,
-		KeepLog: cmp.Or(m.keepLog, 512<<10), Timeout: m.timeout, Restore: m.restore, Dial: m.g.wires.dialer(m.at)}
+		KeepLog: cmp.Or(m.keepLog, 512<<10), Timeout: m.timeout, Restore: m.restore, Version: m.version, Dial: m.g.wires.dialer(m.at)}
 	if m.dns != nil {
 		options.UseDNS(m.dns.lookup)
 	}
 	node, err := cluster.Open(options)
 	if err != nil {
 		return err
+	}
+	if m.version == "1.8.0" {
+		node.HideTimeout()
 	}
 	node.Clock().Shift(time.Duration(m.clockShift.Load()))
 	defer m.watch(node)()

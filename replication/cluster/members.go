@@ -2,12 +2,14 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"qserver/internal/release"
 	"qserver/internal/shell"
 )
 
@@ -123,6 +125,9 @@ func (n *Node) admitMoved(member, old Member) error {
 // verifyAndAdd adds member to the configuration, provided that its address really leads to the node with its ID.
 func (n *Node) verifyAndAdd(member Member) error {
 	peer := n.queryOne(n.ctx, member.Address)
+	if errors.Is(peer.Err, release.ErrTooOld) {
+		return peer.Err
+	}
 	if peer.Err != nil || peer.Info.ID != member.ID {
 		return fmt.Errorf("%s is unreachable or belongs to another server: "+
 			"-cluster-listen must be this server's own address", member.Address)
@@ -140,6 +145,8 @@ func (n *Node) Add(ctx context.Context, address string) error {
 
 	peer := n.queryOne(ctx, address)
 	switch {
+	case errors.Is(peer.Err, release.ErrTooOld):
+		return peer.Err
 	case peer.Err != nil:
 		return fmt.Errorf("start the new server first, with the same -cluster list plus its own address: %w", peer.Err)
 	case peer.Info.Address != address:

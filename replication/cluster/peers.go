@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -127,7 +126,7 @@ func respond(w http.ResponseWriter, err error) {
 const maxPeerJSONBytes = 64 << 20
 
 // callPeer sends request as JSON to the node at address, and decodes the response into result. If the response to a
-// POST is lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
+// POST is lost, the error wraps storage.ErrUnknownOutcome.
 func (n *Node) callPeer(ctx context.Context, method, address, path string, request, result any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
@@ -181,10 +180,6 @@ func peerTransportError(err error, method string, connected bool) error {
 
 // responseError converts the response to a failed request back to an error of the kind that respond was given.
 func responseError(address string, status int, body []byte) error {
-	if status == http.StatusNotFound {
-		return fmt.Errorf("%s: %w", address, ErrUnsupported)
-	}
-
 	var refused apitypes.Error
 	_ = json.Unmarshal(body, &refused) // a body that is not JSON leaves the text empty
 
@@ -225,7 +220,7 @@ func shortNetError(err error) error {
 type Peer struct {
 	Address string
 	Info    Info
-	Err     error // why the request failed
+	Err     error // why the request failed; it wraps release.ErrTooOld for a node before 1.9
 }
 
 // queryTimeout is the timeout of a request for a node's Info.
@@ -267,6 +262,9 @@ func (n *Node) queryWithin(ctx context.Context, limit time.Duration, addresses [
 			sentAt := time.Now()
 			peer.Err = n.callPeer(ctx, http.MethodGet, address, infoPath, nil, &peer.Info)
 			peer.Info.Clock.noteRoundTrip(sentAt) // bounds the moment at which the peer read its clock
+			if peer.Err == nil {
+				peer.Err = n.noteVersion(address, peer.Info.Version)
+			}
 		})
 	}
 

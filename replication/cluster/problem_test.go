@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"encoding/json"
-	"errors"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -10,14 +9,10 @@ import (
 	"qserver/storage"
 )
 
-func TestProblemsOfAllReleases(t *testing.T) {
+func TestStateFollowsFromProblemCode(t *testing.T) {
 	for _, tt := range []struct{ sent, code, state string }{
-		{`{}`, "", StateOK},
-		{`{"problem":"its store is being opened"}`, problemOpening, StateCatchingUp},
-		{`{"problem":"its store is still opening"}`, problemOpening, StateCatchingUp},
-		{`{"problem":"disk full"}`, problemDiskFull, StateFaulty},
-		{`{"problem":"it is shutting down"}`, problemStopping, StateFaulty},
-		{`{"problem":"it is shutting down","problem_code":"other"}`, problemStopping, StateFaulty},
+		{`{"has_leader":true}`, "", StateOK},
+		{`{"has_leader":false}`, "", StateElecting},
 		{`{"problem":"reworded","problem_code":"stopping"}`, problemStopping, StateFaulty},
 		{`{"problem":"reworded","problem_code":"opening"}`, problemOpening, StateCatchingUp},
 		{`{"problem":"reworded","problem_code":"disk_full"}`, problemDiskFull, StateFaulty},
@@ -28,26 +23,24 @@ func TestProblemsOfAllReleases(t *testing.T) {
 			t.Fatal(err)
 		}
 		state := new(Node).memberStatus(Member{Address: "follower:1", Voter: true}, &p, "leader:1").State
-		if code := p.Info.problem(); code != tt.code || state != tt.state {
+		if code := p.Info.ProblemCode; code != tt.code || state != tt.state {
 			t.Errorf("%s: code %q and state %q, want %q and %q", tt.sent, code, state, tt.code, tt.state)
 		}
 	}
 }
 
-// Releases up to 1.3.0 compare these sentences, so rewording one breaks a cluster of mixed versions.
-func TestSentencesThatOlderNodesCompare(t *testing.T) {
+// 1.9 compares these codes, so changing one breaks a rolling upgrade.
+func TestProblemCodesNeverChange(t *testing.T) {
 	for err, want := range map[error]string{
-		storeProblem(nil):   `"problem":"its store is still opening","problem_code":"opening"`,
-		storage.ErrDiskFull: `"problem":"disk full","problem_code":"disk_full"`,
+		storeProblem(nil):   `"problem_code":"opening"`,
+		storage.ErrDiskFull: `"problem_code":"disk_full"`,
+		errShuttingDown:     `"problem_code":"stopping"`,
 	} {
 		var i Info
 		i.setProblem(err)
 		if sent, _ := json.Marshal(i); !strings.Contains(string(sent), want) {
 			t.Errorf("sent %s, want %s", sent, want)
 		}
-	}
-	if got := classifyChangeError(errors.New("lost")).Error(); !strings.HasPrefix(got, "outcome unknown") {
-		t.Errorf("%q does not begin with: outcome unknown", got)
 	}
 }
 

@@ -309,7 +309,7 @@ func (n *Node) unreachableLoop() {
 		for _, peer := range peers {
 			fault := peer.Info.ForwardFault // its failure to connect to a leader, if any
 			cannotReachUs := fault != nil && fault.Leader == n.Address
-			if cannotReachUs && fault.CanLead && peer.Info.problem() == "" {
+			if cannotReachUs && fault.CanLead && peer.Info.ProblemCode == "" {
 				candidates = append(candidates, peer.Address)
 			}
 		}

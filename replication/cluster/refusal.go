@@ -44,7 +44,7 @@ func (n *Node) markSelfAsCopy(original string, peers []Peer) error {
 	var wg sync.WaitGroup
 	for _, peer := range peers {
 		wg.Go(func() {
-			// Ignore errors, because older releases lack this endpoint.
+			// The report only adds a warning to the status, so it may be lost.
 			_ = n.callPeer(ctx, http.MethodPost, peer.Address, refusedCopyPath, report, &struct{}{})
 		})
 	}
@@ -88,8 +88,8 @@ func (n *Node) serveRefusedCopy(w http.ResponseWriter, request *http.Request) {
 	respond(w, nil)
 }
 
-// noteRefusal records, for RefusedCopies, that a copy of a member was refused. A copy that runs an older release keeps
-// asking, so a refusal is not logged if it comes within a minute of the previous one.
+// noteRefusal records, for RefusedCopies, that a copy of a member was refused. Both the leader and the copy report it,
+// so a refusal is not logged if it comes within a minute of the previous one.
 func (n *Node) noteRefusal(report refusal) {
 	isMember := slices.ContainsFunc(n.members(), func(member Member) bool { return member.ID == report.ID })
 	if !isMember {

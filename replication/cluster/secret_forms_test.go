@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
@@ -45,7 +44,6 @@ func TestSecretWithBOM(t *testing.T) {
 	ours := keyOf(t, "\ufeffsecret")
 	for secret, want := range map[string]bool{"secret": true, "\ufeffsecret": true, "\ufeffother": false} {
 		theirs := keyOf(t, secret)
-		theirs = cmp.Or(theirs.Verbatim, theirs) // as release d43d003 does
 		if out, in := connects(ours, theirs), connects(theirs, ours); out != want || in != want {
 			t.Errorf("peer with %q: outbound %v, inbound %v, want %v", secret, out, in, want)
 		}

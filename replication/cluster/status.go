@@ -13,6 +13,7 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
+	"qserver/internal/release"
 	"qserver/internal/shell"
 	"qserver/replication/secretkey"
 	records "qserver/storage/queue"
@@ -52,13 +53,13 @@ type MemberStatus struct {
 	Error     string `json:"error,omitempty"`  // what is wrong with it
 	Advice    string `json:"advice,omitempty"` // what the operator should do
 
-	State string `json:"state,omitempty"`  // one of the constants below; older releases report none
+	State string `json:"state,omitempty"`  // one of the constants below
 	LagMS int64  `json:"lag_ms,omitempty"` // how long it has not kept up; only after some seconds
 
 	ReloadError string `json:"reload_error,omitempty"` // why its last reload of users and certificates failed
 
 	// ForwardedClients is the number of memcached connections that it forwards to the leader. It is nil if the member
-	// is unreachable, or its release does not report that.
+	// is unreachable.
 	ForwardedClients *int `json:"forwarded_clients,omitempty"`
 
 	LostJobs LostJobs `json:"-"` // the API reports them as a problem
@@ -111,6 +112,7 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	n.adviseOnLostMajority(ctx, &status)
 	status.adviseOnUnheardLeader(peers)
+	status.adviseOnOldRelease(peers)
 	status.addLags(&leader, peers)
 	status.addDifferences(&leader, peers)
 	status.addPendingRestarts(peers)
@@ -212,7 +214,7 @@ func (s *Status) addLags(leader *Info, peers []Peer) {
 		}
 
 		info := &peers[i].Info
-		lacksStore := member.LSN == 0 && (info.problem() == problemOpening || info.problem() == problemStopping)
+		lacksStore := member.LSN == 0 && (info.ProblemCode == problemOpening || info.ProblemCode == problemStopping)
 		if member.Reachable && !lacksStore {
 			member.Lag = leader.LSN - member.LSN // in records
 		}
@@ -247,7 +249,7 @@ func (n *Node) memberStatus(member Member, peer *Peer, leader string) MemberStat
 	}
 
 	if status.Reachable {
-		status.ForwardedClients = peer.Info.ForwardedClients
+		status.ForwardedClients = new(peer.Info.ForwardedClients)
 		status.LostJobs = peer.Info.LostJobs
 		status.SlowSyncMS = peer.Info.SlowSyncMS
 	} else {
@@ -269,6 +271,8 @@ func (n *Node) explainUnreachable(member *MemberStatus, peer *Peer, hasLeader bo
 	case errors.Is(peer.Err, secretkey.ErrMismatch):
 		member.Error = "it has a different secret"
 		member.Advice = "give it the same -cluster-secret-file, and start it again"
+	case errors.Is(peer.Err, release.ErrTooOld):
+		member.Error = peer.Err.Error()
 	case peer.Err != nil:
 		member.Error = "it is not responding: " + peer.Err.Error()
 		member.Advice = "start it again"
@@ -322,8 +326,7 @@ func (n *Node) addReportedProblems(member *MemberStatus, peer *Peer) {
 func (m *MemberStatus) deriveState(peer *Peer, leader string) {
 	elected := m.Address == leader
 	unconfirmedLeader := elected && !peer.Info.Leader
-	knowsNoLeader := peer.Info.HasLeader != nil && !*peer.Info.HasLeader
-	openingStore := m.Reachable && peer.Info.problem() == problemOpening
+	openingStore := m.Reachable && peer.Info.ProblemCode == problemOpening
 
 	switch {
 	case peer.Err != nil:
@@ -334,7 +337,7 @@ func (m *MemberStatus) deriveState(peer *Peer, leader string) {
 		m.State = StateFaulty
 	case !m.Voter: // a new member gets its vote once it has caught up
 		m.markCatchingUp()
-	case unconfirmedLeader || knowsNoLeader:
+	case unconfirmedLeader || !peer.Info.HasLeader:
 		m.State = StateElecting
 	default:
 		m.State = StateOK

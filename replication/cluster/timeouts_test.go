@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"qserver/e2e/support/testmode"
-	"qserver/replication/cluster"
 	"qserver/storage"
 )
 
@@ -17,14 +16,6 @@ const ms = time.Millisecond
 // withTimeout gives every node the timeout, or if there are several, one each in turn. 0 is the default.
 func withTimeout(timeouts ...time.Duration) func(*member) {
 	return func(m *member) { m.timeout = timeouts[slices.Index(m.g.all, m)%len(timeouts)] }
-}
-
-// reportTimeout makes a node report its timeout as the servers of 1.7 and later do.
-func reportTimeout(m *member) {
-	m.shared = func() cluster.Shared {
-		setting := cluster.Setting{Value: m.timeout.String(), Default: m.timeout == 0}
-		return cluster.Shared{Settings: map[string]cluster.Setting{"cluster-timeout": setting}}
-	}
 }
 
 func (m *member) raftTerm() uint64 {
@@ -162,42 +153,26 @@ func TestRestartedClusterFormsQuickly(t *testing.T) {
 	}
 }
 
-// The first node leads. It must stay the leader, and lose its lease before another is elected. A node with an explicit
-// timeout follows as one of an older release does.
+// The first node leads. It must stay the leader, and lose its lease before another is elected.
 func TestMixedTimeoutsMatrix(t *testing.T) {
-	for _, tt := range []struct {
-		timeouts    []time.Duration
-		olderLeader bool
-	}{
-		{timeouts: []time.Duration{0, 300 * ms, 300 * ms}},
-		{timeouts: []time.Duration{0, 50 * ms, 50 * ms}},
-		{timeouts: []time.Duration{time.Second, 300 * ms, 300 * ms}},
-		{timeouts: []time.Duration{5 * time.Second, 0, 0}},
-		{timeouts: []time.Duration{5 * time.Second, 5 * time.Second, 100 * ms, 100 * ms, 0}},
-		{timeouts: []time.Duration{100 * ms, 2 * time.Second, 0}},
-		{timeouts: []time.Duration{300 * ms, 0, 0}, olderLeader: true},
-		{timeouts: []time.Duration{5 * time.Second, 0, 100 * ms}, olderLeader: true},
+	for _, timeouts := range [][]time.Duration{
+		{0, 300 * ms, 300 * ms},
+		{0, 50 * ms, 50 * ms},
+		{time.Second, 300 * ms, 300 * ms},
+		{5 * time.Second, 0, 0},
+		{5 * time.Second, 5 * time.Second, 100 * ms, 100 * ms, 0},
+		{100 * ms, 2 * time.Second, 0},
+		{300 * ms, 0, 0},
+		{5 * time.Second, 0, 100 * ms},
 	} {
-		t.Run(fmt.Sprint(tt.timeouts, tt.olderLeader), func(t *testing.T) {
-			testmode.Divide(t, len(tt.timeouts) == 5)
+		t.Run(fmt.Sprint(timeouts), func(t *testing.T) {
+			testmode.Divide(t, len(timeouts) == 5)
 			synctest.Test(t, func(t *testing.T) {
-				// Only an older leader reports its timeout to its followers here, so that each safeguard is tested alone.
-				g := newGroup(t, len(tt.timeouts), storage.SyncEnqueue, *seed, withTimeout(tt.timeouts...), func(m *member) {
-					if tt.olderLeader && m == m.g.all[0] {
-						reportTimeout(m)
-					}
-				})
+				g := newGroup(t, len(timeouts), storage.SyncEnqueue, *seed, withTimeout(timeouts...))
 				leader := g.all[0]
 				g.settle()
 				g.makeLeader(leader)
-				for _, follower := range g.all[1:] {
-					follower.running().ForgetTimeouts() // it may have learned them as a candidate
-				}
-				time.Sleep(11 * time.Second) // all have queried each other, and the leader has all its connections
-				if tt.olderLeader {
-					leader.running().ForgetTimeouts()
-					time.Sleep(2 * time.Second) // until its next heartbeat, which renews the lease for longer
-				}
+				time.Sleep(11 * time.Second) // the leader has all its connections
 
 				term := leader.raftTerm()
 				for range 500 {
@@ -235,25 +210,6 @@ func TestLeaderAdaptsToRestartedFollowers(t *testing.T) {
 
 		cut(g, leader.links(true, true))
 		g.awaitSuccessor(leader)
-	})
-}
-
-func TestTimeoutOfOlderRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 4, storage.SyncEnqueue, *seed, withTimeout(time.Second, 400*ms, 0, 200*ms), func(m *member) {
-			if m != m.g.all[3] {
-				reportTimeout(m)
-			}
-		})
-		g.settle()
-
-		node, _ := g.all[0].now()
-		for m, want := range map[*member]time.Duration{g.all[1]: 400 * ms, g.all[2]: 300 * ms, g.all[3]: time.Second} { // the last reports none
-			other, _ := m.now()
-			if got, err := node.TimeoutOfOlder(other); got != want || err != nil {
-				t.Errorf("%s: got %v, %v; want %v", m.at, got, err, want)
-			}
-		}
 	})
 }
 

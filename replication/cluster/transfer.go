@@ -119,12 +119,12 @@ func (n *Node) transferTo(target raft.Server) error {
 // termSuffix adds the term to the sender's ID in a TimeoutNowRequest, which has no field for it. Raft ignores that ID.
 const termSuffix = " in term "
 
-// transferTerm returns the term in which a request was sent. Releases up to 1.2.0 send none.
-func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
+// transferTerm returns the term in which a request was sent.
+func transferTerm(request *raft.TimeoutNowRequest) uint64 {
 	// The sender has appended the term to its ID: "ID in term 7".
 	_, text, _ := strings.Cut(string(request.ID), termSuffix)
-	term, err := strconv.ParseUint(text, 10, 64)
-	return term, err == nil
+	term, _ := strconv.ParseUint(text, 10, 64) // 0 matches no term
+	return term
 }
 
 // TimeoutNow tells the target of a transfer to start an election. It gives up sooner than other requests. Raft ignores

@@ -192,10 +192,7 @@ func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) 
 		return nil, errors.Join(err, conn.Close())
 	}
 
-	if err := s.n.learnTimeout(raft.ServerID(id), hostPort(target), theirs); err != nil {
-		return nil, errors.Join(err, conn.Close())
-	}
-
+	s.n.noteTimeout(raft.ServerID(id), theirs.Timeout)
 	return s.n.network.trackOutgoing(conn)
 }
 

@@ -37,43 +37,16 @@ type Key struct {
 	tls       *tls.Config
 	publicKey ed25519.PublicKey
 	sessions  tls.ClientSessionCache // for ResumingHandshake, by address
-
-	Verbatim *Key // of a secret with its byte order mark (see textfile.SecretForms); nil: it has none
 }
 
 // keys maps a secret to the function that returns its key. A process has at most two secrets.
 var keys sync.Map
 
-// New returns the key for a secret. Only the first call for each secret is slow.
+// New returns the key for a secret, ignoring any byte order mark. Only the first call for each secret is slow.
 func New(secret []byte) (*Key, error) {
-	derive := sync.OnceValues(func() (*Key, error) { return deriveBothForms(secret) })
+	derive := sync.OnceValues(func() (*Key, error) { return deriveKey(textfile.Secret(secret)) })
 	cached, _ := keys.LoadOrStore(string(secret), derive)
 	return cached.(func() (*Key, error))()
-}
-
-// deriveBothForms derives the key for a secret, ignoring any byte order mark. Older releases include that mark, so a
-// secret that has one also gets a second key, Verbatim, for rolling upgrades.
-func deriveBothForms(secret []byte) (*Key, error) {
-	forms := textfile.SecretForms(secret)
-	withoutMark := forms[0]
-	derived, err := deriveKey(withoutMark)
-	if err != nil || len(forms) == 1 {
-		return derived, err
-	}
-
-	withMark := forms[1]
-	derived.Verbatim, err = deriveKey(withMark)
-	return derived, err
-}
-
-// WithEither calls try with key. If that fails and the secret has a byte order mark, it tries again with the key that
-// includes the mark, which older releases use.
-func WithEither[T any](key *Key, try func(*Key) (T, error)) (T, error) {
-	result, err := try(key)
-	if err != nil && key.Verbatim != nil {
-		return try(key.Verbatim)
-	}
-	return result, err
 }
 
 // ScryptCost must be the same on all servers. Only tests change it.
@@ -168,15 +141,11 @@ func (k *Key) Config(protocols ...string) *tls.Config {
 	nonce := strings.ToLower(rand.Text())
 	config.ServerName = k.signedNonce(nonce)
 
-	// A listener continues with the configuration of the key that the dialer has used.
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if k.hasSigned(hello.ServerName) {
-			return k.Config(protocols...), nil
+		if !k.hasSigned(hello.ServerName) {
+			return nil, ErrMismatch
 		}
-		if k.Verbatim != nil && k.Verbatim.hasSigned(hello.ServerName) { // the secret with its byte order mark
-			return k.Verbatim.Config(protocols...), nil
-		}
-		return nil, ErrMismatch
+		return nil, nil // continue with config
 	}
 
 	return config

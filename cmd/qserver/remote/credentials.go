@@ -102,7 +102,7 @@ const minSecretLength = 16
 
 // ReadSecret reads the file of -repl-secret-file or -cluster-secret-file, and trims surrounding white space. flag is
 // the flag's name, for errors. It returns nil if file is "". A byte order mark stays in the result: see
-// textfile.SecretForms.
+// textfile.Secret.
 func ReadSecret(flag, file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil

@@ -2,15 +2,8 @@ package server
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"net/http"
-	"slices"
 	"sync"
 	"time"
-
-	"qserver/internal/apitypes"
-	"qserver/replication/cluster"
 )
 
 // drain gives workers time to finish before a shutdown, and then closes the memcached port. A message that is reserved
@@ -104,10 +97,7 @@ func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) boo
 	defer cancel()
 
 	drained, err := s.cluster.Drain(requestCtx, timeout)
-	switch {
-	case errors.Is(err, cluster.ErrUnsupported): // an older leader: do the waiting on this node
-		return s.memcached.DrainForwarded(ctx, s.fetchBusyClientsFromLeader)
-	case err != nil:
+	if err != nil {
 		s.log.Warn("the leader did not drain this node's clients", "error", err)
 		return true
 	}
@@ -141,34 +131,4 @@ func (s *instance) awaitNoForwardedClients(ctx context.Context) {
 		case <-time.After(pollInterval):
 		}
 	}
-}
-
-// fetchBusyClientsFromLeader asks the leader for the addresses of the clients that hold messages without a lease.
-func (s *instance) fetchBusyClientsFromLeader(ctx context.Context) (map[string]bool, error) {
-	header := http.Header{"Qserver-Rights": {"see=*"}} // permission to see all queues
-	response, err := s.cluster.GetFromLeader(ctx, "/api/v1/workers", header)
-	if err != nil {
-		return nil, err
-	}
-	defer response.Body.Close()
-
-	if response.StatusCode != http.StatusOK {
-		return nil, errors.New(response.Status)
-	}
-
-	var list apitypes.Workers
-	if err := json.NewDecoder(response.Body).Decode(&list); err != nil {
-		return nil, err
-	}
-
-	busyClients := make(map[string]bool)
-	for _, worker := range list.Workers {
-		truncated := worker.HeldCount > int64(len(worker.Held)) // the messages that are not listed may have no lease
-		holdsUnleased := slices.ContainsFunc(worker.Held, func(msg apitypes.Held) bool { return msg.LeaseMS == 0 })
-		if truncated || holdsUnleased {
-			busyClients[worker.Address] = true
-		}
-	}
-
-	return busyClients, nil
 }

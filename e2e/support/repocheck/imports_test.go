@@ -15,7 +15,7 @@ import (
 var layers = []string{
 	"clients/go/internal/testlink",
 	"clients/go internal/shell access/authority access/revisions internal/fsync",
-	"clients/go/qservertest internal/value internal/textfile internal/fspath internal/relay internal/tlswire replication/peerdial internal/bloom internal/bulk storage/keysort cmd/qserver/terminal internal/apitypes internal/wallclock cmd/qserver/journald",
+	"clients/go/qservertest internal/value internal/release internal/textfile internal/fspath internal/relay internal/tlswire replication/peerdial internal/bloom internal/bulk storage/keysort cmd/qserver/terminal internal/apitypes internal/wallclock cmd/qserver/journald",
 	"storage/ulog storage/tree internal/histogram internal/turns cmd/qserver/heaplimit internal/spareproc jobs/jobinfo internal/httpjson internal/hangup replication/secretkey",
 	"storage/settings storage/plainack storage/cron protocol/memcache/wire access jobs/attempts jobs/storewait",
 	"storage/queue admin/routes",
