@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"qserver/internal/wallclock"
 	"qserver/storage"
 	"qserver/storage/queue"
@@ -311,6 +313,7 @@ func (m *Master) sendSnapshot(store *storage.Store, slave *connectedSlave, log *
 	stopHeartbeats, heartbeatErr := startHeartbeats(store, slave.conn)
 	defer stopHeartbeats() // safe to call twice
 	progress := &snapshotReporter{slave: slave, log: log, heartbeatErr: heartbeatErr}
+	progress.logs.Interval = progressLogInterval
 
 	if err := m.lockSnapshot(progress); err != nil {
 		return err
@@ -362,7 +365,7 @@ type snapshotReporter struct {
 	slave        *connectedSlave
 	log          *slog.Logger
 	heartbeatErr func() error
-	lastLogged   time.Time
+	logs         rate.Sometimes
 }
 
 // writing records how many bytes of the snapshot's file have been written.
@@ -378,10 +381,9 @@ func (r *snapshotReporter) report(step string, done, total int64) error {
 		r.slave.copySize = total
 	})
 
-	if now := time.Now(); now.Sub(r.lastLogged) > progressLogInterval {
-		r.lastLogged = now
+	r.logs.Do(func() {
 		r.log.Info("preparing a snapshot for the slave", "step", step, "bytes", done, "of", total)
-	}
+	})
 
 	return r.heartbeatErr()
 }

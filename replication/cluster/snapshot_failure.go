@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"golang.org/x/time/rate"
 
 	"qserver/storage"
 )
@@ -84,11 +85,10 @@ const warnInterval = time.Minute
 
 // warnSparingly logs a problem that recurs with each retry, unless it has done so within warnInterval.
 func (n *Node) warnSparingly(problem string, attrs ...any) (warned bool) {
-	if last, found := n.warnedAt.Load(problem); found && time.Since(last.(time.Time)) < warnInterval {
-		return false
-	}
-
-	n.warnedAt.Store(problem, time.Now())
-	n.Log.Warn(problem, attrs...)
-	return true
+	warnings, _ := n.warnings.LoadOrStore(problem, &rate.Sometimes{Interval: warnInterval})
+	warnings.(*rate.Sometimes).Do(func() {
+		n.Log.Warn(problem, attrs...)
+		warned = true
+	})
+	return warned
 }

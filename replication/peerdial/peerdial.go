@@ -14,6 +14,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
 const (
@@ -39,7 +41,7 @@ type host struct {
 	ips      []string // from the last successful lookup
 	working  string   // the IP address of the last successful dial
 	pending  *lookup  // shared by all dials; nil: none is running
-	warnedAt time.Time
+	warnings rate.Sometimes
 	warned   bool // a failure has been logged, and no lookup has succeeded since
 }
 
@@ -117,7 +119,7 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 	}
 	peer := d.hosts[name]
 	if peer == nil {
-		peer = new(host)
+		peer = &host{warnings: rate.Sometimes{Interval: warnInterval}}
 		d.hosts[name] = peer
 	}
 
@@ -164,10 +166,11 @@ func (d *Dialer) updateHostLocked(name string, peer *host, resolved []string, er
 		peer.warned = false
 	case len(peer.ips) == 0: // the caller reports the error
 		delete(d.hosts, name)
-	case time.Since(peer.warnedAt) >= warnInterval:
-		shouldWarn = true
-		peer.warnedAt = time.Now()
-		peer.warned = true
+	default:
+		peer.warnings.Do(func() {
+			shouldWarn = true
+			peer.warned = true
+		})
 	}
 
 	return shouldWarn, recovered
