@@ -113,13 +113,15 @@ func (l *load) finish(s *server) {
 	l.t.Logf("%d jobs", l.enqueues.Load())
 }
 
-func (l *load) upgrade(s *server) {
+// restart replaces the binary of s.
+func (l *load) restart(s *server, binary string) {
 	s.stop(syscall.SIGTERM)
 	l.awaitProgress() // so that it has to catch up
-	s.start(harness.Binary(l.t))
+	s.start(binary)
 }
 
-func TestRollingUpgradeOfCluster(t *testing.T) {
+// A cluster under traffic rolls to this version and back to the previous release, and loses no job.
+func TestRollingUpgradeAndRollbackOfCluster(t *testing.T) {
 	parallel(t)
 	old, binary, dir := previousBinary(t), harness.Binary(t), t.TempDir()
 	addresses := harness.NewCluster(t, 3).Peers
@@ -137,13 +139,21 @@ func TestRollingUpgradeOfCluster(t *testing.T) {
 	for i, n := range nodes {
 		lead(len(nodes) - 1)
 		awaitFormat(t, newestFormat(previous), nodes[:i]...)
-		l.upgrade(n)
+		l.restart(n, binary)
 		awaitLeader(t, binary, nodes)
 		lead(i)
 	}
 	awaitFormat(t, newestFormat(previous), nodes...)
-	l.finish(nodes[0])
 	consume(t, nodes[0], previous)
+
+	// Each node is rolled back while it leads, and then leads again.
+	for i, n := range slices.Backward(nodes) {
+		l.restart(n, old)
+		awaitLeader(t, old, nodes)
+		lead(i)
+		lead(max(i-1, 0))
+	}
+	l.finish(nodes[0])
 	awaitSameRecords(t, nodes...)
 	keptOwnData(t, dir)
 }
@@ -165,10 +175,10 @@ func TestRollingUpgradeOfPair(t *testing.T) {
 		mustRun(t, binary, "follow", "-admin", from.HTTP, to.HTTP)
 		catchUp(to, from)
 	}
-	l.upgrade(b)
+	l.restart(b, binary)
 	switchOver(a, b)
 	awaitFormat(t, newestFormat(previous), b)
-	l.upgrade(a)
+	l.restart(a, binary)
 	awaitFormat(t, newestFormat(previous), a, b)
 	switchOver(b, a)
 	l.finish(a)

@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"qserver/e2e/support/harness"
 	"qserver/e2e/support/testmode"
 )
 
@@ -72,13 +71,13 @@ func phpTimedJobs(execute, dispatch string) string {
 	}`
 }
 
-// BenchmarkTargetLongOutage stops each framework's PostgreSQL for ten minutes, and prints what that costs with the
-// server and the packages of 1.7, 1.8 and this checkout. The twelve runs overlap, and take up to 25 minutes.
+// BenchmarkTargetLongOutage stops each framework's PostgreSQL for ten minutes, and prints what that costs. The
+// four runs overlap, and take up to 25 minutes.
 //
 // QSERVER_TEST_OUTAGE changes the outage's length, and QSERVER_TEST_OUTAGE_LIMIT how long to wait for the jobs
 // after it. The flag -run selects runs:
 //
-//	QSERVER_TEST_OUTAGE=20s go test -v -tags e2e ./e2e/differential -run '^$/Rails/1.8' -bench LongOutage
+//	QSERVER_TEST_OUTAGE=20s go test -v -tags e2e ./e2e/differential -run '^$/Rails' -bench LongOutage
 func BenchmarkTargetLongOutage(b *testing.B) {
 	length := longOutageSetting(b, "QSERVER_TEST_OUTAGE")
 	limit := longOutageSetting(b, "QSERVER_TEST_OUTAGE_LIMIT")
@@ -86,37 +85,33 @@ func BenchmarkTargetLongOutage(b *testing.B) {
 	var booting sync.Mutex // lets one run at a time boot its workers
 	var mu sync.Mutex      // guards rows
 	var rows []string
-	play := func(t *testing.T, app longOutageApp, release, commit string) {
+	play := func(t *testing.T, app longOutageApp) {
 		o := &longOutage{app: app, sent: map[string]time.Time{}}
-		o.boot(t, commit, &booting)
+		o.boot(t, &booting)
 		cost := o.measure(length, limit)
 
 		mu.Lock()
-		rows = append(rows, fmt.Sprintf("| %s | %s | %v |", app.name, release, cost))
+		rows = append(rows, fmt.Sprintf("| %s | %v |", app.name, cost))
 		mu.Unlock()
 
-		if commit == "" {
-			if cost.dead+cost.lost+cost.waiting > 0 || cost.mostRuns > 6 || !cost.inOrder {
-				t.Errorf("got %v, want all jobs to succeed within six runs, and the group in order", cost)
-			}
-			testmode.Target(b, app.name+": catching up", max(cost.late, cost.groupLate), 30*time.Second+o.workOff)
+		if cost.dead+cost.lost+cost.waiting > 0 || cost.mostRuns > 6 || !cost.inOrder {
+			t.Errorf("got %v, want all jobs to succeed within six runs, and the group in order", cost)
 		}
+		testmode.Target(b, app.name+": catching up", max(cost.late, cost.groupLate), 30*time.Second+o.workOff)
 	}
 
 	runAsTest(b, func(t *testing.T) {
 		var runs sync.WaitGroup
 		for _, app := range longOutageApps {
-			for release, commit := range map[string]string{"1.7": "3196d80d", "1.8": "ddae2e30", "current": ""} {
-				runs.Go(func() { t.Run(app.name+"/"+release, func(t *testing.T) { play(t, app, release, commit) }) })
-			}
+			runs.Go(func() { t.Run(app.name, func(t *testing.T) { play(t, app) }) })
 		}
 		runs.Wait()
 	})
 
 	slices.Sort(rows)
-	fmt.Println("| framework | release | dead letters | failed or vanished | still waiting | repeats | most runs |",
+	fmt.Println("| framework | dead letters | failed or vanished | still waiting | repeats | most runs |",
 		"late | group late | group in order | trickle's longest wait | worker restarts |")
-	fmt.Println(strings.Repeat("| --- ", 12) + "|")
+	fmt.Println(strings.Repeat("| --- ", 11) + "|")
 	fmt.Println(strings.Join(rows, "\n"))
 }
 
@@ -155,19 +150,12 @@ type longOutage struct {
 	workOff  time.Duration        // how long the backlog takes without an outage
 }
 
-// boot starts the programs of a release, or of the checkout if commit is empty, and has the workers work off a backlog.
-func (o *longOutage) boot(t *testing.T, commit string, booting *sync.Mutex) {
+// boot starts the programs, and has the workers work off a backlog.
+func (o *longOutage) boot(t *testing.T, booting *sync.Mutex) {
 	booting.Lock()
 	defer booting.Unlock()
 
 	o.outage = newOutage(t, qserver, postgresStore)
-	if commit != "" {
-		harness.UsePackagesOf(t, commit)
-		o.server.Stop()
-		o.server.Program = []string{harness.ReleaseBinary(t, commit)}
-		o.server.Dir = t.TempDir()
-		o.server.Start()
-	}
 
 	// Only Laravel can order a group from a job, and Celery's tasks get their attempts from the queue.
 	settings := map[string]any{"group_limit": "ordered"}

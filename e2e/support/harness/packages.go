@@ -21,19 +21,7 @@ type clientPackage struct {
 	err       error
 }
 
-// packageKey identifies a package file. An empty release means the checkout.
-type packageKey struct{ language, release string }
-
-var (
-	packages        sync.Map // by packageKey, a *clientPackage
-	packageReleases sync.Map // by the name of a test, the release that it has passed to UsePackagesOf
-)
-
-// UsePackagesOf makes [Package], and thus the applications of this test, use the client packages of a release.
-func UsePackagesOf(t testing.TB, release string) {
-	packageReleases.Store(t.Name(), release)
-	t.Cleanup(func() { packageReleases.Delete(t.Name()) })
-}
+var packages sync.Map // by language, a *clientPackage
 
 // Package returns the path of the package file of a directory under clients/. The file is built once per test package, and
 // is alone in its directory. The test is skipped if a build tool is missing.
@@ -41,16 +29,9 @@ func Package(t testing.TB, language string) string {
 	t.Helper()
 	testmode.Integration(t, "the build tools of a client package")
 
-	key := packageKey{language: language}
-	source := "."
-	if release, ok := packageReleases.Load(t.Name()); ok {
-		key.release = release.(string)
-		source = ReleaseSource(t, key.release)
-	}
-
-	entry, _ := packages.LoadOrStore(key, &clientPackage{})
+	entry, _ := packages.LoadOrStore(language, &clientPackage{})
 	pkg := entry.(*clientPackage)
-	pkg.once.Do(func() { pkg.err = pkg.build(source, language) })
+	pkg.once.Do(func() { pkg.err = pkg.build(language) })
 	if exit, ok := errors.AsType[*exec.ExitError](pkg.err); ok {
 		if exit.ExitCode() == toolMissing {
 			t.Skipf("%s", exit.Stderr)
@@ -64,10 +45,9 @@ func Package(t testing.TB, language string) string {
 	return pkg.file
 }
 
-// build runs scripts/build-packages for one language, in the source tree around the directory source. It sets p.dir
-// and p.file to where the result is.
-func (p *clientPackage) build(source, language string) error {
-	goMod, err := commandOutput(source, "go", "env", "GOMOD")
+// build runs scripts/build-packages for one language. It sets p.dir and p.file to where the result is.
+func (p *clientPackage) build(language string) error {
+	goMod, err := commandOutput(".", "go", "env", "GOMOD")
 	if err != nil {
 		return err
 	}
