@@ -44,6 +44,7 @@ func TestSearchesOfANewUser(t *testing.T) {
 		{"roll back to previous version", "upgrading.md#downgrading"},
 		{"rollback", "upgrading.md"},
 		{"undelete jobs", "import.md"},
+		{"undo a purge", "import.md#bring-back-a-backups-jobs"},
 		{"accidentally deleted jobs", "import.md"},
 		{"delete all jobs in a queue", "commands.md"},
 		{"clear queue", "commands.md"},
@@ -90,6 +91,16 @@ func TestSearchesOfANewUser(t *testing.T) {
 		got = got[:min(len(got), 3)]
 		if !slices.ContainsFunc(got, func(topic string) bool { return strings.HasPrefix(topic, tt.want) }) {
 			t.Errorf("%q finds %v, want %s", tt.query, got, tt.want)
+		}
+	}
+}
+
+// A reader who misses jobs needs the list of causes before any procedure for a disaster.
+func TestLostJobsLeadToTheirCauses(t *testing.T) {
+	const want = "troubleshooting.md#lost-or-missing-jobs"
+	for _, query := range []string{"lost jobs", "missing jobs", "jobs vanish", "jobs disappear"} {
+		if got := Suggest(qserver.Manual(), query); slices.Index(got, want) != 0 {
+			t.Errorf("%q finds %v, want %s first", query, got, want)
 		}
 	}
 }

@@ -106,7 +106,7 @@ func TestChartGeneratesNothing(t *testing.T) {
 
 func TestChartRefusesValues(t *testing.T) {
 	for values, reason := range map[string]string{
-		"image=":                        "set image",
+		"image=":                        "qserver 1.9 or later",
 		"nodes=2":                       "nodes",
 		"replicas=3":                    "replicas",
 		"backup.keep=0":                 "keep",
