@@ -27,7 +27,7 @@ func TestHelpChoosesCommandOrPage(t *testing.T) {
 		"init.md":                             "# `qserver init`\n",
 		"docs/init.md#rename-the-hosts":       "# Rename the hosts\n",
 		"Diverged records in docs/cluster.md": "# Diverged records\n",
-		"init.md#replace-the-ca":              "# Replace the CA\n",
+		"certificates.md#replace-the-ca":      "# Replace the CA\n",
 		"Restore in docs/backup.md":           "# Restore\n",
 	} {
 		line, _, _ := strings.Cut(helpOutput(t, strings.Fields(args)...), "\n")
