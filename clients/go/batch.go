@@ -102,7 +102,7 @@ func (c *Client) AbortBatch(ctx context.Context, reference string) error {
 }
 
 // CancelBatch aborts a batch, and cancels its members. The callback runs once they have stopped. A later join fails
-// with [ErrBatchAborted] or, once the batch has finished, with [ErrNoBatch]. It needs qserver 1.9.
+// with [ErrBatchAborted] or, once the batch has finished, with [ErrNoBatch].
 //
 // The error is [ErrNoBatch] if the batch has finished. It is [ErrPermission] if the user may not clear some of the
 // members' queues, which it names. The batch is then canceled in the other queues.

@@ -144,20 +144,3 @@ func TestInvalidBatch(t *testing.T) {
 	_, err := c.Enqueue(ctx, Message{Queue: "q", Key: "k", Batch: "q:name"})
 	wantError(t, err, ErrInvalid)
 }
-
-func TestOldServerRefusesBatchesAndCancelRunning(t *testing.T) {
-	c, ctx := connect(t, oldServer(t, servertest.Start(t).Addr(), new(atomic.Int32))+patient), t.Context()
-	errs := map[string]error{"close": c.CloseBatch(ctx, "q:name")}
-	_, errs["open"] = c.OpenBatch(ctx, Batch{Queue: "q"})
-	_, errs["join"] = c.Enqueue(ctx, Message{Queue: "q", Batch: "q:name"})
-	_, errs["info"] = c.BatchInfo(ctx, "q:name")
-	_, errs["cancel"] = c.CancelRunning(ctx, "q", "k")
-
-	const want = "batches and canceling running jobs require a newer server"
-	for call, err := range errs {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want %q", call, err, want)
-		}
-	}
-	wantCounts(t, c, "q", Counts{})
-}

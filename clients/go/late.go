@@ -108,7 +108,7 @@ func (c *Client) askAnother(late endpoint, turn int) string {
 
 	var hosts []int
 	for host := range c.config.hosts {
-		if host != late.host || c.sharesName(late) {
+		if host != late.host || c.hasSiblings(late) {
 			hosts = append(hosts, host)
 		}
 	}

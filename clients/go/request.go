@@ -11,7 +11,7 @@ import (
 const (
 	maxKey      = 250
 	maxLine     = 8<<10 - len("\r\n")
-	maxRelative = 30 * 24 * time.Hour // the longest lease; servers before 1.3 read a longer TTL as a Unix time
+	maxRelative = 30 * 24 * time.Hour // the longest lease, and the longest TTL that is sent in seconds
 	maxDelay    = 10 * 365 * 24 * time.Hour
 )
 
@@ -43,8 +43,6 @@ type request struct {
 	line    string
 	body    []byte
 	hasBody bool
-
-	fallback *request // if set, replaces this request on a server that lacks one of its options
 }
 
 // newRequest validates and formats a command of memcached's meta protocol. It adds the URL's prefix to the queue's

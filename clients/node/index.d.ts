@@ -130,7 +130,7 @@ export class Client {
   /** Says that the producer has failed, after waiting like closeBatch. The members and then the callback still run. */
   abortBatch(batch: string): Promise<void>;
   /**
-   * Aborts the batch, and removes its members, even running ones. The callback still runs. It needs qserver 1.9.
+   * Aborts the batch, and removes its members, even running ones. The callback still runs.
    * It does not wait for unfinished enqueues, which then reject with BatchAbortedError or NoBatchError.
    * A PermissionError names the members' queues that the user may not clear. The others are cleared.
    */

@@ -38,8 +38,8 @@ function findBinary() {
   if (error) throw new Error(`cannot run the server's binary ${name} (${error.message}): ${ADVICE}`);
 
   const [, major, minor] = (/^qserver v?(\d+)\.(\d+)/.exec(stdout) ?? []).map(Number);
-  if (major > 1 || (major === 1 && minor >= 8)) return { binary, major }; // the first that lists batches
-  throw new Error(`${binary} is not qserver 1.8 or later (its version is '${stdout.trim().slice(0, 80)}'): ${ADVICE}`);
+  if (major > 1 || (major === 1 && minor >= 9)) return { binary, major };
+  throw new Error(`${binary} is not qserver 1.9 or later (its version is '${stdout.trim().slice(0, 80)}'): ${ADVICE}`);
 }
 
 /**

@@ -28,7 +28,7 @@ func testActiveJobRefusedRetry(t *testing.T, _ string, r rails) {
 			r.enqueue(t, s.Addr, "retried", "job")
 			id := s.First(t, "default", "ready")
 			s.API(t, tt.request, tt.body)
-			w := startWorker(t, s, filepath.Join(t.TempDir(), "log"), r.worker("default"), fmt.Sprint("SWALLOW=", tt.swallow), "BACKOFF=3600")
+			w := startWorker(t, s, filepath.Join(t.TempDir(), "log"), r.worker("--backoff=3600", "default"), fmt.Sprint("SWALLOW=", tt.swallow))
 			w.wantLines(t, "job")
 			w.stop(t)
 			if got := s.State(t, "default"); got.Delayed != 1 || s.First(t, "default", "delayed") != id {

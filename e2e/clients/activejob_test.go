@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -21,7 +20,7 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-// TestActiveJob runs the adapter and the worker for ActiveJob of scripts/clients against the real program.
+// TestActiveJob runs the gem's adapter and worker with ActiveJob alone, without Rails.
 func TestActiveJob(t *testing.T) {
 	t.Parallel()
 	program := harness.Binary(t)
@@ -46,85 +45,6 @@ func TestActiveJob(t *testing.T) {
 			tt.test(t, program, rails{ruby: ruby, log: filepath.Join(t.TempDir(), "log")})
 		})
 	}
-}
-
-// TestRailsLayout makes a Rails application with copies of the scripts in lib, and has it do a job.
-func TestRailsLayout(t *testing.T) {
-	t.Parallel()
-	const early = "config/initializers/a_first.rb"
-	const byConfig = `require Rails.root.join("lib/qserver_adapter")
-		Rails.application.config.active_job.queue_adapter = ActiveJob::QueueAdapters::QserverAdapter.new`
-	released, err := os.ReadFile("testdata/activejob_worker_d43d003.rb")
-	if err != nil {
-		t.Fatal(err)
-	}
-	const releasedAPI = `adapter = ActiveJob::QueueAdapters::QserverAdapter.new
-		raise "timeout" unless adapter.client.url[:timeout] == 5
-		adapter.class::Pool.new { adapter.connect }.with do |c|
-		  raise "store" unless c.store([["raw", "a\r\nb"]]).first.start_with?("HD c")
-		  key, body = c.reserve("raw/lease=60").first
-		  raise "reserve, touch, fail" unless body == "a\r\nb" && c.touch(key, 60) && c.fail("#{key}/bury", "why") && c.usable?
-		end`
-	for name, more := range map[string]map[string]string{
-		"as documented":              nil,
-		"the released worker":        {"lib/activejob_worker.rb": string(released), "config/initializers/raw.rb": releasedAPI},
-		"ActiveJob already loaded":   {early: "ActiveJob::Base.logger"},
-		"config.active_job set late": {early: "ActiveJob::Base.logger", "config/initializers/active_job.rb": byConfig},
-	} {
-		t.Run(name, func(t *testing.T) { testRailsLayout(t, more) })
-	}
-}
-
-func testRailsLayout(t *testing.T, more map[string]string) {
-	ruby := harness.Need(t, "Railties (ruby-railties on Debian)", "-e", `require "rails"; require "active_job/railtie"`, "ruby")
-	dir := t.TempDir()
-	files := map[string]string{
-		"config.ru": "",
-		"config/environment.rb": `
-			require "rails"
-			require "active_job/railtie"
-			class Application < Rails::Application
-			  config.eager_load = false
-			  config.logger = Logger.new(IO::NULL)
-			end
-			Rails.application.initialize!`,
-		"app/jobs/note_job.rb": `
-			class NoteJob < ActiveJob::Base
-			  def perform(text) = File.write(ENV["LOG"], text)
-			end`,
-	}
-	files["config/initializers/active_job.rb"] = `require Rails.root.join("lib/qserver_adapter")
-		ActiveSupport.on_load(:active_job) { self.queue_adapter = ActiveJob::QueueAdapters::QserverAdapter.new }`
-	gem, err := filepath.Abs("../../clients/ruby/lib")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range []string{"qserver_adapter.rb", "activejob_worker.rb"} {
-		text, err := os.ReadFile("../../scripts/clients/" + name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		files["lib/"+name] = string(text)
-	}
-	maps.Copy(files, more)
-	for name, text := range files {
-		file := filepath.Join(dir, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s := harness.StartProgram(t, harness.Binary(t))
-	environment := filepath.Join(dir, "config/environment.rb")
-	enqueue := harness.BoundedCommand(t, ruby, "-I", gem, "-r", environment, "-e", `NoteJob.perform_later("done\n")`)
-	enqueue.Env = append(os.Environ(), "SERVER="+s.Addr)
-	if out, err := enqueue.CombinedOutput(); err != nil {
-		t.Fatalf("enqueue: %v\n%s", err, out)
-	}
-	wantCounts(t, s, "default", counts{ready: 1})
-	w := startWorker(t, s, filepath.Join(dir, "log"), []string{ruby, "-I", gem, filepath.Join(dir, "lib/activejob_worker.rb"), environment, "default"})
-	w.wantLines(t, "done")
-	waitCounts(t, s, "default", counts{})
-	w.stop(t)
 }
 
 // rails is an application with ActiveJob.
@@ -154,16 +74,16 @@ func (r rails) enqueue(t *testing.T, addr string, args ...string) string {
 // work starts a worker.
 func (r rails) work(t *testing.T, s *harness.Process, queues ...string) *worker {
 	t.Helper()
-	return startWorker(t, s, r.log, r.worker(queues...))
+	return startWorker(t, s, r.log, r.worker("--backoff=1", queues...))
 }
 
-// worker returns a worker's command line.
-func (r rails) worker(queues ...string) []string {
-	return append([]string{r.ruby, "../../scripts/clients/activejob_worker.rb", "testdata/activejob_application.rb"}, queues...)
+// worker returns a worker's command line, with one option.
+func (r rails) worker(option string, queues ...string) []string {
+	return append([]string{r.ruby, "../../clients/ruby/exe/qserver-worker", option, "testdata/activejob_application.rb"}, queues...)
 }
 
 func testActiveJobLogin(t *testing.T, _ string, r rails) {
-	testWorkerLogin(t, "default", r.worker("default"), func(s *loginServer, name, file string) {
+	testWorkerLogin(t, "default", r.worker("--lease=7200", "default"), func(s *loginServer, name, file string) {
 		cmd := r.command(t, s.Addr, "long", name, file)
 		cmd.Env = append(cmd.Env, s.variables...)
 		if out, err := cmd.CombinedOutput(); err != nil {

@@ -34,7 +34,7 @@ func TestClients(t *testing.T) {
 	testClients(t, program, cases...)
 	t.Run("full", func(t *testing.T) {
 		t.Parallel()
-		testFull(t, harness.StartProgram(t, program, "-memory", "8MiB", "-sync", "never", "-max-format", "2"), cases)
+		testFull(t, harness.StartProgram(t, program, "-memory", "8MiB", "-sync", "never"), cases)
 	})
 	t.Run("libmemcached-tools", func(t *testing.T) {
 		t.Parallel()

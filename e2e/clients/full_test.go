@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -14,14 +15,18 @@ import (
 	"qserver/e2e/support/harness"
 )
 
-// testFull lets each client enqueue into a server whose memory is used up. It is told so, and goes on: the refusal costs those
-// that don't drop it neither the connection nor what they hold on it, and the others get the message back.
+// testFull lets each client create a queue on a server whose memory is used up. It is told so, and goes on: the refusal costs
+// those that don't drop it neither the connection nor what they hold on it, and the others get the message back.
 func testFull(t *testing.T, s *harness.Process, cases []clientCase) {
 	for i, c := range cases {
 		if got := s.Talk(t, fmt.Sprintf("set %skept%d 0 0 4\r\nkept\r\nquit\r\n", c.prefix, i)); got != "STORED\r\n" {
 			t.Fatalf("set: got %q", got)
 		}
+		// A queue with a setting stays when it is empty, and so frees no memory.
+		change(t, s, fmt.Sprintf("/api/v1/queues/%skept%d/settings", url.PathEscape(c.prefix), i), `{"max_items": 10}`)
 	}
+	fill(t, s)
+
 	for i, c := range cases {
 		if c.silent || c.noLarge { // it doesn't hear of the refusal, or is a variant of another case
 			continue
@@ -33,8 +38,7 @@ func testFull(t *testing.T, s *harness.Process, cases []clientCase) {
 			queue, body := fmt.Sprint("kept", i), []byte("kept")
 			a := c.hire(t, s, clientTimeout)
 			h := a.reserve(queue, "", body)
-			fill(t, s)
-			if got := a.do("enqueue " + queue + " 0 - eA=="); got != "refused" && !strings.HasPrefix(got, "error ") {
+			if got := a.do("enqueue " + strings.Repeat("n", 100) + " 0 - eA=="); got != "refused" && !strings.HasPrefix(got, "error ") {
 				t.Fatalf("enqueue: got %q, want it refused", got)
 			}
 			if c.drops && !c.lease {
@@ -48,7 +52,7 @@ func testFull(t *testing.T, s *harness.Process, cases []clientCase) {
 	}
 }
 
-// fill uses up the server's memory with what can't leave it: dedup keys in data format 2.
+// fill uses up the server's memory with what can't leave it: queues.
 func fill(t *testing.T, s *harness.Process) {
 	t.Helper()
 	nc, err := net.Dial("tcp", s.Addr)
@@ -58,12 +62,11 @@ func fill(t *testing.T, s *harness.Process) {
 	defer nc.Close()
 	nc.SetDeadline(time.Now().Add(clientTimeout))
 	replies := bufio.NewReader(nc)
-	long := strings.Repeat("k", 180)
 	for sent := 0; ; {
 		var commands strings.Builder
 		const burst = 50
 		for range burst {
-			fmt.Fprintf(&commands, "set full/dedup=%s%d-%d 0 0 0\r\n\r\n", long, time.Now().UnixNano(), sent)
+			fmt.Fprintf(&commands, "set q%d 0 0 0\r\n\r\n", sent)
 			sent++
 		}
 		if _, err := io.WriteString(nc, commands.String()); err != nil {
@@ -85,7 +88,7 @@ func fill(t *testing.T, s *harness.Process) {
 			return
 		}
 		if sent > 1_000_000 {
-			t.Fatal("a million dedup keys fit into 8 MiB")
+			t.Fatal("a million queues fit into 8 MiB")
 		}
 	}
 }

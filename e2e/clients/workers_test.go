@@ -89,18 +89,10 @@ func (w *worker) wantLines(t *testing.T, want ...string) {
 	}
 }
 
-func needWorkerPython(t *testing.T) string {
-	return harness.Need(t, "Python 3.11", "-c", "import sys; sys.exit(sys.version_info < (3, 11))", "python3", "/usr/bin/python3")
-}
-
 // TestWorkers checks the commands, variables and handlers of scripts/clients. e2e/workers tests the packages behind them.
 func TestWorkers(t *testing.T) {
 	t.Parallel()
 	program := harness.Binary(t)
-	goWorker := filepath.Join(t.TempDir(), "worker")
-	if out, err := exec.Command("go", "build", "-buildvcs=false", "-o", goWorker, "../../scripts/clients").CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
-	}
 	const scripts, handlers = "../../scripts/clients/", "testdata/"
 	for _, tt := range []struct {
 		name    string
@@ -112,13 +104,6 @@ func TestWorkers(t *testing.T) {
 		{"Ruby", func(t *testing.T) []string {
 			return []string{harness.Need(t, "ruby", "-e", "", "ruby"), scripts + "worker.rb", "jobs", handlers + "handler.rb"}
 		}},
-		{"Python", func(t *testing.T) []string {
-			return []string{needWorkerPython(t), scripts + "worker.py", "jobs", handlers + "handler.py"}
-		}},
-		{"Node", func(t *testing.T) []string {
-			return []string{harness.Need(t, "node", "-e", "", "node"), scripts + "worker.js", "jobs", handlers + "handler.js"}
-		}},
-		{"Go", func(*testing.T) []string { return []string{goWorker, "jobs", handlers + "handler.sh"} }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()

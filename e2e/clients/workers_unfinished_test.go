@@ -18,11 +18,14 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 	t.Parallel()
 	const acked, late, unfinished = "", "late failure", "unfinished work"
 	for _, tt := range []struct {
-		extension   string
-		interpreter func(*testing.T) string
-		jobs        map[string]string // what the handler returns, and the job's error
+		extension string
+		command   func(*testing.T) []string
+		jobs      map[string]string // what the handler returns, and the job's error
 	}{
-		{"py", needWorkerPython, map[string]string{
+		{"py", func(t *testing.T) []string {
+			python := harness.Need(t, "Python 3.11", "-c", "import sys; sys.exit(sys.version_info < (3, 11))", "python3", "/usr/bin/python3")
+			return []string{python, "-B", "-c", "from qserver.cli import main; main()", "--lease=60", "testdata/unfinished.py", "jobs"}
+		}, map[string]string{
 			`__import__("signal").signal(14, print)`: acked, // only the main thread may
 			`[1, None]`:                              acked,
 			`asyncio.sleep(0)`:                       acked,
@@ -35,14 +38,17 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 			`map(print, [1])`:                        unfinished,
 			`asyncio.sleep(0, stream())`:             unfinished,
 		}},
-		{"js", func(t *testing.T) string { return harness.Need(t, "node", "-e", "", "node") }, map[string]string{
+		{"js", func(t *testing.T) []string {
+			return []string{harness.Need(t, "node", "-e", "", "node"), "../../clients/node/bin/qserver-worker.js", "--lease=60", "testdata/unfinished.js", "jobs"}
+		}, map[string]string{
 			`[null, Promise.resolve()]`:                            acked,
 			`[1].map(async () => { throw Error("late failure") })`: late,
 			`(function* () {})()`:                                  unfinished,
 			`(async function* () {})()`:                            unfinished,
 		}},
-		{"rb", func(t *testing.T) string {
-			return harness.Need(t, "concurrent-ruby (ruby-concurrent on Debian)", "-e", `require "concurrent"`, "ruby")
+		{"rb", func(t *testing.T) []string {
+			ruby := harness.Need(t, "concurrent-ruby (ruby-concurrent on Debian)", "-e", `require "concurrent"`, "ruby")
+			return []string{ruby, "../../scripts/clients/worker.rb", "jobs", "testdata/unfinished.rb"}
 		}, map[string]string{
 			`[nil, BasicObject.new, Thread.new {}]`:                                 acked,
 			`Thread.new { raise "late failure" }`:                                   late,
@@ -54,7 +60,9 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 			`[1].lazy.map {}`: unfinished,
 			`Fiber.new {}`:    unfinished,
 		}},
-		{"php", func(t *testing.T) string { return needPHP(t) }, map[string]string{
+		{"php", func(t *testing.T) []string {
+			return []string{needPHP(t), "../../scripts/clients/worker.php", "jobs", "testdata/unfinished.php"}
+		}, map[string]string{
 			`[1, new stdClass]`: acked,
 			`new class { function then() {} function wait() {} }`:                     acked,
 			`new class { function await() { throw new Exception("late failure"); } }`: late,
@@ -67,13 +75,13 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 		}},
 	} {
 		t.Run(tt.extension, func(t *testing.T) {
-			command := []string{tt.interpreter(t), "../../scripts/clients/worker." + tt.extension, "jobs", "testdata/unfinished." + tt.extension}
+			command := tt.command(t)
 			s := harness.StartProgram(t, harness.Binary(t))
 			change(t, s, "/api/v1/queues/jobs/settings", `{"max_deliveries": 1}`)
 			for job := range tt.jobs {
 				s.EnqueueJob(t, job)
 			}
-			startWorker(t, s, "", command, "LEASE=60")
+			startWorker(t, s, "", command, "LEASE=60", "QSERVER_URL="+s.Addr, "PYTHONPATH=../../clients/python")
 			waitCounts(t, s, "jobs", counts{})
 			failed := make(map[string]string)
 			for _, row := range s.API(t, "GET queues/jobs/messages?state=dead", nil)["messages"].([]any) {

@@ -18,16 +18,15 @@ import (
 var pythonRounds = flag.Int("python.rounds", 9, "rounds of each row of the Python workers' benchmark")
 
 // BenchmarkTargetPythonWorkers times the step from the start of one no-op job to that of the next, in Python's worker
-// and Celery's, with this package and that of release 1.8.
+// and Celery's, with this package and that of the previous release.
 func BenchmarkTargetPythonWorkers(b *testing.B) {
-	const release18 = "ddae2e30"
 	scripts, err := filepath.Abs("testdata/bench")
 	if err != nil {
 		b.Fatal(err)
 	}
 	python, celery := filepath.Join(scripts, "python_bench.py"), filepath.Join(scripts, "celery_bench.py")
 
-	fmt.Println("\n| worker | jobs | step, ms | with 1.8, ms | rate relative to 1.8 |\n| --- | --- | ---: | ---: | ---: |")
+	fmt.Println("\n| worker | jobs | step, ms | previous release, ms | relative rate |\n| --- | --- | ---: | ---: | ---: |")
 	for _, row := range []struct {
 		benchFramework
 		limitedStep float64 // the target, in ms
@@ -40,7 +39,7 @@ func BenchmarkTargetPythonWorkers(b *testing.B) {
 		}, 1.5, 0.5},
 	} {
 		ours := startPythonBench(b, row.benchFramework, "../..")
-		old := startPythonBench(b, row.benchFramework, harness.ReleaseSource(b, release18))
+		old := startPythonBench(b, row.benchFramework, harness.ReleaseSource(b, harness.PreviousRelease()))
 
 		for _, shape := range []struct {
 			name, options string
@@ -66,9 +65,6 @@ func BenchmarkTargetPythonWorkers(b *testing.B) {
 				benchSpread(steps[ours], 2), benchSpread(steps[old], 2), benchSpread(ratios, 2))
 			if got := benchMedian(steps[ours]); limited && got > row.limitedStep {
 				b.Errorf("%s, %s: a step takes %.2f ms, want at most %v", row.name, shape.name, got, row.limitedStep)
-			}
-			if got := benchMedian(ratios); !limited && row.name == "Celery" && got < 1 {
-				b.Errorf("Celery's plain jobs run at %.2f times the rate of 1.8, want at least 1", got)
 			}
 		}
 	}

@@ -13,13 +13,12 @@ import (
 	"testing"
 
 	"qserver/e2e/support/harness"
-	"qserver/e2e/support/testmode"
 )
 
-// BenchmarkTargetPHPSystemCAs compares PHP's CPU time for a TLS connection and an enqueue, with and without ca=.
+// BenchmarkPHPSystemCAs compares PHP's CPU time for a TLS connection and an enqueue, with and without ca=.
 // It prints a Markdown table.
-func BenchmarkTargetPHPSystemCAs(b *testing.B) {
-	const rounds, target = 15, 2
+func BenchmarkPHPSystemCAs(b *testing.B) {
+	const rounds = 15
 	dir := b.TempDir()
 	ca := harness.NewAuthority(b, dir, "ca")
 	cert, key := ca.Issue(b, dir, "server", 2)
@@ -49,12 +48,9 @@ func BenchmarkTargetPHPSystemCAs(b *testing.B) {
 
 	fmt.Println("\n| without `ca=`, µs | with `ca=`, µs | ratio |\n| ---: | ---: | ---: |")
 	fmt.Printf("| %s | %s | %s |\n", benchSpread(micros[without], 0), benchSpread(micros[with], 0), benchSpread(ratios, 2))
-	if got := benchMedian(ratios); got > target {
-		b.Errorf("without ca=, a connection takes %.2f times the CPU time, want at most %v", got, target)
-	}
 }
 
-// copySystemCAs writes a bundle and a hashed directory of the system's CAs and one more. It returns OpenSSL's variables for them.
+// copySystemCAs writes a bundle of the system's CAs and one more. It returns OpenSSL's variables for it.
 func copySystemCAs(b *testing.B, extra *harness.Authority) []string {
 	bundle, err := exec.Command("php", "-r", `exit(readfile(openssl_get_cert_locations()['default_cert_file']) ? 0 : 1);`).Output()
 	if err != nil {
@@ -71,15 +67,7 @@ func copySystemCAs(b *testing.B, extra *harness.Authority) []string {
 		return file
 	}
 
-	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
-		write(fmt.Sprint(len(rest), ".pem"), pem.EncodeToMemory(block))
-	}
-	if out, err := exec.Command(testmode.NeedProgram(b, "openssl"), "rehash", dir).CombinedOutput(); err != nil {
-		b.Fatalf("openssl rehash: %v\n%s", err, out)
-	}
-
 	return []string{
-		"SSL_CERT_DIR=" + dir,
 		"SSL_CERT_FILE=" + write("bundle", bundle),
 		"OPENSSL_CONF=" + write("config", []byte(fpmOpenSSLConfig)),
 	}

@@ -105,3 +105,11 @@ func benchSpread(samples []float64, decimals int) string {
 	}
 	return text
 }
+
+// benchRatios divides the samples of each round.
+func benchRatios(of, by []float64) (ratios []float64) {
+	for round := range of {
+		ratios = append(ratios, of[round]/by[round])
+	}
+	return ratios
+}

@@ -116,9 +116,6 @@ func TestCeleryWithoutControl(t *testing.T) {
 			exhaustQueues(t, s)
 			return s.Addr
 		}},
-		"old data format": {"needs data format 4", func(t *testing.T) string {
-			return harness.StartProgram(t, harness.Binary(t), "-max-format", "3").Addr
-		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

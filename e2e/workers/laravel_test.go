@@ -83,7 +83,7 @@ func TestLaravel(t *testing.T) {
 	for _, env := range laravelEnvironments {
 		for _, name := range []string{"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job",
 			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups",
-			"group limits", "delete in a group", "groups in format 3", "totals", "listing", "horizon", "horizon balance", "horizon in an outage",
+			"group limits", "delete in a group", "totals", "listing", "horizon", "horizon balance", "horizon in an outage",
 			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over",
 			"unknown counts", "store outage", "give-backs", "follow-ups", "interrupted steps", "passing over", "cancellation",
 			"cancellation and timeouts", "cancellation in an outage", "after commit", "removed unique jobs", "unique jobs of a producer",
@@ -128,10 +128,6 @@ func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *
 		return s, clientURL(t, s)
 	}
 
-	flags := []string{"-allow-flush-all"}
-	if strings.HasSuffix(name, "format 3") {
-		flags = append(flags, "-max-format", "3")
-	}
 	if rights := laravelRights[name]; rights != "" {
 		users := filepath.Join(t.TempDir(), "users")
 		harness.PipeTo(t, "s3cret\n", "passwd", "-rights", rights, users, "bob")
@@ -139,7 +135,7 @@ func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *
 		s = harness.StartProgram(t, harness.Binary(t), "-auth-file", users)
 		return s, "qserver://bob:s3cret@" + s.Addr + "?timeout=60"
 	}
-	s = harness.StartProgram(t, harness.Binary(t), flags...)
+	s = harness.StartProgram(t, harness.Binary(t), "-allow-flush-all")
 	return s, "qserver://" + s.Addr + "?timeout=60"
 }
 

@@ -58,17 +58,9 @@ func TestRubyPackageMatrix(t *testing.T) {
 	}
 }
 
-// TestRubyClient also runs in the source trees of releases, which may keep the suite in testdata.
 func TestRubyClient(t *testing.T) {
 	t.Parallel()
-	if _, err := os.Stat("testdata/ruby/client_test.rb"); err != nil {
-		rakeTest(t, harness.Stable, "client")
-		return
-	}
-	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never", "-allow-flush-all")
-	cmd := rubyCommand(t, harness.Stable, patientURL(s.Addr), "ruby", "client_test.rb")
-	cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP)
-	runMinitest(t, cmd)
+	rakeTest(t, harness.Stable, "client")
 }
 
 func rakeTest(t *testing.T, env harness.Environment, name string, variables ...string) {
@@ -87,7 +79,7 @@ func runMinitest(t *testing.T, cmd *exec.Cmd) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd.Env = append(cmd.Env, "TEST_SCRIPTS="+root+"/scripts/clients", "TEST_HELPERS="+root+"/clients/ruby/test")
+	cmd.Env = append(cmd.Env, "TEST_HELPERS="+root+"/clients/ruby/test")
 	if out, err := cmd.CombinedOutput(); err != nil || !minitestPassed.Match(out) {
 		t.Errorf("%v\n%s", err, out)
 	} else {

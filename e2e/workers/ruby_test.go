@@ -48,7 +48,7 @@ func init() {
 // rubyCommand runs a program in a copy of testdata/ruby with the gem installed, and with url as QSERVER_URL.
 func rubyCommand(t testing.TB, env harness.Environment, url, program string, args ...string) *exec.Cmd {
 	t.Helper()
-	scripts, err := filepath.Abs("../../scripts/clients")
+	scripts, err := filepath.Abs("../../scripts/clients") // for the install.sh of 1.9, which TestAcrossReleases runs
 	if err != nil {
 		t.Fatal(err)
 	}

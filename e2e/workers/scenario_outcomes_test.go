@@ -16,7 +16,7 @@ const (
 )
 
 // outcomes checks the start line and both outcomes with one worker, because starting it is most of the cost. It uses no feature
-// that older servers lack.
+// that the previous release lacks.
 func (c *trial) outcomes() {
 	c.serve("-auth-file", c.authFile())
 	c.set("max_deliveries", 1) // every delivery is the last attempt

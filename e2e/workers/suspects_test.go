@@ -14,48 +14,25 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// TestBystandersOfSuspectsMatrix plays the table against the binary, with release 1.6 as the control. CI plays it with a fake
-// clock, in protocol/memcache.
+// TestBystandersOfSuspectsMatrix plays the table against the binary. CI plays it with a fake clock, in protocol/memcache.
 func TestBystandersOfSuspectsMatrix(t *testing.T) {
-	const control = "64f2fe7a"
-
 	t.Parallel()
 	for _, row := range bystanders.Table() {
-		for _, server := range []string{"current", control} {
-			if server == control && row.Kind == bystanders.Slots {
-				continue // it refuses the option
-			}
+		t.Run(row.String(), func(t *testing.T) {
+			testmode.Divide(t, true /* isRepetition */)
+			t.Parallel()
+			harness.RetryIfStarved(t, func(int) *harness.Miss {
+				s := harness.StartProgram(t, harness.Binary(t))
+				s.MustRun(t, "set", bystanders.Queue, "max_deliveries="+bystanders.MaxDeliveries)
+				stalls := harness.WatchStalls(t, s)
 
-			t.Run(row.String()+"/"+server, func(t *testing.T) {
-				testmode.Divide(t, true /* isRepetition */)
-				t.Parallel()
-				binary := harness.Binary(t)
-				if server == control {
-					binary = harness.ReleaseBinary(t, control)
+				if err := row.Play(t, func() (net.Conn, error) { return net.Dial("tcp", s.Addr) }); err != nil {
+					return &harness.Miss{Failure: err.Error(), Evidence: stalls.Over(time.Second)}
 				}
-
-				harness.RetryIfStarved(t, func(int) *harness.Miss {
-					s := harness.StartProgram(t, binary)
-					s.MustRun(t, "set", bystanders.Queue, "max_deliveries="+bystanders.MaxDeliveries)
-					stalls := harness.WatchStalls(t, s)
-
-					err := row.Play(t, func() (net.Conn, error) { return net.Dial("tcp", s.Addr) })
-					if err != nil && server == control && stallsControl(row) {
-						t.Log("as is known of the control:", err)
-					} else if err != nil {
-						return &harness.Miss{Failure: err.Error(), Evidence: stalls.Over(time.Second)}
-					}
-					return nil
-				})
+				return nil
 			})
-		}
+		})
 	}
-}
-
-// stallsControl reports whether 1.6 may isolate the bad job. It sees that a worker has survived only if the job's own
-// connection goes on to finish other jobs.
-func stallsControl(row bystanders.Row) bool {
-	return row.Kind == bystanders.Process && (row.Fault == bystanders.Hangs || row.Fault == bystanders.NeverAnswered)
 }
 
 // crashAfterRestart kills a worker that has run three jobs through a restart of the server, and has then started a

@@ -235,7 +235,9 @@ func TestSymfonyMatrix(t *testing.T) {
 			"a server of 1.9 gets a copy, or a release if it refuses that too": func(a symfonyApp) {
 				a.server = harness.StartProgram(a.T, harness.ReleaseBinary(a.T, harness.PreviousRelease()))
 				a.dispatch("jobs", "fail twice", `"key": "k"`)
-				a.want(a.run("messenger:consume jobs --limit=2", ""), "cannot keep its key or position: the server is older than 2.0")
+				output := a.run("messenger:consume jobs --limit=2", "")
+				a.want(output, "cannot keep its key or position")
+				a.want(output, "too old for this request: upgrade it to 2.0")
 				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=1")
 
 				a.dispatch("low", "fail once", "")

@@ -40,7 +40,7 @@ if (!class_exists(Qserver\Worker::class)) {
         $worker->runInProcess(
             static fn (Qserver\Job $job): mixed => work(Qserver\MemcachedValue::decode($job)),
             static fn (): bool => $GLOBALS['stop'] === true,
-            true, // $untilIsFlag, which older packages would refuse by name
+            untilIsFlag: true,
         );
     } catch (Qserver\Exception\QserverException | InvalidArgumentException $error) {
         fwrite(STDERR, "worker.php: {$error->getMessage()}\n");

@@ -128,8 +128,8 @@ func findBinary() (binary string, major int, err error) {
 	var minor int
 	version := strings.TrimSpace(string(output))
 	fmt.Sscanf(strings.Replace(version, "qserver v", "qserver ", 1), "qserver %d.%d", &major, &minor)
-	if slices.Compare([]int{major, minor}, []int{1, 8}) < 0 { // the first that lists batches
-		return "", 0, fmt.Errorf("%s is not qserver 1.8 or later (its version is %.80q): %s", binary, version, advice)
+	if slices.Compare([]int{major, minor}, []int{1, 9}) < 0 {
+		return "", 0, fmt.Errorf("%s is not qserver 1.9 or later (its version is %.80q): %s", binary, version, advice)
 	}
 	return binary, major, nil
 }

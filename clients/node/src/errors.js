@@ -65,13 +65,7 @@ class RetryLater extends Error {
   }
 }
 
-const NEEDS_UPGRADE = 'features such as groups, job keys, batches and canceling running jobs require a newer server';
-
-/**
- * Reports whether the server's release does not have one of a command's options.
- * @param {string} text a response, or the message of its error
- */
-const lacksOption = (text) => text.startsWith('CLIENT_ERROR unknown queue option');
+const NEEDS_UPGRADE = 'the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes';
 
 /**
  * Reports whether the command that failed with an UnavailableError certainly changed nothing.
@@ -83,7 +77,7 @@ const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR 
 function responseError(line) {
   if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
   if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the maintain permission');
-  if (lacksOption(line)) return new RefusedError(`${line}; ${NEEDS_UPGRADE}`);
+  if (line.startsWith('CLIENT_ERROR unknown queue option')) return new RefusedError(`${line}; ${NEEDS_UPGRADE}`);
   if (line.startsWith('CLIENT_ERROR no such batch')) return new NoBatchError(line);
   if (line.startsWith('CLIENT_ERROR batch aborted')) return new BatchAbortedError(line);
   if (line === 'ERROR') return new RefusedError('the server is not qserver; a cache such as memcached would lose the jobs');
@@ -138,5 +132,5 @@ function outcomeOf(error) {
 module.exports = {
   QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
   BatchExistsError, NoBatchError, BatchAbortedError, PermanentError, RetryLater,
-  hadNoEffect, lacksOption, responseError, describe, outcomeOf,
+  hadNoEffect, responseError, describe, outcomeOf,
 };

@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-const { RefusedError, UnavailableError, lacksOption } = require('./errors');
+const { UnavailableError } = require('./errors');
 const { Retries } = require('./retries');
 
 /**
@@ -20,8 +20,6 @@ const GROWTH = 4;
 class Reserver {
   /** Whether the slots may take further jobs on these connections. */
   active = true;
-  /** Whether it has stopped because the server's release does not let slots share connections. */
-  cannotShare = false;
   #retries;
   /** @type {{resolve: (job: Job | null) => void, reject: (error: unknown) => void}[]} */
   #idle = [];
@@ -98,12 +96,6 @@ class Reserver {
    * @param {unknown} error
    */
   async #recover(error) {
-    if (this.sessions.shared && error instanceof RefusedError && lacksOption(error.message)) {
-      this.cannotShare = true;
-      this.active = false;
-      return;
-    }
-
     const fatal = this.#accepted || error instanceof UnavailableError ? this.#retries.lockout(error) : error;
     if (!fatal) return this.#retries.pause(error);
 

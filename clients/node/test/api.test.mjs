@@ -1,4 +1,4 @@
-// Tests of what the conformance suite does not cover. They also run against older servers.
+// Tests of what the conformance suite does not cover. They also run against the previous release.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createRequire } from 'node:module';
@@ -85,7 +85,7 @@ test('ackFailed removes a job, also after a delayed requeue', async () => {
   await client.enqueue('handled', 'x');
   assert.ok(await client.requeue(await client.reserve('handled', { lease: 600 }), { delay: 0.001 }));
   const job = await client.reserve('handled', { wait: 60, lease: 600 });
-  assert.ok(await new Client(url).ackFailed(job, 'no\r\nmn')); // a new connection has not learned which options the server lacks
+  assert.ok(await client.ackFailed(job, 'no\r\nmn'));
   assert.deepEqual(await client.counts('handled'), empty);
 });
 

@@ -1,4 +1,4 @@
-// What api.test.mjs cannot cover, because that also runs against older servers.
+// What api.test.mjs cannot cover, because that also runs against the previous release.
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';

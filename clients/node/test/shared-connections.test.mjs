@@ -194,30 +194,14 @@ test('a job can transfer the memory of its body without harming others', patient
   assert.deepEqual(bodies, Array(10).fill('job'));
 });
 
-for (const [queue, before] of [['old-at-start', 0], ['old-later', 3]]) {
-  test(`each slot gets its own connection if the server lacks slots=: ${queue}`, patient, async (t) => {
-    let isOld = before === 0;
-    const own = new Set();
-    const url = await proxy(t, (line, socket) => {
-      if (isGet(line) && !line.includes('slots=')) own.add(socket);
-      return isOld ? line.replace('slots=', 'unheard_of=') : line;
-    });
-    await client.enqueueMany(queue, Array(before).fill('job'));
-    const worker = startWorker(t, { url, queues: queue, concurrency: 5 });
-    await until(t, () => worker.running.length === before);
+test('a server that lacks slots= ends the worker, which says to upgrade it', patient, async (t) => {
+  const url = await proxy(t, (line) => line.replace('slots=', 'unheard_of='));
+  await client.enqueue('old', 'job');
 
-    isOld = true;
-    await client.enqueueMany(queue, Array(20).fill('job'));
-    await until(t, () => worker.running.length === 5);
-    assert.equal((await client.counts(queue)).reserved, 5);
-
-    worker.finish();
-    await drained(t, queue);
-    await until(t, () => own.size === 5);
-    assert.deepEqual(worker.attempts, Array(20 + before).fill(1));
-    assert.deepEqual(worker.logged, []);
-  });
-}
+  const worker = new Worker(() => assert.fail('a job has started'), { url, queues: 'old', concurrency: 5, signals: [] });
+  await assert.rejects(worker.run(), /too old for this request: upgrade it/);
+  assert.equal((await client.counts('old')).ready, 1);
+});
 
 test('more slots work than the server allows reservations on a connection', patient, async (t) => {
   const url = `${(await startServer('-max-held', '2')).address}?timeout=60`;

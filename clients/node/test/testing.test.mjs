@@ -187,8 +187,8 @@ test('an unusable binary gets a clear error', async (t) => {
   setVariables(t, { QSERVER_BIN: path });
   assert.throws(() => new Server(), /ENOENT.*go install.*QSERVER_BIN/);
 
-  writeFileSync(path, '#!/bin/sh\necho qserver 1.7.0', { mode: 0o700 });
-  assert.throws(() => new Server(), /1\.8 or later.*1\.7\.0.*go install/);
+  writeFileSync(path, '#!/bin/sh\necho qserver 1.8.0', { mode: 0o700 });
+  assert.throws(() => new Server(), /1\.9 or later.*1\.8\.0.*go install/);
 
   writeFileSync(path, '#!/bin/sh\n[ "$1" = -version ] && exec echo qserver 1.10.0\necho no space >&2; exit 3');
   await assert.rejects(new Server().bodies('mail'), /status 3\nno space/);

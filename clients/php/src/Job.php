@@ -17,7 +17,7 @@ final class Job
      * @param int $attempt starts at 1
      * @param int $flags the producer's memcached flags; see MemcachedValue
      * @param ?string $groupLimit the one that applies to its group: a number, "ordered" or "none"
-     * @param bool $lastAttempt the queue's max_deliveries allows no further one; older servers do not tell
+     * @param bool $lastAttempt the queue's max_deliveries allows no further one
      * @param ?string $batch the reference of the unfinished batch that it belongs to
      * @param ?BatchStatus $batchResult the final status of the batch whose callback it is
      * @param DateTimeImmutable $enqueuedAt by the server's clock

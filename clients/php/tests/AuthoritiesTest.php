@@ -4,9 +4,6 @@ declare(strict_types=1);
 
 namespace Qserver\Tests;
 
-use Qserver\Internal\Certificate;
-use UnexpectedValueException;
-
 /** Without ca=, the package trusts what PHP trusts. */
 final class AuthoritiesTest extends TestCase
 {
@@ -32,12 +29,8 @@ final class AuthoritiesTest extends TestCase
             $clients[] = @stream_socket_accept($server, 600);
         }';
 
-    /** The test's paths pose as OpenSSL's built-in ones. */
     private const CLIENT = '
         namespace Qserver\Internal;
-        function openssl_get_cert_locations(): array {
-            return ["default_cert_file" => "bundle", "default_cert_dir" => "certs"];
-        }
         [, $autoload, $host] = $argv;
         require $autoload;
         echo @stream_socket_client("tls://$host") ? "trusted, " : "refused, ";
@@ -45,8 +38,8 @@ final class AuthoritiesTest extends TestCase
         $tls["local_pk"] = "other.key";
         foreach ([null, PersistentSlot::claim(\Qserver\Url::parse("qservers://$host"))] as $slot) {
             try {
-                $stream = Socket::open(new Address(0, $host, $host), $tls, 60, $slot);
-                $results[] = isset(stream_context_get_options($stream)["ssl"]["capath"]) ? "fast" : "trusted";
+                Socket::open(new Address(0, $host, $host), $tls, 60, $slot);
+                $results[] = "trusted";
             } catch (\Qserver\Exception\ConnectionException $error) {
                 $results[] = $error->getCode() === Socket::BAD_CERTIFICATE ? "refused" : "$error";
             }
@@ -74,7 +67,7 @@ final class AuthoritiesTest extends TestCase
     public static function systems(): array
     {
         return [
-            'in both' => [['other', 'ours', 'other'], ['other', 'ours'], 'trusted, fast'],
+            'in both' => [['other', 'ours', 'other'], ['other', 'ours'], 'trusted, trusted'],
             'in neither' => [['other'], ['other'], 'refused, refused'],
             'only in the directory' => [['other'], ['other', 'ours'], 'trusted, trusted'],
             'replaced in the bundle' => [['namesake'], ['ours'], 'refused, refused'],
@@ -90,8 +83,6 @@ final class AuthoritiesTest extends TestCase
             'openssl.cafile' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.cafile=other.pem']],
             'openssl.capath' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.capath=.']],
             'open_basedir' => [['ours'], ['ours'], 'trusted, trusted', [], ['-dopen_basedir=' . dirname(__DIR__)]],
-            'no scandir()' => [['ours'], ['ours'], 'trusted, trusted', [], ['-ddisable_functions=scandir']],
-            'no ini_get()' => [['ours'], ['ours'], 'trusted, trusted', [], ['-ddisable_functions=ini_get']],
             'ca=' => [['ours'], ['ours'], 'trusted, refused', ['TEST_CA=other.pem']],
             'cert=' => [['ours'], ['ours'], 'trusted, trusted', ['TEST_CERT=other.pem']],
         ];
@@ -120,9 +111,9 @@ final class AuthoritiesTest extends TestCase
     public static function chains(): array
     {
         return [
-            'intermediate sent' => [['middle'], ['root'], ['root'], 'trusted, fast'],
-            'intermediate installed' => [[], ['middle', 'root'], ['middle', 'root'], 'trusted, fast'],
-            'cross-signed by an unknown CA' => [['middle', 'crossed'], ['root'], ['root'], 'trusted, fast'],
+            'intermediate sent' => [['middle'], ['root'], ['root'], 'trusted, trusted'],
+            'intermediate installed' => [[], ['middle', 'root'], ['middle', 'root'], 'trusted, trusted'],
+            'cross-signed by an unknown CA' => [['middle', 'crossed'], ['root'], ['root'], 'trusted, trusted'],
             'root replaced' => [['middle'], ['namesake'], ['root'], 'refused, refused'],
             'root replaced in another spelling' => [['middle'], ['capitals'], ['root'], 'refused, refused'],
             'root replaced, intermediate installed' =>
@@ -161,37 +152,6 @@ final class AuthoritiesTest extends TestCase
         }
 
         self::assertSame($want, self::connect(['ours', ...$sent]));
-    }
-
-    /** @return array<string, array{string, bool}> 10 bytes of DER, and whether the package can hash that name */
-    public static function names(): array
-    {
-        return [
-            'spaces' => ["\x0c\x08 A\t\v b\r\n", true],
-            'UTF-8' => ["\x0c\x08ÀàŐZ\0", true],
-            'PrintableString' => ["\x13\x08Root  X1", true],
-            'T61String' => ["\x14\x08Root_CA1", true],
-            'IA5String' => ["\x16\x08CA@a.org", true],
-            'padded length' => ["\x0c\x82\x00\x06RootCA", true],
-            'Latin-1' => ["\x14\x08Root CA\xc0", false],
-            'BMPString' => ["\x1e\x08\0R\0o\0o\0t", false],
-            'indefinite length' => ["\x2c\x80\x0c\x04Root\0\0", false],
-        ];
-    }
-
-    /** @dataProvider names */
-    public function testIssuerHash(string $name, bool $supported): void
-    {
-        self::writeCertificate('root', 'template');
-        $der = preg_replace('/.\x08template/s', $name, Certificate::decode(file_get_contents('root.pem'))[0]);
-        $body = chunk_split(base64_encode($der), 64, "\n");
-        $parsed = openssl_x509_parse("-----BEGIN CERTIFICATE-----\n$body-----END CERTIFICATE-----\n");
-
-        if (!$supported) {
-            $this->expectException(UnexpectedValueException::class);
-        }
-        $got = (new Certificate($der))->issuerHash();
-        self::assertSame($parsed['hash'], $got);
     }
 
     /**

@@ -179,21 +179,30 @@ final class ClientTest extends TestCase
         }
     }
 
-    public function testOlderServer(): void
+    public function testRefusedOutcomes(): void
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');
         $program = $this->php('
             $job = new Qserver\Job("", "q", 1, "7");
-            echo $client->release($job), $client->ackFailed($job, "x"), $client->close(), $client->release($job);
-        ', stream_socket_get_name($server, false) . '?timeout=60');
-        $new = 'md q Lrelease=0,position=back,id=7';
-        foreach ([[$new, 'md q Lrelease=0,id=7', 'md q Lid=7'], [$new, 'md q Lrelease=0,id=7']] as $commands) {
-            $peer = stream_socket_accept($server, 60);
-            foreach (['stats qserver', ...$commands] as $i => $command) {
-                self::same(fgets($peer), "$command\r\n");
-                fwrite($peer, (['END', 'CLIENT_ERROR unknown queue option'][$i] ?? 'HD') . "\r\n");
+            try {
+                $client->release($job);
+            } catch (Qserver\Exception\RefusedException $error) {
+                echo preg_match("/too old for this request: upgrade it/", $error->getMessage());
             }
+            echo $client->ackFailed($job, "x");
+        ', stream_socket_get_name($server, false) . '?timeout=60');
+
+        $peer = stream_socket_accept($server, 60);
+        $exchanges = [
+            'stats qserver' => 'END',
+            'md q Lrelease=0,position=back,id=7' => 'CLIENT_ERROR unknown queue option',
+            "ms q 1 Lfail,ack,id=7\r\nx" => 'SERVER_ERROR object too large for cache',
+            'md q Lid=7' => 'HD',
+        ];
+        foreach ($exchanges as $command => $reply) {
+            self::same(stream_get_contents($peer, strlen($command) + 2), "$command\r\n");
+            fwrite($peer, "$reply\r\n");
         }
-        self::same($program->finish(), '111');
+        self::same($program->finish(), '11');
     }
 }

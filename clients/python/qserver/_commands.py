@@ -30,24 +30,14 @@ _UNNOTED_DELAY = 60  # seconds. Nothing else limits the repeats of a job that is
 _WORD = re.compile(r"[^\x00-\x20\x7f/]+")
 
 
-class Versioned(NamedTuple):
-    """A command, and its form for servers that do not know its options."""
-
-    new: bytes
-    old: bytes
-
-
-Command = bytes | Versioned
-
-
 class GiveBack(NamedTuple):
-    """It is not Versioned, because a server that refuses it may know the options of all other commands."""
+    """A requeue with a note, and one without for a server that refuses the note."""
 
-    noted: Command
-    fallback: Command  # for a server that refuses the note, as all before 1.9 do
+    noted: bytes
+    fallback: bytes
 
 
-Outcome = Command | GiveBack
+Outcome = bytes | GiveBack
 
 
 def word(what: str, value: str, limit: int = MAX_KEY) -> str:
@@ -216,22 +206,24 @@ def groups(queues: tuple[str, ...]) -> list[tuple[str, ...]]:
 
 
 @lru_cache
-def reserve(queues: tuple[str, ...], wait: float, lease: float, process: str) -> tuple[Versioned, Versioned]:
-    """Returns a get, and the request for the details of its message, which is repeated whenever the get is.
+def reserve(queues: tuple[str, ...], wait: float, lease: float, process: str) -> tuple[bytes, bytes]:
+    """Returns a get, and the request for the details of its message.
 
     process is the token of a worker that holds several jobs at once, and otherwise empty.
     """
     options = "t=" + duration("wait", wait), f"lease={lease_seconds(lease)}"
-    plain, details = _get(queues, *options), _get(queues, "info")
-    concurrent = _get(queues, *options, "concurrent").replace(b"\r\n", f" Pprocess={process}\r\n".encode())
-    return Versioned(concurrent if process else plain, plain), Versioned(details, details)
+    if process:
+        get = _get(queues, *options, "concurrent").replace(b"\r\n", f" Pprocess={process}\r\n".encode())
+    else:
+        get = _get(queues, *options)
+    return get, _get(queues, "info")
 
 
 def info(queues: Sequence[str], receipt: int) -> bytes:
     return _get(queues, "info", f"id={receipt}")
 
 
-def addressed(command: Outcome, queue: str) -> Command:
+def addressed(command: Outcome, queue: str) -> bytes:
     """Replaces the queue name in one of the following commands about a job.
 
     Their options are in flags, so the name is the whole key. Of a GiveBack, it returns the command with the note.
@@ -239,11 +231,8 @@ def addressed(command: Outcome, queue: str) -> Command:
     if isinstance(command, GiveBack):
         return addressed(command.noted, queue)
 
-    def replace(line: bytes) -> bytes:
-        verb, _, rest = line.split(b" ", 2)
-        return b" ".join((verb, queue.encode(), rest))
-
-    return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
+    verb, _, rest = command.split(b" ", 2)
+    return b" ".join((verb, queue.encode(), rest))
 
 
 def with_receipt(command: Outcome, receipt: int) -> Outcome:
@@ -253,40 +242,31 @@ def with_receipt(command: Outcome, receipt: int) -> Outcome:
     return _with_receipt(command, receipt)
 
 
-def _with_receipt(command: Command, receipt: int) -> Command:
-    def replace(line: bytes) -> bytes:
-        verb, queue, rest = line.split(b" ", 2)
-        return b" ".join((verb, queue, re.sub(rb"(^C|,id=)\d+", rb"\g<1>%d" % receipt, rest, count=1)))
-
-    return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
+def _with_receipt(command: bytes, receipt: int) -> bytes:
+    verb, queue, rest = command.split(b" ", 2)
+    return b" ".join((verb, queue, re.sub(rb"(^C|,id=)\d+", rb"\g<1>%d" % receipt, rest, count=1)))
 
 
 def reporting(command: Outcome, seconds: float, skipped: str | None) -> Outcome:
-    """Adds to a job's outcome how long it ran, and in one word why it has no result. An older server ignores both."""
+    """Adds to a job's outcome how long it ran, and in one word why it has no result."""
     flag = b" Prun_us=%d%b\r\n" % (seconds * 1e6, b",skipped=" + skipped.encode() if skipped else b"")
     if isinstance(command, GiveBack):
-        return GiveBack(*(_with_flag(each, flag) for each in command))
-    return _with_flag(command, flag)
-
-
-def _with_flag(command: Command, flag: bytes) -> Command:
-    if isinstance(command, bytes):
-        return command.replace(b"\r\n", flag, 1)
-    return Versioned(command.new.replace(b"\r\n", flag, 1), command.old)
+        return GiveBack(*(each.replace(b"\r\n", flag, 1) for each in command))
+    return command.replace(b"\r\n", flag, 1)
 
 
 def ack(job: Job) -> bytes:
     return f"md {job.queue} C{job.receipt}\r\n".encode()
 
 
-def ack_failed(job: Job, reason: str | BaseException) -> Versioned:
-    return Versioned(_failure(job.queue, job.receipt, reason, "ack"), ack(job))
+def ack_failed(job: Job, reason: str | BaseException) -> bytes:
+    return _failure(job.queue, job.receipt, reason, "ack")
 
 
-def requeue(job: Job, delay: float = 0) -> Command:
+def requeue(job: Job, delay: float = 0) -> bytes:
     """A job that is put off goes to the back. Otherwise it has not started, and keeps its position."""
-    line = f"md {job.queue} C{job.receipt} Lrequeue={duration('delay', delay)}"
-    return Versioned(f"{line},position=back\r\n".encode(), f"{line}\r\n".encode()) if delay else f"{line}\r\n".encode()
+    position = ",position=back" if delay else ""
+    return f"md {job.queue} C{job.receipt} Lrequeue={duration('delay', delay)}{position}\r\n".encode()
 
 
 def give_back(job: Job, error: str, delay: float) -> GiveBack:
@@ -310,7 +290,7 @@ def extend(queue: str, receipt: int, lease: float) -> bytes:
 
 
 def ask_canceled(queue: str, receipt: int, lease: float) -> bytes:
-    """Extends a lease, and asks whether the job was canceled. A server before 1.8 ignores the question."""
+    """Extends a lease, and asks whether the job was canceled."""
     return f"mg {queue} T{lease_seconds(lease)} Lid={receipt} Pcanceled\r\n".encode()
 
 
@@ -323,9 +303,8 @@ def backoff(seconds: float | None) -> str:
     return "defaultbackoff=5" if seconds is None else "backoff=" + duration("backoff", seconds)
 
 
-def fail(queue: str, receipt: int, reason: str | BaseException, option: str, position: str = "back") -> Versioned:
-    positioned = _failure(queue, receipt, reason, f"{option},position={position}")
-    return Versioned(new=positioned, old=_failure(queue, receipt, reason, option))
+def fail(queue: str, receipt: int, reason: str | BaseException, option: str, position: str = "back") -> bytes:
+    return _failure(queue, receipt, reason, f"{option},position={position}")
 
 
 def bury(job: Job, reason: str | BaseException) -> bytes:
@@ -349,7 +328,7 @@ def describe(error: BaseException) -> str:
 
 
 def set_name(queue: str, name: str, waiting: str | None = None) -> bytes:
-    """waiting is the word for a store that the worker waits for. An older server ignores it."""
+    """waiting is the word for a store that the worker waits for."""
     if len(name.encode()) > 200 or not name.isprintable():
         raise ValueError("the worker name must be at most 200 bytes of printable text")
     hint = f" Pwaiting={waiting}" if waiting else ""

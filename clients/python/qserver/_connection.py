@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
-from ._commands import Command, Versioned
 from ._servers import Server
 from ._stream import Stream
 from ._tls import tls_context
@@ -20,6 +19,7 @@ from .url import URL, off_limits
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
 HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
+_NEEDS_UPGRADE = "the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes"
 _CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
 
 
@@ -47,7 +47,6 @@ class Connection:
         self.role: Role | None = None  # None if the server has no cluster, or was not asked
         self.greeted = False
         self.leased_until = -math.inf  # the end of the lease that its last get asked for, on the monotonic clock
-        self._old_server = False
         self._unsent: bytes | None = None  # what begin_exchange has left to write. None if no exchange has begun
         try:
             with ExitStack() as undo:
@@ -93,24 +92,12 @@ class Connection:
             self.close()
             raise
 
-    def exchange(self, commands: Sequence[Command], timeout: float, wait: float = 0) -> Iterator[Reply | Error]:
-        """Pipelines commands and yields their replies. Raises OSError if the connection breaks.
-
-        Once the server has refused an option, the connection sends the old form of every command.
-        """
+    def exchange(self, commands: Sequence[bytes], timeout: float, wait: float = 0) -> Iterator[Reply | Error]:
+        """Pipelines commands and yields their replies. Raises OSError if the connection breaks."""
         self.stream.timeout, self.stream.wait = timeout, wait
         self._write(commands)
-        for index, command in enumerate(commands):
-            reply = self._read()
-            if isinstance(command, Versioned) and not self._old_server and lacks_option(reply):
-                rest = commands[index:]
-                replies = [reply, *(self._read() for _ in rest[1:])]
-                self._old_server = True
-                self._write([command for command in rest if isinstance(command, Versioned)])
-                for sent, first_reply in zip(rest, replies):
-                    yield self._read() if isinstance(sent, Versioned) else first_reply
-                return
-            yield reply
+        for _ in commands:
+            yield self._read()
 
     def begin_exchange(self, commands: Sequence[bytes]) -> bool:
         """Writes without blocking, and reports whether that is complete. end_exchange or exchange must follow."""
@@ -143,11 +130,10 @@ class Connection:
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def _write(self, commands: Sequence[Command]) -> None:
+    def _write(self, commands: Sequence[bytes]) -> None:
         unsent, self._unsent = self._unsent, None
-        forms = (c if isinstance(c, bytes) else (c.old if self._old_server else c.new) for c in commands)
         with suppress(ConnectionError, ssl.SSLEOFError):  # the server may have sent its reason before it disconnected
-            self.stream.send(b"".join(forms) if unsent is None else unsent)
+            self.stream.send(b"".join(commands) if unsent is None else unsent)
 
     def _read_line(self) -> bytes:
         line = self._reader.readline(1 << 16)
@@ -170,11 +156,6 @@ class Connection:
         self._socket.close()
 
 
-def lacks_option(reply: Reply | Error) -> bool:
-    """Reports whether the server's release does not have one of the command's options."""
-    return isinstance(reply, Refused) and str(reply).startswith("unknown queue option")
-
-
 def _error(line: str) -> Error:
     kind, _, text = line.partition(" ")
     if kind == "SERVER_ERROR":
@@ -189,8 +170,8 @@ def _error(line: str) -> Error:
 
     if text.startswith("flush_all not allowed"):
         return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the maintain permission")
-    if lacks_option(Refused(text)):
-        return Refused(f"{text}: batches, canceling running jobs, groups and job keys require a newer server")
+    if text.startswith("unknown queue option"):
+        return Refused(f"{text}; {_NEEDS_UPGRADE}")
     if text.startswith("no such batch"):
         return BatchNotFound(text)
     if text.startswith("batch aborted"):

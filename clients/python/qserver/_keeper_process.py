@@ -15,7 +15,6 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from . import _commands as commands
-from ._connection import lacks_option
 from ._pool import MAX_PIPELINE, Pool, pauses
 from .errors import Error, PermissionDenied, Refused
 from .records import Job
@@ -226,13 +225,7 @@ class _Leases:
             return
 
         self._reported_refused_note = True
-        if lacks_option(refusal):
-            text = (
-                "the server is older than 1.9 and cannot count give-backs, so an outage may repeat a job every minute: "
-                "upgrade it"
-            )
-        else:
-            text = f"the server refuses to count a give-back ({refusal}), so an outage may repeat a job every minute"
+        text = f"the server refuses to count a give-back ({refusal}), so an outage may repeat a job every minute"
         _report(LogLine(text))
 
     def _check_connection(self) -> None:

@@ -12,7 +12,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple
 
-from ._commands import PING, Command
+from ._commands import PING
 from ._connection import HURRIED, Connection, NoAnswer, Reply, checked
 from ._leader import LeaderFinder
 from ._refusals import Refusals
@@ -97,7 +97,7 @@ def _unavailable(address: Address, cause: OSError) -> Unavailable:
 class Call:
     """Commands and their latest replies."""
 
-    def __init__(self, commands: Sequence[Command], wait: float, resend: Resend, limits: Limits, lease: float) -> None:
+    def __init__(self, commands: Sequence[bytes], wait: float, resend: Resend, limits: Limits, lease: float) -> None:
         self.commands, self.wait, self.resend, self.limits = commands, wait, resend, limits
         self.lease = lease  # of its gets, or 0 if it has none
         self.replies: dict[int, Reply | Error] = {}
@@ -142,7 +142,7 @@ class Pool:
         self._pid = os.getpid()
 
     def once(
-        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
+        self, commands: Sequence[bytes], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
     ) -> list[Reply | Error]:
         """Returns a reply or an error for each command, after at most one round through the servers.
 
@@ -151,15 +151,15 @@ class Pool:
         return self.run(Call(commands, wait, resend, self.limits._replace(pauses=()), lease))
 
     def retrying(
-        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
+        self, commands: Sequence[bytes], wait: float = 0, resend: Resend = Resend.UNANSWERED, lease: float = 0,
     ) -> list[Reply | Error]:
         """Like once, but adds rounds until the retry time has passed."""
         return self.run(Call(commands, wait, resend, call_limits.get() or self.limits, lease))
 
-    def call(self, command: Command) -> Reply:
+    def call(self, command: bytes) -> Reply:
         return checked(*self.retrying([command]))
 
-    def call_noting_resend(self, command: Command) -> tuple[Reply, bool]:
+    def call_noting_resend(self, command: bytes) -> tuple[Reply, bool]:
         """Like call, but also reports whether an earlier try may have executed the command."""
         call = Call([command], 0, Resend.UNANSWERED, call_limits.get() or self.limits, 0)
         reply = checked(*self.run(call))

@@ -48,7 +48,7 @@ def _pipeline(
     pool: Pool, orders: Sequence[Queues], wait: float, lease: float, process: str, probe: bytes, retry: bool,
 ) -> list[Job]:
     request = list(commands.reserve(orders[0], wait, lease, process))
-    max_gets = _MAX_REQUEST // sum(len(command.new) for command in request)
+    max_gets = _MAX_REQUEST // sum(len(command) for command in request)
     for queues in orders[1:max_gets]:
         request += commands.reserve(queues, 0, lease, process)
 

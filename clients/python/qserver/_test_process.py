@@ -13,7 +13,7 @@ from pathlib import Path
 DIRECTORY_PREFIX = "qserver-testing-"
 _WAIT_LIMIT = 30.0  # seconds
 _ANY_PORT = "127.0.0.1:0"
-_MIN_VERSION = 1, 8  # the first that lists batches
+_MIN_VERSION = 1, 9
 _MAX_PARENT = 64  # bytes. With the rest of its path, the socket must fit in the 103 that macOS allows
 _ADVICE = (
     "run `go install ./cmd/qserver` in a clone of qserver's repository (see its docs/install.md), "
@@ -53,7 +53,7 @@ def _find_binary() -> tuple[str, int]:
 
     version = re.match(r"qserver v?(\d+)\.(\d+)", output)
     if not version or (int(version[1]), int(version[2])) < _MIN_VERSION:
-        raise RuntimeError(f"{path} is not qserver 1.8 or later (its version is {output.strip()[:80]!r}): {_ADVICE}")
+        raise RuntimeError(f"{path} is not qserver 1.9 or later (its version is {output.strip()[:80]!r}): {_ADVICE}")
     return os.path.abspath(path), int(version[1])
 
 

@@ -81,10 +81,7 @@ class Client:
 
     @private
     def ack_failed(self, job: Job, reason: str | BaseException) -> bool:
-        """Deletes a job that failed and is handled elsewhere, and records the failure.
-
-        An older server only deletes it.
-        """
+        """Deletes a job that failed and is handled elsewhere, and records the failure."""
         return self._succeeds(job, commands.ack_failed(job, reason))
 
     @private
@@ -234,7 +231,7 @@ class Client:
         except OutcomeUnknown as error:
             raise OutcomeUnknown(f"the outcome of {action} is unknown: {error}") from error
 
-    def _succeeds(self, job: Job, command: commands.Command) -> bool:
+    def _succeeds(self, job: Job, command: bytes) -> bool:
         return self._pool.call(commands.addressed(command, self.url.stored_name(job.queue)))[0][0] == b"HD"
 
 

@@ -264,7 +264,7 @@ class Worker:
             # A server that was down has kept the lease, so an ack could delete an unfinished job.
             consumer.settle(job, commands.requeue(job) if gave_up else self._outcome(job, result))
 
-    def _interrupted(self, job: Job) -> commands.Command:
+    def _interrupted(self, job: Job) -> bytes:
         log.warning("%s: the shutdown has interrupted message %d, which will run again", job.queue, job.id)
         return commands.requeue(job)
 
@@ -282,7 +282,7 @@ class Worker:
             self._idle.discard(threading.get_ident())
             return self._reserved.popleft() if self._reserved else None
 
-    def _outcome(self, job: Job, result: Result) -> commands.Command:
+    def _outcome(self, job: Job, result: Result) -> bytes:
         if result is None:
             return commands.ack(job)
         if isinstance(result, PutOff):

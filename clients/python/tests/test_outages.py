@@ -133,7 +133,7 @@ class Client(Base):
             self.eventually(lambda: consumer.lease_lost(jobs[1]), True)
             proxy.state = "up"
 
-    def test_give_back_with_an_old_server(self) -> None:
+    def test_give_back_whose_note_is_refused(self) -> None:
         def give_back() -> None:
             self.client.enqueue(self.queue, "")
             while not (jobs := consumer.reserve([(self.queue,)])):
@@ -150,7 +150,7 @@ class Client(Base):
                 proxy.rewrite = lambda data: data  # an upgrade
                 give_back()
 
-        self.assertEqual(["the server is older than 1.9" in line for line in logs.output], [True])
+        self.assertEqual(["too old for this request: upgrade it" in line for line in logs.output], [True])
         self.assertEqual(b"".join(proxy.forwarded).count(b" Lrequeue=60000ms,position=back Prun_us=1000000\r\n"), 2)
         errors = [message.get("error", "") for message in self.api("messages?state=delayed")["messages"]]
         self.assertEqual(errors, ["", "", "the note"])

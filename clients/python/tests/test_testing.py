@@ -216,8 +216,8 @@ class Process(unittest.TestCase):
         self.assertRaisesRegex(RuntimeError, "cannot find.*go install.*QSERVER_BIN", Server)
 
         path.touch(0o700)
-        path.write_text("#!/bin/sh\necho qserver 1.7.0")
-        self.assertRaisesRegex(RuntimeError, r"1\.8 or later.*1\.7\.0.*go install", Server)
+        path.write_text("#!/bin/sh\necho qserver 1.8.0")
+        self.assertRaisesRegex(RuntimeError, r"1\.9 or later.*1\.8\.0.*go install", Server)
 
         path.write_text('#!/bin/sh\n[ "$1" = -version ] && exec echo qserver 1.10.0\necho no space >&2; exit 3')
         with self.assertRaisesRegex(RuntimeError, "status 3") as caught:

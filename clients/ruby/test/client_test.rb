@@ -1,4 +1,4 @@
-# The client and the worker, with every call checked against the gem's signatures. It also runs against older servers.
+# The client and the worker, with every call checked against the gem's signatures. It also runs against the previous release.
 require_relative "test_helper"
 ENV["RBS_TEST_TARGET"] = "Qserver::*"
 ENV["RBS_TEST_OPT"] = "-ropenssl -roptparse -I #{__dir__}/../sig"
@@ -99,7 +99,6 @@ class ClientTest < Minitest::Test
     client.enqueue(queue, "job")
     assert client.requeue(client.reserve(queue, lease: 600), delay: 0.001)
     job = client.reserve(queue, wait: 50, lease: 600)
-    client.close # a new connection has not learned which options the server lacks
     assert client.ack_failed(job, "handled\r\nmn")
     refute client.ack_failed(job, "handled")
     assert_empty counts

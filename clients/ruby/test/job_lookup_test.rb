@@ -55,7 +55,7 @@ class JobLookupTest < Minitest::Test
 
   def test_only_a_refused_action_is_repeated
     text = "16 actions are running"
-    assert cancel_despite({ error: "busy", code: "unavailable", applied: "no" }, { error: text })
+    assert cancel_despite({ error: "busy", code: "unavailable", applied: "no" }, { error: text, code: "unavailable", applied: "no" })
     assert_raises(Qserver::UnavailableError) { cancel_despite({ error: text, code: "unavailable", applied: "unknown" }) }
   end
 

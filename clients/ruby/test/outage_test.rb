@@ -595,7 +595,6 @@ class OutageTest < Minitest::Test
   end
 
   def test_server_that_refuses_the_note
-    # This is the reply of version 1.8.
     ShortDelays.refusal = "CLIENT_ERROR unknown queue option (see -key-options): requeue does not apply to this command"
     StoreJob.action = lambda do |_|
       @runs << :ran
@@ -608,8 +607,7 @@ class OutageTest < Minitest::Test
     await("the note") { ShortDelays.delays.any? || counts[:dead] }
 
     assert_equal [[60, 60, 60, 60], [5]], [ShortDelays.passes.first(4), ShortDelays.delays]
-    assert_equal 1, @log.string.scan("the server is older than 1.9 and cannot count give-backs, " \
-                                     "so an outage may repeat a job every minute: upgrade it").size
+    assert_equal 1, @log.string.scan(/too old for this request: upgrade it.* may repeat a job every minute/).size
     assert_equal 1, @log.string.scan(/refused a job's note .*too large/).size
     assert_equal 0, failed_attempts
   end

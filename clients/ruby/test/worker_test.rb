@@ -1,4 +1,4 @@
-# What client_test.rb cannot cover, because that also runs against older servers.
+# What client_test.rb cannot cover, because that also runs against the previous release.
 require_relative "test_helper"
 require_relative "support"
 require "active_support"

@@ -1,6 +1,7 @@
 # An application with ActiveJob, for activejob_test.go.
-require_relative "../../../scripts/clients/qserver_adapter"
+require_relative "../../../clients/ruby/lib/active_job/queue_adapters/qserver_adapter"
 
+ActiveJob::QueueAdapters::QserverAdapter.config.raise_on_refusal = false
 ActiveJob::Base.logger = Logger.new(IO::NULL)
 ActiveJob::Base.queue_adapter = ActiveJob::QueueAdapters::QserverAdapter.new
 

@@ -1,3 +1,3 @@
 // Evaluates each job as an expression: see workers_unfinished_test.go.
-/** @type {(job: string) => unknown} */
-exports.work = (job) => eval(job);
+/** @type {(job: {body: Buffer}) => unknown} */
+exports.work = (job) => eval(String(job.body));

@@ -3,6 +3,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor  # noqa: F401 (jobs use it)
 
+from qserver import Job
+
 
 def late() -> None:
     raise RuntimeError("late failure")
@@ -17,5 +19,5 @@ async def stream() -> AsyncIterator[int]:
     yield 1
 
 
-def work(job: bytes) -> object:
-    return eval(job)
+def work(job: Job) -> object:
+    return eval(job.body)

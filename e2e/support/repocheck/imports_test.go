@@ -30,7 +30,7 @@ var layers = []string{
 	"cmd/qserver/remote cmd/qserver/wording",
 	"cmd/qserver/maintenance cmd/qserver/server cmd/qserver/setup",
 	"cmd/qserver/client cmd/qserver/demo",
-	"cmd/qserver scripts/clients",
+	"cmd/qserver",
 }
 
 // testSupport lists the directories whose packages only tests may import.

@@ -22,8 +22,6 @@ final class Connection
     /** Counts those of all clients in this process. */
     public static int $refusedLogins = 0;
 
-    /** The server has refused an option of a later release. */
-    public bool $olderServer = false;
     /** @var Role::* */
     public string $role = Role::UNASKED;
     /** The leader that the server named at the start. It may be unreachable, so it only serves for comparisons. */

@@ -47,7 +47,7 @@ final class Overview
         return array_values(preg_grep('~^[^\x00-\x20\x7f/]+$~D', array_filter($names, is_string(...))) ?: []);
     }
 
-    /** Compares the ID that a server shares with its replicas. Older releases report none. */
+    /** Compares the ID that a server shares with its replicas. A server that reports none passes. */
     public function mayHaveHistory(string $history): bool
     {
         $stats = new Command('stats', '');

@@ -40,16 +40,6 @@ final class Reply
         return $this->code === 'SERVER_ERROR' && !preg_match('/too large|out of memory/', $this->line);
     }
 
-    /**
-     * Reports whether a reply, or its exception's message, means that the server's release lacks an option.
-     *
-     * @param bool $orFormat a data format that lacks it counts too
-     */
-    public static function lacksOption(string $text, bool $orFormat = false): bool
-    {
-        return str_contains($text, 'unknown queue option') || ($orFormat && str_contains($text, 'needs data format'));
-    }
-
     /** Throws unless the reply has one of these codes. */
     public function expect(string $subject, string ...$codes): self
     {
@@ -70,8 +60,8 @@ final class Reply
             str_starts_with($this->line, 'HTTP/') => new Exception\RefusedException(
                 "$message; is this qserver's memcached port?",
             ),
-            self::lacksOption($this->line) => new Exception\RefusedException(
-                "$message; batches, canceling running jobs, groups and job keys require a newer server",
+            str_contains($this->line, 'unknown queue option') => new Exception\RefusedException(
+                "$message; the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes",
             ),
             str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(
                 "$subject: a purge requires -allow-flush-all or, on a server with users, the maintain permission",

@@ -87,23 +87,6 @@ final class Session
         return $reply ?? throw new ConnectionException('no reply on the open connection');
     }
 
-    /** Sends $fallback if the server refuses $command. If it did not understand it, the connection remembers that. */
-    public function callOrFallBack(Command $command, Command $fallback): Reply
-    {
-        $pid = Host::pid();
-        if ($this->idle[$pid]->olderServer ?? false) {
-            return $this->call($fallback);
-        }
-        $reply = $this->call($command);
-        if (!str_ends_with($reply->code, '_ERROR')) {
-            return $reply;
-        }
-        $connection = $this->idle[$pid];
-        $second = $this->call($fallback);
-        $connection->olderServer = $reply->code === 'CLIENT_ERROR' && $second->code !== 'CLIENT_ERROR';
-        return $second;
-    }
-
     /**
      * Repeats the unanswered commands until the retry time is over and every host was tried.
      *

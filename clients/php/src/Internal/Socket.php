@@ -25,22 +25,6 @@ final class Socket
     private const CERTIFICATE_ERRORS = '/loading cafile|certificate verify|Peer certificate'
         . '|alert (\w* ?certificate|unknown ca)|Unable to set (local|priv)/';
 
-    /**
-     * Connects without parsing the system's bundle of CAs, where that cannot change the outcome.
-     *
-     * @param ?array<string, ?string> $tls PHP's SSL context options, or null for no TLS
-     * @return resource
-     */
-    public static function open(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot = null)
-    {
-        $connect = static fn (?array $options) => self::connect($address, $options, $timeout, $slot);
-
-        // The handshake would show a client certificate to a server that the bundle may yet refuse.
-        $usesDefaults = $tls !== null && !isset($tls['cafile']) && !isset($tls['local_cert']);
-        $stream = $usesDefaults ? self::connectWithoutBundle($connect, $tls) : null;
-        return $stream ?? $connect($tls);
-    }
-
     /** @return ?array<string, ?string> PHP's SSL context options, or null for no TLS */
     public static function tlsOptions(Url $url): ?array
     {
@@ -48,35 +32,10 @@ final class Socket
     }
 
     /**
-     * @param array<string, ?string> $tls
-     * @return ?resource null if the system's bundle of CAs has to decide
-     */
-    private static function connectWithoutBundle(Closure $connect, array $tls)
-    {
-        $authorities = SystemAuthorities::find();
-        if ($authorities === null) {
-            return null;
-        }
-
-        $options = [...$tls, 'capath' => $authorities->directory, 'capture_peer_cert_chain' => true];
-        try {
-            $stream = $connect($options);
-        } catch (ConnectionException $error) {
-            return str_contains($error->getMessage(), 'certificate verify') ? null : throw $error;
-        }
-
-        if (!$authorities->agreeOn(stream_context_get_options($stream)['ssl']['peer_certificate_chain'] ?? [])) {
-            fclose($stream);
-            return null;
-        }
-        return $stream;
-    }
-
-    /**
-     * @param ?array<string, string|bool|null> $tls
+     * @param ?array<string, ?string> $tls PHP's SSL context options, or null for no TLS
      * @return resource
      */
-    private static function connect(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot)
+    public static function open(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot = null)
     {
         $host = $address->host;
         $scheme = str_starts_with($host, '/') ? 'unix' : ($tls === null ? 'tcp' : 'tls');
@@ -89,7 +48,7 @@ final class Socket
     }
 
     /**
-     * @param ?array<string, string|bool|null> $tls
+     * @param ?array<string, ?string> $tls
      * @return resource
      */
     private static function context(string $host, ?array $tls)

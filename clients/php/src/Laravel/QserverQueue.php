@@ -23,7 +23,6 @@ use Qserver\Internal\Admin;
 use Qserver\Internal\Clock;
 use Qserver\Internal\Command;
 use Qserver\Internal\Outage\Guard;
-use Qserver\Internal\Reply;
 use Qserver\Internal\Watchdog;
 use Qserver\Job;
 use Qserver\Message;
@@ -41,8 +40,6 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     private ?Consumer $consumer = null;
     private ?Client $impatientClient = null;
-    /** The server has refused the latest job key, because its data format is too old. */
-    private bool $lacksKeys = false;
     /** @var array<string, true> by message */
     private array $warned = [];
 
@@ -130,15 +127,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $seconds = $this->seconds($delay);
         $group = MessageGroup::fromPayload($payload);
         $this->horizon()?->enqueueing($queue, $payload);
-        try {
-            $id = $client->enqueue($queue, $payload, $seconds, ...$group, key: $key);
-        } catch (RefusedException $error) {
-            $this->lacksKeys = $key !== null && Reply::lacksOption($error->getMessage(), orFormat: true);
-            if (!($this->lacksKeys && $group === []) && !$this->mayOmitGroups($error, [$group['groupLimit'] ?? null])) {
-                throw $error;
-            }
-            $id = $client->enqueue($queue, $payload, $seconds);
-        }
+        $id = $client->enqueue($queue, $payload, $seconds, ...$group, key: $key);
         $this->horizon()?->enqueued($queue, $payload);
         return $id === null ? null : (string) $id;
     }
@@ -368,7 +357,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         string $queue,
         mixed $delay,
     ): ?string {
-        $this->lacksKeys = $goesElsewhere = false;
+        $goesElsewhere = false;
         try {
             return $this->enqueue($payload, $queue, $delay, $lock->send());
         } catch (Throwable $error) {
@@ -377,7 +366,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         } finally {
             if ($goesElsewhere) {
                 $lock->unclaim();
-            } elseif (!$this->lacksKeys) {
+            } else {
                 $lock->sent((string) $this->connectionName, $queue);
             }
         }
@@ -411,7 +400,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     {
         $ids = [];
         try {
-            $ids = $this->enqueueMany($messages);
+            $ids = $this->client->enqueueMany($messages);
         } catch (BulkException $error) {
             $ids = $error->stored;
             throw $error;
@@ -430,47 +419,6 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $arguments = [...$id, $dispatch->job, $dispatch->body];
         $isDetailed = property_exists(JobQueued::class, 'queue'); // since Laravel 11
         return $isDetailed ? [$dispatch->queue, ...$arguments, $dispatch->delay] : $arguments;
-    }
-
-    /**
-     * @param list<Message> $messages
-     * @return array<int, ?int> the IDs by position
-     */
-    private function enqueueMany(array $messages): array
-    {
-        try {
-            return $this->client->enqueueMany($messages);
-        } catch (BulkException $error) {
-            $ids = $error->stored;
-            $rest = array_diff_key($messages, $ids);
-            if (!$this->mayOmitGroups($error, array_column($rest, 'groupLimit'))) {
-                throw $error;
-            }
-        }
-
-        $positions = array_keys($rest);
-        $ungrouped = array_map(static fn (Message $m): Message => new Message($m->queue, $m->body, $m->delay), $rest);
-        try {
-            return $ids + array_combine($positions, $this->client->enqueueMany($ungrouped));
-        } catch (BulkException $error) {
-            $ids += array_combine(array_intersect_key($positions, $error->stored), $error->stored);
-            throw new BulkException($ids, $error->getPrevious() ?? $error);
-        }
-    }
-
-    /**
-     * Reports whether the server has no groups yet, and the refused jobs can do without. Older releases of this driver
-     * ignore onGroup(), and an application may be upgraded before its servers.
-     *
-     * @param list<mixed> $limits of the refused jobs
-     */
-    private function mayOmitGroups(Throwable $error, array $limits): bool
-    {
-        if (array_filter($limits) || !Reply::lacksOption($error->getMessage(), orFormat: true)) {
-            return false;
-        }
-        $this->warnOnce('message groups have no effect until the server has data format 4');
-        return true;
     }
 
     /**

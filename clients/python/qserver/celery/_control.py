@@ -29,7 +29,7 @@ _enabled_events_at: dict[str, float] = {}  # by directory, on the monotonic cloc
 
 
 class ControlUnavailable(Refused, NotImplementedError, ClickException):
-    """Applications catch NotImplementedError, which earlier releases raised.
+    """It is a NotImplementedError, like the other features of Celery that this transport lacks.
 
     `celery` prints a ClickException without a traceback.
     """

@@ -48,7 +48,7 @@ class Directory:
     def cancel(self, queue: str, key: str) -> bytes:
         return commands.cancel(self.pool.url.stored_name(queue), key)
 
-    def run(self, request: Sequence[commands.Command]) -> list[Reply]:
+    def run(self, request: Sequence[bytes]) -> list[Reply]:
         """Pipelines commands that are safe to repeat, and raises the first error."""
         replies: list[Reply] = []
         for start in range(0, len(request), MAX_PIPELINE):
@@ -67,7 +67,7 @@ class Directory:
     def take(self, queues: tuple[str, ...], wait: float, limit: int = 1) -> list[Job]:
         return reserve_batch(self.pool, [queues] * limit, wait, _LEASE)
 
-    def settle(self, job: Job, command: commands.Command) -> commands.Command:
+    def settle(self, job: Job, command: bytes) -> bytes:
         return commands.addressed(command, self.pool.url.stored_name(job.queue))
 
     def ack(self, jobs: Iterable[Job]) -> None:

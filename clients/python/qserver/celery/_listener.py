@@ -30,7 +30,7 @@ from ._channel import Channel
 from ._control import explain, pack, unpack
 from ._directory import Directory, Entry
 from ._heartbeats import HANDLERS
-from ._revocations import RETRY_REFUSED, Revocations, rules_out_control
+from ._revocations import RETRY_REFUSED, Revocations
 
 _LIFETIME = 60  # seconds after its last renewal until a worker counts as dead
 _RENEWAL = 20
@@ -180,7 +180,7 @@ class _Listener:
                 "%s. Tasks still run, even revoked ones; worker_enable_remote_control=False silences this", reason,
             )
 
-        if not rules_out_control(error):
+        if not isinstance(error, PermissionDenied):
             return _RENEWAL
 
         with self._lock, suppress(Error):

@@ -12,7 +12,7 @@ from celery.utils.functional import maybe_list
 from kombu.utils import json
 
 from .. import _commands as commands
-from .._connection import Reply, lacks_option
+from .._connection import Reply
 from .._pool import Pool
 from ..errors import Error, PermissionDenied
 from ..records import Job, Reserved
@@ -20,14 +20,7 @@ from ._directory import Directory
 
 _KEPT = 400 * 86400  # seconds. Never change this: workers derive the time of a revocation from when it is due
 _LATEST = "latest"
-# This text is in the refusal of a server that cannot store revocations yet. That can end at any time.
-_OLD_FORMAT = "it needs data format"
 RETRY_REFUSED = 300  # seconds. The server logs each refusal, and its cause rarely ends soon
-
-
-def rules_out_control(error: Error) -> bool:
-    """Reports whether the user or the server has no remote control at all. Workers then run without it."""
-    return isinstance(error, PermissionDenied) or lacks_option(error)
 
 
 def store(directory: Directory, method: str, arguments: dict[str, Any]) -> None:
@@ -80,10 +73,8 @@ class Revocations:
             if isinstance(probed, Error) or probed[1]:
                 self._mark(reserved, Directory(pool, self._directory.name, retry=False), probed)
             self._permitted = True
-        except Error as error:
-            if self._permitted and isinstance(error, PermissionDenied):
-                raise
-            if not rules_out_control(error) and _OLD_FORMAT not in str(error):
+        except PermissionDenied:
+            if self._permitted:
                 raise
             self._resume = time.monotonic() + RETRY_REFUSED  # the listener is refused too, and warns
 

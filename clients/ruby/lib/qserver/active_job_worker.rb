@@ -42,7 +42,7 @@ module Qserver
       end
       check_database_pools
       @checked = Concurrent::Map.new # unlike a Concurrent::Set, it is read without a lock
-      @refused_notes = Concurrent::Map.new # by whether the server was too old: that it has been logged
+      @refused_notes = Concurrent::Map.new # by the refusal's class: that it has been logged
       @on_start = ->(job) { check_sidekiq_options(job.class) } # a subscription to perform_start would slow every job
     end
 
@@ -261,15 +261,13 @@ module Qserver
       store if execution.can_give_back?
     end
 
-    # It tries the note each time, because the server may have been upgraded.
+    # It tries the note each time, because the cause of a refusal may have ended.
     def give_back(client, job, note, delay)
       client.send(:requeue_with_error, job, note, delay)
     rescue RefusedError => e
-      old = Protocol.lacks_option?(e.message)
-      unless @refused_notes.put_if_absent(old, true)
-        problem = old ? "is older than 1.9" : "has refused a job's note (#{e.message})"
-        log("the server #{problem} and cannot count give-backs, so an outage may repeat a job every minute" \
-            "#{": upgrade it" if old}")
+      unless @refused_notes.put_if_absent(e.class, true)
+        log("the server has refused a job's note (#{e.message}) and cannot count give-backs, " \
+            "so an outage may repeat a job every minute")
       end
       client.requeue(job, delay: GiveBack::DELAY_WITHOUT_NOTE)
     end

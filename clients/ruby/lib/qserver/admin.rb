@@ -60,7 +60,7 @@ module Qserver
     end
 
     # Raises RefusedError if the HTTP port belongs to other servers than the URL. Those of one replication history share
-    # their data. An older server does not report it, and passes. If the comparison fails, it yields the error.
+    # their data. A server that reports none passes. If the comparison fails, it yields the error.
     def verify
       ours = history or return
       theirs = request("GET", "replication")["history"]
@@ -186,11 +186,7 @@ module Qserver
 
     def missing?(response) = response.code == "404" && !decode(response.body).nil?
 
-    # Servers before 1.8 send no code.
-    def busy?(response)
-      code, applied, text = decode(response.body)&.values_at("code", "applied", "error")
-      code ? code == "unavailable" && applied == "no" : response.code == "503" && /actions are running/.match?(text)
-    end
+    def busy?(response) = decode(response.body)&.values_at("code", "applied") == %w[unavailable no]
 
     def result(server, response)
       data = decode(response.body) if response.is_a?(Net::HTTPSuccess)

@@ -172,13 +172,11 @@ module Qserver
       acked.nil? ? raise : [acked, nil]
     end
 
-    # Removes a job that its framework has dropped without running it. An older server counts that as a success.
+    # Removes a job that its framework has dropped without running it.
     def ack_skipped(job) = by_receipt("md", job, flags: "Pskipped")
 
     # Removes a job whose failure the application has dealt with, and records that failure.
-    def ack_failed(job, reason)
-      with_fallback(job, job_command("ms", job, "fail", "ack", body: Protocol.reason(reason)), job_command("md", job))
-    end
+    def ack_failed(job, reason) = by_receipt("ms", job, "fail", "ack", body: Protocol.reason(reason))
 
     # Counts a failed attempt. The retry follows the given backoff, or else the queue's, or else default_backoff
     # (5 whole seconds), doubling. The job goes to the back of its queue, unless position is :keep.
@@ -460,7 +458,7 @@ module Qserver
 
     def reservation(job) = (job.reservation if job.respond_to?(:reservation))
 
-    # Restarts the lease, and returns the response line. A server before 1.8 ignores the hint.
+    # Restarts the lease, and returns the response line.
     def touch(job, lease)
       flags = "T#{Protocol.seconds("lease", lease, positive: true).ceil} Pcanceled"
       line = request(job.queue, job_command("mg", job, flags: flags), RECEIPT_CODES).first
@@ -476,8 +474,7 @@ module Qserver
       response.first == "HD"
     end
 
-    # Like requeue with a delay, but also stores the job's error. A server before 1.9 refuses that. It is for
-    # ActiveJobWorker.
+    # Like requeue with a delay, but also stores the job's error. It is for ActiveJobWorker.
     def requeue_with_error(job, error, delay)
       by_receipt("ms", job, "fail", Protocol.duration("requeue", delay), "position=back", body: Protocol.reason(error))
     end
@@ -485,24 +482,7 @@ module Qserver
     def release(position, verb, job, *options, **rest)
       raise ArgumentError, "position must be :back or :keep" unless %i[back keep].include?(position)
 
-      positioned = job_command(verb, job, *options, "position=#{position}", **rest)
-      with_fallback(job, positioned, job_command(verb, job, *options, **rest))
-    end
-
-    # Like by_receipt, but sends old_command to a server that lacks the options of command.
-    def with_fallback(job, command, old_command)
-      leased = @pool.with do |connection|
-        connection.write(connection.old_server ? old_command : command)
-        response = connection.read
-        if Protocol.lacks_option?(response.first)
-          connection.old_server = true
-          connection.write(old_command)
-          response = connection.read
-        end
-        check(response, job.queue, RECEIPT_CODES).first == "HD"
-      end
-      @pool.note_settled(job)
-      leased
+      by_receipt(verb, job, *options, "position=#{position}", **rest)
     end
 
     def request(queue, command, codes)

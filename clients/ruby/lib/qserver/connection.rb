@@ -16,8 +16,6 @@ module Qserver
     attr_reader :server
     # While it is set, it replaces the timeout, and missing it raises Servers::Slow.
     attr_writer :short_timeout
-    # Whether the server has rejected an option that its release lacks.
-    attr_accessor :old_server
     # The receipt of the last job that it has delivered, until the client ends that delivery.
     attr_accessor :receipt
     # What ask_role has learned, and when. The role is nil outside a cluster, and the name while no leader is known.

@@ -29,18 +29,6 @@ module Qserver
         options
       end
 
-      # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases
-      # coalesce no runs and ignore the limits of the Solid Queue gem, and an application may be upgraded before its
-      # servers.
-      def omit?(job, result)
-        return false unless result.is_a?(RefusedError) && Protocol.lacks_option?(result.message, or_format: true)
-        return true if RunCoalescing.name_of(job) && !grouped?(job)
-        return false unless solid_queue? && limited?(job)
-
-        warn_once(job, "limits_concurrency has no effect until the server has data format 4")
-        true
-      end
-
       # Returns whether the job is dropped while another has its concurrency key.
       def discards?(job)
         limited?(job) && job.try(:concurrency_on_conflict).to_s == "discard" && (job.concurrency_limit || 1) == 1

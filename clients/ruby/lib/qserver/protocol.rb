@@ -14,7 +14,6 @@ module Qserver
     MAX_REASON = 4096
     MAX_RELATIVE_TTL = 30 * 86_400 # the server reads larger values as Unix times
     WORD = %r{\A[^\x00-\x20\x7f/]+\z}
-    UNKNOWN_OPTION = /CLIENT_ERROR unknown queue option/
     ERRORS = {
       /\ASERVER_ERROR object too large/ => TooLargeError,
       /\ASERVER_ERROR out of memory/ => QueueFullError,
@@ -28,7 +27,8 @@ module Qserver
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
       /\ACLIENT_ERROR flush_all/ =>
         "a purge requires -allow-flush-all or, on a server with users, the maintain permission",
-      UNKNOWN_OPTION => "groups, job keys, batches and canceling a running job or a batch require a newer server",
+      /\ACLIENT_ERROR unknown queue option/ =>
+        "the server is too old for this request: upgrade it to 2.0, as docs/upgrading.md describes",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"
     }.freeze
@@ -168,12 +168,6 @@ module Qserver
       # Tags the bytes as UTF-8 if they are valid, and as binary otherwise.
       def body(bytes)
         bytes.force_encoding(Encoding::UTF_8).valid_encoding? ? bytes : bytes.force_encoding(Encoding::BINARY)
-      end
-
-      # Reports whether a response, or the message of its error, means that the server's release lacks one of the
-      # command's options. With or_format, a data format that lacks it counts too.
-      def lacks_option?(text, or_format: false)
-        UNKNOWN_OPTION.match?(text.b) || (or_format && text.include?("needs data format"))
       end
 
       # Returns the error for an unexpected response. Whatever is not a refusal is worth a retry on another connection.

@@ -1,7 +1,5 @@
 # frozen_string_literal: true
 
-require_relative "protocol"
-
 module Qserver
   # Makes the server refuse a run of a recurring task while an earlier run is ready, because that one will do the same
   # work.
@@ -25,8 +23,6 @@ module Qserver
         states = keys.to_h { |key| [key, client.key_state(job.queue_name, key)] }
         chosen = states.key(:ready) || states.key(nil)
         chosen ? { key: chosen, unique: true } : {}
-      rescue RefusedError => e
-        Protocol.lacks_option?(e.message, or_format: true) ? {} : raise
       end
     end
   end

@@ -10,7 +10,7 @@ require "rails"
 require "active_job"
 
 # Applications and copies of scripts/clients require these.
-FILES = %w[qserver qserver/cli qserver/active_job_worker active_job/queue_adapters/qserver_adapter qserver/legacy_adapter].freeze
+FILES = %w[qserver qserver/cli qserver/active_job_worker active_job/queue_adapters/qserver_adapter].freeze
 INTERNAL = %i[Backoff Connection ErrorReport Heartbeat LeaseExtender Pool Protocol Railtie Runner Servers Slots].freeze
 
 def say(symbol, prefix, *facts)

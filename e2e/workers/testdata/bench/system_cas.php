@@ -2,17 +2,9 @@
 
 // php system_cas.php URL prints the CPU time in microseconds to connect and enqueue one job.
 
-namespace Qserver\Internal;
-
 use Qserver\Client;
 
 require __DIR__ . '/vendor/autoload.php';
-
-/** @return array<string, string> the benchmark's paths, which pose as OpenSSL's built-in ones */
-function openssl_get_cert_locations(): array
-{
-    return ['default_cert_file' => getenv('SSL_CERT_FILE'), 'default_cert_dir' => getenv('SSL_CERT_DIR')];
-}
 
 function cpuTime(): int
 {

@@ -433,25 +433,6 @@ $tests['delete in a group'] = function (): void {
     same(['tenant:ordered'], takeGroups());
 };
 
-$tests['groups in format 3'] = function (): void {
-    noteWarnings();
-    $queued = [];
-    Event::listen(function (Events\JobQueued $event) use (&$queued): void {
-        $queued[$event->id] = $event->job->text;
-    });
-    Queue::push(new App\Task('a', 'tenant'));
-    Queue::bulk([new App\Task('b', 'tenant'), new App\Task('c'), new App\Task('d', 'tenant')]);
-    ksort($queued);
-    same(['a', 'c', 'b', 'd'], array_values($queued));
-    same('qserver: message groups have no effect until the server has data format 4', notes());
-    matches('format 4|newer server', raised(fn () => Queue::push(new App\Task('limited', 'tenant', 1))));
-    matches('format 4|newer server', raised(fn () => Queue::bulk([new App\Task('limited', 'tenant', 1)])));
-    Event::forget(Events\JobQueued::class);
-    dispatch(new App\UniqueScript());
-    dispatch(new App\UniqueScript());
-    same([':', ':', ':', ':', ':'], takeGroups());
-};
-
 require __DIR__ . '/tools_test.php';
 require __DIR__ . '/outage_test.php';
 require __DIR__ . '/cancellation_test.php';

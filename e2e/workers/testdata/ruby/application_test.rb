@@ -77,17 +77,6 @@ class ApplicationTest < Minitest::Test
     assert_equal [["first", "second from 0", "second from 7"], {}], [printed, counts]
   end
 
-  def test_scripts_in_an_eager_loaded_lib
-    FileUtils.cp("#{ENV.fetch("TEST_SCRIPTS")}/qserver_adapter.rb", "#{@dir}/lib")
-    write("lib/probe.rb", "module Probe; end\nputs '> lib is loaded'")
-    define_job 'def perform = puts("> done")'
-    enqueue
-    start("ruby", "lib/activejob_worker.rb", "config/environment.rb", queue)
-    await_output(/(> done)/)
-    assert_predicate stop, :success?
-    assert_equal [["lib is loaded", "done"], {}], [printed, counts]
-  end
-
   def test_unrelated_work_method_and_adapter_subclass
     write("config/initializers/jobs.rb", <<~RUBY)
       def work(*) = puts("> the wrong handler")

@@ -1,5 +1,5 @@
 #!/bin/sh
-# install.sh GEM SCRIPTS installs the gem into GEM_HOME, and generates a Rails application with the worker scripts in its lib.
+# install.sh GEM installs the gem into GEM_HOME, and generates a Rails application.
 set -eu
 gem install --local --no-document --bindir "$GEM_HOME/bin" "$1"
 rails new shop --api --minimal --no-skip-active-job --no-skip-bootsnap --skip-bundle --skip-git
@@ -9,5 +9,4 @@ printf 'gem "%s", require: false\n' bootsnap puma >>Gemfile
 sed -i 's/^end$/  config.active_job.queue_adapter = :qserver\nend/' config/environments/production.rb
 sed -i 's/config.eager_load = true/config.eager_load = !ENV["TEST_LAZY_LOAD"]/' config/environments/production.rb
 cp ../conformance_job.rb app/jobs
-cp "$2/activejob_worker.rb" lib
 bundle install --local

@@ -223,34 +223,19 @@ module ActiveJob
         fields = message(snapshot)
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body))
       rescue Qserver::Error => e
-        return false if late_copy?(snapshot, e)
-
-        omit_group?(snapshot, e) ? send_one(ungrouped(snapshot)) : raise
+        late_copy?(snapshot, e) ? false : raise
       end
 
       def send_all(snapshots)
         client.enqueue_all(snapshots.map { |snapshot| message(snapshot) })
       rescue Qserver::BulkError => e
-        results = e.results.zip(snapshots).map { |result, snapshot| late_copy?(snapshot, result) ? false : result }
-        again = snapshots.each_index.select { |index| omit_group?(snapshots[index], results[index]) }
-        retried = send_all(again.map { |index| ungrouped(snapshots[index]) })
-        again.zip(retried) { |index, result| results[index] = result }
-        results
+        e.results.zip(snapshots).map { |result, snapshot| late_copy?(snapshot, result) ? false : result }
       end
 
       # A batch can be canceled between the check of a member's reservation and the arrival of its retry.
       def late_copy?(snapshot, result)
         (result.is_a?(Qserver::BatchAbortedError) || result.is_a?(Qserver::NoBatchError)) &&
           snapshot.batching[:batch_retry]
-      end
-
-      def omit_group?(snapshot, result) = !snapshot.grouping.empty? && Qserver::JobGrouping.omit?(snapshot.job, result)
-
-      def ungrouped(snapshot)
-        snapshot.dup.tap do |copy|
-          copy.body = JSON.generate(JSON.parse(copy.body).except(Qserver::JobGrouping::FIELD))
-          copy.grouping = {}
-        end
       end
 
       def snapshot(job, timestamp, data = nil, masking: Qserver::ArgumentMasking.new)
