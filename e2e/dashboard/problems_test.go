@@ -121,12 +121,10 @@ func checkDiskProblems(b *browser) {
 			{kind: 'slow_disk', server: 'b:1'},
 			{kind: 'follower', server: 'c:1', cause: 'snapshot', text: 'reworded'},
 			{kind: 'follower', server: 'c:1', cause: 'faulty', text: 'cannot create a snapshot'},
-			{kind: 'follower', server: 'c:1', text: 'c:1: disk full'},
 		].map(problem => shell.sentence(problem).flat().map(part => part || '').join(''));
 	})`)
 	b.until(`window.said?.[0] === 'The disk of this server is slow'`)
 	b.until(`said[1] === 'The disk of b:1 is slow'`)
 	b.until(`said[2] === 'Check the disk of the leader or master: it cannot create a snapshot for c:1'`)
 	b.until(`said[3] === 'c:1 is connected, but has a problem'`)
-	b.until(`said[4] === said[3]`) // from an older leader
 }

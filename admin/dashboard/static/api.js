@@ -50,8 +50,6 @@ export async function send(method, path, body, query) {
 }
 export const get = (path, query) => send('GET', path, undefined, query);
 const olderServer = () => Object.assign(Error(t('x.older')), { status: 400 });
-/** get, for an endpoint that an older leader lacks */
-export const getNew = (path, query) => get(path, query).catch(e => Promise.reject(e.status === 404 ? olderServer() : e));
 /** An older leader ignores selectors that it does not know, and would select other messages, so the response must echo them. */
 function checkSelectors(query, answer) {
   if (['class', 'search'].some(selector => query[selector] && !answer[selector])) throw olderServer();
@@ -116,10 +114,10 @@ export const recentGroups = name => keep(`groups ${name}`, 11e3, () => get(of(na
 /** A queue's messages by job class, as old as recentMessages */
 export const recentBacklog = (name, state) => keep(`backlog ${name} ${state}`, 11e3, () => get(of(name, '/backlog'), { state }));
 /** The job log of a queue, or of all if name is missing */
-export const jobLog = (name, query) => getNew(name ? `job-log?queue=${safeName(name)}` : 'job-log', query);
+export const jobLog = (name, query) => get(name ? `job-log?queue=${safeName(name)}` : 'job-log', query);
 /** Messages that match, in one queue or in all */
 export const messages = (name, query) => collect(get, of(name, '/messages'), query);
-export const searchAll = query => collect(getNew, 'search', query);
+export const searchAll = query => collect(get, 'search', query);
 /** Fills a page. The server bounds the work of a request, so a response may be empty although others follow. */
 async function collect(request, path, query) {
   const all = { messages: [], searched: 0, unread: 0 },

@@ -1,7 +1,7 @@
 // @ts-check
 // The job classes of all queues, sortable by each figure
 import { h, t, num, dur, unit, link, queueLink, wrappable } from './base.js';
-import { after, getNew } from './api.js';
+import { after, get } from './api.js';
 import { page, search, blank } from './shell.js';
 import { table } from './table.js';
 import { SLOW, badges, failedShare, failureChange, period, runChange, runTime, runTimeP95, slowdown, waitTime } from './figures.js';
@@ -55,7 +55,7 @@ page({
   async load() {
     const classes = [];
     for (let from; ; ) {
-      const list = await getNew('classes', { limit: 1000, after: from });
+      const list = await get('classes', { limit: 1000, after: from });
       classes.push(...list.classes);
       from = after(list);
       if (!from) return { ...list, classes };
