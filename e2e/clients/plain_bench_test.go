@@ -51,7 +51,7 @@ func BenchmarkTargetPlainAcks(b *testing.B) {
 
 	program := *plainControl
 	if program == "" {
-		program = harness.ReleaseBinary(b, "235e50ea")
+		program = harness.ReleaseBinary(b, harness.PreviousRelease())
 	}
 	control := startPlainServers(b, program, setups...)
 	current := startPlainServers(b, harness.Binary(b), setups...)
