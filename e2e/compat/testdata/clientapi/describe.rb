@@ -44,7 +44,7 @@ end
 FILES.each { |file| require File.join(LIB, file) }
 adapter = ActiveJob::QueueAdapters::QserverAdapter
 public_constants = (Qserver.constants - INTERNAL).map { Qserver.const_get(_1) }.grep(Module)
-[*public_constants, adapter, adapter::Config, adapter::Pool, adapter::Connection].each { describe(_1) }
+[*public_constants, adapter, adapter::Config].each { describe(_1) }
 describe_method("Qserver::Client#enqueue options", Qserver::Protocol.method(:enqueue))
 say("Rails configuration", "", "config.qserver") if Qserver::Railtie.config.qserver.is_a?(adapter::Config)
 
