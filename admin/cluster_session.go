@@ -13,7 +13,6 @@ import (
 
 	"qserver/access"
 	"qserver/admin/journal"
-	"qserver/storage/queue"
 )
 
 // syncLogoutsWithJournal, refreshLogouts, publishLogouts and checkForwardedSession may take Sessions.mu, so their
@@ -51,13 +50,7 @@ type logouts struct {
 
 // sharesLogouts reports whether this node can exchange logouts with the others. Until it can, it issues no signed
 // cookies and accepts none that it has not seen before.
-func (s *Sessions) sharesLogouts() bool {
-	logoutJournal := s.logouts.Load()
-	if !s.inCluster() || logoutJournal == nil {
-		return false
-	}
-	return logoutJournal.store.Format() >= queue.Format3
-}
+func (s *Sessions) sharesLogouts() bool { return s.inCluster() && s.logouts.Load() != nil }
 
 // sign turns a random ID into the value of a signed cookie: LOGIN_TIME_MS.BASE64_USER.ID.SIGNATURE.
 func (s *Sessions) sign(user access.User, id string, began time.Time) string {

@@ -24,15 +24,8 @@ type replicaStore struct {
 	leads bool
 
 	mu       sync.Mutex
-	format   int
 	journals map[string][]journal.Entry
 	version  uint64
-}
-
-func (s *replicaStore) Format() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.format
 }
 
 func (s *replicaStore) Journal(name string) []journal.Entry {
@@ -102,7 +95,7 @@ func newSessionNode(t *testing.T, accounts admin.Accounts, leader *sessionNode) 
 
 // open starts the node with an empty store.
 func (n *sessionNode) open(t *testing.T, accounts admin.Accounts, sessions *admin.Sessions) {
-	n.store = &replicaStore{quietStore: &quietStore{fakeStore: newStore()}, leads: n.leader == nil, format: 3, journals: map[string][]journal.Entry{}}
+	n.store = &replicaStore{quietStore: &quietStore{fakeStore: newStore()}, leads: n.leader == nil, journals: map[string][]journal.Entry{}}
 	s := &admin.Server{Accounts: accounts, Cluster: n, Folder: t.TempDir(), Sessions: sessions}
 	n.Server = s
 	s.Attach(n.store)
@@ -239,17 +232,6 @@ func TestClusterSessionLimit(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		wantSession(t, "the oldest", cookies[0], "401 401", leader, a)
 		wantSession(t, "the next", cookies[1], "200 200", leader, a)
-	})
-}
-
-// Before format 3 no logout can be replicated, so no login may be.
-func TestSessionsStayLocalInFormat2(t *testing.T) {
-	withSessionNodes(t, func(t *testing.T, leader, a, _ *sessionNode) {
-		a.store.mu.Lock()
-		a.store.format = 2
-		a.store.mu.Unlock()
-		wantSession(t, "its own login", a.login(t, "ann"), "401 200", leader, a)
-		wantSession(t, "another node's login", leader.login(t, "ann"), "200 401", leader, a)
 	})
 }
 

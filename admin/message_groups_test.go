@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/admin"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -77,20 +76,6 @@ func TestBadGroupsAreRefused(t *testing.T) {
 		s.want("POST actions", `{"do": "purge", "filter": {"group": "a"}}`, 400, "use delete")
 		s.want("GET count", "", 200, `{"count":1}`)
 		s.want("GET groups", "", 200, `{"groups":[],"complete":true}`)
-	})
-}
-
-func TestGroupsNeedFormat4(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		st, err := storage.Open(t.TempDir(), storage.Options{MaxFormat: 3, SegmentBytes: 1 << 20, MinFreeDisk: 1})
-		s := &scenario{T: t, server: &admin.Server{}}
-		s.must(err)
-		defer st.Close()
-		s.server.Attach(st)
-		s.call("POST", "messages", `{}`)
-		s.want("POST messages", `{"group": "a"}`, 409, "data format 4")
-		s.want("POST actions", `{"do": "delete", "state": "ready", "filter": {"group": "a"}}`, 409, "data format 4")
-		s.want("GET count", "", 200, `{"count":1}`)
 	})
 }
 

@@ -76,12 +76,10 @@ func addStoreStatus(status *apitypes.Status, store Store) {
 
 	if reporter, ok := store.(formatReporter); ok {
 		status.Format = reporter.Format()
-		status.FormatHeldBy = reporter.FormatHeldBy()
 	}
 }
 
 // formatReporter is an optional part of Store.
 type formatReporter interface {
 	Format() int
-	FormatHeldBy() string
 }

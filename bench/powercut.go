@@ -77,7 +77,7 @@ func (c *cutCase) String() string { return c.name + ", " + c.workload }
 func (c *cutCase) hasActivity() bool { return cutWorkloads[c.workload].hasActivity }
 
 // hasGroups reports whether the case's load includes message groups and job keys.
-func (c *cutCase) hasGroups() bool { return c.isQserver && !cutWorkloads[c.workload].oldFormat }
+func (c *cutCase) hasGroups() bool { return c.isQserver && !cutWorkloads[c.workload].noLoad }
 
 // fsyncs reports whether t is a qserver that guarantees to keep every acknowledged enqueue.
 func fsyncs(t target) bool {

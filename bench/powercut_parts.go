@@ -1,8 +1,10 @@
 package main
 
 import (
+	"archive/zip"
 	"bytes"
 	"context"
+	_ "embed"
 	"errors"
 	"fmt"
 	"net/http"
@@ -10,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"qserver/bench/client"
@@ -26,7 +27,7 @@ type cutWorkload struct {
 	flags        []string                                  // of qserver
 	runUntilCut  func(*powerCutRun, context.Context) error // starts the load, and returns at the moment of the cut
 	hasActivity  bool                                      // runUntilCut sets powerCutRun.wasInterrupted
-	oldFormat    bool                                      // the data format has no groups or job keys
+	noLoad       bool                                      // the cut falls before the server accepts clients
 	keepsRunning bool                                      // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
 
@@ -36,7 +37,7 @@ var cutWorkloads = map[string]cutWorkload{
 	"load":       {runUntilCut: (*powerCutRun).runLoadUntilCut},
 	"running":    {runUntilCut: (*powerCutRun).runLoadUntilCut, keepsRunning: true},
 	"checkpoint": {runUntilCut: (*powerCutRun).checkpointUntilCut, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
-	"migration":  {runUntilCut: (*powerCutRun).migrateUntilCut, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
+	"migration":  {runUntilCut: (*powerCutRun).migrateUntilCut, hasActivity: true, noLoad: true},
 	"backup":     {runUntilCut: (*powerCutRun).backUpUntilCut, hasActivity: true},
 	"crowd":      {runUntilCut: (*powerCutRun).runCrowdUntilCut, hasActivity: true, keepsRunning: true},
 }
@@ -228,103 +229,88 @@ func (r *powerCutRun) checkpointUntilCut(ctx context.Context) error {
 	})
 }
 
-// migrateUntilCut starts the upgrade from data format 2 to 3 under load, and blocks until the caller should cut the
-// power. The upgrade migrates the server's dedup IDs, so some are stored first.
+// oldData is a data directory in format 2, which this version cannot write. Its queue "old" has oldJobs jobs, each with
+// a dedup ID that lasts until 2099.
+//
+//go:embed testdata/format-2.zip
+var oldData []byte
+
+const (
+	oldJobs = 20_000 // enough that the migration of their IDs takes several steps
+
+	// These texts in the server's log enclose the migration.
+	migrationBeginsText = "migrating dedup IDs"
+	migrationDoneText   = "dedup IDs migrated"
+)
+
+// migrateUntilCut starts the server on oldData, and returns when the power should be cut: shortly after the server has
+// begun to migrate the dedup IDs.
 func (r *powerCutRun) migrateUntilCut(ctx context.Context) error {
 	srv := r.members[0]
-	if err := r.storeDedupIDs(ctx); err != nil {
-		return err
-	}
 	if err := srv.proc.stop(); err != nil {
 		return err
 	}
-
-	// Allow the upgrade at the next start, and follow its progress in the server's log.
-	srv.flags = slices.Concat(srv.flags, []string{"-max-format", "3"})
-	outsideDisk := filepath.Dir(r.disks[0].Path()) // so that the log survives the cut
-	logPath := filepath.Join(outsideDisk, "migration.log")
-
-	// The cut has interrupted the upgrade if the log shows its start but not its end.
-	r.wasInterrupted = func() bool {
-		return logContains(logPath, formatUpgradedText) && !logContains(logPath, migrationDoneText)
+	if err := r.installOldData(); err != nil {
+		return err
 	}
 
-	// After the restart, the server must still recognize every dedup ID.
-	r.checkRecovery = r.resendDedupIDs
+	outsideDisk := filepath.Dir(r.disks[0].Path()) // so that the log survives the cut
+	logPath := filepath.Join(outsideDisk, "migration.log")
+	r.wasInterrupted = func() bool { return !logContains(logPath, migrationDoneText) }
+	r.checkRecovery = r.checkOldData
 
 	proc, err := r.env.startServer(ctx, logPath, srv.binary, srv.commandLine()...)
 	if err != nil {
 		return err
 	}
 	srv.proc = proc
-	r.startLoad(ctx)
 
-	return r.awaitMigrationCut(ctx, srv, logPath)
-}
-
-const (
-	cutDedupIDs = 2 * cutBacklog // enough that their migration takes several steps
-
-	// These texts in the server's log show the progress of the upgrade.
-	formatUpgradedText    = "data format upgraded"
-	migrationProgressText = "migrating dedup IDs"
-	migrationDoneText     = "remaining=0"
-)
-
-// storeDedupIDs enqueues cutDedupIDs messages, each with its own dedup ID.
-func (r *powerCutRun) storeDedupIDs(ctx context.Context) error {
-	if err := r.members[0].command(ctx, "set", cutQueue, "dedup_window=1h"); err != nil {
+	hasBegun := func() bool { return logContains(logPath, migrationBeginsText) }
+	if err := proc.pollWhileRunning(ctx, "dedup IDs are migrated", hasBegun); err != nil {
 		return err
 	}
-	return r.fill(ctx, cutDedupIDs, func(i, _ int) []byte { return cutDedupKey(i) })
+	return r.sleepUpTo(ctx, 60*time.Millisecond)
 }
 
-// resendDedupIDs sends every dedup ID again. If the server has forgotten one, it stores the body "duplicate", which the
-// final drain counts as corrupt.
-func (r *powerCutRun) resendDedupIDs(ctx context.Context) error {
+// installOldData durably replaces the data of the stopped server with oldData.
+func (r *powerCutRun) installOldData() error {
+	archive, err := zip.NewReader(bytes.NewReader(oldData), int64(len(oldData)))
+	if err != nil {
+		return err
+	}
+
+	dir := r.members[0].data
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := os.CopyFS(dir, archive); err != nil {
+		return err
+	}
+	return r.disks[0].Sync()
+}
+
+// checkOldData sends every dedup ID of oldData again, and then takes its jobs. A forgotten ID adds a job.
+func (r *powerCutRun) checkOldData(ctx context.Context) error {
 	conn, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 
-	sendDuplicate := func(i int) { conn.AppendSet(cutDedupKey(i), noFlags, []byte("duplicate")) }
+	sendDuplicate := func(i int) { conn.AppendSet(fmt.Appendf(nil, "old/dedup=%0128d", i), noFlags, []byte("duplicate")) }
 	readReply := func(int) error { return conn.ReadStored() }
-	return pipelined(conn, cutDedupIDs, sendDuplicate, readReply)
-}
-
-// cutDedupKey returns the key that enqueues with dedup ID i.
-func cutDedupKey(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
-
-// awaitMigrationCut follows a data format upgrade in the log of srv, and returns when the power should be cut. The
-// server first switches to the new format, and later migrates its dedup IDs in batches. The cut comes shortly after the
-// switch in a third of the calls, and otherwise shortly after the first batch.
-func (r *powerCutRun) awaitMigrationCut(ctx context.Context, srv *server, logPath string) error {
-	hasSwitched := func() bool { return logContains(logPath, formatUpgradedText) }
-	if err := srv.proc.pollWhileRunning(ctx, "the format switches", hasSwitched); err != nil {
+	if err := pipelined(conn, oldJobs, sendDuplicate, readReply); err != nil {
 		return err
 	}
 
-	cutAtSwitch := r.random.IntN(3) == 0
-	if cutAtSwitch {
-		return r.sleepUpTo(ctx, 5*time.Millisecond)
-	}
-
-	isReady := func() bool {
-		_, err := srv.http(ctx, http.MethodGet, "/readyz")
-		return err == nil
-	}
-	if err := srv.proc.pollWhileRunning(ctx, "the server is ready", isReady); err != nil {
+	bodies := make(map[string]int)
+	if err := r.drain(ctx, "old", func(body []byte) { bodies[string(body)]++ }); err != nil {
 		return err
 	}
-
-	// The migration begins with the first checkpoint, so request one in the background.
-	r.clients.Go(func() { srv.http(ctx, http.MethodPost, checkpointNow) })
-	firstBatchDone := func() bool { return logContains(logPath, migrationProgressText) }
-	if err := srv.proc.pollWhileRunning(ctx, "dedup IDs are migrated", firstBatchDone); err != nil {
-		return err
+	if bodies["old"] != oldJobs || len(bodies) != 1 {
+		return fmt.Errorf("the queue old has these numbers of each body: %v, but should have %d of \"old\"", bodies, oldJobs)
 	}
-	return r.sleepUpTo(ctx, 20*time.Millisecond)
+	return nil
 }
 
 // logContains reports whether the log file at path has text so far.

@@ -174,29 +174,6 @@ func TestResumedActionWaitsForSlaves(t *testing.T) {
 	})
 }
 
-func TestActionBecomesDurableWithTheFormat(t *testing.T) {
-	for _, upgrade := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			dir, old := t.TempDir(), smallLog
-			old.MaxFormat = 2
-			noError(t, open(t, dir, old).Close())
-			s, err := storage.OpenPassive(dir, smallLog)
-			noError(t, err)
-			id := slowRedrive(t, s)
-			if upgrade {
-				noError(t, s.UpgradeFormat())
-			}
-			wantProgress(t, s, id, time.Second, 4, 6, false)
-			noError(t, s.Close())
-			if upgrade {
-				wantProgress(t, open(t, dir, smallLog), id, 10*time.Second, 10, 0, true)
-			} else if s = open(t, dir, old); s.Format() != 2 || len(s.Actions()) != 0 {
-				t.Errorf("format %d, actions %+v", s.Format(), s.Actions())
-			}
-		})
-	}
-}
-
 func TestOnlyEndedActionsAreEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()

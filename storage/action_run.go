@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"qserver/storage/checkpoint"
-	"qserver/storage/queue"
 )
 
 const (
@@ -118,7 +117,7 @@ func (s *Store) addAndLaunchActionLocked(run *actionRun, req *ActionRequest, cou
 
 	existing := s.allProgressLocked()
 	progress := newActionProgress(run.change, count, existing)
-	progress.Volatile = !s.canLogActionLocked(run.storedBytes()) // then it does not survive a restart
+	progress.Volatile = !canLogAction(run.storedBytes()) // then it does not survive a restart
 	if req.Filter.Search != "" {
 		progress.Unread = new(count.unreadable) // how many bodies could not be searched completely
 	}
@@ -197,11 +196,9 @@ func logSpaceForAction(size int) int64 {
 	return requestBytes/bodylessRecordBytes + 2*progressRecords
 }
 
-// canLogActionLocked reports whether an action whose request has size bytes can be written to the log. If not, the
+// canLogAction reports whether an action whose request has size bytes can be written to the log. If not, the
 // action is volatile: it exists only in this server's memory.
-func (s *Store) canLogActionLocked(size int) bool {
-	return s.ix.Format() >= queue.Format3 && size <= maxActionBytes
-}
+func canLogAction(size int) bool { return size <= maxActionBytes }
 
 // storedBytes returns the size of the action's request and message IDs in their stored form.
 func (r *actionRun) storedBytes() int { return len(r.encodedRequest) + len(r.encodedIDs) }
@@ -520,7 +517,7 @@ func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Plac
 	// A volatile action exists only in memory. If an upgrade of the data format now allows it, log the whole action.
 	// Otherwise save only its progress.
 	size := r.storedBytes()
-	becameLoggable := r.Volatile && s.canLogActionLocked(size)
+	becameLoggable := r.Volatile && canLogAction(size)
 	if becameLoggable && s.admission.logFitsRecordsLocked(logSpaceForAction(size)) {
 		r.Volatile = false
 		r.saveLocked()

@@ -126,7 +126,7 @@ func (r *ActionRequest) keepsDue() bool {
 	return r.KeepDue && r.State == Delayed && r.toOtherQueue()
 }
 
-// Action is a running or finished ActionRequest with its progress. From format 3 on, it resumes after a restart or a
+// Action is a running or finished ActionRequest with its progress. It resumes after a restart or a
 // change of master. Once it has ended, Filter.Text and Filter.Search are empty.
 type Action struct {
 	ID string
@@ -154,7 +154,7 @@ func (e *ChangedError) Error() string {
 // StartAction starts the bulk action req in the background, on the messages that match its filter now. Nothing starts
 // if ctx ends before they are counted.
 //
-// Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if req.To
+// Errors: ErrBadAction, ErrBadOption, ErrNotFound if there is no such queue, settings.ErrName if req.To
 // is not a valid name, a *ChangedError if the count is not req.Expect, and those of any write, such as ErrReadOnly and
 // ErrDiskFull.
 func (s *Store) StartAction(ctx context.Context, req ActionRequest) (started Action, err error) {

@@ -241,14 +241,6 @@ func TestSuspectsDoNotBlockABusyHolderForGood(t *testing.T) {
 	})
 }
 
-func TestNoSuspectsInFormat2(t *testing.T) {
-	withSuspects(t, storage.Options{MaxFormat: 2}, func(t *testing.T, s *storage.Store, c *storage.Session) {
-		if st, _ := s.Queue(q); st.Dead != 2 {
-			t.Errorf("got %+v, want two dead letters", st)
-		}
-	})
-}
-
 // A lease that expires while its connection keeps working, as behind a proxy, is that job's own failure.
 func TestLapseOnAWorkingConnectionCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

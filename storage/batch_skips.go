@@ -66,7 +66,7 @@ func (sess *Session) countSkipped(name []byte, req *PutRequest, skipped skippedJ
 // hasJoined reports whether a member with this dedup ID has joined the batch from the named queue. It may read the disk.
 func (sess *Session) hasJoined(name, dedup []byte, batchID uint64) (bool, error) {
 	hash := queue.HashDedup(string(name), dedup).InBatch(batchID)
-	_, found, err := sess.lockAndLookUpHash(nil, nil, hash, sess.store.lockIndexIgnoringSpace)
+	_, found, err := sess.lockAndLookUpHash(hash, sess.store.lockIndexIgnoringSpace)
 	if err == nil {
 		sess.store.unlockIndex()
 	}

@@ -14,16 +14,15 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
-	"qserver/storage/queue"
 )
 
 // keepUntilRefused enqueues large jobs, keeps every fourth and acks the rest once the tree has them. It returns how many were
 // kept before the first refusal.
-func keepUntilRefused(t *testing.T, format, size int) (kept int) {
+func keepUntilRefused(t *testing.T, size int) (kept int) {
 	disk, _ := testdisk.Small(t, 40<<20)
 	synctest.Test(t, func(t *testing.T) {
 		dir, o := filepath.Join(disk, "data"), smallOptions()
-		o.MaxFormat, o.Sync, o.MinFreeDisk = format, storage.SyncNever, 64<<20
+		o.Sync, o.MinFreeDisk = storage.SyncNever, 64<<20
 		s := open(t, dir, o)
 		c := s.NewSession()
 		defer c.Close()
@@ -52,12 +51,12 @@ func keepUntilRefused(t *testing.T, format, size int) (kept int) {
 	return kept
 }
 
-// Format 3 deletes a body at once.
 func TestDeletedBodiesDoNotFillDisk(t *testing.T) {
+	// This many jobs fit in data format 3, which frees the space of a deleted body at once.
+	controls := map[int]int{largeSize: 6131, 100_000: 324}
+
 	for _, size := range testmode.Size([]int{largeSize, 100_000}, []int{100_000}) {
-		control, got := keepUntilRefused(t, queue.Format3, size), keepUntilRefused(t, queue.Format4, size)
-		t.Logf("%d bytes: %d jobs, and %d in format 3", size, got, control)
-		if got < control*9/10 {
+		if got, control := keepUntilRefused(t, size), controls[size]; got < control*9/10 {
 			t.Errorf("refused with %d jobs of %d bytes, expected about %d", got, size, control)
 		}
 	}

@@ -14,7 +14,6 @@ import (
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
-	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 )
@@ -120,18 +119,14 @@ func testLargeBodyFollowsItsMessage(t *testing.T) {
 	}
 }
 
-// Bodies stay in their rows until format 4 is active, and afterwards until their rows change.
-func TestBodiesMoveOutOnlyInFormat4(t *testing.T) {
-	dir := t.TempDir()
-	s := open(t, dir, storage.Options{MaxFormat: queue.Format3})
-	putMany(t, s, "q", 10, largeSize)
-	noErrors(t, s.Close())
+// The bodies of format 3 stay in their rows until those change.
+func TestOldBodiesMoveOutWithTheirRows(t *testing.T) {
+	dir := recorded(t, "bodies-3", t.TempDir()) // ten jobs of largeSize
 	format3 := tree.Options{Tables: schema.Specs()[:schema.Bodies]}
 	_, err := tree.Check(folder.TreePath(dir), format3, nil, nil)
 	noErrors(t, err)
 
-	s = open(t, dir, storage.Options{})
-	noErrors(t, s.UpgradeFormat())
+	s := open(t, dir, storage.Options{})
 	c := s.NewSession()
 	reserve(t, c, storage.ReserveOptions{})
 	noErrors(t, c.Release(q, storage.Pick{}, time.Hour), c.Commit())

@@ -15,35 +15,29 @@ import (
 
 // The slave gets records, but no heartbeat, as from a busy master.
 func TestSlaveWithWrongClockKeepsOnlyLiveDedupIDs(t *testing.T) {
-	for _, format := range []int{2, 4} {
-		for _, shift := range []time.Duration{2 * time.Hour, -2 * time.Hour} {
-			synctest.Test(t, func(t *testing.T) {
-				o := modelOptions()
-				o.MaxFormat = format
-				master := open(t, t.TempDir(), o)
-				master.Retention().Retain("2", 0)
-				o.Master = testMaster
-				slave := &modelReplica{s: open(t, t.TempDir(), storage.WithClockShift(o, shift))}
-				c := master.NewSession()
-				defer c.Close()
+	for _, shift := range []time.Duration{2 * time.Hour, -2 * time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			o := modelOptions()
+			master := open(t, t.TempDir(), o)
+			master.Retention().Retain("2", 0)
+			o.Master = testMaster
+			slave := &modelReplica{s: open(t, t.TempDir(), storage.WithClockShift(o, shift))}
+			c := master.NewSession()
+			defer c.Close()
 
-				for i := range 3 {
-					time.Sleep(3 * time.Minute)
-					putReq(t, c, "q", storage.PutRequest{Dedup: fmt.Append(nil, i)})
-					if err := errors.Join(slave.fetch(master), slave.deliver(math.MaxInt), slave.s.Checkpoint(t.Context())); err != nil {
-						t.Fatal(err)
-					}
+			for i := range 3 {
+				time.Sleep(3 * time.Minute)
+				putReq(t, c, "q", storage.PutRequest{Dedup: fmt.Append(nil, i)})
+				if err := errors.Join(slave.fetch(master), slave.deliver(math.MaxInt), slave.s.Checkpoint(t.Context())); err != nil {
+					t.Fatal(err)
 				}
+			}
 
-				time.Sleep(2 * time.Second)
-				if rows := storage.DedupRows(slave.s); rows[0]+rows[1] != 1 {
-					t.Errorf("format %d, shift %v: the slave's tree has %v dedup IDs, want 1", format, shift, rows)
-				}
-				if got, want := storage.LegacyDedupBytes(slave.s), storage.LegacyDedupBytes(master); got != want {
-					t.Errorf("format %d, shift %v: dedup IDs take %d bytes of the slave's memory, want %d", format, shift, got, want)
-				}
-			})
-		}
+			time.Sleep(2 * time.Second)
+			if rows := storage.DedupRows(slave.s); rows[0]+rows[1] != 1 {
+				t.Errorf("shift %v: the slave's tree has %v dedup IDs, want 1", shift, rows)
+			}
+		})
 	}
 }
 
@@ -92,36 +86,34 @@ func TestDeadTTLWithDoubtedClock(t *testing.T) {
 
 // The master's clock is shifted back, so the slave's is ahead for offline commands too.
 func TestSlaveWithClockAheadKeepsJobsInItsFiles(t *testing.T) {
-	for _, format := range []int{2, 4} {
-		for _, event := range []string{"snapshot", "defrag"} {
-			synctest.Test(t, func(t *testing.T) {
-				dir, o := t.TempDir(), storage.Options{MaxFormat: format, RetainAll: true}
-				master := open(t, t.TempDir(), storage.WithClockShift(o, -2*time.Hour))
-				job := storage.PutRequest{Delay: time.Hour, Dedup: []byte("id")}
-				putReq(t, master.NewSession(), "q", job)
+	for _, event := range []string{"snapshot", "defrag"} {
+		synctest.Test(t, func(t *testing.T) {
+			dir, o := t.TempDir(), storage.Options{RetainAll: true}
+			master := open(t, t.TempDir(), storage.WithClockShift(o, -2*time.Hour))
+			job := storage.PutRequest{Delay: time.Hour, Dedup: []byte("id")}
+			putReq(t, master.NewSession(), "q", job)
 
-				if event == "snapshot" {
-					noErrors(t, master.Checkpoint(t.Context()))
-					copyTo(t, master, dir)
-				} else {
-					crashed := openSlave(t, dir, o)
-					ship(t, master, crashed, 1<<20)
-					noErrors(t, storage.Abandon(crashed))
-					_, _, err := offline.Defrag(dir, nil)
-					noErrors(t, err)
-				}
+			if event == "snapshot" {
+				noErrors(t, master.Checkpoint(t.Context()))
+				copyTo(t, master, dir)
+			} else {
+				crashed := openSlave(t, dir, o)
+				ship(t, master, crashed, 1<<20)
+				noErrors(t, storage.Abandon(crashed))
+				_, _, err := offline.Defrag(dir, nil)
+				noErrors(t, err)
+			}
 
-				slave := openSlave(t, dir, o)
-				time.Sleep(15 * time.Second)
-				noErrors(t, slave.Checkpoint(t.Context()))
-				slave.Clock().Shift(-2 * time.Hour)
-				noErrors(t, slave.Promote())
+			slave := openSlave(t, dir, o)
+			time.Sleep(15 * time.Second)
+			noErrors(t, slave.Checkpoint(t.Context()))
+			slave.Clock().Shift(-2 * time.Hour)
+			noErrors(t, slave.Promote())
 
-				putReq(t, slave.NewSession(), "q", job) // a duplicate
-				if got, _ := slave.Queue(q); got.Ready != 0 || got.Delayed != 1 {
-					t.Errorf("format %d, %s: %d ready and %d delayed jobs, want 0 and 1", format, event, got.Ready, got.Delayed)
-				}
-			})
-		}
+			putReq(t, slave.NewSession(), "q", job) // a duplicate
+			if got, _ := slave.Queue(q); got.Ready != 0 || got.Delayed != 1 {
+				t.Errorf("%s: %d ready and %d delayed jobs, want 0 and 1", event, got.Ready, got.Delayed)
+			}
+		})
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"qserver/storage/queue"
 	"qserver/storage/tree"
@@ -55,13 +54,12 @@ func (sess *Session) lockAndLookUpDedup(
 		now, err = lock()
 		return now, false, err
 	}
-	return sess.lockAndLookUpHash(name, req.Dedup, queue.HashDedup(string(name), req.Dedup), lock)
+	return sess.lockAndLookUpHash(queue.HashDedup(string(name), req.Dedup), lock)
 }
 
-// lockAndLookUpHash is lockAndLookUpDedup for the hash of a dedup ID. The queue's name and the ID itself only serve to
-// find entries of formats 1 and 2, and may be nil.
+// lockAndLookUpHash is lockAndLookUpDedup for the hash of a dedup ID.
 func (sess *Session) lockAndLookUpHash(
-	name, id []byte, hash queue.DedupHash, lock func() (now int64, err error),
+	hash queue.DedupHash, lock func() (now int64, err error),
 ) (now int64, duplicate bool, err error) {
 	s := sess.store
 	file := s.checkpointer.file
@@ -71,7 +69,7 @@ func (sess *Session) lockAndLookUpHash(
 		return now, false, err
 	}
 
-	if s.ix.DuplicateInMemory(s.ix.Lookup(name), id, hash) {
+	if s.ix.DuplicateInMemory(hash) {
 		return now, true, nil
 	}
 	if !file.MayHaveDedup(hash) {
@@ -123,7 +121,7 @@ func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
 // dedupStepsPerTick bounds the maintenance between two checks for memory pressure.
 const dedupStepsPerTick = 8
 
-// maintainDedup does a few steps of migrating and deleting dedup IDs. It runs every second even if nothing is written,
+// maintainDedup does a few steps of deleting expired dedup IDs. It runs every second even if nothing is written,
 // because IDs expire, and because the sweep rebuilds their Bloom filters after a start.
 func (cp *checkpointer) maintainDedup(ctx context.Context) {
 	for range dedupStepsPerTick {
@@ -132,11 +130,10 @@ func (cp *checkpointer) maintainDedup(ctx context.Context) {
 		}
 
 		cp.treeMu.Lock()
-		moreToMigrate := cp.migrateDedup()
-		moreToSweep := cp.sweepDedup()
+		more := cp.sweepDedup()
 		cp.treeMu.Unlock()
 
-		if !moreToMigrate && !moreToSweep {
+		if !more {
 			return
 		}
 	}
@@ -154,46 +151,3 @@ func (cp *checkpointer) sweepDedup() (more bool) {
 	}
 	return more
 }
-
-// dedupMigration is the state of the migration of dedup IDs to format 3. It is guarded by treeMu.
-type dedupMigration struct {
-	done    bool
-	retryAt time.Time
-}
-
-// migrateDedup moves one batch of dedup IDs on disk from the old table (data formats 1 and 2) to the new one (format
-// 3). It reports whether to call it again at once. A failure is only logged, because all old IDs also stay in memory
-// until the migration is done. The caller must hold treeMu.
-func (cp *checkpointer) migrateDedup() (more bool) {
-	migration := &cp.dedupMigration
-	now := time.Now()
-	if migration.done || !cp.treeHasFormat3() {
-		return false
-	}
-	if now.Before(migration.retryAt) {
-		return false // backing off after a failure
-	}
-
-	expiryCutoffMS := cp.wall.ExpiredUpTo() // expired IDs need not be moved
-	remaining, err := cp.file.MigrateDedup(expiryCutoffMS)
-	if err != nil {
-		cp.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
-		migration.retryAt = now.Add(10 * time.Second)
-		return false
-	}
-	if remaining != 0 {
-		return true
-	}
-
-	// The new table is complete. Drop the old IDs from memory, and wake the enqueues that are waiting for memory.
-	migration.done = true
-	cp.indexMu.Lock()
-	cp.ix.DropLegacyDedup()
-	cp.publishMemoryUseLocked()
-	cp.indexMu.Unlock()
-	cp.admission.wake()
-	return false
-}
-
-// treeHasFormat3 reports whether the tree includes a record of format 3 or later. The caller must hold treeMu.
-func (cp *checkpointer) treeHasFormat3() bool { return cp.file.Records() >= queue.Format3 }

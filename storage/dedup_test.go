@@ -106,19 +106,15 @@ func TestDedupCheckpointDuringLookup(t *testing.T) {
 	}
 }
 
-// The store agrees with a map through expiry, sweeps, merges, crashes, forgotten queues and the format switch.
+// The store agrees with a map through expiry, sweeps, merges, crashes and forgotten queues.
 func TestDedupModel(t *testing.T) {
 	for seed := range testmode.Size[uint64](4, 1) {
 		synctest.Test(t, func(t *testing.T) {
 			rng, dir, o := rand.New(rand.NewPCG(seed, testmode.Seed(t))), t.TempDir(), dedupOptions()
-			o.MaxFormat, o.DedupWindow, o.ForgetAfter = 2, 5*time.Minute, time.Second
+			o.DedupWindow, o.ForgetAfter = 5*time.Minute, time.Second
 			s, until := openManual(t, dir, o), map[[2]string]time.Time{}
 			for step := range 200 {
 				action, name := rng.IntN(12), []string{"a", "a1"}[rng.IntN(2)]
-				if step == 40 {
-					storage.StageFormat(s)
-					action = -1
-				}
 				switch action {
 				case 0, 1:
 					time.Sleep(time.Duration(rng.IntN(4)) * time.Minute)
@@ -132,7 +128,7 @@ func TestDedupModel(t *testing.T) {
 					noErrors(t, storage.Abandon(s))
 					s = openManual(t, dir, o)
 				case 6:
-					if _, exists := s.Queue([]byte(name)); exists && step > 40 {
+					if _, exists := s.Queue([]byte(name)); exists {
 						_, err := s.Purge([]byte(name))
 						time.Sleep(time.Minute)
 						noErrors(t, err, s.Checkpoint(t.Context()), storage.Housekeep(s))
@@ -184,57 +180,6 @@ func TestDedupFiltersAndSweepsOnAnIdleServer(t *testing.T) {
 			}
 		}
 	})
-}
-
-// A step of the migration is one transaction, so a crash after each step covers every state that a power cut can leave.
-func TestDedupMigrationSurvivesCrashes(t *testing.T) {
-	const n, long = 700, "%08000d"
-	dir, o := t.TempDir(), dedupOptions()
-	o.MaxFormat = 2
-	s := openManual(t, dir, o)
-	wantNewIDs(t, s, long, n, n)
-	noErrors(t, s.Checkpoint(t.Context()))
-	storage.MaintainDedup(s)
-	if rows := storage.DedupRows(s); rows != [2]int{n, 0} {
-		t.Fatalf("rows in format 2: %v", rows)
-	}
-	o.MaxFormat = 3
-	steps := 0
-	for left := n; left > 0; steps++ {
-		noErrors(t, storage.Abandon(s))
-		if report, err := offline.Check(dir, nil); err != nil || len(report.Problems) > 0 {
-			t.Fatalf("check: %+v, %v", report.Problems, err)
-		}
-		s = openManual(t, dir, o)
-		wantNewIDs(t, s, long, n, 0)
-		noErrors(t, s.UpgradeFormat(), storage.CheckpointBatch(s))
-		rows := storage.DedupRows(s)
-		if rows[0] >= left || rows[0]+rows[1] != n {
-			t.Fatalf("rows after step %d: %v", steps, rows)
-		}
-		left = rows[0]
-	}
-	wantNewIDs(t, s, long, n, 0)
-	if used := s.Stats().MemoryBytes; steps < 3 || used > 100<<10 {
-		t.Errorf("%d bytes of memory after %d steps", used, steps)
-	}
-}
-
-func TestDedupUpgradeEndsOutOfMemory(t *testing.T) {
-	dir, o := t.TempDir(), dedupOptions()
-	o.MaxFormat, o.RetainAll = 2, true
-	s := open(t, dir, o)
-	wantNewIDs(t, s, "%08000d", 600, 600)
-	noErrors(t, s.Close())
-	o.MaxFormat, o.Memory = 3, 1<<20
-	s, slave := open(t, dir, o), openSlave(t, t.TempDir(), o)
-	ship(t, s, slave, 64<<10)
-	waitFor(t, "the slave's migration", func() bool { return slave.Stats().MemoryBytes < o.Memory/2 })
-	noErrors(t, slave.Promote())
-	for _, s := range []*storage.Store{s, slave} {
-		putMany(t, s, "other", 100, 10)
-		wantNewIDs(t, s, "%08000d", 601, 1)
-	}
 }
 
 func TestDedupCorruptRowCostsOneID(t *testing.T) {

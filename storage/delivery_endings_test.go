@@ -1,7 +1,6 @@
 package storage_test
 
 import (
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -87,28 +86,6 @@ func TestPositionsSurviveMaintenance(t *testing.T) {
 	put(t, c, "q", "new")
 	if got, want := drain(t, s, "q"), []string{"3", "4", "5", "0", "1", "2", "new"}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
-	}
-}
-
-func TestNewOutcomesBeforeFormat4(t *testing.T) {
-	s := open(t, t.TempDir(), storage.Options{MaxFormat: 3})
-	c := s.NewSession()
-	defer c.Close()
-	put(t, c, "q", "a")
-	put(t, c, "q", "b")
-	reserve(t, c, storage.ReserveOptions{})
-	noErrors(t, c.End(q, storage.Pick{}, toBack), c.Commit())
-	if d := reserve(t, c, storage.ReserveOptions{}); string(d.Body) != "a" || d.Deliveries != 1 {
-		t.Errorf("got %q after %d attempts, want a in its old position", d.Body, d.Deliveries)
-	}
-	noErrors(t, c.AckFailed(q, storage.Pick{}, []byte("handled")), c.Commit())
-	wantCounts(t, s, "q", 1, 1, 0)
-	err := s.ChangeSettings(settings.Scope{Name: "q"}, func(v *settings.Values) error { return v.Parse("retry_position", "back") })
-	if !errors.Is(err, storage.ErrOldFormat) {
-		t.Errorf("retry_position: got %v, want ErrOldFormat", err)
-	}
-	if !s.NoteReader("2", 3) {
-		t.Error("a record of format 4 was written")
 	}
 }
 

@@ -193,7 +193,7 @@ func (sess *Session) replaceLocked(r *replacement, checksum uint32) (id uint64, 
 		return 0, ErrVersionChanged
 	}
 
-	if err := s.checkGroupLocked(req); err != nil {
+	if err := checkGroup(req); err != nil {
 		return 0, err
 	}
 	if err := req.checkDelay(r.now); err != nil {

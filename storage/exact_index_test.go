@@ -25,7 +25,6 @@ func TestFollowerLeadsWithoutWritingItsTree(t *testing.T) {
 			o := storage.Options{Consensus: &fakeConsensus{}, SegmentBytes: 1 << 20, MinFreeDisk: 1, Sync: storage.SyncAlways}
 			follower.s = open(t, follower.dir, o)
 			leader := lead(t, &fakeConsensus{committed: follower.add}, o)
-			check(leader.UpgradeFormat())
 			setting(t, leader, "q", "max_deliveries", "5")
 			c := leader.NewSession()
 			defer c.Close()
@@ -70,7 +69,6 @@ func TestFollowerMovesADelayedRowThatIsReplaced(t *testing.T) {
 	noErrors(t, err)
 	defer follower.s.Close()
 	leader := lead(t, &fakeConsensus{committed: follower.add}, o)
-	noErrors(t, leader.UpgradeFormat())
 	c := leader.NewSession()
 	defer c.Close()
 	putReq(t, c, "q", storage.PutRequest{Key: "k", Delay: 200 * time.Millisecond})

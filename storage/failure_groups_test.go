@@ -13,7 +13,6 @@ import (
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
-	"qserver/storage/queue"
 )
 
 // failHandled lets n jobs of q end as handled failures, in as many classes.
@@ -82,22 +81,6 @@ func TestHandledFailuresPersist(t *testing.T) {
 		}
 		same("after a restart without the queue", open(t, dir, o))
 	})
-}
-
-func TestHandledFailuresBeforeFormat4(t *testing.T) {
-	dir, o := t.TempDir(), storage.Options{Sync: storage.SyncNever, MaxFormat: queue.Format3}
-	s := open(t, dir, o)
-	failHandled(t, s, 3, 1)
-	if st, groups := s.Stats(), s.FailureGroups(); st.TotalHandled != 3 || st.FailedAttempts != 3 || len(groups) != 1 || groups[0].Class != "Job0" {
-		t.Errorf("%d handled failures, %d failed attempts, groups %v; want 3 in one group", st.TotalHandled, st.FailedAttempts, groups)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	s = open(t, dir, o)
-	if st, groups := s.Stats(), s.FailureGroups(); st.TotalAcked != 3 || st.TotalHandled != 0 || len(groups) != 0 {
-		t.Errorf("format 3 has stored %d handled failures among %d acks, and the groups %v", st.TotalHandled, st.TotalAcked, groups)
-	}
 }
 
 func TestDefragErasesExpiredFailures(t *testing.T) {

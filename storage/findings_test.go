@@ -26,7 +26,6 @@ func TestCorruptBodyIsUnread(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			s := open(t, dir, storage.Options{})
-			noErrors(t, s.UpgradeFormat())
 			putMany(t, s, "q", 10, size)
 			noErrors(t, s.Close())
 			flip(t, filepath.Join(dir, "tree"), "m5 ")

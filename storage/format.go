@@ -1,13 +1,11 @@
 package storage
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"qserver/storage/queue"
 	"qserver/storage/replica"
@@ -29,8 +27,7 @@ func (s *Store) NoteReader(name string, format int) bool {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	activeFormat := max(s.stagedFormat, queue.RecordFormat) // RecordFormat is active from the start
-	if format < activeFormat {
+	if format < max(s.stagedFormat, queue.BaseFormat) {
 		return false
 	}
 
@@ -53,10 +50,6 @@ func (cm *committer) readableFormatLocked() int {
 	return max(active, acceptedByAll)
 }
 
-// FormatHeldBy returns a human-readable list of what prevents the automatic upgrade of the format. It is empty if
-// nothing does.
-func (s *Store) FormatHeldBy() string { return s.FormatBlockers(queue.AutomaticFormat) }
-
 // FormatBlockers returns a human-readable list of what keeps this server from accepting format. It is empty if nothing
 // does.
 func (s *Store) FormatBlockers(format int) string {
@@ -75,32 +68,21 @@ func (s *Store) FormatBlockers(format int) string {
 	accepted := s.retention.OutdatedFormats()
 	for _, name := range slices.Sorted(maps.Keys(accepted)) {
 		if accepted[name] < format {
-			blockers = append(blockers, s.describeOutdatedSlave(name, format))
+			blockers = append(blockers, s.describeOutdatedSlave(name))
 		}
 	}
 	return strings.Join(blockers, ", ")
 }
 
-// describeOutdatedSlave names a slave that is not known to accept format.
-func (s *Store) describeOutdatedSlave(name string, format int) string {
+// describeOutdatedSlave names a slave that is not known to accept the newest format.
+func (s *Store) describeOutdatedSlave(name string) string {
 	switch {
 	case name == replica.UnnamedMaster:
 		return "the former master"
-	case format <= queue.AutomaticFormat: // the status has the slave's details
-		return "slave " + name
 	case slices.Contains(s.retention.Connected(), name):
 		return "slave " + name + " (it or one of its slaves has an older version or -max-format)"
 	}
 	return "slave " + name + " (disconnected)"
-}
-
-// checkFormatLocked returns ErrOldFormat if records of this format must not be written yet.
-func (cm *committer) checkFormatLocked(format int) error {
-	if format > cm.ix.Format() {
-		return fmt.Errorf("%w: it needs data format %d; "+
-			"qserver status shows what holds the format back, such as -max-format", ErrOldFormat, format)
-	}
-	return nil
 }
 
 // FormatConsensus is a Consensus whose other members may not accept every format.
@@ -161,18 +143,12 @@ func (s *Store) checkCanActivate() error {
 	return nil
 }
 
-// UpgradeFormat activates the newest format up to queue.AutomaticFormat that this server and its slaves accept, if it
-// is the master. Outside a cluster, Open arranges for it to be called. In a cluster, the caller must first check all
-// other nodes.
-func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.AutomaticFormat) }
-
 // UpgradeFormatTo activates the newest data format that this server and its slaves can read, up to the given one. It
 // does nothing and returns nil if that format is not newer, if the store accepts no changes, or if the disk is full.
 func (s *Store) UpgradeFormatTo(format int) error {
 	s.lockIndex()
 	format = min(format, s.readableFormatLocked())
-	current := max(s.stagedFormat, queue.RecordFormat) // RecordFormat is active from the start
-	if format <= current {
+	if format <= max(s.stagedFormat, queue.BaseFormat) {
 		s.unlockIndex()
 		return nil
 	}
@@ -186,26 +162,15 @@ func (s *Store) UpgradeFormatTo(format int) error {
 	return s.flush()
 }
 
-// formatLoop activates queue.AutomaticFormat once the last slave is upgraded.
-func (s *Store) formatLoop(ctx context.Context) {
-	if format := s.Format(); format > s.opts.MaxFormat {
-		s.log.Warn("-max-format has no effect: the data directory already has a newer format", "format", format)
-	}
-	if s.opts.Consensus != nil {
-		return // a cluster upgrades only after it has checked all nodes
-	}
-
-	for s.Format() < min(s.opts.MaxFormat, queue.AutomaticFormat) {
-		// While a slave holds the format back, this does nothing and returns nil. An error is a failed write.
-		if err := s.UpgradeFormat(); err != nil {
-			return
-		}
-
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(time.Second):
-		}
+// announceBaseFormatLocked stages the record that activates queue.BaseFormat, if the history lacks it. next is the
+// record of its own that this node is about to stage. Replicas of other releases thus switch before they receive
+// anything new, and a node that writes nothing leaves its history as it is.
+//
+// A master's first record is an epoch or its first receipts, so no caller that predicts an LSN is affected.
+func (cm *committer) announceBaseFormatLocked(next *queue.Op) {
+	comesFirst := next.Kind == queue.KindEpoch || next.Kind == queue.KindFormat
+	if cm.stagedFormat < queue.BaseFormat && !comesFirst {
+		cm.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: queue.BaseFormat})
 	}
 }
 

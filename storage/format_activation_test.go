@@ -14,14 +14,14 @@ import (
 	"qserver/storage/folder"
 )
 
-// wantFormat5Refused checks that the refusal names blockers, and that the status does not.
+// wantFormat5Refused checks that the refusal names blockers, and that format 4 stays active.
 func wantFormat5Refused(t *testing.T, s *storage.Store, blockers string) {
 	t.Helper()
 	err := storage.ActivateFormat5(s)
 	if !errors.Is(err, storage.ErrOldFormat) || !strings.HasSuffix(err.Error(), "held back by "+blockers) {
 		t.Fatalf("got %v, want ErrOldFormat that names %s", err, blockers)
 	}
-	wantFormat(t, s, 4, "")
+	wantFormat(t, s, 4)
 }
 
 func TestOnlyARequestActivatesFormat5(t *testing.T) {
@@ -32,9 +32,8 @@ func TestOnlyARequestActivatesFormat5(t *testing.T) {
 		noErrors(t, s.Close())
 
 		s = open(t, dir, storage.Options{})
-		noErrors(t, s.UpgradeFormat())
 		time.Sleep(time.Minute)
-		wantFormat(t, s, 4, "")
+		wantFormat(t, s, 4)
 
 		before := s.Position().LSN
 		var requests sync.WaitGroup
@@ -65,13 +64,12 @@ func TestSlavesHoldBackFormat5(t *testing.T) {
 	// The slave is upgraded, and downgraded again. A refused request must not take effect in between.
 	defer s.Retention().BeginSending("2")()
 	s.NoteReader("2", 5)
-	noErrors(t, s.UpgradeFormat())
 	s.NoteReader("2", 4)
 	wantFormat5Refused(t, s, "slave 2 (it or one of its slaves has an older version or -max-format)")
 
 	s.NoteReader("2", 5)
 	noErrors(t, storage.ActivateFormat5(s))
-	wantFormat(t, s, 5, "")
+	wantFormat(t, s, 5)
 }
 
 func TestFormerMasterHoldsBackFormat5(t *testing.T) {
@@ -90,12 +88,11 @@ func TestFormerMasterHoldsBackFormat5(t *testing.T) {
 	})
 }
 
-func TestFormat4SlaveDoesNotHoldBackFormat4(t *testing.T) {
+func TestOutdatedSlaveIsRememberedAfterASnapshot(t *testing.T) {
 	dir := t.TempDir()
-	s := open(t, dir, storage.Options{MaxFormat: 3})
+	s := open(t, dir, storage.Options{})
 	s.NoteReader("3", 4)
 	s.Retention().Retain("3", s.Position().LSN)
-	wantFormat(t, s, 3, "-max-format 3")
 
 	// A snapshot deletes the file of the slaves.
 	part := folder.IncomingPart(dir)

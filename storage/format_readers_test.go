@@ -12,7 +12,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// The first release wrote no formats into the file of its slaves. They hold back the format until they reconnect, but no feature of format 2.
+// The first release wrote no formats into the file of its slaves. They hold back only format 5, until they reconnect.
 func TestSlavesOfAnOlderMaster(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "slaves"), fmt.Appendf(nil, "3\t0\t%d\n", time.Now().UnixMilli()), 0o600); err != nil {
@@ -25,7 +25,7 @@ func TestSlavesOfAnOlderMaster(t *testing.T) {
 	if s.NoteReader("3", 1) {
 		t.Error("a slave that reads only format 1 is accepted")
 	}
-	if s.Reads() != queue.RecordFormat {
+	if s.Reads() != queue.BaseFormat {
 		t.Error("the slave counts as upgraded")
 	}
 	if !s.NoteReader("3", queue.NewestFormat) || s.Reads() != queue.NewestFormat {

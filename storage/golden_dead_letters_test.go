@@ -4,65 +4,14 @@ import (
 	"bytes"
 	"fmt"
 	"testing"
-	"time"
 
 	"qserver/storage"
-	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
 const goldenTime = 1_700_000_000_000 // Unix ms, of all that the golden folder has beside its live messages
 
-// goldenHalf writes every record of format 2 with every field: half 1 is in the tree of the golden folder, half 2 in the log.
-func goldenHalf(t *testing.T, s *storage.Store, half int) {
-	t.Helper()
-	c := s.NewSession()
-	defer c.Close()
-	name := fmt.Sprintf("dead-%d", half)
-	var num uint32
-	enqueue := func(body string) (id uint64) {
-		t.Helper()
-		id = putReq(t, c, name, storage.PutRequest{Body: []byte(body), Priority: storage.DefaultPriority, Lease: time.Minute, Trace: []byte("trace " + body)})
-		for n, q := range s.QueueNames() {
-			if q == name {
-				num = n
-			}
-		}
-		return id
-	}
-	bury := func(body string) (id, lsn uint64) {
-		t.Helper()
-		id = enqueue(body)
-		return id, write(t, s, queue.Op{Kind: queue.KindBury, Queue: num, ID: id, Pri: storage.DefaultPriority, Size: uint32(len(body)), Count: 3,
-			More: &queue.Fields{First: 1700000000, Last: 1700000060, Died: goldenTime, Group: 5, Error: []byte("error of " + body), GroupText: []byte("error")}}, "")
-	}
-	bury("first")
-	back, died := bury("back")
-	write(t, s, queue.Op{Kind: queue.KindRedrive, Queue: num, From: num, ID: back, Pri: storage.DefaultPriority, Flags: 7, Enqueued: goldenTime, DiedAt: died,
-		Group: 5, More: &queue.Fields{Stamp: back + 1, Lease: 60000, First: 1700000000, Last: 1700000060, Back: goldenTime, Trace: []byte("trace back"),
-			Error: []byte("error of back")}}, "back")
-	gone, died := bury("gone")
-	write(t, s, queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: num, ID: gone, DiedAt: died, Group: 5}, "")
-	bury("last")
-
-	failed := &queue.Fields{First: 1700000000, Last: 1700000060, Error: []byte("failed")}
-	id := enqueue("released")
-	write(t, s, queue.Op{Kind: queue.KindRelease, Queue: num, ID: id, Pri: storage.DefaultPriority, Count: 1, NewDue: goldenTime, More: failed}, "")
-	id = enqueue("counted")
-	write(t, s, queue.Op{Kind: queue.KindCount, Queue: num, ID: id, Pri: storage.DefaultPriority, Count: 2, More: failed}, "")
-
-	for _, of := range []settings.Scope{{Name: name}, {Name: name + ".", Prefix: true}} {
-		v := settings.Values{Has: settings.HasMaxItems, MaxItems: 1000}
-		write(t, s, queue.Op{Kind: queue.KindSettings, Name: []byte(of.Name), Prefix: of.Prefix, Value: settings.Append(nil, &v)}, "")
-	}
-	schedule := queue.Schedule{Name: name, Queue: name, Line: "@yearly", Body: []byte("scheduled"), Pri: storage.DefaultPriority, Next: goldenTime}
-	write(t, s, queue.Op{Kind: queue.KindSchedule, Name: []byte(name), Value: queue.AppendSchedule(nil, &schedule)}, "")
-	id = enqueue("before it") + 1
-	write(t, s, queue.Op{Kind: queue.KindEnqueue, Queue: num, ID: id, Pri: storage.DefaultPriority, Enqueued: goldenTime,
-		More: &queue.Fields{Schedule: []byte(name), Next: 1 << 42}}, "scheduled")
-}
-
-// TestGoldenDeadLetters finds in the golden folder what goldenHalf has written.
+// TestGoldenDeadLetters finds every record of format 2 with every field: half 1 is in the golden folder's tree, half 2 in its log.
 func TestGoldenDeadLetters(t *testing.T) {
 	s := openGolden(t, goldenFolder2)
 	c := s.NewSession()

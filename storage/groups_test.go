@@ -228,24 +228,21 @@ func TestAgeOfGroupedMessages(t *testing.T) {
 
 func TestBadGroupIsRefused(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
-	old := open(t, t.TempDir(), storage.Options{MaxFormat: queue.Format3})
 	for _, tt := range []struct {
-		s    *storage.Store
 		p    storage.PutRequest
 		want error
 	}{
-		{s, storage.PutRequest{Group: strings.Repeat("g", queue.MaxGroupName+1)}, storage.ErrBadOption},
-		{s, storage.PutRequest{Group: "\xff"}, storage.ErrBadOption},
-		{s, storage.PutRequest{Key: "\xff"}, storage.ErrBadOption},
-		{s, storage.PutRequest{GroupLimit: 1}, storage.ErrBadOption},
-		{s, storage.PutRequest{Group: "g", GroupLimit: settings.MaxGroupLimit + 1}, storage.ErrBadOption},
-		{s, storage.PutRequest{Group: "g", Priority: queue.MaxGroupPriority + 1}, storage.ErrBadOption},
-		{old, storage.PutRequest{Group: "g"}, storage.ErrOldFormat},
+		{storage.PutRequest{Group: strings.Repeat("g", queue.MaxGroupName+1)}, storage.ErrBadOption},
+		{storage.PutRequest{Group: "\xff"}, storage.ErrBadOption},
+		{storage.PutRequest{Key: "\xff"}, storage.ErrBadOption},
+		{storage.PutRequest{GroupLimit: 1}, storage.ErrBadOption},
+		{storage.PutRequest{Group: "g", GroupLimit: settings.MaxGroupLimit + 1}, storage.ErrBadOption},
+		{storage.PutRequest{Group: "g", Priority: queue.MaxGroupPriority + 1}, storage.ErrBadOption},
 	} {
-		if _, err := tt.s.NewSession().Enqueue(q, tt.p); !errors.Is(err, tt.want) {
+		if _, err := s.NewSession().Enqueue(q, tt.p); !errors.Is(err, tt.want) {
 			t.Errorf("%+v: %v, want %v", tt.p, err, tt.want)
 		}
-		if _, exists := tt.s.Queue(q); exists {
+		if _, exists := s.Queue(q); exists {
 			t.Errorf("%+v has created the queue", tt.p)
 		}
 	}

@@ -3,7 +3,6 @@ package storage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"hash/crc32"
 
 	"qserver/internal/apitypes"
@@ -13,7 +12,7 @@ import (
 )
 
 // CheckImport reports which of the messages from a backup the named queue lacks. It changes nothing, and may wait for
-// the disk. Call Commit before replying to the client. Errors: ErrBadOption, ErrOldFormat, ErrReadOnly, ErrDiskFull,
+// the disk. Call Commit before replying to the client. Errors: ErrBadOption, ErrReadOnly, ErrDiskFull,
 // ErrDamaged, ErrClosed, ErrFailed.
 func (sess *Session) CheckImport(
 	ctx context.Context, name []byte, candidates []apitypes.ImportCandidate,
@@ -39,7 +38,7 @@ func (sess *Session) CheckImport(
 	sess.store.lockIndex()
 	defer sess.store.unlockIndex()
 	sess.confirmReadOnCommitLocked()
-	return results, sess.store.checkAcceptsImportsLocked()
+	return results, sess.store.checkAcceptsChangesLocked()
 }
 
 // FindInherited returns apitypes.ImportChecked.Inherited for the results of CheckImport.
@@ -65,18 +64,6 @@ func (sess *Session) FindInherited(
 		sess.store.unlockIndex()
 	}
 	return ids, nil
-}
-
-// checkAcceptsImportsLocked returns why the store takes no imported messages. Before format 3, their dedup IDs would
-// fill the memory.
-func (s *Store) checkAcceptsImportsLocked() error {
-	if err := s.checkAcceptsChangesLocked(); err != nil {
-		return err
-	}
-	if err := s.checkFormatLocked(queue.Format3); err != nil {
-		return fmt.Errorf("import is %w", err) // the text of err completes the sentence
-	}
-	return nil
 }
 
 // findOriginals looks for the messages of which candidates are copies. A corrupt one counts as missing, because it

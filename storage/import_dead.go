@@ -49,9 +49,6 @@ func (sess *Session) enqueueAndBury(name []byte, req *PutRequest, death queue.De
 	}
 	defer s.unlockIndex()
 
-	if err := s.checkFormatLocked(queue.Format4); err != nil && death.Key != "" {
-		return 0, fmt.Errorf("key is %w", err) // the text of err completes the sentence
-	}
 	rules, dedupWindow := s.applyDefaultsLocked(name, req, now)
 	if admitted, err := sess.admitLocked(name, req, rules, now, duplicate, existing); !admitted {
 		return 0, err

@@ -74,9 +74,8 @@ const repairAdvice = "if this lasts, switch to a replica, or stop the server and
 
 // failedRead is a failed read that has stopped neither the store nor a queue.
 type failedRead struct {
-	text     string
-	at       time.Time
-	loggedAt time.Time // of the last one that was logged
+	text string
+	at   time.Time
 }
 
 // textIfRecent returns the error's text, or "" if no read has failed for five minutes.
@@ -101,18 +100,10 @@ func (cm *committer) noteFailedRead(err error) error {
 	}
 
 	cm.indexMu.Lock()
-	last := &cm.lastFailedRead
-	last.text = err.Error()
-	last.at = time.Now()
-	shouldLog := time.Since(last.loggedAt) >= time.Minute
-	if shouldLog {
-		last.loggedAt = time.Now()
-	}
+	cm.lastFailedRead = failedRead{text: err.Error(), at: time.Now()}
 	cm.indexMu.Unlock()
 
-	if shouldLog {
-		cm.log.Error("the disk cannot read stored data: "+repairAdvice, "err", err)
-	}
+	cm.failedReadLog.Do(func() { cm.log.Error("the disk cannot read stored data: "+repairAdvice, "err", err) })
 	return markRefused(err)
 }
 

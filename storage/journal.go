@@ -39,7 +39,7 @@ func (s *Store) JournalVersion() uint64 {
 // such as the audit trail. If it already has limit entries, the one with the smallest key is evicted.
 //
 // It never blocks: the change is committed to the update log in the background, or by CommitJournals. It fails on a
-// slave, before data format 3, and when the update log has no space.
+// slave, and when the update log has no space.
 func (s *Store) AddToJournal(name string, limit int, entry JournalEntry) error {
 	// Journals are stored in the admin state, a replicated key-value map, each under its own key prefix.
 	prefix := journalPrefix(name)
@@ -51,9 +51,6 @@ func (s *Store) AddToJournal(name string, limit int, entry JournalEntry) error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
 
-	if err := s.checkFormatLocked(queue.Format3); err != nil {
-		return err
-	}
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
@@ -96,13 +93,8 @@ func (s *Store) countJournalLocked(prefix string) (entries int, firstKey string)
 func (s *Store) CommitJournals() error { return s.commitAdmin() }
 
 // setAdminStateLocked sets a key of the admin state, the replicated key-value map for actions and journals. A nil value
-// deletes the key. It stages a system record; before format 3, it changes only memory.
+// deletes the key. It stages a system record.
 func (s *Store) setAdminStateLocked(key string, value []byte) {
-	if s.ix.Format() < queue.Format3 {
-		s.ix.SetAdmin(key, value)
-		return
-	}
-
 	op := s.ix.ProposeAdmin(key, value)
 	s.stageSystemLocked(&op)
 }

@@ -24,7 +24,7 @@ type KeyInfo struct {
 // master tracks reservations, so a slave reports a reserved message as ready.
 //
 // The result may reflect other sessions' uncommitted changes. Call Commit, which waits for them, before replying to the
-// client. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
+// client. Errors: ErrNotFound, ErrBadOption, ErrDamaged, ErrClosed, ErrFailed.
 func (sess *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	// The search may read messages from disk, where a slave updates them only at a checkpoint.
 	if err := sess.checkpointIfRowsOutdated(); err != nil {
@@ -109,7 +109,7 @@ const cancelsPerCommit = 1024
 
 // Cancel removes the ready and delayed messages that have a job key, and returns their number. A reserved one is left
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
-// waits, ErrBadOption, ErrOldFormat, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
+// waits, ErrBadOption, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
 func (sess *Session) Cancel(name []byte, key string) (removed int, err error) {
 	return sess.cancelAll(name, newKeySearch(key, queue.KeyToRemove))
 }
@@ -355,10 +355,6 @@ func (sess *Session) lockAndFindKey(
 		if err != nil {
 			return noMatch, err // a failed lockAndCheck leaves the index unlocked
 		}
-		if err := s.checkSupportsKeysLocked(); err != nil {
-			s.unlockIndex()
-			return noMatch, err
-		}
 
 		q := s.existingQueueLocked(name)
 		if !searchNeeded || q == nil {
@@ -377,14 +373,6 @@ func (sess *Session) lockAndFindKey(
 			return noMatch, err
 		}
 	}
-}
-
-// checkSupportsKeysLocked returns an error if the data format is too old for job keys.
-func (s *Store) checkSupportsKeysLocked() error {
-	if err := s.checkFormatLocked(queue.Format4); err != nil {
-		return fmt.Errorf("key is %w", err) // the text of err completes the sentence
-	}
-	return nil
 }
 
 // findKeyInMemoryLocked searches the index, and the page of keys that search last read from disk if that is still

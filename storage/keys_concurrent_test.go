@@ -18,9 +18,6 @@ import (
 func openForKeys(t testing.TB, dir string, o storage.Options) *storage.Store {
 	t.Helper()
 	s := open(t, dir, o)
-	if err := s.UpgradeFormat(); err != nil {
-		t.Fatal(err)
-	}
 	return s
 }
 
@@ -150,7 +147,6 @@ func TestConcurrentSetsLoseNoLastVersion(t *testing.T) {
 func TestUpdatesDoNotStarveAJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := lead(t, &fakeConsensus{delay: 10 * time.Millisecond}, storage.Options{})
-		noErrors(t, s.UpgradeFormat())
 		worker, producer := s.NewSession(), s.NewSession()
 		putReq(t, producer, "q", keyed(storage.PutSet, "busy", "old"))
 		put(t, producer, "q", "behind")
@@ -186,7 +182,6 @@ func TestKeyAnswersWaitForStagedRecords(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &fakeConsensus{delay: time.Millisecond} // or a background commit could fail before the request
 				s := lead(t, f, storage.Options{})
-				noErrors(t, s.UpgradeFormat())
 				first, second := s.NewSession(), s.NewSession()
 				putReq(t, first, "q", keyed(storage.PutAdd, "canceled", ""))
 				f.set(func() { f.deposed = true })
@@ -324,7 +319,6 @@ func BenchmarkKeys(b *testing.B) {
 			must(b, c.Commit())
 		}
 	}
-	must(b, s.UpgradeFormat())
 	for i := range backlog {
 		send(b, storage.PutAdd, strconv.Itoa(i), 0, nil)
 	}

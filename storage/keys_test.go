@@ -71,7 +71,6 @@ func withKeys(t *testing.T, test func(k *keyTest)) {
 func (k *keyTest) open(o storage.Options) {
 	o.RetainAll, o.DedupWindow = true, time.Hour
 	k.s = open(k.T, k.dir, o)
-	k.ok(k.s.UpgradeFormat())
 	k.c = k.s.NewSession()
 }
 
@@ -516,33 +515,25 @@ func TestSetAppliesItsExpiry(t *testing.T) {
 }
 
 func TestBadKeysStoreNothing(t *testing.T) {
-	for _, c := range []struct {
-		key    string
-		format int
-		want   error
-	}{
-		{strings.Repeat("k", queue.MaxKey+1), queue.Format4, storage.ErrBadOption},
-		{"a", queue.Format3, storage.ErrOldFormat},
-	} {
-		s := open(t, t.TempDir(), storage.Options{MaxFormat: c.format})
-		noErrors(t, s.UpgradeFormat())
-		session, before := s.NewSession(), storage.Staged(s)
-		_, cancelErr := session.Cancel(q, c.key)
-		_, infoErr := session.KeyInfo(q, c.key)
-		errs := []error{cancelErr, infoErr}
-		for _, mode := range []storage.PutMode{storage.PutAdd, storage.PutSet, storage.PutReplace} {
-			_, err := session.Enqueue(q, keyed(mode, c.key, "job"))
-			errs = append(errs, err)
-		}
-		for i, err := range errs {
-			if !errors.Is(err, c.want) {
-				t.Errorf("request %d: got %v, want %v", i, err, c.want)
-			}
-		}
-		if storage.Staged(s) != before {
-			t.Errorf("a record was staged despite %v", c.want)
+	tooLong := strings.Repeat("k", queue.MaxKey+1)
+	s := open(t, t.TempDir(), storage.Options{})
+	session, before := s.NewSession(), storage.Staged(s)
+	_, cancelErr := session.Cancel(q, tooLong)
+	_, infoErr := session.KeyInfo(q, tooLong)
+	errs := []error{cancelErr, infoErr}
+	for _, mode := range []storage.PutMode{storage.PutAdd, storage.PutSet, storage.PutReplace} {
+		_, err := session.Enqueue(q, keyed(mode, tooLong, "job"))
+		errs = append(errs, err)
+	}
+	for i, err := range errs {
+		if !errors.Is(err, storage.ErrBadOption) {
+			t.Errorf("request %d: got %v, want ErrBadOption", i, err)
 		}
 	}
+	if storage.Staged(s) != before {
+		t.Error("a record was staged despite the errors")
+	}
+
 	withKeys(t, func(k *keyTest) {
 		if _, err := k.c.Cancel(q, ""); !errors.Is(err, storage.ErrBadOption) {
 			k.Errorf("Cancel without a key: %v", err)

@@ -282,12 +282,8 @@ func (cm *committer) prepareLeaseTransfer() {
 }
 
 // suspendLeasesLocked stages the records of the remaining leases, so that the next master can resume all of them. The
-// store must stop leading before the index lock is released. Before format 3, it does nothing.
+// store must stop leading before the index lock is released.
 func (cm *committer) suspendLeasesLocked() {
-	if cm.ix.Format() < queue.Format3 {
-		return
-	}
-
 	// Take back the leases that no client has received, which the next master must not inherit.
 	for _, unsent := range cm.ix.BeginHandover() {
 		cm.ix.Undeliver(unsent)

@@ -255,7 +255,6 @@ func TestUnsentLeasesAreNotHandedOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &leaseWorld{T: t, s: lead(t, &fakeConsensus{}, storage.Options{})}
 		w.c = w.s.NewSession()
-		w.must(w.s.UpgradeFormat())
 		waiter, _ := wait(w.s.NewSession(), storage.ReserveOptions{Lease: time.Hour})
 		putMany(t, w.s, "q", 3, 1)
 		sent := w.lease(time.Hour, "")
@@ -271,22 +270,6 @@ func TestUnsentLeasesAreNotHandedOver(t *testing.T) {
 		w.must(w.s.Promote())
 		wantCounts(t, w.s, "q", 3, 2, 1)
 		w.must(w.s.NewSession().Ack(q, sent))
-	})
-}
-
-func TestFormat2LogsNoLease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		dir, o := t.TempDir(), storage.Options{MaxFormat: 2}
-		w := &leaseWorld{T: t, s: open(t, dir, o)}
-		w.c = w.s.NewSession()
-		put(t, w.c, "q", "job")
-		w.lease(time.Hour, "")
-		time.Sleep(storage.LeaseWindow)
-		w.must(w.s.Close())
-		s := open(t, dir, o)
-		if wantCounts(t, s, "q", 1, 1, 0); s.Format() != 2 {
-			t.Errorf("got format %d, want 2", s.Format())
-		}
 	})
 }
 
@@ -361,7 +344,6 @@ func TestAckOfLoggedLeaseWaitsForMajority(t *testing.T) {
 		f := &fakeConsensus{}
 		w := &leaseWorld{T: t, s: lead(t, f, storage.Options{})}
 		w.c = w.s.NewSession()
-		w.must(w.s.UpgradeFormat())
 		put(t, w.c, "q", "job")
 		p := w.lease(time.Hour, "")
 		w.must(w.c.Commit())

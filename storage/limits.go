@@ -42,9 +42,9 @@ func (s *Store) checkMessage(name []byte, request *PutRequest) error {
 // combined with one.
 var ErrBadOption = errors.New("invalid option")
 
-// checkGroupLocked validates the message group and group limit of an enqueue. The settings of the queue must already
+// checkGroup validates the message group and group limit of an enqueue. The settings of the queue must already
 // be filled into request.
-func (s *Store) checkGroupLocked(request *PutRequest) error {
+func checkGroup(request *PutRequest) error {
 	switch {
 	case request.Group == "" && request.GroupLimit == 0:
 		return nil
@@ -60,9 +60,6 @@ func (s *Store) checkGroupLocked(request *PutRequest) error {
 
 	if err := value.CheckName([]byte(request.Group)); err != nil {
 		return fmt.Errorf("%w: group: %w", ErrBadOption, err)
-	}
-	if err := s.checkFormatLocked(queue.Format4); err != nil {
-		return fmt.Errorf("group is %w", err)
 	}
 	return nil
 }

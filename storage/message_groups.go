@@ -333,9 +333,8 @@ func keyRangeOfGroup(hash uint64) checkpoint.Orders {
 	}
 }
 
-// checkFilter returns an error if filter names an invalid message group. Before format 4, it refuses every group, and
-// before format 5 every batch, because an older master would resume an action without that part of its filter. It takes
-// the index lock.
+// checkFilter returns an error if filter names an invalid message group. Before format 5, it refuses every batch,
+// because an older master would resume an action without that part of its filter. It takes the index lock.
 func (s *Store) checkFilter(filter *MessageFilter) error {
 	s.indexMu.Lock()
 	defer s.indexMu.Unlock()
@@ -343,5 +342,5 @@ func (s *Store) checkFilter(filter *MessageFilter) error {
 	if filter.BatchID != 0 && s.ix.Format() < queue.Format5 {
 		return fmt.Errorf("%w: there is no batch %d, because none has been opened yet", ErrBadOption, filter.BatchID)
 	}
-	return s.checkGroupLocked(&PutRequest{Group: filter.GroupName})
+	return checkGroup(&PutRequest{Group: filter.GroupName})
 }

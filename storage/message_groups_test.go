@@ -197,10 +197,10 @@ func TestActionKeepsItsGroupOverARestart(t *testing.T) {
 	})
 }
 
-func TestGroupFilterNeedsFormat4(t *testing.T) {
-	s := open(t, t.TempDir(), storage.Options{MaxFormat: 3})
+func TestBadGroupFilterIsRefused(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
 	putMany(t, s, "q", 1, 1)
-	for group, want := range map[string]error{"a": storage.ErrOldFormat, strings.Repeat("a", 129): storage.ErrBadOption, "\xff": storage.ErrBadOption} {
+	for group, want := range map[string]error{strings.Repeat("a", 129): storage.ErrBadOption, "\xff": storage.ErrBadOption} {
 		f := storage.MessageFilter{GroupName: group}
 		_, listed := s.Messages(q, storage.Ready, f, "", 1)
 		_, counted := s.CountMessages(t.Context(), q, storage.Ready, f)

@@ -71,8 +71,7 @@ func (r *modelRun) lead(failover bool) error {
 		r.noteLoss()
 	}
 
-	_, err := r.s.TakeOver(!failover)
-	if err := errors.Join(err, r.s.UpgradeFormat()); err != nil {
+	if _, err := r.s.TakeOver(!failover); err != nil {
 		return errors.Join(err, r.s.Close())
 	}
 	if r.cluster == nil {

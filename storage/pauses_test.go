@@ -28,7 +28,6 @@ func newBacklog(t *testing.T, o Options) *backlog {
 	}
 	b := &backlog{s, t, s.NewSession(), []byte("q")}
 	t.Cleanup(func() { b.must(Abandon(s)) })
-	b.must(s.UpgradeFormat())
 	return b
 }
 

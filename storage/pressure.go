@@ -20,12 +20,6 @@ func (cm *committer) checkPressureLocked() {
 // at least a quarter of Options.Memory.
 func (cm *committer) memoryBudgetLocked() int64 {
 	minBudget := cm.opts.Memory / 4
-	isReplica := cm.master != ""
-	if isReplica {
-		// Even if dedup IDs in the old format fill its memory, it must receive the format upgrade that frees them.
-		minBudget += cm.ix.LegacyDedupBytes()
-	}
-
 	remaining := cm.opts.Memory - cm.ix.QueueBytes() - cm.ix.ReservedBytes()
 	return max(remaining, minBudget)
 }

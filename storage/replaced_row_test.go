@@ -33,7 +33,6 @@ func TestRowFromBeforeAReplacementIsIgnored(t *testing.T) {
 					o := dedupOptions()
 					o.Window = 1
 					s := openManual(t, t.TempDir(), o)
-					noErrors(t, s.UpgradeFormat())
 					c := s.NewSession()
 					put(t, c, "q", "fills the window")
 					id := putReq(t, c, "q", storage.PutRequest{Key: "a", Body: []byte("old"), Expire: time.Now().Add(time.Second)})

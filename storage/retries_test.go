@@ -11,7 +11,6 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/jobs/errorclass"
 	"qserver/storage"
-	"qserver/storage/queue"
 )
 
 // failNext reserves the next message of q and fails it. It does not commit.
@@ -130,12 +129,17 @@ func TestListingRetriesSkipsPlainDelayedMessages(t *testing.T) {
 }
 
 func TestStartReadsDelayedMessagesOnlyUpToTheLastRetry(t *testing.T) {
-	for format, fullScans := range map[int]int{queue.RecordFormat: 1, queue.Format3: 0} {
+	for format, fullScans := range map[int]int{1: 1, 4: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
-			s := open(t, dir, storage.Options{MaxFormat: format})
+			newJobs := 2500
+			if format == 1 {
+				recorded(t, "delayed-1", dir) // with as many such jobs
+				newJobs = 0
+			}
+			s := open(t, dir, storage.Options{})
 			c := s.NewSession()
-			for range 2500 {
+			for range newJobs {
 				_, err := c.Enqueue(q, storage.PutRequest{Delay: 24 * time.Hour})
 				noError(t, err)
 			}

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"qserver/internal/bulk"
@@ -18,7 +17,7 @@ import (
 // recent retry succeeds, and changes nothing.
 //
 // After an error, the reservation is unchanged. Errors: ErrReceiptOver, ErrNotFound, ErrTooLarge, ErrBadOption,
-// ErrOldFormat, and those of Store.Writable.
+// and those of Store.Writable.
 func (sess *Session) RetryInPlace(name []byte, receipt uint64, req PutRequest, reason []byte) error {
 	err := sess.stageRetry(name, receipt, &req, reason)
 	if !errors.Is(err, ErrNotFound) { // which includes ErrReceiptOver
@@ -104,9 +103,6 @@ func (sess *Session) prepareRetry(name []byte, receipt uint64) (job failedJob, b
 	if err != nil {
 		return failedJob{}, 0, err
 	}
-	if err := s.checkFormatLocked(queue.Format4); err != nil {
-		return failedJob{}, 0, fmt.Errorf("a retry in place is %w", err)
-	}
 
 	bodyRecords = 1
 	if reservation.Msg.HasHistory() {
@@ -127,7 +123,7 @@ func (s *Store) scheduleRetryLocked(name []byte, req *PutRequest, job *failedJob
 	}
 
 	s.applyDefaultsLocked(name, req, now)
-	if err := s.checkGroupLocked(req); err != nil {
+	if err := checkGroup(req); err != nil {
 		return err
 	}
 	if err := req.checkDelay(now); err != nil {

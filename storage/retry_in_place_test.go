@@ -184,18 +184,6 @@ func TestRetryInPlaceResentAfterACrash(t *testing.T) {
 	})
 }
 
-func TestRetryInPlaceNeedsFormat4(t *testing.T) {
-	s := open(t, t.TempDir(), storage.Options{MaxFormat: queue.Format3})
-	c := s.NewSession()
-	put(t, c, "q", "v1")
-	receipt := reserve(t, c, storage.ReserveOptions{}).Receipt
-
-	if err := c.RetryInPlace(q, receipt, nextRun("v2", 0), nil); !errors.Is(err, storage.ErrOldFormat) {
-		t.Errorf("got %v, want ErrOldFormat", err)
-	}
-	noErrors(t, c.Ack(q, storage.Pick{Receipt: receipt}))
-}
-
 // The job's first TTL ends while it runs, and its newer version arrives before the retry is in the log.
 func TestNewerVersionReplacesUnwrittenRetry(t *testing.T) {
 	withKeys(t, func(k *keyTest) {

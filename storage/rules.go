@@ -223,9 +223,6 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return false, err
 	}
-	if err := s.checkSettingsFormatLocked(&updated); err != nil {
-		return false, err
-	}
 
 	isNewScope := old.Has == 0 // Has is the bit set of the settings that have a value
 	switch {
@@ -237,7 +234,7 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 		return true, nil
 	case isNewScope && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory
-	case updated.Has&settings.HasGroupRate != 0 && s.checkFormatLocked(queue.Format5) != nil:
+	case updated.Has&settings.HasGroupRate != 0 && s.ix.Format() < queue.Format5:
 		return false, errNeedsFormat5
 	}
 
@@ -251,24 +248,6 @@ func (sess *Session) storeSettings(scope settings.Scope, old, updated settings.V
 	op := s.ix.ProposeSettings(scope, updated)
 	sess.stageLocked(&op, nil)
 	return true, nil
-}
-
-// checkSettingsFormatLocked checks that the active data format can store values. If not, it returns an ErrOldFormat
-// that names the setting.
-func (s *Store) checkSettingsFormatLocked(values *settings.Values) error {
-	needsFormat4 := values.Has&queue.Format4Settings != 0
-	if !needsFormat4 {
-		return nil
-	}
-
-	if err := s.checkFormatLocked(queue.Format4); err != nil {
-		name := "retry_position"
-		if values.Has&settings.HasGroupLimit != 0 {
-			name = "group_limit"
-		}
-		return fmt.Errorf("%s is %w", name, err)
-	}
-	return nil
 }
 
 // DefaultWait returns how long a get of this queue waits if its client specifies no timeout. That is the queue's wait

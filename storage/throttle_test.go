@@ -131,7 +131,6 @@ func TestThrottleCountsEveryEnding(t *testing.T) {
 				b := &backlog{s, t, s.NewSession(), []byte("q")}
 				defer func() { b.must(Abandon(s)) }()
 				b.must(s.Promote())
-				b.must(s.UpgradeFormat())
 				b.put(n, func(int) PutRequest { return PutRequest{} })
 				b.c = s.NewSession()
 				a, began := b.admission, time.Now()

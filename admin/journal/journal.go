@@ -28,7 +28,6 @@ type Store interface {
 	JournalVersion() uint64
 	AddToJournal(name string, limit int, e Entry) error
 	CommitJournals() error
-	Format() int
 }
 
 // Entry is a JSON value under a key made by Key.

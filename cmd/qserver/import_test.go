@@ -468,10 +468,6 @@ func TestImportIntoALimitedServer(t *testing.T) {
 	small := startImportServer(t, "-max-item-size", "4KiB")
 	small.wantImport(file, cli.ExitNotDone, "imported=2 too_large=1")
 	small.wantDrained("q", "first last")
-
-	// In this format, a week's dedup IDs would stay in memory.
-	old := startImportServer(t, "-max-format", "2")
-	old.wantImport(file+" -dry-run", cli.ExitNotDone, "")
 }
 
 func TestImportLeavesBatchesBehind(t *testing.T) {

@@ -54,18 +54,10 @@ func backUp(t *testing.T, binary, release string) string {
 	return file
 }
 
-// The recorded files must stay readable. -update only adds those that are missing.
+// The recorded files must stay readable. This version cannot write their formats.
 func TestBackupFilesRestore(t *testing.T) {
 	parallel(t)
 	forEach(t, []string{"2", "3"}, func(t *testing.T, format string) {
-		fresh, recorded := filepath.Join(t.TempDir(), "backup"), "testdata/backup-1-format-"+format+".qbak"
-		if _, err := os.Stat(recorded); err != nil && *golden.Update {
-			fresh = recorded
-		}
-		s := newServer(t, t.TempDir(), "-max-format", format).start(harness.Binary(t))
-		fill(t, s, format2Release)
-		mustRun(t, harness.Binary(t), "backup", fresh, "-admin", s.HTTP)
-		restoresWhole(t, fresh, format2Release)
-		restoresWhole(t, recorded, format2Release)
+		restoresWhole(t, "testdata/backup-1-format-"+format+".qbak", format2Release)
 	})
 }

@@ -12,7 +12,6 @@ import (
 	"qserver/e2e/support/harness"
 	"qserver/replication/cluster"
 	"qserver/storage/folder"
-	"qserver/storage/queue"
 )
 
 // A trio is a cluster of three nodes, of which the first has the fault. Its data contains its addresses, so each trial
@@ -69,7 +68,7 @@ func (c trio) awaitHealthy() (leader *server) {
 			isUnwell := func(m cluster.MemberStatus) bool {
 				return !m.Voter || !m.Reachable || m.Error != "" || m.LSN == 0
 			}
-			isComplete := len(status.Members) == len(c.nodes) && status.Format >= queue.AutomaticFormat
+			isComplete := len(status.Members) == len(c.nodes)
 			if !isComplete || slices.ContainsFunc(status.Members, isUnwell) {
 				return fmt.Errorf("%s reports %+v", node.host, status)
 			}

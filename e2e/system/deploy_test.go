@@ -106,10 +106,7 @@ func TestDeployOfCluster(t *testing.T) {
 	for _, m := range c.list {
 		servers = append(servers, m.Process)
 	}
-	harness.Eventually(t, "format 3", func() bool {
-		status, err := c.leader().status()
-		return err == nil && status.Format >= 3
-	})
+	c.leader() // waits for the election
 	testDeploy(t, servers, func(i int) {
 		c.list[i].Stop()
 		c.list[i].start()

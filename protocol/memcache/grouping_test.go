@@ -7,7 +7,6 @@ import (
 	"qserver/access"
 	"qserver/protocol/memcache"
 	"qserver/storage"
-	"qserver/storage/queue"
 )
 
 func TestInfoTellsWhetherALimitAwaitsTheOutcome(t *testing.T) {
@@ -37,21 +36,6 @@ func TestInfoTellsWhetherALimitAwaitsTheOutcome(t *testing.T) {
 				}
 			}
 		}
-	})
-}
-
-func TestGroupsAndKeysNeedFormat4(t *testing.T) {
-	bubble(t, func(_ *memcache.Server, o *storage.Options) { o.MaxFormat = queue.Format3 }, func(t *testing.T, s *server) {
-		const why = " is not available until all servers are upgraded: it needs data format 4; qserver status shows what holds the format back, such as -max-format\r\n"
-		c := s.dial()
-		c.do("set q/group=g 0 0 1\r\nx\r\n", "CLIENT_ERROR group"+why)
-		c.do("ms q 1 ME q Lkey=k\r\nx\r\n", "CLIENT_ERROR key"+why)
-		c.do("replace q/key=k 0 0 1\r\nx\r\n", "CLIENT_ERROR key"+why)
-		c.do("delete q/key=k\r\n", "CLIENT_ERROR key"+why)
-		c.do("get q/key=k/info\r\n", "CLIENT_ERROR key"+why)
-		c.send("set q/group=g 0 0 1 noreply\r\nx\r\n")
-		c.wantEnd()
-		s.dial().do("get q\r\n", "END\r\n")
 	})
 }
 

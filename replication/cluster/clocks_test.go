@@ -251,10 +251,10 @@ func TestClockBehindWithoutMajority(t *testing.T) {
 	})
 }
 
-// A node opens its store before it knows the time. In format 2, it also loads its dedup IDs then.
+// A node opens its store before it knows the time.
 func TestClockAheadAtStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.maxFormat = 2 })
+		g := newGroup(t, 3, storage.SyncAlways, *seed)
 		g.leader().putExpiring("job", time.Hour, 0)
 		g.leader().putExpiring("delayed", time.Hour, 30*time.Minute)
 		g.agree()

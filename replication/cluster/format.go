@@ -16,28 +16,6 @@ import (
 // The leader activates a new record format once every member, with or without a vote, responds that it and its slaves
 // accept that format. Nothing is remembered about a member that is down, because it may come back with an older binary.
 
-// upgradeFormat switches the leader's store to the newest automatic format that all members can read. It does nothing
-// while one is unreachable, because that one may return with an older binary.
-func (n *Node) upgradeFormat() {
-	store := n.attachedStore()
-	if store == nil || store.Format() >= min(store.Reads(), records.AutomaticFormat) {
-		return
-	}
-
-	members, peers := n.queryMembers(n.ctx)
-	commonFormat := records.AutomaticFormat
-	for i, peer := range peers {
-		if peer.Err != nil || peer.Info.ID != members[i].ID {
-			return // this member's format is unknown
-		}
-		commonFormat = min(commonFormat, peer.Info.Reads)
-	}
-
-	if err := n.upgradeFormatOf(members, store, commonFormat); err != nil {
-		n.Log.Warn("cannot upgrade the data format", "error", err)
-	}
-}
-
 // upgradeFormatOf activates a format that members have accepted. It does nothing if the membership has changed since.
 func (n *Node) upgradeFormatOf(members []Member, store *storage.Store, format int) error {
 	n.formatMu.Lock()
@@ -98,15 +76,6 @@ func (n *Node) activateIfAccepted(format int) (blockers string, err error) {
 	return "", n.upgradeFormatOf(members, store, format)
 }
 
-// formatLoop calls upgradeFormat at every tick while this node leads.
-func (n *Node) formatLoop() {
-	for n.awaitTick() {
-		if n.servingAsLeader.Load() {
-			n.upgradeFormat()
-		}
-	}
-}
-
 // formatBlockers lists the members that prevent an upgrade to format, each as "ADDRESS (REASON)". peers[i] is the
 // response of members[i].
 func formatBlockers(format int, members []Member, peers []Peer) string {
@@ -136,7 +105,7 @@ func (n *Node) format() int {
 	n.mu.Unlock()
 
 	if store == nil {
-		return records.RecordFormat
+		return records.BaseFormat
 	}
 	return store.Format()
 }
@@ -145,7 +114,8 @@ func (n *Node) format() int {
 // newest format that it accepts, and heldBy its explanation for that limit, if any.
 func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) error {
 	activeFormat := n.format()
-	newestAccepted := max(reads, records.RecordFormat) // a node that is starting reports 0
+	// A node that is starting reports 0, and release 1.9 reads BaseFormat despite a lower -max-format.
+	newestAccepted := max(reads, records.BaseFormat)
 	if newestAccepted >= activeFormat {
 		return nil
 	}

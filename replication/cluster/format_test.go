@@ -13,98 +13,56 @@ import (
 	"qserver/storage"
 )
 
-func TestNewClusterStartsInAutomaticFormat(t *testing.T) {
+func TestNewMemberMustAcceptTheFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if _, store := newGroup(t, 3, storage.SyncAlways, *seed).leader().now(); store.Format() != 4 {
-			t.Errorf("the first leader serves clients in format %d", store.Format())
+		g := newGroup(t, 3, storage.SyncAlways, *seed)
+		g.agree()
+		node, _ := g.leader().now()
+		if blockers, err := node.ActivateFormat(5); blockers != "" || err != nil {
+			t.Fatalf("activating format 5: got %q and %v", blockers, err)
 		}
-	})
-}
 
-func TestEveryMemberCanHoldBackTheFormat(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.maxFormat = 2 })
-		want := func(format int, heldBy string) {
-			t.Helper()
-			time.Sleep(5 * time.Second)
-			for _, m := range g.all {
-				if node, _ := m.now(); node != nil {
-					if s := node.Status(t.Context()); s.Format != format || s.FormatHeldBy != heldBy {
-						t.Fatalf("%s: format %d, held by %q; want %d, %q", m.at, s.Format, s.FormatHeldBy, format, heldBy)
-					}
-				}
-			}
-		}
-		restart := func(m *member, maxFormat int) {
-			m.end(false)
-			m.maxFormat = maxFormat
-			m.start()
-			time.Sleep(3 * time.Second)
-		}
-		g.leader()
-		time.Sleep(time.Second)
-		restart(g.all[0], 4)
-		restart(g.all[1], 4)
-		want(2, "server3:7001 (-max-format 2)")
-		g.all[2].end(false)
-		want(2, "server3:7001 (unreachable)")
-
-		follower := g.all[0]
-		if g.leader() == follower {
-			follower = g.all[1]
-		}
-		_, store := follower.now()
-		store.NoteReader("7", 2)
-		restart(g.all[2], 4)
-		want(2, follower.at+" (slave 7)")
-		store.NoteReader("7", 3)
-		want(3, follower.at+" (slave 7)")
-		store.NoteReader("7", 4)
-		want(4, "")
-
-		late := &member{g: g, at: "server4:7001", dir: t.TempDir(), fs: faultfs.New(), maxFormat: 2}
+		late := &member{g: g, at: "server4:7001", dir: t.TempDir(), fs: faultfs.New(), maxFormat: 4}
 		g.all = append(g.all, late)
 		late.start()
 		time.Sleep(time.Second)
-		node, _ := g.leader().now()
-		if err := node.Add(t.Context(), late.at); err == nil || !strings.Contains(err.Error(), "does not accept (-max-format 2)") {
-			t.Errorf("adding a node that is held at format 2: %v", err)
+		if err := node.Add(t.Context(), late.at); err == nil || !strings.Contains(err.Error(), "does not accept (-max-format 4)") {
+			t.Errorf("adding a node that is held at format 4: %v", err)
 		}
-		restart(late, 4)
-		if err := node.Add(t.Context(), late.at); err != nil {
-			t.Fatal(err)
+
+		late.end(false)
+		late.maxFormat = 5
+		late.start()
+		time.Sleep(3 * time.Second)
+		g.require(node.Add(t.Context(), late.at))
+		time.Sleep(5 * time.Second)
+		if _, store := late.now(); store.Format() != 5 {
+			t.Errorf("the new member has format %d, want 5", store.Format())
 		}
-		want(4, "")
 	})
 }
 
 func TestNonVoterHoldsBackTheFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.maxFormat = 2 })
+		g := newGroup(t, 3, storage.SyncAlways, *seed)
 		g.agree()
-		voters, late := g.all, &member{g: g, at: "server4:7001", dir: t.TempDir(), fs: faultfs.New()}
+		late := &member{g: g, at: "server4:7001", dir: t.TempDir(), fs: faultfs.New()}
 		g.all = append(g.all, late)
 		late.start()
 		time.Sleep(time.Second)
 		g.require(g.leader().addMember(late))
 		late.end(false) // before it has caught up
-		for _, m := range voters {
-			m.end(false)
-			m.maxFormat = 4
-			m.start()
-			time.Sleep(5 * time.Second)
-		}
+		time.Sleep(5 * time.Second)
 		if listed, voter := g.membership(late); !listed || voter {
 			t.Fatalf("listed %v, voter %v; want a non-voter", listed, voter)
 		}
 		node, store := g.leader().now()
-		if s := node.Status(t.Context()); s.Format != 2 || s.FormatHeldBy != "server4:7001 (unreachable)" {
-			t.Fatalf("format %d, held by %q; want 2, held by the non-voter", s.Format, s.FormatHeldBy)
+		if blockers, err := node.ActivateFormat(5); blockers != "server4:7001 (unreachable)" || err != nil {
+			t.Fatalf("got %q and %v, want the non-voter", blockers, err)
 		}
 		g.require(g.leader().removeMember(late))
-		time.Sleep(5 * time.Second)
-		if store.Format() != 4 {
-			t.Errorf("format %d after its removal, want 4", store.Format())
+		if blockers, err := node.ActivateFormat(5); store.Format() != 5 {
+			t.Errorf("after its removal: got format %d, %q and %v, want format 5", store.Format(), blockers, err)
 		}
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -164,53 +163,4 @@ func TestOrderedGroupsThroughLeaderChanges(t *testing.T) {
 		}
 		g.agree()
 	})
-}
-
-func TestGroupsBeginAfterARollingUpgrade(t *testing.T) {
-	for _, old := range []int{2, 3} {
-		t.Run(fmt.Sprint("format ", old), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.maxFormat = old })
-				useGroups := func() (enqueue, setting error) {
-					_, s := g.leader().now()
-					c := s.NewSession()
-					defer c.Close()
-					_, err := c.Enqueue(orderedQueue, storage.PutRequest{Body: []byte("grouped"), Group: "g"})
-					return errors.Join(err, c.Commit()),
-						s.ChangeSettings(settings.Scope{Name: "other"}, func(v *settings.Values) error { return v.Parse("group_limit", "1") })
-				}
-				for _, m := range g.all {
-					g.agree()
-					if enqueue, setting := useGroups(); !errors.Is(enqueue, storage.ErrOldFormat) || !errors.Is(setting, storage.ErrOldFormat) {
-						t.Fatalf("before the upgrade of %s: the enqueue returns %v, and the setting %v", m.at, enqueue, setting)
-					}
-					g.onLeader("enqueue", func(_ *storage.Store, c *storage.Session) error {
-						_, err := c.Enqueue(orderedQueue, storage.PutRequest{Body: []byte(m.at)})
-						return err
-					})
-					m.end(false)
-					m.maxFormat = 0
-					m.start()
-					time.Sleep(5 * time.Second)
-				}
-				g.require(errors.Join(useGroups()))
-
-				node, _ := g.leader().now()
-				g.require(node.HandOver(""))
-				g.agree()
-				_, s := g.leader().now()
-				c := s.NewSession()
-				defer c.Close()
-				var got []string
-				for range 5 {
-					d, _, err := c.Reserve(orderedQueue, storage.ReserveOptions{})
-					g.require(err)
-					got = append(got, string(d.Body))
-				}
-				if want := slices.Insert(append(g.addresses(), ""), 1, "grouped"); !slices.Equal(got, want) {
-					t.Errorf("got %q, want %q", got, want)
-				}
-			})
-		})
-	}
 }

@@ -161,7 +161,7 @@ func (i *Info) setFormat(store *storage.Store) {
 	}
 
 	i.Reads = store.Reads()
-	i.FormatHeldBy = cmp.Or(store.FormatHeldBy(), store.FormatBlockers(records.NewestFormat))
+	i.FormatHeldBy = store.FormatBlockers(records.NewestFormat)
 }
 
 // failureText returns the text of the error from check, or "" if check is nil or passes.

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"qserver/storage"
-	"qserver/storage/queue"
 )
 
 // holdLease starts a long job on the leader. finish acks it with its receipt, on whichever node leads then.
@@ -13,10 +12,7 @@ func (g *group) holdLease() (finish func()) {
 	g.t.Helper()
 	name := []byte("leased")
 	var d storage.Delivery
-	g.onLeader("take a lease", func(s *storage.Store, c *storage.Session) (err error) {
-		if s.Format() < queue.Format3 {
-			return storage.ErrOldFormat
-		}
+	g.onLeader("take a lease", func(_ *storage.Store, c *storage.Session) (err error) {
 		if _, err = c.Enqueue(name, storage.PutRequest{Body: []byte("job")}); err == nil {
 			d, _, err = c.Reserve(name, storage.ReserveOptions{Lease: time.Hour})
 		}

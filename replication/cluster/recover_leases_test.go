@@ -9,7 +9,6 @@ import (
 
 	"qserver/replication/cluster"
 	"qserver/storage"
-	"qserver/storage/queue"
 )
 
 // leadAlone starts a cluster of one node in dir, and stops it after use returns.
@@ -67,8 +66,8 @@ func TestRecoveredClusterKeepsLeasesAndReusesNoReceipt(t *testing.T) {
 		if err := c.Ack(name, storage.Pick{Receipt: lost}); err == nil {
 			t.Errorf("the lost leader's receipt %d has acked another delivery", lost)
 		}
-		if err := c.Ack(name, storage.Pick{Receipt: kept}); err != nil || s.Format() != queue.AutomaticFormat {
-			t.Errorf("ack of the logged lease: %v, in format %d", err, s.Format())
+		if err := c.Ack(name, storage.Pick{Receipt: kept}); err != nil {
+			t.Errorf("ack of the logged lease: %v", err)
 		}
 	})
 }

@@ -16,7 +16,6 @@ import (
 	"qserver/internal/release"
 	"qserver/internal/shell"
 	"qserver/replication/secretkey"
-	records "qserver/storage/queue"
 )
 
 // A change takes n.roleMu, n.formatMu or n.membershipMu, so its caller must hold none of them. HandOver calls
@@ -103,9 +102,6 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	members, peers := n.queryMembers(ctx)
 	status.Format = n.format()
-	if status.Format < records.AutomaticFormat {
-		status.FormatHeldBy = formatBlockers(records.AutomaticFormat, members, peers)
-	}
 
 	status.Members = n.memberStatuses(ctx, members, peers, status.Leader)
 	leader := infoAtAddress(peers, status.Leader)

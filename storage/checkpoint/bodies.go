@@ -12,7 +12,7 @@ import (
 	"qserver/storage/tree"
 )
 
-// Since format 4, a large body is stored once, by message ID, and only a small row moves through lanes and queues. A body is
+// A large body is stored once, by message ID, and only a small row moves through lanes and queues. A body is
 // written and deleted in the same transaction as its row. See decision 17.
 
 // apartBytes is the size from which a body is stored apart. The row of a smaller one fits into a block of a sorted run.
@@ -40,11 +40,6 @@ func (f *File) StressRuns() {
 	f.isLargeBody.Store(&treatAsLarge)
 }
 
-// needsBodyRow reports whether body belongs in the table Bodies instead of in its message's row.
-func (b *batch) needsBodyRow(body []byte) bool {
-	return b.isLargeBody(body) && b.format >= queue.Format4
-}
-
 // bodyKey encodes a message's key in the table Bodies into the batch's shared buffer (slab).
 func (b *batch) bodyKey(id uint64) []byte {
 	slab := b.reserveSmallSlab()
@@ -57,7 +52,7 @@ func (b *batch) bodyKey(id uint64) []byte {
 func (b *batch) putNewBody(row *newRow) {
 	changedSinceEnqueue := row.encoded == nil
 	if changedSinceEnqueue { // the body may have been replaced, so decide again
-		row.Apart = b.needsBodyRow(row.Body)
+		row.Apart = b.isLargeBody(row.Body)
 	}
 
 	if row.Apart {
@@ -75,7 +70,7 @@ func (b *batch) putChangedBody(change *changedRow) {
 	}
 
 	// Decide where the body belongs now.
-	change.Apart = !change.removed && b.needsBodyRow(change.Body)
+	change.Apart = !change.removed && b.isLargeBody(change.Body)
 	if !change.Apart {
 		b.deleteBody(&change.old)
 		return

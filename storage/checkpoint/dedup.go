@@ -18,14 +18,8 @@ const (
 	dedupRowBytes     = writeOverhead + 22
 )
 
-// addDedup adds the dedup ID of a record to the batch. Before format 3, it goes to the table Dedup. Since then, it is
-// hashed and collected in b.dedup for putDedup, unless it has already expired.
+// addDedup collects the hash of a record's dedup ID in b.dedup for putDedup, unless the ID has already expired.
 func (b *batch) addDedup(op *queue.Op) {
-	if b.format < queue.Format3 {
-		key := schema.DedupKey(op.DedupUntil, op.Queue, op.Dedup)
-		b.put(schema.Dedup, key, nil)
-		return
-	}
 	if op.DedupUntil <= b.expiredUpTo {
 		return
 	}
@@ -97,31 +91,14 @@ func (f *File) dedupUntil(view *tree.View, hash queue.DedupHash) (int64, error) 
 	return row.Until, nil
 }
 
-// restoreDedup loads the unexpired dedup IDs of formats 1 and 2 into ix. Those of later formats stay on disk, in the
-// table DedupHashes, so that the startup time does not depend on their number.
-func (f *File) restoreDedup(view *tree.View, ix *queue.Index, now int64) error {
-	// Check only whether DedupHashes has a first row. If so, allocate its shards, whose Bloom filters SweepDedup
-	// builds later.
+// restoreDedup allocates the shards if the table DedupHashes has any row. SweepDedup builds their Bloom filters later,
+// so that the startup time does not depend on the number of IDs.
+func (f *File) restoreDedup(view *tree.View) error {
 	allocateShardsAndStop := func(_, _ []byte) error {
 		f.dedup.shards = make([]dedupShard, shardCount)
 		return tree.ErrStop
 	}
-	err := view.ScanIntact(schema.DedupHashes, nil, nil, allocateShardsAndStop, f.logCorrupt)
-	if err != nil {
-		return err
-	}
-
-	// The older table is sorted by expiry time, so start at now.
-	firstUnexpired := schema.DedupKey(now, 0, nil)
-	return view.Scan(schema.Dedup, firstUnexpired, nil, func(key, _ []byte) error {
-		until, queueNum, dedupID, err := schema.DecodeDedupKey(key)
-		if err != nil {
-			return err
-		}
-
-		ix.RestoreDedup(queueNum, dedupID, until)
-		return nil
-	})
+	return view.ScanIntact(schema.DedupHashes, nil, nil, allocateShardsAndStop, f.logCorrupt)
 }
 
 // dedupSweep is the state of one SweepDedup.

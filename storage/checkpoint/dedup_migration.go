@@ -8,50 +8,57 @@ import (
 	"qserver/storage/tree"
 )
 
-// MigrateDedup upgrades a batch of dedup IDs to data format 3, and returns how many are left. Formats 1 and 2 keep the
-// IDs in the table Dedup, and format 3 keeps their hashes in DedupHashes. The batch moves in one transaction, so a
-// crash leaves every ID in one of the two tables.
-//
-// now is in Unix ms. The tree must be in format 3, and the caller must hold the writer lock (see File).
-func (f *File) MigrateDedup(now int64) (left uint64, err error) {
-	oldKeys, newRows, total, err := f.readOldDedup(now)
-	if err != nil {
-		return 0, err
-	}
-	if len(oldKeys) == 0 {
-		return 0, nil
+// MigrateDedup converts the dedup IDs of formats 1 and 2, which are in the table Dedup, to hashes in DedupHashes. Each
+// batch moves in one transaction, so a crash leaves every ID in one of the two tables, and the next call continues.
+// progress is called after each batch. Call it during recovery, after Replay and before Restore.
+func (f *File) MigrateDedup(progress func(done, total int64)) error {
+	total, err := f.countOldDedup()
+	if err != nil || total == 0 {
+		return err
 	}
 
-	if err := f.replaceOldDedup(oldKeys, newRows); err != nil {
-		return 0, err
-	}
-
-	// Compact as a checkpoint would, so that the sorted runs from many batches do not pile up.
-	f.advanceMerges(len(newRows) * dedupRowBytes)
-
-	left = total - uint64(len(oldKeys))
-	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
-	return left, nil
-}
-
-// readOldDedup returns the first keys of the table Dedup, the rows that replace them, and the table's number of rows.
-func (f *File) readOldDedup(now int64) (oldKeys [][]byte, newRows []schema.DedupHashRow, total uint64, err error) {
-	err = f.View(func(view *tree.View) (err error) {
-		if total, err = view.Count(schema.Dedup, nil); err != nil {
+	f.log.Info("migrating dedup IDs", "count", total)
+	for done := int64(0); ; {
+		oldKeys, newRows, err := f.readOldDedup()
+		if err != nil {
 			return err
 		}
-		if total == 0 {
+		if len(oldKeys) == 0 {
+			f.log.Info("dedup IDs migrated")
 			return nil
 		}
 
-		if oldKeys, err = firstDedupKeys(view, f.maxBytes/4); err != nil {
+		if err := f.replaceOldDedup(oldKeys, newRows); err != nil {
 			return err
 		}
 
-		newRows, err = f.convertDedup(view, oldKeys, now)
+		f.advanceMerges(len(newRows) * dedupRowBytes) // so that the sorted runs of many batches do not pile up
+		f.DropPages()                                 // keeps the resident memory small
+		done += int64(len(oldKeys))
+		progress(done, int64(total))
+	}
+}
+
+// countOldDedup returns the number of rows in the table Dedup.
+func (f *File) countOldDedup() (total uint64, err error) {
+	err = f.View(func(view *tree.View) (err error) {
+		total, err = view.Count(schema.Dedup, nil)
 		return err
 	})
-	return oldKeys, newRows, total, err
+	return total, err
+}
+
+// readOldDedup returns the first keys of the table Dedup, and the rows that replace them.
+func (f *File) readOldDedup() (oldKeys [][]byte, newRows []schema.DedupHashRow, err error) {
+	err = f.View(func(view *tree.View) (err error) {
+		if oldKeys, err = firstDedupKeys(view, BatchBytes/4); err != nil {
+			return err
+		}
+
+		newRows, err = f.convertDedup(view, oldKeys, f.clock.ExpiredUpTo())
+		return err
+	})
+	return oldKeys, newRows, err
 }
 
 // replaceOldDedup deletes oldKeys from the table Dedup and writes newRows, in one transaction.
@@ -114,8 +121,8 @@ func (f *File) convertDedup(view *tree.View, keys [][]byte, now int64) ([]schema
 	return f.dropRenewedDedup(view, sortDedup(rows))
 }
 
-// dropRenewedDedup removes from rows, in place, the IDs that were renewed in format 3. These already have a row in
-// DedupHashes, whose later end must not be overwritten.
+// dropRenewedDedup removes from rows, in place, the IDs that were renewed. These already have a row in DedupHashes,
+// whose later end must not be overwritten.
 func (f *File) dropRenewedDedup(view *tree.View, rows []schema.DedupHashRow) ([]schema.DedupHashRow, error) {
 	latest := rows[:0]
 	for _, row := range rows {

@@ -47,8 +47,8 @@ func (f *File) RetryBound(queueNum uint32) (bound uint64, err error) {
 // SetRetryBound stores the latest time at which one of a queue's retries is due, in Unix ms. It may be called
 // concurrently with any other method.
 //
-// The caller finds that time by scanning all the queue's delayed messages. The tree must have reached format 3 before
-// the scan, because only then do checkpoints track the retries that are added meanwhile.
+// The caller finds that time by scanning all the queue's delayed messages. Checkpoints track the retries that are
+// added meanwhile.
 func (f *File) SetRetryBound(queueNum uint32, latestRetryDue int64) error {
 	key := schema.QueueKey(queueNum)
 	return f.Update(func(tx *tree.Tx) error {

@@ -178,11 +178,8 @@ const smallBodiesBytes = 3 << 20
 
 // write executes the collected changes, deletes the rows in toDelete, and stores the new log position.
 func (b *batch) write(toDelete garbage) error {
-	// From format 3 on, the tree packs small rows into sorted runs, which older releases cannot read.
-	if b.format >= queue.Format3 {
-		if err := b.tx.Pack(); err != nil {
-			return err
-		}
+	if err := b.tx.Pack(); err != nil { // stores small rows in sorted runs
+		return err
 	}
 
 	if err := b.deleteRemoved(); err != nil {
@@ -236,19 +233,16 @@ func (b *batch) writeQueues() {
 }
 
 // writeMeta queues the rows that recovery needs: how far the tree has got in the log, which record format it has, and
-// whether the messages must be recounted. The position and, from format 3 on, the format are stored twice, so that a
-// repair can do without one copy.
+// whether the messages must be recounted. The position and the format are stored twice, so that a repair can do
+// without one copy.
 func (b *batch) writeMeta() {
 	if b.needsRecount {
 		b.put(schema.Meta, schema.RecountKey, nil) // only the row's presence matters
 	}
 
-	if b.format > 1 { // a tree without this row has format 1
-		b.put(schema.Meta, schema.RecordsKey, binary.AppendUvarint(nil, uint64(b.format)))
-	}
-	if b.format >= queue.Format3 {
-		b.put(schema.Format, schema.RecordsKey, binary.AppendUvarint(nil, uint64(b.format)))
-	}
+	format := binary.AppendUvarint(nil, uint64(b.format))
+	b.put(schema.Meta, schema.RecordsKey, format)
+	b.put(schema.Format, schema.RecordsKey, format)
 
 	meta := schema.AppendBase(nil, &b.base)
 	b.put(schema.Meta, schema.BaseKey, meta)
@@ -357,11 +351,7 @@ func (b *batch) applyToQueue(op *queue.Op) error {
 		return err
 	}
 
-	// Note when the queue's last retry is due. Older formats have no field for that.
-	if b.format >= queue.Format3 {
-		q.trackLastRetryDue(op)
-	}
-
+	q.trackLastRetryDue(op)
 	if err := b.updateTotals(q, op); err != nil {
 		return err
 	}

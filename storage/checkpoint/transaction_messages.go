@@ -53,7 +53,7 @@ func (b *batch) addNewRow(op *queue.Op) {
 		Expire:   op.Expire,
 		Body:     op.Body,
 		More:     optionalFields,
-		Apart:    b.needsBodyRow(op.Body),
+		Apart:    b.isLargeBody(op.Body),
 	}
 
 	// op.Body is valid only during this call, so the row needs a copy. A large body is stored apart, in a table of its

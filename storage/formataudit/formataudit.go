@@ -4,8 +4,6 @@ package formataudit
 
 import (
 	"fmt"
-
-	"qserver/storage/queue"
 )
 
 // Action is what the audit log calls an activation.
@@ -17,7 +15,7 @@ type Store interface{ Format() int }
 // Watch returns a function to call after a request that needs a format for feature, even if the request has failed. If
 // the format has been activated meanwhile, that function passes the audit entry's text to record.
 func Watch(store Store, feature string, record func(text string)) (done func()) {
-	before := max(store.Format(), queue.AutomaticFormat) // no request is to blame for an automatic upgrade
+	before := store.Format()
 
 	return func() {
 		if format := store.Format(); format > before {

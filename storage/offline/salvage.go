@@ -15,7 +15,6 @@ type salvage struct {
 	base     schema.Base
 	versions *versions
 	bodies   *bodyLedger
-	format   int
 	written  int64 // rows
 
 	batch []tableRow
@@ -46,9 +45,9 @@ func (s *salvage) copyRow(table int, key, value []byte) error {
 		return nil
 	}
 
-	// The version of the record format is stored under this key in two tables. recoverFormat ignores other tables.
-	if bytes.Equal(key, schema.RecordsKey) {
-		s.recoverFormat(table, value)
+	// The table Format has a copy of the record format. It is read after the original, which may be lost.
+	if table == schema.Format && bytes.Equal(key, schema.RecordsKey) {
+		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value))
 	}
 	return s.copyAndFlushIfFull(table, key, value)
 }
@@ -98,11 +97,9 @@ func (s *salvage) keepsRow(table int, key, value []byte) bool {
 		}
 		stored, err := decodeBatchRow(key, value)
 		return err == nil && s.keepsBatch(stored.ID)
-	case schema.Times:
-		return !s.rebuildsTimes()
 	case schema.IDs:
 		return false // the next start makes them from the messages that are left
-	case schema.Keys, schema.Holds:
+	case schema.Times, schema.Keys, schema.Holds:
 		return false // copyMessage rebuilds them from the messages
 	case schema.Meta:
 		return !bytes.Equal(key, schema.IDsKey) // that row says that the table IDs is complete
@@ -111,28 +108,9 @@ func (s *salvage) keepsRow(table int, key, value []byte) bool {
 	}
 }
 
-// recoverFormat handles a row that holds the version of the record format. The original, in the table Meta, sets
-// s.format. Its backup, in the table Format, is read later and always written over the original, which may be lost.
-func (s *salvage) recoverFormat(table int, encodedVersion []byte) {
-	switch table {
-	case schema.Meta:
-		s.format, _ = schema.DecodeRecords(encodedVersion) // the first pass has decoded it
-	case schema.Format:
-		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(encodedVersion))
-	}
-}
-
-// rebuildsTimes reports whether the table Times is rebuilt from the messages instead of copied. A message may have lost
-// its rows there, or have reappeared without them. Those rows tell the server when it expires, and earlier releases
-// also when it is due. Before format 3, the tree has no sorted runs, and rebuilding would write a page per row.
-func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
-
-// rebuildTimeRows adds a message to the table Times, the index of due and expiry times, if that table is being rebuilt.
+// rebuildTimeRows adds a message to the table Times, the index of due and expiry times. The table is rebuilt
+// instead of copied, because a message may have lost its rows there, or have reappeared without them.
 func (s *salvage) rebuildTimeRows(key []byte, row *queue.Row) {
-	if !s.rebuildsTimes() {
-		return
-	}
-
 	lane := schema.LaneOf(key)
 	for _, event := range schema.TimeKeys(row) {
 		// A delayed message can still come due or expire. A ready one can only expire, and a dead one does neither.
@@ -173,11 +151,8 @@ func (s *salvage) flush() error {
 
 // putBatch adds the collected rows to tx.
 func (s *salvage) putBatch(tx *tree.Tx) error {
-	// Store small rows in sorted runs only from format 3 on, because older releases cannot read those.
-	if s.format >= queue.Format3 {
-		if err := tx.Pack(); err != nil {
-			return err
-		}
+	if err := tx.Pack(); err != nil { // stores small rows in sorted runs
+		return err
 	}
 
 	for _, row := range s.batch {

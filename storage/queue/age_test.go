@@ -18,7 +18,7 @@ func TestAttemptCountDoesNotWrap(t *testing.T) {
 
 	for i := range 4 {
 		if i%2 == 0 {
-			b.ix.Release(r)
+			b.release(r)
 		} else {
 			b.apply(b.ix.ProposeReplace(r, []byte("job"), 0, 0, 0))
 		}

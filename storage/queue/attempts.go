@@ -46,10 +46,6 @@ func (ix *Index) ProposeOutcome(outcome Dying) Op {
 // markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without
 // the mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
 func (ix *Index) markFailure(op *Op, reason string) {
-	if ix.Format() < Format4 {
-		return
-	}
-
 	if op.More == nil {
 		op.More = new(Fields)
 	}

@@ -22,15 +22,15 @@ func TestWallClockSteps(t *testing.T) {
 		b := newBench(t)
 		delayed := b.putUntil("delayed", 2*time.Minute, 0)
 		b.putUntil("expiring", 0, 2*time.Minute)
-		b.ix.RestoreDedup(delayed.Queue().Num, []byte("id"), delayed.Due)
+		b.apply(b.ix.ProposeEnqueue(delayed.Queue(), &queue.Message{Enqueued: b.now}, []byte("id"), delayed.Due))
 		b.put("leased", "x", 0)
 		leased := b.take("leased", new(queue.Holder), queue.ReserveOpts{Lease: 2 * time.Minute}).Msg
 
 		b.ix.Tick(delayed.Enqueued+(tt.step+tt.elapsed).Milliseconds(), b.ix.Mono()+tt.elapsed)
-		b.ix.MakeDueReady(10)
+		b.makeDueReady()
 		b.ix.Expire(10)
 		b.ix.Lapse(10)
-		got := [...]bool{delayed.State() == queue.Ready, len(b.ix.TakeExpired()) == 1, !b.ix.Duplicate(delayed.Queue(), []byte("id")), leased.State() == queue.Ready}
+		got := [...]bool{delayed.State() == queue.Ready, len(b.ix.TakeExpired()) == 1, !b.ix.DuplicateInMemory(queue.HashDedup(delayed.Queue().Name, []byte("id"))), leased.State() == queue.Ready}
 		if want := [...]bool{tt.timesUp, tt.timesUp, tt.timesUp, tt.leaseEnds}; got != want {
 			t.Errorf("%s: delay, TTL, dedup window and lease have ended: %v, want %v", tt.name, got, want)
 		}

@@ -50,7 +50,7 @@ func TestMessageWithCountedDeliveriesExpires(t *testing.T) {
 	b.putUntil("q", 0, time.Second)
 	b.checkpoint(roomy)
 	var h queue.Holder
-	b.ix.Release(b.take("q", &h, queue.ReserveOpts{}))
+	b.release(b.take("q", &h, queue.ReserveOpts{}))
 	b.applyAll(b.ix.ProposeCounts(10))
 	b.tick(2 * time.Second)
 	b.ix.Expire(10)
@@ -68,7 +68,7 @@ func TestMessageWithCountedDeliveriesExpiresByTheTree(t *testing.T) {
 	pri, id := m.Queue().ColdFrom()
 	b.ix.FillWindow(m.Queue(), pri, id, []queue.Row{row}, true)
 	var h queue.Holder
-	b.ix.Release(b.take("q", &h, queue.ReserveOpts{}))
+	b.release(b.take("q", &h, queue.ReserveOpts{}))
 	b.applyAll(b.ix.ProposeCounts(10))
 	b.ix.FillTimes([]queue.TimeRow{{At: m.Expire, ID: m.ID, Kind: queue.TimeExpire, Stamp: m.ID, Queue: 1, Size: 1}}, queue.TimesEnd)
 	b.tick(2 * time.Second)
@@ -141,8 +141,8 @@ func TestEndOfTheLastDelivery(t *testing.T) {
 		end  func(b *bench, h *queue.Holder, r *queue.Reservation)
 		dies bool
 	}{
-		{"release", func(b *bench, h *queue.Holder, r *queue.Reservation) { b.ix.Release(r) }, true},
-		{"fail", func(b *bench, h *queue.Holder, r *queue.Reservation) { b.ix.Fail(r, []byte("no"), false) }, true},
+		{"release", func(b *bench, h *queue.Holder, r *queue.Reservation) { b.release(r) }, true},
+		{"fail", func(b *bench, h *queue.Holder, r *queue.Reservation) { b.fail(r) }, true},
 		{"open", func(b *bench, h *queue.Holder, r *queue.Reservation) { b.ix.ReleaseUnleased(h, r.Msg.Queue()) }, true},
 		{"lapse", func(b *bench, h *queue.Holder, r *queue.Reservation) {
 			b.ix.Touch(r, time.Second)
@@ -159,7 +159,7 @@ func TestEndOfTheLastDelivery(t *testing.T) {
 			b.put("q", "a", 1)
 			b.limit("q", 2)
 			var first, h queue.Holder
-			b.ix.Release(b.take("q", &first, queue.ReserveOpts{}))
+			b.release(b.take("q", &first, queue.ReserveOpts{}))
 			tt.end(b, &h, b.take("q", &h, queue.ReserveOpts{}))
 			want := queue.Totals{Enqueued: 1, Live: 1, Bytes: 1}
 			if tt.dies {
@@ -208,7 +208,7 @@ func TestKickAfterTheClockWasSetBack(t *testing.T) {
 	row := queue.Row{ID: m.ID, Queue: 1, Size: 1, Enqueued: m.Enqueued, Due: m.Due, Body: []byte("x")}
 	b.checkpoint(roomy)
 	b.tick(2 * time.Second)
-	b.ix.MakeDueReady(10)
+	b.makeDueReady()
 	b.tick(-2 * time.Second)
 	q := m.Queue()
 	if op, ok := b.ix.ProposeRedrive(q, q, queue.LaneDelayed, &row); ok {
@@ -228,12 +228,11 @@ func TestManyCountsAtOnce(t *testing.T) {
 	var h queue.Holder
 	for range 256 {
 		r := b.take("q", &h, queue.ReserveOpts{})
-		if _, ok := b.ix.ProposeDelivery(r); !ok {
+		if _, ok := b.fail(r); !ok {
 			t.Fatal("not counted")
 		}
-		b.ix.Release(r)
 	}
-	b.ix.EvictWarm(0, queue.Limits{})
+	b.evictWarm(queue.Limits{})
 	if m.State() != queue.Ready {
 		t.Errorf("a message with %d deliveries to be written down has left memory", m.Deliveries)
 	}

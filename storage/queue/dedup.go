@@ -102,14 +102,6 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 	fresh := &ix.freshDedup
 	hash := HashDedup(q.Name, op.Dedup)
 
-	// Before format 3, the ID belongs in legacyDedup. The server that created op has still put it in freshDedup,
-	// because it could not know which format would apply by now.
-	if ix.Format() < Format3 {
-		fresh.remove(hash, op.DedupUntil)
-		ix.legacyDedup.add(q.Num, op.Dedup, op.DedupUntil)
-		return
-	}
-
 	// Keep the ID in memory until a checkpoint has written op to disk: see release.
 	fresh.addApplied(hash, op.DedupUntil, op.LSN)
 	if inBatch, until, isMember := op.MemberDedup(hash); isMember {
@@ -123,15 +115,10 @@ func (d *freshDedup) addApplied(hash DedupHash, until int64, lsn uint64) {
 	d.applied = append(d.applied, appliedDedup{hash: hash, until: until, lsn: lsn})
 }
 
-// DuplicateInMemory reports whether a dedup ID, given with its hash, is in memory and has not expired. From format 3
-// on, the caller must also check the tree if the result is false. q is nil if the queue does not exist.
-func (ix *Index) DuplicateInMemory(q *Queue, id []byte, hash DedupHash) bool {
-	if ix.freshDedup.expiryByHash[hash] > ix.now {
-		return true
-	}
-
-	mayHaveLegacyIDs := q != nil && ix.legacyDedup.bytes > 0
-	return mayHaveLegacyIDs && ix.legacyDedup.seen(q.Num, id, ix.now)
+// DuplicateInMemory reports whether the dedup ID with this hash is in memory and has not expired. If the result is
+// false, the caller must also check the tree.
+func (ix *Index) DuplicateInMemory(hash DedupHash) bool {
+	return ix.freshDedup.expiryByHash[hash] > ix.now
 }
 
 // WatchDedup starts to track enqueues of an ID while the caller reads the tree. A checkpoint could otherwise move the

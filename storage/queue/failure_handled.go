@@ -153,13 +153,6 @@ func (ix *Index) countHandledFailure(q *Queue, op *Op, failure *Fields) {
 		streak := ix.replayFailure(q, failure.Error)
 		streak.hasAcks = true
 	}
-
-	// Before Format4, such an ack is logged as a success. Totals.Handled then misses it, so count it separately.
-	loggedAsSuccess := op.Kind == KindRemove && op.Reason != Failed
-	if op.proposedLocally() && loggedAsSuccess {
-		q.consumers.HandledUnlogged++
-		ix.stats.HandledUnlogged++
-	}
 }
 
 // CountUnloggedFailure counts a handled failure that no record carries, because a guard keeps its job: see

@@ -11,13 +11,16 @@ import (
 // A give-back is a requeue with an error, as a worker sends during an outage of its database. It uses no attempt and is
 // no failure, but the job keeps the error, and is listed among the retries while it is delayed.
 //
-// The error alone cannot mark such a job, because a redriven one has an error and no attempt too. The mark is therefore a
-// value of Fields.Worker, which every release stores, and which a redrive or a move clears. Each later requeue repeats
-// it, so that replicas and checkpoints need only the record. Replicas of 1.8 and older count a give-back as a failure.
+// The error alone cannot mark such a job, because a redriven one has an error and no attempt too. The record format has
+// no field for the mark, so it borrows Fields.Worker. Only dead letters need that field for a name, and a redrive or a
+// move clears it. Each later requeue repeats the mark, so that replicas and checkpoints need only the record.
 const giveBackMark = "(given back)"
 
 // givenBack reports whether f, which may be nil, has the mark.
 func (f *Fields) givenBack() bool { return f != nil && string(f.Worker) == giveBackMark }
+
+// withGiveBackMark returns f, which may be nil, with the mark added.
+func (f *Fields) withGiveBackMark() *Fields { return f.With(&Fields{Worker: []byte(giveBackMark)}) }
 
 // LastWorker returns the name of the worker that held a dead letter last, or "" if it had none.
 func (f *Fields) LastWorker() string {
@@ -27,14 +30,9 @@ func (f *Fields) LastWorker() string {
 	return string(f.Worker)
 }
 
-// markIfGivenBack returns fields, which may be nil, for the record that ends reservation as reported. It adds the mark
-// to the requeue of a job that is or was given back.
-func (ix *Index) markIfGivenBack(fields *Fields, reservation *Reservation, report *Report) *Fields {
-	isGivenBack := len(report.Error) > 0 || reservation.Msg.fields.givenBack()
-	if report.Cause != CauseRequeued || !isGivenBack || ix.Format() < Format3 {
-		return fields
-	}
-	return fields.With(&Fields{Worker: []byte(giveBackMark)})
+// givesBack reports whether r gives msg back, or requeues a msg that an earlier delivery has given back.
+func (r *Report) givesBack(msg *Message) bool {
+	return r.Cause == CauseRequeued && (len(r.Error) > 0 || msg.fields.givenBack())
 }
 
 // IsRetry reports whether r, a delayed message, has used an attempt, was given back, or holds up its ordered group.

@@ -14,7 +14,7 @@ func TestCountedMessageThatLeavesDoesNotComeBack(t *testing.T) {
 	m := b.putUntil("q", 0, time.Second)
 	b.checkpoint(roomy)
 	var h queue.Holder
-	b.ix.Release(b.take("q", &h, queue.ReserveOpts{}))
+	b.release(b.take("q", &h, queue.ReserveOpts{}))
 	counts := b.ix.ProposeCounts(10)
 	b.tick(2 * time.Second)
 	b.ix.Expire(10)

@@ -85,29 +85,35 @@ func (k *keyIndex) eachNewestFirst(q *Queue, key string, belowID uint64, visit f
 	})
 }
 
-// newest returns the newest message in memory that has the job key search.Key and an ID less than belowID, or the zero
-// item. It ignores waiting messages that have expired at now (Unix ms), or are canceled in batches.
+// newest returns the newest message in memory that has an ID less than belowID and that search is looking for, or the
+// zero item. now is in Unix ms.
 func (k *keyIndex) newest(q *Queue, search *KeySearch, belowID uint64, now int64, batches *batchTable) (found keyItem) {
 	k.eachNewestFirst(q, search.Key, belowID, func(item keyItem) (more bool) {
 		canceled := batches.cancels(item.msg.fields.batch(), q.Num)
-
-		// The pending record of a worker's reply may extend the expiry. FindKey waits for that, except in an add.
-		mayBeExtended := item.msg.awaitsRecord() && item.msg.reservation != nil && search.Use != KeyToAdd
-		matches := (item.msg.Expire == 0 || item.msg.Expire > now || mayBeExtended) && !canceled
-		if item.msg.state == Reserved {
-			// A running job still occupies its key, even beyond its expiry.
-			// One that has had its ack, or whose batch is canceled, does not, but can still be removed.
-			occupiesKey := item.msg.reservation.heldBack == nil && !canceled
-			matches = search.Use == KeyToRemoveLive || (occupiesKey && (search.Use == KeyToAdd || search.Use == KeyToShow))
+		if !search.Use.finds(item.msg, canceled, now) {
+			return true
 		}
 
-		if matches {
-			found = item
-		}
-		return !matches
+		found = item
+		return false
 	})
-
 	return found
+}
+
+// finds reports whether a search for this use finds msg, which has its key. canceled says that msg's batch is canceled.
+// now is in Unix ms.
+func (use KeyUse) finds(msg *Message, canceled bool, now int64) bool {
+	if msg.state == Reserved {
+		// A running job still occupies its key, even beyond its expiry. One that has had its ack, or whose batch is
+		// canceled, does not, but can still be removed.
+		occupiesKey := msg.reservation.heldBack == nil && !canceled
+		return use == KeyToRemoveLive || (occupiesKey && (use == KeyToAdd || use == KeyToShow))
+	}
+
+	// The pending record of a worker's reply may extend the expiry. FindKey waits for that, except in an add.
+	mayBeExtended := msg.awaitsRecord() && msg.reservation != nil && use != KeyToAdd
+	hasExpired := msg.Expire != 0 && msg.Expire <= now
+	return !canceled && (!hasExpired || mayBeExtended)
 }
 
 // hasNoNewerCold reports whether the disk is known to have no newer message with the item's job key. That holds from

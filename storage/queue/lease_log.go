@@ -106,10 +106,6 @@ func (ll *leaseLog) scheduleRecord(reservation *Reservation) {
 // AgeLeases schedules log records for the leases that are at least age old, so that they survive a restart. It visits
 // at most limit reservations, oldest first, and reports whether more are due.
 func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
-	if ix.Format() < Format3 { // older formats have no lease records
-		return false
-	}
-
 	log := &ix.leases.log
 	for log.oldestUnchecked != nil {
 		reservation := log.oldestUnchecked

@@ -45,7 +45,7 @@ func (c *plainClient) reply(job *queue.Reservation) *queue.Reservation {
 	if c.rng.IntN(3) == 0 {
 		hit := c.send(queue.ToRelease)
 		if hit != nil {
-			c.ix.Release(hit)
+			c.release(hit)
 		}
 		return hit
 	}

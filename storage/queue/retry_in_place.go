@@ -30,7 +30,7 @@ type NextRun struct {
 }
 
 // ProposeRetryInPlace ends a reservation, and returns the records that turn its message into next. The caller must
-// stage them together and in order, each with its Body. It needs Format4.
+// stage them together and in order, each with its Body.
 func (ix *Index) ProposeRetryInPlace(reservation *Reservation, next *NextRun) []Op {
 	ix.retried.add(reservation.Receipt)
 	ix.CountWork(reservation)

@@ -13,7 +13,7 @@ func TestRetryAwaitsItsMoveOnlyOnceItIsDue(t *testing.T) {
 	id := b.put("q", "job", 0)
 	var h queue.Holder
 	retry := func() {
-		b.apply(b.ix.ProposeRelease(b.take("q", &h, queue.ReserveOpts{}), b.now+time.Hour.Milliseconds(), nil))
+		b.delay(b.take("q", &h, queue.ReserveOpts{}), time.Hour)
 		b.checkpoint(roomy)
 	}
 	comeDue := func() {

@@ -26,11 +26,6 @@ func (r *Retention) Reads(name string, format int) {
 	r.lastHeard[name] = time.Now()
 }
 
-// OldReader always reports false.
-//
-// Deprecated: a slave that reads only format 1 cannot connect.
-func (r *Retention) OldReader() (name string, old bool) { return "", false }
-
 // formatLocked returns the newest format that the named slave reads. A slave that has not reported one is assumed
 // to run this version. The caller must hold r.mu.
 func (r *Retention) formatLocked(name string) int {
@@ -69,7 +64,7 @@ func (r *Retention) ExpectMaster() {
 	}
 	r.master = ""
 
-	r.formats[name] = queue.RecordFormat // the oldest format that a slave may have
+	r.formats[name] = queue.BaseFormat // the oldest format that a slave may have
 	r.lastHeard[name] = time.Now()
 }
 

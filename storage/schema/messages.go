@@ -113,13 +113,6 @@ func LaneGroup(queueNum uint32, lane queue.TreeLane) []byte {
 	return append(prefix, byte(lane))
 }
 
-// MessageKeys returns the keys under which a live message without a position or a group may be stored.
-//
-// Deprecated: Use PossibleKeys.
-func MessageKeys(queueNum, pri uint32, due int64, id uint64) [][]byte {
-	return PossibleKeys(queueNum, uint64(pri), 0 /* position */, due, id)
-}
-
 // PossibleKeys returns the keys under which a live message may be stored, the most likely first. A message with a
 // due time is in the delayed lane until a checkpoint moves it to the ready lane.
 func PossibleKeys(queueNum uint32, order, position uint64, due int64, id uint64) [][]byte {

@@ -17,12 +17,11 @@ import (
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
 	"qserver/e2e/support/harness"
-	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 )
 
-func TestFailedStartKeepsFormatAndRole(t *testing.T) {
+func TestFailedStartKeepsRole(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -36,25 +35,22 @@ func TestFailedStartKeepsFormatAndRole(t *testing.T) {
 		"pid file": {options: server.Options{OnOpen: func(int64) (func() error, error) { return nil, errors.New("no pid file") }}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			old := servertest.Start(t, "-max-format", "3")
+			old := servertest.Start(t)
 			old.Stop()
-			state := func() (format int, hasRole bool) {
-				store, err := storage.OpenPassive(old.Dir, storage.Options{})
-				must(t, err)
-				defer store.Close()
-				_, err = os.Stat(folder.RolePath(old.Dir))
-				return store.Format(), err == nil
+			hasRole := func() bool {
+				_, err := os.Stat(folder.RolePath(old.Dir))
+				return err == nil
 			}
 			must(t, os.WriteFile(folder.RolePath(old.Dir), []byte(`{"command_line":"former:1978","follows":""}`), 0o600))
 			if newServer(t, tt.options, append(tt.flags, "-data", old.Dir)...).Run(t.Context()) == nil {
 				t.Fatal("the server started")
 			}
-			if format, hasRole := state(); format != 3 || !hasRole {
-				t.Errorf("after a failed start: format %d, role file %v", format, hasRole)
+			if !hasRole() {
+				t.Error("a failed start has removed the role file")
 			}
 			servertest.Start(t, "-data", old.Dir).Stop()
-			if format, hasRole := state(); format == 3 || hasRole {
-				t.Errorf("after a successful start: format %d, role file %v", format, hasRole)
+			if hasRole() {
+				t.Error("a successful start has kept the role file")
 			}
 		})
 	}

@@ -46,7 +46,7 @@ func awaitLastBackup(t *testing.T, s *servertest.Server, who string, want float6
 func TestLastBackupSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	master := servertest.Start(t, "-sid", "1")
-	for name, flags := range map[string][]string{"a single server": nil, "a slave": slaveOf(master), "format 2": {"-max-format", "2"}} {
+	for name, flags := range map[string][]string{"a single server": nil, "a slave": slaveOf(master)} {
 		s := servertest.Start(t, flags...)
 		backUp(t, s)
 		want := backUp(t, s)

@@ -3,7 +3,6 @@ package harness
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -11,9 +10,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"qserver/replication/cluster"
-	"qserver/storage/queue"
 )
 
 // Operator is the user with all permissions that qserver init creates.
@@ -143,16 +139,8 @@ func (p *Production) Start(serverFlags ...string) {
 		}
 	}
 
-	// A new cluster starts with an old data format, which lacks some features, and then upgrades itself.
-	p.awaitAutomaticFormat(p.Leader())
-
+	p.Leader() // waits for the election
 	p.Follower().MustRun(p.t, "apply", "-yes", p.File("queues.yaml"))
-
-	// A follower offers features such as shared logins and -group only once it has learned of the upgrade. The write
-	// above tells it at once, which could otherwise take two election timeouts.
-	for _, node := range p.Nodes {
-		p.awaitAutomaticFormat(node)
-	}
 }
 
 func (p *Production) logIfFailed() {
@@ -163,23 +151,6 @@ func (p *Production) logIfFailed() {
 	for _, node := range p.Nodes {
 		p.t.Logf("the node at %s printed\n%s", node.HTTP, node.Output())
 	}
-}
-
-// awaitAutomaticFormat waits until the node reports that its cluster has upgraded its data format.
-func (p *Production) awaitAutomaticFormat(node *Process) {
-	p.t.Helper()
-
-	Await(p.t, "the newest data format", func() error {
-		var status cluster.Status
-		if err := node.GetJSON(cluster.StatusPath, &status); err != nil {
-			return err
-		}
-
-		if status.Format != queue.AutomaticFormat {
-			return fmt.Errorf("%s reports %+v", node.HTTP, status)
-		}
-		return nil
-	})
 }
 
 // Leader waits until the running nodes are healthy, and returns their leader.
