@@ -24,7 +24,7 @@ import (
 // maxBackups is how many backups may run at once. Each may need a spool of its full size.
 const maxBackups = 4
 
-// snapshotter is a Store that can be backed up, such as *storage.Store.
+// snapshotter is the part of Store that a backup needs.
 type snapshotter interface {
 	Snapshot(ctx context.Context, callback func(*storage.Snapshot) error) error
 	Stats() storage.Stats
@@ -39,12 +39,6 @@ func (s *Server) backupHandler(action string) http.Handler {
 		backend := s.attached.Load()
 		if backend == nil {
 			refuse(w, r, http.StatusServiceUnavailable, apitypes.CodeRecovering, s.recoveryProgress())
-			return
-		}
-
-		store, ok := backend.Store.(snapshotter)
-		if !ok {
-			writeError(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
 		}
 
@@ -63,7 +57,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
-		complete := s.respondWithBackup(w, r, store, backend.audit, action)
+		complete := s.respondWithBackup(w, r, backend.Store, backend.audit, action)
 		if complete && !clientConfirms {
 			s.recordBackup()
 		}

@@ -169,21 +169,6 @@ func TestJobSelectors(t *testing.T) {
 	})
 }
 
-func TestOwnStoreRefusesJobSelectors(t *testing.T) {
-	runScenario(t, func(s *scenario) {
-		s.failJobs(1, "A", "dead")
-		s.failJobs(2, "B", "dead")
-		s.serve(struct{ admin.Store }{s.store})
-		for _, path := range []string{"messages?class=A", "count?search=A", "errors?class=A", "backlog", "classes"} {
-			s.want("GET "+path, "", 400, "supports neither")
-		}
-		s.want("POST actions", `{"do":"delete","filter":{"class":"A"}}`, 400, "supports neither")
-		s.want("POST actions", `{"do":"delete","filter":{"search":"A"}}`, 400, "supports neither")
-		s.want("GET count?state=dead&classes=true", "", 200, `{"count":3}`)
-		s.want("GET errors", "", 200, `"class":"B"}`)
-	})
-}
-
 func TestSearchCoversQueuesAndStates(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.failJobs(1, "Mail", "dead")

@@ -10,6 +10,7 @@ import (
 
 // answeringLeader is a cluster whose leader answers every request with one status.
 type answeringLeader struct {
+	fakeCluster
 	status int
 	leads  bool // this node still acts as the leader, although it has lost its majority
 	asked  bool

@@ -66,6 +66,7 @@ func (s *replicaStore) QueueTimes([]byte) (times storage.QueueTimes, ok bool) { 
 // sessionNode is a cluster node whose replication the test controls.
 type sessionNode struct {
 	*admin.Server
+	fakeCluster
 	store  *replicaStore
 	leader *sessionNode // nil on the leader
 	refuse sync.Map     // has the key 0 while the leader refuses journal entries, as when it is missing or of an older release

@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -25,6 +26,10 @@ type fakeCluster struct{ leader http.Handler } // nil: this server leads
 func (c *fakeCluster) Leader() http.Handler { return c.leader }
 func (c *fakeCluster) HasLeader() bool      { return true }
 func (c *fakeCluster) Leads() bool          { return c.Leader() == nil }
+
+func (*fakeCluster) CaughtUp(context.Context) error { return nil }
+func (*fakeCluster) Stalled() error                 { return nil }
+func (*fakeCluster) LeaderAccepts() error           { return nil }
 
 var promoting = map[string]admin.Part{
 	"/api/v1/promote": {Handler: http.NotFoundHandler(), Needs: access.Manage, Action: "promote"},

@@ -187,9 +187,12 @@ func (d *deadStore) ActionByID(id string) (storage.Action, bool) { return d.run,
 
 func (d *deadStore) Actions() []storage.Action { return []storage.Action{d.run} }
 
-func (d *deadStore) StopAction(id string) bool {
+func (d *deadStore) CancelAction(id string) error {
+	if id != d.run.ID {
+		return storage.ErrNotFound
+	}
 	d.run.Ended, d.run.Error = true, "stopped"
-	return id == d.run.ID
+	return nil
 }
 
 func TestErrors(t *testing.T) {

@@ -19,6 +19,9 @@ import (
 	"time"
 
 	"qserver/admin"
+	"qserver/internal/apitypes"
+	"qserver/jobs/attempts"
+	"qserver/jobs/storewait"
 	"qserver/storage"
 )
 
@@ -91,6 +94,30 @@ func (f *fakeStore) EachQueue(after string, use func(*storage.QueueStats) bool) 
 func (f *fakeStore) Workers() ([]storage.Worker, []storage.Departure) { return nil, nil }
 
 func (f *fakeStore) Master() string { return "" }
+
+func (*fakeStore) Now() time.Time                          { return time.Now() }
+func (*fakeStore) Format() int                             { return 0 }
+func (*fakeStore) Classes() *attempts.Classes              { return attempts.NewClasses() }
+func (*fakeStore) FailureGroups() []storage.FailureGroup   { return nil }
+func (*fakeStore) StoreWaits() []storewait.Hint            { return nil }
+func (*fakeStore) PausedPatterns() []storage.PausedPattern { return nil }
+func (*fakeStore) TracksAllRetries([]byte) bool            { return false }
+
+func (*fakeStore) PausedQueue([]byte) (storage.QueueStats, bool) { return storage.QueueStats{}, false }
+
+func (*fakeStore) RetryGroups([]byte) ([]storage.RetryGroup, bool) { return nil, false }
+
+func (*fakeStore) QuietRefusalsWithoutQueue() []storage.QuietRefusals { return nil }
+
+func (*fakeStore) BatchNameOf(uint64) (storage.BatchName, bool) { return storage.BatchName{}, false }
+
+func (*fakeStore) TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration) {
+	return 0, 0, make([]time.Duration, len(queues))
+}
+
+func (*fakeStore) ErrorClasses(context.Context, []byte, storage.MessageState, int64) (map[uint64]apitypes.Breakdown, error) {
+	return nil, nil
+}
 
 func (f *fakeStore) Writable() error {
 	f.mu.Lock()

@@ -112,29 +112,6 @@ func BlocksOnlyEnqueues(err error) bool {
 		errors.Is(err, storage.ErrFewSlaves)
 }
 
-// FullCluster is a Cluster with all optional methods. With any other, /readyz skips some checks.
-type FullCluster interface {
-	Cluster
-	catchUpReporter
-	stallReporter
-	limitReporter
-}
-
-// catchUpReporter is an optional part of Cluster.
-type catchUpReporter interface {
-	CaughtUp(context.Context) error // nil: this node leads, or can stand in for another
-}
-
-// stallReporter is an optional part of Cluster.
-type stallReporter interface {
-	Stalled() error // why writes may hang although there is a leader
-}
-
-// limitReporter is an optional part of Cluster.
-type limitReporter interface {
-	LeaderAccepts() error // why the leader would refuse a forwarded client, or its enqueues
-}
-
 // checkAcceptsClients returns why this server or its leader would refuse a new memcached client, or why the leader would
 // refuse its enqueues.
 func (s *Server) checkAcceptsClients() error {
@@ -144,8 +121,8 @@ func (s *Server) checkAcceptsClients() error {
 		}
 	}
 
-	if cluster, ok := s.Cluster.(limitReporter); ok {
-		return cluster.LeaderAccepts()
+	if s.Cluster != nil {
+		return s.Cluster.LeaderAccepts()
 	}
 	return nil
 }
@@ -156,8 +133,8 @@ func (s *Server) notReadyForRestart(ctx context.Context) string {
 		return reason
 	}
 
-	if cluster, ok := s.Cluster.(catchUpReporter); ok {
-		if err := cluster.CaughtUp(ctx); err != nil {
+	if s.Cluster != nil {
+		if err := s.Cluster.CaughtUp(ctx); err != nil {
 			return err.Error()
 		}
 	}
@@ -176,8 +153,8 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 		return s.recoveryProgress()
 	}
 
-	if cluster, ok := s.Cluster.(stallReporter); ok {
-		if err := cluster.Stalled(); err != nil {
+	if s.Cluster != nil {
+		if err := s.Cluster.Stalled(); err != nil {
 			return err.Error()
 		}
 	}

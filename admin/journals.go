@@ -14,16 +14,11 @@ import (
 
 // shareJournals starts to share the audit log, the charts' marks and events, the time of the last backup, and logouts
 // with the other servers. Each goes into a journal, a list of entries that the store replicates. Sharing lasts until
-// ctx ends, and is skipped if the store does not support journals.
+// ctx ends.
 //
 // It modifies backend, which must have a history and must not be visible to requests yet.
 func (s *Server) shareJournals(ctx context.Context, backend *attached) {
-	store, ok := backend.Store.(journal.Store)
-	if !ok {
-		return
-	}
-
-	backend.journals = journal.NewGroup(store)
+	backend.journals = journal.NewGroup(backend.Store)
 	backend.audit.Share(backend.journals.Audit)
 	backend.history.Share(backend.journals)
 
@@ -34,7 +29,7 @@ func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 	}
 	backend.lastBackup = lastBackup
 
-	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: store}
+	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: backend.Store}
 	s.sessions.logouts.Store(sharedLogouts)
 
 	backend.sharing.Go(func() {

@@ -3,6 +3,7 @@ package admin_test
 import (
 	"encoding/json"
 	"fmt"
+	"iter"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -25,9 +26,9 @@ func (s *scanCounter) EachQueue(after string, use func(*storage.QueueStats) bool
 	})
 }
 
-func (s *scanCounter) AllSettings() map[settings.Scope]settings.Values {
+func (s *scanCounter) EachSettings() iter.Seq2[settings.Scope, settings.Values] {
 	s.copies.Add(1)
-	return s.Store.AllSettings()
+	return s.Store.EachSettings()
 }
 
 func (s *scanCounter) Schedules() []storage.Schedule {

@@ -168,15 +168,15 @@ func TestDescription(t *testing.T) {
 	}
 	ask(200, "GET /api/v1/queues/sms", "")
 	ask(200, "GET"+q+"/retries", "")
-	uncounted := httptest.NewRecorder() // from a store that lacks RetryGroups
-	api.New(api.Options{Store: struct{ api.Store }{st}}).ServeHTTP(uncounted, httptest.NewRequest("GET", "/api/v1/queues/mail/retries", nil))
+	uncounted := httptest.NewRecorder()
+	api.New(api.Options{Store: uncountedRetries{st}}).ServeHTTP(uncounted, httptest.NewRequest("GET", "/api/v1/queues/mail/retries", nil))
 	d.Check("GET", "/api/v1/queues/mail/retries", uncounted.Code, "application/json", uncounted.Body.Bytes())
 	if !strings.Contains(uncounted.Body.String(), `"partial":true`) {
 		t.Errorf("uncounted retries are not marked as partial: %s", uncounted.Body)
 	}
 	ask(200, "POST /api/v1/queues/sms/messages", `{"body": "no retry", "delay": "1h"}`)
 	uncounted = httptest.NewRecorder()
-	api.New(api.Options{Store: struct{ api.Store }{st}}).ServeHTTP(uncounted, httptest.NewRequest("GET", "/api/v1/queues/sms", nil))
+	api.New(api.Options{Store: uncountedRetries{st}}).ServeHTTP(uncounted, httptest.NewRequest("GET", "/api/v1/queues/sms", nil))
 	d.Check("GET", "/api/v1/queues/sms", uncounted.Code, "application/json", uncounted.Body.Bytes())
 	if !strings.Contains(uncounted.Body.String(), `"retrying_partial":true`) {
 		t.Errorf("a queue with uncounted retries: got %s, want retrying_partial", uncounted.Body)
@@ -323,3 +323,9 @@ var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_
 	"schemas/Error/permission", "schemas/ImportCheck/", "schemas/ImportChecked/inherited",
 	"schemas/Replication/", "schemas/Role/", "schemas/Cluster/", "schemas/Mark/by", "schemas/Mark/kind", "schemas/Mark/server", "schemas/Queue/hour", "schemas/Action/error", "schemas/Workers/need/items/paused",
 }
+
+// uncountedRetries is a store that has not counted its retries yet, as after a start.
+type uncountedRetries struct{ *storage.Store }
+
+func (uncountedRetries) RetryGroups([]byte) ([]storage.RetryGroup, bool) { return nil, false }
+func (uncountedRetries) TracksAllRetries([]byte) bool                    { return false }

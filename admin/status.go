@@ -74,12 +74,5 @@ func addStoreStatus(status *apitypes.Status, store Store) {
 	status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
 	status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
 
-	if reporter, ok := store.(formatReporter); ok {
-		status.Format = reporter.Format()
-	}
-}
-
-// formatReporter is an optional part of Store.
-type formatReporter interface {
-	Format() int
+	status.Format = store.Format()
 }

@@ -146,7 +146,7 @@ func (a *actionRequest) toStoreRequest(r *request) (request storage.ActionReques
 	if filter.BatchID, err = r.resolveBatch(a.Filter.Batch); err != nil {
 		return request, err
 	}
-	if err := addJobFilter(store, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &filter); err != nil {
+	if err := addJobFilter(a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &filter); err != nil {
 		return request, err
 	}
 	if a.Filter.FailedUntil != 0 {
@@ -448,7 +448,7 @@ func (a *actionRequest) purgeGuarded(store Store, queue []byte) (storage.Purged,
 	const anyCount = -1
 	switch {
 	case a.Selection != "":
-		return asFullStore(store).PurgeSelected(queue, a.Selection)
+		return store.PurgeSelected(queue, a.Selection)
 	case a.Expect != nil:
 		return store.PurgeExpected(queue, *a.Expect)
 	default:
@@ -502,7 +502,7 @@ func stopAction(r *request) error {
 		return err
 	}
 
-	if err := asFullStore(r.store).CancelAction(r.id); err != nil {
+	if err := r.store.CancelAction(r.id); err != nil {
 		return err
 	}
 	return afterChange(showAction(r))

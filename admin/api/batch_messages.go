@@ -55,12 +55,11 @@ func (r *request) batchToJoin(reference string) (storage.BatchName, error) {
 
 // unfinishedBatch returns the reference of the batch with this ID, or "" if it has finished or id is 0.
 func (r *request) unfinishedBatch(id uint64) string {
-	store, ok := r.store.(batchStore)
-	if !ok || id == 0 {
+	if id == 0 {
 		return ""
 	}
 
-	name, _ := store.BatchNameOf(id)
+	name, _ := r.store.BatchNameOf(id)
 	return batchReference(name)
 }
 
@@ -69,10 +68,6 @@ func (r *request) unfinishedBatch(id uint64) string {
 func (r *request) resolveBatch(given *string) (uint64, error) {
 	if given == nil {
 		return 0, nil
-	}
-	batches, ok := r.store.(batchStore)
-	if !ok {
-		return 0, errNoBatchStore
 	}
 
 	if id, err := strconv.ParseUint(*given, 10, 64); err == nil && id != 0 {
@@ -86,7 +81,7 @@ func (r *request) resolveBatch(given *string) (uint64, error) {
 		return 0, badRequest{fmt.Errorf("batch: %w", err)}
 	}
 
-	id, ok := batches.BatchID(name)
+	id, ok := r.store.BatchID(name)
 	switch {
 	case ok:
 		return id, nil

@@ -13,21 +13,13 @@ import (
 
 // The problems of batches name the queue of the callbacks, but are not that queue's own problems: it need not exist.
 
-// batchUsageStore is an optional part of Store.
-type batchUsageStore interface {
-	BatchUsageByQueue() map[string]*storage.BatchUsage
-}
-
-var _ batchUsageStore = (*storage.Store)(nil)
-
 // batchProblems returns the problems of the unfinished batches. It names only the queues that isVisible accepts.
 func (h *Handler) batchProblems(stats *storage.Stats, now time.Time, isVisible func(queue string) bool) []apitypes.Problem {
-	store, ok := h.Store.(batchUsageStore)
-	if !ok || stats.BatchBytes == 0 {
+	if stats.BatchBytes == 0 {
 		return nil
 	}
 
-	byQueue := store.BatchUsageByQueue()
+	byQueue := h.Store.BatchUsageByQueue()
 	problems := waitingCallbackProblems(byQueue, isVisible)
 
 	// Once most batches are gone, a recent refusal is not the fault of those that remain.

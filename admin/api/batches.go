@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"net/http"
 	"slices"
@@ -15,17 +14,6 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
-
-// batchStore is a Store that has batches.
-type batchStore interface {
-	Batches() iter.Seq[storage.BatchInfo]
-	BatchID(name storage.BatchName) (uint64, bool)
-	BatchNameOf(id uint64) (storage.BatchName, bool)
-}
-
-var _ batchStore = (*storage.Store)(nil)
-
-var errNoBatchStore = badRequest{errors.New("this store does not support batches")}
 
 // batchNotFound returns the error for a batch that is not among the unfinished ones.
 func batchNotFound(name storage.BatchName) error {
@@ -73,10 +61,6 @@ func (r *request) pendingToJSON(counts map[string]int64) (list []apitypes.Pendin
 // listBatches responds with a page of the unfinished batches, oldest first. If the path names a queue, which need not
 // exist, it lists only those whose callbacks go there.
 func listBatches(r *request) error {
-	store, ok := r.store.(batchStore)
-	if !ok {
-		return errNoBatchStore
-	}
 	query, limit, err := r.beginList()
 	if err != nil {
 		return err
@@ -89,7 +73,7 @@ func listBatches(r *request) error {
 	var page []apitypes.Batch
 	nextURL := ""
 	err = r.runThrottled(r.handler.scanThrottle, func() error {
-		for info := range store.Batches() {
+		for info := range r.store.Batches() {
 			inScope := r.scope.Name == "" || r.scope.Name == info.Queue
 			if info.ID <= after || !inScope || !r.mayListQueue(info.Queue) {
 				continue

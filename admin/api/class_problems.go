@@ -28,12 +28,12 @@ func (h *Handler) currentState() serverState {
 	state.storeWaits = storewait.ByQueue(h.storeWaits())
 
 	state.handledFailures = make(map[string]int64)
-	for _, group := range asFullStore(h.Store).FailureGroups() {
+	for _, group := range h.Store.FailureGroups() {
 		state.handledFailures[group.Queue] += group.Count
 	}
 
-	if store, ok := h.Store.(classStore); ok && state.leads {
-		for _, class := range store.Classes().Failing() {
+	if state.leads {
+		for _, class := range h.Store.Classes().Failing() {
 			state.failingClasses[class.Queue] = append(state.failingClasses[class.Queue], class)
 		}
 	}

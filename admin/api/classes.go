@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -13,33 +12,9 @@ import (
 	"qserver/storage"
 )
 
-// classStore is a Store that knows job classes. Any other would ignore MessageFilter.Class and Search, and so select
-// all messages.
-type classStore interface {
-	Classes() *attempts.Classes
-	CountClasses(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter, limit int64) (apitypes.Backlog, error)
-	SelectClasses(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, apitypes.Breakdown, error)
-	ErrorClasses(ctx context.Context, name []byte, state storage.MessageState, limit int64) (map[uint64]apitypes.Breakdown, error)
-}
-
-var _ classStore = (*storage.Store)(nil)
-
-// asClassStore returns the store's methods for job classes, or a badRequest error if it has none.
-func asClassStore(store Store) (classStore, error) {
-	withClasses, ok := store.(classStore)
-	if !ok {
-		return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
-	}
-	return withClasses, nil
-}
-
 // addJobFilter restricts filter to the jobs of a class, and to those that match a search. A nil class or search means
 // that the request has none. An empty one is an error, because it would select all messages.
-func addJobFilter(store Store, class, search *string, ignoreCase bool, filter *storage.MessageFilter) error {
-	if class == nil && search == nil {
-		return nil
-	}
-
+func addJobFilter(class, search *string, ignoreCase bool, filter *storage.MessageFilter) error {
 	if class != nil {
 		filter.Class = *class
 		if filter.Class == "" {
@@ -54,10 +29,7 @@ func addJobFilter(store Store, class, search *string, ignoreCase bool, filter *s
 		}
 		filter.IgnoreCase = ignoreCase
 	}
-
-	// A custom store may support neither filter.
-	_, err := asClassStore(store)
-	return err
+	return nil
 }
 
 // parseJobFilter returns the filter for the parameters class, search and ignore_case.
@@ -69,7 +41,7 @@ func (r *request) parseJobFilter(query url.Values) (filter storage.MessageFilter
 
 	class := optionalParameter(query, "class")
 	search := optionalParameter(query, "search")
-	err = addJobFilter(r.store, class, search, ignoreCase == "true", &filter)
+	err = addJobFilter(class, search, ignoreCase == "true", &filter)
 	return filter, err
 }
 
@@ -83,11 +55,6 @@ func optionalParameter(query url.Values, name string) *string {
 
 // listClasses responds with a page of statistics by job class, for the queue in the path or for all queues.
 func listClasses(r *request) error {
-	store, err := asClassStore(r.store)
-	if err != nil {
-		return err
-	}
-
 	sortKey := func(row *apitypes.Class) string { return escapeName(row.Queue) + " " + row.Class }
 	page, err := newPager(r, sortKey)
 	if err != nil {
@@ -99,7 +66,7 @@ func listClasses(r *request) error {
 		return err
 	}
 
-	classes := store.Classes()
+	classes := r.store.Classes()
 	var metadata apitypes.ClassList // the response's fields other than the rows
 	err = r.runThrottled(r.handler.scanThrottle, func() error {
 		// Read these after the wait, so that they match the rows. The mark is that of the latest deploy.
@@ -165,10 +132,6 @@ func showBacklog(r *request) error {
 	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	store, err := asClassStore(r.store)
-	if err != nil {
-		return err
-	}
 
 	query, err := r.parseQuery()
 	if err != nil {
@@ -183,7 +146,7 @@ func showBacklog(r *request) error {
 	key := scanKey{queue: r.scope.Name, state: state}
 	found, err := r.cachedScan(key, func(scan *classScan) (err error) {
 		name := []byte(r.scope.Name)
-		scan.backlog, err = store.CountClasses(r.Context(), name, state, storage.MessageFilter{}, scanLimit)
+		scan.backlog, err = r.store.CountClasses(r.Context(), name, state, storage.MessageFilter{}, scanLimit)
 		return ignoreNotFound(err)
 	})
 	if err != nil {

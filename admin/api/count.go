@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -14,14 +13,6 @@ import (
 
 // previewSamples is how many messages a preview shows.
 const previewSamples = 5
-
-// previewStore is a Store that can describe a selection, and reports the bodies that a search could not read.
-type previewStore interface {
-	PreviewMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter, o storage.PreviewOptions) (storage.Preview, error)
-	MessagesContext(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error)
-}
-
-var _ previewStore = (*storage.Store)(nil)
 
 // revealingSelectors need the permission see, because even their counts tell what the messages contain.
 var revealingSelectors = []string{"batch", "class", "error", "failed_until_ms", "filter", "group", "id", "search"}
@@ -88,19 +79,16 @@ func countMessages(r *request) error {
 
 // count counts the messages that query selects. It first waits for other counts, which run one at a time.
 func (r *request) count(query url.Values, options countOptions) (count apitypes.Count, err error) {
-	// Only a preview can provide samples, progress, and the number of bodies that a search could not read. A custom
-	// Store may not support it.
-	store, canPreview := r.store.(previewStore)
+	// Only a preview can provide samples, progress, and the number of bodies that a search could not read.
 	needsPreview := options.preview || options.progress || query.Has("search")
-	usePreview := canPreview && needsPreview
 
 	countMatching := func(state storage.MessageState, filter storage.MessageFilter) (err error) {
 		if query.Get("redrive") == "true" {
 			filter = filter.ForRedrive(state)
 		}
 
-		if usePreview {
-			count, err = r.countWithPreview(store, state, filter, options)
+		if needsPreview {
+			count, err = r.countWithPreview(state, filter, options)
 		} else {
 			count, err = r.countWithoutPreview(state, filter, options)
 		}
@@ -128,12 +116,12 @@ func (r *request) count(query url.Values, options countOptions) (count apitypes.
 // countWithPreview counts the messages in a state that match filter, with the details that options asks for. It returns
 // the count even with an error, because after storage.ErrNotFound its zeros are the response for an empty queue.
 func (r *request) countWithPreview(
-	store previewStore, state storage.MessageState, filter storage.MessageFilter, options countOptions,
+	state storage.MessageState, filter storage.MessageFilter, options countOptions,
 ) (apitypes.Count, error) {
-	preview, err := store.PreviewMessages(r.Context(), []byte(r.scope.Name), state, filter, options.PreviewOptions)
+	preview, err := r.store.PreviewMessages(r.Context(), []byte(r.scope.Name), state, filter, options.PreviewOptions)
 
 	count := r.previewToJSON(&preview, options)
-	count.Unread = r.unreadField(filter.Search, preview.Unread)
+	count.Unread = unreadField(filter.Search, preview.Unread)
 	return count, err
 }
 
@@ -158,22 +146,20 @@ func (r *request) previewToJSON(preview *storage.Preview, options countOptions) 
 }
 
 // countWithoutPreview counts the messages in a state that match filter. With options.Classes, it breaks the count down
-// by job class, if the store can. With options.Select, it adds a selection: a token that limits a later bulk action to
-// the counted messages.
+// by job class. With options.Select, it adds a selection: a token that limits a later bulk action to the counted
+// messages.
 func (r *request) countWithoutPreview(
 	state storage.MessageState, filter storage.MessageFilter, options countOptions,
 ) (count apitypes.Count, err error) {
 	name := []byte(r.scope.Name)
-	store, hasClasses := r.store.(classStore)
-	byClass := hasClasses && options.Classes
 
 	switch {
-	case options.Select && byClass:
-		count.Count, count.Selection, count.Breakdown, err = store.SelectClasses(r.Context(), name, state, filter)
+	case options.Select && options.Classes:
+		count.Count, count.Selection, count.Breakdown, err = r.store.SelectClasses(r.Context(), name, state, filter)
 	case options.Select:
-		count.Count, count.Selection, err = asFullStore(r.store).SelectMessages(r.Context(), name, state, filter)
-	case byClass:
-		count, err = r.countByClass(store, name, state, filter)
+		count.Count, count.Selection, err = r.store.SelectMessages(r.Context(), name, state, filter)
+	case options.Classes:
+		count, err = r.countByClass(name, state, filter)
 	default:
 		count.Count, err = r.store.CountMessages(r.Context(), name, state, filter)
 	}
@@ -183,9 +169,9 @@ func (r *request) countWithoutPreview(
 // countByClass counts the messages that match filter, with a breakdown by job class. It does not save them as a
 // selection for a later bulk action, because the store keeps only a limited number of those.
 func (r *request) countByClass(
-	store classStore, name []byte, state storage.MessageState, filter storage.MessageFilter,
+	name []byte, state storage.MessageState, filter storage.MessageFilter,
 ) (apitypes.Count, error) {
-	backlog, err := store.CountClasses(r.Context(), name, state, filter, scanLimit)
+	backlog, err := r.store.CountClasses(r.Context(), name, state, filter, scanLimit)
 	count := apitypes.Count{Count: backlog.Scanned, Breakdown: backlog.Breakdown}
 	if err != nil {
 		return count, err
@@ -198,10 +184,9 @@ func (r *request) countByClass(
 }
 
 // unreadField returns the value of the JSON field "unread", the number of bodies that a search could not read. It
-// returns nil, which omits the field, if there is no search or the store does not count such bodies.
-func (r *request) unreadField(search string, unread int64) *int64 {
-	_, countsUnread := r.store.(previewStore)
-	if !countsUnread || search == "" {
+// returns nil, which omits the field, if there is no search.
+func unreadField(search string, unread int64) *int64 {
+	if search == "" {
 		return nil
 	}
 	return &unread

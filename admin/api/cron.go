@@ -116,7 +116,7 @@ func (j *scheduleJSON) validate(name string) error {
 // authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
 // its queue. It sets r.auditEntry.Queue, for the audit log.
 func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error) {
-	schedule, ok := asFullStore(r.store).ScheduleByName(r.id)
+	schedule, ok := r.store.ScheduleByName(r.id)
 	if !ok {
 		return schedule, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}

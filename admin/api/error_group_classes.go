@@ -1,14 +1,11 @@
 package api
 
 import (
-	"cmp"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/jobs/jobinfo"
 	"qserver/storage"
 )
 
@@ -99,11 +96,7 @@ func (c *jobClassLookup) load(queue string) {
 	began := time.Now()
 	key := scanKey{queue: queue, state: c.state, byError: true}
 	found, err := c.req.cachedScan(key, func(scan *classScan) (err error) {
-		if store, ok := c.req.store.(classStore); ok {
-			scan.byError, err = store.ErrorClasses(c.req.Context(), []byte(queue), c.state, scanLimit)
-		} else {
-			scan.byError, err = firstPageClasses(c.req.store, queue, c.state)
-		}
+		scan.byError, err = c.req.store.ErrorClasses(c.req.Context(), []byte(queue), c.state, scanLimit)
 		return err
 	})
 	if err != nil {
@@ -164,17 +157,10 @@ func (c *jobClassLookup) describe(id errorGroupID, groupSize, wantedCount int64)
 		breakdown.Classes = []apitypes.ClassCount{{Class: c.wantedClass, Count: wantedCount}}
 	}
 
-	_, supportsClassActions := c.req.store.(classStore)
 	for _, class := range breakdown.Classes { // the most frequent first
-		if class.Class == "" {
-			continue
+		if class.Class != "" {
+			return class.Class, breakdown
 		}
-
-		if !supportsClassActions {
-			// With the counts, the dashboard would offer actions by job class, which this store refuses.
-			return class.Class, apitypes.Breakdown{}
-		}
-		return class.Class, breakdown
 	}
 
 	return "", apitypes.Breakdown{ClassesPartial: breakdown.ClassesPartial}
@@ -225,52 +211,4 @@ func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 
 	c.scanTimeSpent += time.Since(began)
 	return found.sample
-}
-
-// firstPageClasses counts the job classes of a queue's dead letters or retries, for each group of similar errors. The
-// result is keyed by group number, and lists the most frequent class first. It is the fallback for a custom Store that
-// cannot count them itself, and reads only the first page of messages.
-func firstPageClasses(store Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
-	isRetries := state == storage.Delayed
-	filter := storage.MessageFilter{Retrying: isRetries}
-	page, err := store.Messages([]byte(queue), state, filter, fromStart, maxLimit)
-	if err != nil {
-		return nil, err
-	}
-
-	groups := make(map[uint64]apitypes.Breakdown)
-	for _, msg := range page.Messages {
-		// A dead letter carries the number of its error group. For a retry, it is computed from the error.
-		errorGroup := msg.Group
-		if isRetries {
-			errorGroup = storage.RetryGroupOf(string(msg.Error))
-		}
-
-		breakdown := groups[errorGroup]
-		breakdown.Classes = incrementClassCount(breakdown.Classes, msg.Body)
-		groups[errorGroup] = breakdown
-	}
-
-	mostFrequentFirst := func(a, b apitypes.ClassCount) int { return cmp.Compare(b.Count, a.Count) }
-	for _, breakdown := range groups {
-		slices.SortStableFunc(breakdown.Classes, mostFrequentFirst)
-	}
-	return groups, nil
-}
-
-// incrementClassCount adds one to the count for the job class of body, or for "" if it has none, and returns the
-// counts.
-func incrementClassCount(counts []apitypes.ClassCount, body []byte) []apitypes.ClassCount {
-	class := ""
-	if job := jobinfo.Describe(body); job != nil {
-		class = job.Class
-	}
-
-	i := slices.IndexFunc(counts, func(entry apitypes.ClassCount) bool { return entry.Class == class })
-	if i < 0 {
-		i = len(counts)
-		counts = append(counts, apitypes.ClassCount{Class: class})
-	}
-	counts[i].Count++
-	return counts
 }

@@ -25,7 +25,7 @@ func listFailures(r *request) error {
 	allQueues := r.URL.Path == Prefix+"/failures"
 	wantedText := page.query.Get("filter")
 	hasAnyGroup := false
-	for _, group := range asFullStore(r.store).FailureGroups() {
+	for _, group := range r.store.FailureGroups() {
 		if !r.inListScope(group.Queue, allQueues) {
 			continue
 		}

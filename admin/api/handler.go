@@ -14,41 +14,7 @@ import (
 	"qserver/internal/turns"
 	"qserver/jobs/joblog"
 	"qserver/storage"
-	"qserver/storage/settings"
 )
-
-// Store is what the API needs from the storage. *storage.Store implements it and documents the methods.
-type Store interface {
-	Writable() error
-	Master() string // the server that it replicates from, or ""
-	Stats() storage.Stats
-	Queue(name []byte) (storage.QueueStats, bool)
-	EachQueue(after string, use func(*storage.QueueStats) bool)
-	QueueTimes(name []byte) (storage.QueueTimes, bool)
-	Workers() ([]storage.Worker, []storage.Departure)
-
-	NewSession() *storage.Session
-	Messages(name []byte, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error)
-	CountMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, error)
-	Message(name []byte, id uint64, most int) (storage.Message, error)
-	ErrorGroups(name []byte, each func(storage.ErrorGroup)) error
-	PurgeExpected(name []byte, expect int64) (storage.Purged, error)
-	StartAction(context.Context, storage.ActionRequest) (storage.Action, error)
-	Actions() []storage.Action
-	ActionByID(id string) (storage.Action, bool)
-	StopAction(id string) bool
-
-	Settings(settings.Scope) []storage.Setting
-	AllSettings() map[settings.Scope]settings.Values
-	ChangeSettings(of settings.Scope, change func(*settings.Values) error) error
-
-	Schedules() []storage.Schedule
-	States(of []storage.MessageID) (map[storage.MessageID]storage.MessageState, error)
-	SetSchedule(storage.Schedule) error
-	PauseSchedule(name string, paused bool) error
-	RunSchedule(name string) (id uint64, err error)
-	RemoveSchedule(name string) error
-}
 
 // Options configures a Handler. Only Store is required.
 type Options struct {

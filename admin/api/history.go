@@ -154,9 +154,7 @@ func addMark(r *request) error {
 	}
 
 	response := markToJSON(mark)
-	if store, ok := r.store.(classStore); ok {
-		store.Classes().Mark(apitypes.Mark(response)) // the statistics of job classes keep marks too
-	}
+	r.store.Classes().Mark(response) // the statistics of job classes keep marks too
 
 	WriteJSON(r.w, http.StatusOK, response)
 	return nil

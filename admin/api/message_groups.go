@@ -41,7 +41,7 @@ func listMessageGroups(r *request) error {
 // readMessageGroups returns up to limit message groups of the queue in the path, and whether those are all.
 func (r *request) readMessageGroups(limit int) (groups []storage.MessageGroup, complete bool, err error) {
 	err = r.runThrottled(r.handler.readThrottle, func() (err error) {
-		groups, complete, err = asFullStore(r.store).MessageGroups([]byte(r.scope.Name), limit)
+		groups, complete, err = r.store.MessageGroups([]byte(r.scope.Name), limit)
 		return err
 	})
 	if errors.Is(err, storage.ErrNotFound) {
@@ -76,7 +76,7 @@ func messageGroupToJSON(group storage.MessageGroup) apitypes.MessageGroup {
 // group, or "" if that is unknown.
 func (r *request) loadMessage(group string, id uint64, maxBytes int) (storage.Message, error) {
 	if group != "" {
-		return asFullStore(r.store).MessageInGroup([]byte(r.scope.Name), group, id, maxBytes)
+		return r.store.MessageInGroup([]byte(r.scope.Name), group, id, maxBytes)
 	}
 	return r.store.Message([]byte(r.scope.Name), id, maxBytes)
 }

@@ -136,7 +136,7 @@ func (r *request) writeMessagePage(query url.Values, page storage.MessagePage) {
 	toJSON := func(msg *storage.Message) any { return r.messageToJSON(msg) }
 	searchFields := apitypes.MessageList{
 		Searched:   page.Searched,
-		Unread:     r.unreadField(query.Get("search"), page.Unread),
+		Unread:     unreadField(query.Get("search"), page.Unread),
 		Class:      query.Get("class"),
 		Search:     query.Get("search"),
 		IgnoreCase: searchIgnoresCase(query),
@@ -158,9 +158,8 @@ func (r *request) messagePage(
 		return storage.MessagePage{}, err
 	}
 
-	store, canCancel := r.store.(previewStore)
-	if canCancel && filter.Search != "" {
-		return store.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
+	if filter.Search != "" {
+		return r.store.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
 	}
 	return r.store.Messages([]byte(queue), state, filter, after, limit)
 }

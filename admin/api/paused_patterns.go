@@ -21,7 +21,7 @@ func (r *request) queueStats() (storage.QueueStats, bool) {
 		return q, false // no queue can have this name
 	}
 
-	return asFullStore(r.store).PausedQueue([]byte(r.scope.Name))
+	return r.store.PausedQueue([]byte(r.scope.Name))
 }
 
 // pausedPatterns returns the paused patterns that are visible with the given permissions.
@@ -30,7 +30,7 @@ func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern 
 		return !rights.MayAll(access.Count, pattern.Scope.Name)
 	}
 
-	patterns := asFullStore(h.Store).PausedPatterns()
+	patterns := h.Store.PausedPatterns()
 	return slices.DeleteFunc(patterns, isHidden)
 }
 

@@ -135,7 +135,7 @@ func (h *Handler) observeStore(log *problemLog, lastQueueRefusal time.Time, othe
 	problems := append(storeProblems(&stats, lastQueueRefusal, now), others...)
 	problems = append(problems, h.batchProblems(&stats, now, func(string) bool { return true })...)
 
-	for _, pattern := range asFullStore(h.Store).PausedPatterns() {
+	for _, pattern := range h.Store.PausedPatterns() {
 		if pause := patternPause(pattern, now); pause != nil {
 			problems = append(problems, h.patternProblem(pattern, pause, now))
 		}

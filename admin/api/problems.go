@@ -270,22 +270,13 @@ func hasNoreplyRefusals(q *storage.QueueStats, now time.Time) bool {
 	return q.Quiet != nil && now.Sub(q.Quiet.Last) < recentRefusalWindow
 }
 
-// refusalStore is an optional part of Store.
-type refusalStore interface {
-	QuietRefusalsWithoutQueue() []storage.QuietRefusals
-}
-
-var _ refusalStore = (*storage.Store)(nil)
-
 // missingQueues returns the queues that can have a problem although they do not exist, because their enqueues were
 // refused or a failing job class runs so rarely that its idle queue was removed.
 func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats) {
 	// A refusal is quiet if the enqueue used noreply, so that its producer saw no error.
-	if store, ok := h.Store.(refusalStore); ok {
-		for _, refusals := range store.QuietRefusalsWithoutQueue() {
-			activity := storage.Activity{Quiet: &refusals}
-			queues = append(queues, storage.QueueStats{Name: refusals.Queue, Activity: activity})
-		}
+	for _, refusals := range h.Store.QuietRefusalsWithoutQueue() {
+		activity := storage.Activity{Quiet: &refusals}
+		queues = append(queues, storage.QueueStats{Name: refusals.Queue, Activity: activity})
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(state.failingClasses)) {

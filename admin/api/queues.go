@@ -51,7 +51,7 @@ func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes
 	// Retries are among the delayed messages. If the store does not track them all, other delayed ones may be retries
 	// too.
 	hasOtherDelayed := q.Delayed > q.Retrying
-	retryCountMayBeLow := hasOtherDelayed && !asFullStore(h.Store).TracksAllRetries([]byte(q.Name))
+	retryCountMayBeLow := hasOtherDelayed && !h.Store.TracksAllRetries([]byte(q.Name))
 
 	result := apitypes.Queue{
 		Name:             validUTF8(q.Name),

@@ -75,7 +75,7 @@ func (l *retryList) addVisibleQueues() {
 
 // addQueue adds a row for each of a queue's error groups that passes ?filter= and ?class=.
 func (l *retryList) addQueue(queue string) {
-	groups, complete := asFullStore(l.req.store).RetryGroups([]byte(queue))
+	groups, complete := l.req.store.RetryGroups([]byte(queue))
 	if !complete {
 		l.partial = true
 	}
@@ -157,7 +157,7 @@ func parseStateFilter(name string, filter storage.MessageFilter) (storage.Messag
 func addRetryErrorFilter(store Store, queue, errorText string, filter *storage.MessageFilter) {
 	filter.HasGroup = true
 
-	groups, _ := asFullStore(store).RetryGroups([]byte(queue))
+	groups, _ := store.RetryGroups([]byte(queue))
 	var legacyGroups []uint64 // the groups that differ only by host name, which an earlier release listed as errorText
 	for _, group := range groups {
 		if validUTF8(group.Text) == errorText {

@@ -185,7 +185,7 @@ func (p *searchPage) write(query url.Values) {
 
 	writeList(p.req.w, "messages", p.found, toJSON, nextURL, apitypes.MessageList{
 		Searched:   p.searched,
-		Unread:     p.req.unreadField(p.filter.Search, p.unread), // bodies that could not be searched completely
+		Unread:     unreadField(p.filter.Search, p.unread), // bodies that could not be searched completely
 		Class:      p.filter.Class,
 		Search:     p.filter.Search,
 		IgnoreCase: p.filter.IgnoreCase,

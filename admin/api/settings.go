@@ -116,7 +116,7 @@ func listSettings(r *request) error {
 		return err
 	}
 
-	for scope, values := range asFullStore(r.store).EachSettings() {
+	for scope, values := range r.store.EachSettings() {
 		if !r.canSeeSettingsOf(scope) {
 			continue
 		}
@@ -203,7 +203,7 @@ func pauseToJSON(pause settings.Pause, now time.Time) *apitypes.Paused {
 // its own.
 func (h *Handler) setPausingPattern(paused *apitypes.Paused, queue string) {
 	scope := settings.Scope{Name: queue}
-	byScope := asFullStore(h.Store).SettingsFor(scope)
+	byScope := h.Store.SettingsFor(scope)
 	now := h.now()
 
 	longestFirst := pausedPatterns(byScope, scope, now)
@@ -324,7 +324,7 @@ func pausedPatterns(
 // resume ends the pause of a queue or pattern. It refuses if another paused pattern covers it, because that pause would
 // still apply. It also refuses to end only a part of a pause.
 func resume(r *request) error {
-	byScope := asFullStore(r.store).SettingsFor(r.scope)
+	byScope := r.store.SettingsFor(r.scope)
 	if patterns := pausedPatterns(byScope, r.scope, r.handler.now()); len(patterns) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, patterns[0])}
 	}

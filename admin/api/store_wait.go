@@ -9,17 +9,10 @@ import (
 	"qserver/storage"
 )
 
-// storeWaitStore is an optional part of Store.
-type storeWaitStore interface {
-	StoreWaits() []storewait.Hint
-}
-
-var _ storeWaitStore = (*storage.Store)(nil)
-
 // storeWaits returns the hints of the workers that wait for a store of their application.
 func (h *Handler) storeWaits() []storewait.Hint {
-	if store, ok := h.Store.(storeWaitStore); ok && h.isLeader() {
-		return store.StoreWaits()
+	if h.isLeader() {
+		return h.Store.StoreWaits()
 	}
 	return nil
 }

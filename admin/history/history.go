@@ -30,6 +30,7 @@ type Source interface {
 	Stats() storage.Stats
 	EachQueue(after string, use func(*storage.QueueStats) bool)
 	QueueTimes(name []byte) (storage.QueueTimes, bool)
+	TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration)
 }
 
 // Recorder holds the history of a server. It is safe for concurrent use. Only Close and Mark wait for the disk.

@@ -63,6 +63,11 @@ func (f *fake) QueueTimes(name []byte) (storage.QueueTimes, bool) {
 	return storage.QueueTimes{}, false
 }
 
+// TakeLongest reports an hour for every maximum, so that quantiles depend only on the buckets.
+func (f *fake) TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration) {
+	return time.Hour, time.Hour, slices.Repeat([]time.Duration{time.Hour}, len(queues))
+}
+
 func (f *fake) queue(name string) *queue {
 	if f.queues == nil {
 		f.queues = make(map[string]*queue)

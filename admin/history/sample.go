@@ -202,27 +202,15 @@ func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
 	r.setLongestWaits(source)
 }
 
-// maxSource is an optional part of Source.
-type maxSource interface {
-	TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration)
-}
-
-var _ maxSource = (*storage.Store)(nil)
-
 // setLongestWaits sets the maximum of each tracker's wait histogram to the longest wait since the previous sample. The
 // store's histograms have the maximum since startup, with which one old outlier would raise later quantiles.
 func (r *Recorder) setLongestWaits(source Source) {
-	maxima, ok := source.(maxSource)
-	if !ok {
-		return
-	}
-
 	names := make([]string, len(r.tracked))
 	for index := firstQueue; index < len(names); index++ {
 		names[index] = r.tracked[index].name
 	}
 
-	longestCommit, longestOfAll, longest := maxima.TakeLongest(names)
+	longestCommit, longestOfAll, longest := source.TakeLongest(names)
 	longest[allQueuesIndex] = longestOfAll
 	longest[serverIndex] = longestCommit // the server's tracker records commit latency as its wait
 

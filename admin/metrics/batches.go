@@ -2,13 +2,6 @@ package metrics
 
 import "qserver/storage"
 
-// batchSource is an optional part of Source.
-type batchSource interface {
-	BatchUsageByQueue() map[string]*storage.BatchUsage
-}
-
-var _ batchSource = (*storage.Store)(nil)
-
 var batchFamilies = []family[storage.BatchUsage]{
 	{"qserver_batches", "Unfinished batches.", gauge, "",
 		one(func(u *storage.BatchUsage) float64 { return float64(u.Count) })},
@@ -19,14 +12,12 @@ var batchFamilies = []family[storage.BatchUsage]{
 }
 
 // collectBatches emits the totals of the unfinished batches.
-func collectBatches(metrics emitter, from Source) {
+func collectBatches(metrics emitter, source Source) {
 	var total storage.BatchUsage
-	if source, ok := from.(batchSource); ok {
-		for _, usage := range source.BatchUsageByQueue() {
-			total.Count += usage.Count
-			total.Oldest = max(total.Oldest, usage.Oldest)
-			total.Waiting += usage.Waiting
-		}
+	for _, usage := range source.BatchUsageByQueue() {
+		total.Count += usage.Count
+		total.Oldest = max(total.Oldest, usage.Oldest)
+		total.Waiting += usage.Waiting
 	}
 
 	emit(metrics, batchFamilies, &total)

@@ -9,20 +9,6 @@ import (
 	"qserver/jobs/joblog"
 )
 
-// FullSource is a Source with all optional methods. Declare a wrapper of the store as a FullSource, so that it does not
-// compile if it would hide some metrics.
-type FullSource interface {
-	Source
-	batchSource
-	classSource
-	storeWaitSource
-}
-
-// classSource is an optional part of Source.
-type classSource interface {
-	Classes() *attempts.Classes
-}
-
 // classFamilies are the metrics of each job class in a queue. The store limits the number of job classes. Histograms
 // would multiply the series.
 var classFamilies = []family[attempts.Stats]{
@@ -61,12 +47,7 @@ type classTables struct {
 // listClasses collects the job class metrics of the wanted queues. It includes queues that were removed while idle, so
 // that the alert of a rare job lasts. The names of job classes come from message bodies, so a user who may not see
 // those gets only the number of failing ones.
-func listClasses(from Source, wanted filter, rights *access.Rights) (tables classTables) {
-	source, ok := from.(classSource)
-	if !ok {
-		return tables // this source does not track job classes
-	}
-
+func listClasses(source Source, wanted filter, rights *access.Rights) (tables classTables) {
 	tables.named.families = classFamilies
 	tables.failing.families = failingFamilies
 

@@ -25,6 +25,7 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
 	"qserver/internal/turns"
+	"qserver/jobs/attempts"
 	"qserver/jobs/joblog"
 	"qserver/jobs/storewait"
 	"qserver/storage"
@@ -36,6 +37,9 @@ type Source interface {
 	EachQueue(after string, use func(*storage.QueueStats) bool)
 	Writable() error
 	Master() string
+	Classes() *attempts.Classes
+	StoreWaits() []storewait.Hint
+	BatchUsageByQueue() map[string]*storage.BatchUsage
 }
 
 // Options supplies the data for the metrics. If a function is nil, its metrics are omitted.
@@ -219,7 +223,7 @@ func (h *handler) collectQueues(ctx context.Context, source Source, wanted filte
 		tables.queues.families = queueFamilies
 		tables.storeWaits.families = storeWaitFamilies
 		tables.classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
-		storeWaits := storeWaitsByQueue(source)
+		storeWaits := storewait.ByQueue(source.StoreWaits())
 
 		source.EachQueue("", func(q *storage.QueueStats) bool {
 			if label := labelText(q.Name); wanted.match(label) {

@@ -47,6 +47,8 @@ func (s *store) EachQueue(_ string, use func(*storage.QueueStats) bool) {
 	}
 }
 
+func (s *store) BatchUsageByQueue() map[string]*storage.BatchUsage { return nil }
+
 // StoreWaits has three workers of mail, and one of a queue that does not exist.
 func (s *store) StoreWaits() []storewait.Hint {
 	return []storewait.Hint{

@@ -5,30 +5,13 @@ import (
 	"slices"
 
 	"qserver/jobs/storewait"
-	"qserver/storage"
 )
-
-// storeWaitSource is an optional part of Source.
-type storeWaitSource interface {
-	StoreWaits() []storewait.Hint
-}
-
-var _ storeWaitSource = (*storage.Store)(nil)
 
 // storeWaitFamilies have one series for each queue and store, however many workers wait.
 var storeWaitFamilies = []family[storewait.Summary]{
 	{"qserver_queue_store_waiting_workers", "Workers that wait for a store of their application. " +
 		"The label worker names one of them. Absent while none waits.", gauge, "",
 		one(func(s *storewait.Summary) float64 { return float64(s.Workers) })},
-}
-
-// storeWaitsByQueue returns the hints of the workers that wait for a store, if the source has any.
-func storeWaitsByQueue(from Source) map[string][]storewait.Hint {
-	source, ok := from.(storeWaitSource)
-	if !ok {
-		return nil
-	}
-	return storewait.ByQueue(source.StoreWaits())
 }
 
 // addStoreWaits adds a row for each store in the hints of one queue.

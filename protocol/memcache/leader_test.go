@@ -298,6 +298,8 @@ func (unreachableLeader) Leads() bool { return false }
 
 func (unreachableLeader) HasLeader() bool { return true }
 
+func (unreachableLeader) HashLogin(body []byte) uint64 { return member{}.HashLogin(body) }
+
 func (unreachableLeader) Connect(context.Context, memcache.Client) (net.Conn, bool, error) {
 	return nil, true, errors.New("no leader: DNS\nis down")
 }
@@ -340,6 +342,8 @@ type fixedLeader struct{ conn net.Conn }
 func (fixedLeader) Leads() bool { return false }
 
 func (fixedLeader) HasLeader() bool { return true }
+
+func (fixedLeader) HashLogin(body []byte) uint64 { return member{}.HashLogin(body) }
 
 func (f fixedLeader) Connect(context.Context, memcache.Client) (net.Conn, bool, error) {
 	return f.conn, false, nil

@@ -24,15 +24,10 @@ const loginCheckWait = 200 * time.Millisecond
 
 var loginSeed = maphash.MakeSeed()
 
-// loginHasher is an optional part of Cluster. Its hash is the same on all nodes, and confirms no guess of an outsider.
-type loginHasher interface {
-	HashLogin(body []byte) uint64
-}
-
 // hashLogin returns a keyed hash of the body of a login.
 func (s *Server) hashLogin(body []byte) uint64 {
-	if cluster, ok := s.Cluster.(loginHasher); ok {
-		return cluster.HashLogin(body)
+	if s.Cluster != nil {
+		return s.Cluster.HashLogin(body)
 	}
 	return maphash.Bytes(loginSeed, body)
 }

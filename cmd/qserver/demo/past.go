@@ -150,6 +150,24 @@ func (p *past) QueueTimes(name []byte) (storage.QueueTimes, bool) {
 	return p.times[i], true
 }
 
+// TakeLongest returns the longest simulated times since the last call: of a commit, of a wait in any queue, and of a
+// wait in each of the given queues.
+func (p *past) TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration) {
+	for _, name := range queues {
+		times, _ := p.QueueTimes([]byte(name))
+		waits = append(waits, times.Wait.RecentMax)
+	}
+	commit = p.totals.Commit.RecentMax
+	wait = p.totals.Wait.RecentMax
+
+	p.totals.Commit.RecentMax = 0
+	p.totals.Wait.RecentMax = 0
+	for i := range p.times {
+		p.times[i].Wait.RecentMax = 0
+	}
+	return commit, wait, waits
+}
+
 // loadFactor returns the load factor for a time of day. It averages about 1, and peaks at noon and in the evening.
 func loadFactor(at time.Time) float64 {
 	hour := float64(at.Hour()) + float64(at.Minute())/60

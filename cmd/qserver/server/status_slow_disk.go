@@ -7,14 +7,13 @@ import (
 	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
 	"qserver/replication/cluster"
-	"qserver/storage"
 )
 
 // slowSync returns about how long an fsync takes if this server's disk is slow, and otherwise 0.
 func (s *instance) slowSync() time.Duration {
-	store, open := s.replica.currentStore().(*storage.Store)
+	store := s.replica.currentStore()
 	switch {
-	case !open:
+	case store == nil:
 		return 0
 	case s.cluster != nil: // commits wait for the Raft log, not for the store
 		return s.cluster.SlowSync()
