@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"time"
 
 	"qserver/admin/api"
 	"qserver/internal/apitypes"
@@ -68,22 +67,12 @@ func (s *Server) notReadyForClients() string {
 	return ""
 }
 
-// plainCheckWarningEvery limits the warnings of warnOfPlainCheck, because load balancers check every few seconds.
-const plainCheckWarningEvery = 10 * time.Minute
-
 // warnOfPlainCheck logs that plain /readyz has failed although ?for=workers would pass.
 func (s *Server) warnOfPlainCheck(from, reason string) {
-	lastWarning := s.plainCheckWarned.Load()
-	if lastWarning != nil && time.Since(*lastWarning) < plainCheckWarningEvery {
-		return
-	}
-
-	// Of several concurrent checks, only the one that updates the time logs.
-	now := time.Now()
-	if s.plainCheckWarned.CompareAndSwap(lastWarning, &now) {
+	s.plainCheckWarnings.Do(func() {
 		s.log.Warn("a check of /readyz failed, which may shut out workers", "from", from, "reason", reason,
 			"advice", apitypes.WorkersCheckAdvice)
-	}
+	})
 }
 
 // notReadyReason returns the reason why the server should get no new work, or "" if it is ready.

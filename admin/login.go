@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/netip"
 	"strings"
-	"time"
 
 	"qserver/access"
 	"qserver/admin/routes"
@@ -116,17 +115,9 @@ func (s *Server) checkPassword(r *http.Request, name, password string) (access.U
 // recordWrongLogin counts a wrong password, and logs a warning at most once a minute.
 func (s *Server) recordWrongLogin(from netip.Addr) {
 	count := s.wrongLogins.Add(1)
-
-	now := time.Now().UnixNano()
-	lastLogged := s.lastWrongLoginWarning.Load()
-	if time.Duration(now-lastLogged) < time.Minute {
-		return
-	}
-
-	// Of several concurrent logins, only the one that updates the time logs.
-	if s.lastWrongLoginWarning.CompareAndSwap(lastLogged, now) {
+	s.wrongLoginWarnings.Do(func() {
 		s.log.Warn("wrong password on the HTTP port", "last_from", from, "since_start", count)
-	}
+	})
 }
 
 // authenticateSecret authenticates a request with the server's secret (HTTP Digest), which grants full access. If ok is

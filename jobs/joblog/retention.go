@@ -46,7 +46,9 @@ func (w *writer) expire() {
 	}
 
 	if err := w.removeExpired(); err != nil {
-		w.warn(&w.expiryWarnAt, "the job log cannot remove some entries that are older than -job-log-age", err)
+		w.expiryWarnings.Do(func() {
+			w.Log.Warn("the job log cannot remove some entries that are older than -job-log-age", "error", err)
+		})
 	}
 
 	err := w.syncAndSaveState()

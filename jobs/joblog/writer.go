@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/zstd"
+	"golang.org/x/time/rate"
 
 	"qserver/internal/apitypes"
 	"qserver/jobs/attempts"
@@ -40,14 +41,22 @@ type writer struct {
 	buffer           []byte
 	encoder          *zstd.Encoder
 
-	err                  error // the most recent error
-	openedAt             time.Time
-	warnAt, expiryWarnAt time.Time
+	err      error // the most recent error
+	openedAt time.Time
+
+	writeWarnings, expiryWarnings rate.Sometimes
 }
 
 func newWriter(opts Options) *writer {
+	const warningInterval = 10 * time.Minute
+
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	return &writer{Options: opts, state: state{From: now, To: now}}
+	return &writer{
+		Options:        opts,
+		state:          state{From: now, To: now},
+		writeWarnings:  rate.Sometimes{Interval: warningInterval},
+		expiryWarnings: rate.Sometimes{Interval: warningInterval},
+	}
 }
 
 // size returns how many bytes the log's files take on disk.
@@ -92,19 +101,10 @@ func (w *writer) handleResult(err error) bool {
 		w.unlockDir()
 	}
 
-	w.warn(&w.warnAt, "the job log cannot be written, and drops entries; jobs are not affected", err)
+	w.writeWarnings.Do(func() {
+		w.Log.Warn("the job log cannot be written, and drops entries; jobs are not affected", "error", err)
+	})
 	return false
-}
-
-// warn logs an error, at most once in ten minutes. Each kind of warning keeps its own time in nextAllowed.
-func (w *writer) warn(nextAllowed *time.Time, message string, err error) {
-	now := time.Now()
-	if !now.After(*nextAllowed) {
-		return
-	}
-
-	*nextAllowed = now.Add(10 * time.Minute)
-	w.Log.Warn(message, "error", err)
 }
 
 // write appends a batch to the log, opening the directory if necessary, and returns how many attempts it has written.
