@@ -22,7 +22,8 @@ var optionFlags = map[string]string{
 
 // pathOptions are the key options that are still accepted as part of a queue name. HTTP clients may rely on names
 // such as cache/purge, which were valid before these options existed.
-const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker | mcwire.JobOptions
+const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker | mcwire.JobOptions |
+	mcwire.OptRunning | mcwire.OptRetry | mcwire.OptCancel | mcwire.OptOutbox
 
 // checkAddressable returns an error if, with key options on, a worker that uses name as its key would not reach the
 // queue of that name. A path such as a/b is accepted: HTTP clients can use it, and a memcached client gets an error for

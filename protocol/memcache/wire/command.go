@@ -236,7 +236,7 @@ func (c *Command) ParseDelete(keyOptionsOff bool) error {
 		return ErrDeleteUsage
 	}
 
-	return c.Key.Parse(key, DeleteOptions|ReturnOptions|OptDead|OptKey, keyOptionsOff)
+	return c.Key.Parse(key, DeleteOptions, keyOptionsOff)
 }
 
 // ParseTouch parses `<key> <seconds> [noreply]`.

@@ -88,12 +88,11 @@ func parseName(_ *Key, option, encoded []byte) error {
 }
 
 // misplacedOptionError returns the error for an option that the command does not take.
-func (k *Key) misplacedOptionError(opt optionBits) error {
-	set := OptionSet(opt)
+func (k *Key) misplacedOptionError(opt OptionSet) error {
 	switch {
-	case set == OptKey:
+	case opt == OptKey:
 		return errKeyUse
-	case set&(OptGroup|OptGroupLimit) != 0:
+	case opt&(OptGroup|OptGroupLimit) != 0:
 		return errGroupUse
 	}
 
@@ -113,7 +112,7 @@ func (k *Key) checkJobOptions(allowed OptionSet) error {
 	case isDelete && !k.hasExactly(OptKey):
 		return ErrCancel
 	case k.hasAny(OptFail | OptWorker): // a set that enqueues nothing
-		return k.misplacedOptionError(optionBits(k.Options & JobOptions))
+		return k.misplacedOptionError(k.Options & JobOptions)
 	case k.hasAny(OptGroupLimit) && !k.hasAny(OptGroup):
 		return errLimitAlone
 	}
@@ -121,16 +120,12 @@ func (k *Key) checkJobOptions(allowed OptionSet) error {
 }
 
 // CancelsRunning reports whether the key has the option running, with which a delete also cancels reserved jobs.
-func (k *Key) CancelsRunning() bool { return k.allOptions()&optRunning != 0 }
+func (k *Key) CancelsRunning() bool { return k.hasAny(OptRunning) }
 
 // checkRunning accepts the option running only in `delete QUEUE/key=K/running`.
-func (k *Key) checkRunning(allowed OptionSet) error {
-	isDelete := allowed&OptRelease != 0
-	switch {
-	case !isDelete:
-		return k.misplacedOptionError(optRunning)
-	case !k.hasAny(OptKey):
+func (k *Key) checkRunning() error {
+	if !k.hasAny(OptKey) {
 		return k.refuse("running needs key=")
 	}
-	return k.conflict(OptKey, ^optRunning)
+	return k.checkOnlyWith(OptKey, OptRunning)
 }

@@ -24,7 +24,7 @@ func TestJobOptionValues(t *testing.T) {
 	} {
 		var k wire.Key
 		line := []byte(raw)
-		err := k.Parse(line, wire.SetOptions|wire.JobOptions, false)
+		err := k.Parse(line, wire.SetOptions, false)
 		k.Detach()
 		clear(line)
 		if got := [3]string{k.Group(), k.GroupLimit(), k.JobKey()}; err != nil || got != want {
@@ -37,7 +37,7 @@ func TestParsingAllocatesNothing(t *testing.T) {
 	for _, text := range []string{"mail", "mail/pri=1", "mail/group=a%2Fb/group_limit=3/key=k"} {
 		var k wire.Key
 		raw := []byte(text)
-		if n := testing.AllocsPerRun(10, func() { k.Parse(raw, wire.SetOptions|wire.JobOptions, false) }); n != 0 {
+		if n := testing.AllocsPerRun(10, func() { k.Parse(raw, wire.SetOptions, false) }); n != 0 {
 			t.Errorf("%s: got %v allocations", raw, n)
 		}
 	}
@@ -55,7 +55,7 @@ func FuzzJobOptions(f *testing.F) {
 		if err := m.Parse(wire.VerbMetaSet, []byte("q 1 Lgroup="+url.PathEscape(group)+",key="+url.PathEscape(key))); err != nil {
 			t.Fatal(err)
 		}
-		err := m.ParseKey(&k, wire.SetOptions|wire.JobOptions, false)
+		err := m.ParseKey(&k, wire.SetOptions, false)
 		valid := func(name string) bool { return name != "" && len(name) <= 128 && utf8.ValidString(name) }
 		if (err == nil) != (valid(group) && valid(key)) {
 			t.Fatalf("%q, %q: got error %v", group, key, err)
@@ -78,7 +78,7 @@ func BenchmarkKeyParse(b *testing.B) {
 			var k wire.Key
 			raw := []byte(text)
 			for b.Loop() {
-				k.Parse(raw, wire.SetOptions|wire.JobOptions, false)
+				k.Parse(raw, wire.SetOptions, false)
 			}
 		})
 	}

@@ -11,7 +11,7 @@ func (k *Key) Queues(yield func(name []byte) bool) {
 	if !yield(k.Name) {
 		return
 	}
-	if k.Options&OptOr == 0 {
+	if !k.hasAny(OptOr) {
 		return
 	}
 

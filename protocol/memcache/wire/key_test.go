@@ -37,7 +37,7 @@ func TestKeyOptions(t *testing.T) {
 		{"abort", "q/abort", get, wire.Key{Name: q, Options: wire.OptAbort}},
 		{"lease and tag", "q/lease=60/n=7f3a", get, wire.Key{Name: q, Options: wire.OptLease | wire.OptTag, Lease: time.Minute, Tag: []byte("7f3a")}},
 		{"batch", "q/batch=10000", get, wire.Key{Name: q, Options: wire.OptBatch, Batch: 10000}},
-		{"set", "q/delay=5/pri=0/dedup=a=b/lease=60/trace=00-a7-01", set, wire.Key{Name: q, Options: wire.AddOptions, Delay: 5 * time.Second,
+		{"set", "q/delay=5/pri=0/dedup=a=b/lease=60/trace=00-a7-01", set, wire.Key{Name: q, Options: wire.OptDelay | wire.OptPriority | wire.OptDedup | wire.OptLease | wire.OptTrace, Delay: 5 * time.Second,
 			Dedup: []byte("a=b"), Lease: time.Minute, Trace: []byte("00-a7-01")}},
 		{"fail", "q/fail", set, wire.Key{Name: q, Options: wire.OptFail}},
 		{"fail by receipt with a delay", "q/fail/id=7/delay=5", set,
@@ -140,7 +140,7 @@ func TestKeyErrors(t *testing.T) {
 		{"empty limit", "q/group=a/group_limit=", wire.JobOptions, wire.ErrOption},
 		{"job key of a worker's name", "q/setname/key=a", wire.JobOptions | wire.OptWorker, wire.ErrOption},
 		{"job key and a list", "q/key=a/info/or=r", wire.GetOptions, wire.ErrOption},
-		{"job key and a dead letter", "q/key=a/dead=1", wire.DeleteOptions | wire.OptDead | wire.OptKey, wire.ErrCancel},
+		{"job key and a dead letter", "q/key=a/dead=1", wire.DeleteOptions, wire.ErrCancel},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var k wire.Key
@@ -186,10 +186,10 @@ func TestDetachedKeyOutlivesItsLine(t *testing.T) {
 // option's value is out of range.
 func FuzzKey(f *testing.F) {
 	for _, s := range []string{"q", "q/t=5/open", "{q}/close/open", "q|#|/n=x", "q/id=1/release=3", "q/dedup=/", "/", "{}", "|#|", "q/pri=4294967296", "q/fail/id=1/bury", "q/info/n=x"} {
-		f.Add([]byte(s), uint32(wire.GetOptions))
-		f.Add([]byte(s), uint32(wire.SetOptions))
+		f.Add([]byte(s), uint64(wire.GetOptions))
+		f.Add([]byte(s), uint64(wire.SetOptions))
 	}
-	f.Fuzz(func(t *testing.T, raw []byte, allowed uint32) {
+	f.Fuzz(func(t *testing.T, raw []byte, allowed uint64) {
 		var k wire.Key
 		if k.Parse(raw, wire.OptionSet(allowed), false) != nil {
 			return

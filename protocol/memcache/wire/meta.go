@@ -252,7 +252,7 @@ func (m *Meta) parsePlainKey(dst *Key, allowed OptionSet) error {
 
 // listsKnownOption reports whether the flag L names an option. With plain keys, any other L is a hint for a proxy.
 func (m *Meta) listsKnownOption() bool {
-	const anyOption = ^optionBits(0)
+	const anyOption = ^noOptions
 	return len(m.options) > 0 && firstOption(m.options, anyOption) != ""
 }
 
@@ -306,7 +306,7 @@ func needsKeyOptions(key, optionList []byte, hasOptionList bool) bool {
 	_, optionsInKey := cutOption(key)
 	if !hasOptionList {
 		// A slash may be part of a name, so refuse only the options that qserver's own client packages put in keys.
-		const sentByClientPackages = optionBits(OptDedup | OptLease | OptWorker)
+		const sentByClientPackages = OptDedup | OptLease | OptWorker
 		return firstOption(optionsInKey, sentByClientPackages) != ""
 	}
 

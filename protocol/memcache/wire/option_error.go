@@ -14,7 +14,7 @@ const unknownOption = "unknown queue option (see -key-options)"
 // Refuse returns ErrOption, and records a detailed error for Explain: the name of the key's first option that is in
 // set, followed by reason.
 func (k *Key) Refuse(set OptionSet, reason string) error {
-	option := k.optionName(optionBits(set))
+	option := k.optionName(set)
 	return k.refuse(option + " " + reason)
 }
 
@@ -34,14 +34,14 @@ func (k *Key) Explain(err error) error {
 }
 
 // optionName returns the name, as sent, of the first of the key's options that is in set.
-func (k *Key) optionName(set optionBits) string {
+func (k *Key) optionName(set OptionSet) string {
 	_, options := cutOption(k.Raw)
 	return firstOption(options, set)
 }
 
 // firstOption returns the name of the first option in list that is in set, or "". Options are separated by slashes or,
 // as in the flag L, by commas.
-func firstOption(list []byte, set optionBits) string {
+func firstOption(list []byte, set OptionSet) string {
 	isSeparator := func(char rune) bool { return char == '/' || char == ',' }
 
 	for word := range bytes.FieldsFuncSeq(list, isSeparator) {
@@ -71,27 +71,21 @@ func (k *Key) unknownOptionError(name []byte, hasValue bool) error {
 	return k.refuse(fmt.Sprintf(format, string(name)))
 }
 
-// checkNotCombined returns an error if the key combines opt with any of others.
-func (k *Key) checkNotCombined(opt, others OptionSet) error {
-	return k.conflict(opt, optionBits(others))
-}
-
 // checkAtMostOne returns an error if the key has several of the options in set.
 func (k *Key) checkAtMostOne(set OptionSet) error { return k.checkNotCombined(set, set) }
 
 // checkOnlyWith returns an error if the key combines opt with an option that is not in others.
-func (k *Key) checkOnlyWith(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
+func (k *Key) checkOnlyWith(opt, others OptionSet) error { return k.checkNotCombined(opt, ^others) }
 
 // checkUsedAlone returns an error if the key combines an option in set with any other option.
 func (k *Key) checkUsedAlone(set OptionSet) error { return k.checkOnlyWith(set, noOptions) }
 
-// conflict returns an error that names both options if the key has one from opt and a different one from others.
-func (k *Key) conflict(opt OptionSet, others optionBits) error {
+// checkNotCombined returns an error that names both options if the key has one from opt and another from others.
+func (k *Key) checkNotCombined(opt, others OptionSet) error {
 	given := opt & k.Options
 	first := given & -given // the lowest bit: one option is enough for the error
 
-	// optionBits is the 64-bit form of an OptionSet, with the same bit for each option.
-	remaining := k.allOptions() &^ optionBits(first)
+	remaining := k.Options &^ first
 	conflicting := remaining & others
 	if first == 0 || conflicting == 0 {
 		return nil

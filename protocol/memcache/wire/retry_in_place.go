@@ -1,8 +1,5 @@
 package wire
 
-// CasOptions are the options of a cas. They need error=, which has no bit in an OptionSet.
-const CasOptions = OptDelay | OptPriority
-
 // parseErrorLength checks error=, the length of the error text in front of a retry's body.
 func parseErrorLength(_ *Key, name, value []byte) error {
 	_, err := optionCount(name, value, 0, maxFailure)
@@ -10,7 +7,7 @@ func parseErrorLength(_ *Key, name, value []byte) error {
 }
 
 // RetriesInPlace reports whether the key has error=, which makes a cas a retry.
-func (k *Key) RetriesInPlace() bool { return k.allOptions()&optError != 0 }
+func (k *Key) RetriesInPlace() bool { return k.hasAny(OptError) }
 
 // ErrorLength returns the value of error=, or 0.
 func (k *Key) ErrorLength() int {
@@ -25,7 +22,7 @@ func (k *Key) ErrorLength() int {
 // checkCas checks all options of a cas that has any.
 func (k *Key) checkCas() error {
 	if !k.RetriesInPlace() {
-		return k.misplacedOptionError(k.allOptions())
+		return k.misplacedOptionError(k.Options)
 	}
 	return nil
 }
