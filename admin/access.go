@@ -3,7 +3,6 @@ package admin
 import (
 	"net/http"
 
-	"qserver/access"
 	"qserver/admin/routes"
 )
 
@@ -13,57 +12,9 @@ type endpoint struct {
 	mounted http.Handler // serves a row of routes.Mounted; nil: the program supplies none
 }
 
-// findEndpoint returns the handler and access rules for a request. They come from the route table, unless the program
-// has registered the path in s.Parts or, failing that, in s.Handlers. Health checks cannot be overridden.
+// findEndpoint returns the handler and access rules for a request.
 func (s *Server) findEndpoint(r *http.Request) endpoint {
-	path := r.URL.EscapedPath()
-	route := endpoint{
-		Match:   routes.Find(r.Method, r.URL),
-		mounted: s.Endpoints[path], // set for the replication and cluster endpoints
-	}
-	if route.Handler == routes.Health || route.Handler == routes.Ready {
-		return route
-	}
-
-	// A Part says itself whether it needs a login or the secret.
-	if part, ok := s.Parts[path]; ok {
-		inherited := route.Flags & (routes.ShowsMessages | routes.OpenLocally)
-		return part.endpoint(r.Method, inherited)
-	}
-
-	// A bare handler has no access rules, so it keeps the table's restrictions.
-	if handler := s.Handlers[path]; handler != nil {
-		inherited := route.Flags & (routes.ShowsMessages | routes.NeverAnonymous | routes.SecretOnly)
-		part := Part{Handler: handler, Needs: access.Manage}
-		return part.endpoint(r.Method, inherited)
-	}
-	return route
-}
-
-// endpoint converts p, a handler that the program has registered with its access rules, into a route. inherited holds
-// the flags that routes.Table has for the same path.
-func (p Part) endpoint(method string, inherited routes.Flags) endpoint {
-	row := routes.Route{Handler: routes.Mounted, Permission: p.Needs, Flags: inherited | routes.MethodFlags(method)}
-
-	// Local clients are exempt from logging in only for statistics.
-	needsMoreThanStats := p.Needs&^access.Count != 0
-	if needsMoreThanStats {
-		row.Flags &^= routes.OpenLocally
-	}
-	if p.Secret {
-		row.Flags |= routes.SecretOnly
-	}
-
-	// The audit log must be able to say who acted.
-	isAudited := p.Action != ""
-	if isAudited {
-		row.Flags |= routes.NeverAnonymous
-	}
-	if row.Has(routes.Mutates) {
-		row.Audit = p.Action
-	}
-
-	return endpoint{Route: row, mounted: p.Handler}
+	return endpoint{Match: routes.Find(r.Method, r.URL), mounted: s.Endpoints[r.URL.EscapedPath()]}
 }
 
 // mustLogin reports whether an anonymous request to a route with these flags is refused.

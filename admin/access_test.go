@@ -5,11 +5,9 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"testing"
 
-	"qserver/access"
 	"qserver/admin"
 	"qserver/admin/routes"
 	"qserver/e2e/support/testmode"
@@ -273,42 +271,6 @@ func TestRouteWithoutRow(t *testing.T) {
 	for line, want := range map[string]int{"GET ~/unlisted": 404, "POST ~/unlisted": 404, "PUT ~/promote": 405, "HEAD /rpc/clear": 405, "POST /rpc/vacuum": 501} {
 		if w := respond(s, caller{credentials: "secret"}.request(t.Context(), line)); w.Code != want {
 			t.Errorf("%s: got %d, want %d", line, w.Code, want)
-		}
-	}
-}
-
-// TestOwnHandlers covers the endpoints that a Go program adds. A follower serves them itself.
-func TestOwnHandlers(t *testing.T) {
-	for _, tt := range []struct {
-		options, request string
-		want             []int // anonymous, user with count, user with manage, secret
-	}{
-		{"", "POST /plain", []int{204, 204, 204, 204}},
-		{"tls-ca", "POST /plain", []int{401, 401, 401, 204}},
-		{"users", "GET /plain", []int{401, 403, 204, 204}},
-		{"users", "GET ~/own", []int{401, 204, 204, 204}},
-		{"users", "POST /rpc/own", []int{204, 204, 204, 204}},
-		{"users", "POST /rpc/managed", []int{401, 403, 204, 204}},
-		{"", "POST /action", []int{401, 401, 401, 204}},
-		{"users", "GET /secret", []int{401, 401, 401, 204}},
-		{"users", "POST /replication/v1/stream", []int{401, 401, 401, 204}},
-	} {
-		s := accessServer(t, tt.options)
-		s.Endpoints, s.Cluster = nil, &fakeCluster{http.NotFoundHandler()}
-		s.Handlers = map[string]http.Handler{"/plain": noContent, "/replication/v1/stream": noContent}
-		s.Parts = map[string]admin.Part{
-			"/api/v1/own":  {Handler: noContent, Needs: access.Count},
-			"/rpc/own":     {Handler: noContent},
-			"/rpc/managed": {Handler: noContent, Needs: access.Manage},
-			"/action":      {Handler: noContent, Action: "act"},
-			"/secret":      {Handler: noContent, Secret: true},
-		}
-		var got []int
-		for _, c := range []caller{{}, {credentials: "token", user: "count"}, {credentials: "token", user: "manage"}, {credentials: "secret"}} {
-			got = append(got, respond(s, c.request(t.Context(), tt.request)).Code)
-		}
-		if !slices.Equal(got, tt.want) {
-			t.Errorf("%s with %q: got %v, want %v", tt.request, tt.options, got, tt.want)
 		}
 	}
 }

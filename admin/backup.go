@@ -15,6 +15,7 @@ import (
 
 	"qserver/access"
 	"qserver/admin/api"
+	"qserver/admin/kyoto"
 	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/storage"
@@ -225,7 +226,7 @@ type backupStream struct {
 	header backupfile.Header
 	file   *backupfile.Writer // nil until the header is written
 
-	master  Master // as of the start of the backup
+	master  kyoto.Master // as of the start of the backup
 	isSlave bool
 }
 
@@ -362,7 +363,7 @@ func pollCheckpoint(store snapshotter, report func(storage.Stats) error, stopped
 
 // slaveLag describes how far a snapshot at lsn is behind the master. The master's state was read before the snapshot
 // was taken, so the slave may have caught up since.
-func slaveLag(master Master, lsn uint64) *backupfile.Slave {
+func slaveLag(master kyoto.Master, lsn uint64) *backupfile.Slave {
 	address := net.JoinHostPort(master.Host, strconv.Itoa(master.Port))
 	lag := &backupfile.Slave{Master: address, Connected: master.Connected}
 

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"qserver/admin/kyoto"
 	"qserver/storage/backupfile"
 )
 
@@ -19,7 +20,7 @@ func TestSlaveLagDescribesTheSnapshot(t *testing.T) {
 		"ahead":               {120, true, 0, 0},
 		"disconnected":        {100, false, 0, 2000},
 	} {
-		got := slaveLag(Master{Host: "m", Port: 1, Connected: tt.connected, LSN: 100, Delay: 2 * time.Second}, tt.lsn)
+		got := slaveLag(kyoto.Master{Host: "m", Port: 1, Connected: tt.connected, LSN: 100, Delay: 2 * time.Second}, tt.lsn)
 		if want := (backupfile.Slave{Master: "m:1", Connected: tt.connected, RecordsBehind: tt.records, BehindMS: tt.ms}); *got != want {
 			t.Errorf("%s: got %+v, want %+v", name, *got, want)
 		}

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"time"
 
-	"qserver/admin/api"
 	"qserver/admin/journal"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage/folder"
 )
 
@@ -119,5 +119,5 @@ func (s *Server) serveConfirmBackup(w http.ResponseWriter, r *http.Request) {
 	}
 
 	s.recordBackup()
-	api.WriteJSON(w, http.StatusOK, struct{}{})
+	httpjson.Write(w, http.StatusOK, struct{}{})
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"qserver/admin"
+	"qserver/admin/kyoto"
 )
 
 const (
@@ -120,12 +121,12 @@ func TestReportOnTheWire(t *testing.T) {
 	const replicated = "repl_delay\t0.250000\nrepl_interval\t0.040000\nrepl_master_host\tdb1\nrepl_master_port\t1978\nrepl_timestamp\t1700000000000000000\n"
 	for _, tt := range []struct {
 		name, send string
-		master     func() (admin.Master, bool)
+		master     func() (kyoto.Master, bool)
 		want       string
 	}{
 		{"python", "GET /rpc/report HTTP/1.1\r\nHost: localhost:1978\r\nAccept-Encoding: identity\r\n\r\n", nil, reportBody + reportRest},
 		{"DB is ignored", "GET /rpc/report?DB=9 HTTP/1.1\r\nHost: localhost:1978\r\n\r\n",
-			func() (admin.Master, bool) { return admin.Master{}, false }, reportBody + reportRest},
+			func() (kyoto.Master, bool) { return kyoto.Master{}, false }, reportBody + reportRest},
 		{"slave", "POST /rpc/report HTTP/1.1\r\nHost: :1978\r\nContent-Length: 0\r\nContent-Type: " + tsv + "\r\n\r\n", master, reportBody + replicated + reportRest},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

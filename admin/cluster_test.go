@@ -31,10 +31,7 @@ func (*fakeCluster) CaughtUp(context.Context) error { return nil }
 func (*fakeCluster) Stalled() error                 { return nil }
 func (*fakeCluster) LeaderAccepts() error           { return nil }
 
-var promoting = map[string]admin.Part{
-	"/api/v1/promote": {Handler: http.NotFoundHandler(), Needs: access.Manage, Action: "promote"},
-	"/api/v1/cluster": {Handler: http.NotFoundHandler(), Needs: access.See},
-}
+var promoting = map[string]http.Handler{"/api/v1/promote": http.NotFoundHandler(), "/api/v1/cluster": http.NotFoundHandler()}
 
 // A follower asks who sends a request, as if it answered itself, and hands on what is about queues. The leader does not ask again.
 func TestFollowerAsksWhoSends(t *testing.T) {
@@ -76,7 +73,7 @@ func TestFollowerAsksWhoSends(t *testing.T) {
 			want    string
 		}{{"127.0.0.1:1", false, tt.here}, {"127.0.0.1:1", true, tt.withLogin}, {"192.0.2.1:1", false, tt.far}} {
 			reached := own
-			follower := &admin.Server{LoginToChange: from.login, Parts: promoting,
+			follower := &admin.Server{LoginToChange: from.login, Endpoints: promoting,
 				Authorize: func(w http.ResponseWriter, _ *http.Request) bool {
 					reached = refused
 					w.WriteHeader(http.StatusUnauthorized)
@@ -99,7 +96,7 @@ func TestFollowerAsksWhoSends(t *testing.T) {
 	}
 }
 
-// What a follower hands on is answered without a login, but for a Part that changes something, and is never handed on again.
+// What a follower hands on is answered without a login, but for a mounted endpoint that changes something, and is never handed on again.
 func TestTrusted(t *testing.T) {
 	elsewhere := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("it was handed on again") })
 	for _, tt := range []struct {
@@ -120,7 +117,7 @@ func TestTrusted(t *testing.T) {
 		{"no leader any more", "GET /api/v1/queues", elsewhere, "", 503, ""},
 		{"no leader any more, Kyoto Tycoon", "GET /rpc/status", elsewhere, "", 503, ""},
 	} {
-		leader := &admin.Server{LoginToChange: true, AllowFlushAll: true, Cluster: &fakeCluster{tt.elsewhere}, Parts: promoting,
+		leader := &admin.Server{LoginToChange: true, AllowFlushAll: true, Cluster: &fakeCluster{tt.elsewhere}, Endpoints: promoting,
 			Authorize: func(w http.ResponseWriter, _ *http.Request) bool {
 				w.WriteHeader(http.StatusUnauthorized)
 				return false

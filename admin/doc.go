@@ -15,7 +15,7 @@
 // # Request path
 //
 //	Server.guard          refuses requests for other hosts, and those of foreign web pages
-//	Server.findEndpoint   looks up the request's row in the table of package admin/routes, or in Server.Parts
+//	Server.findEndpoint   looks up the request's row in the table of package admin/routes
 //	Server.authenticate   identifies the sender, as the row requires
 //	Server.serve          refuses a request without a row, forwards it to the leader, or checks the permission and calls the handler
 //

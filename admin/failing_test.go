@@ -15,6 +15,7 @@ import (
 	"qserver/access"
 	"qserver/admin"
 	"qserver/admin/api"
+	"qserver/admin/routes"
 	"qserver/e2e/support/testmode"
 	"qserver/internal/apitypes"
 	"qserver/storage"
@@ -317,7 +318,7 @@ func TestErrorsNeedTheSeePermission(t *testing.T) {
 			s.must(err)
 			for _, path := range []string{"/summary", "/retries", "/queues/q/retries"} {
 				w := httptest.NewRecorder()
-				h.ServeHTTP(w, httptest.NewRequestWithContext(access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights}), "GET", api.Prefix+path, nil))
+				h.ServeHTTP(w, httptest.NewRequestWithContext(access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights}), "GET", routes.APIPrefix+path, nil))
 				if strings.Contains(w.Body.String(), "private") != want {
 					s.Errorf("%s with %s: %s", path, granted, w.Body)
 				}

@@ -9,6 +9,7 @@ import (
 
 	"qserver/access"
 	"qserver/admin/api"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -139,7 +140,7 @@ func TestHandledFailuresNeedTheSeePermission(t *testing.T) {
 			s.must(err)
 			for _, path := range []string{"/failures", "/queues/q/failures"} {
 				w := httptest.NewRecorder()
-				h.ServeHTTP(w, httptest.NewRequestWithContext(access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights}), "GET", api.Prefix+path, nil))
+				h.ServeHTTP(w, httptest.NewRequestWithContext(access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights}), "GET", routes.APIPrefix+path, nil))
 				if strings.Contains(w.Body.String(), "private") != want {
 					s.Errorf("%s with %s: %s", path, granted, w.Body)
 				}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"qserver/admin"
+	"qserver/admin/kyoto"
 	"qserver/internal/apitypes"
 	"qserver/jobs/attempts"
 	"qserver/jobs/storewait"
@@ -186,8 +187,8 @@ func newStore() *fakeStore {
 	}
 }
 
-func traffic() admin.Traffic {
-	return admin.Traffic{
+func traffic() kyoto.Traffic {
+	return kyoto.Traffic{
 		Connections: 4, ConnectionsTotal: 40, Busy: 1, Sets: 10, SetMisses: 1, Removes: 8, RemoveMisses: 2, Gets: 12, GetMisses: 3, Misc: 5,
 	}
 }

@@ -56,7 +56,7 @@ func refuse(w http.ResponseWriter, r *http.Request, status int, code, message st
 
 // writeErrorBody writes an error response: a TSV record for Kyoto Tycoon's paths, and JSON for all others.
 func writeErrorBody(w http.ResponseWriter, r *http.Request, status int, body apitypes.Error) {
-	if strings.HasPrefix(r.URL.Path, kyoto.Prefix) {
+	if strings.HasPrefix(r.URL.Path, routes.RPCPrefix) {
 		kyoto.Refuse(w, status, body.Error)
 		return
 	}
@@ -90,7 +90,7 @@ func proxied(r *http.Request) bool {
 
 	// Kyoto Tycoon's clients may speak HTTP/1.0 too, and cannot log in. Their reads show only statistics, and a request
 	// without a Host header is not from a proxy.
-	if strings.HasPrefix(r.URL.Path, kyoto.Prefix) {
+	if strings.HasPrefix(r.URL.Path, routes.RPCPrefix) {
 		return r.Host != "" && routes.Find(r.Method, r.URL).Sensitive()
 	}
 	return true

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"net/http"
 
-	"qserver/admin/api"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 )
 
@@ -19,7 +19,7 @@ type healthJSON struct {
 
 // serveHealth always responds with 200, to show that the process is alive.
 func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
-	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
+	httpjson.Write(w, http.StatusOK, healthJSON{Status: "ok"})
 }
 
 // serveReady serves /readyz. By default it checks that the server accepts new clients and enqueues. ?for=workers checks
@@ -49,10 +49,10 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 
 	if reason != "" {
 		health := healthJSON{Status: "unavailable", Error: reason, Advice: advice}
-		api.WriteJSON(w, http.StatusServiceUnavailable, health)
+		httpjson.Write(w, http.StatusServiceUnavailable, health)
 		return
 	}
-	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
+	httpjson.Write(w, http.StatusOK, healthJSON{Status: "ok"})
 }
 
 // notReadyForClients returns why the server should get no new work or would refuse a new memcached client, or "" if it

@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"qserver/admin"
+	"qserver/admin/kyoto"
 	"qserver/storage"
 )
 
-func master() (admin.Master, bool) {
-	return admin.Master{
+func master() (kyoto.Master, bool) {
+	return kyoto.Master{
 		Host: "db1", Port: 1978, Position: time.Unix(1_700_000_000, 0), Interval: 40 * time.Millisecond, Delay: 250 * time.Millisecond,
 	}, true
 }

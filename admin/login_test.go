@@ -47,10 +47,7 @@ func (u users) Renew(user access.User) (access.User, bool) { return u.find(user.
 func TestRights(t *testing.T) {
 	st := openStore(t)
 	s := &admin.Server{AllowFlushAll: true, Pprof: true, Metrics: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}),
-		Parts: map[string]admin.Part{
-			"/api/v1/promote":   {Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), Needs: access.Manage, Action: "promote"},
-			"/replication/copy": {Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), Secret: true},
-		},
+		Endpoints: map[string]http.Handler{"/api/v1/promote": noContent, "/api/v1/replication/sums": noContent},
 		Authorize: func(w http.ResponseWriter, r *http.Request) bool {
 			if r.Header.Get("Authorization") == "Digest good" {
 				return true
@@ -79,7 +76,7 @@ func TestRights(t *testing.T) {
 		{"GET /api/v1/openapi.yaml", "", "x2222222"},
 		{"GET /api/v1/status", "", "x--2-222"},
 		{"POST /api/v1/promote", "", "x----22-"},
-		{"GET /replication/copy", "", "xxxxxx2x"},
+		{"GET /api/v1/replication/sums", "", "xxxxxx2x"},
 
 		{"POST /api/v1/queues/mail.new/messages", `{"body": "x"}`, "x2---22-"},
 		{"POST /api/v1/queues/thumbs/messages", `{"body": "x"}`, "x----22-"},

@@ -13,6 +13,7 @@ import (
 
 	"qserver/admin"
 	"qserver/admin/api"
+	"qserver/admin/routes"
 	"qserver/e2e/support/openapi"
 	"qserver/internal/apitypes"
 	"qserver/storage"
@@ -292,9 +293,9 @@ func TestDescription(t *testing.T) {
 		Coverage: []apitypes.Coverage{{Node: "a", Error: "timeout", From: now, To: now, Begins: now, Gaps: []apitypes.Gap{{Reason: apitypes.GapDropped, Entries: 1}}}}})
 	d.Check("GET", "/api/v1/job-log", 200, "application/json", logged) // only a cluster with faults has all of these fields
 
-	for _, a := range api.Operations() {
-		if method, path, _ := strings.Cut(a, " "); d.Path(path) != path {
-			t.Errorf("%s %s is not in the description", method, path)
+	for _, route := range routes.Table {
+		if route.Handler == routes.API && !route.Fallback() && d.Path(route.Path) != route.Path {
+			t.Errorf("%s %s is not in the description", route.Methods[0], route.Path)
 		}
 	}
 	for _, operation := range d.Unanswered() {

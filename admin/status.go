@@ -9,6 +9,7 @@ import (
 
 	"qserver/admin/api"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 )
 
 // serveStatus responds with the server's version, readiness and connections. Once recovery has finished, it adds the
@@ -38,7 +39,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 		addStoreStatus(&status, backend.Store)
 	}
 
-	api.WriteJSON(w, http.StatusOK, status)
+	httpjson.Write(w, http.StatusOK, status)
 }
 
 // addStoreStatus fills in the parts of status that are known only after recovery.

@@ -89,14 +89,14 @@ func TestMatchRowKeepsItsMeaningAcrossRelease16(t *testing.T) {
 		if json.Unmarshal(value, new([1][1][1]storedIDs)) == nil || json.Unmarshal(value, new([1][1]storedIDs)) == nil {
 			t.Errorf("a master of 1.6 reads %s, want an error", value)
 		}
-		if _, err := decodeIDs(value, &r); err != nil || !r.Filter.search().MatchesBody(body) {
+		if _, err := decodeIDs(value, &r); err != nil || !r.Filter.search().Check(body, 0).Matched {
 			t.Errorf("decodeIDs(%s) = %v, want a search that finds %s", value, err, body)
 		}
 	}
 
 	const older = `[[[{"Selected":null,"Spared":null}]]]`
 	r := ActionRequest{Filter: MessageFilter{Search: "order: 4999"}}
-	if _, err := decodeIDs([]byte(older), &r); err != nil || r.Filter.search().MatchesBody(body) {
+	if _, err := decodeIDs([]byte(older), &r); err != nil || r.Filter.search().Check(body, 0).Matched {
 		t.Errorf("decodeIDs(%s) = %v, want a search that does not find %s", older, err, body)
 	}
 }

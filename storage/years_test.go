@@ -16,6 +16,7 @@ import (
 	charts "qserver/admin/history"
 	"qserver/admin/journal"
 	"qserver/admin/metrics"
+	"qserver/admin/routes"
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
 )
@@ -116,7 +117,7 @@ func (s *agingServer) call(request, body string) string {
 	s.Helper()
 	method, path, _ := strings.Cut(request, " ")
 	w := httptest.NewRecorder()
-	s.api.ServeHTTP(w, httptest.NewRequest(method, api.Prefix+path, strings.NewReader(body)))
+	s.api.ServeHTTP(w, httptest.NewRequest(method, routes.APIPrefix+path, strings.NewReader(body)))
 	if w.Code >= 300 {
 		s.Fatalf("%v: %s %s: got %d %s, want success", time.Now(), request, body, w.Code, w.Body)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 	"qserver/storage/settings"
 )
@@ -396,7 +397,7 @@ func startStoreAction(r *request, body *actionRequest) error {
 	// Add the count to the description in the audit log: "dead to mail" becomes "12 dead to mail".
 	messageCount := action.Left
 	r.auditEntry.Text = fmt.Sprintf("%d %s", messageCount, r.auditEntry.Text)
-	WriteJSON(r.w, http.StatusAccepted, actionToJSON(&action))
+	httpjson.Write(r.w, http.StatusAccepted, actionToJSON(&action))
 	return nil
 }
 
@@ -419,7 +420,7 @@ func purge(r *request, body *actionRequest) error {
 		r.auditEntry.Text += ": " + body.Reason
 	}
 
-	WriteJSON(r.w, http.StatusAccepted, apitypes.Action{
+	httpjson.Write(r.w, http.StatusAccepted, apitypes.Action{
 		Queue:   validUTF8(r.scope.Name),
 		Escaped: escapeName(r.scope.Name),
 		Do:      "purge",
@@ -465,7 +466,7 @@ func listActions(r *request) error {
 		}
 	}
 
-	WriteJSON(r.w, http.StatusOK, map[string]any{"actions": visible})
+	httpjson.Write(r.w, http.StatusOK, map[string]any{"actions": visible})
 	return nil
 }
 
@@ -491,7 +492,7 @@ func showAction(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, actionToJSON(&action))
+	httpjson.Write(r.w, http.StatusOK, actionToJSON(&action))
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 )
 
@@ -188,7 +189,7 @@ func (r *request) withBatch(do func(*storage.Session, *storage.BatchInfo) (any, 
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 

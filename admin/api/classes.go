@@ -6,7 +6,9 @@ import (
 	"net/http"
 	"net/url"
 
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/jobs/attempts"
 	"qserver/jobs/jobinfo"
 	"qserver/storage"
@@ -86,7 +88,7 @@ func listClasses(r *request) error {
 
 // addClassRows adds to page the rows that are in the request's scope and, unless onlyClass is empty, of that job class.
 func (r *request) addClassRows(page *pager[apitypes.Class], rows []apitypes.Class, onlyClass string) error {
-	allQueues := r.URL.Path == Prefix+"/classes"
+	allQueues := r.URL.Path == routes.APIPrefix+"/classes"
 	hasAnyClass := false // even one that ?class= excludes
 	for _, row := range rows {
 		if !r.inListScope(row.Queue, allQueues) {
@@ -153,6 +155,6 @@ func showBacklog(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, found.backlog)
+	httpjson.Write(r.w, http.StatusOK, found.backlog)
 	return nil
 }

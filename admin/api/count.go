@@ -8,6 +8,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 )
 
@@ -73,7 +74,7 @@ func countMessages(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, count)
+	httpjson.Write(r.w, http.StatusOK, count)
 	return nil
 }
 

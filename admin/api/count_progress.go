@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 )
 
 const progressInterval = 250 * time.Millisecond
@@ -41,7 +42,7 @@ func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 	if p.started {
 		p.writeLine(result)
 	} else {
-		WriteJSON(p.req.w, http.StatusOK, result)
+		httpjson.Write(p.req.w, http.StatusOK, result)
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 )
 
@@ -140,7 +141,7 @@ func showJob(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, scheduleWithRunsToJSON(&schedule, states))
+	httpjson.Write(r.w, http.StatusOK, scheduleWithRunsToJSON(&schedule, states))
 	return nil
 }
 
@@ -243,7 +244,7 @@ func removeJob(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, struct{}{})
+	httpjson.Write(r.w, http.StatusOK, struct{}{})
 	return nil
 }
 
@@ -259,7 +260,7 @@ func runJob(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, map[string]uint64{"id": id})
+	httpjson.Write(r.w, http.StatusOK, map[string]uint64{"id": id})
 	return nil
 }
 

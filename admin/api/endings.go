@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
@@ -26,7 +27,7 @@ func ack(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Acked{Acked: count})
+	httpjson.Write(r.w, http.StatusOK, apitypes.Acked{Acked: count})
 	return nil
 }
 
@@ -49,7 +50,7 @@ func requeue(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Requeued{Requeued: count})
+	httpjson.Write(r.w, http.StatusOK, apitypes.Requeued{Requeued: count})
 	return nil
 }
 
@@ -76,7 +77,7 @@ func failJobs(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Failed{Failed: count})
+	httpjson.Write(r.w, http.StatusOK, apitypes.Failed{Failed: count})
 	return nil
 }
 

@@ -3,6 +3,7 @@ package api
 import (
 	"fmt"
 
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -26,7 +27,7 @@ func errorGroupSortKey(count int64, queue string, group uint64) string {
 // listErrors lists dead letters grouped by error, for the queue in the path or for all queues. It responds with
 // {"errors": […], "next": "…"}. ?filter= selects the groups whose error or job class contains the text.
 func listErrors(r *request) error {
-	allQueues := r.URL.Path == Prefix+"/errors"
+	allQueues := r.URL.Path == routes.APIPrefix+"/errors"
 	var queue []byte // nil for all queues
 	if !allQueues {
 		if err := r.checkQueueExists(); err != nil {

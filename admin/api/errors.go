@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 	"qserver/storage/settings"
 )
@@ -52,7 +53,7 @@ func writeError(w http.ResponseWriter, method string, err error) {
 		response.Error += ": remove unused queues, settings, batches or recurring jobs, or raise the server's -memory"
 	}
 
-	WriteJSON(w, statusOf(err), response)
+	httpjson.Write(w, statusOf(err), response)
 }
 
 // errorToJSON describes the error of a request with the given method. It goes by the error's type, never by its text.

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -22,7 +23,7 @@ func listFailures(r *request) error {
 		return err
 	}
 
-	allQueues := r.URL.Path == Prefix+"/failures"
+	allQueues := r.URL.Path == routes.APIPrefix+"/failures"
 	wantedText := page.query.Get("filter")
 	hasAnyGroup := false
 	for _, group := range r.store.FailureGroups() {

@@ -30,7 +30,7 @@ type Options struct {
 	JobLog func(context.Context, joblog.Query) (apitypes.JobHistory, error) // searches the job log; nil: it is off
 }
 
-// Handler serves the endpoints under Prefix. Create it with New.
+// Handler serves the endpoints under routes.APIPrefix. Create it with New.
 //
 // It is safe for concurrent use. Endpoints need no lock, because the store, the history and the audit log do their own
 // locking. Store.EachQueue runs its callback without the store's lock, so the callback may call the store.
@@ -224,6 +224,6 @@ func showUser(r *request) error {
 	rights := routes.SpellMaintainAs(r.user.Rights, "maintain,see")
 
 	user := userJSON{User: r.user.Name, Rights: rights}
-	WriteJSON(r.w, http.StatusOK, user)
+	httpjson.Write(r.w, http.StatusOK, user)
 	return nil
 }

@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"qserver/admin/history"
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/internal/histogram"
+	"qserver/internal/httpjson"
 )
 
 // historyJSON holds the time series and marks of a chart.
@@ -51,7 +53,7 @@ func showHistory(r *request) error {
 		Marks:  r.handler.marksSince(series.From),
 	}
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 
@@ -70,7 +72,7 @@ func parseHistoryRange(name string) (history.Range, error) {
 
 // historySeries returns the series of the queue in the path, or the totals if the path names none.
 func (r *request) historySeries(timeRange history.Range) (history.Series, error) {
-	if r.URL.Path == Prefix+"/history" {
+	if r.URL.Path == routes.APIPrefix+"/history" {
 		if err := r.checkSeesAll(); err != nil {
 			return history.Series{}, err
 		}
@@ -133,7 +135,7 @@ func listMarks(r *request) error {
 		}
 	}
 
-	WriteJSON(r.w, http.StatusOK, map[string]any{"marks": marks})
+	httpjson.Write(r.w, http.StatusOK, map[string]any{"marks": marks})
 	return nil
 }
 
@@ -156,7 +158,7 @@ func addMark(r *request) error {
 	response := markToJSON(mark)
 	r.store.Classes().Mark(response) // the statistics of job classes keep marks too
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 
@@ -193,6 +195,6 @@ func showTimes(r *request) error {
 		response.Bounds = append(response.Bounds, fractionalMillis(bound))
 	}
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }

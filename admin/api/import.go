@@ -11,6 +11,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 )
 
@@ -47,7 +48,7 @@ func checkImport(r *request) error {
 		return err
 	}
 
-	WriteJSON(r.w, http.StatusOK, checked)
+	httpjson.Write(r.w, http.StatusOK, checked)
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 	"qserver/admin/history"
 	"qserver/admin/routes"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/value"
 	"qserver/jobs/jobinfo"
 	"qserver/jobs/joblog"
@@ -50,7 +51,7 @@ func searchJobLog(r *request) error {
 	}
 
 	r.resetWriteDeadline()
-	WriteJSON(r.w, http.StatusOK, found)
+	httpjson.Write(r.w, http.StatusOK, found)
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/value"
 	"qserver/storage"
 )
@@ -42,7 +43,7 @@ func (r *request) withKey(noun string, do func(session *storage.Session, key str
 		return doErr
 	}
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 
@@ -109,7 +110,7 @@ func cancelRunningJob(r *request) error {
 		return cancelErr
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Canceled{Canceled: 1, Running: true})
+	httpjson.Write(r.w, http.StatusOK, apitypes.Canceled{Canceled: 1, Running: true})
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"net/url"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/value"
 	"qserver/storage"
 	"qserver/storage/settings"
@@ -34,7 +35,7 @@ func listMessageGroups(r *request) error {
 		list.Groups = append(list.Groups, messageGroupToJSON(group))
 	}
 
-	WriteJSON(r.w, http.StatusOK, list)
+	httpjson.Write(r.w, http.StatusOK, list)
 	return nil
 }
 

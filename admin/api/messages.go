@@ -13,6 +13,7 @@ import (
 	"unicode"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/turns"
 	"qserver/jobs/jobinfo"
 	"qserver/storage"
@@ -324,7 +325,7 @@ func showMessage(r *request) error {
 	response := r.messageToJSON(msg)
 	response.Version = msg.Version()
 	response.Literal = response.Version != "" && jobinfo.IsLiteral(msg.Body)
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 

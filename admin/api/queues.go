@@ -14,6 +14,7 @@ import (
 	"qserver/access"
 	"qserver/admin/history"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/storage"
 )
 
@@ -145,7 +146,7 @@ func showQueue(r *request) error {
 		r.handler.setPausingPattern(response.Paused, r.scope.Name)
 	}
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 

@@ -187,11 +187,6 @@ func unixMilliOrZero(t time.Time) int64 {
 	return t.UnixMilli()
 }
 
-// WriteJSON writes a response with the status code, and v as JSON followed by a newline.
-func WriteJSON(w http.ResponseWriter, code int, v any) {
-	httpjson.Write(w, code, v)
-}
-
 // marshal encodes one of the API's own values as JSON, and panics if that fails.
 func marshal(v any) []byte {
 	encoded, err := json.Marshal(v)

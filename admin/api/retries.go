@@ -3,6 +3,7 @@ package api
 import (
 	"time"
 
+	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/storage"
 )
@@ -27,7 +28,7 @@ func listRetries(r *request) error {
 
 	// Retries are delayed messages. The store groups them by error alone, so their job classes are looked up
 	// separately.
-	allQueues := r.URL.Path == Prefix+"/retries"
+	allQueues := r.URL.Path == routes.APIPrefix+"/retries"
 	classes, err := newJobClassLookup(r, page.query, storage.Delayed, allQueues)
 	if err != nil {
 		return err

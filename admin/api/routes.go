@@ -2,7 +2,6 @@ package api
 
 import (
 	_ "embed"
-	"net/http"
 	"strings"
 
 	"qserver/admin/routes"
@@ -13,9 +12,6 @@ import (
 //
 //go:embed openapi.yaml
 var Description []byte
-
-// Prefix is the path prefix of every endpoint.
-const Prefix = routes.APIPrefix
 
 // handlers serve the API rows of routes.Table. A handler without a row is unreachable.
 var handlers = map[string]func(*request) error{
@@ -99,7 +95,7 @@ func handlerOf(route routes.Route) func(*request) error {
 	}
 
 	method := route.Methods[0]
-	path := strings.TrimPrefix(route.Path, Prefix)
+	path := strings.TrimPrefix(route.Path, routes.APIPrefix)
 	return handlers[method+" "+path]
 }
 
@@ -117,22 +113,4 @@ func showUnescapedQueue(r *request) error {
 type names struct {
 	scope settings.Scope // the queue or pattern
 	id    string         // of a message, an action, a batch or a recurring job
-}
-
-// Sensitive reports whether a request makes a change or reveals the contents of messages. Such a request may need
-// authentication even if reading counts does not.
-func Sensitive(r *http.Request) bool {
-	match := routes.Find(r.Method, r.URL)
-	flags := match.Flags | routes.MethodFlags(r.Method)
-	return flags.Sensitive()
-}
-
-// Operations lists the method and path of each endpoint, as written in the OpenAPI spec.
-func Operations() (list []string) {
-	for _, route := range routes.Table {
-		if route.Handler == routes.API && !route.Fallback() {
-			list = append(list, route.Methods[0]+" "+route.Path)
-		}
-	}
-	return list
 }

@@ -14,6 +14,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/internal/value"
 	"qserver/storage/settings"
 )
@@ -37,7 +38,7 @@ func showSettings(r *request) error {
 		response[setting.Name] = shown
 	}
 
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }
 
@@ -375,6 +376,6 @@ func changePause(r *request, pause settings.Pause) error {
 		Name:   validUTF8(r.scope.String()),
 		Paused: pauseToJSON(pause, r.handler.now()),
 	}
-	WriteJSON(r.w, http.StatusOK, response)
+	httpjson.Write(r.w, http.StatusOK, response)
 	return nil
 }

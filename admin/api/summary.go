@@ -10,6 +10,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/httpjson"
 	"qserver/jobs/storewait"
 	"qserver/storage"
 )
@@ -443,6 +444,6 @@ func (s *summaries) awaitRefreshLocked(refreshed <-chan struct{}) {
 // showSummary responds with the totals and problems of the queues that the user may see.
 func showSummary(r *request) error {
 	summary := r.handler.summary(r.user.Rights)
-	WriteJSON(r.w, http.StatusOK, summary)
+	httpjson.Write(r.w, http.StatusOK, summary)
 	return nil
 }

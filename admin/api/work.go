@@ -12,6 +12,7 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/hangup"
+	"qserver/internal/httpjson"
 	"qserver/internal/relay"
 	"qserver/storage"
 )
@@ -123,7 +124,7 @@ func enqueue(r *request) error {
 		return r.writePartialEnqueue(ids, line, r.explainRevocation(err))
 	}
 
-	WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
+	httpjson.Write(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
 	return nil
 }
 
@@ -139,7 +140,7 @@ func (r *request) writePartialEnqueue(ids []uint64, line int, err error) error {
 		response.Applied = apitypes.AppliedPartly
 	}
 
-	WriteJSON(r.w, statusOf(err), response)
+	httpjson.Write(r.w, statusOf(err), response)
 	return alreadyResponded{failure}
 }
 

@@ -60,7 +60,7 @@ type Master struct {
 	LSN       uint64 // of its last durable record, as of the last contact
 }
 
-// Handler serves the procedures under Prefix. Create it with New. It is safe for concurrent use.
+// Handler serves the procedures under routes.RPCPrefix. Create it with New. It is safe for concurrent use.
 type Handler struct {
 	Options
 	done           chan struct{} // closed by Close: ends a running command

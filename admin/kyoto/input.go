@@ -33,7 +33,7 @@ func (in *input) add(key, value string) {
 	earlier, repeated := in.values[key]
 	in.values[key] = value
 
-	name := strings.TrimPrefix(in.route.Path, Prefix)
+	name := strings.TrimPrefix(in.route.Path, routes.RPCPrefix)
 	deletes := in.route.Has(routes.Mutates) && name != "synchronize"
 	narrows := routes.IsSelector(key) || (value != "" && routes.IsInstruction(key)) // as in queue=mail
 	namesTarget := key == "DB" || key == "ts"                                       // the database, or a cutoff time

@@ -16,9 +16,6 @@ import (
 	"qserver/storage"
 )
 
-// Prefix is the path prefix of every procedure.
-const Prefix = routes.RPCPrefix
-
 // statusLogicalError is Kyoto Tycoon's "Logical Inconsistency": the request was valid, but was not carried out.
 const statusLogicalError = 450
 
@@ -84,7 +81,7 @@ func logicError(message string) *rpcError {
 
 // ServeHTTP calls the procedure that the path names.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	name := strings.TrimPrefix(r.URL.Path, Prefix)
+	name := strings.TrimPrefix(r.URL.Path, routes.RPCPrefix)
 	proc, ok := procedures[name]
 	route := findRoute(r.Method, name) // checks the HTTP method, and supplies the reason for a refusal
 	if !ok || route.Handler != routes.RPC {
@@ -132,17 +129,9 @@ func Refuse(w http.ResponseWriter, code int, message string) {
 	writeTSV(w, code, map[string]string{"ERROR": message})
 }
 
-// Changes reports whether the procedure at path can modify the store. Pass the decoded path, because /rpc/%63lear also
-// calls clear.
-func Changes(path string) bool {
-	name := strings.TrimPrefix(path, Prefix)
-	route := findRoute(http.MethodPost, name)
-	return route.Has(routes.Mutates)
-}
-
 // findRoute looks up a procedure, such as "clear", in the server's table of HTTP routes.
 func findRoute(method, procedure string) routes.Match {
-	return routes.Find(method, &url.URL{Path: Prefix + procedure})
+	return routes.Find(method, &url.URL{Path: routes.RPCPrefix + procedure})
 }
 
 // prepare reads the call's parameters into c.in, and sets c.store if the procedure needs it. It returns an error if the

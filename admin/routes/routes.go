@@ -74,8 +74,8 @@ func (f Flags) Has(flags Flags) bool { return f&flags != 0 }
 // Sensitive reports whether the route may require authentication even where counts are open to anyone.
 func (f Flags) Sensitive() bool { return f.Has(Mutates | ShowsMessages) }
 
-// MethodFlags returns the flags to assume when only the method of a request is known.
-func MethodFlags(method string) Flags {
+// methodFlags returns the flags to assume when only the method of a request is known.
+func methodFlags(method string) Flags {
 	if slices.Contains(get, method) {
 		return 0 // the request only reads
 	}
@@ -139,7 +139,7 @@ func refusalFlags(method, path string) Flags {
 	if strings.HasPrefix(path, RPCPrefix) {
 		return OpenLocally // procedures read by POST too
 	}
-	return MethodFlags(method)
+	return methodFlags(method)
 }
 
 // canonical returns the path of requestURL in the form that the route table uses.

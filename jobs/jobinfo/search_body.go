@@ -14,9 +14,6 @@ type Result struct {
 	Excerpt string // the matching text, with some of its surroundings
 }
 
-// MatchesBody reports whether the body of a message without flags matches.
-func (s Search) MatchesBody(body []byte) bool { return s.Check(body, 0).Matched }
-
 // Check searches a whole body, whose message has the given client flags, in linear time. Of a framework's job it searches the ID,
 // class and arguments, but not the envelope, whose options would match by chance. It leaves Field and Excerpt empty.
 func (s Search) Check(body []byte, flags uint32) Result {

@@ -151,7 +151,7 @@ func checkSelection(t *testing.T, format string, body []byte, words []string) {
 		if want && !strings.Contains(got.Excerpt, text) {
 			t.Fatalf("%s: %q in %q: got the excerpt %q, want it to contain the text", format, text, body, got.Excerpt)
 		}
-		if want && !NewSearch(got.Excerpt).MatchesBody(body) {
+		if want && !NewSearch(got.Excerpt).Check(body, 0).Matched {
 			t.Fatalf("%s: the excerpt %q does not find %q", format, got.Excerpt, body)
 		}
 	}
@@ -172,7 +172,7 @@ func checkListing(t *testing.T, format string, body []byte) {
 	}
 
 	for _, text := range texts {
-		if text != "" && !NewSearch(text).MatchesBody(body) {
+		if text != "" && !NewSearch(text).Check(body, 0).Matched {
 			t.Fatalf("%s: the displayed text %q does not find %q", format, text, body)
 		}
 	}

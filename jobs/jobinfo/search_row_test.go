@@ -34,10 +34,10 @@ func TestMatchRowFindsItsJob(t *testing.T) {
 
 		for _, search := range []Search{NewSearch(row), NewSearch(row).IgnoringCase()} {
 			got := search.Explain([]byte(body), 0)
-			if !search.MatchesBody([]byte(body)) || got.Field != match.Field {
+			if !search.Check([]byte(body), 0).Matched || got.Field != match.Field {
 				t.Errorf("the row %q in %s: got %+v, want a match in that field", row, body, got)
 			}
-			if other := strings.ReplaceAll(body, "4999", "4998"); search.MatchesBody([]byte(other)) {
+			if other := strings.ReplaceAll(body, "4999", "4998"); search.Check([]byte(other), 0).Matched {
 				t.Errorf("the row %q finds %s, want no match", row, other)
 			}
 		}
@@ -63,7 +63,7 @@ func TestMatchRowNeedsTheWholePathAndValue(t *testing.T) {
 		{"order: 49…", `{"order":4999}`, true},
 		{"order: 4999", "your order: 4999 has shipped", true},
 	} {
-		if got := NewSearch(tt.text).MatchesBody([]byte(tt.body)); got != tt.want {
+		if got := NewSearch(tt.text).Check([]byte(tt.body), 0).Matched; got != tt.want {
 			t.Errorf("%q in %s: got %v, want %v", tt.text, tt.body, got, tt.want)
 		}
 	}

@@ -40,7 +40,7 @@ func TestSearchMatchesWholeWords(t *testing.T) {
 	} {
 		for want, lines := range map[bool][]string{true: tt.found, false: tt.other} {
 			for _, line := range lines {
-				if NewSearch(tt.text).MatchesBody([]byte(line)) != want {
+				if NewSearch(tt.text).Check([]byte(line), 0).Matched != want {
 					t.Errorf("%q in %q: want %v", tt.text, line, want)
 				}
 			}
@@ -57,12 +57,12 @@ func TestWhateverIsDisplayedCanBeSearched(t *testing.T) {
 			texts = append(texts, a.Value)
 		}
 		for _, text := range texts {
-			if text != "" && !NewSearch(text).MatchesBody(body) {
+			if text != "" && !NewSearch(text).Check(body, 0).Matched {
 				t.Errorf("%s: %q is not found", name, text)
 			}
 		}
 		for _, hidden := range []string{"4242", "maxTries", "queue_name"} {
-			if NewSearch(hidden).MatchesBody(body) {
+			if NewSearch(hidden).Check(body, 0).Matched {
 				t.Errorf("%s: %q is found, but not displayed", name, hidden)
 			}
 		}
@@ -89,18 +89,18 @@ func TestStoredJobsAreSearchedWhole(t *testing.T) {
 		"laravel-named-closure": recipient,
 	} {
 		body := produced(t, name)
-		if !NewSearch(text).MatchesBody(body) {
+		if !NewSearch(text).Check(body, 0).Matched {
 			t.Errorf("%s: %q is not found", name, text)
 		}
 		for _, other := range []string{"0", "2", "5", "18", "41", "76", "s", "sha256", "priority", "neil@example.com"} {
-			if NewSearch(other).MatchesBody(body) {
+			if NewSearch(other).Check(body, 0).Matched {
 				t.Errorf("%s: %q is found", name, other)
 			}
 		}
 	}
 	long := strings.Replace(string(produced(t, "activejob-mail")), "<p>", strings.Repeat("<p>", MaxInput), 1)
 	for _, body := range []string{long, strings.Repeat(" ", MaxInput) + recipient} {
-		if !NewSearch(recipient).MatchesBody([]byte(body)) {
+		if !NewSearch(recipient).Check([]byte(body), 0).Matched {
 			t.Errorf("the end of %.20q is not searched", body)
 		}
 	}
@@ -130,7 +130,7 @@ func BenchmarkSearch(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			search := NewSearch(tt.text)
 			for b.Loop() {
-				search.MatchesBody([]byte(tt.body))
+				search.Check([]byte(tt.body), 0)
 			}
 		})
 	}
@@ -140,12 +140,12 @@ func TestCeleryBinaryBodiesAreSearchedByValue(t *testing.T) {
 	for name, texts := range map[string][]string{"celery-pickle": {"dora@example.com", "19.99"}, "celery-msgpack": nil} {
 		body := produced(t, name)
 		for _, text := range append(texts, "4711", "-70000", "1099511627776", "1.25", "山田", "bytes", strings.Repeat("y", 65), "chained") {
-			if !NewSearch(text).MatchesBody(body) {
+			if !NewSearch(text).Check(body, 0).Matched {
 				t.Errorf("%s: %q is not found", name, text)
 			}
 		}
 		for _, text := range []string{"471", "5", "A", "K", "h", "priority", "callbacks", "celery", "hunter2"} {
-			if NewSearch(text).MatchesBody(body) {
+			if NewSearch(text).Check(body, 0).Matched {
 				t.Errorf("%s: %q is found", name, text)
 			}
 		}

@@ -11,7 +11,7 @@ func TestConnectionsAreListedDuringStart(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(s.StopAccepting)
 	wg.Go(func() {
-		if n := len(s.Connections()) + s.RenewUsers() + s.CloseUsers(func(string) bool { return true }); n != 0 {
+		if n := len(s.Connections()) + s.RenewUsers(); n != 0 {
 			t.Errorf("a new server reports %d connections", n)
 		}
 	})
