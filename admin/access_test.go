@@ -315,21 +315,14 @@ func TestLeaderAccountsDecide(t *testing.T) {
 	}
 }
 
-// Nodes of 1.6 refuse permissions that contain maintain, and clients of 1.6 skip that verb.
-func TestMaintainWithOlderReleases(t *testing.T) {
-	var forwarded string
-	oldLeader := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { forwarded = r.Header.Get("Qserver-Rights") })
-	s := accessServer(t, "")
-	s.Accounts, s.Cluster = users{"ann": "put,maintain=maintain take=*"}, &fakeCluster{oldLeader}
-	s.Attach(newStore())
+// A follower of 1.9 sends the permissions twice, and the second value is the exact one.
+func TestLeaderReadsLastPermissions(t *testing.T) {
+	leader := accessServer(t, "")
+	leader.Attach(openStore(t))
 
-	as(t, s, "ann", "GET /api/v1/queues", "")
-	if want := "put,see=maintain take=*"; forwarded != want {
-		t.Errorf("the leader reads the permissions %q, want %q", forwarded, want)
-	}
-
-	me := as(t, s, "ann", "GET /api/v1/me", "").Body.String()
-	if want := `"put,maintain,see=maintain take=*"`; !strings.Contains(me, want) {
-		t.Errorf("/me is %s, want %s", me, want)
+	r, w := httptest.NewRequest("POST", "http://localhost/api/v1/queues/q/pause", strings.NewReader("{}")), httptest.NewRecorder()
+	r.Header["Qserver-Rights"] = []string{"see=q", "maintain=q"}
+	if leader.Trusted().ServeHTTP(w, r); w.Code != 200 {
+		t.Errorf("a pause with see=q and then maintain=q: got %d %s, want 200", w.Code, w.Body)
 	}
 }

@@ -220,10 +220,7 @@ func showUser(r *request) error {
 		Rights string `json:"rights"`
 	}
 
-	// Clients before 1.7 do not know that maintain includes see.
-	rights := routes.SpellMaintainAs(r.user.Rights, "maintain,see")
-
-	user := userJSON{User: r.user.Name, Rights: rights}
+	user := userJSON{User: r.user.Name, Rights: r.user.Rights.String()}
 	httpjson.Write(r.w, http.StatusOK, user)
 	return nil
 }

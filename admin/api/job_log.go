@@ -63,8 +63,8 @@ func (r *request) jobLogQuery(params url.Values, limit int) (search joblog.Query
 		Search:    params.Get("search"),
 		Limit:     limit,
 		User:      r.user.Name,
-		Rights:    routes.RightsForOlderNodes(r.user.Rights), // the query may be sent to other servers
-		Elections: r.clusterElections(),                      // reveal former leaders whose entries are missing
+		Rights:    r.user.Rights.String(),
+		Elections: r.clusterElections(), // reveal former leaders whose entries are missing
 	}
 
 	if err := checkClassAndSearch(params); err != nil {

@@ -189,7 +189,7 @@ paths:
     delete:
       summary: "Cancel the messages with a job key (requires put)"
       description: "Deletes the ready and delayed messages. The status is 404 if nothing was canceled."
-      parameters: [{name: running, in: query, schema: {type: boolean}, description: "also delete reserved messages; servers before 1.8 ignore it, and omit running from the response"}]
+      parameters: [{name: running, in: query, schema: {type: boolean}, description: "also delete reserved messages"}]
       responses: {"200": {$ref: "#/components/responses/Canceled"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/running/{id}:
     parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}]
@@ -547,7 +547,7 @@ components:
               searched: {type: integer, description: "number of messages scanned for this page"}
               unread: {$ref: "#/components/schemas/Unread"}
               expired: {type: integer, description: "with redrive=true: the queue's expired dead letters, if count omits them"}
-              class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
+              class: {type: string, description: "the parameter, if it was applied"}
               search: {type: string, description: likewise}
               ignore_case: {type: boolean, description: likewise}
               batch: {type: string, description: "likewise, but always as an ID"}
@@ -610,8 +610,7 @@ components:
     Error:
       type: object
       additionalProperties: false
-      description: "`code` and `applied` are absent only if the server or its leader runs a release before 1.8"
-      required: [error]
+      required: [error, code, applied]
       properties:
         error: {type: string, description: "a text for people, which may change"}
         code:
@@ -963,7 +962,7 @@ components:
         flags: {type: integer}
         priority: {type: integer}
         delay: {type: string, description: "a duration, such as 90s"}
-        ttl: {type: string}
+        ttl: {type: string, description: "time to live, such as 24h, counted from the enqueue"}
         lease: {type: string, description: "lease duration for each delivery"}
         trace: {type: string}
         dedup: {type: string, description: "deduplication key"}
@@ -1104,16 +1103,16 @@ components:
       properties:
         count: {type: integer}
         selection: {type: string}
-        states: {type: object, additionalProperties: {type: integer}, description: "the count for each selected state; a server of 1.5 or earlier omits it"}
+        states: {type: object, additionalProperties: {type: integer}, description: "the count for each selected state"}
         samples: {type: array, items: {$ref: "#/components/schemas/Message"}, description: "up to five of the counted messages"}
         fields:
-          description: "in the preview of a search: the messages by matching field, for up to 100 fields, the most frequent first. A message can match in several. It is omitted if no named field matches, and by a server of 1.6 or earlier"
+          description: "in the preview of a search: the messages by matching field, for up to 100 fields, the most frequent first. A message can match in several. It is omitted if no named field matches"
           type: array
           items: {type: object, additionalProperties: false, required: [field, count], properties: {field: {type: string, description: "empty for text outside of named fields"}, count: {type: integer}}}
         unread: {$ref: "#/components/schemas/Unread"}
         classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
-        class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
+        class: {type: string, description: "the parameter, if it was applied"}
         search: {type: string, description: "likewise"}
         ignore_case: {type: boolean, description: "likewise"}
         batch: {type: string, description: "likewise, but always as an ID"}
@@ -1130,7 +1129,7 @@ components:
             searched: {type: integer, description: "messages scanned so far"}
             total: {type: integer, description: "an estimate of the messages to scan; 0 until the scan begins"}
             count: {type: integer, description: "matches so far"}
-    Unread: {type: integer, description: "with a search: the messages that it left out, but whose bodies it could not read completely. A server of 1.5 or earlier omits it"}
+    Unread: {type: integer, description: "with a search: the messages that it left out, but whose bodies it could not read completely"}
     Match:
       description: "Where the search, or else the text filter, found its text."
       type: object
@@ -1234,7 +1233,7 @@ components:
         next: {type: string, description: "not a URL: the parameter after that continues with older entries"}
         coverage: {type: array, items: {$ref: "#/components/schemas/Coverage"}, description: "one for each node"}
         partial: {type: boolean, description: "a job may have more attempts than are listed with it"}
-        ignored: {type: array, items: {type: string}, description: "the query parameters that had no effect; absent in 1.4, which ignores since, until, outcome and ignore_case"}
+        ignored: {type: array, items: {type: string}, description: "the query parameters that had no effect"}
     LoggedJob:
       type: object
       additionalProperties: false
@@ -1566,7 +1565,7 @@ components:
               text: {type: string, description: "the difference, in words"}
         pending_restarts:
           type: array
-          description: "reachable members whose configuration file has settings that they do not use yet; it does not affect their state. Nodes that run 1.7 or older report none"
+          description: "reachable members whose configuration file has settings that they do not use yet; it does not affect their state"
           items:
             type: object
             additionalProperties: false
@@ -1589,12 +1588,12 @@ components:
               lsn: {type: integer}
               lag_records: {type: integer}
               lag_ms: {type: integer, description: "how long the node has not kept up; omitted for the first few seconds"}
-              slow_sync_ms: {type: integer, description: "about how long the node's fsyncs take; omitted unless its disk is slow, or if it or the responding node runs 1.7 or older"}
+              slow_sync_ms: {type: integer, description: "about how long the node's fsyncs take; omitted unless its disk is slow"}
               reload_error: {type: string, description: "why the node's last reload of users and certificates failed"}
               state: {enum: [ok, electing, catching_up, stalled, faulty, unreachable], description: "all but ok and electing come with an error"}
               error: {type: string}
               advice: {type: string}
-              forwarded_clients: {type: integer, description: "memcached connections that the node now forwards to the leader; omitted if the node is unreachable, or runs 1.6 or older"}
+              forwarded_clients: {type: integer, description: "memcached connections that the node now forwards to the leader; omitted if the node is unreachable"}
     Schedule:
       type: object
       additionalProperties: false
@@ -1637,7 +1636,7 @@ components:
         from: {type: string, description: "client address"}
         via: {type: string, description: "the client's User-Agent"}
         do: {type: string, description: "pause, redrive, set, …"}
-        action: {type: string, description: "add or remove, if do is \"change members\"; servers before 1.8 omit it"}
+        action: {type: string, description: "add or remove, if do is \"change members\""}
         queue: {type: string}
         text: {type: string, description: "details of the change"}
         result: {type: string, description: "ok, or the error"}

@@ -2,8 +2,7 @@ package apitypes
 
 import "net/http"
 
-// Error is the body of an error response. Its text is for people. Programs decide by Code and Applied, which releases
-// before 1.8 do not send. Those releases match texts instead, so keep the ones in cmd/qserver/remote/older_servers.go.
+// Error is the body of an error response. Its text is for people. Programs decide by Code and Applied.
 type Error struct {
 	Error      string   `json:"error"`
 	Count      *int64   `json:"count,omitempty"`

@@ -39,5 +39,5 @@ type KeyedJob struct {
 // Canceled is the response to the cancellation of a job.
 type Canceled struct {
 	Canceled int  `json:"canceled"`
-	Running  bool `json:"running,omitempty"` // the request covered running jobs; an older server ignores that option
+	Running  bool `json:"running,omitempty"` // the request covered running jobs
 }

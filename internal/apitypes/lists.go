@@ -12,7 +12,7 @@ type MessageList struct {
 	Searched int64  `json:"searched"`
 	Unread   *int64 `json:"unread,omitempty"` // as in Count, for this page
 
-	// The selectors that were applied. An older server ignores them, and so omits these.
+	// The selectors that were applied. Clients of 1.9 refuse a response without them.
 	Class      string `json:"class,omitempty"`
 	Search     string `json:"search,omitempty"`
 	IgnoreCase bool   `json:"ignore_case,omitempty"`
@@ -26,16 +26,16 @@ type Count struct {
 	Breakdown        // with classes=true
 
 	// Unread is the number of messages that a search left out, but whose bodies it could not read completely. It is nil
-	// without a search, and from an older server.
+	// without a search.
 	Unread *int64 `json:"unread,omitempty"`
 
 	Expired int64 `json:"expired,omitempty"` // with redrive=true: the queue's expired dead letters, if Count omits them
 
-	// With preview=true. An older server omits both.
+	// With preview=true.
 	States  map[string]int64 `json:"states,omitempty"`  // Count by state, including the selected states without messages
 	Samples []Message        `json:"samples,omitempty"` // a few of the messages, if the user may see them
 
-	Fields []FieldCount `json:"fields,omitempty"` // of a search with preview=true; a server before 1.7 omits it
+	Fields []FieldCount `json:"fields,omitempty"` // of a search with preview=true
 
 	Class      string `json:"class,omitempty"` // as in MessageList
 	Search     string `json:"search,omitempty"`

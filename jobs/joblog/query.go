@@ -17,7 +17,6 @@ type Query struct {
 	Search string `json:"search"` // see jobinfo.Search; it also applies to the trace
 	ID     uint64 `json:"id"`     // of a message
 
-	// Release 1.4 ignores these; see adaptOlderResult.
 	Since      int64    `json:"since"` // Unix ns
 	Until      int64    `json:"until"` // Unix ns, exclusive
 	Outcomes   []string `json:"outcomes"`

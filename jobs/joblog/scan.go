@@ -35,12 +35,16 @@ type Related struct {
 	Around   int64    `json:"around"` // Unix ns; the nearest files are read first
 }
 
+// queryRevision tells a node of 1.9 that this one applies all selectors of a Query. Without it, that node discards the
+// result.
+const queryRevision = 1
+
 // Result is one node's response to a Request.
 type Result struct {
 	Lines    [][]byte          `json:"lines"`
 	Floor    int64             `json:"floor"`    // Unix ns; if not 0, earlier matches are omitted (with Related, any may be)
 	Coverage apitypes.Coverage `json:"coverage"` // of the whole log
-	Revision int               `json:"revision"` // the node's queryRevision
+	Revision int               `json:"revision"` // queryRevision
 }
 
 // Scan searches this node's job log for the attempts that match request.Query or, if request.Related is set, that have
@@ -106,7 +110,7 @@ type scan struct {
 // run searches the log files in the query's time range, and fills in s.Result. It collects the attempts with the IDs in
 // related or, if that is nil, the newest ones that match filter.
 func (s *scan) run(ctx context.Context, filter *matcher, related *Related) {
-	s.Result.Revision = queryRevision // tells the requesting node which selectors this release understands
+	s.Result.Revision = queryRevision
 	s.Result.Coverage = s.view.coverage
 
 	s.reader = newFileReader(s.log.opts.Dir)

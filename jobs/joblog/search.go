@@ -85,10 +85,6 @@ func Search(ctx context.Context, nodes []Node, query Query) (apitypes.JobHistory
 // were omitted. It is 0 if none were.
 func (s *search) findPage(ctx context.Context, query Query) (page []entry, oldestNanos int64) {
 	request := Request{Query: query, Budget: matchBudget}
-
-	// Nodes of version 1.4 ignore query.Until, so put the end of the time range into the cursor too.
-	cursor := &request.After
-	cursor.Before = query.pageEnd()
 	page, oldestNanos = s.scanNodes(ctx, request, firstPass)
 
 	// Each node has applied the limit only to its own matches.
@@ -191,10 +187,9 @@ func scanNode(ctx context.Context, node Node, request Request) Result {
 		if ctx.Err() != nil {
 			err = errors.New("it did not respond in time")
 		}
-		result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
+		return Result{Coverage: apitypes.Coverage{Error: err.Error()}}
 	}
-
-	return adaptOlderResult(result, request.Query)
+	return result
 }
 
 // withRelated returns the entries of page plus those, from any node, that share a message ID or job ID with them. page

@@ -1,11 +1,9 @@
 package joblog
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,16 +13,6 @@ import (
 	"qserver/jobs/attempts"
 	"qserver/jobs/errorclass"
 )
-
-// release14 returns a node that knows only the selectors of 1.4.
-func release14(l *Log) Node {
-	return Node{"old", func(ctx context.Context, r Request) (Result, error) {
-		r.Query = Query{Queue: r.Queue, Class: r.Class, Search: r.Search, ID: r.ID, After: r.After, Limit: r.Limit, Rights: r.Rights}
-		result, err := l.Scan(ctx, r)
-		result.Revision = 0
-		return result, err
-	}}
-}
 
 func TestSelectors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -42,37 +30,28 @@ func TestSelectors(t *testing.T) {
 		}
 		for _, tt := range []struct {
 			Query
-			want         string
-			needsUpgrade bool
+			want string
 		}{
-			{Query{Since: second(3)}, "[[4] [3]]", false},
-			{Query{Until: second(3)}, "[[2] [1]]", false},
-			{Query{Since: second(2), Until: second(4)}, "[[3] [2]]", false},
-			{Query{Since: second(9)}, "[]", false},
-			{Query{Outcomes: []string{"dead"}}, "[[2]]", true},
-			{Query{Outcomes: []string{"dead", "handled"}, Until: second(4)}, "[[2] [1]]", true},
-			{Query{Error: "HTTP 503"}, "[[4 1]]", true},
-			{Query{Error: "HTTP 50"}, "[]", true},
-			{Query{Error: "[Job] HTTP 503 for order ‹n›"}, "[[4 1]]", true},
-			{Query{Error: "[Other] HTTP 503 for order ‹n›"}, "[]", true},
-			{Query{Error: "Net::ReadTimeout with token=‹n›"}, "[[2]]", true},
-			{Query{Error: "readtimeout", IgnoreCase: true}, "[[2]]", true},
-			{Query{Search: "dora@example.com"}, "[]", false},
-			{Query{Search: "dora@example.COM", IgnoreCase: true}, "[[4 1]]", true},
-			{Query{Search: "müller", IgnoreCase: true}, "[[2]]", true},
-			{Query{Search: "4711", IgnoreCase: true}, "[]", false},
+			{Query{Since: second(3)}, "[[4] [3]]"},
+			{Query{Until: second(3)}, "[[2] [1]]"},
+			{Query{Since: second(2), Until: second(4)}, "[[3] [2]]"},
+			{Query{Since: second(9)}, "[]"},
+			{Query{Outcomes: []string{"dead"}}, "[[2]]"},
+			{Query{Outcomes: []string{"dead", "handled"}, Until: second(4)}, "[[2] [1]]"},
+			{Query{Error: "HTTP 503"}, "[[4 1]]"},
+			{Query{Error: "HTTP 50"}, "[]"},
+			{Query{Error: "[Job] HTTP 503 for order ‹n›"}, "[[4 1]]"},
+			{Query{Error: "[Other] HTTP 503 for order ‹n›"}, "[]"},
+			{Query{Error: "Net::ReadTimeout with token=‹n›"}, "[[2]]"},
+			{Query{Error: "readtimeout", IgnoreCase: true}, "[[2]]"},
+			{Query{Search: "dora@example.com"}, "[]"},
+			{Query{Search: "dora@example.COM", IgnoreCase: true}, "[[4 1]]"},
+			{Query{Search: "müller", IgnoreCase: true}, "[[2]]"},
+			{Query{Search: "4711", IgnoreCase: true}, "[]"},
 		} {
 			tt.Limit = 1
 			if got := idsOf(allPages(t, tt.Query, nodesOf(l))); got != tt.want {
 				t.Errorf("%+v: got %s, want %s", tt.Query, got, tt.want)
-			}
-			if tt.needsUpgrade {
-				tt.want = "[]"
-			}
-			old := []Node{release14(l)}
-			reason := page(t, tt.Query, old).Coverage[0].Error
-			if got := idsOf(allPages(t, tt.Query, old)); got != tt.want || strings.Contains(reason, "1.4") != tt.needsUpgrade {
-				t.Errorf("%+v on 1.4: got %s and the error %q, want %s", tt.Query, got, reason, tt.want)
 			}
 		}
 		if c := find(t, Query{Until: second(-1)}, l).Coverage[0]; !c.From.IsZero() {

@@ -261,7 +261,7 @@ func (w *writer) rotate() error {
 	return errors.Join(compressErr, limitErr)
 }
 
-// stop records a clean stop. It leaves only one plain file, because release 1.4 would ignore a second.
+// stop records a clean stop. It compresses all files but the active one.
 func (w *writer) stop() {
 	w.state.Stopped = true
 	if w.stateFile == nil {

@@ -6,8 +6,8 @@ import (
 )
 
 // Call the functions in this file with no lock held: they take Server.mu and conn.handoffMu as needed, and the store
-// does its own locking. Only servedAsLeader, which reads atomic fields, also runs under Server.mu. mayForward,
-// closeSession and followerGone run on the goroutine that owns the connection; the others may run on any goroutine.
+// does its own locking. Only servedAsLeader, which reads atomic fields, also runs under Server.mu. closeSession and
+// followerGone run on the goroutine that owns the connection; the others may run on any goroutine.
 
 // All reservations of a cluster live in sessions on the leader, so the leader drains for whichever node is shutting
 // down.
@@ -174,56 +174,10 @@ func closeGracefully(conns []*conn) {
 	}
 }
 
-// forwarded returns the connections that are being forwarded to a leader and have not been dismissed.
-func (s *Server) forwarded() []*conn {
-	return s.connsWhere(func(c *conn) bool { return c.isForwardedToLeader() && !c.dismissed.Load() })
-}
-
-// Forwards reports whether any connection is being forwarded to a leader.
-func (s *Server) Forwards() bool { return len(s.forwarded()) > 0 }
-
-// DrainForwarded prepares a follower's shutdown if its leader runs a release too old for DrainFollower. It closes each
-// forwarded connection as soon as the client holds no message without a lease. It returns false if ctx ended first.
-//
-// Only the leader knows which clients hold such messages, so holders asks it for their addresses.
-func (s *Server) DrainForwarded(ctx context.Context, holders func(context.Context) (map[string]bool, error)) bool {
-	// conn.mayForward watches this counter, to hold back each client's input for one whole poll. 0 means no drain.
-	defer s.drainPollsBegun.Store(0)
-
-	return pollUntil(ctx, func() bool {
-		s.drainPollsBegun.Add(1)
-		holds, err := holders(ctx)
-		if err != nil {
-			return !s.Forwards() // the next poll asks again
-		}
-
-		for _, c := range s.forwarded() {
-			if !holds[c.peer] {
-				c.dismiss()
-			}
-		}
-		return !s.Forwards()
-	})
-}
-
-// mayForward reports whether the client's next input goes to the leader. During DrainForwarded it waits for a whole
-// poll, so that a worker that has just acked is disconnected before it takes another job.
-func (c *conn) mayForward() bool {
-	const notDraining = 0
-	atStart := c.srv.drainPollsBegun.Load()
-	if atStart == notDraining {
-		return !c.mustClose()
-	}
-
-	for {
-		begun := c.srv.drainPollsBegun.Load()
-		sawWholePoll := begun >= atStart+2 // the next poll is over once the one after it begins
-		if begun == notDraining || sawWholePoll {
-			return !c.mustClose()
-		}
-
-		time.Sleep(time.Millisecond)
-	}
+// Forwards reports whether any connection that has not been dismissed is being forwarded to a leader.
+func (s *Server) Forwards() bool {
+	forwarded := s.connsWhere(func(c *conn) bool { return c.isForwardedToLeader() && !c.dismissed.Load() })
+	return len(forwarded) > 0
 }
 
 // closeSession ends the session. Its deliveries count as attempts only if the client ended the connection, and not

@@ -94,32 +94,6 @@ func TestFollowerLost(t *testing.T) {
 	})
 }
 
-// With an old leader, a worker that acks and asks again at once is disconnected in between.
-func TestDrainForwarded(t *testing.T) {
-	clusterBubble(t, nil, func(t *testing.T, leader, follower *server) {
-		worker := follower.dial()
-		worker.do(setJob+setJob+"get q\r\n", "STORED\r\nSTORED\r\n"+gotJob)
-		drained := inBackground(t, func(ctx context.Context) bool {
-			return follower.DrainForwarded(ctx, func(context.Context) (map[string]bool, error) {
-				workers, _ := leader.store.Workers()
-				return map[string]bool{workers[0].Address: workers[0].HeldCount > 0}, nil
-			})
-		})
-		sleep(30)
-		worker.send("delete q\r\n")
-		for leader.store.Held() > 0 {
-			time.Sleep(time.Millisecond)
-		}
-		worker.want("DELETED\r\n")
-		worker.send("get q\r\n")
-		if !<-drained {
-			t.Error("the worker took another job")
-		}
-		sleep(1)
-		worker.wantEnd()
-	})
-}
-
 // The reply to a get may be lost with a follower, so neither the connection's end nor the lease's lapse is the job's fault.
 func TestLostFollowerCountsNoAttempt(t *testing.T) {
 	for _, get := range []string{"get q\r\n", "get q/lease=10\r\n"} {
