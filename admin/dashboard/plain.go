@@ -378,8 +378,8 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	var response map[string]any
 	if err := ask(page.apiPath(params), &response); err != nil {
 		data.Error = showControlChars(err.Error())
-	} else if key := page.warningKey(params, response); key != "" {
-		data.Error = translate(key)
+	} else if page.rowsField == "retries" && response["partial"] == true {
+		data.Error = translate("retry.partial")
 	}
 
 	data.Rows = page.tableRows(response)
@@ -388,18 +388,6 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 	plainTemplate().Execute(w, data) // fails if the client has disconnected
-}
-
-// warningKey returns the key in texts.js of a warning that the response is incomplete, or "" if it needs none.
-func (p plainPage) warningKey(params url.Values, response map[string]any) string {
-	searchedExactText := response["search"] != nil && response["ignore_case"] != true
-	switch {
-	case searchedExactText && ignoresCase(params): // an older leader does not know how to ignore case
-		return "find.words.case"
-	case p.rowsField == "retries" && response["partial"] == true:
-		return "retry.partial"
-	}
-	return ""
 }
 
 // nextPageLink returns a link that continues the current page at the response's cursor, or "" on the last page.

@@ -115,7 +115,7 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkDiskProblems(b)
 	checkFilteredActions(b, s)
 	checkPreview(b, s)
-	checkCountProgress(b)
+	checkCountProgress(b, s)
 	checkResult(b, s)
 	checkFailedSelectAll(b, s)
 	for class, want := range map[string]float64{failingClass: 0, similarClass: 2} {
@@ -182,10 +182,6 @@ func checkSelectors(b *browser) {
 	b.click("Delete 2…")
 	b.shows("dialog", "Delete 2 of 22 dead letters", "2 "+similarClass)
 	b.click("Cancel")
-
-	b.alter("/count", "delete r.class") // as from an older leader
-	b.click("Delete 2…")
-	b.shows("dialog:not(:has([type=submit]))", "older release")
 }
 
 func checkIncompleteResults(b *browser) {

@@ -18,8 +18,6 @@ func checkIgnoringCase(b *browser) {
 
 	b.open("search?search=reportjob")
 	b.reads("4 shown")
-	b.alter("search", "delete r.ignore_case") // as from an older leader
-	b.shows("main:not(:has(table))", "cannot ignore case")
 	b.click("Match case")
 	b.shows(".none", "No messages match", "Try a complete word", "Ignoring case may")
 
@@ -61,8 +59,6 @@ func checkJobLogFilter(b *browser) {
 	b.shows(".caution", "ignored", "results: colour")
 	b.alter("job-log", `r.jobs[0].attempts.unshift({...r.jobs[0].attempts.at(-1), outcome: 'canceled', error: 'batch_canceled'})`)
 	b.shows(".jobs li:only-child", "enqueued", "its batch was canceled")
-	b.alter("job-log", "delete r.ignored") // as from 1.4
-	b.shows(".caution", "results: outcome, ignore_case")
 
 	b.open("job-log?outcome=failed,handled,dead,abandoned")
 	apply("since", "2h")

@@ -83,8 +83,6 @@ func checkPreview(b *browser, s *harness.Process) {
 	b.open("search?search=4999")
 	b.shows(".match", match)
 	b.reads(unread)
-	b.alter("search", "delete r.unread") // as from 1.5
-	b.reads("unreadable bodies is unknown")
 
 	b.open("queue?name=orders&search=4999")
 	b.shows(".match", match)
@@ -114,7 +112,7 @@ func checkPreview(b *browser, s *harness.Process) {
 }
 
 // checkCountProgress feeds the dialog a slow count, which ends in each possible way. It needs the queue of checkPreview.
-func checkCountProgress(b *browser) {
+func checkCountProgress(b *browser, s *harness.Process) {
 	b.open("queue?name=orders")
 	b.until(`(real => window.fetch = async (url, options) => {
 		if (!url.includes('/count')) return real(url, options);
@@ -140,16 +138,17 @@ func checkCountProgress(b *browser) {
 		b.click("Cancel")
 	}
 
-	// An older leader has neither states nor selections. If its count changes, the user must confirm a new one.
+	// If a message arrives after the count, the user must confirm a new one.
 	b.refused = append(b.refused, "409")
-	b.click("Purge")
-	endWith(`{"count":1}` + "\n")
-	b.shows("dialog", "does not count by state")
-	b.click("Purge 1 message")
-	b.shows("dialog", "changed from 1 to 4")
-	b.click("Count again")
-	endWith(`{"count":4}` + "\n")
+	b.open("queue?name=orders")
+	b.click("Purge…")
 	b.shows("dialog", "Purge all 4 messages")
+	b.write("4")
+	s.Talk(b.t, set("orders", "x")+"quit\r\n")
+	b.click("Purge 4 messages")
+	b.shows("dialog", "changed from 4 to 5")
+	b.click("Count again")
+	b.shows("dialog", "Purge all 5 messages")
 }
 
 // checkResult expects a result to account for every confirmed job, and to survive the second half of a double-click.

@@ -1,5 +1,4 @@
 // The only module that talks to the server.
-import { t } from './base.js';
 
 const BASE = 'api/v1/';
 
@@ -49,14 +48,6 @@ export async function send(method, path, body, query) {
   return response.json().catch(() => (method === 'GET' ? Promise.reject(noResponse()) : {}));
 }
 export const get = (path, query) => send('GET', path, undefined, query);
-const olderServer = () => Object.assign(Error(t('x.older')), { status: 400 });
-/** An older leader ignores selectors that it does not know, and would select other messages, so the response must echo them. */
-function checkSelectors(query, answer) {
-  if (['class', 'search'].some(selector => query[selector] && !answer[selector])) throw olderServer();
-  if (query.batch && !answer.batch) throw Object.assign(Error(t('b.older')), { status: 400 });
-  if (query.ignore_case && !answer.ignore_case) throw Object.assign(Error(t('x.older.case')), { status: 400 });
-  return answer;
-}
 
 /** Yields each complete line of JSON as it arrives, until the response ends or breaks off. */
 async function* jsonLines(response) {
@@ -77,7 +68,7 @@ export async function countMessages(name, query, onProgress, signal) {
   const response = await respond(address(of(name, '/count'), { ...query, progress: true }), { signal });
   for await (const line of jsonLines(response)) {
     if (line.error) throw Error(line.error);
-    if (!line.progress) return checkSelectors(query, line);
+    if (!line.progress) return line;
     if (line.progress.total > 0) onProgress(line.progress); // It is 0 while the count waits for its turn.
   }
   throw noResponse();
@@ -116,19 +107,18 @@ export const recentBacklog = (name, state) => keep(`backlog ${name} ${state}`, 1
 /** The job log of a queue, or of all if name is missing */
 export const jobLog = (name, query) => get(name ? `job-log?queue=${safeName(name)}` : 'job-log', query);
 /** Messages that match, in one queue or in all */
-export const messages = (name, query) => collect(get, of(name, '/messages'), query);
-export const searchAll = query => collect(get, 'search', query);
+export const messages = (name, query) => collect(of(name, '/messages'), query);
+export const searchAll = query => collect('search', query);
 /** Fills a page. The server bounds the work of a request, so a response may be empty although others follow. */
-async function collect(request, path, query) {
+async function collect(path, query) {
   const all = { messages: [], searched: 0, unread: 0 },
     begin = Date.now();
   let from = query.after;
   do {
-    const part = await request(path, { ...query, limit: query.limit - all.messages.length, after: from });
-    checkSelectors(query, part);
+    const part = await get(path, { ...query, limit: query.limit - all.messages.length, after: from });
     all.messages.push(...part.messages);
     all.searched += part.searched;
-    all.unread = all.unread == null || part.unread == null ? undefined : all.unread + part.unread;
+    all.unread += part.unread ?? 0; // Only a search has it.
     from = after(part);
   } while (from && all.messages.length < query.limit && Date.now() - begin < 3000);
   return { ...all, next: from };

@@ -8,9 +8,6 @@ import { batchTable } from './batch.js';
 
 /** @typedef {import('./batch.js').Batches} Batches */
 
-/** @type {(error: {status?: number}) => Promise<Batches>} */
-const noneOnOlderLeader = error => (error.status === 404 ? Promise.resolve({ batches: [] }) : Promise.reject(error));
-
 /** @typedef {{name: string, name_escaped: string, count: number}} DeadMembers */
 
 /**
@@ -54,7 +51,7 @@ page({
     if (query.dead) return (deadMembers[query.dead] ??= await findDeadMembers(query.dead));
 
     const path = query.name ? of(query.name, '/batches') : 'batches';
-    return get(path, { after: query.after }).catch(noneOnOlderLeader);
+    return get(path, { after: query.after });
   },
   /** @type {(list: Batches | DeadMembers[], query: {dead?: string}) => unknown} */
   draw(list, query) {

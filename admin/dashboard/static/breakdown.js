@@ -16,7 +16,7 @@ import { className } from './job.js';
 export const countOf = part => num(part.count) + (part.partial ? '+' : '');
 
 /**
- * An older leader names only the class of one sample.
+ * A group of handled failures names its class, but has no counts by class.
  * @type {(group: ErrorGroup) => boolean}
  */
 const isPartial = group => !!(group.classes_partial || (group.class && !group.classes));

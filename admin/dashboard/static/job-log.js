@@ -91,8 +91,6 @@ function results(history, query) {
 
 /** The parameters that the page interprets. All others go to the server, which names those that it ignores. */
 const OWN_PARAMETERS = ['lang', 'name', 'search', 'case', 'ignore_case'];
-/** A server of 1.4 ignores these without saying so. */
-const NEWER_PARAMETERS = ['since', 'until', 'outcome', 'error', 'ignore_case'];
 
 page({
   name: 'job-log',
@@ -102,8 +100,7 @@ page({
     const others = Object.entries(query).filter(([name, value]) => value && !OWN_PARAMETERS.includes(name));
     const request = { limit: 50, ...Object.fromEntries(others), ...wordSelectors(query) };
     if (query.error && !matchesCase(query)) request.ignore_case = true;
-    const response = await orRefusal(jobLog(query.name, request));
-    return { ignored: NEWER_PARAMETERS.filter(name => name in request), ...response };
+    return orRefusal(jobLog(query.name, request));
   },
   /** @type {(loaded: History | {error: string}, query: Query) => unknown} */
   draw(loaded, query) {

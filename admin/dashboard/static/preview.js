@@ -8,7 +8,7 @@ import { className, jobLine } from './job.js';
 /** @typedef {{id: number, state: string, preview?: string, error?: string, job?: import('./job.js').Job, match?: Match}} Message */
 /** @typedef {{messages: Message[], unread?: number}} Listing */
 /** @typedef {{unread?: number, fields?: {field: string, count: number}[]}} Findings */
-/** @typedef {import('./breakdown.js').Breakdown & Findings & {count: number, states?: Record<string, number>, samples?: Message[]}} Preview */
+/** @typedef {import('./breakdown.js').Breakdown & Findings & {count: number, states: Record<string, number>, samples?: Message[]}} Preview */
 /** @typedef {{state?: string, filter?: string[][], searches?: boolean}} Target filter has the selectors as [label, text]. */
 
 const STATES = ['ready', 'reserved', 'delayed', 'dead'];
@@ -26,12 +26,12 @@ const errorLine = error => h('span.cut', h('i', t('d.error'), ': '), error.trim(
 export const bodyLine = ({ job, preview, match }) => [h('span.cut', job ? jobLine(job) : brief(preview)), match && matchLine(match)];
 
 /**
- * Says how many bodies a search could not read. An older leader does not tell.
+ * Says how many bodies a search could not read.
  * @type {(unread?: number) => Node}
  */
 export function unreadNotice(unread) {
-  if (unread === 0) return h('p.unread', h('small', t('find.unread.none')));
-  return h('p.unread.caution', unread ? t('find.unread', { n: unread }) : t('find.unread.unknown'));
+  if (!unread) return h('p.unread', h('small', t('find.unread.none')));
+  return h('p.unread.caution', t('find.unread', { n: unread }));
 }
 
 /**
@@ -44,21 +44,13 @@ export function withMatches(preview, listing) {
   return { ...preview, samples, unread: listing.unread };
 }
 
-/**
- * An older leader gives only the total, which is enough if the target has one state.
- * @type {(preview: Preview, target: Target) => string}
- */
-function countsByState({ count, states }, { state }) {
-  if (!states && !state) return t('ask.states.unknown', { n: count });
-
-  const counts = states ?? { [state === 'retrying' ? 'delayed' : String(state)]: count };
-  return STATES.filter(s => s in counts).map(s => `${t(`st.${s}`)} ${num(counts[s])}`).join(' · ');
-}
+/** @type {(preview: Preview) => string} */
+const countsByState = ({ states }) => STATES.filter(s => s in states).map(s => `${t(`st.${s}`)} ${num(states[s])}`).join(' · ');
 
 /** @type {(preview: Preview, target: Target) => Node} */
 function scopeSection(preview, target) {
   const server = location.host + location.pathname.replace(/\/[^/]*$/, ''); // A proxy may tell servers apart by their paths.
-  const facts = [[t('c.server'), server], [t('q.messages'), countsByState(preview, target)], ...(target.filter ?? [])];
+  const facts = [[t('c.server'), server], [t('q.messages'), countsByState(preview)], ...(target.filter ?? [])];
   const rows = facts.map(([label, text]) => h('div', h('dt', label), h('dd', text)));
   return h('section', h('h3', t('ask.filter')), h('dl', rows), !!target.searches && unreadNotice(preview.unread));
 }
