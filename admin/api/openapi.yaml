@@ -99,7 +99,7 @@ paths:
         - {$ref: "#/components/parameters/batchFilter"}
       responses: {"200": {$ref: "#/components/responses/Messages"}, default: {$ref: "#/components/responses/Error"}}
     post:
-      summary: "Enqueue a message or a stream of messages (requires put)"
+      summary: "Enqueue messages (requires put)"
       description: |
         Send a stream as application/x-ndjson, one message per line. If a line is invalid, the response identifies it and lists the
         `ids` of the preceding messages, which remain stored. The status is 400 for a body over -max-item-size, and for a queue name that
@@ -150,7 +150,7 @@ paths:
   /api/v1/queues/{name}/import-check:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
-      summary: "Find out which messages of a backup the queue lacks (requires put)"
+      summary: "Find a backup's missing messages (requires put)"
       description: "qserver import sends this before it enqueues. It changes nothing, but a server that takes no enqueues refuses it."
       requestBody: {required: true, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/ImportCheck"}}}}
       responses:
@@ -165,13 +165,13 @@ paths:
   /api/v1/queues/{name}/requeue:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
-      summary: "Release reserved messages without counting an attempt (requires take)"
+      summary: "Release reserved messages, without counting an attempt (requires take)"
       requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/Requeue"}}}}
       responses: {"200": {$ref: "#/components/responses/Requeued"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/fail:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
-      summary: "Report that the jobs of reserved messages have failed (requires take)"
+      summary: "Report failed attempts (requires take)"
       requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/Fail"}}}}
       responses: {"200": {$ref: "#/components/responses/Failed"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/groups:
@@ -187,7 +187,7 @@ paths:
     parameters: [{$ref: "#/components/parameters/name"}, {name: key, in: query, required: true, schema: {type: string}, description: "a job key"}]
     get: {summary: "Get the newest live message with a job key (requires see)", responses: {"200": {$ref: "#/components/responses/KeyedJob"}, default: {$ref: "#/components/responses/Error"}}}
     delete:
-      summary: "Cancel the messages with a job key (requires put)"
+      summary: "Cancel messages by job key (requires put)"
       description: "Deletes the ready and delayed messages. The status is 404 if nothing was canceled."
       parameters: [{name: running, in: query, schema: {type: boolean}, description: "also delete reserved messages"}]
       responses: {"200": {$ref: "#/components/responses/Canceled"}, default: {$ref: "#/components/responses/Error"}}
@@ -334,7 +334,7 @@ paths:
   /api/v1/marks:
     get: {summary: "List event markers, such as deploys (requires count)", responses: {"200": {$ref: "#/components/responses/Marks"}, default: {$ref: "#/components/responses/Error"}}}
     post:
-      summary: "Add a marker at the current time (requires put)"
+      summary: "Mark the charts, at the current time (requires put)"
       requestBody: {required: true, content: {application/json: {schema: {type: object, additionalProperties: false, required: [text], properties: {text: {type: string}}}}}}
       responses: {"200": {$ref: "#/components/responses/Mark"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/workers:
@@ -404,7 +404,7 @@ paths:
   /api/v1/queues/{name}/batches/{batch}/cancel:
     parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/batch"}, {$ref: "#/components/parameters/batchID"}]
     post:
-      summary: "Abort a batch, and remove its ready, delayed and reserved members (requires put)"
+      summary: "Cancel a batch, which aborts it and removes its ready, delayed and reserved members (requires put)"
       description: "The removal continues in the background, and the callback waits until the running members have stopped. Members remain in queues for which the user has none of put, take and maintain; the response is then 403, and names those queues."
       responses:
         "200": {description: "the batch's ID, and how many members had not ended", content: {application/json: {schema: {type: object, additionalProperties: false, required: [id, pending], properties: {id: {type: integer, format: int64}, pending: {type: integer}}}}}}
