@@ -24,7 +24,7 @@ from kombu.utils.compat import detect_environment
 from .. import _commands as commands
 from .._keeper import log
 from .._pool import Pool, pauses
-from ..errors import AuthenticationFailed, Error, Refused
+from ..errors import AuthenticationFailed, Error, PermissionDenied, Refused
 from ..records import Job
 from ._channel import Channel
 from ._control import explain, pack, unpack
