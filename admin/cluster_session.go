@@ -44,8 +44,7 @@ func (s *Sessions) inCluster() bool { return s.clusterKey != nil }
 // logouts is the journal of ended sessions in one store.
 type logouts struct {
 	*journal.Journal
-	store journal.Store
-	seen  atomic.Uint64 // one more than the version that refreshLogouts has read
+	seen atomic.Uint64 // one more than the version that refreshLogouts has read
 }
 
 // sharesLogouts reports whether this node can exchange logouts with the others. Until it can, it issues no signed

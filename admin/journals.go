@@ -29,7 +29,7 @@ func (s *Server) shareJournals(ctx context.Context, backend *attached) {
 	}
 	backend.lastBackup = lastBackup
 
-	sharedLogouts := &logouts{Journal: backend.journals.Logouts, store: backend.Store}
+	sharedLogouts := &logouts{Journal: backend.journals.Logouts}
 	s.sessions.logouts.Store(sharedLogouts)
 
 	backend.sharing.Go(func() {

@@ -140,10 +140,10 @@ func (s *Server) authenticateSecret(w http.ResponseWriter, r *http.Request) (fro
 	return sender{User: s.secretUser(), secret: true}, true
 }
 
-// secretUser returns the user of a request with the server's secret. Its logins are recorded if Accounts supports that.
+// secretUser returns the user of a request with the server's secret. Its logins are recorded if the server has users.
 func (s *Server) secretUser() access.User {
-	if accounts, ok := s.Accounts.(interface{ SecretUser() access.User }); ok {
-		return accounts.SecretUser()
+	if s.Accounts != nil {
+		return s.Accounts.SecretUser()
 	}
 	return access.User{Name: access.Secret}
 }

@@ -41,6 +41,8 @@ func (u users) Token(token string) (access.User, bool) {
 
 func (u users) User(name string) (access.User, bool) { return u.find(name) }
 
+func (users) SecretUser() access.User { return access.User{Name: access.Secret} }
+
 func (u users) Renew(user access.User) (access.User, bool) { return u.find(user.Name) }
 
 // TestRights: each user may do with each queue what the rights say, and is refused with 403 otherwise.

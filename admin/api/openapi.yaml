@@ -966,9 +966,9 @@ components:
         lease: {type: string, description: "lease duration for each delivery"}
         trace: {type: string}
         dedup: {type: string, description: "deduplication key"}
-        group: {type: string, description: "the message group, 1 to 128 bytes; needs data format 4"}
+        group: {type: string, description: "the message group, 1 to 128 bytes"}
         group_limit: {type: [integer, string], description: "how many messages of the group may be reserved at once: a number, ordered or none; by default, the queue's setting"}
-        key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key; needs data format 4"}
+        key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key"}
         unique: {type: boolean, description: "with key: store nothing, and return the ID 0, while a ready, delayed or reserved message has the key"}
         replaces: {type: string, description: "the version of the message to replace, which must be in group, if that is given. If it has changed, is running or has gone, or a newer job has its key, nothing changes and the response is 409. With key, it must be waiting with that key, and the see permission is needed too. Without key, only the body and dedup count: the new job has all other options of the message, which may be a dead letter but must not wait in an ordered group, and maintain is needed too"}
         callback: {type: string, description: "opens a batch of this name, and enqueues the message when it finishes. The name has 1 to 128 bytes without spaces, colons, slashes or commas. The body may have 64 KiB; only flags, priority, trace, dedup and idle may accompany it. Activates data format 5"}

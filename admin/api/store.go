@@ -17,6 +17,7 @@ type Store interface {
 	Writable() error
 	Master() string // the server that it replicates from, or ""
 	Now() time.Time
+	StalledRecently() bool
 	Format() int
 	Stats() storage.Stats
 	NewSession() *storage.Session

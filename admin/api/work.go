@@ -328,8 +328,7 @@ func reserve(r *request) error {
 
 // hungUpDuringStall reports whether the server has just stalled, and the client has hung up, probably after a timeout.
 func (r *request) hungUpDuringStall() bool {
-	store, ok := r.store.(interface{ StalledRecently() bool })
-	return ok && store.StalledRecently() && hangup.OfRequest(r.Context())
+	return r.store.StalledRecently() && hangup.OfRequest(r.Context())
 }
 
 // awaitLargeResponseSlot takes one of the slots that limit the memory for large bodies, unless r has one. It waits even
