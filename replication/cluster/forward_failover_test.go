@@ -1,12 +1,16 @@
 package cluster_test
 
 import (
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
+
+	"qserver/internal/hangup"
 )
 
 // Until its election, a follower still takes the crashed node for the leader.
@@ -68,4 +72,32 @@ func TestRefusedHTTPRequestKeepsItsBody(t *testing.T) {
 			g.t.Errorf("got status %d, want 503; the body is closed: %v", w.Code, body.closed.Load())
 		}
 	})
+}
+
+// closedSocket is the connection of a client that has hung up.
+type closedSocket struct{ net.Conn }
+
+func (closedSocket) SyscallConn() (syscall.RawConn, error) { return closedRawConn{}, nil }
+
+type closedRawConn struct{ syscall.RawConn }
+
+func (closedRawConn) Control(func(uintptr)) error { return net.ErrClosed }
+
+func TestAbandonedRequestIsRefusedOnlyIfItMovesJobs(t *testing.T) {
+	for path, want := range map[string]int{"/take": http.StatusServiceUnavailable, "/pause": http.StatusOK} {
+		simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+			g.settle()
+			leader.end(true)
+			time.Sleep(100 * ms)
+
+			node := followers[0].running()
+			node.TakesOrEnqueues = func(r *http.Request) bool { return r.URL.Path == "/take" }
+			ctx := hangup.WithConn(g.t.Context(), closedSocket{})
+			w := httptest.NewRecorder()
+			node.Leader().ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, path, strings.NewReader("job")))
+			if w.Code != want {
+				g.t.Errorf("POST %s: got status %d, want %d", path, w.Code, want)
+			}
+		})
+	}
 }

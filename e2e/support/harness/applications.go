@@ -93,7 +93,7 @@ func PythonApp(t testing.TB, env Environment, source string) string {
 }
 
 // RubyApp returns the directory of a copy of source, in which its install.sh has run with the gem's file and the arguments. That
-// installs the gem in the subdirectory "gems", which programs need as GEM_HOME. Earlier releases' scripts are run this way too.
+// installs the gem in the subdirectory "gems", which programs need as GEM_HOME. The previous release's scripts are run this way too.
 func RubyApp(t testing.TB, env Environment, source string, args ...string) string {
 	t.Helper()
 
