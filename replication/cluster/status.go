@@ -268,7 +268,7 @@ func (n *Node) explainUnreachable(member *MemberStatus, peer *Peer, hasLeader bo
 		member.Error = "it has a different secret"
 		member.Advice = "give it the same -cluster-secret-file, and start it again"
 	case errors.Is(peer.Err, release.ErrTooOld):
-		member.Error = peer.Err.Error()
+		member.Error = "it" + strings.TrimPrefix(peer.Err.Error(), peer.Address)
 	case peer.Err != nil:
 		member.Error = "it is not responding: " + peer.Err.Error()
 		member.Advice = "start it again"
