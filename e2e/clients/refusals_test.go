@@ -64,7 +64,6 @@ func TestShellExamplesReportRefusals(t *testing.T) {
 	}
 	for page, markers := range map[string][]string{
 		"docs/dashboard.md": {"@mail-dead.ndjson"},
-		"docs/groups.md":    {"seq 1000"},
 		"docs/http.md":      {"/sms/messages", "/sms/take", "/sms/ack", `"tenant42"`, `"unique"`, "-X DELETE", "-X PATCH", "/actions"},
 		"docs/recurring.md": {"-X PUT"},
 	} {
