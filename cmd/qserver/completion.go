@@ -5,19 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/client"
-	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/storage/settings"
 )
 
 // completionScripts holds the script for each shell. The scripts get their candidates from "qserver completion words",
-// which derives them from the command list and the help texts, so there is no separate list to maintain.
+// which derives them from the declarations of the commands and their flags, so there is no separate list to maintain.
 var completionScripts = map[string]string{
 	// bash replaces only the part of a word after its last : or =.
 	"bash": `_qserver() {
@@ -49,7 +47,7 @@ func completionCommand() cli.Command {
 	return cli.Command{
 		Name:  "completion",
 		Usage: "bash|zsh|fish",
-		Short: "print a shell completion script",
+		Short: "print shell completion",
 		Help: `Prints a script that completes commands, flags and a running server's queue names. To install it:
 
   bash:  echo 'source <(qserver completion bash)' >>~/.bashrc
@@ -119,11 +117,7 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 func choicesFor(ctx context.Context, before []string, word string, environ []string) []string {
 	switch {
 	case len(before) == 0 && strings.HasPrefix(word, "-"):
-		var flagNames []string
-		for _, serverFlag := range config.Flags() {
-			flagNames = append(flagNames, "-"+serverFlag.Name)
-		}
-		return flagNames
+		return flagNames(serverFlags())
 	case len(before) == 0:
 		return append(commandNames(), "help")
 	case before[0] == "help":
@@ -137,20 +131,22 @@ func choicesFor(ctx context.Context, before []string, word string, environ []str
 	return argumentCandidates(ctx, command, before[1:], word, environ)
 }
 
-// flagLine matches a flag in a command's help. It captures the flag and the placeholder of its value, if it takes one.
-var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
-
 // argumentCandidates returns the completions for word, an argument of a subcommand. before holds the arguments between
 // the command's name and word. The caller filters the result by prefix.
 //
-// The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
+// The placeholder at the position of word, in the command's usage or of a flag, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
 func argumentCandidates(
 	ctx context.Context, command cli.Command, before []string, word string, environ []string,
 ) []string {
-	flagNames, flagPlaceholders := flagsInHelp(command.Help)
+	flags := command.Flags().Declared()
 	if strings.HasPrefix(word, "-") {
-		return flagNames
+		return flagNames(flags)
+	}
+
+	flagPlaceholders := make(map[string]string)
+	for _, option := range flags {
+		flagPlaceholders["-"+option.Name] = option.Placeholder
 	}
 
 	args := append(slices.Clone(before), word)
@@ -170,18 +166,12 @@ func argumentCandidates(
 	return nil
 }
 
-// flagsInHelp reads a command's flags from the lines of its help, such as "  -queue QUEUE     destination queue". A flag
-// that takes no value has the placeholder "".
-func flagsInHelp(help string) (names []string, placeholders map[string]string) {
-	placeholders = make(map[string]string)
-	for _, match := range flagLine.FindAllStringSubmatch(help, -1) {
-		name := match[1]
-		placeholder := match[2]
-
-		placeholders[name] = placeholder
-		names = append(names, name)
+// flagNames returns the name of each flag, with its dash.
+func flagNames(flags []cli.Flag) (names []string) {
+	for _, option := range flags {
+		names = append(names, "-"+option.Name)
 	}
-	return names, placeholders
+	return names
 }
 
 // queueCandidates gets queue names from the server that the command would use, which may be the one in this machine's

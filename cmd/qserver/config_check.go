@@ -24,7 +24,7 @@ func configCommand() cli.Command {
 	return cli.Command{
 		Name:  "config",
 		Usage: "[FILE] [flags]",
-		Short: "validate a configuration and print the effective values",
+		Short: "validate a configuration",
 		Help: `Checks the settings that a server would get from FILE, the environment and the server's flags,
 and the files that they name. Then prints every effective value and its source as YAML, which is
 itself a valid configuration file. It changes nothing and needs no running server. Run it as the

@@ -22,16 +22,12 @@ func demoCommand() cli.Command {
 	return cli.Command{
 		Name:  "demo",
 		Usage: "[flags]",
-		Short: "try the dashboard with simulated traffic",
+		Short: "try the dashboard",
 		Help: `Starts a temporary server that simulates a small shop. Some jobs fail, and a deploy takes down the
 workers of the mail queue; the dashboard reports the outage about a minute later. One seller floods
 the queue product.import, where groups let the other sellers' jobs pass. Ctrl-C stops the server
 and deletes its data.
 
-flags:
-  -admin ADDRESS   dashboard address (default 127.0.0.1:1978, or a free port if that is in use)
-
-example:
   qserver demo     then open http://127.0.0.1:1978 in a browser
 `,
 		Run: parseAndRunDemo,
@@ -41,7 +37,8 @@ example:
 // parseAndRunDemo implements qserver demo, which accepts only a loopback address.
 func parseAndRunDemo(ctx context.Context, args, _ []string, stdout, _ io.Writer) error {
 	flags := cli.NewFlags("demo")
-	address := flags.String("admin", "127.0.0.1:1978", "")
+	address := flags.String("admin", "ADDRESS", "127.0.0.1:1978",
+		"dashboard address; if the default is in use, a free port is chosen")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}

@@ -19,17 +19,9 @@ func healthCommand() cli.Command {
 	return cli.Command{
 		Name:  "health",
 		Usage: "[flags]",
-		Short: "check that a server is ready, for container probes",
+		Short: "probe a server",
 		Help: `Exits with 0 if the server is ready (GET /readyz). Otherwise it prints the reason and exits
 with 1. It needs no credentials. Of a list of nodes, it checks only the first.
-
-  -live            check only that the process responds (GET /healthz). A slave, a recovering
-                   server and a cluster node without a leader are live, but not ready
-  -workers         check that workers can take and ack jobs (GET /readyz?for=workers). This also
-                   passes while enqueues are refused, as with a full disk
-  -admin ADDRESS   HTTP address or URL of the server (QSERVER_ADMIN, or 127.0.0.1:1978)
-  -server NAME     use a saved server; see qserver help servers
-  -admin-ca FILE   use TLS, and verify the server against this CA certificate
 `,
 		Run: health,
 	}
@@ -40,8 +32,12 @@ with 1. It needs no credentials. Of a list of nodes, it checks only the first.
 func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags := cli.NewFlags("health")
 	target := remote.NewServer(flags, environ)
-	live := flags.Bool("live", false, "")
-	workers := flags.Bool("workers", false, "")
+	live := flags.Bool("live",
+		"check only that the process responds (GET /healthz). A slave, a recovering server and a cluster node "+
+			"without a leader are live, but not ready")
+	workers := flags.Bool("workers",
+		"check that workers can take and ack jobs (GET /readyz?for=workers). This also passes while enqueues are "+
+			"refused, as with a full disk")
 
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
@@ -97,49 +98,96 @@ func writeHelp(w io.Writer) error {
 	text.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
 
 	text.WriteString(helpExample)
-	writeServerFlags(&text)
+	const serverNameWidth = 22
+	writeFlags(&text, append(serverFlags(),
+		cli.Flag{Name: "help", Description: "print this help", Group: "Information"},
+		cli.Flag{Name: "version", Description: "print the version", Group: "Information"},
+	), serverNameWidth)
 	text.WriteString(helpFoot)
 
 	_, err := io.WriteString(w, text.String())
 	return err
 }
 
-// writeServerFlags lists the server's flags for qserver -help, under their headings and in two columns:
+// serverFlags returns the flags of the server itself.
+func serverFlags() (flags []cli.Flag) {
+	for _, row := range config.Flags() {
+		flags = append(flags, cli.Flag{
+			Name: row.Name, Placeholder: row.Unit, Default: row.Default, Description: row.Help, Group: row.Group,
+		})
+	}
+	return flags
+}
+
+// helpWidth is the length of the longest line of a help text.
+const helpWidth = 100
+
+// writeFlags lists flags in two columns, and starts each group with its heading:
 //
 //	Data:
 //	  -data DIR              data directory, created if missing (default ./qserver-data)
-func writeServerFlags(out *strings.Builder) {
-	const nameWidth = 22
-	nextLine := "\n  " + strings.Repeat(" ", nameWidth) // continues at the end of the name's column
-	writeRow := func(name, text string) { fmt.Fprintf(out, "  %-*s %s\n", nameWidth, name, text) }
+func writeFlags(out *strings.Builder, flags []cli.Flag, nameWidth int) {
+	indent := strings.Repeat(" ", len("  ")+nameWidth+len(" "))
 
 	group := ""
-	for _, serverFlag := range config.Flags() {
-		if serverFlag.Group != group {
-			group = serverFlag.Group
+	for _, option := range flags {
+		if option.Group != group {
+			group = option.Group
 			fmt.Fprintf(out, "\n%s:\n", group)
 		}
 
-		text := strings.ReplaceAll(serverFlag.Help, "\n", nextLine+" ")
-		if serverFlag.Default != "" {
-			text += " (default " + serverFlag.Default + ")"
+		name := flagSynopsis(option)
+		if utf8.RuneCountInString(name) > nameWidth {
+			fmt.Fprintf(out, "  %s\n%s", name, indent)
+		} else {
+			fmt.Fprintf(out, "  %-*s ", nameWidth, name)
 		}
 
-		name := strings.TrimSpace("-" + serverFlag.Name + " " + serverFlag.Unit)
-		if len(name) > nameWidth {
-			name += nextLine
-		}
-		writeRow(name, text)
+		lines := wrap(flagText(option), helpWidth-len(indent))
+		fmt.Fprintln(out, strings.Join(lines, "\n"+indent))
 	}
-
-	writeRow("-help", "print this help")
-	writeRow("-version", "print the version")
 }
 
-// writeCommandHelp prints a subcommand's usage line and help text.
+// flagSynopsis returns a flag with its placeholder, as in "-queue QUEUE".
+func flagSynopsis(option cli.Flag) string {
+	return strings.TrimSpace("-" + option.Name + " " + option.Placeholder)
+}
+
+// flagText returns a flag's description with its default.
+func flagText(option cli.Flag) string {
+	if option.Default == "" {
+		return option.Description
+	}
+	return option.Description + " (default " + option.Default + ")"
+}
+
+// wrap breaks text into lines of at most width characters. It keeps the line breaks that text has.
+func wrap(text string, width int) (lines []string) {
+	for given := range strings.Lines(text) {
+		line := ""
+		for word := range strings.FieldsSeq(given) {
+			if line != "" && utf8.RuneCountInString(line+" "+word) > width {
+				lines = append(lines, line)
+				line = ""
+			}
+			line = strings.TrimSpace(line + " " + word)
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+// writeCommandHelp prints a subcommand's usage line, help text and flags.
 func writeCommandHelp(w io.Writer, command cli.Command) error {
+	var text strings.Builder
 	usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
-	_, err := fmt.Fprintf(w, "usage: %s\n\n%s%s", usage, command.Help, pagePointer(command.Name))
+	fmt.Fprintf(&text, "usage: %s\n\n%s", usage, command.Help)
+
+	const nameWidth = 18
+	writeFlags(&text, command.Flags().Declared(), nameWidth)
+	text.WriteString(pagePointer(command.Name))
+
+	_, err := io.WriteString(w, text.String())
 	return err
 }
 

@@ -2,8 +2,12 @@ package main
 
 import (
 	"bytes"
+	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -82,7 +86,9 @@ func TestHelpErrors(t *testing.T) {
 		{"cron start a", `cron: unknown action "start": use list, add, remove, run, pause or resume (qserver cron -help)`},
 		{"cron add a", "cron: TIMES is missing (qserver cron -help)"},
 		{"cron add a @daily", "cron: -queue is missing (qserver cron -help)"},
-		{"cron add a @daily -queue q -pri -1", `cron: invalid value "-1" for flag -pri: expected a number from 0 to 4294967295 (qserver cron -help)`},
+		{"cron add a @daily -queue q -priority -1", `cron: invalid value "-1" for flag -priority: expected a number from 0 to 4294967295 (qserver cron -help)`},
+		{"cron add a @daily -pri 1", "cron: flag provided but not defined: -pri; the closest match is -priority (qserver cron -help)"},
+		{"audit -f", "audit: flag provided but not defined: -f; the closest match is -follow (qserver audit -help)"},
 		{"cron run", "cron: NAME is missing (qserver cron -help)"},
 		{"status x", `status: unexpected argument "x" (qserver status -help)`},
 		{"status -admin 5", `status: invalid value "5" for flag -admin: expected host:port or a URL (qserver status -help)`},
@@ -95,5 +101,87 @@ func TestHelpErrors(t *testing.T) {
 		if harness.ErrText(err) != tt.err || cli.ExitCode(err) != cli.ExitUsage {
 			t.Errorf("%s: got %q with code %d, want %q", tt.args, harness.ErrText(err), cli.ExitCode(err), tt.err)
 		}
+	}
+}
+
+// TestFlagsAreDescribed also finds a flag that bypasses the methods of cli.Flags, and so would be missing from the help.
+func TestFlagsAreDescribed(t *testing.T) {
+	optionLine := regexp.MustCompile(`(?m)^ +-[a-z]`)
+	for _, command := range commands() {
+		if line := optionLine.FindString(command.Help); line != "" {
+			t.Errorf("the help text of %s lists the flag %q by hand", command.Name, line)
+		}
+
+		flags := command.Flags()
+		described := make(map[string]cli.Flag)
+		for _, option := range flags.Declared() {
+			described[option.Name] = option
+		}
+
+		flags.VisitAll(func(accepted *flag.Flag) {
+			option := described[accepted.Name]
+			if option.Description == "" {
+				t.Errorf("%s -%s has no description", command.Name, accepted.Name)
+			}
+		})
+	}
+}
+
+func TestEveryCommandDeclaresItsFlags(t *testing.T) {
+	for _, command := range commands() {
+		takesServerFlags := command.Name == "config"
+		if strings.Contains(command.Usage, "[flags]") && len(command.Flags().Declared()) == 0 && !takesServerFlags {
+			t.Errorf("%s has no flags, although its usage is %q", command.Name, command.Usage)
+		}
+	}
+}
+
+// TestNoFlagAbbreviatesAnother catches one option with two names, such as -pri and -priority.
+func TestNoFlagAbbreviatesAnother(t *testing.T) {
+	commandOf := make(map[string]string)
+	for _, command := range commands() {
+		for _, option := range command.Flags().Declared() {
+			commandOf[option.Name] = command.Name
+		}
+	}
+
+	unrelated := []string{
+		"ca callback", "ca cancel", "for force", "id idle", "n newest", "n newline", "n node", "n now", "to token",
+	}
+	for short := range commandOf {
+		for long := range commandOf {
+			rest, isPrefix := strings.CutPrefix(long, short)
+			abbreviates := isPrefix && rest != "" && !strings.HasPrefix(rest, "-")
+			if abbreviates && !slices.Contains(unrelated, short+" "+long) {
+				t.Errorf("%s -%s and %s -%s may be one option", commandOf[short], short, commandOf[long], long)
+			}
+		}
+	}
+}
+
+// TestCommandTable holds the table of subcommands in the manual to their declarations. -update rewrites it.
+func TestCommandTable(t *testing.T) {
+	const path = "../../docs/commands.md"
+	const header = "command | purpose\n--- | ---\n"
+
+	var table strings.Builder
+	for _, command := range commands() {
+		fmt.Fprintf(&table, "`%s` | %s\n", command.Name, command.Short)
+	}
+
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, rest, _ := strings.Cut(string(page), header)
+	_, after, _ := strings.Cut(rest, "\n\n")
+	want := before + header + table.String() + "\n" + after
+
+	if *golden.Update {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if string(page) != want {
+		t.Errorf("%s is outdated: run this test with -update. Its rows should be\n%s", path, &table)
 	}
 }

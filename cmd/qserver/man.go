@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/server"
 )
 
@@ -38,7 +37,8 @@ func manPage() string {
 	description, _, _ := strings.Cut(helpHead, "\n\n")
 	page.paragraphs(description + "\n" + helpFoot)
 
-	page.serverFlags()
+	page.macro("SH", "SERVER FLAGS")
+	page.flags(serverFlags(), func(group string) { page.macro("SS", group) })
 	for _, group := range commandGroups() {
 		page.commandGroup(group)
 	}
@@ -61,22 +61,15 @@ func manPage() string {
 // manWriter builds a manual page in roff format.
 type manWriter struct{ strings.Builder }
 
-// serverFlags writes the section on the server's flags, with a subsection for each group.
-func (b *manWriter) serverFlags() {
-	b.macro("SH", "SERVER FLAGS")
-
+// flags writes a list of flags, and calls writeHeading before each group.
+func (b *manWriter) flags(flags []cli.Flag, writeHeading func(group string)) {
 	group := ""
-	for _, serverFlag := range config.Flags() {
-		if serverFlag.Group != group {
-			group = serverFlag.Group
-			b.macro("SS", group)
+	for _, option := range flags {
+		if option.Group != group {
+			group = option.Group
+			writeHeading(group)
 		}
-
-		text := serverFlag.Help
-		if serverFlag.Default != "" {
-			text += " (default " + serverFlag.Default + ")"
-		}
-		b.item("-"+serverFlag.Name+" "+serverFlag.Unit, text)
+		b.item(flagSynopsis(option), flagText(option))
 	}
 }
 
@@ -88,6 +81,10 @@ func (b *manWriter) commandGroup(group commandGroup) {
 		usage := strings.TrimSpace("qserver " + command.Name + " " + command.Usage)
 		b.macro("SS", usage)
 		b.verbatim(command.Help)
+		b.flags(command.Flags().Declared(), func(group string) {
+			b.WriteString(".PP\n")
+			b.paragraphs(group + ":")
+		})
 	}
 }
 

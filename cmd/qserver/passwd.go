@@ -25,17 +25,10 @@ func passwdCommand() cli.Command {
 	return cli.Command{
 		Name:  "passwd",
 		Usage: "[flags] FILE USER",
-		Short: "add, change or remove a user in an -auth-file",
+		Short: "manage users",
 		Help: `Adds USER to FILE or changes the user's password, creating FILE if necessary. On a terminal it
 prompts for the password twice; otherwise it reads the first line of standard input. Only a hash
 is stored. By default, a running server reloads FILE within three seconds.
-
-  -token           generate a token instead of a password; it is shown only once
-  -rights RIGHTS   the user's permissions (default for a new user: full access). For an existing
-                   user, -rights alone leaves the password or token unchanged
-  -close           on reload, close connections that authenticated with the old password or
-                   token. By default, only connections of removed users are closed
-  -delete          remove USER
 
 RIGHTS is a space-separated list of VERBS=QUEUES. A trailing * matches any suffix of a queue name.
   put        enqueue messages
@@ -66,13 +59,18 @@ type passwdFlags struct {
 // parsePasswdArgs parses and validates the command line of qserver passwd.
 func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err error) {
 	flags := cli.NewFlags("passwd")
-	flags.BoolVar(&options.token, "token", false, "")
-	flags.BoolVar(&options.closeConnections, "close", false, "")
-	flags.BoolVar(&options.remove, "delete", false, "")
-	flags.Func("rights", "", func(text string) (err error) { // rejects "", which may be a script's unset variable
-		options.rights, err = access.Parse(text)
-		return err
-	})
+	flags.BoolVar(&options.token, "token", "generate a token instead of a password; it is shown only once")
+	flags.BoolVar(&options.closeConnections, "close",
+		"on reload, close connections that authenticated with the old password or token. By default, only "+
+			"connections of removed users are closed")
+	flags.BoolVar(&options.remove, "delete", "remove USER")
+	flags.Func("rights", "RIGHTS", "",
+		"the user's permissions (default for a new user: full access). For an existing user, -rights alone leaves "+
+			"the password or token unchanged",
+		func(text string) (err error) { // rejects "", which may be a script's unset variable
+			options.rights, err = access.Parse(text)
+			return err
+		})
 
 	operands, err := cli.Parse(flags, args, "FILE", "USER")
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -96,8 +95,7 @@ func TestDestructiveCommandsDropNoSelector(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // no saved servers
 	d := newDecoy(t)
-	flagWithValue := regexp.MustCompile(`(?m)^  -([a-z-]+) (?:[A-Z]|\w+\|)`)
-	notSelectors := strings.Fields("admin-ca body body-file concurrency lease log-format missed n pri rate repl-secret-file retry-later timeout ttl wait")
+	notSelectors := strings.Fields("admin-ca body body-file concurrency lease log-format missed n priority rate repl-secret-file retry-later timeout ttl wait")
 	values := map[string][2]string{
 		"admin": {"ADDRESS", "http://ADDRESS/other"}, "rights": {"put=a", "put=b"}, "state": {"dead", "delayed"}, "since": {"1h", "2h"},
 	}
@@ -115,9 +113,9 @@ func TestDestructiveCommandsDropNoSelector(t *testing.T) {
 		d.wantRefused(line+" EMPTY", "an argument is empty")
 		d.wantRefused(line+" —", "not a hyphen")
 		d.wantRefused(line+" -no-such-flag", "not defined")
-		for _, match := range flagWithValue.FindAllStringSubmatch(c.Help, -1) {
-			name := match[1]
-			if slices.Contains(notSelectors, name) {
+		for _, option := range c.Flags().Declared() {
+			name := option.Name
+			if option.Placeholder == "" || slices.Contains(notSelectors, name) {
 				continue
 			}
 			pair, ok := values[name]
@@ -147,7 +145,7 @@ func TestFlagsOfAnotherFormAreRefused(t *testing.T) {
 		"cluster recover PATH -json":          "-json does not apply",
 		"cron remove j -queue q":              "not defined: -queue",
 		"passwd PATH ann -delete -token":      "cannot be combined",
-		"rejoin PATH ADDRESS -admin :0":       "-admin does not apply",
+		"rejoin PATH ADDRESS -admin :0":       "not defined: -admin",
 	} {
 		d.wantRefused(line, reason)
 	}

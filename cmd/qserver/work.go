@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -24,7 +23,7 @@ func workCommand() cli.Command {
 	return cli.Command{
 		Name:  "work",
 		Usage: "QUEUE [flags] -- COMMAND…",
-		Short: "run a command for each job",
+		Short: "run a command per job",
 		Help: `Runs COMMAND once for each job, without a shell, and passes its output through. The job's body is
 its standard input. Its environment has QSERVER_JOB_QUEUE, QSERVER_JOB_ID, QSERVER_JOB_ATTEMPT,
 QSERVER_JOB_FLAGS, QSERVER_JOB_TRACE, QSERVER_JOB_GROUP, QSERVER_JOB_KEY, QSERVER_JOB_BATCH and,
@@ -40,22 +39,6 @@ or a timeout, the job is retried with backoff. The end of standard error becomes
 
 SIGTERM or Ctrl-C lets the running jobs finish. A second Ctrl-C kills them. If a job is canceled or
 loses its lease, its command is stopped as after a timeout.
-
-  -url URL         the server's memcached port, such as qserver://q1,q2,q3 for a cluster
-                   (QSERVER_URL, or 127.0.0.1:11211)
-  -concurrency NUMBER
-                   how many commands run at once (1)
-  -lease DURATION  how soon a dead worker's jobs return; extended while a command runs (30s)
-  -log-format FORMAT
-                   text, or json, which also logs each line of the command's standard error
-                   as a record (QSERVER_LOG_FORMAT, or text)
-  -newline         add a line end to a body that lacks one, as those of put -lines do; a shell
-                   script that uses "read" starts only with -newline or -newline=false
-  -retry-later DURATION
-                   make exit status 75 delay the job for this long, without using an attempt
-  -timeout DURATION
-                   after this long, send SIGTERM to the command and its children, and SIGKILL
-                   5 seconds later (none)
 `,
 		Run: work,
 	}
@@ -82,7 +65,7 @@ const maxConcurrency = 4096
 // Everything after "--" is the command to run for each job.
 func parseWorkOptions(args, environ []string) (workOptions, error) {
 	const month = 30 * 24 * time.Hour
-	options := workOptions{concurrency: 1, logFormat: textFormat}
+	options := workOptions{logFormat: textFormat}
 
 	if text := cli.Getenv(environ, logFormatVariable); text != "" {
 		if err := options.logFormat.set(text); err != nil {
@@ -91,13 +74,26 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 	}
 
 	flags := cli.NewFlags("work")
-	flags.StringVar(&options.url, "url", cli.Getenv(environ, "QSERVER_URL"), "")
-	flags.BoolVar(&options.newline, "newline", false, "")
-	flags.Func("log-format", "", options.logFormat.set)
-	flags.Func("concurrency", "", value.Count(&options.concurrency, 1, maxConcurrency))
-	flags.Func("lease", "", value.Duration(&options.lease, time.Second, month))
-	flags.Func("timeout", "", value.Duration(&options.timeout, 0, month))
-	flags.Func("retry-later", "", value.Duration(&options.retryLater, time.Millisecond, month))
+	flags.StringVar(&options.url, "url", "URL", cli.Getenv(environ, "QSERVER_URL"),
+		"the server's memcached port, such as qserver://q1,q2,q3 for a cluster (default QSERVER_URL, or "+
+			"127.0.0.1:11211)")
+	flags.BoolVar(&options.newline, "newline",
+		`add a line end to a body that lacks one, as those of put -lines do; a shell script that uses "read" `+
+			"starts only with -newline or -newline=false")
+	flags.Func("log-format", "text|json", "",
+		"json also logs each line of the command's standard error as a record (default QSERVER_LOG_FORMAT, or "+
+			"text)", options.logFormat.set)
+	flags.Func("concurrency", "NUMBER", "1",
+		"how many commands run at once", value.Count(&options.concurrency, 1, maxConcurrency))
+	flags.Func("lease", "DURATION", "",
+		"how soon a dead worker's jobs return; extended while a command runs (default 30s)",
+		value.Duration(&options.lease, time.Second, month))
+	flags.Func("timeout", "DURATION", "",
+		"after this long, send SIGTERM to the command and its children, and SIGKILL 5 seconds later",
+		value.Duration(&options.timeout, 0, month))
+	flags.Func("retry-later", "DURATION", "",
+		"make exit status 75 delay the job for this long, without using an attempt",
+		value.Duration(&options.retryLater, time.Millisecond, month))
 
 	if separator := slices.Index(args, "--"); separator >= 0 {
 		options.command = args[separator+1:]
@@ -118,7 +114,7 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 		return options, err
 	}
 
-	flags.Visit(func(given *flag.Flag) { options.newlineSet = options.newlineSet || given.Name == "newline" })
+	options.newlineSet = flags.Given("newline")
 
 	options.queues, err = parseQueueList(operands[0])
 	return options, err

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"qserver/admin/api"
-	"qserver/cmd/qserver/client"
 	"qserver/e2e/support/openapi"
 	"qserver/replication"
 )
@@ -40,6 +39,6 @@ func TestRolesDescribed(t *testing.T) {
 	}
 	ask(200, master, http.MethodGet, replication.StatusPath)
 	ask(200, slave, http.MethodGet, replication.StatusPath)
-	ask(409, master, http.MethodPost, client.PromotePath)
-	ask(200, master, http.MethodPost, client.FollowPath+"?master="+slave) // hands over
+	ask(409, master, http.MethodPost, replication.PromotePath)
+	ask(200, master, http.MethodPost, replication.FollowPath+"?master="+slave) // hands over
 }

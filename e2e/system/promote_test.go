@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/client"
 	"qserver/cmd/qserver/remote"
 	"qserver/e2e/support/harness"
 	"qserver/replication"
@@ -223,8 +222,8 @@ func TestOtherUsersOfTheMachine(t *testing.T) {
 					method, uri string
 					want        int
 				}{
-					{http.MethodPost, client.PromotePath, want.promote},
-					{http.MethodPost, client.FollowPath + "?master=127.0.0.1:1", want.follow},
+					{http.MethodPost, replication.PromotePath, want.promote},
+					{http.MethodPost, replication.FollowPath + "?master=127.0.0.1:1", want.follow},
 					{http.MethodPost, replication.Path, 401},
 					{http.MethodGet, replication.SumsPath + "?lsn=1", 401},
 					{http.MethodGet, "/api/v1/status", want.status},
@@ -279,8 +278,8 @@ func TestBlogMasterAndSlave(t *testing.T) {
 func TestPromoteRefused(t *testing.T) {
 	t.Parallel()
 	master, slave, masterAdmin, slaveAdmin := masterAndSlave(t)
-	got := client.RoleAnswer{}
-	err := remote.Ask(t.Context(), replication.Client{Address: slaveAdmin}, http.MethodGet, client.PromotePath, nil, &got)
+	got := replication.RoleAnswer{}
+	err := remote.Ask(t.Context(), replication.Client{Address: slaveAdmin}, http.MethodGet, replication.PromotePath, nil, &got)
 	if refused, ok := errors.AsType[*remote.RefusedError](err); !ok || refused.Status != http.StatusMethodNotAllowed {
 		t.Errorf("GET is answered %v", err)
 	}

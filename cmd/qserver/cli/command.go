@@ -18,9 +18,26 @@ type Command struct {
 	Name  string
 	Usage string // arguments, as in the help
 	Short string // one-line summary for the list of commands
-	Help  string // the text of qserver NAME -help, after the usage line
-	Run   func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error
+	Help  string // the text of qserver NAME -help, between the usage line and the flags
+
+	// Run declares its flags and calls Parse or ParseOperands before it has any effect, because Flags relies on that.
+	Run func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error
 }
+
+// Flags returns the flags that the command declares. It has none if it takes the server's.
+func (c Command) Flags() *Flags {
+	err := c.Run(context.Background(), []string{"-help"}, nil /* environ */, io.Discard, io.Discard)
+	if help, ok := errors.AsType[helpRequest](err); ok {
+		return help.flags
+	}
+	return NewFlags(c.Name)
+}
+
+// helpRequest is the error with which parsing stops a command at -help.
+type helpRequest struct{ flags *Flags }
+
+func (helpRequest) Error() string { return flag.ErrHelp.Error() }
+func (helpRequest) Unwrap() error { return flag.ErrHelp }
 
 // Escaping returns the commands with their standard output passed through terminal.Escape.
 func Escaping(commands ...Command) (escaping []Command) {
@@ -36,14 +53,17 @@ func Escaping(commands ...Command) (escaping []Command) {
 
 // ParseOperands reads a subcommand's flags and returns the other arguments. If the subcommand deletes, moves or changes
 // membership, an empty operand and an empty or repeated selector are usage errors.
-func ParseOperands(flags *flag.FlagSet, args []string) ([]string, error) {
-	parse := config.ParseArgs
+func ParseOperands(flags *Flags, args []string) (operands []string, err error) {
 	if slices.Contains(strictCommands, flags.Name()) {
-		parse = parseStrictly
+		operands, err = parseStrictly(flags, args)
+	} else {
+		operands, err = config.ParseArgs(flags.FlagSet, args)
 	}
 
-	operands, err := parse(flags, args)
-	if err != nil && !errors.Is(err, flag.ErrHelp) {
+	if errors.Is(err, flag.ErrHelp) {
+		return nil, helpRequest{flags}
+	}
+	if err != nil {
 		err = UsageError("%s: %w (qserver %s -help)", flags.Name(), err, flags.Name())
 	}
 	return operands, err
@@ -51,7 +71,7 @@ func ParseOperands(flags *flag.FlagSet, args []string) ([]string, error) {
 
 // Parse parses a subcommand's flags and returns its operands. It returns a usage error unless there is one operand for
 // each of names. Names in brackets, such as "[ID]", are optional and must come last.
-func Parse(flags *flag.FlagSet, args []string, names ...string) ([]string, error) {
+func Parse(flags *Flags, args []string, names ...string) ([]string, error) {
 	operands, err := ParseOperands(flags, args)
 	if err != nil {
 		return nil, err
@@ -82,6 +102,3 @@ func Number[T int | uint32](to *T, least T) func(string) error {
 	}
 	return value.Count(to, least, T(most))
 }
-
-// NewFlags returns an empty flag set for a subcommand. It returns parse errors instead of exiting.
-func NewFlags(command string) *flag.FlagSet { return flag.NewFlagSet(command, flag.ContinueOnError) }

@@ -20,12 +20,12 @@ var strictCommands = strings.Fields(`
 // plainOptions select neither jobs nor a server. Their last value applies, so that a user can override a wrapper
 // script's default.
 var plainOptions = strings.Fields(`
-	admin-ca body body-file concurrency lease missed n pri rate repl-secret-file timeout ttl wait`)
+	admin-ca body body-file concurrency lease missed n priority rate repl-secret-file timeout ttl wait`)
 
 // parseStrictly parses the command line of a destructive command, and returns its operands. It refuses an empty
 // operand. It also refuses a selector (a flag that says what to act on, such as -class) that is empty, lacks its value
 // or has two values. A command line that only lists something is exempt.
-func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
+func parseStrictly(flags *Flags, args []string) ([]string, error) {
 	// Wrap each selector, so that ParseArgs below stores the first such error in mistake.
 	var mistake error
 	flags.VisitAll(func(option *flag.Flag) {
@@ -41,7 +41,7 @@ func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
 		}
 	})
 
-	operands, err := config.ParseArgs(flags, args)
+	operands, err := config.ParseArgs(flags.FlagSet, args)
 	switch {
 	case err == nil && onlyLists(flags, operands):
 		return operands, nil
@@ -72,7 +72,7 @@ func checkPastedSeparator(args, operands []string) error {
 }
 
 // onlyLists reports whether a parsed command line is a form of a strict command that changes nothing.
-func onlyLists(flags *flag.FlagSet, operands []string) bool {
+func onlyLists(flags *Flags, operands []string) bool {
 	isOn := func(name string) bool { return flags.Lookup(name).Value.String() == "true" }
 
 	switch flags.Name() {
@@ -95,7 +95,7 @@ func onlyLists(flags *flag.FlagSet, operands []string) bool {
 type selector struct {
 	flag.Value
 	name     string
-	flags    *flag.FlagSet
+	flags    *Flags
 	args     []string
 	previous *string // nil until the flag is given
 	mistake  *error  // the first one of the command line
@@ -157,7 +157,7 @@ func isSwitch(option *flag.Flag) bool {
 // OnlyFlags returns a usage error if a flag was given that is not in allowed, a space-separated list. Call it after
 // parsing, for a form of a command that reads only some of its flags. form names it, as in "cluster remove". A switch
 // that is turned off counts as not given.
-func OnlyFlags(flags *flag.FlagSet, form, allowed string) (err error) {
+func OnlyFlags(flags *Flags, form, allowed string) (err error) {
 	flags.Visit(func(option *flag.Flag) {
 		if isSwitch(option) && option.Value.String() == "false" {
 			return

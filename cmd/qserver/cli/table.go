@@ -92,9 +92,9 @@ func (t *Table) columnWidths(screen Screen) (widths []int, excess int) {
 
 // fullWidth returns the width that a column needs for its heading and all its cells.
 func (t *Table) fullWidth(column int) int {
-	width := displayWidth(t.headings[column])
+	width := columns.StringWidth(t.headings[column])
 	for _, row := range t.rows {
-		width = max(width, displayWidth(row[column].text))
+		width = max(width, columns.StringWidth(row[column].text))
 	}
 	return width
 }
@@ -180,7 +180,7 @@ func (t *Table) formatCell(screen Screen, content cell, column, width, room int)
 	text = Shorten(text, room)
 
 	// Measure the text before Paint adds escape sequences, which take no room.
-	textWidth := displayWidth(text)
+	textWidth := columns.StringWidth(text)
 	padding := max(min(width, room)-textWidth, 0)
 
 	styled := screen.Paint(content.style, text)

@@ -9,7 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	eastasian "golang.org/x/text/width"
+	"github.com/mattn/go-runewidth"
 )
 
 // Plural appends "s" to word unless count is 1.
@@ -39,6 +39,9 @@ func Printable(text string) string { return escapeExcept(text, "") }
 
 // EscapedQuote is how Selector writes a single quote.
 const EscapedQuote = `\x27`
+
+// UnescapeQuotes replaces each EscapedQuote in text with a single quote.
+func UnescapeQuotes(text string) string { return strings.ReplaceAll(text, EscapedQuote, "'") }
 
 // Selector escapes control characters, invalid UTF-8 and single quotes in a job class or an error. Users can then paste
 // it between single quotes in a shell, because no part of the result can end those quotes.
@@ -71,47 +74,15 @@ func escapeExcept(text, keep string) string {
 	return escaped.String()
 }
 
-// displayWidth returns the number of terminal columns that text occupies.
-func displayWidth(text string) (columns int) {
-	for _, char := range text {
-		if char < utf8.RuneSelf { // saves the lookups
-			columns++
-			continue
-		}
-
-		kind := eastasian.LookupRune(char).Kind()
-		switch {
-		case unicode.In(char, unicode.Mn, unicode.Me, unicode.Join_Control):
-			// Combining marks and joiners have no width.
-		case kind == eastasian.EastAsianWide || kind == eastasian.EastAsianFullwidth:
-			columns += 2
-		default:
-			columns++
-		}
-	}
-	return columns
-}
+// columns measures text in terminal columns. It ignores the locale, so that a table looks the same for every user.
+var columns = runewidth.Condition{StrictEmojiNeutral: true}
 
 // Shorten truncates text to at most maxWidth terminal columns, and marks the cut with "…".
 func Shorten(text string, maxWidth int) string {
-	if displayWidth(text) <= maxWidth {
-		return text
-	}
-	if maxWidth <= 0 {
+	if maxWidth <= 0 { // there is no room for the mark
 		return ""
 	}
-
-	end := 0
-	columnsLeft := maxWidth - 1 // one is needed for the "…"
-	for i, char := range text {
-		columnsLeft -= displayWidth(string(char))
-		if columnsLeft < 0 {
-			break
-		}
-		end = i + utf8.RuneLen(char)
-	}
-
-	return text[:end] + "…"
+	return columns.Truncate(text, maxWidth, "…")
 }
 
 // Getenv returns the last value of the named variable in environ, or "" if it is not set.

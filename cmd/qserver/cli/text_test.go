@@ -15,9 +15,17 @@ func TestPrintable(t *testing.T) {
 }
 
 func TestWidth(t *testing.T) {
-	for text, want := range map[string]int{"e\u0301": 1, "日\u3000": 4, "ｱ": 1, "🚀✅": 4, "…": 1} {
-		if got := displayWidth(text); got != want {
+	for text, want := range map[string]int{"e\u0301": 1, "日\u3000": 4, "ｱ": 1, "🚀✅": 4, "…": 1, "👩\u200d💻": 2} {
+		if got := columns.StringWidth(text); got != want {
 			t.Errorf("%q: got %d columns, want %d", text, got, want)
+		}
+	}
+}
+
+func TestShortenKeepsCharactersWhole(t *testing.T) {
+	for width, want := range []string{"", "…", "…", "日…", "日…", "日👩\u200d💻…", "日👩\u200d💻ab"} {
+		if got := Shorten("日👩\u200d💻ab", width); got != want {
+			t.Errorf("%d columns: got %q, want %q", width, got, want)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -26,26 +25,10 @@ import (
 // Commands that only list messages use it to hold their selectors.
 type bulkRequest apitypes.ActionRequest
 
-// selectionHelp explains the flags of bulkRequest.registerFlags.
-const selectionHelp = `  -error TEXT      only dead letters with this complete error, as sent by the worker or listed by
-                   qserver dead QUEUE, where a [CLASS] before it also selects that job class;
-                   use -filter to match part of an error
-` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
-  -group NAME      only messages of this message group
-` + batchHelp + `  -id ID,ID…       only these messages
-  -rate NUMBER     maximum messages per second (unlimited)
-`
-
-// registerFlags registers the flags that select messages, and -rate.
-func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
+// registerFlags registers -rate and the flags that select messages, except -state and -error.
+func (b *bulkRequest) registerFlags(flags *cli.Flags) {
 	b.registerJobFlags(flags)
-	b.registerIgnoreCaseFlag(flags)
-
-	flags.Func("error", "", func(text string) error {
-		b.Filter.Error = &text
-		return nil
-	})
-	flags.Func("filter", "", func(text string) error {
+	flags.Func("filter", "TEXT", "", filterDescription, func(text string) error {
 		b.Filter.Text = text
 		if text == "" { // perhaps a script's variable is not set
 			return errors.New("an empty filter matches every message; to select all of them, omit the flag")
@@ -53,10 +36,10 @@ func (b *bulkRequest) registerFlags(flags *flag.FlagSet) {
 		return nil
 	})
 
+	b.registerGroupFlag(flags)
 	b.registerBatchFlag(flags)
-	flags.Func("group", "", nameFlag(&b.Filter.Group))
-	flags.Func("id", "", messageIDsFlag(&b.IDs))
-	flags.Func("rate", "", value.Rate(&b.Rate))
+	b.registerIDFlag(flags)
+	flags.Func("rate", "NUMBER", "", "maximum messages per second (default unlimited)", value.Rate(&b.Rate))
 }
 
 // describeSelection describes the selected messages with their count and filters, as in "312 dead messages in mail with

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -15,9 +14,6 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/storage/settings"
 )
-
-const dryRunHelp = `  -dry-run         show the selected messages and change nothing, even with -yes
-`
 
 // bulkCommand runs the action of purge, move, redrive or retries, and holds the flags that they share.
 type bulkCommand struct {
@@ -33,20 +29,22 @@ type bulkCommand struct {
 	offer       *moveOffer // nil unless the command is a purge
 }
 
-// bulkFlags defines the flags that all bulk commands share: those that select the server, -json, -yes and -dry-run.
-// Parsing them fills in the returned command, except for its queue, which the caller sets.
-func bulkFlags(command string, environ []string, stdout, stderr io.Writer) (*flag.FlagSet, *bulkCommand) {
+// bulkFlags declares the flags that all bulk commands share: -yes, -dry-run and those of commonFlags. Parsing them fills
+// in the returned command, except for its queue, which the caller sets.
+func bulkFlags(command, printsJSON string, environ []string, stdout, stderr io.Writer) (*cli.Flags, *bulkCommand) {
 	flags := cli.NewFlags(command)
-	bulk := &bulkCommand{server: remote.NewServer(flags, environ), stdout: stdout, stderr: stderr}
+	bulk := &bulkCommand{stdout: stdout, stderr: stderr}
 
-	flags.BoolVar(&bulk.asJSON, "json", false, "")
-	flags.BoolVar(&bulk.yes, "yes", false, "")
-	flags.BoolVar(&bulk.dryRun, "dry-run", false, "")
+	common := flags.Group(cli.CommonFlags)
+	common.BoolVar(&bulk.yes, "yes", "skip confirmation")
+	common.BoolVar(&bulk.dryRun, "dry-run", "show the selected messages and change nothing, even with -yes")
+	common.BoolVar(&bulk.asJSON, "json", printsJSON)
+	bulk.server = remote.NewServer(flags, environ)
 	return flags, bulk
 }
 
 // parse is cli.Parse for the flags that bulkFlags has returned with c.
-func (c *bulkCommand) parse(flags *flag.FlagSet, args []string, operandNames ...string) ([]string, error) {
+func (c *bulkCommand) parse(flags *cli.Flags, args []string, operandNames ...string) ([]string, error) {
 	c.names = newNameCheck(c.server, args, c.stderr)
 	return cli.Parse(flags, args, operandNames...)
 }

@@ -32,11 +32,7 @@ client reported, which the server cannot verify. The CLI reports the local user 
 
   qserver audit -n 50
   qserver audit mail       entries that contain "mail", or whose pattern matches that queue
-  qserver audit -f         follow the log until Ctrl-C
-
-  -n NUMBER        number of entries (20)
-  -f               print new entries as they arrive
-` + serverHelp + `  -json            print JSON, one entry per line, as in /api/v1/audit
+  qserver audit -follow    follow the log until Ctrl-C
 `,
 		Run: audit,
 	}
@@ -74,13 +70,13 @@ func (c *auditEntry) details() string {
 	return decoded
 }
 
-// audit implements qserver audit, which prints the latest entries of the server's audit log. With -f, it then prints
-// new entries as they arrive, until it is interrupted.
+// audit implements qserver audit, which prints the latest entries of the server's audit log. With -follow, it then
+// prints new entries as they arrive, until it is interrupted.
 func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("audit", environ)
-	follow := flags.Bool("f", false, "")
-	limit := 20
-	flags.Func("n", "", cli.Number(&limit, 0))
+	flags, server, asJSON := commonFlags("audit", "print JSON, one entry per line, as in /api/v1/audit", environ)
+	follow := flags.Bool("follow", "print new entries as they arrive")
+	var limit int
+	flags.Func("n", "NUMBER", "20", "number of entries", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[FILTER]")
 	if err != nil {
 		return err

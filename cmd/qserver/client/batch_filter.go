@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/url"
@@ -15,21 +14,18 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// batchHelp explains the flag of bulkRequest.registerBatchFlag.
-const batchHelp = `  -batch BATCH     only members of this batch: QUEUE:NAME while it is unfinished, or its ID
-`
+func (b *bulkRequest) registerBatchFlag(flags *cli.Flags) {
+	flags.Func("batch", "BATCH", "",
+		"only members of this batch: QUEUE:NAME while it is unfinished, or its ID", func(text string) error {
+			b.Filter.Batch = &text
 
-func (b *bulkRequest) registerBatchFlag(flags *flag.FlagSet) {
-	flags.Func("batch", "", func(text string) error {
-		b.Filter.Batch = &text
-
-		// A name without its queue could be mistaken for an ID.
-		id, _ := strconv.ParseUint(text, 10, 64)
-		if id == 0 && !strings.Contains(text, ":") {
-			return errors.New("expected QUEUE:NAME or the ID of a batch, as qserver batches lists them")
-		}
-		return nil
-	})
+			// A name without its queue could be mistaken for an ID.
+			id, _ := strconv.ParseUint(text, 10, 64)
+			if id == 0 && !strings.Contains(text, ":") {
+				return errors.New("expected QUEUE:NAME or the ID of a batch, as qserver batches lists them")
+			}
+			return nil
+		})
 }
 
 // resolveBatchFilter replaces the reference of -batch with the batch's ID, and says so on notes. All requests of the

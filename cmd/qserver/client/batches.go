@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
@@ -23,7 +24,7 @@ func batchesCommand() cli.Command {
 	return cli.Command{
 		Name:  "batches",
 		Usage: "[QUEUE [NAME]] [flags]",
-		Short: "list, close, abort, cancel or delete batches",
+		Short: "list or end batches",
 		Help: `Lists the unfinished batches, oldest first, with their progress and what they wait for. A batch
 enqueues one job, its callback, once it is no longer open and all of its members have ended.
 QUEUE is the callback's queue. You can also write QUEUE:NAME, as the list does.
@@ -35,14 +36,6 @@ QUEUE is the callback's queue. You can also write QUEUE:NAME, as the list does.
 
 With NAME, the exit status is 1 if the batch has finished or was never opened. It is also 1 if
 -cancel has left members in queues that you have no permission for.
-
-  -close           close the batch; it succeeds if every member is acked
-  -abort           abort the batch; its members still run, and the callback reports a failure
-  -cancel          abort the batch, remove its waiting members and tell the running ones to stop,
-                   after confirmation; the removal continues if you interrupt the command
-  -delete          delete the batch and its callback, after confirmation; its members still run
-  -yes             skip confirmation
-` + serverHelp + `  -json            print JSON, as in /api/v1/batches
 `,
 		Run: batches,
 	}
@@ -50,19 +43,22 @@ With NAME, the exit status is 1 if the batch has finished or was never opened. I
 
 // batches implements qserver batches, which lists unfinished batches, or shows or changes one.
 func batches(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("batches", environ)
-	yes := flags.Bool("yes", false, "")
-	actions := []string{"close", "abort", "cancel", "delete"}
-	chosen := map[string]*bool{}
-	for _, action := range actions {
-		chosen[action] = flags.Bool(action, false, "")
+	flags, server, asJSON := commonFlags("batches", "print JSON, as in /api/v1/batches", environ)
+	chosen := map[string]*bool{
+		"close": flags.Bool("close", "close the batch; it succeeds if every member is acked"),
+		"abort": flags.Bool("abort", "abort the batch; its members still run, and the callback reports a failure"),
+		"cancel": flags.Bool("cancel",
+			"abort the batch, remove its waiting members and tell the running ones to stop, after confirmation; the "+
+				"removal continues if you interrupt the command"),
+		"delete": flags.Bool("delete", "delete the batch and its callback, after confirmation; its members still run"),
 	}
+	yes := flags.Bool("yes", "skip confirmation")
 
 	operands, err := cli.Parse(flags, args, "[QUEUE]", "[NAME]")
 	if err != nil {
 		return err
 	}
-	actions = slices.DeleteFunc(actions, func(action string) bool { return !*chosen[action] })
+	actions := slices.DeleteFunc(slices.Collect(maps.Keys(chosen)), func(action string) bool { return !*chosen[action] })
 	if len(actions) == 1 && len(operands) == 1 {
 		operands = splitBatchReference(operands[0])
 	}

@@ -17,7 +17,7 @@ func cancelCommand() cli.Command {
 	return cli.Command{
 		Name:  "cancel",
 		Usage: "QUEUE KEY [flags]",
-		Short: "delete a job by its key or ID, even while it runs",
+		Short: "delete one job",
 		Help: `Deletes the ready and delayed messages that were enqueued with a job key. A running job continues
 unless you pass -running. Fails if nothing was canceled.
 
@@ -28,11 +28,6 @@ unless you pass -running. Fails if nothing was canceled.
 
 A worker learns of the cancellation when it next extends the job's lease. The job's key and group
 slot are free at once, although its handler may still be running.
-
-  -running         also cancel a running job
-  -id ID           instead of KEY: cancel this message, whether it is waiting or running; needs the
-                   permission maintain
-` + serverHelp + `  -json            print JSON: {"canceled": 1}
 `,
 		Run: cancelJob,
 	}
@@ -40,10 +35,12 @@ slot are free at once, although its handler may still be running.
 
 // cancelJob implements qserver cancel, which deletes a queue's messages that have a given job key or ID.
 func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("cancel", environ)
-	running := flags.Bool("running", false, "")
+	flags, server, asJSON := commonFlags("cancel", `print JSON: {"canceled": 1}`, environ)
+	running := flags.Bool("running", "also cancel a running job")
 	var ids []uint64
-	flags.Func("id", "", messageIDsFlag(&ids))
+	flags.Func("id", "ID", "",
+		"instead of KEY: cancel this message, whether it is waiting or running; needs the permission maintain",
+		messageIDsFlag(&ids))
 
 	operands, err := cli.Parse(flags, args, "QUEUE", "[KEY]")
 	if err != nil {

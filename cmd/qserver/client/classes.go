@@ -23,7 +23,7 @@ func classesCommand() cli.Command {
 	return cli.Command{
 		Name:  "classes",
 		Usage: "[QUEUE] [flags]",
-		Short: "show which job classes are slow or failing",
+		Short: "compare job classes",
 		Help: `Lists the successful and failed attempts of each job class, with their mean wait. The mean run time
 and its 95th percentile are those of the successful attempts. After qserver mark, it compares the
 run time and failure rate before and after the last mark. With QUEUE, it also counts that queue's
@@ -32,15 +32,6 @@ backlog by job class.
   qserver classes -sort change   which job class has the last deploy slowed down?
   qserver classes -sort failed   which one fails?
   qserver classes mail           which one fills the queue?
-
-  -sort name|succeeded|failed|wait|run|p95|change
-                   sort key; names ascend and numbers descend (name)
-  -class NAME      only this job class
-  -search TEXT     only job classes whose name has TEXT as whole words
-` + caseHelp + `  -state ready|delayed|reserved|dead
-                   count the backlog in this state (ready)
-  -n NUMBER        maximum number of rows per table; 0 for all (0)
-` + serverHelp + `  -json            print JSON, as in /api/v1/classes; with QUEUE, it also has "backlog"
 `,
 		Run: classes,
 	}
@@ -80,14 +71,17 @@ type classReport struct {
 // classes implements qserver classes. It prints up to three tables by job class: the attempts, their change since the
 // last qserver mark and, if a queue is named, its backlog.
 func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("classes", environ)
-	sort := flags.String("sort", "name", "")
-	state := flags.String("state", "ready", "")
-	limit := 0
-	flags.Func("n", "", cli.Number(&limit, 0))
+	flags, server, asJSON := commonFlags("classes",
+		`print JSON, as in /api/v1/classes; with QUEUE, it also has "backlog"`, environ)
+	sort := flags.String("sort", "name|succeeded|failed|wait|run|p95|change", "name",
+		"sort key; names ascend and numbers descend")
+	state := flags.String("state", "ready|delayed|reserved|dead", "ready", "count the backlog in this state")
+	var limit int
+	flags.Func("n", "NUMBER", "0", "maximum number of rows per table; 0 for all", cli.Number(&limit, 0))
 	var selected bulkRequest
-	selected.registerJobFlags(flags) // -class and -search
-	selected.registerIgnoreCaseFlag(flags)
+	flags.Func("class", "NAME", "", "only this job class", listedNameFlag(&selected.Filter.Class))
+	selected.registerSearchFlags(flags, "only job classes whose name has TEXT as whole words")
+
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err

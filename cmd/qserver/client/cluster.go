@@ -22,7 +22,7 @@ func clusterCommand() cli.Command {
 	return cli.Command{
 		Name:  "cluster",
 		Usage: "[add|remove|lead ADDRESS]",
-		Short: "show cluster status or change membership",
+		Short: "show or change a cluster",
 		Help: `Without arguments, shows the leader, each follower's lag and any problems. Works on any node.
 Exits with 0 only if all nodes work and have caught up, so that one of them can be stopped.
 With -json, it exits with 0 even if the cluster is unhealthy: read "healthy" and "problem".
@@ -54,11 +54,6 @@ Never restore a single node from a backup or a disk snapshot: the cluster can lo
 messages. Start it with an empty data directory instead.
 
 ADDRESS is the node's -cluster-listen address.
-
-` + serverHelp + `  -json            print JSON, as in /api/v1/cluster
-  -look            with recover: print the last log position without changing anything
-  -from-store      with recover: if the Raft log is corrupt, continue from the node's store;
-                   acknowledged messages that were only in that log are lost
 `,
 		Run: runCluster,
 	}
@@ -67,10 +62,13 @@ ADDRESS is the node's -cluster-listen address.
 // runCluster implements qserver cluster. Without operands, it prints the cluster's status. The actions add, remove and
 // lead are requests to a running node, whereas recover works on a stopped node's data directory.
 func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("cluster", environ)
+	flags, server, asJSON := commonFlags("cluster", "print JSON, as in /api/v1/cluster", environ)
 	var recovery maintenance.RecoverOptions
-	flags.BoolVar(&recovery.Look, "look", false, "") // only print the node's log position
-	flags.BoolVar(&recovery.FromStore, "from-store", false, "")
+	forRecover := flags.Group("Flags for recover")
+	forRecover.BoolVar(&recovery.Look, "look", "print the last log position without changing anything")
+	forRecover.BoolVar(&recovery.FromStore, "from-store",
+		"if the Raft log is corrupt, continue from the node's store; acknowledged messages that "+
+			"were only in that log are lost")
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
 		return err

@@ -166,7 +166,7 @@ func TestCommands(t *testing.T) {
 		{"set", "mail", "lease=30s"},
 		{"set", "mail", "lease=30s", "-json"},
 		{"cron", "list"},
-		{"cron", "add", "report", "every 10m", "-queue", "mail", "-body", "x", "-pri", "3"},
+		{"cron", "add", "report", "every 10m", "-queue", "mail", "-body", "x", "-priority", "3"},
 		{"cron", "run", "report"},
 		{"cron", "remove", "report", "-json"},
 		{"mark", "shop 4.2"},

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"flag"
 	"net/url"
 	"regexp"
 	"slices"
@@ -52,7 +51,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 }
 
 // setKnownFlags sets the flags that occur in words as -name=value or -name value, and ignores all other words.
-func setKnownFlags(flags *flag.FlagSet, words []string) error {
+func setKnownFlags(flags *cli.Flags, words []string) error {
 	for i, word := range words {
 		name, value, hasValue := strings.Cut(strings.TrimLeft(word, "-"), "=")
 		isServerFlag := strings.HasPrefix(word, "-") && flags.Lookup(name) != nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -40,18 +39,6 @@ TIMES is a single argument, so quote it:
   '@daily Europe/Berlin'         or @hourly, @weekly, @monthly, @yearly
   'every 10m'                    interval since the previous run
   'at 2030-01-02T03:04:05Z'      run once
-
-Flags for add (-queue and either -body or -body-file are required):
-  -queue QUEUE     destination queue
-  -body TEXT       message body
-  -body-file FILE  read the body from a file
-  -missed once|skip
-                   after downtime, enqueue one message for all missed runs, or skip them (once)
-  -pri NUMBER      lower numbers are delivered first (1024, or the queue's setting)
-  -ttl DURATION    expire each message after this long (0s: never, or the queue's setting)
-
-Common flags:
-` + serverHelp + `  -json            print JSON, as in /api/v1/cron
 `,
 		Run: cron,
 	}
@@ -65,7 +52,7 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		action = args[0]
 		args = args[1:]
 	}
-	flags, server, asJSON := commonFlags("cron", environ)
+	flags, server, asJSON := commonFlags("cron", "print JSON, as in /api/v1/cron", environ)
 
 	switch action {
 	case "list":
@@ -89,7 +76,8 @@ func cron(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		return changeSchedule(ctx, server, action, operands[0], nil, *asJSON, stdout)
 	case "-h", "-help", "--help":
-		return flag.ErrHelp
+		_, _, err := parseSchedule(flags, []string{action}) // add has all the flags
+		return err
 	case "":
 		return cli.UsageError("cron: ACTION is missing (qserver cron -help)")
 	}
@@ -105,18 +93,23 @@ const maxScheduleBody = 64 << 10
 //
 // Names and bodies may contain bytes that JSON cannot carry. The request therefore has the queue's name URL-escaped in
 // the field Escaped, and the body in the field Base64. The job's name is returned separately, for use in the URL.
-func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *apitypes.Schedule, err error) {
+func parseSchedule(flags *cli.Flags, args []string) (name string, schedule *apitypes.Schedule, err error) {
+	flags = flags.Group("Flags for add, which requires -queue and either -body or -body-file")
 	schedule = new(apitypes.Schedule)
 	var ttl time.Duration
-	queue := flags.String("queue", "", "")
-	flags.Func("body", "", func(text string) error {
+	queue := flags.String("queue", "QUEUE", "", "destination queue")
+	flags.Func("body", "TEXT", "", "message body", func(text string) error {
 		schedule.Base64 = []byte(text) // encoding/json does the encoding
 		return nil
 	})
-	bodyFile := flags.String("body-file", "", "")
-	flags.StringVar(&schedule.Missed, "missed", "once", "")
-	flags.Func("pri", "", optionalNumber(&schedule.Priority))
-	flags.Func("ttl", "", value.Duration(&ttl, 0, maxDelayOrTTL))
+	bodyFile := flags.String("body-file", "FILE", "", "read the body from a file")
+	flags.StringVar(&schedule.Missed, "missed", "once|skip", "once",
+		"after downtime, enqueue one message for all missed runs, or skip them")
+	flags.Func("priority", "NUMBER", "",
+		"lower numbers are delivered first (default 1024, or the queue's setting)", optionalNumber(&schedule.Priority))
+	flags.Func("ttl", "DURATION", "",
+		"expire each message after this long (default never, or the queue's setting)",
+		value.Duration(&ttl, 0, maxDelayOrTTL))
 
 	operands, err := cli.Parse(flags, args, "NAME", "TIMES")
 	if err != nil {

@@ -15,7 +15,7 @@ func deadCommand() cli.Command {
 	return cli.Command{
 		Name:  "dead",
 		Usage: "[QUEUE] [flags]",
-		Short: "list dead letters and their errors",
+		Short: "list dead letters",
 		Help: `A message becomes a dead letter when it reaches max_deliveries (see qserver help set) or a worker
 marks it dead. Dead letters are kept but not delivered. This command groups them by error, most
 frequent first, replacing numbers and IDs with ‹n› and paths with ‹path›. The column "one of them"
@@ -26,13 +26,6 @@ holds a sample ID to use with -id. If several job classes share an error, each i
   qserver dead mail -messages  each dead letter, with its body and original error
 
 Use qserver redrive QUEUE to retry them.
-
-  -messages        print messages instead of error classes
-  -error TEXT      only messages with this complete error, as sent by the worker or as listed
-` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
-` + batchHelp + `  -id ID,ID…       only these messages
-  -n NUMBER        maximum number of errors or messages; 0 for all (0)
-` + serverHelp + `  -json            print JSON, as in /api/v1; messages are printed one per line
 `,
 		Run: dead,
 	}
@@ -40,20 +33,18 @@ Use qserver redrive QUEUE to retry them.
 
 // dead implements qserver dead, which lists dead letters, either one by one or grouped by error.
 func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("dead", environ)
-	listMessages := flags.Bool("messages", false, "")
+	flags, server, asJSON := commonFlags("dead",
+		"print JSON, as in /api/v1; messages are printed one per line", environ)
+	listMessages := flags.Bool("messages", "print messages instead of error classes")
 	selected := bulkRequest{State: "dead"}
-	selected.registerJobFlags(flags) // -class and -search
-	selected.registerIgnoreCaseFlag(flags)
-	flags.Func("error", "", func(text string) error {
-		selected.Filter.Error = &text
-		return nil
-	})
+	selected.registerErrorFlag(flags, "dead letters", "dead")
+	selected.registerJobFlags(flags)
+	selected.registerGroupFlag(flags)
 	selected.registerBatchFlag(flags)
-	flags.Func("group", "", nameFlag(&selected.Filter.Group))
-	flags.Func("id", "", messageIDsFlag(&selected.IDs))
-	limit := 0
-	flags.Func("n", "", cli.Number(&limit, 0))
+	selected.registerIDFlag(flags)
+
+	var limit int
+	flags.Func("n", "NUMBER", "0", "maximum number of errors or messages; 0 for all", cli.Number(&limit, 0))
 
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {

@@ -17,18 +17,13 @@ func failuresCommand() cli.Command {
 	return cli.Command{
 		Name:  "failures",
 		Usage: "[QUEUE] [flags]",
-		Short: "list failures that a framework handled itself",
+		Short: "list handled failures",
 		Help: `Groups the handled failures of the last week by job class and error, most frequent first. A worker
 reports one when its framework keeps the failed job in its own store, or schedules its own retry.
 Such a retry runs by itself. To run a stored job again, use the framework's tools.
 
   qserver failures             errors in all queues
   qserver failures mail -full  errors in one queue, with the latest of each in full
-
-  -full            print the latest error of each row in full
-  -class NAME      only this job class; to search by arguments, use qserver history
-  -n NUMBER        maximum number of rows; 0 for all (0)
-` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: failures,
 	}
@@ -37,24 +32,20 @@ Such a retry runs by itself. To run a stored job again, use the framework's tool
 // failures implements qserver failures, which lists the job failures that a worker's framework has handled itself,
 // grouped by job class and error.
 func failures(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("failures", environ)
-	full := flags.Bool("full", false, "")
-	limit := 0
-	flags.Func("n", "", cli.Number(&limit, 0))
-	var selected bulkRequest
-	selected.registerJobFlags(flags) // -class and -search
-	selected.registerIgnoreCaseFlag(flags)
+	flags, server, asJSON := commonFlags("failures", "print JSON, as in /api/v1", environ)
+	full := flags.Bool("full", "print the latest error of each row in full")
+	var limit int
+	flags.Func("n", "NUMBER", "0", "maximum number of rows; 0 for all", cli.Number(&limit, 0))
+	var class *string
+	flags.Func("class", "NAME", "", "only this job class; to search by arguments, use qserver history",
+		listedNameFlag(&class))
+
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
 
-	if selected.Filter.Search != nil || selected.Filter.IgnoreCase {
-		return cli.UsageError(
-			"failures: handled failures keep no arguments to search; use -class, or qserver history -search")
-	}
-
-	query := errorQuery{endpoint: "failures", queues: operands, class: selected.Filter.Class, limit: limit}
+	query := errorQuery{endpoint: "failures", queues: operands, class: class, limit: limit}
 	list, err := fetchErrorGroups(ctx, server, query, stderr)
 	if err != nil {
 		return err
@@ -68,7 +59,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 		return err
 	}
 	if len(groups) == 0 {
-		_, err := fmt.Fprintln(stdout, "no handled failures"+ofClassText(selected.Filter.Class))
+		_, err := fmt.Fprintln(stdout, "no handled failures"+ofClassText(class))
 		return err
 	}
 

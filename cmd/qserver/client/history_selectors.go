@@ -1,7 +1,6 @@
 package client
 
 import (
-	"flag"
 	"net/url"
 	"slices"
 	"strings"
@@ -13,18 +12,6 @@ import (
 	"qserver/jobs/joblog"
 )
 
-// attemptHelp explains the flags of attemptSelectors.
-const attemptHelp = jobHelp + `  -error TEXT      only attempts whose error or error class has TEXT as whole words
-  -ignore-case     make -search and -error ignore the difference between upper and lower case
-  -outcome NAME,…  only attempts with one of these outcomes: succeeded, failed, handled, dead,
-                   skipped, released, abandoned, unconfirmed or removed; or these events: enqueued,
-                   duplicate, expired, canceled, replaced, purged, deleted, moved or buried
-  -since TIME      only attempts that ended at or after this local time, such as 14:00, 2pm,
-                   'yesterday 14:00' or '2026-01-02 14:00'; or this long ago, such as 2h
-  -until TIME      only attempts that ended before this time
-  -id ID           only this message
-`
-
 // attemptSelectors are the flags with which history selects attempts.
 type attemptSelectors struct {
 	job          bulkRequest
@@ -34,25 +21,27 @@ type attemptSelectors struct {
 }
 
 // registerFlags defines the flags that select attempts from the job log.
-func (s *attemptSelectors) registerFlags(flags *flag.FlagSet) {
+func (s *attemptSelectors) registerFlags(flags *cli.Flags) {
 	s.job.registerJobFlags(flags)
-	s.job.registerIgnoreCaseFlag(flags)
-	flags.Func("id", "", messageIDsFlag(&s.job.IDs))
+	flags.Func("id", "ID", "", "only this message", messageIDsFlag(&s.job.IDs))
 
-	flags.Func("error", "", func(text string) error {
-		// The text may be pasted from a listing, which escapes single quotes.
-		setError := listedTextFlag(&s.job.Filter.Error)
-		return setError(strings.ReplaceAll(text, cli.EscapedQuote, "'"))
-	})
+	flags.Func("error", "TEXT", "",
+		"only attempts whose error or error class has TEXT as whole words; -ignore-case applies to it too",
+		listedNameFlag(&s.job.Filter.Error))
 
-	flags.Func("since", "", listedTextFlag(&s.since))
-	flags.Func("until", "", listedTextFlag(&s.until))
+	flags.Func("since", "TIME", "",
+		"only attempts that ended at or after this local time, such as 14:00, 2pm, 'yesterday 14:00' or "+
+			"'2026-01-02 14:00'; or this long ago, such as 2h", listedTextFlag(&s.since))
+	flags.Func("until", "TIME", "", "only attempts that ended before this time", listedTextFlag(&s.until))
 
-	flags.Func("outcome", "", func(text string) error {
-		outcomes, err := joblog.ParseOutcomes(text)
-		s.outcomes = append(s.outcomes, outcomes...)
-		return err
-	})
+	flags.Func("outcome", "NAME,…", "",
+		"only attempts with one of these outcomes: succeeded, failed, handled, dead, skipped, released, "+
+			"abandoned, unconfirmed or removed; or these events: enqueued, duplicate, expired, canceled, replaced, "+
+			"purged, deleted, moved or buried", func(text string) error {
+			outcomes, err := joblog.ParseOutcomes(text)
+			s.outcomes = append(s.outcomes, outcomes...)
+			return err
+		})
 }
 
 // query validates the flags of qserver history, and converts them to the URL parameters of a job log search. A relative

@@ -20,7 +20,7 @@ func importCommand() cli.Command {
 	return cli.Command{
 		Name:  "import",
 		Usage: "FILE|DIR [flags]",
-		Short: "enqueue the jobs of a backup or data directory",
+		Short: "enqueue a backup's jobs",
 		Help: `Enqueues the jobs of a backup, or of a stopped server's data directory, into a running server.
 Shows a preview and asks for confirmation first. For -, it reads a backup from standard input.
 It never changes its source, and needs space in TMPDIR for a copy of the data.
@@ -31,21 +31,6 @@ It never changes its source, and needs space in TMPDIR for a copy of the data.
 
 Jobs that have run since the backup run again. A job is skipped if it is still in its queue, or
 if another job has its key. ` + importWindowText + `
-
-  -queue NAME      only this queue, a list such as mail,news, or a pattern such as 'mail.*'
-` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
-  -state ready|delayed|dead|all
-                   only jobs that had this state in the backup, or one of a list (ready,delayed);
-                   running jobs count as ready, and dead letters stay dead
-  -dead            also import dead letters; they become ready, and so run again
-  -since TIME      only jobs enqueued since then, and jobs with a key, which may have been replaced;
-                   TIME is 2h, 14:00 or '2027-01-02 14:00', or the value that qserver restore prints
-                   (with that, a job also replaces the backup's version of it)
-  -to QUEUE        enqueue the jobs of one queue into this other queue
-  -again LABEL     ignore earlier imports, even if their jobs are still in the queue, as after
-                   a second purge; to resume, pass the same LABEL
-  -yes             skip confirmation
-` + dryRunHelp + serverHelp + `  -json            print the counts of each queue as JSON
 `,
 		Run: importJobs,
 	}
@@ -80,26 +65,33 @@ type importer struct {
 
 // importJobs implements qserver import.
 func importJobs(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, bulk := bulkFlags("import", environ, stdout, stderr)
+	flags, bulk := bulkFlags("import", "print the counts of each queue as JSON", environ, stdout, stderr)
 	im := &importer{bulkCommand: bulk, serverFlags: noteFlags(flags)}
-	flags.Func("queue", "", func(text string) error {
-		im.queues = &text
-		return nil
-	})
+	flags.Func("queue", "NAME", "",
+		"only this queue, a list such as mail,news, or a pattern such as 'mail.*'", func(text string) error {
+			im.queues = &text
+			return nil
+		})
 	im.selected.registerJobFlags(flags)
-	im.selected.registerIgnoreCaseFlag(flags)
-	flags.Func("group", "", nameFlag(&im.selected.Filter.Group))
-	flags.Func("state", "", im.states.add)
-	flags.BoolVar(&im.deadAsReady, "dead", false, "")
-	flags.Func("since", "", func(text string) (err error) {
-		im.since, err = parseImportCutoff(text, time.Now())
-		return err
-	})
-	flags.Func("to", "", func(text string) error {
+	im.selected.registerGroupFlag(flags)
+	flags.Func("state", "ready|delayed|dead|all", "",
+		"only jobs that had this state in the backup, or one of a list; running jobs count as ready, and dead "+
+			"letters stay dead (default ready,delayed)", im.states.add)
+	flags.BoolVar(&im.deadAsReady, "dead", "also import dead letters; they become ready, and so run again")
+	flags.Func("since", "TIME", "",
+		"only jobs enqueued since then, and jobs with a key, which may have been replaced; TIME is 2h, 14:00 or "+
+			"'2027-01-02 14:00', or the value that qserver restore prints (with that, a job also replaces the "+
+			"backup's version of it)", func(text string) (err error) {
+			im.since, err = parseImportCutoff(text, time.Now())
+			return err
+		})
+	flags.Func("to", "QUEUE", "", "enqueue the jobs of one queue into this other queue", func(text string) error {
 		im.to = &text
 		return settings.Scope{Name: text}.Check()
 	})
-	flags.Func("again", "", nameFlag(&im.again))
+	flags.Func("again", "LABEL", "",
+		"ignore earlier imports, even if their jobs are still in the queue, as after a second purge; to resume, "+
+			"pass the same LABEL", nameFlag(&im.again))
 
 	operands, err := cli.Parse(flags, args, "FILE|DIR")
 	if err != nil {

@@ -18,7 +18,7 @@ func loginsCommand() cli.Command {
 	return cli.Command{
 		Name:  "logins",
 		Usage: "[flags]",
-		Short: "show when each user last logged in",
+		Short: "show recent logins",
 		Help: `Lists each user's open connections and last login, on both ports of all nodes of a cluster. Run it
 before you remove a user. A server forgets its logins when it restarts, so the list says since
 when they are known. Needs the permission manage=*.
@@ -27,8 +27,6 @@ Exits with status 1 if the list lacks a server, and names it. A master and its s
 each other's logins, so ask each of them.
 
   qserver logins
-
-` + serverHelp + `  -json            print JSON, as in /api/v1/logins
 `,
 		Run: logins,
 	}
@@ -36,7 +34,7 @@ each other's logins, so ask each of them.
 
 // logins implements qserver logins. It prints an incomplete list too, but then fails.
 func logins(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("logins", environ)
+	flags, server, asJSON := commonFlags("logins", "print JSON, as in /api/v1/logins", environ)
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}

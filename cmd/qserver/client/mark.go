@@ -15,13 +15,11 @@ func markCommand() cli.Command {
 	return cli.Command{
 		Name:  "mark",
 		Usage: "TEXT [flags]",
-		Short: "record an event, such as a deploy",
+		Short: "record a deploy",
 		Help: `Adds a marker to the history at the current time, typically from a deploy script. If workers
 disappear shortly afterwards, qserver top mentions the marker.
 
   qserver mark 'shop 4.2'
-
-` + serverHelp + `  -json            print JSON, as in /api/v1/marks
 `,
 		Run: mark,
 	}
@@ -29,7 +27,7 @@ disappear shortly afterwards, qserver top mentions the marker.
 
 // mark implements qserver mark, which records an event such as a deploy in the server's history.
 func mark(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("mark", environ)
+	flags, server, asJSON := commonFlags("mark", "print JSON, as in /api/v1/marks", environ)
 	operands, err := cli.Parse(flags, args, "TEXT")
 	if err != nil {
 		return err

@@ -12,7 +12,7 @@ func moveCommand() cli.Command {
 	return cli.Command{
 		Name:  "move",
 		Usage: "QUEUE TO [flags]",
-		Short: "move messages to another queue",
+		Short: "move messages between queues",
 		Help: `Moves ready messages from QUEUE to the queue TO, preserving their order. Shows a preview and
 asks for confirmation first. With -group-limit, TO may be QUEUE itself: its ready, delayed and
 reserved messages then get the new limit in place.
@@ -20,13 +20,6 @@ reserved messages then get the new limit in place.
   qserver move mail mail.slow -filter newsletter
   qserver move mail mail.slow -group tenant42
   qserver move billing billing -group-limit 1
-
-  -state ready|delayed|dead
-                   select messages in this state (ready)
-` + selectionHelp + `  -group-limit N|ordered|none
-                   give the messages that have a group this limit
-  -yes             skip confirmation
-` + dryRunHelp + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: move,
 	}
@@ -34,11 +27,13 @@ reserved messages then get the new limit in place.
 
 // move implements qserver move, which moves messages to another queue, or changes their group limit in place.
 func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, bulk := bulkFlags("move", environ, stdout, stderr)
+	flags, bulk := bulkFlags("move", "print JSON, as in /api/v1", environ, stdout, stderr)
 	request := bulkRequest{Do: "move"}
+	flags.StringVar(&request.State, "state", "ready|delayed|dead", "ready", "select messages in this state")
+	request.registerErrorFlag(flags, "dead letters", "dead")
 	request.registerFlags(flags)
-	flags.StringVar(&request.State, "state", "ready", "")
-	flags.Func("group-limit", "", groupLimitFlag(&request.GroupLimit))
+	flags.Func("group-limit", "NUMBER|ordered|none", "",
+		"give the messages that have a group this limit", groupLimitFlag(&request.GroupLimit))
 
 	operands, err := bulk.parse(flags, args, "QUEUE", "TO")
 	if err != nil {
@@ -49,7 +44,7 @@ func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	request.To = operands[1]
 
 	setsLimitInPlace := request.GroupLimit != nil && request.To == bulk.queue
-	if setsLimitInPlace && !isFlagSet(flags, "state") {
+	if setsLimitInPlace && !flags.Given("state") {
 		request.State = apitypes.Live // ready, delayed and reserved
 	}
 	return bulk.run(ctx, &request)

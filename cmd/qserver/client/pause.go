@@ -23,20 +23,14 @@ func pauseCommand() cli.Command {
 	return cli.Command{
 		Name:  "pause",
 		Usage: "QUEUE [flags]",
-		Short: "pause delivery from a queue",
+		Short: "pause a queue",
 		Help: `Stops delivering messages from a queue until you run qserver resume QUEUE. Workers can still
 acknowledge the messages they hold. By default, producers are not affected.
 
   qserver pause mail -reason 'deploy 42' -for 30m
   qserver pause 'mail.*'       every queue with the prefix mail.
 
-` + oneQueueHelp + `
-  -reason TEXT     reason to show in qserver status
-  -for DURATION    resume automatically after this long
-  -what reserve|enqueue|both
-                   reserve stops delivery; enqueue makes set return NOT_STORED (reserve)
-` + serverHelp + `  -json            print JSON, as in /api/v1
-`,
+` + oneQueueHelp,
 		Run: pause,
 	}
 }
@@ -45,13 +39,11 @@ func resumeCommand() cli.Command {
 	return cli.Command{
 		Name:  "resume",
 		Usage: "QUEUE [flags]",
-		Short: "resume a paused queue",
+		Short: "resume a queue",
 		Help: `Resumes a paused queue or pattern. Waiting workers receive messages immediately.
 
 Resuming a pattern ends only that pattern's pause, and names the queues and longer patterns that
 stay paused. A queue cannot be resumed while a pattern pauses it.
-
-` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: resume,
 	}
@@ -59,13 +51,15 @@ stay paused. A queue cannot be resumed while a pattern pauses it.
 
 // pause implements qserver pause, which stops the deliveries, the enqueues or both for a queue or a pattern of queues.
 func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("pause", environ)
+	flags, server, asJSON := commonFlags("pause", "print JSON, as in /api/v1", environ)
 	var request apitypes.PauseRequest
-	flags.StringVar(&request.What, "what", "reserve", "")
-	flags.StringVar(&request.Reason, "reason", "", "")
+	flags.StringVar(&request.What, "what", "reserve|enqueue|both", "reserve",
+		"reserve stops delivery; enqueue makes set return NOT_STORED")
+	flags.StringVar(&request.Reason, "reason", "TEXT", "", "reason to show in qserver status")
 	const maxDuration = 10 * 365 * 24 * time.Hour
 	var duration time.Duration
-	flags.Func("for", "", config.Duration(&duration, time.Second, maxDuration))
+	flags.Func("for", "DURATION", "",
+		"resume automatically after this long", config.Duration(&duration, time.Second, maxDuration))
 
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
@@ -98,7 +92,7 @@ func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 
 // resume implements qserver resume, which ends the pause of a queue or a pattern of queues.
 func resume(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("resume", environ)
+	flags, server, asJSON := commonFlags("resume", "print JSON, as in /api/v1", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err

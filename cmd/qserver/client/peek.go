@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -21,7 +20,7 @@ func peekCommand() cli.Command {
 	return cli.Command{
 		Name:  "peek",
 		Usage: "QUEUE [ID] [flags]",
-		Short: "inspect messages without reserving them",
+		Short: "inspect messages",
 		Help: `Prints messages without affecting their reservations, order or delivery counts.
 
   qserver peek mail                    the next messages to be delivered
@@ -29,15 +28,6 @@ func peekCommand() cli.Command {
   qserver peek mail -state all -filter ann@
                                        search messages in every state
   qserver peek mail 17 -raw >job.json  save the exact body of one message
-
-  -state ready|reserved|delayed|dead|all
-                   select messages in this state (ready)
-` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
-  -group NAME      only messages of this message group
-` + batchHelp + `  -key KEY         instead of ID: the newest live message with this job key
-  -n NUMBER        maximum number of messages per state; 0 for all (10)
-  -raw             print only the exact body; without ID, use the first match
-` + serverHelp + `  -json            print JSON, one message per line, as in /api/v1
 `,
 		Run: peek,
 	}
@@ -58,17 +48,17 @@ type peeker struct {
 // that match the flags.
 func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("peek")
-	command := peeker{server: remote.NewServer(flags, environ), limit: 10, stdout: stdout, stderr: stderr}
+	command := peeker{server: remote.NewServer(flags, environ), stdout: stdout, stderr: stderr}
 	command.registerFlags(flags)
 	var key *string
-	flags.Func("key", "", nameFlag(&key))
+	flags.Func("key", "KEY", "", "instead of ID: the newest live message with this job key", nameFlag(&key))
 
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
 	}
 	command.queue = operands[0]
-	command.stateGiven = isFlagSet(flags, "state")
+	command.stateGiven = flags.Given("state")
 
 	hasKey := key != nil
 	hasID := len(operands) == 2
@@ -124,17 +114,17 @@ func (p *peeker) printByIDOperand(ctx context.Context, operand string) error {
 }
 
 // registerFlags binds the flags of qserver peek, except -key, to p's fields.
-func (p *peeker) registerFlags(flags *flag.FlagSet) {
-	flags.BoolVar(&p.asJSON, "json", false, "")
-	flags.BoolVar(&p.raw, "raw", false, "")
+func (p *peeker) registerFlags(flags *cli.Flags) {
+	flags.Group(cli.CommonFlags).BoolVar(&p.asJSON, "json", "print JSON, one message per line, as in /api/v1")
+	flags.BoolVar(&p.raw, "raw", "print only the exact body; without ID, use the first match")
 
-	flags.StringVar(&p.selected.State, "state", "ready", "")
-	flags.StringVar(&p.selected.Filter.Text, "filter", "", "")
+	flags.StringVar(&p.selected.State, "state", "ready|reserved|delayed|dead|all", "ready",
+		"select messages in this state")
+	flags.StringVar(&p.selected.Filter.Text, "filter", "TEXT", "", filterDescription)
 	p.selected.registerJobFlags(flags)
-	p.selected.registerIgnoreCaseFlag(flags)
 	p.selected.registerBatchFlag(flags)
-	flags.Func("group", "", nameFlag(&p.selected.Filter.Group))
-	flags.Func("n", "", cli.Number(&p.limit, 0))
+	p.selected.registerGroupFlag(flags)
+	flags.Func("n", "NUMBER", "10", "maximum number of messages per state; 0 for all", cli.Number(&p.limit, 0))
 }
 
 // printByKey looks up the newest live message that has a job key, and prints it.

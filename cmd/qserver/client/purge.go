@@ -14,7 +14,7 @@ func purgeCommand() cli.Command {
 	return cli.Command{
 		Name:  "purge",
 		Usage: "QUEUE [flags]",
-		Short: "delete a queue's messages, except dead letters",
+		Short: "clear a queue",
 		Help: `Deletes all ready, delayed and reserved messages in a queue. Shows a preview and asks for
 confirmation first; messages that arrive after the question stay. To delete dead letters, use
 qserver redrive QUEUE -delete.
@@ -27,10 +27,6 @@ With -class, -search, -group or -batch, only ready and delayed messages are dele
 continue.
 
 QUEUE is one existing queue, not a list or a pattern.
-
-` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
-` + batchHelp + `  -yes             skip confirmation
-` + dryRunHelp + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: purge,
 	}
@@ -39,12 +35,11 @@ QUEUE is one existing queue, not a list or a pattern.
 // purge implements qserver purge, which deletes all of a queue's messages except its dead letters. With a filter, it
 // deletes only the ready and delayed messages that match.
 func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, bulk := bulkFlags("purge", environ, stdout, stderr)
+	flags, bulk := bulkFlags("purge", "print JSON, as in /api/v1", environ, stdout, stderr)
 	var selected bulkRequest
 	selected.registerJobFlags(flags)
-	selected.registerIgnoreCaseFlag(flags)
 	selected.registerBatchFlag(flags)
-	flags.Func("group", "", nameFlag(&selected.Filter.Group))
+	selected.registerGroupFlag(flags)
 	bulk.offer = newMoveOffer(flags)
 
 	operands, err := bulk.parse(flags, args, "QUEUE")

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"flag"
 	"slices"
 	"strings"
 
@@ -18,7 +17,7 @@ type moveOffer struct {
 }
 
 // newMoveOffer returns an offer that notes the flags of a purge while they are parsed.
-func newMoveOffer(flags *flag.FlagSet) *moveOffer { return &moveOffer{typed: noteFlags(flags)} }
+func newMoveOffer(flags *cli.Flags) *moveOffer { return &moveOffer{typed: noteFlags(flags)} }
 
 // text returns the commands that move the previewed messages, or "" if there is nothing to offer. o may be nil.
 func (o *moveOffer) text(preview *actionPreview) string {

@@ -18,7 +18,7 @@ func putCommand() cli.Command {
 	return cli.Command{
 		Name:  "put",
 		Usage: "QUEUE [BODY] [flags]",
-		Short: "enqueue a message, or one per line of input",
+		Short: "enqueue messages",
 		Help: `Enqueues a message. If BODY is omitted, reads it unmodified from standard input.
 
   qserver put mail '{"to": "ann@example.com"}'
@@ -36,31 +36,6 @@ A shell's "while read" skips a body without a line end, so let the worker add it
 In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
 
   qserver put mail -follow-up -dedup "welcome-$QSERVER_JOB_ID" ann@example.com
-
-  -follow-up       use the hosts, login, CA and prefix of QSERVER_URL instead of the HTTP port;
-                   cannot be combined with -lease, -flags, -callback or flags that select a server
-  -lines           enqueue each line of standard input, without its LF or CRLF; strips a byte
-                   order mark and converts UTF-16 to UTF-8; refuses CR-only line ends and a
-                   pretty-printed JSON array
-  -raw             with -lines: split at LF and keep all other bytes
-  -delay DURATION  delay delivery by this long
-  -priority NUMBER
-                   lower numbers are delivered first
-  -ttl DURATION    expire the message after this long
-  -lease DURATION  lease duration for each delivery
-  -trace TEXT      correlation ID to show with the message
-  -dedup ID        ignore repeats of this ID within the queue's dedup_window
-  -group NAME      message group; groups share the queue's workers fairly
-  -group-limit NUMBER|ordered|none
-                   how many of the group's messages may be reserved at once
-  -key KEY         job key: replace the waiting message that has it, if any
-  -unique          with -key: enqueue nothing while a waiting or running message has the key
-  -callback NAME   open a batch, and enqueue this message when it finishes; see qserver help batches
-  -idle DURATION   with -callback: abort the open batch if no job joins it for this long (1h)
-  -join QUEUE:NAME
-                   add the message to this batch, whose callback goes to QUEUE
-  -flags NUMBER    memcached client flags, which describe the body's encoding
-` + serverHelp + `  -json            print JSON: {"ids": [17]}; with -lines, one object per batch
 `,
 		Run: put,
 	}
@@ -69,10 +44,14 @@ In a job of qserver work, -follow-up enqueues where the worker takes its jobs:
 // put implements qserver put. It enqueues one message, whose body is an operand or all of standard input. With -lines,
 // it enqueues one for each line of standard input.
 func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("put", environ)
-	lines := flags.Bool("lines", false, "")
-	raw := flags.Bool("raw", false, "")
-	followUp := flags.Bool("follow-up", false, "")
+	flags, server, asJSON := commonFlags("put", `print JSON: {"ids": [17]}; with -lines, one object per batch`, environ)
+	lines := flags.Bool("lines",
+		"enqueue each line of standard input, without its LF or CRLF; strips a byte order mark and converts "+
+			"UTF-16 to UTF-8; refuses CR-only line ends and a pretty-printed JSON array")
+	raw := flags.Bool("raw", "with -lines: split at LF and keep all other bytes")
+	followUp := flags.Bool("follow-up",
+		"use the hosts, login, CA and prefix of QSERVER_URL instead of the HTTP port; cannot be combined with "+
+			"-lease, -flags, -callback or flags that select a server")
 	var message newMessage
 	message.registerFlags(flags)
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"strconv"
 	"strings"
@@ -27,18 +26,18 @@ type followUpTarget struct {
 
 // newFollowUpTarget returns the target for a queue at QSERVER_URL, or a usage error if it cannot honor one of flags.
 // The caller must close its client.
-func newFollowUpTarget(flags *flag.FlagSet, environ []string, queue string) (target followUpTarget, err error) {
+func newFollowUpTarget(flags *cli.Flags, environ []string, queue string) (target followUpTarget, err error) {
 	for name := range strings.FieldsSeq(remote.Flags) {
-		if isFlagSet(flags, name) {
+		if flags.Given(name) {
 			return target, cli.UsageError("put: give -follow-up or -%s, not both: QSERVER_URL selects the server", name)
 		}
 	}
 	for _, name := range []string{"lease", "flags", "callback"} {
-		if isFlagSet(flags, name) {
+		if flags.Given(name) {
 			return target, cli.UsageError("put: -follow-up cannot set -%s; omit it, or use -admin instead", name)
 		}
 	}
-	if isFlagSet(flags, "unique") && isFlagSet(flags, "json") { // Client.Add does not return the ID
+	if flags.Given("unique") && flags.Given("json") { // Client.Add does not return the ID
 		return target, cli.UsageError("put: -follow-up cannot print -json for -unique; omit -json, or use -admin instead")
 	}
 

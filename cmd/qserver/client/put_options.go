@@ -2,7 +2,6 @@ package client
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"time"
 	"unicode/utf8"
@@ -25,31 +24,40 @@ const (
 type newMessage apitypes.NewMessage
 
 // registerFlags binds the flags of qserver put that set a message's options to m's fields.
-func (m *newMessage) registerFlags(flags *flag.FlagSet) {
-	flags.Func("priority", "", optionalNumber(&m.Priority))
-	flags.Func("flags", "", cli.Number(&m.Flags, 0))
+func (m *newMessage) registerFlags(flags *cli.Flags) {
+	flags.Func("priority", "NUMBER", "", "lower numbers are delivered first", optionalNumber(&m.Priority))
+	flags.Func("flags", "NUMBER", "",
+		"memcached client flags, which describe the body's encoding", cli.Number(&m.Flags, 0))
 
-	flags.Func("group", "", nameFlag(&m.Group))
-	flags.Func("key", "", nameFlag(&m.Key))
-	flags.BoolVar(&m.Unique, "unique", false, "")
-	flags.Func("group-limit", "", groupLimitFlag(&m.GroupLimit))
+	flags.Func("group", "NAME", "", "message group; groups share the queue's workers fairly", nameFlag(&m.Group))
+	flags.Func("key", "KEY", "", "job key: replace the waiting message that has it, if any", nameFlag(&m.Key))
+	flags.BoolVar(&m.Unique, "unique", "with -key: enqueue nothing while a waiting or running message has the key")
+	flags.Func("group-limit", "NUMBER|ordered|none", "",
+		"how many of the group's messages may be reserved at once", groupLimitFlag(&m.GroupLimit))
 
-	flags.Func("delay", "", optionalDuration(&m.Delay, 0, maxDelayOrTTL))
-	flags.Func("ttl", "", optionalDuration(&m.TTL, time.Millisecond, maxDelayOrTTL))
-	flags.Func("lease", "", optionalDuration(&m.Lease, time.Second, maxLease))
+	flags.Func("delay", "DURATION", "", "delay delivery by this long", optionalDuration(&m.Delay, 0, maxDelayOrTTL))
+	flags.Func("ttl", "DURATION", "",
+		"expire the message after this long", optionalDuration(&m.TTL, time.Millisecond, maxDelayOrTTL))
+	flags.Func("lease", "DURATION", "",
+		"lease duration for each delivery", optionalDuration(&m.Lease, time.Second, maxLease))
 
-	flags.Func("callback", "", nameFlag(&m.Callback))
-	flags.Func("idle", "", optionalDuration(&m.Idle, time.Second, maxIdle))
-	flags.Func("join", "", func(text string) error {
-		m.Join = &text
-		if text == "" || !utf8.ValidString(text) {
-			return errors.New("expected a batch as QUEUE:NAME, in UTF-8")
-		}
-		return nil
-	})
+	flags.Func("callback", "NAME", "",
+		"open a batch, and enqueue this message when it finishes; see qserver help batches", nameFlag(&m.Callback))
+	flags.Func("idle", "DURATION", "",
+		"with -callback: abort the open batch if no job joins it for this long (default 1h)",
+		optionalDuration(&m.Idle, time.Second, maxIdle))
+	flags.Func("join", "QUEUE:NAME", "",
+		"add the message to this batch, whose callback goes to QUEUE", func(text string) error {
+			m.Join = &text
+			if text == "" || !utf8.ValidString(text) {
+				return errors.New("expected a batch as QUEUE:NAME, in UTF-8")
+			}
+			return nil
+		})
 
-	flags.Func("trace", "", boundedText(&m.Trace, queue.MaxTrace))
-	flags.Func("dedup", "", boundedText(&m.Dedup, maxDedupBytes))
+	flags.Func("trace", "TEXT", "", "correlation ID to show with the message", boundedText(&m.Trace, queue.MaxTrace))
+	flags.Func("dedup", "ID", "",
+		"ignore repeats of this ID within the queue's dedup_window", boundedText(&m.Dedup, maxDedupBytes))
 }
 
 // optionalNumber returns a parser for a numeric flag without a default. *to stays nil unless the flag is given.

@@ -26,15 +26,12 @@ func queueCommand() cli.Command {
 	return cli.Command{
 		Name:  "queue",
 		Usage: "QUEUE [flags]",
-		Short: "show one queue: counts, settings, workers, errors",
+		Short: "show one queue",
 		Help: `Shows a queue's message counts, throughput, pause state and settings, the messages that workers
 hold, the busiest message groups, and the most frequent dead-letter errors. A group's count that
 ends in + is a lower bound.
 
   qserver queue mail
-
-` + serverHelp + `  -json            print JSON: {"queue": {…}, "settings": {…}, "errors": […], "reserved": […]},
-                   and "groups": […] if it has any
 `,
 		Run: showQueue,
 	}
@@ -54,7 +51,9 @@ const shownRows = 10
 
 // showQueue implements qserver queue, which prints the details of one queue.
 func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("queue", environ)
+	flags, server, asJSON := commonFlags("queue",
+		`print JSON: {"queue": {…}, "settings": {…}, "errors": […], "reserved": […]}, `+
+			`and "groups": […] if it has any`, environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err

@@ -23,7 +23,7 @@ func queuesCommand() cli.Command {
 	return cli.Command{
 		Name:  "queues",
 		Usage: "[FILTER] [flags]",
-		Short: "list queues and their problems",
+		Short: "list queues",
 		Help: `Lists each queue with its message counts, the age of its oldest deliverable message, enqueue and
 success rates, worker count and any problem. If jobs fail, it adds the failed share of recent
 attempts and the number of retries.
@@ -32,11 +32,6 @@ attempts and the number of retries.
   qserver queues mail                names that contain "mail"
   qserver queues 'mail.*'            names with the prefix mail.
   qserver queues -sort trouble -n 5  the five that most need attention
-
-  -sort name|trouble|ready|reserved|delayed|retrying|dead|bytes|age|in|out|failure_rate|workers
-                   sort key; names ascend and numbers descend (name)
-  -n NUMBER        maximum number of rows; 0 for all (0)
-` + serverHelp + `  -json            print JSON, one queue per line, as in /api/v1/queues
 `,
 		Run: queues,
 	}
@@ -45,10 +40,12 @@ attempts and the number of retries.
 // queues implements qserver queues, which lists the queues with their counts and problems. An operand such as mail.*
 // selects names by prefix, and any other by substring.
 func queues(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("queues", environ)
-	sort := flags.String("sort", "name", "")
-	limit := 0
-	flags.Func("n", "", cli.Number(&limit, 0))
+	flags, server, asJSON := commonFlags("queues", "print JSON, one queue per line, as in /api/v1/queues", environ)
+	sort := flags.String("sort",
+		"name|trouble|ready|reserved|delayed|retrying|dead|bytes|age|in|out|failure_rate|workers", "name",
+		"sort key; names ascend and numbers descend")
+	var limit int
+	flags.Func("n", "NUMBER", "0", "maximum number of rows; 0 for all", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[FILTER]")
 	if err != nil {
 		return err

@@ -18,26 +18,18 @@ func redriveCommand() cli.Command {
 	return cli.Command{
 		Name:  "redrive",
 		Usage: "QUEUE [flags]",
-		Short: "retry a queue's dead letters",
+		Short: "retry dead letters",
 		Help: `Makes a queue's dead letters ready again and resets their delivery counts. Messages that die during
 the redrive stay dead. To cancel, press Ctrl-C or use -stop from another terminal; completed work is
 not undone. Releasing a reserved message does not count as a failed attempt. Expired messages are
-skipped unless -error expired or -id selects them.
+skipped unless -error expired or -id selects them. You are asked to confirm a deletion, and a
+release without -id.
 
   qserver redrive mail
   qserver redrive mail -class 'App\Jobs\SendInvoice'
   qserver redrive mail -error 'SMTP ‹n› try later' -rate 50
   qserver redrive mail -state reserved -id 17    release a message from a hung worker
   qserver redrive mail -delete                   delete all dead letters, after confirmation
-
-  -state dead|delayed|reserved|ready
-                   select messages in this state (dead); ready needs -delete or -to; delayed
-                   messages keep their delivery counts unless they change queues
-` + selectionHelp + `  -to QUEUE        send the messages to another queue
-  -delete          delete the messages instead
-  -yes             skip confirmation when deleting, or when releasing without -id
-` + dryRunHelp + `  -stop            cancel any redrive or move running on the queue
-` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: redrive,
 	}
@@ -47,13 +39,16 @@ skipped unless -error expired or -id selects them.
 // again. With -delete it deletes them instead, and with -stop it cancels the bulk actions that are running on the
 // queue.
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, bulk := bulkFlags("redrive", environ, stdout, stderr)
+	flags, bulk := bulkFlags("redrive", "print JSON, as in /api/v1", environ, stdout, stderr)
 	var request bulkRequest
+	flags.StringVar(&request.State, "state", "dead|delayed|reserved|ready", "dead",
+		"select messages in this state; ready needs -delete or -to; delayed messages keep their delivery "+
+			"counts unless they change queues")
+	request.registerErrorFlag(flags, "dead letters", "dead")
 	request.registerFlags(flags)
-	flags.StringVar(&request.To, "to", "", "")
-	flags.StringVar(&request.State, "state", "dead", "")
-	remove := flags.Bool("delete", false, "")
-	stop := flags.Bool("stop", false, "")
+	flags.StringVar(&request.To, "to", "QUEUE", "", "send the messages to another queue")
+	remove := flags.Bool("delete", "delete the messages instead")
+	stop := flags.Bool("stop", "cancel any redrive or move running on the queue")
 
 	operands, err := bulk.parse(flags, args, "QUEUE")
 	if err != nil {

@@ -4,46 +4,23 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
-const serverHelp = `  -admin ADDRESS   HTTP address or URL of the server (QSERVER_ADMIN, or 127.0.0.1:1978),
-                   or a list of nodes such as q1,q2,q3
-  -server NAME     use a saved server and its credentials; see qserver help servers
-  -admin-ca FILE   use TLS and verify the server with the CA certificate in FILE
-  -repl-secret-file FILE
-                   authenticate to a remote server with its replication secret
-`
-
-// oneServerHelp replaces serverHelp for the commands that concern one particular node.
-var oneServerHelp = strings.Replace(serverHelp, "or a list of nodes such as q1,q2,q3", "or the first of a list", 1)
-
-// commonFlags returns a flag set with the flags that most commands have: those that select the server, and -json.
-func commonFlags(command string, environ []string) (flags *flag.FlagSet, server *remote.Server, asJSON *bool) {
+// commonFlags returns a flag set with the flags that most commands have: those that select the server, and -json, which
+// printsJSON describes.
+func commonFlags(command, printsJSON string, environ []string) (flags *cli.Flags, server *remote.Server, asJSON *bool) {
 	flags = cli.NewFlags(command)
-	server = remote.NewServer(flags, environ)
-	asJSON = flags.Bool("json", false, "")
-	return flags, server, asJSON
-}
-
-// isFlagSet reports whether the command line has the named flag.
-func isFlagSet(flags *flag.FlagSet, name string) (found bool) {
-	flags.Visit(func(given *flag.Flag) {
-		if given.Name == name {
-			found = true
-		}
-	})
-	return found
+	asJSON = flags.Group(cli.CommonFlags).Bool("json", printsJSON)
+	return flags, remote.NewServer(flags, environ), asJSON
 }
 
 // requestJSON sends a request and returns the response undecoded, so that -json can print all of its fields.

@@ -16,7 +16,7 @@ func retriesCommand() cli.Command {
 	return cli.Command{
 		Name:  "retries",
 		Usage: "[QUEUE] [flags]",
-		Short: "list and manage jobs that wait for another attempt",
+		Short: "manage waiting retries",
 		Help: `Groups the messages that are waiting out a backoff or an outage by error, most frequent first.
 Each row shows the highest upcoming attempt and the next due time. A count that ends in + is a
 lower bound.
@@ -25,20 +25,6 @@ lower bound.
   qserver retries mail -messages                 each message, with its error and due time
   qserver retries mail -filter 'HTTP 503' -now   retry those that contain this text, now
   qserver retries mail -error 'HTTP 404' -bury   make those with exactly this error dead letters
-
-  -messages        print messages instead of error classes
-  -now             make the messages ready, keeping their attempt counts
-  -bury            make the messages dead letters, after confirmation
-  -delete          delete the messages, after confirmation
-  -yes             skip confirmation
-` + dryRunHelp + `  -error TEXT      only messages with this complete error, as sent by the worker or as listed;
-                   a listed [CLASS] before it also selects that job class
-` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
-  -group NAME      only messages of this message group
-` + batchHelp + `  -id ID,ID…       only these messages
-  -rate NUMBER     maximum messages per second (unlimited)
-  -n NUMBER        maximum number of errors or messages to list; 0 for all (0)
-` + serverHelp + `  -json            print JSON, as in /api/v1; messages are printed one per line
 `,
 		Run: retries,
 	}
@@ -47,17 +33,19 @@ lower bound.
 // retries implements qserver retries, for the failed messages that wait for another attempt. With -now, -bury or
 // -delete, it changes them. Otherwise it lists them, either one by one or grouped by error.
 func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, bulk := bulkFlags("retries", environ, stdout, stderr)
+	flags, bulk := bulkFlags("retries",
+		"print JSON, as in /api/v1; messages are printed one per line", environ, stdout, stderr)
 	request := bulkRequest{State: apitypes.Retrying}
-	request.registerFlags(flags)
 	actionFlags := map[string]*bool{ // by the action's name in the API
-		"redrive": flags.Bool("now", false, ""),
-		"bury":    flags.Bool("bury", false, ""),
-		"delete":  flags.Bool("delete", false, ""),
+		"redrive": flags.Bool("now", "make the messages ready, keeping their attempt counts"),
+		"bury":    flags.Bool("bury", "make the messages dead letters, after confirmation"),
+		"delete":  flags.Bool("delete", "delete the messages, after confirmation"),
 	}
-	listMessages := flags.Bool("messages", false, "")
-	limit := 0
-	flags.Func("n", "", cli.Number(&limit, 0))
+	listMessages := flags.Bool("messages", "print messages instead of error classes")
+	request.registerErrorFlag(flags, "messages", "retries")
+	request.registerFlags(flags)
+	var limit int
+	flags.Func("n", "NUMBER", "0", "maximum number of errors or messages to list; 0 for all", cli.Number(&limit, 0))
 
 	operands, err := bulk.parse(flags, args, "[QUEUE]")
 	if err != nil {

@@ -14,21 +14,11 @@ import (
 	"qserver/replication"
 )
 
-// Aliases of the constants in package replication.
-const (
-	PromotePath     = replication.PromotePath
-	FollowPath      = replication.FollowPath
-	HandOverTimeout = replication.HandOverTimeout
-)
-
-// RoleAnswer is the response of promote and follow.
-type RoleAnswer replication.RoleAnswer
-
 func promoteCommand() cli.Command {
 	return cli.Command{
 		Name:  "promote",
 		Usage: "[flags]",
-		Short: "promote a slave to master (failover)",
+		Short: "fail over to a slave",
 		Help: `Promotes the slave selected by -admin or -server. It stops replicating and accepts writes. It
 remains the master after a restart, even if its command line still names the old master.
 
@@ -36,9 +26,7 @@ Without -force, it succeeds only if nothing is missing: the master has stopped c
 has refused connections since. If both servers are healthy, use qserver follow instead.
 
 The old master becomes read-only once it can reach the new one. Until then, both accept writes.
-
-  -force           promote even if confirmed jobs may be missing
-` + oneServerHelp + `  -json            print JSON, as in /api/v1/promote
+Of a list of nodes, the command uses only the first.
 `,
 		Run: promote,
 	}
@@ -47,14 +35,14 @@ The old master becomes read-only once it can reach the new one. Until then, both
 // promote implements qserver promote, which asks a slave to become the master. It prints the log record at which the
 // server took over, and how many of the old master's records it is known to lack.
 func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("promote", environ)
+	flags, server, asJSON := commonFlags("promote", "print JSON, as in /api/v1/promote", environ)
 	server.UseFirstNodeOnly()
-	force := flags.Bool("force", false, "")
+	force := flags.Bool("force", "promote even if confirmed jobs may be missing")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
 
-	path := PromotePath
+	path := replication.PromotePath
 	if *force {
 		path += "?force=true"
 	}
@@ -67,7 +55,7 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 		return json.NewEncoder(stdout).Encode(raw)
 	}
 
-	var result RoleAnswer
+	var result replication.RoleAnswer
 	if err := json.Unmarshal(raw, &result); err != nil {
 		return err
 	}
@@ -91,7 +79,7 @@ func followCommand() cli.Command {
 	return cli.Command{
 		Name:  "follow",
 		Usage: "[flags] HOST:PORT",
-		Short: "swap master and slave (planned switchover)",
+		Short: "swap master and slave",
 		Help: `Swaps master and slave without data loss. Run it against the master, with the slave's HTTP address
 as HOST:PORT. The master stops accepting writes, waits until the slave has every record on disk,
 promotes the slave and starts replicating from it. This usually takes milliseconds. Then point your
@@ -99,10 +87,7 @@ clients at the new master. Only unleased jobs are redelivered. If a step fails b
 the old master resumes service.
 
 Run it against a slave to select a different master, which must share the same history.
-
-  -timeout DURATION
-                   time limit for each of the two waits (10s)
-` + oneServerHelp + `  -json            print JSON, as in /api/v1/follow
+Of a list of nodes, the command uses only the first.
 `,
 		Run: follow,
 	}
@@ -111,10 +96,11 @@ Run it against a slave to select a different master, which must share the same h
 // follow implements qserver follow, which asks a server to become a slave of the one at HOST:PORT. If it is the master,
 // the two swap roles. The server does the work; this only sends the request and prints the result.
 func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("follow", environ)
+	flags, server, asJSON := commonFlags("follow", "print JSON, as in /api/v1/follow", environ)
 	server.UseFirstNodeOnly()
-	timeout := HandOverTimeout
-	flags.Func("timeout", "", config.Duration(&timeout, time.Millisecond, time.Minute))
+	var timeout time.Duration
+	flags.Func("timeout", "DURATION", replication.HandOverTimeout.String(),
+		"time limit for each of the two waits", config.Duration(&timeout, time.Millisecond, time.Minute))
 	operands, err := cli.Parse(flags, args, "HOST:PORT")
 	if err != nil {
 		return err
@@ -126,7 +112,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	}
 
 	query := url.Values{"master": {newMaster}, "timeout": {timeout.String()}}
-	uri := FollowPath + "?" + query.Encode()
+	uri := replication.FollowPath + "?" + query.Encode()
 	raw, err := requestJSON(ctx, server, http.MethodPost, uri, nil)
 	if err != nil {
 		return err
@@ -135,7 +121,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return json.NewEncoder(stdout).Encode(raw)
 	}
 
-	var result RoleAnswer
+	var result replication.RoleAnswer
 	if err := json.Unmarshal(raw, &result); err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"io"
 	"net/http"
 	"net/url"
@@ -19,29 +18,38 @@ import (
 	"qserver/jobs/jobinfo"
 )
 
-// jobHelp explains the flags of bulkRequest.registerJobFlags.
-const jobHelp = `  -class NAME      only jobs of exactly this class, as listed; put it in single quotes
-  -search TEXT     only jobs whose class, job ID or arguments have TEXT as whole words
-`
+// registerJobFlags registers -class, -search and -ignore-case, which match a job as listings display it.
+func (b *bulkRequest) registerJobFlags(flags *cli.Flags) {
+	flags.Func("class", "NAME", "", "only jobs of exactly this class, as listed; put it in single quotes",
+		listedNameFlag(&b.Filter.Class))
+	b.registerSearchFlags(flags, "only jobs whose class, job ID or arguments have TEXT as whole words")
+}
 
-// registerJobFlags registers -class and -search, which match a job as listings display it.
-func (b *bulkRequest) registerJobFlags(flags *flag.FlagSet) {
-	flags.Func("class", "", func(listed string) error {
-		// The name may be pasted from a listing, which escapes single quotes.
-		class := strings.ReplaceAll(listed, cli.EscapedQuote, "'")
-		setClass := listedTextFlag(&b.Filter.Class)
-		return setClass(class)
+// registerSearchFlags registers -search, with the given description, and -ignore-case.
+func (b *bulkRequest) registerSearchFlags(flags *cli.Flags, description string) {
+	flags.Func("search", "TEXT", "", description, listedTextFlag(&b.Filter.Search))
+	flags.BoolVar(&b.Filter.IgnoreCase, "ignore-case", "make -search ignore the difference between upper and lower case")
+}
+
+// registerErrorFlag registers -error, which accepts a row of the command listedBy. noun names what that lists.
+func (b *bulkRequest) registerErrorFlag(flags *cli.Flags, noun, listedBy string) {
+	description := "only " + noun + " with this complete error, as sent by the worker or listed by qserver " + listedBy +
+		", where a [CLASS] before it also selects that job class"
+	flags.Func("error", "TEXT", "", description, func(text string) error {
+		b.Filter.Error = &text
+		return nil
 	})
-	flags.Func("search", "", listedTextFlag(&b.Filter.Search))
 }
 
-// caseHelp explains the flag of bulkRequest.registerIgnoreCaseFlag.
-const caseHelp = `  -ignore-case     make -search ignore the difference between upper and lower case
-`
-
-func (b *bulkRequest) registerIgnoreCaseFlag(flags *flag.FlagSet) {
-	flags.BoolVar(&b.Filter.IgnoreCase, "ignore-case", false, "")
+func (b *bulkRequest) registerGroupFlag(flags *cli.Flags) {
+	flags.Func("group", "NAME", "", "only messages of this message group", nameFlag(&b.Filter.Group))
 }
+
+func (b *bulkRequest) registerIDFlag(flags *cli.Flags) {
+	flags.Func("id", "ID,ID…", "", "only these messages", messageIDsFlag(&b.IDs))
+}
+
+const filterDescription = "only messages whose body, error or trace contains TEXT"
 
 // search returns the matcher for -search and -ignore-case. b.Filter.Search must not be nil.
 func (b *bulkRequest) search() jobinfo.Search {
@@ -70,6 +78,12 @@ func listedTextFlag(to **string) func(string) error {
 		*to = &text
 		return nil
 	}
+}
+
+// listedNameFlag is listedTextFlag for a job class or an error, in which cli.EscapedQuote stands for a single quote.
+func listedNameFlag(to **string) func(string) error {
+	set := listedTextFlag(to)
+	return func(text string) error { return set(cli.UnescapeQuotes(text)) }
 }
 
 // hasJobFilter reports whether -class, -search or -ignore-case was given.

@@ -58,9 +58,7 @@ Limits (when one is reached, set returns NOT_STORED or get returns nothing):
 
 Use "none" to disable a limit or default inherited from a pattern.
 
-` + oneQueueHelp + `
-` + serverHelp + `  -json            print JSON, as in /api/v1
-`,
+` + oneQueueHelp,
 		Run: set,
 	}
 }
@@ -68,7 +66,7 @@ Use "none" to disable a limit or default inherited from a pattern.
 // set implements qserver set. Without operands, it lists all explicit settings. Given a queue or pattern, it applies
 // any NAME=VALUE operands to it, and prints the settings that are then in effect.
 func set(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, server, asJSON := commonFlags("set", environ)
+	flags, server, asJSON := commonFlags("set", "print JSON, as in /api/v1", environ)
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
 		return err

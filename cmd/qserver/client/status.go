@@ -26,7 +26,7 @@ func statusCommand() cli.Command {
 	return cli.Command{
 		Name:  "status",
 		Usage: "[flags]",
-		Short: "show the status and queues of a running server",
+		Short: "show a server's status",
 		Help: `Prints the status of a running server, with the state and lag of its master or slaves, followed by
 the output of qserver queues. Of more than 1,000 queues, it lists the 100 that most need attention;
 -json has them all. For the nodes of a cluster, use qserver cluster.
@@ -36,8 +36,6 @@ skipped. With -json, the field "node" always does. To check one node, use qserve
 
 If -server names the first host of its saved list, as with the entries of qserver init, only that
 host is asked, and status fails if it is down.
-
-` + serverHelp + `  -json            print JSON: {"status": {…}, "queues": […], "replication": {…}}, as in /api/v1
 `,
 		Run: status,
 	}
@@ -45,7 +43,8 @@ host is asked, and status fails if it is down.
 
 // status implements qserver status, which prints a running server's status, its replication state and its queues.
 func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("status", environ)
+	flags, server, asJSON := commonFlags("status",
+		`print JSON: {"status": {…}, "queues": […], "replication": {…}}, as in /api/v1`, environ)
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}

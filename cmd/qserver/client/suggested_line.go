@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"qserver/cmd/qserver/cli"
 	"qserver/internal/shell"
 	"qserver/internal/value"
 )
@@ -14,7 +15,7 @@ import (
 type typedFlags struct{ words []string }
 
 // noteFlags returns a list that parsing fills. It covers the flags that are defined so far and take a value.
-func noteFlags(flags *flag.FlagSet) *typedFlags {
+func noteFlags(flags *cli.Flags) *typedFlags {
 	typed := new(typedFlags)
 	flags.VisitAll(func(option *flag.Flag) {
 		if _, isSwitch := option.Value.(interface{ IsBoolFlag() bool }); !isSwitch {

@@ -27,17 +27,13 @@ func topCommand() cli.Command {
 	return cli.Command{
 		Name:  "top",
 		Usage: "[flags]",
-		Short: "monitor problems and queues live",
+		Short: "monitor problems live",
 		Help: `Shows current problems and queues, most severe first, and refreshes every two seconds. Without a
 terminal, prints once and exits.
 
   qserver top
 
 Press q to quit. Sort keys: t trouble, n name, r ready, d dead, a age, i in, o out, w workers.
-
-  -sort trouble|name|ready|dead|age|in|out|workers
-                   initial sort order (trouble)
-` + serverHelp + `  -json            print JSON once: {"summary": {…}, "queues": […]}
 `,
 		Run: top,
 	}
@@ -51,8 +47,8 @@ const topInterval = 2 * time.Second
 // top implements qserver top, which shows a server's problems and queues. On a terminal, it refreshes them until the
 // user quits. Otherwise, or with -json, it prints them once.
 func top(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, server, asJSON := commonFlags("top", environ)
-	sort := flags.String("sort", "trouble", "")
+	flags, server, asJSON := commonFlags("top", `print JSON once: {"summary": {…}, "queues": […]}`, environ)
+	sort := flags.String("sort", "trouble|name|ready|dead|age|in|out|workers", "trouble", "initial sort order")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}

@@ -62,19 +62,13 @@ func TestParseArgs(t *testing.T) {
 	}
 }
 
-func TestDistance(t *testing.T) {
-	for _, tt := range []struct {
-		a, b string
-		want int
-	}{
-		{"", "", 0}, {"a", "", 1}, {"", "ab", 2}, {"same", "same", 0},
-		{"memroy", "memory", 2}, {"kitten", "sitting", 3}, {"max_held", "max-held", 1},
+func TestNearest(t *testing.T) {
+	names := []string{"memory", "max-held", "n"}
+	for word, want := range map[string]string{
+		"memory": "memory", "memroy": "memory", "max_held": "max-held", "mem": "", "x": "", "": "",
 	} {
-		if got := editDistance(tt.a, tt.b); got != tt.want {
-			t.Errorf("distance(%q, %q) = %d, want %d", tt.a, tt.b, got, tt.want)
-		}
-		if got := editDistance(tt.b, tt.a); got != tt.want {
-			t.Errorf("distance(%q, %q) = %d, want %d", tt.b, tt.a, got, tt.want)
+		if got := Nearest(word, names); got != want {
+			t.Errorf("Nearest(%q) = %q, want %q", word, got, want)
 		}
 	}
 }

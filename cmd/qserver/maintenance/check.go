@@ -25,7 +25,7 @@ func checkCommand() cli.Command {
 	return cli.Command{
 		Name:  "check",
 		Usage: "[-json] DIR|FILE",
-		Short: "verify a data directory or backup and count its messages",
+		Short: "verify data or a backup",
 		Help: `Verifies every checksum in the data directory DIR and prints each queue's message count,
 without modifying anything. If it finds corruption, it prints the file, the offset, the
 affected messages and the repair command, and exits with status 65.
@@ -36,11 +36,6 @@ Exits with status 75 if a server is using DIR; run qserver status instead.
 Given a backup FILE, or - for standard input, it verifies everything that qserver restore does.
 It unpacks the backup into TMPDIR, which needs as much free space as the restored data.
 A backup that lacks corrupt messages fails with status 65, although it can be restored.
-
-  -json             print JSON
-  -newest FILE…     verify the backup that was taken last, by the time that each file records.
-                    Prints only its name, and the report on standard error. Fails if that
-                    backup is corrupt, or if any file's time cannot be read
 `,
 		Run: check,
 	}
@@ -50,8 +45,11 @@ A backup that lacks corrupt messages fails with status 65, although it can be re
 // contains. It fails with ExitData if it finds corruption. offline.Check locks the data directory while it reads.
 func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("check")
-	asJSON := flags.Bool("json", false, "")
-	newest := flags.Bool("newest", false, "")
+	asJSON := flags.Bool("json", "print JSON")
+	newest := flags.Bool("newest",
+		"of several FILEs, verify the backup that was taken last, by the time that each records. Prints only its "+
+			"name, and the report on standard error. Fails if that backup is corrupt, or if any file's time "+
+			"cannot be read")
 	operands, err := cli.ParseOperands(flags, args)
 	switch {
 	case err != nil:

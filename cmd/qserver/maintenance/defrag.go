@@ -14,7 +14,7 @@ func defragCommand() cli.Command {
 	return cli.Command{
 		Name:  "defrag",
 		Usage: "DIR",
-		Short: "reclaim unused disk space",
+		Short: "reclaim disk space",
 		Help: `Compacts the tree file in the data directory DIR, deletes the update log that no known slave needs,
 and prints the size of both before and after. It needs enough free disk space for the new tree file.
 An interruption loses nothing. A master or slave with messages keeps its log for qserver rejoin.

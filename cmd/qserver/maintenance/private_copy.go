@@ -25,16 +25,6 @@ type PrivateCopy struct {
 	SavedAt     time.Time        // when the backup was taken, or the directory copied
 }
 
-// OpenPrivateCopy returns the File and the Description of NewPrivateCopy.
-//
-// Deprecated: Use NewPrivateCopy.
-func OpenPrivateCopy(
-	ctx context.Context, source string, progress offline.Progress,
-) (file *checkpoint.File, description string, err error) {
-	private, err := NewPrivateCopy(ctx, source, progress)
-	return private.File, private.Description, err
-}
-
 // NewPrivateCopy copies a backup, or a stopped server's data directory. It leaves the source unchanged.
 func NewPrivateCopy(ctx context.Context, source string, progress offline.Progress) (private PrivateCopy, err error) {
 	dir, err := os.MkdirTemp("", "qserver-import-")

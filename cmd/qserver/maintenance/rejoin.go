@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -29,7 +28,7 @@ func rejoinCommand() cli.Command {
 	return cli.Command{
 		Name:  "rejoin",
 		Usage: "[flags] DIR HOST:PORT",
-		Short: "prepare a former master to follow the new one",
+		Short: "make a former master a slave",
 		Help: `Prepares a former master's data directory DIR to rejoin as a slave after a failover. Stop the
 former master first. HOST:PORT is the new master's HTTP address.
 
@@ -41,9 +40,6 @@ follows the new master from its next start, unless its -mhost names another.
   qserver ulog FILE -put HOST:PORT    enqueue their messages on the new master (memcached port)
 
 If the first divergent record is no longer in the update log, DIR is left unchanged.
-
-  -repl-secret-file FILE    the new master's secret, required if it runs on another machine
-  -admin-ca FILE            use TLS and verify the new master against this CA certificate
 `,
 		Run: rejoin,
 	}
@@ -74,7 +70,7 @@ func fetchEpochs(
 // rejoin implements qserver rejoin, which prepares a former master's data directory to follow the new master.
 func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("rejoin")
-	server := remote.NewServer(flags, environ) // registers the connection flags, such as -admin
+	server := remote.NewServerWithoutAddress(flags, environ)
 	operands, err := cli.Parse(flags, args, "DIR", "HOST:PORT")
 	if err != nil {
 		return err
@@ -84,14 +80,6 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	parseMasterAddr := config.Address(&masterAddr)
 	if err := parseMasterAddr(operands[1]); err != nil {
 		return cli.UsageError("rejoin %s: %w", operands[1], err)
-	}
-
-	// The operand names the master, so refuse an -admin flag that names a different address.
-	if server.Admin != masterAddr {
-		const allFlagsExceptAdmin = "server admin-ca repl-secret-file"
-		if err := cli.OnlyFlags(flags, "rejoin", allFlagsExceptAdmin); err != nil {
-			return err
-		}
 	}
 
 	// Port returns a client for the master's HTTP port. It reads credential files, so it must run before useDataDir
@@ -109,7 +97,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 }
 
 // adminFlags returns the flags with which another command reaches the HTTP port at address as this one does.
-func adminFlags(flags *flag.FlagSet, address string) string {
+func adminFlags(flags *cli.Flags, address string) string {
 	words := []string{"-admin", shell.Quote(address)}
 	for _, name := range []string{"admin-ca", "repl-secret-file"} {
 		if path := flags.Lookup(name).Value.String(); path != "" {

@@ -17,7 +17,7 @@ func repairCommand() cli.Command {
 	return cli.Command{
 		Name:  "repair",
 		Usage: "[-cut] DIR",
-		Short: "recover a corrupt data directory",
+		Short: "recover corrupt data",
 		Help: `Recovers the corrupt data directory DIR. It keeps every intact message, including those after
 the corruption, and reports what was lost, by queue. Corrupt files are preserved as NAME.damaged.
 It retries a failed read, and skips a block that stays unreadable. If the whole disk is failing,
@@ -25,9 +25,6 @@ it exits with status 74.
 
 Run qserver check first to see which messages are affected without modifying anything.
 Exits with status 75 if a server is using DIR.
-
-  -cut   truncate the update log at the first corrupt record, which restores a consistent
-         point-in-time state
 `,
 		Run: repair,
 	}
@@ -37,7 +34,8 @@ Exits with status 75 if a server is using DIR.
 // and prints what was lost.
 func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("repair")
-	cut := flags.Bool("cut", false, "")
+	cut := flags.Bool("cut",
+		"truncate the update log at the first corrupt record, which restores a consistent point-in-time state")
 	operands, err := cli.Parse(flags, args, "DIR")
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ func restoreCommand() cli.Command {
 	return cli.Command{
 		Name:  "restore",
 		Usage: "FILE|- DIR",
-		Short: "create a data directory from a backup",
+		Short: "restore a backup",
 		Help: `Restores a file from qserver backup, or a snapshot from /rpc/synchronize, into DIR, which must be
 empty or missing. For -, it reads standard input. Every row is verified before a server can use
 DIR. A truncated, corrupt or newer backup changes nothing and exits with status 65. If DIR

@@ -11,19 +11,29 @@ import (
 	"qserver/cmd/qserver/cli"
 )
 
-// addAddressFlags registers -admin and -server.
-func (r *Server) addAddressFlags() {
-	r.flags.Func("admin", "", r.lastWins("admin", func(list string) error {
+// addAdminFlag declares -admin.
+func (r *Server) addAdminFlag() {
+	const description = "HTTP address or URL of the server, or a list of nodes such as q1,q2,q3 " +
+		"(default QSERVER_ADMIN, or " + defaultAddress + ")"
+	r.flags.Func("admin", "ADDRESS", "", description, r.lastWins("admin", func(list string) error {
 		if continuesList(list, r.flags.Arg(0)) { // during parsing, that is the next argument
 			return errors.New("the next argument may be part of the list: remove the last comma, or the space after it")
 		}
 		return r.setAdmin(list)
 	}))
+}
 
-	r.flags.Func("server", "", r.lastWins("server", func(name string) error {
-		r.pendingSavedName = name
-		return nil
-	}))
+// addCredentialFlags declares the flags that say how to verify a server and authenticate to it.
+func (r *Server) addCredentialFlags(environ []string) {
+	r.flags.Func("server", "NAME", "", "use a saved server and its credentials; see qserver help servers",
+		r.lastWins("server", func(name string) error {
+			r.pendingSavedName = name
+			return nil
+		}))
+	r.flags.StringVar(&r.adminCA, "admin-ca", "FILE", cli.Getenv(environ, "QSERVER_ADMIN_CA"),
+		"use TLS and verify the server with the CA certificate in FILE")
+	r.flags.StringVar(&r.secretFile, "repl-secret-file", "FILE", cli.Getenv(environ, "QSERVER_REPL_SECRET_FILE"),
+		"authenticate to a remote server with its replication secret")
 }
 
 // lastWins returns a flag setter that warns if one server replaces another. The two are not joined into a list, because

@@ -19,25 +19,6 @@ import (
 	"qserver/internal/textfile"
 )
 
-// ServersHelp explains the user's list of servers. It is kept for compatibility; qserver help has its own text.
-const ServersHelp = `The file qserver/servers in your folder for settings (on Linux ~/.config/qserver/servers) has a line
-for each server that you look after:
-
-  prod    https://10.0.0.5:1978  user=ops password-file=prod.password ca=prod-ca.pem
-  deploy  https://10.0.0.5:1978  token-file=deploy.token ca=prod-ca.pem
-  test    http://127.0.0.1:2978
-
-  qserver queues -server prod
-
-Names of files count from the folder of the list. password=… and token=… can be in the line itself.
-Then nobody else may read the list: chmod 600. The same goes for the files of passwords and tokens.
-ca= is the authority that has signed the server's certificate; without it the system's count.
-
-Programs can have their token in the environment instead, as QSERVER_TOKEN. On the server's own
-machine no login is needed as long as the server has no users; after that a command that may read
-its data folder needs none. The server's users: qserver help passwd.
-`
-
 // ServersPath returns the path of the file that lists the user's saved servers.
 func ServersPath() (string, error) {
 	dir, err := os.UserConfigDir()

@@ -8,7 +8,6 @@ package setup
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -26,7 +25,7 @@ func Command() cli.Command {
 	return cli.Command{
 		Name:  "init",
 		Usage: "[flags] [HOST…]",
-		Short: "set up a server or cluster with TLS and users",
+		Short: "set up TLS, users and nodes",
 		Help: `Sets up a cluster on hosts that have the package installed, or a single server on one host:
 
   qserver init q1 q2 q3
@@ -38,22 +37,7 @@ settings into a private directory, and adds the hosts to your server list. Each 
 or IP address by which clients and the other nodes reach a node. Repeat the command to change the
 hosts or options, or after you edit the directory; whatever you omit stays as it was.
 
-  -dir DIR              the directory (./qserver-setup)
-  -load-balancer NAME   clients connect to this name or address, so the certificates cover it
-  -plain-memcached      no TLS on the memcached port, for clients such as PHP's Memcached
-  -kubernetes NAMESPACE/NAME
-                        instead of hosts: write the Secrets for this release of the Helm chart
-
 The second command installs the bundle in /etc/qserver, checks it, and starts the service.
-
-  -node HOST            which of the bundle's hosts this machine is
-  -root DIR             install under DIR for the current user, and start nothing
-  -update               give an installed node the bundle's users, CA and settings.yaml, all or
-                        nothing, and reload it. It says if the node needs a restart, keeps the
-                        node's own settings, and refuses an older bundle or another cluster's
-  -dry-run              with -update: check and report the update, but change nothing
-  -json                 with -update: print JSON, with the fields "changed" and "needs_restart"
-
 Without -update, neither command replaces a secret or an edited file. Data is never replaced.
 See docs/production.md and docs/init.md.
 `,
@@ -75,38 +59,43 @@ func (r reporter) warn(format string, args ...any) {
 // run implements qserver init. With -node it installs a bundle, and otherwise it prepares the setup directory.
 func run(ctx context.Context, args []string, stdin *os.File, out reporter) error {
 	flags := cli.NewFlags("init")
-	dir := flags.String("dir", "qserver-setup", "")
-	loadBalancer := flags.String("load-balancer", "", "")
-	plainMemcached := flags.Bool("plain-memcached", false, "")
-	kubernetes := flags.String("kubernetes", "", "")
-	node := flags.String("node", "", "")
-	root := flags.String("root", "", "")
-	isUpdate := flags.Bool("update", false, "")
+	first := flags.Group("Flags for the first command")
+	dir := first.String("dir", "DIR", "qserver-setup", "the setup directory")
+	loadBalancer := first.String("load-balancer", "NAME", "",
+		"clients connect to this name or address, so the certificates cover it")
+	plainMemcached := first.Bool("plain-memcached", "no TLS on the memcached port, for clients such as PHP's Memcached")
+	kubernetes := first.String("kubernetes", "NAMESPACE/NAME", "",
+		"instead of hosts: write the Secrets for this release of the Helm chart")
+	second := flags.Group("Flags for the second command")
+	node := second.String("node", "HOST", "", "which of the bundle's hosts this machine is")
+	root := second.String("root", "DIR", "", "install under DIR for the current user, and start nothing")
+	isUpdate := second.Bool("update",
+		"give an installed node the bundle's users, CA and settings.yaml, all or nothing, and reload it. It says "+
+			"if the node needs a restart, keeps the node's own settings, and refuses an older bundle or another "+
+			"cluster's")
 	var options updateOptions
-	flags.BoolVar(&options.dryRun, "dry-run", false, "")
-	flags.BoolVar(&options.asJSON, "json", false, "")
+	second.BoolVar(&options.dryRun, "dry-run", "with -update: check and report the update, but change nothing")
+	second.BoolVar(&options.asJSON, "json", `with -update: print JSON, with the fields "changed" and "needs_restart"`)
 
 	hosts, err := cli.ParseOperands(flags, args)
 	if err != nil {
 		return err
 	}
 
-	given := make(map[string]bool)
-	flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
-	if err := checkUsage(flags, given, hosts); err != nil {
+	if err := checkUsage(flags, hosts); err != nil {
 		return err
 	}
 	if (options.dryRun || options.asJSON) && !*isUpdate {
 		return cli.UsageError("init: -dry-run and -json need -node and -update; nothing was changed")
 	}
 
-	if given["node"] {
+	if flags.Given("node") {
 		err = runOnNode(ctx, *node, *root, *isUpdate, options, stdin, out)
 	} else {
 		change := planChange{
 			hosts:          hosts,
-			loadBalancer:   ifGiven(given["load-balancer"], loadBalancer),
-			plainMemcached: ifGiven(given["plain-memcached"], plainMemcached),
+			loadBalancer:   ifGiven(flags.Given("load-balancer"), loadBalancer),
+			plainMemcached: ifGiven(flags.Given("plain-memcached"), plainMemcached),
 			kubernetes:     release(*kubernetes),
 		}
 		err = prepare(ctx, directory(*dir), change, out)
@@ -126,24 +115,24 @@ func ifGiven[T any](given bool, option *T) *T {
 }
 
 // checkUsage rejects empty values and flags that do not go together. given holds the flags on the command line.
-func checkUsage(flags *flag.FlagSet, given map[string]bool, hosts []string) error {
+func checkUsage(flags *cli.Flags, hosts []string) error {
 	for _, name := range []string{"dir", "node", "root", "kubernetes"} {
-		if given[name] && flags.Lookup(name).Value.String() == "" {
+		if flags.Given(name) && flags.Lookup(name).Value.String() == "" {
 			return cli.UsageError("init: -%s is empty", name)
 		}
 	}
 
-	describesCluster := len(hosts) > 0 || given["dir"] || given["load-balancer"] || given["plain-memcached"] ||
-		given["kubernetes"]
+	describesCluster := len(hosts) > 0 || flags.Given("dir") || flags.Given("load-balancer") || flags.Given("plain-memcached") ||
+		flags.Given("kubernetes")
 	switch {
-	case given["node"] && describesCluster:
+	case flags.Given("node") && describesCluster:
 		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, " +
 			"and takes only -root, -update, -dry-run and -json (qserver init -help)")
-	case given["root"] && !given["node"]:
+	case flags.Given("root") && !flags.Given("node"):
 		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
-	case given["update"] && !given["node"]:
+	case flags.Given("update") && !flags.Given("node"):
 		return cli.UsageError("init: -update needs -node; to update the bundle, run qserver init without -update")
-	case given["plain-memcached"] && slices.ContainsFunc(hosts, isBoolean):
+	case flags.Given("plain-memcached") && slices.ContainsFunc(hosts, isBoolean):
 		return cli.UsageError("init: a value for -plain-memcached needs an equals sign, as in -plain-memcached=false")
 	}
 	return nil
