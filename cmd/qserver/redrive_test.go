@@ -36,6 +36,9 @@ func testRedriveStops(t *testing.T, ctx context.Context, end func()) {
 		case strings.HasSuffix(r.URL.Path, "/count"):
 			io.WriteString(w, `{"count": 5}`)
 			return
+		case strings.HasSuffix(r.URL.Path, "/cancel"): // the check of the release
+			w.WriteHeader(http.StatusMethodNotAllowed)
+			return
 		case r.Method == http.MethodPost:
 			w.WriteHeader(http.StatusAccepted)
 			io.WriteString(w, `{"id": "a1", "left": 5}`)

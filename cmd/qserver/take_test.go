@@ -28,7 +28,8 @@ func startCountedServer(t *testing.T, onRequest func(endpoint string)) (*harness
 	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: server.HTTP})
 	forward.Transport = &http.Transport{MaxConnsPerHost: 1} // a challenge is valid only on its own connection
 	forward.ModifyResponse = func(response *http.Response) error {
-		if response.StatusCode != http.StatusUnauthorized { // a challenge precedes each request
+		// A challenge precedes each request, and the check of the release precedes the first.
+		if response.StatusCode != http.StatusUnauthorized && response.StatusCode != http.StatusMethodNotAllowed {
 			onRequest(path.Base(response.Request.URL.Path))
 		}
 		return nil

@@ -100,7 +100,7 @@ func busyPort(t *testing.T) string {
 				{"name_escaped": "`+strings.Repeat("long-name.", 9)+`", "consumers_waiting": 1}]}`)
 		default:
 			w.WriteHeader(http.StatusNotFound)
-			io.WriteString(w, `{"error": "not found"}`)
+			io.WriteString(w, `{"error": "not found", "code": "not_found", "applied": "no"}`)
 		}
 	}))
 	t.Cleanup(server.Close)

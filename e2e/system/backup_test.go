@@ -307,7 +307,11 @@ func TestFailedBackupKeepsOldFile(t *testing.T) {
 	_, file, content := smallBackup(t)
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, 0} {
 		sent, die := make(chan struct{}), make(chan struct{})
-		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method != http.MethodPost { // the check of the release
+				w.WriteHeader(http.StatusMethodNotAllowed)
+				return
+			}
 			w.Write(content[:1000])
 			w.(http.Flusher).Flush()
 			close(sent)

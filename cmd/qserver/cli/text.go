@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -37,15 +38,41 @@ func Quoted(name string) string {
 // Printable returns text with control characters and invalid UTF-8 escaped as in Go: \t, \x1b, \u009b.
 func Printable(text string) string { return escapeExcept(text, "") }
 
-// EscapedQuote is how Selector writes a single quote.
+// EscapedQuote is how Selector writes a single quote that is unsafe to paste.
 const EscapedQuote = `\x27`
 
 // UnescapeQuotes replaces each EscapedQuote in text with a single quote.
 func UnescapeQuotes(text string) string { return strings.ReplaceAll(text, EscapedQuote, "'") }
 
-// Selector escapes control characters, invalid UTF-8 and single quotes in a job class or an error. Users can then paste
-// it between single quotes in a shell, because no part of the result can end those quotes.
-func Selector(text string) string { return strings.ReplaceAll(Printable(text), "'", EscapedQuote) }
+// Selector escapes control characters and invalid UTF-8 in a job class or an error, which users copy from a listing and
+// paste between single quotes. It keeps the text's own quotes, as in KeyError: 'sku', unless they would then let the
+// shell run a part of the text, or pass it as a flag.
+func Selector(text string) string {
+	text = Printable(text)
+	if quotesAreHarmless(text) {
+		return text
+	}
+	return strings.ReplaceAll(text, "'", EscapedQuote)
+}
+
+// inertText matches text in which a shell finds no command, variable or redirection, and no escape of a following quote.
+var inertText = regexp.MustCompile(`^(?:\\*[\pL\pN ‹›_.:/@%+,=\[\]-])*$`)
+
+// quotesAreHarmless reports whether a shell that reads text between single quotes gets only plain words from it.
+func quotesAreHarmless(text string) bool {
+	parts := strings.Split(text, "'")
+	unpaired := len(parts)%2 == 0 // another argument's quotes may then expose any part
+	hasFlag := strings.Contains(strings.NewReplacer("'", "", `\`, "").Replace(text), " -")
+
+	for i, part := range parts {
+		exposed := unpaired || i%2 == 1
+		splitsOffFlag := hasFlag && strings.Contains(part, " ")
+		if exposed && (splitsOffFlag || !inertText.MatchString(part)) {
+			return false
+		}
+	}
+	return true
+}
 
 // PrintableLines escapes control characters and invalid UTF-8 in text, but keeps its line breaks and tabs.
 func PrintableLines(text string) string {

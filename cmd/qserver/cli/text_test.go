@@ -1,6 +1,9 @@
 package cli
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestPrintable(t *testing.T) {
 	for _, tt := range []struct{ text, line, lines string }{
@@ -26,6 +29,31 @@ func TestShortenKeepsCharactersWhole(t *testing.T) {
 	for width, want := range []string{"", "…", "…", "日…", "日…", "日👩\u200d💻…", "日👩\u200d💻ab"} {
 		if got := Shorten("日👩\u200d💻ab", width); got != want {
 			t.Errorf("%d columns: got %q, want %q", width, got, want)
+		}
+	}
+}
+
+func TestSelectorEscapesOnlyDangerousQuotes(t *testing.T) {
+	for text, escaped := range map[string]bool{
+		`KeyError: 'sku'`:                              false,
+		`[App\Jobs\Sync] can't connect`:                false,
+		`undefined method 'to_s' for #<Order> - $1`:    false,
+		`Class 'App\Mail' not found in 'user service'`: false,
+		`no '$(touch x)'`:                              true,
+		"no '`touch x`'":                               true,
+		`no '; touch x; '`:                             true,
+		`no ' -delete -yes '`:                          true,
+		`no ' '-delete' '`:                             true,
+		`no ' \-delete '`:                              true,
+		`no 'a\' $(touch x)`:                           true,
+		`$(touch x) isn't there`:                       true,
+	} {
+		want := text
+		if escaped {
+			want = strings.ReplaceAll(text, "'", `\x27`)
+		}
+		if got := Selector(text); got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
 		}
 	}
 }

@@ -120,9 +120,8 @@ func (b *bulkRequest) checkOptions() error {
 func (c *bulkCommand) checkServer(ctx context.Context, request *bulkRequest) error {
 	roleErr := c.checkRole(ctx)
 	permissionErr := c.checkPermission(ctx, request)
-	formatErr := c.checkFormat(ctx, request)
 
-	firstErr := cmp.Or(roleErr, permissionErr, formatErr)
+	firstErr := cmp.Or(roleErr, permissionErr)
 	return cli.WithCode(cli.ExitNotDone, firstErr)
 }
 
@@ -159,12 +158,4 @@ func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest)
 		}
 	}
 	return nil
-}
-
-// checkFormat returns an error if the request sets a group limit, but the server's data format does not support groups.
-func (c *bulkCommand) checkFormat(ctx context.Context, request *bulkRequest) error {
-	if request.GroupLimit == nil {
-		return nil
-	}
-	return checkGroupFormat(ctx, c.server, "-group-limit")
 }

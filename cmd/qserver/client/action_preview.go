@@ -16,7 +16,7 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// actionPreview is what a bulk action would change. What an older server cannot tell stays nil.
+// actionPreview is what a bulk action would change.
 type actionPreview struct {
 	apitypes.Count
 	server string
@@ -109,16 +109,11 @@ func (c *bulkCommand) needsSelection(request *bulkRequest) bool {
 }
 
 // countPurge counts the messages that a purge would delete. If samples are to be shown, it requests a preview.
-// Otherwise, or if the server refuses or is too old to give one, it uses the queue's counters.
+// Otherwise, or if the server refuses one, it uses the queue's counters.
 func (c *bulkCommand) countPurge(ctx context.Context, request *bulkRequest) (count apitypes.Count, err error) {
 	if c.showsSamples() {
 		count, err = c.countSelected(ctx, request)
-		if gotPreview := count.States != nil; gotPreview {
-			return count, err
-		}
-
-		_, refused := errors.AsType[*remote.RefusedError](err)
-		if err != nil && !refused {
+		if _, refused := errors.AsType[*remote.RefusedError](err); !refused {
 			return count, err
 		}
 	}
@@ -157,10 +152,6 @@ func (p *actionPreview) stateCountsText() string {
 			parts = append(parts, fmt.Sprint(count, " ", state))
 		}
 	}
-
-	if len(parts) == 0 { // an older server sends only the total
-		return fmt.Sprint(p.Count.Count, " ", p.action.State)
-	}
 	return strings.Join(parts, ", ")
 }
 
@@ -184,8 +175,8 @@ func (p *actionPreview) text(width int) string {
 	}
 	writeFieldCounts(screen, p.Fields)
 
-	if warning := unreadText(p.Unread, p.action.State); searches && warning != "" {
-		line("%s", warning)
+	if p.Unread != nil && *p.Unread > 0 {
+		line("%s", unreadText(*p.Unread, p.action.State))
 	}
 	if p.Expired > 0 {
 		line("skipping %d expired %s; to select only those, add -error expired",

@@ -82,8 +82,7 @@ func (c *bulkCommand) run(ctx context.Context, request *bulkRequest) error {
 	return c.runConfirmed(ctx, request)
 }
 
-// prepare validates the request's queues and resolves its filters. It returns an error if the server is too old
-// for a filter and would ignore it.
+// prepare validates the request's queues and resolves its filters.
 func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	if strings.Contains(request.To, "*") {
 		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(request.To))
@@ -102,23 +101,20 @@ func (c *bulkCommand) prepare(ctx context.Context, request *bulkRequest) error {
 	destination.stderr = c.commentary() // the jobs do move, so this is only a hint
 	destination.warnAmbiguousUnused(ctx, request.To)
 
-	if err := checkGroupFilter(ctx, c.server, request.Filter.Group); err != nil {
-		return err
-	}
 	if err := request.resolveBatchFilter(ctx, c.server, c.queue, c.commentary()); err != nil {
 		return err
 	}
 	if err := request.resolveErrorFilter(ctx, c.server, c.queue); err != nil {
 		return err
 	}
-	if err := request.checkJobSelectors(ctx, c.server, c.queue); err != nil {
+	if err := request.checkJobSelectors(); err != nil {
 		return err
 	}
 
 	return request.warnOfDelayed(ctx, c.server, c.queue, c.stderr)
 }
 
-// runDry prints the preview as the command's result. It sends only GET requests, which change nothing in any release.
+// runDry prints the preview as the command's result. It sends only GET requests.
 func (c *bulkCommand) runDry(ctx context.Context, request *bulkRequest) error {
 	preview, err := c.preview(ctx, request)
 	if err != nil {

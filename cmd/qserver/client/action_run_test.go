@@ -12,16 +12,14 @@ import (
 	"testing"
 )
 
-// A server of 1.5 ignores unknown parameters, and tells neither states nor unread bodies.
-func TestDryRunOnAnOlderServer(t *testing.T) {
+func TestDryRunOnlyReads(t *testing.T) {
 	answers := map[string]json.RawMessage{
-		"GET /api/v1/queues/mail/count":    []byte(`{"count": 6, "search": "x"}`),
-		"GET /api/v1/queues/mail/messages": []byte(`{"messages": [], "search": "x"}`),
+		"GET /api/v1/queues/mail/count": []byte(`{"count": 6, "states": {"ready": 4, "delayed": 2}, "search": "x", "unread": 1}`),
 	}
 	for line, want := range map[string]string{
-		"purge mail":                 "SERVER: 12 ready, 1 delayed, 2 reserved\n",
-		"purge mail -search x":       "SERVER: 6 waiting\nunread bodies: unknown",
-		"purge mail -search x -json": `"count":6,"search":"x"}`,
+		"purge mail":                 "SERVER: 4 ready, 2 delayed\n",
+		"purge mail -search x":       "SERVER: 4 ready, 2 delayed\nunread bodies: 1",
+		"purge mail -search x -json": `"count":6,`,
 		"move mail b":                "would move 6 ready",
 		"redrive mail":               "would redrive 6 dead",
 		"redrive mail -delete":       "would delete 6 dead",
@@ -40,7 +38,6 @@ func TestRefusalsPrecedeTheQuestion(t *testing.T) {
 		{"me", `{"user": "bob", "rights": "see=*"}`, "user bob needs the permission maintain on mail"},
 		{"me", `{"user": "bob", "rights": "all=mail"}`, "user bob needs the permission maintain on slow"},
 		{"replication", `{"role": "slave"}`, "SERVER is a slave"},
-		{"status", `{"messages": {}, "format": 3}`, "-group-limit needs data format 4"},
 	} {
 		answers := map[string]json.RawMessage{"GET /api/v1/" + tt.path: []byte(tt.response)}
 		got := runWithAnswers(t, answers, "move", "mail", "slow", "-group-limit", "1")

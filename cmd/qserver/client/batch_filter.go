@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
@@ -29,7 +30,7 @@ func (b *bulkRequest) registerBatchFlag(flags *cli.Flags) {
 }
 
 // resolveBatchFilter replaces the reference of -batch with the batch's ID, and says so on notes. All requests of the
-// command then select the same batch, even if it finishes or its name is reused. It fails if the server is too old.
+// command then select the same batch, even if it finishes or its name is reused.
 func (b *bulkRequest) resolveBatchFilter(
 	ctx context.Context, server *remote.Server, queue string, notes io.Writer,
 ) error {
@@ -37,15 +38,16 @@ func (b *bulkRequest) resolveBatchFilter(
 		return nil
 	}
 
-	var echo apitypes.MessageList
+	var list apitypes.MessageList
 	query := url.Values{"batch": {*b.Filter.Batch}, "limit": {"1"}, "state": {"reserved"}} // the cheapest state
-	if err := getAndCheckFilters(ctx, server, withQuery(queuePath(queue, "messages"), query), query, &echo); err != nil {
+	uri := withQuery(queuePath(queue, "messages"), query)
+	if err := server.Send(ctx, http.MethodGet, uri, nil, &list); err != nil {
 		return err
 	}
 
-	if echo.Batch != *b.Filter.Batch {
-		fmt.Fprintf(notes, "%s is batch %s\n", cli.Quoted(*b.Filter.Batch), cli.Printable(echo.Batch))
+	if list.Batch != *b.Filter.Batch {
+		fmt.Fprintf(notes, "%s is batch %s\n", cli.Quoted(*b.Filter.Batch), cli.Printable(list.Batch))
 	}
-	b.Filter.Batch = &echo.Batch
+	b.Filter.Batch = &list.Batch
 	return nil
 }

@@ -80,7 +80,7 @@ func batches(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	default:
 		err = run.list(ctx, batchesPath, "")
 	}
-	return explainNoBatches(err)
+	return err
 }
 
 // splitBatchReference returns the two parts of QUEUE:NAME, or else only text. A queue's name may have colons.
@@ -89,16 +89,6 @@ func splitBatchReference(text string) []string {
 		return []string{text[:colon], text[colon+1:]}
 	}
 	return []string{text}
-}
-
-var errNoBatches = tooOldError("use batches")
-
-// explainNoBatches rewords an older server's refusal of a request about batches, and returns any other error as it is.
-func explainNoBatches(err error) error {
-	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
-		return errNoBatches
-	}
-	return err
 }
 
 // batchesRun is one run of qserver batches.

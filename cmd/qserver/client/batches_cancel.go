@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -36,11 +34,7 @@ func (r batchesRun) cancel(ctx context.Context, queue, name string, yes bool) er
 	}
 
 	var canceled apitypes.BatchCancellation
-	err := r.server.Send(ctx, http.MethodPost, uri, nil, &canceled)
-	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
-		return tooOldError("cancel a batch")
-	}
-	if err != nil {
+	if err := r.server.Send(ctx, http.MethodPost, uri, nil, &canceled); err != nil {
 		return err
 	}
 
@@ -85,8 +79,6 @@ func awaitRemoval(
 			return 0, nil
 		case err == nil && batch.Pending == batch.Stopping:
 			return batch.Stopping, nil
-		case err == nil && !batch.Canceled:
-			return 0, errors.New("a server before release 1.9 has taken over, and runs them")
 		case err == nil && batch.Refusal != "":
 			return 0, cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; the server keeps trying", cli.Printable(batch.Refusal)))
 		case err == nil:

@@ -24,7 +24,6 @@ func TestAwaitRemoval(t *testing.T) {
 		"finished":          {lastErr: refusal(http.StatusNotFound)},
 		"callback waits":    {last: apitypes.BatchStatus{ID: 7, Canceled: true}},
 		"name reused":       {last: apitypes.BatchStatus{ID: 8, Pending: 5}},
-		"older leader":      {last: apitypes.BatchStatus{ID: 7, Pending: 5}, fails: true},
 		"no leader returns": {lastErr: refusal(http.StatusServiceUnavailable), fails: true},
 	} {
 		t.Run(name, func(t *testing.T) {

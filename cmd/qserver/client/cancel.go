@@ -72,8 +72,7 @@ func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 	return err
 }
 
-// cancelByKey cancels the jobs with a key. An older server ignores running and cancels only the waiting ones, which is
-// reported as an error.
+// cancelByKey cancels the jobs with a key.
 func cancelByKey(
 	ctx context.Context, server *remote.Server, queue, key string, running bool,
 ) (answer apitypes.Canceled, err error) {
@@ -88,12 +87,7 @@ func cancelByKey(
 	}
 	err = server.Send(ctx, http.MethodDelete, uri, nil, &answer)
 
-	onlyWaiting := (err == nil && !answer.Running) || remote.FoundNoWaitingJob(err)
-	if running && onlyWaiting {
-		return answer, fmt.Errorf("%d waiting %s canceled, but %w",
-			answer.Canceled, cli.Plural(answer.Canceled, "message"), tooOldError("cancel a running job"))
-	}
-	if remote.FoundNoWaitingJob(err) {
+	if !running && remote.RefusedAs(err, apitypes.CodeNotFound) {
 		return answer, fmt.Errorf("%w; if the job is running, add -running", err)
 	}
 	return answer, err
@@ -105,9 +99,6 @@ func cancelByID(
 ) (answer apitypes.Canceled, err error) {
 	runningPath := queuePath(queue, fmt.Sprint("running/", id))
 	err = server.Send(ctx, http.MethodDelete, runningPath, nil, &answer)
-	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
-		return answer, tooOldError("cancel a job by its ID")
-	}
 	if !remote.RefusedAs(err, apitypes.CodeNotFound) {
 		return answer, err
 	}

@@ -32,3 +32,12 @@ func TestCancelOfAWaitingJobFailsUnlessItIsDurable(t *testing.T) {
 		t.Errorf("got %v, want the error of the commit", err)
 	}
 }
+
+func TestCancelSuggestsRunning(t *testing.T) {
+	for flag, want := range map[string]bool{"-running=false": true, "-running": false} {
+		got := runCommand(t, "cancel", "hooks", "gone", flag)
+		if strings.Contains(got, "if the job is running, add -running") != want {
+			t.Errorf("cancel %s of an unknown key: got %q, want the hint: %t", flag, got, want)
+		}
+	}
+}

@@ -195,9 +195,6 @@ func fetchClassPages(ctx context.Context, server *remote.Server, operands []stri
 			Next string
 		}
 		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
-			if refusedWith(err, http.StatusNotFound) && lacksClassesEndpoint(ctx, server) {
-				return nil, tooOldError("count job classes")
-			}
 			return nil, err
 		}
 
@@ -219,13 +216,6 @@ func fetchClassBacklog(ctx context.Context, server *remote.Server, queue, state 
 		return nil, err
 	}
 	return backlog, nil
-}
-
-// lacksClassesEndpoint reports whether the server is too old to count job classes. It sends a request without a queue,
-// because an unknown queue would cause a 404 too.
-func lacksClassesEndpoint(ctx context.Context, server *remote.Server) bool {
-	err := server.Send(ctx, http.MethodGet, listPath("classes", nil), nil, new(classReport))
-	return refusedWith(err, http.StatusNotFound)
 }
 
 // writeClasses prints the attempts of each job class. The column "skipped" appears only if a class has any.

@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 }
 
 // fakeServer answers as admin/api/openapi.yaml describes, from testdata/answers.json: the answer to a request has its method and address as key. A
-// key ends before the query if any will do. With the key "older", it does not know the state waiting.
+// key ends before the query if any will do. STATE in an answer stands for the requested state.
 type fakeServer struct {
 	t       *testing.T
 	answers map[string]json.RawMessage
@@ -52,14 +52,12 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !ok:
 		w.WriteHeader(http.StatusNotFound)
-		fmt.Fprintf(w, `{"error": "no answer for %s"}`, key)
+		fmt.Fprintf(w, `{"error": "no answer for %s", "code": "not_found", "applied": "no"}`, key)
 		return
 	case json.Unmarshal(answer, &refused) == nil && refused.Count != nil && json.Unmarshal(body, &action) == nil && action.Expect != nil && *action.Expect != *refused.Count:
 		w.WriteHeader(http.StatusConflict)
-		answer = fmt.Appendf(nil, `{"error": "%d messages match, not %d", "count": %d}`, *refused.Count, *action.Expect, *refused.Count)
-	case f.answers["older"] != nil && bytes.Contains(body, []byte(`"state":"waiting"`)):
-		w.WriteHeader(http.StatusBadRequest)
-		answer = []byte(`{"error": "unknown state \"waiting\"; use ready, delayed, reserved or dead"}`)
+		answer = fmt.Appendf(nil, `{"error": "%d messages match, not %d", "count": %d, "code": "selection_outdated", "applied": "no"}`,
+			*refused.Count, *action.Expect, *refused.Count)
 	case bytes.HasPrefix(answer, []byte(`{"error": "user `)):
 		w.WriteHeader(http.StatusForbidden)
 	case answer[0] == '"': // no JSON, but text
@@ -69,7 +67,8 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		answer = []byte(text)
 	}
-	w.Write(answer)
+	state := strings.Replace(r.URL.Query().Get("state"), "live", "ready", 1)
+	w.Write(bytes.ReplaceAll(answer, []byte("STATE"), []byte(state)))
 }
 
 func startFake(t *testing.T) (*fakeServer, string) {
@@ -193,7 +192,6 @@ func TestCommands(t *testing.T) {
 		{"cancel", "hooks", "k 1"},
 		{"cancel", "hooks", "gone"},
 		{"cancel", "hooks", ""},
-		{"cancel", "hooks", "old", "-running"},
 		{"cancel", "hooks"},
 		{"cancel", "hooks", "k", "-id", "7"},
 		{"cancel", "hooks", "-id", "7", "-id", "8"},
@@ -217,7 +215,7 @@ func TestPutLines(t *testing.T) {
 			}
 			if string(m.Base64) == "wrong" {
 				w.WriteHeader(http.StatusBadRequest)
-				fmt.Fprintf(w, `{"error": "line %d: wrong; the messages before it are stored", "ids": %s}`, len(ids)+1, mustJSON(ids))
+				fmt.Fprintf(w, `{"error": "line %d: wrong; the messages before it are stored", "code": "invalid", "applied": "partly", "ids": %s}`, len(ids)+1, mustJSON(ids))
 				return
 			}
 			ids = append(ids, len(ids))

@@ -42,8 +42,7 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 			continue
 		}
 
-		// Older servers ignore the prefix parameter, so check it here too.
-		if strings.HasPrefix(name, prefix) && plainName.MatchString(name) {
+		if plainName.MatchString(name) {
 			names = append(names, name)
 		}
 	}

@@ -42,12 +42,7 @@ func requestCount(
 	if err != nil {
 		return count, fmt.Errorf("%s: %w", server.Admin, err)
 	}
-
-	// The response repeats the filters that were applied. An older server ignores those that it does not know.
-	applied := apitypes.MessageList{
-		Class: count.Class, Search: count.Search, IgnoreCase: count.IgnoreCase, Batch: count.Batch,
-	}
-	return count, checkApplied(query, applied)
+	return count, nil
 }
 
 // readCount passes the progress lines of a count's response to report, and returns the result that follows them.

@@ -52,12 +52,6 @@ func fetchErrorGroups(
 		return errorList{}, err
 	}
 
-	if query.class != nil {
-		// An older server ignores the class parameter. Fail rather than show the errors of other classes.
-		if err := checkClassOfRows(rows, query.endpoint, *query.class); err != nil {
-			return errorList{}, err
-		}
-	}
 	if partial || slices.ContainsFunc(rows, isPartialRow) { // only retries have these fields
 		fmt.Fprintln(stderr,
 			"not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
@@ -83,25 +77,6 @@ func isPartialRow(row json.RawMessage) bool {
 		return false
 	}
 	return group.Partial
-}
-
-// checkClassOfRows returns errOlderServer if the rows show that the server ignored the class parameter. Such a server
-// sends errors and retries without a breakdown by job class, and failures of every job class.
-func checkClassOfRows(rows []json.RawMessage, endpoint, class string) error {
-	groups, err := remote.Decode[apitypes.ErrorGroup](rows)
-	for _, group := range groups {
-		var classIgnored bool
-		if endpoint == "failures" {
-			classIgnored = group.Class != class
-		} else {
-			classIgnored = group.Classes == nil && !group.ClassesPartial
-		}
-
-		if classIgnored {
-			return errOlderServer
-		}
-	}
-	return err
 }
 
 // errorLabel formats an error as listings show it: "[CLASS] message", or only the message if class is "".

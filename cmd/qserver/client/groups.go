@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/internal/value"
-	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -33,37 +31,6 @@ func groupLimitFlag(to *json.RawMessage) func(string) error {
 		*to = fmt.Appendf(nil, "%q", limit)
 		return err
 	}
-}
-
-// checkGroupFilter returns an error if group is not nil and the server cannot select by message group. An older server
-// would silently ignore the filter in a list or a count.
-func checkGroupFilter(ctx context.Context, server *remote.Server, group *string) error {
-	if group == nil {
-		return nil
-	}
-	return checkGroupFormat(ctx, server, "-group")
-}
-
-// checkGroupFormat returns an error about the named flag if the server has no message groups. The check is skipped if
-// the server is still recovering, or if the user may not read its status.
-func checkGroupFormat(ctx context.Context, server *remote.Server, flag string) error {
-	var status apitypes.Status
-	err := server.Send(ctx, http.MethodGet, "/api/v1/status", nil, &status)
-	if refusedWith(err, http.StatusForbidden) {
-		return nil // the user may see only some queues. An older server still refuses to change a group's messages
-	}
-	if err != nil {
-		return err
-	}
-
-	recovering := status.Messages == nil
-	supportsGroups := status.Format >= queue.Format4
-	if recovering || supportsGroups {
-		return nil
-	}
-
-	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s needs data format %d, which is not active on this server; "+
-		"upgrade it, or see qserver status for what holds the format back", flag, queue.Format4))
 }
 
 // writeMessageGroups prints a blank line and a table of a queue's message groups, or nothing if there are none.

@@ -39,19 +39,10 @@ func limitRows[T any](rows []T, limit int, stderr io.Writer) []T {
 	return shown
 }
 
-// unreadText says how many bodies a search of one state could not read, or returns "" if it read all. unread is nil if
-// the server does not tell.
-func unreadText(unread *int64, state string) string {
-	switch {
-	case unread == nil:
-		return fmt.Sprintf("unread bodies: unknown, because this server is too old to count them; "+
-			"other %s messages may contain the text", state)
-	case *unread == 0:
-		return ""
-	}
-
+// unreadText says how many bodies a search of one state could not read.
+func unreadText(unread int64, state string) string {
 	return fmt.Sprintf("unread bodies: %d; these %s messages were left out, but may contain the text (docs/erasure.md)",
-		*unread, state)
+		unread, state)
 }
 
 // hintWiderSearch suggests how to widen a search that found nothing. It prints nothing without -search.
@@ -170,7 +161,7 @@ func (b *bulkRequest) hintCallbackMatches(ctx context.Context, server *remote.Se
 		return err
 	})
 
-	if err != nil && !remote.RefusedAs(err, apitypes.CodeUnsupported) { // an older server has no batches
+	if err != nil {
 		fmt.Fprintf(stderr, "cannot search the callbacks of batches: %s\n", cli.Printable(err.Error()))
 	}
 }

@@ -15,7 +15,6 @@ func TestHistoryExplainsItsResult(t *testing.T) {
 		status         int
 		response, want string
 	}{
-		{400, `{"error":"query parameter error would be ignored"}`, "too old to apply -error"},
 		{200, `{"ignored":[],"coverage":[{}]}`, "the log masks secrets"},
 		{200, `{"ignored":[],"coverage":[{}],"jobs":[{"attempts":[{"error":"token: [masked]"}]}]}`, "[masked] matches any value"},
 		{200, `{"ignored":[],"coverage":[{},{"node":"master/slave","error":"x"}]}`, "\nonly this server was searched"},

@@ -99,8 +99,8 @@ func importJobs(ctx context.Context, args, environ []string, stdout, stderr io.W
 	}
 	im.source = operands[0]
 
-	if filter := im.selected.Filter; filter.IgnoreCase && filter.Search == nil {
-		return errCaseWithoutSearch
+	if err := im.selected.checkIgnoreCase(); err != nil {
+		return err
 	}
 	if err := im.resolveStates(); err != nil {
 		return err

@@ -5,11 +5,9 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"math"
-	"net/http"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -131,10 +129,8 @@ func (im *importer) check(ctx context.Context, plan *importPlan, rows []queue.Ro
 	}
 
 	var lines bytes.Buffer
-	var hasDead bool
 	encoder := json.NewEncoder(&lines)
 	for i := range rows {
-		hasDead = hasDead || im.staysDead(&rows[i])
 		if err := encoder.Encode(im.candidate(&rows[i], plan)); err != nil {
 			return err
 		}
@@ -144,14 +140,6 @@ func (im *importer) check(ctx context.Context, plan *importPlan, rows []queue.Ro
 	err := im.outlastFailover(ctx, func(ctx context.Context) error {
 		return postLines(ctx, im.server, queuePath(plan.To, "import-check"), lines.Bytes(), &checked)
 	})
-	if remote.RefusedAs(err, apitypes.CodeUnsupported) {
-		return tooOldError("import jobs")
-	}
-	if refused, ok := errors.AsType[*remote.RefusedError](err); ok && refused.Status == http.StatusBadRequest && hasDead {
-		// Release 1.8 refuses the field dead.
-		return fmt.Errorf("%w, or pass -dead to make them ready, or -state ready,delayed to leave them out",
-			tooOldError("import dead letters as such"))
-	}
 	if err != nil {
 		return err
 	}

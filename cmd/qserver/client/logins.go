@@ -40,9 +40,6 @@ func logins(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	}
 
 	raw, err := requestJSON(ctx, server, http.MethodGet, "/api/v1/logins", nil)
-	if refusedWith(err, http.StatusNotFound) {
-		return namedServerTooOldError(ctx, server, "record logins")
-	}
 	if err != nil {
 		return err
 	}

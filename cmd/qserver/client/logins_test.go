@@ -16,13 +16,8 @@ func TestLogins(t *testing.T) {
 		{users, "-json=false", `idle +not seen .*\nphp +2025-06-.*\nworker +now \(8 open\) .* web1:9 .*\n$`},
 		{incomplete, "-json=false", `idle .*\nexit code 1: the list is incomplete.*\n  q2:1: no response`},
 		{incomplete, "-json", `^{"users":.*}\nexit code 1: the list is incomplete`},
-		{"", "-json", `^exit code 1: .* too old to record logins`},
 	} {
-		answers := map[string]json.RawMessage{}
-		if tt.response != "" {
-			answers["GET /api/v1/logins"] = json.RawMessage(tt.response)
-		}
-
+		answers := map[string]json.RawMessage{"GET /api/v1/logins": json.RawMessage(tt.response)}
 		if got := runWithAnswers(t, answers, "logins", tt.flag); !regexp.MustCompile(tt.want).MatchString(got) {
 			t.Errorf("logins %s with the response %s: got %q, want %q", tt.flag, tt.response, got, tt.want)
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
@@ -55,7 +56,7 @@ func writeMessages(
 type rawMessagePage = struct {
 	Messages []json.RawMessage
 	Next     string
-	Unread   *int64 // the number of bodies that a search could not read; nil if the server omits it
+	Unread   int64 // the number of bodies that a search could not read
 }
 
 // readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. count
@@ -65,17 +66,16 @@ func readMessages(
 	ctx context.Context, server *remote.Server, queue string, query url.Values, limit int,
 	stderr io.Writer, use func([]json.RawMessage) error,
 ) (count int, more bool, err error) {
-	var unreadByPage []*int64 // nil for a page whose server is too old to count unread bodies
+	var unread int64
 	var useErr error
 
 	uri := withQuery(queuePath(queue, "messages"), query)
 	for uri != "" && count < limit {
-		// An older server ignores filters that it does not know, so the response is checked against query.
 		var page rawMessagePage
-		if err := getAndCheckFilters(ctx, server, uri, query, &page); err != nil {
+		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
 			return count, false, err
 		}
-		unreadByPage = append(unreadByPage, page.Unread)
+		unread += page.Unread
 
 		rows := firstRows(page.Messages, limit-count)
 		count += len(rows)
@@ -88,29 +88,10 @@ func readMessages(
 		}
 	}
 
-	warnOfUnreadBodies(stderr, query, sumUnreadBodies(unreadByPage))
+	if unread > 0 {
+		fmt.Fprintln(stderr, unreadText(unread, query.Get("state")))
+	}
 	return count, more, useErr
-}
-
-// sumUnreadBodies adds up counts of unread bodies, or returns nil if any is unknown.
-func sumUnreadBodies(counts []*int64) *int64 {
-	var sum int64
-	for _, count := range counts {
-		if count == nil {
-			return nil
-		}
-		sum += *count
-	}
-	return &sum
-}
-
-// warnOfUnreadBodies warns that a search may have missed messages whose bodies the server could not read. unread is
-// their number, or nil if it is unknown. It prints nothing if query is not a search.
-func warnOfUnreadBodies(stderr io.Writer, query url.Values, unread *int64) {
-	warning := unreadText(unread, query.Get("state"))
-	if query.Has("search") && warning != "" {
-		fmt.Fprintln(stderr, warning)
-	}
 }
 
 // writeMessageTexts decodes messages and prints them as text. It continues after an error, and returns all errors.

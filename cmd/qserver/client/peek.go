@@ -62,7 +62,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 
 	hasKey := key != nil
 	hasID := len(operands) == 2
-	if err := command.checkSelectors(ctx, hasKey, hasID); err != nil {
+	if err := command.checkSelectors(hasKey, hasID); err != nil {
 		return err
 	}
 	if err := command.selected.resolveBatchFilter(ctx, command.server, command.queue, io.Discard); err != nil {
@@ -81,8 +81,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	}
 }
 
-// checkSelectors returns an error if the selectors conflict, or if the server cannot apply -group.
-func (p *peeker) checkSelectors(ctx context.Context, hasKey, hasID bool) error {
+// checkSelectors returns a usage error if the selectors conflict.
+func (p *peeker) checkSelectors(hasKey, hasID bool) error {
 	selectsOneMessage := hasKey || hasID
 	if selectsOneMessage && p.selected.hasJobFilter() {
 		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
@@ -91,15 +91,10 @@ func (p *peeker) checkSelectors(ctx context.Context, hasKey, hasID bool) error {
 		return cli.UsageError("peek: -batch cannot be combined with ID or -key")
 	}
 
-	// An older server would silently ignore -group.
-	if err := checkGroupFilter(ctx, p.server, p.selected.Filter.Group); err != nil {
-		return err
-	}
-
 	if hasKey && hasID {
 		return cli.UsageError("peek: give ID or -key, not both")
 	}
-	return nil
+	return p.selected.checkIgnoreCase()
 }
 
 // printByIDOperand parses a message ID from the command line, and prints that message.

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 
@@ -54,15 +53,10 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	return bulk.run(ctx, &bulkRequest{Do: "purge"})
 }
 
-// purgeSelected deletes the ready and delayed messages that match a filter. If the server is too old to select
-// both states at once, it runs one action for each.
+// purgeSelected deletes the ready and delayed messages that match a filter.
 func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) error {
 	request := bulkRequest{Do: "delete", State: apitypes.Waiting, Filter: selected.Filter}
-	err := c.run(ctx, &request)
-	if lacksOption(err) {
-		return c.purgeEachState(ctx, selected)
-	}
-	if err != nil {
+	if err := c.run(ctx, &request); err != nil {
 		return err
 	}
 
@@ -71,24 +65,6 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected bulkRequest) e
 		c.hintUnpurged(ctx, request)
 	}
 	return nil
-}
-
-// purgeEachState deletes the selected ready messages and then the delayed ones, for a server that is too old to do both
-// in one action. Skipped messages do not stop it, but are reported at the end.
-func (c *bulkCommand) purgeEachState(ctx context.Context, selected bulkRequest) error {
-	fmt.Fprintln(c.stderr,
-		"this server is older and misses messages that come due during the purge; check the group afterwards")
-
-	// Delete the ready messages first: deleting a retry that holds the group would let them run.
-	readyErr := c.run(ctx, &bulkRequest{Do: "delete", State: "ready", Filter: selected.Filter})
-	if readyErr != nil && !errors.Is(readyErr, errSkipped) {
-		return readyErr
-	}
-
-	if err := c.run(ctx, &bulkRequest{Do: "delete", State: "delayed", Filter: selected.Filter}); err != nil {
-		return err
-	}
-	return readyErr
 }
 
 // hintUnpurged prints how many live messages still match after a purge, if any do.

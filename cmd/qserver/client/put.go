@@ -134,7 +134,7 @@ type httpTarget struct {
 
 func (t httpTarget) enqueue(ctx context.Context, message newMessage) (enqueued putResult, err error) {
 	err = t.server.Send(ctx, http.MethodPost, queuePath(t.queue, "messages"), message, &enqueued)
-	return enqueued, explainNoBatchFields(err)
+	return enqueued, err
 }
 
 func (t httpTarget) enqueueBatch(ctx context.Context, batch []byte) (enqueued apitypes.Enqueued, err error) {
@@ -142,15 +142,7 @@ func (t httpTarget) enqueueBatch(ctx context.Context, batch []byte) (enqueued ap
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
 		enqueued.IDs = refused.IDs // the lines before the refused one were stored
 	}
-	return enqueued, explainNoBatchFields(err)
-}
-
-// explainNoBatchFields rewords an older server's refusal of -callback or -join, and returns any other error as it is.
-func explainNoBatchFields(err error) error {
-	if lacksOption(err) {
-		return errNoBatches
-	}
-	return err
+	return enqueued, err
 }
 
 // postLines sends NDJSON to the server, and decodes the response into answer.

@@ -44,7 +44,7 @@ func newBodyLimit(ctx context.Context, server *remote.Server, queue string) body
 		header := response.Header.Get(apitypes.MaxItemSizeHeader)
 		limit, err := strconv.ParseInt(header, 10, 64)
 		if err != nil {
-			return largestBody, nil // an older server does not send the header
+			return largestBody, nil // a proxy may drop the header
 		}
 		return limit, nil
 	})

@@ -99,10 +99,7 @@ func (report *queueReport) fetch(ctx context.Context, server *remote.Server, nam
 	}
 
 	report.Groups, err = fetchFirstPage(ctx, server, queuePath(name, "groups"), url.Values{}, "groups")
-	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
-		return err
-	}
-	return nil
+	return err
 }
 
 // fetchFirstPage requests the first shownRows rows of a list, which are in the named field of the response. It modifies

@@ -4,15 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"strconv"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/apitypes"
 )
 
 // commonFlags returns a flag set with the flags that most commands have: those that select the server, and -json, which
@@ -101,15 +98,4 @@ func firstRows[T any](rows []T, limit int) []T {
 func refusedWith(err error, status int) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
 	return ok && refused.Status == status
-}
-
-// lacksOption reports whether err is from an older server that has the endpoint, but not one of the request's options.
-func lacksOption(err error) bool {
-	return refusedWith(err, http.StatusBadRequest) && remote.RefusedAs(err, apitypes.CodeUnsupported)
-}
-
-// tooOldError returns an error that says that the server is too old for a task, such as "count job classes".
-func tooOldError(task string) error {
-	err := fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", task)
-	return cli.WithCode(cli.ExitNotDone, err)
 }

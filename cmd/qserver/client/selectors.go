@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -137,90 +136,36 @@ func (b *bulkRequest) query() url.Values {
 	return query
 }
 
-var errOlderServer = tooOldError("select by job class or with -search")
-
-// getAndCheckFilters requests a list or count of messages and decodes it into result. It fails if the server has
-// ignored a class or search filter of query. uri must already contain query.
-func getAndCheckFilters(ctx context.Context, server *remote.Server, uri string, query url.Values, result any) error {
-	if query.Has("ignore_case") && !query.Has("search") {
-		return errCaseWithoutSearch
-	}
-
-	var response json.RawMessage
-	if err := server.Send(ctx, http.MethodGet, uri, nil, &response); err != nil {
-		return err
-	}
-
-	var echo apitypes.MessageList
-	if err := json.Unmarshal(response, &echo); err != nil {
-		return err
-	}
-	if err := checkApplied(query, echo); err != nil {
-		return err
-	}
-
-	return json.Unmarshal(response, result)
-}
-
-// checkApplied returns an error if the server has ignored the batch, class, search or ignore_case parameter of query,
-// as an older one does. A server that applies them echoes them in its response. Check every response, because the
-// leader can change between two requests.
-func checkApplied(query url.Values, echo apitypes.MessageList) error {
-	classIgnored := query.Has("class") && echo.Class == ""
-	searchIgnored := query.Has("search") && echo.Search == ""
-	if classIgnored || searchIgnored {
-		return errOlderServer
-	}
-
-	if query.Has("batch") && echo.Batch == "" {
-		return errNoBatches
-	}
-	if query.Has("ignore_case") && !echo.IgnoreCase {
-		return tooOldError("search with -ignore-case")
-	}
-	return nil
-}
-
-// checkJobSelectors returns an error if an action cannot apply -class and -search.
-func (b *bulkRequest) checkJobSelectors(ctx context.Context, server *remote.Server, queue string) error {
-	if !b.hasJobFilter() {
-		return nil
-	}
-	if b.IDs != nil {
+// checkJobSelectors returns a usage error if an action cannot apply -class, -search or -ignore-case.
+func (b *bulkRequest) checkJobSelectors() error {
+	if b.hasJobFilter() && b.IDs != nil {
 		return cli.UsageError("-id cannot be combined with -class or -search: omit one of them")
 	}
+	return b.checkIgnoreCase()
+}
 
-	// An older server ignores these filters, so try them on a harmless listing first.
-	probe := bulkRequest{State: "reserved"} // the cheapest state to search
-	probe.Filter.Class = b.Filter.Class
-	probe.Filter.Search = b.Filter.Search
-	probe.Filter.IgnoreCase = b.Filter.IgnoreCase
-	query := probe.query()
-	query.Set("limit", "1")
-
-	uri := withQuery(queuePath(queue, "messages"), query)
-	var unusedResponse struct{}
-	return getAndCheckFilters(ctx, server, uri, query, &unusedResponse)
+// checkIgnoreCase returns a usage error for -ignore-case without -search.
+func (b *bulkRequest) checkIgnoreCase() error {
+	if b.Filter.IgnoreCase && b.Filter.Search == nil {
+		return errCaseWithoutSearch
+	}
+	return nil
 }
 
 // errorEndpoints maps a message state to the endpoint that lists its errors.
 var errorEndpoints = map[string]string{"dead": "errors", apitypes.Retrying: "retries"}
 
 // resolveErrorFilter lets the user paste a row of qserver dead or qserver retries into -error. Such a row, as in
-// "[SendInvoice] Timeout", may have a job class and escapes that the stored error lacks. resolveErrorFilter requests
-// the same listing, finds the row, and sets b.Filter to its error and job class. If an error has exactly the given
-// text, or no row matches, the filter is unchanged.
+// "[SendInvoice] Timeout", may have a job class and escapes that the stored error lacks, and the shell may have
+// removed its quotes. resolveErrorFilter requests the same listing, finds the row, and sets b.Filter to its error and
+// job class. If an error has exactly the given text, or no row matches, the filter is unchanged.
 func (b *bulkRequest) resolveErrorFilter(ctx context.Context, server *remote.Server, queue string) error {
 	endpoint, hasListing := errorEndpoints[b.State]
-	if b.Filter.Error == nil || !hasListing {
+	if b.Filter.Error == nil || *b.Filter.Error == "" || !hasListing {
 		return nil
 	}
 
 	pasted := *b.Filter.Error
-	if !strings.ContainsAny(pasted, `[\`) { // it has neither a class prefix nor an escape
-		return nil
-	}
-
 	groups, err := fetchListedErrors(ctx, server, endpoint, queue)
 	if err != nil {
 		return err
@@ -274,14 +219,18 @@ func (b *bulkRequest) requireListedClass(class string) error {
 // findListedError searches groups for the error that a listing shows as label, such as "[SendInvoice] Timeout". It
 // returns that error's job class, which may be "", and its message.
 func findListedError(groups []apitypes.ErrorGroup, label string) (class, message string, found bool) {
-	wanted := cli.Selector(label) // its quotes may be escaped or not
+	wanted := cli.UnescapeQuotes(cli.Printable(label))
 
-	for _, group := range groups {
-		// Try each label that a listing can show: with one of the row's job classes, or with none.
-		candidates := append(group.Classes, apitypes.ClassCount{Class: group.Class}, apitypes.ClassCount{})
-		for _, candidate := range candidates {
-			if errorLabel(candidate.Class, group.Error) == wanted {
-				return candidate.Class, group.Error, true
+	// A row that matches with its quotes takes precedence over one from which the shell may have removed them.
+	for _, quote := range []string{"'", ""} {
+		for _, group := range groups {
+			// Try each label that a listing can show: with one of the row's job classes, or with none.
+			candidates := append(group.Classes, apitypes.ClassCount{Class: group.Class}, apitypes.ClassCount{})
+			for _, candidate := range candidates {
+				listed := cli.UnescapeQuotes(errorLabel(candidate.Class, group.Error))
+				if strings.ReplaceAll(listed, "'", quote) == wanted {
+					return candidate.Class, group.Error, true
+				}
 			}
 		}
 	}
@@ -293,8 +242,7 @@ func findListedError(groups []apitypes.ErrorGroup, label string) (class, message
 func (b *bulkRequest) writeSelected(
 	ctx context.Context, server *remote.Server, queue string, limit int, asJSON bool, stdout, stderr io.Writer,
 ) (int, error) {
-	// An older server would silently ignore -group.
-	if err := checkGroupFilter(ctx, server, b.Filter.Group); err != nil {
+	if err := b.checkIgnoreCase(); err != nil {
 		return 0, err
 	}
 

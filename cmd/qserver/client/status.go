@@ -199,7 +199,7 @@ func writeStatusHeadline(w io.Writer, status *apitypes.Status, peers json.RawMes
 	case status.Ready:
 		state = "ready"
 	case isHealthySlave(status, peers):
-		state = "healthy slave, " + state // scripts match the rest, which earlier releases printed alone
+		state = "healthy slave, " + state // scripts match the rest
 	}
 
 	uptime := wording.Duration(status.UptimeMS)

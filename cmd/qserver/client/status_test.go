@@ -62,7 +62,7 @@ func TestStatusOfAListDescribesOneNode(t *testing.T) {
 			response, ok := responses[r.URL.Path]
 			if !ok {
 				w.WriteHeader(http.StatusServiceUnavailable)
-				response = `{"error":"recovery"}`
+				response = `{"error":"recovery","code":"recovering","applied":"no"}`
 			}
 			io.WriteString(w, response)
 		}))

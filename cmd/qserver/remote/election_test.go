@@ -12,11 +12,11 @@ import (
 
 func TestOnlyRequestsWithoutEffectAreRepeated(t *testing.T) {
 	for refusal, repeated := range map[string]bool{
-		`{"error":"no leader"}`:                            true,
-		`{"error":"no leader","ids":[1]}`:                  false,
-		`{"error":"outcome unknown: no leader"}`:           false,
-		`{"error":"no leader: qserver cluster shows why"}`: true,
-		`{"error":"disk full"}`:                            false,
+		`{"error":"no leader","code":"leader_changing","applied":"no"}`:               true,
+		`{"error":"no leader","code":"leader_changing","applied":"partly","ids":[1]}`: false,
+		`{"error":"no leader","code":"leader_changing","applied":"unknown"}`:          false,
+		`{"error":"no leader","code":"no_leader","applied":"no"}`:                     true,
+		`{"error":"disk full","code":"unavailable","applied":"no"}`:                   false,
 	} {
 		var refused atomic.Bool
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -36,7 +36,7 @@ func TestReportingOutagesDoesNotWait(t *testing.T) {
 	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		requests.Add(1)
-		http.Error(w, `{"error":"no leader: qserver cluster shows why"}`, http.StatusServiceUnavailable)
+		http.Error(w, `{"error":"no leader","code":"no_leader","applied":"no"}`, http.StatusServiceUnavailable)
 	}))
 	defer server.Close()
 

@@ -22,6 +22,10 @@ func fakeNode(t *testing.T, readyStatus int, handler http.HandlerFunc) (string, 
 			w.WriteHeader(readyStatus)
 			return
 		}
+		if r.URL.Path == releaseProbe {
+			w.WriteHeader(http.StatusMethodNotAllowed)
+			return
+		}
 		requests.Add(1)
 		handler(w, r)
 	}))
@@ -69,12 +73,12 @@ func TestRequestIsRepeatedOnlyIfSafe(t *testing.T) {
 		first         http.HandlerFunc
 		wantCode      int // 0 means that the second node serves the request
 	}{
-		{"outdated users", change, respond(401, `{"error":"wrong password"}`), 0},
-		{"recovering", change, respond(503, `{"error":"recovery: 40 %"}`), 0},
-		{"slave", change, respond(421, `{"error":"read-only"}`), 0},
-		{"deposed", change, respond(421, `{"error":"outcome unknown: read-only"}`), cli.ExitUnavailable},
-		{"partly stored", change, respond(421, `{"error":"read-only","ids":[1]}`), cli.ExitNotDone},
-		{"unknown outcome", change, respond(503, `{"error":"outcome unknown: no leader"}`), cli.ExitUnavailable},
+		{"outdated users", change, respond(401, `{"error":"wrong password","code":"unauthenticated","applied":"no"}`), 0},
+		{"recovering", change, respond(503, `{"error":"recovery","code":"recovering","applied":"no"}`), 0},
+		{"slave", change, respond(421, `{"error":"read-only","code":"wrong_server","applied":"no"}`), 0},
+		{"deposed", change, respond(421, `{"error":"read-only","code":"wrong_server","applied":"unknown"}`), cli.ExitUnavailable},
+		{"partly stored", change, respond(421, `{"error":"read-only","code":"wrong_server","applied":"partly","ids":[1]}`), cli.ExitNotDone},
+		{"unknown outcome", change, respond(503, `{"error":"no leader","code":"no_leader","applied":"unknown"}`), cli.ExitUnavailable},
 		{"change without a leader's response", change, respond(502, `{"error":"not responding"}`), cli.ExitUnavailable},
 		{"backup without a leader's response", backup, respond(502, `{"error":"not responding"}`), 0},
 		{"change without a response", change, hangUp, cli.ExitUnavailable},
@@ -121,7 +125,7 @@ func TestChangeSkipsUnusableNodes(t *testing.T) {
 }
 
 func TestAllNodesFail(t *testing.T) {
-	refusing, _ := fakeNode(t, 200, respond(401, `{"error":"wrong password"}`))
+	refusing, _ := fakeNode(t, 200, respond(401, `{"error":"wrong password","code":"unauthenticated","applied":"no"}`))
 	for last, wantCode := range map[string]int{stoppedNode(t): cli.ExitUnavailable, refusing: cli.ExitNotDone} {
 		first := stoppedNode(t)
 		err := serverList(first, last).Send(t.Context(), "POST", "/api/v1/marks", nil, new(any))
