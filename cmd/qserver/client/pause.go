@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -59,7 +59,7 @@ func pause(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	const maxDuration = 10 * 365 * 24 * time.Hour
 	var duration time.Duration
 	flags.Func("for", "DURATION", "",
-		"resume automatically after this long", config.Duration(&duration, time.Second, maxDuration))
+		"resume automatically after this long", value.Duration(&duration, time.Second, maxDuration))
 
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/jobs/jobinfo"
 	"qserver/storage/settings"
 )
@@ -193,7 +193,7 @@ func writeQueueProblems(row rowWriter, q *apitypes.Queue) {
 // writeQueueBacklog writes a queue's message counts and, where they apply, its blocked groups, retries and oldest age.
 func writeQueueBacklog(row rowWriter, q *apitypes.Queue) {
 	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s",
-		q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
+		q.Ready, q.Reserved, q.Delayed, q.Dead, value.RoundSize(q.Bytes))
 
 	if q.GroupsFull {
 		cause := wording.GroupsFull(q.HeldGroups)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
+	"qserver/internal/value"
 	"qserver/replication"
 )
 
@@ -100,7 +100,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	server.UseFirstNodeOnly()
 	var timeout time.Duration
 	flags.Func("timeout", "DURATION", replication.HandOverTimeout.String(),
-		"time limit for each of the two waits", config.Duration(&timeout, time.Millisecond, time.Minute))
+		"time limit for each of the two waits", value.Duration(&timeout, time.Millisecond, time.Minute))
 	operands, err := cli.Parse(flags, args, "HOST:PORT")
 	if err != nil {
 		return err

@@ -14,10 +14,10 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/cmd/qserver/wording"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/replication"
 	"qserver/storage"
 )
@@ -225,7 +225,7 @@ func isHealthySlave(status *apitypes.Status, response json.RawMessage) bool {
 // writeServerFigures prints the storage, memory, failures and connections of a server that has finished its recovery.
 func writeServerFigures(w io.Writer, status *apitypes.Status) {
 	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n",
-		status.Path, config.RoundSize(status.Tree.Bytes), config.RoundSize(status.Log.Bytes))
+		status.Path, value.RoundSize(status.Tree.Bytes), value.RoundSize(status.Log.Bytes))
 
 	if status.FormatHeldBy != "" {
 		fmt.Fprintf(w, "format       %d, held back by %s\n", status.Format, status.FormatHeldBy)
@@ -236,7 +236,7 @@ func writeServerFigures(w io.Writer, status *apitypes.Status) {
 	fmt.Fprintf(w, "records      %d, on disk up to %d, in the tree up to %d\n",
 		status.Log.LSN, status.Log.SyncedLSN, status.Tree.LSN)
 	fmt.Fprintf(w, "memory       %s of %s\n",
-		config.RoundSize(status.Memory.Bytes), config.RoundSize(status.Memory.LimitBytes))
+		value.RoundSize(status.Memory.Bytes), value.RoundSize(status.Memory.LimitBytes))
 
 	totals := status.Messages
 	anyFailures := totals != nil && totals.FailedAttemptsTotal+totals.HandledFailuresTotal > 0

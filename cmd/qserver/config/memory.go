@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -37,7 +38,7 @@ func (l *loader) fitMemory() {
 	lower("body-memory", &config.BodyMemory, max(config.MaxItemSize, quarter))
 
 	note := fmt.Sprintf("container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s",
-		RoundSize(limit),
+		value.RoundSize(limit),
 		settings.FormatSize(config.Memory),
 		settings.FormatSize(config.BodyMemory),
 		settings.FormatSize(config.MaxItemSize))
@@ -79,7 +80,7 @@ func (c *Config) MemoryWarning() string {
 	}
 	return fmt.Sprintf(
 		"the server may be killed for exceeding the container memory limit of %s: raise the limit, or lower %s",
-		RoundSize(c.ContainerMemory), strings.Join(reductions, ", "))
+		value.RoundSize(c.ContainerMemory), strings.Join(reductions, ", "))
 }
 
 // containerShare divides the memory that a container's limit leaves for data into equal parts, and returns the size of

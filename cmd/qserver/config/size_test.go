@@ -3,6 +3,8 @@ package config
 import (
 	"testing"
 	"time"
+
+	"qserver/internal/value"
 )
 
 func TestRoundSize(t *testing.T) {
@@ -19,7 +21,7 @@ func TestRoundSize(t *testing.T) {
 		{3 * tib, "3.0 TiB"},
 		{mib + 1, "1.0 MiB"},
 	} {
-		if got := RoundSize(tt.n); got != tt.want {
+		if got := value.RoundSize(tt.n); got != tt.want {
 			t.Errorf("RoundSize(%d) = %q, want %q", tt.n, got, tt.want)
 		}
 	}
@@ -41,7 +43,7 @@ func TestDuration(t *testing.T) {
 		{"soon", 0, "expected a duration such as 250ms, 5s or 1m30s"},
 	} {
 		var got time.Duration
-		err := Duration(&got, 0, time.Hour)(tt.text)
+		err := value.Duration(&got, 0, time.Hour)(tt.text)
 		if got != tt.want || errText(err) != tt.err {
 			t.Errorf("duration %q = %v, %q; want %v, %q", tt.text, got, errText(err), tt.want, tt.err)
 		}

@@ -60,11 +60,6 @@ func choice(dest *string, names ...string) func(string) error {
 	}
 }
 
-// Duration returns a flag setter that accepts durations from low to high, such as 250ms, 1m30s or 7d. 0 needs no unit.
-func Duration(dest *time.Duration, low, high time.Duration) func(string) error {
-	return value.Duration(dest, low, high)
-}
-
 // decimal returns a flag setter that reads a duration as a decimal number of units, as Kyoto Tycoon does: with the unit
 // time.Second, "1.5" means 1500 ms. Numbers below 0 become 0.
 func decimal(dest *time.Duration, unit time.Duration) func(string) error {
@@ -191,7 +186,7 @@ func (c *Config) setSync(input string) error {
 	name, interval, hasValue := strings.Cut(input, "=")
 	if hasValue && value.Word(name) == "interval" {
 		c.Sync = storage.SyncInterval
-		setInterval := Duration(&c.SyncInterval, time.Millisecond, time.Hour)
+		setInterval := value.Duration(&c.SyncInterval, time.Millisecond, time.Hour)
 		return setInterval(interval)
 	}
 

@@ -151,7 +151,7 @@ func switchUser(uid, gid int) error {
 
 // dataDirError wraps an error from running command on dir, and adds an exit status or advice where it has one.
 func dataDirError(command, dir string, err error) error {
-	err = fmt.Errorf("%s %s: %w", command, dir, ExplainPermission(dir, err))
+	err = fmt.Errorf("%s %s: %w", command, dir, folder.ExplainPermission(dir, err))
 	if errors.Is(err, fs.ErrNotExist) {
 		return cli.WithCode(cli.ExitNoInput, err)
 	}
@@ -169,9 +169,3 @@ func dataDirError(command, dir string, err error) error {
 	}
 	return err
 }
-
-// ExplainPermission adds advice to a permission error in the data directory dir. See [folder.ExplainPermission].
-func ExplainPermission(dir string, err error) error { return folder.ExplainPermission(dir, err) }
-
-// RolePath returns the path of the file in which a data directory saves its replication role. See [folder.RolePath].
-func RolePath(data string) string { return folder.RolePath(data) }

@@ -6,7 +6,7 @@ import (
 	"io"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
+	"qserver/internal/value"
 	"qserver/storage/offline"
 )
 
@@ -49,7 +49,7 @@ func defrag(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	}
 
 	_, err = fmt.Fprintf(stdout, "before: %d bytes (%s)\nafter:  %d bytes (%s)\n",
-		before, config.RoundSize(before), after, config.RoundSize(after))
+		before, value.RoundSize(before), after, value.RoundSize(after))
 	if err != nil {
 		return fmt.Errorf("defrag %s: the compaction is complete, but its result was not printed: %w", operands[0], err)
 	}

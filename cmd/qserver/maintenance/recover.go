@@ -9,12 +9,6 @@ import (
 	"qserver/replication/cluster"
 )
 
-// RecoverMember converts the data directory of a stopped cluster node for standalone use. If look is true, it only
-// prints the position of the Raft log's last entry.
-func RecoverMember(dir string, look bool, stdout, stderr io.Writer) error {
-	return RecoverNode(dir, RecoverOptions{Look: look}, stdout, stderr)
-}
-
 // RecoverOptions are the flags of qserver cluster recover.
 type RecoverOptions struct {
 	Look      bool // only print the position

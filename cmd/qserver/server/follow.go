@@ -12,6 +12,7 @@ import (
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/replication"
 	"qserver/storage"
 )
@@ -33,7 +34,7 @@ func (s *instance) serveFollow(
 
 	timeout := replication.HandOverTimeout
 	if text := query.Get("timeout"); text != "" {
-		parseTimeout := config.Duration(&timeout, time.Millisecond, time.Minute)
+		parseTimeout := value.Duration(&timeout, time.Millisecond, time.Minute)
 		if err := parseTimeout(text); err != nil {
 			return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "timeout=%s: %v", text, err)
 		}

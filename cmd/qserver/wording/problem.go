@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/config"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 )
 
 // SpinningJob describes a job that keeps failing without a backoff.
@@ -108,7 +108,7 @@ func describeKind(problem *apitypes.Problem) string {
 		pause := Pause((*apitypes.Paused)(problem.Paused))
 		return fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(pause, "paused"), problem.Ready)
 	case apitypes.ProblemDisk:
-		return "the disk is nearly full: " + config.RoundSize(problem.FreeBytes) + " free"
+		return "the disk is nearly full: " + value.RoundSize(problem.FreeBytes) + " free"
 	case apitypes.ProblemMemory:
 		return "the memory budget for messages is used up: raise -memory"
 	case apitypes.ProblemFollower:
