@@ -1,6 +1,7 @@
 package repocheck
 
 import (
+	"fmt"
 	"go/parser"
 	"go/token"
 	"io/fs"
@@ -11,30 +12,35 @@ import (
 	"testing"
 )
 
-// layers lists the packages from the bottom up. A package may import only those of earlier lines.
-var layers = []string{
-	"clients/go/internal/testlink",
-	"clients/go internal/shell access/authority access/revisions internal/fsync",
-	"clients/go/qservertest internal/value internal/release internal/textfile internal/fspath internal/relay internal/tlswire replication/peerdial internal/bloom internal/bulk storage/keysort cmd/qserver/terminal internal/apitypes internal/wallclock cmd/qserver/journald",
-	"storage/ulog storage/tree internal/histogram internal/turns cmd/qserver/heaplimit internal/spareproc jobs/jobinfo internal/httpjson internal/hangup replication/secretkey",
-	"storage/settings storage/plainack storage/cron protocol/memcache/wire access jobs/attempts jobs/storewait",
-	"storage/queue admin/routes",
-	"storage/folder storage/schema jobs/joblog storage/formataudit",
-	"storage/checkpoint storage/replica storage/backupfile storage/restores",
-	"storage",
-	"admin/journal",
-	"admin/dashboard admin/history admin/kyoto admin/metrics",
-	"admin/api admin/manual",
-	"admin protocol/memcache replication replication/cluster storage/offline cmd/qserver/config",
-	"cmd/qserver/cli cmd/qserver/database cmd/qserver/jsonlog cmd/qserver/jobcommand",
-	"cmd/qserver/remote cmd/qserver/wording",
-	"cmd/qserver/maintenance cmd/qserver/server cmd/qserver/setup",
-	"cmd/qserver/client cmd/qserver/demo",
-	"cmd/qserver",
+// mayImport lists what each top directory may import besides itself. It is the diagram in docs/architecture.md.
+var mayImport = map[string][]string{
+	"internal":    nil, // helpers that know nothing of the rest
+	"clients":     nil, // applications must not depend on the server's code
+	"bench":       nil, // measures the server over the network
+	"access":      {"internal"},
+	"jobs":        {"internal", "access"},
+	"storage":     {"internal", "jobs"},
+	"protocol":    {"internal", "access", "jobs", "storage"},
+	"admin":       {"internal", "access", "jobs", "storage"},
+	"replication": {"internal", "access", "jobs", "storage"},
+	"cmd":         {"internal", "access", "jobs", "storage", "protocol", "admin", "replication", "clients"},
+}
+
+// apart lists the packages of one top directory that must not import certain others.
+var apart = []struct {
+	packages, avoid []string
+	why             string
+}{
+	{[]string{"storage/queue"}, []string{"storage/ulog", "storage/tree"}, "the index does no I/O"},
+	{[]string{"storage/ulog", "storage/tree"}, []string{"storage"}, "the log and the tree know nothing of queues"},
+	{
+		[]string{"cmd/qserver/client", "cmd/qserver/remote", "cmd/qserver/wording"}, []string{"admin/api", "cmd/qserver/server"},
+		"commands reach a server over HTTP, with the types of internal/apitypes",
+	},
 }
 
 // testSupport lists the directories whose packages only tests may import.
-var testSupport = []string{"e2e", "e2e/support", "cmd/qserver/servertest"}
+var testSupport = []string{"e2e", "cmd/qserver/servertest"}
 
 // owners names the only package that may import a library.
 var owners = []struct {
@@ -79,6 +85,9 @@ func TestImportRulesRefuse(t *testing.T) {
 		"bench/inside.go":       "qserver/storage",
 		"cmd/qserver/amqp.go":   "github.com/rabbitmq/amqp091-go",
 		"cmd/qserver/bench.go":  "qserver/bench/client",
+		"internal/value/a.go":   "qserver/access",
+		"jobs/joblog/a.go":      "qserver/storage/queue",
+		"storage/tree/a.go":     "qserver/storage/ulog",
 		"unlisted/a.go":         "qserver/storage",
 	} {
 		if violation(file, imported) == "" {
@@ -96,24 +105,25 @@ func violation(file, imported string) string {
 			return "only " + o.owner + " may"
 		}
 	}
+
 	to, ours := strings.CutPrefix(imported, "qserver/")
-	switch {
-	case !ours || isTest || within(from, "bench") && within(to, "bench"):
+	if !ours || isTest {
 		return ""
-	case within(to, testSupport...):
+	}
+	if within(to, testSupport...) {
 		return "only tests may"
-	case within(from, "bench"):
-		return "bench uses the server over the network only"
-	case layer(from) < 0 || layer(to) < 0:
-		return "add the package to the list of layers"
-	case layer(from) <= layer(to):
-		return "imports point to a lower layer"
+	}
+
+	top, _, _ := strings.Cut(from, "/")
+	if !within(to, top) && !within(to, mayImport[top]...) {
+		return fmt.Sprintf("%s may import only %v", top, mayImport[top])
+	}
+	for _, rule := range apart {
+		if within(from, rule.packages...) && within(to, rule.avoid...) {
+			return rule.why
+		}
 	}
 	return ""
-}
-
-func layer(pkg string) int {
-	return slices.IndexFunc(layers, func(line string) bool { return slices.Contains(strings.Fields(line), pkg) })
 }
 
 func within(pkg string, roots ...string) bool {
