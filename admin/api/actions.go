@@ -56,7 +56,12 @@ func (a *actionRequest) read(r *request) error {
 // send zero values for the fields that they do not use.
 func (a *actionRequest) checkSelectors(raw []byte) error {
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
-	var rawFields struct{ IDs, Filter, State, Selection json.RawMessage }
+	var rawFields struct {
+		IDs       json.RawMessage `json:"ids"`
+		Filter    json.RawMessage `json:"filter"`
+		State     json.RawMessage `json:"state"`
+		Selection json.RawMessage `json:"selection"`
+	}
 	if err := json.Unmarshal(raw, &rawFields); err != nil {
 		return fmt.Errorf("invalid body: %w", err)
 	}

@@ -331,7 +331,9 @@ func resume(r *request) error {
 	}
 
 	// The parameter "what" names the part to resume. A JSON body overrides the query.
-	params := struct{ What string }{What: r.URL.Query().Get("what")}
+	params := struct {
+		What string `json:"what"`
+	}{What: r.URL.Query().Get("what")}
 	if r.ContentLength != 0 {
 		body := io.LimitReader(r.Body, smallBody)
 		_ = json.NewDecoder(body).Decode(&params) // any other body is ignored

@@ -87,7 +87,10 @@ func probeHealth(ctx context.Context, port replication.Client, path string) erro
 
 // checkHealthResponse returns nil if a health endpoint has responded with success, and otherwise the server's reason.
 func checkHealthResponse(code int, body []byte) error {
-	var response struct{ Status, Error string }
+	var response struct {
+		Status string `json:"status"`
+		Error  string `json:"error"`
+	}
 	parseErr := json.Unmarshal(body, &response)
 	healthy := code == http.StatusOK && response.Status == "ok"
 	if parseErr == nil && healthy {

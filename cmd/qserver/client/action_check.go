@@ -127,7 +127,9 @@ func (c *bulkCommand) checkServer(ctx context.Context, request *bulkRequest) err
 
 // checkRole returns an error if the server is a slave, and therefore read-only.
 func (c *bulkCommand) checkRole(ctx context.Context) error {
-	var status struct{ Role string }
+	var status struct {
+		Role string `json:"role"`
+	}
 	if err := c.server.Send(ctx, http.MethodGet, replication.StatusPath, nil, &status); err != nil {
 		return nil // the role is unknown; a slave will refuse the action anyway
 	}
@@ -141,7 +143,10 @@ func (c *bulkCommand) checkRole(ctx context.Context) error {
 // checkPermission returns an error if the user may not maintain the source or destination queue. It is only an early
 // check of what the server enforces anyway, so it returns nil if it cannot find out the user's permissions.
 func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest) error {
-	var me struct{ User, Rights string }
+	var me struct {
+		User   string `json:"user"`
+		Rights string `json:"rights"`
+	}
 	if err := c.server.Send(ctx, http.MethodGet, "/api/v1/me", nil, &me); err != nil {
 		return nil
 	}

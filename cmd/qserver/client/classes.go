@@ -192,7 +192,7 @@ func fetchClassPages(ctx context.Context, server *remote.Server, operands []stri
 	for uri != "" {
 		var page struct {
 			classReport
-			Next string
+			Next string `json:"next"`
 		}
 		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
 			return nil, err

@@ -181,7 +181,7 @@ func changeSchedule(
 
 	var response struct {
 		apitypes.Schedule
-		ID uint64 // of the message that run has enqueued
+		ID uint64 `json:"id"` // of the message that run has enqueued
 	}
 	if err := json.Unmarshal(raw, &response); err != nil {
 		return err

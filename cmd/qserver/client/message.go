@@ -54,9 +54,9 @@ func writeMessages(
 // rawMessagePage is one page of a list of messages, which are left undecoded. It is an alias so that its name does not
 // appear in decoding errors.
 type rawMessagePage = struct {
-	Messages []json.RawMessage
-	Next     string
-	Unread   int64 // the number of bodies that a search could not read
+	Messages []json.RawMessage `json:"messages"`
+	Next     string            `json:"next"`
+	Unread   int64             `json:"unread"` // the number of bodies that a search could not read
 }
 
 // readMessages requests up to limit messages of a queue that match query, and calls use with each page of them. count

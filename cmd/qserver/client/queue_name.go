@@ -195,7 +195,9 @@ func (c nameCheck) inUse(ctx context.Context, scope settings.Scope) (bool, error
 	}
 
 	if scope.Prefix {
-		var page struct{ Queues []apitypes.Queue }
+		var page struct {
+			Queues []apitypes.Queue `json:"queues"`
+		}
 		uri := withQuery("/api/v1/queues", url.Values{"prefix": {scope.Name}, "limit": {"1"}})
 		err := c.server.Send(ctx, http.MethodGet, uri, nil, &page)
 		return len(page.Queues) > 0, err

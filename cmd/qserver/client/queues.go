@@ -166,9 +166,9 @@ func readQueues(
 	uri := withQuery("/api/v1/queues", query)
 	for count := 0; uri != "" && count < limit; {
 		var page struct {
-			Queues []json.RawMessage
+			Queues []json.RawMessage `json:"queues"`
 			apitypes.QueueList
-			Next string
+			Next string `json:"next"`
 		}
 		if err := server.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
 			return summary, err

@@ -213,7 +213,9 @@ func writeStatusHeadline(w io.Writer, status *apitypes.Status, peers json.RawMes
 // isHealthySlave reports whether a server follows a master, and has no other reason to refuse writes. response is that
 // of /api/v1/replication.
 func isHealthySlave(status *apitypes.Status, response json.RawMessage) bool {
-	var peers struct{ Master peer }
+	var peers struct {
+		Master peer `json:"master"`
+	}
 	if err := json.Unmarshal(response, &peers); err != nil {
 		return false
 	}
@@ -251,11 +253,13 @@ func writeServerFigures(w io.Writer, status *apitypes.Status) {
 
 // peer is a master or slave in /api/v1/replication.
 type peer struct {
-	SID                   json.RawMessage // a string for a slave, a number for a master
-	Address, State, Error string
-	SinceMS               int64   `json:"since_ms"`
-	Records               int     `json:"lag_records"`
-	Seconds               float64 `json:"lag_seconds"`
+	SID     json.RawMessage `json:"sid"` // a string for a slave, a number for a master
+	Address string          `json:"address"`
+	State   string          `json:"state"`
+	Error   string          `json:"error"`
+	SinceMS int64           `json:"since_ms"`
+	Records int             `json:"lag_records"`
+	Seconds float64         `json:"lag_seconds"`
 }
 
 // String describes the peer's state, lag and any error, as in "connecting for 5s, lag unknown; connection refused".
@@ -287,8 +291,8 @@ func writeReplication(w io.Writer, response json.RawMessage) error {
 	}
 
 	var peers struct {
-		Master *peer
-		Slaves []peer
+		Master *peer  `json:"master"`
+		Slaves []peer `json:"slaves"`
 	}
 	decodeErr := json.Unmarshal(response, &peers)
 

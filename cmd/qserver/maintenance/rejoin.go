@@ -51,7 +51,7 @@ func fetchEpochs(
 ) (peer remote.PeerStatus, epochs []queue.Epoch, err error) {
 	var status struct {
 		remote.PeerStatus
-		Epochs []apitypes.Epoch
+		Epochs []apitypes.Epoch `json:"epochs"`
 	}
 	if err := remote.Ask(ctx, masterClient, http.MethodGet, "/api/v1/replication", nil, &status); err != nil {
 		return peer, nil, err

@@ -105,7 +105,9 @@ func (s *nodeSearch) probe(ctx context.Context, node int) probeResult {
 	}
 
 	reason := "not ready"
-	var health struct{ Error string }
+	var health struct {
+		Error string `json:"error"`
+	}
 	if err := json.Unmarshal(body, &health); err == nil && health.Error != "" {
 		reason += ": " + cli.Printable(health.Error)
 	}

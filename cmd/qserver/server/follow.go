@@ -102,8 +102,10 @@ func (s *instance) checkNotRefused() error {
 // address without a master. Repeating that switchover must not report success. epoch is this server's.
 func (s *instance) checkSwitchoverFinished(ctx context.Context, address string, epoch uint64) error {
 	var peer struct {
-		Epoch  uint64
-		Master struct{ SID int } // 0 on a master, and until a slave has reached its master
+		Epoch  uint64 `json:"epoch"`
+		Master struct {
+			SID int `json:"sid"`
+		} `json:"master"` // 0 on a master, and until a slave has reached its master
 	}
 	err := remote.Ask(ctx, s.peerClient(address), http.MethodGet, replication.StatusPath, nil, &peer)
 
