@@ -16,18 +16,19 @@ import (
 	"qserver/admin/api"
 	"qserver/internal/apitypes"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
-var failuresOf = map[string]storage.Failure{
-	"dead":     {How: storage.Bury, Text: []byte("boom")},
-	"retrying": {How: storage.ByDelay, Delay: 24 * time.Hour, Text: []byte("boom")},
+var failuresOf = map[string]queue.Report{
+	"dead":     {Cause: queue.CauseFailed, Retry: queue.RetryNever, Error: []byte("boom")},
+	"retrying": {Cause: queue.CauseFailed, Retry: queue.RetryAfterDelay, Delay: 24 * time.Hour, Error: []byte("boom")},
 }
 
 // failJobs leaves n jobs of a class dead or retrying.
 func (s *scenario) failJobs(n int, class, state string) {
 	for range n {
 		s.putJob(class)
-		s.must(s.worker.Fail([]byte("q"), s.take(storage.ReserveOptions{}), failuresOf[state]))
+		s.must(s.worker.End([]byte("q"), s.take(storage.ReserveOptions{}), failuresOf[state]))
 		s.must(s.worker.Commit())
 	}
 }

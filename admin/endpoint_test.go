@@ -222,7 +222,7 @@ func TestErrors(t *testing.T) {
 	})
 }
 
-func (d *deadStore) Messages(_ []byte, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
+func (d *deadStore) Messages(_ context.Context, _ []byte, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
 	d.asked.State, d.asked.Filter = state, f
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	if after != "" || limit != 1 {

@@ -12,7 +12,7 @@ import (
 func (s *scenario) buryWith(n int, why string) {
 	for range n {
 		receipt := s.take(storage.ReserveOptions{})
-		s.must(s.worker.Fail([]byte("q"), receipt, storage.Failure{How: storage.Bury, Text: []byte(why)}))
+		s.must(s.worker.End([]byte("q"), receipt, queue.Report{Cause: queue.CauseFailed, Retry: queue.RetryNever, Error: []byte(why)}))
 		s.must(s.worker.Commit())
 	}
 }

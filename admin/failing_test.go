@@ -20,6 +20,7 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/storage"
 	"qserver/storage/folder"
+	"qserver/storage/queue"
 )
 
 // scenario drives the queue q of a real store on a fake clock.
@@ -91,7 +92,7 @@ func (s *scenario) take(o storage.ReserveOptions) storage.Pick {
 
 func (s *scenario) fail(n int, why string, backoff time.Duration) {
 	for range n {
-		s.must(s.worker.Fail([]byte("q"), s.take(storage.ReserveOptions{}), storage.Failure{How: storage.ByDelay, Delay: backoff, Text: []byte(why)}))
+		s.must(s.worker.End([]byte("q"), s.take(storage.ReserveOptions{}), queue.Report{Cause: queue.CauseFailed, Retry: queue.RetryAfterDelay, Delay: backoff, Error: []byte(why)}))
 		s.must(s.worker.Commit())
 	}
 }
@@ -192,7 +193,7 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 		{"no worker", "no_worker", func(s *scenario) { s.must(s.put(storage.PutRequest{})); time.Sleep(time.Minute) }},
 		{"a polling worker only requeues", "stuck", func(s *scenario) {
 			for range 12 {
-				s.must(s.worker.Requeue([]byte("q"), s.take(storage.ReserveOptions{}), 0))
+				s.must(s.worker.End([]byte("q"), s.take(storage.ReserveOptions{}), queue.Report{Cause: queue.CauseRequeued}))
 				time.Sleep(30 * time.Second)
 			}
 		}},

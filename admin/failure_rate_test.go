@@ -7,6 +7,7 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 func (s *scenario) get(path string, answer any) {
@@ -70,7 +71,7 @@ func TestOnlyFailuresAreCounted(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.succeed(2)
 		s.fail(1, "boom", 24*time.Hour)
-		s.must(s.worker.Requeue([]byte("q"), s.take(storage.ReserveOptions{}), 0))
+		s.must(s.worker.End([]byte("q"), s.take(storage.ReserveOptions{}), queue.Report{Cause: queue.CauseRequeued}))
 		s.take(storage.ReserveOptions{})
 		s.crash()
 		s.succeed(1)

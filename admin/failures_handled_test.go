@@ -12,6 +12,7 @@ import (
 	"qserver/admin/routes"
 	"qserver/internal/apitypes"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 func (s *scenario) ackFailed(n int, why string) {
@@ -153,10 +154,10 @@ func TestErrorGroupsNameTheJobClass(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		for _, job := range []struct {
 			class string
-			how   storage.How
-		}{{"RetriedJob", storage.ByDelay}, {"DeadJob", storage.Bury}, {"DeletedJob", storage.Bury}} {
+			how   queue.Retry
+		}{{"RetriedJob", queue.RetryAfterDelay}, {"DeadJob", queue.RetryNever}, {"DeletedJob", queue.RetryNever}} {
 			s.putJob(job.class)
-			s.must(s.worker.Fail([]byte("q"), s.take(storage.ReserveOptions{}), storage.Failure{How: job.how, Delay: time.Hour, Text: []byte("boom")}))
+			s.must(s.worker.End([]byte("q"), s.take(storage.ReserveOptions{}), queue.Report{Cause: queue.CauseFailed, Retry: job.how, Delay: time.Hour, Error: []byte("boom")}))
 			s.must(s.worker.Commit())
 		}
 		s.must(s.worker.DeleteDead([]byte("q"), 3)) // the group's sample

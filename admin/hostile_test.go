@@ -34,7 +34,7 @@ func (s *sizedStore) Message(_ []byte, id uint64, most int) (storage.Message, er
 	return storage.Message{ID: id, Size: s.size, Body: make([]byte, min(most, s.size))}, nil
 }
 
-func (s *sizedStore) Messages([]byte, storage.MessageState, storage.MessageFilter, string, int) (storage.MessagePage, error) {
+func (s *sizedStore) Messages(context.Context, []byte, storage.MessageState, storage.MessageFilter, string, int) (storage.MessagePage, error) {
 	s.lists.Add(1)
 	return storage.MessagePage{Messages: make([]storage.Message, 10)}, nil
 }

@@ -17,6 +17,7 @@ import (
 	"qserver/e2e/support/openapi"
 	"qserver/internal/apitypes"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // TestDescription plays a story that uses every address, and holds each answer against openapi.yaml: nothing is answered that is not described, and
@@ -84,7 +85,7 @@ func TestDescription(t *testing.T) {
 		reserve()
 	}
 	for range 2 {
-		if err := worker.Fail([]byte("mail"), storage.Pick{}, storage.Failure{Text: []byte("SMTP 421"), How: storage.Bury}); err != nil {
+		if err := worker.End([]byte("mail"), storage.Pick{}, queue.Report{Cause: queue.CauseFailed, Error: []byte("SMTP 421"), Retry: queue.RetryNever}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -185,7 +186,9 @@ func TestDescription(t *testing.T) {
 	for _, end := range []func(name []byte) error{
 		func(name []byte) error { return worker.AckSkipped(name, storage.Pick{}, nil) },
 		func(name []byte) error { return worker.AckFailed(name, storage.Pick{}, []byte("boom")) },
-		func(name []byte) error { return worker.Fail(name, storage.Pick{}, storage.Failure{How: storage.Bury}) },
+		func(name []byte) error {
+			return worker.End(name, storage.Pick{}, queue.Report{Cause: queue.CauseFailed, Retry: queue.RetryNever})
+		},
 		func(name []byte) error { return worker.Release(name, storage.Pick{}, time.Hour) },
 	} {
 		for _, class := range []string{"A", "B"} {

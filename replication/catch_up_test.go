@@ -95,7 +95,7 @@ func TestSlaveSetBackGoesOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.follow(pipe(m))
-	if _, err := m.store.Purge([]byte("q")); err != nil {
+	if _, err := m.store.PurgeExpected([]byte("q"), -1); err != nil {
 		t.Fatal(err)
 	}
 	put(t, m.store, "q", 500, 500)

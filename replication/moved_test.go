@@ -3,6 +3,7 @@ package replication_test
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"testing"
 
@@ -76,7 +77,7 @@ func TestOnlyMovedSlavesAreForgotten(t *testing.T) {
 	if !slices.Equal(retained, want) {
 		t.Errorf("the log is retained for %q, want %q", retained, want)
 	}
-	if got := r.Outdated(); !slices.Equal(got, want) {
+	if got := slices.Sorted(maps.Keys(r.OutdatedFormats())); !slices.Equal(got, want) {
 		t.Errorf("the format is held back by %q, want %q", got, want)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -53,7 +54,7 @@ func TestGroupLimitChangesInPlace(t *testing.T) {
 		k.putLimited("delayed", 8, time.Hour)
 		k.putLimited("right", 1, 0)
 		k.setLater("plain", "plain", time.Hour)
-		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
+		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: time.Hour}))
 		running := k.lease()
 		k.settle()
 		want := k.listLive()
@@ -85,7 +86,7 @@ func TestGroupLimitChangeFreesHeldGroup(t *testing.T) {
 		for _, body := range []string{"retry", "a", "b"} {
 			k.putLimited(body, settings.GroupOrdered, 0)
 		}
-		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
+		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: time.Hour}))
 		k.settle()
 		carryOut(k.T, k.s, limitChange(2))
 		k.settle()
@@ -131,7 +132,7 @@ func TestDeleteOfLiveMessages(t *testing.T) {
 		k.set("e", "new-e")
 		k.set("h", "new-h")
 		id := k.startSlowly(storage.ActionRequest{Do: storage.Delete, Filter: liveFilter, Selection: token, Expect: -1})
-		k.ok(err, k.c.Ack(q, acked), k.c.Fail(q, failed, storage.Failure{How: storage.ByDelay, Delay: 2 * time.Hour}))
+		k.ok(err, k.c.Ack(q, acked), k.c.Fail(q, failed, storage.Failure{How: queue.RetryAfterDelay, Delay: 2 * time.Hour}))
 		k.settle()
 		if a := k.wantAfterAction(id, "new-e new-h"); a.Done != 5 || a.Failed != 0 || len(k.listLive()) != 2 {
 			k.Errorf("got %+v, want 5 done", a)

@@ -576,6 +576,3 @@ func (s *Store) CancelAction(id string) error {
 	}
 	return s.commitAdmin()
 }
-
-// StopAction calls CancelAction and reports whether it succeeded.
-func (s *Store) StopAction(id string) bool { return s.CancelAction(id) == nil }

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // setOld enqueues a job for each letter of keys.
@@ -129,7 +131,7 @@ func TestMoveAndPurgeLoseNoUpdate(t *testing.T) {
 		k.settle()
 		time.Sleep(2 * time.Minute)
 		k.ok(k.c.Commit())
-		moved, err := k.s.Messages([]byte("other"), storage.Ready, storage.MessageFilter{}, "", 10)
+		moved, err := k.s.Messages(context.Background(), []byte("other"), storage.Ready, storage.MessageFilter{}, "", 10)
 		left, _ := list(k.T, k.s, storage.Ready, storage.MessageFilter{}, 10)
 		if all := append(moved.Messages, left...); err != nil || len(all) != 3 || string(all[2].Body) != "new-c" {
 			k.Errorf("moved and remaining messages: got %+v, %v, want 3 that end with new-c", all, err)
@@ -196,7 +198,7 @@ func TestDeleteOfWaitingFollowsRetries(t *testing.T) {
 		k.setOld("abcd")
 		k.ok(k.c.Commit())
 		id := k.startSlowly(storage.ActionRequest{Do: storage.Delete, Expect: 4, Filter: storage.MessageFilter{AndDelayed: true}})
-		k.ok(k.c.Ack(q, k.lease()), k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: 24 * time.Hour}))
+		k.ok(k.c.Ack(q, k.lease()), k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: 24 * time.Hour}))
 		k.sleep(time.Hour)
 		if a, _ := k.s.ActionByID(id); !a.Ended || a.Done != 3 || a.Failed != 0 {
 			k.Errorf("got %+v, want three deleted and none failed", a)
@@ -215,7 +217,7 @@ func TestDeleteOfDelayedSparesUpdateThatFails(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		k.set("b", "new-b")
 		k.ok(k.c.Commit())
-		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: 5 * time.Minute}))
+		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: 5 * time.Minute}))
 		k.wantAfterAction(id, "new-b")
 	})
 }
@@ -242,7 +244,7 @@ func TestDeleteOfDelayedSparesLaterFailure(t *testing.T) {
 		}
 		a, err := k.s.StartAction(k.Context(), storage.ActionRequest{Queue: "q", Do: storage.Delete, State: storage.Delayed, Expect: -1, Rate: float64(n) / 60})
 		synctest.Wait()
-		k.ok(err, k.c.Fail(q, running, storage.Failure{How: storage.ByDelay, Delay: 5 * time.Minute}))
+		k.ok(err, k.c.Fail(q, running, storage.Failure{How: queue.RetryAfterDelay, Delay: 5 * time.Minute}))
 		k.settle()
 		k.wantAfterAction(a.ID, "running")
 	}

@@ -92,10 +92,10 @@ func TestActionAtARate(t *testing.T) {
 		if r, _ = s.ActionByID(r.ID); r.Done < 50 || r.Done > 52 || r.Ended || r.Left != 100-r.Done {
 			t.Errorf("after 5 seconds at 10 a second: %+v", r)
 		}
-		s.StopAction(r.ID)
+		noErrors(t, s.CancelAction(r.ID))
 		synctest.Wait()
 		if r, _ = s.ActionByID(r.ID); !r.Ended || r.Error != "stopped" {
-			t.Errorf("after StopAction: got %+v, want it ended with the error stopped", r)
+			t.Errorf("after CancelAction: got %+v, want it ended with the error stopped", r)
 		}
 	})
 }
@@ -119,7 +119,7 @@ func TestTooManyActions(t *testing.T) {
 		if err == nil || !strings.HasSuffix(err.Error(), first.ID) {
 			t.Fatalf("the 17th action got %v, want an error that names action %s", err, first.ID)
 		}
-		s.StopAction(first.ID)
+		noErrors(t, s.CancelAction(first.ID))
 		synctest.Wait()
 		if _, err := s.StartAction(t.Context(), r); err != nil {
 			t.Errorf("after one was stopped: %v", err)

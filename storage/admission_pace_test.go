@@ -36,7 +36,7 @@ func TestWorkersGoOnWithoutCheckpoint(t *testing.T) {
 			return began
 		}
 		for !s.Stats().MessagesFull {
-			fail(storage.Failure{Text: stackTrace(0), How: storage.ByDelay, Delay: time.Hour})
+			fail(storage.Failure{Text: stackTrace(0), How: queue.RetryAfterDelay, Delay: time.Hour})
 		}
 
 		began := fail(storage.Failure{Text: stackTrace(0)})
@@ -62,7 +62,7 @@ func TestPacedFailuresKeepTheirErrors(t *testing.T) {
 		w := newLoadClient(t, s)
 		w.enqueue(n, emptyJob)
 		w.each(n, func(i int, p storage.Pick) error {
-			return w.c.Fail(q, p, storage.Failure{Text: stackTrace(i), How: storage.ByDelay, Delay: time.Minute})
+			return w.c.Fail(q, p, storage.Failure{Text: stackTrace(i), How: queue.RetryAfterDelay, Delay: time.Minute})
 		})
 		w.commit()
 		time.Sleep(2 * time.Minute)

@@ -42,7 +42,7 @@ func TestEveryReplyRemovesCanceledMember(t *testing.T) {
 		"ack":        func(c *storage.Session, p pick) error { return c.Ack(q, p) },
 		"plain ack":  func(c *storage.Session, _ pick) error { return c.Ack(q, pick{}) },
 		"handled":    func(c *storage.Session, p pick) error { return c.AckFailed(q, p, []byte("error")) },
-		"bury":       func(c *storage.Session, p pick) error { return c.Fail(q, p, storage.Failure{How: storage.Bury}) },
+		"bury":       func(c *storage.Session, p pick) error { return c.Fail(q, p, storage.Failure{How: queue.RetryNever}) },
 		"plain fail": func(c *storage.Session, _ pick) error { return c.Fail(q, pick{}, storage.Failure{}) },
 		"release":    func(c *storage.Session, p pick) error { return c.Release(q, p, 0) },
 		"requeue":    func(c *storage.Session, p pick) error { return c.Requeue(q, p, time.Hour) },

@@ -77,8 +77,8 @@ func (s *Store) AbortBatchesIfIncomplete() error {
 // awaitsConversion reports whether a recovering store has a standalone server's complete batches, and has yet to found
 // its cluster. It must not save the role of a follower before then, or a restart would abort them.
 func (s *Store) awaitsConversion() bool {
-	node, ok := s.opts.Consensus.(interface{ InCluster() bool })
-	return ok && !node.InCluster() && !s.mayLackRecords && s.hasBatches()
+	node := s.opts.Consensus
+	return node != nil && !node.InCluster() && !s.mayLackRecords && s.hasBatches()
 }
 
 func (s *Store) hasBatches() bool {

@@ -102,7 +102,7 @@ func (w *batchWorld) take() storage.Pick {
 	return storage.Pick{Receipt: reserve(w.T, w.c, storage.ReserveOptions{}).Receipt}
 }
 
-func (w *batchWorld) bury() { w.do(w.c.Fail(q, w.take(), storage.Failure{How: storage.Bury})) }
+func (w *batchWorld) bury() { w.do(w.c.Fail(q, w.take(), storage.Failure{How: queue.RetryNever})) }
 
 // holdBack acks the member plainly, while another connection of the same client has yet to answer a job.
 func (w *batchWorld) holdBack() (other *storage.Session) {
@@ -256,7 +256,7 @@ func TestCallbackKeepsItsResult(t *testing.T) {
 		w.do(w.c.CloseBatch(importBatch))
 		synctest.Wait()
 		get(w.T, w.c, "callbacks")
-		w.do(w.c.Fail([]byte("callbacks"), storage.Pick{}, storage.Failure{How: storage.Bury}))
+		w.do(w.c.Fail([]byte("callbacks"), storage.Pick{}, storage.Failure{How: queue.RetryNever}))
 		_, err := w.c.Kick([]byte("callbacks"), 1)
 		w.do(err)
 

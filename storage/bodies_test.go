@@ -14,6 +14,7 @@ import (
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
+	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 )
@@ -60,7 +61,7 @@ func testLargeBodyFollowsItsMessage(t *testing.T) {
 		}
 	}
 	bury := take(a, func(c *storage.Session, _ uint64) error {
-		return c.Fail(q, storage.Pick{}, storage.Failure{How: storage.Bury})
+		return c.Fail(q, storage.Pick{}, storage.Failure{How: queue.RetryNever})
 	})
 	idle := func(*storage.Store, *storage.Session) error {
 		time.Sleep(time.Minute)
@@ -177,7 +178,7 @@ func TestCheckAndRepairOfUnmatchedBodies(t *testing.T) {
 			if err != nil || !snapshot.Lossy || snapshot.Queues[0].Items != int64(tt.left) {
 				t.Errorf("as a snapshot: %+v, %v", snapshot, err)
 			}
-			_, err = offline.Repair(dir, false, nil)
+			_, err = offline.Repair(dir, false, nil, nil)
 			noErrors(t, err)
 			wantSound(t, dir)
 			if got, damaged := drainPast(t, open(t, dir, storage.Options{})); got != tt.left || damaged != 0 {

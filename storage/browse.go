@@ -45,15 +45,8 @@ func stateOf(lane queue.TreeLane) MessageState { return MessageState(slices.Inde
 // by time of death. A page ends early after examining about 100,000 messages (10,000 with Class or Search) or 64 MiB.
 // It may then be empty, although Next is set.
 //
-// Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrDamaged.
+// Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrDamaged, and that of ctx.
 func (s *Store) Messages(
-	name []byte, state MessageState, filter MessageFilter, after string, limit int,
-) (page MessagePage, err error) {
-	return s.MessagesContext(context.Background(), name, state, filter, after, limit)
-}
-
-// MessagesContext returns a page of a queue's messages, as Messages does, but stops searching when ctx ends.
-func (s *Store) MessagesContext(
 	ctx context.Context, name []byte, state MessageState, filter MessageFilter, after string, limit int,
 ) (page MessagePage, err error) {
 	if err := s.checkFilter(&filter); err != nil {
@@ -446,7 +439,7 @@ func (s *Store) findInTree(name []byte, lookup messageLookup) (msg Message, stat
 	}
 
 	// Search the queue's ready, delayed and dead lists (its lanes). Of the ready one, only readyRange is searched.
-	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, lookup.id, lookup.maxBody, lookup.readyRange)
+	row, lane, found, err := s.checkpointer.file.Find(queueNum, lookup.id, lookup.maxBody, lookup.readyRange)
 	if err != nil {
 		return msg, false, s.noteFailedRead(err)
 	}

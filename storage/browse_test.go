@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -17,7 +18,7 @@ import (
 func list(t *testing.T, s *storage.Store, state storage.MessageState, f storage.MessageFilter, limit int) (all []storage.Message, searched int64) {
 	t.Helper()
 	for next, first := "", true; first || next != ""; first = false {
-		page, err := s.Messages(q, state, f, next, limit)
+		page, err := s.Messages(context.Background(), q, state, f, next, limit)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -207,7 +208,7 @@ func TestMessagesWithLargeBodies(t *testing.T) {
 		reserve(t, c, storage.ReserveOptions{})
 	}
 	for _, state := range []storage.MessageState{storage.Ready, storage.Reserved} {
-		page, err := s.Messages(q, state, storage.MessageFilter{Text: "end"}, "", 100)
+		page, err := s.Messages(context.Background(), q, state, storage.MessageFilter{Text: "end"}, "", 100)
 		if n := len(page.Messages); err != nil || n != 16 || page.Next == "" {
 			t.Errorf("%s: %d messages, next %q, %v; want a page of 1 MiB", state, n, page.Next, err)
 		}
@@ -230,15 +231,15 @@ func TestMessagesSearchAPartAtATime(t *testing.T) {
 	testmode.SkipIfShort(t, "110,000 messages take a second")
 	s := open(t, t.TempDir(), storage.Options{SegmentBytes: 32 << 20})
 	putMany(t, s, "q", 110_000, 1)
-	page, err := s.Messages(q, storage.Ready, storage.MessageFilter{Text: "m109999 "}, "", 10)
+	page, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{Text: "m109999 "}, "", 10)
 	if err != nil || len(page.Messages) != 0 || page.Searched != 100_000 || page.Next == "" {
 		t.Fatalf("the first part: %+v, %v", page, err)
 	}
-	page, err = s.Messages(q, storage.Ready, storage.MessageFilter{Text: "m109999 "}, page.Next, 10)
+	page, err = s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{Text: "m109999 "}, page.Next, 10)
 	if err != nil || len(page.Messages) != 1 || page.Searched != 10_000 || page.Next != "" {
 		t.Errorf("the second part: %d messages of %d, next %q, %v", len(page.Messages), page.Searched, page.Next, err)
 	}
-	if _, err := s.Messages(q, storage.Ready, storage.MessageFilter{}, "x", 10); !errors.Is(err, storage.ErrBadPage) {
+	if _, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{}, "x", 10); !errors.Is(err, storage.ErrBadPage) {
 		t.Errorf("a place that is none got %v", err)
 	}
 }
@@ -269,7 +270,7 @@ func TestMessagesAreReadyAsShown(t *testing.T) {
 		default:
 		}
 		st, _ := s.Queue(q)
-		page, err := s.Messages(q, storage.Ready, storage.MessageFilter{}, "", 10)
+		page, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{}, "", 10)
 		if err != nil || len(page.Messages) != 10 {
 			t.Fatalf("%d messages, %v", len(page.Messages), err)
 		}

@@ -89,9 +89,9 @@ var loads = []load{
 			w.each(100, func(_ int, p storage.Pick) error { return w.c.Ack(q, p) })
 		}
 	}},
-	{"errors of retries", ofMessages, backlog(jobs), failAll(storage.ByDelay, time.Hour)},
+	{"errors of retries", ofMessages, backlog(jobs), failAll(queue.RetryAfterDelay, time.Hour)},
 	{"errors of retries that come due", ofMessages, backlog(jobs), func(w *loadClient) {
-		failAll(storage.ByDelay, time.Minute)(w)
+		failAll(queue.RetryAfterDelay, time.Minute)(w)
 		time.Sleep(2 * time.Minute)
 		w.each(jobs, func(_ int, p storage.Pick) error { return w.c.Ack(q, p) })
 	}},
@@ -117,7 +117,7 @@ var loads = []load{
 		w.set("q", "backoff", "none")
 		w.each(jobs, func(i int, p storage.Pick) error { return w.c.Fail(q, p, storage.Failure{Text: stackTrace(i)}) })
 	}},
-	{"dead letters and error groups", ofMessages, backlog(jobs), failAll(storage.Bury, 0)},
+	{"dead letters and error groups", ofMessages, backlog(jobs), failAll(queue.RetryNever, 0)},
 	{"tabs of plain acks", ofReservations, backlog(smallJobs), func(w *loadClient) {
 		for i := range smallJobs / 16 { // each client skips a job, so that its acks are held back
 			c := w.s.NewSession()
@@ -145,7 +145,7 @@ var loads = []load{
 			}
 		}
 	}},
-	{"redriven dead letters", ofMessages, func(w *loadClient) { backlog(jobs)(w); failAll(storage.Bury, 0)(w) }, func(w *loadClient) {
+	{"redriven dead letters", ofMessages, func(w *loadClient) { backlog(jobs)(w); failAll(queue.RetryNever, 0)(w) }, func(w *loadClient) {
 		for left := jobs; left > 0; {
 			n, err := w.c.Kick(q, left)
 			if n == 0 || err != nil {
@@ -250,7 +250,7 @@ var loads = []load{
 			name := distinct(i, 250)
 			_, err := w.c.Enqueue(name, storage.PutRequest{})
 			for attempt := 0; attempt < 2 && err == nil; attempt++ {
-				f := storage.Failure{Text: append(distinct(attempt, 4), strings.Repeat("1 ", 100)...), How: storage.ByDelay, Delay: time.Duration(attempt) * time.Hour}
+				f := storage.Failure{Text: append(distinct(attempt, 4), strings.Repeat("1 ", 100)...), How: queue.RetryAfterDelay, Delay: time.Duration(attempt) * time.Hour}
 				_, _, err = w.c.Reserve(name, storage.ReserveOptions{})
 				err = errors.Join(err, w.c.Fail(name, storage.Pick{}, f))
 			}
@@ -325,11 +325,11 @@ func groups(n, each int) func(*loadClient) {
 // failedBacklog leaves ready messages that have a long error.
 func failedBacklog(w *loadClient) {
 	backlog(jobs)(w)
-	failAll(storage.ByDelay, time.Minute)(w)
+	failAll(queue.RetryAfterDelay, time.Minute)(w)
 	time.Sleep(2 * time.Minute)
 }
 
-func failAll(how storage.How, delay time.Duration) func(*loadClient) {
+func failAll(how queue.Retry, delay time.Duration) func(*loadClient) {
 	return func(w *loadClient) {
 		w.each(jobs, func(i int, p storage.Pick) error {
 			return w.c.Fail(q, p, storage.Failure{Text: stackTrace(i), How: how, Delay: delay})

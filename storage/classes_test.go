@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 func railsJob(class, argument string) string {
@@ -22,7 +23,7 @@ func (k *keyTest) putJobsIn(state storage.MessageState, why string) {
 			continue
 		}
 		p := storage.Pick{Receipt: reserve(k.T, k.c, storage.ReserveOptions{Lease: time.Hour}).Receipt}
-		if how, fails := map[storage.MessageState]storage.How{storage.Delayed: storage.ByDelay, storage.Dead: storage.Bury}[state]; fails {
+		if how, fails := map[storage.MessageState]queue.Retry{storage.Delayed: queue.RetryAfterDelay, storage.Dead: queue.RetryNever}[state]; fails {
 			k.ok(k.c.Fail(q, p, storage.Failure{How: how, Delay: time.Hour, Text: []byte(why)}))
 		}
 	}

@@ -10,15 +10,14 @@ import (
 
 // clockOf returns the clock of a cluster's node, or a new one for a master or slave.
 func clockOf(opts *Options) *wallclock.Clock {
-	if node, ok := opts.Consensus.(interface{ Clock() *wallclock.Clock }); ok {
-		return node.Clock()
+	if opts.Consensus != nil {
+		return opts.Consensus.Clock()
 	}
 
 	clock := new(wallclock.Clock)
 	clock.Shift(opts.clockShift) // zero, unless a test simulates a wrong system clock
 
-	isSlave := opts.Master != "" && opts.Consensus == nil // a Consensus without a Clock method also gets here
-	if isSlave {
+	if isSlave := opts.Master != ""; isSlave {
 		clock.Follow() // take the time from the master
 	}
 	return clock

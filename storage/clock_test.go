@@ -10,6 +10,7 @@ import (
 
 	"qserver/storage"
 	"qserver/storage/offline"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -60,7 +61,7 @@ func TestDeadTTLWithDoubtedClock(t *testing.T) {
 			bury := func() {
 				put(t, c, "q", "job")
 				pick := storage.Pick{Receipt: reserve(t, c, storage.ReserveOptions{}).Receipt}
-				if err := errors.Join(c.Fail([]byte("q"), pick, storage.Failure{How: storage.Bury}), c.Commit()); err != nil {
+				if err := errors.Join(c.Fail([]byte("q"), pick, storage.Failure{How: queue.RetryNever}), c.Commit()); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -8,7 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/wallclock"
 	"qserver/storage"
+	"qserver/storage/folder"
 	"qserver/storage/replica"
 )
 
@@ -19,7 +21,8 @@ type fakeConsensus struct {
 
 	mu      sync.Mutex // guards the fields below
 	deposed bool
-	doubt   chan struct{} // closed when a majority has confirmed that this server leads; nil: it has
+	leader  *storage.Store // see setLeader
+	doubt   chan struct{}  // closed when a majority has confirmed that this server leads; nil: it has
 }
 
 func (f *fakeConsensus) Commit(runs []replica.Run) error {
@@ -35,6 +38,24 @@ func (f *fakeConsensus) Commit(runs []replica.Run) error {
 		}
 	}
 	return nil
+}
+
+func (*fakeConsensus) Clock() *wallclock.Clock         { return new(wallclock.Clock) }
+func (*fakeConsensus) InCluster() bool                 { return true }
+func (*fakeConsensus) VerifyStore(folder.Extent) error { return nil }
+
+// setLeader names the store on which ActivateFormat acts.
+func (f *fakeConsensus) setLeader(s *storage.Store) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.leader = s
+}
+
+func (f *fakeConsensus) ActivateFormat(format int) (blockers string, err error) {
+	f.mu.Lock()
+	leader := f.leader
+	f.mu.Unlock()
+	return "", leader.UpgradeFormatTo(format)
 }
 
 func (f *fakeConsensus) doubted() (doubt chan struct{}, deposed bool) {
@@ -80,6 +101,7 @@ func lead(t *testing.T, f *fakeConsensus, o storage.Options) *storage.Store {
 	if err := s.Promote(); err != nil {
 		t.Fatal(err)
 	}
+	f.setLeader(s)
 	return s
 }
 

@@ -104,7 +104,7 @@ func TestDamagedMessageStopsNoOther(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := offline.Repair(dir, false, nil); err != nil {
+			if _, err := offline.Repair(dir, false, nil, nil); err != nil {
 				t.Fatal(err)
 			}
 			s = open(t, dir, storage.Options{})
@@ -200,7 +200,7 @@ func TestRepairBetweenBatches(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "tree"), b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := offline.Repair(dir, false, nil); err != nil {
+	if _, err := offline.Repair(dir, false, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	if s, err = storage.OpenPassive(dir, o); err != nil {

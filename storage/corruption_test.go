@@ -14,6 +14,7 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
+	"qserver/storage/queue"
 )
 
 var (
@@ -86,7 +87,7 @@ func newSound(t testing.TB, ended bool) *sound {
 				t.Fatalf("Reserve: got %v, %v, want a message", ok, err)
 			}
 			if i%5 == 0 {
-				err = c.Fail([]byte("a"), storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.Bury})
+				err = c.Fail([]byte("a"), storage.Pick{Receipt: d.Receipt}, storage.Failure{How: queue.RetryNever})
 			} else {
 				err = c.Ack([]byte("a"), storage.Pick{Receipt: d.Receipt})
 			}
@@ -314,7 +315,7 @@ func (d *damaged) serve(dir string) error {
 func (d *damaged) repair(dir string) {
 	d.t.Helper()
 	bodies := d.bodiesAt(d.x)
-	rep, err := offline.Repair(dir, false, nil)
+	rep, err := offline.Repair(dir, false, nil, nil)
 	if err != nil {
 		d.fatal("Repair: %v", err)
 	}

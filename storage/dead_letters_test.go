@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // bury enqueues a message and makes it a dead letter.
@@ -22,7 +23,7 @@ func bury(t *testing.T, c *storage.Session, body, why string) uint64 {
 func buryFirst(t *testing.T, c *storage.Session, why string) {
 	t.Helper()
 	d := reserve(t, c, storage.ReserveOptions{})
-	if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.Bury, Text: []byte(why)}); err != nil {
+	if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: queue.RetryNever, Text: []byte(why)}); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Commit(); err != nil {

@@ -196,7 +196,7 @@ func TestDedupCorruptRowCostsOneID(t *testing.T) {
 		}
 		noErrors(t, os.WriteFile(path, data, 0o600))
 		if repair {
-			_, err = offline.Repair(dir, false, nil)
+			_, err = offline.Repair(dir, false, nil, nil)
 			noErrors(t, err)
 		}
 		if report, err := offline.Check(dir, nil); err != nil || (len(report.Problems) == 0) != repair {

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -64,7 +65,7 @@ func TestPositionsSurviveMaintenance(t *testing.T) {
 		noErrors(t, c.End(q, storage.Pick{}, toBack), c.Commit())
 	}
 	c.Close()
-	_, err := s.Messages(q, storage.Ready, storage.MessageFilter{}, "", 10) // moves the rows to the ready lane
+	_, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{}, "", 10) // moves the rows to the ready lane
 	noErrors(t, err, s.Close(), storage.ForgetIDs(dir))
 
 	s = open(t, dir, storage.Options{Window: 2})

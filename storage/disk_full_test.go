@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -132,7 +133,7 @@ func TestDeleteOnFullDisk(t *testing.T) {
 	disk, _ := testdisk.Small(t, 24<<20)
 	s := open(t, filepath.Join(disk, "data"), smallOptions())
 	n := putUntilFull(t, s, 0, 20_000)
-	page, err := s.Messages(q, storage.Ready, storage.MessageFilter{}, "", 10)
+	page, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{}, "", 10)
 	if err != nil || len(page.Messages) != 10 {
 		t.Errorf("%d messages, %v", len(page.Messages), err)
 	}

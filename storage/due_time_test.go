@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -58,7 +59,7 @@ func TestExpiryBeforeDueIsReported(t *testing.T) {
 		expire := time.Now().Add(10 * time.Second)
 		putReq(t, c, "q", storage.PutRequest{Expire: expire})
 		reserve(t, c, storage.ReserveOptions{})
-		if err := c.Fail(q, storage.Pick{}, storage.Failure{How: storage.ByDelay, Delay: time.Minute}); err != nil {
+		if err := c.Fail(q, storage.Pick{}, storage.Failure{How: queue.RetryAfterDelay, Delay: time.Minute}); err != nil {
 			t.Fatal(err)
 		}
 		for range 20 {

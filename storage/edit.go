@@ -119,7 +119,7 @@ func (s *Store) readOriginal(r *replacement, id uint64) error {
 	r.tree = s.treeVersionLocked()
 	s.indexMu.Unlock()
 
-	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, id, MaxVersionedBody, readyRange)
+	row, lane, found, err := s.checkpointer.file.Find(queueNum, id, MaxVersionedBody, readyRange)
 	if err != nil {
 		return s.noteFailedRead(err)
 	}

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -76,7 +77,7 @@ func TestFollowerMovesADelayedRowThatIsReplaced(t *testing.T) {
 	waitFor(t, "the job to come due", func() bool { _, ok, _ := c.Peek(q); return ok })
 	putReq(t, c, "q", storage.PutRequest{Key: "k"})
 	noErrors(t, follower.deliver(math.MaxInt))
-	if page, err := follower.s.Messages(q, storage.Ready, storage.MessageFilter{}, "", 10); len(page.Messages) != 1 || err != nil {
+	if page, err := follower.s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{}, "", 10); len(page.Messages) != 1 || err != nil {
 		t.Errorf("the follower lists %d ready messages, %v", len(page.Messages), err)
 	}
 }

@@ -33,7 +33,7 @@ func buryWith(t *testing.T, c *storage.Session, text string) {
 	t.Helper()
 	put(t, c, "q", "failed")
 	get(t, c, "q")
-	err := c.Fail(q, storage.Pick{}, storage.Failure{How: storage.Bury, Text: []byte(text)})
+	err := c.Fail(q, storage.Pick{}, storage.Failure{How: queue.RetryNever, Text: []byte(text)})
 	if err := errors.Join(err, c.Commit()); err != nil {
 		t.Fatal(err)
 	}

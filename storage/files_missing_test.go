@@ -120,7 +120,7 @@ func wholeOrRefused(t *testing.T, image testdisk.Image, options storage.Options,
 	if left := testdisk.ReadImage(t, dir); !maps.EqualFunc(left.Replace(nil, "lock"), image.Replace(nil, "lock"), slices.Equal) {
 		t.Errorf("the refusal has changed the directory: it has %q", left.Names(""))
 	}
-	repaired, err := offline.Repair(dir, false, nil)
+	repaired, err := offline.Repair(dir, false, nil, nil)
 	if err != nil {
 		t.Fatalf("Repair: %v", err)
 	}

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"path/filepath"
 	"testing"
 
@@ -10,7 +11,7 @@ import (
 // wantOneUnread checks a listing and a preview.
 func wantOneUnread(t *testing.T, s *storage.Store, state storage.MessageState, f storage.MessageFilter) {
 	t.Helper()
-	page, err := s.Messages(q, state, f, "", 100)
+	page, err := s.Messages(context.Background(), q, state, f, "", 100)
 	if err != nil || page.Unread != 1 {
 		t.Errorf("a listing of %v messages with %+v: %d unread, %v, want 1", state, f, page.Unread, err)
 	}

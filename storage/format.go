@@ -85,14 +85,6 @@ func (s *Store) describeOutdatedSlave(name string) string {
 	return "slave " + name + " (disconnected)"
 }
 
-// FormatConsensus is a Consensus whose other members may not accept every format.
-type FormatConsensus interface {
-	Consensus
-	// ActivateFormat asks all members whether they accept format, and if so, calls Store.UpgradeFormatTo. Otherwise it
-	// returns a human-readable list of those that do not.
-	ActivateFormat(format int) (blockers string, err error)
-}
-
 // activateFormat activates format for a request that needs it, unless it is active already. It may block, and the index
 // must not be locked. An ErrOldFormat names what holds the format back.
 func (s *Store) activateFormat(format int) error {
@@ -119,7 +111,7 @@ func (s *Store) activateFormat(format int) error {
 // tryActivateFormat activates format, or returns what holds it back. It may do neither if a replica joins meanwhile, or
 // if checkCanActivate begins to fail.
 func (s *Store) tryActivateFormat(format int) (blockers string, err error) {
-	if cluster, ok := s.opts.Consensus.(FormatConsensus); ok {
+	if cluster := s.opts.Consensus; cluster != nil {
 		return cluster.ActivateFormat(format)
 	}
 

@@ -97,7 +97,7 @@ func TestRepairAndDefragKeepTheFormat(t *testing.T) {
 		s := open(t, dir, storage.Options{})
 		noErrors(t, s.UpgradeFormatTo(format), s.Close())
 		corruptTreeKey(t, dir, "\x01records")
-		if report, err := offline.Repair(dir, false, nil); err != nil || len(report.Kept) == 0 {
+		if report, err := offline.Repair(dir, false, nil, nil); err != nil || len(report.Kept) == 0 {
 			t.Fatalf("repair: %+v, %v", report, err)
 		}
 		_, _, err := offline.Defrag(dir, nil)

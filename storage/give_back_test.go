@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"strings"
@@ -35,7 +36,7 @@ func wantRetries(t *testing.T, when string, s *storage.Store, want map[string]in
 		t.Errorf("%s: the groups of retries are %v, want %v", when, got, want)
 	}
 
-	page, err := s.Messages(q, storage.Delayed, storage.MessageFilter{Retrying: true}, "", 10)
+	page, err := s.Messages(context.Background(), q, storage.Delayed, storage.MessageFilter{Retrying: true}, "", 10)
 	noError(t, err)
 	if len(page.Messages) != len(want) {
 		t.Errorf("%s: %d retries are listed, want %d", when, len(page.Messages), len(want))
@@ -215,7 +216,7 @@ func TestDeadLetterAfterGiveBack(t *testing.T) {
 			tt.die(t, s)
 			synctest.Wait()
 
-			page, err := s.Messages(q, storage.Dead, storage.MessageFilter{}, "", 10)
+			page, err := s.Messages(context.Background(), q, storage.Dead, storage.MessageFilter{}, "", 10)
 			if err != nil || len(page.Messages) != 1 {
 				t.Fatalf("the dead letters are %+v (%v), want one", page.Messages, err)
 			}

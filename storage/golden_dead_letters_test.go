@@ -2,6 +2,7 @@ package storage_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"testing"
 
@@ -18,7 +19,7 @@ func TestGoldenDeadLetters(t *testing.T) {
 	defer c.Close()
 	for half := 1; half <= 2; half++ {
 		name := fmt.Appendf(nil, "dead-%d", half)
-		page, err := s.Messages(name, storage.Dead, storage.MessageFilter{}, "", 10)
+		page, err := s.Messages(context.Background(), name, storage.Dead, storage.MessageFilter{}, "", 10)
 		if err != nil || len(page.Messages) != 2 {
 			t.Fatalf("%s: %d dead letters, %v, want 2", name, len(page.Messages), err)
 		}

@@ -153,7 +153,7 @@ func TestCheckAndRepairOfGroups(t *testing.T) {
 				if noErrors(t, err); len(report.Problems) != 1 || !strings.Contains(report.Problems[0].What, tt.problem) {
 					t.Fatalf("Check reports %+v, want %q", report.Problems, tt.problem)
 				}
-				_, err = offline.Repair(dir, false, nil)
+				_, err = offline.Repair(dir, false, nil, nil)
 				noErrors(t, err)
 				wantChecked(t, dir, map[string]int64{"q": 4}, -1)
 				s := open(t, dir, storage.Options{})
@@ -168,7 +168,7 @@ func TestCheckAndRepairOfGroups(t *testing.T) {
 func TestRepairDropsTheHoldOfALostRetry(t *testing.T) {
 	dir := heldFolder(t)
 	flip(t, filepath.Join(dir, "tree"), "a0 xxx")
-	_, err := offline.Repair(dir, false, nil)
+	_, err := offline.Repair(dir, false, nil, nil)
 	noErrors(t, err)
 	wantChecked(t, dir, map[string]int64{"q": 3}, -1)
 	wantDrained(t, open(t, dir, storage.Options{}), "a1 b0 b1")

@@ -129,7 +129,7 @@ func TestOrderedRetryHoldsOnlyItsGroup(t *testing.T) {
 		c = settle().NewSession()
 		synctest.Wait()
 		wantReserved(t, c, 9, "ordered0")
-		noErrors(t, c.Fail(q, storage.Pick{}, storage.Failure{How: storage.Bury}), c.Commit())
+		noErrors(t, c.Fail(q, storage.Pick{}, storage.Failure{How: queue.RetryNever}), c.Commit())
 		wantReserved(t, c, 9, "ordered1")
 	})
 }

@@ -67,7 +67,7 @@ func TestLostIDsAreNotIssuedAgain(t *testing.T) {
 				noErrors(t, os.WriteFile(filepath.Join(folder.LogPath(dir), filepath.Base(segment)), []byte("junk"), 0o600))
 			}
 
-			_, err := offline.Repair(dir, false /* cut */, nil /* progress */)
+			_, err := offline.Repair(dir, false /* cut */, nil /* progress */, nil /* notify */)
 			noErrors(t, err)
 			return dir
 		},

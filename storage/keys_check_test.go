@@ -49,7 +49,7 @@ func TestCheckAndRepairOfKeys(t *testing.T) {
 			withKeys(t, func(k *keyTest) {
 				keyedBacklog(k)
 				k.ok(k.s.Checkpoint(k.Context()), k.s.Close())
-				if r, err := offline.Repair(k.dir, false, nil); err != nil || len(r.Kept)+len(r.Missing) > 0 {
+				if r, err := offline.Repair(k.dir, false, nil, nil); err != nil || len(r.Kept)+len(r.Missing) > 0 {
 					k.Fatalf("repair of a sound directory: %+v, %v", r, err)
 				}
 				file, err := tree.Open(folder.TreePath(k.dir), tree.Options{Tables: schema.Specs()})
@@ -60,7 +60,7 @@ func TestCheckAndRepairOfKeys(t *testing.T) {
 				if err != nil || len(report.Problems) != 1 || !strings.Contains(report.Problems[0].What, "job key") {
 					k.Fatalf("Check: %+v, %v", report.Problems, err)
 				}
-				_, err = offline.Repair(k.dir, false, nil)
+				_, err = offline.Repair(k.dir, false, nil, nil)
 				k.ok(err)
 				wantChecked(k.T, k.dir, map[string]int64{"q": 2}, -1)
 				wantKeyedBacklog(k)

@@ -13,6 +13,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 func openForKeys(t testing.TB, dir string, o storage.Options) *storage.Store {
@@ -259,7 +260,7 @@ func TestKeyFilterLearnsOfLaterKeys(t *testing.T) {
 		"redrive": func(k *keyTest) {
 			putReq(k.T, k.c, "other", keyed(storage.PutAdd, "a", ""))
 			_, _, err := k.c.Reserve([]byte("other"), storage.ReserveOptions{})
-			k.ok(err, k.c.Fail([]byte("other"), storage.Pick{}, storage.Failure{How: storage.Bury}))
+			k.ok(err, k.c.Fail([]byte("other"), storage.Pick{}, storage.Failure{How: queue.RetryNever}))
 			checkpoint(k)
 			redrive(k, "other", storage.Dead)
 		},

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 func (k *keyTest) wantCancelLive(key string, want int) {
@@ -30,7 +31,7 @@ func TestCancelLiveRemovesEveryVersion(t *testing.T) {
 		bystander := k.lease()
 		k.set("a", "retried")
 		retried := k.lease()
-		k.ok(k.c.Fail(q, retried, storage.Failure{How: storage.ByDelay, Delay: time.Minute}))
+		k.ok(k.c.Fail(q, retried, storage.Failure{How: queue.RetryAfterDelay, Delay: time.Minute}))
 		k.settle()
 
 		k.wantCancelLive("a", 2)

@@ -169,7 +169,7 @@ func TestKeyIsUniqueUntilDone(t *testing.T) {
 		k.wantCancel("a", 0)
 
 		due := time.Now().Add(time.Minute)
-		k.ok(k.c.Fail(q, p, storage.Failure{How: storage.ByDelay, Delay: time.Minute}))
+		k.ok(k.c.Fail(q, p, storage.Failure{How: queue.RetryAfterDelay, Delay: time.Minute}))
 		k.settle()
 		k.wantTaken("a")
 		if info := k.wantInfo("a", id, storage.Delayed); !info.Due.Equal(due) || info.Deliveries != 1 {
@@ -211,7 +211,7 @@ func TestKeyEndsWithItsMessage(t *testing.T) {
 	for name, end := range map[string]func(k *keyTest){
 		"ack":         func(k *keyTest) { k.ok(k.c.Ack(q, k.lease())) },
 		"handled":     func(k *keyTest) { k.ok(k.c.AckFailed(q, k.lease(), []byte("no"))) },
-		"burial":      func(k *keyTest) { k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.Bury})) },
+		"burial":      func(k *keyTest) { k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryNever})) },
 		"expiry":      func(k *keyTest) { time.Sleep(time.Minute) },
 		"cancel":      func(k *keyTest) { k.wantCancel("a", 1) },
 		"purge":       func(k *keyTest) { _, err := k.s.Purge(q); k.ok(err) },
@@ -360,7 +360,7 @@ func TestGroupLimitKeepsASuccessorApart(t *testing.T) {
 		k.settle()
 		k.wantJobs()
 		k.ok(k.c.Ack(q, p), k.c.Commit())
-		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
+		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: time.Hour}))
 		job("b", "third")
 		k.settle()
 		k.wantJobs()
@@ -376,7 +376,7 @@ func TestReplacementStartsWithoutAttempts(t *testing.T) {
 			inEveryPlace(t, func(k *keyTest) {
 				set(k.T, k.s, "q", "max_deliveries=2")
 				k.set("a", "old")
-				k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: delay, Text: []byte("no")}))
+				k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: delay, Text: []byte("no")}))
 				k.settle()
 				id := k.set("a", "new")
 				k.settle()

@@ -14,6 +14,7 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -148,7 +149,7 @@ func TestEndedLeasesStayEnded(t *testing.T) {
 			func(p storage.Pick) error { return c.Release(q, p, 0) },
 			func(p storage.Pick) error { return c.Release(q, p, 100*time.Hour) },
 			func(p storage.Pick) error { return c.Requeue(q, p, 0) },
-			func(p storage.Pick) error { return c.Fail(q, p, storage.Failure{How: storage.Bury}) },
+			func(p storage.Pick) error { return c.Fail(q, p, storage.Failure{How: queue.RetryNever}) },
 			func(p storage.Pick) error { return c.ReplaceBody(q, p.Receipt, []byte("new"), 0, time.Time{}) },
 			func(p storage.Pick) error { return c.Fail(q, p, storage.Failure{}) },
 		}
@@ -330,7 +331,7 @@ func TestCorruptionCostsOneLease(t *testing.T) {
 				t.Error("the corruption is not reported")
 			}
 			w.must(w.s.Close())
-			_, err = offline.Repair(w.dir, false, nil)
+			_, err = offline.Repair(w.dir, false, nil, nil)
 			w.must(err)
 			w.start()
 			wantCounts(t, w.s, "q", ready+1, ready, 1)

@@ -4,13 +4,15 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"qserver/e2e/support/testmode"
-	"qserver/e2e/support/testshape"
-	"qserver/storage"
 	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"qserver/e2e/support/testmode"
+	"qserver/e2e/support/testshape"
+	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // A backlog that falls due at once must not come into memory at once (I10).
@@ -164,7 +166,7 @@ func TestDeadLettersCostNoMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 		d := reserve(t, c, storage.ReserveOptions{})
-		if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.Bury, Text: fmt.Appendf(nil, "timeout after %d s", i)}); err != nil {
+		if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: queue.RetryNever, Text: fmt.Appendf(nil, "timeout after %d s", i)}); err != nil {
 			t.Fatal(err)
 		}
 		if i%100 == 99 {

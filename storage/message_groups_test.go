@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -144,7 +146,7 @@ func TestGroupFilterReadsOnlyItsGroup(t *testing.T) {
 	c := s.NewSession()
 	defer c.Close()
 	for _, group := range []string{"a", "b"} { // one reserved, one dead and one delayed message each
-		for _, how := range []storage.How{storage.Bury, 0} {
+		for _, how := range []queue.Retry{queue.RetryNever, 0} {
 			putReq(t, c, "q", storage.PutRequest{Group: group})
 			d := reserve(t, c, storage.ReserveOptions{})
 			noError(t, errors.Join(c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: how}), c.Commit()))
@@ -173,7 +175,7 @@ func TestGroupFilterReadsOnlyItsGroup(t *testing.T) {
 	if a := carryOut(t, s, storage.ActionRequest{Queue: "q", To: "slow", Filter: f, Expect: 7}); a.Done != 7 {
 		t.Errorf("move of group a: got %+v, want 7 done", a)
 	}
-	if page, err := s.Messages([]byte("slow"), storage.Ready, f, "", 10); len(page.Messages) != 7 || err != nil {
+	if page, err := s.Messages(context.Background(), []byte("slow"), storage.Ready, f, "", 10); len(page.Messages) != 7 || err != nil {
 		t.Errorf("the destination has %d messages of the group: %v", len(page.Messages), err)
 	}
 	if st, _ := s.Queue(q); st.Ready != 1100 {
@@ -202,7 +204,7 @@ func TestBadGroupFilterIsRefused(t *testing.T) {
 	putMany(t, s, "q", 1, 1)
 	for group, want := range map[string]error{strings.Repeat("a", 129): storage.ErrBadOption, "\xff": storage.ErrBadOption} {
 		f := storage.MessageFilter{GroupName: group}
-		_, listed := s.Messages(q, storage.Ready, f, "", 1)
+		_, listed := s.Messages(context.Background(), q, storage.Ready, f, "", 1)
 		_, counted := s.CountMessages(t.Context(), q, storage.Ready, f)
 		_, started := s.StartAction(t.Context(), storage.ActionRequest{Queue: "q", Do: storage.Delete, Expect: -1, Filter: f})
 		if !errors.Is(listed, want) || !errors.Is(counted, want) || !errors.Is(started, want) || len(s.Actions()) > 0 {
@@ -248,7 +250,7 @@ func BenchmarkLookAtGroups(b *testing.B) {
 	for name, look := range map[string]func() bool{
 		"groups": func() bool { groups, _, _ := s.MessageGroups(q, 20); return groups[0].Name == "flood" },
 		"list": func() bool {
-			page, _ := s.Messages(q, storage.Ready, storage.MessageFilter{GroupName: "g7"}, "", 20)
+			page, _ := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{GroupName: "g7"}, "", 20)
 			return len(page.Messages) == 1
 		},
 		"missing ID":  func() bool { _, err := s.Message(q, last+1, 0); return errors.Is(err, storage.ErrNotFound) },

@@ -160,7 +160,7 @@ func TestOldDataSurvivesDefragAndRepair(t *testing.T) {
 
 		repaired := recorded(t, name, t.TempDir())
 		corruptTreeKey(t, repaired, "\x01ids")
-		if report, err := offline.Repair(repaired, false, nil); err != nil || len(report.Kept) == 0 {
+		if report, err := offline.Repair(repaired, false, nil, nil); err != nil || len(report.Kept) == 0 {
 			t.Fatalf("repair: %+v, %v", report, err)
 		}
 		wantMigrated(t, repaired)

@@ -37,7 +37,7 @@ func (r *modelRun) look(q string, limit int) error {
 		want, next := r.m.inState(q, state, time.Now()), ""
 		var got []storage.Message
 		for first := true; first || next != ""; first = false {
-			page, err := r.s.Messages([]byte(q), state, storage.MessageFilter{SkipExpired: true}, next, limit)
+			page, err := r.s.Messages(context.Background(), []byte(q), state, storage.MessageFilter{SkipExpired: true}, next, limit)
 			if errors.Is(err, storage.ErrNotFound) && len(want) == 0 {
 				return nil
 			}

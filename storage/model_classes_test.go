@@ -41,7 +41,7 @@ func selectedBy(f storage.MessageFilter, all []*modelMessage) []*modelMessage {
 func (r *modelRun) lookByClass(q string, state storage.MessageState, f storage.MessageFilter, all []*modelMessage) error {
 	f.SkipExpired = true
 	some := selectedBy(f, all)
-	page, err := r.s.Messages([]byte(q), state, f, "", len(all)+1)
+	page, err := r.s.Messages(context.Background(), []byte(q), state, f, "", len(all)+1)
 	listed := some
 	if page.Next != "" {
 		listed = some[:min(len(some), len(page.Messages))]

@@ -76,6 +76,8 @@ func (r *modelRun) lead(failover bool) error {
 	}
 	if r.cluster == nil {
 		r.s.Retention().Retain("2", r.replica.end.LSN)
+	} else {
+		r.cluster.setLeader(r.s)
 	}
 	r.sessions = nil
 	for range modelSessions + 2 {
@@ -512,7 +514,7 @@ func (r *modelRun) change(op modelOp) error {
 			m.count(want)
 			m.die(op.Queue, want, "buried")
 		}
-		return r.same(c.Fail(q, pick, storage.Failure{How: storage.Bury}), want != nil)
+		return r.same(c.Fail(q, pick, storage.Failure{How: queue.RetryNever}), want != nil)
 	case "releaselater":
 		delay := time.Duration(op.N+1) * 1200 * time.Millisecond
 		if want != nil {

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -15,7 +16,7 @@ import (
 // moveDueRows brings the tree up to date, with the due messages in its ready lane.
 func moveDueRows(t *testing.T, s *storage.Store) {
 	t.Helper()
-	_, err := s.Messages(q, storage.Ready, storage.MessageFilter{}, "", 1)
+	_, err := s.Messages(context.Background(), q, storage.Ready, storage.MessageFilter{}, "", 1)
 	noErrors(t, err)
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // unreadable is a framework's payload that was cut off.
@@ -28,7 +29,7 @@ func (k *keyTest) putInEveryState() {
 			case storage.Reserved:
 				k.lease()
 			case storage.Delayed:
-				k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
+				k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: queue.RetryAfterDelay, Delay: time.Hour}))
 			}
 		}
 	}
@@ -152,7 +153,7 @@ func TestListingCountsUnreadBodiesOfItsState(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		k.putInEveryState()
 		for state := range storage.Dead + 1 {
-			page, err := k.s.Messages(q, state, storage.MessageFilter{Search: "ann"}, "", 10)
+			page, err := k.s.Messages(context.Background(), q, state, storage.MessageFilter{Search: "ann"}, "", 10)
 			if err != nil || page.Unread != 1 {
 				k.Errorf("%v: %d unread, %v, want 1", state, page.Unread, err)
 			}
@@ -193,7 +194,7 @@ func TestScanStopsWithItsContext(t *testing.T) {
 		t.Errorf("a canceled preview: %v after the progress %d, want %v after %d", err, progress, context.Canceled, want)
 	}
 
-	page, err := s.MessagesContext(ctx, q, storage.Ready, f, "", 10)
+	page, err := s.Messages(ctx, q, storage.Ready, f, "", 10)
 	if !errors.Is(err, context.Canceled) || len(page.Messages) > 0 {
 		t.Errorf("a canceled listing: %d messages, %v, want none and %v", len(page.Messages), err, context.Canceled)
 	}

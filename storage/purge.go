@@ -2,14 +2,6 @@ package storage
 
 import "qserver/storage/queue"
 
-// Purge removes the ready, delayed and reserved messages of a queue with a single record, commits, and returns their
-// number. For an unknown queue it returns 0 and no error.
-func (s *Store) Purge(name []byte) (int64, error) {
-	return s.purge(func() []*queue.Queue {
-		return []*queue.Queue{s.existingQueueLocked(name)}
-	})
-}
-
 // purgeAtOnce is how many queues PurgeAll purges under one lock.
 const purgeAtOnce = 2000
 
@@ -43,7 +35,7 @@ func (s *Store) PurgeAll() (purged int64, err error) {
 }
 
 // purge removes the live messages of the queues that queuesLocked returns, commits, and returns their number. It calls
-// queuesLocked with the index locked, and skips nil entries.
+// queuesLocked with the index locked.
 func (s *Store) purge(queuesLocked func() []*queue.Queue) (total int64, err error) {
 	s.lockIndex()
 	if err := s.checkAcceptsChangesLocked(); err != nil {
@@ -52,11 +44,9 @@ func (s *Store) purge(queuesLocked func() []*queue.Queue) (total int64, err erro
 	}
 
 	for _, q := range queuesLocked() {
-		if q != nil {
-			op, purged := s.ix.ProposePurge(q)
-			s.stageSystemLocked(&op)
-			total += purged
-		}
+		op, purged := s.ix.ProposePurge(q)
+		s.stageSystemLocked(&op)
+		total += purged
 	}
 	s.unlockIndex()
 

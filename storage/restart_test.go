@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"qserver/e2e/support/testmode"
-	"qserver/storage"
-	"qserver/storage/offline"
 	"strings"
 	"testing"
 	"time"
+
+	"qserver/e2e/support/testmode"
+	"qserver/storage"
+	"qserver/storage/offline"
 )
 
 func TestRestartKeepsOrderAndReserved(t *testing.T) {
@@ -186,7 +187,7 @@ func testMissingSegment(t testing.TB) {
 			if !errors.Is(err, storage.ErrDamaged) || !strings.Contains(err.Error(), ".ulog") {
 				t.Errorf("segment %d %s: %v", i, how, err)
 			}
-			if _, err := offline.Repair(dir, false, nil); err != nil {
+			if _, err := offline.Repair(dir, false, nil, nil); err != nil {
 				t.Errorf("segment %d %s: Repair: %v", i, how, err)
 				continue
 			}

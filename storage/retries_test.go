@@ -2,6 +2,7 @@ package storage_test
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"testing"
@@ -11,13 +12,14 @@ import (
 	"qserver/e2e/support/testmode"
 	"qserver/jobs/errorclass"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // failNext reserves the next message of q and fails it. It does not commit.
 func failNext(t *testing.T, c *storage.Session, why string, delay time.Duration) {
 	t.Helper()
 	d := reserve(t, c, storage.ReserveOptions{})
-	if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.ByDelay, Delay: delay, Text: []byte(why)}); err != nil {
+	if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{How: queue.RetryAfterDelay, Delay: delay, Text: []byte(why)}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -78,7 +80,7 @@ func TestRetryGroupsMatchStoredMessages(t *testing.T) {
 			c.Close()
 			synctest.Wait()
 			got, want := retryCounts(t, s), make(map[string]int64)
-			page, err := s.Messages(q, storage.Delayed, storage.MessageFilter{}, "", 1000)
+			page, err := s.Messages(context.Background(), q, storage.Delayed, storage.MessageFilter{}, "", 1000)
 			for _, m := range page.Messages {
 				if m.Deliveries > 0 {
 					want[string(m.Error)]++
@@ -115,7 +117,7 @@ func TestListingRetriesSkipsPlainDelayedMessages(t *testing.T) {
 		for _, limit := range []int{7, 250, 1000} {
 			listed, searched := 0, int64(0)
 			for after, more := "", true; more; more = after != "" {
-				page, err := s.Messages(q, storage.Delayed, storage.MessageFilter{Retrying: true}, after, limit)
+				page, err := s.Messages(context.Background(), q, storage.Delayed, storage.MessageFilter{Retrying: true}, after, limit)
 				if err != nil {
 					t.Fatal(err)
 				}

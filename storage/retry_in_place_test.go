@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -27,7 +28,7 @@ func (k *keyTest) retry(p storage.Pick, next storage.PutRequest, reason string) 
 // failOnce gives the first job an attempt and an error.
 func (k *keyTest) failOnce() {
 	k.Helper()
-	k.ok(k.c.Fail(q, k.lease(), storage.Failure{Text: []byte("earlier"), How: storage.ByDelay}), k.c.Commit())
+	k.ok(k.c.Fail(q, k.lease(), storage.Failure{Text: []byte("earlier"), How: queue.RetryAfterDelay}), k.c.Commit())
 }
 
 func TestRetryInPlaceStaysTheSameJob(t *testing.T) {
@@ -51,7 +52,7 @@ func TestRetryInPlaceStaysTheSameJob(t *testing.T) {
 				if len(groups) != 1 || groups[0].Class != "Mail" || groups[0].Error != "Timeout: no" || groups[0].Count != 1 {
 					k.Errorf("got the failures %+v, want one of the class Mail", groups)
 				}
-				page, err := k.s.Messages(q, storage.Delayed, storage.MessageFilter{Retrying: true}, "", 10)
+				page, err := k.s.Messages(context.Background(), q, storage.Delayed, storage.MessageFilter{Retrying: true}, "", 10)
 				if holds := limit == settings.GroupOrdered; err != nil || (len(page.Messages) == 1) != holds {
 					k.Errorf("got %d retries and %v, want one only if it holds its group", len(page.Messages), err)
 				}

@@ -11,6 +11,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -38,7 +39,7 @@ func TestRoleChangesUnderLoad(t *testing.T) {
 					case 2, 3:
 						_, _, err = c.Reserve(q, storage.ReserveOptions{Lease: time.Duration(rng.IntN(3)) * time.Millisecond})
 					case 4:
-						err = c.Fail(q, storage.Pick{}, storage.Failure{Text: []byte("no"), How: storage.How(rng.IntN(4))})
+						err = c.Fail(q, storage.Pick{}, storage.Failure{Text: []byte("no"), How: queue.Retry(rng.IntN(4))})
 					case 5:
 						_, err = c.Kick(q, 3)
 					case 6:

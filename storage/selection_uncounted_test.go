@@ -7,6 +7,7 @@ import (
 
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // selectForDelete counts the ready messages that match f, and returns the request that deletes them.
@@ -22,7 +23,7 @@ func (k *keyTest) selectForDelete(f storage.MessageFilter, want int64) storage.A
 
 func (k *keyTest) retrySoon(job storage.Pick) {
 	k.Helper()
-	k.ok(k.c.Fail(q, job, storage.Failure{How: storage.ByDelay, Delay: time.Second}), k.c.Commit())
+	k.ok(k.c.Fail(q, job, storage.Failure{How: queue.RetryAfterDelay, Delay: time.Second}), k.c.Commit())
 }
 
 func TestSelectionOfWaitingSparesJobThatWasRunning(t *testing.T) {

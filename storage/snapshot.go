@@ -145,7 +145,7 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	defer os.Remove(path) // the open file stays readable
 
 	withView := func(callback func(*tree.View) error) error { return callback(p.view) }
-	err := p.store.checkpointer.file.CopyFileAt(withView, path, progress)
+	err := p.store.checkpointer.file.CopyFile(withView, path, progress)
 	if err != nil {
 		return err
 	}

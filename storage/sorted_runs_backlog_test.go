@@ -76,7 +76,7 @@ func TestBacklogInSortedRuns(t *testing.T) {
 			if must(err); len(report.Problems) > 0 != corrupt {
 				t.Fatalf("check found %v; corrupt: %v", report.Problems, corrupt)
 			}
-			_, err = offline.Repair(dir, false, nil)
+			_, err = offline.Repair(dir, false, nil, nil)
 			must(err)
 		}
 		wantBodies("after the repair", drain(open(t, dir, o), messages), want[acked+1:])

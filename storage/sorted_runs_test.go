@@ -13,6 +13,7 @@ import (
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
+	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 )
@@ -83,7 +84,7 @@ func TestRepairKeepsTheLatestRowOfAMessage(t *testing.T) {
 		move(storage.Delayed, "q", "q"),
 		func(_ *storage.Store, c *storage.Session) error {
 			reserve(t, c, storage.ReserveOptions{})
-			return c.Fail(q, storage.Pick{}, storage.Failure{How: storage.Bury})
+			return c.Fail(q, storage.Pick{}, storage.Failure{How: queue.RetryNever})
 		},
 		move(storage.Dead, "q", "other"),
 	} {
@@ -108,7 +109,7 @@ func TestRepairKeepsTheLatestRowOfAMessage(t *testing.T) {
 			}
 			return err
 		}), tr.Close())
-		_, err = offline.Repair(dir, false, nil)
+		_, err = offline.Repair(dir, false, nil, nil)
 		noErrors(t, err)
 		if got := storedRows(t, dir, schema.Messages); !maps.Equal(got, messages) {
 			t.Fatalf("step %d: messages %x, want %x", i, got, messages)

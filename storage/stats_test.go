@@ -31,7 +31,7 @@ func TestCounters(t *testing.T) {
 			}
 			w, _ = wait(a, storage.ReserveOptions{})
 		}
-		fails := func(how storage.How) {
+		fails := func(how queue.Retry) {
 			t.Helper()
 			if err := a.Fail(q, storage.Pick{}, storage.Failure{How: how, Delay: 5 * time.Second}); err != nil {
 				t.Fatal(err)
@@ -94,11 +94,11 @@ func TestCounters(t *testing.T) {
 				st.Age, st.Pause, st.Ready, st.Reserved, st.Working = 12*time.Second, settings.Pause{}, 1, 1, 1
 				st.Gets, st.Redelivered, st.FoundWaiting, st.LastTaken = 5, 2, 1, began.Add(12*time.Second)
 			}},
-			{"a fails and wants it later", func() { fails(storage.ByDelay) }, func(st *storage.QueueStats) {
+			{"a fails and wants it later", func() { fails(queue.RetryAfterDelay) }, func(st *storage.QueueStats) {
 				st.Age, st.Delayed, st.Reserved, st.Working, st.Returned, st.Failed = 13*time.Second, 1, 0, 0, 4, 2
 				st.Retrying, st.FailedAttempts, st.FailureRate = 1, 2, 2.0/3
 			}},
-			{"a buries the other one", func() { takes(a, 0); fails(storage.Bury) }, func(st *storage.QueueStats) {
+			{"a buries the other one", func() { takes(a, 0); fails(queue.RetryNever) }, func(st *storage.QueueStats) {
 				st.Age, st.Ready, st.Items, st.Dead, st.Bytes = 0, 0, 1, 1, 10 // what is delayed has no age
 				st.Gets, st.Redelivered, st.LastTaken = 6, 3, began.Add(14*time.Second)
 				st.Returned, st.Failed, st.Died, st.FailedAttempts, st.FailureRate = 5, 3, 1, 3, 0.75

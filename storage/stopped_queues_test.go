@@ -2,6 +2,7 @@ package storage_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -368,7 +369,7 @@ func TestSearchOfReservedJobsReturnsReadErrors(t *testing.T) {
 				_, err := s.Message(q, id, 10)
 				lookupErr = errors.Join(lookupErr, err)
 			}
-			_, searchErr := s.Messages(q, storage.Reserved, filter, "", 10)
+			_, searchErr := s.Messages(context.Background(), q, storage.Reserved, filter, "", 10)
 			_, releaseErr := s.StartAction(t.Context(), release)
 			for name, err := range map[string]error{"search": searchErr, "lookup": lookupErr, "release": releaseErr} {
 				if !errors.Is(err, syscall.EIO) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -29,9 +30,9 @@ func (x *stress) failer(rng *rand.Rand) {
 			continue
 		}
 		x.got(string(q), d)
-		f := storage.Failure{How: storage.How(rng.IntN(4)), Delay: time.Duration(rng.IntN(3)) * time.Millisecond}
-		if f.How == storage.ByBackoff && d.Deliveries > 8 {
-			f.How = storage.ByDelay // the delay, doubled so often, would outlast the test
+		f := storage.Failure{How: queue.Retry(rng.IntN(4)), Delay: time.Duration(rng.IntN(3)) * time.Millisecond}
+		if f.How == queue.RetryBackoff && d.Deliveries > 8 {
+			f.How = queue.RetryAfterDelay // the delay, doubled so often, would outlast the test
 		}
 		if rng.IntN(2) == 0 {
 			f.Text = fmt.Appendf(nil, "error %c of job %d", 'a'+rng.IntN(20), d.ID)
@@ -58,7 +59,7 @@ func (x *stress) redriver(rng *rand.Rand) {
 		_, err := storage.ErrorGroups(x.s, []byte(q))
 		x.ok(err, storage.ErrNotFound)
 	case 3:
-		_, err := x.s.Messages([]byte(q), storage.MessageState(rng.IntN(4)), storage.MessageFilter{Text: "b"}, "", 10)
+		_, err := x.s.Messages(context.Background(), []byte(q), storage.MessageState(rng.IntN(4)), storage.MessageFilter{Text: "b"}, "", 10)
 		x.ok(err, storage.ErrNotFound)
 	default:
 		r := randomRun(rng, q, map[string]string{"a": "b", "b": "a"}[q])

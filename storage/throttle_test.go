@@ -5,6 +5,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/wallclock"
+	"qserver/storage/folder"
+	"qserver/storage/queue"
 	"qserver/storage/replica"
 )
 
@@ -100,11 +103,14 @@ func TestIdleSessionSavesOneSecondOfAllowance(t *testing.T) {
 }
 
 // soleVoter is a cluster that agrees to everything at once.
-type soleVoter struct{}
+type soleVoter struct{ Consensus }
 
-func (soleVoter) Commit([]replica.Run) error { return nil }
-func (soleVoter) Confirmed() bool            { return true }
-func (soleVoter) AwaitConfirmed() error      { return nil }
+func (soleVoter) Clock() *wallclock.Clock         { return new(wallclock.Clock) }
+func (soleVoter) InCluster() bool                 { return true }
+func (soleVoter) VerifyStore(folder.Extent) error { return nil }
+func (soleVoter) Commit([]replica.Run) error      { return nil }
+func (soleVoter) Confirmed() bool                 { return true }
+func (soleVoter) AwaitConfirmed() error           { return nil }
 
 func TestThrottleCountsEveryEnding(t *testing.T) {
 	ack := func(b *backlog) error { return b.c.Ack(b.name, Pick{}) }
@@ -118,8 +124,8 @@ func TestThrottleCountsEveryEnding(t *testing.T) {
 	}{
 		{"ack", nil, ack},
 		{"ack in a cluster", soleVoter{}, ack},
-		{"retry", nil, fail(Failure{How: ByDelay, Delay: time.Hour})},
-		{"bury", nil, fail(Failure{How: Bury})},
+		{"retry", nil, fail(Failure{How: queue.RetryAfterDelay, Delay: time.Hour})},
+		{"bury", nil, fail(Failure{How: queue.RetryNever})},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -3,11 +3,13 @@ package storage_test
 import (
 	"context"
 	"errors"
-	"qserver/e2e/support/faultfs"
-	"qserver/storage"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"qserver/e2e/support/faultfs"
+	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 // A message that comes due serves the session that waits for it, and one past its time is gone.
@@ -67,7 +69,7 @@ func TestBackoff(t *testing.T) {
 			if got, ok := get(t, c, "q"); got != "job" || !ok {
 				t.Fatalf("before a delay of %v: got %q", want, got)
 			}
-			if err := c.Fail(q, storage.Pick{}, storage.Failure{How: storage.ByBackoff, Delay: backoff}); err != nil {
+			if err := c.Fail(q, storage.Pick{}, storage.Failure{How: queue.RetryBackoff, Delay: backoff}); err != nil {
 				t.Fatal(err)
 			}
 			if err := c.Commit(); err != nil {

@@ -19,6 +19,7 @@ import (
 	"qserver/admin/routes"
 	"qserver/e2e/support/testmode"
 	"qserver/storage"
+	"qserver/storage/queue"
 )
 
 const (
@@ -184,13 +185,13 @@ func (s *agingServer) runSteadyQueue(round int, badDeploy bool) {
 	}
 
 	why := []byte("cannot reach " + lettersOf(round))
-	fail := func(class string, how storage.How) {
+	fail := func(class string, how queue.Retry) {
 		s.must(worker.Fail(name, s.deliver(worker, name, class, storage.PutRequest{}), storage.Failure{How: how, Delay: time.Hour, Text: why}))
 	}
-	fail(lettersOf(0)+"Job", storage.Bury)
+	fail(lettersOf(0)+"Job", queue.RetryNever)
 	if badDeploy {
 		for range 5 {
-			fail("Broken", storage.ByDelay)
+			fail("Broken", queue.RetryAfterDelay)
 		}
 		s.must(worker.AckFailed(name, s.deliver(worker, name, "Broken", storage.PutRequest{}), why))
 	}
@@ -209,9 +210,9 @@ func (s *agingServer) runShortLivedQueue(n int) {
 	s.must(worker.Ack(name, s.deliver(worker, name, word, storage.PutRequest{Group: word, Key: word, Dedup: name})))
 	s.must(worker.AckSkipped(name, s.deliver(worker, name, word+"Skipped", storage.PutRequest{}), nil))
 	s.must(worker.AckFailed(name, s.deliver(worker, name, word, storage.PutRequest{}), why))
-	s.must(worker.Fail(name, s.deliver(worker, name, word, storage.PutRequest{}), storage.Failure{How: storage.Bury, Text: why}))
+	s.must(worker.Fail(name, s.deliver(worker, name, word, storage.PutRequest{}), storage.Failure{How: queue.RetryNever, Text: why}))
 	expiring := s.deliver(worker, name, word, storage.PutRequest{Expire: time.Now().Add(20 * time.Second)})
-	s.must(worker.Fail(name, expiring, storage.Failure{How: storage.ByDelay, Delay: 5 * time.Second, Text: why}))
+	s.must(worker.Fail(name, expiring, storage.Failure{How: queue.RetryAfterDelay, Delay: 5 * time.Second, Text: why}))
 	s.must(worker.Commit())
 
 	s.call("POST /queues/import."+word+"/pause", `{"until": "10s"}`)

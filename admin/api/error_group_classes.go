@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"net/url"
 	"strings"
 	"time"
@@ -202,7 +203,8 @@ func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 			Retrying: c.state == storage.Delayed,
 		}
 
-		page, err := c.req.store.Messages([]byte(id.queue), c.state, filter, fromStart, 1 /* limit */)
+		ctx := context.WithoutCancel(c.req.Context()) // other requests share the result
+		page, err := c.req.store.Messages(ctx, []byte(id.queue), c.state, filter, fromStart, 1 /* limit */)
 		if len(page.Messages) > 0 {
 			scan.sample = page.Messages[0].ID
 		}

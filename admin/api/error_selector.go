@@ -141,7 +141,7 @@ func (e *errorMatcher) matchesUnlisted(ctx context.Context, store Store, name st
 
 	after := "" // the first page
 	for ctx.Err() == nil {
-		page, err := store.Messages([]byte(name), storage.Dead, filter, after, 1 /* limit */)
+		page, err := store.Messages(ctx, []byte(name), storage.Dead, filter, after, 1 /* limit */)
 		found := len(page.Messages) > 0
 		if err != nil {
 			return found, err

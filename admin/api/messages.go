@@ -159,10 +159,7 @@ func (r *request) messagePage(
 		return storage.MessagePage{}, err
 	}
 
-	if filter.Search != "" {
-		return r.store.MessagesContext(r.Context(), []byte(queue), state, filter, after, limit)
-	}
-	return r.store.Messages([]byte(queue), state, filter, after, limit)
+	return r.store.Messages(r.Context(), []byte(queue), state, filter, after, limit)
 }
 
 // scanMatching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats

@@ -4,7 +4,6 @@ package compat
 
 import (
 	"slices"
-	"strconv"
 	"syscall"
 	"testing"
 
@@ -15,6 +14,9 @@ import (
 
 // These tests roll from a previous release that -max-format holds at format 2 or 3, which this version cannot write.
 
+// releaseOfFormat names the release whose content each of those formats can hold.
+var releaseOfFormat = map[string]string{"2": format2Release, "3": "d15a7e8"}
+
 // startHeld starts s with the previous release and -max-format.
 func (s *server) startHeld(t *testing.T, format string) *server {
 	args := s.Args
@@ -24,25 +26,23 @@ func (s *server) startHeld(t *testing.T, format string) *server {
 	return s
 }
 
-// fillHeld stores the content of format 2, and a job with a dedup ID.
+// fillHeld stores the content of a format, and a job with a dedup ID.
 func fillHeld(t *testing.T, s *server, format string) {
-	number, err := strconv.Atoi(format)
-	must(t, err)
-	awaitFormat(t, number, s)
+	awaitFormat(t, newestFormat(releaseOfFormat[format]), s)
 
 	mustRun(t, previousBinary(t), "set", "once", "dedup_window=1h", "-admin", s.HTTP)
 	must(t, s.client().Set(&memcache.Item{Key: "once/dedup=id", Value: []byte("original")}))
-	fill(t, s, format2Release)
+	fill(t, s, releaseOfFormat[format])
 }
 
 // consumeHeld checks what fillHeld has stored.
-func consumeHeld(t *testing.T, s *server) {
+func consumeHeld(t *testing.T, s *server, format string) {
 	c := s.client()
 	must(t, c.Set(&memcache.Item{Key: "once/dedup=id", Value: []byte("duplicate")}))
 	must(t, c.Set(&memcache.Item{Key: "once", Value: []byte("next")}))
 	take(t, c, "once", []byte("original"))
 	take(t, c, "once", []byte("next"))
-	consume(t, s, format2Release)
+	consume(t, s, releaseOfFormat[format])
 }
 
 func TestHeldPairSwitchesWithAnUpgradedMaster(t *testing.T) {
@@ -65,7 +65,7 @@ func TestHeldPairSwitchesWithAnUpgradedMaster(t *testing.T) {
 		awaitFormat(t, 4, a, b)
 		awaitSameRecords(t, b, a)
 		mustRun(t, binary, "follow", "-admin", b.HTTP, a.HTTP)
-		consumeHeld(t, a)
+		consumeHeld(t, a, format)
 		awaitSameRecords(t, a, b)
 	})
 }
@@ -94,7 +94,7 @@ func TestHeldClusterSwitchesWithAnUpgradedLeader(t *testing.T) {
 	awaitFormat(t, 4, nodes...)
 	lead(1)
 	l.finish(nodes[1])
-	consumeHeld(t, nodes[1])
+	consumeHeld(t, nodes[1], "3")
 	awaitSameRecords(t, nodes...)
 	keptOwnData(t, dir)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -44,7 +45,7 @@ func (m *member) putDead() {
 	defer c.Close()
 	d, _, err := c.Reserve([]byte("timed"), storage.ReserveOptions{})
 	m.g.require(err)
-	m.g.require(c.Fail([]byte("timed"), storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.Bury}))
+	m.g.require(c.End([]byte("timed"), storage.Pick{Receipt: d.Receipt}, queue.Report{Cause: queue.CauseFailed, Retry: queue.RetryNever}))
 	m.g.require(c.Commit())
 }
 

@@ -39,9 +39,7 @@ type formatActivation struct {
 	err      error
 }
 
-var _ storage.FormatConsensus = (*Node)(nil)
-
-// ActivateFormat implements storage.FormatConsensus. It holds no lock while it waits for the members.
+// ActivateFormat implements storage.Consensus. It holds no lock while it waits for the members.
 func (n *Node) ActivateFormat(format int) (blockers string, err error) {
 	own := &formatActivation{format: format, done: make(chan struct{})}
 	for !n.activation.CompareAndSwap(nil, own) {

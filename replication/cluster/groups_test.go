@@ -96,7 +96,7 @@ func (o *orderedJobs) work(l *load, rng *rand.Rand, mean time.Duration) {
 			defer o.mu.Unlock()
 			var err error
 			if outcome == 4 {
-				err = c.Fail(orderedQueue, pick, storage.Failure{How: storage.Bury})
+				err = c.End(orderedQueue, pick, queue.Report{Cause: queue.CauseFailed, Retry: queue.RetryNever})
 			} else {
 				err = c.Ack(orderedQueue, pick)
 			}

@@ -1,7 +1,6 @@
 package checkpoint_test
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -42,10 +41,10 @@ func TestIndexIDsSurvivesPowerCuts(t *testing.T) {
 	}))
 	files, last := []string{path}, int64(0)
 	must(f.IndexIDs(func(done int64) {
-		var image bytes.Buffer
-		must(f.Copy(&image))
+		image, err := os.ReadFile(path)
+		must(err)
 		files, last = append(files, fmt.Sprint(path, done)), done
-		must(os.WriteFile(files[len(files)-1], image.Bytes(), 0o600))
+		must(os.WriteFile(files[len(files)-1], image, 0o600))
 	}), f.Close())
 	if len(files) < 3 || last != int64(len(want)) {
 		t.Fatalf("progress reached %d of %d messages in %d steps", last, len(want), len(files)-1)

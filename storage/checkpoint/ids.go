@@ -17,12 +17,12 @@ type Orders struct{ From, Until uint64 }
 // AllOrders is a whole lane.
 var AllOrders = Orders{0, math.MaxUint64}
 
-// FindIn looks up a message by its ID, and returns it with at most maxBodyBytes of its body. lane indicates whether it
+// Find looks up a message by its ID, and returns it with at most maxBodyBytes of its body. lane indicates whether it
 // is stored as ready, delayed or dead, and ok is false if no such intact message is found. It needs no lock.
 //
 // Delayed and dead messages are indexed by ID, but most ready ones must be searched for. They are sorted by message
 // group and priority, and readyRange limits the search to a range of those (see queue.OrderOf).
-func (f *File) FindIn(
+func (f *File) Find(
 	queueNum uint32, id uint64, maxBodyBytes int, readyRange Orders,
 ) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	query := LaneRange{

@@ -6,7 +6,7 @@ import (
 	"qserver/storage/tree"
 )
 
-// Lookup finds messages of a queue by their ID and order (see queue.OrderOf), whatever their state. Unlike FindIn, it
+// Lookup finds messages of a queue by their ID and order (see queue.OrderOf), whatever their state. Unlike Find, it
 // needs no search. It calls use with each one's index in wanted, unless the message is absent, purged or corrupt.
 // row.Body is valid only during the call. It stops at the first error of use, and needs no lock.
 func (f *File) Lookup(queueNum uint32, wanted []Place, use func(i int, row *queue.Row) error) error {

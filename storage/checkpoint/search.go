@@ -292,14 +292,6 @@ func keyInLane(queueNum uint32, lane queue.TreeLane, row *queue.Row) []byte {
 	}
 }
 
-// Find looks up a message by its ID, and returns it with at most maxBodyBytes of its body. ok is false if the tree has
-// no such intact message.
-func (f *File) Find(
-	queueNum uint32, id uint64, maxBodyBytes int,
-) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
-	return f.FindIn(queueNum, id, maxBodyBytes, AllOrders)
-}
-
 // ErrorGroups calls visit for every error group of a queue's dead letters. If queueNum is 0, it visits the groups of
 // all queues, which may be millions.
 func (f *File) ErrorGroups(queueNum uint32, visit func(group *schema.ErrorGroup)) error {

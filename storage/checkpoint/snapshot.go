@@ -40,12 +40,9 @@ func (f *File) SalvageCopy(path string, progress func(done, total int64)) error 
 	return err
 }
 
-// Backup writes a snapshot of the tree to path. The snapshot needs no log: a new log begins at its position.
-func (f *File) Backup(path string) error { return f.BackupAt(f.View, path) }
-
-// BackupAt writes a snapshot of the tree, in the state that view selects, to path. The snapshot needs no log.
-func (f *File) BackupAt(view tree.Viewer, path string) error {
-	if err := f.CopyFileAt(view, path, nil); err != nil {
+// Backup writes a snapshot of the tree, in the state that view selects, to path. The snapshot needs no log.
+func (f *File) Backup(view tree.Viewer, path string) error {
+	if err := f.CopyFile(view, path, nil); err != nil {
 		return err
 	}
 

@@ -407,7 +407,7 @@ func TestFind(t *testing.T) {
 			for num := uint32(1); num <= 2; num++ {
 				m := there[id]
 				want := m != nil && m.Queue == num
-				row, lane, found, err := f.Find(num, id, 1<<20)
+				row, lane, found, err := f.Find(num, id, 1<<20, checkpoint.AllOrders)
 				if err != nil || found != want {
 					t.Fatalf("older %v: message %d of queue %d: %v, %v; want %v", older, id, num, found, err, want)
 				}

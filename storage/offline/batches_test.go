@@ -77,7 +77,7 @@ func (s *batchStore) ack(name string) (info storage.Info, found bool) {
 
 func (s *batchStore) purge(name string) {
 	s.t.Helper()
-	_, err := s.Purge([]byte(name))
+	_, err := s.PurgeExpected([]byte(name), -1)
 	s.commit(err)
 }
 
@@ -262,7 +262,7 @@ func TestRepairFinishesBatchesOfOneName(t *testing.T) {
 
 	deletion := queue.AppendHead(nil, &queue.Op{Kind: queue.KindBatch, Batch: first.ID, BatchRole: queue.BatchEnd})
 	dir := corrupted(s.image(), string(deletion)).Write(t)
-	_, err = Repair(dir, false, nil)
+	_, err = Repair(dir, false, nil, nil)
 	must(t, err)
 	if got, want := openBatchStore(t, dir).finish(), "a aborted 1/1, a aborted 3/3, b aborted 3/3"; got != want {
 		t.Errorf("got the results %q, want %q", got, want)
@@ -273,7 +273,7 @@ func TestRepairFinishesBatchesOfOneName(t *testing.T) {
 func TestRepairLeavesNoMembersToAReusedID(t *testing.T) {
 	image := storeWithBatches(t).image().Replace(nil, "ulog/")
 	dir := corrupted(image, string(schema.BaseKey)).Write(t)
-	_, err := Repair(dir, false, nil)
+	_, err := Repair(dir, false, nil, nil)
 	must(t, err)
 
 	scan := treeScan{source: folder.TreePath(dir)}

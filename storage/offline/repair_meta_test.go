@@ -130,7 +130,7 @@ func TestLostMetaPageCostsNoJobs(t *testing.T) {
 // assertUndone repairs image, and checks that the repair falls back to the older checkpoint, and says so.
 func assertUndone(t *testing.T, name string, image testdisk.Image) {
 	t.Helper()
-	report, err := Repair(image.Write(t), false, nil)
+	report, err := Repair(image.Write(t), false, nil, nil)
 	must(t, err)
 	if !slices.Contains(report.Missing, undoneCheckpoint) {
 		t.Errorf("%s: got the report %q; want the loss of the checkpoint", name, report.Missing)
@@ -172,7 +172,7 @@ func TestSearchForCheckpointShowsProgress(t *testing.T) {
 	must(t, os.Truncate(folder.TreePath(dir), 2*pagesPerReport*treePage))
 
 	shown := make(map[string]bool)
-	_, err := Repair(dir, false, func(step string, _, _ int64) { shown[step] = true })
+	_, err := Repair(dir, false, func(step string, _, _ int64) { shown[step] = true }, nil)
 	must(t, err)
 
 	steps := []string{"looking for unreadable blocks", "copying the tree", "looking for the last checkpoint"}

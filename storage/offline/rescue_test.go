@@ -317,7 +317,7 @@ func TestInterruptedRepairStillReportsItsLosses(t *testing.T) {
 	var first repair
 	must(t, first.repairFiles(badBlock(t, folder.TreePath(dir), int64(page*treePage)), dir, false, nil))
 
-	second, err := Repair(dir, false, nil)
+	second, err := Repair(dir, false, nil, nil)
 	must(t, err)
 	if want := reportedLosses(first.RepairReport); len(want) == 0 || !maps.Equal(reportedLosses(second), want) {
 		t.Errorf("got %q; want the losses of %q", second.Missing, first.Missing)

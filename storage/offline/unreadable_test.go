@@ -48,7 +48,7 @@ func TestCheckNeedsToKnowOfASnapshot(t *testing.T) {
 // TestRepairNeedsToKnowTheRole checks that Repair does not take a cluster node for a standalone server after an error.
 func TestRepairNeedsToKnowTheRole(t *testing.T) {
 	dir := storeWithUnreadable(t, folder.ClusterName)
-	if _, err := Repair(dir, false, func(string, int64, int64) {}); !errors.Is(err, syscall.ELOOP) {
+	if _, err := Repair(dir, false, func(string, int64, int64) {}, nil); !errors.Is(err, syscall.ELOOP) {
 		t.Errorf("Repair with an unreadable cluster directory: got %v, want %v", err, syscall.ELOOP)
 	}
 }

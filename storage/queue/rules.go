@@ -2,7 +2,6 @@ package queue
 
 import (
 	"iter"
-	"maps"
 	"strings"
 	"unsafe"
 
@@ -379,11 +378,6 @@ func (ix *Index) Scopes(scope settings.Scope) []settings.Scope {
 		scopes = append(scopes, settings.Scope{Name: prefix, Prefix: true})
 		shorterThan = len(prefix)
 	}
-}
-
-// AllSettings returns the own settings of all scopes that have any.
-func (ix *Index) AllSettings() map[settings.Scope]settings.Values {
-	return maps.Collect(ix.SettingsSnapshot())
 }
 
 // SettingsSnapshot returns an iterator over every queue and prefix that has settings of its own. Taking the snapshot

@@ -19,7 +19,6 @@ type sortedSet[T any] interface {
 	Get(key T) (item T, found bool)
 	GetAt(index int) (item T, found bool)
 	Min() (item T, found bool)
-	Max() (item T, found bool)
 	Set(item T) (previous T, replaced bool)
 	Load(item T) (previous T, replaced bool) // like Set, but faster for an item that sorts last
 	Delete(key T) (item T, found bool)

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"maps"
-	"slices"
 	"time"
 
 	"qserver/storage/queue"
@@ -84,10 +83,7 @@ func (r *Retention) eachOutdatedSlaveLocked(yield func(name string, format int) 
 	}
 }
 
-// Outdated returns the sorted names of the slaves that do not accept the newest format.
-func (r *Retention) Outdated() (names []string) { return slices.Sorted(maps.Keys(r.OutdatedFormats())) }
-
-// OutdatedFormats returns the format that each of the Outdated slaves accepts, by name.
+// OutdatedFormats returns the slaves that do not accept the newest format, by name, each with the one that it accepts.
 func (r *Retention) OutdatedFormats() map[string]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()

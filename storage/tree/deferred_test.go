@@ -59,7 +59,7 @@ func TestDeferredDeletesAreInvisible(t *testing.T) {
 		})
 		_, mergeErr := tr.Merge(1000)
 		scanned, raw := make(map[string]string), new(bytes.Buffer)
-		err = errors.Join(err, mergeErr, tr.Copy(raw), tr.CopyFile(filepath.Join(dir, "copy")), tr.View(func(v *tree.View) error {
+		err = errors.Join(err, mergeErr, tr.Copy(raw), tr.CopyFile(tr.View, filepath.Join(dir, "copy"), nil), tr.View(func(v *tree.View) error {
 			return errors.Join(lookups(v.Get), v.Scan(deferredTable, nil, nil, func(key, value []byte) error {
 				scanned[string(key)] = string(value)
 				return nil

@@ -3,6 +3,8 @@ package tree
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"io"
 	"os"
 	"sync"
 	"syscall"
@@ -156,4 +158,20 @@ func (t *Tree) BlocksReaders() bool {
 	}
 	lock.Unlock()
 	return false
+}
+
+// Copy writes the last committed state of the file to w, page by page and unverified. Open verifies the structure of
+// the result; use CopyFile to verify the rows too. Update may run concurrently, but the file grows until Copy returns.
+func (t *Tree) Copy(w io.Writer) error {
+	const writable = false
+	tx, err := t.begin(writable)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }()
+
+	if _, err := tx.WriteTo(w); err != nil {
+		return fmt.Errorf("copy %s: %w", t.path, err)
+	}
+	return nil
 }

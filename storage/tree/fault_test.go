@@ -48,7 +48,7 @@ func TestFailedReadIsAnIOError(t *testing.T) {
 			return err
 		},
 		"verify": func() error { return tr.VerifyRows(func(_, _ int64) error { return nil }) },
-		"copy":   func() error { return tr.CopyFile(path + ".copy") },
+		"copy":   func() error { return tr.CopyFile(tr.View, path+".copy", nil) },
 		"export": func() error {
 			return tr.View(func(v *tree.View) error { _, err := v.WriteTo(io.Discard); return err })
 		},
@@ -107,7 +107,7 @@ func TestFailedReadOfACopyIsAnIOError(t *testing.T) {
 			testdisk.FailMappedReads(t, path+".copy.new", offset, 4*pageSize)
 			return tr.View(fn)
 		}
-		if err := tr.CopyFileAt(failOutput, path+".copy", nil); !errors.Is(err, syscall.EIO) || isDamage(err) {
+		if err := tr.CopyFile(failOutput, path+".copy", nil); !errors.Is(err, syscall.EIO) || isDamage(err) {
 			t.Errorf("%s: got %v; want an I/O error", name, err)
 		}
 	}

@@ -170,7 +170,7 @@ func TestCorruptEntryCostsOnlyItself(t *testing.T) {
 			t.Fatalf("byte %d: check found %d of %d rows; problems: %v", at, len(want), len(s.rows), corrupt)
 		}
 		tr := open(t, s.path, tree.Options{})
-		must(t, tr.CopyFile(s.path+".copy"))
+		must(t, tr.CopyFile(tr.View, s.path+".copy", nil))
 		wantSoundCopy(t, s.path+".copy", want, len(want) < len(s.rows))
 		if err := errors.Join(readsExactly(tr, want), churn(tr), readsExactly(tr, want), tr.Close()); err != nil {
 			t.Fatalf("byte %d: %v", at, err)
@@ -222,7 +222,7 @@ func TestCorruptRunsAreNoticed(t *testing.T) {
 			if got, err := content(tr); !isDamage(err) && !maps.Equal(got, s.rows) {
 				t.Fatalf("a scan returned %d of %d rows, %v\n%s", len(got), len(s.rows), err, firstDifference(s.bytes, b))
 			}
-			if err := tr.CopyFile(s.path + ".copy"); !isDamage(err) {
+			if err := tr.CopyFile(tr.View, s.path+".copy", nil); !isDamage(err) {
 				if got, corrupt := salvaged(t, s.path+".copy"); err != nil || !corrupt && !maps.Equal(got, s.rows) {
 					t.Fatalf("the copy has %d of %d rows, %v\n%s", len(got), len(s.rows), err, firstDifference(s.bytes, b))
 				}

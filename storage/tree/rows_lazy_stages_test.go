@@ -35,7 +35,7 @@ func TestLazyStages(t *testing.T) {
 		{"put into stage 0 again", func(x *tree.Tx) error { return x.Put(1, k, k) }, 3, 1},
 	} {
 		path := filepath.Join(dir, step.name)
-		if err := errors.Join(tr.Update(step.change), tr.CopyFile(path)); err != nil {
+		if err := errors.Join(tr.Update(step.change), tr.CopyFile(tr.View, path, nil)); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}
 		for known := 1; known <= len(specs); known++ {

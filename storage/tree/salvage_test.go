@@ -152,7 +152,7 @@ func TestCopyAfterLostRows(t *testing.T) {
 		want := maps.Clone(s.rows)
 		delete(want, rowKey(messages, key(1, at/size)))
 		tr, copied := open(t, s.path, tree.Options{}), s.path+".copy"
-		must(t, churn(tr), tr.Shrink(), tr.CopyFile(copied), tr.Close())
+		must(t, churn(tr), tr.Shrink(), tr.CopyFile(tr.View, copied, nil), tr.Close())
 		wantSoundCopy(t, copied, want, true)
 	}
 }

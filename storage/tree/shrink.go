@@ -3,7 +3,6 @@ package tree
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 )
 
@@ -139,22 +138,6 @@ func (t *Tree) copyAndSync(view Viewer, dest *Tree, progress func(done, total in
 	return dest.handle.file.Sync()
 }
 
-// Copy writes the last committed state of the file to w, page by page and unverified. Open verifies the structure of
-// the result; use CopyFile to verify the rows too. Update may run concurrently, but the file grows until Copy returns.
-func (t *Tree) Copy(w io.Writer) error {
-	const writable = false
-	tx, err := t.begin(writable)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = tx.Rollback() }()
-
-	if _, err := tx.WriteTo(w); err != nil {
-		return fmt.Errorf("copy %s: %w", t.path, err)
-	}
-	return nil
-}
-
 // VerifyRows returns a *CorruptError for the first corrupt page or row. It is cheaper than Check, because it neither
 // decodes blocks nor compares groups. progress, which must not be nil, is called with byte counts after every 64 KiB,
 // and its error ends the call.
@@ -222,16 +205,12 @@ func (m *verifyMeter) add(size int) error {
 	return m.progress(m.done, m.view.tx.Size())
 }
 
-// CopyFile verifies the last committed rows and writes them to a synced file without free pages. Once complete, that
-// file atomically replaces any file at path. Update may run concurrently.
-func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path, nil) }
-
 // Viewer is Tree.View, or a function that calls it at a moment of its choice.
 type Viewer = func(func(*View) error) error
 
-// CopyFileAt writes a verified, compacted copy of the tree, and atomically renames it to path. view opens the read
+// CopyFile writes a verified, compacted copy of the tree, and atomically renames it to path. view opens the read
 // transaction to copy from. progress, unless nil, is called with byte counts, and its error ends the call.
-func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64) error) error {
+func (t *Tree) CopyFile(view Viewer, path string, progress func(done, total int64) error) error {
 	tempPath := path + newSuffix
 	copied, err := t.copyTo(view, tempPath, progress)
 	if err != nil {

@@ -229,7 +229,7 @@ func TestCopies(t *testing.T) {
 	tr := open(t, path, tree.Options{})
 	verified, raw := filepath.Join(dir, "verified"), filepath.Join(dir, "raw")
 	for range 2 { // the second goes over the first
-		if err := tr.CopyFile(verified); err != nil {
+		if err := tr.CopyFile(tr.View, verified, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -250,7 +250,7 @@ func TestCopies(t *testing.T) {
 	if large, err := os.Stat(raw); err != nil || small.Size()*5 > large.Size() || small.Mode().Perm() != 0o600 {
 		t.Errorf("the verified copy has %d bytes and mode %v, %v", small.Size(), small.Mode(), err)
 	}
-	if err := tr.CopyFile(filepath.Join(dir, "none", "copy")); !errors.Is(err, os.ErrNotExist) {
+	if err := tr.CopyFile(tr.View, filepath.Join(dir, "none", "copy"), nil); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a copy to nowhere: %v; want ErrNotExist", err)
 	}
 }
@@ -268,7 +268,7 @@ func TestCopyOfDamage(t *testing.T) {
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for what, err := range map[string]error{"shrink": tr.Shrink(), "copy": tr.CopyFile(path + "2")} {
+	for what, err := range map[string]error{"shrink": tr.Shrink(), "copy": tr.CopyFile(tr.View, path+"2", nil)} {
 		if !isDamage(err) {
 			t.Errorf("%s: %v, want damage", what, err)
 		}

@@ -69,7 +69,7 @@ func TestCopyFileOpensOneTransaction(t *testing.T) {
 	tr := open(t, filepath.Join(dir, "tree"), tree.Options{})
 	put(t, tr, 1, 0, 100, "row")
 	before := tr.ReadTransactions()
-	if err := tr.CopyFile(filepath.Join(dir, "copy")); err != nil {
+	if err := tr.CopyFile(tr.View, filepath.Join(dir, "copy"), nil); err != nil {
 		t.Fatal(err)
 	}
 	if got := tr.ReadTransactions() - before; got != 1 {

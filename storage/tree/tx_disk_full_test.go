@@ -47,7 +47,7 @@ func TestFullDisk(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "ballast"), make([]byte, 3<<20), 0o600); err == nil {
 		t.Log("the failed update left no blocks")
 	}
-	if err := tr.CopyFile(filepath.Join(dir, "copy")); err != nil && !errors.Is(err, syscall.ENOSPC) {
+	if err := tr.CopyFile(tr.View, filepath.Join(dir, "copy"), nil); err != nil && !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("copy: %v; want nil or ENOSPC", err)
 	}
 	if err := tr.Shrink(); err != nil && !errors.Is(err, syscall.ENOSPC) {

@@ -52,7 +52,7 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	}
 
 	printLosses := func(missing []string) error { return writeLosses(stdout, missing) }
-	report, err := offline.RepairWithNotice(dir, *cut, cli.NewProgress(stderr).Report, printLosses)
+	report, err := offline.Repair(dir, *cut, cli.NewProgress(stderr).Report, printLosses)
 	if err != nil {
 		return reportFailedRepair(stdout, report, dataDirError("repair", operands[0], err))
 	}
