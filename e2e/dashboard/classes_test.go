@@ -115,7 +115,7 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkDiskProblems(b)
 	checkFilteredActions(b, s)
 	checkPreview(b, s)
-	checkCountProgress(b, s)
+	checkCountProgress(b)
 	checkResult(b, s)
 	checkFailedSelectAll(b, s)
 	for class, want := range map[string]float64{failingClass: 0, similarClass: 2} {

@@ -112,7 +112,7 @@ func checkPreview(b *browser, s *harness.Process) {
 }
 
 // checkCountProgress feeds the dialog a slow count, which ends in each possible way. It needs the queue of checkPreview.
-func checkCountProgress(b *browser, s *harness.Process) {
+func checkCountProgress(b *browser) {
 	b.open("queue?name=orders")
 	b.until(`(real => window.fetch = async (url, options) => {
 		if (!url.includes('/count')) return real(url, options);
@@ -138,17 +138,15 @@ func checkCountProgress(b *browser, s *harness.Process) {
 		b.click("Cancel")
 	}
 
-	// If a message arrives after the count, the user must confirm a new one.
-	b.refused = append(b.refused, "409")
-	b.open("queue?name=orders")
-	b.click("Purge…")
-	b.shows("dialog", "Purge all 4 messages")
-	b.write("4")
-	s.Talk(b.t, set("orders", "x")+"quit\r\n")
-	b.click("Purge 4 messages")
-	b.shows("dialog", "changed from 4 to 5")
+	// If the server has forgotten the selection, the user must confirm a new count.
+	b.refused = append(b.refused, "400")
+	b.click("Purge")
+	endWith(`{"count":1,"states":{"ready":1},"selection":"forgotten"}` + "\n")
+	b.click("Purge 1 message")
+	b.shows("dialog", "the selection has expired")
 	b.click("Count again")
-	b.shows("dialog", "Purge all 5 messages")
+	endWith(`{"count":4,"states":{"ready":3,"delayed":1},"selection":"new"}` + "\n")
+	b.shows("dialog", "Purge all 4 messages")
 }
 
 // checkResult expects a result to account for every confirmed job, and to survive the second half of a double-click.
