@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -41,6 +42,24 @@ func TestOldServerIsRefused(t *testing.T) {
 		if got.exit != cli.ExitNotDone || !strings.Contains(got.stderr, "upgrade it to 1.9 first") {
 			t.Errorf("%s: got %+v, want a refusal that names the way to upgrade", line, got)
 		}
+	}
+}
+
+func TestOldServerIsRefusedToAUserOfSomeQueues(t *testing.T) {
+	t.Parallel()
+
+	// This is the response of 1.8, which takes an unknown path for a queue's name.
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		queue := strings.TrimPrefix(r.URL.Path, "/api/v1/queues/")
+		w.WriteHeader(http.StatusForbidden)
+		fmt.Fprintf(w, `{"error": "user bob has no right to count queue %s, only: all=mail*", `+
+			`"code": "forbidden", "applied": "no"}`, queue)
+	}))
+	defer old.Close()
+
+	got := runTarget(t, "purge mail -search x -yes", "QSERVER_ADMIN="+old.Listener.Addr().String())
+	if got.exit != cli.ExitNotDone || !strings.Contains(got.stderr, "upgrade it to 1.9 first") {
+		t.Errorf("got %+v, want a refusal that names the way to upgrade", got)
 	}
 }
 

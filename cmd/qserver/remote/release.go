@@ -15,7 +15,7 @@ import (
 )
 
 // releaseProbe is an endpoint that 1.9 added, for POST only. A GET therefore changes nothing, and gets the status 405 from
-// a supported server and 404 from an older one. The version in /api/v1/status would not do, because reading it takes a
+// a supported server, whatever the user may do. The version in /api/v1/status would not do, because reading it takes a
 // permission on all queues.
 const releaseProbe = "/api/v1/queues/release/batches/probe/cancel"
 
@@ -80,7 +80,7 @@ func (r *Server) checkRelease(ctx context.Context, node replication.Client, meth
 	}
 
 	refused, isRefusal := errors.AsType[*RefusedError](err)
-	if isRefusal && refused.Status == http.StatusNotFound && noSuchEndpoint.MatchString(refused.Text) {
+	if isRefusal && unknownProbe.MatchString(refused.Text) {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s %w", node.Address, errOldServer))
 	}
 
@@ -91,5 +91,6 @@ func (r *Server) checkRelease(ctx context.Context, node replication.Client, meth
 	return nil
 }
 
-// noSuchEndpoint matches how the releases before 1.9 refuse releaseProbe.
-var noSuchEndpoint = regexp.MustCompile(`: no such (endpoint|address)`)
+// unknownProbe matches how the releases before 1.9 refuse releaseProbe. Some take the path for a queue's name, and first
+// check the user's permission for it.
+var unknownProbe = regexp.MustCompile(`: no such (endpoint|address)| queue "?release/batches/probe/cancel`)
