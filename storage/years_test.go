@@ -245,7 +245,7 @@ func (s *agingServer) memory() map[string]int {
 
 // stillFilling matches the bounded tables that are not at a steady size after three years: the audit log and two caches,
 // which drop many entries at once, and the charts of classes, whose memory is allocated in advance.
-var stillFilling = regexp.MustCompile(`api\.(Audit\.recent|auditEntry|Change)|attempts\.(name|row\.series)|api\.(scan|classScan)|apitypes\.Breakdown`)
+var stillFilling = regexp.MustCompile(`api\.(Audit\.recent|auditEntry)|attempts\.(name|row\.series)|api\.(scan|classScan)|apitypes\.(Breakdown|Change)`)
 
 func checkNoGrowth(t *testing.T, before, after map[string]int) {
 	const tolerance = 2 << 10 // three bytes for each queue in between

@@ -11,19 +11,16 @@ import (
 	"qserver/storage/tree"
 )
 
-// Sorted runs hold the same rows as plain tables, whenever a file switches to them.
+// The rows are the same however small the sorted runs are, and whenever they become so.
 func TestSortedRunsGiveTheSameTree(t *testing.T) {
 	h := newHistory(t, 11, testmode.Size(1500, 300))
 	want := rows(t, checkpointOf(t, h, h.lsn))
 	for _, records := range []uint64{3, 40} {
-		for _, packAt := range []uint64{0, h.lsn / 2} {
-			t.Run(fmt.Sprintf("records=%d,from=%d", records, packAt), func(t *testing.T) {
+		for _, stressFrom := range []uint64{0, h.lsn / 2} {
+			t.Run(fmt.Sprintf("records=%d,from=%d", records, stressFrom), func(t *testing.T) {
 				f := emptyCheckpoint(t, h)
-				advanceTo(t, f, packAt, records)
-				f.StressRuns()
-				if err := f.Update((*tree.Tx).Pack); err != nil {
-					t.Fatal(err)
-				}
+				advanceTo(t, f, stressFrom, records)
+				f.Tree.StressRuns() // File.StressRuns would also move bodies out of their rows
 				advanceTo(t, f, h.lsn, records)
 				wantSameRows(t, rows(t, f), want)
 			})
@@ -31,7 +28,7 @@ func TestSortedRunsGiveTheSameTree(t *testing.T) {
 	}
 }
 
-// Scattered changes to plain rows are split into transactions that each rewrite a small part of the file.
+// Scattered changes are split into transactions that each rewrite a small part of the file.
 func TestScatteredBatchIsSplit(t *testing.T) {
 	const messages, bodyBytes = 12_000, 3900 // four to a page
 	h := newHistory(t, 1, 0)

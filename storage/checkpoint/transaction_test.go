@@ -2,6 +2,7 @@ package checkpoint_test
 
 import (
 	"bytes"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -372,6 +373,20 @@ func TestRecountFindsTheSame(t *testing.T) {
 				all[key] = all[key][:2] // the count: the first and the last of a group may have left it
 			}
 		}
+	}
+
+	// A recount gives up each queue's bound on the due times of its retries.
+	for num := range uint32(2) {
+		key := schema.QueueKey(num + 1)
+		name := fmt.Sprintf("queues %x", key)
+		value, hexErr := hex.DecodeString(want[name])
+		q, err := schema.DecodeQueue(key, value)
+		if err := errors.Join(hexErr, err); err != nil {
+			t.Fatal(err)
+		}
+
+		q.RetriesBounded = false
+		want[name] = hex.EncodeToString(schema.AppendQueue(nil, &q))
 	}
 	wantSameRows(t, got, want)
 }
