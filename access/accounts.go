@@ -20,8 +20,8 @@ import (
 
 // User is an authenticated client's identity and permissions.
 type User struct {
-	Name   string
-	Rights *Rights
+	Name        string
+	Permissions *Permissions
 
 	hash       string       // of the password or token with which it logged in
 	usage      *usageRecord // nil unless it came from Accounts
@@ -154,7 +154,7 @@ func (a *Accounts) Renew(user User) (User, bool) {
 		return User{}, false
 	}
 
-	user.Rights = current.Rights
+	user.Permissions = current.Permissions
 	return user, true
 }
 

@@ -76,7 +76,7 @@ func TestParseFile(t *testing.T) {
 		var users []string
 		if err == nil {
 			for _, name := range slices.Sorted(maps.Keys(f.accounts)) {
-				users = append(users, name+" "+f.accounts[name].Rights.String())
+				users = append(users, name+" "+f.accounts[name].Permissions.String())
 			}
 		}
 		if got := strings.Join(users, ", "); errText(err) != tt.err || got != tt.users {
@@ -91,7 +91,7 @@ func TestParseFile(t *testing.T) {
 // A user is changed, added and removed; all else in the file stays.
 func TestChangeFile(t *testing.T) {
 	const one, two = "$2a$04$abcdefghijklmnopqrstuuxtdjUWIK0mNRuJRvVC.5y.vT4Hd4lYy", "{SHA256}ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0="
-	rights, err := Parse("put=mail  see=*")
+	permissions, err := Parse("put=mail  see=*")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,9 +106,9 @@ func TestChangeFile(t *testing.T) {
 		{"password", "ann", Change{Hash: two}, changed + "ann:" + two + "\nbob:" + one + ":put=x\n"},
 		{"password, rights stay", "bob", Change{Hash: two}, changed + "ann:!" + one + "\nbob:" + two + ":put=x\n"},
 		{"password that closes", "bob", Change{Hash: two, Close: true}, changed + "ann:!" + one + "\nbob:!" + two + ":put=x\n"},
-		{"rights", "ann", Change{Rights: rights}, changed + "ann:!" + one + ":put=mail see=*\nbob:" + one + ":put=x\n"},
-		{"both", "bob", Change{Hash: two, Rights: rights}, changed + "ann:!" + one + "\nbob:" + two + ":put=mail see=*\n"},
-		{"new user", "cid", Change{Hash: two, Rights: rights}, changed + "ann:!" + one + "\nbob:" + one + ":put=x\ncid:" + two + ":put=mail see=*\n"},
+		{"rights", "ann", Change{Permissions: permissions}, changed + "ann:!" + one + ":put=mail see=*\nbob:" + one + ":put=x\n"},
+		{"both", "bob", Change{Hash: two, Permissions: permissions}, changed + "ann:!" + one + "\nbob:" + two + ":put=mail see=*\n"},
+		{"new user", "cid", Change{Hash: two, Permissions: permissions}, changed + "ann:!" + one + "\nbob:" + one + ":put=x\ncid:" + two + ":put=mail see=*\n"},
 		{"removed", "ann", Change{}, changed + "bob:" + one + ":put=x\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -145,7 +145,7 @@ func FuzzParseFile(f *testing.F) {
 			t.Fatalf("after a change: %v", err)
 		}
 		for other, a := range before.accounts {
-			if b := after.accounts[other]; b == nil || b.Rights.String() != a.Rights.String() || other != name && b.hash != a.hash {
+			if b := after.accounts[other]; b == nil || b.Permissions.String() != a.Permissions.String() || other != name && b.hash != a.hash {
 				t.Errorf("%s: got %+v, want %+v", other, b, a)
 			}
 		}
@@ -238,11 +238,11 @@ func testLogin(t *testing.T) {
 	}
 	login := func(name, password string) (User, error) { return a.Login(t.Context(), "192.0.2.1", name, password) }
 	ann, err := login("ann", "secret")
-	if err != nil || ann.Name != "ann" || ann.Rights.String() != "put=mail" {
+	if err != nil || ann.Name != "ann" || ann.Permissions.String() != "put=mail" {
 		t.Fatalf("ann: got %v, %v", ann, err)
 	}
 	shop, err := login("shop", token)
-	if err != nil || shop.Name != "shop" || shop.Rights.String() != "see=*" {
+	if err != nil || shop.Name != "shop" || shop.Permissions.String() != "see=*" {
 		t.Fatalf("a token as the password: got %v, %v", shop, err)
 	}
 	if u, ok := a.Token(token); !ok || u != shop {
@@ -260,10 +260,10 @@ func testLogin(t *testing.T) {
 	}
 
 	for _, tt := range []struct {
-		name      string
-		ann, shop string // their lines
-		rights    string // of ann; "": the login no longer counts
-		shopStays bool
+		name        string
+		ann, shop   string // their lines
+		permissions string // of ann; "": the login no longer counts
+		shopStays   bool
 	}{
 		{"other rights", hashed(t, "secret") + ":take=mail", tokenHash, "take=mail", true},
 		{"a new password and a new token", hashed(t, "new"), otherHash, "all=*", true},
@@ -275,8 +275,8 @@ func testLogin(t *testing.T) {
 			t.Fatal(err)
 		}
 		u, ok := a.Renew(ann)
-		if ok != (tt.rights != "") || ok && u.Rights.String() != tt.rights {
-			t.Errorf("%s: ann: got %v, %v, want %q", tt.name, u, ok, tt.rights)
+		if ok != (tt.permissions != "") || ok && u.Permissions.String() != tt.permissions {
+			t.Errorf("%s: ann: got %v, %v, want %q", tt.name, u, ok, tt.permissions)
 		}
 		if _, ok := a.Renew(shop); ok != tt.shopStays {
 			t.Errorf("%s: shop: got %v, want %v", tt.name, ok, tt.shopStays)

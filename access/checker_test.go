@@ -16,18 +16,18 @@ import (
 // passwords has the users ann and bob, whose password is secret. Verifying one takes a tenth of a second.
 type passwords struct{ remembers bool }
 
-func (p passwords) right(user, password string) bool {
+func (p passwords) permission(user, password string) bool {
 	return (user == "ann" || user == "bob") && password == "secret"
 }
 
 func (p passwords) Remembers(user, password string) bool {
-	return p.remembers && p.right(user, password)
+	return p.remembers && p.permission(user, password)
 }
 
 func (p passwords) Verify(ctx context.Context, user, password string) bool {
 	select {
 	case <-time.After(100 * time.Millisecond):
-		return p.right(user, password)
+		return p.permission(user, password)
 	case <-ctx.Done():
 		return false
 	}
@@ -91,8 +91,8 @@ func TestGuessesHoldUpNobodyElse(t *testing.T) {
 			{"2001:db8::2", "ann", 4700 * time.Millisecond}, // of the same network: behind the others
 		} {
 			start := time.Now()
-			if right, err := c.Check(t.Context(), tt.address, tt.user, "secret"); !right || err != nil || time.Since(start) > tt.want+time.Second {
-				t.Errorf("%s from %s: got %v, error %v after %v; want true after %v", tt.user, tt.address, right, err, time.Since(start), tt.want)
+			if permission, err := c.Check(t.Context(), tt.address, tt.user, "secret"); !permission || err != nil || time.Since(start) > tt.want+time.Second {
+				t.Errorf("%s from %s: got %v, error %v after %v; want true after %v", tt.user, tt.address, permission, err, time.Since(start), tt.want)
 			}
 		}
 		wg.Wait()
@@ -111,11 +111,11 @@ func (w watched) Remembers(user, password string) bool {
 }
 
 func (w watched) Verify(ctx context.Context, user, password string) bool {
-	right := w.passwords.Verify(ctx, user, password)
+	permission := w.passwords.Verify(ctx, user, password)
 	if ctx.Err() == nil {
 		w.compared.Add(1)
 	}
-	return right
+	return permission
 }
 
 // Who hangs up as soon as a right password would have been answered guesses no faster than others, and keeps nobody out.
@@ -139,8 +139,8 @@ func TestHangingUpIsNoWayToGuess(t *testing.T) {
 			}
 			begun := time.Now()
 			for _, user := range []string{"ann", "bob"} {
-				if right, err := c.Check(t.Context(), "192.0.2.1", user, "secret"); !right || err != nil || time.Since(begun) > 2*time.Second {
-					t.Errorf("%s after that: got %v, %v after %v", user, right, err, time.Since(begun))
+				if permission, err := c.Check(t.Context(), "192.0.2.1", user, "secret"); !permission || err != nil || time.Since(begun) > 2*time.Second {
+					t.Errorf("%s after that: got %v, %v after %v", user, permission, err, time.Since(begun))
 				}
 			}
 			time.Sleep(time.Minute) // all is forgotten
@@ -158,18 +158,18 @@ func TestCheckGivesUp(t *testing.T) {
 			wg.Go(func() { c.Check(ctx, "unix", "ann", "wrong") })
 		}
 		synctest.Wait()
-		if right, err := c.Check(ctx, "unix", "ann", "secret"); right || !errors.Is(err, access.ErrTooManyLogins) {
-			t.Errorf("the 69th login at a time: got %v, %v; want %v", right, err, access.ErrTooManyLogins)
+		if permission, err := c.Check(ctx, "unix", "ann", "secret"); permission || !errors.Is(err, access.ErrTooManyLogins) {
+			t.Errorf("the 69th login at a time: got %v, %v; want %v", permission, err, access.ErrTooManyLogins)
 		}
-		if right, err := c.Check(ctx, "unix", "bob", "secret"); !right || err != nil {
-			t.Errorf("another user: got %v, %v", right, err)
+		if permission, err := c.Check(ctx, "unix", "bob", "secret"); !permission || err != nil {
+			t.Errorf("another user: got %v, %v", permission, err)
 		}
 		wg.Wait()
-		if right, err := c.Check(ctx, "unix", "bob", "wrong"); right || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("without time: got %v, %v; want %v", right, err, context.DeadlineExceeded)
+		if permission, err := c.Check(ctx, "unix", "bob", "wrong"); permission || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("without time: got %v, %v; want %v", permission, err, context.DeadlineExceeded)
 		}
-		if right, err := c.Check(t.Context(), "unix", "ann", "secret"); !right || err != nil {
-			t.Errorf("afterwards: got %v, %v", right, err)
+		if permission, err := c.Check(t.Context(), "unix", "ann", "secret"); !permission || err != nil {
+			t.Errorf("afterwards: got %v, %v", permission, err)
 		}
 	})
 }
@@ -185,8 +185,8 @@ func TestManyCorrectLoginsAtOnce(t *testing.T) {
 				password = "old"
 			}
 			wg.Go(func() {
-				if right, err := c.Check(t.Context(), "192.0.2.1", "ann", password); right != (password == "secret") || err != nil {
-					t.Errorf("login %d with the password %s: got %v, %v", i, password, right, err)
+				if permission, err := c.Check(t.Context(), "192.0.2.1", "ann", password); permission != (password == "secret") || err != nil {
+					t.Errorf("login %d with the password %s: got %v, %v", i, password, permission, err)
 				}
 			})
 			synctest.Wait()
@@ -206,8 +206,8 @@ func TestEmptyNameHoldsUpNobody(t *testing.T) {
 		}
 		synctest.Wait()
 		begun := time.Now()
-		if right, err := c.Check(ctx, "192.0.2.1", "ann", "secret"); !right || time.Since(begun) > time.Second {
-			t.Errorf("got %v, %v after %v", right, err, time.Since(begun))
+		if permission, err := c.Check(ctx, "192.0.2.1", "ann", "secret"); !permission || time.Since(begun) > time.Second {
+			t.Errorf("got %v, %v after %v", permission, err, time.Since(begun))
 		}
 		wg.Wait()
 	})

@@ -18,7 +18,7 @@ func (a *Accounts) Digests() (users, passwords []byte) {
 
 	for _, name := range slices.Sorted(maps.Keys(accounts)) {
 		user := accounts[name]
-		fmt.Fprintln(usersHash, name, user.Rights.minimalGrants())
+		fmt.Fprintln(usersHash, name, user.Permissions.minimalGrants())
 		fmt.Fprintln(passwordsHash, name, user.hash)
 	}
 	return usersHash.Sum(nil), passwordsHash.Sum(nil)
@@ -26,17 +26,17 @@ func (a *Accounts) Digests() (users, passwords []byte) {
 
 // minimalGrants returns a sorted list of VERB=QUEUE that is the same for all ways to write r. It spells out implied
 // verbs, and omits what a wider pattern grants too.
-func (r *Rights) minimalGrants() (list []string) {
+func (r *Permissions) minimalGrants() (list []string) {
 	if r == nil {
 		r, _ = Parse(r.String()) // "all=*" is valid
 	}
 
-	grants := append([]grant{{rights: r.everywhere, isPrefix: true}}, r.grants...)
+	grants := append([]grant{{permissions: r.everywhere, isPrefix: true}}, r.grants...)
 	for _, current := range grants {
-		needed := current.rights
+		needed := current.permissions
 		for _, other := range grants {
 			if other.isWiderThan(&current) {
-				needed &^= other.rights
+				needed &^= other.permissions
 			}
 		}
 

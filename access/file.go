@@ -74,14 +74,14 @@ func (f *File) addUser(line string) (err error) {
 		return err
 	}
 
-	hash, rights, restricted := strings.Cut(rest, ":")
+	hash, permissions, restricted := strings.Cut(rest, ":")
 	user := &account{Name: name}
 	if err := f.addCredential(user, hash); err != nil {
 		return err
 	}
 
 	if restricted {
-		if user.Rights, err = Parse(rights); err != nil {
+		if user.Permissions, err = Parse(permissions); err != nil {
 			return errors.New("expected permissions after the second colon, as space-separated VERBS=QUEUES," +
 				" such as put,see=mail.*; the verbs are put, take, count, see, maintain, manage and all")
 		}
@@ -174,9 +174,9 @@ func (f *File) Len() int { return len(f.accounts) }
 
 // Change describes an update to a user, for File.Set.
 type Change struct {
-	Hash   string  // from HashPassword or NewToken; "" keeps the current hash
-	Close  bool    // with Hash: connections that have logged in with another password or token are closed
-	Rights *Rights // nil keeps the current permissions
+	Hash        string       // from HashPassword or NewToken; "" keeps the current hash
+	Close       bool         // with Hash: connections that have logged in with another password or token are closed
+	Permissions *Permissions // nil keeps the current permissions
 }
 
 // Set returns the file's text with a user changed or added. If change has no hash or no permissions, the user keeps the
@@ -197,14 +197,14 @@ func (f *File) Set(name string, change Change) []byte {
 		hash = revokeMark + hash
 	}
 
-	rights := change.Rights
-	if rights == nil && old != nil {
-		rights = old.Rights
+	permissions := change.Permissions
+	if permissions == nil && old != nil {
+		permissions = old.Permissions
 	}
 
 	line := name + ":" + hash
-	if rights != nil {
-		line += ":" + rights.String()
+	if permissions != nil {
+		line += ":" + permissions.String()
 	}
 	return f.replaceLine(name, line+"\n")
 }

@@ -18,9 +18,9 @@ import (
 // askAs sends a request such as "GET summary" as the user ann, and returns the response's status and body.
 func (s *scenario) askAs(handler *api.Handler, permissions, request, body string) string {
 	s.Helper()
-	rights, err := access.Parse(permissions)
+	parsed, err := access.Parse(permissions)
 	s.must(err)
-	ctx := access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights})
+	ctx := access.WithUser(s.Context(), access.User{Name: "ann", Permissions: parsed})
 	method, path, _ := strings.Cut(request, " ")
 
 	w := httptest.NewRecorder()

@@ -142,7 +142,7 @@ func TestBatchPermissions(t *testing.T) {
 		s.openBatch("c", 0)
 		handler := api.New(api.Options{Store: s.store})
 
-		for _, c := range []struct{ rights, request, body, has, lacks string }{
+		for _, c := range []struct{ permissions, request, body, has, lacks string }{
 			{"put=rows", "POST queues/rows/messages", `{"join": "q:b"}`, `"permission":"put"`, "ids"},
 			{"put=rows,q", "POST queues/rows/messages", `{"join": "q:b"}`, "ids", "error"},
 			{"put=rows", "POST queues/rows/batches/q:b/close", "", `"invalid"`, `"id"`},
@@ -161,15 +161,15 @@ func TestBatchPermissions(t *testing.T) {
 			{"put=q", "POST queues/q/batches/b/cancel?id=999", "", "now has the ID", "in part"},
 			{"put=q take=rows", "POST queues/q/batches/b/cancel", "", fmt.Sprintf(`{"id":%d,"pending":1}`, first), "error"},
 		} {
-			rights, err := access.Parse(c.rights)
+			permissions, err := access.Parse(c.permissions)
 			s.must(err)
-			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights})
+			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Permissions: permissions})
 			method, path, _ := strings.Cut(c.request, " ")
 
 			w := httptest.NewRecorder()
 			handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, method, "/api/v1/"+path, strings.NewReader(c.body)))
 			if got := w.Body.String(); !strings.Contains(got, c.has) || strings.Contains(got, c.lacks) {
-				s.Errorf("%s with %s: got %s, want %s and no %s", c.request, c.rights, got, c.has, c.lacks)
+				s.Errorf("%s with %s: got %s, want %s and no %s", c.request, c.permissions, got, c.has, c.lacks)
 			}
 		}
 	})

@@ -35,9 +35,9 @@ func (s *scenario) failJobs(n int, class, state string) {
 
 // getAs returns the response to a user with these permissions.
 func (s *scenario) getAs(permissions, path string) string {
-	rights, err := access.Parse(permissions)
+	parsed, err := access.Parse(permissions)
 	s.must(err)
-	w, ctx := httptest.NewRecorder(), access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights})
+	w, ctx := httptest.NewRecorder(), access.WithUser(s.Context(), access.User{Name: "ann", Permissions: parsed})
 	api.New(api.Options{Store: s.store}).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/api/v1/"+path, nil))
 	return w.Body.String()
 }
@@ -224,9 +224,9 @@ func TestJobClassesNeedSee(t *testing.T) {
 		s.take(storage.ReserveOptions{})
 		for _, path := range []string{"summary", "workers", "classes", "queues/q/classes", "queues/q/backlog?state=dead", "errors?class=ChargeCard",
 			"retries?filter=Charge", "search?search=1", "search?search=1&after=" + url.QueryEscape("q/dead/")} {
-			for rights, want := range map[string]bool{"see=q": true, "count=* see=other": false} {
-				if got := s.getAs(rights, path); strings.Contains(got, "ChargeCard") != want {
-					s.Errorf("%s with %s: %s", path, rights, got)
+			for permissions, want := range map[string]bool{"see=q": true, "count=* see=other": false} {
+				if got := s.getAs(permissions, path); strings.Contains(got, "ChargeCard") != want {
+					s.Errorf("%s with %s: %s", path, permissions, got)
 				}
 			}
 		}

@@ -50,11 +50,11 @@ func (s *Server) confirmSender(w http.ResponseWriter, r *http.Request, route rou
 
 	response := headerRecorder{header: make(http.Header)}
 	leader.ServeHTTP(&response, withSenderHeaders(request, from))
-	rights, err := access.Parse(response.header.Get(permissionsHeader))
+	permissions, err := access.Parse(response.header.Get(permissionsHeader))
 
 	switch {
 	case response.status == http.StatusNoContent && err == nil:
-		from.Rights = rights
+		from.Permissions = permissions
 	case response.status == http.StatusNotFound: // 1.9 has checked that the user exists before it looked at the path
 	case response.status == http.StatusUnauthorized:
 		s.writeUnauthorized(w, r, notLeadersUser)
@@ -69,7 +69,7 @@ func (s *Server) confirmSender(w http.ResponseWriter, r *http.Request, route rou
 
 // serveConfirmation responds to confirmSender, with the user as this node's accounts have it.
 func serveConfirmation(w http.ResponseWriter, user access.User) {
-	w.Header().Set(permissionsHeader, user.Rights.String())
+	w.Header().Set(permissionsHeader, user.Permissions.String())
 	w.WriteHeader(http.StatusNoContent)
 }
 

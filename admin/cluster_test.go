@@ -104,7 +104,7 @@ func TestTrusted(t *testing.T) {
 		elsewhere    http.Handler
 		origin       string
 		want         int
-		rights       string // of the sender; "": all
+		permissions  string // of the sender; "": all
 	}{
 		{"read", "GET /api/v1/queues", nil, "", 200, ""},
 		{"change", "PATCH /api/v1/queues/q/settings", nil, "", 400, ""}, // for want of a body
@@ -127,7 +127,7 @@ func TestTrusted(t *testing.T) {
 		r, w := httptest.NewRequest(method, "http://10.0.0.2:7000"+target, nil), httptest.NewRecorder()
 		r.RemoteAddr = "10.0.0.1:1"
 		r.Header.Set("Qserver-User", "ann")
-		r.Header.Set("Qserver-Rights", cmp.Or(tt.rights, "all=*"))
+		r.Header.Set("Qserver-Rights", cmp.Or(tt.permissions, "all=*"))
 		r.Header.Set("Qserver-From", "192.0.2.9:5")
 		if tt.origin != "" {
 			r.Header.Set("Origin", tt.origin)
@@ -186,9 +186,9 @@ func TestTrustedEvents(t *testing.T) {
 
 // A client can't make the way to the leader drop who it is: HTTP drops the headers that "Connection" names.
 func TestHandedOnHeaders(t *testing.T) {
-	var user, rights string
+	var user, permissions string
 	leader := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		user, rights = r.Header.Get("Qserver-User"), r.Header.Get("Qserver-Rights")
+		user, permissions = r.Header.Get("Qserver-User"), r.Header.Get("Qserver-Rights")
 	}))
 	defer leader.Close()
 	at, err := url.Parse(leader.URL)
@@ -197,8 +197,8 @@ func TestHandedOnHeaders(t *testing.T) {
 	}
 	s := &admin.Server{Accounts: users{"ann": "all=mail.*"}, Cluster: &fakeCluster{httputil.NewSingleHostReverseProxy(at)}}
 	as(t, s, "ann", "GET /api/v1/queues", "", "Connection", "Qserver-User, Qserver-Rights")
-	if user != "ann" || rights != "all=mail.*" {
-		t.Errorf("the leader takes the client for %q with the rights %q, want ann with all=mail.*", user, rights)
+	if user != "ann" || permissions != "all=mail.*" {
+		t.Errorf("the leader takes the client for %q with the rights %q, want ann with all=mail.*", user, permissions)
 	}
 }
 

@@ -137,11 +137,11 @@ func TestHandledFailuresNeedTheSeePermission(t *testing.T) {
 		s.ackFailed(1, "private")
 		h := api.New(api.Options{Store: s.store})
 		for granted, want := range map[string]bool{"see=q": true, "count=*": false, "count=* see=other": false} {
-			rights, err := access.Parse(granted)
+			permissions, err := access.Parse(granted)
 			s.must(err)
 			for _, path := range []string{"/failures", "/queues/q/failures"} {
 				w := httptest.NewRecorder()
-				h.ServeHTTP(w, httptest.NewRequestWithContext(access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights}), "GET", routes.APIPrefix+path, nil))
+				h.ServeHTTP(w, httptest.NewRequestWithContext(access.WithUser(s.Context(), access.User{Name: "ann", Permissions: permissions}), "GET", routes.APIPrefix+path, nil))
 				if strings.Contains(w.Body.String(), "private") != want {
 					s.Errorf("%s with %s: %s", path, granted, w.Body)
 				}

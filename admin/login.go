@@ -188,11 +188,11 @@ func (s *Server) userRenewer() func(access.User) (access.User, bool) {
 // responded with 403.
 func (s *Server) checkPermission(w http.ResponseWriter, r *http.Request, from sender, route endpoint) bool {
 	needed := route.Permission
-	if needed == 0 || from.Rights.MayAll(needed, "" /* the prefix of every queue */) {
+	if needed == 0 || from.Permissions.MayAll(needed, "" /* the prefix of every queue */) {
 		return true
 	}
 
-	why := "user " + from.Name + " has no right to " + needed.String() + " all queues, only: " + from.Rights.String()
+	why := "user " + from.Name + " has no right to " + needed.String() + " all queues, only: " + from.Permissions.String()
 	if route.Audit != "" {
 		s.audit().Denied(route.Audit, from.Name, r, why)
 	}

@@ -11,7 +11,7 @@ import (
 	"qserver/admin"
 )
 
-// users are accounts by name, with their rights as text. Each has the password "pw" and the token "token-NAME".
+// users are accounts by name, with their permissions as text. Each has the password "pw" and the token "token-NAME".
 type users map[string]string
 
 func (u users) find(name string) (access.User, bool) {
@@ -19,11 +19,11 @@ func (u users) find(name string) (access.User, bool) {
 	if !ok {
 		return access.User{}, false
 	}
-	rights, err := access.Parse(text)
+	permissions, err := access.Parse(text)
 	if err != nil {
 		panic(err)
 	}
-	return access.User{Name: name, Rights: rights}, true
+	return access.User{Name: name, Permissions: permissions}, true
 }
 
 func (u users) Login(_ context.Context, _, name, password string) (access.User, error) {
@@ -45,7 +45,7 @@ func (users) SecretUser() access.User { return access.User{Name: access.Secret} 
 
 func (u users) Renew(user access.User) (access.User, bool) { return u.find(user.Name) }
 
-// TestRights: each user may do with each queue what the rights say, and is refused with 403 otherwise.
+// TestRights: each user may do with each queue what the permissions say, and is refused with 403 otherwise.
 func TestRights(t *testing.T) {
 	st := openStore(t)
 	s := &admin.Server{AllowFlushAll: true, Pprof: true, Metrics: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}),

@@ -69,9 +69,9 @@ func TestPreviewByTimeOfDeath(t *testing.T) {
 func TestPreviewWithoutPermissionToSeeHasOnlyCounts(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.call("POST", "messages", `{"body": "ann"}`)
-		rights, err := access.Parse("count=q see=other")
+		permissions, err := access.Parse("count=q see=other")
 		s.must(err)
-		ctx := access.WithUser(s.Context(), access.User{Name: "monitor", Rights: rights})
+		ctx := access.WithUser(s.Context(), access.User{Name: "monitor", Permissions: permissions})
 		handler := api.New(api.Options{Store: s.store})
 		count := func(query string) *httptest.ResponseRecorder {
 			w := httptest.NewRecorder()

@@ -111,7 +111,7 @@ func (r *runningRequest) recheck(accounts Accounts) {
 	}
 
 	for _, route := range []*routes.Match{&r.route, &samples} {
-		if !route.Permits(current.Rights) && route.Permits(r.user.Rights) {
+		if !route.Permits(current.Permissions) && route.Permits(r.user.Permissions) {
 			r.revoke(fmt.Sprintf("user %s lost the right to %s during this request", r.user.Name, route.Permission))
 		}
 	}

@@ -77,7 +77,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 		return
 	}
 
-	caller.Rights = s.effectiveRights(r, route, caller)
+	caller.Permissions = s.effectivePermissions(r, route, caller)
 	r, release := s.watchSender(w, r, route.Match, caller)
 	defer release()
 
@@ -100,14 +100,14 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 	s.serveLocally(w, r, handler, route, caller)
 }
 
-// effectiveRights returns the caller's permissions for this request. Errors and job classes reveal what messages
+// effectivePermissions returns the caller's permissions for this request. Errors and job classes reveal what messages
 // contain, so an anonymous sender is limited to the counts if reading messages would need a login.
-func (s *Server) effectiveRights(r *http.Request, route endpoint, caller sender) *access.Rights {
+func (s *Server) effectivePermissions(r *http.Request, route endpoint, caller sender) *access.Permissions {
 	anonymous := caller.Name == "" && !caller.secret
 	if anonymous && route.Has(routes.MayShowErrors) && s.mustLogin(r, routes.ShowsMessages) {
 		return countOnly
 	}
-	return caller.Rights
+	return caller.Permissions
 }
 
 // serveLocally checks the permission and calls handler, with auditing where the route requires it.

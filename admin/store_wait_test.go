@@ -169,9 +169,9 @@ func TestStoreWaitsNeedCount(t *testing.T) {
 		handler := api.New(api.Options{Store: s.store})
 
 		for permissions, want := range map[string]bool{"count=q": true, "count=mail.*": false} {
-			rights, err := access.Parse(permissions)
+			permissions, err := access.Parse(permissions)
 			s.must(err)
-			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights})
+			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Permissions: permissions})
 
 			for _, path := range []string{"summary", "queues", "workers"} {
 				w := httptest.NewRecorder()

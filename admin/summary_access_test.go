@@ -17,9 +17,9 @@ func TestFollowersLostJobsNeedCountOnAllQueues(t *testing.T) {
 		handler := api.New(api.Options{Store: s.store, Problems: func() []apitypes.Problem { return []apitypes.Problem{lost} }})
 
 		for permissions, want := range map[string]bool{"count=*": true, "count=mail.*": false} {
-			rights, err := access.Parse(permissions)
+			permissions, err := access.Parse(permissions)
 			s.must(err)
-			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Rights: rights})
+			ctx := access.WithUser(s.Context(), access.User{Name: "ann", Permissions: permissions})
 
 			w := httptest.NewRecorder()
 			handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/api/v1/summary", nil))

@@ -477,14 +477,14 @@ func listActions(r *request) error {
 
 // authorizedAction returns the action named in the path, or an error if the sender lacks the permission for its queue.
 // It sets r.scope to that queue, for the audit log.
-func (r *request) authorizedAction(need access.Right) (storage.Action, error) {
+func (r *request) authorizedAction(need access.Permission) (storage.Action, error) {
 	action, ok := r.store.ActionByID(r.id)
 	if !ok {
 		return action, errNoAction
 	}
 
 	r.scope = settings.Scope{Name: action.Queue}
-	if !r.user.Rights.May(need, action.Queue) {
+	if !r.user.Permissions.May(need, action.Queue) {
 		return action, r.forbidden(need, "the queue of this action")
 	}
 	return action, nil

@@ -282,7 +282,7 @@ func (r *request) audit(do string, err error) {
 	// Denied requests, and those of users who maintain no queue, are recorded at most once a minute per user, so that
 	// they cannot push other entries out of the log.
 	denied := hasErrorType[permissionDenied](err) && !hasErrorType[partlyDenied](err)
-	rateLimited := denied || !r.user.Rights.MaySome(access.Maintain)
+	rateLimited := denied || !r.user.Permissions.MaySome(access.Maintain)
 	if rateLimited && !r.handler.Audit.shouldRecordRefusal(r.user.Name) {
 		return
 	}
@@ -325,15 +325,15 @@ func (r *request) completeChange(do string, err error) {
 // mayRead reports whether the sender may see an entry. That requires the manage permission for the entry's queue or
 // pattern, or for all queues if it names none.
 func (r *request) mayRead(change *apitypes.Change) bool {
-	rights := r.user.Rights
+	permissions := r.user.Permissions
 	if change.Queue == "" {
-		return rights.MayAll(access.Manage, "")
+		return permissions.MayAll(access.Manage, "")
 	}
 
 	if prefix, ok := strings.CutSuffix(change.Queue, "*"); ok {
-		return rights.MayAll(access.Manage, prefix)
+		return permissions.MayAll(access.Manage, prefix)
 	}
-	return rights.May(access.Manage, change.Queue)
+	return permissions.May(access.Manage, change.Queue)
 }
 
 // listChanges responds with a page of the audit log, newest first: {"audit": […], "next": "…"}.

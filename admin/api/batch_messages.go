@@ -93,7 +93,7 @@ func (r *request) resolveBatch(given *string) (uint64, error) {
 
 // mayReadBatch reports whether the sender may learn that this batch exists.
 func (r *request) mayReadBatch(name storage.BatchName) bool {
-	return r.user.Rights.May(access.Count, name.Queue) || r.user.Rights.May(access.Put, name.Queue)
+	return r.user.Permissions.May(access.Count, name.Queue) || r.user.Permissions.May(access.Put, name.Queue)
 }
 
 // pinBatch resolves the parameter batch, and replaces it in query with the ID, unless that would reveal the batch. The

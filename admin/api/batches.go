@@ -85,7 +85,7 @@ func listBatches(r *request) error {
 			}
 
 			row := r.batchToJSON(&info)
-			if query.Get("callbacks") == "true" && r.user.Rights.May(access.See, info.Queue) {
+			if query.Get("callbacks") == "true" && r.user.Permissions.May(access.See, info.Queue) {
 				row.Callback = &apitypes.Callback{Base64: nonNil(info.Body), Flags: info.Flags}
 			}
 			page = append(page, row)
@@ -115,7 +115,7 @@ func deleteBatch(r *request) error { return r.changeBatch((*storage.Session).Del
 // clear, although it has cleared the others.
 func cancelBatch(r *request) error {
 	return r.withBatchToChange(func(session *storage.Session, info *storage.BatchInfo) (any, error) {
-		result, err := session.CancelBatch(info.BatchName, info.ID, r.user.Rights.MayCancelMembers)
+		result, err := session.CancelBatch(info.BatchName, info.ID, r.user.Permissions.MayCancelMembers)
 		if err == nil && len(result.Spared) > 0 {
 			err = r.canceledInPart(result.Spared)
 		}

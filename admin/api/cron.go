@@ -116,14 +116,14 @@ func (j *scheduleJSON) validate(name string) error {
 
 // authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
 // its queue. It sets r.auditEntry.Queue, for the audit log.
-func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error) {
+func (r *request) authorizedSchedule(need access.Permission) (storage.Schedule, error) {
 	schedule, ok := r.store.ScheduleByName(r.id)
 	if !ok {
 		return schedule, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}
 
 	r.auditEntry.Queue = schedule.Queue
-	if !r.user.Rights.May(need, schedule.Queue) {
+	if !r.user.Permissions.May(need, schedule.Queue) {
 		return schedule, r.forbidden(need, "the queue of this job")
 	}
 	return schedule, nil

@@ -158,7 +158,7 @@ func (s *stream) send(data []byte) error {
 
 // writeChangedSummary writes a "summary" event to out, unless the summary is the same as the one sent last.
 func (s *stream) writeChangedSummary(out *bytes.Buffer) {
-	summary := s.req.handler.summary(s.req.user.Rights)
+	summary := s.req.handler.summary(s.req.user.Permissions)
 
 	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
 	const ageStepMS = 10_000

@@ -155,7 +155,7 @@ func writeNoRoute(w http.ResponseWriter, match routes.Match) {
 // path names neither, having the permission for any queue is sufficient.
 func (r *request) authorize(match routes.Match) error {
 	switch {
-	case match.Permits(r.user.Rights):
+	case match.Permits(r.user.Permissions):
 		return nil
 	case r.scope.Prefix: // the path names a pattern
 		return r.forbidden(match.Permission, "all queues "+validUTF8(r.scope.String()))
@@ -181,26 +181,26 @@ func (r *request) explainRevocation(err error) error {
 }
 
 // forbidden returns the error for a missing permission. queues says what it was needed for, such as "queue mail".
-func (r *request) forbidden(need access.Right, queues string) error {
-	err := fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Rights)
+func (r *request) forbidden(need access.Permission, queues string) error {
+	err := fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, queues, r.user.Permissions)
 	return permissionDenied{err, need.String()}
 }
 
 // checkPermission returns an error if the sender lacks a permission for queue. Use it for queues that the path does not
 // name.
-func (r *request) checkPermission(need access.Right, queue string) error {
-	if r.user.Rights.May(need, queue) {
+func (r *request) checkPermission(need access.Permission, queue string) error {
+	if r.user.Permissions.May(need, queue) {
 		return nil
 	}
 	return r.forbidden(need, "queue "+validUTF8(queue))
 }
 
 // mayListQueue reports whether the sender has the endpoint's permission for queue. Lists omit all other queues.
-func (r *request) mayListQueue(queue string) bool { return r.user.Rights.May(r.permission, queue) }
+func (r *request) mayListQueue(queue string) bool { return r.user.Permissions.May(r.permission, queue) }
 
 // checkSeesAll returns an error unless the sender has the endpoint's permission for all queues.
 func (r *request) checkSeesAll() error {
-	if r.user.Rights.MayAll(r.permission, "") {
+	if r.user.Permissions.MayAll(r.permission, "") {
 		return nil
 	}
 	return r.forbidden(r.permission, "all queues")
@@ -216,11 +216,11 @@ func serveOpenAPI(r *request) error {
 // showUser responds with the name and permissions of the user who sent the request.
 func showUser(r *request) error {
 	type userJSON struct {
-		User   string `json:"user"`
-		Rights string `json:"rights"`
+		User        string `json:"user"`
+		Permissions string `json:"rights"`
 	}
 
-	user := userJSON{User: r.user.Name, Rights: r.user.Rights.String()}
+	user := userJSON{User: r.user.Name, Permissions: r.user.Permissions.String()}
 	httpjson.Write(r.w, http.StatusOK, user)
 	return nil
 }

@@ -58,13 +58,13 @@ func searchJobLog(r *request) error {
 // jobLogQuery parses the parameters of a job log search, and checks the permission if they name a queue.
 func (r *request) jobLogQuery(params url.Values, limit int) (search joblog.Query, err error) {
 	search = joblog.Query{
-		Queue:     []byte(params.Get("queue")),
-		Class:     params.Get("class"),
-		Search:    params.Get("search"),
-		Limit:     limit,
-		User:      r.user.Name,
-		Rights:    r.user.Rights.String(),
-		Elections: r.clusterElections(), // reveal former leaders whose entries are missing
+		Queue:       []byte(params.Get("queue")),
+		Class:       params.Get("class"),
+		Search:      params.Get("search"),
+		Limit:       limit,
+		User:        r.user.Name,
+		Permissions: r.user.Permissions.String(),
+		Elections:   r.clusterElections(), // reveal former leaders whose entries are missing
 	}
 
 	if err := checkClassAndSearch(params); err != nil {

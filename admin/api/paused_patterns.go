@@ -25,9 +25,9 @@ func (r *request) queueStats() (storage.QueueStats, bool) {
 }
 
 // pausedPatterns returns the paused patterns that are visible with the given permissions.
-func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern {
+func (h *Handler) pausedPatterns(permissions *access.Permissions) []storage.PausedPattern {
 	isHidden := func(pattern storage.PausedPattern) bool {
-		return !rights.MayAll(access.Count, pattern.Scope.Name)
+		return !permissions.MayAll(access.Count, pattern.Scope.Name)
 	}
 
 	patterns := h.Store.PausedPatterns()
@@ -45,7 +45,7 @@ func patternPause(pattern storage.PausedPattern, now time.Time) *apitypes.Paused
 
 // patternPauses returns the paused patterns for the list of queues.
 func (r *request) patternPauses() (pauses []apitypes.Paused) {
-	for _, pattern := range r.handler.pausedPatterns(r.user.Rights) {
+	for _, pattern := range r.handler.pausedPatterns(r.user.Permissions) {
 		pause := patternPause(pattern, r.handler.now()) // nil if it has ended
 		if pause != nil && len(pauses) < defaultLimit {
 			pauses = append(pauses, *pause)
@@ -56,9 +56,9 @@ func (r *request) patternPauses() (pauses []apitypes.Paused) {
 
 // pausedPatternProblems returns a problem for each paused pattern that none of the shown problems names.
 func (h *Handler) pausedPatternProblems(
-	rights *access.Rights, shown []apitypes.Problem, now time.Time,
+	permissions *access.Permissions, shown []apitypes.Problem, now time.Time,
 ) (problems []apitypes.Problem) {
-	for _, pattern := range h.pausedPatterns(rights) {
+	for _, pattern := range h.pausedPatterns(permissions) {
 		pause := patternPause(pattern, now)
 		if pause == nil { // it has ended
 			continue

@@ -421,7 +421,7 @@ func (l *queueList) compare(a, b *rankedQueue) int {
 // readPage returns the requested page of queues in sorted order, and whether another page follows. It also sets l.total
 // to the number of queues that the user may see, and l.matching to how many of those pass the filters.
 func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
-	seesAll := r.user.Rights.MayAll(access.Count, "")
+	seesAll := r.user.Permissions.MayAll(access.Count, "")
 
 	// If every queue is visible and matches, the store already knows the counts.
 	listsAll := seesAll && l.filter == "" && l.prefix == ""

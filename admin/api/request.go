@@ -37,10 +37,10 @@ type request struct {
 	store   Store
 	user    access.User
 	names
-	permission access.Right    // the permission that the endpoint requires
-	auditEntry apitypes.Change // what the handler has changed, for the audit log
-	jobError   string          // a part of auditEntry.Text that quotes a job's error, which the server's log omits
-	heldSlots  []semaphore     // the semaphores that the request has acquired
+	permission access.Permission // the permission that the endpoint requires
+	auditEntry apitypes.Change   // what the handler has changed, for the audit log
+	jobError   string            // a part of auditEntry.Text that quotes a job's error, which the server's log omits
+	heldSlots  []semaphore       // the semaphores that the request has acquired
 }
 
 // readJSON decodes a JSON body of at most limit bytes into dest. Unknown or repeated fields and trailing data are

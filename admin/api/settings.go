@@ -152,7 +152,7 @@ func (o *ownSettingsJSON) isEmpty() bool { return len(o.Settings) == 0 && o.Paus
 // may count every queue that it could match.
 func (r *request) canSeeSettingsOf(scope settings.Scope) bool {
 	if scope.Prefix {
-		return r.user.Rights.MayAll(access.Count, scope.Name)
+		return r.user.Permissions.MayAll(access.Count, scope.Name)
 	}
 	return r.mayListQueue(scope.Name)
 }

@@ -20,8 +20,8 @@ const maxProblemsPerKind = 5
 
 // summarize builds the totals and problems of all queues that are visible with the given permissions. It scans every
 // queue, so requests use the cached Handler.summary instead.
-func (h *Handler) summarize(rights *access.Rights, serverProblems []apitypes.Problem) *apitypes.Summary {
-	builder := h.newSummaryBuilder(rights)
+func (h *Handler) summarize(permissions *access.Permissions, serverProblems []apitypes.Problem) *apitypes.Summary {
+	builder := h.newSummaryBuilder(permissions)
 	stats := h.Store.Stats()
 	builder.addExistingQueues()
 	builder.addProblemsOfNonexistentQueues() // never created, or removed while idle
@@ -44,7 +44,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []apitypes.Pro
 	summary.Problems = append(summary.Problems, h.batchProblems(&stats, builder.now, builder.isVisible)...)
 
 	// A pause can cover a pattern of queue names, such as mail.*. Add those that no problem has mentioned yet.
-	summary.Problems = append(summary.Problems, h.pausedPatternProblems(rights, summary.Problems, builder.now)...)
+	summary.Problems = append(summary.Problems, h.pausedPatternProblems(permissions, summary.Problems, builder.now)...)
 
 	sortByLevel(summary.Problems)
 	return summary
@@ -52,11 +52,11 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []apitypes.Pro
 
 // summaryBuilder adds up the queues that are visible with one set of permissions.
 type summaryBuilder struct {
-	handler *Handler
-	rights  *access.Rights
-	seesAll bool
-	now     time.Time
-	state   serverState
+	handler     *Handler
+	permissions *access.Permissions
+	seesAll     bool
+	now         time.Time
+	state       serverState
 
 	summary          *apitypes.Summary
 	worst            worstProblems
@@ -65,16 +65,16 @@ type summaryBuilder struct {
 }
 
 // newSummaryBuilder begins a summary of the present moment.
-func (h *Handler) newSummaryBuilder(rights *access.Rights) *summaryBuilder {
+func (h *Handler) newSummaryBuilder(permissions *access.Permissions) *summaryBuilder {
 	now := h.now()
 	return &summaryBuilder{
-		handler: h,
-		rights:  rights,
-		seesAll: rights.MayAll(access.Count, ""),
-		now:     now,
-		state:   h.currentState(),
-		summary: &apitypes.Summary{NowMS: now.UnixMilli(), Master: h.Store.Master(), Problems: []apitypes.Problem{}},
-		worst:   worstProblems{byKind: make(map[string][]apitypes.Problem), queuesAffected: make(map[string]int)},
+		handler:     h,
+		permissions: permissions,
+		seesAll:     permissions.MayAll(access.Count, ""),
+		now:         now,
+		state:       h.currentState(),
+		summary:     &apitypes.Summary{NowMS: now.UnixMilli(), Master: h.Store.Master(), Problems: []apitypes.Problem{}},
+		worst:       worstProblems{byKind: make(map[string][]apitypes.Problem), queuesAffected: make(map[string]int)},
 	}
 }
 
@@ -104,7 +104,7 @@ func (b *summaryBuilder) addProblemsOfNonexistentQueues() {
 // addProblems offers the problems of q to b.worst, which keeps only the most severe few of each kind.
 func (b *summaryBuilder) addProblems(q *storage.QueueStats) {
 	for _, kind := range b.handler.appendShownKinds(nil, q, b.now, b.state) {
-		withDetails := b.rights.May(access.See, q.Name)
+		withDetails := b.permissions.May(access.See, q.Name)
 		problems := b.state.problems(q, kind, b.now, withDetails)
 		b.worst.addQueue(kind, problems)
 	}
@@ -150,7 +150,7 @@ func (b *summaryBuilder) countHandledFailures() {
 
 // isVisible reports whether a queue belongs in the summary.
 func (b *summaryBuilder) isVisible(queue string) bool {
-	return b.seesAll || b.rights.May(access.Count, queue)
+	return b.seesAll || b.permissions.May(access.Count, queue)
 }
 
 // addQueueCounts adds the message counts of q to the summary's totals, and updates the age of the oldest message.
@@ -314,11 +314,11 @@ func (h *Handler) setPrecedingMark(problem *apitypes.Problem) {
 // summaries caches the latest summary for each set of permissions. Many viewers request the same one, and building it
 // scans every queue.
 type summaries struct {
-	mu         sync.Mutex // guards all
-	byRights   map[string]*cachedSummary
-	server     []apitypes.Problem // the latest result of Options.Problems
-	refreshing bool               // a call of Options.Problems is running
-	refreshed  time.Time          // when server was last updated
+	mu            sync.Mutex // guards all
+	byPermissions map[string]*cachedSummary
+	server        []apitypes.Problem // the latest result of Options.Problems
+	refreshing    bool               // a call of Options.Problems is running
+	refreshed     time.Time          // when server was last updated
 }
 
 type cachedSummary struct {
@@ -332,8 +332,8 @@ type cachedSummary struct {
 // it is reused for longer, so that rebuilding takes at most 2% of a core. The caller must not modify it.
 //
 // The caller must hold neither summaries.mu nor cachedSummary.buildMu. Where both are held, buildMu is taken first.
-func (h *Handler) summary(rights *access.Rights) *apitypes.Summary {
-	cached := h.summaries.entryFor(rights)
+func (h *Handler) summary(permissions *access.Permissions) *apitypes.Summary {
+	cached := h.summaries.entryFor(permissions)
 
 	cached.buildMu.Lock()
 	defer cached.buildMu.Unlock()
@@ -344,7 +344,7 @@ func (h *Handler) summary(rights *access.Rights) *apitypes.Summary {
 
 	problems := h.summaries.serverProblems(h.Problems)
 	start := time.Now()
-	cached.summary = h.summarize(rights, problems)
+	cached.summary = h.summarize(permissions, problems)
 
 	lifetime := cached.lifetime(time.Since(start))
 	cached.until = start.Add(lifetime)
@@ -352,24 +352,24 @@ func (h *Handler) summary(rights *access.Rights) *apitypes.Summary {
 }
 
 // entryFor returns the cache entry for these permissions, which it creates if needed.
-func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
+func (s *summaries) entryFor(permissions *access.Permissions) *cachedSummary {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	// There is one entry for each set of permissions. Emptying the cache keeps it from growing without limit.
 	const maxEntries = 100
-	if len(s.byRights) > maxEntries {
-		s.byRights = nil
+	if len(s.byPermissions) > maxEntries {
+		s.byPermissions = nil
 	}
-	if s.byRights == nil {
-		s.byRights = make(map[string]*cachedSummary)
+	if s.byPermissions == nil {
+		s.byPermissions = make(map[string]*cachedSummary)
 	}
 
-	key := rights.String()
-	cached := s.byRights[key]
+	key := permissions.String()
+	cached := s.byPermissions[key]
 	if cached == nil {
 		cached = new(cachedSummary)
-		s.byRights[key] = cached
+		s.byPermissions[key] = cached
 	}
 	return cached
 }
@@ -443,7 +443,7 @@ func (s *summaries) awaitRefreshLocked(refreshed <-chan struct{}) {
 
 // showSummary responds with the totals and problems of the queues that the user may see.
 func showSummary(r *request) error {
-	summary := r.handler.summary(r.user.Rights)
+	summary := r.handler.summary(r.user.Permissions)
 	httpjson.Write(r.w, http.StatusOK, summary)
 	return nil
 }

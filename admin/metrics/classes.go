@@ -47,7 +47,7 @@ type classTables struct {
 // listClasses collects the job class metrics of the wanted queues. It includes queues that were removed while idle, so
 // that the alert of a rare job lasts. The names of job classes come from message bodies, so a user who may not see
 // those gets only the number of failing ones.
-func listClasses(source Source, wanted filter, rights *access.Rights) (tables classTables) {
+func listClasses(source Source, wanted filter, permissions *access.Permissions) (tables classTables) {
 	tables.named.families = classFamilies
 	tables.failing.families = failingFamilies
 
@@ -60,7 +60,7 @@ func listClasses(source Source, wanted filter, rights *access.Rights) (tables cl
 
 		queueLabel := labelPair("queue", name)
 		failing[queueLabel] += boolToFloat(class.FailingSince != 0)
-		if rights.May(access.See, class.Queue) {
+		if permissions.May(access.See, class.Queue) {
 			classLabel := labelPair("class", labelText(class.Class))
 			tables.named.add(queueLabel+","+classLabel, &class)
 		}

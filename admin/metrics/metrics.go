@@ -222,7 +222,7 @@ func (h *handler) collectQueues(ctx context.Context, source Source, wanted filte
 
 		tables.queues.families = queueFamilies
 		tables.storeWaits.families = storeWaitFamilies
-		tables.classes = listClasses(source, wanted, access.UserOf(ctx).Rights)
+		tables.classes = listClasses(source, wanted, access.UserOf(ctx).Permissions)
 		storeWaits := storewait.ByQueue(source.StoreWaits())
 
 		source.EachQueue("", func(q *storage.QueueStats) bool {

@@ -218,11 +218,11 @@ func TestScrapesAreCompressed(t *testing.T) {
 }
 
 func TestJobClassesNeedSee(t *testing.T) {
-	rights, err := access.Parse("count=* see=removed")
+	permissions, err := access.Parse("count=* see=removed")
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, ctx := httptest.NewRecorder(), access.WithUser(t.Context(), access.User{Name: "prometheus", Rights: rights})
+	w, ctx := httptest.NewRecorder(), access.WithUser(t.Context(), access.User{Name: "prometheus", Permissions: permissions})
 	metrics.Handler(full(t)).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/metrics?queue=.*", nil))
 	for part, want := range map[string]bool{`"mail",class=`: false, `"removed",class=`: true, `qserver_queue_failing_classes{queue="mail"} 1`: true} {
 		if strings.Contains(w.Body.String(), part) != want {

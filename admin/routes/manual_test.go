@@ -49,8 +49,8 @@ func TestEndpointTables(t *testing.T) {
 func endpointTables(t *testing.T) []string {
 	summaries := readSummaries(t)
 	forJobs := "| Request | Purpose |\n| --- | --- |\n"
-	others := make(map[access.Right][]string)
-	lastMethod := make(map[access.Right]string)
+	others := make(map[access.Permission][]string)
+	lastMethod := make(map[access.Permission]string)
 
 	methodOrder := []string{"GET", "POST", "PUT", "PATCH", "DELETE"}
 	byMethod := func(a, b routes.Route) int {

@@ -7,18 +7,18 @@ import (
 	"qserver/access"
 )
 
-// Permits reports whether rights include the route's permission: for the queue or pattern in the path if there is one,
-// for any queue in the rest of the API, whose lists omit the others, and for all queues elsewhere.
-func (m Match) Permits(rights *access.Rights) bool {
+// Permits reports whether permissions include the route's permission: for the queue or pattern in the path if there is
+// one, for any queue in the rest of the API, whose lists omit the others, and for all queues elsewhere.
+func (m Match) Permits(permissions *access.Permissions) bool {
 	switch {
 	case m.Handler != API:
-		return rights.MayAll(m.Permission, "" /* the prefix of every queue */)
+		return permissions.MayAll(m.Permission, "" /* the prefix of every queue */)
 	case m.Scope.Prefix:
-		return rights.MayAll(m.Permission, m.Scope.Name)
+		return permissions.MayAll(m.Permission, m.Scope.Name)
 	case m.Scoped:
-		return rights.May(m.Permission, m.Scope.Name)
+		return permissions.May(m.Permission, m.Scope.Name)
 	}
-	return rights.MaySome(m.Permission)
+	return permissions.MaySome(m.Permission)
 }
 
 // Revoked is the cause with which a request's context is canceled when its sender loses the login or the permission.

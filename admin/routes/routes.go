@@ -27,7 +27,7 @@ type Route struct {
 
 	// Permission is required on all queues. Rows of the API handler require it only on the queue or pattern in the path or, if there is none, on
 	// at least one queue: their responses omit the others.
-	Permission access.Right
+	Permission access.Permission
 	Flags
 	Audit string // the action's name in the audit log; "": not recorded
 }

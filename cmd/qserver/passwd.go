@@ -53,7 +53,7 @@ examples:
 // passwdFlags holds the flags of qserver passwd.
 type passwdFlags struct {
 	token, closeConnections, remove bool
-	rights                          *access.Rights // nil without -rights
+	permissions                     *access.Permissions // nil without -rights
 }
 
 // parsePasswdArgs parses and validates the command line of qserver passwd.
@@ -68,7 +68,7 @@ func parsePasswdArgs(args []string) (options passwdFlags, path, user string, err
 		"the user's permissions (default for a new user: full access). For an existing user, -rights alone leaves "+
 			"the password or token unchanged",
 		func(text string) (err error) { // rejects "", which may be a script's unset variable
-			options.rights, err = access.Parse(text)
+			options.permissions, err = access.Parse(text)
 			return err
 		})
 
@@ -247,7 +247,7 @@ func readUsers(path string, mayCreate bool) (*access.File, error) {
 func (o *passwdFlags) buildChange(
 	exists bool, stdin *os.File, stderr io.Writer,
 ) (change access.Change, token string, err error) {
-	change.Rights = o.rights
+	change.Permissions = o.permissions
 	change.Close = o.closeConnections
 
 	if o.token {
@@ -255,7 +255,7 @@ func (o *passwdFlags) buildChange(
 		return change, token, nil
 	}
 
-	onlyPermissions := change.Rights != nil && !o.closeConnections
+	onlyPermissions := change.Permissions != nil && !o.closeConnections
 	if exists && onlyPermissions {
 		return change, "", nil // the user keeps the password or token
 	}

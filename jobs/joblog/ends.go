@@ -46,13 +46,13 @@ func (s *search) withPurges(ctx context.Context, entries []entry) []entry {
 
 	oldest := queued[len(queued)-1]
 	query := Query{
-		Outcomes: []string{apitypes.OutcomePurged},
-		Queue:    s.Queue,
-		Since:    oldest.Time.UnixNano(),
-		Until:    s.Until,
-		Limit:    maxPurges,
-		User:     s.User,
-		Rights:   s.Rights,
+		Outcomes:    []string{apitypes.OutcomePurged},
+		Queue:       s.Queue,
+		Since:       oldest.Time.UnixNano(),
+		Until:       s.Until,
+		Limit:       maxPurges,
+		User:        s.User,
+		Permissions: s.Permissions,
 	}
 	if slices.ContainsFunc(queued, func(last entry) bool { return last.Queue != string(s.Queue) }) {
 		query.Queue = nil // a job has moved

@@ -13,7 +13,7 @@ import (
 // matcher applies a query's permissions and selectors. It is not safe for concurrent use.
 type matcher struct {
 	Query
-	permissions   *access.Rights
+	permissions   *access.Permissions
 	search        jobinfo.Search
 	errorSearches []jobinfo.Search // as given, and as the log would have masked it
 	prefilter     prefilter
@@ -43,7 +43,7 @@ func newMatcher(query Query, masker *jobinfo.Masker) (m *matcher, err error) {
 	}
 
 	m.prefilter = newPrefilter(m.search.Text(), query.IgnoreCase)
-	m.permissions, err = access.Parse(query.Rights)
+	m.permissions, err = access.Parse(query.Permissions)
 	return m, err
 }
 

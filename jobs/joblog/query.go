@@ -28,8 +28,8 @@ type Query struct {
 	After Cursor `json:"after"`
 	Limit int    `json:"limit"` // of matching attempts, and hence of jobs
 
-	User   string `json:"user"`
-	Rights string `json:"rights"` // the user's permissions, for access.Parse
+	User        string `json:"user"`
+	Permissions string `json:"rights"` // the user's permissions, for access.Parse
 }
 
 // overlaps reports whether the period [from, to), in Unix ns, overlaps the query's time range.

@@ -136,7 +136,7 @@ func TestExpiryDuringSearchIsNoGap(t *testing.T) {
 			add(l, "mail", 2, "second")
 			l.scanning <- struct{}{} // holds the search after it has listed the files
 			time.AfterFunc(wait+time.Millisecond, func() { <-l.scanning })
-			r, err := l.Scan(t.Context(), Request{Rights: "see=*", Budget: time.Minute})
+			r, err := l.Scan(t.Context(), Request{Permissions: "see=*", Budget: time.Minute})
 			must(t, err)
 			if len(r.Lines) != entries || len(r.Coverage.Gaps) > 0 || time.Since(r.Coverage.From) > 11*time.Second {
 				t.Errorf("after %s: %d entries, %+v", wait, len(r.Lines), r.Coverage)

@@ -67,7 +67,7 @@ func TestRangeReadsOnlyItsFiles(t *testing.T) {
 		closed := l.flush(t.Context()).closed
 		must(t, os.Remove(filepath.Join(l.opts.Dir, closed[0].compressedName())))
 		must(t, os.Remove(filepath.Join(l.opts.Dir, closed[2].name())))
-		q := Query{Since: closed[0].to, Until: closed[2].from, ID: 750, Rights: "see=*"}
+		q := Query{Since: closed[0].to, Until: closed[2].from, ID: 750, Permissions: "see=*"}
 		for _, related := range []*Related{nil, {Messages: []uint64{750}}} {
 			r, err := l.Scan(t.Context(), Request{Query: q, Related: related, Budget: time.Minute})
 			must(t, err)
@@ -118,7 +118,7 @@ func TestPrefilterPassesEveryMatch(t *testing.T) {
 			text += same[random.IntN(len(same))]
 			arguments += same[random.IntN(len(same))]
 		}
-		m, err := newMatcher(Query{Search: text, IgnoreCase: random.IntN(2) == 0, Rights: "see=*"}, nil)
+		m, err := newMatcher(Query{Search: text, IgnoreCase: random.IntN(2) == 0, Permissions: "see=*"}, nil)
 		must(t, err)
 		if l := appendLine(nil, &apitypes.Attempt{Arguments: arguments}); m.hasText(l) && !m.prefilter.passes(l) {
 			t.Fatalf("the search for %q, ignoring case: %t, skips %s", text, m.IgnoreCase, l)

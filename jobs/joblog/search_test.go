@@ -26,7 +26,7 @@ func nodesOf(logs ...*Log) (nodes []Node) {
 
 func page(t testing.TB, q Query, nodes []Node) apitypes.JobHistory {
 	t.Helper()
-	q.Rights, q.Limit = cmp.Or(q.Rights, "see=*"), cmp.Or(q.Limit, 100)
+	q.Permissions, q.Limit = cmp.Or(q.Permissions, "see=*"), cmp.Or(q.Limit, 100)
 	h, err := Search(t.Context(), nodes, q)
 	must(t, err)
 	return h
@@ -93,7 +93,7 @@ func TestSearch(t *testing.T) {
 			{Query{ID: 1}, "[[4 4 1]]"},
 			{Query{Queue: []byte("p\xff")}, "[[3]]"},
 			{Query{Queue: []byte("p\xfe")}, "[]"},
-			{Query{Search: "4711", Rights: "see=mail count=*"}, "[[1]]"},
+			{Query{Search: "4711", Permissions: "see=mail count=*"}, "[[1]]"},
 		} {
 			for _, tt.Limit = range []int{1, 2, 100} {
 				if got := idsOf(allPages(t, tt.Query, nodesOf(logs...))); got != tt.want {
@@ -163,7 +163,7 @@ func TestCoverageOfIncompleteSearch(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if _, err := Search(ctx, nodes, Query{Rights: "see=*"}); !errors.Is(err, context.Canceled) {
+		if _, err := Search(ctx, nodes, Query{Permissions: "see=*"}); !errors.Is(err, context.Canceled) {
 			t.Errorf("a canceled search returned %v", err)
 		}
 	})
@@ -174,7 +174,7 @@ func TestRotationDuringSearch(t *testing.T) {
 	add(l, "mail", 5000, "x")
 	s := &scan{log: l, view: l.flush(t.Context())}
 	fill(t, l, 2000, time.Millisecond) // the plain file outlasts one rotation
-	m, err := newMatcher(Query{Rights: "see=*", Limit: 10}, nil)
+	m, err := newMatcher(Query{Permissions: "see=*", Limit: 10}, nil)
 	must(t, err)
 	if s.run(t.Context(), m, nil); len(s.Lines) != 1 || len(s.Coverage.Gaps) > 0 {
 		t.Errorf("got %q and %+v", s.Lines, s.Coverage)

@@ -57,8 +57,8 @@ func (c *conn) closeOrAbortBatch() bool {
 // cancelBatch cancels a batch. It returns a partialCancelError if the user may not clear all of its queues.
 func (c *conn) cancelBatch(name storage.BatchName) error {
 	c.prepareToBlock()
-	rights := c.rights.Load()
-	result, err := c.session.CancelBatch(name, 0 /* id */, rights.MayCancelMembers)
+	permissions := c.permissions.Load()
+	result, err := c.session.CancelBatch(name, 0 /* id */, permissions.MayCancelMembers)
 	if err == nil && len(result.Spared) > 0 {
 		err = partialCancelError{user: c.user.Name, queues: result.Spared}
 	}
@@ -69,7 +69,7 @@ func (c *conn) cancelBatch(name storage.BatchName) error {
 			Queue:   name.Queue,
 			Detail:  fmt.Sprintf("%s, %d pending", name.Name, result.Pending),
 			Err:     err,
-			Routine: !rights.MaySome(access.Maintain),
+			Routine: !permissions.MaySome(access.Maintain),
 		})
 	}
 	return err

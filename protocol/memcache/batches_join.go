@@ -44,8 +44,8 @@ func (c *conn) checkJoin(refusal error) error {
 	}
 
 	// A member can hold the callback back, so joining needs the permission for that queue too.
-	if !c.rights.Load().May(access.Put, join.batch.Queue) {
-		return cmp.Or[error](refusal, &permissionError{user: c.user.Name, right: access.Put, queue: join.batch.Queue})
+	if !c.permissions.Load().May(access.Put, join.batch.Queue) {
+		return cmp.Or[error](refusal, &permissionError{user: c.user.Name, permission: access.Put, queue: join.batch.Queue})
 	}
 
 	join.abortIfRefused = c.enqueuesQuietly()

@@ -21,11 +21,11 @@ type accounts struct {
 	cost    time.Duration
 	checker access.Checker
 
-	mu         sync.Mutex // guards the fields below
-	users      map[string]string
-	rights     map[string]*access.Rights
-	asked      int
-	remembered string // user and password
+	mu          sync.Mutex // guards the fields below
+	users       map[string]string
+	permissions map[string]*access.Permissions
+	asked       int
+	remembered  string // user and password
 }
 
 func newAccounts() *accounts {
@@ -47,7 +47,7 @@ func (a *accounts) User(name string) (access.User, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	_, ok := a.users[name]
-	return access.User{Name: name, Rights: a.rights[name]}, ok
+	return access.User{Name: name, Permissions: a.permissions[name]}, ok
 }
 
 func (a *accounts) Renew(u access.User) (access.User, bool) { return a.User(u.Name) }
@@ -86,22 +86,22 @@ func (a *accounts) set(user, password string) {
 	}
 }
 
-// allow gives a user rights; "": all.
-func (a *accounts) allow(user, rights string) {
+// allow gives a user permissions; "": all.
+func (a *accounts) allow(user, permissions string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	delete(a.rights, user)
-	if rights == "" {
+	delete(a.permissions, user)
+	if permissions == "" {
 		return
 	}
-	r, err := access.Parse(rights)
+	r, err := access.Parse(permissions)
 	if err != nil {
 		panic(err)
 	}
-	if a.rights == nil {
-		a.rights = make(map[string]*access.Rights)
+	if a.permissions == nil {
+		a.permissions = make(map[string]*access.Permissions)
 	}
-	a.rights[user] = r
+	a.permissions[user] = r
 }
 
 func loginLine(user, password string) string {

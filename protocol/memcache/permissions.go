@@ -10,11 +10,11 @@ import (
 	"qserver/storage"
 )
 
-// permissionError is the error for a command whose user lacks a permission (an access.Right).
+// permissionError is the error for a command whose user lacks a permission (an access.Permission).
 type permissionError struct {
-	user  string
-	right access.Right
-	queue string // empty for all queues
+	user       string
+	permission access.Permission
+	queue      string // empty for all queues
 }
 
 // Error names the user, the permission and the queue. It truncates long names, so that the text fits the line buffers
@@ -26,7 +26,7 @@ func (r *permissionError) Error() string {
 	}
 
 	return fmt.Sprintf("user %s lacks the right %s for %s; an operator can give it with qserver passwd -rights",
-		printable(r.user), r.right, queue)
+		printable(r.user), r.permission, queue)
 }
 
 // printable escapes the control and non-ASCII characters of name, and truncates the result to 64 bytes.
@@ -42,30 +42,30 @@ func printable(name string) string {
 }
 
 // checkPermission returns a *permissionError unless the user has the permission for every queue in c.cmd.Key.
-func (c *conn) checkPermission(right access.Right) error {
-	rights := c.rights.Load()
-	if rights == nil { // the user is not restricted
+func (c *conn) checkPermission(permission access.Permission) error {
+	permissions := c.permissions.Load()
+	if permissions == nil { // the user is not restricted
 		return nil
 	}
 
 	for name := range c.cmd.Key.Queues {
-		if !rights.MayBytes(right, name) {
-			return &permissionError{user: c.user.Name, right: right, queue: string(name)}
+		if !permissions.MayBytes(permission, name) {
+			return &permissionError{user: c.user.Name, permission: permission, queue: string(name)}
 		}
 	}
 	return nil
 }
 
 // checkGlobalPermission returns a *permissionError unless the user has the permission for all queues.
-func (c *conn) checkGlobalPermission(right access.Right) error {
-	if c.rights.Load().MayAll(right, "") {
+func (c *conn) checkGlobalPermission(permission access.Permission) error {
+	if c.permissions.Load().MayAll(permission, "") {
 		return nil
 	}
-	return &permissionError{user: c.user.Name, right: right}
+	return &permissionError{user: c.user.Name, permission: permission}
 }
 
 // permissionToStore returns the permission that a storage command, such as set or cas, needs for c.cmd.Key.
-func (c *conn) permissionToStore(verb wire.Verb) access.Right {
+func (c *conn) permissionToStore(verb wire.Verb) access.Permission {
 	// A retry restarts the job's attempts and may change its priority, so it needs Put, like a copy, as well as Take.
 	if c.cmd.Key.RetriesInPlace() && c.checkPermission(access.Take) == nil {
 		return access.Put
@@ -80,7 +80,7 @@ func (c *conn) permissionToStore(verb wire.Verb) access.Right {
 }
 
 // permissionToGet returns the permission that a get of c.cmd.Key needs.
-func (c *conn) permissionToGet() access.Right {
+func (c *conn) permissionToGet() access.Permission {
 	if c.cmd.Key.Options&wire.OptPeek != 0 {
 		return access.See
 	}
@@ -99,14 +99,14 @@ func (c *conn) permissionToGet() access.Right {
 
 // maySeeStats reports whether the user may see the statistics of q.
 func (c *conn) maySeeStats(q *storage.QueueStats) bool {
-	return c.rights.Load().May(access.Count, q.Name)
+	return c.permissions.Load().May(access.Count, q.Name)
 }
 
 // readOnlyInsteadOf returns the error with which a slave, or a follower without a leader, would refuse the denied
 // command anyway. It returns nil if the denial stands. Such a server may have missed a change of permissions, and a
 // denial would end a client that the master or leader accepts.
 func (c *conn) readOnlyInsteadOf(denied *permissionError) error {
-	changesQueue := denied.right == access.Put || denied.right == access.Take || denied.right == access.Maintain
+	changesQueue := denied.permission == access.Put || denied.permission == access.Take || denied.permission == access.Maintain
 	if !changesQueue {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (c *conn) readOnlyInsteadOf(denied *permissionError) error {
 func (c *conn) replyDenied(denied *permissionError) {
 	c.counts[cmdDenied]++
 	c.srv.warnRateLimited(denied.user, "command refused: its user lacks the right",
-		"user", denied.user, "right", denied.right, "queue", denied.queue, "peer", c.peer,
+		"user", denied.user, "right", denied.permission, "queue", denied.queue, "peer", c.peer,
 		"advice", "grant it with qserver passwd -rights")
 
 	if c.cmd.Protocol == wire.Binary {
@@ -138,11 +138,11 @@ func (c *conn) replyDenied(denied *permissionError) {
 // permissionRevoked reports whether the user has lost the permission to take from a queue that the connection is
 // waiting on. c.pendingGet must not be nil.
 func (c *conn) permissionRevoked() bool {
-	rights := c.rights.Load()
-	if rights == nil { // the user is not restricted
+	permissions := c.permissions.Load()
+	if permissions == nil { // the user is not restricted
 		return false
 	}
 
-	isForbidden := func(queue []byte) bool { return !rights.MayBytes(access.Take, queue) }
+	isForbidden := func(queue []byte) bool { return !permissions.MayBytes(access.Take, queue) }
 	return slices.ContainsFunc(c.pendingGet.queues, isForbidden)
 }

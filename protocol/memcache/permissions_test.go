@@ -16,19 +16,19 @@ import (
 )
 
 // refused is the answer to a command for which a user lacks a right.
-func refused(right access.Right, queue string) string {
-	return fmt.Sprintf("user user lacks the right %v for %s; an operator can give it with qserver passwd -rights", right, queue)
+func refused(permission access.Permission, queue string) string {
+	return fmt.Sprintf("user user lacks the right %v for %s; an operator can give it with qserver passwd -rights", permission, queue)
 }
 
-// want is what a row of a table of rights expects of a command for the queue q, which holds a message.
+// want is what a row of a table of permissions expects of a command for the queue q, which holds a message.
 type want struct {
-	command string
-	right   access.Right // that it needs; 0: none
-	answer  string       // for those who have it
+	command    string
+	permission access.Permission // that it needs; 0: none
+	answer     string            // for those who have it
 }
 
 const (
-	noRight = access.Right(0)
+	noRight = access.Permission(0)
 	value   = "VALUE q 0 1\r\na\r\nEND\r\n"
 	all     = "all queues"
 )
@@ -99,15 +99,15 @@ var textRights = []want{
 
 // frame is a row for the binary protocol.
 type frame struct {
-	name   string
-	code   byte
-	extras int // bytes
-	key    string
-	value  string
-	cas    uint64
-	right  access.Right
-	status uint16 // for those who have it
-	quiet  bool   // a success, or a miss, has no answer
+	name       string
+	code       byte
+	extras     int // bytes
+	key        string
+	value      string
+	cas        uint64
+	permission access.Permission
+	status     uint16 // for those who have it
+	quiet      bool   // a success, or a miss, has no answer
 }
 
 var binaryRights = []frame{
@@ -141,15 +141,15 @@ var binaryRights = []frame{
 	{"VERSION", 0x0b, 0, "", "", 0, noRight, 0, false},
 }
 
-// A retry in place does what a copy and an ack did, so it needs the rights for both.
+// A retry in place does what a copy and an ack did, so it needs the permissions for both.
 func TestRightsForARetryInPlace(t *testing.T) {
-	for rights, want := range map[access.Right]string{
+	for permissions, want := range map[access.Permission]string{
 		access.Take:              "CLIENT_ERROR " + refused(access.Put, "queue q"),
 		access.Put:               "CLIENT_ERROR " + refused(access.Take, "queue q"),
 		access.Put | access.Take: "NF",
 	} {
 		users := newAccounts()
-		users.allow("user", rights.String()+"=*")
+		users.allow("user", permissions.String()+"=*")
 		bubble(t, func(s *memcache.Server, _ *storage.Options) { s.Accounts = users }, func(t *testing.T, s *server) {
 			c := s.dial()
 			c.do(loginLine("user", "pass"), "STORED\r\n")
@@ -160,8 +160,8 @@ func TestRightsForARetryInPlace(t *testing.T) {
 
 // Every verb in each protocol, for users who have one right each: whoever lacks it is refused, and nothing happens. The stream stays in step.
 func TestRights(t *testing.T) {
-	for _, right := range []access.Right{access.Put, access.Take, access.Count, access.See, access.Maintain, access.Manage, access.Everything} {
-		has := right
+	for _, permission := range []access.Permission{access.Put, access.Take, access.Count, access.See, access.Maintain, access.Manage, access.Everything} {
+		has := permission
 		if has&access.Manage != 0 {
 			has |= access.Maintain
 		}
@@ -172,13 +172,13 @@ func TestRights(t *testing.T) {
 			has |= access.Count
 		}
 		users := newAccounts()
-		users.allow("user", right.String()+"=*")
+		users.allow("user", permission.String()+"=*")
 		configure := func(s *memcache.Server, _ *storage.Options) { s.Accounts, s.AllowFlushAll = users, true }
 		bubble(t, configure, func(t *testing.T, s *server) {
 			other := s.dial()
 			other.do(loginLine("other", users.users["other"]), "STORED\r\n")
 			// try runs a command of a fresh connection, whose queue holds one message.
-			try := func(name string, needs access.Right, login string, run func(c *client, may bool) (got, want string)) {
+			try := func(name string, needs access.Permission, login string, run func(c *client, may bool) (got, want string)) {
 				other.do("flush_all\r\nset q 0 0 1\r\na\r\n", "OK\r\nSTORED\r\n")
 				before, denied := s.queue("q"), s.Stats().Denied
 				c, may := s.dial(), has&needs == needs
@@ -186,38 +186,38 @@ func TestRights(t *testing.T) {
 				synctest.Wait()
 				c.take(1000)
 				if got, want := run(c, may); got != want {
-					t.Errorf("%v: %q: got %q, want %q", right, name, got, want)
+					t.Errorf("%v: %q: got %q, want %q", permission, name, got, want)
 				}
 				after := s.queue("q")
 				if !may && (after.Ready != 1 || after.TotalItems != before.TotalItems || after.TotalAcked != before.TotalAcked) {
-					t.Errorf("%v: %q: it was refused, and the queue is now %+v", right, name, after)
+					t.Errorf("%v: %q: it was refused, and the queue is now %+v", permission, name, after)
 				}
 				if got := s.Stats().Denied > denied; got == may {
-					t.Errorf("%v: %q: counted as refused: got %v, want %v", right, name, got, !may)
+					t.Errorf("%v: %q: counted as refused: got %v, want %v", permission, name, got, !may)
 				}
 				c.close()
 			}
 			for _, w := range textRights {
-				try(w.command, w.right, loginLine("user", "pass"), func(c *client, may bool) (got, want string) {
+				try(w.command, w.permission, loginLine("user", "pass"), func(c *client, may bool) (got, want string) {
 					want = w.answer + version
 					if queue := "queue q"; !may {
 						if strings.HasPrefix(w.command, "flush_all") || strings.HasPrefix(w.command, "stats") {
 							queue = all
 						}
-						want = "CLIENT_ERROR " + refused(w.right, queue) + "\r\n" + version
+						want = "CLIENT_ERROR " + refused(w.permission, queue) + "\r\n" + version
 					}
 					c.send(w.command + "version\r\n")
 					return c.take(1000), want
 				})
 			}
 			for _, f := range binaryRights {
-				try(f.name, f.right, binaryRequest(0x21, nil, "PLAIN", "\x00user\x00pass", 0, 0), func(c *client, may bool) (got, want string) {
+				try(f.name, f.permission, binaryRequest(0x21, nil, "PLAIN", "\x00user\x00pass", 0, 0), func(c *client, may bool) (got, want string) {
 					c.send(binaryRequest(f.code, make([]byte, f.extras), f.key, f.value, 7, f.cas) + binaryRequest(0x0a, nil, "", "", 8, 0))
 					switch {
 					case !may && (f.key == "" || f.key == "reset"):
-						want = "32 " + refused(f.right, all)
+						want = "32 " + refused(f.permission, all)
 					case !may:
-						want = "32 " + refused(f.right, "queue q")
+						want = "32 " + refused(f.permission, "queue q")
 					case !f.quiet:
 						want = fmt.Sprint(f.status)
 					}
@@ -283,7 +283,9 @@ func TestRightsByQueue(t *testing.T) {
 		other.do(loginLine("other", users.users["other"])+"set thumbs 0 0 1\r\na\r\nset pay 0 0 1\r\na\r\n", repeat("STORED\r\n", 3))
 		c := s.dial()
 		c.do(loginLine("user", "pass")+"set mail.in 0 0 1\r\na\r\nset mail.out 0 0 1\r\na\r\n", repeat("STORED\r\n", 3))
-		deny := func(right access.Right, queue string) string { return "CLIENT_ERROR " + refused(right, queue) + "\r\n" }
+		deny := func(permission access.Permission, queue string) string {
+			return "CLIENT_ERROR " + refused(permission, queue) + "\r\n"
+		}
 
 		large := repeat("flush_all\r\n", 50_000)
 		c.do(fmt.Sprintf("set pay 0 0 %d\r\n%s\r\n", len(large), large), deny(access.Put, "queue pay"))
@@ -309,7 +311,7 @@ func TestRightsByQueue(t *testing.T) {
 	})
 }
 
-// Changed rights count at once for open connections, also for one that waits for a message.
+// Changed permissions count at once for open connections, also for one that waits for a message.
 func TestRightsChange(t *testing.T) {
 	users := newAccounts()
 	bubble(t, func(s *memcache.Server, _ *storage.Options) { s.Accounts = users }, func(t *testing.T, s *server) {
@@ -338,7 +340,7 @@ func TestRightsChange(t *testing.T) {
 	})
 }
 
-// A client of another server has the rights that the leader's accounts give.
+// A client of another server has the permissions that the leader's accounts give.
 func TestFollowerKeepsRights(t *testing.T) {
 	users := newAccounts()
 	users.allow("user", "put=*")

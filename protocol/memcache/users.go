@@ -44,7 +44,7 @@ func (s *Server) renewLocked(c *conn) bool {
 		return false
 	}
 
-	c.rights.Store(user.Rights)
+	c.permissions.Store(user.Permissions)
 	return true
 }
 
@@ -60,16 +60,16 @@ func (s *Server) RenewUsers() int {
 			continue // it has not logged in
 		}
 
-		oldRights := c.rights.Load()
-		stillValid := s.renewLocked(c) // updates c.rights
+		oldPermissions := c.permissions.Load()
+		stillValid := s.renewLocked(c) // updates c.permissions
 		if !stillValid {
 			c.forceClose()
 			closed++
 			continue
 		}
 
-		rightsChanged := c.rights.Load().String() != oldRights.String()
-		if rightsChanged && !c.isForwardedToLeader() {
+		permissionsChanged := c.permissions.Load().String() != oldPermissions.String()
+		if permissionsChanged && !c.isForwardedToLeader() {
 			c.interruptRead() // it may be waiting on a queue that is now forbidden
 		}
 	}

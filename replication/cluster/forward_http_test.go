@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// The leader gets a request as it was sent: what a path or a query means must not change on the way, nor which rights it needs.
+// The leader gets a request as it was sent: what a path or a query means must not change on the way, nor which
+// permissions it needs.
 func TestHandOn(t *testing.T) {
 	n := &Node{}
 	n.server.API = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -144,22 +144,22 @@ func (c *bulkCommand) checkRole(ctx context.Context) error {
 // check of what the server enforces anyway, so it returns nil if it cannot find out the user's permissions.
 func (c *bulkCommand) checkPermission(ctx context.Context, request *bulkRequest) error {
 	var me struct {
-		User   string `json:"user"`
-		Rights string `json:"rights"`
+		User        string `json:"user"`
+		Permissions string `json:"rights"`
 	}
 	if err := c.server.Send(ctx, http.MethodGet, "/api/v1/me", nil, &me); err != nil {
 		return nil
 	}
 
-	rights, err := access.Parse(me.Rights)
+	permissions, err := access.Parse(me.Permissions)
 	if err != nil {
 		return nil
 	}
 
 	for _, queue := range []string{c.queue, request.To} {
-		if queue != "" && !rights.May(access.Maintain, queue) {
+		if queue != "" && !permissions.May(access.Maintain, queue) {
 			return fmt.Errorf("user %s needs the permission maintain on %s, but has only: %s",
-				cli.Quoted(me.User), cli.Quoted(queue), cli.Printable(me.Rights))
+				cli.Quoted(me.User), cli.Quoted(queue), cli.Printable(me.Permissions))
 		}
 	}
 	return nil

@@ -133,7 +133,7 @@ func (s *Server) scanJobLogForPeer(ctx context.Context, request joblog.Request) 
 		if !ok {
 			return joblog.Result{}, errors.New("the user is not in its -auth-file")
 		}
-		request.Rights = user.Rights.String()
+		request.Permissions = user.Permissions.String()
 	}
 
 	return s.jobLog.Scan(ctx, request)

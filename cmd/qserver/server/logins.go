@@ -29,7 +29,7 @@ func (s *instance) serveLogins(w http.ResponseWriter, r *http.Request) {
 func (s *instance) loginsForPeer(name string) (apitypes.Logins, error) {
 	if accounts := s.credentials.accounts; accounts != nil && name != access.Secret {
 		user, exists := accounts.User(name)
-		if !exists || !user.Rights.MayAll(access.Manage, "" /* the prefix of every queue */) {
+		if !exists || !user.Permissions.MayAll(access.Manage, "" /* the prefix of every queue */) {
 			return apitypes.Logins{}, errors.New("its -auth-file does not grant you manage=*")
 		}
 	}

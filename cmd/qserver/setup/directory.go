@@ -37,7 +37,7 @@ const (
 	appUser      = "app"
 )
 
-var startingUsers = []struct{ name, rights, tokenFile string }{
+var startingUsers = []struct{ name, permissions, tokenFile string }{
 	{operatorUser, "all=*", operatorPasswordFile},
 	{appUser, "put,take,maintain=*", appPasswordFile}, // frameworks store recurring jobs and clear queues
 	{"prometheus", "count=*", prometheusTokenFile},
@@ -156,7 +156,7 @@ func (d directory) createUsers() error {
 		if err := d.write(user.tokenFile, []byte(token+"\n")); err != nil {
 			return err
 		}
-		users = fmt.Appendf(users, "%s:%s:%s\n", user.name, hash, user.rights)
+		users = fmt.Appendf(users, "%s:%s:%s\n", user.name, hash, user.permissions)
 	}
 
 	return d.write(usersFile, users)

@@ -13,8 +13,8 @@ func TestRights(t *testing.T) {
 		maintain = access.Maintain
 	)
 	for _, tt := range []struct {
-		rights, queue string
-		may           access.Right
+		permissions, queue string
+		may                access.Permission
 	}{
 		{"all=*", "mail", access.Everything | maintain},
 		{"put=*", "mail", put},
@@ -33,14 +33,14 @@ func TestRights(t *testing.T) {
 		{"put=a=b", "a=b", put},
 		{"count=*", "mail", count},
 	} {
-		r, err := access.Parse(tt.rights)
+		r, err := access.Parse(tt.permissions)
 		if err != nil {
-			t.Errorf("%s: %v", tt.rights, err)
+			t.Errorf("%s: %v", tt.permissions, err)
 			continue
 		}
-		for _, do := range []access.Right{put, take, see, manage, count, maintain, access.Everything} {
+		for _, do := range []access.Permission{put, take, see, manage, count, maintain, access.Everything} {
 			if got, want := r.May(do, tt.queue), tt.may&do == do; got != want {
-				t.Errorf("%s: may %v with %s: got %v, want %v", tt.rights, do, tt.queue, got, want)
+				t.Errorf("%s: may %v with %s: got %v, want %v", tt.permissions, do, tt.queue, got, want)
 			}
 		}
 	}
@@ -48,8 +48,8 @@ func TestRights(t *testing.T) {
 
 func TestRightsForMany(t *testing.T) {
 	for _, tt := range []struct {
-		rights, prefix string
-		all, some      bool // for see
+		permissions, prefix string
+		all, some           bool // for see
 	}{
 		{"see=*", "", true, true},
 		{"see=mail.*", "", false, true},
@@ -59,12 +59,12 @@ func TestRightsForMany(t *testing.T) {
 		{"see=mail", "mail", false, true},
 		{"put=mail", "mail", false, false},
 	} {
-		r, err := access.Parse(tt.rights)
+		r, err := access.Parse(tt.permissions)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if all, some := r.MayAll(access.See, tt.prefix), r.MaySome(access.See); all != tt.all || some != tt.some {
-			t.Errorf("%s, %q: got %v, %v; want %v, %v", tt.rights, tt.prefix, all, some, tt.all, tt.some)
+			t.Errorf("%s, %q: got %v, %v; want %v, %v", tt.permissions, tt.prefix, all, some, tt.all, tt.some)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestWrongRights(t *testing.T) {
 			t.Errorf("%q: got %v, want an error", text, r)
 		}
 	}
-	var none *access.Rights
+	var none *access.Permissions
 	if !none.May(access.Everything, "x") || !none.MayAll(access.Manage, "") || none.String() != "all=*" {
 		t.Error("nil does not allow everything")
 	}

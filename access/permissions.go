@@ -1,8 +1,8 @@
 // Package access authenticates users and decides what they may do with each queue.
 //
 // [Accounts] holds the users of a reloadable auth file, each with a password or a token. [Checker] throttles
-// password guessing, and [Rights] are the permissions of a [User]. Start reading at [Accounts.Login] and
-// [Rights.May].
+// password guessing, and [Permissions] are the permissions of a [User]. Start reading at [Accounts.Login] and
+// [Permissions.May].
 //
 // Permissions are written as space-separated grants of the form VERBS=QUEUES, where a trailing * makes a queue name
 // a prefix. For example, "put=mail.* take,see=thumbs" lets a user enqueue to all queues with the prefix "mail.",
@@ -17,17 +17,17 @@ import (
 	"unsafe"
 )
 
-// Right is a set of permissions on a queue.
-type Right uint8
+// Permission is a set of permissions on a queue.
+type Permission uint8
 
 // The permissions. In a grant, Manage implies Maintain, which implies See, which implies Count.
 const (
-	Put      Right = 1 << iota // enqueue
-	Take                       // reserve, ack, release, fail
-	See                        // read messages without reserving them
-	Manage                     // read the audit log; on all queues, also backups and other server-wide requests
-	Count                      // read statistics, but no message contents
-	Maintain                   // settings, pauses, recurring jobs, dead messages, purges
+	Put      Permission = 1 << iota // enqueue
+	Take                            // reserve, ack, release, fail
+	See                             // read messages without reserving them
+	Manage                          // read the audit log; on all queues, also backups and other server-wide requests
+	Count                           // read statistics, but no message contents
+	Maintain                        // settings, pauses, recurring jobs, dead messages, purges
 
 	// Everything is what the verb "all" grants. It has no bit for Maintain, which Manage implies.
 	Everything = Put | Take | See | Manage | Count
@@ -37,7 +37,7 @@ const (
 var verbs = [...]string{"put", "take", "see", "manage", "count", "maintain"}
 
 // String returns the names of the permissions in r, separated by commas.
-func (r Right) String() string {
+func (r Permission) String() string {
 	var names []string
 	for bit, name := range verbs {
 		if r&(1<<bit) != 0 {
@@ -48,19 +48,19 @@ func (r Right) String() string {
 }
 
 // includes reports whether r has every wanted permission.
-func (r Right) includes(wanted Right) bool { return r&wanted == wanted }
+func (r Permission) includes(wanted Permission) bool { return r&wanted == wanted }
 
-// Rights are a user's permissions. They are immutable. A nil *Rights allows everything.
-type Rights struct {
+// Permissions are a user's permissions. They are immutable. A nil *Permissions allows everything.
+type Permissions struct {
 	text       string
-	everywhere Right // for all queues
+	everywhere Permission // for all queues
 	grants     []grant
 }
 
 type grant struct {
-	rights   Right
-	name     string // a queue name or a prefix
-	isPrefix bool
+	permissions Permission
+	name        string // a queue name or a prefix
+	isPrefix    bool
 }
 
 // covers reports whether the grant applies to the queue.
@@ -73,29 +73,29 @@ func (g *grant) covers(queue string) bool {
 
 // Parse parses a space-separated list of VERBS=QUEUES, such as "put,see=mail.* take=sms,push". A queue name that ends
 // in * is a prefix. Empty text is an error, since that user could do nothing.
-func Parse(text string) (*Rights, error) {
+func Parse(text string) (*Permissions, error) {
 	parts := strings.Fields(text)
 	if len(parts) == 0 {
 		return nil, errors.New("no permissions given: write VERBS=QUEUES, such as put,see=mail.*")
 	}
 
-	rights := &Rights{text: strings.Join(parts, " ")}
+	permissions := &Permissions{text: strings.Join(parts, " ")}
 	for _, part := range parts {
-		if err := rights.addGrants(part); err != nil {
+		if err := permissions.addGrants(part); err != nil {
 			return nil, err
 		}
 	}
-	return rights, nil
+	return permissions, nil
 }
 
 // addGrants parses one VERBS=QUEUES and adds its permissions to r.
-func (r *Rights) addGrants(part string) error {
+func (r *Permissions) addGrants(part string) error {
 	verbList, queueList, ok := strings.Cut(part, "=")
 	if !ok || queueList == "" {
 		return fmt.Errorf("%q is not a permission: write VERBS=QUEUES, such as put,see=mail.*", part)
 	}
 
-	rights, err := parseVerbs(verbList)
+	permissions, err := parseVerbs(verbList)
 	if err != nil {
 		return err
 	}
@@ -105,10 +105,10 @@ func (r *Rights) addGrants(part string) error {
 		case "":
 			return fmt.Errorf("%q names no queue: write VERBS=QUEUES, such as put,see=mail.*", part)
 		case "*":
-			r.everywhere |= rights
+			r.everywhere |= permissions
 		default:
 			name, isPrefix := strings.CutSuffix(pattern, "*")
-			r.grants = append(r.grants, grant{rights: rights, name: name, isPrefix: isPrefix})
+			r.grants = append(r.grants, grant{permissions: permissions, name: name, isPrefix: isPrefix})
 		}
 	}
 	return nil
@@ -116,10 +116,10 @@ func (r *Rights) addGrants(part string) error {
 
 // parseVerbs converts a list such as "put,see" into a set of permissions. It includes the implied ones: manage implies
 // maintain, which implies see, which implies count.
-func parseVerbs(list string) (rights Right, err error) {
+func parseVerbs(list string) (permissions Permission, err error) {
 	for verb := range strings.SplitSeq(list, ",") {
 		if verb == "all" {
-			rights |= Everything
+			permissions |= Everything
 			continue
 		}
 
@@ -127,23 +127,23 @@ func parseVerbs(list string) (rights Right, err error) {
 		if bit < 0 {
 			return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, maintain, manage or all", verb)
 		}
-		rights |= 1 << bit
+		permissions |= 1 << bit
 	}
 
-	if rights&Manage != 0 {
-		rights |= Maintain
+	if permissions&Manage != 0 {
+		permissions |= Maintain
 	}
-	if rights&Maintain != 0 {
-		rights |= See
+	if permissions&Maintain != 0 {
+		permissions |= See
 	}
-	if rights&See != 0 {
-		rights |= Count
+	if permissions&See != 0 {
+		permissions |= Count
 	}
-	return rights, nil
+	return permissions, nil
 }
 
-// String returns the rights as Parse reads them; "all=*" for nil.
-func (r *Rights) String() string {
+// String returns the permissions as Parse reads them; "all=*" for nil.
+func (r *Permissions) String() string {
 	if r == nil {
 		return "all=*"
 	}
@@ -151,7 +151,7 @@ func (r *Rights) String() string {
 }
 
 // May reports whether r grants every wanted permission on the queue.
-func (r *Rights) May(wanted Right, queue string) bool {
+func (r *Permissions) May(wanted Permission, queue string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
@@ -159,26 +159,26 @@ func (r *Rights) May(wanted Right, queue string) bool {
 	granted := r.everywhere
 	for i := range r.grants {
 		if r.grants[i].covers(queue) {
-			granted |= r.grants[i].rights
+			granted |= r.grants[i].permissions
 		}
 	}
 	return granted.includes(wanted)
 }
 
 // MayCancelMembers reports whether r allows the cancellation of a batch to remove its members from the queue.
-func (r *Rights) MayCancelMembers(queue string) bool {
+func (r *Permissions) MayCancelMembers(queue string) bool {
 	return r.May(Put, queue) || r.May(Take, queue) || r.May(Maintain, queue)
 }
 
 // MayBytes reports whether r grants every wanted permission on the queue. It takes the name as bytes, and does not
 // copy it.
-func (r *Rights) MayBytes(wanted Right, queue []byte) bool {
+func (r *Permissions) MayBytes(wanted Permission, queue []byte) bool {
 	return r == nil || r.May(wanted, unsafe.String(unsafe.SliceData(queue), len(queue)))
 }
 
 // MayAll reports whether r grants every wanted permission on all queues with the prefix, which may be empty. A nil r
 // grants everything.
-func (r *Rights) MayAll(wanted Right, prefix string) bool {
+func (r *Permissions) MayAll(wanted Permission, prefix string) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
@@ -187,14 +187,14 @@ func (r *Rights) MayAll(wanted Right, prefix string) bool {
 	for i := range r.grants {
 		candidate := &r.grants[i]
 		if candidate.isPrefix && strings.HasPrefix(prefix, candidate.name) {
-			granted |= candidate.rights
+			granted |= candidate.permissions
 		}
 	}
 	return granted.includes(wanted)
 }
 
 // MaySome reports whether r grants every wanted permission on at least one queue name, existing or not.
-func (r *Rights) MaySome(wanted Right) bool {
+func (r *Permissions) MaySome(wanted Permission) bool {
 	if r == nil || r.everywhere.includes(wanted) {
 		return true
 	}
