@@ -147,7 +147,7 @@ func (f *fakeStore) Checkpoint(context.Context) error {
 	return f.failure
 }
 
-func (f *fakeStore) CopyTo(ctx context.Context, path string) error {
+func (f *fakeStore) SnapshotTo(ctx context.Context, path string) error {
 	f.did("copy")
 	if f.copyTo != nil {
 		return f.copyTo(ctx, path)

@@ -252,7 +252,7 @@ func TestShutdown(t *testing.T) {
 // Many clients ask everything at once while the store comes and goes bad.
 func TestConcurrency(t *testing.T) {
 	st := newStore()
-	s := &admin.Server{AllowFlushAll: true, Traffic: traffic, Master: master, CmdDir: commands(t), CopyDir: t.TempDir()}
+	s := &admin.Server{AllowFlushAll: true, Traffic: traffic, Master: master, CmdDir: commands(t), SnapshotDir: t.TempDir()}
 	addr := serve(t, s)
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8}, Timeout: 20 * time.Second}
 	t.Cleanup(client.CloseIdleConnections)

@@ -73,7 +73,7 @@ func TestSynchronizeCommand(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			st, dir := newStore(), t.TempDir()
-			s := &admin.Server{CmdDir: cmds, CopyDir: dir}
+			s := &admin.Server{CmdDir: cmds, SnapshotDir: dir}
 			if tt.noDir {
 				s.CmdDir = ""
 			}
@@ -136,7 +136,7 @@ func TestCommandCopyFails(t *testing.T) {
 		return errors.Join(os.WriteFile(path, []byte("tr"), 0o600), errors.New("no space left on device"))
 	}
 	var log bytes.Buffer
-	s := &admin.Server{CmdDir: commands(t), CopyDir: dir, Log: slog.New(slog.NewTextHandler(&log, nil))}
+	s := &admin.Server{CmdDir: commands(t), SnapshotDir: dir, Log: slog.New(slog.NewTextHandler(&log, nil))}
 	s.Attach(st)
 	w := ask(t, s, "POST", "/rpc/synchronize?command=copy")
 	if want := "ERROR\tDB: 9: system error: copy for command copy: no space left on device\n"; w.Code != 500 || w.Body.String() != want {
@@ -152,12 +152,12 @@ func TestCommandCopyFails(t *testing.T) {
 
 // A background process that inherits the command's output neither delays the response for long nor makes the command fail.
 func TestCommandLeavesChildBehind(t *testing.T) {
-	s := &admin.Server{CmdDir: commands(t), CopyDir: t.TempDir()}
+	s := &admin.Server{CmdDir: commands(t), SnapshotDir: t.TempDir()}
 	s.Attach(newStore())
 	if w := ask(t, s, "POST", "/rpc/synchronize?command=leave"); w.Code != 200 {
 		t.Errorf("command=leave: got %d %q, want 200", w.Code, w.Body)
 	}
-	text, _ := os.ReadFile(filepath.Join(s.CopyDir, "child"))
+	text, _ := os.ReadFile(filepath.Join(s.SnapshotDir, "child"))
 	child, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func BenchmarkTargetCommandTimeout(b *testing.B) {
 }
 
 func testCommandTimeout(t testing.TB) {
-	s := &admin.Server{CmdDir: commands(t), CopyDir: t.TempDir(), CommandTimeout: 200 * time.Millisecond}
+	s := &admin.Server{CmdDir: commands(t), SnapshotDir: t.TempDir(), CommandTimeout: 200 * time.Millisecond}
 	s.Attach(newStore())
 	started := time.Now()
 	w := ask(t, s, "POST", "/rpc/synchronize?command=sleep")
@@ -197,7 +197,7 @@ func TestCommandOutlivesClientNotServer(t *testing.T) {
 			return os.WriteFile(path, []byte("tree"), 0o600)
 		}
 	}
-	s := &admin.Server{CmdDir: commands(t), CopyDir: dir}
+	s := &admin.Server{CmdDir: commands(t), SnapshotDir: dir}
 	s.Attach(st)
 	addr := serve(t, s)
 	const request = "POST /rpc/synchronize?command=sleep HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n"

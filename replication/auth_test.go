@@ -230,7 +230,7 @@ func TestSecretWithBOM(t *testing.T) {
 		s := newNode(t, 2, quick()).openAsSlave()
 		s.in.Address = web.Listener.Addr().String()
 		s.in.Secret = []byte(secrets[1])
-		if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrCopyReady) {
+		if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrSnapshotReady) {
 			t.Errorf("the secrets %q: got %v, want a snapshot", secrets, err)
 		}
 	}

@@ -291,7 +291,7 @@ func TestCopyIsInterrupted(t *testing.T) {
 		for range 30 {
 			cut := rng.IntN(size)
 			err := once(t, m, s, &badLine{readLeft: cut, toSend: -1, flip: -1})
-			if err == nil || errors.Is(err, replication.ErrCopyReady) || folder.CopyReady(s.dir) {
+			if err == nil || errors.Is(err, replication.ErrSnapshotReady) || folder.SnapshotReady(s.dir) {
 				t.Fatalf("seed %d: cut at %d of %d: %v", seed, cut, size, err)
 			}
 			if n := s.store.Stats().Items; n != 0 {
@@ -299,10 +299,10 @@ func TestCopyIsInterrupted(t *testing.T) {
 			}
 		}
 		err := once(t, m, s, &badLine{readLeft: -1, toSend: -1, flip: size / 2})
-		if err == nil || errors.Is(err, replication.ErrCopyReady) {
+		if err == nil || errors.Is(err, replication.ErrSnapshotReady) {
 			t.Fatalf("a changed copy: %v", err)
 		}
-		if err := once(t, m, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrCopyReady) {
+		if err := once(t, m, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrSnapshotReady) {
 			t.Fatalf("a whole copy: %v", err)
 		}
 		s.out.Detach()

@@ -280,7 +280,7 @@ func (s *Slave) PlainMaster() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	connected := s.status.State == StateFollowing || s.status.State == StateCopying
+	connected := s.status.State == StateFollowing || s.status.State == StateSnapshot
 	if connected && s.unencrypted {
 		return s.status.Address
 	}

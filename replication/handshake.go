@@ -177,7 +177,7 @@ func (s *Slave) handshake(conn *connection) (*welcome, error) {
 		epochs:   s.Store.Epochs(),
 		version:  s.Version,
 	}
-	if s.Store.NeedsCopy() {
+	if s.Store.NeedsSnapshot() {
 		slaveHello.position = ulog.Position{} // its data is incomplete, so it requests a snapshot
 	}
 

@@ -151,7 +151,7 @@ func TestHTTP(t *testing.T) {
 	s := newNode(t, 2, quick()).openAsSlave()
 	s.in.Address, s.in.Dial = web.Listener.Addr().String(), nil
 	put(t, m.store, "q", 0, 100)
-	if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrCopyReady) {
+	if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrSnapshotReady) {
 		t.Fatal(err)
 	}
 	s.reopen("master:1978")

@@ -136,7 +136,7 @@ func TestSlaveThatIsOnlyBehindGetsSnapshot(t *testing.T) {
 				s.halt()
 				outrun(t, m, s)
 				m.reopen("")
-				if err := once(t, m, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrCopyReady) {
+				if err := once(t, m, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrSnapshotReady) {
 					t.Errorf("got %v, want a snapshot", err)
 				}
 			})
@@ -164,7 +164,7 @@ func TestRefusalEndsWhenMasterLearnsEpoch(t *testing.T) {
 		middle = newNode(t, 4, quick()).follow(pipe(m)) // its log begins after its snapshot
 		caughtUp(t, m, middle)
 		synctest.Wait()
-		if err := once(t, middle, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrCopyReady) {
+		if err := once(t, middle, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrSnapshotReady) {
 			t.Errorf("got %v, want a snapshot", err)
 		}
 	})

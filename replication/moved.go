@@ -91,7 +91,7 @@ func (s *Slave) slavesOfMaster(ctx context.Context) (names []string) {
 	}
 
 	for _, slave := range status.Slaves {
-		if slave.State == StateFollowing || slave.State == StateCopying {
+		if slave.State == StateFollowing || slave.State == StateSnapshot {
 			names = append(names, slave.Name)
 		}
 	}

@@ -17,7 +17,7 @@ func TestSlavePrefersServerWithItsLog(t *testing.T) {
 		want    error
 	}{
 		"the second has it": {1 << 30, nil},
-		"neither has it":    {64 << 10, replication.ErrCopyReady},
+		"neither has it":    {64 << 10, replication.ErrSnapshotReady},
 	} {
 		t.Run(name, func(t *testing.T) {
 			first := newNode(t, 1, quick()).lead()

@@ -31,15 +31,15 @@ type connectedSlave struct {
 	since     time.Time
 	conn      *connection
 
-	mu               sync.Mutex
-	state            State
-	applied, durable uint64
-	lastAck          time.Time
-	lag              lagClock
-	clock            wallclock.Offset
-	sent             []sentBatch // not acked
-	ackedLogOffset   ulog.Place
-	copied, copySize int64
+	mu                   sync.Mutex
+	state                State
+	applied, durable     uint64
+	lastAck              time.Time
+	lag                  lagClock
+	clock                wallclock.Offset
+	sent                 []sentBatch // not acked
+	ackedLogOffset       ulog.Place
+	copied, snapshotSize int64
 }
 
 // sentBatch is the end of a batch that was sent but is not acknowledged yet. It serves to compute the lag in bytes.
@@ -305,7 +305,7 @@ func (sl *connectedSlave) readAck(store *storage.Store) (received ack, err error
 // sendSnapshot writes a snapshot of the store to a temporary file and sends it. The slave then installs it and
 // reconnects. Only one snapshot is made at a time, under m.snapshotMu.
 func (m *Master) sendSnapshot(store *storage.Store, slave *connectedSlave, log *slog.Logger) error {
-	slave.withLock(func() { slave.state = StateCopying })
+	slave.withLock(func() { slave.state = StateSnapshot })
 	begin := time.Now()
 
 	// Waiting for the lock and writing the file can take long, so heartbeats keep the slave from timing out. If one
@@ -320,7 +320,7 @@ func (m *Master) sendSnapshot(store *storage.Store, slave *connectedSlave, log *
 	}
 	defer m.snapshotMu.Unlock()
 
-	path, err := store.WriteCopy(slave.name, progress.writing)
+	path, err := store.WriteSnapshot(slave.name, progress.writing)
 	stopHeartbeats() // sendFile needs the connection to itself
 	if err != nil {
 		return snapshotWriteError(err)
@@ -343,7 +343,7 @@ func snapshotWriteError(err error) error {
 	if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
 	}
-	return &Refused{Code: CodeCopy, Text: "the master cannot create a snapshot: " + err.Error()}
+	return &Refused{Code: CodeNoSnapshot, Text: "the master cannot create a snapshot: " + err.Error()}
 }
 
 // lockSnapshot takes m.snapshotMu, or fails if the slave disconnects first.
@@ -378,7 +378,7 @@ func (r *snapshotReporter) sending(done, total int64) error { return r.report("s
 func (r *snapshotReporter) report(step string, done, total int64) error {
 	r.slave.withLock(func() {
 		r.slave.copied = done
-		r.slave.copySize = total
+		r.slave.snapshotSize = total
 	})
 
 	r.logs.Do(func() {

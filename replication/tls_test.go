@@ -47,7 +47,7 @@ func TestTLS(t *testing.T) {
 	}
 
 	s.in.Address, s.in.TLS = address, trust(right)
-	if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrCopyReady) {
+	if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrSnapshotReady) {
 		t.Fatalf("got %v, want a copy", err)
 	}
 	s.reopen("master:1978")

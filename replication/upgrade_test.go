@@ -48,7 +48,7 @@ func wantSnapshotUnlessTooOld(t *testing.T, s *node, tooOld bool) {
 	t.Helper()
 	err := replication.Once(s.in, t.Context())
 
-	want := replication.ErrCopyReady.Error()
+	want := replication.ErrSnapshotReady.Error()
 	if tooOld {
 		want = "runs qserver 1.8, but 2.0 replicates only with 1.9 or later: upgrade to 1.9 first, or stop all nodes"
 	}

@@ -195,7 +195,7 @@ func TestBackupResumesNoAction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, dir := open(t, t.TempDir(), smallLog), t.TempDir()
 		id := slowRedrive(t, s)
-		noError(t, s.CopyTo(t.Context(), filepath.Join(dir, "tree")))
+		noError(t, s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")))
 		restored := open(t, dir, smallLog)
 		wantProgress(t, restored, id, 10*time.Second, 3, 7, true)
 		wantCounts(t, restored, "to\xfe", 3, 3, 0)

@@ -150,7 +150,7 @@ func TestPossibleLossAbortsBatches(t *testing.T) {
 	}
 	copied := func(t *testing.T, s *storage.Store, _ string) string {
 		dir := t.TempDir()
-		noErrors(t, s.CopyTo(t.Context(), filepath.Join(dir, "tree")))
+		noErrors(t, s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")))
 		return dir
 	}
 	slaveAfter := func(finish func(slave *storage.Store) error) func(*testing.T, *storage.Store, string) string {

@@ -109,7 +109,7 @@ func BenchmarkCatchUp(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer master.Close()
-	path, err := master.WriteCopy("2", func(int64, int64) error { return nil })
+	path, err := master.WriteSnapshot("2", func(int64, int64) error { return nil })
 	if err != nil {
 		b.Fatal(path, err)
 	}

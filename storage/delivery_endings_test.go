@@ -75,7 +75,7 @@ func TestPositionsSurviveMaintenance(t *testing.T) {
 		}
 	}
 	dir = t.TempDir()
-	noErrors(t, s.CopyTo(t.Context(), filepath.Join(dir, "tree")), s.Close())
+	noErrors(t, s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")), s.Close())
 	_, _, err = offline.Defrag(dir, nil)
 	noErrors(t, err)
 	if report, err := offline.Check(dir, nil); err != nil || len(report.Problems) > 0 {

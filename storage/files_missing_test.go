@@ -47,7 +47,7 @@ func TestAnyFileCanBeMissing(t *testing.T) {
 					closing := s
 					if step == "restore" {
 						dir = t.TempDir()
-						err = errors.Join(s.Checkpoint(t.Context()), s.CopyTo(t.Context(), filepath.Join(dir, "tree")))
+						err = errors.Join(s.Checkpoint(t.Context()), s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")))
 					}
 					if err = errors.Join(err, closing.Close()); err == nil {
 						s, err = storage.OpenPassive(dir, options)
@@ -138,7 +138,7 @@ func TestCheckDuringSnapshotInstallation(t *testing.T) {
 	s := open(t, dir, storage.Options{})
 	putMany(t, s, "q", 10, 10)
 	err := errors.Join(s.Checkpoint(t.Context()), os.Mkdir(filepath.Join(dir, "incoming"), 0o700),
-		s.CopyTo(t.Context(), filepath.Join(dir, "incoming", "tree")), s.Close(), os.RemoveAll(filepath.Join(dir, "ulog")))
+		s.SnapshotTo(t.Context(), filepath.Join(dir, "incoming", "tree")), s.Close(), os.RemoveAll(filepath.Join(dir, "ulog")))
 	if err != nil {
 		t.Fatal(err)
 	}

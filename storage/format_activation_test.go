@@ -96,7 +96,7 @@ func TestOutdatedSlaveIsRememberedAfterASnapshot(t *testing.T) {
 
 	// A snapshot deletes the file of the slaves.
 	part := folder.IncomingPart(dir)
-	noErrors(t, os.MkdirAll(filepath.Dir(part), 0o700), s.CopyTo(t.Context(), part), s.Close(), folder.AcceptCopy(dir))
+	noErrors(t, os.MkdirAll(filepath.Dir(part), 0o700), s.SnapshotTo(t.Context(), part), s.Close(), folder.AcceptSnapshot(dir))
 	if got := open(t, dir, storage.Options{Master: testMaster}).Reads(); got != 4 {
 		t.Errorf("after a snapshot, it accepts format %d, want 4", got)
 	}

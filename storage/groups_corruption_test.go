@@ -204,7 +204,7 @@ func TestHoldsSurvive(t *testing.T) {
 		},
 		"snapshot": func(t *testing.T, s *storage.Store, _ string) *storage.Store {
 			dir := t.TempDir()
-			noErrors(t, s.CopyTo(t.Context(), filepath.Join(dir, "tree")))
+			noErrors(t, s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")))
 			slave := open(t, dir, slaveOptions)
 			ship(t, s, slave, 1<<16)
 			noErrors(t, slave.Promote())

@@ -31,7 +31,7 @@ func TestLostIDsAreNotIssuedAgain(t *testing.T) {
 	}
 	snapshot := func(t *testing.T, s *storage.Store, _ string) string {
 		dir := t.TempDir()
-		noErrors(t, s.CopyTo(t.Context(), folder.TreePath(dir)))
+		noErrors(t, s.SnapshotTo(t.Context(), folder.TreePath(dir)))
 		return dir
 	}
 	slaveAfter := func(finish func(slave *storage.Store) error) func(*testing.T, *storage.Store, string) string {
@@ -116,7 +116,7 @@ func TestEachRestoreOfABackupHasItsOwnIDs(t *testing.T) {
 
 		for range 8 {
 			dir := t.TempDir()
-			noErrors(t, original.CopyTo(t.Context(), folder.TreePath(dir)))
+			noErrors(t, original.SnapshotTo(t.Context(), folder.TreePath(dir)))
 			noErrors(t, storage.RenewSnapshot(folder.TreePath(dir), false /* recount */))
 
 			restored := open(t, dir, storage.Options{})

@@ -235,7 +235,7 @@ func TestReceiptsAfterLostRecords(t *testing.T) {
 			w, dir := newLeaseWorld(t), t.TempDir()
 			put(t, w.c, "q", "job")
 			if backup {
-				w.must(w.s.CopyTo(t.Context(), filepath.Join(dir, "tree")))
+				w.must(w.s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")))
 			} else {
 				slave := openSlave(t, dir, leaseOptions)
 				ship(t, w.s, slave, 1<<20)

@@ -54,7 +54,7 @@ func TestSnapshotThatCannotFitIsNotTried(t *testing.T) {
 	free, total, _ := folder.Space(dir)
 	resize(total - free + 10<<20)
 	var written int64
-	_, err := s.WriteCopy("2", func(done, _ int64) error {
+	_, err := s.WriteSnapshot("2", func(done, _ int64) error {
 		written = max(written, done)
 		return nil
 	})

@@ -144,7 +144,7 @@ func TestDefragKeepsLogForSlaveAndAddsNoneToBackup(t *testing.T) {
 	at := s.Position()
 	s.Retention().Retain("2", at.LSN)
 	putMany(t, s, "q", 1000, 200)
-	if err := errors.Join(s.CopyTo(t.Context(), folder.TreePath(backup)), s.Close()); err != nil {
+	if err := errors.Join(s.SnapshotTo(t.Context(), folder.TreePath(backup)), s.Close()); err != nil {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{dir, backup} {

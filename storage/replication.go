@@ -23,9 +23,9 @@ func (s *Store) Position() ulog.Position {
 	return written
 }
 
-// NeedsCopy reports whether this slave lacks records that a repair had to omit. Only a snapshot from its master can
+// NeedsSnapshot reports whether this slave lacks records that a repair had to omit. Only a snapshot from its master can
 // replace them.
-func (s *Store) NeedsCopy() bool { return s.needsSnapshot }
+func (s *Store) NeedsSnapshot() bool { return s.needsSnapshot }
 
 // Durable returns the LSN up to which the log meets the sync mode's guarantee: fsynced, or only written in a mode that
 // syncs in the background.

@@ -115,7 +115,7 @@ func (cp *checkpointer) viewStandalone(callback func(view *tree.View, lsn uint64
 	})
 }
 
-// Verify checks the checksum of every row. It omits corrupt messages where Store.CopyTo would, and fails on other
+// Verify checks the checksum of every row. It omits corrupt messages where Store.SnapshotTo would, and fails on other
 // corruption. progress is called with bytes, and its error ends the call.
 func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 	pauseAndReport := func(done, total int64) error {

@@ -64,10 +64,10 @@ func TestSnapshotIsOneMoment(t *testing.T) {
 		case 0:
 			err = writeSnapshot(ctx, s, path)
 		case 1:
-			err = s.CopyTo(ctx, path)
+			err = s.SnapshotTo(ctx, path)
 		case 2: // a slave can be backed up or promoted before it gets another record
 			if err = s.Checkpoint(ctx); err == nil {
-				path, err = s.WriteCopy("", func(_, _ int64) error { return nil })
+				path, err = s.WriteSnapshot("", func(_, _ int64) error { return nil })
 			}
 		}
 		if err != nil {
@@ -151,7 +151,7 @@ func TestCloseEndsCopyForSlave(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
 	put(t, s.NewSession(), "q", "job")
 	closed := make(chan error)
-	_, err := s.WriteCopy("2", func(_, _ int64) error {
+	_, err := s.WriteSnapshot("2", func(_, _ int64) error {
 		go func() { closed <- s.Close() }()
 		waitFor(t, "the store refuses writes", func() bool { return s.Writable() != nil })
 		return nil
@@ -165,7 +165,7 @@ func TestLogIsRetainedFromTheCopy(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
 	putMany(t, s, "q", 10, 1)
 	end := s.AppliedLSN()
-	_, err := s.WriteCopy("2", func(_, _ int64) error { return nil })
+	_, err := s.WriteSnapshot("2", func(_, _ int64) error { return nil })
 	if slaves := s.Retention().Slaves(); err != nil || len(slaves) != 1 || slaves[0].LSN < end {
 		t.Errorf("got %+v, %v, want the log after LSN %d", slaves, err, end)
 	}
@@ -209,7 +209,7 @@ func TestCopiesTakeShortSteps(t *testing.T) {
 			return s.Snapshot(t.Context(), func(p *storage.Snapshot) error { return p.Verify(progress) })
 		},
 		"copying for a slave": func(progress func(done, total int64) error) error {
-			_, err := s.WriteCopy("", progress)
+			_, err := s.WriteSnapshot("", progress)
 			return err
 		},
 	} {

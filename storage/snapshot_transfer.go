@@ -17,19 +17,19 @@ import (
 
 // A slave starts from a snapshot of the master's tree, which the names in this file call a copy. Later records come
 // from the log. The master first writes the snapshot to a file in its outgoing/ directory and sends that, so that a
-// slow network does not keep a read of the tree open. The slave receives it as incoming/tree.part. ReadyCopy verifies
-// it and moves it to incoming/tree, from where the next Open installs it (package folder).
+// slow network does not keep a read of the tree open. The slave receives it as incoming/tree.part. PrepareSnapshot
+// verifies it and moves it to incoming/tree, from where the next Open installs it (package folder).
 
 // IncomingPart returns the path at which to receive a snapshot for the data directory dir.
 func IncomingPart(dir string) string { return folder.IncomingPart(dir) }
 
-// WriteCopy writes a snapshot of the tree to a new file in the outgoing/ directory, and returns its path. The caller
-// must remove the file.
+// WriteSnapshot writes a snapshot of the tree to a new file in the outgoing/ directory, and returns its path. The
+// caller must remove the file.
 //
 // The log after the snapshot is retained for the named slave from the start of the call. For a cluster's follower,
-// which does not need that log, name is empty. WriteCopy slows down while clients are busy: see Pacer. It calls
+// which does not need that log, name is empty. WriteSnapshot slows down while clients are busy: see Pacer. It calls
 // progress periodically, and stops if that returns an error or the store is closed.
-func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (path string, err error) {
+func (s *Store) WriteSnapshot(name string, progress func(done, total int64) error) (path string, err error) {
 	if err := s.delayClose(); err != nil {
 		return "", err
 	}
@@ -90,7 +90,7 @@ func (s *Store) writeSendableSnapshot(
 
 	if corrupt {
 		report := func(done, total int64) { _ = progress(done, total) }
-		if err := s.checkpointer.file.SalvageCopy(file.Name(), report); err != nil {
+		if err := s.checkpointer.file.SalvageSnapshot(file.Name(), report); err != nil {
 			return err
 		}
 	}
@@ -221,15 +221,15 @@ const (
 	maxUnsyncedBytes = 256 << 20
 )
 
-// ReadyCopy verifies every row of the snapshot at IncomingPart(dir), and moves it to where the next Open installs it.
-// It returns the snapshot's log position. history is the master's history ID, and master is its host:port. progress,
-// unless nil, is called periodically with the number of verified bytes.
-func ReadyCopy(dir string, history [16]byte, master string, progress func(done, total int64)) (ulog.Position, error) {
-	position, err := checkpoint.AdoptCopy(IncomingPart(dir), history, master, progress)
+// PrepareSnapshot verifies every row of the snapshot at IncomingPart(dir), and moves it to where the next Open installs
+// it. It returns the snapshot's log position. history is the master's history ID, and master is its host:port.
+// progress, unless nil, is called periodically with the number of verified bytes.
+func PrepareSnapshot(dir string, history [16]byte, master string, progress func(done, total int64)) (ulog.Position, error) {
+	position, err := checkpoint.AdoptSnapshot(IncomingPart(dir), history, master, progress)
 	if err != nil {
 		return position, folder.Classify(err)
 	}
-	return position, folder.AcceptCopy(dir)
+	return position, folder.AcceptSnapshot(dir)
 }
 
 // Pacer slows down background work, such as a snapshot for a slave, to protect client latency. While the store is busy

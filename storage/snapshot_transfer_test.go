@@ -43,7 +43,7 @@ func TestPacer(t *testing.T) {
 // copyTo makes dir a slave's folder with the master's tree.
 func copyTo(t *testing.T, master *storage.Store, dir string) {
 	t.Helper()
-	path, err := master.WriteCopy("2", func(int64, int64) error { return nil })
+	path, err := master.WriteSnapshot("2", func(int64, int64) error { return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func copyTo(t *testing.T, master *storage.Store, dir string) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(part), 0o700), os.Rename(path, part)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := storage.ReadyCopy(dir, master.History(), testMaster, nil); err != nil {
+	if _, err := storage.PrepareSnapshot(dir, master.History(), testMaster, nil); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -66,7 +66,7 @@ func TestCopyInstalls(t *testing.T) {
 	}
 	dir := t.TempDir()
 	slave := openSlave(t, dir, storage.Options{})
-	path, err := master.WriteCopy("2", func(int64, int64) error { return nil })
+	path, err := master.WriteSnapshot("2", func(int64, int64) error { return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,8 +84,8 @@ func TestCopyInstalls(t *testing.T) {
 		if err := os.WriteFile(part, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := storage.ReadyCopy(dir, master.History(), testMaster, nil); err == nil || folder.CopyReady(dir) {
-			t.Errorf("ReadyCopy, %s: got %v, ready: %v, want an error and false", name, err, folder.CopyReady(dir))
+		if _, err := storage.PrepareSnapshot(dir, master.History(), testMaster, nil); err == nil || folder.SnapshotReady(dir) {
+			t.Errorf("ReadyCopy, %s: got %v, ready: %v, want an error and false", name, err, folder.SnapshotReady(dir))
 		}
 	}
 	if err := os.WriteFile(part, whole[:4096], 0o600); err != nil {
@@ -104,7 +104,7 @@ func TestCopyInstalls(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(part), 0o700), os.WriteFile(part, whole, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := storage.ReadyCopy(dir, master.History(), testMaster, nil); err != nil {
+	if _, err := storage.PrepareSnapshot(dir, master.History(), testMaster, nil); err != nil {
 		t.Fatal(err)
 	}
 	slave = openSlave(t, dir, storage.Options{})
@@ -125,7 +125,7 @@ func TestGapNeedsCopy(t *testing.T) {
 	put(t, c, "q", "one")
 	copyTo(t, master, dir)
 	slave := openSlave(t, dir, storage.Options{})
-	if slave.NeedsCopy() {
+	if slave.NeedsSnapshot() {
 		t.Error("a whole slave needs a copy")
 	}
 	if err := errors.Join(slave.Close(), storage.MarkGap(dir)); err != nil {
@@ -133,7 +133,7 @@ func TestGapNeedsCopy(t *testing.T) {
 	}
 	for range 2 {
 		slave = openSlave(t, dir, storage.Options{})
-		if !slave.NeedsCopy() {
+		if !slave.NeedsSnapshot() {
 			t.Error("nothing is said of the gap")
 		}
 		if err := slave.Close(); err != nil {
@@ -141,12 +141,12 @@ func TestGapNeedsCopy(t *testing.T) {
 		}
 	}
 	copyTo(t, master, dir)
-	if slave = openSlave(t, dir, storage.Options{}); slave.NeedsCopy() {
+	if slave = openSlave(t, dir, storage.Options{}); slave.NeedsSnapshot() {
 		t.Error("behind the copy it still needs one")
 	}
 }
 
-// A copy that CopyTo wrote is a whole data folder: it starts without a log, and says so.
+// A copy that SnapshotTo wrote is a whole data folder: it starts without a log, and says so.
 func TestCopyStartsWithoutLog(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
 	putMany(t, s, "q", 500, 100)
@@ -155,7 +155,7 @@ func TestCopyStartsWithoutLog(t *testing.T) {
 	get(t, c, "q")
 	ack(t, c, "q")
 	dir := t.TempDir()
-	if err := s.CopyTo(t.Context(), filepath.Join(dir, "tree")); err != nil {
+	if err := s.SnapshotTo(t.Context(), filepath.Join(dir, "tree")); err != nil {
 		t.Fatal(err)
 	}
 	put(t, c, "q", "later")

@@ -61,7 +61,7 @@ func TestBacklogInSortedRuns(t *testing.T) {
 			}
 		}
 		wantBodies("ready messages", drain(s, messages), want[:acked])
-		must(errors.Join(s.CopyTo(t.Context(), folder.TreePath(backup)), s.Close()))
+		must(errors.Join(s.SnapshotTo(t.Context(), folder.TreePath(backup)), s.Close()))
 		_, _, err := offline.Defrag(dir, nil)
 		must(err)
 		file, err := os.ReadFile(folder.TreePath(dir))

@@ -28,10 +28,10 @@ func TestSnapshotOmitsOnlyTheCorruptMessage(t *testing.T) {
 		flip(t, folder.TreePath(dir), "m50 ")
 
 		s = open(t, dir, storage.Options{})
-		path, err := s.WriteCopy("", func(_, _ int64) error { return nil })
+		path, err := s.WriteSnapshot("", func(_, _ int64) error { return nil })
 		part := storage.IncomingPart(slave)
 		noErrors(t, err, os.MkdirAll(filepath.Dir(part), 0o700), os.Rename(path, part), s.Close())
-		_, err = storage.ReadyCopy(slave, [16]byte{1}, "", nil)
+		_, err = storage.PrepareSnapshot(slave, [16]byte{1}, "", nil)
 		noErrors(t, err)
 		if _, _, err = offline.Defrag(dir, nil); !errors.Is(err, storage.ErrDamaged) {
 			t.Errorf("size %d: got %v from Defrag, want ErrDamaged", size, err)

@@ -29,7 +29,7 @@ type Store interface {
 	PurgeAll() (int64, error)
 	Sync() error
 	Checkpoint(ctx context.Context) error
-	CopyTo(ctx context.Context, path string) error
+	SnapshotTo(ctx context.Context, path string) error
 	LogFiles() []storage.LogFile
 	RemoveLogs() (int, error)
 }
@@ -83,7 +83,7 @@ type Options struct {
 
 	AllowClear     bool          // clear may purge all queues
 	CmdDir         string        // directory of the programs that synchronize may run; empty: none
-	CopyDir        string        // directory for such a program's snapshot; default: "backup" in the data directory
+	SnapshotDir    string        // directory for such a program's snapshot; default: "backup" in the data directory
 	CommandTimeout time.Duration // time limit for the snapshot and the program together; default: 10 minutes
 	AnswerTimeout  time.Duration // the HTTP server's write timeout
 

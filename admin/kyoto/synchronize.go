@@ -134,7 +134,7 @@ func (h *Handler) findCommand(name string) (string, error) {
 // snapshot has the same path and replaces the previous one, so the caller must hold the semaphore h.commandSlot.
 func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error) {
 	dataDir := store.Stats().Path
-	dir := h.CopyDir
+	dir := h.SnapshotDir
 	if dir == "" {
 		dir = filepath.Join(dataDir, folder.BackupName)
 	}
@@ -152,7 +152,7 @@ func (h *Handler) writeSnapshot(ctx context.Context, store Store) (string, error
 		return "", err
 	}
 
-	if err := store.CopyTo(ctx, path); err != nil {
+	if err := store.SnapshotTo(ctx, path); err != nil {
 		os.Remove(path)
 		return "", err
 	}

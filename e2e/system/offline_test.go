@@ -67,7 +67,7 @@ func TestCheckOfCopy(t *testing.T) {
 	}
 	defer store.Close()
 	dir := t.TempDir()
-	if err := store.CopyTo(t.Context(), filepath.Join(dir, "tree")); err != nil {
+	if err := store.SnapshotTo(t.Context(), filepath.Join(dir, "tree")); err != nil {
 		t.Fatal(err)
 	}
 	if out := harness.MustRun(t, "check", dir); !strings.Contains(out, "3 messages in 1 queue") {

@@ -458,7 +458,7 @@ func TestPromoteWithNewCopy(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(part), 0o700), os.WriteFile(part, copied, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := storage.ReadyCopy(dir, state.History, masterAdmin, nil); err != nil {
+	if _, err := storage.PrepareSnapshot(dir, state.History, masterAdmin, nil); err != nil {
 		t.Fatal(err)
 	}
 	slave.Start()

@@ -16,7 +16,7 @@ type lag struct {
 	Idle   time.Duration `json:"idle_ns"`   // since its last progress
 	Due    uint64        `json:"due_lsn"`   // what it should have applied by now; 0: it still has time
 
-	Copying bool `json:"copying,omitempty"` // it is receiving a snapshot
+	ReceivingSnapshot bool `json:"copying,omitempty"` // it is receiving a snapshot
 
 	SnapshotFailure string `json:"snapshot_failure,omitempty"` // why the leader cannot create one for it
 }
@@ -28,7 +28,7 @@ type followerProgress struct {
 	targetSetAt            time.Duration
 
 	lsn, index   uint64        // of the follower's store and Raft log, when last seen
-	notCopyingAt time.Duration // when it was last seen without a snapshot under way
+	noSnapshotAt time.Duration // when it was last seen without a snapshot under way
 	keptUpAt     time.Duration // when it last reached a target in time
 	advancedAt   time.Duration // when it last made progress
 }
@@ -38,10 +38,10 @@ type followerProgress struct {
 func (p *followerProgress) observe(now time.Duration, lsn uint64, raftContact contact) {
 	// Only a lasting snapshot counts, as short ones may be failing over and over. The transport aborts one that stalls.
 	const minSnapshotTime = stalledAfter / 3
-	if !raftContact.copying {
-		p.notCopyingAt = now
+	if !raftContact.receivingSnapshot {
+		p.noSnapshotAt = now
 	}
-	receivingSnapshot := now-p.notCopyingAt > minSnapshotTime
+	receivingSnapshot := now-p.noSnapshotAt > minSnapshotTime
 
 	// Once the follower has the entries up to its target, only applying them is progress.
 	receivedNeededEntries := p.index < p.targetIndex && raftContact.matchIndex > p.index
@@ -159,9 +159,9 @@ func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uin
 
 		raftContact := n.contactWith(raft.ServerID(id))
 		report := lag{
-			Behind:  behindFor,
-			Idle:    now - follower.advancedAt,
-			Copying: raftContact.copying,
+			Behind:            behindFor,
+			Idle:              now - follower.advancedAt,
+			ReceivingSnapshot: raftContact.receivingSnapshot,
 
 			SnapshotFailure: raftContact.snapshotFailure,
 		}
@@ -197,7 +197,7 @@ func (m *MemberStatus) addLag(report lag, leader string) {
 		m.Error = fmt.Sprintf("it is %d records behind, and has made no progress for %v",
 			m.Lag, report.Idle.Truncate(time.Second))
 		m.Advice = "check its log, its disk and its link to the leader; do not stop another node meanwhile"
-	case report.Copying:
+	case report.ReceivingSnapshot:
 		m.State = StateCatchingUp
 		m.Error = "it is receiving a snapshot"
 		m.Advice = "wait; its lag falls only when the snapshot is complete"

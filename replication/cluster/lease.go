@@ -36,10 +36,10 @@ type contact struct {
 	matchIndex    uint64        // the last entry that it is known to have
 	term          uint64        // of that request: in a later term the log may have other entries
 
-	advancedAt time.Duration // when matchIndex last rose or bytes of a snapshot last moved to it, since Node.startedAt; 0: not in this term
-	appendTime time.Duration // how long the request took with which matchIndex last rose
-	copying    bool          // a snapshot for it is being written, sent or verified
-	progress   sendProgress
+	advancedAt        time.Duration // when matchIndex last rose or bytes of a snapshot last moved to it, since Node.startedAt; 0: not in this term
+	appendTime        time.Duration // how long the request took with which matchIndex last rose
+	receivingSnapshot bool          // a snapshot for it is being written, sent or verified
+	progress          sendProgress
 
 	snapshotFailure string // why this node cannot create the snapshot that it needs
 }
@@ -97,14 +97,14 @@ func (n *Node) updateContactLocked(id raft.ServerID, term uint64, update func(*c
 // noteSnapshotProgress notes that a snapshot for a follower has advanced.
 func (n *Node) noteSnapshotProgress(id raft.ServerID, term uint64) {
 	n.updateContact(id, term, func(follower *contact) {
-		follower.copying = true
+		follower.receivingSnapshot = true
 		follower.advancedAt = time.Since(n.startedAt)
 	})
 }
 
 // noteSnapshotEnd notes that a snapshot for a follower has been sent, or has failed.
 func (n *Node) noteSnapshotEnd(id raft.ServerID, term uint64) {
-	n.updateContact(id, term, func(follower *contact) { follower.copying = false })
+	n.updateContact(id, term, func(follower *contact) { follower.receivingSnapshot = false })
 }
 
 // noteContact records that a follower has accepted a request, and has the log up to index. sentAt is when the request

@@ -227,7 +227,7 @@ func TestFrozenFollowerDoesNotBlockSnapshots(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		frozen.freeze()
-		if folder.CopyReady(frozen.dir) {
+		if folder.SnapshotReady(frozen.dir) {
 			t.Fatal("the snapshot has arrived already")
 		}
 		other.loseData()

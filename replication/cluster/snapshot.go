@@ -247,7 +247,7 @@ func (s *sink) finishFile() error {
 	// Verify every row, and move the file to where the store looks for a snapshot to install.
 	const masterName = "cluster" // stands in for a master's address
 	var noProgress func(done, total int64)
-	position, err := storage.ReadyCopy(s.node.Dir, [historyLen]byte(s.historyID), masterName, noProgress)
+	position, err := storage.PrepareSnapshot(s.node.Dir, [historyLen]byte(s.historyID), masterName, noProgress)
 	if err != nil {
 		return err
 	}
@@ -354,10 +354,10 @@ func (n *Node) openOutgoingSnapshot(onProgress func()) (*snapshotReader, error) 
 // open prepares the snapshot that c will send to a follower. It copies the store's data to a temporary file, which
 // Close deletes. It returns errNoStore if the node stops using this store during the copy.
 func (c *snapshotReader) open(store *storage.Store) error {
-	// Given a slave's name, WriteCopy retains the update log so that the slave can catch up afterwards. A follower
+	// Given a slave's name, WriteSnapshot retains the update log so that the slave can catch up afterwards. A follower
 	// catches up from the Raft log instead.
 	const noSlaveName = ""
-	path, err := store.WriteCopy(noSlaveName, func(int64, int64) error {
+	path, err := store.WriteSnapshot(noSlaveName, func(int64, int64) error {
 		if c.node.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
 		}

@@ -75,7 +75,7 @@ func TestFailedSnapshotIsNotLeftForLater(t *testing.T) {
 		})
 		follower.start()
 		<-failed
-		if time.Sleep(5 * time.Second); folder.CopyReady(follower.dir) {
+		if time.Sleep(5 * time.Second); folder.SnapshotReady(follower.dir) {
 			t.Error("the snapshot still waits to be installed")
 		}
 		follower.fs.Inject(nil)

@@ -10,10 +10,10 @@ import (
 	"qserver/storage/ulog"
 )
 
-// AdoptCopy verifies every row of the file at path, a snapshot of another node's tree, and prepares it for use by
+// AdoptSnapshot verifies every row of the file at path, a snapshot of another node's tree, and prepares it for use by
 // this node. The local log must begin after the returned position. history is the ID that all nodes with this data
 // share, and master is the host:port of the master to follow.
-func AdoptCopy(
+func AdoptSnapshot(
 	path string, history [16]byte, master string, progress func(done, total int64),
 ) (position ulog.Position, err error) {
 	report, err := tree.Check(path, tree.Options{Tables: schema.Specs()}, progress, nil)
@@ -34,8 +34,8 @@ func AdoptCopy(
 	})
 }
 
-// SalvageCopy rewrites a snapshot of a corrupt tree without its corrupt messages, so that AdoptCopy accepts it.
-func (f *File) SalvageCopy(path string, progress func(done, total int64)) error {
+// SalvageSnapshot rewrites a snapshot of a corrupt tree without its corrupt messages, so that AdoptSnapshot accepts it.
+func (f *File) SalvageSnapshot(path string, progress func(done, total int64)) error {
 	_, _, err := tree.Defrag(path, tree.Options{Tables: schema.Specs(), Log: f.log}, progress)
 	return err
 }

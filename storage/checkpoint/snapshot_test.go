@@ -41,11 +41,11 @@ func TestAdoptCopyAcceptsEarlierLoss(t *testing.T) {
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := checkpoint.AdoptCopy(path, [16]byte{}, "master", nil); err == nil {
+	if _, err := checkpoint.AdoptSnapshot(path, [16]byte{}, "master", nil); err == nil {
 		t.Error("a copy with a corrupt block was adopted")
 	}
 	put("rewrites the block", 3)
-	if _, err := checkpoint.AdoptCopy(path, [16]byte{}, "master", nil); err != nil {
+	if _, err := checkpoint.AdoptSnapshot(path, [16]byte{}, "master", nil); err != nil {
 		t.Error(err)
 	}
 }

@@ -120,7 +120,7 @@ func (s *instance) joinCluster() error {
 	}
 
 	// Report an incomplete store as damaged, so that the server tries to replace it with the other nodes' data.
-	if s.store.NeedsCopy() {
+	if s.store.NeedsSnapshot() {
 		return fmt.Errorf("%w: a repair dropped some records", storage.ErrDamaged)
 	}
 
