@@ -214,7 +214,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, store snapshotter
 	})
 	_ = stopReports() // already stopped, unless the snapshot failed
 
-	if errors.Is(err, storage.ErrDamaged) {
+	if errors.Is(err, storage.ErrCorrupt) {
 		err = fmt.Errorf("%w; stop the server and run qserver check", err)
 	}
 	return stream.file, err

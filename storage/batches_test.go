@@ -342,7 +342,7 @@ func TestCorruptBatchStopsNoCheckpoint(t *testing.T) {
 		w.do(w.enqueue(storage.PutRequest{Join: corrupt}))
 		_, err := w.s.Purge(q)
 		w.do(errors.Join(err, w.s.Checkpoint(w.Context())))
-		if !w.s.Damaged() {
+		if !w.s.Corrupt() {
 			w.Error("the corruption is not reported")
 		}
 

@@ -153,9 +153,9 @@ func TestCheckAndRepairOfUnmatchedBodies(t *testing.T) {
 	const n = 10
 	key := func(id uint64) []byte { return schema.AppendBodyKey(nil, id) }
 	for name, tt := range map[string]struct {
-		damage  func(*tree.Tx) error
-		problem string
-		left    int
+		corruption func(*tree.Tx) error
+		problem    string
+		left       int
 	}{
 		"missing":    {func(tx *tree.Tx) error { return tx.Discard(schema.Bodies, key(4)) }, "are missing, starting with message 4", n - 1},
 		"wrong size": {func(tx *tree.Tx) error { return tx.Put(schema.Bodies, key(4), []byte("x")) }, "are missing, starting with message 4", n - 1},
@@ -168,7 +168,7 @@ func TestCheckAndRepairOfUnmatchedBodies(t *testing.T) {
 			noErrors(t, s.Close())
 			tr, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
 			noErrors(t, err)
-			noErrors(t, tr.Update(tt.damage), tr.Close())
+			noErrors(t, tr.Update(tt.corruption), tr.Close())
 
 			report, err := offline.Check(dir, nil)
 			if err != nil || len(report.Problems) == 0 || !strings.Contains(report.Problems[0].What, tt.problem) {

@@ -45,7 +45,7 @@ func stateOf(lane queue.TreeLane) MessageState { return MessageState(slices.Inde
 // by time of death. A page ends early after examining about 100,000 messages (10,000 with Class or Search) or 64 MiB.
 // It may then be empty, although Next is set.
 //
-// Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrDamaged, and that of ctx.
+// Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrCorrupt, and that of ctx.
 func (s *Store) Messages(
 	ctx context.Context, name []byte, state MessageState, filter MessageFilter, after string, limit int,
 ) (page MessagePage, err error) {

@@ -40,7 +40,7 @@ func (h *reservedMessage) loadBody(bodyLoader *loader, maxBytes int) (ok bool, e
 		var delivery Delivery
 		ignoreBlocking := func() {}
 		loaded, err := bodyLoader.loadBodyOr(bodyLoader.noteFailedRead, &delivery, h.msg, h.src, ignoreBlocking)
-		if !loaded && !errors.Is(err, ErrDamaged) {
+		if !loaded && !errors.Is(err, ErrCorrupt) {
 			return false, err
 		}
 		h.row.Body = delivery.Body

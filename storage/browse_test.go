@@ -326,7 +326,7 @@ func TestFilesOutlastARunningCheckpoint(t *testing.T) {
 	}
 }
 
-// A look at messages that the end of the store interrupts is no damage.
+// A look at messages that the end of the store interrupts is no corruption.
 func TestLookAtClosedStore(t *testing.T) {
 	s := open(t, t.TempDir(), storage.Options{})
 	putMany(t, s, "q", 1, 1)
@@ -337,7 +337,7 @@ func TestLookAtClosedStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := s.CountMessages(t.Context(), []byte("q"), storage.Ready, storage.MessageFilter{})
-	if !errors.Is(err, storage.ErrClosed) || errors.Is(err, storage.ErrDamaged) || s.Damaged() {
-		t.Errorf("got %v, damaged: %v; want %v", err, s.Damaged(), storage.ErrClosed)
+	if !errors.Is(err, storage.ErrClosed) || errors.Is(err, storage.ErrCorrupt) || s.Corrupt() {
+		t.Errorf("got %v, damaged: %v; want %v", err, s.Corrupt(), storage.ErrClosed)
 	}
 }

@@ -221,7 +221,7 @@ func (s *Store) SelectClasses(
 }
 
 // tallyPurge counts the messages of a purge by job class, in sel.classTally. total is how many there are. A failed read
-// only makes the tally partial, because a purge must still work on a full or damaged disk.
+// only makes the tally partial, because a purge must still work on a full or corrupt disk.
 func (s *Store) tallyPurge(ctx context.Context, sel selection, total int64) error {
 	tally := sel.classTally
 	if tally == nil {

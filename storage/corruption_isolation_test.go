@@ -29,7 +29,7 @@ func flip(t *testing.T, path, text string) {
 	}
 }
 
-// drainPast takes and acks all messages of q, and returns how many came and how many gets met damage.
+// drainPast takes and acks all messages of q, and returns how many came and how many gets met corruption.
 func drainPast(t *testing.T, s *storage.Store) (got, damaged int) {
 	t.Helper()
 	c := s.NewSession()
@@ -37,7 +37,7 @@ func drainPast(t *testing.T, s *storage.Store) (got, damaged int) {
 	for {
 		d, ok, err := c.Reserve(q, storage.ReserveOptions{})
 		switch {
-		case errors.Is(err, storage.ErrDamaged):
+		case errors.Is(err, storage.ErrCorrupt):
 			if damaged++; damaged > 10 {
 				t.Fatalf("every get meets damage: %v", err)
 			}
@@ -57,8 +57,8 @@ func drainPast(t *testing.T, s *storage.Store) (got, damaged int) {
 	}
 }
 
-// A damaged message is reported and set apart, and the others of its queue are delivered. It stays in the folder for check and repair, and
-// counts as reserved.
+// A corrupt message is reported and set apart, and the others of its queue are delivered. It stays in the folder for
+// check and repair, and counts as reserved.
 func TestDamagedMessageStopsNoOther(t *testing.T) {
 	const n = 3000
 	for _, which := range []int{0, 1, 1500, n - 1} {
@@ -127,7 +127,7 @@ func TestDamagedMessageIsReportedInABusyQueue(t *testing.T) {
 	wantCounts(t, s, "q", 2, 0, 2)
 }
 
-// A purge gets rid of a damaged message.
+// A purge gets rid of a corrupt message.
 func TestPurgeOfDamagedMessage(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, storage.Options{})
@@ -221,7 +221,7 @@ func TestRepairBetweenBatches(t *testing.T) {
 	}
 }
 
-// A checkpoint leaves out messages of a queue that is purged later, too. A crash between its batches is no damage.
+// A checkpoint leaves out messages of a queue that is purged later, too. A crash between its batches is no corruption.
 func TestCheckBetweenBatchesOfAPurgedQueue(t *testing.T) {
 	dir := t.TempDir()
 	s, err := storage.OpenPassive(dir, storage.Options{MinFreeDisk: 1, Sync: storage.SyncNever})
@@ -241,7 +241,8 @@ func TestCheckBetweenBatchesOfAPurgedQueue(t *testing.T) {
 	wantChecked(t, dir, map[string]int64{"q": 0}, -1)
 }
 
-// A slave's checkpoint leaves out a message whose ack it knows. That is no damage either if the message had come to a queue after its purge.
+// A slave's checkpoint leaves out a message whose ack it knows. That is no corruption either if the message had come to
+// a queue after its purge.
 func TestCheckOfMovedMessageLeftOut(t *testing.T) {
 	dir := t.TempDir()
 	master := open(t, t.TempDir(), storage.Options{Sync: storage.SyncNever})

@@ -45,7 +45,7 @@ func wantChecked(t *testing.T, dir string, items map[string]int64, rows int64) {
 	}
 }
 
-// sound is a folder to be damaged, and what is in it.
+// sound is a folder to be corrupt, and what is in it.
 type sound struct {
 	dir    string
 	live   map[string]bool // bodies of the messages
@@ -212,12 +212,12 @@ func TestDamageMatrix(t *testing.T) {
 	}
 }
 
-// damaged counts what became of damaged folders.
+// corrupt counts what became of corrupt folders.
 type damaged struct {
 	t                         *testing.T
 	f                         *sound
 	seed                      uint64
-	dir                       string // the damaged folder
+	dir                       string // the corrupt folder
 	x                         injury
 	places                    map[string]map[string]int64 // by file and body
 	harmless, refused, served int
@@ -272,11 +272,11 @@ func (d *damaged) round(part string, rng *rand.Rand) {
 	d.repair(dir)
 }
 
-// serve opens the folder and takes everything. What comes is right; it returns the damage that was told.
+// serve opens the folder and takes everything. What comes is right; it returns the corruption that was told.
 func (d *damaged) serve(dir string) error {
 	d.t.Helper()
 	s, err := storage.OpenPassive(dir, d.options())
-	if errors.Is(err, storage.ErrDamaged) {
+	if errors.Is(err, storage.ErrCorrupt) {
 		d.refused++
 		if !strings.Contains(err.Error(), dir) {
 			d.fatal("refused without the file's name: %v", err)
@@ -284,11 +284,11 @@ func (d *damaged) serve(dir string) error {
 		return err
 	}
 	if err != nil {
-		d.fatal("Open: %v, want %v", err, storage.ErrDamaged)
+		d.fatal("Open: %v, want %v", err, storage.ErrCorrupt)
 	}
 	defer storage.Abandon(s)
 	live, err := takeAll(s)
-	if errors.Is(err, storage.ErrDamaged) {
+	if errors.Is(err, storage.ErrCorrupt) {
 		d.served++
 		return err
 	}

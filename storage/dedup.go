@@ -109,7 +109,7 @@ func (s *Store) cancelDedupWatch(hash queue.DedupHash) {
 func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
 	expiresAt, err := s.checkpointer.file.DedupUntil(hash)
 	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
-		s.damage.Note(err)
+		s.corruption.Note(err)
 		return expiresAt, nil // 0, since the read has failed
 	}
 	if err != nil {

@@ -114,8 +114,8 @@ func wholeOrRefused(t *testing.T, image testdisk.Image, options storage.Options,
 		}
 		return
 	}
-	if !errors.Is(err, storage.ErrDamaged) || !strings.Contains(err.Error(), dir) {
-		t.Errorf("got %v, want %v and a file name", err, storage.ErrDamaged)
+	if !errors.Is(err, storage.ErrCorrupt) || !strings.Contains(err.Error(), dir) {
+		t.Errorf("got %v, want %v and a file name", err, storage.ErrCorrupt)
 	}
 	if left := testdisk.ReadImage(t, dir); !maps.EqualFunc(left.Replace(nil, "lock"), image.Replace(nil, "lock"), slices.Equal) {
 		t.Errorf("the refusal has changed the directory: it has %q", left.Names(""))

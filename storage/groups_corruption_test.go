@@ -37,7 +37,8 @@ func heldFolder(t *testing.T) (dir string) {
 	return dir
 }
 
-// wantDrained takes and acks all deliverable messages of q, whatever damage it meets. It compares the first words of their bodies.
+// wantDrained takes and acks all deliverable messages of q, whatever corruption it meets. It compares the first words
+// of their bodies.
 func wantDrained(t *testing.T, s *storage.Store, want string) {
 	t.Helper()
 	c := s.NewSession()
@@ -48,7 +49,7 @@ func wantDrained(t *testing.T, s *storage.Store, want string) {
 		if ok {
 			got = append(got, strings.Fields(string(d.Body))[0])
 			ack(t, c, "q")
-		} else if !errors.Is(err, storage.ErrDamaged) {
+		} else if !errors.Is(err, storage.ErrCorrupt) {
 			noErrors(t, err)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 // CheckImport reports which of the messages from a backup the named queue lacks. It changes nothing, and may wait for
 // the disk. Call Commit before replying to the client. Errors: ErrBadOption, ErrReadOnly, ErrDiskFull,
-// ErrDamaged, ErrClosed, ErrFailed.
+// ErrCorrupt, ErrClosed, ErrFailed.
 func (sess *Session) CheckImport(
 	ctx context.Context, name []byte, candidates []apitypes.ImportCandidate,
 ) ([]apitypes.ImportResult, error) {

@@ -20,7 +20,7 @@ const ioAttempts = 3
 // isSystemError reports whether err comes from the operating system, and so says nothing about the stored data.
 func isSystemError(err error) bool {
 	_, hasErrno := errors.AsType[syscall.Errno](err)
-	return hasErrno && !errors.Is(folder.Classify(err), ErrDamaged)
+	return hasErrno && !errors.Is(folder.Classify(err), ErrCorrupt)
 }
 
 // IsIOError reports whether err is a failure of the disk. It is false for the system errors that a store should
@@ -108,7 +108,7 @@ func (cm *committer) noteFailedRead(err error) error {
 }
 
 // failUnlessCorrupt is noteFailedRead for a caller that skips what it cannot read. Any system error therefore fails the
-// store. Corruption is logged, and wrapped in ErrDamaged.
+// store. Corruption is logged, and wrapped in ErrCorrupt.
 func (cm *committer) failUnlessCorrupt(err error) error {
 	if errors.Is(err, tree.ErrClosed) {
 		return ErrClosed
@@ -117,8 +117,8 @@ func (cm *committer) failUnlessCorrupt(err error) error {
 		return cm.fail(err)
 	}
 
-	cm.damage.Note(err)
-	return fmt.Errorf("%w: %w", ErrDamaged, err)
+	cm.corruption.Note(err)
+	return fmt.Errorf("%w: %w", ErrCorrupt, err)
 }
 
 // countFailedCheckpointLocked fails the store once ioAttempts checkpoints in a row have met an I/O error. It would
@@ -139,7 +139,7 @@ func (cp *checkpointer) countFailedCheckpointLocked(err error) {
 // still read, so that workers get the intact messages.
 func (cp *checkpointer) failIfTreeFailed() {
 	err := cp.file.Err()
-	if err != nil && !errors.Is(folder.Classify(err), ErrDamaged) {
+	if err != nil && !errors.Is(folder.Classify(err), ErrCorrupt) {
 		_ = cp.fail(err)
 	}
 }

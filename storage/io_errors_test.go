@@ -45,7 +45,7 @@ func closeFailed(t *testing.T, s *storage.Store, errno syscall.Errno) {
 	if err := s.Writable(); !errors.Is(err, storage.ErrFailed) || !strings.HasPrefix(err.Error(), "refused: the disk") {
 		t.Errorf("Writable returned %v, want an ErrFailed that blames the disk", err)
 	}
-	if s.Damaged() {
+	if s.Corrupt() {
 		t.Error("the store reports corruption")
 	}
 	if err := s.Close(); !errors.Is(err, errno) {
@@ -142,7 +142,7 @@ func wantFailedGet(t *testing.T, s *storage.Store) {
 	defer c.Close()
 
 	_, _, err := c.Reserve(q, storage.ReserveOptions{})
-	if !errors.Is(err, syscall.EIO) || errors.Is(err, storage.ErrDamaged) {
+	if !errors.Is(err, syscall.EIO) || errors.Is(err, storage.ErrCorrupt) {
 		t.Errorf("Reserve returned %v, want EIO", err)
 	}
 }

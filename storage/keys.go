@@ -24,7 +24,7 @@ type KeyInfo struct {
 // master tracks reservations, so a slave reports a reserved message as ready.
 //
 // The result may reflect other sessions' uncommitted changes. Call Commit, which waits for them, before replying to the
-// client. Errors: ErrNotFound, ErrBadOption, ErrDamaged, ErrClosed, ErrFailed.
+// client. Errors: ErrNotFound, ErrBadOption, ErrCorrupt, ErrClosed, ErrFailed.
 func (sess *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	// The search may read messages from disk, where a slave updates them only at a checkpoint.
 	if err := sess.checkpointIfRowsOutdated(); err != nil {
@@ -109,7 +109,7 @@ const cancelsPerCommit = 1024
 
 // Cancel removes the ready and delayed messages that have a job key, and returns their number. A reserved one is left
 // to its worker. Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none
-// waits, ErrBadOption, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
+// waits, ErrBadOption, ErrDiskFull, ErrCorrupt, ErrReadOnly, ErrClosed, ErrFailed.
 func (sess *Session) Cancel(name []byte, key string) (removed int, err error) {
 	return sess.cancelAll(name, newKeySearch(key, queue.KeyToRemove))
 }

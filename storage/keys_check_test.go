@@ -34,7 +34,7 @@ func wantKeyedBacklog(k *keyTest) {
 func TestCheckAndRepairOfKeys(t *testing.T) {
 	const num, dead, ready = 1, 1, 2
 	row := func(key string, id uint64) []byte { return schema.AppendKeyRow(nil, num, key, id) }
-	for name, damage := range map[string]func(tx *tree.Tx) error{
+	for name, corruption := range map[string]func(tx *tree.Tx) error{
 		"missing":     func(tx *tree.Tx) error { return tx.Discard(schema.Keys, row("ready", ready)) },
 		"left over":   func(tx *tree.Tx) error { return tx.Put(schema.Keys, row("dead", dead), []byte{0}) },
 		"wrong order": func(tx *tree.Tx) error { return tx.Put(schema.Keys, row("ready", ready), []byte{1}) },
@@ -54,7 +54,7 @@ func TestCheckAndRepairOfKeys(t *testing.T) {
 				}
 				file, err := tree.Open(folder.TreePath(k.dir), tree.Options{Tables: schema.Specs()})
 				k.ok(err)
-				k.ok(file.Update(damage), file.Close())
+				k.ok(file.Update(corruption), file.Close())
 
 				report, err := offline.Check(k.dir, nil)
 				if err != nil || len(report.Problems) != 1 || !strings.Contains(report.Problems[0].What, "job key") {

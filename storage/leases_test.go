@@ -327,7 +327,7 @@ func TestCorruptionCostsOneLease(t *testing.T) {
 			b, err := os.ReadFile(path)
 			w.must(err, os.WriteFile(path, bytes.ReplaceAll(b, []byte(text), bytes.ToUpper([]byte(text))), 0o600))
 			w.start()
-			if w.wantStale(first); !w.s.Damaged() {
+			if w.wantStale(first); !w.s.Corrupt() {
 				t.Error("the corruption is not reported")
 			}
 			w.must(w.s.Close())

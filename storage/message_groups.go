@@ -42,7 +42,7 @@ func (g *rankedGroup) heldByRetry() bool { return g.retryID != 0 }
 // MessageGroups returns up to limit groups of a queue, those with the most ready and reserved messages first. Up to
 // half of the entries are set aside for groups that a retry holds, however small they are. complete reports that no
 // other group has a ready or reserved message, or is held. The work does not grow with the backlog. Errors: ErrNotFound
-// if the queue does not exist, ErrDamaged.
+// if the queue does not exist, ErrCorrupt.
 func (s *Store) MessageGroups(name []byte, limit int) (groups []MessageGroup, complete bool, err error) {
 	return s.messageGroups(name, limit, groupCountBytes)
 }

@@ -184,7 +184,7 @@ func testMissingSegment(t testing.TB) {
 				storage.Abandon(s)
 				continue
 			}
-			if !errors.Is(err, storage.ErrDamaged) || !strings.Contains(err.Error(), ".ulog") {
+			if !errors.Is(err, storage.ErrCorrupt) || !strings.Contains(err.Error(), ".ulog") {
 				t.Errorf("segment %d %s: %v", i, how, err)
 			}
 			if _, err := offline.Repair(dir, false, nil, nil); err != nil {
@@ -217,12 +217,12 @@ func TestMissingTree(t *testing.T) {
 		s.Close()
 		t.Fatalf("opened with %d messages", n)
 	}
-	if !errors.Is(err, storage.ErrDamaged) {
-		t.Errorf("got %v, want %v", err, storage.ErrDamaged)
+	if !errors.Is(err, storage.ErrCorrupt) {
+		t.Errorf("got %v, want %v", err, storage.ErrCorrupt)
 	}
 }
 
-// A folder that has lost its log is damaged: what was in the log is missing in the tree.
+// A folder that has lost its log is corrupt: what was in the log is missing in the tree.
 func TestTreeWithoutItsLogIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, storage.Options{})
@@ -233,7 +233,7 @@ func TestTreeWithoutItsLogIsRefused(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "ulog")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := storage.Open(dir, storage.Options{}); !errors.Is(err, storage.ErrDamaged) {
-		t.Errorf("got %v, want %v", err, storage.ErrDamaged)
+	if _, err := storage.Open(dir, storage.Options{}); !errors.Is(err, storage.ErrCorrupt) {
+		t.Errorf("got %v, want %v", err, storage.ErrCorrupt)
 	}
 }

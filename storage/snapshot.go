@@ -126,7 +126,7 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 	}
 
 	err := p.view.VerifyRows(pauseAndReport)
-	corrupt := errors.Is(folder.Classify(err), ErrDamaged)
+	corrupt := errors.Is(folder.Classify(err), ErrCorrupt)
 	if !corrupt {
 		return err
 	}

@@ -191,8 +191,8 @@ func TestSalvageOfSnapshotStops(t *testing.T) {
 		return p.Verify(func(_, _ int64) error { return stop })
 	})
 	left, _ := os.ReadDir(filepath.Join(dir, "outgoing"))
-	if !errors.Is(err, stop) || !s.Damaged() || len(left) > 0 {
-		t.Errorf("stopped snapshot: got %v, damaged %v, and the files %v, want %v, true and none", err, s.Damaged(), left, stop)
+	if !errors.Is(err, stop) || !s.Corrupt() || len(left) > 0 {
+		t.Errorf("stopped snapshot: got %v, damaged %v, and the files %v, want %v, true and none", err, s.Corrupt(), left, stop)
 	}
 }
 

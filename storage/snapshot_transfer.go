@@ -173,7 +173,7 @@ func (s *Store) verifyTree(progress func(done, total int64) error) (corrupt bool
 		return progress(0, total) // nothing is copied yet
 	})
 
-	if errors.Is(folder.Classify(err), ErrDamaged) {
+	if errors.Is(folder.Classify(err), ErrCorrupt) {
 		_ = s.noteFailedRead(err)
 		return true, nil
 	}

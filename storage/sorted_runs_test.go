@@ -33,7 +33,7 @@ func TestSnapshotOmitsOnlyTheCorruptMessage(t *testing.T) {
 		noErrors(t, err, os.MkdirAll(filepath.Dir(part), 0o700), os.Rename(path, part), s.Close())
 		_, err = storage.PrepareSnapshot(slave, [16]byte{1}, "", nil)
 		noErrors(t, err)
-		if _, _, err = offline.Defrag(dir, nil); !errors.Is(err, storage.ErrDamaged) {
+		if _, _, err = offline.Defrag(dir, nil); !errors.Is(err, storage.ErrCorrupt) {
 			t.Errorf("size %d: got %v from Defrag, want ErrDamaged", size, err)
 		}
 

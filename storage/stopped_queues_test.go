@@ -99,7 +99,7 @@ func wantStopped(t *testing.T, s *storage.Store, name string, errno syscall.Errn
 	if got := s.Stats().StoppedQueue; got != name {
 		t.Errorf("the stopped queue is %q, want %q", got, name)
 	}
-	if s.Damaged() {
+	if s.Corrupt() {
 		t.Error("the store reports corruption")
 	}
 }

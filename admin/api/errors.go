@@ -93,7 +93,7 @@ func errorToJSON(method string, err error) apitypes.Error {
 var refusals = []error{
 	storage.ErrDiskFull, storage.ErrDiskHangs, storage.ErrFewSlaves, storage.ErrNoMemory, storage.ErrFailed,
 	storage.ErrDeposed, storage.ErrClosed, storage.ErrFilesRemoved, storage.ErrQueueStopped, storage.ErrTooLarge,
-	storage.ErrDamaged, storage.ErrRefused, errNoHistory,
+	storage.ErrCorrupt, storage.ErrRefused, errNoHistory,
 }
 
 // statusOf returns the HTTP status code for err, or 503 for an unknown error.

@@ -30,7 +30,7 @@ func TestErrorsAreClassifiedByType(t *testing.T) {
 		{"GET", errors.New("outcome unknown"), "unavailable no"},
 		{"POST", fmt.Errorf("queue outcome unknown: %w", storage.ErrDiskFull), "unavailable no"},
 		{"POST", errors.Join(storage.ErrDiskFull, storage.ErrUnknownOutcome), "unavailable unknown"},
-		{"POST", storage.ErrDamaged, "unavailable no"},
+		{"POST", storage.ErrCorrupt, "unavailable no"},
 		{"POST", readOnly, "wrong_server no"},
 		{"POST", errors.Join(readOnly, storage.ErrUnknownOutcome), "wrong_server unknown"},
 		{"POST", afterChange(readOnly), "wrong_server unknown"},

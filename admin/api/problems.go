@@ -139,9 +139,9 @@ func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 // existing queue refused an enqueue.
 func storeProblems(stats *storage.Stats, lastQueueRefusal, now time.Time) (problems []apitypes.Problem) {
 	problems = memoryProblems(stats, now)
-	if stats.Damaged {
+	if stats.Corrupt {
 		problems = append(problems, apitypes.Problem{
-			Kind:  apitypes.ProblemDamaged,
+			Kind:  apitypes.ProblemCorruptData,
 			Level: apitypes.LevelWarn,
 			Text:  "stored data is corrupt: stop the server and run qserver check",
 		})

@@ -117,12 +117,12 @@ func openFile(path string, log *slog.Logger) (*os.File, error) {
 	}
 
 	// The file has a bad header, or path is not a regular file. Move it aside and start again.
-	damagedPath := path + ".damaged"
-	if err := os.Rename(path, damagedPath); err != nil {
+	corruptPath := path + ".damaged"
+	if err := os.Rename(path, corruptPath); err != nil {
 		return nil, err
 	}
 
-	log.Warn("cannot read the history: starting a new one", "file", path, "renamed", damagedPath, "err", err)
+	log.Warn("cannot read the history: starting a new one", "file", path, "renamed", corruptPath, "err", err)
 	return os.OpenFile(path, flags, 0o600)
 }
 

@@ -66,7 +66,7 @@ func TestDamage(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name                   string
-		damage                 func(f *os.File) error
+		corruption             func(f *os.File) error
 		queue, mark, hour, day bool // what is left
 		renamed                bool
 	}{
@@ -97,7 +97,7 @@ func TestDamage(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := errors.Join(tt.damage(file), file.Close()); err != nil {
+			if err := errors.Join(tt.corruption(file), file.Close()); err != nil {
 				t.Fatal(err)
 			}
 			r = open(t, path)

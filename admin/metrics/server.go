@@ -105,7 +105,7 @@ var storageFamilies = []family[storage.Stats]{
 		one(func(s *storage.Stats) float64 { return float64(s.Throttled) })},
 	{"qserver_throttled_total", "Times that a connection was throttled, for up to 50 ms each.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.ThrottleDelays) })},
-	{"qserver_damaged", "1 if corrupt data was found since startup.", gauge, "", one(func(s *storage.Stats) float64 { return boolToFloat(s.Damaged) })},
+	{"qserver_damaged", "1 if corrupt data was found since startup.", gauge, "", one(func(s *storage.Stats) float64 { return boolToFloat(s.Corrupt) })},
 	{"qserver_log_lsn", "Sequence number of the last applied record. Equal on servers that are in sync.", gauge, "",
 		one(func(s *storage.Stats) float64 { return float64(s.LSN) })},
 	{"qserver_log_bytes", "Size of the update log. It grows while a slave is disconnected.", gauge, "",

@@ -57,7 +57,7 @@ func (s selfAsServer) Run() int {
 //	say CONN LINE REPLY…        sends the line (\n in it ends a line; '' sends nothing) and compares the lines that come back
 //	hangup CONN                 closes it
 //	closedby CONN               waits until the server has closed it, without a word
-//	damage FILE TEXT            changes a byte within the first TEXT in the file
+//	corruption FILE TEXT            changes a byte within the first TEXT in the file
 //	[!] holds PATH TEXT         a file at or below PATH has the lowercase TEXT in any case, also if it is compressed
 //
 // and the programs talk ADDRESS (sends standard input, prints what comes back until the server closes) and httpget

@@ -84,7 +84,7 @@ const (
 	ProblemSlowDisk    = "slow_disk"
 	ProblemMemory      = "memory"
 	ProblemOutOfMemory = "out_of_memory"
-	ProblemDamaged     = "damaged"
+	ProblemCorruptData = "damaged"
 	ProblemConnections = "connections"
 	ProblemFollower    = "follower"
 	ProblemCertificate = "certificate"

@@ -151,7 +151,7 @@ func TestRestart(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name, gaps string
-		damage     func(v view) error
+		corruption func(v view) error
 	}{
 		{"clean", stopped, func(view) error { return nil }},
 		{"crash", "crashed:0", func(view) error {
@@ -172,7 +172,7 @@ func TestRestart(t *testing.T) {
 				l := start(t, Options{Dir: "."})
 				fill(t, l, 2000, time.Millisecond)
 				l.Close(t.Context())
-				must(t, tt.damage(l.view))
+				must(t, tt.corruption(l.view))
 				time.Sleep(time.Minute)
 				l = start(t, l.opts)
 				add(l, "mail", 5000, "user 7")

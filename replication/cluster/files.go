@@ -73,7 +73,7 @@ func (f files) write(name string, value any) error {
 }
 
 // errFileCorrupt is wrapped by the error for a small file that is corrupt.
-var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrDamaged)
+var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrCorrupt)
 
 // read verifies the checksum of the named state file, and decodes its JSON into value. A missing file yields false and
 // no error, unless it is the identity file and other files show that the node must have had one.
@@ -130,7 +130,7 @@ func (f files) checkMayBeMissing(name string) error {
 	}
 
 	if slices.Contains(names, votesFile) || slices.Contains(names, snapshotMetaFile) {
-		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), folder.ErrDamaged, Advice)
+		return fmt.Errorf("%s: %w: it is missing; %s", filepath.Join(f.dir, name), folder.ErrCorrupt, Advice)
 	}
 	return nil
 }

@@ -65,7 +65,7 @@ func checkImage(t *testing.T, image testdisk.Image) (problems []string) {
 	if len(problems) > 0 {
 		return problems
 	}
-	if err := cluster.CheckFiles(dir, &report.Extent); errors.Is(err, storage.ErrDamaged) {
+	if err := cluster.CheckFiles(dir, &report.Extent); errors.Is(err, storage.ErrCorrupt) {
 		return []string{err.Error()}
 	} else if err != nil {
 		t.Fatal(err)
@@ -142,8 +142,8 @@ func TestAnyFileCanBeMissing(t *testing.T) {
 				select {
 				case <-g.all[b].done:
 					refused = true
-					if err := g.all[b].ended; !errors.Is(err, storage.ErrDamaged) {
-						t.Errorf("B has exited with %v, want %v", err, storage.ErrDamaged)
+					if err := g.all[b].ended; !errors.Is(err, storage.ErrCorrupt) {
+						t.Errorf("B has exited with %v, want %v", err, storage.ErrCorrupt)
 					}
 					g.all[b].done = nil
 				case <-time.After(4 * time.Second):
@@ -161,7 +161,8 @@ func TestAnyFileCanBeMissing(t *testing.T) {
 	}
 }
 
-// After a snapshot, a node's Raft log ends before its store until new entries arrive. That is no damage, however often it restarts.
+// After a snapshot, a node's Raft log ends before its store until new entries arrive. That is no corruption, however
+// often it restarts.
 func TestPowerCutsAfterSnapshotAreNoDamage(t *testing.T) {
 	settled(t, func(t *testing.T, g *group, _ *member, followers []*member) {
 		m := followers[0]

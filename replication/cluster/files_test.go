@@ -57,8 +57,8 @@ func TestFilesDamaged(t *testing.T) {
 			damaged := faultfs.New()
 			damaged.WriteFile("/cluster/"+identityFile, b)
 			var got identity
-			if _, err := (files{damaged, "/cluster"}).read(identityFile, &got); !errors.Is(err, folder.ErrDamaged) {
-				t.Errorf("%s at byte %d: got %+v, %v, want %v", what, i, got, err, folder.ErrDamaged)
+			if _, err := (files{damaged, "/cluster"}).read(identityFile, &got); !errors.Is(err, folder.ErrCorrupt) {
+				t.Errorf("%s at byte %d: got %+v, %v, want %v", what, i, got, err, folder.ErrCorrupt)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"qserver/storage"
 )
 
-// A damaged leader must outwait the election of its successor, however long the cluster's timeout is.
+// A corrupt leader must outwait the election of its successor, however long the cluster's timeout is.
 func TestAwaitOthersOutlastsAnElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 12 * time.Second

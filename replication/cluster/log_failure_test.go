@@ -38,7 +38,7 @@ func (m *member) restartAfterIOError() {
 		t.Fatalf("%s keeps running after an I/O error", m.at)
 	}
 
-	blamesData := errors.Is(m.ended, cluster.ErrDiverged) || errors.Is(m.ended, storage.ErrDamaged)
+	blamesData := errors.Is(m.ended, cluster.ErrDiverged) || errors.Is(m.ended, storage.ErrCorrupt)
 	if !errors.Is(m.ended, syscall.EIO) || blamesData {
 		t.Errorf("%s has ended with %q, want only an I/O error", m.at, m.ended)
 	}

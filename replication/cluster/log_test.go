@@ -468,8 +468,8 @@ func TestLogDamaged(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = openEntryLog(logDir, logOptions{fs: fs})
-	if !errors.Is(folder.Classify(err), folder.ErrDamaged) {
-		t.Errorf("opened again: got %v, want %v", err, folder.ErrDamaged)
+	if !errors.Is(folder.Classify(err), folder.ErrCorrupt) {
+		t.Errorf("opened again: got %v, want %v", err, folder.ErrCorrupt)
 	}
 }
 

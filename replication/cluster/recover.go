@@ -40,7 +40,7 @@ func CheckMember(dir string) (bool, error) {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
 	found, err := clusterFiles.read(identityFile, &self)
-	if errors.Is(err, folder.ErrDamaged) || errors.Is(err, folder.ErrNewerFormat) {
+	if errors.Is(err, folder.ErrCorrupt) || errors.Is(err, folder.ErrNewerFormat) {
 		return true, nil // only a node has such files
 	}
 	if err != nil {
@@ -82,7 +82,7 @@ var ErrLogCorrupt = errors.New("the Raft log is corrupt")
 // from a corrupt store.
 func wrapRaftLogError(err error) error {
 	err = folder.Classify(err)
-	if errors.Is(err, folder.ErrDamaged) {
+	if errors.Is(err, folder.ErrCorrupt) {
 		return fmt.Errorf("%w: %w", ErrLogCorrupt, err)
 	}
 	return err
@@ -138,7 +138,7 @@ func openStopped(dir string) (*stoppedNode, error) {
 	return node, nil
 }
 
-// ErrLogMissing is wrapped, together with storage.ErrDamaged, by the error for a member whose Raft log has been
+// ErrLogMissing is wrapped, together with storage.ErrCorrupt, by the error for a member whose Raft log has been
 // deleted.
 var ErrLogMissing = errors.New("the Raft log is missing")
 
@@ -154,7 +154,7 @@ func requireRaftLogSegment(clusterFiles files) error {
 
 	isSegment := func(name string) bool { return filepath.Ext(name) == ".ulog" }
 	if !slices.ContainsFunc(names, isSegment) {
-		return fmt.Errorf("%w: %w: no segments in %s", folder.ErrDamaged, ErrLogMissing, dir)
+		return fmt.Errorf("%w: %w: no segments in %s", folder.ErrCorrupt, ErrLogMissing, dir)
 	}
 
 	return nil
@@ -247,7 +247,7 @@ func (m *stoppedNode) completeStore(
 		// entries: the store has this node's own records.
 		err = nil
 	} else if errors.Is(err, replica.ErrStream) { // the log lacks the entries that follow the store
-		err = fmt.Errorf("%w: %w", folder.ErrDamaged, err)
+		err = fmt.Errorf("%w: %w", folder.ErrCorrupt, err)
 	}
 
 	recovered.Messages = store.Stats().Items

@@ -60,7 +60,7 @@ func TestRecoverWithoutLog(t *testing.T) {
 		}
 	}
 	_, err := cluster.Open(cluster.Options{Dir: dir, Address: "server1:7001", Peers: []string{"server1:7001"}, Secret: []byte("secret")})
-	if !errors.Is(err, storage.ErrDamaged) || !strings.Contains(err.Error(), "cluster recover -from-store") {
+	if !errors.Is(err, storage.ErrCorrupt) || !strings.Contains(err.Error(), "cluster recover -from-store") {
 		t.Fatalf("Open with a corrupt log: got %v", err)
 	}
 	for _, paths := range [][]string{segments, {log}} {
@@ -70,7 +70,7 @@ func TestRecoverWithoutLog(t *testing.T) {
 			}
 		}
 		_, err := cluster.Open(cluster.Options{Dir: dir, Address: "server1:7001", Peers: []string{"server1:7001"}, Secret: []byte("secret")})
-		if !errors.Is(err, cluster.ErrLogMissing) || !errors.Is(err, storage.ErrDamaged) {
+		if !errors.Is(err, cluster.ErrLogMissing) || !errors.Is(err, storage.ErrCorrupt) {
 			t.Fatalf("Open without %q: got %v", paths, err)
 		}
 		_, look := cluster.LastEntry(dir)

@@ -36,7 +36,7 @@ func (m *member) awaitDiskFailure(cause error) {
 		t.Fatalf("%s keeps running after %q", m.at, cause)
 	}
 
-	if !errors.Is(m.ended, cluster.ErrDisk) || !errors.Is(m.ended, cause) || errors.Is(m.ended, storage.ErrDamaged) {
+	if !errors.Is(m.ended, cluster.ErrDisk) || !errors.Is(m.ended, cause) || errors.Is(m.ended, storage.ErrCorrupt) {
 		t.Errorf("%s has ended with %q, want %q because of %q", m.at, m.ended, cluster.ErrDisk, cause)
 	}
 }

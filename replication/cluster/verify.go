@@ -65,7 +65,7 @@ type inventory struct {
 
 // fileMismatchError returns a corruption error for a file that contradicts the node's other files.
 func fileMismatchError(path, format string, args ...any) error {
-	return fmt.Errorf("%w: %s: %s", folder.ErrDamaged, path, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %s: %s", folder.ErrCorrupt, path, fmt.Sprintf(format, args...))
 }
 
 // errStoreAhead marks a store with records that its Raft log lacks. Lost segments cause that, but so does a leader that
@@ -219,7 +219,7 @@ func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
 const Advice = "once the other nodes have a leader, move the data away and start this one with an empty data directory; if a majority is lost, see qserver help cluster"
 
 // VerifyStore checks that the node's files agree with the store and with each other. If they do not, its error wraps
-// storage.ErrDamaged. storage.Open calls it. Once it has succeeded it checks nothing, because the files are then in
+// storage.ErrCorrupt. storage.Open calls it. Once it has succeeded it checks nothing, because the files are then in
 // use.
 func (n *Node) VerifyStore(storeExtent folder.Extent) error {
 	if n.raftLog.verified {
@@ -243,7 +243,7 @@ func (n *Node) VerifyStore(storeExtent folder.Extent) error {
 
 // CheckFiles verifies the cluster files in the data directory of a stopped node as a start does, without changing them.
 // Unless storeExtent is nil, it also compares them with the message store's last LSN. The error for missing or corrupt
-// files wraps storage.ErrDamaged.
+// files wraps storage.ErrCorrupt.
 func CheckFiles(dir string, storeExtent *folder.Extent) error {
 	clusterFiles := files{fs: ulog.OS{}, dir: filepath.Join(dir, clusterDirName)}
 	var self identity
@@ -275,7 +275,7 @@ func CheckFiles(dir string, storeExtent *folder.Extent) error {
 	// Verify the Raft log while indexing its entries, and then compare the files with each other.
 	err = ulog.CheckAll(filepath.Join(clusterFiles.dir, logDirName), clusterFiles.fs, onDisk.log.replay)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return folder.Classify(err) // wraps corruption in ErrDamaged
+		return folder.Classify(err) // wraps corruption in ErrCorrupt
 	}
 
 	return onDisk.verify(storeExtent)

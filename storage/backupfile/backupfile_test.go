@@ -96,7 +96,7 @@ func TestEveryChangeIsDetected(t *testing.T) {
 	refused := func(what string, at int, changed []byte) {
 		t.Helper()
 		partial, err := copyOf(changed)
-		if !errors.Is(err, folder.ErrDamaged) {
+		if !errors.Is(err, folder.ErrCorrupt) {
 			t.Errorf("%s %d: got %v", what, at, err)
 		}
 		if _, err := copyOf(partial); err == nil {

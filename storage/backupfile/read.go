@@ -15,7 +15,7 @@ import (
 	"qserver/storage/folder"
 )
 
-// Errors of a Reader. These, and the errors for corrupt files, wrap folder.ErrDamaged. The error for a file in a newer
+// Errors of a Reader. These, and the errors for corrupt files, wrap folder.ErrCorrupt. The error for a file in a newer
 // format wraps folder.ErrNewerFormat.
 var (
 	ErrNoBackup  error = invalid("not a qserver backup")
@@ -25,7 +25,7 @@ var (
 type invalid string
 
 func (e invalid) Error() string { return string(e) }
-func (e invalid) Unwrap() error { return folder.ErrDamaged }
+func (e invalid) Unwrap() error { return folder.ErrCorrupt }
 
 // ErrFailed is wrapped by the error for a backup that its server could not complete.
 var ErrFailed error = invalid("the server could not complete the backup")

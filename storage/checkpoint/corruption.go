@@ -9,9 +9,9 @@ import (
 	"qserver/storage/tree"
 )
 
-// DamageLog logs corruption errors: each distinct error once, and up to about 100 in total. It is safe for
+// CorruptionLog logs corruption errors: each distinct error once, and up to about 100 in total. It is safe for
 // concurrent use.
-type DamageLog struct {
+type CorruptionLog struct {
 	Log *slog.Logger
 
 	logged      sync.Map // the error messages already logged
@@ -19,7 +19,7 @@ type DamageLog struct {
 }
 
 // Note logs a corruption error, unless it was logged before or too many others were.
-func (d *DamageLog) Note(err error) {
+func (d *CorruptionLog) Note(err error) {
 	const maxLogged = 100
 	if d.loggedCount.Load() >= maxLogged {
 		return
@@ -35,20 +35,20 @@ func (d *DamageLog) Note(err error) {
 }
 
 // Any reports whether any corruption has been logged.
-func (d *DamageLog) Any() bool { return d.loggedCount.Load() > 0 }
+func (d *CorruptionLog) Any() bool { return d.loggedCount.Load() > 0 }
 
-// Damaged reports whether a read has skipped corrupt rows.
-func (f *File) Damaged() bool { return f.damage.Any() }
+// Corrupt reports whether a read has skipped corrupt rows.
+func (f *File) Corrupt() bool { return f.corruption.Any() }
 
 // ignoreCorruption logs a corruption error and returns nil, so that the caller can continue. It returns any other error
 // unchanged.
 func (f *File) ignoreCorruption(err error) error {
-	if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
-		f.logCorrupt(damage)
+	if corruption, ok := errors.AsType[*tree.CorruptError](err); ok {
+		f.logCorrupt(corruption)
 		return nil
 	}
 	return err
 }
 
 // logCorrupt logs a corruption error once. Scans take it as their callback for the rows that they skip.
-func (f *File) logCorrupt(err *tree.CorruptError) { f.damage.Note(err) }
+func (f *File) logCorrupt(err *tree.CorruptError) { f.corruption.Note(err) }

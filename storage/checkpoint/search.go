@@ -215,9 +215,9 @@ func (s *laneSearch) skipRow(key []byte, order uint64) error {
 }
 
 // noteCorrupt counts and logs a corrupt row, body or page that the search skips.
-func (s *laneSearch) noteCorrupt(damage *tree.CorruptError) {
+func (s *laneSearch) noteCorrupt(corruption *tree.CorruptError) {
 	s.found.Corrupt++
-	s.file.logCorrupt(damage)
+	s.file.logCorrupt(corruption)
 }
 
 // usualRows is how many rows a search allocates at once.
@@ -237,8 +237,8 @@ func (f *File) decodeIfMatching(
 	}
 
 	if err := f.attachBody(view, &row); err != nil {
-		if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
-			onCorrupt(damage)
+		if corruption, ok := errors.AsType[*tree.CorruptError](err); ok {
+			onCorrupt(corruption)
 			return row, false, nil
 		}
 		return row, false, err

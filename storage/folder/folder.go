@@ -24,13 +24,13 @@ import (
 var (
 	// ErrInUse is wrapped by the error for a directory that another process has open.
 	ErrInUse = errors.New("data directory in use")
-	// ErrDamaged is wrapped by the error for a corrupt log or tree (exit code 65).
-	ErrDamaged = errors.New("data damaged")
+	// ErrCorrupt is wrapped by the error for a corrupt log or tree (exit code 65).
+	ErrCorrupt = errors.New("data damaged")
 	// ErrNewerFormat is wrapped by the error for a directory that a newer qserver wrote.
 	ErrNewerFormat = errors.New("written by a newer qserver")
 )
 
-// Classify wraps an error of the log or the tree in ErrInUse, ErrDamaged or ErrNewerFormat, if it is of that kind.
+// Classify wraps an error of the log or the tree in ErrInUse, ErrCorrupt or ErrNewerFormat, if it is of that kind.
 func Classify(err error) error {
 	var corruptLog *ulog.CorruptError
 	var corruptTree *tree.CorruptError
@@ -39,7 +39,7 @@ func Classify(err error) error {
 	case err == nil:
 		return nil
 	case errors.As(err, &corruptLog) || errors.As(err, &corruptTree):
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	case errors.Is(err, tree.ErrInUse):
 		return fmt.Errorf("%w: %w", ErrInUse, err)
 	case errors.Is(err, tree.ErrNewerFormat) || errors.Is(err, ulog.ErrNewerFormat):

@@ -39,7 +39,7 @@ func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 
 	// A rebuild needs every record. A log whose first records were deleted also shows up as corrupt.
 	if _, corrupt := errors.AsType[*ulog.CorruptError](err); corrupt {
-		return extent, fmt.Errorf("%w: %s: %w", ErrDamaged, TreePath(dir), ErrTreeMissing)
+		return extent, fmt.Errorf("%w: %s: %w", ErrCorrupt, TreePath(dir), ErrTreeMissing)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return extent, nil
@@ -47,7 +47,7 @@ func CheckWithoutTree(dir string, disk ulog.FS) (extent Extent, err error) {
 	return extent, err
 }
 
-// ErrTreeMissing is wrapped, together with ErrDamaged, by the error for a directory that has lost its tree.
+// ErrTreeMissing is wrapped, together with ErrCorrupt, by the error for a directory that has lost its tree.
 var ErrTreeMissing = errors.New("the tree is missing, and the update log cannot rebuild it")
 
 // hasRemains reports whether dir has log segments or cluster state, which identify a data directory even if its tree
@@ -64,9 +64,9 @@ func hasRemains(dir string) (bool, error) {
 	return fspath.Exists(filepath.Join(dir, ClusterName))
 }
 
-// AcquireDamaged locks an existing data directory for a check or repair. Unlike AcquireExisting, it accepts one that
+// AcquireCorrupt locks an existing data directory for a check or repair. Unlike AcquireExisting, it accepts one that
 // has lost its tree.
-func AcquireDamaged(dir string) (*Lock, error) {
+func AcquireCorrupt(dir string) (*Lock, error) {
 	hasTree, err := fspath.Taken(TreePath(dir))
 	if err != nil {
 		return nil, err

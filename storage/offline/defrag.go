@@ -23,7 +23,7 @@ import (
 // Defrag checkpoints the update log, deletes the segments that neither a slave nor a rejoin needs, erases the errors of expired
 // handled failures, and compacts the tree. It returns the size of the tree and the log before and after.
 // An interruption loses nothing. It fails if the directory is in use. If the tree is corrupt, it changes nothing, and
-// the error wraps folder.ErrDamaged.
+// the error wraps folder.ErrCorrupt.
 func Defrag(dir string, progress Progress) (before, after int64, err error) {
 	lock, err := folder.AcquireExisting(dir)
 	if err != nil {

@@ -55,7 +55,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return nil, err
 	}
 
-	// The log can be read without the queues' names, so a tree that is in use, missing or damaged is no obstacle.
+	// The log can be read without the queues' names, so a tree that is in use, missing or corrupt is no obstacle.
 	names, err := queueNames(path)
 	if err != nil && !isTreeUnavailable(err) {
 		return nil, folder.Classify(err)
@@ -72,7 +72,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 func isTreeUnavailable(err error) bool {
 	return errors.Is(err, folder.ErrInUse) ||
 		errors.Is(err, os.ErrNotExist) ||
-		errors.Is(folder.Classify(err), folder.ErrDamaged)
+		errors.Is(folder.Classify(err), folder.ErrCorrupt)
 }
 
 // queueNames locks a data directory and reads the queue names, by number, from its tree. The map is usable even
@@ -91,7 +91,7 @@ func queueNames(dir string) (map[uint32]string, error) {
 	}
 
 	addName := func(key, value []byte) error {
-		if row, err := schema.DecodeQueue(key, value); err == nil { // a damaged row only costs its name
+		if row, err := schema.DecodeQueue(key, value); err == nil { // a corrupt row only costs its name
 			names[row.Num] = row.Name
 		}
 		return nil

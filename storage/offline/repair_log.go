@@ -24,7 +24,7 @@ func (r *repair) repairLog(dir string, disk ulog.FS, scan *treeScan, cut bool) e
 
 	staged := &stagingFS{rescueFS: newRescueFS(disk)}
 	result, err := ulog.Repair(logDir, staged, base.Position, base.Place, cut)
-	r.Kept = append(r.Kept, result.Damaged...)
+	r.Kept = append(r.Kept, result.Corrupt...)
 	if err != nil {
 		return err
 	}

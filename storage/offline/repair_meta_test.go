@@ -109,8 +109,8 @@ func TestLostMetaPageCostsNoJobs(t *testing.T) {
 		if report, err := Check(dir, nil); err != nil || len(report.Problems) == 0 {
 			t.Errorf("check: got %v, %v; want problems", report.Problems, err)
 		}
-		if _, err := storage.OpenPassive(dir, storage.Options{}); !errors.Is(err, folder.ErrDamaged) {
-			t.Fatalf("start: got %v; want %v", err, folder.ErrDamaged)
+		if _, err := storage.OpenPassive(dir, storage.Options{}); !errors.Is(err, folder.ErrCorrupt) {
+			t.Fatalf("start: got %v; want %v", err, folder.ErrCorrupt)
 		}
 		assertAllJobs(t, ulog.OS{}, dir, recovered)
 

@@ -246,7 +246,7 @@ func TestRepairChangesNothingOnAFailingDisk(t *testing.T) {
 	} {
 		dir := image.Write(t)
 		report, err := repairOn(badDisk{fails: fails}, dir, false, nil)
-		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrDamaged) || len(report.Kept)+len(report.Missing) > 0 {
+		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrCorrupt) || len(report.Kept)+len(report.Missing) > 0 {
 			t.Errorf("%s fails: got %+v, %v; want only an I/O error", name, report, err)
 		}
 		assertUnchanged(t, dir, image)
@@ -336,7 +336,7 @@ func TestFailedReadOfDivergedRecordsIsNotDamage(t *testing.T) {
 		if err == nil {
 			_, err = (&divergedReader{in: in, size: int64(file.Len())}).next()
 		}
-		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrDamaged) {
+		if !errors.Is(err, syscall.EIO) || errors.Is(err, folder.ErrCorrupt) {
 			t.Errorf("after %d bytes: got %v; want an I/O error", readable, err)
 		}
 	}

@@ -20,7 +20,8 @@ type SnapshotReport struct {
 	NewestMS int64  // the latest enqueue time of its messages, in Unix ms; 0: it has none
 }
 
-// CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps folder.ErrDamaged.
+// CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps
+// folder.ErrCorrupt.
 func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
 	c := &checker{queues: make(map[uint32]*checkedQueue), isSnapshot: true}
 	if err := c.checkSnapshotRows(ctx, path, progress); err != nil {
@@ -30,7 +31,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 	// Rows that the server had already lost do not make the snapshot corrupt. tree.Check lists them last, so the first
 	// problem is a real one.
 	if problems := c.report.Problems; len(problems) > c.lossProblems {
-		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
+		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrCorrupt, problems[0].What)
 	}
 	return c.snapshotReport(), nil
 }
@@ -104,7 +105,7 @@ func repairSnapshot(path string, progress Progress) error {
 	if err := scan.read(progress); err != nil {
 		return err
 	}
-	if err := scan.rebuildIfDamaged(progress); err != nil || len(scan.losses) == 0 {
+	if err := scan.rebuildIfCorrupt(progress); err != nil || len(scan.losses) == 0 {
 		return err
 	}
 

@@ -71,7 +71,7 @@ func TestMisdirectedBranchCostsNoRows(t *testing.T) {
 	}
 }
 
-// intactRows returns what Check finds in a damaged version of the file.
+// intactRows returns what Check finds in a corrupt version of the file.
 func (s *specimen) intactRows(t *testing.T, damaged []byte) (model, tree.Report) {
 	t.Helper()
 	if err := os.WriteFile(s.path, damaged, 0o600); err != nil {

@@ -255,7 +255,7 @@ func TestCopies(t *testing.T) {
 	}
 }
 
-// A damaged tree is not copied, and Shrink leaves it as it is.
+// A corrupt tree is not copied, and Shrink leaves it as it is.
 func TestCopyOfDamage(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "tree")
 	filled(t, path)

@@ -112,7 +112,7 @@ func (v *View) getFromRunsOrPlain(packed *packedTable, key []byte) (value []byte
 		return inRuns.entry.value(), true, nil
 	}
 
-	// The row may be stored plain. If it is, damage in the runs does not matter.
+	// The row may be stored plain. If it is, corruption in the runs does not matter.
 	if packed.hasPlainRows {
 		value, found, err = v.getRaw(v.storedKey)
 		if found || err != nil {

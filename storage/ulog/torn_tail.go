@@ -40,18 +40,18 @@ func (w *scan) handleBadHeader(i int, end *logEnd) error {
 		}
 	}
 
-	damage := w.corruptError(seg.path, 0 /* offset */, seg.headerErr)
-	return w.describeDamage(i, damage)
+	corruption := w.corruptError(seg.path, 0 /* offset */, seg.headerErr)
+	return w.describeCorruption(i, corruption)
 }
 
-// describeDamage adds the details of the intact records in segment i and later ones to damage. It returns damage, or an
-// I/O error.
-func (w *scan) describeDamage(i int, damage *CorruptError) error {
+// describeCorruption adds the details of the intact records in segment i and later ones to corruption. It returns
+// corruption, or an I/O error.
+func (w *scan) describeCorruption(i int, corruption *CorruptError) error {
 	rest, err := w.scanRest(i, segmentHeaderLen)
 	if err != nil {
 		return err
 	}
-	return rest.addTo(damage)
+	return rest.addTo(corruption)
 }
 
 // neverWritten reports whether a segment with an unusable header holds no data: its file is shorter than a header
@@ -92,8 +92,8 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	for _, seg := range w.segments[i+1:] {
 		if seg.headerErr == nil && seg.hasStartFrame {
 			cause := errors.New("log continues after a seal")
-			damage := w.corruptError(w.segments[i].path, offset, cause)
-			return w.describeDamage(i+1, damage)
+			corruption := w.corruptError(w.segments[i].path, offset, cause)
+			return w.describeCorruption(i+1, corruption)
 		}
 	}
 	return w.checkComplete(*end)
@@ -115,7 +115,7 @@ func (w *scan) handleBadFrame(i int, offset int64, cause error, end *logEnd) err
 // tornOrCorrupt decides whether an invalid frame is a write that a crash has interrupted, or corruption. The frame is
 // at offset in segment i, and cause says what is wrong with it. For an interrupted write, it returns what recovery
 // discards. If the missing data is known to have been synced, a crash cannot explain its loss, and the result is a
-// *CorruptError. See "Torn tail or damage" in doc.go.
+// *CorruptError. See "Torn tail or corruption" in doc.go.
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error) {
 	seg := w.segments[i]
 	rest, err := w.scanRest(i, offset)
@@ -127,8 +127,8 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error) (tornTail, error)
 	rescued, isRescued := seg.file.(interface{ HasLostBlocks() bool })
 	followsBadBlock := isRescued && rescued.HasLostBlocks() && rest.records > 0
 	if w.lacksSyncedData(rest) || followsBadBlock {
-		damage := w.corruptError(seg.path, offset, cause)
-		return tornTail{}, rest.addTo(damage)
+		corruption := w.corruptError(seg.path, offset, cause)
+		return tornTail{}, rest.addTo(corruption)
 	}
 
 	// A scan that begins in the middle of a segment and finds nothing has normally reached the log's end. But an old
@@ -177,12 +177,12 @@ func (l *laterFrames) addFrame(header *frameHeader, reachedLSN uint64) {
 	}
 }
 
-// addTo copies the details about the later frames into damage, and returns it.
-func (l *laterFrames) addTo(damage *CorruptError) error {
-	damage.Highest = l.highestSynced
-	damage.Later = l.records
-	damage.LaterLSN = l.firstLSN
-	return damage
+// addTo copies the details about the later frames into corruption, and returns it.
+func (l *laterFrames) addTo(corruption *CorruptError) error {
+	corruption.Highest = l.highestSynced
+	corruption.Later = l.records
+	corruption.LaterLSN = l.firstLSN
+	return corruption
 }
 
 // scanRest sums up the intact frames that follow the invalid one at badOffset in segment i, so that the caller can tell

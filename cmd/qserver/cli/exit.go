@@ -71,7 +71,7 @@ func ExitCode(err error) int {
 	switch {
 	case errors.Is(err, storage.ErrInUse):
 		return ExitInUse
-	case errors.Is(err, storage.ErrDamaged),
+	case errors.Is(err, storage.ErrCorrupt),
 		errors.Is(err, storage.ErrNewerFormat),
 		errors.Is(err, folder.ErrUnfinishedRestore):
 		return ExitData

@@ -23,7 +23,7 @@ func TestExitCode(t *testing.T) {
 		{"wrapped usage", fmt.Errorf("step: %w", UsageError("x")), ExitUsage},
 		{"first code stays", WithCode(ExitIO, fmt.Errorf("step: %w", UsageError("x"))), ExitUsage},
 		{"in use", fmt.Errorf("open d: %w", storage.ErrInUse), ExitInUse},
-		{"damaged", fmt.Errorf("open d: %w", storage.ErrDamaged), ExitData},
+		{"damaged", fmt.Errorf("open d: %w", storage.ErrCorrupt), ExitData},
 		{"newer", fmt.Errorf("open d: %w", storage.ErrNewerFormat), ExitData},
 		{"network", &net.OpError{Op: "listen", Err: syscall.EADDRNOTAVAIL}, ExitUnavailable},
 		{"no such host", fmt.Errorf("x: %w", &net.DNSError{Err: "no such host"}), ExitUnavailable},

@@ -124,7 +124,7 @@ func (im *importer) readBatch(plan *importPlan, after plannedJob) (batch importB
 	if err != nil && err != errEnough {
 		batch.err = folder.Classify(err)
 	} else if batch.jobs == 0 {
-		batch.err = fmt.Errorf("%w: cannot read message %d; see qserver check", folder.ErrDamaged, wanted[0].ID)
+		batch.err = fmt.Errorf("%w: cannot read message %d; see qserver check", folder.ErrCorrupt, wanted[0].ID)
 	}
 	return batch
 }

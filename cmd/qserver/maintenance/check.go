@@ -97,7 +97,7 @@ func checkDirectory(path string, asJSON bool, stdout, stderr io.Writer) error {
 	}
 
 	if count := len(report.Problems); count > 0 {
-		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrDamaged, count, cli.Plural(count, "problem"))
+		damaged := fmt.Errorf("check %s: %w: %d %s", dir, storage.ErrCorrupt, count, cli.Plural(count, "problem"))
 		return errors.Join(cli.WithCode(cli.ExitData, damaged), writeErr)
 	}
 	return writeErr
@@ -129,7 +129,7 @@ func checkCluster(dir string, report *offline.CheckReport) error {
 	}
 
 	err := cluster.CheckFiles(dir, storeExtent)
-	if !errors.Is(err, storage.ErrDamaged) {
+	if !errors.Is(err, storage.ErrCorrupt) {
 		return err
 	}
 

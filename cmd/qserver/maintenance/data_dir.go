@@ -157,7 +157,7 @@ func dataDirError(command, dir string, err error) error {
 	}
 
 	// qserver repair fixes the store, but not a cluster node's Raft log.
-	repairable := errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogCorrupt)
+	repairable := errors.Is(err, storage.ErrCorrupt) && !errors.Is(err, cluster.ErrLogCorrupt)
 	if repairable && command != "repair" {
 		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s",
 			err, shell.Quote(dir), folder.BeforeRepair)

@@ -88,7 +88,7 @@ func copyDataDir(ctx context.Context, source, dir string, progress offline.Progr
 func openRecovered(dir string, progress offline.Progress) (*checkpoint.File, error) {
 	// As a slave, the store writes no records of its own.
 	store, err := storage.OpenPassive(dir, storage.Options{Master: "import", Progress: progress})
-	if errors.Is(err, storage.ErrDamaged) {
+	if errors.Is(err, storage.ErrCorrupt) {
 		return nil, fmt.Errorf("%w; run qserver repair on a copy of the directory, and import that", err)
 	}
 	if err != nil {

@@ -31,13 +31,13 @@ func TestOpenErrorExplainsPermission(t *testing.T) {
 
 func TestOpenErrorAdvisesNoRepairOnClusterNode(t *testing.T) {
 	s := Server{dataDir: t.TempDir()}
-	if err := s.openError(storage.ErrDamaged); !strings.Contains(err.Error(), "qserver repair") {
+	if err := s.openError(storage.ErrCorrupt); !strings.Contains(err.Error(), "qserver repair") {
 		t.Errorf("single server: got %v, want advice to repair", err)
 	}
 	if err := os.CopyFS(s.dataDir, fstest.MapFS{"cluster/identity": {Data: []byte("corrupt")}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.openError(storage.ErrDamaged); strings.Contains(err.Error(), "qserver repair") || !strings.Contains(err.Error(), "empty data directory") {
+	if err := s.openError(storage.ErrCorrupt); strings.Contains(err.Error(), "qserver repair") || !strings.Contains(err.Error(), "empty data directory") {
 		t.Errorf("cluster node: got %v, want advice to start empty", err)
 	}
 }

@@ -65,7 +65,7 @@ func (s *Server) openCluster(ctx context.Context) error {
 
 	node, err := cluster.Open(s.clusterOptions())
 	// Corrupt data is replaced, but a missing log is not: it may only have been moved or unmounted.
-	if errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogMissing) {
+	if errors.Is(err, storage.ErrCorrupt) && !errors.Is(err, cluster.ErrLogMissing) {
 		return s.rejoinEmpty(ctx, err)
 	}
 	if err != nil {
@@ -119,9 +119,9 @@ func (s *instance) joinCluster() error {
 		return nil
 	}
 
-	// Report an incomplete store as damaged, so that the server tries to replace it with the other nodes' data.
+	// Report an incomplete store as corrupt, so that the server tries to replace it with the other nodes' data.
 	if s.store.NeedsSnapshot() {
-		return fmt.Errorf("%w: a repair dropped some records", storage.ErrDamaged)
+		return fmt.Errorf("%w: a repair dropped some records", storage.ErrCorrupt)
 	}
 
 	if !cluster.IsMember(s.dataDir) { // a new volume has no record by which to recognize outdated users
@@ -219,7 +219,7 @@ func (s *Server) needsFreshData(err error) bool {
 		return false
 	}
 
-	dataUnusable := errors.Is(err, storage.ErrDamaged) || errors.Is(err, cluster.ErrDiverged)
+	dataUnusable := errors.Is(err, storage.ErrCorrupt) || errors.Is(err, cluster.ErrDiverged)
 	return dataUnusable && cluster.IsMember(s.dataDir)
 }
 
@@ -247,7 +247,7 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 		return errors.Join(dataErr, err)
 	}
 
-	s.dataSetAside.Store(true) // the statistics report this as damage
+	s.dataSetAside.Store(true) // the statistics report this as corruption
 	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept",
 		"error", dataErr, "kept_in", oldDataDir)
 
@@ -260,7 +260,7 @@ func (s *Server) rejoinEmpty(ctx context.Context, dataErr error) error {
 // cannotRejoinError returns the error with which a node exits if its data is unusable (dataErr), and it has found no
 // leader (noLeaderErr) whose snapshot could replace that data.
 func cannotRejoinError(dataErr, noLeaderErr error) error {
-	if errors.Is(dataErr, storage.ErrDamaged) {
+	if errors.Is(dataErr, storage.ErrCorrupt) {
 		return fmt.Errorf("start the other nodes first, then this one again,"+
 			" so that it gets a snapshot from them (%w): %w", noLeaderErr, dataErr)
 	}

@@ -18,10 +18,10 @@ func TestAdviceWhenDataIsNotReplaced(t *testing.T) {
 		advice string
 		code   int
 	}{
-		{storage.ErrDamaged, "start the other nodes first", cli.ExitData},
+		{storage.ErrCorrupt, "start the other nodes first", cli.ExitData},
 		{cluster.ErrDiverged, "Keep its data directory", cli.ExitUnavailable},
 		{errors.Join(cluster.ErrDiverged, syscall.EIO), "Keep its data directory", cli.ExitUnavailable},
-		{errors.Join(cluster.ErrDiverged, storage.ErrDamaged), "start the other nodes first", cli.ExitData},
+		{errors.Join(cluster.ErrDiverged, storage.ErrCorrupt), "start the other nodes first", cli.ExitData},
 	} {
 		err := cannotRejoinError(tt.why, cluster.ErrNoLeader)
 		if code := cli.ExitCode(err); code != tt.code || !strings.Contains(err.Error(), tt.advice) {

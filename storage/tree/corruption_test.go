@@ -56,7 +56,7 @@ func specimenFrom(t *testing.T, r *rand.Rand) *specimen {
 	return s
 }
 
-// verdict says what became of damage.
+// verdict says what became of corruption.
 type verdict string
 
 const (
@@ -68,7 +68,7 @@ const (
 	harmless   verdict = "harmless"
 )
 
-// judge opens the damaged file, reads all of it (or not), goes on writing, and returns an error if anything wrong comes
+// judge opens the corrupt file, reads all of it (or not), goes on writing, and returns an error if anything wrong comes
 // out of it unnoticed.
 func (s *specimen) judge(t *testing.T, damaged []byte, read bool) (v verdict, err error) {
 	t.Helper()
@@ -120,7 +120,7 @@ func (s *specimen) writeFirst(tr *tree.Tree, report tree.Report) (verdict, error
 		v = foundFirst
 	}
 	if v == harmless && len(report.Problems) > 0 {
-		// What was damaged is overwritten or gone, and nothing wrong came out of it.
+		// What was corrupt is overwritten or gone, and nothing wrong came out of it.
 		v = foundFirst
 	}
 	return v, err
@@ -206,9 +206,9 @@ func TestDamage(t *testing.T) {
 	size := len(s.bytes)
 	sector := func() int { return r.IntN(size/512) * 512 }
 	for _, tt := range []struct {
-		name   string
-		n      int
-		damage func(b []byte) string
+		name       string
+		n          int
+		corruption func(b []byte) string
 	}{
 		{"bit", cases(t, 2000), func(b []byte) string {
 			at, bit := r.IntN(size), r.IntN(8)
@@ -247,7 +247,7 @@ func TestDamage(t *testing.T) {
 			verdicts := map[verdict]int{}
 			for i := range tt.n {
 				b := bytes.Clone(s.bytes)
-				what := tt.damage(b)
+				what := tt.corruption(b)
 				v, err := s.judge(t, b, i%3 > 0)
 				if err != nil {
 					t.Fatalf("%s: %v\n%s", what, err, firstDifference(s.bytes, b))
@@ -280,7 +280,8 @@ func TestDuplicateMetaPage(t *testing.T) {
 	}
 }
 
-// A row whose key was damaged is damage, not absent: also for a transaction that looks for it before it has read anything.
+// A row whose key was corrupt is corruption, not absent: also for a transaction that looks for it before it has read
+// anything.
 func TestDamagedKeyIsNotAbsent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "tree")
 	tr := open(t, path, tree.Options{})
@@ -310,7 +311,7 @@ func TestDamagedKeyIsNotAbsent(t *testing.T) {
 	}
 }
 
-// A row whose damaged key lies behind the table's end does not end the table: the next leaf has more of its rows.
+// A row whose corrupt key lies behind the table's end does not end the table: the next leaf has more of its rows.
 func TestDamagedKeyDoesNotEndTheTable(t *testing.T) {
 	s := specimenFrom(t, rand.New(rand.NewPCG(1, 2))) // this seed produces the key below
 	last := append([]byte{1}, key(4, 1334)...)        // the last key of a leaf; bbolt's choice of page varies between runs

@@ -70,7 +70,7 @@ func image64K(t testing.TB, synced bool) (image []byte, end int, wrote []record)
 	return image, end, a.wrote
 }
 
-// verdict is what Check says of a damaged image.
+// verdict is what Check says of a corrupt image.
 type verdict struct {
 	corrupt *ulog.CorruptError
 	cut     bool // told as a torn tail
