@@ -198,9 +198,9 @@ func (d *deadStore) CancelAction(id string) error {
 func TestErrors(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	st := &deadStore{fakeStore: newStore(), groups: []storage.ErrorGroup{
-		{Queue: "mail", Text: "other errors", Group: 0, Count: 3, First: at, Last: at, Sample: 9},
-		{Queue: "mail", Text: "SMTP ‹n›", Group: 7, Count: 187, First: at, Last: at.Add(time.Hour), Sample: 5},
-		{Queue: "mail", Text: "no \xff", Group: 5, Count: 3, First: at, Last: at, Sample: 6},
+		{Queue: "mail", Text: "other errors", ErrorClass: 0, Count: 3, First: at, Last: at, Sample: 9},
+		{Queue: "mail", Text: "SMTP ‹n›", ErrorClass: 7, Count: 187, First: at, Last: at.Add(time.Hour), Sample: 5},
+		{Queue: "mail", Text: "no \xff", ErrorClass: 5, Count: 3, First: at, Last: at, Sample: 6},
 	}}
 	s := &admin.Server{}
 	s.Attach(st)
@@ -233,7 +233,7 @@ func (d *deadStore) Messages(_ context.Context, _ []byte, state storage.MessageS
 }
 
 func TestMessages(t *testing.T) {
-	st := &deadStore{fakeStore: newStore(), groups: []storage.ErrorGroup{{Queue: "mail", Text: "SMTP ‹n›", Group: 7, Count: 187}}}
+	st := &deadStore{fakeStore: newStore(), groups: []storage.ErrorGroup{{Queue: "mail", Text: "SMTP ‹n›", ErrorClass: 7, Count: 187}}}
 	s := &admin.Server{}
 	s.Attach(st)
 	const path = "/api/v1/queues/mail/messages?state=dead"
@@ -254,8 +254,8 @@ func TestMessages(t *testing.T) {
 		"":                                {},
 		"&id=5,6":                         {IDs: []uint64{5, 6}},
 		"&filter=timeout":                 {Text: "timeout"},
-		"&error=SMTP+%E2%80%B9n%E2%80%BA": {Group: 7, HasGroup: true},
-		"&error=SMTP+99":                  {Group: 7, HasGroup: true, Error: "SMTP 99"}, // only those with this text
+		"&error=SMTP+%E2%80%B9n%E2%80%BA": {ErrorClass: 7, HasErrorClass: true},
+		"&error=SMTP+99":                  {ErrorClass: 7, HasErrorClass: true, Error: "SMTP 99"}, // only those with this text
 	} {
 		talk(t, s, []request{{"GET", path + query, "", 200, ".*"}})
 		if !reflect.DeepEqual(st.asked.Filter, want) {
@@ -268,7 +268,7 @@ func TestMessages(t *testing.T) {
 func TestErrorsByTheThousand(t *testing.T) {
 	st := &deadStore{fakeStore: newStore()}
 	for i := range 10_000 {
-		st.groups = append(st.groups, storage.ErrorGroup{Queue: "mail", Text: "error", Group: uint64(i), Count: int64(1 + i*7919%10_000)})
+		st.groups = append(st.groups, storage.ErrorGroup{Queue: "mail", Text: "error", ErrorClass: uint64(i), Count: int64(1 + i*7919%10_000)})
 	}
 	s := &admin.Server{}
 	s.Attach(st)
@@ -299,7 +299,7 @@ func TestErrorsByTheThousand(t *testing.T) {
 }
 
 func TestActions(t *testing.T) {
-	st := &deadStore{fakeStore: newStore(), groups: []storage.ErrorGroup{{Queue: "mail", Text: "SMTP ‹n›", Group: 7, Count: 187}, {Queue: "mail", Text: "", Group: 8}}}
+	st := &deadStore{fakeStore: newStore(), groups: []storage.ErrorGroup{{Queue: "mail", Text: "SMTP ‹n›", ErrorClass: 7, Count: 187}, {Queue: "mail", Text: "", ErrorClass: 8}}}
 	s := &admin.Server{}
 	s.Attach(st)
 	const path = "/api/v1/queues/mail/actions"
@@ -319,11 +319,11 @@ func TestActions(t *testing.T) {
 		{`{"do": "redrive", "ids": [5, 18446744073709551615]}`, with(func(r *storage.ActionRequest) { r.Filter.IDs = []uint64{5, 1<<64 - 1} })},
 		{`{"do": "move", "to": "late", "filter": {"text": "timeout"}}`, with(func(r *storage.ActionRequest) { r.To, r.Filter.Text = "late", "timeout" })},
 		{`{"do": "delete", "filter": {"error": "SMTP ‹n›", "failed_until_ms": 1000}}`, with(func(r *storage.ActionRequest) {
-			r.Do, r.Filter = storage.Delete, storage.MessageFilter{Group: 7, HasGroup: true, Until: time.UnixMilli(1000)}
+			r.Do, r.Filter = storage.Delete, storage.MessageFilter{ErrorClass: 7, HasErrorClass: true, Until: time.UnixMilli(1000)}
 		})},
 		{`{"do": "release"}`, with(func(r *storage.ActionRequest) { r.Do, r.State = storage.Release, storage.Reserved })},
 		{`{"do": "move", "state": "ready", "to": "late"}`, with(func(r *storage.ActionRequest) { r.State, r.To = storage.Ready, "late" })},
-		{`{"do": "redrive", "filter": {"error": ""}}`, with(func(r *storage.ActionRequest) { r.Filter = storage.MessageFilter{Group: 8, HasGroup: true} })},
+		{`{"do": "redrive", "filter": {"error": ""}}`, with(func(r *storage.ActionRequest) { r.Filter = storage.MessageFilter{ErrorClass: 8, HasErrorClass: true} })},
 	} {
 		st.asked = storage.ActionRequest{}
 		talk(t, s, []request{{"POST", path, tt.body, 202, started}})

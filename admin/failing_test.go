@@ -334,8 +334,8 @@ func TestErrorsNeedTheSeePermission(t *testing.T) {
 
 // Groups that an earlier release stored without their status codes coexist with new ones.
 func TestErrorFiltersAcrossReleases(t *testing.T) {
-	groups := []storage.ErrorGroup{{Queue: "mail", Text: "HTTP 404 job ‹n›", Group: 4}, {Queue: "mail", Text: "HTTP 503 job ‹n›", Group: 5},
-		{Queue: "mail", Text: "HTTP ‹n› job ‹n›", Group: 9}}
+	groups := []storage.ErrorGroup{{Queue: "mail", Text: "HTTP 404 job ‹n›", ErrorClass: 4}, {Queue: "mail", Text: "HTTP 503 job ‹n›", ErrorClass: 5},
+		{Queue: "mail", Text: "HTTP ‹n› job ‹n›", ErrorClass: 9}}
 	for _, tt := range []struct {
 		groups      int
 		error, want string
@@ -348,7 +348,7 @@ func TestErrorFiltersAcrossReleases(t *testing.T) {
 		st, s := &deadStore{fakeStore: newStore(), groups: groups[:tt.groups]}, &admin.Server{}
 		s.Attach(st)
 		askBody(t, s, "POST", "/api/v1/queues/mail/actions", fmt.Sprintf(`{"do": "redrive", "filter": {"error": %q}}`, tt.error))
-		if f := st.asked.Filter; fmt.Sprintf("%d %d %q", f.Group, f.MoreGroups, f.Error) != tt.want {
+		if f := st.asked.Filter; fmt.Sprintf("%d %d %q", f.ErrorClass, f.MoreErrorClasses, f.Error) != tt.want {
 			t.Errorf("%q among %d groups: %+v, want %s", tt.error, tt.groups, f, tt.want)
 		}
 	}

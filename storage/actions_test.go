@@ -46,12 +46,12 @@ func TestActionsRedriveAndDelete(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	group := groups[slices.IndexFunc(groups, func(g storage.ErrorGroup) bool { return g.Text == "timeout" })].Group
+	group := groups[slices.IndexFunc(groups, func(g storage.ErrorGroup) bool { return g.Text == "timeout" })].ErrorClass
 	_, err = s.StartAction(t.Context(), storage.ActionRequest{Queue: "q", State: storage.Dead, Expect: 29})
 	if e, ok := errors.AsType[*storage.ChangedError](err); !ok || e.Now != 30 {
 		t.Errorf("an action that expects 29 of 30 got %v", err)
 	}
-	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", To: "other", State: storage.Dead, Filter: storage.MessageFilter{Group: group, HasGroup: true}, Expect: 10}); r.Done != 10 || r.Error != "" || r.Left != 0 || r.Failed != 0 {
+	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", To: "other", State: storage.Dead, Filter: storage.MessageFilter{ErrorClass: group, HasErrorClass: true}, Expect: 10}); r.Done != 10 || r.Error != "" || r.Left != 0 || r.Failed != 0 {
 		t.Errorf("redrive of one error group: got %+v, want 10 done, none left or failed, and no error", r)
 	}
 	if got := drain(t, s, "other"); len(got) != 10 || got[1] != "m3" {

@@ -314,7 +314,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		// These describe a failure. Group is the number that dead letters with similar errors share.
 		msg.Error = optional.Error
 		msg.Died = timeFromUnixMilli(optional.Died)
-		msg.Group = optional.Group
+		msg.ErrorClass = optional.ErrorClass
 		msg.LastWorker = optional.LastWorker()
 
 		// These describe the message group, which the producer has chosen.

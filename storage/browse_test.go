@@ -48,7 +48,7 @@ func TestMessagesOfEveryState(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	timeout := groups[slices.IndexFunc(groups, func(g storage.ErrorGroup) bool { return g.Text == "timeout" })].Group
+	timeout := groups[slices.IndexFunc(groups, func(g storage.ErrorGroup) bool { return g.Text == "timeout" })].ErrorClass
 	for _, tt := range []struct {
 		name  string
 		state storage.MessageState
@@ -66,8 +66,8 @@ func TestMessagesOfEveryState(t *testing.T) {
 		{"text of nothing", storage.Reserved, storage.MessageFilter{Text: "ace-4"}, ""},
 		{"error", storage.Dead, storage.MessageFilter{Error: "time"}, "mail"},
 		{"error that only the body has", storage.Dead, storage.MessageFilter{Error: "mail"}, ""},
-		{"group", storage.Dead, storage.MessageFilter{Group: timeout, HasGroup: true}, "mail"},
-		{"group, not dead", storage.Ready, storage.MessageFilter{HasGroup: true}, ""},
+		{"group", storage.Dead, storage.MessageFilter{ErrorClass: timeout, HasErrorClass: true}, "mail"},
+		{"group, not dead", storage.Ready, storage.MessageFilter{HasErrorClass: true}, ""},
 		{"until long ago", storage.Dead, storage.MessageFilter{Until: time.Now().Add(-time.Hour)}, ""},
 		{"until now", storage.Dead, storage.MessageFilter{Until: time.Now().Add(time.Hour)}, "user 7 mail"},
 		{"until, not dead", storage.Delayed, storage.MessageFilter{Until: time.Now().Add(time.Hour)}, ""},
@@ -97,7 +97,7 @@ func TestMessageByItsID(t *testing.T) {
 	near := func(a, b time.Time) bool { return a.Sub(b).Abs() < time.Minute }
 	for id, want := range []func(m *storage.Message) bool{
 		1: func(m *storage.Message) bool {
-			return m.State == storage.Dead && near(m.Died, now) && near(m.First, now) && near(m.Last, now) && m.Group != 0 && m.Deliveries == 1
+			return m.State == storage.Dead && near(m.Died, now) && near(m.First, now) && near(m.Last, now) && m.ErrorClass != 0 && m.Deliveries == 1
 		},
 		3: func(m *storage.Message) bool {
 			h := m.Holder

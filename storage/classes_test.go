@@ -89,7 +89,7 @@ func TestErrorClasses(t *testing.T) {
 			for limit, want := range map[int64]string{8: "{[{Sync 2} { 1} {PaymentSync 1}] false}", 5: "{[{Sync 1}] true}"} {
 				groups, err := k.s.ErrorClasses(k.Context(), q, state, limit)
 				k.ok(err)
-				k.wantPrinted(state.String(), groups[storage.RetryGroupOf("refused")], want)
+				k.wantPrinted(state.String(), groups[storage.RetryErrorClass("refused")], want)
 			}
 		})
 	}

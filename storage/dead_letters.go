@@ -14,7 +14,7 @@ import (
 // ErrorGroup summarizes the dead letters of a queue whose errors differ only in numbers, IDs and paths.
 type ErrorGroup struct {
 	Queue, Text string
-	Group       uint64
+	ErrorClass  uint64
 	Count       int64
 	First, Last time.Time // when the first and the last of them died
 	Sample      uint64    // id of one of them
@@ -115,18 +115,18 @@ func (s *Store) ErrorGroups(name []byte, fn func(ErrorGroup)) error {
 // errorGroupOf converts a stored error group of the named queue to the form that listings show.
 func errorGroupOf(queueName string, group *schema.ErrorGroup) ErrorGroup {
 	text := group.Text
-	if group.Group == 0 {
+	if group.ErrorClass == 0 {
 		text = "other errors"
 	}
 
 	return ErrorGroup{
-		Queue:  queueName,
-		Text:   text,
-		Group:  group.Group,
-		Count:  int64(group.Count),
-		First:  time.UnixMilli(group.First),
-		Last:   time.UnixMilli(group.Last),
-		Sample: group.Sample,
+		Queue:      queueName,
+		Text:       text,
+		ErrorClass: group.ErrorClass,
+		Count:      int64(group.Count),
+		First:      time.UnixMilli(group.First),
+		Last:       time.UnixMilli(group.Last),
+		Sample:     group.Sample,
 	}
 }
 

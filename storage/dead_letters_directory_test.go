@@ -37,13 +37,13 @@ func folderWithDead(t *testing.T, saved int) (dir string) {
 	for id := range uint64(3) {
 		steps = append(steps, func() { put(t, c, "q", "x") }, func() {
 			died[id] = write(t, s, queue.Op{Kind: queue.KindBury, Queue: 2, ID: id + 2, Pri: 1024, Size: 1, Count: 1,
-				More: &queue.Fields{Died: 1, Group: id, Error: []byte("e"), GroupText: []byte("e")}}, "")
+				More: &queue.Fields{Died: 1, ErrorClass: id, Error: []byte("e"), ErrorClassText: []byte("e")}}, "")
 		})
 	}
 	steps = append(steps, func() {
 		write(t, s, queue.Op{Kind: queue.KindRedrive, Queue: 1, From: 2, ID: 2, Pri: 1024, Enqueued: 1, DiedAt: died[0], More: &queue.Fields{Stamp: 5}}, "x")
 	}, func() {
-		write(t, s, queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: 2, ID: 3, DiedAt: died[1], Group: 1}, "")
+		write(t, s, queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: 2, ID: 3, DiedAt: died[1], ErrorClass: 1}, "")
 	})
 	for i, step := range steps {
 		if i == saved {

@@ -139,7 +139,7 @@ func TestDeadLettersAndTheirGroups(t *testing.T) {
 		t.Errorf("largest error group: got %+v, want 4 timeouts in q with the sample %d", g, ids[4])
 	}
 	var got []uint64
-	all, _ := list(t, s, storage.Dead, storage.MessageFilter{Group: groups[0].Group, HasGroup: true}, 3)
+	all, _ := list(t, s, storage.Dead, storage.MessageFilter{ErrorClass: groups[0].ErrorClass, HasErrorClass: true}, 3)
 	for _, d := range all {
 		got = append(got, d.ID)
 	}
@@ -187,7 +187,7 @@ func TestManyErrorGroups(t *testing.T) {
 	}
 	sum, others := int64(0), int64(0)
 	for _, g := range groups {
-		if sum += g.Count; g.Group == 0 {
+		if sum += g.Count; g.ErrorClass == 0 {
 			others = g.Count
 		}
 	}

@@ -135,7 +135,7 @@ func (s *Store) deleteExpired(ctx context.Context, sweep expiredSweep) (deleted 
 // deleteExpiredOf runs sweep over the named queue, oldest first. It finds only what a checkpoint has written.
 func (sess *Session) deleteExpiredOf(ctx context.Context, name string, sweep expiredSweep) (deleted int, err error) {
 	change := bulkChange{
-		selection:  newSelection(name, Dead, MessageFilter{HasGroup: true, Group: queue.ExpiredGroup}),
+		selection:  newSelection(name, Dead, MessageFilter{HasErrorClass: true, ErrorClass: queue.ExpiredErrorClass}),
 		kind:       Delete,
 		reason:     queue.Expired,
 		diedBefore: sweep.diedBefore,

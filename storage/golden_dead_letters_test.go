@@ -28,8 +28,8 @@ func TestGoldenDeadLetters(t *testing.T) {
 			if string(d.Body) != body || string(d.Trace) != "trace "+body || string(d.Error) != "error of "+body {
 				t.Errorf("%s: got body %q, trace %q and error %q, want those of %q", name, d.Body, d.Trace, d.Error, body)
 			}
-			if d.Deliveries != 3 || d.Group != 5 {
-				t.Errorf("%s, %s: got %d deliveries and error class %d, want 3 and 5", name, body, d.Deliveries, d.Group)
+			if d.Deliveries != 3 || d.ErrorClass != 5 {
+				t.Errorf("%s, %s: got %d deliveries and error class %d, want 3 and 5", name, body, d.Deliveries, d.ErrorClass)
 			}
 			times := [3]int64{d.First.Unix(), d.Last.Unix(), d.Died.UnixMilli()}
 			if want := [3]int64{1700000000, 1700000060, goldenTime}; times != want {

@@ -81,7 +81,7 @@ func (r *modelRun) look(q string, limit int) error {
 // revive redrives the expired messages of a queue to the other one, or deletes them.
 func (r *modelRun) revive(op modelOp) error {
 	run := storage.ActionRequest{Queue: op.Queue, State: storage.Dead, Do: storage.Delete,
-		Filter: storage.MessageFilter{HasGroup: true, Group: queue.ExpiredGroup}}
+		Filter: storage.MessageFilter{HasErrorClass: true, ErrorClass: queue.ExpiredErrorClass}}
 	if op.N > 1 {
 		run.Do, run.To = storage.Redrive, map[string]string{"a": "b", "b": "a"}[op.Queue]
 	}

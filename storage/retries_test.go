@@ -55,7 +55,7 @@ func TestRetryGroupsMatchStoredMessages(t *testing.T) {
 				_, group := errorclass.Of([]byte(why))
 				r := []storage.ActionRequest{{Do: storage.Redrive}, {Do: storage.Delete}, {Do: storage.MarkDead}, {To: "other", KeepDue: true}}[n-13]
 				r.Queue, r.State, r.Expect = "q", storage.Delayed, retryCounts(t, s)[why]
-				r.Filter = storage.MessageFilter{Retrying: true, HasGroup: true, Group: group}
+				r.Filter = storage.MessageFilter{Retrying: true, HasErrorClass: true, ErrorClass: group}
 				before, _ := s.Queue(q)
 				a, err := s.StartAction(t.Context(), r)
 				if err != nil {

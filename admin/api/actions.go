@@ -182,7 +182,7 @@ func (a *actionRequest) addErrorGroupFilter(
 		return err
 	}
 
-	filter.HasGroup = true
+	filter.HasErrorClass = true
 	return nil
 }
 

@@ -197,10 +197,10 @@ func (c *jobClassLookup) searchSample(id errorGroupID) uint64 {
 
 	found, _ := c.req.cachedScan(key, func(scan *classScan) error {
 		filter := storage.MessageFilter{
-			Class:    c.wantedClass,
-			HasGroup: true,
-			Group:    id.group,
-			Retrying: c.state == storage.Delayed,
+			Class:         c.wantedClass,
+			HasErrorClass: true,
+			ErrorClass:    id.group,
+			Retrying:      c.state == storage.Delayed,
 		}
 
 		ctx := context.WithoutCancel(c.req.Context()) // other requests share the result

@@ -67,7 +67,7 @@ func (c *jobClassLookup) addClassesAndSample(row *errorGroupJSON) {
 func (r *request) addErrorGroups(page *pager[errorGroupJSON], name []byte, classes *jobClassLookup) error {
 	// The callback runs under the store's search lock, so it must neither block nor search the store.
 	return r.store.ErrorGroups(name, func(group storage.ErrorGroup) {
-		id := errorGroupID{queue: group.Queue, group: group.Group}
+		id := errorGroupID{queue: group.Queue, group: group.ErrorClass}
 		count, matches := classes.match(id, group.Text, group.Count)
 		if matches && r.mayListQueue(group.Queue) {
 			page.add(newErrorGroupRow(group, count))
@@ -86,7 +86,7 @@ func newErrorGroupRow(group storage.ErrorGroup, count int64) errorGroupJSON {
 		First:           group.First.UTC(),
 		Last:            group.Last.UTC(),
 		Sample:          group.Sample,
-		id:              errorGroupID{queue: group.Queue, group: group.Group},
+		id:              errorGroupID{queue: group.Queue, group: group.ErrorClass},
 		unfilteredCount: group.Count,
 	}
 }

@@ -37,9 +37,9 @@ func (e *errorMatcher) apply(filter *storage.MessageFilter, groupListTruncated b
 	}
 
 	// The filter takes the first group and the rest in separate fields.
-	filter.HasGroup = true
-	filter.Group = groups[0]
-	filter.MoreGroups = append(filter.MoreGroups, groups[1:]...)
+	filter.HasErrorClass = true
+	filter.ErrorClass = groups[0]
+	filter.MoreErrorClasses = append(filter.MoreErrorClasses, groups[1:]...)
 	filter.Error = e.literal
 }
 
@@ -110,14 +110,14 @@ func errorMatchers(store Store, name, errorText string) (matchers []errorMatcher
 		groupText := validUTF8(group.Text)
 		switch {
 		case groupText == errorText:
-			byGroupText.matchedGroups = append(byGroupText.matchedGroups, group.Group)
+			byGroupText.matchedGroups = append(byGroupText.matchedGroups, group.ErrorClass)
 		case storage.MatchesErrorPattern(groupText, errorText):
-			byPattern.matchedGroups = append(byPattern.matchedGroups, group.Group)
+			byPattern.matchedGroups = append(byPattern.matchedGroups, group.ErrorClass)
 		case groupText == maskedText, slices.Contains(legacyTexts, groupText):
-			byRawError.matchedGroups = append(byRawError.matchedGroups, group.Group)
+			byRawError.matchedGroups = append(byRawError.matchedGroups, group.ErrorClass)
 		}
 
-		if group.Group == otherErrorsGroup { // stands for the groups that did not fit in the list
+		if group.ErrorClass == otherErrorsGroup { // stands for the groups that did not fit in the list
 			groupListTruncated = true
 		}
 	})

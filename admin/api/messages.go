@@ -222,7 +222,7 @@ func (r *request) parseMessageSelection(
 		return state, filter, nil
 	}
 
-	filter.HasGroup = true // selects an error group: the messages that failed with the same error
+	filter.HasErrorClass = true // selects an error group: the messages that failed with the same error
 	if state != storage.Dead && !filter.Retrying {
 		err := errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")
 		return state, filter, badRequest{err}

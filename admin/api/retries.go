@@ -82,7 +82,7 @@ func (l *retryList) addQueue(queue string) {
 	}
 
 	for _, group := range groups {
-		id := errorGroupID{queue: queue, group: group.Group}
+		id := errorGroupID{queue: queue, group: group.ErrorClass}
 		count, ok := l.classes.match(id, group.Text, group.Count)
 		if !ok {
 			continue
@@ -127,7 +127,7 @@ func newRetryGroupRow(queue string, retries storage.RetryGroup, count int64) ret
 
 	return retryGroupJSON{
 		RetryGroup: fields,
-		id:         errorGroupID{queue: queue, group: retries.Group},
+		id:         errorGroupID{queue: queue, group: retries.ErrorClass},
 		total:      retries.Count,
 	}
 }
@@ -156,24 +156,24 @@ func parseStateFilter(name string, filter storage.MessageFilter) (storage.Messag
 // addRetryErrorFilter makes filter select the retries of a group, or those that have a literal error. The group need
 // not be listed, because groups come and go as their messages are delivered.
 func addRetryErrorFilter(store Store, queue, errorText string, filter *storage.MessageFilter) {
-	filter.HasGroup = true
+	filter.HasErrorClass = true
 
 	groups, _ := store.RetryGroups([]byte(queue))
 	var legacyGroups []uint64 // the groups that differ only by host name, which an earlier release listed as errorText
 	for _, group := range groups {
 		if validUTF8(group.Text) == errorText {
-			filter.Group = group.Group
+			filter.ErrorClass = group.ErrorClass
 			return
 		}
 
 		textWithoutHosts := storage.EarlierErrorTexts(validUTF8(group.Text))[0]
 		if textWithoutHosts == errorText {
-			legacyGroups = append(legacyGroups, group.Group)
+			legacyGroups = append(legacyGroups, group.ErrorClass)
 		}
 	}
 
-	filter.MoreGroups = append(filter.MoreGroups, legacyGroups...)
-	filter.Group = storage.RetryGroupOf(errorText)
+	filter.MoreErrorClasses = append(filter.MoreErrorClasses, legacyGroups...)
+	filter.ErrorClass = storage.RetryErrorClass(errorText)
 
 	// A group's text has its variable parts masked already, so masking changes only a literal error.
 	isLiteral := storage.ErrorText(errorText) != errorText

@@ -56,7 +56,7 @@ func buryRow(row *queue.Row, op *queue.Op, errorGroup uint64) {
 
 	row.More = row.More.With(op.More)
 	if row.More != nil {
-		row.More.Group = errorGroup
+		row.More.ErrorClass = errorGroup
 	}
 }
 
@@ -136,7 +136,7 @@ func (c *errorGroupCounts) readGroup(queueNum uint32, groupID uint64) (schema.Er
 	key := schema.ErrorGroupKey(queueNum, groupID)
 	value, found, err := c.tx.Get(schema.Errors, key)
 	if err != nil || !found {
-		return schema.ErrorGroup{Queue: queueNum, Group: groupID}, err
+		return schema.ErrorGroup{Queue: queueNum, ErrorClass: groupID}, err
 	}
 
 	return schema.DecodeErrorGroup(key, value)
@@ -149,9 +149,9 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 	}
 
 	if wasDead := op.DiedAt != 0; wasDead {
-		err = c.removeDeadLetter(op.Source(), op.Group)
+		err = c.removeDeadLetter(op.Source(), op.ErrorClass)
 	}
-	return op.Group, err
+	return op.ErrorClass, err
 }
 
 // addDeadLetter counts the message that op buries in its error group, the summary of a queue's dead letters with
@@ -159,20 +159,20 @@ func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 // the catch-all group.
 func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (groupID uint64, err error) {
 	fields := optionalFieldsOrZero(op.More)
-	errorClass := fields.Group
+	errorClass := fields.ErrorClass
 	diedAt := fields.Died
 
 	group, err := c.getOrCatchAll(op.Queue, errorClass)
 	if err != nil {
 		return 0, err
 	}
-	groupID = group.Group
+	groupID = group.ErrorClass
 
 	if group.Count == 0 {
 		c.groupsPerQueue[op.Queue]++
 		group.First = diedAt
 		if groupID != catchAllGroup {
-			group.Text = string(fields.GroupText)
+			group.Text = string(fields.ErrorClassText)
 		}
 	}
 
@@ -194,7 +194,7 @@ func (c *errorGroupCounts) getOrCatchAll(queueNum uint32, groupID uint64) (*sche
 		return nil, err
 	}
 
-	isNewClass := errorGroup.Count == 0 && errorGroup.Group != catchAllGroup && groupID != queue.ExpiredGroup
+	isNewClass := errorGroup.Count == 0 && errorGroup.ErrorClass != catchAllGroup && groupID != queue.ExpiredErrorClass
 	if isNewClass && c.groupsPerQueue[queueNum] >= queue.MaxErrorGroups {
 		return c.get(queueNum, catchAllGroup)
 	}

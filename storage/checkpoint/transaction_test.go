@@ -95,7 +95,7 @@ func (h *history) bury(group uint64) {
 		return
 	}
 	h.write(queue.Op{Kind: queue.KindBury, Queue: m.Queue, ID: m.ID, Pri: m.Pri, Size: m.Size, Count: 3, Due: m.Due, Expire: m.Expire,
-		More: &queue.Fields{Died: now + int64(h.lsn), Group: group, Error: fmt.Appendf(nil, "error %d", group), GroupText: []byte("error")}}, nil)
+		More: &queue.Fields{Died: now + int64(h.lsn), ErrorClass: group, Error: fmt.Appendf(nil, "error %d", group), ErrorClassText: []byte("error")}}, nil)
 	of := h.groups[m.Queue]
 	if of[group] == 0 && len(of) >= 256 {
 		group = 0
@@ -114,7 +114,7 @@ func (h *history) leaveGroup(m *message) {
 
 func (h *history) redrive(m *message, to uint32) {
 	op := queue.Op{Kind: queue.KindRedrive, Queue: to, From: m.Queue, ID: m.ID, Pri: m.Pri, Count: m.Deliveries, Enqueued: m.Enqueued, Due: m.Due,
-		DiedAt: m.Died, Group: m.group, More: &queue.Fields{Stamp: h.nextID, Back: now}}
+		DiedAt: m.Died, ErrorClass: m.group, More: &queue.Fields{Stamp: h.nextID, Back: now}}
 	h.nextID++
 	if m.Died != 0 {
 		h.leaveGroup(m)
@@ -146,7 +146,7 @@ func (h *history) step() {
 	case 8:
 		if m := h.take(&h.dead); m != nil {
 			h.leaveGroup(m)
-			h.write(queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: m.Queue, ID: m.ID, DiedAt: m.Died, Group: m.group}, nil)
+			h.write(queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: m.Queue, ID: m.ID, DiedAt: m.Died, ErrorClass: m.group}, nil)
 		}
 	case 9:
 		if m := h.take(&h.live); m != nil {
@@ -305,8 +305,8 @@ func TestBatchesHaveTheDeadLetters(t *testing.T) {
 				if m == nil || m.Queue != num {
 					t.Fatalf("queue %d has the dead letter %+v, want none at %v", num, row, k)
 				}
-				if m.group != row.More.Group || !bytes.Equal(m.Body, row.Body) {
-					t.Fatalf("dead letter %d has group %d and body %q, want %d and %q", row.ID, row.More.Group, row.Body, m.group, m.Body)
+				if m.group != row.More.ErrorClass || !bytes.Equal(m.Body, row.Body) {
+					t.Fatalf("dead letter %d has group %d and body %q, want %d and %q", row.ID, row.More.ErrorClass, row.Body, m.group, m.Body)
 				}
 				if row.Deliveries != 3 {
 					t.Fatalf("dead letter %d has %d deliveries, want 3", row.ID, row.Deliveries)
@@ -320,7 +320,7 @@ func TestBatchesHaveTheDeadLetters(t *testing.T) {
 			from, done = got.Next, got.Done
 		}
 		counts := make(map[uint64]int)
-		err := f.ErrorGroups(num, func(g *schema.ErrorGroup) { counts[g.Group] = int(g.Count) })
+		err := f.ErrorGroups(num, func(g *schema.ErrorGroup) { counts[g.ErrorClass] = int(g.Count) })
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -44,12 +44,12 @@ func (ix *Index) ProposeOutcome(outcome Dying) Op {
 }
 
 // markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without
-// the mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
+// the mark, it looks like an expected release. No message keeps ErrorClassText, so releases 1.2 to 1.5 ignore it.
 func (ix *Index) markFailure(op *Op, reason string) {
 	if op.More == nil {
 		op.More = new(Fields)
 	}
-	op.More.GroupText = []byte(reason)
+	op.More.ErrorClassText = []byte(reason)
 }
 
 // releaseFailure returns the error with which a job failed, given the record that released it for a retry. The result
@@ -60,10 +60,10 @@ func releaseFailure(op *Op) []byte {
 		return nil
 	}
 
-	// If the worker gave no error, markFailure has put the server's own reason in GroupText. It borrows that field
+	// If the worker gave no error, markFailure has put the server's own reason in ErrorClassText. It borrows that field
 	// because older versions ignore it here.
-	if len(fields.GroupText) > 0 {
-		return fields.GroupText
+	if len(fields.ErrorClassText) > 0 {
+		return fields.ErrorClassText
 	}
 
 	// A message that is only suspected of having crashed its worker has not failed.

@@ -11,20 +11,22 @@ import (
 // ExpiredError is the error of a dead letter that has expired.
 const ExpiredError = "expired"
 
-// ExpiredGroup is the error class of those dead letters, and is part of the log's format. No class has a text with a
-// line break, so a job whose worker reports the error "expired" is in another one.
-var ExpiredGroup = errorclass.Hash([]byte(ExpiredError + "\n"))
+// ExpiredErrorClass is the error class of those dead letters, and is part of the log's format. No class has a text with
+// a line break, so a job whose worker reports the error "expired" is in another one.
+var ExpiredErrorClass = errorclass.Hash([]byte(ExpiredError + "\n"))
 
 // HasExpired reports whether r is a dead letter that has expired.
-func (r *Row) HasExpired() bool { return r.Died != 0 && r.More != nil && r.More.Group == ExpiredGroup }
+func (r *Row) HasExpired() bool {
+	return r.Died != 0 && r.More != nil && r.More.ErrorClass == ExpiredErrorClass
+}
 
 // buriesExpired reports whether op makes an expired message a dead letter.
 func (op *Op) buriesExpired() bool {
-	return op.Kind == KindBury && op.More != nil && op.More.Group == ExpiredGroup
+	return op.Kind == KindBury && op.More != nil && op.More.ErrorClass == ExpiredErrorClass
 }
 
 // takesExpired reports whether op redrives or discards a dead letter that has expired.
-func (op *Op) takesExpired() bool { return op.DiedAt != 0 && op.Group == ExpiredGroup }
+func (op *Op) takesExpired() bool { return op.DiedAt != 0 && op.ErrorClass == ExpiredErrorClass }
 
 // ProposeExpiry returns the Op for a message from TakeExpired. It makes the message a dead letter, unless the message
 // is to be deleted at once or the disk has no space to spare.
@@ -37,7 +39,7 @@ func (ix *Index) ProposeExpiry(msg *Message, diskHasSpace bool) Op {
 	ix.stats.countExpiry(msg, ix.now)
 
 	op := ix.proposeBury(Dying{msg: msg, error: []byte(ExpiredError)})
-	op.More.Group = ExpiredGroup
+	op.More.ErrorClass = ExpiredErrorClass
 	return op
 }
 

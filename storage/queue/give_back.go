@@ -87,8 +87,9 @@ func withWaitEnded(errorText []byte) []byte {
 	return slices.Concat(errorText[:numberAt], []byte{min(match[1][0], lastButOne)}, []byte(" at 0"), match[2])
 }
 
-// RetryGroupOf is errorclass.Of for a retry. A job that was given back is listed under that reason, not an earlier error.
-func RetryGroupOf(errorText []byte) (text []byte, group uint64) {
+// RetryErrorClass is errorclass.Of for a retry. A job that was given back is listed under that reason, not an earlier
+// error.
+func RetryErrorClass(errorText []byte) (text []byte, group uint64) {
 	if reason, _ := GiveBackNote(errorText); reason != nil {
 		return errorclass.Of(reason)
 	}

@@ -165,7 +165,7 @@ func (ix *Index) describeRetry(fields *Fields, receipt uint64, next *NextRun) {
 	fields.setRetriedReceipt(receipt)
 
 	if len(next.Error) > 0 {
-		fields.GroupText = next.Error
+		fields.ErrorClassText = next.Error
 		fields.Class = next.Class[:min(len(next.Class), maxClass)]
 		fields.Next = ix.now
 	}
@@ -195,7 +195,7 @@ func (op *Op) HandledFailure() *Fields {
 	case op.Kind == KindRemove:
 		return op.More
 	case op.Kind == KindRelease && op.More != nil && op.More.Next != 0:
-		return &Fields{Died: op.More.Next, Error: op.More.GroupText, Class: op.More.Class}
+		return &Fields{Died: op.More.Next, Error: op.More.ErrorClassText, Class: op.More.Class}
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ func DeadKey(queueNum uint32, died, id uint64) []byte {
 // ErrorGroup counts the dead letters of a queue that have the same error class.
 type ErrorGroup struct {
 	Queue       uint32
-	Group       uint64 // 0 is the catch-all group
+	ErrorClass  uint64 // 0 is the catch-all group
 	Count       uint64 // of dead letters
 	First, Last int64  // Unix ms when the first and the last of them died
 	Sample      uint64 // id of the last one; it may have left the group
@@ -44,8 +44,8 @@ func DecodeErrorGroup(key, value []byte) (ErrorGroup, error) {
 	}
 
 	group := ErrorGroup{
-		Queue: binary.BigEndian.Uint32(key),
-		Group: binary.BigEndian.Uint64(key[queueNumberLen:]),
+		Queue:      binary.BigEndian.Uint32(key),
+		ErrorClass: binary.BigEndian.Uint64(key[queueNumberLen:]),
 	}
 
 	d := decoder{rest: value}

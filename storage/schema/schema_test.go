@@ -33,7 +33,7 @@ var messages = []struct {
 	{"delayed", message(queue.Row{Flags: 1<<32 - 1, Deliveries: 1<<32 - 1, Due: 1700000005000, Expire: 1700000060000})},
 	{"with fields", message(queue.Row{Flags: 4, More: &queue.Fields{Lease: 30000, Trace: []byte("t1")}})},
 	{"came back", message(queue.Row{Expire: 1700000060000, More: &queue.Fields{Stamp: 99, Back: 1700000050000, First: 1, Last: 2}})},
-	{"dead", message(queue.Row{Deliveries: 5, Died: 17, More: &queue.Fields{Died: 1700000061000, Group: 1<<64 - 1, Error: []byte("no route")}})},
+	{"dead", message(queue.Row{Deliveries: 5, Died: 17, More: &queue.Fields{Died: 1700000061000, ErrorClass: 1<<64 - 1, Error: []byte("no route")}})},
 	{"at the back", message(queue.Row{Expire: 1700000060000, More: &queue.Fields{Position: 300}})},
 	{"in a group", message(queue.Row{More: &queue.Fields{GroupName: "tenant", GroupHash: queue.HashGroup("tenant"), GroupLimit: 3}})},
 	{"holding", message(queue.Row{Due: 1700000005000,
@@ -68,7 +68,7 @@ func TestRowsGolden(t *testing.T) {
 	q := schema.Queue{Num: 7, Name: "mail", PurgedID: 2, Totals: queue.Totals{Enqueued: 10, Acked: 1, Purged: 2, Expired: 3,
 		Live: 3, Dead: 1, Bytes: 300}, Sweep: true}
 	add("queue", schema.QueueKey(q.Num), schema.AppendQueue(nil, &q))
-	add("error group", schema.ErrorGroupKey(group.Queue, group.Group), schema.AppendErrorGroup(nil, &group))
+	add("error group", schema.ErrorGroupKey(group.Queue, group.ErrorClass), schema.AppendErrorGroup(nil, &group))
 	add("settings", schema.SettingsKey(false, []byte("mail")), nil)
 	add("settings, prefix", schema.SettingsKey(true, []byte("mail.")), nil)
 	add("base", schema.BaseKey, schema.AppendBase(nil, &schema.Base{NextID: 5, NextQueue: 6, Receipts: 7, Epochs: []queue.Epoch{{Number: 2, Nonce: 3, LSN: 4}},
@@ -79,7 +79,7 @@ func TestRowsGolden(t *testing.T) {
 	golden.Equal(t, "rows.golden", []byte(b.String()))
 }
 
-var group = schema.ErrorGroup{Queue: 7, Group: 1 << 63, Count: 300, First: 1700000000000, Last: 1700000060000, Sample: 9, Text: "order ‹n› failed"}
+var group = schema.ErrorGroup{Queue: 7, ErrorClass: 1 << 63, Count: 300, First: 1700000000000, Last: 1700000060000, Sample: 9, Text: "order ‹n› failed"}
 
 func TestRowsRoundTrip(t *testing.T) {
 	for _, m := range messages {
@@ -101,7 +101,7 @@ func TestRowsRoundTrip(t *testing.T) {
 			}
 		}
 	}
-	got, err := schema.DecodeErrorGroup(schema.ErrorGroupKey(group.Queue, group.Group), schema.AppendErrorGroup(nil, &group))
+	got, err := schema.DecodeErrorGroup(schema.ErrorGroupKey(group.Queue, group.ErrorClass), schema.AppendErrorGroup(nil, &group))
 	if err != nil || got != group {
 		t.Errorf("got %+v, %v, want %+v", got, err, group)
 	}

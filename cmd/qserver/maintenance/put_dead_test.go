@@ -58,7 +58,7 @@ func writeDeadLetters(write func(queue.Op, string) uint64) {
 	}
 	bury := func(id uint64) uint64 {
 		return write(queue.Op{Kind: queue.KindBury, Queue: 1, ID: id, Pri: 1024, Size: 1, Count: 3,
-			More: &queue.Fields{Error: []byte("no route to host\nmore"), Group: 5, GroupText: []byte("no route to host")}}, "")
+			More: &queue.Fields{Error: []byte("no route to host\nmore"), ErrorClass: 5, ErrorClassText: []byte("no route to host")}}, "")
 	}
 	redrive := func(id, died uint64, to uint32, body string) {
 		write(queue.Op{Kind: queue.KindRedrive, Queue: to, From: 1, ID: id, Pri: 1024, Enqueued: at, DiedAt: died, More: &queue.Fields{Stamp: 90}}, body)
@@ -71,7 +71,7 @@ func writeDeadLetters(write func(queue.Op, string) uint64) {
 	bury(1)
 	redrive(2, bury(2), 2, "redriven")
 	redrive(3, bury(3), 1, "redriven and purged")
-	write(queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: 1, ID: 4, DiedAt: bury(4), Group: 5}, "")
+	write(queue.Op{Kind: queue.KindDiscard, Reason: queue.Deleted, Queue: 1, ID: 4, DiedAt: bury(4), ErrorClass: 5}, "")
 	five := bury(5)
 	write(queue.Op{Kind: queue.KindPurge, Queue: 1, ID: 99}, "")
 	redrive(5, five, 1, "redriven after the purge")
