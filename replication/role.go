@@ -8,8 +8,8 @@ const (
 	FollowPath  = "/api/v1/follow"
 )
 
-// HandOverTimeout is the default limit for each of the two waits of a switchover.
-const HandOverTimeout = 10 * time.Second
+// SwitchoverTimeout is the default limit for each of the two waits of a switchover.
+const SwitchoverTimeout = 10 * time.Second
 
 // RoleAnswer is the JSON response of PromotePath and FollowPath. After a promotion, LSN is that of the new epoch's
 // first record. For FollowPath, it is that of the last record that the server had before the change.

@@ -32,7 +32,7 @@ func (k *keyTest) listLive() (all []storage.Message) {
 	for _, state := range []storage.MessageState{storage.Reserved, storage.Ready, storage.Delayed} {
 		some, _ := list(k.T, k.s, state, storage.MessageFilter{}, 100)
 		for _, m := range some {
-			m.Holder = nil
+			m.ReservedBy = nil
 			all = append(all, m)
 		}
 	}

@@ -353,7 +353,7 @@ func (r *actionRun) isLastPassOfRound() bool { return r.Pass%passesPerRound == p
 // advanceToNextPass moves the cursor to the start of the next pass.
 func (r *actionRun) advanceToNextPass() {
 	r.Pass++
-	r.At = checkpoint.Place{}
+	r.At = checkpoint.SortKey{}
 }
 
 // runPass applies the action to the remaining messages of the current pass, which is a scan of one state. r.Pass counts
@@ -499,13 +499,13 @@ func (r *actionRun) beginStepLocked() {
 // releasing the lock in between.
 //
 // It does nothing if r is nil, as for a change that belongs to no action.
-func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.Place) {
+func (r *actionRun) endStepLocked(sess *Session, moved int, next checkpoint.SortKey) {
 	if r == nil {
 		return
 	}
 
 	// A saved zero would make a resumed action start over, so save a position past every message instead.
-	if next == (checkpoint.Place{}) {
+	if next == (checkpoint.SortKey{}) {
 		next.Order = math.MaxUint64
 	}
 

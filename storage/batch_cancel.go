@@ -306,7 +306,7 @@ func (sess *Session) removeCanceledIn(
 	change.match = func(row *queue.Row) bool { return row.More != nil && batches.has(row.More.Batch) }
 	change.onlyCanceled = true
 
-	var at checkpoint.Place
+	var at checkpoint.SortKey
 	for done := false; !done && ctx.Err() == nil; {
 		// Stop at the last member, rather than at the end of a long queue.
 		if batchIDs = s.skipBatchesWithoutMembers(batchIDs, name); len(batchIDs) == 0 {

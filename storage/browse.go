@@ -54,7 +54,7 @@ func (s *Store) Messages(
 	}
 
 	// The cursor is the sort key at which the page starts, such as "1024.57".
-	var from checkpoint.Place
+	var from checkpoint.SortKey
 	if after != "" {
 		if _, err := fmt.Sscanf(after, "%d.%d", &from.Order, &from.ID); err != nil {
 			return page, ErrBadPage
@@ -69,14 +69,14 @@ func (s *Store) Messages(
 // listPage returns up to limit of the messages that sel selects, starting at the sort key `from`. If more may follow,
 // page.Next is the cursor of the next page.
 func (s *Store) listPage(
-	ctx context.Context, sel selection, from checkpoint.Place, limit int,
+	ctx context.Context, sel selection, from checkpoint.SortKey, limit int,
 ) (page MessagePage, err error) {
 	// Make a text search count the unreadable bodies in sel.findings. A listing also needs the position of each match.
 	sel.enableMatchDetails(ctx)
 	sel.findings.locatesMatches = true
 
 	// Reserved messages are listed from memory, with their receipt as Order. All others come from the tree on disk.
-	var next checkpoint.Place
+	var next checkpoint.SortKey
 	if sel.state == Reserved {
 		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
 	} else {
@@ -103,8 +103,8 @@ func (s *Store) addFindingsToPage(page *MessagePage, sel *selection) {
 }
 
 // formatPageCursor returns the cursor of the page that starts at key, such as "1024.57", or "" if key is zero.
-func formatPageCursor(key checkpoint.Place) string {
-	if key == (checkpoint.Place{}) {
+func formatPageCursor(key checkpoint.SortKey) string {
+	if key == (checkpoint.SortKey{}) {
 		return ""
 	}
 	return fmt.Sprintf("%d.%d", key.Order, key.ID)
@@ -113,13 +113,13 @@ func formatPageCursor(key checkpoint.Place) string {
 // listFromTree fills page with up to limit selected messages from the tree on disk. It starts at the sort key `from`,
 // and returns the key at which the next page starts, or zero after the last page. sel.state must not be Reserved.
 func (s *Store) listFromTree(
-	page *MessagePage, sel *selection, from checkpoint.Place, limit int,
-) (next checkpoint.Place, err error) {
+	page *MessagePage, sel *selection, from checkpoint.SortKey, limit int,
+) (next checkpoint.SortKey, err error) {
 	// Write the recent changes to the tree, and get the number under which it stores the queue.
 	name := []byte(sel.queue)
 	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
 	if err != nil {
-		return checkpoint.Place{}, err
+		return checkpoint.SortKey{}, err
 	}
 
 	// The query covers one lane, which is the queue's list of messages in this state.
@@ -134,7 +134,7 @@ func (s *Store) listFromTree(
 		query.Bytes = pageBytesLeft             // about the most bytes to return
 		found, treeVersion, err := s.searchQueue(name, query, &sel.filter)
 		if err != nil {
-			return checkpoint.Place{}, err
+			return checkpoint.SortKey{}, err
 		}
 
 		page.Searched += found.Searched         // messages examined, whether or not they matched
@@ -147,10 +147,10 @@ func (s *Store) listFromTree(
 			pageBytesLeft -= int64(len(row.Body))
 		})
 		if err != nil {
-			return checkpoint.Place{}, err
+			return checkpoint.SortKey{}, err
 		}
 		if found.Done {
-			return checkpoint.Place{}, nil
+			return checkpoint.SortKey{}, nil
 		}
 
 		pageFull := len(page.Messages) >= limit || pageBytesLeft <= 0

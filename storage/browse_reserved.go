@@ -12,7 +12,7 @@ import (
 // reservedMessage is a copy of a reserved message, taken under the index lock for use without it.
 type reservedMessage struct {
 	row    queue.Row
-	holder Holder
+	holder WorkerInfo
 	msg    *queue.Message
 	src    bodySource
 }
@@ -22,7 +22,7 @@ func (s *Store) copyReservedLocked(reservation *queue.Reservation) reservedMessa
 	msg := reservation.Msg
 	reserved := reservedMessage{row: msg.Row(), msg: msg, src: s.loader.bodySourceLocked(msg)}
 
-	reserved.holder = Holder{
+	reserved.holder = WorkerInfo{
 		Client:  reservation.Client(),
 		Since:   s.ix.Since(reservation),
 		Lease:   s.ix.LeaseLeft(reservation),
@@ -60,7 +60,7 @@ func (h *reservedMessage) truncateBody(maxBytes int) {
 // message converts the copy to the Message that listings show, including the worker that holds it.
 func (h *reservedMessage) message() Message {
 	msg := messageOf(Reserved, &h.row)
-	msg.Holder = &h.holder
+	msg.ReservedBy = &h.holder
 	return msg
 }
 

@@ -100,20 +100,20 @@ func TestMessageByItsID(t *testing.T) {
 			return m.State == storage.Dead && near(m.Died, now) && near(m.First, now) && near(m.Last, now) && m.ErrorClass != 0 && m.Deliveries == 1
 		},
 		3: func(m *storage.Message) bool {
-			h := m.Holder
+			h := m.ReservedBy
 			return m.State == storage.Reserved && near(m.Expires, now.Add(time.Hour)) && string(m.Trace) == "trace-3" && near(h.Since, now) && h.Receipt != 0 &&
 				h.Lease > 50*time.Second && h.Lease <= time.Minute
 		},
 		4: func(m *storage.Message) bool { return m.State == storage.Delayed && near(m.Due, now.Add(time.Hour)) },
 		6: func(m *storage.Message) bool {
-			return m.State == storage.Ready && near(m.Enqueued, now) && m.Flags == 5 && m.Priority == 8 && m.Due.IsZero() && m.Holder == nil && string(m.Body) == "first"
+			return m.State == storage.Ready && near(m.Enqueued, now) && m.Flags == 5 && m.Priority == 8 && m.Due.IsZero() && m.ReservedBy == nil && string(m.Body) == "first"
 		},
 	} {
 		if want == nil {
 			continue
 		}
 		if m, err := s.Message(q, uint64(id), 100); err != nil || m.ID != uint64(id) || !want(&m) {
-			t.Errorf("message %d: %+v, %+v, %v", id, m, m.Holder, err)
+			t.Errorf("message %d: %+v, %+v, %v", id, m, m.ReservedBy, err)
 		}
 	}
 	for _, tt := range []struct {

@@ -46,7 +46,7 @@ func (sess *Session) DeleteDead(name []byte, id uint64) error {
 	sel := newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}})
 	change := bulkChange{selection: sel, kind: Delete, reason: queue.Deleted}
 
-	var cursor checkpoint.Place
+	var cursor checkpoint.SortKey
 	for {
 		deleted, next, done, err := sess.runBulkStep(&change, cursor, limit)
 		if err != nil {
@@ -194,7 +194,7 @@ func (sess *Session) expireDeadBefore(ctx context.Context, name string, diedBefo
 		diedBefore: diedBefore,
 	}
 
-	var cursor checkpoint.Place
+	var cursor checkpoint.SortKey
 	for ctx.Err() == nil {
 		_, next, done, err := sess.runBulkStep(&change, cursor, messagesPerStep)
 		if err != nil {

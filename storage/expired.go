@@ -141,7 +141,7 @@ func (sess *Session) deleteExpiredOf(ctx context.Context, name string, sweep exp
 		diedBefore: sweep.diedBefore,
 	}
 
-	var cursor checkpoint.Place
+	var cursor checkpoint.SortKey
 	for ctx.Err() == nil && sweep.needed() {
 		count, next, done, err := sess.runBulkStep(&change, cursor, messagesPerStep)
 		deleted += count

@@ -72,11 +72,11 @@ func (s *Store) findOriginals(
 	ctx context.Context, name []byte, candidates []apitypes.ImportCandidate,
 ) ([]apitypes.ImportResult, error) {
 	results := make([]apitypes.ImportResult, len(candidates))
-	wanted := make([]checkpoint.Place, len(candidates))
+	wanted := make([]checkpoint.SortKey, len(candidates))
 	for i, candidate := range candidates {
 		results[i] = apitypes.ImportMissing
 		order := queue.OrderOf(queue.HashGroup(candidate.Group), candidate.Priority)
-		wanted[i] = checkpoint.Place{Order: order, ID: candidate.ID}
+		wanted[i] = checkpoint.SortKey{Order: order, ID: candidate.ID}
 	}
 
 	// After this checkpoint, the tree has a row for every message, even a reserved one.

@@ -133,7 +133,7 @@ func (s *Store) findUnburied(name, dedupID []byte, checksum uint32) (unburied, e
 	query := checkpoint.LaneRange{
 		Queue: num,
 		Lane:  queue.LaneDelayed,
-		From:  checkpoint.Place{Order: due},
+		From:  checkpoint.SortKey{Order: due},
 		Until: due,
 		Match: func(row *queue.Row) bool { return bulk.UpdateCRC(0, crc32.IEEETable, row.Body) == checksum },
 		Rows:  1,

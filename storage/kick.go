@@ -12,7 +12,7 @@ type kickCursor struct {
 	queue        uint32
 	state        MessageState
 	lastAddedLSN uint64 // LSN of the last record that may have added one
-	resumeAt     checkpoint.Place
+	resumeAt     checkpoint.SortKey
 }
 
 // emptyStepsPerCheckpoint is the number of steps that move nothing after which a kick runs a checkpoint.
@@ -108,8 +108,8 @@ func (s *Store) lastAddedLSNLocked(state MessageState) uint64 {
 // kickFrom makes up to maxMessages of a queue's dead or delayed messages ready, as chosen by state. It reads them from
 // disk in small steps, starting at cursor, and returns the position at which it stopped.
 func (sess *Session) kickFrom(
-	name []byte, state MessageState, cursor checkpoint.Place, maxMessages int,
-) (moved int, next checkpoint.Place, err error) {
+	name []byte, state MessageState, cursor checkpoint.SortKey, maxMessages int,
+) (moved int, next checkpoint.SortKey, err error) {
 	allInState := newSelection(string(name), state, MessageFilter{}.ForRedrive(state))
 	makeReady := bulkChange{selection: allInState, kind: Redrive, to: string(name)}
 
@@ -148,11 +148,11 @@ func (sess *Session) kickFrom(
 }
 
 // skipAlreadyDue moves a cursor among the delayed messages, which are sorted by due time, past those that are due.
-func (sess *Session) skipAlreadyDue(cursor checkpoint.Place) checkpoint.Place {
+func (sess *Session) skipAlreadyDue(cursor checkpoint.SortKey) checkpoint.SortKey {
 	dueMS := cursor.Order
 	nowMS := uint64(sess.Now().UnixMilli())
 	if dueMS <= nowMS {
-		return checkpoint.Place{} // runBulkStep then starts at the first message that is not due yet
+		return checkpoint.SortKey{} // runBulkStep then starts at the first message that is not due yet
 	}
 	return cursor
 }

@@ -158,10 +158,10 @@ func (s *Store) settingsFitLocked(scope settings.Scope) bool {
 	return s.catalogBytesLocked() < limit
 }
 
-// maxReservations returns the limit on the reservations of all sessions, in units of queue.SlotBytes. It is large
+// maxReservations returns the limit on the reservations of all sessions, in units of queue.UnitBytes. It is large
 // enough for one session to reach MaxHeld with plain reservations.
 func (o *Options) maxReservations() int64 {
-	unitsInMemory := o.Memory / queue.SlotBytes
+	unitsInMemory := o.Memory / queue.UnitBytes
 	maxPerSession := int64(min(o.MaxHeld, math.MaxInt32)) // capped so that doubling cannot overflow
 	return max(unitsInMemory, 2*maxPerSession)
 }

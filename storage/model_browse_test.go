@@ -93,9 +93,9 @@ func (r *modelRun) revive(op modelOp) error {
 
 func (m *modelMessage) differs(got *storage.Message, state storage.MessageState) error {
 	same := got.ID == m.id && got.State == state && string(got.Body) == m.body && got.Size == len(m.body) && got.Flags == m.flags && got.Priority == m.pri &&
-		got.Deliveries == m.deliveries && string(got.Error) == m.err && (got.Holder != nil) == (state == storage.Reserved) &&
+		got.Deliveries == m.deliveries && string(got.Error) == m.err && (got.ReservedBy != nil) == (state == storage.Reserved) &&
 		got.GroupName == m.group && got.GroupLimit == m.limit && got.Key == m.key
-	if h := got.Holder; h != nil {
+	if h := got.ReservedBy; h != nil {
 		same = same && h.Receipt == m.receipt && (h.Lease == 0) == m.leaseEnd.IsZero()
 	}
 	if same {
@@ -103,7 +103,7 @@ func (m *modelMessage) differs(got *storage.Message, state storage.MessageState)
 	}
 	body := len(got.Body)
 	got.Body = nil
-	return fmt.Errorf("got %+v, holder %+v, body of %d bytes; want it %s, %+v", got, got.Holder, body, state, m)
+	return fmt.Errorf("got %+v, holder %+v, body of %d bytes; want it %s, %+v", got, got.ReservedBy, body, state, m)
 }
 
 // run does something with the messages of a state, or those of a class:

@@ -141,7 +141,7 @@ func (s *Store) previewFromCounters(
 			part := *sel
 			part.state = state
 			pageSize := max(tally.Samples, messagesPerStep)
-			page, _ := s.listPage(ctx, part, checkpoint.Place{}, pageSize)
+			page, _ := s.listPage(ctx, part, checkpoint.SortKey{}, pageSize)
 			tally.candidates[state] = page.Messages
 		}
 	}
@@ -205,7 +205,7 @@ func (t *previewTally) needsSamples(state MessageState) bool {
 
 // add counts a message. It also keeps it as a candidate for the preview's sample messages, if more are needed and the
 // search has returned its body. holder returns the worker, and is called only for a reserved message.
-func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Holder) {
+func (t *previewTally) add(state MessageState, row *queue.Row, holder func() WorkerInfo) {
 	t.states[state]++
 	t.matches++
 	isFirstInField := t.fields.add(row.ID)
@@ -218,7 +218,7 @@ func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Hol
 
 	msg := messageOf(state, row)
 	if state == Reserved {
-		msg.Holder = new(holder())
+		msg.ReservedBy = new(holder())
 	}
 	t.candidates[state] = append(t.candidates[state], msg)
 	t.candidateBytes[state] += msg.Size
@@ -236,7 +236,7 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 		state, _ = s.stateLocked(sel.queue, searched, row)
 	}
 
-	holderIfReserved := func() Holder {
+	holderIfReserved := func() WorkerInfo {
 		q := s.existingQueueLocked([]byte(sel.queue))
 		return s.copyReservedLocked(s.ix.HeldMessage(q, row.ID)).holder
 	}

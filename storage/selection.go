@@ -263,7 +263,7 @@ func (sel *selection) maxSearched() int64 {
 
 // laneRange returns the query that finds the selected messages on disk, starting at the sort key `from`. It covers one
 // lane: a queue's ready, delayed or dead messages. The caller sets the limits on what is returned.
-func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
+func (sel *selection) laneRange(queueNum uint32, from checkpoint.SortKey, now time.Time) checkpoint.LaneRange {
 	query := checkpoint.LaneRange{
 		Queue:       queueNum,
 		Lane:        lanes[sel.state],
@@ -301,11 +301,11 @@ func (sel *selection) laneRange(queueNum uint32, from checkpoint.Place, now time
 }
 
 // startOfLane is the lowest sort key of any lane.
-var startOfLane checkpoint.Place
+var startOfLane checkpoint.SortKey
 
 // firstKeyDueAfter returns the lowest sort key that a delayed message can have if it is due after t.
-func firstKeyDueAfter(t time.Time) checkpoint.Place {
-	return checkpoint.Place{Order: uint64(t.UnixMilli()) + 1}
+func firstKeyDueAfter(t time.Time) checkpoint.SortKey {
+	return checkpoint.SortKey{Order: uint64(t.UnixMilli()) + 1}
 }
 
 // narrowRangeToGroup limits a range of ready messages to one message group, whose sort keys (Order) are adjacent. query
@@ -314,7 +314,7 @@ func narrowRangeToGroup(query checkpoint.LaneRange, groupName string) checkpoint
 	group := keyRangeOfGroup(queue.HashGroup(groupName))
 	query.Until = group.Until
 	if query.From.Order < group.From {
-		query.From = checkpoint.Place{Order: group.From}
+		query.From = checkpoint.SortKey{Order: group.From}
 	}
 	return query
 }

@@ -94,7 +94,7 @@ func (sel *selection) tallyReserved(messages []reservedMessage) {
 		reserved := &messages[i]
 		sel.classTally.add(reserved.row.ID)
 		if sel.previewTally != nil {
-			sel.previewTally.add(Reserved, &reserved.row, func() Holder { return reserved.holder })
+			sel.previewTally.add(Reserved, &reserved.row, func() WorkerInfo { return reserved.holder })
 		}
 	}
 }

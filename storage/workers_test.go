@@ -83,8 +83,8 @@ func TestWorkers(t *testing.T) {
 		compare("at first", []storage.Worker{wantIdle, wantHolds, wantWaits}, wantGone)
 		for _, h := range wantHolds.Held {
 			m, err := s.Message([]byte(h.Queue), h.ID, 0)
-			if want := (storage.Holder{Client: who("holds"), Since: h.Since, Lease: h.Lease, Receipt: h.Receipt}); err != nil || *m.Holder != want {
-				t.Errorf("message %d is held by %+v, %v; want %+v", h.ID, m.Holder, err, want)
+			if want := (storage.WorkerInfo{Client: who("holds"), Since: h.Since, Lease: h.Lease, Receipt: h.Receipt}); err != nil || *m.ReservedBy != want {
+				t.Errorf("message %d is held by %+v, %v; want %+v", h.ID, m.ReservedBy, err, want)
 			}
 		}
 		if st, _ := s.Queue([]byte("q0")); st.Working != 2 || st.Reserved != 2 {

@@ -52,8 +52,8 @@ func (r *request) messageToJSON(msg *storage.Message) apitypes.Message {
 		BatchResult: storage.BatchStatusToJSON(msg.BatchResult),
 	}
 
-	if holder := msg.Holder; holder != nil {
-		result.Holder = &apitypes.Holder{
+	if holder := msg.ReservedBy; holder != nil {
+		result.ReservedBy = &apitypes.WorkerInfo{
 			Address: validUTF8(holder.Address),
 			User:    validUTF8(holder.User),
 			Name:    validUTF8(holder.Name),

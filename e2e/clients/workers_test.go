@@ -247,7 +247,7 @@ func testWorkerLogin(t *testing.T, queue string, command []string, enqueue func(
 	if err := json.Unmarshal(s.Fetch(t, "/api/v1/queues/"+queue+"/messages?state=reserved"), &list); err != nil || len(list.Messages) != 1 {
 		t.Fatalf("got %+v, %v, want one reserved job", list, err)
 	}
-	if h := list.Messages[0].Holder; h.User != "ann" || (time.Duration(h.LeaseMS)*time.Millisecond).Round(time.Hour) != 2*time.Hour {
+	if h := list.Messages[0].ReservedBy; h.User != "ann" || (time.Duration(h.LeaseMS)*time.Millisecond).Round(time.Hour) != 2*time.Hour {
 		t.Errorf("the job is held by %+v, want ann with a lease of two hours", h)
 	}
 	finishJob(t, done)

@@ -7,31 +7,31 @@ import (
 
 // Message describes a stored message. See schemas/Message in the OpenAPI spec.
 type Message struct {
-	ID         uint64    `json:"id"`
-	State      string    `json:"state"`
-	Priority   uint32    `json:"priority"`
-	Flags      uint32    `json:"flags"`
-	Deliveries uint32    `json:"deliveries"`
-	Enqueued   time.Time `json:"enqueued"`
-	Due        time.Time `json:"due,omitzero"`
-	Expires    time.Time `json:"expires,omitzero"`
-	First      time.Time `json:"first_delivery,omitzero"`
-	Last       time.Time `json:"last_delivery,omitzero"`
-	Trace      string    `json:"trace,omitempty"`
-	Group      string    `json:"group,omitempty"`
-	GroupLimit string    `json:"group_limit,omitempty"` // the limit set on the message itself
-	Key        string    `json:"key,omitempty"`
-	LeaseMS    int64     `json:"lease_ms,omitempty"` // the lease set on the message itself
-	Error      string    `json:"error,omitempty"`
-	Died       time.Time `json:"died,omitzero"`
-	LastWorker string    `json:"last_worker,omitempty"`
-	Holder     *Holder   `json:"holder,omitempty"`
-	Size       int       `json:"size"`
-	Job        *Job      `json:"job,omitempty"`
-	Match      *Match    `json:"match,omitempty"` // with a search or a text filter
-	Preview    string    `json:"preview"`
-	Body       string    `json:"body,omitempty"`
-	Base64     []byte    `json:"body_base64"`
+	ID         uint64      `json:"id"`
+	State      string      `json:"state"`
+	Priority   uint32      `json:"priority"`
+	Flags      uint32      `json:"flags"`
+	Deliveries uint32      `json:"deliveries"`
+	Enqueued   time.Time   `json:"enqueued"`
+	Due        time.Time   `json:"due,omitzero"`
+	Expires    time.Time   `json:"expires,omitzero"`
+	First      time.Time   `json:"first_delivery,omitzero"`
+	Last       time.Time   `json:"last_delivery,omitzero"`
+	Trace      string      `json:"trace,omitempty"`
+	Group      string      `json:"group,omitempty"`
+	GroupLimit string      `json:"group_limit,omitempty"` // the limit set on the message itself
+	Key        string      `json:"key,omitempty"`
+	LeaseMS    int64       `json:"lease_ms,omitempty"` // the lease set on the message itself
+	Error      string      `json:"error,omitempty"`
+	Died       time.Time   `json:"died,omitzero"`
+	LastWorker string      `json:"last_worker,omitempty"`
+	ReservedBy *WorkerInfo `json:"holder,omitempty"`
+	Size       int         `json:"size"`
+	Job        *Job        `json:"job,omitempty"`
+	Match      *Match      `json:"match,omitempty"` // with a search or a text filter
+	Preview    string      `json:"preview"`
+	Body       string      `json:"body,omitempty"`
+	Base64     []byte      `json:"body_base64"`
 
 	Batch       string       `json:"batch,omitempty"`        // of a member, while the batch is unfinished
 	BatchID     uint64       `json:"batch_id,omitempty"`     // of a member, even afterwards
@@ -50,8 +50,8 @@ type Match struct {
 	Text  string `json:"text"` // a short, printable excerpt
 }
 
-// Holder is the client that has reserved a message.
-type Holder struct {
+// WorkerInfo is the client that has reserved a message.
+type WorkerInfo struct {
 	Address string `json:"address"`
 	User    string `json:"user,omitempty"`
 	Name    string `json:"name,omitempty"`

@@ -124,7 +124,7 @@ func TestClockWithTwoNodesLeft(t *testing.T) {
 		avoidTicks()
 		if g.leader() == right && g.logged(tookOffice) == elections+1 { // the other has not led yet
 			node, _ := right.now()
-			g.require(node.HandOver(wrong.at))
+			g.require(node.TransferLeadership(wrong.at))
 		}
 		g.leader().putExpiring("job", time.Hour, 0) // a duplicate
 		g.wantTimedJobs(timedJobs{ready: 1, delayed: 1})
@@ -216,7 +216,7 @@ func TestClockOfFollowerAfterSuspend(t *testing.T) {
 		woken, _ := followers[0].now()
 		woken.Clock().SetMajority(time.Now().Add(-2*time.Hour), time.Now())
 		node, _ := leader.now()
-		g.require(node.HandOver(followers[0].at))
+		g.require(node.TransferLeadership(followers[0].at))
 		g.leader().putExpiring("job", time.Hour, 0)
 		time.Sleep(4 * time.Second)
 		g.wantTimedJobs(timedJobs{ready: 1})
@@ -238,7 +238,7 @@ func TestClockBehindWithoutMajority(t *testing.T) {
 		}
 		if leader := g.leader(); leader == g.all[0] {
 			node, _ := leader.now()
-			g.require(node.HandOver(g.all[1].at))
+			g.require(node.TransferLeadership(g.all[1].at))
 		}
 		time.Sleep(3 * time.Second)
 		g.leader().putExpiring("job", time.Hour, 0)
@@ -272,7 +272,7 @@ func TestClockAheadAtStart(t *testing.T) {
 		}
 		if leader := g.leader(); leader != wrong {
 			node, _ := leader.now()
-			g.require(node.HandOver(wrong.at))
+			g.require(node.TransferLeadership(wrong.at))
 		}
 		g.leader().putExpiring("job", time.Hour, 0) // a duplicate
 		g.wantTimedJobs(timedJobs{ready: 1, delayed: 1})

@@ -107,7 +107,7 @@ var faults = []struct {
 	{"the leader hands over", func(g *group) func() {
 		node, _ := g.leader().now()
 		if node != nil {
-			if err := node.HandOver(""); err != nil {
+			if err := node.TransferLeadership(""); err != nil {
 				g.t.Logf("not handed over: %v", err)
 			}
 		}

@@ -56,7 +56,7 @@ func (c copied) lead(m *member) {
 	c.agree()
 	if leader := c.leader(); leader != m {
 		node, _ := leader.now()
-		if err := node.HandOver(m.at); err != nil {
+		if err := node.TransferLeadership(m.at); err != nil {
 			c.t.Fatal(err)
 		}
 	}

@@ -149,7 +149,7 @@ func TestOrderedGroupsThroughLeaderChanges(t *testing.T) {
 				m.start()
 			} else {
 				node, _ := m.now()
-				g.require(node.HandOver(""))
+				g.require(node.TransferLeadership(""))
 			}
 			g.whole()
 		}

@@ -208,10 +208,10 @@ func (n *Node) learnLeaderChanges() {
 	}
 }
 
-// giveWay is HandOver for a leader that has a fault, which makes the change an unplanned one.
+// giveWay is TransferLeadership for a leader that has a fault, which makes the change an unplanned one.
 func (n *Node) giveWay(address string) error {
 	n.history.raise(&n.history.gaveWayIn, n.raft.Load().CurrentTerm())
-	err := n.HandOver(address)
+	err := n.TransferLeadership(address)
 
 	if err != nil && n.Leads() { // its term may yet end with a planned transfer
 		n.history.mu.Lock()

@@ -24,10 +24,10 @@ func TestEveryNodeCountsEachLeaderChange(t *testing.T) {
 		unplanned int64
 		change    func(g *group, leader, a, b *member)
 	}{
-		{"a transfer", 0, func(g *group, leader, a, _ *member) { g.require(leader.running().HandOver(a.at)) }},
+		{"a transfer", 0, func(g *group, leader, a, _ *member) { g.require(leader.running().TransferLeadership(a.at)) }},
 		{"a transfer that a node misses", 0, func(g *group, leader, a, b *member) {
 			g.wires.set(true, b.links(true, true)...)
-			g.require(leader.running().HandOver(a.at))
+			g.require(leader.running().TransferLeadership(a.at))
 		}},
 		{"the leader is frozen", 1, func(_ *group, leader, _, _ *member) { leader.freeze() }},
 		{"the same node is elected again", 1, func(g *group, leader, a, b *member) {

@@ -167,7 +167,8 @@ func (n *Node) Add(ctx context.Context, address string) error {
 }
 
 // Remove takes a member out of the cluster. The leader can't remove itself, and a working majority must remain. After
-// an error that wraps storage.ErrUnknownOutcome the change may still take effect; the same holds for Add and HandOver.
+// an error that wraps storage.ErrUnknownOutcome the change may still take effect; the same holds for Add and
+// TransferLeadership.
 func (n *Node) Remove(address string) error {
 	if !n.servingAsLeader.Load() {
 		return ErrNotLeader

@@ -105,7 +105,7 @@ func TestRestoredNode(t *testing.T) {
 				for range tt.elections {
 					for old := g.leader(); g.leader() == old; time.Sleep(time.Second) {
 						node, _ := old.now()
-						t.Log("leadership transfer:", node.HandOver(""))
+						t.Log("leadership transfer:", node.TransferLeadership(""))
 					}
 				}
 				forgotten, later := slices.Repeat([]string{"forgotten"}, 30), slices.Repeat([]string{"later"}, tt.later)

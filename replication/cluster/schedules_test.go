@@ -140,7 +140,7 @@ func (s *schedule) step(rng *rand.Rand) {
 		if node, _ := leader.now(); node != nil {
 			to := oneOf(rng, "", oneOf(rng, leader.links(false, true)...).to)
 			g.note("%s transfers leadership to %q", leader.at, to)
-			s.tasks.Go(func() { g.note("the transfer from %s returns %v", leader.at, node.HandOver(to)) })
+			s.tasks.Go(func() { g.note("the transfer from %s returns %v", leader.at, node.TransferLeadership(to)) })
 		}
 	default:
 		for _, m := range g.all {

@@ -230,7 +230,7 @@ func TestFollowerReportsLeaderAtConnectionLimit(t *testing.T) {
 				t.Errorf("%s is at its limit and %s leads: got %v", limited.at, leader.at, err)
 			}
 		}
-		g.require(leader.running().HandOver(m.at))
+		g.require(leader.running().TransferLeadership(m.at))
 		g.agree()
 		g.require(m.running().LeaderAccepts())
 	}, func(m *member) {
@@ -334,7 +334,7 @@ func TestFrozenFollowerHoldsNoRequests(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			before := leader.forwarded.requests.Load()
 			if followers[0].freeze(); deposed {
-				g.require(leader.running().HandOver(followers[1].at))
+				g.require(leader.running().TransferLeadership(followers[1].at))
 			}
 			time.Sleep(10 * time.Second)
 			if after := leader.forwarded.requests.Load(); before != 2 || after != 0 {

@@ -280,7 +280,7 @@ func TestTransferWithSlowFollower(t *testing.T) {
 				}
 				node, _ := leader.now()
 				done := make(chan error)
-				go func() { done <- node.HandOver(address) }()
+				go func() { done <- node.TransferLeadership(address) }()
 				if time.Sleep(300 * time.Millisecond); !slices.ContainsFunc(g.all, func(m *member) bool { n, _ := m.now(); return n != nil && n.Leads() }) {
 					t.Error("no node leads while the slow follower catches up")
 				}

@@ -111,7 +111,7 @@ func TestStalledSnapshotOfOldTermBlocksNoLeader(t *testing.T) {
 		node, _ := old.now()
 		deliver, err := node.DelaySnapshot()
 		g.require(err)
-		g.require(node.HandOver(next.at))
+		g.require(node.TransferLeadership(next.at))
 		g.leader()
 		go deliver(next.at, 1)
 		time.Sleep(time.Second)
@@ -128,7 +128,7 @@ func TestLateTransferStartsNoElection(t *testing.T) {
 		g, leader, target, _ := settledGroup(t)
 		node, _ := leader.now()
 		target.end(true)
-		if node.HandOver(target.at) == nil {
+		if node.TransferLeadership(target.at) == nil {
 			t.Fatal("the transfer succeeded")
 		}
 		g.leader()
@@ -156,7 +156,7 @@ func TestDeposedLeaderSendsNoEntries(t *testing.T) {
 			time.Sleep(400 * time.Millisecond)
 			g.store("third")
 			node, _ := old.now()
-			g.require(node.HandOver(next.at))
+			g.require(node.TransferLeadership(next.at))
 			g.store("fourth")
 			reconnect()
 			time.Sleep(time.Second)

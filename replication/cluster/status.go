@@ -18,7 +18,7 @@ import (
 	"qserver/replication/secretkey"
 )
 
-// A change takes n.roleMu, n.formatMu or n.membershipMu, so its caller must hold none of them. HandOver calls
+// A change takes n.roleMu, n.formatMu or n.membershipMu, so its caller must hold none of them. TransferLeadership calls
 // awaitLeader under n.roleMu.
 
 // Status is the JSON of /api/v1/cluster. Fields are added, never renamed.
@@ -442,7 +442,7 @@ func (n *Node) changeHere(ctx context.Context, request change) error {
 		if request.Address == n.Address {
 			return nil
 		}
-		if err := n.HandOver(request.Address); err != nil {
+		if err := n.TransferLeadership(request.Address); err != nil {
 			return err
 		}
 	default:

@@ -36,7 +36,7 @@ func (g *group) settle() {
 // makeLeader transfers leadership to m.
 func (g *group) makeLeader(m *member) {
 	if leader := g.leader(); leader != m {
-		g.require(leader.running().HandOver(m.at))
+		g.require(leader.running().TransferLeadership(m.at))
 	}
 	g.agree()
 }

@@ -40,7 +40,7 @@ func TestLeaderResumesAfterFailedTransfer(t *testing.T) {
 				var began time.Time
 				run(target, func() {
 					began = time.Now()
-					if node.HandOver(target.at) == nil {
+					if node.TransferLeadership(target.at) == nil {
 						t.Error("the transfer succeeded")
 					}
 				})
@@ -84,12 +84,12 @@ func TestTransferBackAfterRollingRestart(t *testing.T) {
 			m.start()
 			time.Sleep(2 * time.Second)
 		}
-		g.require(first.running().HandOver(second.at))
+		g.require(first.running().TransferLeadership(second.at))
 		restart(third)
-		g.require(second.running().HandOver(third.at))
+		g.require(second.running().TransferLeadership(third.at))
 		restart(second)
 		before := third.running().CurrentTerm()
-		g.require(third.running().HandOver(first.at))
+		g.require(third.running().TransferLeadership(first.at))
 		if elections := first.running().CurrentTerm() - before; elections != 1 {
 			t.Errorf("the transfer took %d elections", elections)
 		}

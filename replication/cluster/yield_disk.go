@@ -132,9 +132,9 @@ func (n *Node) yieldIfDiskIsSlow() {
 		return
 	}
 
-	handOvers := n.handOvers.Load()
+	transfers := n.transfers.Load()
 	n.yieldLeadership(verdict)
-	if n.handOvers.Load() != handOvers { // otherwise there was no successor, and no client has noticed
+	if n.transfers.Load() != transfers { // otherwise there was no successor, and no client has noticed
 		n.heldUp.startPause()
 	}
 }

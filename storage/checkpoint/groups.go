@@ -50,7 +50,7 @@ func (g *groupReader) budgetSpent() bool {
 // scan visits the rows of the queue's ready messages, starting at the position `from` and stopping before the group
 // whose hash is endHash. For a deleted row, visit receives a nil value.
 func (g *groupReader) scan(
-	from queue.ReadyPlace, endHash uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error,
+	from queue.ReadySortKey, endHash uint64, visit func(at queue.ReadySortKey, key, value []byte, size int) error,
 ) error {
 	visitKey := func(key, value []byte, size int) error {
 		order, _, err := schema.DecodeMessageKey(key)
@@ -59,7 +59,7 @@ func (g *groupReader) scan(
 		}
 
 		position := schema.PlaceInOrder(key) // the ID, unless the message was sent to the back of its queue
-		return visit(queue.ReadyPlace{Order: order, ID: position}, key, value, size)
+		return visit(queue.ReadySortKey{Order: order, ID: position}, key, value, size)
 	}
 
 	onLive := func(key, value []byte) error { return visitKey(key, value, len(value)) }
@@ -83,7 +83,7 @@ func groupStart(queueNum uint32, hash uint64) []byte {
 // Both the messages returned and the bytes skipped are limited. At either limit, collectRow sets rows.Next to the sort
 // key at which the next read resumes.
 func (g *groupReader) collectRow(
-	rows *queue.GroupRows, sortKey queue.ReadyPlace, key, value []byte, bytesRead int,
+	rows *queue.GroupRows, sortKey queue.ReadySortKey, key, value []byte, bytesRead int,
 ) error {
 	isTombstone := value == nil
 	if !isTombstone && g.hasEnough(rows) {
@@ -138,10 +138,10 @@ func (g *groupReader) hasEnough(rows *queue.GroupRows) bool {
 
 // spendSkipBudget ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
 // long run of deleted rows.
-func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, skipped queue.ReadyPlace, size int) {
+func (g *groupReader) spendSkipBudget(rows *queue.GroupRows, skipped queue.ReadySortKey, size int) {
 	g.limits.SkipBytes -= int64(rowScanOverhead + size)
 	if g.limits.SkipBytes <= 0 {
-		rows.Next = queue.ReadyPlace{Order: skipped.Order, ID: skipped.ID + 1} // the next read resumes after this row
+		rows.Next = queue.ReadySortKey{Order: skipped.Order, ID: skipped.ID + 1} // the next read resumes after this row
 	}
 }
 
@@ -152,7 +152,7 @@ func (g *groupReader) removalPending(key []byte) bool {
 }
 
 // hitLimit reports whether a limit has stopped the read of a group, which may therefore have more rows.
-func hitLimit(rows *queue.GroupRows) bool { return rows.Next != queue.ReadyPlace{} }
+func hitLimit(rows *queue.GroupRows) bool { return rows.Next != queue.ReadySortKey{} }
 
 // refill reads the next ready messages of each message group in g.read.Groups into that group's entry. If it runs out
 // of rows, bytes or time, it truncates the list to the groups that it has read, which always include the first.
@@ -174,7 +174,7 @@ func (g *groupReader) refill() error {
 func (g *groupReader) refillGroup(rows *queue.GroupRows) error {
 	// Messages are sorted by their group's hash, so this group ends where hash+1 begins.
 	hash := groupHashOf(rows.From.Order)
-	return g.scan(rows.From, hash+1, func(sortKey queue.ReadyPlace, key, value []byte, size int) error {
+	return g.scan(rows.From, hash+1, func(sortKey queue.ReadySortKey, key, value []byte, size int) error {
 		if err := g.collectRow(rows, sortKey, key, value, size); err != nil {
 			return err
 		}
@@ -201,7 +201,7 @@ func (g *groupReader) sweep() error {
 		state.skippedRows = 0
 
 		const firstPriority = 0
-		from := queue.ReadyPlace{Order: queue.OrderOf(state.seekHash, firstPriority)}
+		from := queue.ReadySortKey{Order: queue.OrderOf(state.seekHash, firstPriority)}
 		if err := g.scan(from, g.read.To, state.visitRow); err != nil {
 			return err
 		}
@@ -226,7 +226,7 @@ type groupSweep struct {
 
 // visitRow adds a row to the result for its message group, or skips it if enough of that group has been read. Rows
 // arrive sorted by their group's hash. Once the budget is spent, it stops the scan before the next group.
-func (s *groupSweep) visitRow(sortKey queue.ReadyPlace, key, value []byte, size int) error {
+func (s *groupSweep) visitRow(sortKey queue.ReadySortKey, key, value []byte, size int) error {
 	if hash := groupHashOf(sortKey.Order); hash != s.currentHash {
 		isFirstGroup := s.currentHash == 0
 		if !isFirstGroup && s.reader.budgetSpent() {

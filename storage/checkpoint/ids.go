@@ -27,7 +27,7 @@ func (f *File) Find(
 ) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	query := LaneRange{
 		Queue: queueNum,
-		From:  Place{Order: readyRange.From},
+		From:  SortKey{Order: readyRange.From},
 		Until: readyRange.Until,
 		IDs:   map[uint64]bool{id: true},
 		Rows:  1,
@@ -90,7 +90,7 @@ func rangeAtKey(query LaneRange, key []byte) LaneRange {
 
 // idSeeker returns the first place, not before at, where a wanted message may be stored. ok is false if there is
 // none.
-type idSeeker func(at Place) (next Place, ok bool)
+type idSeeker func(at SortKey) (next SortKey, ok bool)
 
 // newIDSeeker returns a function that tells a search for the messages in query.IDs where to look next. That function
 // takes the sort key (a Place) that the search has reached. It returns the next one worth reading, or false if none is
@@ -106,7 +106,7 @@ func (f *File) newIDSeeker(view *tree.View, query *LaneRange) (idSeeker, error) 
 		return nil, err
 	}
 
-	return func(from Place) (Place, bool) {
+	return func(from SortKey) (SortKey, bool) {
 		probe, hasProbe := nextUnindexedSortKey(query.Lane, ids, from)
 
 		// Return the probe or the next sort key from the index, whichever is lower.
@@ -123,24 +123,24 @@ func (f *File) newIDSeeker(view *tree.View, query *LaneRange) (idSeeker, error) 
 
 // nextUnindexedSortKey returns the next (priority, ID) to probe in a search for sortedIDs, starting at from. Only ready
 // messages need probing, because they may be missing from the ID index. ok is false if there is nothing to probe.
-func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from Place) (next Place, ok bool) {
+func nextUnindexedSortKey(lane queue.TreeLane, sortedIDs []uint64, from SortKey) (next SortKey, ok bool) {
 	if lane != queue.LaneReady || len(sortedIDs) == 0 {
-		return Place{}, false
+		return SortKey{}, false
 	}
 
 	priority := from.Order // includes the message group, if any
 
 	// Try the next wanted ID at this priority, or else the lowest one at the next priority.
 	if i, _ := slices.BinarySearch(sortedIDs, from.ID); i < len(sortedIDs) {
-		return Place{Order: priority, ID: sortedIDs[i]}, true
+		return SortKey{Order: priority, ID: sortedIDs[i]}, true
 	}
-	return Place{Order: priority + 1, ID: sortedIDs[0]}, true
+	return SortKey{Order: priority + 1, ID: sortedIDs[0]}, true
 }
 
 // indexedSortKeys looks up each message in the ID index, and returns their sort keys in ascending order. It omits those
 // that are not indexed, or not in the state that query.Lane selects (ready, delayed or dead).
-func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) ([]Place, error) {
-	var sortKeys []Place
+func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) ([]SortKey, error) {
+	var sortKeys []SortKey
 	for _, id := range ids {
 		key, err := f.keyByID(view, query.Queue, id)
 		if err != nil {
@@ -157,7 +157,7 @@ func (f *File) indexedSortKeys(view *tree.View, query *LaneRange, ids []uint64) 
 }
 
 // compareSortKeys orders two messages of one lane as the tree does: by Order, and then by ID.
-func compareSortKeys(a, b Place) int {
+func compareSortKeys(a, b SortKey) int {
 	if a.Order != b.Order {
 		return cmp.Compare(a.Order, b.Order)
 	}

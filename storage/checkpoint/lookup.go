@@ -9,7 +9,7 @@ import (
 // Lookup finds messages of a queue by their ID and order (see queue.OrderOf), whatever their state. Unlike Find, it
 // needs no search. It calls use with each one's index in wanted, unless the message is absent, purged or corrupt.
 // row.Body is valid only during the call. It stops at the first error of use, and needs no lock.
-func (f *File) Lookup(queueNum uint32, wanted []Place, use func(i int, row *queue.Row) error) error {
+func (f *File) Lookup(queueNum uint32, wanted []SortKey, use func(i int, row *queue.Row) error) error {
 	defer f.DropPages()
 
 	return f.View(func(view *tree.View) error {
@@ -41,7 +41,7 @@ func (f *File) Lookup(queueNum uint32, wanted []Place, use func(i int, row *queu
 }
 
 // lookupOne reads a message with its body. found is false if it is absent or purged, and after an error.
-func (f *File) lookupOne(view *tree.View, q *schema.Queue, place Place) (row queue.Row, found bool, err error) {
+func (f *File) lookupOne(view *tree.View, q *schema.Queue, place SortKey) (row queue.Row, found bool, err error) {
 	key, err := f.keyByID(view, q.Num, place.ID)
 	if err != nil {
 		return row, false, err

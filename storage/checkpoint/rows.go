@@ -38,9 +38,9 @@ func hasPurgedRows(q *schema.Queue) bool { return q.Sweep }
 const noPosition = 0
 
 // sortKeyOf returns the part of a valid message key that sorts the message within its lane.
-func sortKeyOf(key []byte) Place {
+func sortKeyOf(key []byte) SortKey {
 	order, _, _ := schema.DecodeMessageKey(key)
-	return Place{Order: order, ID: schema.PlaceInOrder(key)}
+	return SortKey{Order: order, ID: schema.PlaceInOrder(key)}
 }
 
 // laneStart returns the prefix, and thus a lower bound, of the keys of a queue's ready, delayed or dead messages.

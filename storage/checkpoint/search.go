@@ -17,10 +17,10 @@ const (
 	SearchBytes = 64 << 20
 )
 
-// Place is a message's sort key within its lane, which is sorted by Order and then by ID. Order is the result of
+// SortKey is a message's sort key within its lane, which is sorted by Order and then by ID. Order is the result of
 // queue.OrderOf in the ready lane, the due time (Unix ms) in the delayed lane, and the LSN of the burial in the
 // dead lane. For a ready message that has a position, the ID field holds that position.
-type Place struct {
+type SortKey struct {
 	Order uint64 `json:"Order"`
 	ID    uint64 `json:"ID"`
 }
@@ -30,8 +30,8 @@ type LaneRange struct {
 	Queue uint32
 	Lane  queue.TreeLane
 
-	From  Place  // the first one that may be returned
-	Until uint64 // the last Order
+	From  SortKey // the first one that may be returned
+	Until uint64  // the last Order
 
 	IDs   map[uint64]bool           // if not nil, only these messages
 	Match func(row *queue.Row) bool // if not nil, a further filter; row.Body is valid only during the call
@@ -47,11 +47,11 @@ type LaneRange struct {
 // Found is what a call of Search has found.
 type Found struct {
 	Rows     []queue.Row
-	Searched int64 // messages examined
-	Looked   int64 // bytes examined
-	Corrupt  int64 // rows, bodies and pages that were skipped
-	Next     Place // where the following search begins
-	Done     bool  // there are no more
+	Searched int64   // messages examined
+	Looked   int64   // bytes examined
+	Corrupt  int64   // rows, bodies and pages that were skipped
+	Next     SortKey // where the following search begins
+	Done     bool    // there are no more
 }
 
 // Search reads the messages that query selects, in lane order. It may reach a limit before it finds any, so continue
@@ -94,7 +94,7 @@ type laneSearch struct {
 	found Found
 
 	mustSeek         bool // the search continues with a seek to cursor
-	cursor           Place
+	cursor           SortKey
 	nextCandidate    idSeeker // set for a search by ID
 	skippedSinceSeek int      // unwanted rows since the last seek
 }

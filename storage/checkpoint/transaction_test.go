@@ -288,19 +288,19 @@ func TestBatchesCutAnywhereGiveTheSameTree(t *testing.T) {
 func TestBatchesHaveTheDeadLetters(t *testing.T) {
 	h := newHistory(t, 7, 2000)
 	f := checkpointOf(t, h, 100)
-	want := make(map[checkpoint.Place]*message)
+	want := make(map[checkpoint.SortKey]*message)
 	for _, m := range h.dead {
-		want[checkpoint.Place{Order: m.Died, ID: m.ID}] = m
+		want[checkpoint.SortKey{Order: m.Died, ID: m.ID}] = m
 	}
 	for num := uint32(1); num <= 2; num++ {
-		last := checkpoint.Place{}
+		last := checkpoint.SortKey{}
 		for from, done := last, false; !done; {
 			got, err := f.Search(checkpoint.LaneRange{Queue: num, Lane: queue.LaneDead, From: from, Until: h.lsn, Rows: 10, Bytes: 1 << 20, Cut: 1 << 20})
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, row := range got.Rows {
-				k := checkpoint.Place{Order: row.Died, ID: row.ID}
+				k := checkpoint.SortKey{Order: row.Died, ID: row.ID}
 				m := want[k]
 				if m == nil || m.Queue != num {
 					t.Fatalf("queue %d has the dead letter %+v, want none at %v", num, row, k)

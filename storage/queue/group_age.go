@@ -213,7 +213,7 @@ func (ix *Index) correctColdAge(grp *group, found *GroupRows) {
 	case oldest >= 0:
 		grp.coldSince = found.Rows[oldest].Since()
 		grp.ageUnsure = false
-	case found.Next == ReadyPlace{}: // the group has no further rows
+	case found.Next == ReadySortKey{}: // the group has no further rows
 		grp.coldFrom = noCold
 		grp.ageUnsure = false
 	default: // no row qualified, so move the start of the next read past them

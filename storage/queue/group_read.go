@@ -18,16 +18,16 @@ type GroupRead struct {
 
 // GroupRows is the part of a GroupRead that concerns one group.
 type GroupRows struct {
-	From ReadyPlace
+	From ReadySortKey
 	Rows []Row
-	Next ReadyPlace // where the following read begins; zero: the group has ended
+	Next ReadySortKey // where the following read begins; zero: the group has ended
 }
 
-// ReadyPlace is a position in the tree's ready lane: an order, and an ID or a Fields.Position.
-type ReadyPlace struct{ Order, ID uint64 }
+// ReadySortKey is a position in the tree's ready lane: an order, and an ID or a Fields.Position.
+type ReadySortKey struct{ Order, ID uint64 }
 
 // split returns the hash of p's message group, and the sort key of p within that group.
-func (p ReadyPlace) split() (hash uint64, key laneKey) {
+func (p ReadySortKey) split() (hash uint64, key laneKey) {
 	hash, pri := SplitOrder(p.Order)
 	return hash, laneKey{pri: pri, id: p.ID}
 }
@@ -119,7 +119,7 @@ func (gs *groupScheduler) planGroupDiscovery() *GroupRead {
 // nextRead returns a read that starts at the first of g's cold messages.
 func (g *group) nextRead() GroupRows {
 	order := OrderOf(g.hash, g.coldFrom.pri)
-	start := ReadyPlace{Order: order, ID: g.coldFrom.id}
+	start := ReadySortKey{Order: order, ID: g.coldFrom.id}
 	return GroupRows{From: start}
 }
 
@@ -313,7 +313,7 @@ func (gs *groupScheduler) noteColdAge(grp *group, rows []Row) {
 
 // firstUnread returns where the group's unread rows begin, or noCold if it has none.
 func (read *GroupRows) firstUnread() laneKey {
-	if read.Next == (ReadyPlace{}) {
+	if read.Next == (ReadySortKey{}) {
 		return noCold
 	}
 	_, next := read.Next.split()

@@ -93,7 +93,7 @@ type plainLine struct {
 // openLine adds holder's line for q, and its client's guard if there is none.
 func (ix *Index) openLine(holder *Holder, q *Queue) *plainLine {
 	all := &ix.plain
-	if limit := ix.reservationLimit.total * SlotBytes; limit > 0 && all.bytes > limit/idleLinesShare {
+	if limit := ix.reservationLimit.total * UnitBytes; limit > 0 && all.bytes > limit/idleLinesShare {
 		ix.closeIdleLines(holder)
 	}
 

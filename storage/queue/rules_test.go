@@ -77,7 +77,7 @@ func TestSetApartServesWaiters(t *testing.T) {
 	r := b.take("q", &h, queue.ReserveOpts{})
 	w := &queue.Waiter{Holder: &other}
 	b.ix.Wait(w, []*queue.Queue{b.ix.Lookup([]byte("q"))}, make([]queue.ReserveOpts, 1))
-	b.ix.SetApart(r)
+	b.ix.Quarantine(r)
 	b.ix.OpenGates()
 	if got, _ := w.Result(); got == nil || string(got.Msg.Body) != "good" {
 		t.Errorf("the waiter got %v", got)

@@ -97,9 +97,9 @@ func (im *importer) readBatch(plan *importPlan, after plannedJob) (batch importB
 		return importBatch{err: err}
 	}
 
-	wanted := make([]checkpoint.Place, len(jobs))
+	wanted := make([]checkpoint.SortKey, len(jobs))
 	for i, job := range jobs {
-		wanted[i] = checkpoint.Place{Order: job.Order, ID: job.ID}
+		wanted[i] = checkpoint.SortKey{Order: job.Order, ID: job.ID}
 	}
 
 	const usualLineBytes = 1 << 10

@@ -159,7 +159,7 @@ func writeDeliveryRows(msg *apitypes.Message, row func(name, value string)) {
 		}
 	}
 
-	if holder := msg.Holder; holder != nil {
+	if holder := msg.ReservedBy; holder != nil {
 		worker := workerLabel(holder.Name, holder.User, holder.Address)
 		heldFor := wording.Duration(holder.HeldMS)
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", worker, heldFor, leaseText(holder.LeaseMS)))

@@ -276,9 +276,9 @@ func writeReserved(screen cli.Screen, reserved []apitypes.Message) error {
 	fmt.Fprintln(screen)
 	table := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
 	for _, msg := range reserved {
-		holder := msg.Holder
+		holder := msg.ReservedBy
 		if holder == nil {
-			holder = new(apitypes.Holder)
+			holder = new(apitypes.WorkerInfo)
 		}
 		if msg.Job != nil {
 			msg.Preview = msg.Job.Class + " " + jobinfo.Arguments(msg.Job)

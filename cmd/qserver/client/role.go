@@ -99,7 +99,7 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	flags, server, asJSON := commonFlags("follow", "print JSON, as in /api/v1/follow", environ)
 	server.UseFirstNodeOnly()
 	var timeout time.Duration
-	flags.Func("timeout", "DURATION", replication.HandOverTimeout.String(),
+	flags.Func("timeout", "DURATION", replication.SwitchoverTimeout.String(),
 		"time limit for each of the two waits", value.Duration(&timeout, time.Millisecond, time.Minute))
 	operands, err := cli.Parse(flags, args, "HOST:PORT")
 	if err != nil {

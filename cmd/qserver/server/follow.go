@@ -32,7 +32,7 @@ func (s *instance) serveFollow(
 		return replication.RoleAnswer{}, refusal(http.StatusBadRequest, "master=%s: %v", query.Get("master"), err)
 	}
 
-	timeout := replication.HandOverTimeout
+	timeout := replication.SwitchoverTimeout
 	if text := query.Get("timeout"); text != "" {
 		parseTimeout := value.Duration(&timeout, time.Millisecond, time.Minute)
 		if err := parseTimeout(text); err != nil {
@@ -239,7 +239,7 @@ func (s *instance) transferMasterRole(
 	}
 
 	promoteCtx := context.WithoutCancel(ctx) // canceling the request would leave its outcome unknown
-	promoteTimeout := max(timeout, replication.HandOverTimeout)
+	promoteTimeout := max(timeout, replication.SwitchoverTimeout)
 	var err error
 	result.Epoch, err = s.promotePeer(promoteCtx, store, address, promoteTimeout)
 	if err != nil {
